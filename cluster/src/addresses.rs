@@ -19,6 +19,8 @@ pub(crate) struct Addresses {
 
 struct State {
     listed: Map,
+    /// The current addresses of the nodes that have DNS names.
+    resolved: BTreeMap<NodeId, Vec<SocketAddr>>,
     /// The nodes that have contacted this node, until it knows the members of its cluster. Until then, it accepts every node.
     guests: Option<Map>,
 }
@@ -33,7 +35,7 @@ impl Addresses {
         Addresses {
             preferred,
             unknown_seeds,
-            state: RwLock::new(State { listed, guests: (!is_member).then(Map::new) }),
+            state: RwLock::new(State { listed, resolved: BTreeMap::new(), guests: (!is_member).then(Map::new) }),
         }
     }
 
@@ -55,7 +57,14 @@ impl Addresses {
 
     /// Replaces the addresses with those from the catalog, and rejects all other nodes from now on.
     pub(crate) fn set_members(&self, listed: Map) {
-        *self.write() = State { listed, guests: None };
+        let mut state = self.write();
+        (state.listed, state.guests) = (listed, None);
+    }
+
+    /// Makes a node's name take precedence over its listed address, unless `addresses` is empty.
+    pub(crate) fn set_resolved(&self, node: NodeId, addresses: Vec<SocketAddr>) {
+        let resolved = &mut self.write().resolved;
+        _ = if addresses.is_empty() { resolved.remove(&node) } else { resolved.insert(node, addresses) };
     }
 
     /// Makes a node reachable without asking it for the catalog. This has no effect on a member.
@@ -84,6 +93,12 @@ impl Resolver for Addresses {
             self.preferred.as_ref().map(|resolver| resolver.addresses(node, core)).filter(|found| !found.is_empty());
         preferred.unwrap_or_else(|| {
             let state = self.read();
+            if let Some(resolved) = state.resolved.get(&node).filter(|_| state.listed.contains_key(&node)) {
+                return resolved
+                    .iter()
+                    .filter_map(|address| Map::from([(node, *address)]).address(node, core))
+                    .collect();
+            }
             let mut maps = state.guests.iter().chain([&state.listed, &self.unknown_seeds]);
             maps.find_map(|map| map.address(node, core)).into_iter().collect()
         })

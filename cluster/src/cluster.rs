@@ -4,6 +4,7 @@ use crate::backup::{self, Backup, BackupError};
 use crate::catalog::{Amendment, Catalog, Command, NodeChange, NodeState};
 use crate::config::{ClusterConfig, NodeSpec};
 use crate::controller::{ClusterLink, Controller, Verification, View};
+use crate::controls::Boundaries;
 use crate::environment::{BoxFuture, Environment, Operation};
 use crate::error::{OpenError, OperationError, Rejection, RequestError};
 use crate::identity::ClusterId;
@@ -195,6 +196,7 @@ impl Cluster {
     /// # Errors
     /// Returns a [`Rejection`] if the partitions are not adjacent, a descriptor is outdated, or another merge involves one of them.
     /// Returns [`OperationError::InProgress`] if the merge takes longer than `request_timeout`, or if this node stops meanwhile.
+    /// Returns [`RequestError::Unknown`] if the cluster has given up the merge after three aborted attempts.
     pub fn merge(&self, left: &Descriptor, right: &Descriptor) -> Operation<Result<Descriptor, OperationError>> {
         let (link, left, right) = (Arc::clone(&self.link), left.clone(), right.clone());
         Operation::new(async move { link.merge(&left, &right).await })
@@ -298,6 +300,49 @@ impl Cluster {
         self.change_nodes(NodeChange::SetState(node, NodeState::Active))
     }
 
+    /// Starts or ends a node's maintenance, for a restart or an upgrade. The node hands over its leaders and gets no new replicas, but
+    /// keeps its data. If it stops working meanwhile, its replicas are replaced only after 12 times `down_after`.
+    ///
+    /// # Errors
+    /// Returns a [`Rejection`] if the node is not part of the cluster, or if the cluster has no identity yet.
+    pub fn set_maintenance(&self, node: NodeId, is_in_maintenance: bool) -> Operation<Result<(), OperationError>> {
+        self.amend(Amendment::Maintenance(node, is_in_maintenance))
+    }
+
+    /// Pauses or resumes the moves that only improve the balance, and automatic merges. Copies in flight complete, and the cluster
+    /// still repairs, drains and splits.
+    ///
+    /// # Errors
+    /// Returns a [`Rejection`] if the cluster has no identity yet.
+    pub fn pause_balancing(&self, is_paused: bool) -> Operation<Result<(), OperationError>> {
+        self.amend(Amendment::PauseBalancing(is_paused))
+    }
+
+    /// Sets whether automatic merges keep the boundary at the start of each of these partitions. Use this after a manual split, or
+    /// with all partitions of a new cluster to keep its `initial_splits`. [`merge`](Cluster::merge) still removes a kept boundary.
+    ///
+    /// # Errors
+    /// Returns a [`Rejection`] if the kept boundaries would form more than 2,048 runs of consecutive group ids, or if the cluster has
+    /// no identity yet.
+    pub fn keep_boundaries<'a>(
+        &self,
+        partitions: impl IntoIterator<Item = &'a Descriptor>,
+        keeps: bool,
+    ) -> Operation<Result<(), OperationError>> {
+        self.amend(Amendment::Keep(Boundaries::new(partitions.into_iter().map(Descriptor::group)), keeps))
+    }
+
+    /// Changes the address at which the other nodes connect to a node, before or after that node restarts on it. The address is
+    /// `IP:PORT` or `NAME:PORT`. Every node resolves a name again every 30 s, and every second while it cannot reach the node.
+    ///
+    /// # Errors
+    /// Returns a [`Rejection`] if the address is invalid, cannot be resolved on this node or belongs to another node, or if the cluster
+    /// has no identity yet.
+    pub fn set_node_address(&self, node: NodeId, address: impl Into<String>) -> Operation<Result<(), OperationError>> {
+        let (link, address) = (Arc::clone(&self.link), address.into());
+        Operation::new(async move { link.set_address(node, &address).await })
+    }
+
     /// Changes the number of replicas of each partition. A cluster with fewer nodes keeps one replica on each node.
     ///
     /// # Errors
@@ -325,16 +370,19 @@ impl Cluster {
         })
     }
 
-    /// Returns the state of the catalog. It includes every change of the catalog that has completed before this call. A split does not
-    /// wait for the catalog, so it appears here a moment after it has returned.
+    /// Returns the state of the cluster. It includes every change of the catalog that has completed before this call. A split does not
+    /// wait for the catalog, so it appears here a moment after it has returned. The call asks every node about the groups that it leads.
     ///
     /// # Errors
     /// Returns an error if this node cannot reach the catalog's leader within `request_timeout`, or if it has stopped or was removed.
     pub fn status(&self) -> Operation<Result<ClusterStatus, RequestError>> {
         let link = Arc::clone(&self.link);
         Operation::new(async move {
+            // The first poll shows which nodes are alive, and the second one includes the changes that the survey has seen.
+            link.with_current_view(|_, _| ()).await?;
+            let survey = link.survey().await;
             link.with_current_view(|view, head| {
-                ClusterStatus::new(view, head, link.router.local.charter().as_deref(), link.settings())
+                ClusterStatus::new(view, head, link.router.local.charter().as_deref(), link.settings(), survey.as_ref())
             })
             .await
         })
@@ -376,6 +424,14 @@ impl Cluster {
             }
             std::thread::sleep(Duration::from_millis(2));
         }
+    }
+
+    pub(crate) fn amend(&self, amendment: Amendment) -> Operation<Result<(), OperationError>> {
+        let link = Arc::clone(&self.link);
+        Operation::new(async move {
+            link.current_charter().await?;
+            link.amend(amendment).await
+        })
     }
 
     fn change_nodes(&self, change: NodeChange) -> Operation<Result<(), OperationError>> {

@@ -124,17 +124,18 @@ pub struct ClusterConfig {
     pub replicas: usize,
     /// A partition that is larger than this is split. Default: 256 MiB.
     pub split_bytes: u64,
-    /// A partition that serves more requests per second than this is split. Default: 20,000.
+    /// A partition that serves more requests per second than this is split, if that would divide its load. Default: 20,000.
     pub split_load: u64,
     /// Two neighbours are merged if together they are smaller than this, and have at most a quarter of `split_load`. It must be
     /// at most half of `split_bytes`. Zero disables automatic merges. Default: 32 MiB.
     pub merge_bytes: u64,
-    /// How long a partition stays unchanged before it is merged automatically. Default: 1 h.
+    /// How long after its last split a partition waits before it is merged automatically. Every partition is also measured at this
+    /// interval. Default: 1 h.
     pub merge_after: Duration,
-    /// How long a node is silent before its replicas are replaced on other nodes. It must be at least eight times
-    /// `partitions.poll_interval`. Default: 5 min.
+    /// How long a node is silent, unreachable or failing before its replicas are replaced on other nodes. It must be at least eight
+    /// times `partitions.poll_interval`. Default: 5 min.
     pub down_after: Duration,
-    /// How often load is measured and the placement is reviewed. The review slows down by 1 ms per partition. Default: 5 s.
+    /// How often load and free space are measured, and the balance is reviewed. Default: 5 s.
     pub policy_interval: Duration,
     /// The settings of requests and merges. Default: its defaults.
     pub partitions: PartitionConfig,
@@ -161,6 +162,12 @@ pub struct ClusterConfig {
     pub verify_interval: Duration,
     /// The average rate at which each node compares the partitions that it leads. Default: 8 MiB.
     pub verify_bytes_per_second: u64,
+    /// A node receives no replica that would fill its store beyond this percentage, if the store reports its
+    /// [space](crate::PartitionStore::space). Five points above it, the node gives up replicas. Default: 85.
+    pub fill_percent_max: u64,
+    /// A node hands over its leaders if several batches in a row take longer than this, or several fsyncs take eight times as long.
+    /// Default: 250 ms.
+    pub slow_after: Duration,
 }
 
 impl ClusterConfig {
@@ -191,6 +198,8 @@ impl ClusterConfig {
             session_timeout: Duration::from_secs(60),
             verify_interval: Duration::from_secs(24 * 3600),
             verify_bytes_per_second: 8 << 20,
+            fill_percent_max: 85,
+            slow_after: Duration::from_millis(250),
         }
     }
 
@@ -214,6 +223,7 @@ impl ClusterConfig {
             session_timeout: self.session_timeout,
             verify_interval: self.verify_interval,
             verify_bytes_per_second: self.verify_bytes_per_second,
+            fill_percent_max: self.fill_percent_max,
         }
     }
 
@@ -235,13 +245,14 @@ impl ClusterConfig {
         )?;
         check_replicas(self.replicas)?;
         check_duration("policy_interval", self.policy_interval)?;
+        check_duration("slow_after", self.slow_after)?;
         self.partitions.validate()?;
         self.check_shared(&self.shared())
     }
 
     pub(crate) fn check_shared(&self, settings: &SharedSettings) -> Result<(), String> {
         settings.validate()?;
-        // A poll is a node's only sign of life, and one lost poll must not mark the node as down.
+        // One lost poll must not mark the node as down.
         require(
             settings.down_after >= self.partitions.poll_interval * FRESH_FOR,
             format!("down_after must be at least {FRESH_FOR} times poll_interval"),

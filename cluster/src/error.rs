@@ -137,6 +137,18 @@ pub enum Rejection {
          restore it into a new cluster"
     )]
     AlreadyRestored,
+    /// Stopping this node now would leave groups without a majority.
+    #[error(
+        "{count} groups, such as group {group}, would have no majority without node {node}; wait until their other replicas work"
+    )]
+    NodeNeeded {
+        /// The node.
+        node: NodeId,
+        /// One of the groups.
+        group: GroupId,
+        /// The number of groups.
+        count: usize,
+    },
 }
 
 impl RequestError {

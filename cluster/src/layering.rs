@@ -3,11 +3,15 @@
 /// The modules, from the lowest layer to the highest.
 const LAYERS: &[&[&str]] = &[
     // Values and pure functions.
-    &["codec", "environment", "identity", "lock", "placement", "problem", "range", "reconcile", "settings", "steps"],
+    &["codec", "controls", "environment", "identity", "lock", "placement", "problem", "range", "reconcile"],
+    &["settings", "steps", "vitals"],
     &["addresses", "error", "events", "range_map"],
     &["partition"],
     &["config", "routes", "store"],
     &["catalog", "testing"],
+    // The decisions of the catalog's leader.
+    &["scheduler"],
+    &["health"],
     // The state in this node's store.
     &["local"],
     &["recovery", "router", "startup"],

@@ -43,9 +43,11 @@ mod cluster;
 mod codec;
 mod config;
 mod controller;
+mod controls;
 mod environment;
 mod error;
 mod events;
+mod health;
 mod identity;
 #[cfg(test)]
 mod layering;
@@ -58,11 +60,13 @@ mod range;
 mod range_map;
 mod router;
 mod routes;
+mod scheduler;
 mod service;
 mod settings;
 mod startup;
 mod status;
 mod store;
+mod vitals;
 
 pub use backup::{Backup, BackupError};
 pub use catalog::{NodeState, Usage};
@@ -75,9 +79,11 @@ pub use events::PartitionEvent;
 pub use identity::ClusterId;
 pub use partitioned_node::PartitionedNode;
 pub use range::{Descriptor, KeyRange};
+pub use scheduler::{OperationReason, OperationState, OperationStatus};
 pub use settings::SharedSettings;
-pub use status::{ClusterStatus, NodeStatus, PartitionStatus};
+pub use status::{ClusterStatus, NodeStatus, PartitionProblem, PartitionStatus};
 pub use store::{PartitionSink, PartitionStore, RecordChange, Request, Size, WriteBatch, checksum_of};
+pub use vitals::{NodeCondition, Space};
 
 /// The parts that the simulator needs to run a cluster without threads. They are not part of the supported API.
 #[doc(hidden)]
@@ -85,5 +91,6 @@ pub mod simulation {
     pub use crate::backup::simulation::{pack_backup, unpack_backup};
     pub use crate::environment::{BoxFuture, Environment};
     pub use crate::local::{StoredPartition, has_stored_identity, stored_catalog_members, stored_partitions};
+    pub use crate::scheduler::model::Model;
     pub use crate::startup::{NodeSetup, PreparedCluster};
 }

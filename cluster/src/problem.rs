@@ -81,6 +81,13 @@ pub(crate) fn read_label(text: &str) -> (Cause, Option<Duration>) {
     (cause, delay.strip_suffix(DELAY_SUFFIX).and_then(|millis| millis.parse().ok()).map(Duration::from_millis))
 }
 
+/// Reads a [`Problem`] from its text.
+pub(crate) fn read_problem(text: &str) -> Problem {
+    let (cause, retry_after) = read_label(text);
+    let details = text.split_once(": ").filter(|_| cause != Cause::Other).map_or(text, |(_, details)| details);
+    Problem::new(cause, details).with_retry_after(retry_after)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

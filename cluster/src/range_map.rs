@@ -4,6 +4,7 @@ use crate::range::Descriptor;
 use bytes::Bytes;
 use raftyard_node::GroupId;
 use raftyard_node::entries::LogIndex;
+use rustc_hash::FxHashMap;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
@@ -19,12 +20,12 @@ pub(crate) trait Versioned {
 #[derive(Clone, Debug)]
 pub(crate) struct RangeMap<V> {
     by_start: BTreeMap<Bytes, V>,
-    starts: BTreeMap<GroupId, Bytes>,
+    starts: FxHashMap<GroupId, Bytes>,
 }
 
 impl<V> Default for RangeMap<V> {
     fn default() -> RangeMap<V> {
-        RangeMap { by_start: BTreeMap::new(), starts: BTreeMap::new() }
+        RangeMap { by_start: BTreeMap::new(), starts: FxHashMap::default() }
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 const DURATION_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
 /// The names of the settings, in the order in which they are stored.
-const NAMES: [&str; 10] = [
+const NAMES: [&str; 11] = [
     "split_bytes",
     "split_load",
     "merge_bytes",
@@ -17,6 +17,7 @@ const NAMES: [&str; 10] = [
     "session_timeout",
     "verify_interval",
     "verify_bytes_per_second",
+    "fill_percent_max",
 ];
 
 /// One number per setting. Durations are in microseconds.
@@ -39,9 +40,9 @@ pub struct SharedSettings {
     pub split_load: u64,
     /// The combined size below which two neighbours are merged.
     pub merge_bytes: u64,
-    /// How long a partition stays unchanged before it is merged automatically.
+    /// How long after its last split a partition waits before it is merged automatically.
     pub merge_after: Duration,
-    /// How long a node is silent before its replicas are replaced.
+    /// How long a node does not work before its replicas are replaced.
     pub down_after: Duration,
     /// Maximum number of clients whose last command a partition remembers.
     pub sessions_max: u32,
@@ -53,6 +54,8 @@ pub struct SharedSettings {
     pub verify_interval: Duration,
     /// The average rate at which each node compares the partitions that it leads.
     pub verify_bytes_per_second: u64,
+    /// The share of its capacity up to which a node receives replicas.
+    pub fill_percent_max: u64,
 }
 
 impl SharedSettings {
@@ -68,6 +71,8 @@ impl SharedSettings {
             return Err(format!("{name} must be greater than zero"));
         } else if self.merge_bytes > self.split_bytes / 2 {
             return Err(format!("merge_bytes must be at most half of split_bytes, which is {}", self.split_bytes / 2));
+        } else if !(10..=100).contains(&self.fill_percent_max) {
+            return Err("fill_percent_max must be from 10 to 100".to_owned());
         }
         check_duration("merge_after", self.merge_after)?;
         check_duration("down_after", self.down_after)?;
@@ -120,6 +125,7 @@ impl From<SharedSettings> for Values {
             micros(settings.session_timeout),
             micros(settings.verify_interval),
             settings.verify_bytes_per_second,
+            settings.fill_percent_max,
         ]
     }
 }
@@ -137,6 +143,7 @@ impl From<Values> for SharedSettings {
             session_timeout: Duration::from_micros(values[7]),
             verify_interval: Duration::from_micros(values[8]),
             verify_bytes_per_second: values[9],
+            fill_percent_max: values[10],
         }
     }
 }

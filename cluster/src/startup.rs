@@ -6,7 +6,7 @@ use crate::config::ClusterConfig;
 use crate::error::OpenError;
 use crate::identity::ClusterId;
 use crate::local::{Local, Remembered, Standing};
-use crate::partition::INITIAL_POSITION;
+use crate::partition::{INITIAL_POSITION, KEY_BYTES_MAX};
 use crate::range::KeyRange;
 use crate::store::{PartitionStore, finds_data};
 use raftyard_node::NodeId;
@@ -123,6 +123,12 @@ impl fmt::Debug for NodeSetup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("NodeSetup").field("id", &self.id).finish_non_exhaustive()
     }
+}
+
+/// Returns the length up to which the catalog's commands can carry split keys.
+pub(crate) fn key_bytes_max(entry_bytes_max: usize) -> usize {
+    const OTHER_BYTES: usize = 256;
+    (entry_bytes_max.saturating_sub(OTHER_BYTES) / 4).clamp(1, KEY_BYTES_MAX)
 }
 
 fn check_versions(supported: Versions, promised: Versions) -> Result<(), OpenError> {

@@ -2,6 +2,7 @@
 
 use crate::events::PartitionEvent;
 use crate::range::{Descriptor, KeyRange};
+use crate::vitals::Space;
 use bytes::Bytes;
 use raftyard_node::GroupId;
 use raftyard_node::entries::{LogIndex, LogPosition, Term};
@@ -70,8 +71,15 @@ pub trait PartitionStore: Send + Sync + 'static {
     fn restore(&self, range: &KeyRange) -> io::Result<Box<dyn PartitionSink>>;
 
     /// Estimates the size of your data in `range`. Raftyard calls this after a partition was written to, and uses the result to
-    /// split, merge and place partitions.
+    /// split, merge and place partitions. To split a busy partition, it also measures parts of its range.
     fn measure(&self, range: &KeyRange) -> io::Result<Size>;
+
+    /// Returns the capacity and the free space of the store's disk. A cluster then gives the node no replica that would fill it beyond
+    /// [`fill_percent_max`](crate::ClusterConfig::fill_percent_max). Raftyard calls this once per `policy_interval`. The default returns
+    /// `None`, and the node then receives replicas until it rejects their snapshots.
+    fn space(&self) -> io::Result<Option<Space>> {
+        Ok(None)
+    }
 
     /// Returns a checksum of your data in `range` at this moment, so that the cluster can compare replicas. Later writes must not affect
     /// it. Equal data must have an equal checksum on all nodes and in all versions of your store. The default returns `None`, and the

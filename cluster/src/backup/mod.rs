@@ -180,8 +180,7 @@ async fn copy<W: Write + Send + 'static>(
     writer.run(router, move |writer| Ok(writer.begin_range(&range)?)).await?;
     for number in 0.. {
         let call = encode(&Message::Chunk { export, number, bytes_max: link.message_bytes });
-        let reply =
-            router.node.call_within(router.config.request_timeout, node, call).await.map_err(|error| error.to_string());
+        let reply = router.call(router.config.request_timeout, node, call).await.map_err(|error| error.to_string());
         match reply
             .and_then(|reply| decode::<Result<Option<Bytes>, String>>(&reply).map_err(|error| error.to_string())?)
         {

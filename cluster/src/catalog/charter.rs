@@ -4,6 +4,7 @@
 //! and an upgraded cluster take the same steps.
 
 use super::{Entry, Head};
+use crate::controls::{Boundaries, Controls, RUNS_MAX};
 use crate::error::Rejection;
 use crate::identity::ClusterId;
 use crate::range_map::RangeMap;
@@ -37,6 +38,7 @@ pub(crate) struct Charter {
     pub(crate) restore: Restore,
     /// The replicas whose data differed in their partition's last comparison.
     pub(crate) differing: BTreeSet<(GroupId, ReplicaId)>,
+    pub(crate) controls: Controls,
 }
 
 /// Whether a backup is restored into the cluster.
@@ -70,6 +72,10 @@ pub(crate) enum Amendment {
     EndRestore(Claim),
     /// The result of a comparison: the replicas that have reported a checksum, each with whether it differs.
     Compared(GroupId, Vec<(ReplicaId, bool)>),
+    PauseBalancing(bool),
+    Maintenance(NodeId, bool),
+    /// Whether automatic merges keep these boundaries.
+    Keep(Boundaries, bool),
 }
 
 impl Versions {
@@ -87,7 +93,7 @@ impl Versions {
 }
 
 impl Charter {
-    pub(crate) const fn new(identity: ClusterId, versions: Versions, settings: SharedSettings) -> Charter {
+    pub(crate) fn new(identity: ClusterId, versions: Versions, settings: SharedSettings) -> Charter {
         Charter {
             identity,
             versions,
@@ -95,6 +101,7 @@ impl Charter {
             configured: settings,
             restore: Restore::Never,
             differing: BTreeSet::new(),
+            controls: Controls::default(),
         }
     }
 
@@ -134,6 +141,13 @@ impl Charter {
             }
             Amendment::EndRestore(_) => {}
             Amendment::Compared(group, replicas) => self.note_comparison(group, replicas, entries),
+            Amendment::PauseBalancing(is_paused) => self.controls.is_balancing_paused = is_paused,
+            Amendment::Maintenance(node, _) if !head.nodes.contains_key(&node) => {
+                return Err(Rejection::UnknownNode(node));
+            }
+            Amendment::Maintenance(node, true) => _ = self.controls.maintenance.insert(node),
+            Amendment::Maintenance(node, false) => _ = self.controls.maintenance.remove(&node),
+            Amendment::Keep(boundaries, keeps) => self.keep(&boundaries, keeps)?,
         }
         Ok(())
     }
@@ -149,6 +163,18 @@ impl Charter {
         let nodes = self.differing_nodes(previous.descriptor.group, &previous.members.configuration);
         let heirs = nodes.into_iter().filter_map(|node| Some((group, members.member_on(node)?.replica)));
         self.differing.extend(heirs.take(DIFFERING_MAX.saturating_sub(self.differing.len())));
+    }
+
+    fn keep(&mut self, boundaries: &Boundaries, keeps: bool) -> Result<(), Rejection> {
+        let kept = if keeps { self.controls.kept.with(boundaries) } else { self.controls.kept.without(boundaries) };
+        if kept.runs() > RUNS_MAX {
+            return Err(Rejection::Invalid(format!(
+                "the kept boundaries can form at most {RUNS_MAX} runs of consecutive group ids; keep fewer boundaries, or set \
+                 merge_bytes to zero"
+            )));
+        }
+        self.controls.kept = kept;
+        Ok(())
     }
 
     fn change_settings(&mut self, change: &SettingsChange) -> Result<(), String> {

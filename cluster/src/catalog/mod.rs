@@ -25,6 +25,7 @@ use raftyard_raft::planted::{Bug, planted};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::net::SocketAddr;
 
 /// The group that replicates the catalog.
 pub(crate) const CATALOG: GroupId = GroupId(1);
@@ -99,6 +100,10 @@ pub(crate) enum Command {
     /// Another encoded command, with the identity of its sender's cluster. A catalog with a charter accepts no other commands.
     Signed(ClusterId, Bytes),
     Amend(Box<Amendment>),
+    /// Withdraws the request that the first partition absorb the second one. An attempt that has started may still commit.
+    CancelMerge(GroupId, GroupId),
+    /// Changes a node's address. If the address is a DNS name, the command also has its current value.
+    SetAddress(NodeId, SocketAddr, Option<String>),
 }
 
 #[derive(Clone, Debug)]
@@ -190,6 +195,10 @@ impl Catalog {
                 self.head.change_nodes(change, &self.entries)?;
                 self.head.version += 1;
                 self.head.unreviewed = Some(self.head.version);
+                if let Some(Charter { controls, .. }) = &mut self.charter {
+                    controls.maintenance.retain(|node| self.head.nodes.contains_key(node));
+                    controls.names.retain(|node, _| self.head.nodes.contains_key(node));
+                }
             }
             Command::Reviewed(version) => {
                 self.head.unreviewed.take_if(|unreviewed| *unreviewed == version);
@@ -210,6 +219,19 @@ impl Catalog {
                 // The placement depends on the settings.
                 self.head.version += 1;
             }
+            Command::CancelMerge(target, source) => {
+                if let Some(target) = self.entries.get(target).filter(|target| target.absorbs == Some(source)).cloned()
+                {
+                    self.put(Entry { absorbs: None, ..target }, changed);
+                }
+            }
+            Command::SetAddress(node, address, name) => {
+                let names = &mut self.charter.as_mut().ok_or(Rejection::UpgradeIncomplete)?.controls.names;
+                self.head.set_address(node, address)?;
+                names.remove(&node);
+                names.extend(name.map(|name| (node, name)));
+                self.head.version += 1;
+            }
             Command::Signed(..) => return Err(Rejection::OtherCluster),
         }
         Ok(self.head.version)
@@ -220,13 +242,16 @@ impl Catalog {
         self.head.version += 1;
     }
 
+    /// The entries that have changed after `version`, in the order of their versions.
+    pub(crate) fn changed_after(&self, version: u64) -> impl Iterator<Item = &Entry> {
+        self.by_version.range(version.saturating_add(1)..).filter_map(|(_, group)| self.entries.get(*group))
+    }
+
     /// Returns about `bytes_max` of the entries that have changed after `version`, and the version up to which the list is
     /// complete. A deleted entry needs no record, because the entries that took its keys prove that it is gone.
     pub(crate) fn changes_after(&self, version: u64, bytes_max: usize) -> (Vec<Entry>, u64) {
         let (mut entries, mut bytes) = (Vec::<Entry>::new(), 0);
-        for entry in
-            self.by_version.range(version.saturating_add(1)..).filter_map(|(_, group)| self.entries.get(*group))
-        {
+        for entry in self.changed_after(version) {
             bytes += encode(entry).len();
             if let Some(last) = entries.last().map(|last| last.version).filter(|_| bytes > bytes_max) {
                 return (entries, last);

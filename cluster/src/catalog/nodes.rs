@@ -8,6 +8,7 @@ use crate::range_map::RangeMap;
 use raftyard_node::NodeId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 
 /// A catalog does not gain more members than this while a node is away.
 const CATALOG_CHANGES_MAX: u64 = 10_000;
@@ -30,7 +31,7 @@ pub enum NodeState {
 pub(crate) struct NodeRecord {
     pub(crate) spec: NodeSpec,
     pub(crate) state: NodeState,
-    /// Whether the node has been silent for `down_after`. It is then treated as drained.
+    /// Whether the node has not worked for `down_after`. Its replicas are then replaced.
     pub(crate) is_down: bool,
 }
 
@@ -69,13 +70,17 @@ impl Head {
     /// The first replica ids of a catalog follow from a checksum of the cluster's initial settings, and each later id needs a log entry.
     pub(crate) fn descends_from(&self, earlier: &Head) -> bool {
         let has_stayed = |old: &NodeRecord| {
-            self.nodes.get(&old.spec.id).map_or(self.removed.contains(&old.spec.id), |node| node.spec == old.spec)
+            let node = self.nodes.get(&old.spec.id);
+            node.map_or(self.removed.contains(&old.spec.id), |node| node.spec.zone == old.spec.zone)
         };
+        // The operator may have changed some addresses.
+        let pairs = || earlier.nodes.iter().filter_map(|(id, old)| Some((old, self.nodes.get(id)?)));
         let highest = |head: &Head| head.members.configuration.highest_replica().0;
         let entries = self.members.index.0.checked_sub(earlier.members.index.0);
         let ids_max = entries.map(|entries| entries.min(CATALOG_CHANGES_MAX) + SKIPPED_IDS_MAX);
         earlier.removed.is_subset(&self.removed)
             && earlier.nodes.values().all(has_stayed)
+            && (pairs().next().is_none() || pairs().any(|(old, new)| old.spec.address == new.spec.address))
             && highest(self).checked_sub(highest(earlier)).zip(ids_max).is_some_and(|(ids, ids_max)| ids <= ids_max)
     }
 
@@ -126,6 +131,14 @@ impl Head {
                 self.replicas = replicas;
             }
         }
+        Ok(())
+    }
+
+    pub(super) fn set_address(&mut self, node: NodeId, address: SocketAddr) -> Result<(), Rejection> {
+        if let Some(other) = self.nodes.values().find(|other| other.spec.id != node && other.spec.address == address) {
+            return Err(Rejection::AddressInUse(other.spec.id));
+        }
+        self.nodes.get_mut(&node).ok_or(Rejection::UnknownNode(node))?.spec.address = address;
         Ok(())
     }
 

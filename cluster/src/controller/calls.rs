@@ -7,8 +7,11 @@ use crate::codec::{decode_extended, encode, encode_extended};
 use crate::identity::ClusterId;
 use crate::partition::Attempt;
 use crate::reconcile::Mismatch;
+use crate::router::Envelope;
 use crate::settings::SharedSettings;
-use futures_util::future::join;
+use crate::vitals::{Verdicts, Vitals};
+use bytes::Bytes;
+use futures_util::future::join3;
 use futures_util::stream::{self, StreamExt};
 use raftyard_node::calls::Call;
 use raftyard_node::{GroupId, NodeId, ReplicaId};
@@ -20,6 +23,8 @@ use std::time::Duration;
 
 /// Maximum number of calls that are served concurrently.
 const CALLS_MAX: usize = 256;
+/// The same for the requests and calls that this node passes on. They have their own limit, so that they cannot delay its polls.
+const RELAYS_MAX: usize = 4096;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Message {
@@ -41,6 +46,12 @@ pub(crate) enum Message {
     Discard(GroupId, ReplicaId),
     /// Reads a snapshot that `Query::Export` has opened. The reply is a `Result<Option<Bytes>, String>`.
     Chunk { export: u64, number: u64, bytes_max: usize },
+    /// The reply is empty.
+    Ping,
+    /// Asks for the groups that a node leads, after this id. `survey.rs` has the reply.
+    Led { after: GroupId },
+    /// Asks the catalog's leader for the health of the nodes and for its operations. The reply is an `Option<Briefing>`.
+    Brief,
 }
 
 /// What a node knows about its cluster.
@@ -77,6 +88,7 @@ pub(super) struct Presence {
     pub(super) settings: SharedSettings,
     /// Whether the node has accepted the whole catalog as that of its cluster, and so knows which replicas it lacks.
     pub(super) has_read: bool,
+    pub(super) vitals: Vitals,
 }
 
 /// What the catalog's leader adds to its changes.
@@ -92,6 +104,8 @@ pub(crate) struct Notes {
     pub(crate) lagging: BTreeSet<NodeId>,
     /// Why nodes that are not alive cannot take part.
     pub(crate) problems: BTreeMap<NodeId, String>,
+    /// `None` while a new leader has not judged all nodes.
+    pub(super) verdicts: Option<Verdicts>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -133,30 +147,57 @@ pub(super) struct Changes {
 
 impl Controller {
     pub(super) async fn serve_calls(&self) {
-        let calls = stream::unfold(self.router.node.calls(), async |calls| Some((calls.next().await?, calls)));
-        let (syncs, waiting) = flume::bounded(presync::WAITING_MAX);
-        let dispatch = async move { calls.for_each_concurrent(CALLS_MAX, |call| self.serve(call, &syncs)).await };
-        join(dispatch, presync::serve(&self.router, waiting)).await;
+        let calls = stream::unfold(self.router.node.calls(), |calls| async move { Some((calls.next().await?, calls)) });
+        let ((syncs, waiting), (relays, relayed)) = (flume::bounded(presync::WAITING_MAX), flume::bounded(RELAYS_MAX));
+        let relayed = stream::unfold(relayed, |relayed: flume::Receiver<_>| async move {
+            Some((relayed.recv_async().await.ok()?, relayed))
+        });
+        let relay =
+            async { relayed.for_each_concurrent(RELAYS_MAX, |(envelope, call)| self.relay(envelope, call)).await };
+        let dispatch =
+            async move { calls.for_each_concurrent(CALLS_MAX, |call| self.dispatch(call, &syncs, &relays)).await };
+        join3(dispatch, relay, presync::serve(&self.router, waiting)).await;
+    }
+
+    async fn dispatch(&self, call: Call, syncs: &flume::Sender<Call>, relays: &flume::Sender<(Envelope, Call)>) {
+        match Envelope::open(call.data()) {
+            None => self.serve(call.sender(), call.data().clone(), call, syncs).await,
+            Some(Envelope::Forwarded { from, data }) => self.serve(from, data, call, syncs).await,
+            Some(envelope) => drop(relays.try_send((envelope, call))),
+        }
+    }
+
+    async fn relay(&self, envelope: Envelope, call: Call) {
+        let reply = match envelope {
+            Envelope::Request { group, leader, mode, data } => {
+                Some(self.router.serve_request(group, leader, mode, data).await)
+            }
+            Envelope::Forward { to, timeout, data } => self.router.forward(call.sender(), to, timeout, data).await,
+            Envelope::Forwarded { .. } => None,
+        };
+        if let Some(reply) = reply {
+            call.reply(reply);
+        }
     }
 
     /// A call that this release does not understand is dropped, which its sender sees as an error.
-    async fn serve(&self, call: Call, syncs: &flume::Sender<Call>) {
-        let Ok((message, presence)) = decode_extended(call.data()) else { return };
+    async fn serve(&self, sender: NodeId, data: Bytes, call: Call, syncs: &flume::Sender<Call>) {
+        let Ok((message, presence)) = decode_extended(&data) else { return };
         match (message, &self.cluster) {
             (Message::Confirm(attempt, confirmation), _) => {
                 call.reply(encode(&self.confirm(attempt, confirmation).await))
             }
             (Message::Poll { version, cores, replicas_missing }, Some(cluster)) => {
                 let contact = Contact { at: self.router.environment.now(), version, cores, replicas_missing, presence };
-                let (reply, notes) = cluster.serve_poll(call.sender(), contact).await;
+                let (reply, notes) = cluster.serve_poll(sender, contact).await;
                 call.reply(encode_extended(&reply, notes));
             }
             (Message::Greeting(other), Some(cluster)) if cluster.has_greetings() => {
-                let reply = cluster.serve_greeting(call.sender(), &other);
+                let reply = cluster.serve_greeting(sender, &other);
                 call.reply(encode(&reply));
             }
             (Message::Mismatch(group, mismatch), Some(_)) => {
-                self.handle_mismatch(group, call.sender(), mismatch).await;
+                self.handle_mismatch(group, sender, mismatch).await;
                 call.reply(encode(&()));
             }
             (Message::Verify(group, timeout), Some(cluster)) if cluster.has_greetings() => {
@@ -170,6 +211,13 @@ impl Controller {
                 let chunk = self.router.unblock(move |local| local.exports.read(export, number, bytes_max)).await;
                 call.reply(encode(&chunk.map_err(|error| error.to_string())));
             }
+            (Message::Led { after }, Some(cluster)) => {
+                if let Some(page) = cluster.serve_led(after).await {
+                    call.reply(encode(&page));
+                }
+            }
+            (Message::Brief, Some(cluster)) => call.reply(encode(&cluster.serve_briefing())),
+            (Message::Ping, _) => call.reply(Bytes::new()),
             (Message::Sync, _) => drop(syncs.try_send(call)),
             _ => {}
         }

@@ -1,9 +1,8 @@
-//! The work of the catalog's leader: serving polls, detecting dead nodes, and reviewing the placement.
+//! Serves the polls of the other nodes while this node leads the catalog, and runs a cluster's periodic work.
 
 use super::calls::{Changes, NodeNotes, Notes, PollReply, Presence};
-use super::planning::{Ages, plan};
-use super::view::{ClusterLink, take_message};
-use crate::catalog::{CATALOG, Catalog, Charter, Command, NodeChange, NodeRecord};
+use super::view::ClusterLink;
+use crate::catalog::{CATALOG, Catalog, Charter};
 use crate::config::FRESH_FOR;
 use crate::lock::lock;
 use crate::settings::SharedSettings;
@@ -13,8 +12,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A review takes time in proportion to the number of partitions, so each partition adds this much to the pause between reviews.
-const REVIEW_PAUSE_PER_PARTITION: Duration = Duration::from_millis(1);
+/// A sweep over the sizes of all partitions takes at least this many policy intervals.
+const SWEEP_WINDOWS_MIN: u32 = 16;
 
 /// The last poll that this node has served for each node.
 pub(super) type Contacts = BTreeMap<NodeId, Contact>;
@@ -27,16 +26,6 @@ pub(super) struct Contact {
     pub(super) replicas_missing: usize,
     /// `None` if the node runs version 0.1.3.
     pub(super) presence: Option<Presence>,
-}
-
-/// The state of one period of leadership.
-#[derive(Default)]
-struct Tenure {
-    since: Duration,
-    ages: Ages,
-    /// The catalog's version at the last review, unless that review has left work for later.
-    reviewed_version: Option<u64>,
-    next_review: Duration,
 }
 
 impl Contact {
@@ -70,8 +59,10 @@ impl ClusterLink {
         let mut contacts = lock(&self.contacts);
         if contact.counts_for(catalog.charter.as_ref()) || !self.has_greetings() {
             contacts.insert(sender, contact);
+            lock(&self.newcomers).remove(&sender);
         } else if wants_notes {
             contacts.remove(&sender);
+            lock(&self.newcomers).insert(sender, now);
         } else {
             return (PollReply::NotLeader(None), None);
         }
@@ -94,7 +85,9 @@ impl ClusterLink {
         let Catalog { head, charter, .. } = catalog;
         let supported = self.common_versions(head, |presence| presence.supported).unwrap_or_default();
         let absent = head.nodes.keys().filter(|node| !alive.contains(node));
-        let problems = absent.filter_map(|node| Some((*node, self.conflict_with(*node)?))).collect();
+        let problems = absent
+            .filter_map(|node| Some((*node, self.conflict_with(*node).or_else(|| self.deafness(*node))?)))
+            .collect();
         let contacts = lock(&self.contacts);
         let describe = |node: &NodeId| {
             let Presence { release, supported, settings, .. } = contacts.get(node)?.presence.as_ref()?;
@@ -114,17 +107,33 @@ impl ClusterLink {
                 .map(|(node, _)| *node)
                 .collect(),
             problems,
+            verdicts: lock(&self.conclusions)
+                .as_ref()
+                .filter(|own| own.judgement.is_complete)
+                .map(|own| own.judgement.verdicts.clone()),
         }
+    }
+
+    /// A node that has restarted on a wrong address never receives the catalog, so its polls do not count.
+    fn deafness(&self, node: NodeId) -> Option<String> {
+        let (router, polled_at) = (&self.router, *lock(&self.newcomers).get(&node)?);
+        // Each of its polls waits for a timeout, and it also tries the other nodes.
+        let is_recent = router.environment.now() < polled_at + self.call_timeout() * 16;
+        let address = self.addresses.get(node).filter(|_| is_recent && router.reach.is_unreachable(node))?;
+        Some(format!(
+            "it polls, but the catalog's leader cannot connect to it at {address}; check its address and the network"
+        ))
     }
 
     pub(super) async fn coordinate(&self) {
         let since_format_2 = async {
             if self.has_greetings() {
                 let cleanup = join(self.expire_sessions(), self.close_abandoned_exports());
-                join3(self.greet_absent_nodes(), self.verify_in_background(), cleanup).await;
+                let upkeep = join3(self.greet_absent_nodes(), self.resolve_names(), self.verify_in_background());
+                join(upkeep, cleanup).await;
             }
         };
-        join3(self.measure_load(), self.lead_catalog(), since_format_2).await;
+        join3(join(self.measure_load(), self.watch_health()), self.lead_catalog(), since_format_2).await;
     }
 
     /// A snapshot keeps the store from freeing old data, so it must not outlive a backup that has failed.
@@ -147,84 +156,14 @@ impl ClusterLink {
             let start = environment.now();
             environment.sleep(self.config.policy_interval).await;
             let length = environment.now().saturating_sub(start).max(self.config.policy_interval);
-            let SharedSettings { split_bytes, split_load, .. } = self.settings();
-            self.router.local.activities().end_window(length, (split_bytes / 16).max(1), (split_load / 16).max(1));
+            let SharedSettings { split_bytes, split_load, merge_after, .. } = self.settings();
+            let mut activities = self.router.local.activities();
+            activities.sweep(
+                self.config
+                    .policy_interval
+                    .div_duration_f64(merge_after.max(self.config.policy_interval * SWEEP_WINDOWS_MIN)),
+            );
+            activities.end_window(length, (split_bytes / 16).max(1), (split_load / 16).max(1));
         }
-    }
-
-    async fn lead_catalog(&self) {
-        let (environment, mut tenure) = (&self.router.environment, None);
-        loop {
-            environment.sleep(self.router.config.poll_interval).await;
-            if self.router.local.activities().get(CATALOG).leads && self.is_current() {
-                let tenure = tenure.get_or_insert_with(|| Tenure { since: environment.now(), ..Tenure::default() });
-                if let Some(command) = self.next_amendment().filter(|_| self.has_greetings()) {
-                    self.submit(command).await;
-                }
-                self.detect_failures(tenure).await;
-                self.review(tenure).await;
-            } else {
-                tenure = None;
-            }
-        }
-    }
-
-    async fn detect_failures(&self, tenure: &Tenure) {
-        let now = self.router.environment.now();
-        let changes: Vec<(NodeId, bool)> = {
-            // Another node with a shorter poll interval may have chosen the setting.
-            let down_after = self.settings().down_after.max(self.router.config.poll_interval * FRESH_FOR);
-            let (catalog, contacts) = (self.router.local.catalog(), lock(&self.contacts));
-            let has_changed = |node: &NodeRecord| {
-                let heard = contacts.get(&node.spec.id).map(|contact| contact.at).filter(|at| *at >= tenure.since);
-                let is_silent = now.saturating_sub(heard.unwrap_or(tenure.since)) > down_after;
-                if node.is_down { heard.is_some() && !is_silent } else { is_silent }
-            };
-            let nodes = catalog.iter().flat_map(|catalog| catalog.head.nodes.values());
-            nodes.filter(|node| has_changed(node)).map(|node| (node.spec.id, !node.is_down)).collect()
-        };
-        for (node, is_down) in changes {
-            if is_down {
-                tracing::warn!(%node, "the node has been silent for down_after; replacing its replicas");
-            } else {
-                tracing::info!(%node, "the node is back");
-            }
-            self.submit(Command::Node(NodeChange::SetDown(node, is_down))).await;
-        }
-    }
-
-    /// Reviews the catalog at once if the nodes have changed, and otherwise at intervals while it keeps changing.
-    async fn review(&self, tenure: &mut Tenure) {
-        let now = self.router.environment.now();
-        let Some(head) = self.router.local.catalog().as_ref().map(|catalog| catalog.head.clone()) else { return };
-        if head.unreviewed.is_none() && (tenure.reviewed_version == Some(head.version) || now < tenure.next_review) {
-            return;
-        }
-        let cores = lock(&self.contacts).iter().map(|(node, contact)| (*node, contact.cores)).collect();
-        let (settings, mut ages) = (self.settings(), std::mem::take(&mut tenure.ages));
-        let planned = self.router.unblock(move |local| {
-            let catalog = local.catalog().clone();
-            Ok(catalog.map(|catalog| (plan(&catalog, &settings, &cores, now, &mut ages), catalog.entries.len(), ages)))
-        });
-        let Ok(Some((plan, partitions, ages))) = planned.await else { return };
-        let (mut assignments, mut is_finished) = (plan.assignments.into_iter(), true);
-        loop {
-            let batch = take_message(self.message_bytes, || assignments.next());
-            if batch.is_empty() {
-                break;
-            }
-            is_finished &= self.submit(Command::Assign(batch)).await;
-        }
-        let reviewed = head.unreviewed.filter(|_| is_finished).map(Command::Reviewed);
-        for command in reviewed.into_iter().chain(plan.commands) {
-            is_finished &= self.submit(command).await;
-        }
-        let pause = self.config.policy_interval + REVIEW_PAUSE_PER_PARTITION * partitions as u32;
-        (tenure.ages, tenure.next_review) = (ages, now + pause);
-        tenure.reviewed_version = (is_finished && !plan.has_waiting_merges).then_some(head.version);
-    }
-
-    async fn submit(&self, command: Command) -> bool {
-        self.command(&command, self.router.config.poll_interval).await.is_ok()
     }
 }

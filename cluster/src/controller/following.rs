@@ -3,7 +3,7 @@
 use super::calls::{Changes, Message, Notes, PollReply};
 use super::greeting::different_clusters;
 use super::view::ClusterLink;
-use crate::catalog::{CATALOG, Entry, Head, NodeState};
+use crate::catalog::{CATALOG, Entry, Head};
 use crate::codec::{decode_extended, encode_extended};
 use crate::lock::lock;
 use crate::router::{Membership, Router};
@@ -24,6 +24,7 @@ impl ClusterLink {
         self.enter().await;
         let Router { node, local, environment, config, .. } = &*self.router;
         let (mut leader, mut turn, mut applied, mut departing) = (None, 0, None, BTreeSet::new());
+        let mut unstored = None;
         loop {
             let (nodes, version, sent_at) = (self.catalog_nodes(), self.view().version, environment.now());
             let target = leader.take().unwrap_or(nodes[turn % nodes.len()]);
@@ -32,7 +33,7 @@ impl ClusterLink {
             let replicas_missing = self.view().missing.len();
             let poll =
                 encode_extended(&Message::Poll { version, cores: node.cores(), replicas_missing }, self.presence());
-            let reply = node.call_within(self.call_timeout(), target, poll).await;
+            let reply = self.router.call(self.call_timeout(), target, poll).await;
             let mut pause = config.poll_interval;
             match reply.ok().and_then(|reply| decode_extended::<_, Notes>(&reply).ok()) {
                 Some((PollReply::Changes(changes), notes)) if self.is_foreign(target, &changes, notes.as_ref()) => {
@@ -50,9 +51,14 @@ impl ClusterLink {
                     }
                     let notes = notes.unwrap_or_default();
                     let has_news = self.keep_standing(&notes).await || self.view().complete_at.is_none();
-                    if let Some(head) = &changes.head {
-                        self.apply_head(head, &mut applied, &mut departing).await;
+                    if let Some(head) =
+                        changes.head.as_ref().filter(|head| self.apply_head(head, &mut applied, &mut departing))
+                    {
+                        unstored = Some(head.clone());
                     }
+                    self.store_head(&mut unstored).await;
+                    self.doubt_nodes(&changes.alive, &notes);
+                    self.view().catalog_leader = leader;
                     self.retire_silent_nodes(&mut departing, &changes.alive);
                     if !self.apply_changes(*changes, notes, sent_at) {
                         continue;
@@ -133,7 +139,7 @@ impl ClusterLink {
         {
             tracing::warn!(
                 "node {node} listens on {listen}, but the other nodes connect to it at {listed}. Unless that address is \
-                 forwarded, restart the node on {listed}. To change the address, add a node with a new id and remove this node"
+                 forwarded, restart the node on {listed}. To change the address, call set_node_address"
             );
         }
     }
@@ -146,14 +152,14 @@ impl ClusterLink {
         members.iter().copied().chain(others).collect()
     }
 
-    /// Passes changes of the nodes to this node's transport, and stores them for the next start. `departing` has the removed nodes
+    /// Passes changes of the nodes to this node's transport, and returns whether there were any. `departing` has the removed nodes
     /// that are not banned yet.
-    async fn apply_head(&self, head: &Head, applied: &mut Option<Head>, departing: &mut BTreeSet<NodeId>) {
+    fn apply_head(&self, head: &Head, applied: &mut Option<Head>, departing: &mut BTreeSet<NodeId>) -> bool {
         if applied
             .as_ref()
             .is_some_and(|old| (&old.nodes, &old.members, &old.wanted) == (&head.nodes, &head.members, &head.wanted))
         {
-            return;
+            return false;
         }
         let node = &self.router.node;
         let is_new = |id: &&NodeId| applied.as_ref().is_none_or(|old| !old.removed.contains(id));
@@ -165,21 +171,36 @@ impl ClusterLink {
         if head.removed.contains(&node.id()) {
             *lock(&self.router.membership) = Membership::Removed;
         }
-        node.set_draining(head.nodes.get(&node.id()).is_none_or(|own| own.state != NodeState::Active));
-        let seen = applied.insert(head.clone()).clone();
+        self.router.reach.set_peers(head.nodes.keys().copied().filter(|id| *id != node.id()).collect());
+        *applied = Some(head.clone());
+        true
+    }
+
+    /// Stores the addresses of the nodes for the next start. A write that fails is repeated after the next poll.
+    async fn store_head(&self, unstored: &mut Option<Head>) {
+        let Some(head) = unstored.clone() else { return };
         let store = move |local: &crate::local::Local| {
             local.write_durably(|transaction| {
-                transaction.store_seen_head(&seen);
+                transaction.store_seen_head(&head);
                 Ok(())
             })
         };
-        if let Err(error) = self.router.unblock(store).await {
-            tracing::warn!(%error, "cannot store the addresses of the nodes");
+        match self.store_durably(store).await {
+            Some(Ok(())) => *unstored = None,
+            Some(Err(error)) => tracing::debug!(%error, "cannot store the addresses of the nodes"),
+            None => {}
         }
     }
 
+    /// Checks the nodes that other nodes cannot reach, and those that have just stopped polling.
+    fn doubt_nodes(&self, alive: &[NodeId], notes: &Notes) {
+        let suspected = notes.verdicts.iter().flat_map(|verdicts| &verdicts.suspected);
+        let view = self.view();
+        self.router.reach.doubt(suspected.chain(view.alive.iter().filter(|node| !alive.contains(node))).copied());
+    }
+
     /// Returns whether the copy is complete.
-    fn apply_changes(&self, changes: Changes, notes: Notes, sent_at: Duration) -> bool {
+    fn apply_changes(&self, changes: Changes, mut notes: Notes, sent_at: Duration) -> bool {
         let Changes { head, entries, version, alive, replicas_missing } = changes;
         let (local, mut view, mut affected) = (&self.router.local, self.view(), BTreeSet::new());
         let is_complete = head.as_ref().is_none_or(|head| head.version <= version);
@@ -199,6 +220,7 @@ impl ClusterLink {
             let replaced = view.entries.insert(entry).into_iter().flatten().map(|old| old.descriptor.group);
             affected.extend(replaced.filter(|old| local.activities().is_known(*old)));
         }
+        notes.verdicts.take().into_iter().for_each(|verdicts| view.verdicts = verdicts);
         (view.version, view.alive, view.replicas_missing, view.notes) = (version, alive, replicas_missing, notes);
         if is_complete && view.complete_at.replace(sent_at).is_none() {
             // The visits before the first complete poll have seen no placement.

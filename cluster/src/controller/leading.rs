@@ -2,9 +2,8 @@
 
 use super::view::{ClusterLink, Placement};
 use super::{Controller, Visit, Work};
-use crate::catalog::{Catalog, Usage};
-use crate::partition::{Command, KEY_BYTES_MAX, Phase, Record};
-use crate::router::check_split;
+use crate::catalog::Catalog;
+use crate::partition::{Command, Phase, Record};
 use crate::steps::{Group, Step};
 use raftyard_node::requests::MemberChange;
 use raftyard_node::status::{GroupStatus, PeerStatus, RoleName};
@@ -64,18 +63,13 @@ impl Controller {
             differing.contains(&self.router.local.own).then(|| hand_over(status, &wanted, &differing)).flatten();
         let has_wanted_voters = configuration.members().len() == wanted.len()
             && configuration.voters().filter(|voter| wanted.contains(&voter.node)).count() == wanted.len();
-        let (step, has_arrived) = {
-            let mut view = cluster.view();
-            let committed = visit.committed.replace(status.commit_index).unwrap_or(status.commit_index);
-            let alive = view.alive.clone();
-            let group = Group { status, wanted: &wanted, agreeing: &alive, committed, may_share: true };
-            let step = handover.or_else(|| group.next_step(view.has_capacity_to_fill()));
-            visit.is_filling = group.has_learner_catching_up() || matches!(step, Some(Step::Add(_)));
-            if visit.is_filling {
-                view.filling.insert(status.group);
-            }
-            (step, has_wanted_voters && status.preferred_leader == wanted.first().copied())
-        };
+        let committed = visit.committed.replace(status.commit_index).unwrap_or(status.commit_index);
+        let alive = cluster.view().alive.clone();
+        // The scheduler limits the number of copies in flight.
+        let step = handover.or_else(|| {
+            Group { status, wanted: &wanted, agreeing: &alive, committed, may_share: true }.next_step(true)
+        });
+        let has_arrived = has_wanted_voters && status.preferred_leader == wanted.first().copied();
         let handle = self.router.node.group(status.group);
         let changes = match step {
             None => return if has_arrived { Work::Done } else { Work::Pending },
@@ -94,7 +88,7 @@ impl Controller {
         Work::Pending
     }
 
-    /// Starts a requested merge, or measures the partition and splits it if it is too large or too busy.
+    /// Splits the partition if it is too large or too busy, and otherwise starts a requested merge.
     async fn apply_policy(
         &self,
         cluster: &ClusterLink,
@@ -102,66 +96,25 @@ impl Controller {
         record: Arc<Record>,
         moves: Work,
     ) -> Work {
-        let (router, group, settings) = (&self.router, record.group(), cluster.settings());
+        let (router, group) = (&self.router, record.group());
         let listed = {
             let view = cluster.view();
             let entry = view.entries.get(group).filter(|entry| entry.descriptor.range == record.descriptor.range);
             entry.map(|entry| (entry.usage, entry.absorbs, Catalog::is_merging(&view.entries, entry)))
         };
         let Some((usage, absorbs, is_merging)) = listed else { return Work::Pending };
-        if let Some(source) = absorbs {
-            let source = router.local.hosted(source).map(|source| source.record);
-            let is_ready = |source: &Arc<Record>| {
-                source.phase == Phase::Serving && source.members.nodes() == record.members.nodes()
-            };
-            if let Some(source) = source
-                .filter(is_ready)
-                .filter(|_| moves == Work::Done && status.peers.iter().all(PeerStatus::is_healthy))
-            {
-                let (generation, source_generation) = (record.descriptor.generation, source.descriptor.generation);
-                let begin = Command::BeginMerge { generation, source: source.group(), source_generation };
-                let _ = router.step(group, &begin, router.config.merge_timeout).await;
-                return Work::Pending;
-            }
+        let work = cluster.measure_and_split(&record, usage, is_merging).await;
+        let Some(source) = absorbs.filter(|_| work == Work::Done) else { return work };
+        let is_ready =
+            |source: &Arc<Record>| source.phase == Phase::Serving && source.members.nodes() == record.members.nodes();
+        if let Some(source) = router.local.hosted(source).map(|source| source.record).filter(is_ready)
+            && moves == Work::Done
+            && status.peers.iter().all(PeerStatus::is_healthy)
+        {
+            let (generation, source_generation) = (record.descriptor.generation, source.descriptor.generation);
+            let begin = Command::BeginMerge { generation, source: source.group(), source_generation };
+            let _ = router.step(group, &begin, router.config.merge_timeout).await;
         }
-        // A partition that outgrows a merge is split, which cancels the merge.
-        let unchanged = if absorbs.is_some() { Work::Pending } else { Work::Done };
-        let activity = router.local.activities().get(group);
-        let is_oversized = usage.is_some_and(|usage| usage.bytes > settings.split_bytes);
-        if usage.is_some() && !activity.needs_measuring && (!is_oversized || is_merging) {
-            // An earlier leader may have reported a load that has ended since.
-            if usage.is_some_and(|usage| cluster.differ(usage, Usage { load: activity.load, ..usage })) {
-                router.local.activities().note_outdated_report(group);
-            }
-            return unchanged;
-        }
-        router.local.activities().note_measured(group);
-        let range = record.descriptor.range.clone();
-        // The empty write waits for a batch whose commands were counted, but are not visible yet.
-        let size =
-            match router.unblock(move |local| local.write(|_| Ok(())).and_then(|()| local.store.measure(&range))).await
-            {
-                Ok(size) => size,
-                Err(error) => {
-                    tracing::warn!(%group, %error, "cannot measure a partition");
-                    router.local.activities().note_outdated_report(group);
-                    return unchanged;
-                }
-            };
-        let measured = Usage { bytes: size.bytes, load: activity.load };
-        if usage.is_none_or(|usage| cluster.differ(usage, measured)) {
-            cluster.report(&record, Some(measured));
-        }
-        let is_due = (measured.bytes > settings.split_bytes || measured.load > settings.split_load)
-            && (!is_merging || activity.needs_measuring);
-        let middle = size.middle.map(|key| key.slice(..key.len().min(KEY_BYTES_MAX)));
-        let Some(key) = middle.filter(|key| is_due && check_split(&router.local, &record.descriptor, key).is_ok())
-        else {
-            return unchanged;
-        };
-        let result = cluster.split(&record.descriptor, &key).await;
-        tracing::info!(%group, bytes = measured.bytes, load = measured.load, is_done = result.is_ok(), "splitting a partition");
-        router.local.activities().note_split_attempt(group, result.is_ok());
         Work::Pending
     }
 }

@@ -46,11 +46,8 @@ impl Controller {
         let confirm = async |node: &NodeId| {
             let (message, mut backoff) = (encode(message), self.router.backoff(self.router.config.merge_timeout));
             loop {
-                let reply = self
-                    .router
-                    .node
-                    .call_within(backoff.remaining().max(Duration::from_millis(1)), *node, message.clone())
-                    .await;
+                let reply =
+                    self.router.call(backoff.remaining().max(Duration::from_millis(1)), *node, message.clone()).await;
                 if reply.is_ok_and(|reply| decode(&reply).unwrap_or(false)) && self.router.is_confirmed(*node) {
                     return true;
                 }

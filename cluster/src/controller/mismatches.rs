@@ -17,7 +17,7 @@ impl Controller {
     /// the catalog shows the result.
     pub(super) async fn report_mismatch(&self, group: GroupId, members: &Members, mismatch: Mismatch) {
         let (router, message) = (&self.router, encode(&Message::Mismatch(group, mismatch)));
-        let send = |voter: Member| router.node.call_within(router.config.poll_interval, voter.node, message.clone());
+        let send = |voter: Member| router.call(router.config.poll_interval, voter.node, message.clone());
         join_all(members.configuration.voters().filter(|voter| router.is_confirmed(voter.node)).map(send)).await;
     }
 

@@ -12,25 +12,30 @@ mod greeting;
 mod leading;
 mod merging;
 mod mismatches;
-mod planning;
+mod naming;
 mod presync;
 mod replicas;
 mod requested_merges;
 mod schedule;
+mod scheduling;
+mod splitting;
+mod survey;
 mod upgrading;
 mod verifying;
 mod view;
+mod watching;
 
 pub(crate) use calls::Message;
 pub(crate) use presync::sync_and_split;
 #[cfg(test)]
 pub(crate) use requested_merges::merge_outcome;
+pub(crate) use survey::Survey;
 pub use verifying::Verification;
 pub(crate) use view::{ClusterLink, View};
 
 use crate::environment::BoxFuture;
 use crate::router::Router;
-use futures_util::future::{FutureExt, join3};
+use futures_util::future::{FutureExt, join, join3};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use raftyard_node::GroupId;
 use raftyard_node::entries::LogIndex;
@@ -54,8 +59,6 @@ struct Visit {
     since: Duration,
     /// The commit index at the previous visit.
     committed: Option<LogIndex>,
-    /// Whether a learner is catching up, so that the group counts towards the limit on moves.
-    is_filling: bool,
     /// The number of restarts of a failed replica, and the earliest time of the next one.
     restarts: u32,
     restart_at: Duration,
@@ -82,7 +85,8 @@ impl Controller {
                 }
             };
             let groups = join3(self.visit_groups(), self.watch_failures(), self.serve_calls());
-            join3(groups, presync::sync_at_intervals(&self.router), cluster).await;
+            let timers = join(presync::sync_at_intervals(&self.router), watching::ping_doubted_nodes(&self.router));
+            join3(groups, timers, cluster).await;
         })
     }
 
@@ -99,10 +103,6 @@ impl Controller {
             {
                 timer = None;
                 schedule.retry();
-                // These groups hold up all other moves, so they do not wait for their turn.
-                if let Some(cluster) = &self.cluster {
-                    cluster.view().filling.iter().for_each(|group| schedule.note_change(*group));
-                }
                 context.waker().wake_by_ref();
             }
             let mut woken = self.router.local.activities().take_woken(context.waker());

@@ -34,7 +34,7 @@ async fn sync_members(router: &Router, parent: GroupId) {
     let Some(members) = router.local.routes().locate_group(parent) else { return };
     let timeout = router.config.merge_timeout.min(router.config.request_timeout / 2);
     let sync = |&node: &NodeId| {
-        let reply = router.node.call_within(timeout, node, encode(&Message::Sync));
+        let reply = router.call(timeout, node, encode(&Message::Sync));
         async move { (node, reply.await.is_ok()) }
     };
     let mut syncs: FuturesUnordered<_> = members.nodes.iter().map(sync).collect();

@@ -24,13 +24,17 @@ const RESTART_BACKOFF_MAX: u32 = 6;
 impl Controller {
     /// Takes the next step for one group.
     pub(super) async fn visit(&self, group: GroupId, visit: &mut Visit) -> Work {
-        visit.is_filling = false;
         let work = self.take_step(group, visit).await;
-        if let Some(cluster) = self.cluster.as_ref().filter(|_| !visit.is_filling) {
-            cluster.view().filling.remove(&group);
-        }
         // A replica that fails again soon after its restart must keep its backoff.
         let may_fail_again = visit.restarts > 0 && self.router.environment.now() < visit.restart_at;
+        if let Some(cluster) = &self.cluster {
+            let keeps_failing =
+                may_fail_again && visit.restarts > 1 && self.waited(visit) >= cluster.settings().down_after;
+            let mut view = cluster.view();
+            // A restart takes a moment, during which the replica stays broken.
+            let is_broken = keeps_failing || view.broken.contains(&group) && view.missing.contains(&group);
+            _ = if is_broken { view.broken.insert(group) } else { view.broken.remove(&group) };
+        }
         if may_fail_again { Work::Pending } else { work }
     }
 

@@ -45,6 +45,11 @@ pub(crate) fn merge_outcome(
     match (view.entries.get(right.group), target.map(|target| &target.descriptor)) {
         (None, None) => Some(Ok(merged)),
         (None, Some(target)) if *target == merged || target.generation > merged.generation => Some(Ok(target.clone())),
+        (Some(source), Some(target)) if (&target.range, &source.descriptor.range) == (&left.range, &right.range) => {
+            let details =
+                "the cluster has given up the merge, although its last attempt may still complete; check the status";
+            view.entries.is_complete().then(|| Err(Problem::new(Cause::TimedOut, details).into_unknown().into()))
+        }
         // A split has cancelled the merge, unless the partition that took the source's keys is not listed yet.
         _ => view.entries.is_complete().then_some(cancelled),
     }

@@ -23,6 +23,7 @@ impl ClusterLink {
     /// Returns `None` on a node that imitates the previous release.
     pub(super) fn presence(&self) -> Option<Presence> {
         let has_read = self.view().complete_at.is_some();
+        let vitals = self.vitals();
         (self.supported.format >= CHARTER_FORMAT).then(|| Presence {
             identity: self.router.local.identity(),
             release: env!("CARGO_PKG_VERSION").to_owned(),
@@ -30,6 +31,7 @@ impl ClusterLink {
             promised: lock(&self.standing).promised,
             settings: self.config.shared(),
             has_read,
+            vitals,
         })
     }
 
@@ -75,9 +77,10 @@ impl ClusterLink {
             }
             store_standing(local, &new)
         };
-        match self.router.unblock(store).await {
-            Ok(()) => *lock(&self.standing) = standing,
-            Err(error) => self.warn_once(&format!("cannot store the cluster's identity and versions: {error}")),
+        match self.store_durably(store).await {
+            Some(Ok(())) => *lock(&self.standing) = standing,
+            Some(Err(error)) => self.warn_once(&format!("cannot store the cluster's identity and versions: {error}")),
+            None => {}
         }
         lock(&self.standing).promised != stored.promised
     }

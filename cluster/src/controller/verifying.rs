@@ -157,7 +157,7 @@ impl ClusterLink {
                 destination.iter().flat_map(|to| to.leader.iter().chain(&*to.nodes)).copied().collect();
             for node in nodes.into_iter().filter(|node| router.is_confirmed(*node)) {
                 // The leader may need one timeout for its work, and another one to record the result.
-                let reply = router.node.call_within(timeout * 2, node, encode(message)).await;
+                let reply = router.call(timeout * 2, node, encode(message)).await;
                 if let Some(result) =
                     reply.ok().and_then(|reply| decode::<Option<Result<T, Rejection>>>(&reply).ok()?)
                 {

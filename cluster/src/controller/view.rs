@@ -4,36 +4,40 @@ use super::calls::Notes;
 use super::coordinator::Contacts;
 use super::founding::Founding;
 use super::presync::sync_and_split;
+use super::scheduling::Conclusions;
+use super::watching::Observations;
 use crate::addresses::Addresses;
 use crate::catalog::{Amendment, CATALOG, CHARTER_FORMAT, Charter, Command, Entry, Head, Report, Usage, Versions};
 use crate::codec::encode;
 use crate::config::{ClusterConfig, FRESH_FOR};
 use crate::error::{OperationError, Rejection, RequestError};
-use crate::local::Standing;
+use crate::local::{Local, Standing};
 use crate::lock::lock;
 use crate::partition::{Members, Record};
 use crate::problem::Problem;
 use crate::range::Descriptor;
 use crate::range_map::{RangeMap, Versioned};
 use crate::router::{Membership, OUT_OF_CONTACT, Payload, Router, decode_reply, uncertain};
+use crate::scheduler::Overview;
 use crate::settings::SharedSettings;
-use crate::startup::PreparedCluster;
+use crate::startup::{PreparedCluster, key_bytes_max};
+use crate::vitals::Verdicts;
 use bytes::Bytes;
+use futures_lite::FutureExt;
 use raftyard_node::errors::Cause;
 use raftyard_node::label::Label;
 use raftyard_node::{GroupId, NodeId, ReplicaId};
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::net::SocketAddr;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 /// The number of poll intervals after which a follower reports what its leader has not.
 const FOLLOWERS_REPORT_AFTER: u32 = 2;
 /// A node collects reports for the poll interval divided by this number before it sends them.
 const REPORT_DELAY_DIVISOR: u32 = 25;
-/// Maximum number of groups for which a node fills new replicas at a time.
-const FILLS_MAX: usize = 8;
 /// The number of group ids that a node reserves at a time, so that most splits do not wait for the catalog.
 const IDS_PER_ALLOCATION: u32 = 64;
 
@@ -43,6 +47,8 @@ pub(crate) struct ClusterLink {
     pub(crate) config: ClusterConfig,
     /// The size at which a list of entries is continued in another message.
     pub(crate) message_bytes: usize,
+    /// Maximum length of a split key. The four bounds of a merge must fit into one entry of the catalog's log.
+    pub(crate) key_bytes_max: usize,
     pub(crate) addresses: Arc<Addresses>,
     pub(super) label: Label,
     pub(super) supported: Versions,
@@ -55,6 +61,14 @@ pub(crate) struct ClusterLink {
     pub(super) unchecked_listen: Mutex<Option<SocketAddr>>,
     view: Mutex<View>,
     pub(super) contacts: Mutex<Contacts>,
+    /// When each node that has not read the catalog yet has last polled this node.
+    pub(super) newcomers: Mutex<BTreeMap<NodeId, Duration>>,
+    pub(super) observations: Mutex<Observations>,
+    /// The state of the failure detection and of the scheduler, while this node leads the catalog.
+    pub(super) conclusions: Mutex<Option<Arc<Conclusions>>>,
+    pub(super) overview: Mutex<Option<Overview>>,
+    /// It is alive while [`store_durably`](ClusterLink::store_durably) has a write in flight.
+    storing: Mutex<Weak<()>>,
     reports: Mutex<BTreeMap<GroupId, Report>>,
     has_reports: (flume::Sender<()>, flume::Receiver<()>),
     ids: Mutex<Range<u64>>,
@@ -81,8 +95,11 @@ pub(crate) struct View {
     pub(super) differing_settings: u32,
     /// The groups whose replica on this node has failed, and those that have a voter here whose replica or data is absent.
     pub(super) missing: BTreeSet<GroupId>,
-    /// The groups led by this node in which a learner is catching up.
-    pub(super) filling: BTreeSet<GroupId>,
+    /// The groups whose replica on this node has kept failing for `down_after`.
+    pub(super) broken: BTreeSet<GroupId>,
+    /// The node that has served the last poll, and the last verdicts of any leader.
+    pub(super) catalog_leader: Option<NodeId>,
+    pub(super) verdicts: Verdicts,
 }
 
 /// What the catalog says about a group.
@@ -125,10 +142,6 @@ impl View {
             None => known.members.possible_leaders().contains(&sender),
         })
     }
-
-    pub(super) fn has_capacity_to_fill(&self) -> bool {
-        self.filling.len() < FILLS_MAX
-    }
 }
 
 impl ClusterLink {
@@ -139,6 +152,8 @@ impl ClusterLink {
             // The list is no longer needed, and may be long.
             config.initial_splits = Vec::new();
         }
+        local.monitor.start(Arc::clone(&router.environment), config.slow_after);
+        router.reach.set_peers(addresses.nodes().into_iter().filter(|node| *node != local.own).collect());
         if supported.format >= CHARTER_FORMAT {
             router.expect_charter();
         }
@@ -149,6 +164,7 @@ impl ClusterLink {
             router,
             config,
             message_bytes: (setup.entry_bytes_max / 4).min(256 << 10),
+            key_bytes_max: key_bytes_max(setup.entry_bytes_max),
             addresses,
             label: setup.label,
             supported,
@@ -158,6 +174,11 @@ impl ClusterLink {
             unchecked_listen: Mutex::default(),
             view: Mutex::new(View { head, ..View::default() }),
             contacts: Mutex::default(),
+            newcomers: Mutex::default(),
+            observations: Mutex::default(),
+            conclusions: Mutex::default(),
+            overview: Mutex::default(),
+            storing: Mutex::default(),
             reports: Mutex::default(),
             has_reports: flume::bounded(1),
             ids: Mutex::default(),
@@ -227,10 +248,33 @@ impl ClusterLink {
     pub(crate) async fn amend(&self, amendment: Amendment) -> Result<(), OperationError> {
         // Without a charter, an earlier release might receive the command.
         self.router.local.charter().ok_or(Rejection::UpgradeIncomplete)?;
+        self.command_and_wait(&Command::Amend(Box::new(amendment))).await
+    }
+
+    pub(super) async fn command_and_wait(&self, command: &Command) -> Result<(), OperationError> {
         let timeout = self.router.config.request_timeout;
-        let version = self.command(&Command::Amend(Box::new(amendment)), timeout).await?;
+        let version = self.command(command, timeout).await?;
         self.wait_for(timeout, |view| (view.version >= version).then_some(())).await;
         Ok(())
+    }
+
+    /// Runs a write of the polling loop, but does not wait long for it. A node whose store hangs must keep polling, so that it can report
+    /// that. Returns `None` if the caller should try again later. These writes run one at a time, so an old one cannot overtake a new one.
+    pub(super) async fn store_durably(
+        &self,
+        write: impl FnOnce(&Local) -> io::Result<()> + Send + 'static,
+    ) -> Option<io::Result<()>> {
+        let in_flight = Arc::new(());
+        {
+            let mut storing = lock(&self.storing);
+            *storing = (storing.strong_count() == 0).then(|| Arc::downgrade(&in_flight))?;
+        }
+        let written = async { Some(self.router.unblock(move |local| (write(local), in_flight).0).await) };
+        let timeout = async {
+            self.router.environment.sleep(self.call_timeout()).await;
+            None
+        };
+        written.or(timeout).await
     }
 
     /// Calls `read` with a copy that includes every change that the catalog has completed before this call.
@@ -268,6 +312,9 @@ impl ClusterLink {
         parent: &Descriptor,
         key: &Bytes,
     ) -> Result<(Descriptor, Descriptor), OperationError> {
+        if key.len() > self.key_bytes_max {
+            return Err(Rejection::KeyTooLong(self.key_bytes_max).into());
+        }
         let reserved = lock(&self.ids).next();
         let child = match reserved {
             Some(id) => id,
@@ -332,18 +379,34 @@ impl ClusterLink {
                 if batch.is_empty() {
                     break;
                 }
-                if self
-                    .command(&Command::Report(batch.clone()), self.router.config.poll_interval * FRESH_FOR)
-                    .await
-                    .is_err()
-                {
-                    for report in batch {
-                        lock(&self.reports)
+                self.send_report_batch(batch).await;
+            }
+        }
+    }
+
+    /// A report that can never fit into the catalog's log is dropped, so that it does not hold up the others.
+    async fn send_report_batch(&self, batch: Vec<Report>) {
+        let (interval, mut batches) = (self.router.config.poll_interval, vec![batch]);
+        while let Some(mut batch) = batches.pop() {
+            match self.command(&Command::Report(batch.clone()), interval * FRESH_FOR).await {
+                Ok(_) => {}
+                Err(OperationError::Request(error)) if error.root_cause() == Cause::TooLarge && batch.len() > 1 => {
+                    batches.extend([batch.split_off(batch.len() / 2), batch]);
+                }
+                Err(OperationError::Request(error)) if error.root_cause() == Cause::TooLarge => {
+                    self.warn_once(&format!(
+                        "cannot report a partition with long keys; raise entry_bytes_max: {error}"
+                    ));
+                }
+                Err(_) => {
+                    for report in batch.into_iter().chain(batches.drain(..).flatten()) {
+                        let mut reports = lock(&self.reports);
+                        reports
                             .entry(report.descriptor.group)
                             .and_modify(|newer| newer.inherit_usage(&report))
                             .or_insert(report);
                     }
-                    self.router.environment.sleep(self.router.config.poll_interval).await;
+                    self.router.environment.sleep(interval).await;
                 }
             }
         }

@@ -28,6 +28,8 @@ pub(crate) struct Activity {
     requests: u64,
     /// The size of the commands since the last measurement.
     written: u64,
+    /// Whether the current window has had a command.
+    is_written: bool,
 }
 
 /// The number and the size of some requests to one group.
@@ -43,6 +45,9 @@ pub(crate) struct Activities {
     busy: BTreeSet<GroupId>,
     /// The requests that have not been added to their groups yet. Adding many at once causes fewer cache misses.
     uncounted: Vec<Load>,
+    /// The groups that the current sweep has not measured yet, and the fraction of a group that is due.
+    unswept: Vec<GroupId>,
+    sweep_due: f64,
     woken: BTreeSet<GroupId>,
     controller: Option<Waker>,
     /// One channel for each group whose election a request awaits. Nothing is sent: dropping a sender wakes all receivers.
@@ -97,14 +102,29 @@ impl Activities {
             let Some(activity) = self.groups.get_mut(&group) else { continue };
             let (requests, before) = (std::mem::take(&mut activity.requests), activity.load);
             activity.load = (requests as f64 / length.as_secs_f64()) as u64;
-            let has_grown = activity.written >= bytes_step || activity.written > 0 && requests == 0;
-            activity.needs_measuring |= has_grown || activity.load.max(before) >= load_step;
+            let has_changed =
+                (activity.written >= bytes_step) | (!std::mem::take(&mut activity.is_written) && activity.written > 0);
+            activity.needs_measuring |= has_changed || activity.load.max(before) >= load_step;
             activity.needs_measuring |= std::mem::take(&mut activity.is_report_outdated);
             if requests > 0 {
                 self.busy.insert(group);
             }
             if activity.needs_measuring && activity.leads {
                 self.wake(group);
+            }
+        }
+    }
+
+    /// Has this share of the groups measured. Data can expire without a command, and a small command can delete much of it.
+    pub(crate) fn sweep(&mut self, share: f64) {
+        self.sweep_due += share * self.groups.len() as f64;
+        while self.sweep_due >= 1.0 {
+            self.sweep_due -= 1.0;
+            if self.unswept.is_empty() {
+                self.unswept = self.groups().collect();
+            }
+            if let Some(group) = self.unswept.pop().filter(|group| self.get(*group).leads) {
+                self.note_outdated_report(group);
             }
         }
     }
@@ -152,6 +172,7 @@ impl Activities {
                 self.busy.insert(group);
             }
             (activity.requests, activity.written) = (activity.requests + requests, activity.written + bytes);
+            activity.is_written |= bytes > 0;
         }
     }
 

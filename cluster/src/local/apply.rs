@@ -1,6 +1,7 @@
 //! Applies committed commands to partitions and to the catalog.
 
 use super::activity::Load;
+use super::monitor::Work;
 use super::{Hosted, Local, Transaction, invalid_request, no_record};
 use crate::catalog::{self, CATALOG};
 use crate::codec::{decode, encode, is_stray};
@@ -29,7 +30,8 @@ pub(super) fn apply(local: &Local, batch: &mut [GroupBatch<'_>]) -> io::Result<(
             && part.commands().all(|command| Command::is_write(command.data))
             && part.membership().is_none()
     });
-    let mut transaction = if has_only_writes { Transaction::begin_writes(local) } else { Transaction::begin(local) }?;
+    let mut transaction =
+        if has_only_writes { Transaction::begin_writes(local) } else { Transaction::begin(local, Work::Transaction) }?;
     let mut loads = Vec::with_capacity(batch.len());
     if has_only_writes {
         // No part can change another part's record, so one visit to the table is enough.
@@ -205,6 +207,7 @@ impl Applying<'_, '_> {
         if !record.is_serving() || !range.contains(key) && !planted(Bug::WriteRangeNotChecked) {
             return Ok(Reply::Elsewhere(Arc::clone(record)));
         }
+        self.transaction.local.sampler.note_request(record.group(), key);
         Ok(match verdict {
             Verdict::New => Reply::Response(self.transaction.batch()?.apply(Request::of(
                 key,

@@ -10,9 +10,11 @@ mod apply;
 mod children;
 mod deltas;
 mod exports;
+mod monitor;
 mod positions;
 mod reads;
 mod records;
+mod samples;
 mod snapshots;
 mod standing;
 mod table;
@@ -21,6 +23,7 @@ mod transaction;
 pub(crate) use activity::Activities;
 pub(crate) use records::{Loaded, load as load_records};
 pub use records::{StoredPartition, has_stored_identity, stored_catalog_members, stored_partitions};
+pub(crate) use samples::Samples;
 pub(crate) use standing::Standing;
 pub(crate) use table::{Hosted, Table};
 pub(crate) use transaction::Transaction;
@@ -36,16 +39,18 @@ use crate::routes::Routes;
 use crate::store::PartitionStore;
 use bytes::Bytes;
 use exports::Exports;
+use monitor::{Monitor, Work};
 use raftyard_node::entries::{LogIndex, LogPosition};
 use raftyard_node::machine::Checksum;
 use raftyard_node::service::{Affiliation, ConcurrentReads, Credentials};
 use raftyard_node::store::{GroupBatch, Offer, Snapshot, Store};
 use raftyard_node::{Configuration, GroupId, NodeId};
 use raftyard_raft::Entry;
+use samples::Sampler;
 use snapshots::Reservations;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use transaction::Writer;
 
@@ -70,7 +75,11 @@ pub(crate) struct Local {
     pub(crate) exports: Exports,
     /// Whether the charter shows a restore in progress. Every request checks this.
     is_restoring: AtomicBool,
-    /// The error of an fsync that has failed.
+    pub(crate) monitor: Monitor,
+    pub(crate) sampler: Sampler,
+    /// The number of fsyncs that have started. They run one at a time.
+    syncs_started: AtomicU64,
+    /// The error of an fsync that has failed. It is locked during each fsync.
     sync_failure: Mutex<Option<String>>,
     /// Whether a write has completed since the last fsync started.
     has_unsynced: AtomicBool,
@@ -139,6 +148,9 @@ impl Local {
             affiliation: OnceLock::new(),
             exports: Exports::default(),
             is_restoring: AtomicBool::new(loaded.standing.charter.as_deref().is_some_and(Charter::is_restoring)),
+            monitor: Monitor::default(),
+            sampler: Sampler::default(),
+            syncs_started: AtomicU64::new(0),
             sync_failure: Mutex::default(),
             has_unsynced: AtomicBool::new(false),
             this: Weak::clone(this),
@@ -213,10 +225,20 @@ impl Local {
 
     /// Runs `change` as one atomic write.
     pub(crate) fn write<T>(&self, change: impl FnOnce(&mut Transaction<'_>) -> io::Result<T>) -> io::Result<T> {
-        let mut transaction = Transaction::begin(self)?;
-        let result = change(&mut transaction)?;
-        transaction.end()?;
-        Ok(result)
+        let write = || {
+            let mut transaction = Transaction::begin(self, Work::Transaction)?;
+            let result = change(&mut transaction)?;
+            transaction.end().map(|()| result)
+        };
+        write().inspect_err(|error| self.monitor.note_error(error))
+    }
+
+    /// Writes a record that the store already has, to find out whether the store accepts writes again.
+    pub(crate) fn probe(&self) -> io::Result<()> {
+        self.write(|transaction| {
+            transaction.rewrite_owner();
+            Ok(())
+        })
     }
 
     /// Makes a durable write before the node starts. The next transaction reads the records again, because it runs when the node has
@@ -278,7 +300,7 @@ impl Store for Local {
     }
 
     fn apply(&self, batch: &mut [GroupBatch<'_>]) -> io::Result<()> {
-        apply::apply(self, batch)
+        apply::apply(self, batch).inspect_err(|error| self.monitor.note_error(error))
     }
 
     fn accepts_concurrent_batches(&self) -> bool {
@@ -286,16 +308,22 @@ impl Store for Local {
     }
 
     fn sync(&self) -> io::Result<()> {
+        let started_before = self.syncs_started.load(Ordering::SeqCst);
         // The controller syncs too, and after a failure no later fsync can be trusted.
         let mut failure = lock(&self.sync_failure);
-        self.has_unsynced.store(false, Ordering::SeqCst);
         if let Some(error) = &*failure {
+            self.monitor.note_failed_sync(error);
             return Err(io::Error::other(format!("an fsync of the store has failed, so restart the node: {error}")));
+        } else if self.syncs_started.load(Ordering::SeqCst) > started_before {
+            // An fsync has started after this call, and has succeeded. All callers that waited for the same lock share it.
+            return Ok(());
         }
+        self.syncs_started.fetch_add(1, Ordering::SeqCst);
+        self.has_unsynced.store(false, Ordering::SeqCst);
         *failure = Some("the store panicked".to_owned());
-        let result = self.store.sync();
+        let (_timer, result) = (self.monitor.time(Work::Sync), self.store.sync());
         *failure = result.as_ref().err().map(io::Error::to_string);
-        result
+        result.inspect_err(|error| self.monitor.note_failed_sync(error))
     }
 
     fn read(&self, group: GroupId, query: &Bytes) -> io::Result<Bytes> {
@@ -338,6 +366,7 @@ impl Store for Local {
     fn on_leader_change(&self, group: GroupId, leader: Option<NodeId>) {
         self.routes().set_leader(group, leader);
         self.activities().note_leader(group, leader.is_some(), leader == Some(self.own));
+        self.sampler.restart(group, false);
         if group != CATALOG {
             self.store.on_event(&PartitionEvent::LeaderChanged { partition: group, leader });
         }

@@ -47,6 +47,7 @@ pub(super) fn read(local: &Local, group: GroupId, query: &[u8]) -> io::Result<Re
                 return Ok(Reply::Rejected(Rejection::Conflict(group)));
             }
             local.activities().count([(group, 1, 0)]);
+            local.sampler.note_request(group, key);
             let request = Request::of(key, data, &record.descriptor, hosted.position);
             let result = local.catch_panic(|local| local.store.read(request));
             if !local.table().still_serves(&record.descriptor) && !planted(Bug::ReadNotRevalidated) {

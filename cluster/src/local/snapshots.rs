@@ -68,7 +68,7 @@ pub(super) fn offer(local: &Arc<Local>, group: GroupId, header: &[u8]) -> io::Re
     reservations.ranges.insert(number, (group, range.clone()));
     drop(reservations);
     sink.reservation = Some(number);
-    let data = local.store.restore(range)?;
+    let data = local.monitor.watch_snapshot(local.store.restore(range))?;
     sink.partition = Some((record, data));
     Ok(Offer::Accept(Box::new(sink)))
 }
@@ -160,7 +160,7 @@ impl StoreSink for Sink {
             self.prefix.extend_from_slice(taken);
         }
         match &mut self.partition {
-            Some((_, data)) if !chunk.is_empty() => data.write(chunk),
+            Some((_, data)) if !chunk.is_empty() => self.local.monitor.watch_snapshot(data.write(chunk)),
             _ => Ok(()),
         }
     }
@@ -227,7 +227,10 @@ fn install(
     transaction.notify(PartitionEvent::Replaced { partition: record.descriptor.clone(), position: base.position });
     transaction.put(Hosted { record: Arc::new(record), position: base.position, is_detached: false });
     transaction.local.activities().note_opened(group, true);
-    transaction.commit_with(|records| data.finish(&replaced, records))
+    let monitor = &transaction.local.monitor;
+    transaction.commit_with(|records| monitor.watch_snapshot(data.finish(&replaced, records)))?;
+    monitor.note_installed_snapshot();
+    Ok(())
 }
 
 /// Extends `range` to the end of a range that overlaps it or follows it.

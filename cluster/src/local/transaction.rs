@@ -5,6 +5,7 @@
 
 use super::annex::{Annex, Changes};
 use super::deltas::Deltas;
+use super::monitor::{Timer, Work};
 use super::positions::{self, Change};
 use super::records::{self, Key};
 use super::{Hosted, Local, Standing, Table};
@@ -87,23 +88,24 @@ pub(crate) struct Transaction<'a> {
     records: Changes,
     /// The events that follow the next commit.
     events: Vec<PartitionEvent>,
-    has_ended: bool,
+    timer: Timer<'a>,
     /// This field is last, so that an unfinished batch is dropped before the next transaction starts.
     access: Access<'a>,
 }
 
 impl Drop for Transaction<'_> {
     fn drop(&mut self) {
-        if !self.has_ended {
+        if self.timer.would_fail {
             self.local.writer.invalidate();
         }
     }
 }
 
 impl<'a> Transaction<'a> {
-    pub(super) fn begin(local: &'a Local) -> io::Result<Transaction<'a>> {
+    pub(super) fn begin(local: &'a Local, work: Work) -> io::Result<Transaction<'a>> {
         let writer = &local.writer;
         let guard = writer.gate.write().unwrap_or_else(PoisonError::into_inner);
+        let timer = local.monitor.time(work);
         if writer.is_dirty.load(Ordering::Relaxed) {
             let loaded = records::load(local.store.records()?)?;
             *lock(&writer.annexes) = loaded.annexes;
@@ -119,7 +121,7 @@ impl<'a> Transaction<'a> {
             writer.is_dirty.store(false, Ordering::Relaxed);
             events.iter().for_each(|event| local.store.on_event(event));
         }
-        Ok(Transaction::with_access(local, Access::Exclusive { _guard: guard }))
+        Ok(Transaction::with_access(local, Access::Exclusive { _guard: guard }, timer))
     }
 
     /// Begins a transaction that only applies the application's commands.
@@ -128,20 +130,24 @@ impl<'a> Transaction<'a> {
         if writer.accepts_concurrent_batches {
             let guard = writer.gate.read().unwrap_or_else(PoisonError::into_inner);
             if !writer.is_dirty.load(Ordering::Relaxed) && !writer.is_store_new() && !writer.is_checkpoint_due() {
-                return Ok(Transaction::with_access(local, Access::Concurrent { _guard: guard }));
+                return Ok(Transaction::with_access(
+                    local,
+                    Access::Concurrent { _guard: guard },
+                    local.monitor.time(Work::Batch),
+                ));
             }
         }
-        Transaction::begin(local)
+        Transaction::begin(local, Work::Batch)
     }
 
-    fn with_access(local: &'a Local, access: Access<'a>) -> Transaction<'a> {
+    fn with_access(local: &'a Local, access: Access<'a>, timer: Timer<'a>) -> Transaction<'a> {
         let (batch, partitions, positions, records, events) = Default::default();
-        Transaction { local, batch, partitions, positions, records, events, has_ended: false, access }
+        Transaction { local, batch, partitions, positions, records, events, timer, access }
     }
 
     pub(super) fn end(mut self) -> io::Result<()> {
         self.commit()?;
-        self.has_ended = true;
+        self.timer.would_fail = false;
         Ok(())
     }
 
@@ -170,6 +176,7 @@ impl<'a> Transaction<'a> {
         let written = write(&records.map(|(key, value)| RecordChange { key: encode(&key), value }).collect::<Vec<_>>());
         self.local.has_unsynced.store(true, Ordering::SeqCst);
         written?;
+        self.local.monitor.note_write();
         let (mut table, mut changed) = (self.local.table(), Vec::new());
         for (group, position) in self.positions.drain(..) {
             position.into_iter().for_each(|position| table.set_position(group, position));
@@ -359,6 +366,12 @@ impl<'a> Transaction<'a> {
         let entries =
             changed.into_iter().map(|group| (Key::CatalogEntry(group), catalog.entries.get(group).map(encode)));
         self.records.extend(entries);
+    }
+
+    pub(super) fn rewrite_owner(&mut self) {
+        if !self.is_store_new() {
+            self.records.insert(Key::Owner, Some(encode(&self.local.own)));
+        }
     }
 
     pub(crate) fn store_recovery(&mut self, plan_checksum: u32) {

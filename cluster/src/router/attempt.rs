@@ -8,6 +8,7 @@ use raftyard_node::errors::{
     Cause, ForwardError, NoReply, NotHandled, NotProposed, ProposeError, ReadError, Unavailable,
 };
 use raftyard_node::{GroupId, NodeId, ReadMode};
+use serde::{Deserialize, Serialize};
 
 /// What an attempt sends.
 pub(crate) enum Payload {
@@ -22,6 +23,7 @@ pub(super) struct Miss {
     pub(super) leader: Option<NodeId>,
 }
 
+#[derive(Serialize, Deserialize)]
 pub(super) enum MissKind {
     Temporary,
     Permanent,
@@ -71,7 +73,16 @@ impl Router {
         sent.map_ok(|answer| answer.response).map_err(|error| self.read_missed(error))
     }
 
+    fn doubt_target<E>(&self, error: &ForwardError<E>) {
+        if let ForwardError::NotHandled(NotHandled::Unreachable(node))
+        | ForwardError::NoReply(NoReply::TimedOut(node) | NoReply::ConnectionLost(node)) = error
+        {
+            self.reach.doubt([*node]);
+        }
+    }
+
     fn proposal_missed(&self, error: ForwardError<ProposeError>) -> Miss {
+        self.doubt_target(&error);
         let kind = match error {
             ForwardError::NoReply(NoReply::TooLarge { .. }) => MissKind::ResponseTooLarge,
             ForwardError::NoReply(_) | ForwardError::Failed { error: ProposeError::Unknown(_), .. } => {
@@ -92,6 +103,7 @@ impl Router {
     }
 
     fn read_missed(&self, error: ForwardError<ReadError>) -> Miss {
+        self.doubt_target(&error);
         let is_permanent = match error {
             ForwardError::NotHandled(reason) => is_permanent(reason),
             ForwardError::NoReply(reason) => matches!(reason, NoReply::TooLarge { .. } | NoReply::Stopped),

@@ -3,11 +3,14 @@
 mod attempt;
 mod clients;
 mod once;
+mod reach;
+mod relay;
 mod requests;
 mod restructuring;
 mod retries;
 
 pub(crate) use attempt::{Payload, unavailable_problem};
+pub(crate) use relay::Envelope;
 pub(crate) use restructuring::{check_merge, check_split, uncertain};
 
 use crate::catalog::Charter;
@@ -23,6 +26,7 @@ use bytes::Bytes;
 use clients::Clients;
 use raftyard_node::errors::Cause;
 use raftyard_node::{Node, NodeId};
+use reach::Reach;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeSet;
 use std::io;
@@ -46,6 +50,7 @@ pub(crate) struct Router {
     /// The nodes that are known to belong to this node's cluster. The set matters only until the cluster has an identity.
     confirmed: Mutex<BTreeSet<NodeId>>,
     clients: Clients,
+    pub(crate) reach: Reach,
 }
 
 /// What this node knows about its own part in a cluster.
@@ -75,8 +80,19 @@ impl Router {
         let clients = Clients::new(nonce);
         local.exports.start_ids_after(nonce);
         let (refresh, membership, charter_expected_until) = (flume::bounded(1), Mutex::default(), Mutex::default());
-        let confirmed = Mutex::default();
-        Router { node, local, environment, config, refresh, membership, charter_expected_until, confirmed, clients }
+        let (confirmed, reach) = Default::default();
+        Router {
+            node,
+            local,
+            environment,
+            config,
+            refresh,
+            membership,
+            charter_expected_until,
+            confirmed,
+            clients,
+            reach,
+        }
     }
 
     /// Whether requests may be sent to a voter. An initial node is a voter even if it has never started, so it may run a foreign store

@@ -126,7 +126,7 @@ impl Attempts<'_> {
             }
             let destination = locate(&router.local.routes());
             let chosen = destination.and_then(|to| Some((to.group, to.leader, self.choose_node(&to)?)));
-            let Some((group, hint, node)) = chosen else {
+            let Some((group, hint, (node, peer))) = chosen else {
                 self.pause(Problem::new(
                     Cause::PartitionChanging,
                     "this node does not know the partition or its nodes yet",
@@ -136,7 +136,16 @@ impl Attempts<'_> {
             };
             // An election may end during the attempt. A first attempt almost always finds its leader, so it saves this lock.
             let election = (self.turn > 0).then(|| router.local.activities().watch_election(group)).flatten();
-            let result = router.attempt(group, node, payload(node)).await;
+            let (node, result) = match peer {
+                None => (node, router.attempt(group, node, payload(node)).await),
+                Some(peer) => {
+                    let (node, result) = Box::pin(router.attempt_through(peer, group, node, payload(node))).await;
+                    if result.is_ok() {
+                        router.local.routes().set_leader(group, Some(node));
+                    }
+                    (node, result)
+                }
+            };
             return Ok(Attempted { group, hint, node, election, result });
         }
     }
@@ -196,18 +205,26 @@ impl Attempts<'_> {
         }
     }
 
-    fn choose_node(&self, to: &Destination) -> Option<NodeId> {
-        let own = to.nodes.iter().position(|node| *node == self.router.node.id());
-        if own.is_some()
-            && !self.needs_leader
-            && self.turn == 0
-            && self.router.local.activities().get(to.group).has_data
-        {
-            return Some(self.router.node.id());
+    /// Returns the node to try. If that node is unreachable, also returns the peer through which the attempt goes.
+    fn choose_node(&self, to: &Destination) -> Option<(NodeId, Option<NodeId>)> {
+        let (router, own) = (self.router, to.nodes.iter().position(|node| *node == self.router.local.own));
+        if own.is_some() && !self.needs_leader && self.turn == 0 && router.local.activities().get(to.group).has_data {
+            return Some((router.local.own, None));
         }
-        let first = own.unwrap_or(0);
-        let in_turn = to.nodes.iter().copied().cycle().skip((first + self.turn) % to.nodes.len().max(1));
-        to.leader.into_iter().chain(in_turn.take(to.nodes.len())).find(|node| self.router.is_confirmed(*node))
+        let in_turn = to.nodes.iter().copied().cycle().skip((own.unwrap_or(0) + self.turn) % to.nodes.len().max(1));
+        let voters = in_turn.take(to.nodes.len()).filter(|node| router.is_confirmed(*node));
+        let reachable = voters.clone().filter(|node| !router.reach.is_unreachable(*node));
+        let leader = to.leader.filter(|leader| router.is_confirmed(*leader));
+        let node = leader.or(reachable.clone().next()).or(voters.clone().next())?;
+        if !router.reach.is_unreachable(node) {
+            Some((node, None))
+        } else if router.may_relay() {
+            // Another voter knows whether the leader has changed.
+            let voter = reachable.clone().find(|voter| *voter != router.local.own);
+            Some((node, voter.or_else(|| router.reach.choose_peer(node))))
+        } else {
+            Some((reachable.clone().next().unwrap_or(node), None))
+        }
     }
 
     /// Waits before the next attempt, or fails with `problem` if the time is up. A problem without a suggested delay may come from an

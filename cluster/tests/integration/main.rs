@@ -4,6 +4,7 @@
 mod applying;
 mod backups;
 mod creation;
+mod faulty;
 mod identity;
 mod nodes;
 mod observed;
@@ -11,12 +12,14 @@ mod operations;
 mod partitioned_node;
 mod reads;
 mod recovery;
+mod repair;
 mod replicas;
 mod sessions;
 mod settings;
 mod slow_stores;
 mod upgrades;
 mod verification;
+mod workloads;
 
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{Cluster, ClusterConfig, ClusterId, ClusterStatus, Descriptor, NodeSpec};

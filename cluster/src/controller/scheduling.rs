@@ -1,0 +1,133 @@
+//! Runs the failure detection and the scheduler while this node leads the catalog. They run concurrently, so a long round of the
+//! scheduler does not delay the detection of a failure.
+
+use super::view::{ClusterLink, take_message};
+use crate::catalog::{CATALOG, Charter, Command, Head, NodeChange};
+use crate::config::FRESH_FOR;
+use crate::health::{Evidence, Judge, Judgement, Poll};
+use crate::lock::lock;
+use crate::scheduler::{Facts, Plan, Policy, Scheduler};
+use futures_util::future::{join, join_all};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// What the catalog's leader has last concluded.
+#[derive(Debug)]
+pub(super) struct Conclusions {
+    /// When this period of leadership has started.
+    since: Duration,
+    /// The catalog's head and charter on which the judgement is based.
+    head: Head,
+    charter: Option<Charter>,
+    pub(super) judgement: Judgement,
+}
+
+impl ClusterLink {
+    pub(super) async fn lead_catalog(&self) {
+        join(self.detect_failures(), self.schedule()).await;
+    }
+
+    fn leads_catalog(&self) -> bool {
+        self.router.local.activities().get(CATALOG).leads && self.is_current()
+    }
+
+    async fn detect_failures(&self) {
+        let (router, interval, mut tenure) = (&self.router, self.router.config.poll_interval, None);
+        loop {
+            router.environment.sleep(interval).await;
+            let now = router.environment.now();
+            let catalog = router.local.catalog().as_ref().map(|own| (own.head.clone(), own.charter.clone()));
+            let Some((head, charter)) = catalog.filter(|_| self.leads_catalog()) else {
+                (tenure, *lock(&self.conclusions), *lock(&self.overview)) = (None, None, None);
+                continue;
+            };
+            // The polls since the election count, although this loop notices the election later.
+            let start = now.saturating_sub(interval);
+            let (since, judge) = tenure.get_or_insert_with(|| (start, Judge::new(interval, start)));
+            let polls = lock(&self.contacts)
+                .iter()
+                .map(|(node, contact)| {
+                    let vitals = contact.presence.as_ref().map(|presence| presence.vitals.clone()).unwrap_or_default();
+                    (*node, Poll { at: contact.at, cores: contact.cores, vitals })
+                })
+                .collect();
+            // Another node with a shorter poll interval may have chosen the setting.
+            let down_after = self.settings().down_after.max(interval * FRESH_FOR);
+            let controls = charter.as_ref().map(|charter| charter.controls.clone()).unwrap_or_default();
+            let judgement = judge.judge(Evidence { head: &head, controls: &controls, polls: &polls, down_after, now });
+            let mut commands: Vec<Command> =
+                self.next_amendment().filter(|_| self.has_greetings()).into_iter().collect();
+            for &(node, is_down) in &judgement.changes {
+                let condition = judgement.diagnoses[&node].condition;
+                match is_down {
+                    true => tracing::warn!(%node, %condition, "the node has not worked for down_after"),
+                    false => tracing::info!(%node, "the node is back"),
+                }
+                commands.push(Command::Node(NodeChange::SetDown(node, is_down)));
+            }
+            *lock(&self.conclusions) = Some(Arc::new(Conclusions { since: *since, head, charter, judgement }));
+            join_all(commands.into_iter().map(|command| self.submit(command))).await;
+        }
+    }
+
+    async fn schedule(&self) {
+        let (router, mut tenure) = (&self.router, None::<(Duration, Box<Scheduler>)>);
+        loop {
+            router.environment.sleep(router.config.poll_interval).await;
+            let conclusions = lock(&self.conclusions).clone().filter(|own| own.judgement.is_complete);
+            let earlier = tenure.take();
+            let Some(conclusions) = conclusions.filter(|_| self.leads_catalog()) else {
+                if earlier.is_some() {
+                    // Freeing the copy of a large catalog takes a while.
+                    let _ = router.unblock(move |_| Ok(drop(earlier))).await;
+                }
+                continue;
+            };
+            let (since, facts, now) = (conclusions.since, self.facts(&conclusions), router.environment.now());
+            let round = router.unblock(move |local| {
+                let scheduler = earlier.filter(|(own, _)| *own == since).map(|(_, scheduler)| scheduler);
+                let mut scheduler = scheduler.unwrap_or_else(|| Box::new(Scheduler::new(facts.clone(), now)));
+                scheduler.set_facts(facts, now);
+                let has_caught_up =
+                    scheduler.catch_up(|scheduler| Some(scheduler.next_page(local.catalog().as_ref()?)));
+                Ok(has_caught_up.map(|()| (scheduler.plan(&conclusions.head), scheduler.overview(), scheduler)))
+            });
+            let Ok(Some((plan, overview, scheduler))) = round.await else { continue };
+            (tenure, *lock(&self.overview)) = (Some((since, scheduler)), Some(overview));
+            self.carry_out(plan).await;
+        }
+    }
+
+    fn facts(&self, Conclusions { head, charter, judgement, .. }: &Conclusions) -> Facts {
+        let policy = Policy {
+            settings: charter.as_ref().map_or_else(|| self.config.shared(), |charter| charter.settings),
+            replicas: head.replicas,
+            poll_interval: self.router.config.poll_interval,
+            policy_interval: self.config.policy_interval,
+            is_paused: charter.as_ref().is_some_and(|charter| charter.controls.is_balancing_paused),
+            is_outage: judgement.is_outage,
+            is_restoring: charter.as_ref().is_some_and(Charter::is_restoring),
+            has_charter: charter.is_some(),
+            kept: charter.as_ref().map(|charter| charter.controls.kept.clone()).unwrap_or_default(),
+        };
+        Facts::new(judgement.hosts.clone(), policy)
+    }
+
+    /// The scheduler notices in its next round if a command has not arrived.
+    async fn carry_out(&self, Plan { assignments, commands }: Plan) {
+        let mut assignments = assignments.into_iter();
+        let batches = std::iter::repeat_with(|| take_message(self.message_bytes, || assignments.next()));
+        let batches: Vec<Command> = batches.take_while(|batch| !batch.is_empty()).map(Command::Assign).collect();
+        for batch in batches {
+            if !self.submit(batch).await {
+                return;
+            }
+        }
+        join_all(commands.into_iter().map(|command| self.submit(command))).await;
+    }
+
+    /// A command from a node that has lost the leadership would undo the decisions of the new leader.
+    async fn submit(&self, command: Command) -> bool {
+        self.leads_catalog() && self.command(&command, self.router.config.poll_interval).await.is_ok()
+    }
+}

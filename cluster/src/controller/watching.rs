@@ -1,0 +1,134 @@
+//! Collects this node's evidence about its own health and that of its peers, and hands over its leaders when it should not lead.
+
+use super::calls::Message;
+use super::view::ClusterLink;
+use crate::catalog::{Head, NodeState};
+use crate::codec::encode;
+use crate::config::FRESH_FOR;
+use crate::local::Local;
+use crate::lock::lock;
+use crate::router::Router;
+use crate::vitals::{NodeCondition, Space, Vitals};
+use futures_util::future::{join_all, join3};
+use raftyard_node::NodeId;
+use raftyard_node::health::Health;
+use std::time::Duration;
+
+/// The number of poll intervals between two queries of the node's health. A query visits every group, so each group adds a pause.
+const HEALTH_INTERVALS: u32 = 4;
+const HEALTH_PAUSE_PER_GROUP: Duration = Duration::from_micros(200);
+/// Maximum number of broken replicas that one poll names.
+const BROKEN_MAX: usize = 64;
+/// The number of poll intervals for which the verdicts of an earlier leader are passed on.
+const VERDICTS_KEPT_FOR: u32 = 80;
+
+/// What the last queries have found.
+#[derive(Debug, Default)]
+pub(super) struct Observations {
+    space: Option<Space>,
+    followers: u64,
+    behind: Vec<(NodeId, u64)>,
+    log_error: Option<String>,
+}
+
+/// Pings the nodes that this node doubts or cannot reach.
+pub(super) async fn ping_doubted_nodes(router: &Router) {
+    let interval = router.config.poll_interval;
+    loop {
+        router.environment.sleep(interval).await;
+        let ping = async |node: NodeId| {
+            let result = router.node.call_within(interval * FRESH_FOR / 2, node, encode(&Message::Ping)).await;
+            router.reach.note_ping(node, &result);
+        };
+        join_all(router.reach.take_due().into_iter().filter(|node| *node != router.local.own).map(ping)).await;
+    }
+}
+
+impl ClusterLink {
+    pub(super) async fn watch_health(&self) {
+        join3(self.watch_groups(), self.watch_store(), self.watch_leadership()).await;
+    }
+
+    pub(super) fn vitals(&self) -> Vitals {
+        let (storage, error) = self.storage_condition();
+        let Observations { space, followers, behind, .. } = &*lock(&self.observations);
+        let (view, router) = (self.view(), &self.router);
+        let age = view.complete_at.map_or(Duration::MAX, |at| router.environment.now().saturating_sub(at));
+        let is_recent = age < router.config.poll_interval * VERDICTS_KEPT_FOR;
+        Vitals {
+            storage,
+            error,
+            space: *space,
+            followers: *followers,
+            unreachable: router.reach.unreachable(),
+            behind: behind.clone(),
+            broken: view.broken.iter().copied().take(BROKEN_MAX).collect(),
+            remembered: if is_recent { view.verdicts.troubled.clone() } else { Vec::new() },
+        }
+    }
+
+    fn storage_condition(&self) -> (NodeCondition, String) {
+        match lock(&self.observations).log_error.clone() {
+            Some(error) => (NodeCondition::Failing, error),
+            None => self.router.local.monitor.condition(self.router.config.poll_interval),
+        }
+    }
+
+    async fn watch_groups(&self) {
+        let (router, mut groups) = (&self.router, 0);
+        loop {
+            let pause = router.config.poll_interval * HEALTH_INTERVALS + HEALTH_PAUSE_PER_GROUP * groups;
+            router.environment.sleep(pause).await;
+            let Ok(Health { groups: counts, peers, cores, .. }) = router.node.health().await else { continue };
+            router
+                .reach
+                .doubt(peers.iter().filter(|peer| !peer.connected || peer.replicas_down > 0).map(|peer| peer.node));
+            let behind = peers.iter().map(|peer| (peer.node, peer.replicas_down + peer.replicas_stalled));
+            let mut observations = lock(&self.observations);
+            observations.followers = counts.followed + counts.leaderless + counts.failed;
+            observations.behind = behind.filter(|(_, count)| *count > 0).collect();
+            observations.log_error = cores.into_iter().find_map(|core| {
+                core.disk.failure.or(core.disk.full.then(|| "the disk of its log is full".to_owned()))
+            });
+            groups = u32::try_from(observations.followers + counts.led).unwrap_or(u32::MAX);
+        }
+    }
+
+    /// Measures the store's space, and repeats a write while writes fail. A node without replicas would otherwise never recover.
+    async fn watch_store(&self) {
+        let (router, mut measure_at) = (&self.router, Duration::ZERO);
+        loop {
+            if router.environment.now() >= measure_at {
+                measure_at = router.environment.now() + self.config.policy_interval;
+                if let Ok(space) = router.unblock(|local| local.store.space()).await {
+                    lock(&self.observations).space = space.filter(|space| space.capacity > 0);
+                }
+            }
+            if router.local.monitor.needs_probe() && self.view().head.is_some() {
+                let _ = router.unblock(Local::probe).await;
+            }
+            router.environment.sleep(router.config.poll_interval * 2).await;
+        }
+    }
+
+    /// The node changes its flag only when its own reasons change, so it does not keep overwriting the application's choice.
+    async fn watch_leadership(&self) {
+        let (router, own, mut is_draining) = (&self.router, self.router.local.own, false);
+        loop {
+            let is_unwanted = {
+                let view = self.view();
+                let is_inactive = |head: &Head| {
+                    head.nodes.get(&own).is_none_or(|node| node.state != NodeState::Active || node.is_down)
+                };
+                view.head.as_ref().is_some_and(is_inactive) || view.verdicts.slow.contains(&own)
+            };
+            let should_drain = is_unwanted
+                || router.local.charter().is_some_and(|charter| charter.controls.maintenance.contains(&own))
+                || !self.storage_condition().0.is_working();
+            if std::mem::replace(&mut is_draining, should_drain) != should_drain {
+                router.node.set_draining(should_drain);
+            }
+            router.environment.sleep(router.config.poll_interval).await;
+        }
+    }
+}

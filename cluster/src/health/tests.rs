@@ -1,0 +1,146 @@
+use super::*;
+use crate::catalog::bootstrap;
+use crate::config::{ClusterConfig, NodeSpec};
+
+const INTERVAL: Duration = Duration::from_millis(250);
+const DOWN_AFTER: Duration = Duration::from_secs(30);
+
+/// Five nodes that poll a leader. A node without vitals is silent.
+struct Rig {
+    judge: Judge,
+    head: Head,
+    controls: Controls,
+    vitals: BTreeMap<NodeId, Vitals>,
+    polls: BTreeMap<NodeId, Poll>,
+    now: Duration,
+}
+
+impl Rig {
+    fn new() -> Rig {
+        let node = |id: u16| NodeSpec::new(NodeId(id.into()), ([127, 0, 0, 1], id).into());
+        let head = bootstrap(&ClusterConfig::new((1..=5).map(node))).head;
+        let vitals = head.nodes.keys().map(|node| (*node, Vitals { followers: 20, ..Vitals::default() })).collect();
+        let (judge, now) = (Judge::new(INTERVAL, Duration::ZERO), Duration::ZERO);
+        let mut rig = Rig { judge, head, controls: Controls::default(), vitals, polls: BTreeMap::new(), now };
+        rig.run(5);
+        rig
+    }
+
+    fn node(&mut self, id: u64) -> &mut Vitals {
+        self.vitals.entry(NodeId(id)).or_default()
+    }
+
+    fn silence(&mut self, id: u64) {
+        self.vitals.remove(&NodeId(id));
+    }
+
+    fn is_down(&self, id: u64) -> bool {
+        self.head.nodes[&NodeId(id)].is_down
+    }
+
+    fn elect(&mut self) {
+        (self.judge, self.polls) = (Judge::new(INTERVAL, self.now), BTreeMap::new());
+    }
+
+    fn run(&mut self, seconds: u32) -> Judgement {
+        let mut judgement = Judgement::default();
+        for _ in 0..seconds * 4 {
+            self.now += INTERVAL;
+            let poll =
+                |(node, vitals): (&NodeId, &Vitals)| (*node, Poll { at: self.now, cores: 1, vitals: vitals.clone() });
+            self.polls.extend(self.vitals.iter().map(poll));
+            let Rig { judge, head, controls, polls, now, .. } = self;
+            judgement = judge.judge(Evidence { head, controls, polls, down_after: DOWN_AFTER, now: *now });
+            judgement
+                .changes
+                .iter()
+                .for_each(|(node, is_down)| self.head.nodes.get_mut(node).unwrap().is_down = *is_down);
+            if judgement.is_complete {
+                self.vitals.values_mut().for_each(|vitals| vitals.remembered.clone_from(&judgement.verdicts.troubled));
+            }
+        }
+        judgement
+    }
+}
+
+type Fault = fn(&mut Rig);
+
+/// Each fault of node 5, and its condition.
+const FAULTS: [(Fault, NodeCondition); 9] = [
+    (|rig| rig.silence(5), NodeCondition::Silent),
+    (|rig| rig.node(5).storage = NodeCondition::Failing, NodeCondition::Failing),
+    (|rig| rig.node(5).storage = NodeCondition::Hung, NodeCondition::Hung),
+    (|rig| (1..=3).for_each(|id| rig.node(id).unreachable = vec![NodeId(5)]), NodeCondition::Unreachable),
+    (|rig| (1..=3).for_each(|id| rig.node(id).behind = vec![(NodeId(5), 4)]), NodeCondition::Lagging),
+    (|rig| rig.node(5).storage = NodeCondition::Slow, NodeCondition::Slow),
+    (|rig| rig.node(5).storage = NodeCondition::Full, NodeCondition::Full),
+    (|rig| (1..=2).for_each(|id| rig.node(id).unreachable = vec![NodeId(5)]), NodeCondition::Healthy),
+    (|rig| rig.node(1).behind = vec![(NodeId(5), 4)], NodeCondition::Healthy),
+];
+
+#[test]
+fn a_node_that_does_not_work_is_down_after_down_after_until_it_recovers() {
+    for (fault, condition) in FAULTS {
+        let mut rig = Rig::new();
+        let healthy = rig.vitals.clone();
+        fault(&mut rig);
+        assert_eq!(rig.run(25).diagnoses[&NodeId(5)].condition, condition);
+        assert!(!rig.is_down(5), "{condition}");
+        rig.run(12);
+        assert_eq!(
+            (1..=5).filter(|id| rig.is_down(*id)).sum::<u64>(),
+            if condition.is_working() { 0 } else { 5 },
+            "{condition}"
+        );
+        rig.vitals = healthy;
+        rig.run(1);
+        assert!(!rig.is_down(5), "{condition}");
+    }
+}
+
+#[test]
+fn a_new_leader_neither_restarts_the_time_nor_clears_the_node() {
+    for (fault, condition) in FAULTS.into_iter().filter(|(_, condition)| !condition.is_working()) {
+        let mut rig = Rig::new();
+        fault(&mut rig);
+        for tenure in 0..8 {
+            for _ in 0..8 {
+                rig.run(1);
+                assert!(tenure < 5 || rig.is_down(5), "{condition}");
+            }
+            rig.elect();
+        }
+    }
+}
+
+#[test]
+fn an_outage_holds_the_repair_until_the_last_nodes_have_had_time_to_return() {
+    let mut rig = Rig::new();
+    (4..=5).for_each(|id| rig.silence(id));
+    assert!(!rig.run(40).is_outage);
+    rig.silence(3);
+    assert!(rig.run(40).is_outage);
+    rig.node(3);
+    assert!(rig.run(25).is_outage);
+    assert!(!rig.run(10).is_outage);
+}
+
+#[test]
+fn slow_nodes_keep_their_leaders_if_most_nodes_are_slow() {
+    let mut rig = Rig::new();
+    (1..=2).for_each(|id| rig.node(id).storage = NodeCondition::Slow);
+    assert_eq!(rig.run(1).verdicts.slow, [NodeId(1), NodeId(2)]);
+    rig.node(3).storage = NodeCondition::Slow;
+    assert_eq!(rig.run(1).verdicts.slow, []);
+}
+
+#[test]
+fn a_node_in_maintenance_is_replaced_much_later() {
+    let mut rig = Rig::new();
+    rig.controls.maintenance.insert(NodeId(5));
+    rig.silence(5);
+    rig.run(350);
+    assert!(!rig.is_down(5));
+    rig.run(15);
+    assert!(rig.is_down(5));
+}

@@ -1,0 +1,130 @@
+//! Sends requests and calls through a peer, when this node cannot reach their receiver. A relayed message takes one detour at most.
+
+use super::Router;
+use super::attempt::{Miss, MissKind, Payload};
+use super::reach::may_be_unreachable;
+use crate::codec::{decode, encode};
+use crate::problem::{Problem, read_problem};
+use bytes::Bytes;
+use raftyard_node::errors::{CallError, Cause, NoReply};
+use raftyard_node::{GroupId, NodeId, ReadMode};
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// The first byte of an envelope. No other call starts with it, because it is not a version of the codec.
+const MARK: u8 = 0xfe;
+
+/// A call that its receiver handles on behalf of another node.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Envelope {
+    /// Asks for one attempt of a request, at the leader that the receiver knows or else at `leader`. The reply is an [`Outcome`].
+    Request { group: GroupId, leader: NodeId, mode: Option<u8>, data: Bytes },
+    /// Asks the receiver to pass a call on, and to return the reply.
+    Forward { to: NodeId, timeout: Duration, data: Bytes },
+    /// A call from another node than its sender.
+    Forwarded { from: NodeId, data: Bytes },
+}
+
+/// The node that was tried, and the response or the parts of a [`Miss`].
+type Outcome = (NodeId, Result<Bytes, (MissKind, String, Option<NodeId>)>);
+
+/// The read modes, by their numbers in an envelope.
+const MODES: [ReadMode; 3] = [ReadMode::Index, ReadMode::Lease, ReadMode::Follower];
+
+impl Envelope {
+    pub(crate) fn open(call: &[u8]) -> Option<Envelope> {
+        decode(call.strip_prefix(&[MARK])?).ok()
+    }
+
+    fn seal(&self) -> Bytes {
+        [&[MARK], &encode(self)[..]].concat().into()
+    }
+}
+
+impl Router {
+    /// Calls the controller of a node, through a peer if that node is unreachable.
+    pub(crate) async fn call(&self, timeout: Duration, node: NodeId, data: Bytes) -> Result<Bytes, CallError> {
+        let needs_peer = self.reach.is_unreachable(node) && self.may_relay();
+        let Some(peer) = needs_peer.then(|| self.reach.choose_peer(node)).flatten() else {
+            return self.call_directly(timeout, node, data).await;
+        };
+        let result = self.call_directly(timeout, peer, Envelope::Forward { to: node, timeout, data }.seal()).await;
+        result.inspect_err(|_| self.reach.try_another_peer())
+    }
+
+    /// Handles [`Envelope::Forward`]. Returns `None` if the call has failed.
+    pub(crate) async fn forward(&self, from: NodeId, to: NodeId, timeout: Duration, data: Bytes) -> Option<Bytes> {
+        if self.reach.is_unreachable(to) {
+            return None;
+        }
+        self.call_directly(timeout, to, Envelope::Forwarded { from, data }.seal()).await.ok()
+    }
+
+    /// Handles [`Envelope::Request`].
+    pub(crate) async fn serve_request(&self, group: GroupId, leader: NodeId, mode: Option<u8>, data: Bytes) -> Bytes {
+        let known = self.local.routes().destination(group, [].into()).leader;
+        let (node, mode) = (known.unwrap_or(leader), mode.map(|mode| MODES.get(usize::from(mode)).copied()));
+        let result = match mode {
+            _ if self.reach.is_unreachable(node) => {
+                let details = format!("node {} cannot reach node {node} either", self.local.own);
+                Err(Miss {
+                    kind: MissKind::Temporary,
+                    problem: Problem::new(Cause::Unreachable, details),
+                    leader: None,
+                })
+            }
+            Some(mode) => self.attempt_read(group, node, mode.unwrap_or(ReadMode::Index), data).await,
+            None => self.attempt_proposal(group, node, data).await,
+        };
+        if let Err(miss) = &result {
+            self.local.routes().correct_leader(group, known, miss.leader);
+        }
+        let outcome: Outcome = (node, result.map_err(|miss| (miss.kind, miss.problem.to_string(), miss.leader)));
+        encode(&outcome)
+    }
+
+    /// Makes one attempt through `peer`. Returns the node that the peer has tried, and the result.
+    pub(super) async fn attempt_through(
+        &self,
+        peer: NodeId,
+        group: GroupId,
+        leader: NodeId,
+        payload: Payload,
+    ) -> (NodeId, Result<Bytes, Miss>) {
+        let (mode, data) = match payload {
+            Payload::Propose(command) => (None, command),
+            Payload::Read(mode, query) => {
+                (Some(MODES.iter().position(|known| *known == mode).unwrap_or(0) as u8), query)
+            }
+        };
+        let reply = self.node.call(peer, Envelope::Request { group, leader, mode, data }.seal()).await;
+        let reply =
+            reply.and_then(|reply| decode::<Outcome>(&reply).map_err(|_| CallError::NoReply(NoReply::Invalid(peer))));
+        let (node, mut miss) = match reply {
+            Ok((node, Ok(response))) => return (node, Ok(response)),
+            Ok((node, Err((kind, text, leader)))) => (node, Miss { kind, problem: read_problem(&text), leader }),
+            Err(error) => {
+                self.reach.doubt(may_be_unreachable(&error).then_some(peer));
+                let (kind, details) = match error {
+                    CallError::NoReply(reason) if mode.is_none() => (MissKind::Unknown, reason.to_string()),
+                    CallError::NoReply(reason) => (MissKind::Temporary, reason.to_string()),
+                    CallError::NotHandled(reason) => (MissKind::Temporary, reason.to_string()),
+                };
+                let details =
+                    format!("node {leader} is unreachable, and the detour through node {peer} failed: {details}");
+                (leader, Miss { kind, problem: Problem::new(Cause::Unreachable, details), leader: None })
+            }
+        };
+        if miss.problem.cause == Cause::Stopped && matches!(miss.kind, MissKind::Permanent) {
+            // The peer is stopping, and this node is not.
+            (miss.kind, miss.problem.cause) = (MissKind::Temporary, Cause::Unreachable);
+        }
+        self.reach.try_another_peer();
+        (node, Err(miss))
+    }
+
+    async fn call_directly(&self, timeout: Duration, node: NodeId, data: Bytes) -> Result<Bytes, CallError> {
+        let result = self.node.call_within(timeout, node, data).await;
+        result.inspect_err(|error| self.reach.doubt(may_be_unreachable(error).then_some(node)))
+    }
+}

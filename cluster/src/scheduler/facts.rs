@@ -1,0 +1,168 @@
+//! What the scheduler knows about the nodes and the settings at one moment.
+
+use crate::catalog::{CATALOG, Head, NodeState};
+use crate::controls::Boundaries;
+use crate::settings::SharedSettings;
+use crate::vitals::Space;
+use raftyard_node::{GroupId, NodeId};
+use rustc_hash::FxHashMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// A node as a place for replicas.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Host {
+    pub(crate) id: NodeId,
+    /// Nodes share a zone if they have the same number. See [`number_zones`].
+    pub(crate) zone: Option<usize>,
+    pub(crate) cores: u16,
+    pub(crate) state: NodeState,
+    /// Whether the node's replicas count towards a majority now.
+    pub(crate) is_working: bool,
+    /// Whether the node has not worked for so long that its replicas are replaced.
+    pub(crate) is_down: bool,
+    pub(crate) is_slow: bool,
+    /// Whether the node's store has rejected the latest snapshots.
+    pub(crate) is_full: bool,
+    pub(crate) is_in_maintenance: bool,
+    /// The working nodes to which this node has no direct link.
+    pub(crate) cut_from: BTreeSet<NodeId>,
+    /// The groups whose replica on this node has kept failing for `down_after`.
+    pub(crate) broken: BTreeSet<GroupId>,
+    pub(crate) space: Option<Space>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Policy {
+    pub(crate) settings: SharedSettings,
+    pub(crate) replicas: usize,
+    /// The unit of all deadlines and backoffs.
+    pub(crate) poll_interval: Duration,
+    pub(crate) policy_interval: Duration,
+    pub(crate) is_paused: bool,
+    /// Whether so many nodes have failed at once that no data is moved.
+    pub(crate) is_outage: bool,
+    pub(crate) is_restoring: bool,
+    /// Whether all replicas of the catalog understand the commands of format 2.
+    pub(crate) has_charter: bool,
+    pub(crate) kept: Boundaries,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Facts {
+    pub(super) hosts: Vec<Host>,
+    pub(super) policy: Policy,
+    positions: FxHashMap<NodeId, usize>,
+    staying: usize,
+    /// The number of nodes that accept replicas in each zone. No group has more members than `replicas`, which limits the numbers.
+    pub(super) open_zones: BTreeMap<Option<usize>, usize>,
+}
+
+impl Host {
+    /// Describes a healthy node.
+    pub(crate) const fn new(id: NodeId, zone: Option<usize>) -> Host {
+        Host {
+            id,
+            zone,
+            cores: 1,
+            state: NodeState::Active,
+            is_working: true,
+            is_down: false,
+            is_slow: false,
+            is_full: false,
+            is_in_maintenance: false,
+            cut_from: BTreeSet::new(),
+            broken: BTreeSet::new(),
+            space: None,
+        }
+    }
+
+    /// Whether the node can receive a replica if no better node can.
+    pub(super) fn can_receive(&self) -> bool {
+        self.is_working && !self.is_down && !self.is_full && !self.is_in_maintenance && self.state != NodeState::Leaving
+    }
+
+    /// Whether the node should get its share of the replicas.
+    pub(super) fn accepts_replicas(&self) -> bool {
+        self.can_receive() && self.accepts_leaders()
+    }
+
+    pub(super) fn accepts_leaders(&self) -> bool {
+        self.is_working && !self.is_down && !self.is_slow && !self.is_in_maintenance && self.state == NodeState::Active
+    }
+
+    pub(super) fn is_linked_to(&self, other: &Host) -> bool {
+        !self.cut_from.contains(&other.id) && !other.cut_from.contains(&self.id)
+    }
+
+    /// Whether the replicas on the node may need other operations now. The free space matters only for new replicas.
+    pub(super) fn differs_from(&self, old: &Host) -> bool {
+        *self != Host { space: self.space, ..old.clone() }
+    }
+}
+
+impl Policy {
+    /// The weight of an empty replica. Each replica weighs this much in addition to its size.
+    pub(super) fn base_weight(&self) -> u64 {
+        (self.settings.split_bytes / 8).clamp(1, 1 << 32)
+    }
+}
+
+impl Facts {
+    pub(crate) fn new(hosts: Vec<Host>, policy: Policy) -> Facts {
+        let positions = hosts.iter().enumerate().map(|(position, host)| (host.id, position)).collect();
+        let staying = hosts.iter().filter(|host| host.state != NodeState::Leaving).count();
+        let mut open_zones = BTreeMap::new();
+        for host in hosts.iter().filter(|host| host.accepts_replicas()) {
+            let count = open_zones.entry(host.zone).or_insert(0);
+            *count = Head::catalog_replicas(policy.replicas).min(*count + 1);
+        }
+        Facts { hosts, policy, positions, staying, open_zones }
+    }
+
+    pub(super) fn host(&self, node: NodeId) -> Option<&Host> {
+        self.positions.get(&node).map(|position| &self.hosts[*position])
+    }
+
+    /// The number of voters that a group should have.
+    pub(super) fn copies(&self, group: GroupId) -> usize {
+        let replicas = self.policy.replicas;
+        self.staying.min(if group == CATALOG { Head::catalog_replicas(replicas) } else { replicas })
+    }
+
+    pub(super) fn is_working(&self, node: NodeId, group: GroupId) -> bool {
+        self.host(node).is_some_and(|host| host.is_working && !host.broken.contains(&group))
+    }
+
+    /// Whether a replica is given up.
+    pub(super) fn is_lost(&self, node: NodeId, group: GroupId) -> bool {
+        self.host(node).is_none_or(|host| host.is_down || host.broken.contains(&group))
+    }
+
+    pub(super) fn state_of(&self, node: NodeId) -> NodeState {
+        self.host(node).map_or(NodeState::Leaving, |host| host.state)
+    }
+
+    pub(super) fn zone_of(&self, node: NodeId) -> Option<usize> {
+        self.host(node)?.zone
+    }
+
+    /// The number of other nodes in `nodes` that share the zone of `node`.
+    pub(super) fn zone_mates(&self, node: NodeId, nodes: &[NodeId]) -> usize {
+        let zone = self.zone_of(node);
+        nodes.iter().filter(|other| **other != node && zone.is_some() && self.zone_of(**other) == zone).count()
+    }
+
+    /// Whether a node has stopped working, and may return before it is replaced. Balancing would be wasted meanwhile.
+    pub(super) fn is_unsettled(&self) -> bool {
+        let is_in_doubt = |host: &Host| !host.is_working && !host.is_down && host.state != NodeState::Leaving;
+        self.policy.is_outage || self.hosts.iter().any(is_in_doubt)
+    }
+}
+
+/// Returns a number for the zone of each node. An empty zone has none, because no other node shares it.
+pub(crate) fn number_zones(head: &Head) -> impl Fn(&str) -> Option<usize> {
+    let names: BTreeSet<&str> = head.nodes.values().map(|node| node.spec.zone.as_str()).collect();
+    let numbers: BTreeMap<&str, usize> = names.into_iter().filter(|name| !name.is_empty()).zip(0..).collect();
+    move |zone| numbers.get(zone).copied()
+}

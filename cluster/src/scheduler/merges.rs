@@ -1,0 +1,132 @@
+//! Requests the merges of small neighbours, and gives up merges that do not complete.
+
+use super::inventory::{bytes_of, is_placed};
+use super::{Board, Situation};
+use crate::catalog::{Command, Entry};
+use raftyard_node::GroupId;
+use rustc_hash::FxHashMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// Maximum number of merges in progress in a small cluster. A large cluster has four per node.
+const RUNNING_MAX: usize = 16;
+/// A merge fails after this many attempts of its leader have been aborted.
+const ABORTS_MAX: u64 = 3;
+/// Maximum number of pairs that one round looks at.
+const CHECKED_MAX: usize = 4096;
+
+#[derive(Debug, Default)]
+pub(super) struct Merges {
+    /// The merges that the catalog lists, by their targets.
+    pub(super) running: BTreeMap<GroupId, RunningMerge>,
+    /// When each partition was first seen or last split. A merge does not restart this time, or empty partitions could only be halved
+    /// once per `merge_after`.
+    born: FxHashMap<GroupId, Duration>,
+    /// The partitions that may be able to absorb their neighbours, each with the time at which that is checked.
+    candidates: BTreeSet<(Duration, GroupId)>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RunningMerge {
+    pub(super) deadline: Duration,
+    /// Each aborted attempt raises the generation of the source.
+    source_generation: u64,
+}
+
+impl Merges {
+    /// Notes a new version of an entry. `replaced` has its previous version, and the partitions that it has absorbed.
+    pub(super) fn note_entry(&mut self, group: GroupId, replaced: &[Entry], situation: Situation<'_>) {
+        let Some(entry) = situation.inventory.get(group) else { return };
+        let end = &entry.descriptor.range.end;
+        let has_shrunk = |old: &Entry| end.as_ref().is_some_and(|end| old.descriptor.range.contains(end));
+        let born = replaced.iter().filter_map(|old| self.born.remove(&old.descriptor.group)).max();
+        self.born.insert(group, born.filter(|_| !replaced.iter().any(has_shrunk)).unwrap_or(situation.now));
+        for old in replaced.iter().filter(|old| old.descriptor.group != group || old.absorbs != entry.absorbs) {
+            self.running.remove(&old.descriptor.group);
+        }
+        if entry.absorbs.is_some() {
+            let source = situation.inventory.right_of(entry);
+            let deadline = deadline(group, source.map_or(0, bytes_of), situation);
+            let source_generation = source.map_or(u64::MAX, |source| source.descriptor.generation);
+            self.running.entry(group).or_insert(RunningMerge { deadline, source_generation });
+        }
+        situation.inventory.left_of(entry).into_iter().chain([entry]).for_each(|left| self.consider(left, situation));
+    }
+
+    /// Checks a partition when both it and its right neighbour are old enough, if they are small.
+    pub(super) fn consider(&mut self, left: &Entry, situation: Situation<'_>) {
+        self.candidates.extend(self.due_at(left, situation).map(|due| (due, left.descriptor.group)));
+    }
+
+    /// Cancels the merges that have failed, and requests new ones if `may_start` is set.
+    pub(super) fn plan(&mut self, may_start: bool, board: &mut Board) -> Vec<Command> {
+        let mut commands = self.cancel_failed(board);
+        let situation = board.situation();
+        let Situation { facts, inventory, now, .. } = situation;
+        let running_max = RUNNING_MAX.max(4 * facts.hosts.len());
+        let mut taken = BTreeSet::new();
+        for _ in 0..if may_start { CHECKED_MAX } else { 0 } {
+            let is_due = self.candidates.first().is_some_and(|(due, _)| *due <= now);
+            let has_capacity = self.running.len() + commands.len() < running_max;
+            let Some((_, group)) = (is_due && has_capacity).then(|| self.candidates.pop_first()).flatten() else {
+                break;
+            };
+            let Some(left) = inventory.get(group) else { continue };
+            let Some((due, right)) = self.due_at(left, situation).zip(inventory.right_of(left)) else { continue };
+            let pair = [group, right.descriptor.group];
+            if due <= now && can_merge(left, right, situation) && !pair.iter().any(|group| taken.contains(group)) {
+                taken.extend(pair);
+                commands.push(Command::Merge(left.descriptor.clone(), right.descriptor.clone()));
+            }
+            // The catalog may not receive the request.
+            self.candidates.insert((due.max(now + facts.policy.policy_interval), group));
+        }
+        commands
+    }
+
+    fn cancel_failed(&mut self, board: &mut Board) -> Vec<Command> {
+        let mut commands = Vec::new();
+        for (group, merge) in &mut self.running {
+            let situation = board.situation();
+            let Some(target) = situation.inventory.get(*group) else { continue };
+            let Some(source) = situation.inventory.right_of(target) else { continue };
+            merge.source_generation = merge.source_generation.min(source.descriptor.generation);
+            if !situation.all_work(target) {
+                // The merge waits until the node returns or is replaced.
+                merge.deadline = deadline(*group, bytes_of(source), situation);
+            }
+            let aborts = source.descriptor.generation - merge.source_generation;
+            if (aborts >= ABORTS_MAX || situation.now >= merge.deadline) && situation.facts.policy.has_charter {
+                commands.push(Command::CancelMerge(*group, source.descriptor.group));
+                board.back_off(*group);
+            }
+        }
+        commands
+    }
+
+    fn due_at(&self, left: &Entry, Situation { facts, inventory, .. }: Situation<'_>) -> Option<Duration> {
+        let (settings, left_usage) = (&facts.policy.settings, left.usage?);
+        let right = (left_usage.bytes < settings.merge_bytes).then(|| inventory.right_of(left))??;
+        let is_small = left_usage.bytes.saturating_add(right.usage?.bytes) < settings.merge_bytes
+            && left_usage.load.saturating_add(right.usage?.load) <= settings.split_load / 4;
+        let born = self.born.get(&left.descriptor.group)?.max(self.born.get(&right.descriptor.group)?);
+        (is_small && !facts.policy.kept.contains(right.descriptor.group)).then(|| *born + settings.merge_after)
+    }
+}
+
+fn deadline(group: GroupId, bytes: u64, Situation { facts, operations, now, .. }: Situation<'_>) -> Duration {
+    operations.deadline(group, bytes, &facts.policy, now)
+}
+
+/// Whether both partitions are idle, and the left one's nodes can take the data of the right one.
+fn can_merge(left: &Entry, right: &Entry, situation: Situation<'_>) -> bool {
+    let Situation { facts, operations, .. } = situation;
+    let mut receivers = left.wanted.iter().filter(|node| !right.wanted.contains(node));
+    [left, right].iter().all(|entry| is_placed(entry) && situation.is_free(entry) && situation.all_work(entry))
+        && receivers.all(|node| {
+            facts.host(*node).is_some_and(|host| {
+                host.accepts_replicas()
+                    && operations.fits(host, bytes_of(right), facts.policy.settings.fill_percent_max)
+            })
+        })
+}

@@ -1,0 +1,212 @@
+//! Decides whether a group's replicas must change, and chooses its new nodes. Both decisions start from the group's voters.
+
+use super::Situation;
+use super::facts::{Facts, Host};
+use super::inventory::{bytes_of, voters_of};
+use super::overview::{OperationReason, OperationState};
+use crate::catalog::{CATALOG, Entry, NodeState};
+use raftyard_node::{GroupId, NodeId};
+
+/// A change that a group needs. A lower value is more urgent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Need {
+    pub(super) reason: OperationReason,
+    /// For a repair, the number of working voters. The catalog counts as having none, because all repairs depend on it.
+    working: usize,
+}
+
+/// Returns what a group on these nodes needs most.
+pub(super) fn need_of(group: GroupId, nodes: &[NodeId], facts: &Facts) -> Option<Need> {
+    let copies = facts.copies(group);
+    let reason = if nodes.iter().filter(|node| !facts.is_lost(**node, group)).count() < copies {
+        OperationReason::Repair
+    } else if nodes.iter().any(|node| facts.state_of(*node) != NodeState::Active) {
+        OperationReason::Drain
+    } else if nodes.len() > copies {
+        OperationReason::Surplus
+    } else {
+        crowded_node(nodes, facts).map(|_| OperationReason::Zones)?
+    };
+    let is_ranked = reason == OperationReason::Repair && group != CATALOG;
+    Some(Need { reason, working: nodes.iter().filter(|node| is_ranked && facts.is_working(**node, group)).count() })
+}
+
+pub(super) fn has_majority(entry: &Entry, facts: &Facts) -> bool {
+    let voters = || entry.members.configuration.voters();
+    voters().filter(|voter| facts.is_working(voter.node, entry.descriptor.group)).count() * 2 > voters().count()
+}
+
+/// Returns a node whose replica could move to a zone that has fewer of the group's replicas.
+fn crowded_node(nodes: &[NodeId], facts: &Facts) -> Option<NodeId> {
+    let (mates, node) = nodes.iter().map(|node| (facts.zone_mates(*node, nodes), *node)).max()?;
+    let has_space = |(zone, open): (&Option<usize>, &usize)| {
+        let members = nodes.iter().filter_map(|node| facts.host(*node)).filter(|host| host.zone == *zone);
+        let sharing = if zone.is_some() { members.clone().count() } else { 0 };
+        sharing < mates && *open > members.filter(|host| host.accepts_replicas()).count()
+    };
+    (mates > 0 && facts.open_zones.iter().any(has_space)).then_some(node)
+}
+
+/// Returns the nodes that a group should move to, or the reason why it cannot move now.
+pub(super) fn choose_nodes(entry: &Entry, need: Need, situation: Situation<'_>) -> Result<Vec<NodeId>, OperationState> {
+    let (group, facts, voters) = (entry.descriptor.group, situation.facts, voters_of(entry));
+    let is_leaving = |node: &NodeId| facts.state_of(*node) == NodeState::Leaving;
+    if !has_majority(entry, facts) {
+        return Err(OperationState::NoMajority);
+    } else if facts.policy.is_outage && !voters.iter().any(is_leaving) {
+        return Err(OperationState::Outage);
+    } else if situation.operations.is_backing_off(group, situation.now) {
+        return Err(OperationState::BackingOff);
+    }
+    let sender = *voters.iter().find(|node| facts.is_working(**node, group)).expect("a majority works");
+    // The catalog rejects an assignment that has a leaving node.
+    let nodes = voters.iter().copied().filter(|node| !is_leaving(node)).collect();
+    let mut choice = Choice { situation, entry, sender, nodes, obstacle: OperationState::NoTarget };
+    choice.resize(voters.len())?;
+    choice.replace_unwanted()?;
+    if need.reason == OperationReason::Zones {
+        choice.spread_over_zones()?;
+    }
+    let Choice { mut nodes, obstacle, .. } = choice;
+    let is_unchanged = nodes.len() == voters.len() && nodes.iter().all(|node| voters.contains(node));
+    // The leader removes a working voter only if all wanted nodes work.
+    let drops_working = voters.iter().any(|node| !nodes.contains(node) && facts.is_working(*node, group));
+    if is_unchanged {
+        return Err(obstacle);
+    } else if drops_working && nodes.iter().any(|node| !facts.is_working(*node, group)) {
+        return Err(OperationState::MemberFailed);
+    } else if nodes.iter().any(|node| !voters.contains(node)) && !situation.operations.may_send(sender, &facts.policy) {
+        return Err(OperationState::Queued);
+    }
+    choose_leader(&mut nodes, entry, situation);
+    Ok(nodes)
+}
+
+/// Moves the leader to the front. A new replica leads only if no voter stays, because its node may receive further copies.
+pub(super) fn choose_leader(nodes: &mut [NodeId], entry: &Entry, Situation { facts, inventory, .. }: Situation<'_>) {
+    let rank = |index: &usize| {
+        let node = nodes[*index];
+        (
+            !entry.members.configuration.voters().any(|voter| voter.node == node),
+            facts.is_lost(node, entry.descriptor.group) || facts.state_of(node) != NodeState::Active,
+            entry.wanted.first() != Some(&node),
+            inventory.leader_weight_on(node),
+        )
+    };
+    let best = (0..nodes.len()).min_by_key(rank).unwrap_or(0);
+    nodes.swap(0, best);
+}
+
+/// The nodes of a group, while they are being chosen. Each step fails if it has to wait for a busy node.
+struct Choice<'a> {
+    situation: Situation<'a>,
+    entry: &'a Entry,
+    sender: NodeId,
+    nodes: Vec<NodeId>,
+    /// Why the last search has found no node.
+    obstacle: OperationState,
+}
+
+impl Choice<'_> {
+    fn resize(&mut self, voters: usize) -> Result<(), OperationState> {
+        let copies = self.situation.facts.copies(self.entry.descriptor.group);
+        while self.nodes.len() > copies {
+            let worst = self.worst_first()[0];
+            self.nodes.retain(|node| *node != worst);
+        }
+        while self.nodes.len() < copies
+            && let Some(target) = self.best_target(None, Host::can_receive)?
+        {
+            self.nodes.push(target);
+        }
+        // An even number of voters needs a larger majority than one voter fewer, and tolerates no more failures.
+        if (voters + 1..copies).contains(&self.nodes.len()) && self.nodes.len().is_multiple_of(2) {
+            self.nodes.pop();
+        }
+        if self.nodes.len() < voters.min(copies).max(1) { Err(self.obstacle) } else { Ok(()) }
+    }
+
+    /// Replaces lost replicas, and then those on drained nodes.
+    fn replace_unwanted(&mut self) -> Result<(), OperationState> {
+        let (facts, group) = (self.situation.facts, self.entry.descriptor.group);
+        let has_lost = self.nodes.iter().any(|node| facts.is_lost(*node, group));
+        for node in self.worst_first() {
+            let target = if facts.is_lost(node, group) {
+                self.best_target(Some(node), Host::can_receive)?
+            } else if facts.state_of(node) == NodeState::Drained && !has_lost {
+                self.best_target(Some(node), Host::accepts_replicas)?
+            } else {
+                None
+            };
+            target.into_iter().for_each(|target| self.replace(node, target));
+        }
+        Ok(())
+    }
+
+    fn spread_over_zones(&mut self) -> Result<(), OperationState> {
+        let facts = self.situation.facts;
+        let node = self.worst_first()[0];
+        let mates = facts.zone_mates(node, &self.nodes);
+        let others: Vec<NodeId> = self.nodes.iter().copied().filter(|other| *other != node).collect();
+        let is_better = |host: &Host| host.accepts_replicas() && facts.zone_mates(host.id, &others) < mates;
+        self.best_target(Some(node), is_better)?.into_iter().for_each(|target| self.replace(node, target));
+        Ok(())
+    }
+
+    fn replace(&mut self, old: NodeId, new: NodeId) {
+        self.nodes.iter_mut().filter(|node| **node == old).for_each(|node| *node = new);
+    }
+
+    /// The nodes in the order in which the group would give them up.
+    fn worst_first(&self) -> Vec<NodeId> {
+        let (Situation { facts, inventory, .. }, group) = (self.situation, self.entry.descriptor.group);
+        let mut nodes = self.nodes.clone();
+        nodes.sort_by_key(|&node| {
+            std::cmp::Reverse((
+                facts.is_lost(node, group),
+                facts.state_of(node) == NodeState::Drained,
+                facts.zone_mates(node, &self.nodes),
+                !facts.is_working(node, group),
+                inventory.weight(node, &facts.policy),
+            ))
+        });
+        nodes
+    }
+
+    /// Returns the best node for a new replica that replaces `instead`. Waits for a busy node if only worse zones are free.
+    fn best_target(
+        &mut self,
+        instead: Option<NodeId>,
+        is_suitable: impl Fn(&Host) -> bool,
+    ) -> Result<Option<NodeId>, OperationState> {
+        let (Situation { facts, inventory, operations, now }, entry) = (self.situation, self.entry);
+        let (policy, configuration) = (&facts.policy, &entry.members.configuration);
+        let others = self.nodes.iter().filter(|node| Some(**node) != instead);
+        let zones: Vec<usize> = others.filter_map(|node| facts.zone_of(*node)).collect();
+        let (voters, sender) = (voters_of(entry), facts.host(self.sender).expect("the sender works"));
+        let mut best = None;
+        for host in facts.hosts.iter().filter(|host| is_suitable(host) && host.is_linked_to(sender)) {
+            if self.nodes.contains(&host.id)
+                || voters.contains(&host.id)
+                || !operations.fits(host, bytes_of(entry), policy.settings.fill_percent_max)
+            {
+                continue;
+            } else if operations.avoids(host.id, now) {
+                self.obstacle = OperationState::BackingOff;
+                continue;
+            }
+            let rank = (
+                (!host.accepts_replicas(), zones.iter().filter(|zone| Some(**zone) == host.zone).count()),
+                !operations.may_receive(host.id, policy),
+                configuration.member_on(host.id).is_none() && !entry.wanted.contains(&host.id),
+                inventory.weight(host.id, policy),
+                host.id,
+            );
+            best = Some(best.map_or(rank, |best| rank.min(best)));
+        }
+        match best {
+            Some((_, true, ..)) => Err(OperationState::Queued),
+            best => Ok(best.map(|(.., node)| node)),
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! Combines this node's copy of the catalog with the replies of the other nodes.
+
+use super::{ClusterStatus, NodeStatus, PartitionProblem, PartitionStatus};
+use crate::catalog::{CATALOG, Charter, Entry, Head, NodeRecord};
+use crate::controller::{Survey, View};
+use crate::scheduler::OperationStatus;
+use crate::settings::SharedSettings;
+use crate::vitals::NodeCondition;
+use raftyard_node::{Configuration, GroupId, NodeId};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+struct Sources<'a> {
+    view: &'a View,
+    head: &'a Head,
+    charter: Option<&'a Charter>,
+    /// `None` until the cluster has an identity.
+    survey: Option<&'a Survey>,
+    operations: BTreeMap<GroupId, &'a OperationStatus>,
+    /// The number of voters that a partition should have.
+    copies: usize,
+}
+
+impl ClusterStatus {
+    pub(crate) fn new(
+        view: &View,
+        head: &Head,
+        charter: Option<&Charter>,
+        settings: SharedSettings,
+        survey: Option<&Survey>,
+    ) -> ClusterStatus {
+        let briefing = survey.and_then(|survey| survey.briefing.as_ref());
+        let overview = briefing.map(|briefing| &briefing.overview);
+        let listed = overview.iter().flat_map(|overview| &overview.operations);
+        let operations = listed.clone().map(|operation| (operation.group, operation)).collect();
+        let copies = head.replicas.min(head.nodes.keys().filter(|node| head.is_staying(**node)).count());
+        let sources = Sources { view, head, charter, survey, operations, copies };
+        let partitions: Vec<PartitionStatus> = view.entries.values().map(|entry| sources.partition(entry)).collect();
+        let catalog =
+            (Arc::clone(&head.members.configuration), sources.unavailable(CATALOG, &head.members.configuration));
+        let is_in_place = |own: &PartitionStatus| {
+            !own.is_merging
+                && own.unavailable.is_empty()
+                && own.problem.is_none_or(|problem| problem == PartitionProblem::Differs)
+                && sources.is_placed(&own.members, &own.wanted)
+        };
+        let is_settled = head.unreviewed.is_none()
+            && (charter.is_none() || overview.is_some_and(|overview| overview.is_settled))
+            && view.entries.is_complete()
+            && catalog.1.is_empty()
+            && sources.is_placed(&catalog.0, &head.wanted)
+            && partitions.iter().all(is_in_place);
+        ClusterStatus {
+            replicas: head.replicas,
+            nodes: head.nodes.values().map(|node| sources.node(node)).collect(),
+            partitions,
+            is_settled,
+            identity: charter.map(|charter| charter.identity),
+            settings,
+            application_version: charter.map_or(0, |charter| charter.versions.application),
+            is_restoring: charter.is_some_and(Charter::is_restoring),
+            operations: listed.cloned().collect(),
+            operation_counts: overview.map(|overview| overview.counts.clone()).unwrap_or_default(),
+            is_balancing_paused: charter.is_some_and(|charter| charter.controls.is_balancing_paused),
+            is_waiting_for_nodes: briefing.is_some_and(|briefing| briefing.is_outage),
+            catalog,
+        }
+    }
+}
+
+impl Sources<'_> {
+    fn node(&self, node: &NodeRecord) -> NodeStatus {
+        let (view, id) = (self.view, node.spec.id);
+        let (notes, controls) = (view.notes.nodes.get(&id), self.charter.map(|charter| &charter.controls));
+        let diagnosis = self.survey.and_then(|survey| survey.briefing.as_ref()?.diagnoses.get(&id));
+        NodeStatus {
+            spec: node.spec.clone(),
+            state: node.state,
+            is_alive: view.alive.contains(&id),
+            is_down: node.is_down,
+            replicas_missing: view.replicas_missing.get(&id).copied().unwrap_or(0),
+            release: notes.map(|notes| notes.release.clone()),
+            application_version: notes.map(|notes| notes.application_version),
+            differing_settings: SharedSettings::names(notes.map_or(0, |notes| notes.differing_settings)),
+            problem: view.notes.problems.get(&id).or(diagnosis.and_then(|own| own.problem.as_ref())).cloned(),
+            condition: self.condition(id),
+            space: diagnosis.and_then(|own| own.space),
+            is_in_maintenance: controls.is_some_and(|controls| controls.maintenance.contains(&id)),
+            name: controls.and_then(|controls| controls.names.get(&id).cloned()),
+        }
+    }
+
+    /// The list of the nodes that are alive is newer than the diagnosis.
+    fn condition(&self, node: NodeId) -> NodeCondition {
+        let diagnosis = self.survey.and_then(|survey| survey.briefing.as_ref()?.diagnoses.get(&node));
+        let alive = diagnosis.map_or(NodeCondition::Healthy, |own| own.condition);
+        if self.view.alive.contains(&node) { alive } else { NodeCondition::Silent }
+    }
+
+    fn partition(&self, entry: &Entry) -> PartitionStatus {
+        let (group, members) = (entry.descriptor.group, &entry.members.configuration);
+        let leader = self.survey.and_then(|survey| Some(survey.leaders.get(&group)?.0));
+        let differing = self.charter.map(|charter| charter.differing_nodes(group, members)).unwrap_or_default();
+        let (unavailable, voters) = (self.unavailable(group, members), members.voters().count());
+        let working = members.voters().filter(|voter| !unavailable.contains(&voter.node)).count();
+        let problems = [
+            (working * 2 <= voters, PartitionProblem::NoMajority),
+            (leader.is_none() && self.survey.is_some(), PartitionProblem::NoLeader),
+            (!differing.is_empty(), PartitionProblem::Differs),
+            (working < self.copies, PartitionProblem::LacksCopy),
+        ];
+        PartitionStatus {
+            descriptor: entry.descriptor.clone(),
+            members: Arc::clone(members),
+            wanted: entry.wanted.clone(),
+            usage: entry.usage,
+            is_merging: entry.absorbs.is_some(),
+            differing,
+            leader,
+            unavailable,
+            problem: problems.into_iter().find_map(|(applies, problem)| applies.then_some(problem)),
+            operation: self.operations.get(&group).map(|operation| OperationStatus::clone(operation)),
+            is_kept: self.charter.is_some_and(|charter| charter.controls.kept.contains(group)),
+        }
+    }
+
+    fn unavailable(&self, group: GroupId, members: &Configuration) -> Vec<NodeId> {
+        let behind = self.survey.and_then(|survey| survey.leaders.get(&group)).map_or(&[][..], |(_, behind)| behind);
+        let voters = members.members().iter().filter(|member| members.learners().all(|learner| learner != **member));
+        voters
+            .map(|voter| voter.node)
+            .filter(|node| behind.contains(node) || !self.condition(*node).is_working())
+            .collect()
+    }
+
+    /// Whether a group has exactly its wanted voters, and their nodes report that they have the data of all their replicas.
+    fn is_placed(&self, members: &Configuration, wanted: &[NodeId]) -> bool {
+        let View { replicas_missing, notes, .. } = self.view;
+        let has_data = |node: &NodeId| !replicas_missing.contains_key(node) && !notes.lagging.contains(node);
+        let voters = members.voters().filter(|voter| wanted.contains(&voter.node)).count();
+        voters == wanted.len()
+            && members.members().len() == voters
+            && wanted.iter().all(|node| self.head.is_staying(*node) && has_data(node))
+    }
+}

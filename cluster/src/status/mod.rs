@@ -1,0 +1,165 @@
+//! The state of a cluster, as its operator sees it.
+
+mod assembly;
+#[cfg(feature = "metrics")]
+mod metrics;
+
+use crate::catalog::{CATALOG, NodeState, Usage};
+use crate::config::NodeSpec;
+use crate::error::Rejection;
+use crate::identity::ClusterId;
+use crate::range::Descriptor;
+use crate::scheduler::{OperationState, OperationStatus};
+use crate::settings::SharedSettings;
+use crate::vitals::{NodeCondition, Space};
+use raftyard_node::{Configuration, NodeId};
+use std::fmt;
+use std::sync::Arc;
+
+/// The nodes and the partitions of a cluster, according to its catalog.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ClusterStatus {
+    /// The number of replicas that each partition should have.
+    pub replicas: usize,
+    /// The nodes, in the order of their ids.
+    pub nodes: Vec<NodeStatus>,
+    /// The partitions, in the order of their keys. The list may lag behind a split or a merge for a moment.
+    pub partitions: Vec<PartitionStatus>,
+    /// Whether all copies are in place, and no copy or merge is running or can start. Every group has a leader, all of its replicas have
+    /// their data and respond to that leader, and their nodes work.
+    pub is_settled: bool,
+    /// The cluster's identity. It is `None` until every node has run this release at the same time.
+    pub identity: Option<ClusterId>,
+    /// The settings that are in effect. They are those of the responding node while the cluster has no identity.
+    pub settings: SharedSettings,
+    /// See [`Cluster::application_version`](crate::Cluster::application_version).
+    pub application_version: u64,
+    /// Whether a [restore](crate::Cluster::restore) has started and not completed. The cluster serves no requests meanwhile.
+    pub is_restoring: bool,
+    /// The most urgent operations that run or wait. The list has at most 100 in each state.
+    pub operations: Vec<OperationStatus>,
+    /// The number of all operations in each state.
+    pub operation_counts: Vec<(OperationState, usize)>,
+    /// Whether the operator has [paused](crate::Cluster::pause_balancing) the balancing.
+    pub is_balancing_paused: bool,
+    /// Whether at least half of the nodes do not work, or did not work within `down_after`. The cluster then moves no data.
+    pub is_waiting_for_nodes: bool,
+    /// The catalog's members, and those that do not work.
+    catalog: (Arc<Configuration>, Vec<NodeId>),
+}
+
+/// A node of a cluster.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct NodeStatus {
+    /// The node's id, address and zone.
+    pub spec: NodeSpec,
+    /// What the operator has decided about the node.
+    pub state: NodeState,
+    /// Whether the node has contacted the catalog's leader recently.
+    pub is_alive: bool,
+    /// Whether the node has not worked for `down_after`, so that its replicas are being replaced.
+    pub is_down: bool,
+    /// The number of the node's replicas, including the catalog's, that have failed, or that are voters and lack their data. The node
+    /// reports this number itself, so it is zero unless the node is alive. The child of a split may count for a moment.
+    pub replicas_missing: usize,
+    /// The version of Raftyard on the node. It is `None` unless the node is alive, and both it and the catalog's leader run version
+    /// 0.1.4 or later.
+    pub release: Option<String>,
+    /// The node's [`application_version`](crate::ClusterConfig::application_version), under the same conditions.
+    pub application_version: Option<u64>,
+    /// The [shared settings](SharedSettings) for which the node was started with another value than the one in effect.
+    pub differing_settings: Vec<&'static str>,
+    /// What is wrong with the node, for example that its store fails or that it belongs to another cluster.
+    pub problem: Option<String>,
+    /// The node's health. It is only `Healthy` or `Silent` until the cluster has an identity.
+    pub condition: NodeCondition,
+    /// The space of the node's store, if the store reports it and the node is alive.
+    pub space: Option<Space>,
+    /// Whether the node is in [maintenance](crate::Cluster::set_maintenance).
+    pub is_in_maintenance: bool,
+    /// The node's address, if the operator has [set](crate::Cluster::set_node_address) it to a DNS name.
+    pub name: Option<String>,
+}
+
+/// A partition of a cluster.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct PartitionStatus {
+    /// The partition's group, range and generation.
+    pub descriptor: Descriptor,
+    /// The partition's members.
+    pub members: Arc<Configuration>,
+    /// The nodes that the partition is on or is moving to, its preferred leader first.
+    pub wanted: Vec<NodeId>,
+    /// The size and the load, or `None` if the current range has not been measured yet.
+    pub usage: Option<Usage>,
+    /// Whether the partition is about to absorb its right neighbour.
+    pub is_merging: bool,
+    /// The nodes whose data differed from that of the other replicas in the last [comparison](crate::Cluster::verify).
+    pub differing: Vec<NodeId>,
+    /// The node that leads the partition. It is `None` until the cluster has an identity.
+    pub leader: Option<NodeId>,
+    /// The nodes whose voters do not work, or do not respond to the leader, or need a snapshot.
+    pub unavailable: Vec<NodeId>,
+    /// The most serious problem of the partition.
+    pub problem: Option<PartitionProblem>,
+    /// The partition's operation, if it is among the [`operations`](ClusterStatus::operations). Its state shows why a move is stuck.
+    pub operation: Option<OperationStatus>,
+    /// Whether automatic merges [keep](crate::Cluster::keep_boundaries) the boundary at the partition's start.
+    pub is_kept: bool,
+}
+
+/// What is wrong with a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum PartitionProblem {
+    /// Too few voters work, so the partition serves no requests.
+    NoMajority,
+    /// No node that is alive leads the partition. That is normal for a moment after a failure or a split.
+    NoLeader,
+    /// The data of a replica differs from that of the others.
+    Differs,
+    /// The partition serves, but has fewer working voters than it should have.
+    LacksCopy,
+}
+
+impl ClusterStatus {
+    /// Checks whether a node may be stopped now. Nodes in maintenance count as stopped, so start the node's
+    /// [maintenance](crate::Cluster::set_maintenance) first if other operators may be stopping nodes too.
+    ///
+    /// # Errors
+    /// Returns [`Rejection::NodeNeeded`] if a partition or the catalog would have no majority without the node, and
+    /// [`Rejection::UnknownNode`] if the node is not part of the cluster.
+    pub fn may_stop(&self, node: NodeId) -> Result<(), Rejection> {
+        self.nodes.iter().find(|listed| listed.spec.id == node).ok_or(Rejection::UnknownNode(node))?;
+        let stopped = self.nodes.iter().filter(|other| other.is_in_maintenance).map(|other| other.spec.id);
+        let stopped: Vec<NodeId> = stopped.chain([node]).collect();
+        let needs_node = |members: &Configuration, unavailable: &[NodeId]| {
+            // A joint configuration needs a majority of both sets of voters.
+            [members.voters().collect::<Vec<_>>(), members.outgoing().collect()].iter().any(|voters| {
+                let others =
+                    voters.iter().filter(|voter| !unavailable.contains(&voter.node) && !stopped.contains(&voter.node));
+                voters.iter().any(|voter| voter.node == node) && others.count() * 2 <= voters.len()
+            })
+        };
+        let partitions = self.partitions.iter().map(|own| (own.descriptor.group, &own.members, &own.unavailable));
+        let groups = [(CATALOG, &self.catalog.0, &self.catalog.1)].into_iter().chain(partitions);
+        let mut needing = groups.filter(|(_, members, unavailable)| needs_node(members, unavailable));
+        needing
+            .next()
+            .map_or(Ok(()), |(group, ..)| Err(Rejection::NodeNeeded { node, group, count: 1 + needing.count() }))
+    }
+}
+
+impl fmt::Display for PartitionProblem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::NoMajority => "no majority",
+            Self::NoLeader => "no leader",
+            Self::Differs => "a replica differs",
+            Self::LacksCopy => "lacks a copy",
+        })
+    }
+}
