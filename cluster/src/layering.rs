@@ -19,6 +19,7 @@ const LAYERS: &[&[&str]] = &[
     &["controller", "service"],
     &["backup", "partitioned_node", "status"],
     &["cluster"],
+    &["admin"],
 ];
 
 #[test]

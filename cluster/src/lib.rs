@@ -30,6 +30,8 @@
 //! ```
 #![forbid(unsafe_code)]
 
+#[cfg(feature = "metrics")]
+pub mod admin;
 pub mod placement;
 pub mod reconcile;
 pub mod recovery;

@@ -1,6 +1,8 @@
 //! Clusters of in-memory nodes with real threads. The simulator tests the same code under faults.
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
+#[cfg(feature = "metrics")]
+mod admin;
 mod applying;
 mod backups;
 mod creation;

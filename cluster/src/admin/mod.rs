@@ -1,0 +1,209 @@
+//! An HTTP handler for the operators of a cluster: a status page, metrics, and the commands of `raftyard partitions`.
+//!
+//! This module has no HTTP server. Pass the requests of yours to [`Admin::respond`].
+//!
+//! | Request | Response |
+//! |---|---|
+//! | `GET /` | The status page of the cluster |
+//! | `GET /node` | The status page of this node |
+//! | `GET /metrics` | The metrics of this node and of the cluster |
+//! | `POST /command` | The output of the command in the body, such as `status` or `drain 3`. The command `help` lists them. |
+//!
+//! A command that changes anything needs the header `Authorization: Bearer TOKEN`. Everything else needs no token, and shows the
+//! partitions' first keys, so listen only on an address that your operators alone can reach.
+//!
+//! # Examples
+//!
+//! ```
+//! # use raftyard_cluster::{Cluster, ClusterConfig, NodeSpec, testing::MemoryStore};
+//! # use raftyard_node::{NodeId, testing::TestCluster};
+//! # let config = ClusterConfig::new([NodeSpec::new(NodeId(1), "127.0.0.1:7000".parse()?)]);
+//! # let cluster = Cluster::open(TestCluster::new(1).builder(NodeId(1)), config, MemoryStore::default())?;
+//! use raftyard_cluster::admin::{Admin, HttpRequest};
+//!
+//! let admin = Admin::with_token("a long and random secret")?;
+//! let request = HttpRequest::new("POST", "/command", b"balancing pause");
+//! assert_eq!(admin.respond(&cluster, request).wait().status, 401);
+//! let request = request.with_authorization("Bearer a long and random secret");
+//! assert_eq!(admin.respond(&cluster, request).wait().status, 200);
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+
+mod commands;
+mod page;
+mod report;
+
+use crate::cluster::Cluster;
+use crate::environment::Operation;
+use crate::error::Rejection;
+use commands::Command;
+use futures_lite::FutureExt;
+use raftyard_node::metrics::{self, Family, Value::Gauge};
+use std::fmt;
+use std::time::Duration;
+use subtle::ConstantTimeEq;
+
+/// Maximum length of a request's body. An HTTP server need not read more than one byte beyond it.
+pub const BODY_BYTES_MAX: usize = 4096;
+/// Minimum length of a token.
+const TOKEN_BYTES_MIN: usize = 16;
+/// A page and the metrics wait this long for the cluster's status, so that they appear even while the catalog is unavailable.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// The handler. It holds only the token.
+#[derive(Clone)]
+pub struct Admin {
+    token: Option<String>,
+}
+
+/// The parts of an HTTP request that the handler needs.
+#[derive(Clone, Copy)]
+pub struct HttpRequest<'a> {
+    method: &'a str,
+    path: &'a str,
+    body: &'a [u8],
+    authorization: &'a str,
+}
+
+/// The parts of an HTTP response.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct HttpResponse {
+    /// The status code.
+    pub status: u16,
+    /// The value of the header `Content-Type`.
+    pub content_type: &'static str,
+    /// The body.
+    pub body: String,
+}
+
+impl<'a> HttpRequest<'a> {
+    /// Describes a request. `path` is relative to where the handler is mounted.
+    #[must_use]
+    pub const fn new(method: &'a str, path: &'a str, body: &'a [u8]) -> HttpRequest<'a> {
+        HttpRequest { method, path, body, authorization: "" }
+    }
+
+    /// Adds the value of the header `Authorization`.
+    #[must_use]
+    pub const fn with_authorization(self, authorization: &'a str) -> HttpRequest<'a> {
+        HttpRequest { authorization, ..self }
+    }
+}
+
+impl Admin {
+    /// Returns a handler that rejects every change.
+    #[must_use]
+    pub const fn read_only() -> Admin {
+        Admin { token: None }
+    }
+
+    /// Returns a handler that accepts changes with this token. Spaces and line ends around the token are ignored, so you can pass the
+    /// contents of a file.
+    ///
+    /// # Errors
+    /// Returns an error unless the token is one line of at least 16 printable ASCII characters.
+    pub fn with_token(token: &str) -> Result<Admin, Rejection> {
+        let token = token.trim_start_matches('\u{feff}').trim();
+        if token.len() < TOKEN_BYTES_MIN || !token.bytes().all(|byte| (b' '..=b'~').contains(&byte)) {
+            return Err(Rejection::Invalid(format!(
+                "the token must be one line of at least {TOKEN_BYTES_MIN} printable ASCII characters; create one with \
+                 `openssl rand -hex 16`"
+            )));
+        }
+        Ok(Admin { token: Some(token.to_owned()) })
+    }
+
+    /// Handles a request.
+    pub fn respond(&self, cluster: &Cluster, request: HttpRequest<'_>) -> Operation<HttpResponse> {
+        let path = request.path.split('?').next().unwrap_or_default().trim_matches('/');
+        match (request.method, path) {
+            ("GET" | "HEAD", "" | "metrics" | "node") => show(cluster, path.to_owned()),
+            ("POST", "command") => match self.authorize(request) {
+                Ok(command) => command.run(cluster),
+                Err(response) => Operation::new(async { response }),
+            },
+            (_, "" | "metrics" | "node") => Operation::new(async { HttpResponse::text(405, "use GET for this path") }),
+            (_, "command") => {
+                Operation::new(async { HttpResponse::text(405, "send the command as the body of a POST") })
+            }
+            _ => Operation::new(async { HttpResponse::text(404, "the paths are /, /node, /metrics and /command") }),
+        }
+    }
+
+    fn authorize(&self, request: HttpRequest<'_>) -> Result<Command, HttpResponse> {
+        if request.body.len() > BODY_BYTES_MAX {
+            return Err(HttpResponse::text(413, format_args!("a command can have at most {BODY_BYTES_MAX} bytes")));
+        }
+        let command =
+            Command::parse(&String::from_utf8_lossy(request.body)).map_err(|text| HttpResponse::text(400, text))?;
+        let offered =
+            request.authorization.trim().split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
+        match (&self.token, offered) {
+            _ if !command.changes_cluster() => Ok(command),
+            (Some(token), Some((_, offered))) if offered.trim().as_bytes().ct_eq(token.as_bytes()).into() => {
+                Ok(command)
+            }
+            (Some(_), _) => {
+                Err(HttpResponse::text(401, "this command needs the node's token; pass it with --token-file"))
+            }
+            (None, _) => {
+                Err(HttpResponse::text(403, "this node has no token, so it changes nothing; restart it with a token"))
+            }
+        }
+    }
+}
+
+fn show(cluster: &Cluster, path: String) -> Operation<HttpResponse> {
+    let (id, health, status) = (cluster.node().id(), cluster.node().health(), cluster.status());
+    let timeout = cluster.link.router.environment.sleep(STATUS_TIMEOUT);
+    Operation::new(async move {
+        let health = match health.await {
+            Ok(health) => health,
+            Err(error) => return HttpResponse::text(503, error),
+        };
+        let own =
+            metrics::respond(id, &health, if path == "node" { "" } else { &path }).expect("the node has both paths");
+        if path == "node" {
+            return HttpResponse { status: 200, content_type: own.content_type, body: own.body };
+        }
+        let timed_out = async {
+            timeout.await;
+            Err("this node cannot reach the catalog's leader".to_owned())
+        };
+        let status = async { status.await.map_err(|error| error.to_string()) }.or(timed_out).await;
+        let body = if path.is_empty() {
+            page::Page { node: id, status: status.as_ref() }.to_string()
+        } else {
+            let help = "1 if this node has obtained the cluster's status.";
+            let available = Family::single("partition_status_available", help, Gauge(status.is_ok().into()));
+            let cluster = status.map(|status| status.metrics()).unwrap_or_default();
+            metrics::encode(
+                [metrics::core_families(&health), metrics::peer_families(&health), vec![available], cluster].concat(),
+            )
+        };
+        HttpResponse { status: 200, content_type: own.content_type, body }
+    })
+}
+
+impl HttpResponse {
+    fn text(status: u16, text: impl fmt::Display) -> HttpResponse {
+        HttpResponse {
+            status,
+            content_type: "text/plain; charset=utf-8",
+            body: format!("{}\n", text.to_string().trim_end()),
+        }
+    }
+}
+
+impl fmt::Debug for Admin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Admin").field("has_token", &self.token.is_some()).finish()
+    }
+}
+
+impl fmt::Debug for HttpRequest<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("HttpRequest").field("method", &self.method).field("path", &self.path).finish_non_exhaustive()
+    }
+}

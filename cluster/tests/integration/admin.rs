@@ -1,0 +1,75 @@
+//! The handler for operators.
+
+use crate::faulty::open_faulty;
+use crate::{config, settled};
+use raftyard_cluster::admin::{Admin, HttpRequest};
+use raftyard_node::testing::TestCluster;
+use raftyard_testkit::eventually;
+
+const TOKEN: &str = "0123456789abcdef";
+
+#[test]
+fn nothing_changes_without_the_token() {
+    let (nodes, _stores) = open_faulty(&TestCluster::new(1), 1, &config(1, ""));
+    let admin = Admin::with_token(&format!("\u{feff}{TOKEN}\r\n")).unwrap();
+    let changes = ["drain 1", "remove 1", "activate 1", "add 2 127.0.0.1:9", "address 1 127.0.0.1:9", "replicas 5"];
+    for command in changes.into_iter().chain(["maintenance 1 on", "balancing pause", "keep 2 on"]) {
+        let request = HttpRequest::new("POST", "/command", command.as_bytes());
+        for header in ["", "Bearer", "Bearer ", "Bearer 0123456789abcde", TOKEN, "Basic 0123456789abcdef"] {
+            assert_eq!(admin.respond(&nodes[0], request.with_authorization(header)).wait().status, 401, "{command}");
+            assert_eq!(Admin::read_only().respond(&nodes[0], request.with_authorization(header)).wait().status, 403);
+        }
+    }
+    let run = |method, body: &str| {
+        admin
+            .respond(
+                &nodes[0],
+                HttpRequest::new(method, "command", body.as_bytes()).with_authorization("bearer 0123456789abcdef"),
+            )
+            .wait()
+    };
+    assert_eq!(
+        [run("GET", "balancing pause"), run("POST", &" ".repeat(5000)), run("POST", "drain 7")].map(|own| own.status),
+        [405, 413, 409]
+    );
+    assert!(!nodes[0].status().wait().unwrap().is_balancing_paused);
+    assert_eq!(run("POST", "balancing pause").status, 200);
+    assert!(nodes[0].status().wait().unwrap().is_balancing_paused);
+    assert!(["", "short", "# a comment\n0123456789abcdef"].iter().all(|token| Admin::with_token(token).is_err()));
+    assert!(!format!("{admin:?}").contains(TOKEN));
+}
+
+#[test]
+fn the_status_the_page_and_the_metrics_show_a_failing_store() {
+    let (network, mut config) = (TestCluster::new(3), config(3, "<"));
+    config.initial_nodes[0].zone = "<b>\u{1b}[2J".to_owned();
+    let (nodes, stores) = open_faulty(&network, 3, &config);
+    let respond = |method, path, body: &str| {
+        Admin::read_only().respond(&nodes[0], HttpRequest::new(method, path, body.as_bytes())).wait()
+    };
+    settled(&nodes[0], "the start", |status| status.identity.is_some());
+    eventually("a healthy status", || {
+        Some(respond("POST", "/command", "status")).filter(|response| response.status == 200)
+    });
+
+    stores.0[2].faults().is_read_only = true;
+    let _write = nodes[0].propose("a", "value").start();
+    let has_cause = |body: &str| body.contains("Node 3: its storage fails: the <disk> is read-only");
+    let status =
+        eventually("the problem", || Some(respond("POST", "/command", "status")).filter(|own| has_cause(&own.body)));
+    assert!(
+        status.status == 503 && status.body.contains("lacks a copy") && !status.body.contains('\u{1b}'),
+        "{}",
+        status.body
+    );
+    assert_eq!(respond("POST", "/command", "may-stop 2").status, 409);
+    let page = respond("GET", "/", "").body;
+    assert!(
+        page.contains("the &lt;disk&gt; is read-only") && !page.contains("<b>") && !page.contains("\"<\""),
+        "{page}"
+    );
+    let metrics = respond("GET", "/metrics?x", "").body;
+    for line in ["partition_node_working{node=\"3\"} 0", "partition_status_available 1", "raftyard_groups{"] {
+        assert!(metrics.contains(line), "{line} is not in {metrics}");
+    }
+}
