@@ -39,6 +39,8 @@ pub(crate) struct Net {
     by_end: BTreeMap<(usize, usize, u64, LinkId), (usize, usize)>,
     /// Pairs (from, to) between which nothing gets through.
     pub(crate) blocked: BTreeSet<(usize, usize)>,
+    /// A node that can connect to the others, but that they dial at a wrong address.
+    pub(crate) misaddressed: Option<usize>,
     /// The pairs (from, to) with a slow link, and the additional delay.
     pub(crate) slow: BTreeMap<(usize, usize), Duration>,
     /// Until this time, some frames are dropped, duplicated, delayed or corrupted.

@@ -10,7 +10,7 @@ impl World {
         let blocked = self.net.is_blocked(from.node, to) || self.net.is_blocked(to, from.node);
         // The node may have fewer cores than when the caller last contacted it.
         let listens = self.nodes[to].core.as_ref().is_some_and(|cores| core < cores.cores.len());
-        if blocked || !listens {
+        if blocked || !listens || self.net.misaddressed == Some(to) {
             let delay = self.rng.micros(100, 20_000);
             self.after(
                 delay,

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, VecDeque};
 #[derive(Default)]
 pub(crate) struct Jobs {
     lanes: BTreeMap<Lane, LaneJobs>,
-    pub(super) threads: Threads,
+    pub(crate) threads: Threads,
     /// While the engines are stalled: the lanes whose next job is overdue.
     stalled: Option<Vec<Lane>>,
     /// When the last of the slow jobs completes. A job that starts late in the storm may outlast the aftermath.

@@ -18,6 +18,8 @@ const CRASH_PAUSE_MIN: Duration = Duration::from_millis(1);
 pub(crate) struct Threads {
     suspended: BTreeMap<u64, Thread>,
     started: u64,
+    /// How long each step of a write takes, if the store is slow or hung.
+    pub(crate) write_time: Option<Duration>,
 }
 
 struct Thread {
@@ -85,6 +87,16 @@ impl World {
         self.run_unblocked_threads(node)
     }
 
+    /// Lets the writes of a slow or hung store continue.
+    pub(crate) fn end_slow_writes(&mut self, node: usize) {
+        let SimNode { incarnation, jobs, .. } = &mut self.nodes[node];
+        let (incarnation, was_slow) = (*incarnation, jobs.threads.write_time.take().is_some());
+        let paused: Vec<u64> = jobs.threads.paused().filter(|_| was_slow).map(|(number, _)| number).collect();
+        paused.into_iter().for_each(|thread| {
+            self.after(Duration::from_micros(10), Event::ResumeThread { node, incarnation, thread })
+        });
+    }
+
     /// Counts the calls that a crash of the node is about to interrupt.
     pub(crate) fn record_interrupted_calls(&mut self, node: usize) {
         for (_, point) in self.nodes[node].jobs.threads.paused() {
@@ -149,6 +161,9 @@ impl World {
 
     /// Returns how long a store stays at a point, or `None` if it continues at once.
     fn choose_pause(&mut self, node: usize, point: Point) -> Option<Duration> {
+        if let (Some(time), Point::InBatch) = (self.nodes[node].jobs.threads.write_time, point) {
+            return Some(time);
+        }
         let is_read = |point| matches!(point, Point::BeforeView | Point::AfterView);
         let reads = self.nodes[node].jobs.threads.paused().filter(|(_, point)| is_read(*point));
         let reads: Vec<u64> = reads.filter(|_| point == Point::Restructured).map(|(number, _)| number).collect();

@@ -1,11 +1,12 @@
 //! Schedules in which every node runs a `Cluster`: its controller, its catalog and its partitions are the production code.
 //!
 //! The storm is the ordinary one. Meanwhile clients append to keys, and operators split and merge partitions, and add, drain and
-//! remove nodes. Each schedule also has a [story](life::Story).
+//! remove nodes. Each schedule also has a [story](life::Story), and some have a [lasting fault](lasting) after the storm.
 
 mod checks;
 mod executor;
 mod history;
+mod lasting;
 mod learners;
 mod life;
 mod recovery;
@@ -91,11 +92,22 @@ pub const PARTITION_CLASSES: &[&str] = &[
     "replica count changed",
     "request id repeated",
     "settled during a storm",
+    "store stayed failed",
+    "store stayed hung",
+    "store stayed slow",
+    "store stayed full",
+    "one-way partition lasted",
+    "partial partition lasted",
+    "address stayed wrong",
+    "copies restored during a lasting fault",
+    "maintenance changed",
+    "balancing paused or resumed",
 ];
 
 /// The state that a world has if its nodes run a `Cluster`.
 #[derive(Default)]
 pub(crate) struct Partitions {
+    seed: u64,
     shared: Rc<RefCell<Shared>>,
     ownership: Ownership,
     rehearsals: Rehearsals,
@@ -124,6 +136,7 @@ fn random_config(rng: &mut Rng, leases: bool) -> ClusterConfig {
     config.merge_after = rng.micros(100_000, 2_000_000);
     config.down_after = rng.micros(700_000, 3_000_000).max(Duration::from_millis(800));
     config.policy_interval = Duration::from_millis(200);
+    config.slow_after = Duration::from_millis(100);
     config.partitions.request_timeout = Duration::from_secs(3);
     config.partitions.merge_timeout = rng.micros(200_000, 1_000_000);
     config.partitions.poll_interval = Duration::from_millis(100);
@@ -159,6 +172,7 @@ impl World {
         if world.shape.cluster.as_ref().is_some_and(|config| config.partitions.read_mode == ReadMode::Follower) {
             world.coverage.record("partitions read on followers");
         }
+        world.partitions.seed = seed;
         let story = world.prepare_life(seed);
         world.prepare_recoveries(seed, matches!(story, Story::Plain | Story::MixedReleases | Story::Replacements));
         world.start_nodes()

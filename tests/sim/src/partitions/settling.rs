@@ -22,6 +22,14 @@ impl World {
     pub(super) fn check_cluster_recovers(&mut self) -> Result<(), String> {
         // The operations that the storm has started end within their timeouts.
         self.run(self.now.after(Duration::from_secs(1)))?;
+        let mut status = self.check_settles()?;
+        if self.check_lasting_fault(self.partitions.seed, &status)? {
+            status = self.check_settles()?;
+        }
+        self.check_split_pause(status.partitions[0].wanted[0].0 as usize - 1)
+    }
+
+    fn check_settles(&mut self) -> Result<ClusterStatus, String> {
         let (end, mut last) = (self.now.after(SETTLE_TIMEOUT), Err("the catalog has not responded".to_owned()));
         while last.is_err() && self.now < end {
             self.run(self.now.after(Duration::from_millis(300)))?;
@@ -36,11 +44,11 @@ impl World {
             let value = self.nodes[node].machines.lock().store.current().pairs().remove(&[key][..]).unwrap_or_default();
             self.partitions.shared.borrow().history.check(key, &value)?;
         }
-        self.check_split_pause(status.partitions[0].wanted[0].0 as usize - 1)
+        Ok(status)
     }
 
     /// Runs a task on a node until it ends. Returns `None` if the node stops first.
-    fn run_task<T: 'static>(
+    pub(super) fn run_task<T: 'static>(
         &mut self,
         node: usize,
         task: impl AsyncFnOnce(Task) -> T + 'static,
@@ -77,6 +85,12 @@ impl World {
             } else if status.identity.is_some() && task.shared.borrow().backup.is_some() {
                 task.set_up().await;
             }
+            if status.is_balancing_paused {
+                let _ = cluster.pause_balancing(false).await;
+            }
+            for node in status.nodes.iter().filter(|node| node.is_in_maintenance) {
+                let _ = cluster.set_maintenance(node.spec.id, false).await;
+            }
             let state = |id| status.nodes.iter().find(|node| node.spec.id == id).map(|node| node.state);
             for spare in spares.map(NodeId).filter(|spare| state(*spare).is_none() && Some(*spare) != lost) {
                 // This is rejected if the node was removed.
@@ -95,7 +109,8 @@ impl World {
 
     /// Checks that the nodes have exactly the replicas and the data that the catalog lists, and that all replicas have caught up.
     fn check_settled(&self, status: &ClusterStatus) -> Result<(), String> {
-        let is_set_up = status.identity.is_some() && self.partitions.shared.borrow().backup.is_none();
+        let is_steered = status.is_balancing_paused || status.nodes.iter().any(|node| node.is_in_maintenance);
+        let is_set_up = !is_steered && status.identity.is_some() && self.partitions.shared.borrow().backup.is_none();
         if !status.is_settled || !is_set_up || status.partitions.iter().any(|partition| partition.wanted.len() != 3) {
             return Err(format!("the catalog is not settled: {status:?}"));
         }

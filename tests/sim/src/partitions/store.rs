@@ -38,6 +38,7 @@ struct Versions {
     synced_writes: u64,
     unchecked: Option<Unchecked>,
     upcoming_fault: Option<Fault>,
+    defect: Option<Defect>,
     /// The fault that has happened since the last check.
     unreported_fault: Option<Fault>,
 }
@@ -47,6 +48,13 @@ struct Versions {
 pub(super) struct Fault {
     pub(super) call: Call,
     pub(super) panics: bool,
+}
+
+/// A fault that lasts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Defect {
+    RejectsWrites,
+    RejectsSnapshots,
 }
 
 /// A point at which the store can fail.
@@ -133,6 +141,10 @@ impl StoreDisk {
         self.lock().upcoming_fault = Some(fault);
     }
 
+    pub(super) fn set_defect(&self, defect: Option<Defect>) {
+        self.lock().defect = defect;
+    }
+
     pub(crate) fn cancel_failure(&self) {
         self.lock().upcoming_fault = None;
     }
@@ -151,6 +163,11 @@ impl StoreDisk {
     }
 
     fn fail_if_due(&self, call: Call) -> io::Result<()> {
+        if let (Some(Defect::RejectsWrites), Call::BeforeWrite) | (Some(Defect::RejectsSnapshots), Call::Restore) =
+            (self.lock().defect, call)
+        {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
         let Some(fault) = self.lock().upcoming_fault.take_if(|fault| fault.call == call) else { return Ok(()) };
         self.lock().unreported_fault = Some(fault);
         assert!(!fault.panics, "{INJECTED_PANIC}");

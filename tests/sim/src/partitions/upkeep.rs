@@ -33,6 +33,7 @@ impl Task {
                 35..55 => self.verify().await,
                 55..65 => self.change_settings().await,
                 65..72 => self.set_replicas().await,
+                72..80 => self.steer().await,
                 _ => self.check_status().await,
             }
         }
@@ -110,6 +111,17 @@ impl Task {
         let replicas = 3 + self.rng.index(3);
         if self.cluster.set_replicas(replicas).await.is_ok() {
             self.record("replica count changed", format!("there are {replicas} replicas"));
+        }
+    }
+
+    async fn steer(&mut self) {
+        let (node, is_on) = (NodeId(1 + self.rng.below(4)), self.rng.chance(50));
+        let (class, result) = match self.rng.chance(60) {
+            true => ("maintenance changed", self.cluster.set_maintenance(node, is_on).await),
+            false => ("balancing paused or resumed", self.cluster.pause_balancing(is_on).await),
+        };
+        if result.is_ok() {
+            self.record(class, format!("{class}: node {node}, {is_on}"));
         }
     }
 
