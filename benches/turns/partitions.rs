@@ -44,8 +44,14 @@ impl Partitions {
         (config.initial_splits, config.merge_bytes) = (keys[1..].to_vec(), 0);
         let prepare = |id| {
             let label = Label::Memory(Arc::default());
-            let setup =
-                NodeSetup { id, entry_bytes_max: ENTRY_BYTES_MAX, label, resolver: None, is_previous_release: false };
+            let setup = NodeSetup {
+                id,
+                entry_bytes_max: ENTRY_BYTES_MAX,
+                proposal_timeout: Duration::from_secs(5),
+                label,
+                resolver: None,
+                is_previous_release: false,
+            };
             PreparedCluster::new(setup, config.clone(), Nothing)
         };
         let prepared = ids().map(prepare).collect::<Result<Vec<_>, _>>()?;

@@ -61,6 +61,7 @@ impl Cluster {
         let setup = NodeSetup {
             id: builder.config().node,
             entry_bytes_max: builder.config().entry_bytes_max,
+            proposal_timeout: builder.config().proposal_timeout,
             label: builder.label(),
             resolver: builder.options().resolver.clone(),
             is_previous_release: false,

@@ -139,7 +139,7 @@ pub enum Rejection {
     AlreadyRestored,
     /// Stopping this node now would leave groups without a majority.
     #[error(
-        "{count} groups, such as group {group}, would have no majority without node {node}; wait until their other replicas work"
+        "{count} groups, such as group {group}, might have no majority without node {node}; wait until their other replicas work"
     )]
     NodeNeeded {
         /// The node.

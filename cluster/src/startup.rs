@@ -19,6 +19,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The ids under which the addresses in `join` are dialled start here. A node of another cluster rejects the identity before it
 /// checks the id.
@@ -31,6 +32,8 @@ pub struct NodeSetup {
     pub id: NodeId,
     /// The node's `entry_bytes_max`.
     pub entry_bytes_max: usize,
+    /// The node's `proposal_timeout`.
+    pub proposal_timeout: Duration,
     /// The label of the node's log directory.
     pub label: Label,
     /// The application's resolver.

@@ -54,19 +54,53 @@ pub(crate) struct Vitals {
     pub(crate) behind: Vec<(NodeId, u64)>,
     /// Some of the groups whose replica on this node has kept failing for `down_after`.
     pub(crate) broken: Vec<GroupId>,
-    /// The last [`Verdicts::troubled`] that this node has received. A new leader of the catalog continues these times.
-    pub(crate) remembered: Vec<(NodeId, Duration)>,
+    /// Some voters that have not responded to this node for `down_after`, although their nodes do.
+    pub(crate) unresponsive: Vec<(NodeId, GroupId)>,
+    /// The last [`Verdicts::memory`] that this node has received, unless that was long ago.
+    pub(crate) remembered: Memory,
 }
 
 /// What the catalog's leader tells all nodes about their health.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Verdicts {
-    /// The nodes that do not work, each with the time since it has last worked.
-    pub(crate) troubled: Vec<(NodeId, Duration)>,
+    pub(crate) memory: Memory,
     /// The nodes that some node cannot reach. All other nodes then try to reach them too.
     pub(crate) suspected: Vec<NodeId>,
     /// The nodes that should hand over their leaders.
     pub(crate) slow: Vec<NodeId>,
+}
+
+/// What the next leader of the catalog continues from. The nodes carry it, because a write to the catalog for each change would be too costly.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Memory {
+    /// The nodes that do not work, each with the time since its trouble has started.
+    pub(crate) troubled: Vec<(NodeId, Duration)>,
+    /// Some of the links that have been cut for a while. The second node cannot reach the first one.
+    pub(crate) cuts: Vec<(NodeId, NodeId)>,
+    /// How much longer the cluster waits after an outage.
+    pub(crate) outage_for: Duration,
+    pub(crate) handover: Handover,
+}
+
+/// The scheduler's part of the [`Memory`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Handover {
+    /// The nodes that receive copies, each with the time since it has last completed one.
+    pub(crate) receiving: Vec<(NodeId, Duration)>,
+    /// Earlier versions of the catalog, each with its age. An entry that has not changed since is at least that old.
+    pub(crate) versions: Vec<(u64, Duration)>,
+    /// The nodes that neither work nor have a replica.
+    pub(crate) vacant: Vec<NodeId>,
+}
+
+/// Is added to a node's clock, so that an inherited time can reach back to before the node's start.
+pub(crate) const EPOCH: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+
+impl Vitals {
+    /// Version 0.1.3 reports nothing. Its number of replicas is unknown, so no number of lagging replicas is most of them.
+    pub(crate) fn of_previous_release() -> Vitals {
+        Vitals { followers: u64::MAX, ..Vitals::default() }
+    }
 }
 
 impl Space {
@@ -80,6 +114,10 @@ impl Space {
     #[must_use]
     pub const fn used(&self) -> u64 {
         self.capacity.saturating_sub(self.free)
+    }
+
+    pub(crate) fn used_percent(&self) -> usize {
+        (u128::from(self.used()) * 100 / u128::from(self.capacity.max(1))) as usize
     }
 }
 

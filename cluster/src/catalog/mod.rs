@@ -104,6 +104,8 @@ pub(crate) enum Command {
     CancelMerge(GroupId, GroupId),
     /// Changes a node's address. If the address is a DNS name, the command also has its current value.
     SetAddress(NodeId, SocketAddr, Option<String>),
+    /// Updates the address of a node that still has this name. A node that joins knows only the addresses.
+    Resolved(NodeId, SocketAddr, String),
 }
 
 #[derive(Clone, Debug)]
@@ -231,6 +233,12 @@ impl Catalog {
                 names.remove(&node);
                 names.extend(name.map(|name| (node, name)));
                 self.head.version += 1;
+            }
+            Command::Resolved(node, address, name) => {
+                if self.charter.as_ref().is_some_and(|charter| charter.controls.names.get(&node) == Some(&name)) {
+                    self.head.set_address(node, address)?;
+                    self.head.version += 1;
+                }
             }
             Command::Signed(..) => return Err(Rejection::OtherCluster),
         }

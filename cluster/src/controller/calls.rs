@@ -7,7 +7,7 @@ use crate::codec::{decode_extended, encode, encode_extended};
 use crate::identity::ClusterId;
 use crate::partition::Attempt;
 use crate::reconcile::Mismatch;
-use crate::router::Envelope;
+use crate::router::{Envelope, decline_request};
 use crate::settings::SharedSettings;
 use crate::vitals::{Verdicts, Vitals};
 use bytes::Bytes;
@@ -160,10 +160,14 @@ impl Controller {
     }
 
     async fn dispatch(&self, call: Call, syncs: &flume::Sender<Call>, relays: &flume::Sender<(Envelope, Call)>) {
-        match Envelope::open(call.data()) {
+        match self.router.open_envelope(call.data()) {
             None => self.serve(call.sender(), call.data().clone(), call, syncs).await,
-            Some(Envelope::Forwarded { from, data }) => self.serve(from, data, call, syncs).await,
-            Some(envelope) => drop(relays.try_send((envelope, call))),
+            Some((Envelope::Forwarded { from, data }, true)) => self.serve(from, data, call, syncs).await,
+            Some((envelope, true)) if !relays.is_full() => drop(relays.try_send((envelope, call))),
+            Some((Envelope::Request { leader, .. }, _)) => {
+                call.reply(decline_request(leader, "the peer is overloaded, or belongs to another cluster"));
+            }
+            Some(_) => {}
         }
     }
 

@@ -7,12 +7,13 @@ use crate::catalog::{CATALOG, Entry, Head};
 use crate::codec::{decode_extended, encode_extended};
 use crate::lock::lock;
 use crate::router::{Membership, Router};
+use crate::vitals::Verdicts;
 use futures_lite::FutureExt;
 use raftyard_node::{GroupId, NodeId};
 use raftyard_raft::planted::{Bug, planted};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// Requests that miss their partition cause at most this many additional polls per interval.
@@ -24,7 +25,7 @@ impl ClusterLink {
         self.enter().await;
         let Router { node, local, environment, config, .. } = &*self.router;
         let (mut leader, mut turn, mut applied, mut departing) = (None, 0, None, BTreeSet::new());
-        let mut unstored = None;
+        let unstored = Arc::new(Mutex::new(None));
         loop {
             let (nodes, version, sent_at) = (self.catalog_nodes(), self.view().version, environment.now());
             let target = leader.take().unwrap_or(nodes[turn % nodes.len()]);
@@ -49,14 +50,16 @@ impl ClusterLink {
                         // A node runs the previous release, so no charter is coming.
                         *lock(&self.router.charter_expected_until) = Duration::ZERO;
                     }
-                    let notes = notes.unwrap_or_default();
+                    self.view().has_scheduler = notes.is_some();
+                    // A leader of the previous release would never withdraw the verdicts of its predecessor.
+                    let notes = notes.unwrap_or(Notes { verdicts: Some(Verdicts::default()), ..Notes::default() });
                     let has_news = self.keep_standing(&notes).await || self.view().complete_at.is_none();
                     if let Some(head) =
                         changes.head.as_ref().filter(|head| self.apply_head(head, &mut applied, &mut departing))
                     {
-                        unstored = Some(head.clone());
+                        *lock(&unstored) = Some(head.clone());
                     }
-                    self.store_head(&mut unstored).await;
+                    self.store_head(&unstored).await;
                     self.doubt_nodes(&changes.alive, &notes);
                     self.view().catalog_leader = leader;
                     self.retire_silent_nodes(&mut departing, &changes.alive);
@@ -177,18 +180,19 @@ impl ClusterLink {
     }
 
     /// Stores the addresses of the nodes for the next start. A write that fails is repeated after the next poll.
-    async fn store_head(&self, unstored: &mut Option<Head>) {
-        let Some(head) = unstored.clone() else { return };
+    async fn store_head(&self, unstored: &Arc<Mutex<Option<Head>>>) {
+        let Some(head) = lock(unstored).clone() else { return };
+        let unstored = Arc::clone(unstored);
         let store = move |local: &crate::local::Local| {
             local.write_durably(|transaction| {
                 transaction.store_seen_head(&head);
                 Ok(())
-            })
+            })?;
+            lock(&unstored).take_if(|newest| *newest == head);
+            Ok(())
         };
-        match self.store_durably(store).await {
-            Some(Ok(())) => *unstored = None,
-            Some(Err(error)) => tracing::debug!(%error, "cannot store the addresses of the nodes"),
-            None => {}
+        if let Some(Err(error)) = self.store_durably(store).await {
+            tracing::debug!(%error, "cannot store the addresses of the nodes");
         }
     }
 

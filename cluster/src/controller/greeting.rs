@@ -77,7 +77,12 @@ impl ClusterLink {
         let result = match (known, &other.head) {
             (_, None) => Ok(()),
             (None, Some(head)) => self.consider(node, head, other),
-            (Some(_), Some(_)) if other.identity.is_some() && other.identity == self.router.local.identity() => Ok(()),
+            (Some(known), Some(head)) if other.identity.is_some() && other.identity == self.router.local.identity() => {
+                // The other nodes may have changed their addresses while this node was down.
+                let newer = head.nodes.values().filter(|_| head.version > known.version);
+                self.addresses.extend(newer.map(|node| (node.spec.id, node.spec.address)));
+                Ok(())
+            }
             (Some(known), Some(head)) if known.descends_from(head) || head.descends_from(&known) => {
                 self.router.confirm([node]);
                 Ok(())

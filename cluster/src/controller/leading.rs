@@ -11,6 +11,9 @@ use raftyard_node::{Member, NodeId, ReplicaId};
 use raftyard_raft::planted::{Bug, planted};
 use std::sync::Arc;
 
+/// Maximum number of groups for which a node fills new replicas at a time, if the catalog's leader has no scheduler.
+const FILLS_MAX: usize = 8;
+
 impl Controller {
     pub(super) async fn lead(&self, status: &GroupStatus, placement: &Placement, visit: &mut Visit) -> Work {
         let (group, cluster) = (status.group, self.cluster.as_ref());
@@ -64,11 +67,16 @@ impl Controller {
         let has_wanted_voters = configuration.members().len() == wanted.len()
             && configuration.voters().filter(|voter| wanted.contains(&voter.node)).count() == wanted.len();
         let committed = visit.committed.replace(status.commit_index).unwrap_or(status.commit_index);
-        let alive = cluster.view().alive.clone();
-        // The scheduler limits the number of copies in flight.
-        let step = handover.or_else(|| {
-            Group { status, wanted: &wanted, agreeing: &alive, committed, may_share: true }.next_step(true)
-        });
+        let step = {
+            let mut view = cluster.view();
+            let alive = view.alive.clone();
+            let group = Group { status, wanted: &wanted, agreeing: &alive, committed, may_share: true };
+            let step = handover.or_else(|| group.next_step(view.has_scheduler || view.filling.len() < FILLS_MAX));
+            visit.is_filling =
+                !view.has_scheduler && (group.has_learner_catching_up() || matches!(step, Some(Step::Add(_))));
+            view.filling.extend(visit.is_filling.then_some(status.group));
+            step
+        };
         let has_arrived = has_wanted_voters && status.preferred_leader == wanted.first().copied();
         let handle = self.router.node.group(status.group);
         let changes = match step {

@@ -1,7 +1,7 @@
 //! Changes the address of a node, and resolves the addresses that are DNS names.
 
 use super::view::ClusterLink;
-use crate::catalog::Command;
+use crate::catalog::{CATALOG, Command};
 use crate::error::{OperationError, Rejection};
 use raftyard_node::NodeId;
 use std::collections::BTreeMap;
@@ -48,7 +48,7 @@ impl ClusterLink {
                     interval * if router.reach.is_unreachable(node) { RETRY_INTERVALS } else { LOOKUP_INTERVALS };
                 if resolved.get(&node).is_none_or(|(_, at)| router.environment.now() >= *at + pause) {
                     match self.look_up(name.clone()).await {
-                        Ok(addresses) => self.addresses.set_resolved(node, addresses),
+                        Ok(addresses) => self.use_addresses(node, &name, addresses).await,
                         Err(error) => {
                             self.warn_once(&format!("cannot resolve {name}, the address of node {node}: {error}"))
                         }
@@ -57,6 +57,16 @@ impl ClusterLink {
                 }
             }
             router.environment.sleep(interval * RETRY_INTERVALS).await;
+        }
+    }
+
+    async fn use_addresses(&self, node: NodeId, name: &str, addresses: Vec<SocketAddr>) {
+        let is_outdated = self.addresses.get(node).is_some_and(|listed| !addresses.contains(&listed));
+        let command = Command::Resolved(node, addresses[0], name.to_owned());
+        self.addresses.set_resolved(node, addresses);
+        if is_outdated && self.router.local.activities().get(CATALOG).leads {
+            // The next lookup repeats a command that fails.
+            let _ = self.command(&command, self.call_timeout()).await;
         }
     }
 

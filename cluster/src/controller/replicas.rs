@@ -24,6 +24,7 @@ const RESTART_BACKOFF_MAX: u32 = 6;
 impl Controller {
     /// Takes the next step for one group.
     pub(super) async fn visit(&self, group: GroupId, visit: &mut Visit) -> Work {
+        visit.is_filling = false;
         let work = self.take_step(group, visit).await;
         // A replica that fails again soon after its restart must keep its backoff.
         let may_fail_again = visit.restarts > 0 && self.router.environment.now() < visit.restart_at;
@@ -31,6 +32,9 @@ impl Controller {
             let keeps_failing =
                 may_fail_again && visit.restarts > 1 && self.waited(visit) >= cluster.settings().down_after;
             let mut view = cluster.view();
+            if !visit.is_filling {
+                view.filling.remove(&group);
+            }
             // A restart takes a moment, during which the replica stays broken.
             let is_broken = keeps_failing || view.broken.contains(&group) && view.missing.contains(&group);
             _ = if is_broken { view.broken.insert(group) } else { view.broken.remove(&group) };

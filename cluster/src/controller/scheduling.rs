@@ -7,6 +7,7 @@ use crate::config::FRESH_FOR;
 use crate::health::{Evidence, Judge, Judgement, Poll};
 use crate::lock::lock;
 use crate::scheduler::{Facts, Plan, Policy, Scheduler};
+use crate::vitals::Vitals;
 use futures_util::future::{join, join_all};
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,14 +48,25 @@ impl ClusterLink {
             let polls = lock(&self.contacts)
                 .iter()
                 .map(|(node, contact)| {
-                    let vitals = contact.presence.as_ref().map(|presence| presence.vitals.clone()).unwrap_or_default();
+                    let vitals = contact
+                        .presence
+                        .as_ref()
+                        .map_or_else(Vitals::of_previous_release, |presence| presence.vitals.clone());
                     (*node, Poll { at: contact.at, cores: contact.cores, vitals })
                 })
                 .collect();
             // Another node with a shorter poll interval may have chosen the setting.
             let down_after = self.settings().down_after.max(interval * FRESH_FOR);
             let controls = charter.as_ref().map(|charter| charter.controls.clone()).unwrap_or_default();
-            let judgement = judge.judge(Evidence { head: &head, controls: &controls, polls: &polls, down_after, now });
+            let handover = lock(&self.overview).as_ref().map(|overview| overview.handover.clone());
+            let judgement = judge.judge(Evidence {
+                head: &head,
+                controls: &controls,
+                polls: &polls,
+                handover: handover.as_ref(),
+                down_after,
+                now,
+            });
             let mut commands: Vec<Command> =
                 self.next_amendment().filter(|_| self.has_greetings()).into_iter().collect();
             for &(node, is_down) in &judgement.changes {
@@ -79,14 +91,20 @@ impl ClusterLink {
             let Some(conclusions) = conclusions.filter(|_| self.leads_catalog()) else {
                 if earlier.is_some() {
                     // Freeing the copy of a large catalog takes a while.
-                    let _ = router.unblock(move |_| Ok(drop(earlier))).await;
+                    let _ = router
+                        .unblock(move |_| {
+                            drop(earlier);
+                            Ok(())
+                        })
+                        .await;
                 }
                 continue;
             };
             let (since, facts, now) = (conclusions.since, self.facts(&conclusions), router.environment.now());
             let round = router.unblock(move |local| {
                 let scheduler = earlier.filter(|(own, _)| *own == since).map(|(_, scheduler)| scheduler);
-                let mut scheduler = scheduler.unwrap_or_else(|| Box::new(Scheduler::new(facts.clone(), now)));
+                let handover = &conclusions.judgement.verdicts.memory.handover;
+                let mut scheduler = scheduler.unwrap_or_else(|| Box::new(Scheduler::new(facts.clone(), handover, now)));
                 scheduler.set_facts(facts, now);
                 let has_caught_up =
                     scheduler.catch_up(|scheduler| Some(scheduler.next_page(local.catalog().as_ref()?)));

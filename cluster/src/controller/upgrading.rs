@@ -13,6 +13,7 @@ use crate::lock::lock;
 use crate::settings::SharedSettings;
 use raftyard_raft::planted::{Bug, planted};
 use std::io;
+use std::sync::Arc;
 
 impl ClusterLink {
     /// The settings that are in effect.
@@ -63,7 +64,7 @@ impl ClusterLink {
         if standing == stored || promised.format < CHARTER_FORMAT {
             return false;
         }
-        let (label, new) = (self.label.clone(), standing.clone());
+        let (label, new, durable) = (self.label.clone(), standing, Arc::clone(&self.standing));
         let unlabelled = new.identity().filter(|_| stored.charter.is_none());
         let has_promised = stored.promised.format >= CHARTER_FORMAT;
         let store = move |local: &Local| {
@@ -75,12 +76,12 @@ impl ClusterLink {
                 }
                 label.write(identity.get())?;
             }
-            store_standing(local, &new)
+            store_standing(local, &new)?;
+            *lock(&durable) = new;
+            Ok(())
         };
-        match self.store_durably(store).await {
-            Some(Ok(())) => *lock(&self.standing) = standing,
-            Some(Err(error)) => self.warn_once(&format!("cannot store the cluster's identity and versions: {error}")),
-            None => {}
+        if let Some(Err(error)) = self.store_durably(store).await {
+            self.warn_once(&format!("cannot store the cluster's identity and versions: {error}"));
         }
         lock(&self.standing).promised != stored.promised
     }

@@ -53,7 +53,7 @@ pub(crate) struct ClusterLink {
     pub(super) label: Label,
     pub(super) supported: Versions,
     /// What the store has durably.
-    pub(super) standing: Mutex<Standing>,
+    pub(super) standing: Arc<Mutex<Standing>>,
     pub(super) founding: Mutex<Founding>,
     /// Why other nodes and this node cannot be in one cluster, according to their last greetings.
     pub(super) objections: Mutex<BTreeMap<NodeId, String>>,
@@ -100,6 +100,10 @@ pub(crate) struct View {
     /// The node that has served the last poll, and the last verdicts of any leader.
     pub(super) catalog_leader: Option<NodeId>,
     pub(super) verdicts: Verdicts,
+    /// Whether that node limits the number of moves. Version 0.1.3 assigns all of them at once.
+    pub(super) has_scheduler: bool,
+    /// Without a scheduler, the groups led by this node in which a learner is catching up.
+    pub(super) filling: BTreeSet<GroupId>,
 }
 
 /// What the catalog says about a group.
@@ -152,6 +156,7 @@ impl ClusterLink {
             // The list is no longer needed, and may be long.
             config.initial_splits = Vec::new();
         }
+        router.reach.set_proposal_timeout(setup.proposal_timeout);
         local.monitor.start(Arc::clone(&router.environment), config.slow_after);
         router.reach.set_peers(addresses.nodes().into_iter().filter(|node| *node != local.own).collect());
         if supported.format >= CHARTER_FORMAT {
@@ -168,7 +173,7 @@ impl ClusterLink {
             addresses,
             label: setup.label,
             supported,
-            standing: Mutex::new(standing),
+            standing: Arc::new(Mutex::new(standing)),
             founding,
             objections: Mutex::default(),
             unchecked_listen: Mutex::default(),
@@ -259,7 +264,8 @@ impl ClusterLink {
     }
 
     /// Runs a write of the polling loop, but does not wait long for it. A node whose store hangs must keep polling, so that it can report
-    /// that. Returns `None` if the caller should try again later. These writes run one at a time, so an old one cannot overtake a new one.
+    /// that. Returns `None` if the write is still in flight or has not started, so the write must record its own success.
+    /// These writes run one at a time, so an old one cannot overtake a new one.
     pub(super) async fn store_durably(
         &self,
         write: impl FnOnce(&Local) -> io::Result<()> + Send + 'static,

@@ -8,10 +8,10 @@ use crate::config::FRESH_FOR;
 use crate::local::Local;
 use crate::lock::lock;
 use crate::router::Router;
-use crate::vitals::{NodeCondition, Space, Vitals};
+use crate::vitals::{Memory, NodeCondition, Space, Vitals};
 use futures_util::future::{join_all, join3};
-use raftyard_node::NodeId;
 use raftyard_node::health::Health;
+use raftyard_node::{GroupId, NodeId};
 use std::time::Duration;
 
 /// The number of poll intervals between two queries of the node's health. A query visits every group, so each group adds a pause.
@@ -28,6 +28,7 @@ pub(super) struct Observations {
     space: Option<Space>,
     followers: u64,
     behind: Vec<(NodeId, u64)>,
+    unresponsive: Vec<(NodeId, GroupId)>,
     log_error: Option<String>,
 }
 
@@ -51,7 +52,7 @@ impl ClusterLink {
 
     pub(super) fn vitals(&self) -> Vitals {
         let (storage, error) = self.storage_condition();
-        let Observations { space, followers, behind, .. } = &*lock(&self.observations);
+        let Observations { space, followers, behind, unresponsive, .. } = &*lock(&self.observations);
         let (view, router) = (self.view(), &self.router);
         let age = view.complete_at.map_or(Duration::MAX, |at| router.environment.now().saturating_sub(at));
         let is_recent = age < router.config.poll_interval * VERDICTS_KEPT_FOR;
@@ -62,8 +63,9 @@ impl ClusterLink {
             followers: *followers,
             unreachable: router.reach.unreachable(),
             behind: behind.clone(),
+            unresponsive: unresponsive.clone(),
             broken: view.broken.iter().copied().take(BROKEN_MAX).collect(),
-            remembered: if is_recent { view.verdicts.troubled.clone() } else { Vec::new() },
+            remembered: if is_recent { view.verdicts.memory.clone() } else { Memory::default() },
         }
     }
 
@@ -83,8 +85,12 @@ impl ClusterLink {
             router
                 .reach
                 .doubt(peers.iter().filter(|peer| !peer.connected || peer.replicas_down > 0).map(|peer| peer.node));
+            let is_partly_down =
+                peers.iter().any(|peer| peer.replicas_down > 0 && !router.reach.is_unreachable(peer.node));
+            let unresponsive = if is_partly_down { self.unresponsive_voters().await } else { Vec::new() };
             let behind = peers.iter().map(|peer| (peer.node, peer.replicas_down + peer.replicas_stalled));
             let mut observations = lock(&self.observations);
+            observations.unresponsive = unresponsive;
             observations.followers = counts.followed + counts.leaderless + counts.failed;
             observations.behind = behind.filter(|(_, count)| *count > 0).collect();
             observations.log_error = cores.into_iter().find_map(|core| {
@@ -92,6 +98,20 @@ impl ClusterLink {
             });
             groups = u32::try_from(observations.followers + counts.led).unwrap_or(u32::MAX);
         }
+    }
+
+    async fn unresponsive_voters(&self) -> Vec<(NodeId, GroupId)> {
+        let (down_after, mut found) = (self.settings().down_after, Vec::new());
+        for status in self.router.node.unhealthy_groups().await.unwrap_or_default() {
+            let silent = status.peers.iter().filter(|peer| peer.down_for >= Some(down_after));
+            let voters = silent.filter(|peer| {
+                status.configuration.is_voter(peer.replica) && !self.router.reach.is_unreachable(peer.node)
+            });
+            found.extend(voters.map(|peer| (peer.node, status.group)));
+        }
+        found.sort_unstable();
+        found.truncate(BROKEN_MAX);
+        found
     }
 
     /// Measures the store's space, and repeats a write while writes fail. A node without replicas would otherwise never recover.

@@ -4,8 +4,8 @@ use crate::catalog::{Head, NodeRecord, NodeState};
 use crate::config::FRESH_FOR;
 use crate::controls::Controls;
 use crate::scheduler::{Host, number_zones};
-use crate::vitals::{NodeCondition, Space, Verdicts, Vitals};
-use raftyard_node::NodeId;
+use crate::vitals::{EPOCH, Handover, Memory, NodeCondition, Space, Verdicts, Vitals};
+use raftyard_node::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,6 +14,10 @@ use std::time::Duration;
 const COMPLAINTS_COUNT_AFTER: u32 = 20;
 /// A node in maintenance is replaced after this many times `down_after`.
 const MAINTENANCE_FACTOR: u32 = 12;
+/// A node must work for `down_after` divided by this number before its trouble is forgotten.
+const PROBATION_DIVISOR: u32 = 5;
+/// Maximum number of cut links that the next leader inherits.
+const CUTS_MAX: usize = 64;
 
 /// A node's last poll.
 #[derive(Clone, Debug)]
@@ -29,6 +33,8 @@ pub(crate) struct Evidence<'a> {
     pub(crate) head: &'a Head,
     pub(crate) controls: &'a Controls,
     pub(crate) polls: &'a BTreeMap<NodeId, Poll>,
+    /// `None` until this leader's scheduler has run.
+    pub(crate) handover: Option<&'a Handover>,
     pub(crate) down_after: Duration,
     pub(crate) now: Duration,
 }
@@ -54,18 +60,24 @@ pub(crate) struct Diagnosis {
     pub(crate) space: Option<Space>,
 }
 
-/// The memory of one period of leadership.
+/// The memory of one period of leadership. All of its times include [`EPOCH`].
 #[derive(Debug)]
 pub(crate) struct Judge {
     poll_interval: Duration,
     since: Duration,
-    /// For each node that does not work, when this leader has first seen that, and how long it had lasted by then.
-    troubles: BTreeMap<NodeId, (Duration, Duration)>,
-    /// The nodes that have worked during this period. What earlier leaders knew about them is outdated.
-    has_worked: BTreeSet<NodeId>,
+    troubles: BTreeMap<NodeId, Trouble>,
     /// When each current complaint was first seen.
     complaints: BTreeMap<Complaint, Duration>,
     outage_until: Duration,
+    inherited: Handover,
+}
+
+/// A period in which a node has not worked, except for short moments.
+#[derive(Clone, Copy, Debug)]
+struct Trouble {
+    since: Duration,
+    /// When the node has started to work again. It is then on probation.
+    works_since: Option<Duration>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -73,46 +85,69 @@ enum Complaint {
     /// The second node cannot reach the first one.
     Cut(NodeId, NodeId),
     Lag(NodeId),
+    Unresponsive(NodeId, GroupId),
 }
+
+/// The vitals of the nodes that are alive.
+type Fresh<'a> = BTreeMap<NodeId, &'a Vitals>;
 
 impl Judge {
     pub(crate) fn new(poll_interval: Duration, now: Duration) -> Judge {
-        let (troubles, has_worked, complaints) = Default::default();
-        Judge { poll_interval, since: now, troubles, has_worked, complaints, outage_until: Duration::ZERO }
+        let (troubles, complaints, outage_until, inherited) = Default::default();
+        Judge { poll_interval, since: now + EPOCH, troubles, complaints, outage_until, inherited }
     }
 
     pub(crate) fn judge(&mut self, evidence: Evidence<'_>) -> Judgement {
+        let evidence = Evidence { now: evidence.now + EPOCH, ..evidence };
         let (Evidence { head, polls, now, .. }, fresh_for) = (evidence, self.poll_interval * FRESH_FOR);
-        let is_fresh = |poll: &&Poll| poll.at >= self.since && now.saturating_sub(poll.at) <= fresh_for;
+        let is_fresh = |poll: &&Poll| poll.at + EPOCH >= self.since.max(now - fresh_for);
         let fresh = head.nodes.keys().filter_map(|node| Some((*node, &polls.get(node).filter(is_fresh)?.vitals)));
-        let fresh: BTreeMap<NodeId, &Vitals> = fresh.collect();
+        let (fresh, is_new): (Fresh<'_>, _) = (fresh.collect(), now < self.since + fresh_for);
         self.collect_complaints(&fresh, now);
         let diagnoses: BTreeMap<_, _> =
             head.nodes.keys().map(|node| (*node, self.diagnose(*node, &fresh, now))).collect();
-        let is_complete = fresh.len() == head.nodes.len() || now >= self.since + fresh_for;
-        self.time_troubles(&diagnoses, &fresh, evidence);
+        self.time_troubles(&diagnoses, is_new, evidence);
+        fresh.values().filter(|_| is_new).for_each(|vitals| self.inherit(&vitals.remembered, now));
+        let (is_complete, handover) =
+            (fresh.len() == head.nodes.len() || !is_new, evidence.handover.unwrap_or(&self.inherited).clone());
 
-        let staying = || head.nodes.keys().filter(|node| head.is_staying(**node));
-        let is_large_share = |count: usize| count > 1 && count * 2 >= staying().count();
-        if is_complete && is_large_share(staying().filter(|node| self.troubles.contains_key(node)).count()) {
+        // A node that was replaced long ago says nothing about an outage.
+        let counted: Vec<NodeId> = head
+            .nodes
+            .keys()
+            .copied()
+            .filter(|node| head.is_staying(*node) && !handover.vacant.contains(node))
+            .collect();
+        let is_large_share = |count: usize| count > 1 && count * 2 >= counted.len();
+        match counted.iter().filter(|node| !self.works(**node)).count() {
+            0 => self.outage_until = Duration::ZERO,
             // The nodes return one by one, and the last of them should not be replaced.
-            self.outage_until = now + evidence.down_after;
-        } else if staying().all(|node| !self.troubles.contains_key(node)) {
-            self.outage_until = Duration::ZERO;
+            failed if is_complete && is_large_share(failed) => self.outage_until = now + evidence.down_after,
+            _ => {}
         }
         // If most nodes are slow, the cluster is overloaded, and the others would be no better leaders.
-        let is_slow = |node: &NodeId| diagnoses[node].condition == NodeCondition::Slow;
-        let mut slow: Vec<NodeId> = staying().copied().filter(is_slow).collect();
-        slow.truncate(if is_large_share(slow.len()) { 0 } else { usize::MAX });
+        let slow: Vec<NodeId> =
+            counted.iter().copied().filter(|node| diagnoses[node].condition == NodeCondition::Slow).collect();
         let suspected: BTreeSet<NodeId> = fresh.values().flat_map(|vitals| &vitals.unreachable).copied().collect();
+        let memory = Memory {
+            troubled: self.troubles.iter().map(|(node, trouble)| (*node, now - trouble.since)).collect(),
+            cuts: head
+                .nodes
+                .keys()
+                .flat_map(|node| self.lasting_cuts(*node, now).map(|other| (*node, other)))
+                .take(CUTS_MAX)
+                .collect(),
+            outage_for: self.outage_until.saturating_sub(now),
+            handover,
+        };
         let verdicts = Verdicts {
-            troubled: self.troubles.keys().map(|node| (*node, self.troubled_for(*node, now))).collect(),
+            memory,
             suspected: suspected.into_iter().filter(|node| fresh.contains_key(node)).collect(),
-            slow,
+            slow: if is_large_share(slow.len()) { Vec::new() } else { slow },
         };
         Judgement {
             hosts: self.hosts(&diagnoses, &fresh, &verdicts, evidence),
-            changes: self.changes(&verdicts, is_complete, evidence),
+            changes: if is_complete { self.changes(evidence) } else { Vec::new() },
             is_outage: now < self.outage_until,
             diagnoses,
             verdicts,
@@ -120,18 +155,26 @@ impl Judge {
         }
     }
 
-    fn collect_complaints(&mut self, fresh: &BTreeMap<NodeId, &Vitals>, now: Duration) {
+    fn works(&self, node: NodeId) -> bool {
+        self.troubles.get(&node).is_none_or(|trouble| trouble.works_since.is_some())
+    }
+
+    fn collect_complaints(&mut self, fresh: &Fresh<'_>, now: Duration) {
         let (mut current, mut behind) = (Vec::new(), BTreeMap::<NodeId, u64>::new());
         for (reporter, vitals) in fresh {
             let unreachable = vitals.unreachable.iter().filter(|node| fresh.contains_key(node));
             current.extend(unreachable.map(|node| Complaint::Cut(*node, *reporter)));
             // A cut link says nothing about the node's replicas, and a failing leader blames all of its peers.
-            let is_witness = |node: &NodeId| !vitals.unreachable.contains(node) && vitals.storage.is_working();
+            let is_witness = |node: &NodeId| {
+                fresh.contains_key(node) && !vitals.unreachable.contains(node) && vitals.storage.is_working()
+            };
             for (node, count) in vitals.behind.iter().filter(|(node, _)| is_witness(node)) {
                 *behind.entry(*node).or_default() += count;
             }
+            let unresponsive = vitals.unresponsive.iter().filter(|(node, _)| is_witness(node));
+            current.extend(unresponsive.map(|(node, group)| Complaint::Unresponsive(*node, *group)));
         }
-        let lags = |(node, count): &(NodeId, u64)| fresh.get(node).is_some_and(|own| count * 2 > own.followers.max(1));
+        let lags = |(node, count): &(NodeId, u64)| count.saturating_mul(2) > fresh[node].followers.max(1);
         current.extend(behind.into_iter().filter(lags).map(|(node, _)| Complaint::Lag(node)));
         let first_seen = |complaint| (complaint, self.complaints.get(&complaint).copied().unwrap_or(now));
         self.complaints = current.into_iter().map(first_seen).collect();
@@ -146,16 +189,16 @@ impl Judge {
         let cuts = self.complaints.range(Complaint::Cut(node, NodeId(0))..=Complaint::Cut(node, NodeId(u64::MAX)));
         cuts.filter_map(|(complaint, since)| match complaint {
             Complaint::Cut(_, reporter) => Some((*reporter, *since)),
-            Complaint::Lag(_) => None,
+            _ => None,
         })
     }
 
-    fn diagnose(&self, node: NodeId, fresh: &BTreeMap<NodeId, &Vitals>, now: Duration) -> Diagnosis {
+    fn diagnose(&self, node: NodeId, fresh: &Fresh<'_>, now: Duration) -> Diagnosis {
         let Some(vitals) = fresh.get(&node) else {
             return Diagnosis { condition: NodeCondition::Silent, ..Diagnosis::default() };
         };
-        // A node that has not worked before is not cleared while the complaints are still new to this leader.
-        let counts = |since| self.has_lasted(since, now) || self.troubles.contains_key(&node);
+        // Even a new complaint keeps a node from being cleared.
+        let counts = |since| self.has_lasted(since, now) || !self.works(node);
         let cut: Vec<String> =
             self.cut_from(node).filter(|(_, since)| counts(*since)).map(|(other, _)| other.to_string()).collect();
         let cut_problem =
@@ -174,77 +217,101 @@ impl Judge {
         Diagnosis { condition, problem: Some(problem).filter(|text| !text.is_empty()), space: vitals.space }
     }
 
-    fn time_troubles(
-        &mut self,
-        diagnoses: &BTreeMap<NodeId, Diagnosis>,
-        fresh: &BTreeMap<NodeId, &Vitals>,
-        Evidence { polls, now, .. }: Evidence<'_>,
-    ) {
-        // Until all reports have arrived, a node may seem to work although its peers cannot reach it.
-        let is_certain = now >= self.since + self.poll_interval * FRESH_FOR;
-        self.troubles.retain(|node, _| diagnoses.get(node).is_some_and(|own| !own.condition.is_working()));
-        for (node, diagnosis) in diagnoses {
-            if !diagnosis.condition.is_working() {
-                let last_poll = polls.get(node).filter(|_| self.has_worked.contains(node) && !fresh.contains_key(node));
-                self.troubles.entry(*node).or_insert((last_poll.map_or(now, |poll| poll.at), Duration::ZERO));
-            } else if is_certain {
-                self.has_worked.insert(*node);
+    fn lasting_cuts(&self, node: NodeId, now: Duration) -> impl Iterator<Item = NodeId> {
+        self.cut_from(node).filter(move |(_, since)| self.has_lasted(*since, now)).map(|(other, _)| other)
+    }
+
+    /// The time keeps running while a node is on probation, so that a node that crashes repeatedly is replaced.
+    fn time_troubles(&mut self, diagnoses: &BTreeMap<NodeId, Diagnosis>, is_new: bool, evidence: Evidence<'_>) {
+        let (Evidence { head, polls, now, .. }, probation) = (evidence, evidence.down_after / PROBATION_DIVISOR);
+        for (node, Diagnosis { condition, .. }) in diagnoses {
+            let last_poll = polls.get(node).map(|poll| poll.at + EPOCH).filter(|at| *at >= self.since);
+            let since = last_poll.filter(|_| *condition == NodeCondition::Silent).unwrap_or(now);
+            if !condition.is_working() {
+                self.troubles.entry(*node).or_insert(Trouble { since, works_since: None }).works_since = None;
+            } else if is_new && head.nodes[node].is_down {
+                self.troubles
+                    .entry(*node)
+                    .or_insert(Trouble { since, works_since: None })
+                    .works_since
+                    .get_or_insert(now);
+            } else if let Some(trouble) = self.troubles.get_mut(node) {
+                trouble.works_since.get_or_insert(now);
             }
         }
-        for (node, lasted) in fresh.values().flat_map(|vitals| &vitals.remembered).filter(|_| !is_certain) {
-            if !self.has_worked.contains(node) && (self.troubles.contains_key(node) || self.is_accused(*node)) {
-                let known = self.troubled_for(*node, now);
-                self.troubles.insert(*node, (now, known.max(*lasted)));
+        let has_recovered = |trouble: &Trouble| trouble.works_since.is_some_and(|since| now >= since + probation);
+        self.troubles.retain(|node, trouble| diagnoses.contains_key(node) && !has_recovered(trouble));
+    }
+
+    /// Continues the times of the previous leader, as far as this leader's own evidence agrees.
+    fn inherit(&mut self, memory: &Memory, now: Duration) {
+        for (node, lasted) in &memory.troubled {
+            let is_accused =
+                self.cut_from(*node).next().is_some() || self.complaints.contains_key(&Complaint::Lag(*node));
+            let since = now.saturating_sub(*lasted);
+            if is_accused {
+                self.troubles.entry(*node).or_insert(Trouble { since, works_since: None });
             }
+            self.troubles.entry(*node).and_modify(|trouble| trouble.since = trouble.since.min(since));
+        }
+        for (node, other) in &memory.cuts {
+            self.complaints.entry(Complaint::Cut(*node, *other)).and_modify(|since| *since = Duration::ZERO);
+        }
+        if self.outage_until.is_zero() && !memory.outage_for.is_zero() {
+            self.outage_until = now + memory.outage_for;
+        }
+        if self.inherited == Handover::default() {
+            self.inherited = memory.handover.clone();
         }
     }
 
-    fn is_accused(&self, node: NodeId) -> bool {
-        self.cut_from(node).next().is_some() || self.complaints.contains_key(&Complaint::Lag(node))
-    }
-
-    fn troubled_for(&self, node: NodeId, now: Duration) -> Duration {
-        self.troubles.get(&node).map_or(Duration::ZERO, |(seen, earlier)| *earlier + now.saturating_sub(*seen))
-    }
-
-    fn changes(&self, verdicts: &Verdicts, is_complete: bool, evidence: Evidence<'_>) -> Vec<(NodeId, bool)> {
-        let Evidence { head, controls, down_after, now, .. } = evidence;
-        let has_changed = |node: NodeId, is_down: bool| {
-            let factor = if controls.maintenance.contains(&node) { MAINTENANCE_FACTOR } else { 1 };
-            let is_cleared = !self.troubles.contains_key(&node) && !verdicts.suspected.contains(&node)
-                || self.has_worked.contains(&node)
-                    && !self.troubles.contains_key(&node)
-                    && self.has_lasted(self.since, now);
-            is_complete && if is_down { is_cleared } else { self.troubled_for(node, now) > down_after * factor }
+    fn changes(&self, Evidence { head, controls, down_after, now, .. }: Evidence<'_>) -> Vec<(NodeId, bool)> {
+        let is_down = |node: &NodeId, was_down: bool| {
+            let factor = if controls.maintenance.contains(node) { MAINTENANCE_FACTOR } else { 1 };
+            let is_overdue =
+                |trouble: &Trouble| trouble.works_since.is_none() && now > trouble.since + down_after * factor;
+            self.troubles.get(node).is_some_and(|trouble| was_down || is_overdue(trouble))
         };
-        let changed = head.nodes.iter().filter(|(node, record)| has_changed(**node, record.is_down));
+        let changed = head.nodes.iter().filter(|(node, record)| is_down(node, record.is_down) != record.is_down);
         changed.map(|(node, record)| (*node, !record.is_down)).collect()
     }
 
     fn hosts(
         &self,
         diagnoses: &BTreeMap<NodeId, Diagnosis>,
-        fresh: &BTreeMap<NodeId, &Vitals>,
+        fresh: &Fresh<'_>,
         verdicts: &Verdicts,
         Evidence { head, controls, polls, now, .. }: Evidence<'_>,
     ) -> Vec<Host> {
-        let (zone_of, works) = (number_zones(head), |node: &NodeId| !self.troubles.contains_key(node));
-        let host = |(id, record): (&NodeId, &NodeRecord)| {
-            let cuts =
-                self.cut_from(*id).filter(|(other, since)| works(id) && works(other) && self.has_lasted(*since, now));
+        let zone_of = number_zones(head);
+        let host = |(&id, record): (&NodeId, &NodeRecord)| {
+            let (works, is_in_maintenance) = (self.works(id), controls.maintenance.contains(&id));
+            let complaints = Complaint::Unresponsive(id, GroupId(0))..=Complaint::Unresponsive(id, GroupId(u64::MAX));
+            let unresponsive = self.complaints.range(complaints).filter_map(|(complaint, since)| match complaint {
+                Complaint::Unresponsive(_, group) if works && !is_in_maintenance && self.has_lasted(*since, now) => {
+                    Some(group)
+                }
+                _ => None,
+            });
             Host {
-                cores: polls.get(id).map_or(1, |poll| poll.cores),
+                cores: polls.get(&id).map_or(1, |poll| poll.cores),
                 state: record.state,
-                is_working: works(id),
-                // A node that works again keeps its replicas, even before the catalog has recorded its return.
-                is_down: record.is_down && !works(id),
-                is_slow: verdicts.slow.contains(id),
-                is_full: diagnoses[id].condition == NodeCondition::Full,
-                is_in_maintenance: controls.maintenance.contains(id) && record.state != NodeState::Leaving,
-                cut_from: cuts.map(|(other, _)| other).collect(),
-                broken: fresh.get(id).into_iter().flat_map(|vitals| &vitals.broken).copied().collect(),
-                space: diagnoses[id].space,
-                ..Host::new(*id, zone_of(&record.spec.zone))
+                is_working: works,
+                // A node on probation keeps the replicas that it still has, but gets no others if that can be avoided.
+                is_down: record.is_down && !works,
+                is_slow: verdicts.slow.contains(&id) || record.is_down,
+                is_full: diagnoses[&id].condition == NodeCondition::Full,
+                is_in_maintenance: is_in_maintenance && record.state != NodeState::Leaving,
+                cut_from: self.lasting_cuts(id, now).filter(|other| works && self.works(*other)).collect(),
+                broken: fresh
+                    .get(&id)
+                    .into_iter()
+                    .flat_map(|vitals| &vitals.broken)
+                    .chain(unresponsive)
+                    .copied()
+                    .collect(),
+                space: diagnoses[&id].space,
+                ..Host::new(id, zone_of(&record.spec.zone))
             }
         };
         head.nodes.iter().map(host).collect()

@@ -12,6 +12,7 @@ struct Rig {
     controls: Controls,
     vitals: BTreeMap<NodeId, Vitals>,
     polls: BTreeMap<NodeId, Poll>,
+    handover: Option<Handover>,
     now: Duration,
 }
 
@@ -21,7 +22,8 @@ impl Rig {
         let head = bootstrap(&ClusterConfig::new((1..=5).map(node))).head;
         let vitals = head.nodes.keys().map(|node| (*node, Vitals { followers: 20, ..Vitals::default() })).collect();
         let (judge, now) = (Judge::new(INTERVAL, Duration::ZERO), Duration::ZERO);
-        let mut rig = Rig { judge, head, controls: Controls::default(), vitals, polls: BTreeMap::new(), now };
+        let mut rig =
+            Rig { judge, head, controls: Controls::default(), vitals, polls: BTreeMap::new(), handover: None, now };
         rig.run(5);
         rig
     }
@@ -49,14 +51,21 @@ impl Rig {
             let poll =
                 |(node, vitals): (&NodeId, &Vitals)| (*node, Poll { at: self.now, cores: 1, vitals: vitals.clone() });
             self.polls.extend(self.vitals.iter().map(poll));
-            let Rig { judge, head, controls, polls, now, .. } = self;
-            judgement = judge.judge(Evidence { head, controls, polls, down_after: DOWN_AFTER, now: *now });
+            let Rig { judge, head, controls, polls, handover, now, .. } = self;
+            judgement = judge.judge(Evidence {
+                head,
+                controls,
+                polls,
+                handover: handover.as_ref(),
+                down_after: DOWN_AFTER,
+                now: *now,
+            });
             judgement
                 .changes
                 .iter()
                 .for_each(|(node, is_down)| self.head.nodes.get_mut(node).unwrap().is_down = *is_down);
             if judgement.is_complete {
-                self.vitals.values_mut().for_each(|vitals| vitals.remembered.clone_from(&judgement.verdicts.troubled));
+                self.vitals.values_mut().for_each(|vitals| vitals.remembered.clone_from(&judgement.verdicts.memory));
             }
         }
         judgement
@@ -93,7 +102,7 @@ fn a_node_that_does_not_work_is_down_after_down_after_until_it_recovers() {
             "{condition}"
         );
         rig.vitals = healthy;
-        rig.run(1);
+        rig.run(7);
         assert!(!rig.is_down(5), "{condition}");
     }
 }
@@ -143,4 +152,68 @@ fn a_node_in_maintenance_is_replaced_much_later() {
     assert!(!rig.is_down(5));
     rig.run(15);
     assert!(rig.is_down(5));
+}
+
+#[test]
+fn one_lagging_replica_does_not_condemn_a_node_of_the_previous_release() {
+    let mut rig = Rig::new();
+    *rig.node(5) = Vitals::of_previous_release();
+    rig.node(1).behind = vec![(NodeId(5), 1)];
+    rig.run(60);
+    assert!(!rig.is_down(5));
+}
+
+#[test]
+fn nodes_that_were_replaced_long_ago_do_not_count_towards_an_outage() {
+    let mut rig = Rig::new();
+    (4..=5).for_each(|id| rig.silence(id));
+    rig.handover = Some(Handover { vacant: vec![NodeId(4), NodeId(5)], ..Handover::default() });
+    rig.run(60);
+    rig.silence(3);
+    assert!(!rig.run(60).is_outage);
+    rig.elect();
+    rig.handover = None;
+    assert!(!rig.run(5).is_outage);
+}
+
+#[test]
+fn a_node_in_a_crash_loop_is_replaced() {
+    let mut rig = Rig::new();
+    for _ in 0..3 {
+        rig.node(5);
+        rig.run(1);
+        rig.silence(5);
+        rig.run(20);
+    }
+    rig.node(5);
+    assert!(rig.run(1).hosts[4].is_slow && rig.is_down(5));
+}
+
+#[test]
+fn a_single_replica_that_stays_unresponsive_is_given_up() {
+    let mut rig = Rig::new();
+    rig.node(1).unresponsive = vec![(NodeId(5), GroupId(7))];
+    assert!(rig.run(2).hosts[4].broken.is_empty());
+    assert_eq!(rig.run(5).hosts[4].broken, [GroupId(7)].into());
+}
+
+#[test]
+fn a_new_leader_continues_the_hold_after_an_outage() {
+    let mut rig = Rig::new();
+    (3..=5).for_each(|id| rig.silence(id));
+    rig.run(40);
+    rig.node(3);
+    rig.run(2);
+    rig.elect();
+    assert!(rig.run(5).is_outage);
+    assert!(!rig.run(30).is_outage);
+}
+
+#[test]
+fn a_new_leader_knows_a_cut_link() {
+    let mut rig = Rig::new();
+    rig.node(1).unreachable = vec![NodeId(5)];
+    rig.run(10);
+    rig.elect();
+    assert_eq!(rig.run(1).hosts[4].cut_from, [NodeId(1)].into());
 }

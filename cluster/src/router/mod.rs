@@ -10,7 +10,7 @@ mod restructuring;
 mod retries;
 
 pub(crate) use attempt::{Payload, unavailable_problem};
-pub(crate) use relay::Envelope;
+pub(crate) use relay::{Envelope, decline_request};
 pub(crate) use restructuring::{check_merge, check_split, uncertain};
 
 use crate::catalog::Charter;

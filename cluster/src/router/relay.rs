@@ -4,9 +4,10 @@ use super::Router;
 use super::attempt::{Miss, MissKind, Payload};
 use super::reach::may_be_unreachable;
 use crate::codec::{decode, encode};
+use crate::identity::ClusterId;
 use crate::problem::{Problem, read_problem};
 use bytes::Bytes;
-use raftyard_node::errors::{CallError, Cause, NoReply};
+use raftyard_node::errors::{CallError, Cause, NoReply, NotHandled};
 use raftyard_node::{GroupId, NodeId, ReadMode};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -31,24 +32,25 @@ type Outcome = (NodeId, Result<Bytes, (MissKind, String, Option<NodeId>)>);
 /// The read modes, by their numbers in an envelope.
 const MODES: [ReadMode; 3] = [ReadMode::Index, ReadMode::Lease, ReadMode::Follower];
 
-impl Envelope {
-    pub(crate) fn open(call: &[u8]) -> Option<Envelope> {
-        decode(call.strip_prefix(&[MARK])?).ok()
-    }
-
-    fn seal(&self) -> Bytes {
-        [&[MARK], &encode(self)[..]].concat().into()
-    }
-}
-
 impl Router {
+    /// Returns the envelope in a call, and whether it comes from this node's cluster. A node that was added with a wrong address may
+    /// belong to another cluster, whose groups have the same ids.
+    pub(crate) fn open_envelope(&self, call: &[u8]) -> Option<(Envelope, bool)> {
+        let (identity, envelope): (Option<ClusterId>, Envelope) = decode(call.strip_prefix(&[MARK])?).ok()?;
+        Some((envelope, identity.is_some() && identity == self.local.identity()))
+    }
+
+    fn seal(&self, envelope: Envelope) -> Bytes {
+        [&[MARK], &encode(&(self.local.identity(), envelope))[..]].concat().into()
+    }
+
     /// Calls the controller of a node, through a peer if that node is unreachable.
     pub(crate) async fn call(&self, timeout: Duration, node: NodeId, data: Bytes) -> Result<Bytes, CallError> {
         let needs_peer = self.reach.is_unreachable(node) && self.may_relay();
         let Some(peer) = needs_peer.then(|| self.reach.choose_peer(node)).flatten() else {
             return self.call_directly(timeout, node, data).await;
         };
-        let result = self.call_directly(timeout, peer, Envelope::Forward { to: node, timeout, data }.seal()).await;
+        let result = self.call_directly(timeout, peer, self.seal(Envelope::Forward { to: node, timeout, data })).await;
         result.inspect_err(|_| self.reach.try_another_peer())
     }
 
@@ -57,7 +59,7 @@ impl Router {
         if self.reach.is_unreachable(to) {
             return None;
         }
-        self.call_directly(timeout, to, Envelope::Forwarded { from, data }.seal()).await.ok()
+        self.call_directly(timeout, to, self.seal(Envelope::Forwarded { from, data })).await.ok()
     }
 
     /// Handles [`Envelope::Request`].
@@ -67,11 +69,7 @@ impl Router {
         let result = match mode {
             _ if self.reach.is_unreachable(node) => {
                 let details = format!("node {} cannot reach node {node} either", self.local.own);
-                Err(Miss {
-                    kind: MissKind::Temporary,
-                    problem: Problem::new(Cause::Unreachable, details),
-                    leader: None,
-                })
+                return decline_request(node, &details);
             }
             Some(mode) => self.attempt_read(group, node, mode.unwrap_or(ReadMode::Index), data).await,
             None => self.attempt_proposal(group, node, data).await,
@@ -97,7 +95,10 @@ impl Router {
                 (Some(MODES.iter().position(|known| *known == mode).unwrap_or(0) as u8), query)
             }
         };
-        let reply = self.node.call(peer, Envelope::Request { group, leader, mode, data }.seal()).await;
+        let reply = self
+            .node
+            .call_within(self.reach.detour_timeout(), peer, self.seal(Envelope::Request { group, leader, mode, data }))
+            .await;
         let reply =
             reply.and_then(|reply| decode::<Outcome>(&reply).map_err(|_| CallError::NoReply(NoReply::Invalid(peer))));
         let (node, mut miss) = match reply {
@@ -106,13 +107,16 @@ impl Router {
             Err(error) => {
                 self.reach.doubt(may_be_unreachable(&error).then_some(peer));
                 let (kind, details) = match error {
-                    CallError::NoReply(reason) if mode.is_none() => (MissKind::Unknown, reason.to_string()),
-                    CallError::NoReply(reason) => (MissKind::Temporary, reason.to_string()),
+                    CallError::NotHandled(reason @ NotHandled::TooLarge { .. }) => {
+                        (MissKind::Permanent, reason.to_string())
+                    }
                     CallError::NotHandled(reason) => (MissKind::Temporary, reason.to_string()),
+                    CallError::NoReply(reason) => (kind_of_lost_reply(reason, mode.is_some()), reason.to_string()),
                 };
+                let cause = if error.root_cause() == Cause::TooLarge { Cause::TooLarge } else { Cause::Unreachable };
                 let details =
                     format!("node {leader} is unreachable, and the detour through node {peer} failed: {details}");
-                (leader, Miss { kind, problem: Problem::new(Cause::Unreachable, details), leader: None })
+                (leader, Miss { kind, problem: Problem::new(cause, details), leader: None })
             }
         };
         if miss.problem.cause == Cause::Stopped && matches!(miss.kind, MissKind::Permanent) {
@@ -126,5 +130,21 @@ impl Router {
     async fn call_directly(&self, timeout: Duration, node: NodeId, data: Bytes) -> Result<Bytes, CallError> {
         let result = self.node.call_within(timeout, node, data).await;
         result.inspect_err(|error| self.reach.doubt(may_be_unreachable(error).then_some(node)))
+    }
+}
+
+/// The reply to an [`Envelope::Request`] that its receiver has not sent on.
+pub(crate) fn decline_request(leader: NodeId, details: &str) -> Bytes {
+    let outcome: Outcome =
+        (leader, Err((MissKind::Temporary, Problem::new(Cause::Unreachable, details).to_string(), None)));
+    encode(&outcome)
+}
+
+const fn kind_of_lost_reply(reason: NoReply, is_read: bool) -> MissKind {
+    match (reason, is_read) {
+        (NoReply::TooLarge { .. }, true) => MissKind::Permanent,
+        (NoReply::TooLarge { .. }, false) => MissKind::ResponseTooLarge,
+        (_, true) => MissKind::Temporary,
+        (_, false) => MissKind::Unknown,
     }
 }

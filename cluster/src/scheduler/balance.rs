@@ -123,7 +123,7 @@ fn can_move(entry: &Entry, source: NodeId, target: &Host, situation: Situation<'
         && is_placed(entry)
         && situation.is_free(entry)
         && situation.all_work(entry)
-        && need_of(entry.descriptor.group, nodes, facts).is_none()
+        && need_of(entry.descriptor.group, nodes, facts).is_none_or(|need| need.reason == OperationReason::Zones)
         && nodes.iter().filter_map(|node| facts.host(*node)).all(|host| host.is_linked_to(target))
         && operations.may_send(nodes[0], &facts.policy)
         && operations.fits(target, bytes_of(entry), fill_percent)

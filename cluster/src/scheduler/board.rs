@@ -5,6 +5,7 @@ use super::inventory::{Inventory, bytes_of, voters_of};
 use super::operations::{Operations, Running};
 use super::overview::OperationReason;
 use crate::catalog::{Entry, NodeState};
+use crate::vitals::Handover;
 use raftyard_node::{GroupId, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,6 +13,7 @@ use std::time::Duration;
 #[derive(Debug)]
 pub(super) struct Board {
     pub(super) facts: Facts,
+    /// This and all other times of the scheduler include [`EPOCH`](crate::vitals::EPOCH).
     pub(super) now: Duration,
     pub(super) inventory: Inventory,
     pub(super) operations: Operations,
@@ -31,8 +33,8 @@ pub(super) struct Situation<'a> {
 }
 
 impl Board {
-    pub(super) fn new(facts: Facts, now: Duration) -> Board {
-        let (inventory, operations, assignments, backoff_ends) = Default::default();
+    pub(super) fn new(facts: Facts, handover: &Handover, now: Duration) -> Board {
+        let ((inventory, assignments, backoff_ends), operations) = (Default::default(), Operations::new(handover, now));
         Board { facts, now, inventory, operations, assignments, backoff_ends }
     }
 
@@ -46,15 +48,20 @@ impl Board {
         let (voters, bytes) = (voters_of(entry), bytes_of(entry));
         let operation = Running {
             reason,
-            sender: *voters.iter().find(|node| self.facts.is_working(**node, group)).unwrap_or(&voters[0]),
+            sender: *wanted
+                .iter()
+                .filter(|node| voters.contains(node))
+                .chain(&voters)
+                .find(|node| self.facts.is_working(**node, group))
+                .unwrap_or(&voters[0]),
             added: wanted.iter().copied().filter(|node| !voters.contains(node)).collect(),
             removed: voters.iter().copied().filter(|node| !wanted.contains(node)).collect(),
             wanted: wanted.clone(),
             bytes,
             weight: bytes + policy.base_weight(),
-            deadline: self.operations.deadline(group, bytes, policy, self.now),
+            deadline: self.now + self.operations.time_limit(group, reason, bytes, policy),
         };
-        self.operations.start(group, operation);
+        self.operations.start(group, operation, self.now);
         self.assign(group, wanted);
     }
 
@@ -67,15 +74,15 @@ impl Board {
 
     /// Ends an operation that cannot complete, and avoids these targets for a while.
     pub(super) fn fail(&mut self, group: GroupId, targets: &[NodeId]) {
+        self.back_off(group, self.operations.running[&group].reason);
         self.operations.cancel(group);
-        self.back_off(group);
         for target in targets {
             self.backoff_ends.insert(self.operations.blame(*target, &self.facts.policy, self.now));
         }
     }
 
-    pub(super) fn back_off(&mut self, group: GroupId) {
-        self.backoff_ends.insert(self.operations.note_failure(group, &self.facts.policy, self.now));
+    pub(super) fn back_off(&mut self, group: GroupId, reason: OperationReason) {
+        self.backoff_ends.insert(self.operations.note_failure(group, reason, &self.facts.policy, self.now));
     }
 
     pub(super) fn has_backoffs(&self) -> bool {
@@ -93,7 +100,7 @@ impl Situation<'_> {
     pub(super) fn is_free(&self, entry: &Entry) -> bool {
         let group = entry.descriptor.group;
         !self.operations.running.contains_key(&group)
-            && !self.operations.is_backing_off(group, self.now)
+            && !self.operations.is_backing_off(group, OperationReason::Merge, self.now)
             && entry.absorbs.is_none()
             && !self.inventory.is_source(entry)
     }

@@ -21,6 +21,7 @@ pub(crate) struct Host {
     pub(crate) is_working: bool,
     /// Whether the node has not worked for so long that its replicas are replaced.
     pub(crate) is_down: bool,
+    /// Whether the node is slow, or has only just returned.
     pub(crate) is_slow: bool,
     /// Whether the node's store has rejected the latest snapshots.
     pub(crate) is_full: bool,
@@ -118,6 +119,14 @@ impl Facts {
             *count = Head::catalog_replicas(policy.replicas).min(*count + 1);
         }
         Facts { hosts, policy, positions, staying, open_zones }
+    }
+
+    /// Whether an operation that was impossible may be possible now. The free space changes all the time, so only its percentage counts.
+    pub(super) fn differ_from(&self, old: &Facts) -> bool {
+        let percent = |host: &Host| host.space.map(|space| space.used_percent());
+        self.policy != old.policy
+            || self.hosts.len() != old.hosts.len()
+            || self.hosts.iter().zip(&old.hosts).any(|(new, old)| new.differs_from(old) || percent(new) != percent(old))
     }
 
     pub(super) fn host(&self, node: NodeId) -> Option<&Host> {

@@ -1,8 +1,11 @@
 //! Requests the merges of small neighbours, and gives up merges that do not complete.
 
-use super::inventory::{bytes_of, is_placed};
+use super::inventory::{bytes_of, is_placed, voters_of};
+use super::needs::{choose_nodes, need_of};
+use super::overview::OperationReason;
 use super::{Board, Situation};
 use crate::catalog::{Command, Entry};
+use crate::vitals::Handover;
 use raftyard_node::GroupId;
 use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,6 +25,8 @@ pub(super) struct Merges {
     /// When each partition was first seen or last split. A merge does not restart this time, or empty partitions could only be halved
     /// once per `merge_after`.
     born: FxHashMap<GroupId, Duration>,
+    /// Two earlier versions of the catalog with their times, the older one first. They tell a new scheduler the ages of the entries.
+    pub(super) versions: Vec<(u64, Duration)>,
     /// The partitions that may be able to absorb their neighbours, each with the time at which that is checked.
     candidates: BTreeSet<(Duration, GroupId)>,
 }
@@ -34,12 +39,24 @@ pub(super) struct RunningMerge {
 }
 
 impl Merges {
+    pub(super) fn new(handover: &Handover, now: Duration) -> Merges {
+        let versions = handover.versions.iter().map(|(version, age)| (*version, now.saturating_sub(*age))).collect();
+        Merges { versions, ..Merges::default() }
+    }
+
+    pub(super) fn note_version(&mut self, version: u64, Situation { facts, now, .. }: Situation<'_>) {
+        if self.versions.last().is_none_or(|(_, at)| now >= *at + facts.policy.settings.merge_after) {
+            self.versions = self.versions.pop().into_iter().chain([(version, now)]).collect();
+        }
+    }
+
     /// Notes a new version of an entry. `replaced` has its previous version, and the partitions that it has absorbed.
     pub(super) fn note_entry(&mut self, group: GroupId, replaced: &[Entry], situation: Situation<'_>) {
         let Some(entry) = situation.inventory.get(group) else { return };
         let end = &entry.descriptor.range.end;
         let has_shrunk = |old: &Entry| end.as_ref().is_some_and(|end| old.descriptor.range.contains(end));
         let born = replaced.iter().filter_map(|old| self.born.remove(&old.descriptor.group)).max();
+        let born = born.or_else(|| Some(self.versions.iter().find(|(version, _)| entry.version <= *version)?.1));
         self.born.insert(group, born.filter(|_| !replaced.iter().any(has_shrunk)).unwrap_or(situation.now));
         for old in replaced.iter().filter(|old| old.descriptor.group != group || old.absorbs != entry.absorbs) {
             self.running.remove(&old.descriptor.group);
@@ -96,9 +113,11 @@ impl Merges {
                 merge.deadline = deadline(*group, bytes_of(source), situation);
             }
             let aborts = source.descriptor.generation - merge.source_generation;
-            if (aborts >= ABORTS_MAX || situation.now >= merge.deadline) && situation.facts.policy.has_charter {
+            let has_failed =
+                aborts >= ABORTS_MAX || situation.now >= merge.deadline || holds_up_source(target, source, situation);
+            if has_failed && situation.facts.policy.has_charter {
                 commands.push(Command::CancelMerge(*group, source.descriptor.group));
-                board.back_off(*group);
+                board.back_off(*group, OperationReason::Merge);
             }
         }
         commands
@@ -115,7 +134,16 @@ impl Merges {
 }
 
 fn deadline(group: GroupId, bytes: u64, Situation { facts, operations, now, .. }: Situation<'_>) -> Duration {
-    operations.deadline(group, bytes, &facts.policy, now)
+    now + operations.time_limit(group, OperationReason::Merge, bytes, &facts.policy)
+}
+
+/// Whether the source could be repaired or drained by itself, while the target waits for a node.
+fn holds_up_source(target: &Entry, source: &Entry, situation: Situation<'_>) -> bool {
+    let need = need_of(source.descriptor.group, &voters_of(source), situation.facts);
+    !situation.all_work(target)
+        && !situation.operations.running.contains_key(&target.descriptor.group)
+        && need
+            .is_some_and(|need| need.reason <= OperationReason::Drain && choose_nodes(source, need, situation).is_ok())
 }
 
 /// Whether both partitions are idle, and the left one's nodes can take the data of the right one.

@@ -21,6 +21,7 @@ pub(crate) use overview::Overview;
 pub use overview::{OperationReason, OperationState, OperationStatus};
 
 use crate::catalog::{CATALOG, Catalog, Command, Entry, Head, NodeChange, NodeState};
+use crate::vitals::{EPOCH, Handover};
 use balance::Balancer;
 use board::{Board, Situation};
 use inventory::{is_placed, voters_of};
@@ -72,16 +73,17 @@ pub(crate) struct Page {
 }
 
 impl Scheduler {
-    pub(crate) fn new(facts: Facts, now: Duration) -> Scheduler {
-        let (queue, balancer, leaders, merges, unconfirmed, unexamined) = Default::default();
-        let board = Board::new(facts, now);
-        Scheduler { board, queue, balancer, leaders, merges, version: 0, unconfirmed, unexamined, review_at: Some(now) }
+    pub(crate) fn new(facts: Facts, handover: &Handover, now: Duration) -> Scheduler {
+        let (queue, balancer, leaders, unconfirmed, unexamined) = Default::default();
+        let (board, merges) = (Board::new(facts, handover, now + EPOCH), Merges::new(handover, now + EPOCH));
+        let review_at = Some(board.now);
+        Scheduler { board, queue, balancer, leaders, merges, version: 0, unconfirmed, unexamined, review_at }
     }
 
     /// Starts a round. The caller then calls [`catch_up`](Scheduler::catch_up) and [`plan`](Scheduler::plan).
     pub(crate) fn set_facts(&mut self, facts: Facts, now: Duration) {
         let old = std::mem::replace(&mut self.board.facts, facts);
-        self.board.now = now;
+        self.board.now = now + EPOCH;
         let Board { facts, inventory, .. } = &mut self.board;
         facts.hosts.iter().for_each(|host| inventory.set_cores(host.id, host.cores));
         let placement_rules =
@@ -95,7 +97,7 @@ impl Scheduler {
             let situation = self.board.situation();
             situation.inventory.entries.values().for_each(|entry| self.merges.consider(entry, situation));
         }
-        if self.board.facts.policy != old.policy || self.board.facts.hosts != old.hosts {
+        if self.board.facts.differ_from(&old) {
             self.unexamined.insert(CATALOG);
             self.reconsider();
         }
@@ -150,6 +152,8 @@ impl Scheduler {
             self.examine(group);
         }
         self.start_queued();
+        self.board.operations.forget_handover();
+        self.merges.note_version(head.version, self.board.situation());
         let is_urgent = |reason| reason <= OperationReason::Drain;
         let has_urgent_work = self.queue.len_of(OperationState::Queued) > 0
             || self.board.operations.running.values().any(|operation| is_urgent(operation.reason));
@@ -173,7 +177,7 @@ impl Scheduler {
             state,
             targets,
             remaining: deadline.map(|deadline| deadline.saturating_sub(*now)),
-            failures: operations.failures(group),
+            failures: operations.failures(group, reason),
         };
         let moves = operations.running.iter().map(|(group, own)| {
             let targets = if own.reason == OperationReason::Leader { &own.wanted[..1] } else { &own.added };
@@ -192,7 +196,29 @@ impl Scheduler {
             counts.push((state, self.queue.len_of(state)));
         }
         let lacks_copies = listed.iter().any(|operation| operation.reason == OperationReason::Repair);
-        Overview { operations: listed, counts, is_settled: !self.has_copies_left() && !lacks_copies }
+        Overview {
+            operations: listed,
+            counts,
+            is_settled: !self.has_copies_left() && !lacks_copies,
+            handover: self.handover(),
+        }
+    }
+
+    fn handover(&self) -> Handover {
+        let Board { facts, inventory, operations, now, .. } = &self.board;
+        let is_vacant = |host: &&Host| {
+            let catalog = inventory.get(CATALOG).and_then(|catalog| catalog.members.configuration.member_on(host.id));
+            !host.is_working && catalog.is_none() && inventory.groups_on(host.id).next().is_none()
+        };
+        Handover {
+            receiving: facts
+                .hosts
+                .iter()
+                .filter_map(|host| Some((host.id, *now - operations.receiving_since(host.id)?)))
+                .collect(),
+            versions: self.merges.versions.iter().map(|(version, at)| (*version, *now - *at)).collect(),
+            vacant: facts.hosts.iter().filter(is_vacant).map(|host| host.id).collect(),
+        }
     }
 
     /// Tries the parked operations and the balance again, because something that they may have waited for has changed.
@@ -242,10 +268,13 @@ impl Scheduler {
         let failed: Vec<NodeId> = pending.iter().copied().filter(|node| !can_receive(node)).collect();
         let is_leader_move = operation.reason == OperationReason::Leader;
         // The group has lost a node that it should keep, or a node is leaving.
-        let is_overtaken = need_of(group, &operation.wanted, facts).is_some_and(|need| need.reason < operation.reason)
+        let is_overtaken = need_of(group, &operation.wanted, facts)
+            .is_some_and(|need| need.reason < operation.reason.min(OperationReason::Zones))
             || operation.wanted.iter().any(|node| facts.state_of(*node) == NodeState::Leaving)
             || operation.wanted.len() > facts.copies(group);
-        if is_placed(entry) && (!is_leader_move || configuration.preferred_leader() == Some(entry.wanted[0])) {
+        let has_arrived =
+            is_placed(entry) && (!is_leader_move || configuration.preferred_leader() == Some(entry.wanted[0]));
+        if has_arrived && entry.wanted == operation.wanted {
             self.board.operations.finish(group, &self.board.facts.policy, now);
         } else if entry.wanted != operation.wanted || is_overtaken || !has_majority(entry, facts) {
             self.board.operations.cancel(group);
@@ -335,7 +364,7 @@ fn can_resume(entry: &Entry, Situation { facts, operations, now, .. }: Situation
     entry.wanted.len() == facts.copies(group)
         && entry.wanted.iter().all(can_stay)
         && has_majority(entry, facts)
-        && !operations.is_backing_off(group, now)
+        && !operations.is_backing_off(group, OperationReason::Merge, now)
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use crate::config::{ClusterConfig, NodeSpec};
 use crate::identity::ClusterId;
 use crate::partition::Members;
 use crate::range::KeyRange;
+use crate::vitals::Handover;
 use bytes::Bytes;
 use raftyard_node::{Configuration, GroupId, Member, NodeId, ReplicaId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,6 +37,8 @@ pub struct Model {
     pub leader_moves: u64,
     /// The time that the scheduler has taken.
     pub scheduler_time: Duration,
+    /// The longest time that it has taken for one round.
+    pub longest_round: Duration,
 }
 
 impl Model {
@@ -65,7 +68,7 @@ impl Model {
         };
         let mut model = Model {
             catalog: origin.catalog().with_charter(charter),
-            scheduler: Scheduler::new(Facts::new(Vec::new(), policy.clone()), Duration::ZERO),
+            scheduler: Scheduler::new(Facts::new(Vec::new(), policy.clone()), &Handover::default(), Duration::ZERO),
             hosts: (1..=nodes).map(|id| (NodeId(id), Host::new(NodeId(id), None))).collect(),
             policy,
             now: Duration::ZERO,
@@ -75,6 +78,7 @@ impl Model {
             copied_bytes: 0,
             leader_moves: 0,
             scheduler_time: Duration::ZERO,
+            longest_round: Duration::ZERO,
         };
         model.groups().into_iter().for_each(|group| model.report(group, bytes(), 0));
         model
@@ -143,6 +147,7 @@ impl Model {
         let plan = self.scheduler.plan(&head);
         black_box(self.scheduler.overview());
         self.scheduler_time += started.elapsed();
+        self.longest_round = self.longest_round.max(started.elapsed());
         let has_decided = !plan.assignments.is_empty() || !plan.commands.is_empty();
         [Command::Assign(plan.assignments)].into_iter().chain(plan.commands).for_each(|command| self.apply(command));
         self.moving.extend((self.catalog.head.wanted != head.wanted).then_some(CATALOG));

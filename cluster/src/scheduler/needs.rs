@@ -55,10 +55,23 @@ pub(super) fn choose_nodes(entry: &Entry, need: Need, situation: Situation<'_>) 
         return Err(OperationState::NoMajority);
     } else if facts.policy.is_outage && !voters.iter().any(is_leaving) {
         return Err(OperationState::Outage);
-    } else if situation.operations.is_backing_off(group, situation.now) {
+    } else if situation.operations.is_backing_off(group, need.reason, situation.now) {
         return Err(OperationState::BackingOff);
     }
-    let sender = *voters.iter().find(|node| facts.is_working(**node, group)).expect("a majority works");
+    // Another voter may have a link to a node that the leader cannot reach.
+    let senders = voters.iter().copied().filter(|node| facts.is_working(*node, group));
+    let mut results = senders.map(|sender| choose_with_sender(entry, need, sender, situation));
+    results.find(|result| *result != Err(OperationState::NoTarget)).unwrap_or(Err(OperationState::NoTarget))
+}
+
+fn choose_with_sender(
+    entry: &Entry,
+    need: Need,
+    sender: NodeId,
+    situation: Situation<'_>,
+) -> Result<Vec<NodeId>, OperationState> {
+    let (group, facts, voters) = (entry.descriptor.group, situation.facts, voters_of(entry));
+    let is_leaving = |node: &NodeId| facts.state_of(*node) == NodeState::Leaving;
     // The catalog rejects an assignment that has a leaving node.
     let nodes = voters.iter().copied().filter(|node| !is_leaving(node)).collect();
     let mut choice = Choice { situation, entry, sender, nodes, obstacle: OperationState::NoTarget };
@@ -82,14 +95,20 @@ pub(super) fn choose_nodes(entry: &Entry, need: Need, situation: Situation<'_>) 
     Ok(nodes)
 }
 
-/// Moves the leader to the front. A new replica leads only if no voter stays, because its node may receive further copies.
-pub(super) fn choose_leader(nodes: &mut [NodeId], entry: &Entry, Situation { facts, inventory, .. }: Situation<'_>) {
+/// Moves the leader to the front. It must have a link to the other nodes, and should not be receiving copies.
+pub(super) fn choose_leader(nodes: &mut [NodeId], entry: &Entry, situation: Situation<'_>) {
+    let Situation { facts, inventory, operations, .. } = situation;
+    let hosts = || nodes.iter().filter_map(|node| facts.host(*node));
     let rank = |index: &usize| {
         let node = nodes[*index];
         (
             !entry.members.configuration.voters().any(|voter| voter.node == node),
-            facts.is_lost(node, entry.descriptor.group) || facts.state_of(node) != NodeState::Active,
+            facts.is_lost(node, entry.descriptor.group),
+            facts.host(node).is_some_and(|host| !hosts().all(|other| host.is_linked_to(other))),
+            facts.state_of(node) != NodeState::Active,
             entry.wanted.first() != Some(&node),
+            // During a repair, all nodes may be receiving. A new node has no leaders yet.
+            (operations.is_receiving(node), operations.is_receiving(node) && inventory.leader_weight_on(node) == 0),
             inventory.leader_weight_on(node),
         )
     };

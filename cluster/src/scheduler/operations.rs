@@ -2,6 +2,7 @@
 
 use super::facts::{Host, Policy};
 use super::overview::OperationReason;
+use crate::vitals::Handover;
 use raftyard_node::{GroupId, NodeId};
 use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, VecDeque};
@@ -39,7 +40,10 @@ pub(super) struct Running {
 pub(super) struct Operations {
     pub(super) running: BTreeMap<GroupId, Running>,
     nodes: FxHashMap<NodeId, Traffic>,
-    failed: FxHashMap<GroupId, Backoff>,
+    /// The groups whose last operation has failed, each with the reason of that operation.
+    failed: FxHashMap<GroupId, (OperationReason, Backoff)>,
+    /// During the first round, when the targets of the previous scheduler have last completed a copy.
+    inherited: FxHashMap<NodeId, Duration>,
     /// The changes in size that finished operations have caused, each with the time until which it is counted.
     recent: VecDeque<(Duration, NodeId, i64)>,
 }
@@ -51,6 +55,8 @@ struct Traffic {
     /// The bytes that have arrived or will arrive, minus those that leave, as far as the node's free space may not show them.
     unreported: i64,
     backoff: Backoff,
+    /// When the node has started to receive copies, or has last completed one.
+    receiving_since: Duration,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -71,17 +77,32 @@ impl Backoff {
 }
 
 impl Operations {
-    pub(super) fn deadline(&self, group: GroupId, bytes: u64, policy: &Policy, now: Duration) -> Duration {
-        let first = policy.poll_interval * DEADLINE + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
-        now + first * (1 << self.failures(group).min(DOUBLINGS_MAX))
+    pub(super) fn new(handover: &Handover, now: Duration) -> Operations {
+        let inherited = handover.receiving.iter().map(|(node, time)| (*node, now.saturating_sub(*time))).collect();
+        Operations { inherited, ..Operations::default() }
     }
 
-    pub(super) fn start(&mut self, group: GroupId, operation: Running) {
+    pub(super) fn forget_handover(&mut self) {
+        self.inherited.clear();
+    }
+
+    pub(super) fn time_limit(&self, group: GroupId, reason: OperationReason, bytes: u64, policy: &Policy) -> Duration {
+        let first = policy.poll_interval * DEADLINE + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
+        first * (1 << self.failures(group, reason).min(DOUBLINGS_MAX))
+    }
+
+    /// The deadline moves forward by the time that the previous scheduler has already waited for a target.
+    pub(super) fn start(&mut self, group: GroupId, mut operation: Running, now: Duration) {
+        let since =
+            operation.added.iter().filter_map(|node| self.inherited.get(node)).min().map_or(now, |since| *since);
+        operation.deadline = operation.deadline.saturating_sub(now - since);
         for (node, bytes) in operation.size_changes() {
             self.nodes.entry(node).or_default().unreported += bytes;
         }
         for node in &operation.added {
-            self.nodes.entry(*node).or_default().incoming += operation.weight;
+            let target = self.nodes.entry(*node).or_default();
+            target.receiving_since = if target.incoming == 0 { since } else { target.receiving_since };
+            target.incoming += operation.weight;
             self.nodes.entry(operation.sender).or_default().outgoing += operation.weight;
         }
         assert!(self.running.insert(group, operation).is_none(), "a group has one operation at a time");
@@ -91,7 +112,10 @@ impl Operations {
         let Some(operation) = self.release(group) else { return };
         let until = now + policy.policy_interval * SPACE_LAG;
         self.recent.extend(operation.size_changes().map(|(node, bytes)| (until, node, bytes)));
-        operation.added.iter().for_each(|node| self.nodes.entry(*node).or_default().backoff.failures = 0);
+        for node in &operation.added {
+            let target = self.nodes.entry(*node).or_default();
+            (target.backoff.failures, target.receiving_since) = (0, now);
+        }
         self.failed.remove(&group);
     }
 
@@ -103,8 +127,17 @@ impl Operations {
     }
 
     /// Returns the time at which the group may be tried again.
-    pub(super) fn note_failure(&mut self, group: GroupId, policy: &Policy, now: Duration) -> Duration {
-        self.failed.entry(group).or_default().extend(policy.poll_interval * GROUP_BACKOFF, now)
+    pub(super) fn note_failure(
+        &mut self,
+        group: GroupId,
+        reason: OperationReason,
+        policy: &Policy,
+        now: Duration,
+    ) -> Duration {
+        let mut backoff = self.backoff(group, reason);
+        let until = backoff.extend(policy.poll_interval * GROUP_BACKOFF, now);
+        self.failed.insert(group, (reason, backoff));
+        until
     }
 
     /// Returns the time at which the node may be a target again.
@@ -126,12 +159,21 @@ impl Operations {
         self.recent.len() < before
     }
 
-    pub(super) fn failures(&self, group: GroupId) -> u32 {
-        self.failed.get(&group).map_or(0, |backoff| backoff.failures)
+    pub(super) fn failures(&self, group: GroupId, reason: OperationReason) -> u32 {
+        self.backoff(group, reason).failures
     }
 
-    pub(super) fn is_backing_off(&self, group: GroupId, now: Duration) -> bool {
-        self.failed.get(&group).is_some_and(|backoff| now < backoff.until)
+    pub(super) fn is_backing_off(&self, group: GroupId, reason: OperationReason, now: Duration) -> bool {
+        now < self.backoff(group, reason).until
+    }
+
+    /// The failures of a less urgent operation do not count against a more urgent one.
+    fn backoff(&self, group: GroupId, reason: OperationReason) -> Backoff {
+        self.failed.get(&group).filter(|(failed, _)| *failed <= reason).map(|(_, backoff)| *backoff).unwrap_or_default()
+    }
+
+    pub(super) fn receiving_since(&self, node: NodeId) -> Option<Duration> {
+        self.is_receiving(node).then(|| self.traffic(node).receiving_since)
     }
 
     pub(super) fn avoids(&self, target: NodeId, now: Duration) -> bool {

@@ -1,5 +1,6 @@
 //! The operations of a cluster, as its operator sees them.
 
+use crate::vitals::Handover;
 use raftyard_node::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -74,6 +75,7 @@ pub(crate) struct Overview {
     pub(crate) counts: Vec<(OperationState, usize)>,
     /// Whether every group has its copies, and no copy is running or can start.
     pub(crate) is_settled: bool,
+    pub(crate) handover: Handover,
 }
 
 impl OperationState {

@@ -48,7 +48,8 @@ impl Model {
 
     /// Replaces the scheduler, as an election in the catalog does.
     fn elect(&mut self) {
-        self.scheduler = Scheduler::new(Facts::new(Vec::new(), self.policy.clone()), self.now);
+        self.scheduler =
+            Scheduler::new(Facts::new(Vec::new(), self.policy.clone()), &self.scheduler.handover(), self.now);
     }
 }
 
@@ -345,4 +346,101 @@ fn random_changes_end_in_a_stable_placement_with_all_copies() {
         model.run(200);
         assert_eq!((model.copies.len(), model.leader_moves), before, "seed {seed}");
     }
+}
+
+#[test]
+fn the_source_of_a_stuck_merge_is_repaired() {
+    let mut model = Model::new(7, 0, 5, || 100 * MIB);
+    let [left, right] = [5, 6].map(|id| model.catalog.entries.get(GroupId(id)).unwrap().descriptor.clone());
+    model.apply(Command::Merge(left, right));
+    (4..=5).for_each(|id| model.set_down(NodeId(id), true));
+    model.run(50);
+    assert!(!voters_of(model.catalog.entries.get(GroupId(6)).unwrap()).contains(&NodeId(5)));
+}
+
+#[test]
+fn another_voter_sends_if_the_leader_is_cut_from_the_only_spare() {
+    let mut model = settled(4, 0, 1);
+    model.host(4).cut_from = [NodeId(1)].into();
+    model.set_down(NodeId(3), true);
+    model.round();
+    assert_eq!(model.catalog.entries.get(GroupId(2)).unwrap().wanted, [2, 1, 4].map(NodeId));
+}
+
+#[test]
+fn elections_do_not_keep_a_repair_on_a_stuck_target() {
+    let mut model = settled(5, 0, 1);
+    model.stuck.insert(NodeId(4));
+    model.set_down(NodeId(3), true);
+    for _ in 0..8 {
+        model.run(200);
+        model.elect();
+    }
+    assert_eq!(model.voters_on(3), 0);
+}
+
+#[test]
+fn elections_do_not_prevent_merges() {
+    let mut model = Model::new(3, 0, 2, || 0);
+    model.policy.settings.merge_after = Duration::from_secs(100);
+    for partitions in [2, 1] {
+        model.run(300);
+        model.elect();
+        assert_eq!(model.groups().len(), partitions);
+    }
+}
+
+#[test]
+fn a_full_zone_does_not_stop_the_balancer() {
+    let mut model = settled(4, 2, 40);
+    model.add_node(5, 3);
+    model.host(5).space = Some(Space::new(1000 * MIB, 0));
+    model.add_node(6, 2);
+    model.run(100);
+    assert!(model.voters_on(6) > 0);
+}
+
+#[test]
+fn small_changes_of_the_free_space_cause_no_review() {
+    let facts = |free| {
+        let host = Host { space: Some(Space::new(1000, free)), ..Host::new(NodeId(1), None) };
+        Facts::new(vec![host], Model::new(1, 0, 1, || 0).policy)
+    };
+    assert!(!facts(501).differ_from(&facts(509)) && facts(501).differ_from(&facts(511)));
+}
+
+#[test]
+fn failed_merges_do_not_lengthen_a_repair() {
+    let mut model = settled(5, 0, 1);
+    for _ in 0..6 {
+        model.scheduler.board.back_off(GroupId(2), OperationReason::Merge);
+        model.run(300);
+    }
+    model.stuck.insert(NodeId(4));
+    model.set_down(NodeId(3), true);
+    model.run(1000);
+    assert_eq!(model.voters_on(3), 0);
+}
+
+#[test]
+fn a_repair_gives_no_leader_to_a_node_that_is_being_filled() {
+    let mut model = settled(6, 0, 420);
+    model.add_node(7, 0);
+    model.run(12);
+    model.set_down(NodeId(1), true);
+    for _ in 0..5 {
+        model.round();
+        assert!(model.scheduler.board.operations.is_receiving(NodeId(7)) && !model.leaders().contains(&7));
+    }
+}
+
+#[test]
+fn a_lost_assignment_is_repeated_at_once() {
+    let mut model = settled(4, 0, 1);
+    model.host(4).space = Some(Space::new(1000 * MIB, 300 * MIB));
+    model.set_down(NodeId(3), true);
+    model.round();
+    model.apply(Command::Assign(vec![(GroupId(2), [1, 2, 3].map(NodeId).to_vec())]));
+    model.run(20);
+    assert_eq!(model.voters_on(3), 0);
 }

@@ -64,6 +64,7 @@ impl ClusterStatus {
             is_balancing_paused: charter.is_some_and(|charter| charter.controls.is_balancing_paused),
             is_waiting_for_nodes: briefing.is_some_and(|briefing| briefing.is_outage),
             catalog,
+            has_diagnoses: briefing.is_some(),
         }
     }
 }

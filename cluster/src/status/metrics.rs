@@ -64,11 +64,7 @@ impl ClusterStatus {
             per_node(
                 "partition_node_fill_percent",
                 "The share of the store's capacity that is in use, or 0 if it is unknown.",
-                &|node| {
-                    node.space.map_or(0, |space| {
-                        (u128::from(space.used()) * 100 / u128::from(space.capacity.max(1))) as usize
-                    })
-                },
+                &|node| node.space.map_or(0, |space| space.used_percent()),
             ),
             Family::new("partition_problems", "Partitions, by their most serious problem.", problems),
             Family::new("partition_operations", "Operations, by their state.", operations),

@@ -12,7 +12,7 @@ use crate::range::Descriptor;
 use crate::scheduler::{OperationState, OperationStatus};
 use crate::settings::SharedSettings;
 use crate::vitals::{NodeCondition, Space};
-use raftyard_node::{Configuration, NodeId};
+use raftyard_node::{Configuration, Member, NodeId};
 use std::fmt;
 use std::sync::Arc;
 
@@ -47,6 +47,8 @@ pub struct ClusterStatus {
     pub is_waiting_for_nodes: bool,
     /// The catalog's members, and those that do not work.
     catalog: (Arc<Configuration>, Vec<NodeId>),
+    /// Whether the catalog's leader has replied with its diagnoses.
+    has_diagnoses: bool,
 }
 
 /// A node of a cluster.
@@ -130,26 +132,32 @@ impl ClusterStatus {
     /// [maintenance](crate::Cluster::set_maintenance) first if other operators may be stopping nodes too.
     ///
     /// # Errors
-    /// Returns [`Rejection::NodeNeeded`] if a partition or the catalog would have no majority without the node, and
+    /// Returns [`Rejection::NodeNeeded`] if a partition or the catalog might have no majority without the node, and
     /// [`Rejection::UnknownNode`] if the node is not part of the cluster.
     pub fn may_stop(&self, node: NodeId) -> Result<(), Rejection> {
         self.nodes.iter().find(|listed| listed.spec.id == node).ok_or(Rejection::UnknownNode(node))?;
-        let stopped = self.nodes.iter().filter(|other| other.is_in_maintenance).map(|other| other.spec.id);
-        let stopped: Vec<NodeId> = stopped.chain([node]).collect();
-        let needs_node = |members: &Configuration, unavailable: &[NodeId]| {
+        // Without a diagnosis, a node that reports any missing replica may be missing all of them.
+        let is_stopped = |own: &&NodeStatus| own.is_in_maintenance || !self.has_diagnoses && own.replicas_missing > 0;
+        let stopped: Vec<NodeId> = self.nodes.iter().filter(is_stopped).map(|own| own.spec.id).chain([node]).collect();
+        // Nothing is known about the replicas of a group whose leader has not replied.
+        let needs_node = |members: &Configuration, unavailable: &[NodeId], is_known: bool| {
+            let is_left =
+                |voter: &&Member| is_known && !unavailable.contains(&voter.node) && !stopped.contains(&voter.node);
             // A joint configuration needs a majority of both sets of voters.
             [members.voters().collect::<Vec<_>>(), members.outgoing().collect()].iter().any(|voters| {
-                let others =
-                    voters.iter().filter(|voter| !unavailable.contains(&voter.node) && !stopped.contains(&voter.node));
-                voters.iter().any(|voter| voter.node == node) && others.count() * 2 <= voters.len()
+                voters.iter().any(|voter| voter.node == node && !unavailable.contains(&node))
+                    && voters.iter().filter(is_left).count() * 2 <= voters.len()
             })
         };
-        let partitions = self.partitions.iter().map(|own| (own.descriptor.group, &own.members, &own.unavailable));
-        let groups = [(CATALOG, &self.catalog.0, &self.catalog.1)].into_iter().chain(partitions);
-        let mut needing = groups.filter(|(_, members, unavailable)| needs_node(members, unavailable));
-        needing
-            .next()
-            .map_or(Ok(()), |(group, ..)| Err(Rejection::NodeNeeded { node, group, count: 1 + needing.count() }))
+        let has_survey = self.identity.is_some();
+        let catalog =
+            needs_node(&self.catalog.0, &self.catalog.1, self.has_diagnoses || !has_survey).then_some(CATALOG);
+        let partitions = self
+            .partitions
+            .iter()
+            .filter(|own| needs_node(&own.members, &own.unavailable, own.leader.is_some() || !has_survey));
+        let mut needing = catalog.into_iter().chain(partitions.map(|own| own.descriptor.group));
+        needing.next().map_or(Ok(()), |group| Err(Rejection::NodeNeeded { node, group, count: 1 + needing.count() }))
     }
 }
 

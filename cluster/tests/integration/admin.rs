@@ -69,6 +69,12 @@ fn the_status_the_page_and_the_metrics_show_a_failing_store() {
         "{page}"
     );
     let metrics = respond("GET", "/metrics?x", "").body;
+    let alerts = include_str!("../../../examples/monitoring/cluster-alerts.yml");
+    for name in
+        alerts.split("raftyard_").skip(1).filter_map(|used| used.split(|own| !matches!(own, 'a'..='z' | '_')).next())
+    {
+        assert!(metrics.contains(&format!("# TYPE raftyard_{name} gauge")), "an alert uses {name}");
+    }
     for line in ["partition_node_working{node=\"3\"} 0", "partition_status_available 1", "raftyard_groups{"] {
         assert!(metrics.contains(line), "{line} is not in {metrics}");
     }

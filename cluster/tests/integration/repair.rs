@@ -1,7 +1,7 @@
 //! A cluster repairs itself when nodes fail halfway, and its status shows why.
 
 use crate::faulty::{Faults, FaultyStore, open_faulty};
-use crate::{config, join_config, open_all, replicas_on, settled, spec};
+use crate::{config, join_config, open, open_all, replicas_on, settled, spec};
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{
     Cluster, ClusterConfig, ClusterStatus, NodeCondition, NodeSpec, OperationState, PartitionProblem, Rejection, Space,
@@ -135,19 +135,20 @@ fn requests_and_polls_go_around_a_cut_link() {
     // With one replica, no leader can move away from the cut.
     config.replicas = 1;
     let (nodes, _stores) = open_all(&network, 3, &config);
-    settled(&nodes[0], "the start", |status| status.identity.is_some());
+    nodes.iter().for_each(|node| drop(settled(node, "the start", |status| status.identity.is_some())));
     network.cut_link(NodeId(1), NodeId(3), true);
     for (writes, node) in (1..).zip(&nodes) {
         write_all(node);
         KEYS.into_iter().for_each(|key| assert_eq!(node.read(key, "").wait().unwrap(), "value".repeat(writes)));
     }
+    assert!(KEYS.iter().all(|key| !nodes[2].propose(*key, vec![0; 200 << 10]).wait().unwrap_err().is_retryable()));
     let status = status_with(&nodes[2], "the diagnosis", |status| status.nodes[0].problem.is_some());
     assert!(status.nodes.iter().all(|node| node.is_alive && !node.is_down), "{status:?}");
 }
 
 #[test]
 fn a_node_that_restarts_on_another_address_is_unreachable_until_its_address_is_changed() {
-    let (directory, addresses, store) = (tempfile::tempdir().unwrap(), free_addresses(4), MemoryStore::default());
+    let (directory, addresses, store) = (tempfile::tempdir().unwrap(), free_addresses(5), MemoryStore::default());
     let mut config = impatient(3);
     config.initial_nodes =
         (1..=3).map(NodeId).zip(&addresses).map(|(id, address)| NodeSpec::new(id, *address)).collect();
@@ -157,11 +158,11 @@ fn a_node_that_restarts_on_another_address_is_unreachable_until_its_address_is_c
         Cluster::open(builder.entry_bytes_max(256 << 10).listen(addresses[address]), config.clone(), store.clone())
             .unwrap()
     };
-    let (first, _second, third) =
-        (open(1, 0, &MemoryStore::default()), open(2, 1, &MemoryStore::default()), open(3, 2, &store));
+    let others = [(); 2].map(|()| MemoryStore::default());
+    let (first, second, third) = (open(1, 0, &others[0]), open(2, 1, &others[1]), open(3, 2, &store));
     settled(&first, "the start", |status| status.identity.is_some());
     third.shutdown().unwrap();
-    let _third = open(3, 3, &store);
+    let third = open(3, 3, &store);
     write_all(&first);
     status_with(&first, "the diagnosis", |status| {
         status.nodes[2].is_down && status.nodes[2].problem.as_ref().is_some_and(|text| text.contains("cannot connect"))
@@ -174,4 +175,58 @@ fn a_node_that_restarts_on_another_address_is_unreachable_until_its_address_is_c
     first.set_node_address(NodeId(3), format!(" {name}\n")).wait().unwrap();
     settled(&first, "the return", |status| !status.nodes[2].is_down && status.nodes[2].name.as_ref() == Some(&name));
     wait_until("the missed writes", || store.pairs().len() == KEYS.len());
+
+    // Node 3 learns the addresses that change while it is down.
+    third.shutdown().unwrap();
+    eventually("the change", || first.set_node_address(NodeId(2), addresses[2].to_string()).wait().ok());
+    second.shutdown().unwrap();
+    let second = open(2, 2, &others[1]);
+    eventually("the change", || second.set_node_address(NodeId(1), addresses[4].to_string()).wait().ok());
+    first.shutdown().unwrap();
+    let _first = open(1, 4, &others[0]);
+    let _third = open(3, 3, &store);
+    settled(&second, "the return", |status| status.nodes[2].is_alive);
+}
+
+#[test]
+fn a_detour_never_reaches_another_cluster() {
+    let (network, mut ours, mut theirs) = (TestCluster::new(5), config(2, "bcd"), config(0, "bcd"));
+    (ours.replicas, ours.partitions.request_timeout) = (1, Duration::from_secs(1));
+    let (mut nodes, own_stores) = open_all(&network, 2, &ours);
+    settled(&nodes[0], "the start", |status| status.identity.is_some());
+    // Node 5 never starts, so the other cluster gets no identity.
+    theirs.initial_nodes = (3..=5).map(spec).collect();
+    let stores = [(); 2].map(|()| MemoryStore::default());
+    let foreign = [3, 4].map(|id| open(&network, id, &theirs, &stores[id as usize - 3]));
+    eventually("the other cluster", || foreign[0].status().wait().ok());
+    eventually("the wrong node", || nodes[0].add_node(spec(3)).wait().ok());
+    status_with(&nodes[0], "the new head", |status| status.nodes.len() == 3);
+    // The node has stored the wrong address, and may use it for a detour after its restart.
+    nodes.remove(0).shutdown().unwrap();
+    network.cut_link(NodeId(1), NodeId(2), true);
+    let first = open(&network, 1, &ours, &own_stores[0]);
+    KEYS[..4].iter().for_each(|key| drop(first.propose_exactly_once(*key, "value").wait()));
+    assert!(stores.iter().all(|store| store.pairs().is_empty()));
+}
+
+#[test]
+fn a_node_whose_fsyncs_take_several_poll_intervals_can_join() {
+    let (network, store) = (TestCluster::new(2), FaultyStore::default());
+    let (nodes, _stores) = open_all(&network, 1, &config(1, ""));
+    settled(&nodes[0], "the start", |status| status.identity.is_some());
+    store.faults().sync_time = Duration::from_millis(500);
+    let _second = store.open(&network, 2, &join_config(&[1]));
+    nodes[0].add_node(spec(2)).wait().unwrap();
+    status_with(&nodes[0], "the new node", |status| status.nodes[1].is_alive);
+}
+
+#[test]
+fn a_node_may_not_stop_while_another_has_failed_replicas_even_before_the_cluster_has_an_identity() {
+    let network = TestCluster::new(4);
+    let (nodes, stores) = open_faulty(&network, 3, &config(4, ""));
+    write_all(&nodes[0]);
+    stores.0[2].faults().is_read_only = true;
+    let _write = nodes[0].propose("a", "value").start();
+    let status = status_with(&nodes[0], "the failure", |status| status.nodes[2].replicas_missing > 0);
+    assert!(status.identity.is_none() && status.may_stop(NodeId(2)).is_err());
 }

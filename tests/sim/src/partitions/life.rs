@@ -3,6 +3,7 @@
 use super::recovery::{OLD_VALUE, OTHER_IDS, bootstrap_store, recover};
 use super::{KEYS, node_spec};
 use crate::node::SimNode;
+use crate::shape::PROPOSAL_TIMEOUT;
 use crate::world::World;
 use bytes::Bytes;
 use raftyard_cluster::simulation::{NodeSetup, PreparedCluster, has_stored_identity, pack_backup};
@@ -56,6 +57,7 @@ impl SimNode {
         let setup = NodeSetup {
             id: self.id,
             entry_bytes_max: self.options.entry_bytes_max.min(4 << 10),
+            proposal_timeout: PROPOSAL_TIMEOUT,
             label: store.label(),
             resolver: None,
             is_previous_release: installation.is_previous_release,

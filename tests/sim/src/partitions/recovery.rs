@@ -4,6 +4,7 @@
 //! middle of splits, merges and moves. Some schedules also start from a recovery, so that a recovered cluster meets all faults.
 
 use super::{KEYS, StoreDisk, node_spec};
+use crate::shape::PROPOSAL_TIMEOUT;
 use crate::world::World;
 use bytes::Bytes;
 use raftyard_cluster::recovery::{Condition, RecoveryError, RecoveryPlan, Survivor};
@@ -132,8 +133,14 @@ impl World {
 
 /// Stores a node's part of a new cluster, as the previous release did without asking the other nodes.
 pub(super) fn bootstrap_store(id: NodeId, config: &ClusterConfig, store: &StoreDisk) {
-    let setup =
-        NodeSetup { id, entry_bytes_max: 4 << 10, label: store.label(), resolver: None, is_previous_release: true };
+    let setup = NodeSetup {
+        id,
+        entry_bytes_max: 4 << 10,
+        proposal_timeout: PROPOSAL_TIMEOUT,
+        label: store.label(),
+        resolver: None,
+        is_previous_release: true,
+    };
     drop(PreparedCluster::new(setup, config.clone(), store.clone()).expect("the settings are valid"));
 }
 
