@@ -41,6 +41,7 @@ mod tls;
 mod layering;
 
 pub use admin::command::StatusArgs;
+pub use admin::partitions::PartitionsArgs;
 pub use log::{exit_as_json, start as start_log};
 pub use operator::OperatorCommand;
 pub use options::ServeArgs;
@@ -61,6 +62,11 @@ pub fn serve(args: &ServeArgs) -> Result<(), CommandError> {
 /// `raftyard status`: prints the status of a running node.
 pub fn status(args: &StatusArgs) -> Result<(), CommandError> {
     admin::command::run(args).map_err(CommandError::failed)
+}
+
+/// `raftyard partitions`: operates a program that is built on `Cluster`.
+pub fn partitions(args: &PartitionsArgs) -> Result<(), CommandError> {
+    admin::partitions::run(args)
 }
 
 /// `raftyard certs`: creates a certificate authority and certificates for nodes.

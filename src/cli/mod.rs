@@ -13,7 +13,7 @@ use raftyard_bench::BenchCommand;
 use raftyard_ctl::beacon;
 use raftyard_ctl::wal::{self, Wal};
 #[cfg(feature = "serve")]
-use raftyard_server::{CertsArgs, OperatorCommand, ServeArgs, StatusArgs};
+use raftyard_server::{CertsArgs, OperatorCommand, PartitionsArgs, ServeArgs, StatusArgs};
 use raftyard_terminal::exit::{self, CommandError};
 use raftyard_terminal::log_writer::LogWriter;
 use raftyard_terminal::{log_level, password, print_error};
@@ -45,6 +45,9 @@ enum Command {
     #[cfg(feature = "serve")]
     #[command(flatten)]
     Operator(OperatorCommand),
+    /// Show or change the cluster of a program that is built on the library's `Cluster`.
+    #[cfg(feature = "serve")]
+    Partitions(PartitionsArgs),
     /// Create a certificate authority and TLS certificates for nodes.
     #[cfg(feature = "serve")]
     Certs(CertsArgs),
@@ -106,6 +109,8 @@ fn dispatch(command: Command) -> (&'static str, Result<(), CommandError>) {
         Command::Operator(command) => (command.name(), command.run()),
         #[cfg(feature = "serve")]
         Command::Status(args) => ("status", raftyard_server::status(&args)),
+        #[cfg(feature = "serve")]
+        Command::Partitions(args) => ("partitions", raftyard_server::partitions(&args)),
         #[cfg(feature = "serve")]
         Command::Certs(args) => ("certs", raftyard_server::certs(&args)),
         #[cfg(feature = "serve")]

@@ -12,6 +12,8 @@ mod docs;
 mod error_types;
 #[cfg(feature = "cli")]
 mod kernel_restrictions;
+#[cfg(all(feature = "cluster", feature = "serve"))]
+mod partitions;
 #[cfg(feature = "cli")]
 mod program;
 #[cfg(feature = "serve")]

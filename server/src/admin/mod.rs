@@ -12,6 +12,7 @@ mod metrics;
 mod monitor;
 mod notify_socket;
 mod page;
+pub(crate) mod partitions;
 mod problem_log;
 mod problems;
 mod resharding;
