@@ -17,6 +17,12 @@ RANGES_SETUPS = {
     "one sync for all writes in flight": "fjall alone, with one sync per 1,024 writes",
     "no sync": "fjall alone, without syncs",
 }
+SCHEDULER_EVENTS = {
+    "start": "The catalog has a new leader",
+    "dead node": "A node is dead",
+    "added node": "An empty node is added",
+    "zone outage": "A zone is down",
+}
 SPLIT_PERIODS = ["with a split", "without a split"]
 CORE_SETUPS = ["1 core", "4 cores", "4 cores, and the store accepts concurrent batches"]
 IDLE_GROUP_COUNTS = ["100", "10000", "100000"]
@@ -83,6 +89,29 @@ def split_table(results: Results) -> str:
         for period in SPLIT_PERIODS
     )
     return table(["Slowest write / median write", "p50", "p90", "Maximum"], rows)
+
+
+def scheduler_steps() -> list[Step]:
+    def measure(host: Host) -> dict[str, Sample]:
+        output, times = host.run("ranges-bench", "scheduler", "--partitions=1000000"), r": (\S+) s in all, longest round (\S+) s"
+        samples: dict[str, Sample] = {"start": dict(zip(("time", "longest"), _find("^start" + times, output), strict=True))}
+        for event in list(SCHEDULER_EVENTS)[1:]:
+            found = _find(rf"^{event}{times}, moved (\S+)", output)
+            samples[event] = dict(zip(("time", "longest", "moved"), found, strict=True))
+        [rest], [mib, leaders] = _find(r"at rest: (\d+)", output), _find(r"(\d+) MiB and (\d+) leaders", output)
+        return {**samples, "steady": {"rest": rest, "mib": mib, "leaders": leaders}}
+
+    return [Step("ranges-bench scheduler", measure)]
+
+
+def scheduler_table(results: Results) -> str:
+    rows = (
+        [label, *(number(results.median(event, figure)) for figure in ("time", "longest", "moved"))]
+        for event, label in SCHEDULER_EVENTS.items()
+    )
+    rest, mib, leaders = (results.median("steady", figure) or 0 for figure in ("rest", "mib", "leaders"))
+    steady = f"A round at rest takes {rest:.0f} µs. A minute of steady load moved {mib:.0f} MiB and {leaders:.0f} leaders."
+    return table(["Event", "Time of all rounds (s)", "Longest round (s)", "Moved data / minimum"], rows) + "\n\n" + steady
 
 
 def core_steps() -> list[Step]:

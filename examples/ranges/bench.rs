@@ -1,5 +1,7 @@
 //! Measures partitions on the example's store. `docs/performance.md` describes each measurement.
 
+mod scheduling;
+
 use clap::{Parser, ValueEnum};
 use futures_util::future::join_all;
 use raftyard_cluster::{Cluster, ClusterConfig, KeyRange, NodeSpec, PartitionStore, Request};
@@ -24,12 +26,12 @@ const KEYS_PER_PARTITION: u32 = 1000;
 #[derive(Parser)]
 #[command(
     name = "ranges-bench",
-    about = "Measures splits, throughput and the catalog. Writes to the current directory"
+    about = "Measures splits, throughput, the catalog and the scheduler. Writes to the current directory"
 )]
 struct Arguments {
     /// What to measure
     measurement: Measurement,
-    /// The number of partitions of the large catalog
+    /// The number of partitions of the large catalog, or of the model
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(100..=1_000_000))]
     partitions: u32,
     /// For the catalog: the number of nodes in each cluster
@@ -57,6 +59,8 @@ enum Measurement {
     Throughput,
     /// The time of a split and the idle CPU, with a small and a large catalog
     Catalog,
+    /// The scheduler's time and the data that it moves, in a model of 256 nodes
+    Scheduler,
 }
 
 fn main() -> ExitCode {
@@ -69,6 +73,7 @@ fn run() -> Result<()> {
         Measurement::Pause => pause(root.path(), arguments.backlog),
         Measurement::Throughput => throughput(root.path(), &arguments),
         Measurement::Catalog => catalog(root.path(), arguments.nodes.into(), arguments.partitions),
+        Measurement::Scheduler => Ok(scheduling::run(arguments.partitions)?),
     }
 }
 

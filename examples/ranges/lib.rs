@@ -1,6 +1,7 @@
 //! A range-partitioned key-value database. [`store`] connects fjall, an LSM engine, to Raftyard, and [`protocol`] serves a text
-//! protocol. Raftyard's `Cluster` does all routing, placement and replica management.
+//! protocol. Raftyard's `Cluster` does all routing, placement and replica management, and [`admin`] mounts its handler for operators.
 
+pub mod admin;
 pub mod ports;
 pub mod protocol;
 pub mod store;

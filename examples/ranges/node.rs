@@ -3,13 +3,15 @@
 mod demo;
 
 use clap::{Args, Parser, Subcommand};
+use raftyard_cluster::admin::Admin;
 use raftyard_cluster::{Cluster, ClusterConfig, NodeSpec};
 use raftyard_node::{Node, NodeId};
-use raftyard_ranges_example::{protocol, store::Lsm};
+use raftyard_ranges_example::{admin, protocol, store::Lsm};
 use std::error::Error;
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Duration;
 
 #[derive(Parser)]
@@ -39,6 +41,12 @@ struct NodeArguments {
     /// The address for clients
     #[arg(long)]
     clients: SocketAddr,
+    /// The address for operators: the status page, the metrics and `raftyard partitions`
+    #[arg(long)]
+    admin: Option<SocketAddr>,
+    /// A file with the token that operators need for changes. Without it, the admin address changes nothing
+    #[arg(long, requires = "admin")]
+    token_file: Option<PathBuf>,
     /// The addresses of some members of the cluster, separated by commas
     #[arg(long, value_delimiter = ',', required_unless_present = "initial", conflicts_with = "initial")]
     join: Vec<SocketAddr>,
@@ -51,6 +59,9 @@ struct NodeArguments {
     /// The size at which a partition is split
     #[arg(long, default_value_t = 64 << 20)]
     split_bytes: u64,
+    /// The number of seconds after which the replicas of a failed node are replaced
+    #[arg(long, default_value_t = 300)]
+    down_after: u32,
     /// Exit when standard input is closed
     #[arg(long)]
     exit_with_parent: bool,
@@ -65,10 +76,10 @@ fn main() -> ExitCode {
 }
 
 fn run_node(arguments: NodeArguments) -> Result<(), Box<dyn Error>> {
-    let NodeArguments { id, dir, listen, clients, join, initial, no_bootstrap, split_bytes, exit_with_parent } =
+    let NodeArguments { id, dir, listen, clients, join, initial, no_bootstrap, split_bytes, down_after, .. } =
         arguments;
     tracing_subscriber::fmt().with_writer(std::io::stderr).init();
-    if exit_with_parent {
+    if arguments.exit_with_parent {
         std::thread::spawn(|| {
             std::process::exit(std::io::copy(&mut std::io::stdin(), &mut std::io::sink()).map_or(1, |_| 0))
         });
@@ -78,16 +89,27 @@ fn run_node(arguments: NodeArguments) -> Result<(), Box<dyn Error>> {
     (config.split_bytes, config.merge_bytes) = (split_bytes, split_bytes / 8);
     config.partitions.may_bootstrap = !no_bootstrap;
     config.policy_interval = Duration::from_millis(500);
-    let listener = TcpListener::bind(clients).map_err(|error| format!("cannot listen on {clients}: {error}"))?;
+    config.down_after = Duration::from_secs(down_after.into());
+    let bind = |address| TcpListener::bind(address).map_err(|error| format!("cannot listen on {address}: {error}"));
+    let (listener, operators) = (bind(clients)?, arguments.admin.map(bind).transpose()?);
+    let read = |file: PathBuf| {
+        std::fs::read_to_string(&file).map_err(|error| format!("cannot read {}: {error}", file.display()))
+    };
+    let handler = arguments
+        .token_file
+        .map(read)
+        .transpose()?
+        .map_or(Ok(Admin::read_only()), |token| Admin::with_token(&token))?;
     // Several nodes may share this host, so they do not pin their threads.
     let builder = Node::builder(NodeId(id), dir.join("log")).listen(listen).pin(false).segment_bytes(16 << 20);
-    let cluster = Cluster::open(builder, config, Lsm::open(&dir.join("data"))?)?;
+    let cluster = Arc::new(Cluster::open(builder, config, Lsm::open(&dir.join("data"))?)?);
+    if let Some(operators) = operators {
+        let cluster = Arc::clone(&cluster);
+        std::thread::spawn(move || {
+            admin::serve(operators, &handler, &cluster).inspect_err(|error| eprintln!("error: {error}"))
+        });
+    }
     println!("node {id} serves clients on {clients}");
-    std::thread::scope(|scope| {
-        for stream in listener.incoming().flatten() {
-            let cluster = &cluster;
-            scope.spawn(move || protocol::serve(cluster, &stream));
-        }
-    });
+    protocol::serve_all(&cluster, &listener);
     Ok(())
 }

@@ -19,11 +19,20 @@ use raftyard_cluster::{Cluster, Descriptor, NodeSpec, NodeStatus, OperationError
 use raftyard_node::{Bytes, NodeId};
 use std::error::Error;
 use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 
 const LINE_BYTES_MAX: u64 = 1 << 20;
 const USAGE: &str = "the requests are: put KEY VALUE, append KEY VALUE, delete KEY, get KEY, scan [KEY] COUNT, split KEY, merge KEY, \
                      create NODE ADDRESS .., add NODE ADDRESS, remove NODE, status";
+
+/// Serves each client on its own thread, until the process exits.
+pub fn serve_all(cluster: &Cluster, listener: &TcpListener) {
+    std::thread::scope(|scope| {
+        for stream in listener.incoming().flatten() {
+            scope.spawn(move || serve(cluster, &stream));
+        }
+    });
+}
 
 /// Serves one connection until the client closes it.
 pub fn serve(cluster: &Cluster, mut stream: &TcpStream) -> io::Result<()> {
@@ -148,7 +157,7 @@ fn status(cluster: &Cluster) -> Result<String, Box<dyn Error>> {
 fn problem(node: &NodeStatus) -> Option<String> {
     match node.replicas_missing {
         _ if !node.is_alive => Some(format!("node {} is silent", node.spec.id)),
-        0 => None,
+        0 => node.problem.as_ref().map(|problem| format!("node {}: {problem}", node.spec.id)),
         missing => Some(format!("node {} lacks {missing} of its replicas", node.spec.id)),
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::write_back::write_back;
 use fjall::{Database, Iter, Keyspace, KeyspaceCreateOptions, PersistMode, Readable, Slice};
-use raftyard_cluster::{KeyRange, PartitionSink, PartitionStore, RecordChange, Request, Size, WriteBatch};
+use raftyard_cluster::{KeyRange, PartitionSink, PartitionStore, RecordChange, Request, Size, Space, WriteBatch};
 use raftyard_node::Bytes;
 use raftyard_node::machine::{Checksum, SnapshotSource};
 use std::collections::BTreeMap;
@@ -126,6 +126,13 @@ impl PartitionStore for Lsm {
 
     fn restore(&self, _: &KeyRange) -> io::Result<Box<dyn PartitionSink>> {
         Ok(Box::new(Sink { store: self.clone(), bytes: Vec::new() }))
+    }
+
+    fn space(&self) -> io::Result<Option<Space>> {
+        let disk = rustix::fs::statvfs(&*self.path)?;
+        // The blocks that are reserved for root count as neither used nor free, as in the percentage of `df`.
+        let capacity = disk.f_blocks.saturating_sub(disk.f_bfree) + disk.f_bavail;
+        Ok(Some(Space::new(capacity * disk.f_frsize, disk.f_bavail * disk.f_frsize)))
     }
 
     /// A snapshot is the sorted list of pairs, so it is the same on all replicas.

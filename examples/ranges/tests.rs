@@ -1,5 +1,7 @@
 //! Runs the database as separate processes. `scripts/splits.sh` runs the crash test for much longer.
 
+mod faults;
+
 use raftyard_cluster::recovery::{RecoveryPlan, Survivor};
 use raftyard_cluster::{ClusterConfig, NodeSpec};
 use raftyard_node::NodeId;
@@ -60,6 +62,27 @@ fn mistakes_are_rejected_or_can_be_undone() {
         client.call(request).unwrap_or_else(|error| panic!("{request}: {error}"));
     }
     eventually("node 2 is gone", || client.call("status").ok().filter(|status| status == "settled 2 1:2"));
+}
+
+#[test]
+fn the_admin_address_serves_the_handler() {
+    let (mut processes, addresses) = (ProcessCluster::new_in(env!("CARGO_TARGET_TMPDIR")), free_addresses(3));
+    std::fs::write(processes.dir().join("token"), "0123456789abcdef\n").unwrap();
+    let mut command = node(1, addresses[0], addresses[1], &addresses[..1]);
+    command.args(["--admin", &addresses[2].to_string(), "--token-file", "token"]);
+    processes.spawn(0, command);
+    let post = |token: &str, body: &str| {
+        let mut stream = TcpStream::connect(addresses[2]).ok()?;
+        let headers = format!("Connection: close\r\nAuthorization: Bearer {token}\r\nContent-Length: {}", body.len());
+        stream.write_all(format!("POST /command HTTP/1.1\r\n{headers}\r\n\r\n{body}").as_bytes()).ok()?;
+        std::io::read_to_string(stream).ok()
+    };
+    eventually("the free space", || {
+        post("", "status").filter(|reply| reply.contains("is healthy") && reply.contains("iB of "))
+    });
+    assert!(post("wrong", "balancing pause").unwrap().starts_with("HTTP/1.1 401"));
+    assert!(post("0123456789abcdef", "balancing pause").unwrap().starts_with("HTTP/1.1 200"));
+    assert!(post("", "status").unwrap().contains("Balancing is paused"));
 }
 
 #[test]
@@ -155,8 +178,6 @@ impl Drop for Stop<'_> {
 
 #[test]
 fn no_write_is_lost_or_repeated_while_partitions_split_and_merge_and_nodes_are_killed() {
-    let setting =
-        |name, default| std::env::var(name).map_or(default, |value| value.parse().expect("the variable is a number"));
     let (seed, operations) = (setting("RANGES_SEED", 1), setting("RANGES_OPERATIONS", 20));
     let (mut processes, addresses) = (ProcessCluster::new_in(env!("CARGO_TARGET_TMPDIR")), free_addresses(2 * NODES));
     let (peers, clients) = addresses.split_at(NODES);
@@ -170,10 +191,11 @@ fn no_write_is_lost_or_repeated_while_partitions_split_and_merge_and_nodes_are_k
     let outcomes: Vec<Outcomes> = std::thread::scope(|scope| {
         let (stop, splits, merges, guard) = (&stop, &splits, &merges, Stop(&stop));
         let writers: Vec<_> = (0..WRITERS)
-            .map(|writer| scope.spawn(move || write(Rng::stream(seed, writer), writer, clients, stop)))
+            .map(|writer| scope.spawn(move || write(Rng::stream(seed, writer), writer, clients, stop, Duration::ZERO)))
             .collect();
         for stream in [WRITERS, WRITERS + 1] {
-            scope.spawn(move || restructure(Rng::stream(seed, stream), clients, stop, [splits, merges]));
+            scope
+                .spawn(move || restructure(Rng::stream(seed, stream), clients, stop, [splits, merges], Duration::ZERO));
         }
         let (mut rng, mut progress) = (Rng::new(seed), (0, Instant::now()));
         while done() < operations || kills < 2 {
@@ -215,9 +237,9 @@ fn a_rolling_upgrade_from_the_previous_release_loses_no_write() {
     let outcomes: Vec<Outcomes> = std::thread::scope(|scope| {
         let (stop, splits, merges, guard) = (&stop, &splits, &merges, Stop(&stop));
         let writers: Vec<_> = (0..WRITERS)
-            .map(|writer| scope.spawn(move || write(Rng::stream(1, writer), writer, clients, stop)))
+            .map(|writer| scope.spawn(move || write(Rng::stream(1, writer), writer, clients, stop, Duration::ZERO)))
             .collect();
-        scope.spawn(move || restructure(Rng::new(1), clients, stop, [splits, merges]));
+        scope.spawn(move || restructure(Rng::new(1), clients, stop, [splits, merges], Duration::ZERO));
         let done = || splits.load(Ordering::Relaxed) + merges.load(Ordering::Relaxed);
         let wait_for_progress = || {
             let before = done();
@@ -241,6 +263,10 @@ fn a_rolling_upgrade_from_the_previous_release_loses_no_write() {
     });
     let acknowledged = check(clients[2], &outcomes);
     eprintln!("{splits:?} splits, {merges:?} merges, {acknowledged} acknowledged writes, none lost or repeated");
+}
+
+fn setting(name: &str, default: u64) -> u64 {
+    std::env::var(name).map_or(default, |value| value.parse().expect("the variable is a number"))
 }
 
 /// Checks that the database has exactly the effects that the outcomes allow. Returns the number of acknowledged writes.
@@ -279,9 +305,10 @@ fn repeat(
     }
 }
 
-fn write(rng: Rng, writer: u64, clients: &[SocketAddr], stop: &AtomicBool) -> Outcomes {
+fn write(rng: Rng, writer: u64, clients: &[SocketAddr], stop: &AtomicBool, pause: Duration) -> Outcomes {
     let (mut outcomes, mut number) = (Outcomes::default(), 0);
     repeat(rng, clients, stop, |rng, client| {
+        std::thread::sleep(pause);
         number += 1;
         let token = format!("{writer}-{number}");
         match client.send(&format!("append key{:02} {token},", rng.below(KEYS))).ok()?.split(' ').next() {
@@ -294,8 +321,9 @@ fn write(rng: Rng, writer: u64, clients: &[SocketAddr], stop: &AtomicBool) -> Ou
     outcomes
 }
 
-fn restructure(rng: Rng, clients: &[SocketAddr], stop: &AtomicBool, counts: [&AtomicU64; 2]) {
+fn restructure(rng: Rng, clients: &[SocketAddr], stop: &AtomicBool, counts: [&AtomicU64; 2], pause: Duration) {
     repeat(rng, clients, stop, |rng, client| {
+        std::thread::sleep(pause);
         let [splits, merges] = counts.map(|count| count.load(Ordering::Relaxed));
         let kind = usize::from(splits > merges + rng.below(12));
         let reply = client.send(&format!("{} key{:02}", ["split", "merge"][kind], rng.below(KEYS))).ok()?;
