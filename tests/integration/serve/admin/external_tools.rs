@@ -53,7 +53,11 @@ fn check_metrics(admin: SocketAddr, series: &str) {
 #[ignore = "needs promtool"]
 fn promtool_accepts_the_example_configuration_and_alerts() {
     let examples = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/monitoring");
-    for arguments in ["check config prometheus.yml", "check rules alerts.yml", "test rules alerts.test.yml"] {
+    for arguments in [
+        "check config prometheus.yml",
+        "check rules alerts.yml cluster-alerts.yml",
+        "test rules alerts.test.yml cluster-alerts.test.yml",
+    ] {
         check(Command::new("promtool").args(arguments.split(' ')).current_dir(examples));
     }
 }
