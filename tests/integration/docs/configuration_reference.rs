@@ -165,7 +165,7 @@ fn the_documented_defaults_of_a_cluster_are_the_actual_defaults() {
     let mut cluster = defaults!(config =>
         join initial_nodes identity adopt_data initial_splits replicas split_bytes split_load merge_bytes merge_after
         down_after session_timeout session_bytes_max verify_interval verify_bytes_per_second policy_interval
-        application_version
+        application_version fill_percent_max slow_after
     );
     assert_eq!(config.partitions, PartitionConfig::default());
     cluster.insert("partitions", "its defaults".to_owned());
