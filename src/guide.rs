@@ -13,7 +13,7 @@ struct Monitoring;
 #[doc = include_str!("../docs/library/nodes.md")]
 struct Nodes;
 
-#[cfg(feature = "cluster")]
+#[cfg(all(feature = "cluster", feature = "metrics"))]
 #[doc = include_str!("../docs/library/partitions.md")]
 struct Partitions;
 
