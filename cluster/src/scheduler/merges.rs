@@ -6,7 +6,7 @@ use super::overview::OperationReason;
 use super::{Board, Situation};
 use crate::catalog::{Command, Entry};
 use crate::vitals::Handover;
-use raftyard_node::GroupId;
+use raftyard_node::{GroupId, NodeId};
 use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -114,7 +114,7 @@ impl Merges {
             }
             let aborts = source.descriptor.generation - merge.source_generation;
             let has_failed =
-                aborts >= ABORTS_MAX || situation.now >= merge.deadline || holds_up_source(target, source, situation);
+                aborts >= ABORTS_MAX || situation.now >= merge.deadline || is_blocked(target, source, situation);
             if has_failed && situation.facts.policy.has_charter {
                 commands.push(Command::CancelMerge(*group, source.descriptor.group));
                 board.back_off(*group, OperationReason::Merge);
@@ -137,13 +137,17 @@ fn deadline(group: GroupId, bytes: u64, Situation { facts, operations, now, .. }
     now + operations.time_limit(group, OperationReason::Merge, bytes, &facts.policy)
 }
 
-/// Whether the source could be repaired or drained by itself, while the target waits for a node.
-fn holds_up_source(target: &Entry, source: &Entry, situation: Situation<'_>) -> bool {
-    let need = need_of(source.descriptor.group, &voters_of(source), situation.facts);
-    !situation.all_work(target)
-        && !situation.operations.running.contains_key(&target.descriptor.group)
-        && need
+/// Whether a node of the target has no space for the source, or the target waits for a node while the source could be repaired or
+/// drained by itself. A running operation of the target may still solve either problem.
+fn is_blocked(target: &Entry, source: &Entry, situation: Situation<'_>) -> bool {
+    let (Situation { facts, operations, .. }, voters) = (situation, voters_of(source));
+    let rejects_source = |node: &NodeId| !voters.contains(node) && facts.host(*node).is_some_and(|host| host.is_full);
+    let holds_up_source = || {
+        need_of(source.descriptor.group, &voters, facts)
             .is_some_and(|need| need.reason <= OperationReason::Drain && choose_nodes(source, need, situation).is_ok())
+    };
+    !operations.running.contains_key(&target.descriptor.group)
+        && (target.wanted.iter().any(rejects_source) || !situation.all_work(target) && holds_up_source())
 }
 
 /// Whether both partitions are idle, and the left one's nodes can take the data of the right one.

@@ -359,6 +359,19 @@ fn the_source_of_a_stuck_merge_is_repaired() {
 }
 
 #[test]
+fn the_source_of_a_merge_is_repaired_if_a_node_of_the_target_is_full() {
+    let mut model = Model::new(7, 0, 5, || 100 * MIB);
+    let [left, right] = [5, 6].map(|id| model.catalog.entries.get(GroupId(id)).unwrap().descriptor.clone());
+    model.apply(Command::Merge(left, right));
+    model.stuck.insert(NodeId(4));
+    model.host(4).is_full = true;
+    model.set_down(NodeId(7), true);
+    assert_eq!(model.voters_on(7), 1);
+    model.run(50);
+    assert_eq!(model.voters_on(7), 0);
+}
+
+#[test]
 fn another_voter_sends_if_the_leader_is_cut_from_the_only_spare() {
     let mut model = settled(4, 0, 1);
     model.host(4).cut_from = [NodeId(1)].into();
