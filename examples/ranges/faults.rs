@@ -81,6 +81,9 @@ struct Rig<'a> {
 impl Rig<'_> {
     /// Returns how long the cluster has taken to serve again and to restore its copies.
     fn run_fault(&self, fault: &str, victim: usize, second: usize) -> Duration {
+        let evacuated = format!("{}:0", victim + 1);
+        let is_evacuated = |status: &str| status.split(' ').any(|word| word == evacuated);
+        self.wait_for(second, "the victim's replicas", |status| status.starts_with("settled") && !is_evacuated(status));
         let (others, started) = (|| (0..NODES).filter(|node| *node != victim), Instant::now());
         let (inbound, outbound) = (others().map(|other| (other, victim)), others().map(|other| (victim, other)));
         let mut links = self.links.lock().unwrap();
@@ -103,11 +106,10 @@ impl Rig<'_> {
         {
             self.wait_for_reply(node, &format!("delete key{key:02}probe"), fault, |_| true);
         }
-        let evacuated = format!("{}:0", victim + 1);
         self.wait_for(second, fault, |status| match fault {
             "slow" => status.contains("takes too long"),
             "cut link" => status.contains("cannot connect") && !status.contains("silent"),
-            _ => status.split(' ').any(|word| word == evacuated),
+            _ => is_evacuated(status),
         });
         let took = started.elapsed();
         *self.links.lock().unwrap() = Links::default();
