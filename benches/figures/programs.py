@@ -93,8 +93,10 @@ def split_table(results: Results) -> str:
 
 def scheduler_steps() -> list[Step]:
     def measure(host: Host) -> dict[str, Sample]:
-        output, times = host.run("ranges-bench", "scheduler", "--partitions=1000000"), r": (\S+) s in all, longest round (\S+) s"
-        samples: dict[str, Sample] = {"start": dict(zip(("time", "longest"), _find("^start" + times, output), strict=True))}
+        output = host.run("ranges-bench", "scheduler", "--partitions=1000000")
+        times = r": (\S+) s in all, longest round (\S+) s"
+        time, longest = _find("^start" + times, output)
+        samples: dict[str, Sample] = {"start": {"time": time, "longest": longest}}
         for event in list(SCHEDULER_EVENTS)[1:]:
             found = _find(rf"^{event}{times}, moved (\S+)", output)
             samples[event] = dict(zip(("time", "longest", "moved"), found, strict=True))
@@ -110,8 +112,11 @@ def scheduler_table(results: Results) -> str:
         for event, label in SCHEDULER_EVENTS.items()
     )
     rest, mib, leaders = (results.median("steady", figure) or 0 for figure in ("rest", "mib", "leaders"))
-    steady = f"A round at rest takes {rest:.0f} µs. A minute of steady load moved {mib:.0f} MiB and {leaders:.0f} leaders."
-    return table(["Event", "Time of all rounds (s)", "Longest round (s)", "Moved data / minimum"], rows) + "\n\n" + steady
+    return (
+        table(["Event", "Time of all rounds (s)", "Longest round (s)", "Moved data / minimum"], rows)
+        + f"\n\nA round at rest takes {rest:.0f} µs."
+        + f" A minute of steady load moved {mib:.0f} MiB and {leaders:.0f} leaders."
+    )
 
 
 def core_steps() -> list[Step]:
