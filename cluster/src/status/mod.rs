@@ -139,13 +139,14 @@ impl ClusterStatus {
         // Without a diagnosis, a node that reports any missing replica may be missing all of them.
         let is_stopped = |own: &&NodeStatus| own.is_in_maintenance || !self.has_diagnoses && own.replicas_missing > 0;
         let stopped: Vec<NodeId> = self.nodes.iter().filter(is_stopped).map(|own| own.spec.id).chain([node]).collect();
-        // Nothing is known about the replicas of a group whose leader has not replied.
+        // Nothing is known about the replicas of a group whose leader has not replied. A node that seems not to work may still be part
+        // of a majority, so it is no exception.
         let needs_node = |members: &Configuration, unavailable: &[NodeId], is_known: bool| {
             let is_left =
                 |voter: &&Member| is_known && !unavailable.contains(&voter.node) && !stopped.contains(&voter.node);
             // A joint configuration needs a majority of both sets of voters.
             [members.voters().collect::<Vec<_>>(), members.outgoing().collect()].iter().any(|voters| {
-                voters.iter().any(|voter| voter.node == node && !unavailable.contains(&node))
+                voters.iter().any(|voter| voter.node == node)
                     && voters.iter().filter(is_left).count() * 2 <= voters.len()
             })
         };

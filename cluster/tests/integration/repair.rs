@@ -114,6 +114,9 @@ fn the_status_shows_why_a_repair_is_stuck_and_which_nodes_are_needed() {
     assert!(!status.is_settled && status.may_stop(NodeId(3)).is_ok());
     assert!(matches!(status.may_stop(NodeId(2)), Err(Rejection::NodeNeeded { count: 9, .. })));
     assert_eq!(status.may_stop(NodeId(9)), Err(Rejection::UnknownNode(NodeId(9))));
+    // A silent node may still be part of a majority.
+    nodes[0].set_maintenance(NodeId(2), true).wait().unwrap();
+    assert!(nodes[0].status().wait().unwrap().may_stop(NodeId(3)).is_err());
 }
 
 #[test]
