@@ -139,7 +139,8 @@ pub enum Rejection {
     AlreadyRestored,
     /// Stopping this node now would leave groups without a majority.
     #[error(
-        "{count} groups, such as group {group}, might have no majority without node {node}; wait until their other replicas work"
+        "group {group} might have no majority without node {node} (groups in all: {count}); wait until the other nodes work and \
+         are not in maintenance"
     )]
     NodeNeeded {
         /// The node.

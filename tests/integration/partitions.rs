@@ -49,7 +49,7 @@ fn the_command_line_prints_replies_and_maps_them_to_exit_codes() {
     run("/raft balancing pause", 1, "--token-file");
     assert!(!cluster.status().wait().unwrap().is_balancing_paused);
     run("/raft balancing pause --token-file token", 0, "done");
-    run("/raft status", 0, "Balancing is paused");
+    run("/raft/command status", 0, "Balancing is paused");
     run("/raft may-stop 1", 1, "majority");
     run("/raft drain", 2, "drain NODE");
     run("/other status", 1, "check the port, the path");

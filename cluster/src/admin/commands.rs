@@ -10,6 +10,7 @@ use crate::environment::Operation;
 use crate::error::OperationError;
 use crate::status::ClusterStatus;
 use raftyard_node::{GroupId, NodeId};
+use std::sync::Arc;
 
 /// Each command with its arguments, and what it does.
 const USAGE: [(&str, &str); 13] = [
@@ -102,10 +103,7 @@ impl Command {
                 });
             }
             Command::MayStop(node) => {
-                return inspect(cluster, move |status| match status.may_stop(node) {
-                    Ok(()) => HttpResponse::text(200, format_args!("node {node} may be stopped now")),
-                    Err(rejection) => HttpResponse::text(409, rejection),
-                });
+                return inspect(cluster, move |status| check_stop(status, node));
             }
             Command::Maintenance(node, is_on) => cluster.set_maintenance(node, is_on),
             Command::Add(spec) => cluster.add_node(spec),
@@ -135,10 +133,28 @@ fn inspect(
     cluster: &Cluster,
     describe: impl FnOnce(&ClusterStatus) -> HttpResponse + Send + 'static,
 ) -> Operation<HttpResponse> {
-    let status = cluster.status();
+    let (first, second, router) = (cluster.status(), cluster.status(), Arc::clone(&cluster.link.router));
     Operation::new(async move {
-        status.await.map_or_else(|error| HttpResponse::text(503, error), |status| describe(&status))
+        let mut status = first.await;
+        // A new leader of the catalog reports every node as silent until that node has polled it.
+        if status.as_ref().is_ok_and(|status| status.nodes.iter().any(|node| !node.is_alive)) {
+            router.environment.sleep(router.config.poll_interval * 2).await;
+            status = second.await;
+        }
+        status.map_or_else(|error| HttpResponse::text(503, error), |status| describe(&status))
     })
+}
+
+fn check_stop(status: &ClusterStatus, node: NodeId) -> HttpResponse {
+    let is_handing_over = status.nodes.iter().any(|own| own.spec.id == node && own.is_in_maintenance)
+        && status.partitions.iter().any(|partition| partition.leader == Some(node));
+    match status.may_stop(node) {
+        Err(rejection) => HttpResponse::text(409, rejection),
+        Ok(()) if is_handing_over => {
+            HttpResponse::text(409, format_args!("node {node} is still handing over its leaders; repeat the command"))
+        }
+        Ok(()) => HttpResponse::text(200, format_args!("node {node} may be stopped now")),
+    }
 }
 
 fn summarize(status: &ClusterStatus) -> HttpResponse {

@@ -145,7 +145,7 @@ impl Admin {
                 Ok(command)
             }
             (Some(_), _) => {
-                Err(HttpResponse::text(401, "this command needs the node's token; pass it with --token-file"))
+                Err(HttpResponse::text(401, "the token is missing or wrong; pass the node's token with --token-file"))
             }
             (None, _) => {
                 Err(HttpResponse::text(403, "this node has no token, so it changes nothing; restart it with a token"))

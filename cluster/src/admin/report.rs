@@ -44,10 +44,14 @@ pub(super) fn headline(status: &ClusterStatus) -> String {
     let state = match (problems(status).is_empty(), status.is_settled) {
         (false, _) => "needs attention",
         (true, true) => "is healthy and settled",
-        (true, false) => "is healthy, and is moving replicas",
+        (true, false) => "is healthy, but has not settled yet",
     };
     let paused = if status.is_balancing_paused { " Balancing is paused." } else { "" };
-    let (nodes, partitions, replicas) = (status.nodes.len(), status.partitions.len(), status.replicas);
+    let (nodes, partitions) = (status.nodes.len(), status.partitions.len());
+    let replicas = match status.replicas {
+        wanted if nodes < wanted => format!("{nodes} of {wanted}, until nodes are added"),
+        wanted => wanted.to_string(),
+    };
     format!("The cluster {state}. Nodes: {nodes}, partitions: {partitions}, replicas of each: {replicas}.{paused}")
 }
 
@@ -72,10 +76,10 @@ pub(super) fn problems(status: &ClusterStatus) -> Vec<String> {
     problems.extend(
         counts.into_iter().map(|(problem, count)| format!("Partitions with the problem \"{problem}\": {count}.")),
     );
-    let is_leaving = status.nodes.iter().any(|node| node.state == NodeState::Leaving);
-    // A drained node keeps the replicas that no other node can take.
-    let is_needed = |reason| reason == OperationReason::Repair || reason == OperationReason::Drain && is_leaving;
-    let stuck = status.operations.iter().find(|own| is_needed(own.reason) && own.state > OperationState::BackingOff);
+    let stuck = status
+        .operations
+        .iter()
+        .find(|own| own.reason <= OperationReason::Drain && own.state > OperationState::BackingOff);
     problems
         .extend(stuck.map(|own| format!("The operation \"{}\" of group {} is {}.", own.reason, own.group, own.state)));
     problems
@@ -147,6 +151,7 @@ fn nodes(status: &ClusterStatus) -> Table {
         let state = match node.state {
             NodeState::Active if node.is_in_maintenance => "maintenance",
             NodeState::Active => "active",
+            NodeState::Drained if replicas > 0 => "draining",
             NodeState::Drained => "drained",
             NodeState::Leaving => "leaving",
         };

@@ -79,3 +79,17 @@ fn the_status_the_page_and_the_metrics_show_a_failing_store() {
         assert!(metrics.contains(line), "{line} is not in {metrics}");
     }
 }
+
+#[test]
+fn the_status_does_not_hide_missing_copies_or_a_stuck_drain() {
+    let (network, mut config) = (TestCluster::new(3), config(3, "m"));
+    config.replicas = 5;
+    let (nodes, _stores) = open_faulty(&network, 3, &config);
+    let status_with = |code, text: &str| {
+        let status = || Admin::read_only().respond(&nodes[0], HttpRequest::new("POST", "/command", b"status")).wait();
+        eventually(text, || Some(status()).filter(|own| own.status == code && own.body.contains(text))).body
+    };
+    status_with(200, "replicas of each: 3 of 5");
+    nodes[0].drain_node(raftyard_node::NodeId(3)).wait().unwrap();
+    assert!(status_with(503, "is stuck: no other node").contains("draining"));
+}

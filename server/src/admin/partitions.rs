@@ -110,6 +110,6 @@ async fn send(args: &PartitionsArgs) -> Result<(StatusCode, String), PartitionsE
 
 fn endpoint(text: &str) -> Result<Endpoint, &'static str> {
     let (scheme, rest) = text.trim().split_once("://").unwrap_or(("", text.trim()));
-    let path = rest.find('/').map_or("", |start| rest[start..].trim_end_matches('/'));
+    let path = rest.find('/').map_or("", |start| rest[start..].trim_end_matches('/').trim_end_matches("/command"));
     Ok(Endpoint { address: address(text)?, path: path.to_owned(), needs_tls: scheme.eq_ignore_ascii_case("https") })
 }
