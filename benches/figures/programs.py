@@ -93,7 +93,7 @@ def split_table(results: Results) -> str:
 
 def scheduler_steps() -> list[Step]:
     def measure(host: Host) -> dict[str, Sample]:
-        output = host.run("ranges-bench", "scheduler", "--partitions=1000000")
+        output = host.run("ranges-bench", "scheduler", "--partitions=100000")
         times = r": (\S+) s in all, longest round (\S+) s"
         time, longest = _find("^start" + times, output)
         samples: dict[str, Sample] = {"start": {"time": time, "longest": longest}}
