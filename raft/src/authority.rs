@@ -114,6 +114,8 @@ impl Raft {
     /// as catching up, because its snapshot may never start.
     fn waits_for_catch_up(&mut self, now: Instant) -> bool {
         let (own, commit, timeout) = (self.own_index.map(usize::from), self.commit, self.settings.election_timeout_max);
+        // A snapshot needs the members at its position. If this replica does not know them, only another leader can send one.
+        let can_send_snapshot = self.base_at(commit).is_some();
         let State::Leader(leadership) = &mut self.state else { return false };
         let note_heartbeat_ack = |peer: &Progress| now.since(peer.acked) < timeout.saturating_mul(2);
         let (mut able, mut catching_up) = (0, 0);
@@ -121,8 +123,9 @@ impl Raft {
             let peer = leadership.at_mut(own, member_index);
             able |= u32::from(peer.as_deref().is_none_or(|peer| note_heartbeat_ack(peer) && peer.matched >= commit))
                 << member_index;
-            catching_up |=
-                u32::from(peer.is_some_and(|peer| peer.take_catching_up() && note_heartbeat_ack(peer))) << member_index;
+            catching_up |= u32::from(
+                peer.is_some_and(|peer| peer.take_catching_up(can_send_snapshot) && note_heartbeat_ack(peer)),
+            ) << member_index;
         }
         let quorum = |mask| self.configuration.is_quorum(mask);
         !quorum(able) && quorum(able | catching_up) && !planted(Bug::HelpNotAwaited)

@@ -189,10 +189,10 @@ impl Progress {
 
     /// Returns whether the peer is catching up: a snapshot is in flight and no snapshot has failed since the peer last made
     /// progress, or its match index has advanced since the last call.
-    pub(crate) fn take_catching_up(&mut self) -> bool {
+    pub(crate) fn take_catching_up(&mut self, can_send_snapshot: bool) -> bool {
         let moved = self.marks & MOVED != 0;
         self.marks &= !MOVED;
-        moved || self.is_receiving_snapshot()
+        moved || (can_send_snapshot && self.is_receiving_snapshot())
     }
 
     /// Whether a snapshot is in flight, and no snapshot has failed since the peer last made progress.

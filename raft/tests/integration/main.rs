@@ -13,3 +13,4 @@ mod random_schedules;
 mod receipts;
 mod scenarios;
 mod shortcuts;
+mod unknown_members;
