@@ -4,7 +4,7 @@
 //! Work is measured in *units*. Times are measured from the moment when a proposal was appended to its log.
 
 use super::config::CoreConfig;
-use raftyard_raft::Instant;
+use raftyard_raft::{GroupId, Instant};
 use std::time::Duration;
 
 /// A proposal counts as one unit, plus one unit per this many bytes.
@@ -249,6 +249,10 @@ pub(super) struct CoreThroughput {
     slow_for: u32,
     /// Whether several groups had proposals in flight at the last heartbeat. One slow group says nothing about the others.
     is_shared: bool,
+    /// The last group that was slow while the core was shared.
+    slow_group: GroupId,
+    /// The number of ticks for which several slow groups still count as sharing a queue. One of them can be idle at a heartbeat.
+    contended_for: u32,
     /// The window per group that had proposals in flight at the last heartbeat.
     average: u32,
     aged_at: Tick,
@@ -268,7 +272,7 @@ impl CoreThroughput {
     /// See [`Bounds::base_max`].
     #[inline(always)]
     pub(super) const fn base_max(&self) -> u32 {
-        if self.is_shared { self.base } else { u32::MAX }
+        if self.is_shared || self.contended_for > 0 { self.base } else { u32::MAX }
     }
 
     /// Changes whenever a proposal completes.
@@ -293,26 +297,53 @@ impl CoreThroughput {
     }
 
     #[inline(always)]
-    pub(super) fn note(&mut self, targets: &Targets, units: u32, sample: Sample) {
+    pub(super) fn note(&mut self, targets: &Targets, group: GroupId, units: u32, sample: Sample) {
         self.recent += u64::from(units);
         self.completed += u64::from(units);
         if sample.was_first {
             self.first_latency = sample.latency;
         }
         if sample.latency > targets.latency / 2 && self.is_shared {
+            let is_contended = std::mem::replace(&mut self.slow_group, group) != group && self.is_slow();
             self.slow_for = self.target(targets) * 2;
+            if is_contended {
+                self.contended_for = self.slow_for;
+            }
         }
     }
 
     /// Reduces the weight of past completions. Runs with each heartbeat. `groups` is the number of groups with proposals in flight.
     pub(super) fn age(&mut self, now: Tick, targets: &Targets, groups: usize) {
-        self.base = if groups <= 1 { self.first_latency } else { self.base.min(self.first_latency) };
         let elapsed = now.since(std::mem::replace(&mut self.aged_at, now));
+        self.contended_for = self.contended_for.saturating_sub(elapsed);
+        let is_unloaded = groups <= 1 && self.contended_for == 0;
+        self.base = if is_unloaded { self.first_latency } else { self.base.min(self.first_latency) };
         let target = u64::from(self.target(targets));
         let kept = 1024 * target / (target + u64::from(elapsed));
         self.recent = self.recent * kept / 1024;
         self.average = u32::try_from(self.recent / groups.max(1) as u64).unwrap_or(u32::MAX);
         self.busy = self.busy * kept / 1024 + if groups > 0 { 1024 - kept } else { 0 };
         (self.slow_for, self.is_shared) = (self.slow_for.saturating_sub(elapsed), groups > 1);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_queue_of_several_groups_raises_no_target_while_one_of_them_is_briefly_idle() {
+        let targets = Targets { latency: 1000, latency_max: 3000, timeout: 5000 };
+        let may_raise = |slow_groups: [u64; 2], pause: u32| {
+            let (mut core, sample) =
+                (CoreThroughput::default(), Sample { latency: 1200, units: 1, queued: 1, was_first: true });
+            core.age(Tick(0), &targets, 2);
+            slow_groups.into_iter().for_each(|group| core.note(&targets, GroupId(group), 1, sample));
+            core.age(Tick(pause), &targets, 1);
+            core.base_max() >= sample.latency
+        };
+        assert!(!may_raise([1, 2], 100));
+        assert!(may_raise([1, 2], 2000), "the other group has stayed idle");
+        assert!(may_raise([1, 1], 100), "only one group is slow");
     }
 }

@@ -159,7 +159,7 @@ impl Replica {
         if !self.throughput.note_still_fast(now, &cx.targets, sample) {
             self.adjust_window(cx, now, sample);
         }
-        cx.throughput.note(&cx.targets, newest.end.wrapping_sub(start), sample);
+        cx.throughput.note(&cx.targets, self.raft.group(), newest.end.wrapping_sub(start), sample);
         cx.note_response_time(expires);
     }
 
