@@ -60,8 +60,7 @@ pub enum Cause {
     NoSuchGroup,
     /// This node's replica is not running. It has failed, was closed, or is being restarted or repaired.
     ReplicaStopped,
-    /// A restart has not opened the replica. Either the replica cannot be opened, or its engine is slow and the restart continues.
-    /// The group's status shows the result.
+    /// A restart cannot open the replica. The group's status has the reason.
     NotReopened,
     /// A removal waits for the engine to delete its data, or for the replacement of a lost replica.
     RemovalDelayed,
@@ -69,7 +68,7 @@ pub enum Cause {
     MachineFailed,
     /// The stored state of a state machine does not match the group's log or members.
     MachineMismatch,
-    /// An engine did not open within `engine_open_timeout`, or did not close within `engine_close_timeout`.
+    /// An engine did not open in time, or did not close within `engine_close_timeout`.
     EngineTimedOut,
 
     /// The disk is full.

@@ -1,5 +1,6 @@
 //! Events for programs that observe a whole node, such as dashboards, schedulers and tests.
 
+use crate::cause::Cause;
 use crate::core::port::CoreId;
 use crate::group::Failure;
 use raftyard_raft::{Configuration, GroupId, LogIndex, NodeId, ReplicaId, Term};
@@ -109,14 +110,16 @@ pub enum Event {
         /// The group.
         group: GroupId,
     },
-    /// A group was not created, because its state machine or the factory returned an error or panicked. The request to
-    /// create the group fails with `CreateGroupError::MachinePanicked`, which does not include the reason.
+    /// A group was not created, because its state machine or the factory returned an error, panicked or did not open in time. The
+    /// request to create the group fails with `CreateGroupError::MachinePanicked` or `Overloaded`, which cannot include the reason.
     #[non_exhaustive]
     GroupNotCreated {
         /// The group.
         group: GroupId,
         /// The error or the panic message.
         reason: String,
+        /// [`Cause::MachineFailed`] or [`Cause::EngineTimedOut`].
+        cause: Cause,
     },
     /// The subscriber was too slow, so the oldest events in its queue were dropped. Query the current state to
     /// resynchronise, for example with `Node::statuses`.

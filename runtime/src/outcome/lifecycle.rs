@@ -61,7 +61,8 @@ pub enum CreateGroupError {
         group: GroupId,
     },
     /// The core's mailbox is full, too many groups are being created on this core, or the group's engine did not open in
-    /// time. The group was not created. Try again later.
+    /// time. In the last case, subscribers receive [`Event::GroupNotCreated`](crate::event::Event::GroupNotCreated) with that cause.
+    /// The group was not created. Try again later.
     #[error(
         "overloaded: the core's mailbox (mailbox_max) is full, too many groups are being created on this core, or the \
          engine did not open in time; try again later"
@@ -170,15 +171,13 @@ pub enum RestartError {
     /// The group has not failed on this node, or is running again.
     #[error("the group has not failed on this node")]
     NotFailed,
-    /// Another restart of the group is in progress.
-    #[error("the group is already being restarted")]
+    /// A restart of the group is in progress. Either another caller waits for it, or the engine is slow to open and the restart
+    /// continues in the background. A later call fails with [`NotFailed`](RestartError::NotFailed) if that restart has succeeded.
+    #[error("the group is still being restarted; try again later")]
     InProgress,
     /// The state machine cannot be opened, or cannot be recovered from the data on disk. The group's status contains
-    /// the reason. If the engine is merely slow to open, the restart continues in the background.
-    #[error(
-        "the group has not been opened again on this node: either it cannot be opened (see the group's status), or its \
-         engine is slow to open and the restart continues"
-    )]
+    /// the reason.
+    #[error("the group cannot be opened again on this node; the group's status has the reason")]
     NotOpened,
     /// The group cannot process requests on this node.
     #[error(transparent)]

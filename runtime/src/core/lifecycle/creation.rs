@@ -6,6 +6,7 @@
 use super::opening::OpenReason;
 use super::recreation::pending_member;
 use super::{CreationView, Lifecycle};
+use crate::cause::Cause;
 use crate::core::context::{Context, Phase};
 use crate::core::group::ReplicaTable;
 use crate::core::group::replica::Replica;
@@ -339,7 +340,7 @@ impl Lifecycle {
         let NewReplica { group, replica, configuration, identity, preferred, position } = new_replica;
         let opened = opened.map_err(|reason| {
             tracing::error!(%group, %reason, "the state machine of a new group cannot be opened");
-            cx.report(Event::GroupNotCreated { group, reason });
+            cx.report(Event::GroupNotCreated { group, reason, cause: Cause::MachineFailed });
             CreateGroupError::MachinePanicked { group }
         });
         let is_adopted = position != LogPosition::default();

@@ -106,7 +106,7 @@ impl Lifecycle {
     /// Fails the caller of a restart that takes too long. The restart itself continues.
     pub(super) fn respond_to_restart_caller(&mut self, cx: &mut Context, row: Row) {
         if let Some(reply) = self.failures.restarting.get_mut(&row).and_then(Option::take) {
-            cx.answer(Answer::Restart(reply, Err(RestartError::NotOpened)));
+            cx.answer(Answer::Restart(reply, Err(RestartError::InProgress)));
         }
     }
 

@@ -4,6 +4,7 @@
 use super::Lifecycle;
 use super::creation::NewReplica;
 use super::engine_waits::{EngineWaits, JobProgress};
+use crate::cause::Cause;
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::group::state::ReplicaState;
@@ -13,6 +14,7 @@ use crate::core::log::durable::Requester;
 use crate::core::machine::engine::EngineCell;
 use crate::core::machine::opening::open_machine_with;
 use crate::core::machine::{Contained, Machine, contain};
+use crate::event::Event;
 use crate::request::{Answer, CreateGroupError, RemoveError, Reply, Unavailable};
 use raftyard_raft::{GroupId, ReplicaId};
 use raftyard_storage::wal::{RecoveredGroup, Wal};
@@ -182,6 +184,8 @@ impl Lifecycle {
             cx.jobs.close_engine(group, cell);
         }
         if let Some(OpenReason::Create(_, requester)) = self.end_opening(id) {
+            let reason = "the engine did not open in time; check that its factory does not hang".to_owned();
+            cx.report(Event::GroupNotCreated { group, reason, cause: Cause::EngineTimedOut });
             self.respond_to_creation(cx, requester, group, Err(CreateGroupError::Overloaded));
         }
     }

@@ -1,6 +1,8 @@
 //! Requests that stop waiting for an engine which does not open or close.
 
 use crate::harness::{PANIC_ONCE, SingleCore, config, group_config};
+use raftyard_runtime::cause::Cause;
+use raftyard_runtime::event::Event;
 use raftyard_runtime::request::{CreateGroupError, RemoveError, RestartError, Unavailable};
 use std::time::Duration;
 
@@ -17,6 +19,9 @@ fn a_creation_fails_if_its_engine_does_not_open_and_can_be_repeated() {
     assert_eq!(
         failed.try_recv().expect("the request has completed").expect("the core is running")[0].error,
         CreateGroupError::Overloaded
+    );
+    assert!(
+        sim.events.iter().any(|event| matches!(event, Event::GroupNotCreated { cause: Cause::EngineTimedOut, .. }))
     );
     let created = sim.create_groups(vec![group_config(1, &[1])]);
     sim.settle();
@@ -62,7 +67,7 @@ fn a_restart_stops_waiting_for_a_hung_engine_and_completes_later() {
     for _ in 0..2 {
         let restarted = sim.request_restart(1);
         sim.advance(ENGINE_WAIT);
-        assert_eq!(restarted.try_recv(), Ok(Err(RestartError::NotOpened)));
+        assert_eq!(restarted.try_recv(), Ok(Err(RestartError::InProgress)));
     }
     sim.machines.take_on_open_calls();
     sim.hold_jobs = false;
