@@ -1,12 +1,12 @@
 //! A map of partitions that converges to the newest descriptors, in whichever order they are inserted.
 
 use crate::range::Descriptor;
-use bytes::Bytes;
 use raftyard_node::GroupId;
 use raftyard_node::entries::LogIndex;
 use rustc_hash::FxHashMap;
+use slab::Slab;
+use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::ops::Bound;
 
 /// A value that belongs to one version of a partition.
 pub(crate) trait Versioned {
@@ -19,27 +19,33 @@ pub(crate) trait Versioned {
 /// The newest known version of each partition. Ranges may overlap or leave gaps while some descriptors are outdated.
 #[derive(Clone, Debug)]
 pub(crate) struct RangeMap<V> {
-    by_start: BTreeMap<Bytes, V>,
-    starts: FxHashMap<GroupId, Bytes>,
+    rows: Slab<V>,
+    by_start: BTreeMap<SortKey<'static>, usize>,
+    by_group: FxHashMap<GroupId, usize>,
+}
+
+/// A key whose first bytes are stored inline, so that most comparisons follow no pointer. It has the same order as the key.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct SortKey<'a> {
+    /// Up to 15 bytes, padded with zeroes, and then their number.
+    head: u128,
+    tail: Cow<'a, [u8]>,
 }
 
 impl<V> Default for RangeMap<V> {
     fn default() -> RangeMap<V> {
-        RangeMap { by_start: BTreeMap::new(), starts: FxHashMap::default() }
+        RangeMap { rows: Slab::new(), by_start: BTreeMap::new(), by_group: FxHashMap::default() }
     }
 }
 
 impl<V: Versioned> RangeMap<V> {
     /// Restores a map from its values. Inserting them instead could drop an outdated value, depending on the order.
     pub(crate) fn restore(values: Vec<V>) -> RangeMap<V> {
-        let starts = values
-            .iter()
-            .map(V::descriptor)
-            .map(|descriptor| (descriptor.group, descriptor.range.start.clone()))
-            .collect();
+        let descriptors = || values.iter().map(V::descriptor);
         RangeMap {
-            starts,
-            by_start: values.into_iter().map(|value| (value.descriptor().range.start.clone(), value)).collect(),
+            by_start: descriptors().map(|own| SortKey::new(&own.range.start).into_owned()).zip(0..).collect(),
+            by_group: descriptors().map(Descriptor::group).zip(0..).collect(),
+            rows: values.into_iter().enumerate().collect(),
         }
     }
 
@@ -49,25 +55,25 @@ impl<V: Versioned> RangeMap<V> {
 
     /// All values, in the order of their keys.
     pub(crate) fn values(&self) -> impl Iterator<Item = &V> + Clone {
-        self.by_start.values()
+        self.by_start.values().map(|row| &self.rows[*row])
     }
 
-    pub(crate) fn into_values(self) -> impl Iterator<Item = V> {
-        self.by_start.into_values()
+    pub(crate) fn into_values(mut self) -> impl Iterator<Item = V> {
+        self.by_start.into_values().map(move |row| self.rows.remove(row))
     }
 
     pub(crate) fn get(&self, group: GroupId) -> Option<&V> {
-        self.by_start.get(self.starts.get(&group)?)
+        self.by_group.get(&group).map(|row| &self.rows[*row])
     }
 
     /// The last partition that starts at or before `key`. It may end before `key`.
     pub(crate) fn floor(&self, key: &[u8]) -> Option<&V> {
-        self.by_start.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back().map(|(_, value)| value)
+        self.by_start.range(..=SortKey::new(key)).next_back().map(|(_, row)| &self.rows[*row])
     }
 
     /// The last partition that starts before `key`.
     pub(crate) fn before(&self, key: &[u8]) -> Option<&V> {
-        self.by_start.range::<[u8], _>((Bound::Unbounded, Bound::Excluded(key))).next_back().map(|(_, value)| value)
+        self.by_start.range(..SortKey::new(key)).next_back().map(|(_, row)| &self.rows[*row])
     }
 
     /// Whether the map proves that a partition was merged away.
@@ -82,26 +88,43 @@ impl<V: Versioned> RangeMap<V> {
         if self.supersedes(new) || self.get(new.group).is_some_and(|known| known.version() > value.version()) {
             return None;
         }
-        let inside = self.by_start.range::<[u8], _>(new.range.bounds());
-        let replaced = inside.filter(|(start, old)| **start == new.range.start || new.supersedes(old.descriptor()));
-        let starts: Vec<Bytes> = replaced.map(|(start, _)| start.clone()).collect();
-        let replaced: Vec<V> = starts.iter().filter_map(|start| self.by_start.remove(start)).collect();
-        for old in &replaced {
-            self.starts.remove(&old.descriptor().group);
+        let (group, start) = (new.group, SortKey::new(&new.range.start).into_owned());
+        let end = new.range.end.as_deref().map(SortKey::new);
+        let inside = self.by_start.range(&start..).take_while(|(key, _)| end.as_ref().is_none_or(|end| *key < end));
+        let replaced = inside.filter(|(key, row)| **key == start || new.supersedes(self.rows[**row].descriptor()));
+        let replaced: Vec<usize> = replaced.map(|(_, row)| *row).collect();
+        let replaced: Vec<V> = replaced.into_iter().map(|row| self.rows.remove(row)).collect();
+        for old in replaced.iter().map(V::descriptor).filter(|old| old.group != group) {
+            self.by_start.remove(&SortKey::new(&old.range.start).into_owned());
+            self.by_group.remove(&old.group);
         }
-        self.starts.insert(new.group, new.range.start.clone());
-        self.by_start.insert(new.range.start.clone(), value);
+        let row = self.rows.insert(value);
+        self.by_group.insert(group, row);
+        self.by_start.insert(start, row);
         Some(replaced)
     }
 
     /// Whether the ranges cover every key exactly once.
     pub(crate) fn is_complete(&self) -> bool {
-        let (all, first) = (self.values().map(V::descriptor), self.by_start.first_key_value());
+        let all = self.values().map(V::descriptor);
         let is_followed = |(left, right): (&Descriptor, Option<&Descriptor>)| {
             left.range.end.as_ref().zip(left.next) == right.map(|right| (&right.range.start, right.group))
         };
-        first.is_some_and(|(start, _)| start.is_empty())
+        all.clone().next().is_some_and(|first| first.range.start.is_empty())
             && all.clone().zip(all.skip(1).map(Some).chain([None])).all(is_followed)
+    }
+}
+
+impl SortKey<'_> {
+    fn new(key: &[u8]) -> SortKey<'_> {
+        let (mut head, (first, tail)) = ([0; 16], key.split_at(key.len().min(15)));
+        head[..first.len()].copy_from_slice(first);
+        head[15] = first.len() as u8;
+        SortKey { head: u128::from_be_bytes(head), tail: tail.into() }
+    }
+
+    fn into_owned(self) -> SortKey<'static> {
+        SortKey { head: self.head, tail: self.tail.into_owned().into() }
     }
 }
 
@@ -109,6 +132,7 @@ impl<V: Versioned> RangeMap<V> {
 mod tests {
     use super::*;
     use crate::range::KeyRange;
+    use bytes::Bytes;
     use raftyard_testkit::Rng;
 
     impl Versioned for Descriptor {
@@ -118,6 +142,16 @@ mod tests {
 
         fn version(&self) -> (u64, LogIndex) {
             (self.generation, LogIndex(0))
+        }
+    }
+
+    #[test]
+    fn sort_keys_have_the_order_of_their_keys() {
+        let key = |(zeroes, last): (usize, &[u8])| [&vec![0; zeroes], last].concat();
+        let keys: Vec<Vec<u8>> =
+            (0..18).flat_map(|zeroes| [&[][..], &[1], &[1, 0], &[255]].map(|last| (zeroes, last))).map(key).collect();
+        for (left, right) in keys.iter().flat_map(|left| keys.iter().map(move |right| (left, right))) {
+            assert_eq!(SortKey::new(left).cmp(&SortKey::new(right)), left.cmp(right), "{left:?} and {right:?}");
         }
     }
 
@@ -144,7 +178,7 @@ mod tests {
                 map.insert(history.swap_remove(rng.index(history.len())));
             }
             assert_eq!(map.values().cloned().collect::<Vec<_>>(), current, "seed {seed}");
-            assert!(map.is_complete() && map.starts.len() == current.len());
+            assert!(map.is_complete() && [map.by_group.len(), map.rows.len()] == [current.len(); 2]);
         }
     }
 }
