@@ -38,6 +38,12 @@ impl Balancer {
         let is_open = |host: &&Host| host.accepts_replicas() && !operations.avoids(host.id, now);
         let mut targets: Vec<Host> = facts.hosts.iter().filter(is_open).cloned().collect();
         targets.sort_by_key(|host| inventory.weight(host.id, &facts.policy));
+        let sources = || facts.hosts.iter().filter(|host| may_give(host));
+        if !sources().any(|host| is_overfull(host, board.situation())) {
+            let highest = sources().map(|host| inventory.weight(host.id, &facts.policy)).max().unwrap_or(0);
+            let gap_min = means.gap_min(board.situation());
+            targets.retain(|host| inventory.weight(host.id, &facts.policy) + gap_min < highest);
+        }
         for target in &targets {
             let mut exhausted = BTreeSet::new();
             while board.operations.may_receive(target.id, &board.facts.policy)
@@ -95,21 +101,27 @@ fn next_source(
     exhausted: &BTreeSet<NodeId>,
     situation: Situation<'_>,
 ) -> Option<(NodeId, OperationReason)> {
-    let Situation { facts, inventory, operations, .. } = situation;
+    let Situation { facts, inventory, .. } = situation;
     let (policy, target_weight) = (&facts.policy, inventory.weight(target.id, &facts.policy));
     let urgency = |host: &Host| {
         let (weight, zone) = (inventory.weight(host.id, policy), host.zone.filter(|_| host.zone == target.zone));
         // A move that does not cross the mean would be followed by a second one.
         let mean = zone.and_then(|zone| means.by_zone.get(&zone)).unwrap_or(&means.overall);
         let is_uneven = weight > target_weight + means.gap_min(situation) && (target_weight..=weight).contains(mean);
-        let is_overfull = !operations.fits(host, 0, policy.settings.fill_percent_max + FILL_MARGIN);
+        let is_overfull = is_overfull(host, situation);
         (is_overfull || is_uneven && !policy.is_paused).then_some((is_overfull, weight, host.id))
     };
-    let is_source = |host: &&Host| {
-        host.is_working && host.state == NodeState::Active && host.id != target.id && !exhausted.contains(&host.id)
-    };
+    let is_source = |host: &&Host| may_give(host) && host.id != target.id && !exhausted.contains(&host.id);
     let (is_overfull, _, source) = facts.hosts.iter().filter(is_source).filter_map(urgency).max()?;
     Some((source, if is_overfull { OperationReason::Space } else { OperationReason::Balance }))
+}
+
+fn may_give(host: &Host) -> bool {
+    host.is_working && host.state == NodeState::Active
+}
+
+fn is_overfull(host: &Host, Situation { facts, operations, .. }: Situation<'_>) -> bool {
+    !operations.fits(host, 0, facts.policy.settings.fill_percent_max + FILL_MARGIN)
 }
 
 fn can_move(entry: &Entry, source: NodeId, target: &Host, situation: Situation<'_>) -> bool {

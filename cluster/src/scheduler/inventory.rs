@@ -10,7 +10,7 @@ use crate::range_map::RangeMap;
 use raftyard_node::cores::default_core_of;
 use raftyard_node::{GroupId, NodeId};
 use rustc_hash::FxHashMap;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 /// A partition that is about to be split for its load weighs this much more than an idle one, which weighs 1.
@@ -26,6 +26,8 @@ pub(super) struct Inventory {
     /// The catalog's own group, in the form of an entry. It has no weight.
     catalog: Option<Entry>,
     totals: FxHashMap<NodeId, Totals>,
+    /// For each source of a requested merge, the number of entries that name it.
+    sources: FxHashMap<GroupId, u64>,
     /// The lasting load of the partitions that have one.
     heat: FxHashMap<GroupId, u64>,
     /// The loads that have risen, each with the time at which it counts.
@@ -36,6 +38,8 @@ pub(super) struct Inventory {
 struct Totals {
     /// The partitions that have a member on the node, or that are wanted there.
     groups: BTreeSet<GroupId>,
+    /// The partitions that are wanted on the node, for each other node that should lead some of them.
+    followed: BTreeMap<NodeId, BTreeSet<GroupId>>,
     replicas: u64,
     bytes: u64,
     leader_weight: u64,
@@ -59,7 +63,8 @@ impl Inventory {
 
     /// Whether another partition is about to absorb this one. The catalog then moves both together.
     pub(super) fn is_source(&self, entry: &Entry) -> bool {
-        self.left_of(entry).is_some_and(|left| left.absorbs == Some(entry.descriptor.group))
+        let group = entry.descriptor.group;
+        self.sources.contains_key(&group) && self.left_of(entry).is_some_and(|left| left.absorbs == Some(group))
     }
 
     pub(super) fn groups_on(&self, node: NodeId) -> impl Iterator<Item = GroupId> + '_ {
@@ -68,8 +73,21 @@ impl Inventory {
 
     /// All partitions of a node, starting with the first one after `cursor`.
     pub(super) fn groups_after(&self, node: NodeId, cursor: GroupId) -> impl Iterator<Item = GroupId> + '_ {
-        let groups = self.totals.get(&node).map(|totals| &totals.groups).into_iter();
-        groups.flat_map(move |groups| groups.range(GroupId(cursor.0 + 1)..).chain(groups.range(..=cursor))).copied()
+        cycle_after(self.totals.get(&node).map(|totals| &totals.groups), cursor)
+    }
+
+    /// The nodes that should lead a partition that is also wanted on `follower`.
+    pub(super) fn leaders_of(&self, follower: NodeId) -> impl Iterator<Item = NodeId> + '_ {
+        self.totals.get(&follower).into_iter().flat_map(|totals| totals.followed.keys().copied())
+    }
+
+    /// The partitions that `leader` could hand over to `follower`, starting with the first one after `cursor`.
+    pub(super) fn shared_after(
+        &self,
+        (leader, follower): (NodeId, NodeId),
+        cursor: GroupId,
+    ) -> impl Iterator<Item = GroupId> + '_ {
+        cycle_after(self.totals.get(&follower).and_then(|totals| totals.followed.get(&leader)), cursor)
     }
 
     pub(super) fn weight(&self, node: NodeId, policy: &Policy) -> u64 {
@@ -162,12 +180,25 @@ impl Inventory {
             change(&mut totals.replicas, 1);
             change(&mut totals.bytes, bytes_of(entry));
             change(&mut totals.leader_weight, if index == 0 { leader_weight } else { 0 });
+            if index > 0 {
+                let groups = totals.followed.entry(entry.wanted[0]).or_default();
+                _ = if adds { groups.insert(group) } else { groups.remove(&group) };
+                if groups.is_empty() {
+                    totals.followed.remove(&entry.wanted[0]);
+                }
+            }
             if !totals.per_core.is_empty() {
                 let core = core_of(group, &totals.per_core);
                 change(&mut totals.per_core[core], 1);
             }
         }
-        for node in entry.members.configuration.members().iter().map(|member| member.node).chain(entry.wanted.clone()) {
+        if let Some(source) = entry.absorbs {
+            let mut count = self.sources.remove(&source).unwrap_or(0);
+            change(&mut count, 1);
+            self.sources.extend((count > 0).then_some((source, count)));
+        }
+        let members = entry.members.configuration.members().iter().map(|member| member.node);
+        for node in members.filter(|node| !entry.wanted.contains(node)).chain(entry.wanted.iter().copied()) {
             let groups = &mut self.totals.entry(node).or_default().groups;
             _ = if adds { groups.insert(group) } else { groups.remove(&group) };
         }
@@ -190,6 +221,12 @@ pub(super) fn is_placed(entry: &Entry) -> bool {
     let configuration = &entry.members.configuration;
     configuration.voters().count() == entry.wanted.len()
         && configuration.voters().all(|voter| entry.wanted.contains(&voter.node))
+}
+
+/// All groups of a set, starting with the first one after `cursor`.
+pub(super) fn cycle_after(groups: Option<&BTreeSet<GroupId>>, cursor: GroupId) -> impl Iterator<Item = GroupId> + '_ {
+    let cycles = groups.map(|groups| groups.range(GroupId(cursor.0 + 1)..).chain(groups.range(..=cursor)));
+    cycles.into_iter().flatten().copied()
 }
 
 fn heat_of(entry: &Entry, policy: &Policy) -> u64 {

@@ -5,24 +5,40 @@
 //! partitions need no change here.
 
 use super::facts::Host;
-use super::inventory::is_placed;
+use super::inventory::{cycle_after, is_placed};
 use super::overview::OperationReason;
 use super::{Board, Situation};
 use crate::catalog::{CATALOG, Entry, NodeState};
 use raftyard_node::{GroupId, NodeId};
-use std::collections::BTreeSet;
+use rustc_hash::FxHashMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, VecDeque};
 
 /// Nodes may differ by the mean leader weight divided by this number.
 const TOLERANCE_DIVISOR: u64 = 50;
 /// Maximum numbers of partitions that one round looks at, and of moves that run.
 const CHECKED_MAX: usize = 16 << 10;
 const RUNNING_MAX: usize = 1024;
+/// The number of partitions that one search looks at, among those that two nodes share.
+const SEARCHED_MAX: usize = 64;
+/// The number of conflicting groups that one review checks again.
+const RECHECKED_MAX: usize = 256;
+
+/// A node that leads some partitions, and a node that follows in them.
+type Pair = (NodeId, NodeId);
 
 #[derive(Debug, Default)]
 pub(super) struct Leaders {
     /// The groups that have changed. They wait for the next review, so that the child of a split keeps its first leader for a moment.
     changed: BTreeSet<GroupId>,
     unchecked: BTreeSet<GroupId>,
+    /// The groups that have kept the same leader as a neighbour. Each review checks some of them again, starting at the cursor.
+    conflicting: BTreeSet<GroupId>,
+    conflicting_cursor: GroupId,
+    /// The pairs whose leader has too much weight. They take turns, until a search finds nothing to move.
+    uneven: VecDeque<Pair>,
+    /// The partition at which the last search of each pair has stopped.
+    cursors: FxHashMap<Pair, GroupId>,
 }
 
 impl Leaders {
@@ -31,39 +47,67 @@ impl Leaders {
     }
 
     pub(super) fn is_reviewing(&self) -> bool {
-        !self.unchecked.is_empty()
+        !self.unchecked.is_empty() || !self.uneven.is_empty()
     }
 
-    /// Starts a review of the groups that have changed, and of those that could give a leader to a node that has too few.
+    /// Starts a review of the groups that have changed, and of the pairs of nodes whose weights differ too much.
     pub(super) fn start_review(&mut self, situation: Situation<'_>) {
-        let Situation { facts, inventory, .. } = situation;
+        let (Situation { facts, inventory, .. }, tolerance) = (situation, tolerance(situation));
         self.unchecked.append(&mut self.changed);
-        let weights =
-            || facts.hosts.iter().filter(|host| host.accepts_leaders()).map(|host| inventory.leader_weight_on(host.id));
-        let (highest, tolerance) = (weights().max().unwrap_or(0), tolerance(situation));
-        for host in facts.hosts.iter().filter(|host| may_take_over(host, situation) && may_balance(situation)) {
-            if inventory.leader_weight_on(host.id) + 1 + tolerance < highest {
-                self.unchecked.extend(inventory.groups_on(host.id));
-            }
+        let rechecked: Vec<GroupId> =
+            cycle_after(Some(&self.conflicting), self.conflicting_cursor).take(RECHECKED_MAX).collect();
+        for group in rechecked {
+            self.conflicting.remove(&group);
+            self.unchecked.insert(group);
+            self.conflicting_cursor = group;
         }
+        let leading = facts.hosts.iter().filter(|host| host.accepts_leaders());
+        let highest = leading.map(|host| inventory.leader_weight_on(host.id)).max().filter(|_| may_balance(situation));
+        let is_light = |host: &&Host| Some(inventory.leader_weight_on(host.id) + 1 + tolerance) < highest;
+        for host in facts.hosts.iter().filter(|host| may_take_over(host, situation)).filter(is_light) {
+            let pairs = inventory.leaders_of(host.id).map(|leader| (leader, host.id));
+            self.uneven.extend(pairs.filter(|pair| gap(*pair, situation) > 1 + tolerance));
+        }
+        self.uneven.make_contiguous().sort_by_cached_key(|pair| Reverse(gap(*pair, situation)));
     }
 
     /// Continues the review. Returns whether it has moved a leader.
     pub(super) fn review(&mut self, board: &mut Board) -> bool {
-        let (tolerance, running) = (tolerance(board.situation()), board.operations.running.len());
-        let may_balance = may_balance(board.situation());
-        for _ in 0..CHECKED_MAX {
-            let has_capacity = board.operations.running.len() < RUNNING_MAX;
-            let Some(group) = has_capacity.then(|| self.unchecked.pop_last()).flatten() else { break };
-            let Some(entry) = board.inventory.get(group) else { continue };
-            if let Some(index) = better_leader(entry, may_balance.then_some(tolerance), board.situation()) {
-                let mut nodes = entry.wanted.clone();
+        let tolerance = may_balance(board.situation()).then(|| tolerance(board.situation()));
+        let (running, mut checked) = (board.operations.running.len(), 0);
+        while checked < CHECKED_MAX && board.operations.running.len() < RUNNING_MAX {
+            let situation = board.situation();
+            let mut check = |group| {
+                checked += 1;
+                let entry = situation.inventory.get(group)?;
+                let neighbours = [situation.inventory.left_of(entry), situation.inventory.right_of(entry)]
+                    .map(|own| own?.wanted.first());
+                self.conflicting.extend(neighbours.contains(&entry.wanted.first()).then_some(group));
+                let (index, mut nodes) =
+                    (better_leader(entry, neighbours, tolerance, situation)?, entry.wanted.clone());
                 nodes.swap(0, index);
-                board.start(group, OperationReason::Leader, nodes);
-            }
+                Some((group, nodes))
+            };
+            let found = if let Some(group) = self.unchecked.pop_last() {
+                check(group)
+            } else if let Some(pair) = self.uneven.pop_front() {
+                if tolerance.is_none_or(|tolerance| gap(pair, situation) <= 1 + tolerance) {
+                    continue;
+                }
+                let cursor = self.cursors.entry(pair).or_default();
+                let searched = situation.inventory.shared_after(pair, *cursor).take(SEARCHED_MAX);
+                searched.inspect(|group| *cursor = *group).find_map(check).inspect(|_| self.uneven.push_back(pair))
+            } else {
+                break;
+            };
+            found.into_iter().for_each(|(group, nodes)| board.start(group, OperationReason::Leader, nodes));
         }
         board.operations.running.len() > running
     }
+}
+
+fn gap((leader, follower): Pair, Situation { inventory, .. }: Situation<'_>) -> u64 {
+    inventory.leader_weight_on(leader).saturating_sub(inventory.leader_weight_on(follower))
 }
 
 fn may_balance(situation: Situation<'_>) -> bool {
@@ -80,16 +124,20 @@ fn tolerance(Situation { facts, inventory, .. }: Situation<'_>) -> u64 {
 }
 
 /// Returns the position of a wanted node that should lead instead of the first one. Without a `tolerance`, the leader moves only if
-/// it must.
-fn better_leader(entry: &Entry, tolerance: Option<u64>, situation: Situation<'_>) -> Option<usize> {
+/// it must. `neighbours` has the leaders of the adjacent partitions.
+fn better_leader(
+    entry: &Entry,
+    neighbours: [Option<&NodeId>; 2],
+    tolerance: Option<u64>,
+    situation: Situation<'_>,
+) -> Option<usize> {
     let (Situation { facts, inventory, .. }, group) = (situation, entry.descriptor.group);
     let hosts: Vec<&Host> = entry.wanted.iter().map(|node| facts.host(*node)).collect::<Option<_>>()?;
     if !is_placed(entry) || !situation.is_free(entry) || hosts.iter().any(|host| host.state == NodeState::Leaving) {
         return None;
     }
     let reaches_all = |host: &Host| hosts.iter().all(|other| host.is_linked_to(other));
-    let neighbours = [inventory.left_of(entry), inventory.right_of(entry)];
-    let conflicts = |node: NodeId| neighbours.iter().flatten().filter(|other| other.wanted[0] == node).count() as i64;
+    let conflicts = |node: NodeId| neighbours.iter().filter(|other| **other == Some(&node)).count() as i64;
     let (leader, weight) = (hosts[0], inventory.leader_weight_of(group) as i64);
     let slack = tolerance.unwrap_or(0) as i64;
     let gain = |host: &Host| {

@@ -457,3 +457,15 @@ fn a_lost_assignment_is_repeated_at_once() {
     model.run(20);
     assert_eq!(model.voters_on(3), 0);
 }
+
+#[test]
+fn a_review_of_the_leaders_does_not_visit_the_partitions_of_balanced_nodes() {
+    let mut model = settled(32, 0, 20_000);
+    let hot: Vec<GroupId> = model.groups().into_iter().step_by(32).take(4).collect();
+    hot.into_iter().for_each(|group| model.report(group, 100 * MIB, 15_000));
+    for _ in 0..200 {
+        model.round();
+        assert!(!model.scheduler.leaders.is_reviewing(), "the review needs more than one round");
+    }
+    assert!(model.leader_moves > 0);
+}
