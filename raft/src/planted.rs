@@ -170,5 +170,7 @@ pub enum Bug {
     ReadResultsInOrder = 223,
     ReadNotRevalidated = 230,
     ChangeNotAnnounced = 231,
+    PollProvesHealth = 232,
+    NoDetour = 233,
     NoticeBeforeCommit = 240,
 }

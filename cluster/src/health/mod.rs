@@ -6,6 +6,7 @@ use crate::controls::Controls;
 use crate::scheduler::{Host, number_zones};
 use crate::vitals::{EPOCH, Handover, Memory, NodeCondition, Space, Verdicts, Vitals};
 use raftyard_node::{GroupId, NodeId};
+use raftyard_raft::planted::{Bug, planted};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,6 +17,8 @@ const COMPLAINTS_COUNT_AFTER: u32 = 20;
 const MAINTENANCE_FACTOR: u32 = 12;
 /// A node must work for `down_after` divided by this number before its trouble is forgotten.
 const PROBATION_DIVISOR: u32 = 5;
+/// The probation of a node that keeps lagging doubles at most this many times.
+const RELAPSES_MAX: u32 = 8;
 /// Maximum number of cut links that the next leader inherits.
 const CUTS_MAX: usize = 64;
 
@@ -66,6 +69,9 @@ pub(crate) struct Judge {
     poll_interval: Duration,
     since: Duration,
     troubles: BTreeMap<NodeId, Trouble>,
+    /// How often each node was marked as down for lagging again. A node without replicas cannot lag, so only new copies show whether it
+    /// has recovered. The probation therefore doubles with each relapse.
+    relapses: BTreeMap<NodeId, u32>,
     /// When each current complaint was first seen.
     complaints: BTreeMap<Complaint, Duration>,
     outage_until: Duration,
@@ -73,11 +79,13 @@ pub(crate) struct Judge {
 }
 
 /// A period in which a node has not worked, except for short moments.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 struct Trouble {
     since: Duration,
     /// When the node has started to work again. It is then on probation.
     works_since: Option<Duration>,
+    /// Whether the node was marked as down for lagging in this period.
+    is_counted: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -93,8 +101,8 @@ type Fresh<'a> = BTreeMap<NodeId, &'a Vitals>;
 
 impl Judge {
     pub(crate) fn new(poll_interval: Duration, now: Duration) -> Judge {
-        let (troubles, complaints, outage_until, inherited) = Default::default();
-        Judge { poll_interval, since: now + EPOCH, troubles, complaints, outage_until, inherited }
+        let (troubles, relapses, complaints, outage_until, inherited) = Default::default();
+        Judge { poll_interval, since: now + EPOCH, troubles, relapses, complaints, outage_until, inherited }
     }
 
     pub(crate) fn judge(&mut self, evidence: Evidence<'_>) -> Judgement {
@@ -145,13 +153,26 @@ impl Judge {
             suspected: suspected.into_iter().filter(|node| fresh.contains_key(node)).collect(),
             slow: if is_large_share(slow.len()) { Vec::new() } else { slow },
         };
+        let changes = if is_complete { self.changes(evidence) } else { Vec::new() };
+        self.count_relapses(&changes, &diagnoses);
         Judgement {
             hosts: self.hosts(&diagnoses, &fresh, &verdicts, evidence),
-            changes: if is_complete { self.changes(evidence) } else { Vec::new() },
+            changes,
             is_outage: now < self.outage_until,
             diagnoses,
             verdicts,
             is_complete,
+        }
+    }
+
+    fn count_relapses(&mut self, changes: &[(NodeId, bool)], diagnoses: &BTreeMap<NodeId, Diagnosis>) {
+        // A node that was restarted may have been repaired.
+        self.relapses.retain(|node, _| diagnoses.get(node).is_some_and(|own| own.condition != NodeCondition::Silent));
+        for (node, _) in changes.iter().filter(|(node, _)| diagnoses[node].condition == NodeCondition::Lagging) {
+            // A change is repeated until the catalog has applied it.
+            if self.troubles.get_mut(node).is_some_and(|trouble| !std::mem::replace(&mut trouble.is_counted, true)) {
+                self.relapses.entry(*node).and_modify(|count| *count = RELAPSES_MAX.min(*count + 1)).or_default();
+            }
         }
     }
 
@@ -205,6 +226,7 @@ impl Judge {
             format!("these nodes cannot connect to it: {}; check its address and the network", cut.join(", "));
         let lags = self.complaints.get(&Complaint::Lag(node)).is_some_and(|since| counts(*since));
         let (condition, problem) = match vitals.storage {
+            _ if planted(Bug::PollProvesHealth) => (NodeCondition::Healthy, String::new()),
             NodeCondition::Failing => (vitals.storage, format!("its storage fails: {}", vitals.error)),
             NodeCondition::Hung => (vitals.storage, "a call to its store does not return".to_owned()),
             _ if cut.len() * 2 > fresh.len() - 1 => (NodeCondition::Unreachable, cut_problem),
@@ -228,19 +250,21 @@ impl Judge {
             let last_poll = polls.get(node).map(|poll| poll.at + EPOCH).filter(|at| *at >= self.since);
             let since = last_poll.filter(|_| *condition == NodeCondition::Silent).unwrap_or(now);
             if !condition.is_working() {
-                self.troubles.entry(*node).or_insert(Trouble { since, works_since: None }).works_since = None;
+                self.troubles.entry(*node).or_insert(Trouble { since, ..Trouble::default() }).works_since = None;
             } else if is_new && head.nodes[node].is_down {
                 self.troubles
                     .entry(*node)
-                    .or_insert(Trouble { since, works_since: None })
+                    .or_insert(Trouble { since, ..Trouble::default() })
                     .works_since
                     .get_or_insert(now);
             } else if let Some(trouble) = self.troubles.get_mut(node) {
                 trouble.works_since.get_or_insert(now);
             }
         }
-        let has_recovered = |trouble: &Trouble| trouble.works_since.is_some_and(|since| now >= since + probation);
-        self.troubles.retain(|node, trouble| diagnoses.contains_key(node) && !has_recovered(trouble));
+        self.troubles.retain(|node, trouble| {
+            let probation = probation * (1 << self.relapses.get(node).filter(|_| trouble.is_counted).unwrap_or(&0));
+            diagnoses.contains_key(node) && trouble.works_since.is_none_or(|since| now < since + probation)
+        });
     }
 
     /// Continues the times of the previous leader, as far as this leader's own evidence agrees.
@@ -250,7 +274,7 @@ impl Judge {
                 self.cut_from(*node).next().is_some() || self.complaints.contains_key(&Complaint::Lag(*node));
             let since = now.saturating_sub(*lasted);
             if is_accused {
-                self.troubles.entry(*node).or_insert(Trouble { since, works_since: None });
+                self.troubles.entry(*node).or_insert(Trouble { since, ..Trouble::default() });
             }
             self.troubles.entry(*node).and_modify(|trouble| trouble.since = trouble.since.min(since));
         }

@@ -217,3 +217,20 @@ fn a_new_leader_knows_a_cut_link() {
     rig.elect();
     assert_eq!(rig.run(1).hosts[4].cut_from, [NodeId(1)].into());
 }
+
+#[test]
+fn a_node_that_lags_whenever_it_has_replicas_is_refilled_less_and_less_often() {
+    let mut rig = Rig::new();
+    let probation = |rig: &mut Rig| {
+        rig.node(1).behind = vec![(NodeId(5), 20)];
+        rig.run(40);
+        rig.node(1).behind.clear();
+        (0..100).take_while(|_| rig.run(1).hosts[4].is_slow).count()
+    };
+    assert_eq!([(); 3].map(|()| probation(&mut rig)), [6, 12, 24]);
+    rig.silence(5);
+    rig.run(5);
+    rig.node(5);
+    rig.run(10);
+    assert_eq!(probation(&mut rig), 6);
+}

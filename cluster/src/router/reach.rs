@@ -8,6 +8,7 @@ use crate::lock::lock;
 use bytes::Bytes;
 use raftyard_node::NodeId;
 use raftyard_node::errors::{CallError, NoReply, NotHandled};
+use raftyard_raft::planted::{Bug, planted};
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -91,7 +92,7 @@ impl Reach {
 impl Router {
     /// Whether all nodes understand the messages that pass through a peer.
     pub(crate) fn may_relay(&self) -> bool {
-        self.local.charter().is_some()
+        self.local.charter().is_some() && !planted(Bug::NoDetour)
     }
 }
 

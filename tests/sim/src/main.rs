@@ -192,7 +192,7 @@ fn bugs(seeds: &Range<u64>, only: &[u32]) -> ExitCode {
     const OF_PARTITIONS: [std::ops::RangeInclusive<u32>; 3] = [
         Bug::UnsyncedCompacted as u32..=Bug::NeighbourForgotten as u32,
         Bug::UpgradeSkipsDownNode as u32..=Bug::BootstrapWithoutAsking as u32,
-        Bug::ReadNotRevalidated as u32..=Bug::ChangeNotAnnounced as u32,
+        Bug::ReadNotRevalidated as u32..=Bug::NoDetour as u32,
     ];
     /// Maximum number of seeds for a bug that a test finds anyway. Storms reach some of these bugs very rarely.
     const SEEDS_WITH_TEST_MAX: u64 = 100;

@@ -338,6 +338,10 @@ registry! {
     ReadNotRevalidated: simulator,
     /// A read stays valid until a split or a merge has returned, although the store has committed it earlier.
     ChangeNotAnnounced: simulator,
+    /// A node counts as healthy for as long as its polls arrive.
+    PollProvesHealth: simulator,
+    /// A node does not send its requests and polls through a peer when it cannot reach a leader.
+    NoDetour: simulator,
     /// A leader sends a commit notice for its last entry although that entry may not be committed.
     NoticeBeforeCommit: simulator,
 }
