@@ -381,6 +381,7 @@ impl Cluster {
         Operation::new(async move {
             // The first poll shows which nodes are alive, and the second one includes the changes that the survey has seen.
             link.with_current_view(|_, _| ()).await?;
+            link.wait_for_verdicts().await;
             let survey = link.survey().await;
             link.with_current_view(|view, head| {
                 ClusterStatus::new(view, head, link.router.local.charter().as_deref(), link.settings(), survey.as_ref())

@@ -1,7 +1,7 @@
 //! Parses and runs the operator's commands.
 
-use super::HttpResponse;
 use super::report::{self, Table};
+use super::{HttpResponse, STATUS_TIMEOUT};
 use crate::catalog::Amendment;
 use crate::cluster::Cluster;
 use crate::config::NodeSpec;
@@ -9,6 +9,7 @@ use crate::controls::Boundaries;
 use crate::environment::Operation;
 use crate::error::OperationError;
 use crate::status::ClusterStatus;
+use futures_lite::FutureExt;
 use raftyard_node::{GroupId, NodeId};
 use std::sync::Arc;
 
@@ -133,16 +134,18 @@ fn inspect(
     cluster: &Cluster,
     describe: impl FnOnce(&ClusterStatus) -> HttpResponse + Send + 'static,
 ) -> Operation<HttpResponse> {
-    let (first, second, router) = (cluster.status(), cluster.status(), Arc::clone(&cluster.link.router));
-    Operation::new(async move {
-        let mut status = first.await;
-        // A new leader of the catalog reports every node as silent until that node has polled it.
-        if status.as_ref().is_ok_and(|status| status.nodes.iter().any(|node| !node.is_alive)) {
-            router.environment.sleep(router.config.poll_interval * 2).await;
-            status = second.await;
+    let (status, router) = (cluster.status(), Arc::clone(&cluster.link.router));
+    // A large cluster may need the whole `request_timeout`, but a node without a catalog can explain that sooner.
+    let explanation = async move {
+        loop {
+            router.environment.sleep(STATUS_TIMEOUT).await;
+            if let Some(advice) = router.advice() {
+                return HttpResponse::text(503, advice);
+            }
         }
-        status.map_or_else(|error| HttpResponse::text(503, error), |status| describe(&status))
-    })
+    };
+    let report = async { status.await.map_or_else(|error| HttpResponse::text(503, error), |status| describe(&status)) };
+    Operation::new(report.or(explanation))
 }
 
 fn check_stop(status: &ClusterStatus, node: NodeId) -> HttpResponse {

@@ -224,6 +224,7 @@ impl ClusterLink {
             let replaced = view.entries.insert(entry).into_iter().flatten().map(|old| old.descriptor.group);
             affected.extend(replaced.filter(|old| local.activities().is_known(*old)));
         }
+        view.is_judged = notes.verdicts.is_some();
         notes.verdicts.take().into_iter().for_each(|verdicts| view.verdicts = verdicts);
         (view.version, view.alive, view.replicas_missing, view.notes) = (version, alive, replicas_missing, notes);
         if is_complete && view.complete_at.replace(sent_at).is_none() {

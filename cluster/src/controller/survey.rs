@@ -1,8 +1,9 @@
 //! Asks all nodes which groups they lead, and the catalog's leader what it is doing. Only a request for the status causes this work.
 
 use super::calls::Message;
-use super::view::{ClusterLink, take_message};
+use super::view::{ClusterLink, View, take_message};
 use crate::codec::{decode, encode};
+use crate::config::FRESH_FOR;
 use crate::health::Diagnosis;
 use crate::lock::lock;
 use crate::scheduler::Overview;
@@ -31,6 +32,14 @@ pub(crate) struct Briefing {
 type Page = (Vec<(GroupId, Vec<NodeId>)>, bool);
 
 impl ClusterLink {
+    /// Waits until the nodes have had the time to poll a new leader of the catalog. They would be reported as silent before that.
+    pub(crate) async fn wait_for_verdicts(&self) {
+        let all_poll =
+            |view: &View| view.head.iter().flat_map(|head| head.nodes.keys()).all(|id| view.alive.contains(id));
+        let timeout = self.router.config.poll_interval * FRESH_FOR;
+        self.wait_for(timeout, |view| (view.is_judged || all_poll(view)).then_some(())).await;
+    }
+
     /// Returns `None` while a node may run a release that does not know these calls.
     pub(crate) async fn survey(&self) -> Option<Survey> {
         self.router.local.charter()?;

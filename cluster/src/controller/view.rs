@@ -100,6 +100,8 @@ pub(crate) struct View {
     /// The node that has served the last poll, and the last verdicts of any leader.
     pub(super) catalog_leader: Option<NodeId>,
     pub(super) verdicts: Verdicts,
+    /// Whether the verdicts are those of that node.
+    pub(super) is_judged: bool,
     /// Whether that node limits the number of moves. Version 0.1.3 assigns all of them at once.
     pub(super) has_scheduler: bool,
     /// Without a scheduler, the groups led by this node in which a learner is catching up.

@@ -93,3 +93,14 @@ fn the_status_does_not_hide_missing_copies_or_a_stuck_drain() {
     nodes[0].drain_node(raftyard_node::NodeId(3)).wait().unwrap();
     assert!(status_with(503, "is stuck: no other node").contains("draining"));
 }
+
+#[test]
+fn a_node_that_has_not_joined_explains_that_before_its_request_timeout() {
+    let (network, mut config) = (TestCluster::new(2), crate::join_config(&[2]));
+    config.partitions.request_timeout = std::time::Duration::from_secs(3600);
+    let node = crate::open(&network, 1, &config, &Default::default());
+    let response = Admin::read_only().respond(&node, HttpRequest::new("POST", "/command", b"status"));
+    let asking = std::thread::spawn(|| response.wait());
+    eventually("the response", || asking.is_finished().then_some(()));
+    assert_eq!(asking.join().unwrap().status, 503);
+}

@@ -233,3 +233,16 @@ fn a_node_may_not_stop_while_another_has_failed_replicas_even_before_the_cluster
     let status = status_with(&nodes[0], "the failure", |status| status.nodes[2].replicas_missing > 0);
     assert!(status.identity.is_none() && status.may_stop(NodeId(2)).is_err());
 }
+
+#[test]
+fn a_new_leader_of_the_catalog_does_not_report_working_nodes_as_silent() {
+    let (network, mut config) = (TestCluster::new(5), config(5, ""));
+    config.partitions.poll_interval = Duration::from_secs(1);
+    let (nodes, _stores) = open_all(&network, 5, &config);
+    settled(&nodes[0], "the start", |status| status.identity.is_some());
+    nodes[0].node().set_draining(true);
+    let catalog = nodes[0].node().group(raftyard_node::GroupId(1));
+    wait_until("the handover", || catalog.status().wait().unwrap().leader.is_some_and(|own| own != NodeId(1)));
+    let status = nodes[0].status().wait().unwrap();
+    assert!(status.nodes.iter().all(|node| node.is_alive), "{status:?}");
+}
