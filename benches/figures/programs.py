@@ -23,6 +23,8 @@ SCHEDULER_EVENTS = {
     "added node": "An empty node is added",
     "zone outage": "A zone is down",
 }
+REST_PARTITIONS = ["100", "10000"]
+REST_FIGURES = ["busiest", "median", "traffic"]
 SPLIT_PERIODS = ["with a split", "without a split"]
 CORE_SETUPS = ["1 core", "4 cores", "4 cores, and the store accepts concurrent batches"]
 IDLE_GROUP_COUNTS = ["100", "10000", "100000"]
@@ -93,7 +95,7 @@ def split_table(results: Results) -> str:
 
 def scheduler_steps() -> list[Step]:
     def measure(host: Host) -> dict[str, Sample]:
-        output = host.run("ranges-bench", "scheduler", "--partitions=100000")
+        output = host.run("ranges-bench", "scheduler", "--partitions=1000000")
         times = r": (\S+) s in all, longest round (\S+) s"
         time, longest = _find("^start" + times, output)
         samples: dict[str, Sample] = {"start": {"time": time, "longest": longest}}
@@ -117,6 +119,26 @@ def scheduler_table(results: Results) -> str:
         + f"\n\nA round at rest takes {rest:.0f} µs."
         + f" A minute of steady load moved {mib:.0f} MiB and {leaders:.0f} leaders."
     )
+
+
+def rest_steps() -> list[Step]:
+    def step(partitions: str) -> Step:
+        def measure(host: Host) -> dict[str, Sample]:
+            output = host.run("ranges-bench", "rest", "--nodes=256", f"--partitions={partitions}")
+            found = _find(r"busiest node: (\S+) .* median node: (\S+) %\nall traffic: (\d+)", output)
+            return {partitions: dict(zip(REST_FIGURES, found, strict=True))}
+
+        return Step(f"ranges-bench rest --partitions {partitions}", measure)
+
+    return [step(partitions) for partitions in REST_PARTITIONS]
+
+
+def rest_table(results: Results) -> str:
+    rows = (
+        [f"{int(partitions):,}", *(number(results.median(partitions, figure)) for figure in REST_FIGURES)]
+        for partitions in REST_PARTITIONS
+    )
+    return table(["Partitions", "Catalog's leader (% of a core)", "Median node (%)", "All traffic (kB/s)"], rows)
 
 
 def core_steps() -> list[Step]:

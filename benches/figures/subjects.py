@@ -37,6 +37,7 @@ SUBJECTS = {
     "cores": Subject(programs.core_steps, programs.core_table),
     "splits": Subject(programs.split_steps, programs.split_table, has_rounds=False),
     "scheduler": Subject(programs.scheduler_steps, programs.scheduler_table, has_rounds=False),
+    "rest": Subject(programs.rest_steps, programs.rest_table, has_rounds=False),
     "idle": Subject(programs.idle_steps, programs.idle_table, has_rounds=False),
     "overload": Subject(programs.overload_steps, programs.overload_table, has_rounds=False),
     "networks": Subject(programs.network_steps, programs.network_table, has_rounds=False),

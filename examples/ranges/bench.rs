@@ -1,11 +1,12 @@
 //! Measures partitions on the example's store. `docs/performance.md` describes each measurement.
 
+mod resting;
 mod scheduling;
 
 use clap::{Parser, ValueEnum};
 use futures_util::future::join_all;
 use raftyard_cluster::{Cluster, ClusterConfig, KeyRange, NodeSpec, PartitionStore, Request};
-use raftyard_node::{Bytes, Node, NodeId};
+use raftyard_node::{Bytes, Node, NodeBuilder, NodeId};
 use raftyard_ranges_example::ports::reserve_addresses;
 use raftyard_ranges_example::store::{Lsm, command};
 use rustix::time::{ClockId, clock_gettime};
@@ -31,12 +32,12 @@ const KEYS_PER_PARTITION: u32 = 1000;
 struct Arguments {
     /// What to measure
     measurement: Measurement,
-    /// The number of partitions of the large catalog, or of the model
+    /// The number of partitions of the large catalog, the resting cluster or the model
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(100..=1_000_000))]
     partitions: u32,
-    /// For the catalog: the number of nodes in each cluster
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=9))]
-    nodes: u8,
+    /// For the catalog and the rest: the number of nodes in each cluster
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=256))]
+    nodes: u16,
     /// The number of writes in flight for the throughput
     #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u32).range(1..=4096))]
     in_flight: u32,
@@ -59,6 +60,8 @@ enum Measurement {
     Throughput,
     /// The time of a split and the idle CPU, with a small and a large catalog
     Catalog,
+    /// The CPU time and the traffic of a cluster without load
+    Rest,
     /// The scheduler's time and the data that it moves, in a model of 256 nodes
     Scheduler,
 }
@@ -73,6 +76,7 @@ fn run() -> Result<()> {
         Measurement::Pause => pause(root.path(), arguments.backlog),
         Measurement::Throughput => throughput(root.path(), &arguments),
         Measurement::Catalog => catalog(root.path(), arguments.nodes.into(), arguments.partitions),
+        Measurement::Rest => resting::run(root.path(), arguments.nodes.into(), arguments.partitions),
         Measurement::Scheduler => Ok(scheduling::run(arguments.partitions)?),
     }
 }
@@ -226,17 +230,25 @@ fn catalog(root: &Path, nodes: usize, partitions: u32) -> Result<()> {
     Ok(())
 }
 
-/// Starts a cluster in this process, and waits until every partition has a leader and has been measured.
 fn open(root: &Path, nodes: usize, partitions: u32) -> Result<Vec<Cluster>> {
+    start_nodes(root, nodes, partitions, |id, builder, config| {
+        Ok(Cluster::open(builder, config, Lsm::open(&root.join(format!("data-{id}")))?)?)
+    })
+}
+
+/// Starts a cluster in this process, and waits until every partition has a leader and has been measured.
+fn start_nodes(
+    root: &Path,
+    nodes: usize,
+    partitions: u32,
+    mut open: impl FnMut(NodeId, NodeBuilder, ClusterConfig) -> Result<Cluster>,
+) -> Result<Vec<Cluster>> {
     let (addresses, _reservations) = reserve_addresses(nodes)?;
     let mut config =
         ClusterConfig::new((1..).map(NodeId).zip(addresses).map(|(id, address)| NodeSpec::new(id, address)));
     config.initial_splits = (1..partitions).map(|partition| key(partition * KEYS_PER_PARTITION)).collect();
     config.merge_bytes = 0;
-    let open = |node: &NodeSpec| {
-        let builder = Node::builder(node.id, root.join(format!("log-{}", node.id))).listen(node.address).pin(false);
-        Ok(Cluster::open(builder, config.clone(), Lsm::open(&root.join(format!("data-{}", node.id)))?)?)
-    };
+    let open = |node: &NodeSpec| open(node.id, builder_of(root, node), config.clone());
     let clusters = config.initial_nodes.iter().map(open).collect::<Result<Vec<_>>>()?;
     loop {
         let ready = clusters[0]
@@ -249,6 +261,10 @@ fn open(root: &Path, nodes: usize, partitions: u32) -> Result<Vec<Cluster>> {
         }
         std::thread::sleep(Duration::from_secs(1));
     }
+}
+
+fn builder_of(root: &Path, node: &NodeSpec) -> NodeBuilder {
+    Node::builder(node.id, root.join(format!("log-{}", node.id))).listen(node.address).pin(false)
 }
 
 fn split_at(cluster: &Cluster, number: u32) -> Result<()> {
