@@ -166,21 +166,23 @@ fn respond(node: &Node, leading: &Shared, request: Request, nodes: u64) -> Resul
 
 /// Proposes a command in each group that this node starts to lead, and retries until it is applied or leadership is lost.
 fn probe(node: &Node, led: &mpsc::Receiver<GroupId>, leading: &Shared) {
-    let mut probes = VecDeque::new();
+    let propose = |group| (group, node.group(group).propose(Bytes::from_static(b"serves?")));
+    let (mut probes, mut failed) = (VecDeque::new(), Vec::new());
     loop {
-        while probes.len() < PROBES_MAX {
+        if probes.is_empty() && !failed.is_empty() {
+            // An overloaded core rejects thousands of probes at once, so they share one pause.
+            std::thread::sleep(PAUSE);
+            probes.extend(failed.drain(..).map(propose));
+        }
+        while failed.is_empty() && probes.len() < PROBES_MAX {
             let next = if probes.is_empty() { led.recv().ok() } else { led.try_recv().ok() };
             let Some(group) = next else { break };
-            probes.push_back((group, node.group(group).propose(Bytes::from_static(b"serves?"))));
+            probes.push_back(propose(group));
         }
         // The channel is closed, so no more groups will arrive.
         let Some((group, probe)) = probes.pop_front() else { return };
         let served_at = probe.wait().is_ok().then(clock);
-        // The lock must be released before the pause, because the core takes it whenever a leader changes.
         let leads = lock(leading).groups.get_mut(&group).map(|since| *since = served_at.or(*since)).is_some();
-        if leads && served_at.is_none() {
-            std::thread::sleep(PAUSE);
-            probes.push_back((group, node.group(group).propose(Bytes::from_static(b"serves?"))));
-        }
+        failed.extend((leads && served_at.is_none()).then_some(group));
     }
 }
