@@ -19,10 +19,8 @@ const TOLERANCE_DIVISOR: u64 = 50;
 /// Maximum numbers of partitions that one round looks at, and of moves that run.
 const CHECKED_MAX: usize = 16 << 10;
 const RUNNING_MAX: usize = 1024;
-/// The number of partitions that one search looks at, among those that two nodes share.
-const SEARCHED_MAX: usize = 64;
-/// The number of conflicting groups that one review checks again.
-const RECHECKED_MAX: usize = 256;
+/// While data moves, a review runs in almost every round. It then looks at only this many partitions per search.
+const SAMPLED_MAX: usize = 64;
 
 /// A node that leads some partitions, and a node that follows in them.
 type Pair = (NodeId, NodeId);
@@ -32,13 +30,15 @@ pub(super) struct Leaders {
     /// The groups that have changed. They wait for the next review, so that the child of a split keeps its first leader for a moment.
     changed: BTreeSet<GroupId>,
     unchecked: BTreeSet<GroupId>,
-    /// The groups that have kept the same leader as a neighbour. Each review checks some of them again, starting at the cursor.
+    /// The groups that have kept the same leader as a neighbour. Each review checks them again, starting at the cursor.
     conflicting: BTreeSet<GroupId>,
     conflicting_cursor: GroupId,
     /// The pairs whose leader has too much weight. They take turns, until a search finds nothing to move.
     uneven: VecDeque<Pair>,
     /// The partition at which the last search of each pair has stopped.
     cursors: FxHashMap<Pair, GroupId>,
+    /// The number of partitions that a search of the current review looks at.
+    searched_max: usize,
 }
 
 impl Leaders {
@@ -50,12 +50,14 @@ impl Leaders {
         !self.unchecked.is_empty() || !self.uneven.is_empty()
     }
 
-    /// Starts a review of the groups that have changed, and of the pairs of nodes whose weights differ too much.
+    /// Starts a review of the groups that have changed, and of the pairs of nodes whose weights differ too much. The end of the last
+    /// copy causes a review that looks at all candidates.
     pub(super) fn start_review(&mut self, situation: Situation<'_>) {
+        self.searched_max = if situation.operations.moves_data() { SAMPLED_MAX } else { usize::MAX };
         let (Situation { facts, inventory, .. }, tolerance) = (situation, tolerance(situation));
         self.unchecked.append(&mut self.changed);
         let rechecked: Vec<GroupId> =
-            cycle_after(Some(&self.conflicting), self.conflicting_cursor).take(RECHECKED_MAX).collect();
+            cycle_after(Some(&self.conflicting), self.conflicting_cursor).take(self.searched_max).collect();
         for group in rechecked {
             self.conflicting.remove(&group);
             self.unchecked.insert(group);
@@ -95,7 +97,7 @@ impl Leaders {
                     continue;
                 }
                 let cursor = self.cursors.entry(pair).or_default();
-                let searched = situation.inventory.shared_after(pair, *cursor).take(SEARCHED_MAX);
+                let searched = situation.inventory.shared_after(pair, *cursor).take(self.searched_max);
                 searched.inspect(|group| *cursor = *group).find_map(check).inspect(|_| self.uneven.push_back(pair))
             } else {
                 break;

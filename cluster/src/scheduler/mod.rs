@@ -337,7 +337,7 @@ impl Scheduler {
     }
 
     fn has_copies_left(&self) -> bool {
-        self.board.operations.running.values().any(|operation| operation.reason != OperationReason::Leader)
+        self.board.operations.moves_data()
             || self.queue.len_of(OperationState::Queued) + self.queue.len_of(OperationState::BackingOff) > 0
     }
 

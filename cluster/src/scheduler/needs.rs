@@ -72,11 +72,6 @@ fn choose_with_sender(
 ) -> Result<Vec<NodeId>, OperationState> {
     let (group, facts, voters) = (entry.descriptor.group, situation.facts, voters_of(entry));
     let is_leaving = |node: &NodeId| facts.state_of(*node) == NodeState::Leaving;
-    let is_sender_busy = !situation.operations.may_send(sender, &facts.policy);
-    if is_sender_busy && need.reason == OperationReason::Repair {
-        // A repair needs a copy, and the search for its target takes time in proportion to the number of nodes.
-        return Err(OperationState::Queued);
-    }
     // The catalog rejects an assignment that has a leaving node.
     let nodes = voters.iter().copied().filter(|node| !is_leaving(node)).collect();
     let mut choice = Choice { situation, entry, sender, nodes, obstacle: OperationState::NoTarget };
@@ -93,7 +88,7 @@ fn choose_with_sender(
         return Err(obstacle);
     } else if drops_working && nodes.iter().any(|node| !facts.is_working(*node, group)) {
         return Err(OperationState::MemberFailed);
-    } else if nodes.iter().any(|node| !voters.contains(node)) && is_sender_busy {
+    } else if nodes.iter().any(|node| !voters.contains(node)) && !situation.operations.may_send(sender, &facts.policy) {
         return Err(OperationState::Queued);
     }
     choose_leader(&mut nodes, entry, situation);

@@ -159,6 +159,10 @@ impl Operations {
         self.recent.len() < before
     }
 
+    pub(super) fn moves_data(&self) -> bool {
+        self.running.values().any(|operation| operation.reason != OperationReason::Leader)
+    }
+
     pub(super) fn failures(&self, group: GroupId, reason: OperationReason) -> u32 {
         self.backoff(group, reason).failures
     }

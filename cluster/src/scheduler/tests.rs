@@ -469,3 +469,35 @@ fn a_review_of_the_leaders_does_not_visit_the_partitions_of_balanced_nodes() {
     }
     assert!(model.leader_moves > 0);
 }
+
+#[test]
+fn the_review_of_many_leaders_continues_until_no_move_helps() {
+    let mut model = settled(3, 0, 3000);
+    for state in [NodeState::Drained, NodeState::Active] {
+        model.set_state(1, state);
+        model.settle_or_fail();
+    }
+    let moves = model.leader_moves;
+    model.elect();
+    model.settle_or_fail();
+    assert_eq!(model.leader_moves, moves);
+    assert_eq!(model.leaders().windows(2).filter(|pair| pair[0] == pair[1]).count(), 0);
+}
+
+#[test]
+fn repairs_without_a_target_stay_parked_while_their_senders_are_busy() {
+    let mut model = settled(8, 0, 4000);
+    let groups = model.groups();
+    model.policy.is_paused = true;
+    groups[..3000].iter().for_each(|group| model.report(*group, 1 << 40, 0));
+    (1..=8).for_each(|id| model.host(id).space = Some(Space { capacity: 1 << 40, free: 1 << 39 }));
+    model.run(400);
+    model.set_down(NodeId(3), true);
+    model.round();
+    let parked = model.count(OperationState::NoTarget);
+    // The copies take longer than one round, and an unrelated change queues the parked repairs again.
+    model.stuck.extend((1..=8).map(NodeId));
+    model.host(8).is_slow = true;
+    model.run(3);
+    assert_eq!(model.count(OperationState::NoTarget), parked);
+}
