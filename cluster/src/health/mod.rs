@@ -19,6 +19,8 @@ const MAINTENANCE_FACTOR: u32 = 12;
 const PROBATION_DIVISOR: u32 = 5;
 /// The probation of a node that keeps lagging doubles at most this many times.
 const RELAPSES_MAX: u32 = 8;
+/// Its relapses are forgotten after this many times `down_after` without trouble.
+const RELAPSES_KEPT_FOR: u32 = 12;
 /// Maximum number of cut links that the next leader inherits.
 const CUTS_MAX: usize = 64;
 
@@ -71,7 +73,7 @@ pub(crate) struct Judge {
     troubles: BTreeMap<NodeId, Trouble>,
     /// How often each node was marked as down for lagging again. A node without replicas cannot lag, so only new copies show whether it
     /// has recovered. The probation therefore doubles with each relapse.
-    relapses: BTreeMap<NodeId, u32>,
+    relapses: BTreeMap<NodeId, Relapses>,
     /// When each current complaint was first seen.
     complaints: BTreeMap<Complaint, Duration>,
     outage_until: Duration,
@@ -86,6 +88,12 @@ struct Trouble {
     works_since: Option<Duration>,
     /// Whether the node was marked as down for lagging in this period.
     is_counted: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Relapses {
+    count: u32,
+    troubled_at: Duration,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -154,7 +162,7 @@ impl Judge {
             slow: if is_large_share(slow.len()) { Vec::new() } else { slow },
         };
         let changes = if is_complete { self.changes(evidence) } else { Vec::new() };
-        self.count_relapses(&changes, &diagnoses);
+        self.count_relapses(&changes, &diagnoses, evidence);
         Judgement {
             hosts: self.hosts(&diagnoses, &fresh, &verdicts, evidence),
             changes,
@@ -165,13 +173,22 @@ impl Judge {
         }
     }
 
-    fn count_relapses(&mut self, changes: &[(NodeId, bool)], diagnoses: &BTreeMap<NodeId, Diagnosis>) {
-        // A node that was restarted may have been repaired.
-        self.relapses.retain(|node, _| diagnoses.get(node).is_some_and(|own| own.condition != NodeCondition::Silent));
+    fn count_relapses(
+        &mut self,
+        changes: &[(NodeId, bool)],
+        diagnoses: &BTreeMap<NodeId, Diagnosis>,
+        Evidence { down_after, now, .. }: Evidence<'_>,
+    ) {
+        self.relapses.retain(|node, Relapses { troubled_at, .. }| {
+            *troubled_at = if self.troubles.contains_key(node) { now } else { *troubled_at };
+            // A node that was restarted may have been repaired.
+            diagnoses.get(node).is_some_and(|own| own.condition != NodeCondition::Silent)
+                && now < *troubled_at + down_after * RELAPSES_KEPT_FOR
+        });
         for (node, _) in changes.iter().filter(|(node, _)| diagnoses[node].condition == NodeCondition::Lagging) {
             // A change is repeated until the catalog has applied it.
             if self.troubles.get_mut(node).is_some_and(|trouble| !std::mem::replace(&mut trouble.is_counted, true)) {
-                self.relapses.entry(*node).and_modify(|count| *count = RELAPSES_MAX.min(*count + 1)).or_default();
+                self.relapses.entry(*node).and_modify(|own| own.count = RELAPSES_MAX.min(own.count + 1)).or_default();
             }
         }
     }
@@ -262,7 +279,8 @@ impl Judge {
             }
         }
         self.troubles.retain(|node, trouble| {
-            let probation = probation * (1 << self.relapses.get(node).filter(|_| trouble.is_counted).unwrap_or(&0));
+            let probation =
+                probation * (1 << self.relapses.get(node).filter(|_| trouble.is_counted).map_or(0, |own| own.count));
             diagnoses.contains_key(node) && trouble.works_since.is_none_or(|since| now < since + probation)
         });
     }

@@ -228,6 +228,8 @@ fn a_node_that_lags_whenever_it_has_replicas_is_refilled_less_and_less_often() {
         (0..100).take_while(|_| rig.run(1).hosts[4].is_slow).count()
     };
     assert_eq!([(); 3].map(|()| probation(&mut rig)), [6, 12, 24]);
+    rig.run(400);
+    assert_eq!([(); 2].map(|()| probation(&mut rig)), [6, 12]);
     rig.silence(5);
     rig.run(5);
     rig.node(5);
