@@ -52,7 +52,9 @@ pub(super) fn headline(status: &ClusterStatus) -> String {
         wanted if nodes < wanted => format!("{nodes} of {wanted}, until nodes are added"),
         wanted => wanted.to_string(),
     };
-    format!("The cluster {state}. Nodes: {nodes}, partitions: {partitions}, replicas of each: {replicas}.{paused}")
+    let identity = status.identity.map(|identity| format!(" Identity: {identity}.")).unwrap_or_default();
+    let counts = format!("Nodes: {nodes}, partitions: {partitions}, replicas of each: {replicas}.");
+    format!("The cluster {state}. {counts}{identity}{paused}")
 }
 
 /// One sentence for each problem.

@@ -11,6 +11,10 @@ use futures_util::future::{join, join_all};
 use raftyard_node::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The page and the metrics must get the status in time even if a node is really silent.
+const VERDICTS_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The replies of all nodes.
 #[derive(Debug, Default)]
@@ -36,7 +40,7 @@ impl ClusterLink {
     pub(crate) async fn wait_for_verdicts(&self) {
         let all_poll =
             |view: &View| view.head.iter().flat_map(|head| head.nodes.keys()).all(|id| view.alive.contains(id));
-        let timeout = self.router.config.poll_interval * FRESH_FOR;
+        let timeout = VERDICTS_WAIT_MAX.min(self.router.config.poll_interval * FRESH_FOR);
         self.wait_for(timeout, |view| (view.is_judged || all_poll(view)).then_some(())).await;
     }
 

@@ -90,6 +90,7 @@ fn the_status_does_not_hide_missing_copies_or_a_stuck_drain() {
         eventually(text, || Some(status()).filter(|own| own.status == code && own.body.contains(text))).body
     };
     status_with(200, "replicas of each: 3 of 5");
+    status_with(200, &format!("Identity: {}.", crate::identity(&nodes[0])));
     nodes[0].drain_node(raftyard_node::NodeId(3)).wait().unwrap();
     assert!(status_with(503, "is stuck: no other node").contains("draining"));
 }

@@ -237,7 +237,7 @@ fn a_node_may_not_stop_while_another_has_failed_replicas_even_before_the_cluster
 #[test]
 fn a_new_leader_of_the_catalog_does_not_report_working_nodes_as_silent() {
     let (network, mut config) = (TestCluster::new(5), config(5, ""));
-    config.partitions.poll_interval = Duration::from_secs(1);
+    config.partitions.poll_interval = Duration::from_millis(400);
     let (nodes, _stores) = open_all(&network, 5, &config);
     settled(&nodes[0], "the start", |status| status.identity.is_some());
     nodes[0].node().set_draining(true);
