@@ -11,7 +11,7 @@ const DELAY_PREFIX: &str = " (retry after ";
 const DELAY_SUFFIX: &str = " ms)";
 
 /// The causes that a request can have, with their labels.
-const LABELS: [(Cause, &str); 26] = [
+const LABELS: [(Cause, &str); 27] = [
     (Cause::NotLeader, "not the leader"),
     (Cause::NoLeader, "no leader"),
     (Cause::LeaderChanged, "leader changed"),
@@ -31,6 +31,7 @@ const LABELS: [(Cause, &str); 26] = [
     (Cause::MachineFailed, "store failed"),
     (Cause::DiskFull, "disk full"),
     (Cause::WalFailed, "log failed"),
+    (Cause::DataLost, "data lost"),
     (Cause::WrongData, "mismatch"),
     (Cause::Stopped, "node stopped"),
     (Cause::PartitionChanging, "partition changing"),

@@ -149,7 +149,15 @@ impl Node {
     #[doc(hidden)]
     #[must_use]
     pub fn detached(&self) -> Node {
-        Node::from_mailboxes(self.node, Arc::clone(&self.router))
+        Node::from_mailboxes(self.node, Arc::clone(&self.router)).with_lost_records(self.forgetful)
+    }
+
+    /// Sets the result of [`has_lost_records`](Node::has_lost_records) for a node that owns no threads.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_lost_records(mut self, has_lost_records: bool) -> Node {
+        self.forgetful = has_lost_records;
+        self
     }
 
     pub(crate) const fn router(&self) -> &Arc<Cores> {

@@ -35,7 +35,8 @@ pub(crate) enum Message {
     Poll { version: u64, cores: u16, replicas_missing: usize },
     /// Asks the leader of a group to resolve a mismatch with the sender. The reply is empty.
     Mismatch(GroupId, Mismatch),
-    /// Asks a node to fsync its store. The reply is `true`, and the call is dropped if the fsync fails.
+    /// Asks a node to fsync its store. The reply is `true`, and the call is dropped if the fsync fails. A node that has lost log records
+    /// extends the reply by `true`.
     Sync,
     /// The reply is the receiver's [`Introduction`].
     Greeting(Box<Introduction>),

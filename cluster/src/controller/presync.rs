@@ -4,13 +4,15 @@
 //! writes them while the partition still serves.
 
 use super::calls::Message;
-use crate::codec::encode;
-use crate::error::OperationError;
+use crate::codec::{decode_extended, encode, encode_extended};
+use crate::error::{OperationError, RequestError};
+use crate::problem::Problem;
 use crate::range::Descriptor;
 use crate::router::Router;
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use raftyard_node::calls::Call;
+use raftyard_node::errors::Cause;
 use raftyard_node::store::Store;
 use raftyard_node::{GroupId, NodeId};
 
@@ -25,35 +27,46 @@ pub(crate) async fn sync_and_split(
     child: GroupId,
 ) -> Result<(Descriptor, Descriptor), OperationError> {
     let deadline = router.backoff(router.config.request_timeout);
-    sync_members(router, parent.group).await;
+    sync_members(router, parent.group).await?;
     router.split(parent, key, child, deadline.remaining()).await
 }
 
 /// Asks all members to sync, and waits for the leader and a majority. A split must not depend on the slowest member.
-async fn sync_members(router: &Router, parent: GroupId) {
-    let Some(members) = router.local.routes().locate_group(parent) else { return };
+///
+/// A node that has lost log records cannot create the child's replica, so it does not count. If the child then has no majority, this fails.
+async fn sync_members(router: &Router, parent: GroupId) -> Result<(), RequestError> {
+    let Some(members) = router.local.routes().locate_group(parent) else { return Ok(()) };
     let timeout = router.config.merge_timeout.min(router.config.request_timeout / 2);
     let sync = |&node: &NodeId| {
         let reply = router.call(timeout, node, encode(&Message::Sync));
-        async move { (node, reply.await.is_ok()) }
+        async move { (node, reply.await.ok().and_then(|reply| decode_extended::<bool, bool>(&reply).ok())) }
     };
     let mut syncs: FuturesUnordered<_> = members.nodes.iter().map(sync).collect();
-    let (mut awaited_leader, mut synced) = (members.leader, 0);
-    while let Some((node, has_synced)) = syncs.next().await {
-        synced += usize::from(has_synced);
+    let (mut awaited_leader, mut synced, mut unable) = (members.leader, 0, None);
+    while let Some((node, reply)) = syncs.next().await {
+        match reply {
+            Some((_, Some(true))) => unable = Some(node),
+            reply => synced += usize::from(reply.is_some()),
+        }
         awaited_leader.take_if(|leader| *leader == node);
         if awaited_leader.is_none() && synced > members.nodes.len() / 2 {
-            return;
+            return Ok(());
         }
     }
+    let Some(node) = unable.filter(|_| synced <= members.nodes.len() / 2) else { return Ok(()) };
+    let details = format!(
+        "node {node} has lost log records, so a new partition would have no majority; bring the other members back, or replace node {node}"
+    );
+    Err(router.unavailable_or_failed(Problem::new(Cause::DataLost, details)))
 }
 
 /// Serves all waiting calls with one fsync. If the fsync fails, the calls are dropped.
 pub(super) async fn serve(router: &Router, waiting: flume::Receiver<Call>) {
+    let reply = encode_extended(&true, router.node.has_lost_records().then_some(true));
     while let Ok(first) = waiting.recv_async().await {
         let calls: Vec<Call> = waiting.drain().chain([first]).collect();
         match router.unblock(Store::sync).await {
-            Ok(()) => calls.into_iter().for_each(|call| call.reply(encode(&true))),
+            Ok(()) => calls.into_iter().for_each(|call| call.reply(reply.clone())),
             Err(error) => tracing::debug!(%error, "cannot sync the store before a split or a merge"),
         }
     }

@@ -50,7 +50,8 @@ impl ClusterLink {
             return Work::Done;
         };
         let result = self.split(&record.descriptor, &key).await;
-        tracing::info!(%group, bytes, load = measured.load, is_done = result.is_ok(), "splitting a partition");
+        let error = result.as_ref().err().map(tracing::field::display);
+        tracing::info!(%group, bytes, load = measured.load, is_done = result.is_ok(), error, "splitting a partition");
         router.local.activities().note_split_attempt(group, result.is_ok());
         Work::Pending
     }

@@ -71,3 +71,9 @@ fn partitions_survive_a_few_storms_deterministically() {
     }
     assert_eq!(run(0), run(0));
 }
+
+/// In this schedule, a partition grows while one member has an older disk and the store of another member hangs.
+#[test]
+fn a_split_waits_until_its_child_can_have_a_majority() {
+    run_partitions(1903, false).unwrap_or_else(|violation| panic!("{violation}"));
+}
