@@ -54,7 +54,7 @@ pub(crate) struct Vitals {
     pub(crate) behind: Vec<(NodeId, u64)>,
     /// Some of the groups whose replica on this node has kept failing for `down_after`.
     pub(crate) broken: Vec<GroupId>,
-    /// Some voters that have not responded to this node for `down_after`, although their nodes do.
+    /// Some voters that have not responded to this node for `down_after`, although their nodes run.
     pub(crate) unresponsive: Vec<(NodeId, GroupId)>,
     /// The last [`Verdicts::memory`] that this node has received, unless that was long ago.
     pub(crate) remembered: Memory,

@@ -85,8 +85,7 @@ impl ClusterLink {
             router
                 .reach
                 .doubt(peers.iter().filter(|peer| !peer.connected || peer.replicas_down > 0).map(|peer| peer.node));
-            let is_partly_down =
-                peers.iter().any(|peer| peer.replicas_down > 0 && !router.reach.is_unreachable(peer.node));
+            let is_partly_down = peers.iter().any(|peer| peer.replicas_down > 0 && self.is_running(peer.node));
             let unresponsive = if is_partly_down { self.unresponsive_voters().await } else { Vec::new() };
             let behind = peers.iter().map(|peer| (peer.node, peer.replicas_down + peer.replicas_stalled));
             let mut observations = lock(&self.observations);
@@ -100,13 +99,17 @@ impl ClusterLink {
         }
     }
 
+    /// Whether a node replies to this node, or at least polls the catalog.
+    fn is_running(&self, node: NodeId) -> bool {
+        !self.router.reach.is_unreachable(node) || self.view().alive.contains(&node)
+    }
+
     async fn unresponsive_voters(&self) -> Vec<(NodeId, GroupId)> {
         let (down_after, mut found) = (self.settings().down_after, Vec::new());
         for status in self.router.node.unhealthy_groups().await.unwrap_or_default() {
             let silent = status.peers.iter().filter(|peer| peer.down_for >= Some(down_after));
-            let voters = silent.filter(|peer| {
-                status.configuration.is_voter(peer.replica) && !self.router.reach.is_unreachable(peer.node)
-            });
+            let voters =
+                silent.filter(|peer| status.configuration.is_voter(peer.replica) && self.is_running(peer.node));
             found.extend(voters.map(|peer| (peer.node, status.group)));
         }
         found.sort_unstable();

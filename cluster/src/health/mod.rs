@@ -202,11 +202,12 @@ impl Judge {
         for (reporter, vitals) in fresh {
             let unreachable = vitals.unreachable.iter().filter(|node| fresh.contains_key(node));
             current.extend(unreachable.map(|node| Complaint::Cut(*node, *reporter)));
-            // A cut link says nothing about the node's replicas, and a failing leader blames all of its peers.
-            let is_witness = |node: &NodeId| {
-                fresh.contains_key(node) && !vitals.unreachable.contains(node) && vitals.storage.is_working()
-            };
-            for (node, count) in vitals.behind.iter().filter(|(node, _)| is_witness(node)) {
+            // A failing leader blames all of its peers.
+            let is_witness = |node: &NodeId| fresh.contains_key(node) && vitals.storage.is_working();
+            // A cut link says nothing about the node as a whole. A single replica is useless if its leader cannot move away from the cut.
+            for (node, count) in
+                vitals.behind.iter().filter(|(node, _)| is_witness(node) && !vitals.unreachable.contains(node))
+            {
                 *behind.entry(*node).or_default() += count;
             }
             let unresponsive = vitals.unresponsive.iter().filter(|(node, _)| is_witness(node));

@@ -236,3 +236,10 @@ fn a_node_that_lags_whenever_it_has_replicas_is_refilled_less_and_less_often() {
     rig.run(10);
     assert_eq!(probation(&mut rig), 6);
 }
+
+#[test]
+fn a_replica_that_stays_cut_from_its_leader_is_given_up() {
+    let mut rig = Rig::new();
+    (rig.node(1).unresponsive, rig.node(1).unreachable) = (vec![(NodeId(5), GroupId(7))], vec![NodeId(5)]);
+    assert_eq!(rig.run(7).hosts[4].broken, [GroupId(7)].into());
+}

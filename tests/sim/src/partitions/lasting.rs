@@ -30,7 +30,7 @@ enum Fault {
     Mute,
     /// The other nodes cannot connect to the victim.
     WrongAddress,
-    /// The victim and the second node cannot reach each other.
+    /// The victim and the second node cannot reach each other. In a cluster of five, the victim is cut from a third node too.
     CutLink,
 }
 
@@ -60,7 +60,7 @@ impl World {
         self.start_lasting_fault(fault, victim, second, &others);
 
         let receivers = others.len() - usize::from(fault == Fault::FullStore);
-        let must_replace = !matches!(fault, Fault::SlowStore | Fault::CutLink) && receivers >= status.replicas;
+        let must_replace = fault != Fault::SlowStore && receivers >= status.replicas;
         let end = self.now.after(REPAIR_TIMEOUT);
         let clients =
             others.iter().copied().chain(matches!(fault, Fault::SlowStore | Fault::CutLink).then_some(victim));
@@ -91,8 +91,10 @@ impl World {
     }
 
     fn start_lasting_fault(&mut self, fault: Fault, victim: usize, second: usize, others: &[usize]) {
-        let inbound = || others.iter().map(|other| (*other, victim));
-        let outbound = || others.iter().map(|other| (victim, *other));
+        // The addition of a node may still be in flight.
+        let peers = (0..self.nodes.len()).filter(|peer| *peer != victim);
+        let inbound = || peers.clone().map(|peer| (peer, victim));
+        let outbound = || peers.clone().map(|peer| (victim, peer));
         match fault {
             Fault::FailedStore => self.nodes[victim].machines.lock().store.set_defect(Some(Defect::RejectsWrites)),
             Fault::HungStore => self.nodes[victim].jobs.threads.write_time = Some(REPAIR_TIMEOUT * 2),
@@ -107,7 +109,12 @@ impl World {
                 self.net.misaddressed = Some(victim);
                 self.net.of_node(victim).into_iter().for_each(|connection| self.reset(connection));
             }
-            Fault::CutLink => self.net.blocked.extend([(victim, second), (second, victim)]),
+            Fault::CutLink => {
+                let third = others.iter().copied().find(|other| *other != second && others.len() >= 4);
+                self.net
+                    .blocked
+                    .extend(third.into_iter().chain([second]).flat_map(|end| [(victim, end), (end, victim)]));
+            }
         }
     }
 
@@ -128,14 +135,17 @@ fn check_reaction(fault: Fault, victim: NodeId, must_replace: bool, status: &Clu
     let hosted = || status.partitions.iter().filter(|own| own.members.voters().any(|voter| voter.node == victim));
     let can_lead =
         |id: NodeId| id != victim && status.nodes.iter().any(|own| own.spec.id == id && own.state == NodeState::Active);
+    let has_all_copies = status.partitions.iter().all(|own| own.problem.is_none());
     let has_reacted = match fault {
-        Fault::CutLink => status.nodes.iter().all(|node| node.is_alive && !node.is_down),
+        Fault::CutLink => {
+            status.nodes.iter().all(|node| node.is_alive && !node.is_down) && (!must_replace || has_all_copies)
+        }
         Fault::SlowStore => {
             !node.is_down
                 && hosted()
                     .all(|own| own.leader != Some(victim) || !own.members.voters().any(|voter| can_lead(voter.node)))
         }
-        _ if must_replace => hosted().count() == 0 && status.partitions.iter().all(|own| own.problem.is_none()),
+        _ if must_replace => hosted().count() == 0 && has_all_copies,
         _ => hosted().count() == 0 || node.is_down && !status.is_settled,
     };
     has_reacted.then_some(()).ok_or_else(|| format!("{status:?}"))
