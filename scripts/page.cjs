@@ -2,7 +2,7 @@
 "use strict";
 
 const assert = require("node:assert/strict");
-const { spawn } = require("node:child_process");
+const { spawn, spawnSync } = require("node:child_process");
 const { once } = require("node:events");
 const fs = require("node:fs");
 const net = require("node:net");
@@ -94,8 +94,11 @@ async function check(page, [first, second, third]) {
   await sendRequests(first.port);
   await look(page, "healthy", "healthy");
   assert.equal(await page.getByText(ZONE).count(), 3, "a zone's name is text");
+  const reshard = ["--groups=400", "--timeout=0", "--ignore=disk_slow,disk_filling", `--target=127.0.0.1:${first.port}`];
+  assert.equal(spawnSync(raftyard, ["cluster", "reshard", ...reshard]).status, 3, "the resharding has started");
   await third.kill();
   await look(page, "degraded", "degraded");
+  await look(page, "resharding", "docs/runbooks/resharding.md");
   await second.kill();
   await look(page, "no-majority", "no majority");
   assert.deepEqual(faults, []);

@@ -30,7 +30,11 @@ tests:
       - { series: 'raftyard_wal_write_duration_seconds_bucket{le="0.5"}', values: 0+100x121 }
       - { series: 'raftyard_wal_write_duration_seconds_bucket{le="+Inf"}', values: 0+100x121 }
       - { series: 'raftyard_leader_changes_total', values: 8x30 16x29 16+10x60 }
-      - { series: 'raftyard_uptime_seconds', values: 0+60x100 0 60 0 60 0+60x16 }
+      - { series: 'raftyard_problems{kind="restarting"}', values: 0x60 1x60 }
+      - { series: 'raftyard_problems{kind="resharding_stalled"}', values: 0x60 1x60 }
+      - { series: 'raftyard_problems{kind="log_failed"}', values: 0x60 1x60 }
+      - { series: 'raftyard_problems{kind="waiting"}', values: 0x60 1x60 }
+      - { series: 'raftyard_problems{kind="beacon_unhealthy"}', values: 0x60 1x60 }
       - { series: 'raftyard_connections_rejected_total', values: 0x60 0+5x60 }
     promql_expr_test:
       - expr: last_over_time(ALERTS{alertstate="firing"}[1h])
@@ -59,3 +63,7 @@ tests:
           - { labels: '{alertname="RaftyardRestarting"}', value: 1 }
           - { labels: '{alertname="RaftyardConnectionsRejected"}', value: 1 }
           - { labels: '{alertname="RaftyardCertificateExpiring"}', value: 1 }
+          - { labels: '{alertname="RaftyardReshardingStalled"}', value: 1 }
+          - { labels: '{alertname="RaftyardLogFailed"}', value: 1 }
+          - { labels: '{alertname="RaftyardWaiting"}', value: 1 }
+          - { labels: '{alertname="RaftyardBeaconUnhealthy"}', value: 1 }

@@ -1,4 +1,5 @@
 # Alert rules for Prometheus. RaftyardNodeDown expects the scrape job to be named "raftyard".
+# The annotation `problem` names the problem that `raftyard cluster status` reports for the same condition.
 groups:
   - name: raftyard
     rules:
@@ -9,6 +10,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is not responding."
           description: "Restart the node. If its disk is lost, follow docs/runbooks/lost-disk.md."
+          problem: peer_down
+          runbook: docs/runbooks/unhealthy-node.md
 
       - alert: RaftyardNoMajority
         expr: raftyard_groups_without_majority > 0
@@ -17,6 +20,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} sees {{ $value }} groups without a majority."
           description: "The slots of these groups are unavailable. Restart the missing nodes. If that is impossible, follow docs/runbooks/lost-majority.md."
+          problem: no_majority
+          runbook: docs/runbooks/lost-majority.md
 
       - alert: RaftyardNoLeader
         expr: sum without (core, state) (raftyard_groups{state="leaderless"}) > 0
@@ -25,6 +30,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has no known leader for {{ $value }} groups."
           description: "Check the network and the disks of the nodes that host these groups."
+          problem: no_leader
+          runbook: docs/runbooks/lost-majority.md
 
       - alert: RaftyardGroupsFailed
         expr: sum without (core, state) (raftyard_groups{state="failed"}) > 0
@@ -33,6 +40,8 @@ groups:
         annotations:
           summary: "{{ $value }} replicas are stopped on {{ $labels.instance }}."
           description: "The node's log gives the reason. If the disk lost data, follow docs/runbooks/corrupt-log.md."
+          problem: groups_failed
+          runbook: docs/runbooks/corrupt-log.md
 
       - alert: RaftyardCoreStuck
         expr: raftyard_problems{kind="core_stuck"} > 0
@@ -41,6 +50,8 @@ groups:
         annotations:
           summary: "A core of {{ $labels.instance }} is not responding."
           description: "Restart the node."
+          problem: core_stuck
+          runbook: docs/runbooks/unhealthy-node.md
 
       - alert: RaftyardDiskFull
         expr: raftyard_problems{kind="disk_full"} > 0
@@ -48,7 +59,9 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "The disk of {{ $labels.instance }} is full."
-          description: "Free some space, and writes resume automatically. See docs/runbooks/full-disk.md."
+          description: "Free some space, and writes resume automatically."
+          problem: disk_full
+          runbook: docs/runbooks/full-disk.md
 
       - alert: RaftyardUnderReplicated
         expr: raftyard_problems{kind="under_replicated"} > 0
@@ -57,6 +70,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} sees groups with fewer copies than the configured number of replicas."
           description: "Run `raftyard cluster status`, and add nodes if the cluster has too few."
+          problem: under_replicated
+          runbook: docs/runbooks/unhealthy-node.md
 
       - alert: RaftyardMemoryFull
         expr: raftyard_problems{kind="memory_full"} > 0
@@ -64,7 +79,9 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} or one of its peers has reached maxmemory."
-          description: "Writes that add data are rejected. See docs/runbooks/out-of-memory.md."
+          description: "Writes that add data are rejected."
+          problem: memory_full
+          runbook: docs/runbooks/out-of-memory.md
 
       - alert: RaftyardRequestsFailing
         expr: sum without (kind, outcome) (rate(raftyard_requests_total{outcome=~"unavailable|unknown"}[5m]))
@@ -74,6 +91,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} fails {{ $value | humanizePercentage }} of its requests."
           description: "The node is overloaded, or its groups keep losing their leaders."
+          problem: requests_failing
+          runbook: docs/runbooks/overload.md
 
       - alert: RaftyardNotReady
         expr: raftyard_ready == 0
@@ -82,6 +101,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is not ready."
           description: "Run raftyard status on the node to see the reason."
+          problem: not_ready
+          runbook: docs/runbooks/unhealthy-node.md
 
       - alert: RaftyardPeerDown
         expr: raftyard_peer_up == 0
@@ -90,6 +111,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot reach node {{ $labels.peer }}."
           description: "If that node is running, check the network, and look for a rejected connection in the logs of both nodes."
+          problem: peer_down
+          runbook: docs/runbooks/unhealthy-node.md
 
       - alert: RaftyardReplicasBehind
         expr: raftyard_replicas_lagging + raftyard_replicas_down > 0 and raftyard_peer_up == 1
@@ -98,6 +121,8 @@ groups:
         annotations:
           summary: "Node {{ $labels.peer }} is lagging in {{ $value }} groups that {{ $labels.instance }} leads."
           description: "Check that node's disk and network."
+          problem: replicas_behind
+          runbook: docs/runbooks/unhealthy-node.md
 
       - alert: RaftyardApplyStalled
         expr: sum without (core) (raftyard_apply_stalled) > 0
@@ -106,6 +131,8 @@ groups:
         annotations:
           summary: "{{ $value }} replicas on {{ $labels.instance }} do not keep up with applying their logs."
           description: "Other nodes take over the leadership of these groups if they can. Check the node's CPU load, and look for slow scripts."
+          problem: apply_stalled
+          runbook: docs/runbooks/overload.md
 
       - alert: RaftyardDiskFilling
         expr: raftyard_filesystem_available_bytes / raftyard_filesystem_size_bytes < 0.15
@@ -113,7 +140,9 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of its disk space left."
-          description: "Enlarge the disk, delete keys, or add nodes. See docs/runbooks/full-disk.md."
+          description: "Enlarge the disk, delete keys, or add nodes."
+          problem: disk_filling
+          runbook: docs/runbooks/full-disk.md
 
       - alert: RaftyardMemoryFilling
         expr: raftyard_memory_used_bytes / (raftyard_memory_limit_bytes > 0) > 0.85
@@ -121,7 +150,9 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its maxmemory."
-          description: "Delete keys, add memory, or add nodes. See docs/runbooks/out-of-memory.md."
+          description: "Delete keys, add memory, or add nodes."
+          problem: memory_filling
+          runbook: docs/runbooks/out-of-memory.md
 
       - alert: RaftyardDiskSlow
         expr: histogram_quantile(0.99, rate(raftyard_wal_write_duration_seconds_bucket[5m])) > 0.1
@@ -131,6 +162,8 @@ groups:
         annotations:
           summary: "Durable writes are slow on {{ $labels.instance }}."
           description: "Look for other processes that use the disk. Run raftyard wal probe to measure its fsync latency."
+          problem: disk_slow
+          runbook: docs/runbooks/overload.md
 
       - alert: RaftyardFrequentElections
         expr: increase(raftyard_leader_changes_total[15m]) / sum without (core, state) (raftyard_groups) > 5
@@ -139,14 +172,18 @@ groups:
         annotations:
           summary: "The groups of {{ $labels.instance }} keep changing their leaders."
           description: "Check the network and the disks, or raise the election timeouts."
+          problem: frequent_elections
+          runbook: docs/runbooks/unhealthy-node.md
 
       - alert: RaftyardRestarting
-        expr: resets(raftyard_uptime_seconds[30m]) > 2
-        for: 1m
+        expr: max_over_time(raftyard_problems{kind="restarting"}[1m]) > 0
+        for: 0s
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} keeps restarting."
           description: "The last log line before each exit gives the reason. If there is no such line, check whether the node ran out of memory."
+          problem: restarting
+          runbook: docs/runbooks/unhealthy-node.md
 
       - alert: RaftyardConnectionsRejected
         expr: rate(raftyard_connections_rejected_total[5m]) > 0
@@ -155,6 +192,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is rejecting client connections."
           description: "Raise connections_max, or find the client that leaks connections."
+          problem: connections_rejected
+          runbook: docs/runbooks/overload.md
 
       - alert: RaftyardCertificateExpiring
         expr: raftyard_problems{kind="certificate_expiring"} > 0
@@ -162,4 +201,46 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "A certificate of {{ $labels.instance }} expires soon, or has expired."
-          description: "Renew the certificate and send SIGHUP to the node. See docs/runbooks/rotate-credentials.md."
+          description: "Renew the certificate and send SIGHUP to the node."
+          problem: certificate_expiring
+          runbook: docs/runbooks/rotate-credentials.md
+
+      - alert: RaftyardReshardingStalled
+        expr: raftyard_problems{kind="resharding_stalled"} > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} sees a resharding that makes no progress."
+          description: "The slots that are in flight may be unavailable. Run `raftyard cluster status`, and fix the other problems."
+          problem: resharding_stalled
+          runbook: docs/runbooks/resharding.md
+
+      - alert: RaftyardLogFailed
+        expr: raftyard_problems{kind="log_failed"} > 0
+        for: 0s
+        labels: { severity: critical }
+        annotations:
+          summary: "A write-ahead log of {{ $labels.instance }} has failed."
+          description: "The node exits. Check the kernel log for I/O errors."
+          problem: log_failed
+          runbook: docs/runbooks/corrupt-log.md
+
+      - alert: RaftyardWaiting
+        expr: raftyard_problems{kind="waiting"} > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is waiting to become a member."
+          description: "Run raftyard status on the node to see the reason."
+          problem: waiting
+          runbook: docs/runbooks/unhealthy-node.md
+
+      - alert: RaftyardBeaconUnhealthy
+        expr: raftyard_problems{kind="beacon_unhealthy"} > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The beacon member of {{ $labels.instance }} has no leader or cannot vote."
+          description: "The groups keep serving, but nodes may be unable to publish new addresses."
+          problem: beacon_unhealthy
+          runbook: docs/runbooks/unhealthy-node.md

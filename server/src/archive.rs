@@ -1,5 +1,7 @@
 //! The files of a backup: one for each group, and `backup.json` with their checksums, which is written last.
 
+pub(super) mod state_file;
+
 use super::files;
 use super::slots::{SLOTS, Slots};
 use serde::{Deserialize, Serialize};
@@ -25,7 +27,7 @@ pub(super) struct Manifest {
 }
 
 /// When and where a backup was taken. A restore only shows these values.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Origin {
     /// The start of the backup, in UTC and in the format of RFC 3339.
     pub(super) time: String,
@@ -43,6 +45,9 @@ pub(super) struct Origin {
     /// The groups that may lack entries because a log was corrupt.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) truncated_groups: Vec<usize>,
+    /// The first and last slot of each further range that is empty, because a resharding had moved it to a lost replica.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) missing_slots: Vec<(u16, u16)>,
 }
 
 impl Origin {
@@ -50,8 +55,7 @@ impl Origin {
         let mut time = String::new();
         SystemTime.format_time(&mut Writer::new(&mut time)).expect("writing to a string cannot fail");
         let (cluster_uid, version) = (format!("{uid:016x}"), env!("CARGO_PKG_VERSION").to_owned());
-        let (missing_groups, truncated_groups) = (Vec::new(), Vec::new());
-        Origin { time, cluster_id, cluster_uid, version, without_majority: false, missing_groups, truncated_groups }
+        Origin { time, cluster_id, cluster_uid, version, ..Origin::default() }
     }
 }
 

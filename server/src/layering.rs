@@ -3,7 +3,7 @@
 /// From the lowest layer to the highest.
 const LAYERS: &[&[&str]] = &[
     // Formats and resources that know nothing about a node.
-    &["address", "credentials", "files", "memory", "reply", "request", "slots", "text", "tls"],
+    &["address", "credentials", "files", "memory", "problem", "reply", "request", "slots", "text", "tls"],
     &["archive", "layout", "options"],
     // The replicated data and the cluster.
     &["error", "log", "machine"],

@@ -78,12 +78,6 @@ impl Layout {
         self.was_resharded() && is_past && self.index_of(group).is_none()
     }
 
-    /// Whether a resharding that this layout does not know of has created a group.
-    pub(crate) fn predates(self, group: GroupId) -> bool {
-        self.index_of(group).is_none()
-            && Slots::from_group_id(group).is_some_and(|slots| slots.generation() > self.generation_max)
-    }
-
     /// The number of slots that are known to have moved to the next groups.
     pub(crate) fn moved_slots(self, boundary: &Boundary) -> u16 {
         self.next.map_or(0, |next| boundary.of(next))

@@ -29,6 +29,7 @@ mod operator;
 mod options;
 mod outcome;
 mod port;
+mod problem;
 mod process;
 mod reply;
 mod request;

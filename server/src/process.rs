@@ -60,7 +60,9 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), ServeError> {
         process.membership.block_on(process.membership.save())?;
     }
     process.admin.check()?;
-    Ok(process.membership.nodes().shutdown()?)
+    process.membership.nodes().shutdown()?;
+    process.admin.record_clean_shutdown();
+    Ok(())
 }
 
 /// Checks the log directories before the node asks for admission. Otherwise the cluster could add a member that cannot

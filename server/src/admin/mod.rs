@@ -8,6 +8,7 @@ mod certificates;
 pub(crate) mod command;
 mod exposure;
 mod http;
+mod memo;
 mod metrics;
 mod monitor;
 mod notify_socket;
@@ -20,6 +21,7 @@ mod sample;
 mod status;
 mod systemd;
 mod tables;
+mod trends;
 
 use super::address::Ports;
 use super::error::AdminError;
@@ -76,6 +78,7 @@ impl Admin {
         };
         let address = listener.as_ref().ok().map(TcpListener::local_addr).transpose()?;
         let warnings = exposure::warnings(options, membership.nodes(), address);
+        let queries = membership.problem_queries();
         let monitor = Arc::new(Monitor::new(membership, counters, options.node.data_dir.clone(), url, warnings));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         if let Ok(listener) = listener {
@@ -84,6 +87,8 @@ impl Admin {
             runtime.spawn(http::serve(listener.try_into()?, tls, Arc::clone(&monitor)));
         }
         runtime.spawn(Arc::clone(&monitor).watch(certificates));
+        runtime.spawn(Arc::clone(&monitor).answer(queries));
+        runtime.spawn(Arc::clone(&monitor).record_progress());
         let (_running, dropped) = oneshot::channel();
         let admin = Admin { monitor, runtime: runtime.handle().clone(), _running };
         std::thread::Builder::new().name("admin".to_owned()).spawn(move || runtime.block_on(dropped))?;
@@ -94,6 +99,7 @@ impl Admin {
     pub(super) fn attach(&self, node: &Arc<Node>) {
         self.runtime.spawn(Arc::clone(&self.monitor).count_events(node.events()));
         self.monitor.log_start();
+        self.monitor.record_start();
         self.monitor.set_node(Arc::downgrade(node));
     }
 
@@ -105,6 +111,11 @@ impl Admin {
     /// When this returns, nothing here holds the node.
     pub(super) fn detach(&self) {
         self.monitor.set_node(Default::default());
+    }
+
+    /// Records that the next start does not follow a crash.
+    pub(super) fn record_clean_shutdown(&self) {
+        self.monitor.record_clean_shutdown();
     }
 
     /// Applies the configured log level and format.

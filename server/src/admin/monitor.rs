@@ -2,24 +2,28 @@
 //! they put no load on the cores.
 
 use super::certificates::Certificates;
+use super::memo::Memo;
 use super::problem_log::ProblemLog;
 use super::resharding::ReshardingTracker;
 use super::sample::{Sample, Samples};
-use super::status::{CertificateRow, Phase, Space, Status};
+use super::status::{CertificateRow, Phase, Resharding, Space, Status};
 use super::systemd::Systemd;
 use super::tables::duration;
+use super::trends::Trends;
 use super::{VERSION, problems};
 use crate::front::counters::Counters;
 use crate::log;
-use crate::membership::{self, Membership};
+use crate::membership::survey::{ProblemQuery, QUERIES_MAX};
+use crate::membership::{self, Membership, View};
+use crate::problem::Problem;
 use crate::slots::Slots;
 use raftyard_node::Node;
 use raftyard_node::health::{GroupProblem, Health, HealthQuery};
 use raftyard_node::status::{Event, Events};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError, Weak};
-use std::time::{Duration, Instant};
-use tokio::sync::Notify;
+use std::time::{Duration, Instant, UNIX_EPOCH};
+use tokio::sync::{Notify, mpsc};
 use tokio::time::{sleep, timeout};
 
 const LOG_TARGET: &str = "raftyard::serve::admin::monitor";
@@ -48,6 +52,8 @@ pub(super) struct Monitor {
     /// Triggers a sample before the next one is due.
     changed: Notify,
     state: Mutex<State>,
+    /// The memo that was last written.
+    saved: Mutex<Memo>,
 }
 
 #[derive(Default)]
@@ -66,7 +72,10 @@ struct State {
     asked: Option<Instant>,
     leader_changes: u64,
     samples: Samples,
+    trends: Trends,
     resharding: ReshardingTracker,
+    /// `None` until this process has opened the node.
+    memo: Option<Memo>,
     certificates: Vec<CertificateRow>,
 }
 
@@ -89,6 +98,7 @@ impl Monitor {
             start_logged,
             changed,
             state: Mutex::default(),
+            saved: Mutex::default(),
         }
     }
 
@@ -115,7 +125,6 @@ impl Monitor {
             self.state().samples.push(sample);
             let rows = certificates.rows();
             self.state().certificates = rows;
-            self.track_resharding();
             let status = self.status();
             if status.phase == Phase::Waiting || self.started.elapsed() >= QUIET_START {
                 self.log_start();
@@ -126,13 +135,67 @@ impl Monitor {
         }
     }
 
-    fn track_resharding(&self) {
-        let view = self.membership.view();
-        let moved_slots = view.layout.moved_slots(&self.membership.boundary);
-        let messages = self.state().resharding.update(view.layout, view.moves_slots, moved_slots, Instant::now());
+    /// Answers the queries of `raftyard cluster status`. All waiting queries share one new sample.
+    pub(super) async fn answer(self: Arc<Self>, mut queries: mpsc::Receiver<ProblemQuery>) {
+        let mut waiting = Vec::new();
+        while queries.recv_many(&mut waiting, QUERIES_MAX).await > 0 {
+            // Queries must not pile up at a hung core.
+            let is_responsive = self.query_age() < INTERVAL;
+            let query = self.state().node.upgrade().filter(|_| is_responsive).map(|node| node.health());
+            if let Some(query) = query
+                && let Ok(Ok(health)) = timeout(INTERVAL, query).await
+            {
+                self.set_health(health);
+            }
+            let problems = self.status().problems;
+            waiting.drain(..).for_each(|query| drop(query.send(problems.clone())));
+        }
+    }
+
+    /// Only the first call counts as a start.
+    pub(super) fn record_start(&self) {
+        if self.state().memo.is_none() {
+            let mut memo = Memo::load(&self.data_dir);
+            memo.handle_start(unix_seconds());
+            self.membership.earlier_boundary.merge(memo.boundary);
+            self.state().memo = Some(memo);
+            self.save_memo();
+        }
+    }
+
+    pub(super) fn record_clean_shutdown(&self) {
+        self.state().memo.iter_mut().for_each(Memo::handle_clean_shutdown);
+        self.save_memo();
+    }
+
+    /// Saves the progress of reshardings on another thread, so that a slow disk cannot block the admin port.
+    pub(super) async fn record_progress(self: Arc<Self>) {
+        loop {
+            sleep(INTERVAL).await;
+            if self.membership.view().moves_slots {
+                let this = Arc::clone(&self);
+                drop(tokio::task::spawn_blocking(move || this.save_memo()).await);
+            }
+        }
+    }
+
+    fn save_memo(&self) {
+        let mut saved = self.saved.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(mut memo) = self.state().memo.clone() else { return };
+        memo.boundary = memo.boundary.max(self.membership.boundary.encode());
+        if memo != *saved {
+            memo.save(&self.data_dir);
+            *saved = memo;
+        }
+    }
+
+    fn track_resharding(&self, view: &View) -> Option<Resharding> {
+        let (moved_slots, now) = (view.layout.moved_slots(&self.membership.boundary), Instant::now());
+        let messages = self.state().resharding.update(view, moved_slots, now);
         for message in messages {
             tracing::info!(target: LOG_TARGET, "{message}");
         }
+        self.state().resharding.status(view, self.membership.shown_moved_slots(view), now)
     }
 
     /// Resolves once per startup, when the node may be reported as ready. The cached health of a starting node predates
@@ -185,14 +248,17 @@ impl Monitor {
         }
         let Some(pending) = query else { return };
         let Ok(answer) = timeout(INTERVAL, pending).await else { return };
-        let mut state = self.state();
-        (*query, state.asked) = (None, None);
-        if let Ok(mut health) = answer {
-            if !self.membership.all_upgraded() {
-                discount_topology(&mut health);
-            }
-            state.health = Arc::new(health);
+        (*query, self.state().asked) = (None, None);
+        if let Ok(health) = answer {
+            self.set_health(health);
         }
+    }
+
+    fn set_health(&self, mut health: Health) {
+        if !self.membership.all_upgraded() {
+            discount_topology(&mut health);
+        }
+        self.state().health = Arc::new(health);
     }
 
     /// The current counters, with the cores' last response.
@@ -214,11 +280,15 @@ impl Monitor {
             membership::Phase::Leaving => (Phase::Leaving, None),
         };
         status.ready = ready;
-        status.resharding = self.state().resharding.status(Instant::now());
+        status.resharding = self.track_resharding(&view);
         status.certificates.clone_from(&self.state().certificates);
         status.filesystem = fullest_filesystem(&self.data_dir);
         status.memory = Some(self.membership.memory.summary());
+        status.beacon_trouble = self.membership.nodes().beacon_trouble();
+        status.recent_crashes = self.state().memo.as_ref().map_or(0, |memo| memo.recent_crashes(unix_seconds()));
         status.problems = problems::find(&status, self.query_age());
+        status.problems.extend(self.state().trends.update(&sample));
+        status.problems.sort_by_key(Problem::rank);
         status
     }
 
@@ -286,6 +356,10 @@ impl Monitor {
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn unix_seconds() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
 }
 
 /// Nodes of the first release do not create the topology group, so their absence from that group is not a problem.

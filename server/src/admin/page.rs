@@ -10,6 +10,8 @@ use std::fmt::{self, Formatter};
 pub(super) const STYLE: &str = include_str!("page/page.css");
 pub(super) const SCRIPT: &str = include_str!("page/page.js");
 
+const UNWRAPPED_BYTES_MAX: usize = 16;
+
 const HEAD: &str = r#"<!doctype html>
 <html lang="en">
 <meta charset="utf-8">
@@ -53,7 +55,8 @@ impl fmt::Display for Page<'_> {
         facts(status).iter().try_for_each(|fact| writeln!(f, "<li>{}</li>", escape(fact)))?;
         writeln!(f, "</ul><div>")?;
         for problem in &status.problems {
-            writeln!(f, r#"<p class="note {mood}">{}</p>"#, escape(&problem.message))?;
+            let (message, reference) = (escape(&problem.message), escape(&problem.reference()));
+            writeln!(f, r#"<p class="note {mood}">{message} <code>{reference}</code></p>"#)?;
         }
         writeln!(f, r#"</div><div class="cards">"#)?;
         chart(f, "Requests per second", &status.history, &RATES)?;
@@ -64,12 +67,20 @@ impl fmt::Display for Page<'_> {
 }
 
 fn table(f: &mut Formatter<'_>, section: &Section) -> fmt::Result {
-    writeln!(f, r#"<section><h2>{}</h2><div class="table"><table>"#, section.title)?;
+    write!(f, "<section><h2>{}</h2>", section.title)?;
+    if let Some((done, total)) = section.progress {
+        write!(f, r#"<progress value="{done}" max="{total}" aria-label="{}"></progress>"#, section.title)?;
+    }
+    writeln!(f, r#"<div class="table"><table>"#)?;
     for (index, cells) in section.lines.iter().enumerate() {
         let tag = if index == 0 { "th" } else { "td" };
         let is_failure = index > 0 && section.failures.get(index - 1) == Some(&true);
         f.write_str(if is_failure { r#"<tr class="bad">"# } else { "<tr>" })?;
-        cells.iter().try_for_each(|cell| write!(f, "<{tag}>{}</{tag}>", escape(cell)))?;
+        for cell in cells {
+            // A long list or sentence must not push the following columns out of view.
+            let class = if cell.len() > UNWRAPPED_BYTES_MAX && cell.contains(' ') { r#" class="wrap""# } else { "" };
+            write!(f, "<{tag}{class}>{}</{tag}>", escape(cell))?;
+        }
         writeln!(f, "</tr>")?;
     }
     writeln!(f, "</table></div></section>")

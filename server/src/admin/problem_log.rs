@@ -4,6 +4,7 @@
 use super::problems::{KINDS, ProblemKind};
 use super::status::{Phase, Status, printable};
 use super::tables::duration;
+use crate::problem::Problem;
 use std::time::{Duration, Instant};
 
 const LOG_TARGET: &str = "raftyard::serve::admin::journal";
@@ -40,7 +41,8 @@ impl ProblemLog {
             if resolved {
                 tracing::info!(target: LOG_TARGET, resolved = problem, subject, "{text}");
             } else {
-                tracing::warn!(target: LOG_TARGET, problem, subject, "{text}");
+                let Problem { runbook, message, .. } = Problem::new(problem, subject, text);
+                tracing::warn!(target: LOG_TARGET, problem, subject, runbook, "{message}");
             }
         }
         if status.ready && !std::mem::replace(&mut self.was_ready, true) {
@@ -115,8 +117,13 @@ mod tests {
         let (mut problem_log, start) = (ProblemLog::default(), Instant::now());
         let lines = (0..200).flat_map(|second| {
             let nodes = vec![NodeRow { node: 3, address: "c:1".to_owned(), up: true, ..NodeRow::default() }];
-            let mut status =
-                Status { phase: Phase::Serving, nodes, cores: vec![CoreRow::default()], ..Status::default() };
+            let mut status = Status {
+                phase: Phase::Serving,
+                ready: true,
+                nodes,
+                cores: vec![CoreRow::default()],
+                ..Status::default()
+            };
             change(second, &mut status);
             status.problems = problems::find(&status, Duration::ZERO);
             problem_log.lines(&status, start + Duration::from_secs(second))

@@ -1,14 +1,19 @@
 //! Defines the problems that a node reports, and the messages for their start and their resolution.
 
+use super::memo::{CRASH_WINDOW_SECONDS, CRASHES_MAX};
 use super::sample::SLOW_WRITE;
-use super::status::{Phase, Problem, Resharding, Status};
+use super::status::{Phase, Resharding, Stage, Status};
 use super::tables::{count, duration};
+use crate::problem::Problem;
 use std::time::Duration;
 
 /// How long the cores may take to report their health.
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// How long a resharding may take for one step. An election or a large slot needs several seconds.
 const STEP_SECONDS_MAX: u64 = 30;
+/// The share of a filesystem that should be free, and the share of `maxmemory` that may be in use.
+const DISK_FREE_MIN: f64 = 0.15;
+const MEMORY_USED_MAX: f64 = 0.85;
 
 /// A kind of problem.
 pub(super) struct ProblemKind {
@@ -43,16 +48,21 @@ const PEER_DOWN: ProblemKind = kind("peer_down", 2, |node, status| {
 });
 const UNDER_REPLICATED: ProblemKind =
     kind("under_replicated", 10, |_, _| "every group has all its replicas again".to_owned());
-const DISK_SLOW: ProblemKind = kind("disk_slow", 0, |core, _| format!("the disk of core {core} is no longer slow"));
+const DISK_SLOW: ProblemKind = kind("disk_slow", 0, |_, _| "the disk is no longer slow".to_owned());
 const REPLICAS_LAGGING: ProblemKind = kind("replicas_behind", 10, |node, status| {
     let is_up = status.nodes.iter().any(|row| row.node == node && row.up);
     format!("node {node} {}", if is_up { "has caught up" } else { "went down before it caught up" })
 });
 const CERTIFICATE_EXPIRING: ProblemKind =
     kind("certificate_expiring", 0, |_, _| "the certificates were renewed".to_owned());
+const NOT_READY: ProblemKind = kind("not_ready", 60, |_, _| "the node has become ready".to_owned());
+const RESTARTING: ProblemKind = kind("restarting", 0, |_, _| "the node has stopped crashing".to_owned());
+const DISK_FILLING: ProblemKind = kind("disk_filling", 60, |_, _| "the disk is no longer nearly full".to_owned());
+const MEMORY_FILLING: ProblemKind = kind("memory_filling", 60, |_, _| "memory is no longer nearly full".to_owned());
+const BEACON_UNHEALTHY: ProblemKind = kind("beacon_unhealthy", 10, |_, _| "the beacon is healthy again".to_owned());
 
-/// Worst first.
-pub(super) static KINDS: [ProblemKind; 15] = [
+/// The kinds that a node reports, including those of the [trends](super::trends).
+pub(super) static KINDS: [ProblemKind; 23] = [
     WAITING,
     LOG_FAILED,
     CORE_STUCK,
@@ -68,13 +78,20 @@ pub(super) static KINDS: [ProblemKind; 15] = [
     DISK_SLOW,
     REPLICAS_LAGGING,
     CERTIFICATE_EXPIRING,
+    NOT_READY,
+    RESTARTING,
+    DISK_FILLING,
+    MEMORY_FILLING,
+    BEACON_UNHEALTHY,
+    kind("requests_failing", 0, |_, _| "requests are no longer failing".to_owned()),
+    kind("frequent_elections", 0, |_, _| "the leaders are stable again".to_owned()),
+    kind("connections_rejected", 0, |_, _| "connections are no longer rejected".to_owned()),
 ];
 
-/// The problems that a status shows, worst first. `silence` is how long the cores' health query has been pending.
+/// The problems that a status shows. `silence` is how long the cores' health query has been pending.
 pub(super) fn find(status: &Status, silence: Duration) -> Vec<Problem> {
     let mut found = Vec::new();
-    let mut add =
-        |kind: ProblemKind, subject, message| found.push(Problem { kind: kind.name.to_owned(), subject, message });
+    let mut add = |kind: ProblemKind, subject, message| found.push(Problem::new(kind.name, subject, message));
     if let Some(reason) = &status.waiting_for {
         add(WAITING, None, reason.clone());
     }
@@ -99,12 +116,28 @@ pub(super) fn find(status: &Status, silence: Duration) -> Vec<Problem> {
             format!("the {} certificate {when}: renew it and send SIGHUP", row.certificate),
         );
     }
+    if status.recent_crashes >= CRASHES_MAX {
+        let minutes = CRASH_WINDOW_SECONDS / 60;
+        add(RESTARTING, None, format!("the node has crashed at least {CRASHES_MAX} times in {minutes} minutes"));
+    }
+    find_in_capacity(status, &mut add);
     find_on_disks(status, &mut add);
     if status.phase == Phase::Serving {
         find_in_cluster(status, &mut add);
     }
-    found.sort_by_key(|problem| KINDS.iter().position(|kind| kind.name == problem.kind));
     found
+}
+
+fn find_in_capacity(status: &Status, add: &mut impl FnMut(ProblemKind, Option<u64>, String)) {
+    let share = |part: u64, whole: u64| (whole > 0).then(|| part as f64 / whole as f64);
+    let free = status.filesystem.as_ref().and_then(|space| share(space.available_bytes, space.size_bytes));
+    if let Some(free) = free.filter(|free| *free < DISK_FREE_MIN) {
+        add(DISK_FILLING, None, format!("only {:.0}% of the disk is free", free * 100.0));
+    }
+    let used = status.memory.as_ref().and_then(|memory| share(memory.used_bytes, memory.limit_bytes));
+    if let Some(used) = used.filter(|used| *used > MEMORY_USED_MAX) {
+        add(MEMORY_FILLING, None, format!("the keys use {:.0}% of maxmemory", used * 100.0));
+    }
 }
 
 fn find_on_disks(status: &Status, add: &mut impl FnMut(ProblemKind, Option<u64>, String)) {
@@ -141,8 +174,19 @@ fn find_in_cluster(status: &Status, add: &mut impl FnMut(ProblemKind, Option<u64
             add(kind, None, format!("{what} {}", count(groups, "group")));
         }
     }
-    if let Some(Resharding { moved_slots, stalled_seconds: STEP_SECONDS_MAX.., .. }) = status.resharding {
-        add(RESHARDING_STALLED, None, format!("the resharding is stalled at slot {moved_slots}"));
+    if !status.ready {
+        add(NOT_READY, None, "the node has not caught up, or cannot serve clients".to_owned());
+    }
+    if let Some(trouble) = &status.beacon_trouble {
+        add(BEACON_UNHEALTHY, None, format!("the beacon member is unhealthy: {trouble}"));
+    }
+    if let Some(Resharding { moved_slots, stage, stalled_seconds: STEP_SECONDS_MAX.., .. }) = status.resharding {
+        let position = match stage {
+            Some(Stage::Creating) => "at its start, where it needs all replicas to be up and current".to_owned(),
+            Some(Stage::Finishing) => "at its end, where it needs a leader in every group".to_owned(),
+            Some(Stage::Moving) | None => format!("at slot {moved_slots}"),
+        };
+        add(RESHARDING_STALLED, None, format!("the resharding is stalled {position}"));
     }
     for row in status.cores.iter().filter(|row| row.apply_stalled > 0) {
         let (core, groups) = (u64::from(row.core), count(row.apply_stalled, "group"));
@@ -164,3 +208,6 @@ fn find_in_cluster(status: &Status, add: &mut impl FnMut(ProblemKind, Option<u64
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,6 +1,7 @@
 //! The document at `/status.json`, which is also the source of the status page and of `raftyard status`. Its size does
 //! not depend on the number of groups. Fields may be added, and readers ignore the fields that they do not know.
 
+use crate::problem::Problem;
 use serde::{Deserialize, Serialize};
 
 /// A node's view of itself and its cluster. Rates and latencies are those of the last ten seconds.
@@ -30,6 +31,10 @@ pub(super) struct Status {
     pub(super) filesystem: Option<Space>,
     pub(super) memory: Option<crate::memory::Summary>,
     pub(super) certificates: Vec<CertificateRow>,
+    /// The problem of the node's beacon member.
+    pub(super) beacon_trouble: Option<String>,
+    /// The crashes of the last 30 minutes that no clean shutdown has followed, up to three.
+    pub(super) recent_crashes: usize,
     pub(super) busiest: Vec<BusyGroup>,
     pub(super) unhealthy: Vec<UnhealthyGroup>,
     /// The last two minutes, oldest first.
@@ -44,15 +49,6 @@ pub(super) enum Phase {
     Loading,
     Serving,
     Leaving,
-}
-
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(super) struct Problem {
-    pub(super) kind: String,
-    /// The affected node or core.
-    pub(super) subject: Option<u64>,
-    pub(super) message: String,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -93,8 +89,22 @@ pub(super) struct Resharding {
     /// The new number of groups.
     pub(super) groups: u16,
     pub(super) moved_slots: u16,
-    /// The time since a slot last moved. Zero while the new groups are being created.
+    /// The time since the resharding last made progress.
     pub(super) stalled_seconds: u64,
+    /// Earlier releases omit this field and the following fields.
+    pub(super) stage: Option<Stage>,
+    pub(super) old_groups: u16,
+    pub(super) old_without_leader: u64,
+    pub(super) new_without_leader: u64,
+}
+
+/// The stages of a resharding, in their order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Stage {
+    Creating,
+    Moving,
+    Finishing,
 }
 
 /// The reads or the writes of clients. The quantiles cover requests with any outcome.

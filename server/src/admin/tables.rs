@@ -1,10 +1,11 @@
 //! A status in words and tables, the same for the page and for the terminal.
 
-use super::status::{CoreRow, Groups, Status, Traffic, printable};
+use super::status::{CoreRow, Groups, Stage, Status, Traffic, printable};
 use crate::slots::{SLOTS, Slots};
 use raftyard_node::GroupId;
 use raftyard_terminal::numbers::{figure, thousands};
 use raftyard_terminal::table::write_columns;
+use std::collections::BTreeMap;
 use std::fmt;
 
 /// A table with a title.
@@ -14,6 +15,8 @@ pub(super) struct Section {
     pub(super) lines: Vec<Vec<String>>,
     /// For each row, whether it shows a failure. Missing entries are false.
     pub(super) failures: Vec<bool>,
+    /// The completed and the total amount of work, if the page shows a progress bar.
+    pub(super) progress: Option<(u16, u16)>,
 }
 
 impl Section {
@@ -24,7 +27,12 @@ impl Section {
     ) -> Section {
         let cell = |text: String| if text.is_empty() { "-".to_owned() } else { printable(&text) };
         let lines = std::iter::once(head.map(str::to_owned)).chain(rows);
-        Section { title, lines: lines.map(|cells| cells.map(cell).into()).collect(), failures: Vec::new() }
+        Section {
+            title,
+            lines: lines.map(|cells| cells.map(cell).into()).collect(),
+            failures: Vec::new(),
+            progress: None,
+        }
     }
 
     /// Marks the rows that show a failure.
@@ -56,7 +64,7 @@ impl fmt::Display for Status {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "Node {} is {}\n{}", self.node, self.state(), facts(self).join(", "))?;
         for problem in &self.problems {
-            writeln!(f, "! {}", printable(&problem.message))?;
+            writeln!(f, "! {} {}", printable(&problem.message), printable(&problem.reference()))?;
         }
         for section in sections(self) {
             writeln!(f, "\n{}", section.title)?;
@@ -103,7 +111,28 @@ pub(super) fn sections(status: &Status) -> impl Iterator<Item = Section> {
         busiest(status),
         certificates(status),
     ];
-    all.into_iter().filter(|section| section.lines.len() > 1)
+    resharding(status).into_iter().chain(all).filter(|section| section.lines.len() > 1)
+}
+
+fn resharding(status: &Status) -> Option<Section> {
+    let resharding = status.resharding.as_ref()?;
+    let title = match resharding.stage? {
+        Stage::Creating => "Resharding, stage 1 of 3: creating the new groups",
+        Stage::Moving => "Resharding, stage 2 of 3: moving the slots",
+        Stage::Finishing => "Resharding, stage 3 of 3: finishing",
+    };
+    let generations = [
+        ("old", resharding.old_groups, resharding.old_without_leader, resharding.moved_slots..SLOTS),
+        ("new", resharding.groups, resharding.new_without_leader, 0..resharding.moved_slots),
+    ];
+    let rows = generations.map(|(name, groups, without_leader, served)| {
+        let share = format!("{:.1}%", served.len() as f64 * 100.0 / f64::from(SLOTS));
+        let served = slots((!served.is_empty()).then(|| (served.start, served.end - 1)));
+        [name.to_owned(), thousands(groups.into()), thousands(without_leader), served, share]
+    });
+    let section = Section::new(title, ["generation", "groups", "no leader", "serves slots", "share"], rows)
+        .failing([resharding.old_without_leader > 0, resharding.new_without_leader > 0]);
+    Some(Section { progress: Some((resharding.moved_slots, SLOTS)), ..section })
 }
 
 fn nodes(status: &Status) -> Section {
@@ -174,16 +203,50 @@ fn disks(status: &Status) -> Section {
 }
 
 fn unhealthy(status: &Status) -> Section {
-    let rows = status.unhealthy.iter().map(|row| [group(row.group), slots(row.slots), row.problem.clone()]);
-    Section::new("Groups that most need attention", ["group", "slots", "problem"], rows).collapsed(2)
+    let rows =
+        status.unhealthy.iter().map(|row| (row.group, [group(row.group), slots(row.slots), row.problem.clone()]));
+    by_generation(status, "Groups that most need attention", ["group", "slots", "problem"], rows)
 }
 
 fn busiest(status: &Status) -> Section {
-    let rows = status.busiest.iter();
-    let rows = rows
-        .map(|row| [group(row.group), slots(row.slots), row.core.to_string(), bytes(row.bytes), figure(row.apply_ms)]);
-    Section::new("Busiest groups in the last 10 seconds", ["group", "slots", "core", "appended", "apply ms"], rows)
-        .collapsed(2)
+    let rows = status.busiest.iter().map(|row| {
+        (row.group, [group(row.group), slots(row.slots), row.core.to_string(), bytes(row.bytes), figure(row.apply_ms)])
+    });
+    by_generation(
+        status,
+        "Busiest groups in the last 10 seconds",
+        ["group", "slots", "core", "appended", "apply ms"],
+        rows,
+    )
+}
+
+/// A table whose rows start with a group and its slots. Each row comes with its group's id. The generations of a
+/// resharding have the same numbers and slots, so only the rows of one generation are merged.
+fn by_generation<const N: usize>(
+    status: &Status,
+    title: &'static str,
+    head: [&str; N],
+    rows: impl Iterator<Item = (u64, [String; N])>,
+) -> Section {
+    let mut generations = BTreeMap::<_, Vec<_>>::new();
+    for (id, cells) in rows {
+        let division = Slots::from_group_id(GroupId(id));
+        let with_slots = division.filter(|slots| slots.index_with_slots(GroupId(id)).is_some());
+        let label = match status.resharding.as_ref().zip(with_slots) {
+            Some((resharding, slots)) if resharding.groups == slots.groups() => "new ",
+            Some(_) => "old ",
+            None => "",
+        };
+        generations.entry((division.map(Slots::generation), label)).or_default().push(cells);
+    }
+    let mut section = Section::new(title, head, []);
+    for ((_, label), rows) in generations {
+        for mut cells in Section::new(title, head, rows).collapsed(2).lines.into_iter().skip(1) {
+            cells[0].insert_str(0, label);
+            section.lines.push(cells);
+        }
+    }
+    section
 }
 
 fn certificates(status: &Status) -> Section {

@@ -11,6 +11,7 @@ mod map;
 pub(super) mod number;
 mod operations;
 pub(super) mod ownership;
+pub(super) mod regroup;
 pub(super) mod resources;
 pub(super) mod scan;
 pub(super) mod script;

@@ -27,7 +27,7 @@ use std::sync::Arc;
 use xxhash_rust::xxh3::Xxh3Default;
 
 const VERSION_OF_STRINGS: u8 = 1;
-const VERSION_OF_HASHES: u8 = 2;
+pub(super) const VERSION_OF_HASHES: u8 = 2;
 const VERSION: u8 = 3;
 const HASH: u16 = 0x4000;
 const STAGED: u16 = 0xfffb;

@@ -3,6 +3,7 @@
 use super::protocol::{Exported, Failure, RESHARDING_PREVENTS_BACKUP};
 use super::{Membership, blocking, coordinator, lock, random};
 use crate::archive;
+use raftyard_node::GroupId;
 use raftyard_node::errors::BackupError;
 use raftyard_node::files::create_dir_durably;
 use std::collections::BTreeMap;
@@ -59,15 +60,25 @@ impl Exports {
 }
 
 impl Membership {
-    /// Exports a group, including every write that was acknowledged before this call.
+    /// Exports a group for the command of an earlier release, which cannot reassemble the groups of a resharding.
     pub(super) async fn export(&self, group_index: usize) -> Result<Exported, Failure> {
-        if self.running()?.1.layout().next.is_some() {
-            return Err(Failure::refused(RESHARDING_PREVENTS_BACKUP));
-        }
+        let exported = match self.running().map(|(_, topology)| topology.layout().next)? {
+            None => self.export_group(self.group(group_index)?.id()).await?,
+            Some(_) => None,
+        };
+        exported.ok_or_else(|| Failure::refused(RESHARDING_PREVENTS_BACKUP))
+    }
+
+    /// Exports a group, including every write that was acknowledged before this call.
+    pub(super) async fn export_group(&self, id: GroupId) -> Result<Option<Exported>, Failure> {
+        let Some(group_index) = self.running()?.1.layout().index_of(id) else { return Ok(None) };
         let group = self.led(group_index).map_err(|failure| match (failure, self.cluster_state().not_upgraded()) {
             (Failure::Later(_), older) if !older.is_empty() => Failure::not_upgraded(&older),
             (failure, _) => failure,
         })?;
+        if group.id() != id {
+            return Err(Failure::later("the groups have just changed"));
+        }
         if lock(&self.exports.open).len() >= EXPORTS_MAX {
             return Err(Failure::Later(format!("{EXPORTS_MAX} backups are already in progress")));
         }
@@ -88,6 +99,6 @@ impl Membership {
         };
         let (archive::FileChecksum { bytes, sha1 }, file) = blocking(open).await.map_err(Failure::refused)?;
         lock(&self.exports.open).insert(export, Export { file, bytes, used: Instant::now() });
-        Ok(Exported { export, bytes, sha1 })
+        Ok(Some(Exported { export, bytes, sha1 }))
     }
 }

@@ -27,6 +27,7 @@ mod rollback_guard;
 mod simulation;
 mod startup;
 mod status;
+pub(super) mod survey;
 pub(super) mod topology;
 mod trust;
 mod view;
@@ -91,6 +92,9 @@ pub(super) struct Membership {
     older_peers: Mutex<trust::OlderPeers>,
     node: Mutex<Weak<Node>>,
     exports: Exports,
+    monitor: std::sync::OnceLock<tokio::sync::mpsc::Sender<survey::ProblemQuery>>,
+    /// The boundary that the previous process knew. It is only displayed.
+    pub(super) earlier_boundary: Boundary,
     executor: tokio::runtime::Handle,
     /// When the last poll of the groups started.
     last_poll: tokio::sync::Mutex<Instant>,

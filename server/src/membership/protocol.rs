@@ -16,8 +16,10 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-pub(crate) const RESHARDING_PREVENTS_BACKUP: &str =
-    "a backup must not overlap a resharding: run the backup again when `raftyard cluster reshard` has finished";
+pub(crate) const RESHARDING_PREVENTS_BACKUP: &str = "a backup must not overlap a resharding unless this command and all nodes \
+     are upgraded: run the backup again when `raftyard cluster reshard` has finished";
+/// The start of every release's reply to a request that it does not know.
+pub(crate) const UNSUPPORTED: &str = "this node does not support the request";
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -26,6 +28,10 @@ pub(crate) enum Request {
     Report { from: Option<Sender>, known: Option<u64> },
     /// Returns a [`ClusterStatus`].
     Status,
+    /// Returns the [`Problem`](crate::problem::Problem)s of this node.
+    Problems,
+    /// Returns a [`Survey`](super::survey::Survey).
+    Survey,
     /// Returns the epoch that contains the change. The request is idempotent.
     Change(Change),
     /// Returns the [`Preview`] of a change. It is a separate request, because an earlier version would ignore a new
@@ -49,6 +55,8 @@ pub(crate) enum Request {
         #[serde(rename = "place")]
         group_index: usize,
     },
+    /// As `Export`, but also during a resharding. Returns null if the node's layout does not have the group.
+    ExportGroup { group: GroupId },
     /// Returns [`Verified`]. Must be sent to the group's leader.
     Verify {
         #[serde(rename = "place")]
@@ -300,7 +308,7 @@ impl Report {
         self.topology.as_ref().map_or(0, |topology| topology.epoch)
     }
 
-    pub(super) fn layout(&self) -> Option<Layout> {
+    pub(crate) fn layout(&self) -> Option<Layout> {
         self.topology.as_ref().map(|topology| topology.layout())
     }
 

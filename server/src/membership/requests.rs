@@ -1,6 +1,6 @@
 //! Handles the command `RAFTYARD`.
 
-use super::protocol::{Failure, Replica, Request, Verified};
+use super::protocol::{Failure, Replica, Request, UNSUPPORTED, Verified};
 use super::recovery::{self, has_state};
 use super::{Membership, status};
 use crate::reply::Reply;
@@ -35,10 +35,9 @@ impl Membership {
     /// Handles `RAFTYARD`, given the arguments after the command name. Runs on any executor.
     pub(crate) async fn answer(self: &Arc<Self>, arguments: Vec<Bytes>) -> Reply {
         let Some(Ok(request)) = arguments.first().map(|request| serde_json::from_slice(request)) else {
-            return Reply::error(
-                "REFUSED this node does not support the request: run `raftyard cluster` from the same release as the \
-                 node",
-            );
+            return Reply::error(format!(
+                "REFUSED {UNSUPPORTED}: run `raftyard cluster` from the same release as the node"
+            ));
         };
         let this = Arc::clone(self);
         let answer = self.executor.spawn(async move { this.handle(request).await }).await;
@@ -58,14 +57,22 @@ impl Membership {
                 // The topology must be read under the same lock as the reports, whose indexes refer to its layout.
                 let cluster_state = self.cluster_state();
                 let topology = cluster_state.own.topology.as_ref().expect("a running node has a topology");
-                Ok(json(status::of_cluster(&cluster_state, topology, &self.view(), Instant::now())))
+                let view = self.view();
+                let mut status = status::of_cluster(&cluster_state, topology, &view, Instant::now());
+                if let Some(resharding) = &mut status.resharding {
+                    resharding.moved_slots = self.shown_moved_slots(&view);
+                }
+                Ok(json(status))
             }
+            Request::Problems => self.own_problems().await.map(json),
+            Request::Survey => Ok(json(self.survey().await)),
             Request::Change(change) => self.change(change).await.map(json),
             Request::Preview(change) => self.preview(change).await.map(json),
             Request::Replicas => self.replicas().await.map(json),
             Request::Force { group_index } => self.force(group_index).await.map(json),
             Request::Recreate { group_index } => self.recreate(group_index).await.map(json),
             Request::Export { group_index } => self.export(group_index).await.map(json),
+            Request::ExportGroup { group } => self.export_group(group).await.map(json),
             Request::Verify { group_index, timeout_seconds } => {
                 self.verify(group_index, timeout_seconds).await.map(json)
             }

@@ -57,6 +57,8 @@ impl Membership {
             nodes,
             resolver: Arc::new(Directory::fixed(BTreeMap::new()).map_err(ServeError::System)?),
             exports: Exports::new(&data_dir.path),
+            monitor: Default::default(),
+            earlier_boundary: Default::default(),
             may_have_groups: DataDir::has_logs(&data_dir.path).into(),
             data_dir,
             inherited,

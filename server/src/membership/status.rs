@@ -3,9 +3,19 @@
 use super::cluster_state::ClusterState;
 use super::protocol::{ClusterStatus, Failure, NodeStatus, Report, Resharding};
 use super::topology::{Id, METER_LEVEL, NodeRecord, NodeState, Topology};
-use super::{Phase, View, compatibility};
+use super::{Membership, Phase, View, compatibility};
 use raftyard_node::NodeId;
 use std::time::Instant;
+
+impl Membership {
+    /// The progress of a resharding that operators see. A restarted node cannot learn the boundary from groups that have no
+    /// leader, so it shows the progress from before its restart.
+    pub(crate) fn shown_moved_slots(&self, view: &View) -> u16 {
+        let lacks_leader = view.groups.iter().any(|group| group.leader.is_none());
+        let earlier = if lacks_leader { view.layout.moved_slots(&self.earlier_boundary) } else { 0 };
+        view.layout.moved_slots(&self.boundary).max(earlier)
+    }
+}
 
 pub(super) fn of_cluster(
     cluster_state: &ClusterState,
@@ -51,6 +61,7 @@ fn of_node(cluster_state: &ClusterState, view: &View, id: Id, record: &NodeRecor
         Some(Err(failure)) => Some(failure.to_string()),
         Some(Ok(Report { phase: Phase::Waiting(reason), .. })) => Some(reason.clone()),
         Some(Ok(_)) if report.is_none() => Some("its address is in use by another node".to_owned()),
+        Some(Ok(Report { phase: Phase::Leaving, .. })) => Some("shutting down".to_owned()),
         Some(Ok(_)) => {
             let mut reports = cluster_state.addresses.keys().filter_map(|other| cluster_state.report(*other));
             let leader = reports.find(|leader| leader.silent.contains(&id));

@@ -1,10 +1,11 @@
 //! `raftyard backup`: reads each group from its leader.
 
+use super::download::Download;
 use super::target::{Target, TargetArgs};
 use super::{OperatorError, salvage};
 use crate::archive::{self, FileChecksum, MANIFEST, Manifest, Origin};
 use crate::files;
-use crate::membership::protocol::{ClusterStatus, Exported, RESHARDING_PREVENTS_BACKUP, Report, Request};
+use crate::membership::protocol::{Report, Request};
 use raftyard_node::files::{create_dir_durably, private_file};
 use raftyard_terminal::numbers::thousands;
 use raftyard_terminal::progress::Progress;
@@ -12,8 +13,6 @@ use std::io::{self, BufWriter, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Instant, UNIX_EPOCH};
 
-/// Maximum number of attempts to export a group. The export restarts when the group's leader fails.
-const ATTEMPTS_MAX: usize = 5;
 /// The files hold all keys, so only their owner may read them when the archive is unpacked.
 const MODE: u32 = 0o600;
 
@@ -46,12 +45,13 @@ pub(super) fn run(args: &BackupArgs) -> Result<(), OperatorError> {
         return from_survivors(&args.data_dir, directory.ok_or_else(usage)?);
     }
     let target = &mut Target::new(&args.target)?;
-    let status = &target.status()?;
+    // This selects a node that is serving.
+    target.status()?;
     let (cluster_id, uid) = target.ask::<Report>(&Request::Report { from: None, known: None })?.cluster();
     let origin = Origin::now(cluster_id, uid);
     summarize(&match directory {
-        Some(directory) => to_directory(target, status, origin, directory)?,
-        None => to_stdout(target, status, origin)?,
+        Some(directory) => to_directory(target, origin, directory)?,
+        None => to_stdout(target, origin)?,
     })
 }
 
@@ -66,15 +66,10 @@ fn from_survivors(data_dirs: &[PathBuf], directory: &Path) -> Result<(), Operato
     salvage::describe_gaps(&manifest).map_or(Ok(()), |gaps| Err(OperatorError::Unsettled(gaps)))
 }
 
-fn to_directory(
-    target: &mut Target,
-    status: &ClusterStatus,
-    origin: Origin,
-    directory: &Path,
-) -> Result<Manifest, OperatorError> {
+fn to_directory(target: &mut Target, origin: Origin, directory: &Path) -> Result<Manifest, OperatorError> {
     let failed = OperatorError::file(directory);
     create_dir_durably(directory).map_err(&failed)?;
-    let sums = each_group(target, status, |name, bytes| {
+    let sums = each_group(target, |name, bytes| {
         let mut file = private_file().create_new(true).open(directory.join(name)).map_err(&failed)?;
         file.write_all(bytes).and_then(|()| file.sync_all()).map_err(&failed)
     })?;
@@ -83,7 +78,7 @@ fn to_directory(
     Ok(manifest)
 }
 
-fn to_stdout(target: &mut Target, status: &ClusterStatus, origin: Origin) -> Result<Manifest, OperatorError> {
+fn to_stdout(target: &mut Target, origin: Origin) -> Result<Manifest, OperatorError> {
     if io::stdout().is_terminal() {
         return Err(OperatorError::Usage(
             "standard output is a terminal: redirect it, or specify a directory".to_owned(),
@@ -97,7 +92,7 @@ fn to_stdout(target: &mut Target, status: &ClusterStatus, origin: Origin) -> Res
         header.set_mtime(UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs()));
         Ok(tar.append_data(&mut header, name, bytes)?)
     };
-    let manifest = Manifest::new(each_group(target, status, &mut append)?, origin);
+    let manifest = Manifest::new(each_group(target, &mut append)?, origin);
     append(MANIFEST, &manifest.json())?;
     tar.into_inner()?.flush()?;
     Ok(manifest)
@@ -106,45 +101,17 @@ fn to_stdout(target: &mut Target, status: &ClusterStatus, origin: Origin) -> Res
 /// A group is buffered in memory until it is complete, because a failed attempt cannot be removed from a pipe.
 fn each_group(
     target: &mut Target,
-    status: &ClusterStatus,
     mut write: impl FnMut(&str, &[u8]) -> Result<(), OperatorError>,
 ) -> Result<Vec<FileChecksum>, OperatorError> {
-    let (mut progress, mut sums, groups) = (Progress::new(), Vec::new(), status.groups);
+    let mut download = Download::new(target)?;
+    let (mut progress, mut sums, groups) = (Progress::new(), Vec::new(), download.slots.groups());
     progress.phase("copying groups", groups.into());
     for group_index in 0..usize::from(groups) {
-        let (bytes, sum) = fetch(target, group_index)?;
+        let bytes = download.file(group_index)?;
         write(&archive::file_name(group_index), &bytes)?;
-        sums.push(sum);
+        sums.push(archive::copy(&mut &bytes[..], &mut [io::sink()])?);
         progress.draw(Instant::now(), sums.len() as u64, format!("{} of {groups}", sums.len()));
     }
     progress.clear();
-    // The nodes reject exports during a resharding, but a whole resharding can happen while the output is blocked.
-    if status.resharding.is_some() || !target.status()?.has_groups_of(status) {
-        return Err(OperatorError::Refused(RESHARDING_PREVENTS_BACKUP.to_owned()));
-    }
-    Ok(sums)
-}
-
-fn fetch(target: &mut Target, group_index: usize) -> Result<(Vec<u8>, FileChecksum), OperatorError> {
-    let mut attempts = 1..ATTEMPTS_MAX;
-    loop {
-        let exported = target.ask(&Request::Export { group_index })?;
-        let read = read(target, &exported);
-        if read.is_ok() || attempts.next().is_none() {
-            return read;
-        }
-    }
-}
-
-fn read(target: &mut Target, exported: &Exported) -> Result<(Vec<u8>, FileChecksum), OperatorError> {
-    let mut bytes = Vec::new();
-    while (bytes.len() as u64) < exported.bytes {
-        bytes.extend(target.ask_for_bytes(&Request::Read { export: exported.export, offset: bytes.len() as u64 })?);
-    }
-    match archive::copy(&mut &bytes[..], &mut [io::sink()])? {
-        sum if sum.sha1 == exported.sha1 => Ok((bytes, sum)),
-        _ => Err(OperatorError::Refused(
-            "a group's data was corrupted in transit (checksum mismatch); run the backup again".to_owned(),
-        )),
-    }
+    download.finish().map(|()| sums)
 }

@@ -1,5 +1,6 @@
 //! `raftyard cluster`: requests a change, and waits until the cluster has completed it.
 
+use super::health::{self, HealthArgs};
 use super::recover::{self, Mode};
 use super::target::{Target, TargetArgs};
 use super::{OperatorError, preview, status, verify};
@@ -26,6 +27,8 @@ pub struct ClusterArgs {
     action: Action,
     #[command(flatten)]
     target: TargetArgs,
+    #[command(flatten)]
+    health: HealthArgs,
     /// Stop waiting when a change has made no progress for this many seconds. The change continues in the cluster.
     #[arg(long, global = true, value_name = "SECONDS", default_value_t = 300)]
     timeout: u64,
@@ -110,8 +113,11 @@ pub(super) fn run(args: &ClusterArgs) -> Result<(), OperatorError> {
     let target = &mut Target::new(&args.target)?;
     let before = target.status()?;
     let timeout = Duration::from_secs(args.timeout);
+    if let Action::Reshard { groups, .. } = args.action {
+        health::check_reshard(target, &before, groups, &args.health)?;
+    }
     let change = match args.action {
-        Action::Status { json } => return status::show(&before, json),
+        Action::Status { json } => return status::show(&health::check(target, before, &args.health)?, json),
         Action::Verify => return verify::run(target, &before),
         Action::Add { ref address } => Change::Add { address: address.to_string() },
         Action::Remove { node, replicas, cancel: false } => Change::Remove { node, replicas },
@@ -167,7 +173,7 @@ fn watch(target: &mut Target, epoch: u64, timeout: Duration) -> Result<ClusterSt
         if left < fewest {
             (fewest, advanced) = (left, now);
         }
-        let problems = status::problems(&status).join("; ");
+        let problems = Vec::from_iter(health::of_status(&status).into_iter().map(|found| found.message)).join("; ");
         if now.duration_since(advanced) >= timeout {
             progress.clear();
             return Err(OperatorError::Unsettled(format!(

@@ -2,6 +2,8 @@
 
 mod backup;
 mod cluster;
+mod download;
+mod health;
 mod preview;
 mod recover;
 mod restore;
@@ -10,7 +12,7 @@ mod status;
 mod target;
 mod verify;
 
-use super::membership::protocol::Failure;
+use super::membership::protocol::{Failure, UNSUPPORTED};
 use super::tls::TlsError;
 use raftyard_beacon::Address;
 use raftyard_terminal::exit::CommandError;
@@ -80,6 +82,11 @@ impl OperatorError {
             OperatorError::Corrupt(_) | OperatorError::Diverged(_) => 4,
             _ => 1,
         }
+    }
+
+    /// Whether the node runs a release that does not know the request.
+    fn is_unsupported(&self) -> bool {
+        matches!(self, OperatorError::Refused(why) if why.starts_with(UNSUPPORTED))
     }
 
     fn at(address: &Address, failure: &Failure) -> OperatorError {

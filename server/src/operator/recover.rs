@@ -52,6 +52,14 @@ pub(super) fn run(target: &mut Target, mode: Mode, timeout: Duration) -> Result<
         ));
     }
     print(&warning(&planned, &lost, status.layout()))?;
+    if let Some(resharding) = status.resharding {
+        print(&format!(
+            "A resharding has moved at least the first {} slots, and will continue. A slot that has moved depends only on its \
+             new group, and loses all its keys if no surviving replica has received it. Any other slot depends only on \
+             its old group.\n",
+            resharding.moved_slots
+        ))?;
+    }
     match mode {
         Mode::DryRun => return Ok(None),
         Mode::Ask => confirm()?,

@@ -3,21 +3,25 @@
 //! A replica without a leader cannot determine which of its entries are committed. It does not apply the end of its
 //! log, and after a restart it applies nothing, so its state machine lacks acknowledged writes. This module therefore
 //! performs a recovery on a temporary copy of the data directory, and exports the result. It never writes to the
-//! original, and the node that it opens has no peers.
+//! original, and the node that it opens has no peers. If a resharding was in progress, the old groups are then
+//! [reassembled](crate::machine::regroup) from the exports of all generations.
 
 use super::{OperatorError, recover};
-use crate::archive::{self, Manifest, Origin};
+use crate::archive::{self, Manifest, Origin, state_file};
+use crate::files;
 use crate::layout::Layout;
 use crate::machine::Machine;
+use crate::machine::regroup::{Assembler, GroupCopy};
 use crate::membership::DataDir;
 use crate::membership::recovery::has_state;
 use crate::slots::Slots;
+use crate::text::list;
 use raftyard_node::entries::{LogIndex, LogPosition};
 use raftyard_node::files::create_dir_durably;
 use raftyard_node::offline::StoppedNode;
 use raftyard_node::settings::NodeConfig;
 use raftyard_node::status::{GroupStatus, RoleName};
-use raftyard_node::{GroupHandle, Node, NodeBuilder, StateMachine};
+use raftyard_node::{GroupHandle, GroupId, Node, NodeBuilder};
 use raftyard_terminal::progress::Progress;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -28,8 +32,6 @@ use std::time::{Duration, Instant};
 /// How long a group may apply no entry. A replica first waits until the leases that it granted have expired.
 const STALL_MAX: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-const STOPPED_IN_RESHARDING: &str = "the node stopped during a resharding: keep a copy of the directory, then start the \
-                                     node and run `raftyard cluster recover`";
 
 /// The term and the index of a log entry.
 type Position = (u64, u64);
@@ -53,38 +55,40 @@ struct Replica {
 
 struct Salvage<'a> {
     directory: &'a Path,
-    /// Holds the copy of a data directory.
+    /// The groups of the backup.
+    slots: Slots,
+    /// Holds the copy of a data directory, and the exported groups.
     scratch: PathBuf,
     /// The last entry of each group that has been exported.
-    exported: BTreeMap<usize, Position>,
+    exported: BTreeMap<GroupId, Position>,
     /// For each group that a corrupt log affects, the last entry that the log may have held before the corruption.
-    lost: BTreeMap<usize, Position>,
+    lost: BTreeMap<GroupId, Position>,
     progress: Progress,
 }
 
 /// Writes the newest replica of each group to `directory`. The manifest lists the groups that are incomplete.
 pub(super) fn run(data_dirs: &[PathBuf], directory: &Path) -> Result<Manifest, OperatorError> {
     let survivors = data_dirs.iter().map(|path| Survivor::open(path)).collect::<Result<Vec<_>, _>>()?;
-    let (first, slots) = (&survivors[0], survivors[0].layout.current);
-    if let Some(other) = survivors.iter().find(|other| (other.uid, other.layout.current) != (first.uid, slots)) {
+    let first = survivors.iter().max_by_key(|survivor| survivor.layout.current.generation()).expect("a directory");
+    let slots = first.layout.current;
+    // Clusters that were bootstrapped at feature level 1 all have the uid zero at first.
+    let cluster = |Survivor { uid, layout, .. }: &Survivor| (*uid, layout.group(layout.groups()));
+    if let Some(other) = survivors.iter().find(|other| cluster(other) != cluster(first)) {
         let (first, other) = (first.path.display(), other.path.display());
-        return Err(OperatorError::Refused(format!(
-            "{first} and {other} belong to different clusters, or one of them has missed a resharding"
-        )));
+        return Err(OperatorError::Refused(format!("{first} and {other} belong to different clusters")));
     }
     let mut origin = Origin { without_majority: true, ..Origin::now(first.stopped.cluster(), first.uid) };
     let scratch = directory.join("scratch.tmp");
     let (exported, lost) = (BTreeMap::new(), BTreeMap::new());
-    let mut salvage = Salvage { directory, scratch, exported, lost, progress: Progress::new() };
+    let mut salvage = Salvage { directory, slots, scratch, exported, lost, progress: Progress::new() };
     create_dir_durably(directory)
         .and_then(|()| create_dir_durably(&salvage.scratch))
         .map_err(OperatorError::file(directory))?;
-    let missing = survivors.iter().try_for_each(|survivor| salvage.read(survivor));
-    let missing = missing.and_then(|()| salvage.write_missing(slots));
+    let read = survivors.iter().try_for_each(|survivor| salvage.read(survivor));
+    let written = read.and_then(|()| salvage.write(&mut origin).map_err(OperatorError::file(directory)));
     salvage.progress.clear();
     let cleaned = fs::remove_dir_all(&salvage.scratch).map_err(OperatorError::file(&salvage.scratch));
-    origin.missing_groups = missing.and_then(|missing| cleaned.map(|()| missing))?;
-    origin.truncated_groups = salvage.truncated();
+    written.and(cleaned)?;
     let sum = |group_index| {
         archive::copy(&mut File::open(directory.join(archive::file_name(group_index)))?, &mut [io::sink()])
     };
@@ -106,7 +110,11 @@ pub(super) fn describe_gaps(manifest: &Manifest) -> Option<String> {
         let slots = recover::slot_ranges(&group_indexes, manifest.slots());
         (!group_indexes.is_empty()).then(|| format!("{} groups {gap} (slots {slots})", group_indexes.len()))
     };
-    let gaps: Vec<String> = gaps.into_iter().filter_map(describe).collect();
+    let mut gaps: Vec<String> = gaps.into_iter().filter_map(describe).collect();
+    if !origin.missing_slots.is_empty() {
+        let slots = list(origin.missing_slots.iter().map(|(first, last)| format!("{first}-{last}")));
+        gaps.push(format!("no old or new group in the given data directories has slots {slots}, so they are empty"));
+    }
     (!gaps.is_empty()).then(|| format!("the backup is incomplete: {}", gaps.join("; ")))
 }
 
@@ -118,24 +126,19 @@ impl Survivor {
         }
         let locked = DataDir::open(path).map_err(|error| OperatorError::Refused(error.to_string()))?;
         let (uid, layout) = locked.cluster().map_err(|error| failed_in(path, error))?.ok_or_else(no_member)?;
-        if layout.next.is_some() {
-            return Err(failed_in(path, STOPPED_IN_RESHARDING));
-        }
         let stopped = StoppedNode::open(path).map_err(|error| failed_in(path, error))?.ok_or_else(no_member)?;
         Ok(Survivor { path: path.to_owned(), _locked: locked, stopped, uid, layout })
     }
 
-    /// Reads all logs, and returns the replicas by the index of their group.
-    fn examine(&self) -> Result<BTreeMap<usize, Replica>, OperatorError> {
+    /// Reads all logs, and returns the replicas that hold slots, from the generation of `oldest` on. The layout may not list
+    /// them all, because a node that cannot save `cluster.json` still takes part in a resharding.
+    fn examine(&self, oldest: Slots) -> Result<BTreeMap<GroupId, Replica>, OperatorError> {
         let replicas = self.stopped.replicas().map_err(|error| failed_in(&self.path, error))?;
-        // A node that cannot save `cluster.json` still takes part in a resharding, and its old groups then lack the moved keys.
-        if replicas.iter().any(|stored| self.layout.predates(stored.group)) {
-            return Err(failed_in(&self.path, STOPPED_IN_RESHARDING));
-        }
         let position = |position: LogPosition| (position.term.0, position.index.0);
         let replicas = replicas.into_iter().filter_map(|stored| {
             let replica = Replica { last: position(stored.last_intact), lost: stored.lost_up_to.map(position) };
-            Some((self.layout.current.index_of(stored.group)?, replica))
+            let slots = Slots::from_group_id(stored.group).filter(|slots| slots.generation() >= oldest.generation())?;
+            slots.index_with_slots(stored.group).map(|_| (stored.group, replica))
         });
         Ok(replicas.collect())
     }
@@ -143,9 +146,9 @@ impl Survivor {
 
 impl Salvage<'_> {
     fn read(&mut self, survivor: &Survivor) -> Result<(), OperatorError> {
-        let replicas = survivor.examine()?;
-        for (group_index, replica) in &replicas {
-            let lost = self.lost.entry(*group_index).or_default();
+        let replicas = survivor.examine(self.slots)?;
+        for (group, replica) in &replicas {
+            let lost = self.lost.entry(*group).or_default();
             *lost = replica.lost.unwrap_or_default().max(*lost);
         }
         let copy = self.scratch.join("data");
@@ -157,58 +160,72 @@ impl Salvage<'_> {
         let node = NodeBuilder::from_settings(config, Default::default())
             .open(|group| Machine::of_group(group, None, None))
             .map_err(|error| failed_in(&survivor.path, error))?;
-        let exported = self.export_newer(&node, survivor.layout.current, &replicas);
+        let exported = self.export_newer(&node, &replicas);
         let closed = node.shutdown();
         exported.and_then(|()| Ok(closed?)).map_err(|error| failed_in(&survivor.path, error))?;
         fs::remove_dir_all(&copy).map_err(OperatorError::file(&copy))
     }
 
-    /// Returns the exported groups that end before an entry that a corrupt log has lost.
-    fn truncated(&self) -> Vec<usize> {
-        let is_truncated =
-            |(group_index, last): &(&usize, &Position)| self.lost.get(*group_index).is_some_and(|lost| lost > *last);
-        self.exported.iter().filter(is_truncated).map(|(group_index, _)| *group_index).collect()
+    /// Whether a group's export ends before an entry that a corrupt log has lost.
+    fn is_truncated(&self, group: GroupId) -> bool {
+        self.lost.get(&group).is_some_and(|lost| *lost > self.exported.get(&group).copied().unwrap_or_default())
+    }
+
+    fn path_of(&self, group: GroupId) -> PathBuf {
+        self.scratch.join(group.0.to_string())
     }
 
     /// Exports the node's replicas, except those of which an earlier survivor had a copy that is at least as new.
     fn export_newer(
         &mut self,
         node: &Node,
-        slots: Slots,
-        replicas: &BTreeMap<usize, Replica>,
+        replicas: &BTreeMap<GroupId, Replica>,
     ) -> Result<(), Box<dyn std::error::Error>> {
         let statuses = node.statuses().wait()?;
         self.progress.phase("recovering groups", statuses.len() as u64);
         let is_usable = |status: &GroupStatus| has_state(status) || status.role == RoleName::Failed;
         for (done, status) in (1..).zip(&statuses).filter(|(_, status)| is_usable(status)) {
-            let group_index = slots.index_with_slots(status.group);
-            let Some((&group_index, replica)) =
-                group_index.and_then(|group_index| replicas.get_key_value(&group_index))
-            else {
-                continue;
-            };
-            let group = node.group(status.group);
-            if self.exported.get(&group_index).is_none_or(|best| *best < replica.last)
-                && apply_log(&group, replica.lost.is_some()).map_err(|error| format!("group {group_index}: {error}"))?
+            let Some((&id, replica)) = replicas.get_key_value(&status.group) else { continue };
+            let group = node.group(id);
+            if self.exported.get(&id).is_none_or(|best| *best < replica.last)
+                && apply_log(&group, replica.lost.is_some()).map_err(|error| format!("group {id}: {error}"))?
             {
-                group.export(self.directory.join(archive::file_name(group_index))).wait()?;
-                self.exported.insert(group_index, replica.last);
+                group.export(self.path_of(id)).wait()?;
+                self.exported.insert(id, replica.last);
             }
             self.progress.draw(Instant::now(), done, done.to_string());
         }
         Ok(())
     }
 
-    fn write_missing(&self, slots: Slots) -> Result<Vec<usize>, OperatorError> {
-        let group_indexes = 0..usize::from(slots.groups());
-        let missing: Vec<usize> =
-            group_indexes.filter(|group_index| !self.exported.contains_key(group_index)).collect();
-        for group_index in &missing {
-            let mut empty = Machine::new().snapshot().expect("the state machine supports snapshots");
-            let path = self.directory.join(archive::file_name(*group_index));
-            raftyard_node::backup::export_state(&mut *empty, path).map_err(|error| failed_in(self.directory, error))?;
+    /// Writes the file of each group, and records the gaps in `origin`.
+    fn write(&self, origin: &mut Origin) -> io::Result<()> {
+        let mut generations = Vec::from_iter(self.lost.keys().copied().filter_map(Slots::from_group_id));
+        generations.sort_by_key(|slots| std::cmp::Reverse(slots.generation()));
+        generations.dedup();
+        let load = |group| {
+            let read = || GroupCopy::decode(group, &state_file::decode(&fs::read(self.path_of(group))?)?);
+            self.exported.contains_key(&group).then(read).transpose()
+        };
+        let mut assembler = Assembler::default();
+        for group_index in 0..usize::from(self.slots.groups()) {
+            let slots = self.slots.half_open_range(group_index);
+            let assembled = assembler.assemble(slots.clone(), &generations, load)?;
+            let path = self.directory.join(archive::file_name(group_index));
+            files::replace(&path, &state_file::encode(&mut assembled.snapshot())?)?;
+            if assembled.missing.len() == slots.len() {
+                origin.missing_groups.push(group_index);
+                continue;
+            }
+            let runs = assembled.missing.chunk_by(|one, next| one + 1 == *next);
+            origin.missing_slots.extend(runs.map(|run| (run[0], run[run.len() - 1])));
+            // A corrupt log may also have lost the import of a slot, so this checks the groups that supplied no keys too.
+            let groups_of = |slot| generations.iter().map(move |division| division.group(division.index_of_slot(slot)));
+            if slots.flat_map(groups_of).any(|group| self.is_truncated(group)) {
+                origin.truncated_groups.push(group_index);
+            }
         }
-        Ok(missing)
+        Ok(())
     }
 }
 

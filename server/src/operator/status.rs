@@ -1,17 +1,27 @@
 //! `raftyard cluster status`.
 
 use super::OperatorError;
-use crate::membership::protocol::{ClusterStatus, NodeStatus, Resharding};
+use super::health::Health;
+use crate::membership::protocol::{ClusterStatus, NodeStatus};
 use crate::membership::topology::NodeState;
-use crate::slots::SLOTS;
 use crate::text::list;
 use raftyard_terminal::stdout::print;
 use raftyard_terminal::table::Table;
 
-pub(super) fn show(status: &ClusterStatus, json: bool) -> Result<(), OperatorError> {
-    print(&if json { serde_json::to_string_pretty(status).expect("plain data") + "\n" } else { table(status) })?;
-    let problems = problems(status);
-    if problems.is_empty() { Ok(()) } else { Err(OperatorError::Unsettled(problems.join("; "))) }
+pub(super) fn show(health: &Health, json: bool) -> Result<(), OperatorError> {
+    print(&if json { serde_json::to_string_pretty(health).expect("plain data") + "\n" } else { report(health) })?;
+    health.summary().map_or(Ok(()), |summary| Err(OperatorError::Unsettled(summary)))
+}
+
+fn report(health: &Health) -> String {
+    let mut text = table(&health.status);
+    if !health.unchecked.is_empty() {
+        let older = list(&health.unchecked);
+        text +=
+            &format!("these nodes cannot list their problems here, so check them with `raftyard status`: {older}\n");
+    }
+    text.extend(health.problems.iter().map(|found| format!("! {found}\n")));
+    text
 }
 
 pub(super) fn table(status: &ClusterStatus) -> String {
@@ -50,7 +60,6 @@ pub(super) fn table(status: &ClusterStatus) -> String {
             "this version's stricter script limits are not enforced until these nodes are upgraded: {older}\n"
         );
     }
-    // These warnings do not change the exit code. Scripts use the code to decide whether another node may be stopped.
     for node in &status.nodes {
         if let Some(trouble) = &node.beacon_trouble {
             text += &format!("warning: the beacon member on node {}: {}\n", node.id, trouble.escape_debug());
@@ -70,25 +79,4 @@ fn state(node: &NodeStatus) -> String {
         NodeState::Drained => format!("{health}, drained"),
         NodeState::Leaving => format!("{health}, leaving"),
     }
-}
-
-/// Empty if the cluster is healthy and no change is in progress.
-pub(super) fn problems(status: &ClusterStatus) -> Vec<String> {
-    let groups = [(status.without_leader, "without a leader"), (status.moving, "to move")];
-    let groups =
-        groups.into_iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("groups {what}: {count}"));
-    let nodes = status.nodes.iter().filter_map(|node| Some(format!("node {}: {}", node.id, node.trouble.as_ref()?)));
-    let copies = status.lacks_nodes().then(|| {
-        let (nodes, replicas) = (status.nodes.len(), status.replicas);
-        format!(
-            "each group has only {nodes} of its {replicas} replicas: add nodes, or lower the number of replicas with \
-             `raftyard cluster rebalance --replicas {nodes}`"
-        )
-    });
-    resharding(status).into_iter().chain(groups).chain(nodes).chain(copies).collect()
-}
-
-fn resharding(status: &ClusterStatus) -> Option<String> {
-    let Resharding { groups, moved_slots } = status.resharding?;
-    Some(format!("resharding to {groups} groups: {moved_slots} of {SLOTS} slots have moved"))
 }

@@ -21,6 +21,15 @@ struct Findings {
 
 pub(super) fn run(target: &mut Target, status: &ClusterStatus) -> Result<(), OperatorError> {
     let down: Vec<_> = status.nodes.iter().filter(|node| !node.up).map(|node| node.id).collect();
+    let findings = verify_all(target, status, &down);
+    // The start and the end of a resharding change the indexes of the groups.
+    match target.status() {
+        Ok(after) if !after.has_groups_of(status) => run(target, &after),
+        _ => findings?.report(status.layout().groups(), &down),
+    }
+}
+
+fn verify_all(target: &mut Target, status: &ClusterStatus, down: &[u64]) -> Result<Findings, OperatorError> {
     if status.without_leader > 0 {
         let problem = format!(
             "{} groups have no leader and cannot be verified; see `raftyard cluster status`",
@@ -36,11 +45,15 @@ pub(super) fn run(target: &mut Target, status: &ClusterStatus) -> Result<(), Ope
     for group_index in 0..groups {
         let verified =
             target.ask(&Request::Verify { group_index, timeout_seconds }).inspect_err(|_| progress.clear())?;
-        findings.add(group_index, &verified);
+        let name = match group_index.checked_sub(status.groups.into()) {
+            Some(new_index) => format!("new {new_index}"),
+            None => group_index.to_string(),
+        };
+        findings.add(&name, &verified);
         progress.draw(Instant::now(), group_index as u64 + 1, String::new());
     }
     progress.clear();
-    findings.report(groups, &down)
+    Ok(findings)
 }
 
 impl Findings {
@@ -48,14 +61,14 @@ impl Findings {
         Findings { table: Table::new(["group", "index", "node", "result"]), differing_groups: 0, unverified_groups: 0 }
     }
 
-    fn add(&mut self, group_index: usize, verified: &Verified) {
+    fn add(&mut self, group: &str, verified: &Verified) {
         self.differing_groups += usize::from(!verified.differing.is_empty());
         self.unverified_groups += usize::from(!verified.unverified.is_empty());
         let differing = verified.differing.iter().map(|node| (node, "differs from the other replicas".to_owned()));
         let unverified =
             verified.unverified.iter().map(|(node, why)| (node, format!("not verified: {}", why.escape_debug())));
         for (node, result) in differing.chain(unverified) {
-            self.table.row([group_index.to_string(), verified.index.to_string(), node.to_string(), result]);
+            self.table.row([group.to_owned(), verified.index.to_string(), node.to_string(), result]);
         }
     }
 

@@ -39,7 +39,7 @@ impl ClientSession {
         let (source, credentials) = (self.client.address, self.front.credentials());
         let is_admin = self.login.role.is_some_and(|role| credentials.may_administer(role));
         match &mut request {
-            Request::Status => Ok(None),
+            Request::Status | Request::Problems | Request::Survey => Ok(None),
             Request::Report { from, .. } if is_admin => {
                 if let Some(password) =
                     self.login.sent_password.as_ref().filter(|sent| credentials.client.contains(sent))

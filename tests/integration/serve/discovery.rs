@@ -64,13 +64,13 @@ fn cluster_status_warns_about_a_beacon_without_a_majority_and_still_succeeds() {
         nodes.spawn(index, command);
     }
     let target = clients[0].to_string();
-    let wait_for_status = |description, holds: fn(&str) -> bool| {
+    let wait_for_status = |description, expected, holds: fn(&str) -> bool| {
         wait_until(description, || {
             let (code, stdout, _) = run(&["cluster", "status", "--target", &target]);
-            code == Some(0) && holds(&stdout)
+            code == Some(expected) && holds(&stdout)
         });
     };
-    wait_for_status("the beacon is healthy", |text| !text.contains("beacon"));
+    wait_for_status("the beacon is healthy", 0, |text| !text.contains("beacon"));
     // Two nodes keep their groups but lose their votes in the beacon.
     for index in [1, 2] {
         nodes.kill(index);
@@ -78,7 +78,7 @@ fn cluster_status_warns_about_a_beacon_without_a_majority_and_still_succeeds() {
         std::fs::remove_dir_all(beacon).expect("the node is stopped");
         nodes.restart(index);
     }
-    wait_for_status("both problems are shown", |text| {
+    wait_for_status("both problems are shown", 3, |text| {
         text.contains("warning: the beacon member on node 1: the beacon has no leader")
             && text.contains("warning: the beacon member on node 2: member 1 has recorded a different data directory")
     });

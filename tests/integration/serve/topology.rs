@@ -5,6 +5,7 @@ mod bootstrap;
 mod repairs;
 mod resharding;
 mod resharding_operations;
+mod runbooks;
 
 use crate::program::PROGRAM;
 use crate::serve::harness::{Cluster, exchange, send_to};

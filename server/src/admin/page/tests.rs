@@ -2,9 +2,10 @@
 
 use super::super::problems;
 use super::super::sample::{Sample, Samples};
-use super::super::status::{NodeRow, Phase, Problem, UnhealthyGroup};
+use super::super::status::{NodeRow, Phase, Resharding, Stage, UnhealthyGroup};
 use super::*;
 use crate::membership::View;
+use crate::problem::Problem;
 use crate::slots::Slots;
 use raftyard_node::settings::NodeConfig;
 use raftyard_node::{
@@ -49,6 +50,37 @@ fn groups_with_the_same_problem_share_a_row_and_have_short_numbers() {
     let status = Status { unhealthy, ..Status::default() };
     let section = sections(&status).find(|section| section.title.contains("attention")).expect("it has rows");
     assert_eq!(section.lines[1..], [["1-2, 4, topology", "0-8191, 12288-16383", "a"], ["3", "8192-12287", "b"]]);
+}
+
+#[test]
+fn a_resharding_shows_its_progress_its_generations_and_the_runbook_of_its_problem() {
+    let (old, new) = (Slots::new(2), Slots::new(4).with_generation(1));
+    let row = |(slots, group_index): (Slots, usize)| UnhealthyGroup {
+        group: slots.group(group_index).0,
+        slots: (group_index < 2).then(|| slots.range(group_index).into_inner()),
+        problem: "a".to_owned(),
+    };
+    let resharding = Some(Resharding {
+        groups: 4,
+        moved_slots: 4096,
+        stalled_seconds: 60,
+        stage: Some(Stage::Moving),
+        old_groups: 2,
+        old_without_leader: 0,
+        new_without_leader: 1,
+    });
+    let unhealthy = [(new, 1), (old, 0), (old, 2), (new, 0), (old, 1)].map(row).into();
+    let mut status = Status { phase: Phase::Serving, unhealthy, resharding, ..Status::default() };
+    status.problems = problems::find(&status, Duration::ZERO);
+    let rows = |title| sections(&status).find(|section| section.title.contains(title)).expect("it has rows").lines;
+    assert_eq!(
+        rows("attention")[1..],
+        [["topology", "-", "a"], ["old 1-2", "0-16383", "a"], ["new 1-2", "0-8191", "a"]]
+    );
+    assert_eq!(rows("stage 2")[1..], [["old", "2", "0", "4096-16383", "75.0%"], ["new", "4", "1", "0-4095", "25.0%"]]);
+    let page = Page(&status).to_string();
+    assert!(page.contains(r#"<progress value="4096" max="16384""#));
+    assert!([page, status.to_string()].iter().all(|text| text.contains("see docs/runbooks/resharding.md")));
 }
 
 struct Idle;

@@ -1,6 +1,6 @@
 //! A cluster of `raftyard serve` processes on free ports. Index 0 is node 1.
 
-use super::{Connection, cluster_client, send_to};
+use super::{Connection, IGNORE_HOST, cluster_client, send_to};
 use crate::program::raftyard;
 use raftyard_testkit::processes::{ProcessCluster, Signal};
 use raftyard_testkit::{free_addresses, wait_until};
@@ -139,7 +139,8 @@ impl Cluster {
 
     /// Runs a `raftyard` command in the cluster's directory.
     pub(crate) fn run(&self, line: &str) -> Output {
-        raftyard(self.dir(), line).output().expect("the program starts")
+        let ignore = line.starts_with("cluster ").then_some(IGNORE_HOST);
+        raftyard(self.dir(), line).args(ignore).output().expect("the program starts")
     }
 
     pub(crate) fn connect(&self, index: usize) -> Connection {

@@ -14,9 +14,12 @@ use crate::program::{PROGRAM, capture};
 use std::path::Path;
 use std::process::Command;
 
+/// Makes `raftyard cluster` accept a busy or nearly full host, and nodes that a test has killed repeatedly.
+pub(super) const IGNORE_HOST: &str = "--ignore=disk_slow,disk_filling,restarting,frequent_elections";
+
 /// Runs `raftyard` to completion. Returns its exit code, standard output and standard error.
 pub(super) fn run(arguments: &[&str]) -> (Option<i32>, String, String) {
-    capture(Command::new(PROGRAM).args(arguments))
+    capture(Command::new(PROGRAM).args(arguments).args(arguments.starts_with(&["cluster"]).then_some(IGNORE_HOST)))
 }
 
 /// Compiles a C file in the folder of the server's tests into a library for `LD_PRELOAD`.

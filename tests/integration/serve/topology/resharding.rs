@@ -20,7 +20,7 @@ impl Drop for StopOnDrop<'_> {
 
 impl Cluster {
     /// Starts a resharding without waiting for it.
-    fn start_resharding(&self, groups: u64) {
+    pub(super) fn start_resharding(&self, groups: u64) {
         wait_until("the resharding is accepted", || {
             let output =
                 self.run(&format!("cluster reshard --groups {groups} --timeout 0 --target {}", self.addresses[0]));
@@ -29,7 +29,7 @@ impl Cluster {
     }
 
     /// Waits until some slots have moved. Returns false if the resharding has already finished.
-    fn wait_for_moved_slots(&self, index: usize, slots: u64) -> bool {
+    pub(super) fn wait_for_moved_slots(&self, index: usize, slots: u64) -> bool {
         let mut is_in_progress = true;
         wait_until("the slots have moved", || {
             let output = self.run(&format!("cluster status --json --target {}", self.addresses[index]));
@@ -86,7 +86,7 @@ fn all_kinds_of_keys_survive_more_and_fewer_groups_a_restart_and_a_backup() {
     let last_layout = std::fs::read(&layout_path).expect("the file exists");
     std::fs::write(&layout_path, first_layout).expect("written");
     let outdated = cluster.run("backup outdated --data-dir raftyard-1");
-    assert!(String::from_utf8_lossy(&outdated.stderr).contains("stopped during a resharding"), "{outdated:?}");
+    assert!(outdated.status.success(), "{outdated:?}");
     std::fs::write(&layout_path, last_layout).expect("written");
     (0..3).for_each(|index| cluster.start_node(index));
     cluster.wait_until_serving();
@@ -94,7 +94,7 @@ fn all_kinds_of_keys_survive_more_and_fewer_groups_a_restart_and_a_backup() {
     cluster.cluster_command(0, &format!("replace 3 --with {fourth}"), 0);
     assert!(cluster.run(&format!("backup saved --target {fourth}")).status.success());
 
-    for backup in ["saved", "rescued"] {
+    for backup in ["saved", "rescued", "outdated"] {
         let mut restored = Cluster::with_size(1);
         let line = format!("restore {} --data-dir raftyard-1", cluster.dir().join(backup).display());
         assert!(restored.run(&line).status.success());
@@ -187,8 +187,8 @@ fn a_resharding_that_waits_for_a_lost_node_rejects_conflicts_and_finishes_after_
         );
     }
     assert!(send_to(cluster.addresses[0], "FLUSHALL\r\n").starts_with("-TRYAGAIN a resharding is in progress"));
-    let backup = cluster.run(&format!("backup during --target {}", cluster.addresses[0]));
-    assert!(String::from_utf8_lossy(&backup.stderr).contains("must not overlap a resharding"));
+    let earlier_backup = send_to(cluster.addresses[0], "RAFTYARD '{\"export\":{\"place\":0}}'\r\n");
+    assert!(earlier_backup.contains("must not overlap a resharding"), "{earlier_backup}");
 
     assert!(cluster.cluster_command(0, "recover --yes", 0).contains("200 of 600 new groups have no surviving replica"));
     assert_eq!(cluster.groups_per_node(1), [(1, 300), (2, 300)]);
