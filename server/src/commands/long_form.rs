@@ -1,21 +1,14 @@
 //! Commands that are logged verbatim, and the choice of the rules under which they run.
 //!
-//! An earlier release cannot replay an entry with newer rules. An entry therefore gets the extended rules only if it
-//! needs them, so that a cluster that does not use the newer commands can still be downgraded.
+//! An earlier release cannot replay an entry with newer rules. The rules therefore depend only on the name of the command
+//! and on the feature level of the cluster, and never on the text of a script or on an argument.
 
 use super::store::Store;
 use crate::machine::calls::Words;
-use crate::machine::calls::table::{Action, GROUPS, Spec};
+use crate::machine::calls::table::{Action, Spec};
 use crate::machine::command::{Draft, Operation, Rules};
 use crate::reply::answer::ErrorText;
 use bytes::Bytes;
-use std::sync::LazyLock;
-
-/// The names of the commands that need the extended rules.
-static EXTENDED: LazyLock<Vec<&str>> = LazyLock::new(|| {
-    let specs = GROUPS.iter().flat_map(|(_, specs)| *specs);
-    specs.filter(|spec| spec.since == Rules::Extended).map(|spec| spec.name).collect()
-});
 
 /// A verbatim command, except that a script's text replaces its digest.
 pub(super) struct LongForm<'a> {
@@ -33,13 +26,9 @@ impl<'a> LongForm<'a> {
         Ok(LongForm { words, script, since: spec.since })
     }
 
-    /// The rules that the command should run under. A script needs the extended rules if the name of one of their
-    /// commands is a word in its text or is one of its arguments.
+    /// The rules that the command should run under.
     pub(super) fn rules(&self) -> Rules {
-        let Some(text) = &self.script else { return self.since };
-        let mut words = text.split(|byte| !byte.is_ascii_alphabetic()).chain(self.words[3..].iter().copied());
-        let is_extended = |word: &[u8]| EXTENDED.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()));
-        if words.any(is_extended) { Rules::Extended } else { Rules::Metered }
+        if self.script.is_some() { Rules::Extended } else { self.since }
     }
 
     pub(super) fn draft(&self, operation: Operation, slot: u16) -> Draft {
@@ -51,25 +40,7 @@ impl<'a> LongForm<'a> {
     }
 }
 
-/// Lowers the wanted rules to those that all nodes can apply. A command that is not logged runs only on this node.
+/// Lowers the wanted rules to those that the cluster has enabled. A command that is not logged runs only on this node.
 pub(super) fn rules_for(store: &Store, wanted: Rules, logged: bool) -> Rules {
     if logged { wanted.min(store.rules()) } else { wanted }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_scripts_that_name_a_newer_command_get_the_extended_rules() {
-        for (text, argument, rules) in [
-            ("-- Copyright\nreturn redis.call('get', KEYS[1])", "renamed", Rules::Metered),
-            ("return redis.call('RenameNX', KEYS[1], ARGV[1])", "k", Rules::Extended),
-            ("return redis.call(ARGV[1], KEYS[1], KEYS[1])", "COPY", Rules::Extended),
-        ] {
-            let words = ["evalsha", "digest", "1", "k", argument].map(str::as_bytes);
-            let call = LongForm { words: &words, script: Some(text.into()), since: Rules::Unmetered };
-            assert_eq!(call.rules(), rules, "{text}");
-        }
-    }
 }

@@ -10,6 +10,7 @@ use crate::machine::clock::{ClockReading, Role, SharedClock};
 use crate::machine::command::{Rules, tick};
 use crate::machine::keys::{NEVER, Time};
 use crate::membership::Membership;
+use crate::membership::topology::{EXTENDED_LEVEL, METER_LEVEL};
 use crate::reply::answer::ErrorText;
 use bytes::Bytes;
 use futures_timer::Delay;
@@ -159,12 +160,12 @@ impl Store {
         })
     }
 
-    /// The newest rules that all nodes can apply.
+    /// The newest rules that the cluster has enabled.
     pub(super) fn rules(&self) -> Rules {
-        match (self.membership.all_extended(), self.membership.all_metered()) {
-            (true, _) => Rules::Restricted,
-            (false, true) => Rules::Metered,
-            (false, false) => Rules::Unmetered,
+        match self.membership.usable_level() {
+            EXTENDED_LEVEL.. => Rules::Restricted,
+            METER_LEVEL => Rules::Metered,
+            _ => Rules::Unmetered,
         }
     }
 
@@ -178,7 +179,8 @@ impl Store {
         if self.membership.all_upgraded() && rules <= self.rules() {
             return Ok(());
         }
-        Err(format!("ERR this '{name}' command needs a newer version on some nodes: upgrade all nodes first").into())
+        Err(format!("ERR this '{name}' command needs a newer version on some nodes, or a finalised upgrade: upgrade all nodes \
+             first, then run `raftyard cluster finalise`").into())
     }
 }
 

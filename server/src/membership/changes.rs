@@ -3,7 +3,7 @@
 use super::cluster_state::ClusterState;
 use super::protocol::{Change, Failure, Lead, NodePreview, Preview, Report};
 use super::topology::{Id, NodeRecord, NodeState, Topology};
-use super::{Phase, compatibility, resharding};
+use super::{Phase, compatibility, resharding, upgrade};
 use raftyard_node::GroupId;
 use std::time::Instant;
 
@@ -38,6 +38,7 @@ pub(super) fn check(cluster_state: &ClusterState, change: &Change, now: Instant)
             "cannot cancel the removal of node {node}: its replacement already uses its address"
         ))),
         Change::CancelRemoval { .. } => Ok(()),
+        Change::Finalise => upgrade::check_finalise(cluster_state),
         Change::Reshard { .. } if is_resharding => Ok(()),
         _ => match cluster_state.leads().iter().filter(|lead| lead.is_none()).count() {
             0 => Ok(()),
@@ -58,6 +59,7 @@ pub(super) fn edit(
 ) -> Result<Edit, String> {
     let add = |replaces| add(cluster_state, next, joining.ok_or("the new node has not replied")?, replaces);
     Ok(match change {
+        Change::Finalise => Box::new(upgrade::finalise),
         Change::Add { .. } => add(None)?,
         Change::Replace { node, .. } => add(Some(node))?,
         Change::Remove { node, replicas } => Box::new(move |next| next.remove(node, replicas)),
@@ -138,6 +140,7 @@ pub(super) fn preview(cluster_state: &ClusterState, before: &Topology, after: &T
 /// Returns the topology, updated with the nodes' latest reports and without the nodes that have finished leaving.
 pub(super) fn updated(cluster_state: &ClusterState, current: &Topology) -> Topology {
     let (mut next, leads) = (current.clone(), cluster_state.leads());
+    next.feature_level = Some(upgrade::next_level(cluster_state, current));
     for (id, node) in &mut next.nodes {
         if let Some(report) = cluster_state.report(*id) {
             let mark = report.mark.filter(|_| report.epoch() == current.epoch).or(node.mark);

@@ -6,7 +6,7 @@ use super::protocol::{Failure, Identity, Lead, Report, Sender};
 use super::replay::Replay;
 use super::rollback_guard::RollbackGuard;
 use super::topology::{Id, LEVEL, NODES_MAX, NodeState, TOPOLOGY_LEVEL, Topology};
-use super::{Phase, random};
+use super::{Phase, random, upgrade};
 use crate::address::Ports;
 use crate::layout::{Boundary, Layout};
 use crate::nodes::Nodes;
@@ -144,8 +144,13 @@ impl ClusterState {
         let Some(own) = self.own.topology.as_ref().filter(|own| !own.removed.contains(&self.own.node)) else { return };
         self.is_outdated |= own.is_related(other) && self.marks.is_outdated(other, self.own.node);
         let is_later = !self.is_outdated && other.epoch > own.epoch && other.removed.is_superset(&own.removed);
-        if (is_later || other.removed.contains(&self.own.node)) && own.is_related(other) {
-            self.set_topology(Arc::clone(other));
+        if !own.is_related(other) {
+            return;
+        }
+        if is_later || other.removed.contains(&self.own.node) {
+            self.set_topology(upgrade::with_level_of(other, own));
+        } else if other.feature_level > own.feature_level {
+            self.set_topology(upgrade::with_level_of(own, other));
         }
     }
 

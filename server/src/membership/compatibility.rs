@@ -36,12 +36,12 @@ pub(super) fn is_too_old(cluster_state: &ClusterState, id: Id) -> bool {
     cluster_state.is_up(id) && cluster_state.level(id).is_some_and(|level| level < required_level(cluster_state))
 }
 
-fn required_level(cluster_state: &ClusterState) -> u32 {
-    if cluster_state.layout().is_some_and(Layout::was_resharded) {
-        return RESHARD_LEVEL;
-    }
+/// The level that a member must have, because the cluster has enabled or used its features.
+pub(super) fn required_level(cluster_state: &ClusterState) -> u32 {
+    let enabled = cluster_state.own.topology.as_ref().and_then(|topology| topology.feature_level);
+    let resharded = cluster_state.layout().is_some_and(Layout::was_resharded).then_some(RESHARD_LEVEL);
     let reports = cluster_state.addresses.keys().filter_map(|id| cluster_state.report(*id));
-    reports.map(|report| report.log_level).fold(cluster_state.own.log_level, u32::max)
+    reports.map(|report| report.log_level).chain(enabled).chain(resharded).fold(cluster_state.own.log_level, u32::max)
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //! CRC32C.
 
 use super::random;
-use super::topology::{Id, Topology};
+use super::topology::{INCREMENTAL_LEVEL, Id, LEVEL, Topology};
 use crate::error::ServeError;
 use crate::files;
 use crate::layout::Layout;
@@ -19,6 +19,8 @@ const FILE: &str = "cluster.json";
 const FORMAT: u32 = 1;
 /// The format of a record whose cluster has been resharded.
 const FORMAT_RESHARDED: u32 = 2;
+/// The format of a record whose cluster has a feature level that releases without [`upgrade`](super::upgrade) lack.
+const FORMAT_FINALISED: u32 = 3;
 const EARLIER_DISKS_MAX: usize = 16;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -100,8 +102,11 @@ impl DataDir {
     }
 
     pub(super) fn save(&self, record: &Record) -> Result<(), ServeError> {
-        let was_resharded = record.topology.as_ref().is_some_and(|topology| topology.layout().was_resharded());
-        let format = if was_resharded { FORMAT_RESHARDED } else { record.format };
+        let format = match &record.topology {
+            Some(topology) if topology.feature_level >= Some(INCREMENTAL_LEVEL) => FORMAT_FINALISED,
+            Some(topology) if topology.layout().was_resharded() => FORMAT_RESHARDED,
+            _ => record.format,
+        };
         let json = serde_json::to_string(&Record { format, ..record.clone() }).expect("plain data");
         let (path, text) = (self.path.join(FILE), format!("{json}\n{}\n", crc32c::crc32c(json.as_bytes())));
         files::replace(&path, text.as_bytes()).map_err(failed(&path))
@@ -134,8 +139,10 @@ fn decode(bytes: &[u8]) -> io::Result<Record> {
     if sum.trim().parse() != Ok(crc32c::crc32c(json.as_bytes())) {
         return Err(damaged());
     }
-    let record =
-        serde_json::from_str::<Record>(json).ok().filter(|record| matches!(record.format, FORMAT | FORMAT_RESHARDED));
+    let record = serde_json::from_str::<Record>(json).ok().filter(|record| {
+        matches!(record.format, FORMAT..=FORMAT_FINALISED)
+            && record.topology.as_ref().is_none_or(|topology| topology.feature_level <= Some(LEVEL))
+    });
     record.ok_or_else(|| io::Error::other("the file was written by a newer version of Raftyard: run that version"))
 }
 

@@ -30,6 +30,7 @@ mod status;
 pub(super) mod survey;
 pub(super) mod topology;
 mod trust;
+pub(super) mod upgrade;
 mod view;
 
 pub(super) use data_dir::DataDir;
@@ -49,7 +50,7 @@ use raftyard_node::requests::CallReply;
 use raftyard_node::{Node, NodeId};
 use serde::{Deserialize, Serialize};
 use std::hash::{BuildHasher, RandomState};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 use topology::{NodeState, Topology};
@@ -101,8 +102,7 @@ pub(super) struct Membership {
     view: Mutex<Arc<View>>,
     own: AtomicU64,
     all_upgraded: AtomicBool,
-    all_metered: AtomicBool,
-    all_extended: AtomicBool,
+    usable_level: AtomicU32,
     pub(super) boundary: Arc<Boundary>,
     pub(super) memory: Arc<super::memory::Memory>,
     pub(super) applied_rules: Arc<super::machine::AppliedRules>,
@@ -173,14 +173,9 @@ impl Membership {
         self.cluster_state().is_ready()
     }
 
-    /// Whether all nodes can meter scripts.
-    pub(super) fn all_metered(&self) -> bool {
-        self.all_metered.load(Ordering::Relaxed)
-    }
-
-    /// Whether all nodes can rename and copy keys, and restrict scripts when memory is full.
-    pub(super) fn all_extended(&self) -> bool {
-        self.all_extended.load(Ordering::Relaxed)
+    /// The highest feature level whose commands this node may write to a log.
+    pub(super) fn usable_level(&self) -> u32 {
+        self.usable_level.load(Ordering::Relaxed)
     }
 
     /// Whether all nodes support the topology and the commands that were introduced with it.
@@ -287,9 +282,7 @@ impl Membership {
         cluster_state.own.log_level = self.log_level();
         cluster_state.own.beacon_trouble = self.nodes.beacon_trouble();
         self.own.store(cluster_state.own.node, Ordering::Relaxed);
-        self.all_metered.store(cluster_state.members_below_level(topology::METER_LEVEL).is_empty(), Ordering::Relaxed);
-        self.all_extended
-            .store(cluster_state.members_below_level(topology::EXTENDED_LEVEL).is_empty(), Ordering::Relaxed);
+        self.usable_level.store(upgrade::usable_level(&cluster_state), Ordering::Relaxed);
         self.all_upgraded.store(cluster_state.not_upgraded().is_empty(), Ordering::Relaxed);
         let view = Arc::new(View::new(&cluster_state, &self.view(), Instant::now()));
         *lock(&self.view) = view;

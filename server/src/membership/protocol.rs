@@ -100,6 +100,7 @@ pub(crate) enum Change {
     Rebalance { replicas: Option<usize> },
     Abandon { nodes: Vec<Id> },
     Reshard { groups: u16 },
+    Finalise,
 }
 
 /// What a change would do. Each pair holds the values before and after the change.
@@ -150,7 +151,7 @@ impl Failure {
         Failure::Refused(error.to_string())
     }
 
-    pub(super) fn not_upgraded(nodes: &[Id]) -> Failure {
+    pub(crate) fn not_upgraded(nodes: &[Id]) -> Failure {
         Failure::Refused(format!(
             "this operation requires all nodes to be upgraded; nodes not yet upgraded: {}",
             list(nodes)
@@ -376,6 +377,8 @@ pub(crate) struct ClusterStatus {
     /// The nodes that must be upgraded before the stricter script limits apply.
     #[serde(default)]
     pub(crate) without_script_meter: Vec<Id>,
+    /// Earlier versions omit this field.
+    pub(crate) upgrade: Option<super::upgrade::Upgrade>,
     /// Increases with each resharding that finishes.
     #[serde(default)]
     pub(crate) generation: u16,

@@ -12,19 +12,9 @@ use super::protocol::Failure;
 use super::topology::{Id, NodeState, RESHARD_LEVEL, Topology};
 use crate::slots::SLOTS;
 
-/// Rejects a new resharding unless every node is known to support it. A node that is down may have been downgraded. A
-/// node at epoch 0 recognizes its cluster by the initial placement, which a resharding clears.
+/// Rejects a new resharding unless every node is known to support it.
 pub(super) fn check_nodes(cluster_state: &ClusterState) -> Result<(), Failure> {
-    let older = cluster_state.members_below_level(RESHARD_LEVEL);
-    if !older.is_empty() {
-        return Err(Failure::not_upgraded(&older));
-    }
-    let mut members = cluster_state.own.topology.iter().flat_map(|topology| topology.nodes.keys());
-    let is_up = |id: Id| cluster_state.report(id).is_some_and(|report| report.serves() && report.epoch() > 0);
-    match members.find(|id| !is_up(**id)) {
-        Some(id) => Err(Failure::Later(format!("node {id} is not up: start, replace or remove it first"))),
-        None => Ok(()),
-    }
+    super::upgrade::check_enabled(cluster_state, RESHARD_LEVEL)
 }
 
 /// Starts a resharding. Asking for the current number of groups cancels a resharding that has not moved any slot.

@@ -73,8 +73,7 @@ impl Membership {
             view: Mutex::default(),
             own: Default::default(),
             all_upgraded: Default::default(),
-            all_metered: Default::default(),
-            all_extended: Default::default(),
+            usable_level: Default::default(),
             memory: Arc::new(crate::memory::Memory::new(options.maxmemory)),
             applied_rules: Arc::default(),
         });

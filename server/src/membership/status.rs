@@ -45,6 +45,7 @@ pub(super) fn of_cluster(
         moving: moving.count() + if not_upgraded.is_empty() { unreported.count() } else { 0 },
         not_upgraded,
         without_script_meter: cluster_state.members_below_level(METER_LEVEL),
+        upgrade: Some(super::upgrade::status(cluster_state)),
         generation: layout.current.generation(),
         resharding: layout.next.map(|next| Resharding { groups: next.groups(), moved_slots }),
     }

@@ -15,11 +15,12 @@ pub(crate) type Id = u64;
 
 /// The feature level of this version. Level 1 supports neither the topology nor the commands that were introduced with
 /// it. Level 2 runs scripts without a meter. Level 3 cannot rename or copy keys, and cannot restrict a script to
-/// deleting. Level 4 cannot change the number of groups.
-pub(crate) const LEVEL: u32 = 5;
+/// deleting. Level 4 cannot change the number of groups. Level 5 moves a slot only in one piece.
+pub(crate) const LEVEL: u32 = 6;
+pub(crate) const INCREMENTAL_LEVEL: u32 = 6;
 pub(super) const RESHARD_LEVEL: u32 = 5;
-pub(super) const EXTENDED_LEVEL: u32 = 4;
-pub(super) const METER_LEVEL: u32 = 3;
+pub(crate) const EXTENDED_LEVEL: u32 = 4;
+pub(crate) const METER_LEVEL: u32 = 3;
 pub(super) const TOPOLOGY_LEVEL: u32 = 2;
 /// Maximum number of nodes in a cluster. There is a limit because every node polls every other node.
 pub(super) const NODES_MAX: usize = 256;
@@ -50,6 +51,9 @@ pub(crate) struct Topology {
     /// The placement with which the nodes create the next groups of a resharding. No slot moves until this is empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) creating: Vec<Vec<Id>>,
+    /// The level whose features the cluster uses. See [`upgrade`](super::upgrade). Earlier releases omit this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) feature_level: Option<u32>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,7 +108,8 @@ impl Topology {
         let replicas = replicas.unwrap_or(nodes.len().clamp(REPLICAS_DEFAULT, Configuration::MEMBERS_MAX));
         let placement = placement::initial(&nodes, slots, replicas);
         let (initial, removed, resharded, creating) = (placement.clone(), BTreeSet::new(), None, Vec::new());
-        Topology { uid, epoch: 1, upgraded: false, replicas, nodes, removed, placement, initial, resharded, creating }
+        let feature_level = nodes.values().map(|node| node.level).min().filter(|level| *level >= TOPOLOGY_LEVEL);
+        Topology { uid, epoch: 1, upgraded: false, replicas, nodes, removed, placement, initial, resharded, creating, feature_level }
     }
 
     /// The topology of a cluster that was bootstrapped at feature level 1, in which every node hosts every group.

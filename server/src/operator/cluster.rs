@@ -3,7 +3,7 @@
 use super::health::{self, HealthArgs};
 use super::recover::{self, Mode};
 use super::target::{Target, TargetArgs};
-use super::{OperatorError, preview, status, verify};
+use super::{OperatorError, preview, status, upgrade, verify};
 use crate::address::client_address;
 use crate::membership::protocol::{Change, ClusterStatus, Request};
 use crate::membership::topology::{Id, NodeState};
@@ -96,6 +96,9 @@ enum Action {
         #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(SLOTS)))]
         groups: u16,
     },
+    /// Enable the features of this version once all nodes run it. Afterwards, no node can be downgraded.
+    #[command(alias = "finalize")]
+    Finalise,
     /// Recover from a lost majority by removing the nodes that are down. This can lose acknowledged writes, so the
     /// command lists the affected slots and asks for confirmation.
     Recover {
@@ -119,6 +122,7 @@ pub(super) fn run(args: &ClusterArgs) -> Result<(), OperatorError> {
     let change = match args.action {
         Action::Status { json } => return status::show(&health::check(target, before, &args.health)?, json),
         Action::Verify => return verify::run(target, &before),
+        Action::Finalise => return upgrade::finalise(target, &before, args.dry_run, timeout),
         Action::Add { ref address } => Change::Add { address: address.to_string() },
         Action::Remove { node, replicas, cancel: false } => Change::Remove { node, replicas },
         Action::Remove { node, replicas, cancel: true } => Change::CancelRemoval { node, replicas },

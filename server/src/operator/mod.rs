@@ -10,6 +10,7 @@ mod restore;
 mod salvage;
 mod status;
 mod target;
+mod upgrade;
 mod verify;
 
 use super::membership::protocol::{Failure, UNSUPPORTED};

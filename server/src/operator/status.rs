@@ -42,6 +42,7 @@ pub(super) fn table(status: &ClusterStatus) -> String {
     }
     let ClusterStatus { groups, replicas, epoch, next_id, .. } = status;
     let mut text = format!("{table}\ngroups {groups}, replicas {replicas}, epoch {epoch}, next id {next_id}\n");
+    text += &super::upgrade::describe(status);
     if status.nodes.len() < *replicas {
         text += &format!(
             "each group has only {} of its {replicas} replicas until more nodes are added\n",

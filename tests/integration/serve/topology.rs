@@ -6,6 +6,7 @@ mod repairs;
 mod resharding;
 mod resharding_operations;
 mod runbooks;
+mod upgrades;
 
 use crate::program::PROGRAM;
 use crate::serve::harness::{Cluster, exchange, send_to};

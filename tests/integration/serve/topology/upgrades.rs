@@ -1,0 +1,57 @@
+//! Features stay off until the operator finalises an upgrade.
+
+use crate::serve::harness::Cluster;
+use raftyard_testkit::wait_until;
+use serde_json::Value;
+
+const RECORD: &str = "raftyard-1/cluster.json";
+
+impl Cluster {
+    /// Starts a single node whose record was written by the release of a feature level.
+    fn upgraded_from(level: u32) -> Cluster {
+        let mut cluster = Cluster::with_size(1);
+        cluster.flags[0].push("--groups=1".to_owned());
+        cluster.start_node(0);
+        cluster.wait_until_serving();
+        cluster.kill(0);
+        let mut record = cluster.record();
+        record["format"] = 1.into();
+        record["topology"].as_object_mut().expect("a topology").remove("feature_level");
+        record["topology"]["nodes"]["1"]["level"] = level.into();
+        // The epochs in the log must not replace this one.
+        record["topology"]["epoch"] = 100.into();
+        let json = record.to_string();
+        let text = format!("{json}\n{}\n", crc32c::crc32c(json.as_bytes()));
+        std::fs::write(cluster.dir().join(RECORD), text).expect("written");
+        cluster.start_node(0);
+        cluster.wait_until_serving();
+        wait_until("the node has recorded its new level", || cluster.record()["topology"]["epoch"] != 100);
+        cluster
+    }
+
+    fn record(&self) -> Value {
+        let text = std::fs::read_to_string(self.dir().join(RECORD)).expect("the node has started");
+        serde_json::from_str(text.lines().next().expect("a line")).expect("JSON")
+    }
+}
+
+#[test]
+fn no_request_enables_a_feature_before_the_upgrade_is_finalised() {
+    let cluster = Cluster::upgraded_from(3);
+    let mut client = cluster.connect(0);
+    let assembled = r#"EVAL "return redis.call('co' .. 'py', 'k', '{k}2')" 1 k"#;
+    assert_eq!(client.request(r#"EVAL "return redis.call('set', 'k', ARGV[1])" 1 k copy"#), "+OK");
+    assert!(client.request(r#"EVAL "return redis.call('copy', 'k', '{k}2')" 1 k"#).contains("Unknown Redis command"));
+    assert!(client.request("COPY k {k}2").contains("raftyard cluster finalise"));
+    assert!(cluster.cluster_command(0, "reshard --groups 2", 1).contains("raftyard cluster finalise"));
+    for command in ["finalise --dry-run", "status"] {
+        assert!(cluster.cluster_command(0, command, 0).contains("feature level 3 of 6: a downgrade is possible"));
+    }
+    assert_eq!(cluster.record()["format"], 1);
+
+    for command in ["finalise", "finalize", "status"] {
+        assert!(cluster.cluster_command(0, command, 0).contains("a downgrade is not possible"));
+    }
+    assert_eq!(client.request(assembled), ":1");
+    wait_until("earlier releases reject the record", || cluster.record()["format"] == 3);
+}
