@@ -114,9 +114,25 @@ impl Default for Layout {
 ///
 /// The value only grows. It may lag behind the groups, but it is never ahead of them.
 #[derive(Debug, Default)]
-pub(crate) struct Boundary(AtomicU32);
+pub(crate) struct Boundary {
+    encoded: AtomicU32,
+    pieces: AtomicU32,
+}
 
 impl Boundary {
+    /// A number that grows while a large slot is copied or deleted. The boundary stands still during that time.
+    pub(crate) fn pieces(&self) -> u32 {
+        self.pieces.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn count_piece(&self) {
+        self.pieces.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn merge_pieces(&self, pieces: u32) {
+        self.pieces.fetch_max(pieces, Ordering::Relaxed);
+    }
+
     /// Records that the groups of a generation have received all slots below `slot`.
     pub(crate) fn advance(&self, slots: Slots, slot: u16) {
         self.merge(u32::from(slots.generation()) << 16 | u32::from(slot));
@@ -131,13 +147,13 @@ impl Boundary {
 
     /// The value for another node's [`merge`](Boundary::merge).
     pub(crate) fn encode(&self) -> u32 {
-        self.0.load(Ordering::Acquire)
+        self.encoded.load(Ordering::Acquire)
     }
 
     pub(crate) fn merge(&self, encoded: u32) {
         // All cores read the value, so it is written only when it grows.
         if self.encode() < encoded {
-            self.0.fetch_max(encoded, Ordering::AcqRel);
+            self.encoded.fetch_max(encoded, Ordering::AcqRel);
         }
     }
 }

@@ -5,7 +5,7 @@ use super::store::{Store, is_transient};
 use crate::machine::clock::{Role, wall};
 use crate::machine::command::{Draft, Operation, Rules, Tail};
 use crate::reply::Reply;
-use crate::reply::answer::{is_late, not_served_by, packed_reply};
+use crate::reply::answer::{is_late, not_served_by, packed_reply, ticket_of};
 use bytes::Bytes;
 use futures_timer::Delay;
 use raftyard_node::errors::{NotProposed, ProposeError, ReadError};
@@ -259,7 +259,9 @@ impl Running {
                 (*slot, result.map_err(|error| failure(*slot, error))?.response)
             }
             State::Read { slot, answer, mode, query } => match ready!(Pin::new(answer).poll(context)) {
-                Ok(answer) if !is_late(&answer.response) => (*slot, answer.response),
+                Ok(answer) if !is_late(&answer.response) && ticket_of(&answer.response).is_none() => {
+                    (*slot, answer.response)
+                }
                 Err(error) if !is_transient(error) => return Poll::Ready(Err(Failure::Read(*slot, error))),
                 _ => {
                     self.0 = State::Task(Box::pin(retry_read(Arc::clone(store), *slot, *mode, query.clone())));
@@ -307,7 +309,9 @@ async fn run_once(store: Arc<Store>, mut draft: Draft, route: Route) -> Outcome 
     poll_fn(|context| running.poll(&store, context)).await
 }
 
-/// Retries a read. If the read finds an expired key, the log must first reach the expiry time, so that the key is gone
+/// Retries a read, or runs a read that was deferred.
+///
+/// If the read finds an expired key, the log must first reach the expiry time, so that the key is gone
 /// on all replicas.
 async fn retry_read(store: Arc<Store>, slot: u16, mode: ReadMode, query: Bytes) -> Outcome {
     let group = store.group(slot);

@@ -5,12 +5,12 @@ use super::job::Failure;
 use super::scripts::Scripts;
 use super::transfer::{self, Transport};
 use crate::layout::Layout;
-use crate::machine::Clocks;
 use crate::machine::clock::{ClockReading, Role, SharedClock};
 use crate::machine::command::{Rules, tick};
 use crate::machine::keys::{NEVER, Time};
+use crate::machine::{Clocks, background};
 use crate::membership::Membership;
-use crate::membership::topology::{EXTENDED_LEVEL, METER_LEVEL};
+use crate::membership::topology::{EXTENDED_LEVEL, INCREMENTAL_LEVEL, METER_LEVEL};
 use crate::reply::answer::ErrorText;
 use bytes::Bytes;
 use futures_timer::Delay;
@@ -169,6 +169,11 @@ impl Store {
         }
     }
 
+    /// Whether the cluster has enabled the commands that move slots and flush groups with bounded work.
+    pub(super) fn is_incremental(&self) -> bool {
+        self.membership.usable_level() >= INCREMENTAL_LEVEL
+    }
+
     /// Rejects a command that a node of an earlier version could not apply from its log.
     pub(super) fn require_upgrade(&self, name: &str) -> Result<(), ErrorText> {
         self.require_rules(name, Rules::Unmetered)
@@ -179,8 +184,11 @@ impl Store {
         if self.membership.all_upgraded() && rules <= self.rules() {
             return Ok(());
         }
-        Err(format!("ERR this '{name}' command needs a newer version on some nodes, or a finalised upgrade: upgrade all nodes \
-             first, then run `raftyard cluster finalise`").into())
+        Err(format!(
+            "ERR this '{name}' command needs a newer version on some nodes, or a finalised upgrade: upgrade all nodes \
+             first, then run `raftyard cluster finalise`"
+        )
+        .into())
     }
 }
 
@@ -194,13 +202,13 @@ impl Group {
         self.clock.lock().role
     }
 
-    /// Reads, and waits for a new leader to settle.
+    /// Reads, and waits for a new leader to settle. A long query runs in the background.
     pub(super) async fn read(&self, mode: ReadMode, query: Bytes) -> Result<Bytes, ReadError> {
         let mut retries = 0..RETRIES_MAX;
         loop {
             match self.handle.read(mode, query.clone()).await {
                 Err(error) if is_transient(error) && retries.next().is_some() => Delay::new(RETRY_INTERVAL).await,
-                outcome => return outcome.map(|answer| answer.response),
+                outcome => return Ok(background::resolve(outcome?.response).await),
             }
         }
     }

@@ -91,6 +91,7 @@ pub(crate) struct Clocks {
 impl Clocks {
     /// The groups add their memory to `usage`, and record the rules of their entries in `applied_rules`.
     pub(crate) fn new(own: NodeId, usage: Arc<Usage>, applied_rules: Arc<AppliedRules>) -> Clocks {
+        super::background::start();
         // If the boot id is unavailable, each process start is treated as a new boot.
         let boot = std::fs::read("/proc/sys/kernel/random/boot_id").map_err(|_| SystemTime::now());
         let mut hasher = DefaultHasher::new();

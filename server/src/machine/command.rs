@@ -68,6 +68,12 @@ pub(crate) enum Operation {
     Give = 22,
     /// (the fields of a [`Chunk`](super::ownership::Chunk))
     Import = 23,
+    /// (the arguments of `Give`, an id, how much to delete): as `Give`, with bounded work
+    Freeze = 24,
+    /// As `Import`, and the chunks form a [`Piece`](super::piece::Piece)
+    ImportPiece = 25,
+    /// As `Flush`, and ends all watches if there are many
+    BoundedFlush = 26,
     /// (key)
     Get = 64,
     /// (key..)
@@ -88,10 +94,14 @@ pub(crate) enum Operation {
     Sizes = 72,
     /// (), returns the keys of the frozen slots, only as a query
     Export = 73,
+    /// (cursor, size), returns a piece of the frozen slots, only as a query
+    ExportPiece = 74,
+    /// (size, the end of the slots), returns the end of the slots that fit into that size, only as a query
+    Fitting = 75,
 }
 
 impl Operation {
-    const ALL: [Operation; 33] = [
+    const ALL: [Operation; 38] = [
         Operation::Set,
         Operation::SetNew,
         Operation::SetOld,
@@ -125,6 +135,11 @@ impl Operation {
         Operation::Give,
         Operation::Import,
         Operation::Export,
+        Operation::Freeze,
+        Operation::ImportPiece,
+        Operation::BoundedFlush,
+        Operation::ExportPiece,
+        Operation::Fitting,
     ];
 
     /// The operation for each value of a command's first byte.

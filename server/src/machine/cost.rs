@@ -4,7 +4,7 @@
 use super::calls::table::{self, Action};
 use super::command::{Command, Operation};
 use super::keys::{Keys, Value, bucket_of};
-use std::sync::Arc;
+use super::size::ENTRY_BYTES;
 use std::time::Duration;
 
 /// The time that a script or a scan may take.
@@ -13,8 +13,8 @@ const SCRIPT: Duration = Duration::from_millis(10);
 const COPY: Duration = Duration::from_micros(300);
 /// The time to sort a field and to copy it into a reply.
 const FIELD_READ_NANOS: usize = 200;
-/// The time to free or to clone a key or a field.
-const ENTRY_NANOS: usize = 100;
+/// A query that visits more keys or fields than this does not run on a core.
+const QUERY_ENTRIES_MAX: usize = 8192;
 /// The number of bytes that are copied into newly allocated memory in a nanosecond.
 const BYTES_PER_NANO: usize = 1;
 /// Work on stored data that takes less than this is free, like the fixed work of every command.
@@ -30,14 +30,32 @@ pub(super) fn fixed(bytes: &[u8]) -> Duration {
 
 /// The cost of an encoded command, including the stored data that it touches.
 pub(super) fn total(keys: &Keys, bytes: &[u8]) -> Duration {
-    let sets = is(bytes, Operation::Set) || is(bytes, Operation::SetMany);
-    if is(bytes, Operation::Get) || (sets && !keys.has_large_hashes()) {
+    if is(bytes, Operation::Get) || is(bytes, Operation::Set) || is(bytes, Operation::SetMany) {
         return Duration::ZERO;
     }
     let Some(command) = Command::decode(bytes) else { return Duration::ZERO };
-    let expiry = if keys.has_large_hashes() { keys.expired_by(command.now).map(freeing).sum() } else { 0 };
-    let data = Duration::from_nanos((data_nanos(keys, command) + expiry) as u64);
+    let data = Duration::from_nanos(data_nanos(keys, command) as u64);
     fixed_part(command) + if data < NEGLIGIBLE { Duration::ZERO } else { data }
+}
+
+/// Whether a query must run in the [background](super::background).
+pub(super) fn is_long_query(keys: &Keys, mut query: Command<'_>) -> bool {
+    let slot = query.slot;
+    let listed_fields = |mut call: Command<'_>| {
+        table::find(call.next()?).filter(|spec| matches!(spec.name, "hgetall" | "hkeys" | "hvals"))?;
+        let Value::Hash(fields) = keys.peek(slot, call.next()?)? else { return None };
+        Some(fields.len())
+    };
+    let entries = match query.operation {
+        Operation::Export => keys.size() / ENTRY_BYTES,
+        Operation::Fitting => query.expect_number() as usize / ENTRY_BYTES,
+        Operation::SlotKeys => keys.buckets[bucket_of(slot)].len(),
+        _ if !keys.has_large_hashes() => 0,
+        operation if operation.is_call() => listed_fields(query).unwrap_or(0),
+        operation if operation.is_transaction() => query.calls().filter_map(listed_fields).sum(),
+        _ => 0,
+    };
+    entries > QUERY_ENTRIES_MAX
 }
 
 fn is(bytes: &[u8], operation: Operation) -> bool {
@@ -48,6 +66,7 @@ pub(super) fn fixed_part(mut command: Command<'_>) -> Duration {
     match command.operation {
         Operation::Append | Operation::GetMany => COPY,
         Operation::Scan | Operation::SlotKeys | Operation::Give | Operation::Import | Operation::Export => SCRIPT,
+        Operation::Freeze | Operation::ImportPiece | Operation::ExportPiece | Operation::Fitting => SCRIPT,
         operation if operation.is_call() => match table::find(command.expect()) {
             Some(spec) if matches!(spec.action, Action::Eval { .. }) || spec.name == "hscan" => SCRIPT,
             Some(spec) if spec.gathers || matches!(spec.name, "append" | "setrange" | "copy") => COPY,
@@ -59,18 +78,12 @@ pub(super) fn fixed_part(mut command: Command<'_>) -> Duration {
 }
 
 fn data_nanos(keys: &Keys, mut command: Command<'_>) -> usize {
-    use Operation::{Append, Delete, Expire, Flush, GetMany, Set, SetMany, SetOld, SlotKeys};
+    use Operation::{Append, GetMany};
     let slot = command.slot;
     let value = |key| keys.peek(slot, key);
     match command.operation {
         Append => value(command.expect()).map_or(0, copying),
         GetMany => command.filter_map(value).map(copying).sum(),
-        Flush => keys.size() / super::size::ENTRY_BYTES * ENTRY_NANOS,
-        SlotKeys => keys.buckets[bucket_of(slot)].len() * ENTRY_NANOS,
-        Set | SetOld | Expire | SetMany | Delete if !keys.has_large_hashes() => 0,
-        Set | SetOld | Expire => value(command.expect()).map_or(0, freeing),
-        SetMany => command.step_by(2).filter_map(value).map(freeing).sum(),
-        Delete => command.filter_map(value).map(freeing).sum(),
         operation if operation.is_call() => call_nanos(keys, slot, command),
         operation if operation.is_transaction() => command.calls().map(|call| call_nanos(keys, slot, call)).sum(),
         _ => 0,
@@ -87,10 +100,8 @@ fn call_nanos(keys: &Keys, slot: u16, call: Command<'_>) -> usize {
         "setrange" => values.map(copying).sum::<usize>().max(super::resources::range_end(&words) / BYTES_PER_NANO),
         // A transaction copies the values that its commands return.
         "append" | "getrange" | "mget" | "get" | "getex" | "getdel" | "getset" => values.map(copying).sum(),
-        "hset" | "hmset" | "hsetnx" | "hdel" | "hincrby" | "hincrbyfloat" => values.map(unsharing).sum(),
         // A script may list each hash that it names.
         _ if matches!(spec.action, Action::Eval { .. }) => values.map(listing).sum(),
-        _ if spec.writes => values.map(freeing).sum(),
         _ => 0,
     }
 }
@@ -112,19 +123,4 @@ fn listing(value: &Value) -> usize {
 fn field_lookup_nanos(value: &Value, names: &[&[u8]]) -> usize {
     let Value::Hash(fields) = value else { return 0 };
     names.iter().filter_map(|name| fields.get(name)).map(|field| field.value.len() / BYTES_PER_NANO).sum()
-}
-
-fn freeing(value: &Value) -> usize {
-    match value {
-        Value::String(_) => 0,
-        Value::Hash(fields) => fields.len() * ENTRY_NANOS,
-    }
-}
-
-/// The first change to a hash clones it if a copy or a snapshot shares it.
-fn unsharing(value: &Value) -> usize {
-    match value {
-        Value::Hash(fields) if Arc::strong_count(fields) > 1 => fields.len() * ENTRY_NANOS,
-        _ => 0,
-    }
 }

@@ -3,15 +3,15 @@
 //! The current time comes from the commands in the log, so all replicas agree on which keys exist. An expired key
 //! immediately counts as missing. Each command removes a few expired keys from memory.
 
+mod bulk;
+
 use super::clock::{MARK_KEY, MARK_SLOT, Mark};
-use super::map::Map;
+use super::map::{Map, Tagged};
 use super::size::{self, Fields};
 use crate::reply::answer::{ErrorText, Outcome, WRONG_TYPE, encode_stored, overwrite, value};
-use crate::slots::{SLOTS, key_slot};
 use bytes::Bytes;
 use std::cell::Cell;
 use std::collections::BTreeSet;
-use std::ops::Range;
 use std::sync::Arc;
 
 /// The index of the bucket that holds a token for each watched key, until that key changes. The lower buckets hold the
@@ -28,7 +28,7 @@ const WATCH_MAX: Time = 600_000;
 
 /// The bytes that `COPY` counts as written for each field. Scripts pay for written bytes, so this must not change.
 const COPIED_FIELD_BYTES: usize = 128;
-/// From this number of fields on, freeing a hash takes long enough to matter.
+/// From this number of fields on, listing a hash takes long enough to matter.
 const LARGE_HASH_FIELDS: usize = 1024;
 
 /// Milliseconds by the [clock](super::clock) of a group.
@@ -68,6 +68,8 @@ pub(super) struct Field {
     pub(super) rank: u64,
 }
 
+impl Tagged for Field {}
+
 /// The previous state, for rolling back a change.
 #[derive(Clone, Debug)]
 enum Undo {
@@ -83,11 +85,10 @@ type Location = (usize, Box<[u8]>);
 
 /// All keys of a group.
 ///
-/// Buckets are copy-on-write. A snapshot shares them, and a shared bucket is copied before its first change. Taking a
-/// snapshot is therefore cheap regardless of the number of keys.
+/// Buckets are copy-on-write, so taking a snapshot is cheap regardless of the number of keys.
 #[derive(Clone, Debug)]
 pub(super) struct Keys {
-    pub(super) buckets: Vec<Arc<Map<Stored>>>,
+    pub(super) buckets: Vec<Map<Stored>>,
     /// The current time.
     pub(super) now: Time,
     /// The bytes written so far, for which scripts are charged. This counts every written string, and the key once for
@@ -106,7 +107,7 @@ pub(super) struct Keys {
     /// Invariant: the total [`size`] of all entries.
     size: usize,
     /// Invariant: no field has a higher rank.
-    rank: u64,
+    pub(super) rank: u64,
     /// The latest expiry time of any key that was treated as missing because it had expired.
     missed: Cell<Time>,
     undo: Option<Vec<(Location, Undo)>>,
@@ -123,7 +124,7 @@ fn is_mark(bucket: usize, key: &[u8]) -> bool {
 impl Keys {
     pub(super) fn new() -> Keys {
         Keys {
-            buckets: vec![Arc::default(); WATCHES + 1],
+            buckets: vec![Map::default(); WATCHES + 1],
             now: 0,
             written_bytes: 0,
             expiring: BTreeSet::new(),
@@ -198,12 +199,6 @@ impl Keys {
 
     pub(super) fn has_large_hashes(&self) -> bool {
         self.large_hashes > 0
-    }
-
-    /// The values that a command of that time removes because they have expired.
-    pub(super) fn expired_by(&self, now: Time) -> impl Iterator<Item = &Value> {
-        let expired = self.expiring.iter().take(EXPIRED_MAX).take_while(move |(time, _)| *time <= now.max(self.now));
-        expired.filter_map(|(_, (bucket, key))| Some(&self.buckets[*bucket].get(key)?.value))
     }
 
     /// The value of a key, even if it has expired. Unlike [`get`](Keys::get), this does not affect a read in progress.
@@ -283,7 +278,7 @@ impl Keys {
         if self.undo.is_some() || expires <= self.now || is_mark(bucket, key) {
             return None;
         }
-        let stored = Arc::make_mut(&mut self.buckets[bucket]).get_mut(key)?;
+        let stored = self.buckets[bucket].get_mut(key)?;
         let Value::String(string) = &mut stored.value else { return None };
         let (old_bytes, old_expires) = (string.len(), std::mem::replace(&mut stored.expires, expires));
         overwrite(string, parts);
@@ -363,35 +358,6 @@ impl Keys {
         Ok(true)
     }
 
-    /// Removes all keys of clients.
-    pub(super) fn flush(&mut self) {
-        let old = std::mem::replace(self, Keys { now: self.now, ..Keys::new() });
-        self.replace(bucket_of(MARK_SLOT), MARK_KEY, old.get(MARK_SLOT, MARK_KEY).cloned());
-        for (key, token) in old.buckets[WATCHES].iter().filter(|(key, _)| old.get(key_slot(key), key).is_none()) {
-            self.replace(WATCHES, key, Some(token.clone()));
-        }
-    }
-
-    /// The client keys of some slots, including expired keys, each with its bucket.
-    pub(super) fn in_slots(&self, slots: Range<u16>) -> impl Iterator<Item = (usize, &[u8], &Stored)> {
-        let buckets = slots.clone().take(WATCHES).map(bucket_of);
-        let entries =
-            buckets.flat_map(|bucket| self.buckets[bucket].iter().map(move |(key, stored)| (bucket, key, stored)));
-        entries.filter(move |(bucket, key, _)| slots.contains(&key_slot(key)) && !is_mark(*bucket, key))
-    }
-
-    /// Adds the keys of another group. Each key keeps its remaining TTL, because the groups have different clocks.
-    pub(super) fn absorb(&mut self, other: &Keys) {
-        self.rank = self.rank.max(other.rank);
-        for (bucket, key, stored) in other.in_slots(0..SLOTS).filter(|(.., stored)| stored.expires > other.now) {
-            let expires = match stored.expires {
-                NEVER => NEVER,
-                expires => self.now.saturating_add(expires - other.now).min(NEVER - 1),
-            };
-            self.replace(bucket, key, Some(Stored { value: stored.value.clone(), expires }));
-        }
-    }
-
     /// Returns a token that stays valid until the key changes or expires. `unique` must never have been passed before.
     pub(super) fn watch(&mut self, slot: u16, key: &[u8], unique: u64) -> Bytes {
         let token = self.token(key).cloned().unwrap_or_else(|| encode_stored(&[&unique.to_le_bytes()]));
@@ -416,7 +382,7 @@ impl Keys {
     /// Inserts or removes an entry, regardless of its expiry time.
     pub(super) fn replace(&mut self, bucket: usize, key: &[u8], new: Option<Stored>) {
         if new.is_none() && self.buckets[bucket].get(key).is_none() {
-            // Return early, so that a bucket shared with a snapshot is not copied.
+            // Return early, so that nodes shared with a snapshot are not copied.
             return;
         }
         let old = self.swap(bucket, key, new);
@@ -444,7 +410,7 @@ impl Keys {
                 _ => None,
             };
         }
-        let old = Arc::make_mut(&mut self.buckets[bucket]).replace(key, new);
+        let old = self.buckets[bucket].replace(key, new);
         if let Some(old) = &old {
             self.tally(key, old, |count, amount| *count -= amount);
         }
@@ -462,7 +428,7 @@ impl Keys {
     }
 
     /// Inserts or removes a field of a hash that exists.
-    pub(super) fn replace_field(&mut self, bucket: usize, key: &[u8], name: &[u8], new: Option<Field>) {
+    fn replace_field(&mut self, bucket: usize, key: &[u8], name: &[u8], new: Option<Field>) {
         self.rank = self.rank.max(new.as_ref().map_or(0, |field| field.rank));
         let Value::Hash(hash) = &mut self.entry(bucket, key).value else { unreachable!("callers have found a hash") };
         let measure = |hash: &Fields| (hash.size(), usize::from(hash.len() >= LARGE_HASH_FIELDS));
@@ -481,7 +447,7 @@ impl Keys {
     }
 
     fn entry(&mut self, bucket: usize, key: &[u8]) -> &mut Stored {
-        Arc::make_mut(&mut self.buckets[bucket]).get_mut(key).expect("callers have found the key")
+        self.buckets[bucket].get_mut(key).expect("callers have found the key")
     }
 
     fn reschedule(&mut self, bucket: usize, key: &[u8], old: Time, new: Time) {

@@ -1,6 +1,7 @@
 //! The state machine of a group of slots, which keeps keys and values in memory. Its results depend only on the log.
 
 mod applied;
+pub(super) mod background;
 pub(super) mod calls;
 pub(super) mod clock;
 pub(super) mod command;
@@ -12,6 +13,7 @@ pub(super) mod number;
 mod operations;
 pub(super) mod ownership;
 pub(super) mod regroup;
+pub(super) mod piece;
 pub(super) mod resources;
 pub(super) mod scan;
 pub(super) mod script;
@@ -67,18 +69,37 @@ impl Machine {
         let outcome = match command.operation {
             Operation::Give => self.ownership.give(&mut self.keys, command),
             Operation::Import => self.ownership.import(&mut self.keys, command),
+            Operation::Freeze => self.ownership.freeze(&mut self.keys, command),
+            Operation::ImportPiece => self.ownership.import_piece(&mut self.keys, command),
             _ if !self.ownership.serves(command) => Ok(not_served(generation)),
             // A client may still hold a token from the key's previous group, whose log has the same indexes.
             _ => operations::run(&mut self.keys, command, index | u64::from(generation) << 48),
         };
-        if matches!(command.operation, Operation::Give | Operation::Import) {
+        if matches!(command.operation, Operation::Give | Operation::Import | Operation::Freeze | Operation::ImportPiece)
+        {
             self.publish_ownership();
         }
         outcome.unwrap_or_else(refused)
     }
 
+    fn answer(&mut self, query: Command<'_>, now: Time) -> Bytes {
+        let ownership = &self.ownership;
+        let read = |keys: &mut Keys| match query.operation {
+            Operation::Export | Operation::ExportPiece => ownership.export(keys, query).unwrap_or_else(refused),
+            Operation::Fitting => ownership.fitting(keys, query),
+            _ if !ownership.serves(query) => not_served(ownership.generation()),
+            _ => operations::run(keys, query, 0).unwrap_or_else(refused),
+        };
+        match self.keys.read_at(now, read) {
+            (answer, true) => late(&answer),
+            (answer, false) => answer,
+        }
+    }
+
     fn publish_ownership(&self) {
-        self.notify(|clock| (clock.awaited, clock.retained) = (self.ownership.awaited(), self.ownership.retained()));
+        self.notify(|clock| {
+            (clock.awaited, clock.retained) = (self.ownership.awaited(), self.ownership.stored(&self.keys))
+        });
         self.ownership.publish();
     }
 
@@ -123,16 +144,14 @@ impl StateMachine for Machine {
     /// read.
     fn read(&mut self, query: &Bytes) -> Bytes {
         let command = Command::decode(query).expect("written by this node's front");
-        let (now, ownership) = (self.time_of(command), &self.ownership);
-        let read = |keys: &mut Keys| match command.operation {
-            Operation::Export => ownership.export(keys).unwrap_or_else(refused),
-            _ if !ownership.serves(command) => not_served(ownership.generation()),
-            _ => operations::run(keys, command, 0).unwrap_or_else(refused),
-        };
-        match self.keys.read_at(now, read) {
-            (answer, true) => late(&answer),
-            (answer, false) => answer,
+        let now = self.time_of(command);
+        // Only a state machine with a clock serves clients.
+        if self.clock.is_none() || !cost::is_long_query(&self.keys, command) {
+            return self.answer(command, now);
         }
+        let mut view = Machine { keys: self.keys.view(), ownership: self.ownership.clone(), clock: None };
+        let query = query.clone();
+        background::defer(move || view.answer(Command::decode(&query).expect("it was decoded before"), now))
     }
 
     fn cost_estimator(&self) -> Option<fn(&[u8]) -> Duration> {

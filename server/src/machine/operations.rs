@@ -15,6 +15,8 @@ use bytes::Bytes;
 pub(super) const VALUE_BYTES_MAX: usize = 8 << 20;
 /// Maximum total size of the strings that a transaction writes. Even a short `APPEND` rewrites the whole string.
 pub(super) const TRANSACTION_WRITTEN_BYTES_MAX: usize = 256 << 20;
+/// Maximum number of watched keys that a flush examines.
+const FLUSHED_WATCHES_MAX: usize = 10_000;
 const TRANSACTION_TOO_LARGE: &str = "EXECABORT Transaction discarded because it reads more than 16 MiB or 500000 \
                                      fields, writes more than 256 MiB or matches patterns for too long";
 
@@ -53,8 +55,8 @@ pub(super) fn run(keys: &mut Keys, mut command: Command<'_>, unique: u64) -> Out
         Operation::RestrictedCall => call(keys, command, &Budget::new(Rules::Restricted))?,
         Operation::RestrictedTransaction => transaction(keys, command, &Budget::new(Rules::Restricted))?,
         Operation::Watch => list(command.map(|key| keys.watch(slot, key, unique)))?,
-        Operation::Flush => {
-            keys.flush();
+        Operation::Flush | Operation::BoundedFlush => {
+            keys.flush(if command.operation == Operation::Flush { usize::MAX } else { FLUSHED_WATCHES_MAX });
             done()
         }
         Operation::Get => keys.string(slot, command.expect())?,
@@ -72,7 +74,13 @@ pub(super) fn run(keys: &mut Keys, mut command: Command<'_>, unique: u64) -> Out
         }
         Operation::Scan => scan::keys(keys, command.expect_number(), &command.collect::<Vec<_>>())?,
         Operation::SlotKeys => scan::slot(keys, slot, command.next_number())?,
-        Operation::Give | Operation::Import | Operation::Export => unreachable!("the ownership handles these"),
+        Operation::Give
+        | Operation::Import
+        | Operation::Export
+        | Operation::Freeze
+        | Operation::ImportPiece
+        | Operation::ExportPiece
+        | Operation::Fitting => unreachable!("the ownership handles these"),
     })
 }
 

@@ -7,7 +7,6 @@ use super::keys::{Keys, Stored, WATCHES, bucket_of};
 use super::map::POSITION_BITS;
 use super::number::parse_integer;
 use crate::reply::answer::{ErrorText, Outcome, SYNTAX, encode_stored, integer, list};
-use crate::slots::key_slot;
 
 /// Bits of a cursor within a group: the bucket, and the position in it.
 pub(crate) const CURSOR_BITS: u32 = POSITION_BITS + WATCHES.ilog2();
@@ -81,12 +80,9 @@ pub(super) fn keys(keys: &Keys, mut cursor: u64, options: Words<'_>) -> Outcome 
 
 /// Lists up to `count` keys of a slot. Without `count`, returns the number of keys.
 pub(super) fn slot(keys: &Keys, slot: u16, count: Option<u64>) -> Outcome {
-    let bucket = bucket_of(slot);
-    let found = keys.buckets[bucket]
-        .iter()
-        .filter(|(key, stored)| is_visible(keys, bucket, key, stored) && key_slot(key) == slot);
+    let found = keys.in_slot(slot, 0).filter(|(.., stored)| stored.expires > keys.now);
     match count {
-        Some(count) => list(found.take(count as usize).map(|(key, _)| encode_stored(&[key]))),
+        Some(count) => list(found.take(count as usize).map(|(_, key, _)| encode_stored(&[key]))),
         None => Ok(integer(found.count())),
     }
 }

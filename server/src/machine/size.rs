@@ -3,9 +3,10 @@
 //! The estimates depend only on the data, so all replicas of a release agree on them. No command's result depends on
 //! them, and they may change between releases.
 
+use super::background;
 use super::keys::{Field, NEVER, Stored, Value};
-use super::map::Map;
-use std::ops::Deref;
+use super::map::{ALL_TAGS, Map};
+use std::ops::{Deref, Range};
 
 /// The overhead of a key or a field: its share of a B-tree node, and the rounding of its allocations.
 pub(super) const ENTRY_BYTES: usize = 128;
@@ -31,6 +32,12 @@ impl Fields {
         old
     }
 
+    /// Adds the fields that another hash has at some positions.
+    pub(super) fn copy_from(&mut self, other: &Fields, positions: Range<u32>) {
+        let fields = other.iter_from(positions.start, ALL_TAGS).take_while(|(position, ..)| *position < positions.end);
+        fields.for_each(|(_, name, field)| drop(self.replace(name, Some(field.clone()))));
+    }
+
     /// The total length of all names and values.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
@@ -38,6 +45,13 @@ impl Fields {
 
     pub(super) fn size(&self) -> usize {
         HASH_BYTES + self.bytes + ENTRY_BYTES * self.map.len()
+    }
+}
+
+impl Drop for Fields {
+    fn drop(&mut self) {
+        let bytes = self.size();
+        background::free(std::mem::take(&mut self.map), bytes);
     }
 }
 

@@ -8,16 +8,19 @@
 //! | the group is giving slots | `0xfffd` | the first frozen slot, plus the first served slot times 2^16 | none |
 //! | the group is receiving slots | `0xfffc` | the first slot that it does not serve | none |
 //! | staged chunk of a receiving group | `0xfffb` | its attempt | no name, and the chunk's data |
+//! | the freeze of a giving group | `0xfffa` | its id | none |
+//! | the progress of a receiving group | `0xfff9` | the id of the freeze | the cursor, and no value |
 //! | end | `0xffff` | the state machine's time | instead, the number of other records (8 bytes) |
 //!
 //! Version 1 has only strings, and version 2 adds hashes and tokens. Version 3 adds the [ownership](super::ownership)
-//! during a resharding. The lowest sufficient version is written, so that earlier releases can read it.
+//! during a resharding, and version 4 the freeze and the progress.
+//! The lowest sufficient version is written, so that earlier releases can read it.
 
-use super::Machine;
 use super::keys::{Field, Keys, Stored, Time, Value, WATCHES};
-use super::map::Map;
-use super::ownership::{Staged, State};
+use super::ownership::{Ownership, Progress, Staged, State};
+use super::piece::Cursor;
 use super::size::Fields;
+use super::{Machine, background};
 use crate::reply::answer::{encode_stored, value};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use raftyard_node::StateMachine;
@@ -28,8 +31,11 @@ use xxhash_rust::xxh3::Xxh3Default;
 
 const VERSION_OF_STRINGS: u8 = 1;
 pub(super) const VERSION_OF_HASHES: u8 = 2;
-const VERSION: u8 = 3;
+const VERSION_OF_OWNERSHIP: u8 = 3;
+const VERSION: u8 = 4;
 const HASH: u16 = 0x4000;
+const PROGRESS: u16 = 0xfff9;
+const FREEZE: u16 = 0xfffa;
 const STAGED: u16 = 0xfffb;
 const RECEIVING: u16 = 0xfffc;
 const GIVING: u16 = 0xfffd;
@@ -40,11 +46,12 @@ const _: () = assert!(WATCHES < HASH as usize);
 
 /// A point-in-time copy of a state machine that is being serialized.
 pub(super) struct SnapshotReader {
-    buckets: Vec<Arc<Map<Stored>>>,
-    now: Time,
+    keys: Keys,
     /// The bucket and position at which to resume.
     bucket: usize,
     position: u32,
+    /// The size of the keys in that bucket before the position.
+    bucket_bytes: usize,
     /// The hashes to write before resuming, in reverse order.
     hashes: Vec<Hash>,
     /// The staged chunks that are still to be written, in reverse order.
@@ -93,20 +100,26 @@ impl SnapshotReader {
                 (RECEIVING, u64::from(*served_end))
             }
         };
-        reader.chunk.bytes[0] = VERSION;
+        let Ownership { freeze_id, progress, .. } = machine.ownership;
+        reader.chunk.bytes[0] = if freeze_id.is_some() || progress.is_some() { VERSION } else { VERSION_OF_OWNERSHIP };
         reader.chunk.put(kind, number, &[], &[]);
+        if let Some(freeze_id) = freeze_id {
+            reader.chunk.put(FREEZE, freeze_id, &[], &[]);
+        }
+        if let Some(Progress { freeze_id, next }) = progress {
+            reader.chunk.put(PROGRESS, freeze_id, &next.encode(), &[]);
+        }
         reader
     }
 
     pub(super) fn new(keys: &Keys) -> SnapshotReader {
         let version = if keys.has_only_strings() { VERSION_OF_STRINGS } else { VERSION_OF_HASHES };
         let chunk = Chunk { bytes: BytesMut::from(&[version][..]), records: 0 };
-        let buckets = keys.buckets.clone();
         SnapshotReader {
-            buckets,
-            now: keys.now,
+            keys: keys.view(),
             bucket: 0,
             position: 0,
+            bucket_bytes: 0,
             hashes: Vec::new(),
             staged: Staged::default(),
             chunk,
@@ -117,8 +130,9 @@ impl SnapshotReader {
 
     fn put_keys(&mut self, bytes_max: usize) {
         let bucket = self.bucket as u16;
-        let next = self.buckets[self.bucket].scan(self.position, |key, stored| {
+        let next = self.keys.buckets[self.bucket].scan(self.position, |key, stored| {
             let expires = stored.expires;
+            self.bucket_bytes += stored.size(key);
             match &stored.value {
                 Value::String(string) => self.chunk.put(bucket, expires, key, value(string)),
                 Value::Hash(fields) => {
@@ -135,8 +149,9 @@ impl SnapshotReader {
         });
         self.position = next.unwrap_or(0);
         if next.is_none() {
-            // Release the bucket, so that the state machine no longer has to copy it before a change.
-            self.buckets[self.bucket] = Arc::default();
+            // Release the bucket, so that the state machine no longer has to copy its nodes before a change.
+            let bytes = std::mem::take(&mut self.bucket_bytes);
+            background::free(std::mem::take(&mut self.keys.buckets[self.bucket]), bytes);
             self.bucket += 1;
         }
     }
@@ -163,11 +178,11 @@ impl SnapshotSource for SnapshotReader {
                 self.chunk.put(STAGED, self.staged.attempt, &[], &staged);
             } else if let Some(hash) = self.hashes.pop() {
                 self.put_fields(hash, bytes_max);
-            } else if self.bucket < self.buckets.len() {
+            } else if self.bucket < self.keys.buckets.len() {
                 self.put_keys(bytes_max);
             } else {
                 self.chunk.bytes.put_u16_le(END);
-                self.chunk.bytes.put_u64_le(self.now);
+                self.chunk.bytes.put_u64_le(self.keys.now);
                 self.chunk.bytes.put_u64_le(self.chunk.records);
                 self.ended = true;
             }
@@ -211,8 +226,8 @@ pub(super) fn decode(chunks: Vec<Bytes>) -> Result<Keys> {
 pub(super) struct SnapshotWriter {
     machine: Machine,
     records: u64,
-    /// The bucket and key of the hash whose fields follow.
-    hash: Option<(usize, Box<[u8]>)>,
+    /// The hash whose fields follow. It is inserted once, because looking up a long key for each field would take too long.
+    hash: Option<Hash>,
     rest: BytesMut,
     stage: Stage,
 }
@@ -235,6 +250,9 @@ impl SnapshotWriter {
         let Some(mut head) = self.rest.get(..HEAD_BYTES) else { return Ok(false) };
         let (keys, state) = (&mut self.machine.keys, &mut self.machine.ownership.state);
         let (kind, number) = (head.get_u16_le(), head.get_u64_le());
+        if let Some(Hash { bucket, key, expires, fields, .. }) = self.hash.take_if(|_| kind != FIELD) {
+            keys.replace(bucket.into(), &key, Some(Stored { value: Value::Hash(fields), expires }));
+        }
         if kind == END {
             if head.get_u64_le() != self.records {
                 return Err(corrupt("the record count in its end marker is wrong"));
@@ -250,13 +268,19 @@ impl SnapshotWriter {
         let (name, value) = (&bytes[..name], encode_stored(&[&bytes[name..]]));
         let bucket = usize::from(kind & !HASH);
         if kind == FIELD {
-            let (bucket, key) =
-                self.hash.as_ref().ok_or_else(|| corrupt("a field record does not follow a hash record"))?;
-            keys.replace_field(*bucket, key, name, Some(Field { value, rank: number }));
+            let hash = self.hash.as_mut().ok_or_else(|| corrupt("a field record does not follow a hash record"))?;
+            Arc::make_mut(&mut hash.fields).replace(name, Some(Field { value, rank: number }));
+            keys.rank = keys.rank.max(number);
+        } else if bucket <= WATCHES && kind & HASH != 0 {
+            let (bucket, key, fields) = (kind & !HASH, name.into(), Arc::default());
+            self.hash = Some(Hash { bucket, key, expires: number, fields, position: 0 });
         } else if bucket <= WATCHES {
-            self.hash = (kind & HASH != 0).then(|| (bucket, name.into()));
-            let value = if self.hash.is_some() { Value::Hash(Arc::default()) } else { Value::String(value) };
-            keys.replace(bucket, name, Some(Stored { value, expires: number }));
+            keys.replace(bucket, name, Some(Stored { value: Value::String(value), expires: number }));
+        } else if kind == FREEZE {
+            self.machine.ownership.freeze_id = Some(number);
+        } else if kind == PROGRESS {
+            let next = Cursor::decode(&mut &name[..]).ok_or_else(|| corrupt("a cursor is too short"))?;
+            self.machine.ownership.progress = Some(Progress { freeze_id: number, next });
         } else if kind == GIVING {
             *state = State::Giving { frozen: number as u16..(number >> 16) as u16 };
         } else if kind == RECEIVING {

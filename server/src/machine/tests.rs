@@ -1,8 +1,10 @@
 //! Tests a state machine in isolation, with timestamps that the tests choose.
 
+mod large_data;
 mod memory;
 mod overwrites;
 mod ownership;
+mod pieces;
 mod renames;
 mod slow_scripts;
 

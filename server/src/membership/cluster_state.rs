@@ -79,6 +79,7 @@ impl ClusterState {
                 beacon_trouble: None,
                 has_lost_records: false,
                 boundary: 0,
+                pieces: 0,
                 mismatches: Vec::new(),
                 serial: random(),
                 topology,
@@ -157,10 +158,11 @@ impl ClusterState {
     pub(super) fn handle_report(&mut self, address: Address, mut answer: Result<Report, Failure>) {
         let id = self.addresses.iter().filter(|(_, ports)| ports.clients == address).map(|(id, _)| *id).next_back();
         match &answer {
-            Ok(Report { topology: Some(topology), node, identity, boundary, .. }) => {
+            Ok(Report { topology: Some(topology), node, identity, boundary, pieces, .. }) => {
                 self.adopt(topology);
                 if self.own.topology.as_ref().is_some_and(|own| own.uid == topology.uid) {
                     self.boundary.merge(*boundary);
+                    self.boundary.merge_pieces(*pieces);
                 }
                 self.levels.extend(id.filter(|id| id == node).map(|id| (id, identity.level)));
             }

@@ -111,6 +111,7 @@ impl Membership {
         }
         cluster_state.own.log_level = self.log_level();
         cluster_state.own.boundary = self.boundary.encode();
+        cluster_state.own.pieces = self.boundary.pieces();
         cluster_state.own.memory = Some(Arc::new(self.memory.report()));
         match cluster_state.own.clone() {
             report if Some(report.serial) == known => Report { topology: None, leads: Arc::default(), ..report },

@@ -289,6 +289,9 @@ pub(crate) struct Report {
     /// The node's encoded [`Boundary`](crate::layout::Boundary). Zero in the reports of earlier releases.
     #[serde(default)]
     pub(super) boundary: u32,
+    /// See [`Boundary::pieces`](crate::layout::Boundary::pieces).
+    #[serde(default)]
+    pub(super) pieces: u32,
     /// The groups whose leaders must change their members for this node. Earlier releases omit and ignore this field.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) mismatches: Vec<(GroupId, Mismatch)>,

@@ -109,7 +109,19 @@ impl Topology {
         let placement = placement::initial(&nodes, slots, replicas);
         let (initial, removed, resharded, creating) = (placement.clone(), BTreeSet::new(), None, Vec::new());
         let feature_level = nodes.values().map(|node| node.level).min().filter(|level| *level >= TOPOLOGY_LEVEL);
-        Topology { uid, epoch: 1, upgraded: false, replicas, nodes, removed, placement, initial, resharded, creating, feature_level }
+        Topology {
+            uid,
+            epoch: 1,
+            upgraded: false,
+            replicas,
+            nodes,
+            removed,
+            placement,
+            initial,
+            resharded,
+            creating,
+            feature_level,
+        }
     }
 
     /// The topology of a cluster that was bootstrapped at feature level 1, in which every node hosts every group.

@@ -77,7 +77,9 @@ pub(super) fn check_nodes(cluster_state: &ClusterState, level: u32) -> Result<()
 pub(super) fn check_enabled(cluster_state: &ClusterState, wanted: u32) -> Result<(), Failure> {
     check_nodes(cluster_state, wanted)?;
     if level(cluster_state) < wanted {
-        return Err(Failure::refused("this operation would prevent a downgrade: run `raftyard cluster finalise` first"));
+        return Err(Failure::refused(
+            "this operation would prevent a downgrade: run `raftyard cluster finalise` first",
+        ));
     }
     Ok(())
 }

@@ -51,7 +51,8 @@ pub(super) fn describe(status: &ClusterStatus) -> String {
     if !can_downgrade {
         return format!("feature level {feature_level}, finalised: a downgrade is not possible\n");
     }
-    let first = if older_nodes.is_empty() { String::new() } else { format!("upgrade nodes {} and ", list(older_nodes)) };
+    let first =
+        if older_nodes.is_empty() { String::new() } else { format!("upgrade nodes {} and ", list(older_nodes)) };
     format!(
         "feature level {feature_level} of {supported_level}: a downgrade is possible, and new features are off until \
          you {first}run `raftyard cluster finalise`\n"

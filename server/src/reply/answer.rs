@@ -16,6 +16,7 @@ const REFUSED: u8 = b'-';
 const LATE: u8 = b'?';
 const NAMED: u8 = b'!';
 const NOT_SERVED: u8 = b'>';
+const DEFERRED: u8 = b'&';
 
 /// Maximum total size of the values in one answer.
 pub(crate) const VALUES_BYTES_MAX: usize = 16 << 20;
@@ -164,6 +165,16 @@ pub(crate) fn not_served_by(answer: &[u8]) -> Option<u16> {
         [NOT_SERVED, low, high] => Some(u16::from_le_bytes([low, high])),
         _ => None,
     }
+}
+
+/// Stands for the answer to a query that has not run yet.
+pub(crate) fn deferred(ticket: u64) -> Bytes {
+    tagged(DEFERRED, &[&ticket.to_le_bytes()])
+}
+
+/// If an answer is [`deferred`], returns its ticket.
+pub(crate) fn ticket_of(answer: &[u8]) -> Option<u64> {
+    answer.strip_prefix(&[DEFERRED])?.try_get_u64_le().ok()
 }
 
 /// Attaches the name of an unknown command to a script's answer. Only the client sees the name. Scripts can store the

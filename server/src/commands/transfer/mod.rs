@@ -8,7 +8,8 @@ mod simulation;
 use super::store::{Group, Store};
 use crate::machine::clock::{Clock, Role};
 use crate::machine::command::Draft;
-use crate::machine::ownership::{Chunk, Export, give};
+use crate::machine::ownership::{Chunk, Export, Receipt};
+use crate::machine::piece::DELETION_WORK_MAX;
 use crate::membership::random;
 use crate::reply::Reply;
 use crate::reply::answer::reply;
@@ -17,7 +18,7 @@ use bytes::{Buf, Bytes};
 use raftyard_node::calls::Calls;
 use raftyard_node::settings::NodeConfig;
 use raftyard_node::{GroupId, Node, NodeId, ReadMode};
-use sender::Source;
+use sender::{Limits, Source};
 use std::ops::Range;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
@@ -30,10 +31,15 @@ const INTERVAL: Duration = Duration::from_millis(20);
 const REPAIR_INTERVAL: Duration = Duration::from_millis(500);
 /// How long attempts must fail before the reason is logged, and the interval between such messages.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+/// How often a slot is measured while it waits for the finalisation of an upgrade.
+const FINALISATION_INTERVAL: Duration = Duration::from_secs(1);
+/// About 3,000 small keys, which take a core a few milliseconds.
+const PIECE_BYTES: u64 = 512 << 10;
 const CHUNK_BYTES_MAX: usize = 256 << 10;
 
 /// The first byte of a call that carries a group's id and a chunk.
 const IMPORT: u8 = 1;
+const IMPORT_PIECE: u8 = 2;
 /// The first byte of a reply. It is followed by the result of the import, or by the reason for the failure.
 const APPLIED: u8 = 1;
 const FAILED: u8 = 2;
@@ -59,23 +65,27 @@ pub(super) async fn run(store: &Store) {
 async fn send(store: &Store) {
     let Some(next) = store.layout.next else { return };
     let (boundary, current) = (&store.membership.boundary, store.layout.current);
-    let (mut moved, mut since) = (0, Instant::now());
+    let progress = || (boundary.of(next), boundary.pieces());
+    let (mut moved, mut since) = (progress(), Instant::now());
     while boundary.of(next) < SLOTS {
         let view = store.membership.view();
         let group_index = current.index_of_slot(boundary.of(next).min(SLOTS - 1));
         let source = Leader { store, group: &store.groups[group_index] };
         let is_due = view.layout == store.layout && view.moves_slots && source.group.role().leads();
-        if std::mem::replace(&mut moved, boundary.of(next)) != moved || !is_due {
+        if std::mem::replace(&mut moved, progress()) != moved || !is_due {
             since = Instant::now();
         }
         if is_due {
-            match sender::move_slots(&source, current.half_open_range(group_index), next, boundary).await {
-                Ok(()) => continue,
-                Err(reason) if moved == boundary.of(next) && since.elapsed() >= WARNING_INTERVAL => {
-                    tracing::warn!(target: LOG_TARGET, "the resharding cannot move slot {moved} yet: {reason}");
-                    since = Instant::now();
-                }
-                Err(reason) => tracing::debug!(target: LOG_TARGET, "retrying to move slots: {reason}"),
+            let slots = current.half_open_range(group_index);
+            let Err(reason) = sender::move_slots(&source, slots, next, boundary).await else { continue };
+            if moved == progress() && since.elapsed() >= WARNING_INTERVAL {
+                tracing::warn!(target: LOG_TARGET, "the resharding cannot move slot {} yet: {reason}", moved.0);
+                since = Instant::now();
+            } else {
+                tracing::debug!(target: LOG_TARGET, "retrying to move slots: {reason}");
+            }
+            if reason == sender::NEEDS_FINALISATION {
+                sleep(FINALISATION_INTERVAL).await;
             }
         }
         sleep(INTERVAL).await;
@@ -89,28 +99,29 @@ async fn receive(store: &Store) {
             None => Err("the node does not support the request".to_owned()),
         };
         call.reply(match result {
-            Ok(served_end) => [&[APPLIED], &served_end.to_le_bytes()[..]].concat(),
+            Ok(receipt) => [&[APPLIED], &receipt.encode()[..]].concat(),
             Err(reason) => [&[FAILED], reason.as_bytes()].concat(),
         });
     }
 }
 
 fn decode(mut data: Bytes) -> Option<(GroupId, Chunk)> {
-    data.try_get_u8().ok().filter(|kind| *kind == IMPORT)?;
-    Some((GroupId(data.try_get_u64_le().ok()?), Chunk::decode(data)?))
+    let kind = data.try_get_u8().ok().filter(|kind| [IMPORT, IMPORT_PIECE].contains(kind))?;
+    Some((GroupId(data.try_get_u64_le().ok()?), Chunk::decode(data, kind == IMPORT_PIECE)?))
 }
 
 /// Proposes a chunk, in several entries if the sender's limit on entries is higher than this node's.
-async fn import(store: &Store, target: GroupId, chunk: Chunk) -> Result<u16, String> {
+async fn import(store: &Store, target: GroupId, chunk: Chunk) -> Result<Receipt, String> {
     let group = store.group_with_id(target).ok_or("the receiving node does not know the new group yet")?;
-    let mut served_end = 0;
+    let mut receipt = Receipt::default();
     for part in chunk.split(store.transport.chunk_bytes_max) {
-        let Reply::Integer(slot) = (Leader { store, group }).propose(part.command()).await? else {
-            unreachable!("an import returns a slot")
-        };
-        served_end = slot as u16;
+        receipt = Receipt::of(&Leader { store, group }.propose(part.command()).await?);
     }
-    Ok(served_end)
+    Ok(receipt)
+}
+
+fn limits(is_incremental: bool, chunk_bytes_max: usize) -> Limits {
+    Limits { is_incremental, piece_bytes: PIECE_BYTES, chunk_bytes_max, deletion_work_max: DELETION_WORK_MAX }
 }
 
 /// Brings groups that a forced recovery has rolled back in line with the boundary.
@@ -121,7 +132,7 @@ async fn repair(store: &Store) {
         for (indexes, slots) in store.layout.generations() {
             let served = if slots == store.layout.current { moved..SLOTS } else { 0..moved };
             for group in store.groups[indexes].iter().filter(|group| group.role().leads()) {
-                let command = repair_command(&group.clock.lock(), &served);
+                let command = repair_command(&group.clock.lock(), &served, Leader { store, group }.limits());
                 if let Some(command) = command {
                     drop(Leader { store, group }.propose(command).await);
                 }
@@ -131,14 +142,14 @@ async fn repair(store: &Store) {
 }
 
 /// Returns the next command that a group needs, if its generation should serve the slots `served`. On a replica that is
-/// only lagging, the command has no effect, because it is applied after the real import or `Give`.
-fn repair_command(Clock { awaited, retained, .. }: &Clock, served: &Range<u16>) -> Option<Draft> {
+/// only lagging, the command has no effect, because it is applied after the real import or freeze.
+fn repair_command(Clock { awaited, retained, .. }: &Clock, served: &Range<u16>, limits: Limits) -> Option<Draft> {
     let lost = awaited.start..awaited.end.min(served.end);
     if !lost.is_empty() {
         return Export::empty(lost).chunks(random(), CHUNK_BYTES_MAX).next().map(|chunk| chunk.command());
     }
     let moved = retained.start..retained.end.min(served.start);
-    (!moved.is_empty()).then(|| give(moved.end..moved.end))
+    (!moved.is_empty()).then(|| limits.freeze(moved.end..moved.end, random()))
 }
 
 /// A group that this node should lead.
@@ -170,12 +181,8 @@ fn checked(answer: Bytes) -> Result<Reply, String> {
 }
 
 impl Source for Leader<'_> {
-    fn bytes(&self) -> u64 {
-        self.group.clock.lock().memory.bytes()
-    }
-
-    fn chunk_bytes_max(&self) -> usize {
-        self.store.transport.chunk_bytes_max
+    fn limits(&self) -> Limits {
+        limits(self.store.is_incremental(), self.store.transport.chunk_bytes_max)
     }
 
     fn new_attempt(&self) -> u64 {
@@ -196,13 +203,15 @@ impl Source for Leader<'_> {
         self.leader_of(target).map(drop)
     }
 
-    async fn deliver(&self, target: GroupId, chunk: Chunk) -> Result<u16, String> {
+    async fn deliver(&self, target: GroupId, chunk: Chunk) -> Result<Receipt, String> {
         let leader = self.leader_of(target)?;
-        let mut data = [&[IMPORT], &target.0.to_le_bytes()[..]].concat();
+        let mut data = [&[if chunk.is_piece { IMPORT_PIECE } else { IMPORT }], &target.0.to_le_bytes()[..]].concat();
         chunk.encode(&mut data);
         let call = self.store.membership.call(leader, data).ok_or("the node is shutting down")?;
         match call.await.map_err(|error| format!("node {leader}: {error}"))?[..] {
-            [APPLIED, low, high] => Ok(u16::from_le_bytes([low, high])),
+            [APPLIED, ref receipt @ ..] => {
+                Receipt::decode(receipt).ok_or_else(|| format!("node {leader} sent no receipt"))
+            }
             ref failure => Err(String::from_utf8_lossy(failure.get(1..).unwrap_or_default()).into_owned()),
         }
     }
@@ -220,11 +229,14 @@ mod tests {
 
     #[test]
     fn a_recreated_group_is_repaired_to_serve_only_its_side_of_the_boundary() {
-        for (generation, served) in [(0, 100..SLOTS), (1, 100..SLOTS), (1, 0..100), (1, 0..0), (0, 0..SLOTS)] {
+        let cases = [(0, 100..SLOTS), (1, 100..SLOTS), (1, 0..100), (1, 0..0), (0, 0..SLOTS)];
+        for ((generation, served), is_incremental) in
+            cases.into_iter().flat_map(|case| [(case.clone(), false), (case, true)])
+        {
             let group = Slots::new(1).with_generation(generation).group(0);
             let clock = Clocks::new(NodeId(1), Arc::default(), Arc::default()).of(group);
             let mut machine = Machine::of_group(group, Some(clock.clone()), None);
-            let next_command = || repair_command(&clock.lock(), &served);
+            let next_command = || repair_command(&clock.lock(), &served, limits(is_incremental, CHUNK_BYTES_MAX));
             let commands = std::iter::from_fn(next_command).map(|command| machine.change(&command.stamp(1, 0), 0));
             assert!(commands.take(3).count() < 3, "the repair does not end");
             for slot in [0, 99, 100, SLOTS - 1] {

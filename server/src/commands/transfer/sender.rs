@@ -3,23 +3,42 @@
 
 use crate::layout::Boundary;
 use crate::machine::command::Draft;
-use crate::machine::ownership::{Chunk, Export, give};
+use crate::machine::ownership::{Chunk, Export, Receipt, fitting, freeze, give};
 use crate::reply::Reply;
 use crate::slots::Slots;
 use raftyard_node::GroupId;
 use std::ops::Range;
 
-/// The intended size of the keys in one step. Requests for the slots of a step wait until the step is complete.
-const STEP_BYTES: u64 = 1 << 20;
 /// Maximum number of slots in one step.
-const STEP_SLOTS_MAX: u64 = 256;
+const STEP_SLOTS_MAX: u16 = 256;
+/// Maximum size of a slot that moves in one piece, because the upgrade is not finalised. Importing it takes a fraction of
+/// the default election timeout.
+const WHOLE_SLOT_BYTES_MAX: u64 = 32 << 20;
+pub(super) const NEEDS_FINALISATION: &str =
+    "a slot of more than 32 MiB moves only after the upgrade is finalised: run `raftyard cluster finalise`";
+
+/// How much work one command or query may cause.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Limits {
+    /// Whether the cluster has enabled pieces.
+    pub(super) is_incremental: bool,
+    /// The intended size of a piece. A step has as many slots as fit into one piece, or else one slot. Requests for the
+    /// slots of a step wait until the step is complete.
+    pub(super) piece_bytes: u64,
+    pub(super) chunk_bytes_max: usize,
+    pub(super) deletion_work_max: u64,
+}
+
+impl Limits {
+    /// The command that freezes `slots`, and deletes keys of the slots below them.
+    pub(super) fn freeze(self, slots: Range<u16>, id: u64) -> Draft {
+        if self.is_incremental { freeze(slots, id, self.deletion_work_max) } else { give(slots) }
+    }
+}
 
 /// An old group, as its leader sees it. A request that fails may still take effect later.
 pub(super) trait Source {
-    /// The size of the group's keys.
-    fn bytes(&self) -> u64;
-
-    fn chunk_bytes_max(&self) -> usize;
+    fn limits(&self) -> Limits;
 
     /// Returns a number that no node has returned before.
     fn new_attempt(&self) -> u64;
@@ -31,8 +50,8 @@ pub(super) trait Source {
     /// Fails if a new group has no leader.
     fn check_leader(&self, target: GroupId) -> Result<(), String>;
 
-    /// Has a new group apply a chunk. Returns the first slot that the new group does not serve yet.
-    async fn deliver(&self, target: GroupId, chunk: Chunk) -> Result<u16, String>;
+    /// Has a new group apply a chunk.
+    async fn deliver(&self, target: GroupId, chunk: Chunk) -> Result<Receipt, String>;
 }
 
 /// Moves the slots of an old group to the `next` groups. The boundary must have reached the first of the slots.
@@ -43,35 +62,63 @@ pub(super) async fn move_slots(
     boundary: &Boundary,
 ) -> Result<(), String> {
     loop {
-        let start = boundary.of(next);
-        if start >= slots.end {
-            // This frees the keys of the last step.
-            return source.propose(give(slots.end..slots.end)).await.map(drop);
-        }
-        let by_size = STEP_BYTES * u64::from(slots.end - start) / source.bytes().max(1);
-        let end = start + by_size.clamp(1, STEP_SLOTS_MAX) as u16;
-        let end = end.min(slots.end).min(next.half_open_range(next.index_of_slot(start)).end);
-        // The old group should keep serving slots that cannot move yet.
-        source.check_leader(next.group(next.index_of_slot(start)))?;
-        source.propose(give(start..end)).await?;
-        // Another leader may have frozen more slots, or may have moved some.
-        let Reply::Value(export) = source.read(Export::query()).await? else { unreachable!("an export is a value") };
-        let export = Export::decode(export);
-        boundary.advance(next, export.slots.start);
-        if !export.slots.is_empty() {
-            boundary.advance(next, send(source, &export, next).await?);
+        let (start, limits) = (boundary.of(next).min(slots.end), source.limits());
+        // The empty step at the end deletes the keys of the last slots.
+        let end = if start < slots.end { end_of_step(source, start..slots.end, next, limits).await? } else { start };
+        if source.propose(limits.freeze(start..end, source.new_attempt())).await? == Reply::Missing {
+            boundary.count_piece();
+        } else if start == slots.end {
+            return Ok(());
+        } else {
+            send_frozen(source, next, boundary, limits).await?;
         }
     }
 }
 
-/// Returns the first slot that the receiving group does not serve yet.
-async fn send(source: &impl Source, export: &Export, next: Slots) -> Result<u16, String> {
-    let target = next.group(next.index_of_slot(export.slots.start));
-    for chunk in export.chunks(source.new_attempt(), source.chunk_bytes_max()) {
-        let served_end = source.deliver(target, chunk).await?;
-        if served_end > export.slots.start {
-            return Ok(served_end);
+async fn end_of_step(source: &impl Source, slots: Range<u16>, next: Slots, limits: Limits) -> Result<u16, String> {
+    let (start, target_index) = (slots.start, next.index_of_slot(slots.start));
+    // The old group should keep serving slots that cannot move yet.
+    source.check_leader(next.group(target_index))?;
+    let end_max = (start + STEP_SLOTS_MAX).min(slots.end).min(next.half_open_range(target_index).end);
+    let end = end_of_fitting(source, start..end_max, limits.piece_bytes).await?;
+    if end > start {
+        Ok(end)
+    } else if limits.is_incremental || end_of_fitting(source, start..start + 1, WHOLE_SLOT_BYTES_MAX).await? > start {
+        Ok(start + 1)
+    } else {
+        Err(NEEDS_FINALISATION.to_owned())
+    }
+}
+
+async fn end_of_fitting(source: &impl Source, slots: Range<u16>, bytes_max: u64) -> Result<u16, String> {
+    let Reply::Integer(end) = source.read(fitting(slots, bytes_max)).await? else { unreachable!("a slot is a number") };
+    Ok(end as u16)
+}
+
+/// Sends pieces until the new group serves the frozen slots. The receipt for the first piece shows how far an earlier
+/// leader has come.
+async fn send_frozen(source: &impl Source, next: Slots, boundary: &Boundary, limits: Limits) -> Result<(), String> {
+    let mut from = None;
+    loop {
+        let query = if limits.is_incremental { Export::piece_query(from, limits.piece_bytes) } else { Export::query() };
+        let Reply::Value(export) = source.read(query).await? else { unreachable!("an export is a value") };
+        // Another leader may have frozen more slots, or may have moved some.
+        let export = Export::decode(export);
+        boundary.advance(next, export.slots.start);
+        if export.slots.is_empty() {
+            return Ok(());
+        }
+        let (target, before) = (next.group(next.index_of_slot(export.slots.start)), from);
+        for chunk in export.chunks(source.new_attempt(), limits.chunk_bytes_max) {
+            let receipt = source.deliver(target, chunk).await?;
+            if receipt.served_end > export.slots.start {
+                boundary.advance(next, receipt.served_end);
+                return Ok(());
+            }
+            from = receipt.next;
+        }
+        if before.is_some() && from > before {
+            boundary.count_piece();
         }
     }
-    unreachable!("a group serves the slots once it has accepted their last chunk")
 }

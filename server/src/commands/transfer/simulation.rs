@@ -2,17 +2,18 @@
 //!
 //! Any node may act as the leader of any old group, and may crash at any point. Requests and replies are lost, and requests
 //! are applied late or repeatedly. Replicas install snapshots. Clients send each command to both groups of its slot, and
-//! compare the result with that of a state machine that is never resharded.
+//! compare the result with that of a state machine that is never resharded. Pieces are so small that they divide slots and
+//! hashes. The seed decides whether none, some or all senders know that the upgrade is finalised.
 //!
 //! Set `RAFTYARD_RESHARDING_SEEDS` to run more seeds.
 
 use super::checked;
-use super::sender::{Source, move_slots};
+use super::sender::{Limits, Source, move_slots};
 use crate::layout::{Boundary, Layout};
 use crate::machine::Machine;
 use crate::machine::command::{Draft, Operation, encode};
 use crate::machine::keys::Time;
-use crate::machine::ownership::Chunk;
+use crate::machine::ownership::{Chunk, Receipt};
 use crate::machine::tests::line;
 use crate::reply::Reply;
 use crate::reply::answer::{not_served_by, reply};
@@ -46,12 +47,18 @@ struct World {
     /// Requests that their senders have given up on, or that the network has duplicated.
     delayed: Vec<(usize, Bytes)>,
     boundaries: [Arc<Boundary>; NODES],
+    finalised_percent: u64,
 }
 
 /// A node that believes that it leads an old group.
 struct Sender {
     world: Rc<RefCell<World>>,
     group_index: usize,
+}
+
+/// Half of the keys share two slots.
+fn key_name(number: u64) -> String {
+    if number.is_multiple_of(2) { format!("{{{}}}{number}", number % 4) } else { number.to_string() }
 }
 
 impl World {
@@ -67,7 +74,8 @@ impl World {
             Group { leader, follower, unapplied: Vec::new(), now: 1 + rng.below(1 << 40) }
         };
         let groups = (0..layout.groups()).map(group).collect();
-        World { rng, layout, groups, reference: Machine::new(), delayed: Vec::new(), boundaries }
+        let finalised_percent = [100, 70, 100, 0][seed as usize % 4];
+        World { rng, finalised_percent, layout, groups, reference: Machine::new(), delayed: Vec::new(), boundaries }
     }
 
     fn next(&self) -> Slots {
@@ -104,11 +112,11 @@ impl World {
     }
 
     fn run_random_client(&mut self) {
-        let (key, value) = (self.rng.below(KEYS).to_string(), self.rng.below(1000));
+        let (key, value) = (key_name(self.rng.below(KEYS)), self.rng.below(1000));
         let (text, reads) = match self.rng.below(9) {
             0 => (format!("set {key} {value}"), false),
             1 => (format!("append {key} {value:0300}"), false),
-            2 => (format!("hset {key} {value} {value}"), false),
+            2 => (format!("hset {key} {value} {value} a{value} a b{value} b c{value} c"), false),
             3 => (format!("pexpire {key} {}", value + 1), false),
             4 => (format!("del {key}"), false),
             5 => (format!("get {key}"), true),
@@ -157,7 +165,7 @@ impl World {
         for (group_index, command) in std::mem::take(&mut self.delayed) {
             self.apply(group_index, command);
         }
-        for key in (0..KEYS).map(|key| key.to_string()) {
+        for key in (0..KEYS).map(key_name) {
             for command in ["get", "hgetall", "pttl"] {
                 assert!(self.run_client(&key, &format!("{command} {key}"), true), "no group serves key {key}");
             }
@@ -200,13 +208,15 @@ impl Sender {
 }
 
 impl Source for Sender {
-    fn bytes(&self) -> u64 {
+    fn limits(&self) -> Limits {
+        let World { rng, finalised_percent, .. } = &mut *self.world.borrow_mut();
         // Competing senders choose steps of different sizes.
-        self.world.borrow_mut().rng.below(40 << 20)
-    }
-
-    fn chunk_bytes_max(&self) -> usize {
-        100 + self.world.borrow_mut().rng.index(400)
+        Limits {
+            is_incremental: rng.chance(*finalised_percent),
+            piece_bytes: 1 + rng.below(40).pow(2),
+            chunk_bytes_max: 100 + rng.index(400),
+            deletion_work_max: 1 + rng.below(8),
+        }
     }
 
     fn new_attempt(&self) -> u64 {
@@ -227,12 +237,9 @@ impl Source for Sender {
         if self.one_in(30) { Err("the new group has no leader".to_owned()) } else { Ok(()) }
     }
 
-    async fn deliver(&self, target: GroupId, chunk: Chunk) -> Result<u16, String> {
+    async fn deliver(&self, target: GroupId, chunk: Chunk) -> Result<Receipt, String> {
         let group_index = self.world.borrow().layout.index_of(target).expect("a new group");
-        match self.request(group_index, chunk.command()).await? {
-            Reply::Integer(served_end) => Ok(served_end as u16),
-            other => panic!("{other:?}"),
-        }
+        Ok(Receipt::of(&self.request(group_index, chunk.command()).await?))
     }
 }
 
@@ -264,6 +271,10 @@ fn run(seed: u64) {
         world.borrow_mut().run_background_event();
     }
     let node = (0..NODES).find(|node| moved(*node) == SLOTS).expect("the loop has ended");
+    // In the end, all nodes know of a finalisation.
+    if world.borrow().finalised_percent > 0 {
+        world.borrow_mut().finalised_percent = 100;
+    }
     for group_index in 0..usize::from(current.groups()) {
         while block_on(start_sender(&world, node, group_index)).is_err() {}
     }

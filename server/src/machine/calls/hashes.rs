@@ -34,7 +34,8 @@ fn entries<'a>(context: &'a Context<'_>, key: &[u8]) -> Result<impl Iterator<Ite
 
 fn in_order<'a>(context: &Context<'_>, mut entries: Vec<Entry<'a>>) -> std::vec::IntoIter<Entry<'a>> {
     context.budget.spend(entries.len());
-    entries.sort_unstable_by_key(|(rank, ..)| *rank);
+    // A hash that two leaders have exported can have equal ranks, which all replicas must order alike.
+    entries.sort_by_key(|(rank, ..)| *rank);
     entries.into_iter()
 }
 

@@ -6,7 +6,7 @@ use crate::reply::answer::not_served_by;
 use crate::slots::{SLOTS, Slots};
 
 /// The only old group and the only new group.
-fn groups() -> [Machine; 2] {
+pub(super) fn groups() -> [Machine; 2] {
     [0, 1].map(|generation| Machine::of_group(Slots::new(1).with_generation(generation).group(0), None, None))
 }
 
@@ -16,7 +16,7 @@ fn freeze(old: &mut Machine, now: Time) -> Export {
     Export::decode(export)
 }
 
-fn import(new: &mut Machine, export: &Export, now: Time) {
+pub(super) fn import(new: &mut Machine, export: &Export, now: Time) {
     export.chunks(1, 50).for_each(|chunk| drop(new.change(&chunk.command().stamp(now, 0), 0)));
 }
 

@@ -36,6 +36,28 @@ impl Cluster {
 }
 
 #[test]
+fn a_large_slot_stays_available_and_moves_when_the_upgrade_is_finalised() {
+    let cluster = Cluster::upgraded_from(5);
+    let mut client = cluster.connect(0);
+    (0..9).for_each(|key| assert_eq!(client.request(&format!("SETRANGE {{k}}{key} 3999999 x")), ":4000000"));
+    for first in (0..9000).step_by(1000) {
+        let fields: String = (first..first + 1000).map(|field| format!(" {field} v")).collect();
+        assert_eq!(client.request(&format!("HSET k{fields}")), ":1000");
+    }
+    let fields = client.request("HKEYS k");
+    assert!(fields.starts_with("*9000 $1 0 $1 1 "));
+    let slot: u64 = client.request("CLUSTER KEYSLOT k")[1..].parse().expect("a slot");
+    cluster.start_resharding(2);
+    assert!(cluster.wait_for_moved_slots(0, slot));
+    assert_eq!([client.request("SET {k}late v"), cluster.record()["format"].to_string()], ["+OK", "2"]);
+    assert!(cluster.cluster_command(0, "status", 3).contains(&format!("{slot} of 16384")));
+
+    cluster.cluster_command(0, "finalise", 0);
+    cluster.cluster_command(0, "reshard --groups 2", 0);
+    assert_eq!(client.request_all(&["DBSIZE", "STRLEN {k}8", "HKEYS k"]), [":11", ":4000000", &fields]);
+}
+
+#[test]
 fn no_request_enables_a_feature_before_the_upgrade_is_finalised() {
     let cluster = Cluster::upgraded_from(3);
     let mut client = cluster.connect(0);
