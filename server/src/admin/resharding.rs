@@ -33,7 +33,7 @@ impl ReshardingTracker {
                 let voters = new.filter(|group| group.leader.is_some()).map(|group| group.members.len() as u64);
                 (Stage::Creating, voters.sum())
             }
-            stage => (stage, moved_slots.into()),
+            stage => (stage, u64::from(moved_slots) + u64::from(view.pieces)),
         };
         let active = self.active.get_or_insert_with(|| {
             messages.push(format!("resharding from {} to {} groups", layout.current.groups(), next.groups()));
@@ -92,6 +92,17 @@ mod tests {
             let update = |layout| tracker.update(&View { layout, ..View::default() }, 0, Instant::now());
             let messages = layouts.map(update).concat();
             assert_eq!(messages, ["resharding from 4 to 7 groups", &format!("the resharding to 7 groups {result}")]);
+        }
+    }
+
+    #[test]
+    fn the_pieces_of_a_large_slot_count_as_progress() {
+        let (mut tracker, start) = (ReshardingTracker::default(), Instant::now());
+        for (second, pieces, stalled_seconds) in [(0, 0, 0), (40, 1, 0), (80, 1, 40)] {
+            let view = View { layout: to_seven(), moves_slots: true, pieces, ..View::default() };
+            let now = start + Duration::from_secs(second);
+            tracker.update(&view, 5, now);
+            assert_eq!(tracker.status(&view, 5, now).unwrap().stalled_seconds, stalled_seconds);
         }
     }
 

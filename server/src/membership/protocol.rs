@@ -395,6 +395,9 @@ pub(crate) struct Resharding {
     /// The new number of groups.
     pub(crate) groups: u16,
     pub(crate) moved_slots: u16,
+    /// Grows while a large slot moves.
+    #[serde(default)]
+    pub(crate) pieces: u32,
 }
 
 impl ClusterStatus {

@@ -47,7 +47,11 @@ pub(super) fn of_cluster(
         without_script_meter: cluster_state.members_below_level(METER_LEVEL),
         upgrade: Some(super::upgrade::status(cluster_state)),
         generation: layout.current.generation(),
-        resharding: layout.next.map(|next| Resharding { groups: next.groups(), moved_slots }),
+        resharding: layout.next.map(|next| Resharding {
+            groups: next.groups(),
+            moved_slots,
+            pieces: cluster_state.boundary.pieces(),
+        }),
     }
 }
 

@@ -22,6 +22,8 @@ pub(crate) struct View {
     pub(crate) layout: Layout,
     /// Whether a resharding has reached the stage in which slots move.
     pub(crate) moves_slots: bool,
+    /// Grows while a large slot moves.
+    pub(crate) pieces: u32,
     /// The groups that hold slots, by their index. Empty until the node is a member.
     pub(crate) groups: Vec<GroupView>,
     /// The number of these groups that have fewer voters than they should have.
@@ -98,7 +100,8 @@ impl View {
         };
         let groups = (0..topology.topology_group_index()).map(group).collect();
         let moves_slots = layout.next.is_some() && topology.creating.is_empty();
-        View { epoch: topology.epoch, layout, moves_slots, groups, nodes, under_replicated }
+        let pieces = cluster_state.boundary.pieces();
+        View { epoch: topology.epoch, layout, moves_slots, pieces, groups, nodes, under_replicated }
     }
 
     pub(crate) fn group(&self, id: GroupId) -> Option<&GroupView> {

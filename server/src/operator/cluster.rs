@@ -142,6 +142,9 @@ pub(super) fn run(args: &ClusterArgs) -> Result<(), OperatorError> {
             };
         }
     };
+    if matches!(args.action, Action::Reshard { .. }) {
+        print(&upgrade::resharding_warning(&before))?;
+    }
     if args.dry_run {
         return Ok(print(&preview::text(&target.ask(&Request::Preview(change))?))?);
     }
@@ -159,6 +162,7 @@ pub(super) fn run(args: &ClusterArgs) -> Result<(), OperatorError> {
 /// Waits until all groups are placed as `epoch` or a later epoch specifies. Prints and returns the final status.
 fn watch(target: &mut Target, epoch: u64, timeout: Duration) -> Result<ClusterStatus, OperatorError> {
     let (mut progress, mut most, mut fewest, mut advanced) = (Progress::new(), 0, usize::MAX, Instant::now());
+    let mut pieces = 0;
     loop {
         let (status, now) = (target.status()?, Instant::now());
         // A resharding has one more step after its last slot has moved.
@@ -173,6 +177,9 @@ fn watch(target: &mut Target, epoch: u64, timeout: Duration) -> Result<ClusterSt
         if left > most {
             (most, fewest) = (left, left);
             progress.phase(if slots_left > 0 { "moving slots" } else { "moving groups" }, most as u64);
+        }
+        if let Some(resharding) = status.resharding.filter(|resharding| resharding.pieces > pieces) {
+            (pieces, advanced) = (resharding.pieces, now);
         }
         if left < fewest {
             (fewest, advanced) = (left, now);

@@ -3,6 +3,7 @@
 use super::target::Target;
 use super::{OperatorError, preview};
 use crate::membership::protocol::{Change, ClusterStatus, Failure, Preview, Request};
+use crate::membership::topology::INCREMENTAL_LEVEL;
 use crate::membership::upgrade::Upgrade;
 use crate::text::list;
 use raftyard_terminal::stdout::print;
@@ -41,6 +42,13 @@ pub(super) fn finalise(
         }
         std::thread::sleep(WATCH_INTERVAL);
     }
+}
+
+pub(super) fn resharding_warning(status: &ClusterStatus) -> &'static str {
+    if status.upgrade.as_ref().is_none_or(|upgrade| upgrade.feature_level >= INCREMENTAL_LEVEL) {
+        return "";
+    }
+    "warning: a resharding waits at any slot of more than 32 MiB until you run `raftyard cluster finalise`\n"
 }
 
 /// One line of the status.
