@@ -24,7 +24,7 @@ tests:
       - { series: 'raftyard_replicas_down{peer="3"}', values: 0x121 }
       - { series: 'raftyard_replicas_lagging{peer="3"}', values: 0x60 2x60 }
       - { series: 'raftyard_apply_stalled{core="0"}', values: 0x30 1 1 0x27 1x60 }
-      - { series: 'raftyard_filesystem_size_bytes', values: 100x121 }
+      - { series: 'raftyard_filesystem_used_bytes', values: 50x60 90x60 }
       - { series: 'raftyard_filesystem_available_bytes', values: 50x60 10x60 }
       - { series: 'raftyard_wal_write_duration_seconds_bucket{le="0.1"}', values: 0+100x60 6000+50x60 }
       - { series: 'raftyard_wal_write_duration_seconds_bucket{le="0.5"}', values: 0+100x121 }

@@ -135,7 +135,7 @@ groups:
           runbook: docs/runbooks/overload.md
 
       - alert: RaftyardDiskFilling
-        expr: raftyard_filesystem_available_bytes / raftyard_filesystem_size_bytes < 0.15
+        expr: raftyard_filesystem_available_bytes / (raftyard_filesystem_available_bytes + raftyard_filesystem_used_bytes) < 0.15
         for: 10m
         labels: { severity: warning }
         annotations:

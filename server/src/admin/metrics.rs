@@ -73,6 +73,7 @@ impl Metrics {
         }
         let Some(space) = &status.filesystem else { return };
         out.single("filesystem_size_bytes", "Size of the data directory's filesystem.", Gauge(space.size_bytes));
+        out.single("filesystem_used_bytes", "Used space on the data directory's filesystem.", Gauge(space.used_bytes));
         out.single(
             "filesystem_available_bytes",
             "Free space on the data directory's filesystem.",

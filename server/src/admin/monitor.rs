@@ -385,6 +385,7 @@ fn fullest_filesystem(data_dir: &std::path::Path) -> Option<Space> {
     let paths = [data_dir.to_owned()].into_iter().chain(logs.map(|log| log.path()));
     let spaces = paths.filter_map(|path| rustix::fs::statvfs(path).ok()).map(|filesystem| Space {
         size_bytes: filesystem.f_blocks.saturating_mul(filesystem.f_frsize),
+        used_bytes: filesystem.f_blocks.saturating_sub(filesystem.f_bfree).saturating_mul(filesystem.f_frsize),
         available_bytes: filesystem.f_bavail.saturating_mul(filesystem.f_frsize),
     });
     spaces.min_by_key(|space| space.available_bytes)

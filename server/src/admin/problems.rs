@@ -130,7 +130,8 @@ pub(super) fn find(status: &Status, silence: Duration) -> Vec<Problem> {
 
 fn find_in_capacity(status: &Status, add: &mut impl FnMut(ProblemKind, Option<u64>, String)) {
     let share = |part: u64, whole: u64| (whole > 0).then(|| part as f64 / whole as f64);
-    let free = status.filesystem.as_ref().and_then(|space| share(space.available_bytes, space.size_bytes));
+    let space = status.filesystem.clone().unwrap_or_default();
+    let free = share(space.available_bytes, space.available_bytes.saturating_add(space.used_bytes));
     if let Some(free) = free.filter(|free| *free < DISK_FREE_MIN) {
         add(DISK_FILLING, None, format!("only {:.0}% of the disk is free", free * 100.0));
     }

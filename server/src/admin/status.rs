@@ -162,6 +162,8 @@ pub(super) struct CoreRow {
 pub(super) struct Space {
     pub(super) size_bytes: u64,
     pub(super) available_bytes: u64,
+    /// Reserved blocks are neither used nor available.
+    pub(super) used_bytes: u64,
 }
 
 /// The work for a group in its core's last window of ten seconds.

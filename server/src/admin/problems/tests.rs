@@ -66,7 +66,8 @@ fn every_problem_is_in_its_runbook_and_in_the_manual() {
 
 #[test]
 fn a_node_can_find_every_kind_of_problem() {
-    let healthy = Status { phase: Phase::Serving, ready: true, ..Status::default() };
+    let mostly_reserved = Some(Space { size_bytes: 100, available_bytes: 14, used_bytes: 14 });
+    let healthy = Status { phase: Phase::Serving, ready: true, filesystem: mostly_reserved, ..Status::default() };
     assert_eq!(find(&healthy, Duration::ZERO), []);
     let log_failure = Some(String::new());
     let status = Status {
@@ -78,7 +79,7 @@ fn a_node_can_find_every_kind_of_problem() {
         groups_under_replicated: 1,
         resharding: Some(Resharding { stalled_seconds: STEP_SECONDS_MAX, ..Resharding::default() }),
         cores: vec![CoreRow { apply_stalled: 1, disk_slow: true, disk_full: true, log_failure, ..CoreRow::default() }],
-        filesystem: Some(Space { size_bytes: 100, available_bytes: 14 }),
+        filesystem: Some(Space { size_bytes: 100, available_bytes: 14, used_bytes: 86 }),
         memory: Some(Summary { used_bytes: 86, limit_bytes: 100, full: true, ..Summary::default() }),
         certificates: vec![CertificateRow { expiring: true, ..CertificateRow::default() }],
         beacon_trouble: Some(String::new()),
