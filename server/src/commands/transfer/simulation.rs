@@ -7,6 +7,8 @@
 //!
 //! Set `RAFTYARD_RESHARDING_SEEDS` to run more seeds.
 
+mod backup;
+
 use super::checked;
 use super::sender::{Limits, Source, move_slots};
 use crate::layout::{Boundary, Layout};
@@ -48,6 +50,7 @@ struct World {
     delayed: Vec<(usize, Bytes)>,
     boundaries: [Arc<Boundary>; NODES],
     finalised_percent: u64,
+    backup: backup::Backup,
 }
 
 /// A node that believes that it leads an old group.
@@ -75,7 +78,16 @@ impl World {
         };
         let groups = (0..layout.groups()).map(group).collect();
         let finalised_percent = [100, 70, 100, 0][seed as usize % 4];
-        World { rng, finalised_percent, layout, groups, reference: Machine::new(), delayed: Vec::new(), boundaries }
+        World {
+            rng,
+            finalised_percent,
+            layout,
+            groups,
+            reference: Machine::new(),
+            delayed: Vec::new(),
+            boundaries,
+            backup: Default::default(),
+        }
     }
 
     fn next(&self) -> Slots {
@@ -124,6 +136,9 @@ impl World {
             7 => (format!("incr {key}"), false),
             _ => (format!("pttl {key}"), true),
         };
+        if !reads {
+            self.backup.before_write(&mut self.reference, &key);
+        }
         self.run_client(&key, &text, reads);
     }
 
@@ -156,6 +171,7 @@ impl World {
                 let (group_index, by_snapshot) = (self.rng.index(self.groups.len()), self.rng.one_in(2));
                 self.catch_up(group_index, by_snapshot);
             }
+            43..46 => backup::step(self),
             _ => {}
         }
     }
