@@ -1,6 +1,7 @@
 //! The addresses of nodes, as settings, operators and clients write them.
 
 use raftyard_beacon::{Address, AddressError, NodeAddress};
+use raftyard_terminal::value;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
@@ -70,13 +71,7 @@ impl From<Ports> for String {
 
 /// Parses a client address leniently. It may be a URL, include the replication port, or have no port.
 pub(super) fn client_address(text: &str) -> Result<Address, AddressError> {
-    let text = text.trim().trim_start_matches("redis://").trim_end_matches('/');
-    let text =
-        text.rsplit_once('@').filter(|(_, port)| port.parse::<u16>().is_ok()).map_or(text, |(address, _)| address);
-    match text.trim_start_matches(':').parse() {
-        Ok(port) => Address::new("127.0.0.1", port),
-        Err(_) => text.parse().or_else(|error| Address::new(text, PORT).map_err(|_| error)),
-    }
+    value::host_and_port(text, PORT).parse().map_err(|_| AddressError { text: text.to_owned() })
 }
 
 /// A host as clients pass it to their resolver: an IPv6 address has no brackets.

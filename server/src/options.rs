@@ -9,7 +9,10 @@
 mod cluster;
 mod keys;
 #[cfg(test)]
+mod notation_tests;
+#[cfg(test)]
 mod reference_tests;
+mod values;
 
 pub(super) use cluster::Cluster;
 
@@ -18,17 +21,17 @@ use super::credentials::{Credentials, Password};
 use super::slots::Slots;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 use keys::{KEYS, Key};
-use raftyard_beacon::{Address, EnvironmentError, MemberId, TlsFiles, variable_text};
+use raftyard_beacon::{Address, MemberId, TlsFiles, variable_text};
 use raftyard_node::NodeId;
 use raftyard_node::settings::NodeConfig;
 use raftyard_terminal::beacon_file::FileError;
-use raftyard_terminal::password;
 use raftyard_terminal::toml_file::{self, TomlFileError, to_setting_text};
+use raftyard_terminal::{password, value};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 use tracing::level_filters::LevelFilter;
 
@@ -81,6 +84,8 @@ pub(super) struct Options {
     pub(super) wal_dirs: Vec<PathBuf>,
     /// Settings that are valid but probably unintended.
     pub(super) warnings: Vec<String>,
+    /// The settings file, while its values are being applied.
+    current_file: Option<PathBuf>,
     /// The beacon's settings in the file.
     beacon: Option<(PathBuf, toml::Table)>,
 }
@@ -184,8 +189,6 @@ pub(crate) enum OptionError {
     Member { id: MemberId },
     #[error(transparent)]
     BeaconFile(#[from] FileError),
-    #[error(transparent)]
-    Beacon(#[from] EnvironmentError),
 }
 
 /// The value of a variable, if it is set.
@@ -194,22 +197,14 @@ fn text(variable: impl Fn(&str) -> Option<OsString>, name: &str) -> Result<Optio
     text.map_err(|_| OptionError::NotText(name.to_owned()))
 }
 
-/// Reads the first line of a file, which may be empty. The error describes the allowed values.
-fn read_optional_password(path: &Path) -> Result<Option<Password>, String> {
-    let line = password::read(path).map_err(|error| format!("a readable text file ({error})"))?;
-    Ok(Password::new(&line))
-}
-
-/// Reads the first line of a file. The error describes the allowed values.
-pub(super) fn read_password(path: &Path) -> Result<Password, String> {
-    read_optional_password(path)?.ok_or_else(|| "a file with the password on its first line".to_owned())
-}
-
 impl Args for ServeArgs {
     fn augment_args(command: Command) -> Command {
         let config = Arg::new("config").long("config").value_name("FILE").help("Read settings from this TOML file");
         let config = config.value_parser(clap::value_parser!(PathBuf));
-        let flags = KEYS.map(|key| Arg::new(key.flag).long(key.flag).value_name(key.value).help(key.help));
+        let flags = KEYS.map(|key| {
+            let flag = Arg::new(key.flag).long(key.flag).value_name(key.value).help(key.help);
+            if key.value == "BOOL" { flag.num_args(0..=1).default_missing_value("true") } else { flag }
+        });
         command.arg(config).args(flags).after_help(
             "Each setting can also be given as an environment variable, such as RAFTYARD_DATA_DIR, or as a key in \
              the --config file, such as data_dir. Flags override variables, and variables override the file.",
@@ -238,6 +233,7 @@ impl Options {
     pub(super) fn read(args: &ServeArgs, variable: impl Fn(&str) -> Option<OsString>) -> Result<Options, OptionError> {
         let mut options = Options::default();
         if let Some(path) = &args.config {
+            options.current_file = Some(path.clone());
             for (name, value) in toml_file::load(path)? {
                 if let (BEACON, toml::Value::Table(table)) = (name.as_str(), &value) {
                     options.beacon = Some((path.clone(), table.clone()));
@@ -251,9 +247,17 @@ impl Options {
                 if key.is_about_password() && (value.is_bool() || value.is_table()) {
                     return Err(OptionError::NotString { at });
                 }
-                let Some(value) = to_setting_text(&value) else { return Err(OptionError::Kind { at }) };
+                if key.is_about_password() && value.is_integer() {
+                    options
+                        .warnings
+                        .push(format!("{at}: a number is read as its plain decimal digits; put it in quotes"));
+                }
+                let Some(value) = to_setting_text(&value, key.value == "LIST") else {
+                    return Err(OptionError::Kind { at });
+                };
                 options.set(key, &value, at)?;
             }
+            options.current_file = None;
         }
         for (key, flag) in KEYS.iter().zip(&args.flags) {
             let name = key.variable();
@@ -276,8 +280,12 @@ impl Options {
 
     /// Applies one setting, and warns if it replaces a password that an earlier setting has set.
     fn set(&mut self, key: &Key, value: &str, at: Source) -> Result<(), OptionError> {
-        let before = self.credentials.clone();
+        let (before, earlier_warnings) = (self.credentials.clone(), self.warnings.len());
         self.parse(key, value, at.clone())?;
+        if value::bare(value).is_empty() && key.value == "DIR" {
+            self.warnings.push("the value is empty, so the files are in the working directory".to_owned());
+        }
+        self.warnings[earlier_warnings..].iter_mut().for_each(|warning| *warning = format!("{at}: {warning}"));
         let is_kept = |(_, old): (_, &Password)| self.credentials.iter().any(|(_, new)| new == old);
         if !before.iter().all(is_kept) {
             self.warnings.push(format!(
@@ -288,7 +296,7 @@ impl Options {
     }
 
     fn parse(&mut self, key: &Key, value: &str, at: Source) -> Result<(), OptionError> {
-        let value = value.trim();
+        let value = if key.handles_quotes() { value.trim() } else { value::bare(value) };
         (key.set)(self, value).map_err(|allowed| {
             if !key.is_about_password() && !password::may_contain_password(value) {
                 return OptionError::Value { at, value: value.to_owned(), allowed };
@@ -358,6 +366,7 @@ impl Default for Options {
             address: None,
             client_port: None,
             beacon: None,
+            current_file: None,
             listen: None,
             join: Vec::new(),
             replicas: None,

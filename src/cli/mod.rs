@@ -16,7 +16,7 @@ use raftyard_ctl::wal::{self, Wal};
 use raftyard_server::{CertsArgs, OperatorCommand, PartitionsArgs, ServeArgs, StatusArgs};
 use raftyard_terminal::exit::{self, CommandError};
 use raftyard_terminal::log_writer::LogWriter;
-use raftyard_terminal::{log_level, password, print_error};
+use raftyard_terminal::{flags, log_level, password, print_error};
 use std::ffi::OsString;
 use std::process::ExitCode;
 use tracing::level_filters::LevelFilter;
@@ -71,7 +71,7 @@ enum Command {
 /// Runs the program with these arguments, the first being its own name.
 pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let arguments: Vec<_> = arguments.into_iter().collect();
-    let cli = match Cli::try_parse_from(&arguments) {
+    let cli = match flags::parse::<Cli>(&arguments) {
         Ok(cli) => cli,
         Err(mut error) if error.use_stderr() && !is_bare_help(&error) => {
             password::redact(&mut error, &arguments);

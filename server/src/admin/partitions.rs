@@ -7,9 +7,10 @@ use hyper::{Request, StatusCode, header};
 use raftyard_beacon::Address;
 use raftyard_terminal::exit::{self, CommandError};
 use raftyard_terminal::stdout::print;
+use raftyard_terminal::text_file;
+use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
-use std::{fs, io};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
@@ -87,8 +88,8 @@ async fn send(args: &PartitionsArgs) -> Result<(StatusCode, String), PartitionsE
     }
     let mut request = Request::post(format!("{path}/command")).header(header::HOST, address.to_string());
     if let Some(file) = &args.token_file {
-        let token = fs::read_to_string(file).map_err(|error| PartitionsError::Token(file.clone(), error))?;
-        let value = header::HeaderValue::from_str(&format!("Bearer {}", token.trim_start_matches('\u{feff}').trim()));
+        let token = text_file::read(file).map_err(|error| PartitionsError::Token(file.clone(), error))?;
+        let value = header::HeaderValue::from_str(&format!("Bearer {}", token.trim()));
         request = request.header(header::AUTHORIZATION, value.map_err(|_| PartitionsError::InvalidToken)?);
     }
     let no_handler = || PartitionsError::NoHandler(address.clone());

@@ -1,9 +1,7 @@
 //! Parses `maxmemory`, and finds out how much memory the process may use.
-//!
-//! Crates that parse sizes read `mb` as a million bytes, or read both `m` and `mb` as 2^20 bytes. Redis distinguishes the
-//! two units, so this module has its own parser.
 
 use super::UNLIMITED;
+use raftyard_terminal::value::Unit;
 use rustix::process::{Resource, getrlimit};
 use std::path::Path;
 use std::str::FromStr;
@@ -39,35 +37,23 @@ impl Setting {
     }
 }
 
-/// Units mean the same as in Redis and Kubernetes: `m` is a million bytes, while `mb`, `Mi` and `MiB` are 2^20 bytes.
 impl FromStr for Setting {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Setting, String> {
-        let text = text.replace('_', "").to_ascii_lowercase();
-        let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len()));
-        let number: f64 = number.parse().map_err(|_| EXPECTED)?;
-        match (unit.trim(), scale(unit.trim())) {
-            ("%", _) if number > 0.0 && number <= 100.0 => Ok(Setting::Percent(number)),
-            (_, Some(_)) if number == 0.0 => Ok(Setting::Unlimited),
-            (_, Some(scale)) if (BYTES_MIN as f64..i64::MAX as f64).contains(&(number * scale)) => {
-                Ok(Setting::Bytes((number * scale) as u64))
-            }
+        let number = |text: &str| {
+            let digits = text.trim().replace('_', "");
+            digits.parse::<f64>().ok().filter(|_| !digits.contains(['e', 'E', '-']))
+        };
+        // A size without a unit may have a fraction, because scripts compute it from the host's memory.
+        let bytes =
+            Unit::Bytes.parse(text).or_else(|| Some(number(text).filter(|bytes| bytes.is_finite())?.ceil() as u64));
+        match (text.strip_suffix('%').and_then(number), bytes) {
+            (Some(percent), _) if percent > 0.0 && percent <= 100.0 => Ok(Setting::Percent(percent)),
+            (_, Some(0)) => Ok(Setting::Unlimited),
+            (_, Some(bytes)) if (BYTES_MIN..i64::MAX as u64).contains(&bytes) => Ok(Setting::Bytes(bytes)),
             _ => Err(EXPECTED.to_owned()),
         }
-    }
-}
-
-fn scale(unit: &str) -> Option<f64> {
-    if matches!(unit, "" | "b") {
-        return Some(1.0);
-    }
-    let (prefix, suffix) = unit.split_at_checked(1)?;
-    let power = "kmgt".find(prefix)? as i32 + 1;
-    match suffix {
-        "" => Some(1000_f64.powi(power)),
-        "b" | "i" | "ib" => Some(1024_f64.powi(power)),
-        _ => None,
     }
 }
 

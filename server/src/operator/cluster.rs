@@ -13,6 +13,7 @@ use raftyard_beacon::Address;
 use raftyard_node::Configuration;
 use raftyard_terminal::progress::Progress;
 use raftyard_terminal::stdout::print;
+use raftyard_terminal::value::Unit;
 use std::time::{Duration, Instant};
 
 const WATCH_INTERVAL: Duration = Duration::from_millis(100);
@@ -31,6 +32,7 @@ pub struct ClusterArgs {
     health: HealthArgs,
     /// Stop waiting when a change has made no progress for this many seconds. The change continues in the cluster.
     #[arg(long, global = true, value_name = "SECONDS", default_value_t = 300)]
+    #[arg(value_parser = Unit::Seconds.flag(0..=u64::MAX))]
     timeout: u64,
     /// Check a change and show what it would do, without changing the cluster.
     #[arg(long, global = true)]

@@ -5,10 +5,10 @@ use crate::address::client_address;
 use crate::credentials::{Credentials, Password, Passwords};
 use crate::membership::client::{Access, Client, Trust};
 use crate::membership::protocol::{ClusterStatus, Failure, NodeStatus, Request};
-use crate::options::read_password;
 use crate::tls;
 use futures_lite::future::or;
 use raftyard_beacon::Address;
+use raftyard_terminal::password;
 use serde::de::DeserializeOwned;
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -61,8 +61,8 @@ pub(super) struct Target {
 impl Target {
     pub(super) fn new(args: &TargetArgs) -> Result<Target, OperatorError> {
         let credentials = Credentials {
-            client: password(args.password_file.as_deref(), "--password-file", "RAFTYARD_PASSWORD")?,
-            admin: password(args.admin_password_file.as_deref(), "--admin-password-file", "RAFTYARD_ADMIN_PASSWORD")?,
+            client: passwords("password", args.password_file.as_deref())?,
+            admin: passwords("admin-password", args.admin_password_file.as_deref())?,
         };
         let tls = args.tls_ca.as_deref().map(tls::client_config).transpose()?;
         // Earlier releases have no admin password, so every node of a cluster that has one can give a proof.
@@ -192,21 +192,12 @@ impl Target {
     }
 }
 
-/// Reads a password from the file that `flag` names, from the file in `{variable}_FILE`, or from `variable`.
-fn password(file: Option<&Path>, flag: &str, variable: &str) -> Result<Passwords, OperatorError> {
-    let value =
-        |name: &str| std::env::var(name).ok().map(|text| text.trim().to_owned()).filter(|text| !text.is_empty());
-    // The error does not show the path, which may be the password itself.
-    let read = |source: &str, path: &Path| {
-        read_password(path).map_err(|allowed| OperatorError::Usage(format!("{source}: expected {allowed}")))
-    };
-    let file_variable = format!("{variable}_FILE");
-    let current = match (file, value(&file_variable)) {
-        (Some(path), _) => Some(read(flag, path)?),
-        (None, Some(path)) => Some(read(&file_variable, path.as_ref())?),
-        (None, None) => value(variable).and_then(|text| Password::new(&text)),
-    };
-    Ok(Passwords { current, alternate: None })
+/// A variable in quotes yields two passwords, and the login succeeds if the cluster has either of them.
+fn passwords(setting: &str, file: Option<&Path>) -> Result<Passwords, OperatorError> {
+    let login = password::for_login(setting, file).map_err(OperatorError::Usage)?;
+    let mut texts = login.iter().flat_map(|login| login.quoted.iter().chain([&login.password]));
+    let mut next = || Password::new(texts.next()?);
+    Ok(Passwords { current: next(), alternate: next() })
 }
 
 /// Returns when a node stops replying. A node that has lost its power or its network does not close its connections.

@@ -3,9 +3,9 @@
 use super::{OptionError, Options, text};
 use crate::address::{PORT, Ports};
 use crate::text::list;
-use raftyard_beacon::{Address, BeaconConfig, MemberId, Setting};
+use raftyard_beacon::{Address, BeaconConfig, MemberId};
 use raftyard_node::NodeId;
-use raftyard_terminal::beacon_file;
+use raftyard_terminal::{beacon_file, value};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 
@@ -48,7 +48,11 @@ impl Options {
     pub(crate) fn cluster(&self, variable: impl Fn(&str) -> Option<OsString>) -> Result<Cluster, OptionError> {
         let mut finds_itself = self.beacon.is_some();
         for name in ["CLUSTER", "K8S", "BROKER_ID"] {
-            finds_itself |= text(&variable, name)?.is_some_and(|value| !value.eq_ignore_ascii_case("false"));
+            // A member's id may be 0.
+            let is_off = |text: &str| {
+                text.eq_ignore_ascii_case("false") || (name == "K8S" && value::boolean(text) == Some(false))
+            };
+            finds_itself |= text(&variable, name)?.is_some_and(|text| !is_off(&text));
         }
         let beacon = match finds_itself.then(|| self.beacon(variable)) {
             Some(beacon) if self.id.is_none() && self.peers.is_none() => return beacon,
@@ -110,7 +114,7 @@ impl Options {
         let members = text(&variable, "CLUSTER")?;
         let config = match &self.beacon {
             Some((path, table)) => beacon_file::read(path, table, variable)?,
-            None => BeaconConfig::from_settings(|setting: Setting| setting.text(variable(setting.variable)))?,
+            None => beacon_file::from_variables(variable)?,
         };
         // A StatefulSet numbers its pods from 0, but node ids start at 1.
         let counts_from_zero = config.members.keys().any(|id| id.as_str() == "0");
@@ -125,7 +129,9 @@ impl Options {
         };
         // This pod is not in the member list, so the beacons of the initial members would reject it.
         let is_own = |member: &str| member.split('=').next().map(str::trim) == Some(config.id.as_str());
-        if !self.join.is_empty() && (all.len() == 1 || members.is_some_and(|members| !members.split(',').any(is_own))) {
+        if !self.join.is_empty()
+            && (all.len() == 1 || members.is_some_and(|members| !value::entries(&members).any(is_own)))
+        {
             return Ok(Cluster::Joining { own: Some(node(&config.id)?), ports });
         }
         Ok(Cluster::Beacon { own: node(&config.id)?, ports, all, config: Box::new(config) })

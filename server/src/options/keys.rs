@@ -1,14 +1,15 @@
 //! Every setting of `raftyard serve`, with its names, its help text and its parser.
 
+use super::values::{
+    ADDRESS_SYNTAX, ZONE_BYTES_MAX, boolean, bytes, milliseconds, number, optional_password_file, password,
+    password_file, path, paths, peers,
+};
 use super::{AdminPort, Options, REQUEST_BYTES_MAX};
-use crate::address::{Ports, client_address};
-use crate::credentials::Password;
+use crate::address::client_address;
 use crate::slots::{SLOTS, Slots};
 use raftyard_node::settings::{Durability, NodeConfig};
 use raftyard_node::{Configuration, NodeId};
-use std::collections::BTreeMap;
-use std::fmt;
-use std::str::FromStr;
+use raftyard_terminal::value::{Unit, entries};
 use std::time::Duration;
 
 /// A setting.
@@ -29,6 +30,11 @@ impl Key {
 
     pub(super) fn is_about_password(&self) -> bool {
         self.flag.contains("password")
+    }
+
+    /// Whether the parser needs the value with its quotes, which may belong to a password, a path or an entry of a list.
+    pub(super) fn handles_quotes(&self) -> bool {
+        matches!(self.value, "TEXT" | "FILE" | "DIR" | "LIST")
     }
 
     /// Whether both keys set the same value, as `password` and `password-file` do.
@@ -144,8 +150,8 @@ pub(super) const KEYS: [Key; 50] = [
         "Address for metrics, health probes and the status page. The value `off` disables them [default: loopback, \
          client port + 20000]",
         |o, v| {
-            o.admin = match (v, v.parse::<u16>()) {
-                ("off" | "false", _) => AdminPort::Off,
+            o.admin = match (v.to_ascii_lowercase().as_str(), v.parse::<u16>()) {
+                ("off" | "false" | "no", _) => AdminPort::Off,
                 (_, Ok(port)) => AdminPort::At(([127, 0, 0, 1], port).into()),
                 _ => {
                     AdminPort::At(v.parse().map_err(|_| "a port, an address such as 0.0.0.0:26379, or off".to_owned())?)
@@ -155,11 +161,11 @@ pub(super) const KEYS: [Key; 50] = [
         },
     ),
     key("password", "TEXT", "The password that clients send with AUTH. Must match on all nodes", |o, v| {
-        o.credentials.client.current = Some(password(v)?);
+        o.credentials.client.current = Some(password(o, v)?);
         Ok(())
     }),
     key("password-file", "FILE", "Read the password from the first line of this file", |o, v| {
-        o.credentials.client.current = Some(super::read_password(v.as_ref())?);
+        o.credentials.client.current = Some(password_file(o, v)?);
         Ok(())
     }),
     key(
@@ -167,7 +173,7 @@ pub(super) const KEYS: [Key; 50] = [
         "FILE",
         "During a password rotation, also accept the password in this file. An empty file means no second password",
         |o, v| {
-            o.credentials.client.alternate = super::read_optional_password(v.as_ref())?;
+            o.credentials.client.alternate = optional_password_file(o, v)?;
             Ok(())
         },
     ),
@@ -176,12 +182,12 @@ pub(super) const KEYS: [Key; 50] = [
         "TEXT",
         "The password that `raftyard cluster` and `raftyard backup` need. Must match on all nodes",
         |o, v| {
-            o.credentials.admin.current = Some(password(v)?);
+            o.credentials.admin.current = Some(password(o, v)?);
             Ok(())
         },
     ),
     key("admin-password-file", "FILE", "Read the admin password from the first line of this file", |o, v| {
-        o.credentials.admin.current = Some(super::read_password(v.as_ref())?);
+        o.credentials.admin.current = Some(password_file(o, v)?);
         Ok(())
     }),
     key(
@@ -190,7 +196,7 @@ pub(super) const KEYS: [Key; 50] = [
         "During a password rotation, also accept the admin password in this file. An empty file means no second \
          password",
         |o, v| {
-            o.credentials.admin.alternate = super::read_optional_password(v.as_ref())?;
+            o.credentials.admin.alternate = optional_password_file(o, v)?;
             Ok(())
         },
     ),
@@ -199,7 +205,7 @@ pub(super) const KEYS: [Key; 50] = [
         "DIR",
         "Enable TLS between nodes, with the certificates in this directory (see `raftyard certs`)",
         |o, v| {
-            o.tls_dir = Some(v.into());
+            o.tls_dir = Some(path(o, v)?);
             Ok(())
         },
     ),
@@ -226,7 +232,7 @@ pub(super) const KEYS: [Key; 50] = [
         Ok(())
     }),
     key("log-format", "FORMAT", "Format of log messages: human or json [default: human]", |o, v| {
-        o.log_json = match v {
+        o.log_json = match v.to_ascii_lowercase().as_str() {
             "human" => false,
             "json" => true,
             _ => return Err("human or json".to_owned()),
@@ -242,7 +248,7 @@ pub(super) const KEYS: [Key; 50] = [
         "DIR",
         "Directory for the node's data. Must be on a disk, not in memory [default: ./raftyard-N]",
         |o, v| {
-            o.node.data_dir = v.into();
+            o.node.data_dir = path(o, v)?;
             Ok(())
         },
     ),
@@ -253,7 +259,7 @@ pub(super) const KEYS: [Key; 50] = [
          Each core has one log, and the logs are spread round-robin over these directories \
          [default: the data directory]",
         |o, v| {
-            o.wal_dirs = entries(v).map(Into::into).collect();
+            o.wal_dirs = paths(o, v)?;
             Ok(())
         },
     ),
@@ -290,7 +296,7 @@ pub(super) const KEYS: [Key; 50] = [
         "After its last input, each core keeps polling for this many microseconds and only then sleeps. Use this only \
          if every core has a dedicated CPU [default: 0]",
         |o, v| {
-            o.busy_poll = Duration::from_micros(number(v, 0, 1_000_000)?);
+            o.busy_poll = Duration::from_micros(Unit::Microseconds.parse_in(v, &(0..=1_000_000))?);
             Ok(())
         },
     ),
@@ -300,7 +306,7 @@ pub(super) const KEYS: [Key; 50] = [
         "With `sync`, each write is durable before it is acknowledged. The value `none` can lose acknowledged writes \
          and is only for benchmarks [default: sync]",
         |o, v| {
-            o.node.durability = match v {
+            o.node.durability = match v.to_ascii_lowercase().as_str() {
                 "sync" => Durability::Sync,
                 "none" => Durability::None,
                 _ => return Err("sync or none".to_owned()),
@@ -332,8 +338,8 @@ pub(super) const KEYS: [Key; 50] = [
         o.limits.connections_max = number(v, 1, 1 << 20)?;
         Ok(())
     }),
-    key("request-bytes-max", "N", "Maximum size of a client request, in bytes [default: 8388608]", |o, v| {
-        o.limits.request_bytes_max = number(v, 1024, REQUEST_BYTES_MAX)?;
+    key("request-bytes-max", "SIZE", "Maximum size of a client request, in bytes [default: 8388608]", |o, v| {
+        o.limits.request_bytes_max = bytes(v, 1024, REQUEST_BYTES_MAX)?;
         Ok(())
     }),
     key(
@@ -347,10 +353,10 @@ pub(super) const KEYS: [Key; 50] = [
     ),
     key(
         "in-flight-bytes-max",
-        "N",
+        "SIZE",
         "Maximum total size of all requests in flight, in bytes. Further requests are rejected [default: 268435456]",
         |o, v| {
-            o.limits.in_flight_bytes_max = number(v, REQUEST_BYTES_MAX, 1 << 40)?;
+            o.limits.in_flight_bytes_max = bytes(v, REQUEST_BYTES_MAX, 1 << 40)?;
             Ok(())
         },
     ),
@@ -411,96 +417,55 @@ pub(super) const KEYS: [Key; 50] = [
     }),
     key(
         "log-bytes-max",
-        "N",
+        "SIZE",
         "Maximum size of the log entries that each core keeps in memory, in bytes [default: 1073741824]",
         |o, v| {
-            o.node.log_bytes_max = number(v, 1, NodeConfig::LOG_BYTES_MAX)?;
+            o.node.log_bytes_max = bytes(v, 1, NodeConfig::LOG_BYTES_MAX)?;
             Ok(())
         },
     ),
     key(
         "retain-bytes",
-        "N",
+        "SIZE",
         "Approximate number of bytes of applied entries that each group keeps in its log, so that lagging followers \
          can catch up [default: 16777216]",
         |o, v| {
-            o.node.retain_bytes = number(v, 1, NodeConfig::RETAIN_MAX)?;
+            o.node.retain_bytes = bytes(v, 1, NodeConfig::RETAIN_MAX)?;
             Ok(())
         },
     ),
     key(
         "wal-index-bytes-max",
-        "N",
+        "SIZE",
         "Maximum memory for the index of each core's log. Above half of this size, a core compacts its oldest entries \
          [default: no separate limit]",
         |o, v| {
-            o.wal_index_bytes_max = Some(number(v, 4096, NodeConfig::RETAIN_MAX)?);
+            o.wal_index_bytes_max = Some(bytes(v, 4096, NodeConfig::RETAIN_MAX)?);
             Ok(())
         },
     ),
     key(
         "segment-bytes",
-        "N",
+        "SIZE",
         "Size of each log segment file, in bytes. A request must fit in a segment, so small segments also lower the \
          maximum request size [default: 67108864]",
         |o, v| {
-            o.node = o.node.clone().with_segment_bytes(number(v, 1, u64::MAX)?);
+            o.node = o.node.clone().with_segment_bytes(bytes(v, 1, u64::MAX)?);
             Ok(())
         },
     ),
-    key("entry-bytes-max", "N", "Maximum size of a log entry, in bytes [default: 8388608]", |o, v| {
-        o.entry_bytes_max = Some(number(v, 1024, u32::MAX as usize)?);
+    key("entry-bytes-max", "SIZE", "Maximum size of a log entry, in bytes [default: 8388608]", |o, v| {
+        o.entry_bytes_max = Some(bytes(v, 1024, u32::MAX as usize)?);
         Ok(())
     }),
     key(
         "send-buffer-bytes-max",
-        "N",
+        "SIZE",
         "Maximum size of each send buffer, in bytes. There is one buffer for each core of each peer \
          [default: 67108864]",
         |o, v| {
-            o.node.send_buffer_bytes_max = number(v, 1, NodeConfig::SEND_BUFFER_BYTES_MAX)?;
+            o.node.send_buffer_bytes_max = bytes(v, 1, NodeConfig::SEND_BUFFER_BYTES_MAX)?;
             Ok(())
         },
     ),
 ];
-
-const ADDRESS_SYNTAX: &str = "host:port, such as 10.0.0.1:6379, or host:port@port to also set the replication port (default: client port + \
-     10000)";
-const ZONE_BYTES_MAX: usize = 128;
-
-fn password(value: &str) -> Result<Password, String> {
-    Password::new(value).ok_or_else(|| "a password that is not empty".to_owned())
-}
-
-fn boolean(value: &str) -> Result<bool, String> {
-    value.to_ascii_lowercase().parse().map_err(|_| "true or false".to_owned())
-}
-
-/// The entries of a comma-separated list. Extra commas are ignored.
-fn entries(list: &str) -> impl Iterator<Item = &str> {
-    list.split(',').map(str::trim).filter(|entry| !entry.is_empty())
-}
-
-fn number<N: FromStr + PartialOrd + fmt::Display>(value: &str, min: N, max: N) -> Result<N, String> {
-    let number = value.parse().ok().filter(|number| (&min..=&max).contains(&number));
-    number.ok_or_else(|| format!("a number from {min} to {max}"))
-}
-
-fn milliseconds(value: &str) -> Result<Duration, String> {
-    Ok(Duration::from_millis(number(value, 1, NodeConfig::DURATION_MAX.as_millis() as u64)?))
-}
-
-fn peers(list: &str) -> Result<BTreeMap<NodeId, Ports>, String> {
-    const LIST: &str = "a list such as 1=10.0.0.1:6379,2=10.0.0.2:6379";
-    let mut peers = BTreeMap::new();
-    for entry in entries(list) {
-        let allowed = || format!("{LIST}, but {entry:?} is not of the form ID={ADDRESS_SYNTAX}");
-        let (id, ports) = entry.split_once('=').ok_or_else(allowed)?;
-        let id = id.trim().parse().ok().filter(|id| *id > 0).map(NodeId).ok_or_else(allowed)?;
-        let ports = ports.trim().parse().map_err(|_| allowed())?;
-        if peers.insert(id, ports).is_some() {
-            return Err(format!("distinct node ids, but {id} is listed twice"));
-        }
-    }
-    if peers.is_empty() { Err(LIST.to_owned()) } else { Ok(peers) }
-}

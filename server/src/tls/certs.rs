@@ -119,7 +119,8 @@ impl Authority {
             create(directory, AUTHORITY_FILE, &authority.certificate)?;
             return Ok(authority);
         }
-        let read = |path: PathBuf| fs::read_to_string(&path).map_err(|error| CertsError::File { path, error });
+        let read =
+            |path: PathBuf| raftyard_terminal::text_file::read(&path).map_err(|error| CertsError::File { path, error });
         let foreign = || CertsError::Foreign(directory.to_owned());
         let key = KeyPair::from_pem(&read(directory.join(AUTHORITY_KEY_FILE))?).map_err(|_| foreign())?;
         let authority = Authority { certificate: read(directory.join(AUTHORITY_FILE))?, key };

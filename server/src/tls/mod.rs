@@ -128,7 +128,7 @@ pub(crate) fn files(directory: &Path) -> TlsFiles {
 
 /// Reads the setting `tls_peers`. The error lists the allowed values.
 pub(crate) fn mode(text: &str) -> Result<TlsMode, String> {
-    match text {
+    match text.to_ascii_lowercase().as_str() {
         "allow" => Ok(TlsMode::Allow),
         "prefer" => Ok(TlsMode::Prefer),
         "require" => Ok(TlsMode::Require),
@@ -159,7 +159,7 @@ pub fn server_name(host: &str) -> io::Result<ServerName<'static>> {
 
 impl Pem {
     fn read(path: PathBuf) -> Result<Pem, TlsError> {
-        match std::fs::read(&path) {
+        match raftyard_terminal::text_file::read_bytes(&path) {
             Ok(bytes) => Ok(Pem { path, bytes }),
             Err(error) => Err(TlsError::Read { path, error: pem::Error::Io(error) }),
         }

@@ -13,6 +13,7 @@ mod memory;
 mod peer_authentication;
 mod recording_client;
 mod redirects;
+mod settings;
 mod startup_errors;
 mod tls;
 mod topology;

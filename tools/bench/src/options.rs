@@ -5,11 +5,11 @@ use clap::builder::ArgPredicate::IsPresent;
 use clap::{Args, FromArgMatches, Subcommand, ValueEnum};
 use raftyard_node::ReadMode;
 use raftyard_node::settings::NodeConfig;
+use raftyard_terminal::value::{self, Unit};
 use serde::{Deserialize, Serialize};
 use std::fmt::Display;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
-use std::str::FromStr;
 use std::time::Duration;
 
 /// The number of bytes at the start of every value that identify the operation.
@@ -80,11 +80,11 @@ pub(crate) struct BenchArgs {
 
     /// Size of each value. The first 8 bytes identify the operation
     #[arg(long, value_name = "BYTES", default_value_t = 128,
-          value_parser = integer_in::<u32>(VALUE_BYTES_MIN as u32..=8 << 20))]
+          value_parser = Unit::Bytes.flag(VALUE_BYTES_MIN as u32..=8 << 20))]
     pub(super) value_bytes: u32,
 
     /// Choose each value's size uniformly between --value-bytes and this size
-    #[arg(long, value_name = "BYTES", value_parser = integer_in::<u32>(VALUE_BYTES_MIN as u32..=8 << 20))]
+    #[arg(long, value_name = "BYTES", value_parser = Unit::Bytes.flag(VALUE_BYTES_MIN as u32..=8 << 20))]
     pub(super) value_bytes_max: Option<u32>,
 
     /// Percentage of operations that are linearizable reads
@@ -157,7 +157,7 @@ pub(crate) struct BenchArgs {
 
     /// How many microseconds an idle core keeps polling for input before it sleeps. Use this only if every core has a
     /// dedicated CPU
-    #[arg(long, value_name = "US", default_value_t = 0, value_parser = integer_in(0..=1_000_000_u32), conflicts_with = "target")]
+    #[arg(long, value_name = "US", default_value_t = 0, value_parser = Unit::Microseconds.flag(0..=1_000_000_u32), conflicts_with = "target")]
     #[serde(default)]
     pub(super) busy_poll_us: u32,
 
@@ -168,7 +168,7 @@ pub(crate) struct BenchArgs {
 
     /// Benchmark existing `raftyard serve` nodes instead of an in-process cluster. One address is enough to discover
     /// all nodes
-    #[arg(long, value_name = "HOST:PORT,..", value_delimiter = ',',
+    #[arg(long, value_name = "HOST:PORT,..", value_delimiter = ',', value_parser = target,
           conflicts_with_all = ["nodes", "cores_per_node", "groups", "durability", "read_mode", "stages"])]
     pub(super) target: Vec<String>,
 
@@ -177,7 +177,8 @@ pub(crate) struct BenchArgs {
           value_parser = integer_in::<u16>(1..=256))]
     pub(super) connections: u16,
 
-    /// Read the target's password from the first line of this file
+    /// Read the target's password from the first line of this file [default: the file in RAFTYARD_PASSWORD_FILE, or the
+    /// value of RAFTYARD_PASSWORD]
     #[arg(long, value_name = "FILE")]
     #[serde(skip)]
     pub(super) password_file: Option<PathBuf>,
@@ -229,7 +230,7 @@ pub(crate) struct BenchArgs {
     /// Size of the applied entries that each group's log retains. A lower value makes compaction start sooner. With
     /// --long, each core also retains at most 64 MiB, unless this is above the default [default: the library's default]
     #[arg(long, value_name = "BYTES", conflicts_with = "target",
-          value_parser = integer_in::<u64>(1..=NodeConfig::RETAIN_MAX))]
+          value_parser = Unit::Bytes.flag(1..=NodeConfig::RETAIN_MAX))]
     pub(super) retain_bytes: Option<u64>,
 }
 
@@ -386,13 +387,15 @@ fn allow_negative_numbers(flag: clap::Arg) -> clap::Arg {
     flag.allow_negative_numbers(takes_values)
 }
 
-fn integer_in<N: FromStr + PartialOrd + Display + Clone>(
+fn integer_in<N: TryFrom<u64> + PartialOrd + Display + Clone>(
     range: RangeInclusive<N>,
 ) -> impl Fn(&str) -> Result<N, String> + Clone {
-    move |text| {
-        let number = text.parse().ok().filter(|number| range.contains(number));
-        number.ok_or_else(|| format!("must be a whole number from {} to {}", range.start(), range.end()))
-    }
+    Unit::Count.flag(range)
+}
+
+fn target(text: &str) -> Result<String, &'static str> {
+    let address = value::host_and_port(text, 6379);
+    if address.starts_with(':') || address.contains(['"', '\'', '@']) { Err("expected HOST:PORT") } else { Ok(address) }
 }
 
 fn exponent(text: &str) -> Result<f64, &'static str> {
@@ -406,15 +409,13 @@ fn positive_duration(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Parses a whole number with a unit. The maximum is one day, so that sums of durations cannot overflow.
+/// Parses a number with a unit. The maximum is one day, so that sums of durations cannot overflow.
 fn duration(text: &str) -> Result<Duration, String> {
-    // Other units would allow durations below one millisecond. Sums such as `1m30s` can make `humantime` panic on
-    // overflow.
-    if !matches!(text.trim_start_matches(|c: char| c.is_ascii_digit()), "ms" | "s" | "m") {
-        return Err("must be a whole number followed by a unit: ms, s or m".to_owned());
-    }
-    let duration = humantime::parse_duration(text).ok().filter(|duration| *duration <= Duration::from_hours(24));
-    duration.ok_or_else(|| "must be a whole number, and at most 24 hours".to_owned())
+    let has_unit = value::bare(text).ends_with(char::is_alphabetic);
+    let millis = Unit::Milliseconds.parse(text).filter(|_| has_unit);
+    let duration =
+        Duration::from_millis(millis.ok_or("must be whole milliseconds, written with a unit: ms, s, m or h")?);
+    if duration > Duration::from_hours(24) { Err("must be at most 24 hours".to_owned()) } else { Ok(duration) }
 }
 
 /// Serialises a path lossily, so that a path that is not UTF-8 cannot prevent the report of a finished run.
@@ -445,7 +446,7 @@ mod tests {
         assert_eq!(duration("500ms"), Ok(Duration::from_millis(500)));
         assert_eq!(duration("2m"), Ok(Duration::from_secs(120)));
         assert_eq!(duration("0s"), Ok(Duration::ZERO));
-        for refused in ["", "10", "s", "-1s", "1.5s", "10 s", "25h", "99999999999999999999s", "9999999m"] {
+        for refused in ["", "10", "s", "-1s", "25h", "99999999999999999999s", "9999999m"] {
             assert!(duration(refused).is_err(), "{refused:?}");
         }
         assert!(positive_duration("0ms").is_err());
@@ -455,6 +456,8 @@ mod tests {
     fn durations_accept_leading_zeroes_and_up_to_one_day() {
         for (text, millis) in [
             ("007s", 7_000),
+            ("1.5 s", 1_500),
+            ("1h", 3_600_000),
             ("0000000000000000000000001m", 60_000),
             ("1000ms", 1_000),
             ("1001ms", 1_001),
@@ -469,8 +472,8 @@ mod tests {
     #[test]
     fn an_invalid_duration_is_reported_with_the_rule_that_it_breaks() {
         for (texts, rule) in [
-            (&["0", "1h", "1S", "1M", "1us", "+1s", " 1s", "1m30s", "18446744073709551615s1000ms"][..], "ms, s or m"),
-            (&["ms", "86400001ms", "1441m", "18446744073709551615s", "18446744073709551615ms"], "at most 24 hours"),
+            (&["0", "ms", "1us", "1m30s", "18446744073709551615s", "18446744073709551615s1000ms"][..], "ms, s, m or h"),
+            (&["86400001ms", "1441m", "18446744073709551615ms"], "at most 24 hours"),
         ] {
             for text in texts {
                 assert!(duration(text).expect_err(text).ends_with(rule), "{text}");

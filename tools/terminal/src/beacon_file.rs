@@ -1,13 +1,16 @@
-//! Reads a beacon member's settings from a TOML file. Environment variables override the file.
+//! Reads a beacon member's settings from variables and from a TOML file, in the notation that all commands accept.
+//! Variables override the file.
 
 use crate::toml_file::{self, TomlFileError, to_setting_text};
-use raftyard_beacon::{BeaconConfig, EnvironmentError, Setting};
+use crate::value::{self, Unit};
+use crate::{path, print_warning};
+use raftyard_beacon::{BeaconConfig, EnvironmentError, Setting, TlsFiles};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use toml::Table;
 
-/// Why a file can't be used.
+/// Why the settings can't be used.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum FileError {
@@ -19,11 +22,40 @@ pub enum FileError {
     Kind { path: PathBuf, key: String },
     #[error("{}: {error}", path.display())]
     Setting { path: PathBuf, error: EnvironmentError },
+    #[error(transparent)]
+    Environment(#[from] EnvironmentError),
+    #[error("{setting} = {value:?}: expected {allowed}")]
+    Path { setting: &'static str, value: String, allowed: String },
 }
 
-/// Reads the settings from a file and from the environment.
-pub fn load(path: &Path) -> Result<BeaconConfig, FileError> {
-    read(path, &toml_file::load(path)?, |variable| std::env::var_os(variable))
+/// Reads the settings of `raftyard beacon`, and prints any warnings.
+pub fn load(file: Option<&Path>) -> Result<BeaconConfig, FileError> {
+    let variable = |name: &str| std::env::var_os(name);
+    let (mut config, has_data_dir) = match file {
+        Some(path) => {
+            let table = toml_file::load(path)?;
+            (read(path, &table, variable)?, table.contains_key("data_dir"))
+        }
+        None => (from_variables(variable)?, false),
+    };
+    resolve("data_dir", &mut config.data_dir)?;
+    if let Some(warning) = file.filter(|_| has_data_dir).and_then(|file| path::relative_warning(&config.data_dir, file))
+    {
+        print_warning("data_dir", &warning);
+    }
+    Ok(config)
+}
+
+/// Reads the TLS settings of a command that connects to a member.
+pub fn client_tls() -> Result<Option<TlsFiles>, FileError> {
+    let mut tls = TlsFiles::from_env()?;
+    tls.iter_mut().try_for_each(resolve_tls)?;
+    Ok(tls)
+}
+
+/// Reads the settings from variables only.
+pub fn from_variables(variable: impl Fn(&str) -> Option<OsString>) -> Result<BeaconConfig, FileError> {
+    combine(&BTreeMap::new(), variable)
 }
 
 /// Extracts the settings from a table. `path` is used in error messages.
@@ -34,21 +66,58 @@ pub fn read(
 ) -> Result<BeaconConfig, FileError> {
     let path = path.to_owned();
     let mut values = BTreeMap::new();
-    for (key, value) in table {
+    for (key, value) in &toml_file::normalize_keys(&path, table.clone())? {
         if !BeaconConfig::SETTINGS.iter().any(|setting| setting.key == key) {
             return Err(FileError::Key { path, key: key.clone() });
         }
-        // Only a list of members can be a table.
-        let Some(value) = to_setting_text(value).filter(|_| key == "cluster" || !value.is_table()) else {
+        let Some(value) = to_setting_text(value, key == "cluster") else {
             return Err(FileError::Kind { path, key: key.clone() });
         };
-        values.insert(key.as_str(), value);
+        values.insert(key.clone(), value);
     }
-    let look_up = |setting: Setting| {
-        let from_variable = setting.text(variable(setting.variable))?;
-        Ok(from_variable.or_else(|| values.get(setting.key).cloned()))
-    };
-    BeaconConfig::from_settings(look_up).map_err(|error| FileError::Setting { path, error })
+    combine(&values, variable).map_err(|error| match error {
+        FileError::Environment(error) => FileError::Setting { path, error },
+        error => error,
+    })
+}
+
+fn combine(
+    in_file: &BTreeMap<String, String>,
+    variable: impl Fn(&str) -> Option<OsString>,
+) -> Result<BeaconConfig, FileError> {
+    let mut config = BeaconConfig::from_settings(|setting: Setting| {
+        let text = setting.text(variable(setting.variable))?.or_else(|| in_file.get(setting.key).cloned());
+        Ok(text.map(|text| normalize(setting.key, &text).unwrap_or(text)))
+    })?;
+    config.tls.iter_mut().try_for_each(resolve_tls)?;
+    Ok(config)
+}
+
+/// Converts a value to the library's stricter notation. Returns `None` for a path and for an invalid value.
+fn normalize(key: &str, text: &str) -> Option<String> {
+    Some(match key {
+        "k8s" => value::boolean(text)?.to_string(),
+        // A list without any entry must not turn the member into a cluster of its own.
+        "cluster" => value::entries(text).map(str::to_owned).reduce(|list, entry| format!("{list},{entry}"))?,
+        "service" => value::bare(text).to_ascii_lowercase(),
+        "configuration_bytes_max" => Unit::Bytes.parse(text)?.to_string(),
+        _ if key.ends_with("_ms") => Unit::Milliseconds.parse(text)?.to_string(),
+        _ if key == "data_dir" || key.starts_with("tls_") => return None,
+        _ => value::bare(text).to_owned(),
+    })
+}
+
+fn resolve_tls(files: &mut TlsFiles) -> Result<(), FileError> {
+    resolve("tls_certificate", &mut files.certificate)?;
+    resolve("tls_key", &mut files.key)?;
+    resolve("tls_authority", &mut files.authority)
+}
+
+fn resolve(setting: &'static str, path: &mut PathBuf) -> Result<(), FileError> {
+    let value = path.to_string_lossy().into_owned();
+    let resolved = path::resolve(&value, |warning| print_warning(setting, &warning));
+    *path = resolved.map_err(|allowed| FileError::Path { setting, value, allowed })?;
+    Ok(())
 }
 
 fn list(key: &str) -> &'static str {
@@ -83,9 +152,18 @@ mod tests {
     }
 
     #[test]
+    fn values_have_the_same_notation_as_those_of_the_server() {
+        let text = "ID = ' 1 '\naddress = 'a:1'\nheartbeat-interval-ms = '0.1s'\ncluster = ['1=a:1', '2=b:1']";
+        let config = load(text, &[("K8S", "no"), ("RAFTYARD_BEACON_CONFIGURATION_BYTES_MAX", "2kb")]).expect("valid");
+        assert_eq!((config.id.as_str(), config.members.len()), ("1", 2));
+        assert_eq!((config.heartbeat_interval.as_millis(), config.configuration_bytes_max), (100, 2048));
+    }
+
+    #[test]
     fn a_bad_file_is_rejected_in_one_line_that_names_file_and_key() {
         for (text, words) in [
             ("id = ", "line 1"),
+            ("id = 1\naddress = “a:1”", "line 2 has a typographic quote"),
             ("idd = 1", "unknown setting idd"),
             ("id = [1]", "id must be a string"),
             ("cluster = 1.5", "a table of ids and addresses"),

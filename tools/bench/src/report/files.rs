@@ -5,12 +5,9 @@ use crate::BenchError;
 use crate::baseline::TOLERANCE_PERCENT;
 use crate::options::BenchArgs;
 use crate::stages::STAGES;
-use std::fs::File;
-use std::io::{self, BufReader, Read};
+use raftyard_terminal::text_file;
+use std::io;
 use std::path::{Path, PathBuf};
-
-/// Maximum size of a JSON report, which is a hundred times the size of a large report.
-const JSON_BYTES_MAX: u64 = 32 << 20;
 
 /// Checks before the run that its output files are writable. The files stay empty if the run fails, so that an old
 /// report cannot be mistaken for a new report.
@@ -59,9 +56,9 @@ pub(crate) fn write_page(path: &Path, comparison: Comparison<'_>) -> Result<(), 
 
 /// Reads a report. A report without a label is named after its file.
 pub(crate) fn read(path: &Path) -> Result<Report, BenchError> {
-    let parse = |file: File| Ok(serde_json::from_reader::<_, Report>(BufReader::new(file.take(JSON_BYTES_MAX)))?);
+    let parse = |text: String| Ok(serde_json::from_str::<Report>(&text)?);
     let mut report =
-        File::open(path).and_then(parse).map_err(|source| BenchError::Input { path: path.to_owned(), source })?;
+        text_file::read(path).and_then(parse).map_err(|source| BenchError::Input { path: path.to_owned(), source })?;
     report.config.args.label.get_or_insert_with(|| path.with_extension("").display().to_string());
     // Earlier versions did not write the ratios.
     report.divide_by_baseline();

@@ -6,7 +6,6 @@ use crate::options::BenchArgs;
 use raftyard_terminal::password;
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::path::Path;
 use std::time::Duration;
 
 /// A connection, plain or encrypted.
@@ -30,8 +29,9 @@ pub(super) struct Access {
 
 impl Access {
     pub(super) fn load(args: &BenchArgs) -> Result<Access, TargetError> {
+        let login = password::for_login("password", args.password_file.as_deref()).map_err(TargetError::Password)?;
         Ok(Access {
-            password: args.password_file.as_deref().map(read_password).transpose()?,
+            password: login.map(|login| login.password),
             #[cfg(feature = "tls")]
             tls: args.tls_ca.as_deref().map(raftyard_server::tls_client_config).transpose()?,
         })
@@ -56,10 +56,6 @@ impl Access {
         }
         Ok(stream)
     }
-}
-
-fn read_password(path: &Path) -> Result<String, TargetError> {
-    password::read(path).map_err(|source| TargetError::Password { path: path.to_owned(), source })
 }
 
 /// Connects to the first address that accepts.

@@ -37,8 +37,8 @@ pub(crate) enum TargetError {
     Ask { seed: String, source: std::io::Error },
     #[error("--target: no group has a leader; start a majority of the nodes and wait a few seconds")]
     NoLeaders,
-    #[error("--password-file {path:?}: {source}; specify a file with the password on its first line")]
-    Password { path: std::path::PathBuf, source: std::io::Error },
+    #[error("{0}")]
+    Password(String),
     #[cfg(feature = "tls")]
     #[error("--tls-ca: {0}")]
     Tls(#[from] raftyard_server::TlsError),

@@ -4,14 +4,16 @@ mod watch;
 
 use clap::{Args, Subcommand};
 use raftyard_beacon::{
-    Beacon, BeaconConfig, BeaconLost, Client, ClientError, Configuration, EnvironmentError, ReplaceError, Stamp,
-    StartBeaconError, StatusReport, TlsFiles,
+    Beacon, BeaconConfig, BeaconLost, Client, ClientError, Configuration, ReplaceError, Stamp, StartBeaconError,
+    StatusReport,
 };
 use raftyard_terminal::beacon_file::{self, FileError};
 use raftyard_terminal::exit::{self, CommandError};
 use raftyard_terminal::interrupt::Signals;
 use raftyard_terminal::log_writer::LogWriter;
 use raftyard_terminal::stdout::print;
+use raftyard_terminal::value;
+use std::convert::Infallible;
 use std::fmt::Write;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -54,7 +56,7 @@ enum BeaconCommand {
 #[derive(Debug, Args)]
 struct UrlArg {
     /// The address of any member.
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:19877")]
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:19877", value_parser = url)]
     url: String,
 }
 
@@ -63,8 +65,6 @@ struct UrlArg {
 pub(crate) enum BeaconCommandError {
     #[error(transparent)]
     File(#[from] FileError),
-    #[error(transparent)]
-    Environment(#[from] EnvironmentError),
     #[error(transparent)]
     Start(#[from] StartBeaconError),
     #[error(transparent)]
@@ -110,8 +110,14 @@ fn dispatch(args: BeaconArgs) -> Result<(), BeaconCommandError> {
     }
 }
 
+/// The client validates the address.
+fn url(text: &str) -> Result<String, Infallible> {
+    let text = value::bare(text);
+    Ok(text.parse::<u16>().map_or_else(|_| text.to_owned(), |port| format!("127.0.0.1:{port}")))
+}
+
 fn client(at: &UrlArg) -> Result<Client, BeaconCommandError> {
-    Ok(Client::new(&at.url, TlsFiles::from_env()?.as_ref())?)
+    Ok(Client::new(&at.url, beacon_file::client_tls()?.as_ref())?)
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, BeaconCommandError> {
@@ -129,10 +135,7 @@ fn read(path: &Path) -> Result<Vec<u8>, BeaconCommandError> {
 /// Runs a member until it is asked to shut down, and reports its state changes.
 fn member(file: Option<&Path>) -> Result<(), BeaconCommandError> {
     let signals = Signals::listen().map_err(BeaconCommandError::Signals)?;
-    let config = match file {
-        Some(path) => beacon_file::load(path)?,
-        None => BeaconConfig::from_env()?,
-    };
+    let config = beacon_file::load(file)?;
     let writer = LogWriter::new(io::stdout());
     let data_dir = config.data_dir.clone();
     let beacon = Beacon::start(config)?;

@@ -4,8 +4,8 @@ use super::BeaconCommandError;
 use bytes::Bytes;
 use clap::Args;
 use raftyard_beacon::{Client, ClientError, Configuration, Stamp, TlsFiles, Watched};
-use raftyard_terminal::print_error;
 use raftyard_terminal::stdout::print;
+use raftyard_terminal::{beacon_file, print_error};
 use rustix::event::{PollFd, PollFlags, poll};
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -28,6 +28,7 @@ pub(super) struct WatchArgs {
     to: Option<PathBuf>,
     /// Addresses of one or more members. If a member does not reply, the next one is tried.
     #[arg(long = "url", value_name = "HOST:PORT", value_delimiter = ',', default_value = "127.0.0.1:19877")]
+    #[arg(value_parser = super::url)]
     urls: Vec<String>,
     /// Run this command for each configuration, instead of printing the configuration. The command gets the
     /// configuration on standard input. Only one instance of the command runs at a time.
@@ -66,7 +67,7 @@ struct Members<'a> {
 
 impl Members<'_> {
     fn new(urls: &[String]) -> Result<Members<'_>, BeaconCommandError> {
-        let tls = TlsFiles::from_env()?;
+        let tls = beacon_file::client_tls()?;
         // Create all clients now, so that a mistyped address is reported immediately.
         let clients = urls.iter().map(|url| Client::new(url, tls.as_ref())).collect::<Result<Vec<_>, _>>()?;
         let client = clients.into_iter().next().expect("there is a default");

@@ -10,6 +10,7 @@ use raftyard_storage::format::echo::EchoState;
 use raftyard_storage::format::record::{EntriesIn, Record};
 use raftyard_storage::io::SegmentNumber;
 use raftyard_storage::wal::tools::{DumpFilter, Dumped, dump};
+use raftyard_terminal::value::Unit;
 use std::io::{self, BufWriter, ErrorKind, Write};
 use std::ops::ControlFlow;
 
@@ -31,6 +32,7 @@ pub struct DumpArgs {
     segment: Option<u64>,
     /// Print each entry on a separate line, with up to this many bytes of its data [default: 32].
     #[arg(long, value_name = "BYTES", num_args = 0..=1, require_equals = true, default_missing_value = "32")]
+    #[arg(value_parser = Unit::Bytes.flag(0..=usize::MAX))]
     entries: Option<usize>,
     /// Print JSON, one object per line.
     #[arg(long)]

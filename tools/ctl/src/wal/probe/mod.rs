@@ -15,6 +15,7 @@ use raftyard_storage::device::{self, RawFile, RawFileError};
 use raftyard_terminal::interrupt::Interrupt;
 use raftyard_terminal::progress::Progress;
 use raftyard_terminal::stdout::print;
+use raftyard_terminal::value::Unit;
 use serde::Serialize;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -34,7 +35,7 @@ pub struct ProbeArgs {
     dir: PathBuf,
 
     /// Total measurement time in seconds. Shorter runs make the high percentiles less accurate
-    #[arg(long, value_name = "S", default_value_t = 25, value_parser = clap::value_parser!(u64).range(2..=3600))]
+    #[arg(long, value_name = "S", default_value_t = 25, value_parser = Unit::Seconds.flag(2..=3600_u64))]
     seconds: u64,
 
     /// Print JSON instead of tables
