@@ -59,7 +59,7 @@ pub fn spread(groups: &mut [Assignment], hosts: &BTreeMap<NodeId, Host>, replica
     // Each move lowers the sum of the ranks, so this loop terminates.
     let filters = || [0, 1, 2, 4, 8].map(MoveFilter::Cores).into_iter().chain([MoveFilter::Nodes, MoveFilter::None]);
     while filters().any(|filter| load.improve(groups, filter)) {}
-    spread_leaders(groups, hosts, load.tolerance);
+    spread_leaders(groups, hosts, tolerance);
 }
 
 /// Selects which of the beneficial moves are made. The most restrictive variants are tried first.
@@ -201,7 +201,12 @@ impl Load {
     }
 }
 
-fn spread_leaders(groups: &mut [Assignment], hosts: &BTreeMap<NodeId, Host>, tolerance: i64) {
+/// Chooses the preferred leaders as [`spread`] does, but moves no replica.
+///
+/// # Panics
+/// Panics if a group has no node, or a node that is not among the `hosts`.
+pub fn spread_leaders(groups: &mut [Assignment], hosts: &BTreeMap<NodeId, Host>, tolerance: u32) {
+    let tolerance = i64::from(tolerance);
     let mut led: BTreeMap<NodeId, i64> = hosts.keys().map(|id| (*id, 0)).collect();
     groups.iter().for_each(|group| *led.entry(group.nodes[0]).or_default() += i64::from(group.leader_weight));
     let mut moved = true;

@@ -3,7 +3,7 @@
 use super::status::{CoreRow, Groups, Stage, Status, Traffic, printable};
 use crate::slots::{SLOTS, Slots};
 use raftyard_node::GroupId;
-use raftyard_terminal::numbers::{figure, thousands};
+use raftyard_terminal::numbers::{bytes, figure, thousands};
 use raftyard_terminal::table::write_columns;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -296,16 +296,6 @@ fn traffic(traffic: &Traffic) -> [String; 3] {
 
 fn slots(slots: Option<(u16, u16)>) -> String {
     slots.map(|(first, last)| format!("{first}-{last}")).unwrap_or_default()
-}
-
-fn bytes(bytes: u64) -> String {
-    match bytes.max(1).ilog(1024) {
-        0 => format!("{bytes} B"),
-        power => {
-            let unit = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"][power as usize - 1];
-            format!("{} {unit}", figure(bytes as f64 / 1024_u64.pow(power) as f64))
-        }
-    }
 }
 
 /// "1 group", "2 groups".

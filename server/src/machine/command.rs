@@ -98,10 +98,12 @@ pub(crate) enum Operation {
     ExportPiece = 74,
     /// (size, the end of the slots), returns the end of the slots that fit into that size, only as a query
     Fitting = 75,
+    /// (), returns the [size of each slot](super::slot_sizes), only as a query
+    SlotSizes = 76,
 }
 
 impl Operation {
-    const ALL: [Operation; 38] = [
+    const ALL: [Operation; 39] = [
         Operation::Set,
         Operation::SetNew,
         Operation::SetOld,
@@ -129,6 +131,7 @@ impl Operation {
         Operation::RestrictedCall,
         Operation::RestrictedTransaction,
         Operation::Sizes,
+        Operation::SlotSizes,
         Operation::Count,
         Operation::Scan,
         Operation::SlotKeys,

@@ -8,6 +8,7 @@ mod bulk;
 use super::clock::{MARK_KEY, MARK_SLOT, Mark};
 use super::map::{Map, Tagged};
 use super::size::{self, Fields};
+use super::slot_sizes::SlotSizes;
 use crate::reply::answer::{ErrorText, Outcome, WRONG_TYPE, encode_stored, overwrite, value};
 use bytes::Bytes;
 use std::cell::Cell;
@@ -106,6 +107,8 @@ pub(super) struct Keys {
     large_hashes: usize,
     /// Invariant: the total [`size`] of all entries.
     size: usize,
+    /// Invariant: the same sizes by slot, without the mark of the clock.
+    pub(super) slot_sizes: SlotSizes,
     /// Invariant: no field has a higher rank.
     pub(super) rank: u64,
     /// The latest expiry time of any key that was treated as missing because it had expired.
@@ -134,6 +137,7 @@ impl Keys {
             hashes: 0,
             large_hashes: 0,
             size: 0,
+            slot_sizes: SlotSizes::default(),
             rank: 0,
             missed: Cell::new(0),
             undo: None,
@@ -283,7 +287,7 @@ impl Keys {
         let (old_bytes, old_expires) = (string.len(), std::mem::replace(&mut stored.expires, expires));
         overwrite(string, parts);
         let bytes = string.len();
-        self.size = self.size + bytes - old_bytes;
+        self.resize(bucket, key, old_bytes, bytes);
         self.reschedule(bucket, key, old_expires, expires);
         self.end_watch(key);
         Some(bytes)
@@ -399,9 +403,10 @@ impl Keys {
     /// Exchanges an entry and updates all counts, but records nothing for a rollback.
     fn swap(&mut self, bucket: usize, key: &[u8], new: Option<Stored>) -> Option<Stored> {
         let expiry = |stored: &Option<Stored>| stored.as_ref().map_or(NEVER, |stored| stored.expires);
-        let expires = expiry(&new);
+        let size = |stored: &Option<Stored>| stored.as_ref().map_or(0, |stored| stored.size(key));
+        let (expires, new_bytes) = (expiry(&new), size(&new));
         if let Some(new) = &new {
-            self.tally(key, new, |count, amount| *count += amount);
+            self.tally(new, |count, amount| *count += amount);
         }
         if is_mark(bucket, key) {
             self.has_mark_key = new.is_some();
@@ -412,15 +417,22 @@ impl Keys {
         }
         let old = self.buckets[bucket].replace(key, new);
         if let Some(old) = &old {
-            self.tally(key, old, |count, amount| *count -= amount);
+            self.tally(old, |count, amount| *count -= amount);
         }
+        self.resize(bucket, key, size(&old), new_bytes);
         self.reschedule(bucket, key, expiry(&old), expires);
         old
     }
 
-    fn tally(&mut self, key: &[u8], stored: &Stored, change: impl Fn(&mut usize, usize)) {
+    fn resize(&mut self, bucket: usize, key: &[u8], old_bytes: usize, new_bytes: usize) {
+        self.size = self.size + new_bytes - old_bytes;
+        if old_bytes != new_bytes && !is_mark(bucket, key) {
+            self.slot_sizes.resize(key, old_bytes, new_bytes);
+        }
+    }
+
+    fn tally(&mut self, stored: &Stored, change: impl Fn(&mut usize, usize)) {
         change(&mut self.entries, 1);
-        change(&mut self.size, stored.size(key));
         if let Value::Hash(fields) = &stored.value {
             change(&mut self.hashes, 1);
             change(&mut self.large_hashes, usize::from(fields.len() >= LARGE_HASH_FIELDS));
@@ -435,7 +447,7 @@ impl Keys {
         let (old_size, was_large) = measure(hash);
         let old = Arc::make_mut(hash).replace(name, new);
         let (size, is_large) = measure(hash);
-        self.size = self.size + size - old_size;
+        self.resize(bucket, key, old_size, size);
         self.large_hashes = self.large_hashes + is_large - was_large;
         self.record(bucket, key, || Undo::Field(name.into(), old));
     }
@@ -451,7 +463,7 @@ impl Keys {
     }
 
     fn reschedule(&mut self, bucket: usize, key: &[u8], old: Time, new: Time) {
-        self.size = self.size + size::of_expiry(key, new) - size::of_expiry(key, old);
+        self.resize(bucket, key, size::of_expiry(key, old), size::of_expiry(key, new));
         if old != new && old != NEVER {
             self.expiring.remove(&(old, (bucket, key.into())));
         }

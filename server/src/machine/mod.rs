@@ -18,6 +18,7 @@ pub(super) mod resources;
 pub(super) mod scan;
 pub(super) mod script;
 mod size;
+pub(super) mod slot_sizes;
 mod snapshot;
 #[cfg(test)]
 pub(super) mod tests;

@@ -69,6 +69,7 @@ pub(super) fn run(keys: &mut Keys, mut command: Command<'_>, unique: u64) -> Out
             expiry(keys, slot, key, -(keys.now as i64), unit)
         }
         Operation::Count => integer(keys.count().0),
+        Operation::SlotSizes => keys.slot_sizes.answer(),
         Operation::Sizes => {
             list(command.map(|key| integer(keys.get(slot, key).map_or(0, |stored| stored.value.size()))))?
         }

@@ -1,5 +1,6 @@
 //! The coordinator's decisions: whether an operator's change is allowed, and which topology results from it. Pure.
 
+use super::capacity::Forecast;
 use super::cluster_state::ClusterState;
 use super::protocol::{Change, Failure, Lead, NodePreview, Preview, Report};
 use super::topology::{Id, NodeRecord, NodeState, Topology};
@@ -111,7 +112,7 @@ fn add(cluster_state: &ClusterState, next: &Topology, joining: Report, replaces:
 }
 
 /// Describes what would change between two topologies. The counts leave out the topology group.
-pub(super) fn preview(cluster_state: &ClusterState, before: &Topology, after: &Topology) -> Preview {
+pub(super) fn preview(cluster_state: &ClusterState, before: &Topology, after: &Topology, memory: Forecast) -> Preview {
     let [old, new] = [before, after].map(|topology| &topology.placement[..topology.topology_group_index()]);
     let node = |(&id, record): (&Id, &NodeRecord)| NodePreview {
         id,
@@ -134,6 +135,7 @@ pub(super) fn preview(cluster_state: &ClusterState, before: &Topology, after: &T
         groups: [before, after].map(|topology| topology.layout().current.groups().into()),
         created: missing(before, after),
         deleted: missing(after, before),
+        memory: Some(memory),
     }
 }
 

@@ -4,10 +4,11 @@
 //! stored in a key that can be set only once. If two changes compete for an epoch, one fails and is retried on top of
 //! the other.
 
+use super::capacity::{self, Forecast};
 use super::changes::{self, updated};
 use super::client::{Access, Client};
 use super::protocol::{Change, Failure, Preview, Report};
-use super::topology::{LEVEL, Topology};
+use super::topology::{Id, LEVEL, Topology};
 use super::{Membership, blocking, random, resharding};
 use crate::machine::command::{Operation, encode};
 use crate::reply::answer::reply;
@@ -48,8 +49,11 @@ impl Membership {
     }
 
     /// Makes an operator's change. Returns the epoch that contains the change.
-    pub(super) async fn change(&self, change: Change) -> Result<u64, Failure> {
-        let (group, current, next) = self.prepare(&change).await?;
+    pub(super) async fn change(&self, change: Change, is_forced: bool) -> Result<u64, Failure> {
+        let (group, current, next, forecast) = self.prepare(&change).await?;
+        if let Some(rejection) = forecast.rejection().filter(|_| !is_forced) {
+            return Err(Failure::Refused(rejection));
+        }
         let epoch = self.commit(&group, &current, next).await?;
         tracing::info!(target: LOG_TARGET, epoch, "changed the topology: {change:?}");
         Ok(epoch)
@@ -57,15 +61,21 @@ impl Membership {
 
     /// Checks an operator's change and describes its result, without making it.
     pub(super) async fn preview(&self, change: Change) -> Result<Preview, Failure> {
-        let (_, current, mut next) = self.prepare(&change).await?;
+        let (_, current, mut next, forecast) = self.prepare(&change).await?;
         if matches!(change, Change::Reshard { .. }) {
             resharding::finish(&mut next);
         }
-        Ok(changes::preview(&self.cluster_state(), &current, &next))
+        Ok(changes::preview(&self.cluster_state(), &current, &next, forecast))
     }
 
-    /// Returns the topology group, its latest epoch, and the topology with the change applied.
-    async fn prepare(&self, change: &Change) -> Result<(GroupHandle, Arc<Topology>, Topology), Failure> {
+    /// Predicts the survivors' memory from this node's topology, because the topology group may have no leader.
+    pub(super) async fn recovery_forecast(&self, lost: Vec<Id>) -> Result<Forecast, Failure> {
+        let topology = Topology::clone(&self.running()?.1);
+        Ok(self.plan(topology, Change::Abandon { nodes: lost }, None).await?.1)
+    }
+
+    /// Returns the topology group, its latest epoch, the topology with the change applied, and the memory that it needs.
+    async fn prepare(&self, change: &Change) -> Result<(GroupHandle, Arc<Topology>, Topology, Forecast), Failure> {
         self.running()?;
         changes::check(&self.cluster_state(), change, Instant::now())?;
         let (group, current) = self.latest().await?;
@@ -85,10 +95,22 @@ impl Membership {
             }
             _ => None,
         };
+        let (next, forecast) = self.plan(next, change.clone(), joining).await?;
+        Ok((group, current, next, forecast))
+    }
+
+    async fn plan(
+        &self,
+        mut next: Topology,
+        change: Change,
+        joining: Option<Report>,
+    ) -> Result<(Topology, Forecast), Failure> {
+        let mut census = self.census(&next).await?;
+        census.joining_limit = joining.as_ref().map(Report::memory_limit);
         let edit = changes::edit(&self.cluster_state(), &next, change.clone(), joining).map_err(Failure::Refused)?;
         // Placing thousands of groups takes seconds, and the node must keep serving report requests during that time.
-        let next = blocking(move || edit(&mut next).map(|()| next)).await.map_err(Failure::Refused)?;
-        Ok((group, current, next))
+        let plan = move || capacity::plan(&mut next, &change, edit, &census).map(|forecast| (next, forecast));
+        blocking(plan).await.map_err(Failure::Refused)
     }
 
     /// Asks a node that is to be added for its report, and checks that it is reachable at the address it advertises.

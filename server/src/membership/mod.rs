@@ -7,6 +7,7 @@
 
 mod admission;
 mod calls;
+pub(super) mod capacity;
 mod changes;
 pub(super) mod client;
 mod cluster_state;

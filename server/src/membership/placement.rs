@@ -1,6 +1,7 @@
-//! Places the server's groups with the library's algorithm. All groups have the same weight.
+//! Places the server's groups with the library's algorithm. All groups have the same weight here, and
+//! [`capacity`](super::capacity) then adapts the result to their sizes.
 
-use super::topology::{Id, NodeRecord, NodeState};
+use super::topology::{Id, NodeRecord, NodeState, Topology};
 use crate::layout::Layout;
 use crate::slots::Slots;
 use raftyard_cluster::placement::{self, Assignment, Host};
@@ -34,7 +35,23 @@ pub(super) fn rebalance(placement: &mut [Vec<Id>], layout: Layout, nodes: &BTree
     );
 }
 
+pub(super) fn balance_leaders(topology: &mut Topology) {
+    for (indexes, slots) in topology.layout().generations() {
+        let algorithm = |groups: &mut [Assignment], hosts: &_| placement::spread_leaders(groups, hosts, 0);
+        place(&mut topology.placement[indexes], |index| slots.group(index), &topology.nodes, algorithm);
+    }
+}
+
 fn spread(groups: &mut [Vec<Id>], id_of: impl Fn(usize) -> GroupId, nodes: &BTreeMap<Id, NodeRecord>, replicas: usize) {
+    place(groups, id_of, nodes, |groups, hosts| placement::spread(groups, hosts, replicas, 0));
+}
+
+fn place(
+    groups: &mut [Vec<Id>],
+    id_of: impl Fn(usize) -> GroupId,
+    nodes: &BTreeMap<Id, NodeRecord>,
+    algorithm: impl Fn(&mut [Assignment], &BTreeMap<NodeId, Host>),
+) {
     let host = |node: &NodeRecord| Host {
         zone: node.zone.clone(),
         cores: node.cores,
@@ -46,7 +63,7 @@ fn spread(groups: &mut [Vec<Id>], id_of: impl Fn(usize) -> GroupId, nodes: &BTre
         Assignment::new(id_of(index), members.iter().copied().map(NodeId).collect())
     };
     let mut assignments: Vec<Assignment> = groups.iter().enumerate().map(assignment).collect();
-    placement::spread(&mut assignments, &hosts, replicas, 0);
+    algorithm(&mut assignments, &hosts);
     for (members, assignment) in groups.iter_mut().zip(assignments) {
         *members = assignment.nodes.into_iter().map(|node| node.0).collect();
     }

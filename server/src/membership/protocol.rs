@@ -3,6 +3,7 @@
 
 use super::Phase;
 use super::calls::STARTING_MEMORY;
+use super::capacity::Forecast;
 use super::topology::{Id, NodeRecord, NodeState, Topology, replicas_expected};
 use crate::address::Ports;
 use crate::layout::Layout;
@@ -37,6 +38,12 @@ pub(crate) enum Request {
     /// Returns the [`Preview`] of a change. It is a separate request, because an earlier version would ignore a new
     /// field of `Change` and make the change.
     Preview(Change),
+    /// As `Change`, even if a node would exceed its memory limit.
+    ForcedChange(Change),
+    /// Returns the [`Forecast`] for a recovery. Any survivor can reply, because there may be no coordinator.
+    RecoveryForecast { lost: Vec<Id> },
+    /// Returns this node's [`Sizes`](crate::memory::Sizes).
+    Sizes,
     /// Returns the [`Replica`]s of this node.
     Replicas,
     /// Makes this node's replica the only voter of its group.
@@ -114,6 +121,8 @@ pub(crate) struct Preview {
     /// The number of replicas that would be copied to another node.
     pub(crate) created: usize,
     pub(crate) deleted: usize,
+    /// Earlier versions omit this field.
+    pub(crate) memory: Option<Forecast>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -323,6 +332,11 @@ impl Report {
                 |lead: &Lead| Some(Lead { group_index: to.index_of(from.group(lead.group_index))?, ..lead.clone() });
             self.leads = Arc::new(self.leads.iter().filter_map(convert).collect());
         }
+    }
+
+    /// Releases that report nothing about their memory have no limit.
+    pub(super) fn memory_limit(&self) -> u64 {
+        self.memory.as_ref().map_or(crate::memory::UNLIMITED, |memory| memory.limit())
     }
 
     pub(super) fn serves(&self) -> bool {

@@ -66,7 +66,10 @@ impl Membership {
             }
             Request::Problems => self.own_problems().await.map(json),
             Request::Survey => Ok(json(self.survey().await)),
-            Request::Change(change) => self.change(change).await.map(json),
+            Request::Change(change) => self.change(change, false).await.map(json),
+            Request::ForcedChange(change) => self.change(change, true).await.map(json),
+            Request::RecoveryForecast { lost } => self.recovery_forecast(lost).await.map(json),
+            Request::Sizes => self.sizes().await.map(json),
             Request::Preview(change) => self.preview(change).await.map(json),
             Request::Replicas => self.replicas().await.map(json),
             Request::Force { group_index } => self.force(group_index).await.map(json),

@@ -49,7 +49,17 @@ fn add_next_groups(topology: &mut Topology, groups: u16) -> Result<(), String> {
     nodes.retain(|_, node| node.state != NodeState::Leaving);
     let mut next = placement::initial(&nodes, layout.next.expect("it was just added"), topology.replicas);
     next.truncate(groups.into());
-    nodes.retain(|_, node| !node.has_lost_records);
+    topology.placement.splice(before.groups()..before.groups(), next);
+    topology.resharded = Some(layout);
+    topology.initial.clear();
+    choose_creators(topology)
+}
+
+/// Determines the nodes that create the next groups. This must not be repeated once the epoch has been committed.
+pub(super) fn choose_creators(topology: &mut Topology) -> Result<(), String> {
+    let (layout, mut nodes) = (topology.layout(), topology.nodes.clone());
+    let next = &topology.placement[layout.current.groups().into()..layout.groups()];
+    nodes.retain(|_, node| node.state != NodeState::Leaving && !node.has_lost_records);
     if nodes.is_empty() {
         return Err(
             "every node has lost log records in the past, and such a node is not allowed to create groups: add or \
@@ -63,9 +73,6 @@ fn add_next_groups(topology: &mut Topology, groups: u16) -> Result<(), String> {
         if creators.is_empty() { vec![*fallback] } else { creators }
     };
     topology.creating = next.iter().zip(nodes.keys().cycle()).map(creators).collect();
-    topology.placement.splice(before.groups()..before.groups(), next);
-    topology.resharded = Some(layout);
-    topology.initial.clear();
     Ok(())
 }
 

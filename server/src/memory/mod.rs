@@ -50,6 +50,20 @@ pub(super) struct Replicas {
     pub(super) replay_bytes: u64,
     /// See [`Report::unshared_bytes`].
     pub(super) unshared_bytes: BTreeMap<u64, u64>,
+    /// The size of each of this node's voters, by the id of its group.
+    pub(super) group_bytes: Vec<(u64, u64)>,
+    /// The last limit that each peer has reported.
+    pub(super) peer_limits: Vec<(u64, u64)>,
+}
+
+/// The figures from which the coordinator predicts the effect of a change. The keys are the ids of groups or nodes.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Sizes {
+    /// The size of each slot that has keys, for the groups that the node leads.
+    pub(super) slot_bytes: BTreeMap<u64, Vec<(u16, u64)>>,
+    pub(super) group_bytes: BTreeMap<u64, u64>,
+    /// The limits of the node and of its peers, including peers that are down.
+    pub(super) limits: BTreeMap<u64, u64>,
 }
 
 /// What a node reports to its peers about its memory.
@@ -115,6 +129,13 @@ impl Memory {
         Report { limit_bytes: self.shown_limit(), unshared_bytes: self.state().replicas.unshared_bytes.clone() }
     }
 
+    /// The caller adds the sizes of the slots.
+    pub(super) fn sizes(&self, own: NodeId) -> Sizes {
+        let replicas = &self.state().replicas;
+        let limits = replicas.peer_limits.iter().copied().chain([(own.0, self.limit())]).collect();
+        Sizes { slot_bytes: BTreeMap::new(), group_bytes: replicas.group_bytes.iter().copied().collect(), limits }
+    }
+
     pub(super) fn summary(&self) -> Summary {
         let (state, used_bytes, limit) = (self.state(), self.usage.bytes(), self.limit());
         let has_rejected = state.last_rejection.is_some_and(|at| at.elapsed() < FULL_AFTER_REJECTION);
@@ -139,6 +160,11 @@ impl Memory {
 }
 
 impl Report {
+    /// The limit in bytes, or [`UNLIMITED`].
+    pub(super) fn limit(&self) -> u64 {
+        if self.limit_bytes == 0 { UNLIMITED } else { self.limit_bytes }
+    }
+
     /// The memory use of node `own` at which the reporting peer reaches its limit. `own_unshared` is the size of the
     /// groups that `own` holds and the peer does not.
     pub(super) fn ceiling(&self, own: NodeId, own_unshared: u64) -> u64 {

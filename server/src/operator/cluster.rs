@@ -3,7 +3,7 @@
 use super::health::{self, HealthArgs};
 use super::recover::{self, Mode};
 use super::target::{Target, TargetArgs};
-use super::{OperatorError, preview, status, upgrade, verify};
+use super::{OperatorError, memory, preview, status, upgrade, verify};
 use crate::address::client_address;
 use crate::membership::protocol::{Change, ClusterStatus, Request};
 use crate::membership::topology::{Id, NodeState};
@@ -37,6 +37,9 @@ pub struct ClusterArgs {
     /// Check a change and show what it would do, without changing the cluster.
     #[arg(long, global = true)]
     dry_run: bool,
+    /// Make a change even if a node would exceed its maxmemory. Writes then fail, and the kernel may kill the node.
+    #[arg(long, global = true)]
+    force: bool,
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -148,9 +151,11 @@ pub(super) fn run(args: &ClusterArgs) -> Result<(), OperatorError> {
         print(&upgrade::resharding_warning(&before))?;
     }
     if args.dry_run {
-        return Ok(print(&preview::text(&target.ask(&Request::Preview(change))?))?);
+        let preview = target.ask(&Request::Preview(change))?;
+        print(&preview::text(&preview))?;
+        return memory::check_preview(&preview, args.force);
     }
-    let epoch = target.ask(&Request::Change(change))?;
+    let epoch = memory::change(target, &before, change, args.force)?;
     let after = watch(target, epoch, timeout)?;
     match args.action {
         Action::Reshard { groups } if groups != after.groups => Err(OperatorError::Refused(format!(

@@ -8,7 +8,7 @@ use crate::membership::topology::Id;
 use crate::problem::{Problem, RUNBOOKS};
 use crate::slots::SLOTS;
 use crate::text::list;
-use clap::builder::PossibleValuesParser;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::fmt;
@@ -29,7 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) struct HealthArgs {
     /// Kinds of problems that do not make `status` fail and do not prevent a resharding, such as disk_filling.
     #[arg(long, global = true, value_name = "KIND", value_delimiter = ',', hide_possible_values = true)]
-    #[arg(value_parser = PossibleValuesParser::new(RUNBOOKS.iter().map(|(kind, _)| *kind)))]
+    #[arg(value_parser = PossibleValuesParser::new(RUNBOOKS.iter().map(|(kind, _)| *kind)).map(|kind| kind.to_lowercase()))]
     ignore: Vec<String>,
 }
 

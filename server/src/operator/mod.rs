@@ -4,6 +4,7 @@ mod backup;
 mod cluster;
 mod download;
 mod health;
+mod memory;
 mod preview;
 mod recover;
 mod restore;

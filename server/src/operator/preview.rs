@@ -1,17 +1,30 @@
 //! The output of `raftyard cluster --dry-run`.
 
+use crate::membership::capacity::NodeMemory;
 use crate::membership::protocol::{NodePreview, Preview};
 use crate::membership::topology::NodeState;
+use raftyard_terminal::numbers::bytes;
 use raftyard_terminal::table::Table;
 
 /// The last line of every dry run.
 pub(super) const NOTHING_CHANGED: &str = "dry run: nothing was changed\n";
 
 pub(super) fn text(preview: &Preview) -> String {
-    let mut table = Table::new(["node", "address", "state", "groups", "leads"]);
+    let mut table = Table::new(["node", "address", "state", "groups", "leads", "memory", "peak", "maxmemory"]);
     for node in &preview.nodes {
         let address = node.address.as_ref().map_or("-".to_owned(), |ports| ports.clients.to_string());
-        table.row([node.id.to_string(), address, state(node).to_owned(), change(node.groups), change(node.leads)]);
+        let predicted = preview.memory.as_ref().and_then(|forecast| forecast.nodes.get(&node.id));
+        let [usage, peak, limit] = predicted.map_or(["-"; 3].map(str::to_owned), memory);
+        table.row([
+            node.id.to_string(),
+            address,
+            state(node).to_owned(),
+            change(node.groups),
+            change(node.leads),
+            usage,
+            peak,
+            limit,
+        ]);
     }
     let Preview { replicas, groups, created, deleted, .. } = *preview;
     let groups = if groups[0] == groups[1] { String::new() } else { format!("groups {}, ", change(groups)) };
@@ -30,6 +43,15 @@ fn state(node: &NodePreview) -> &'static str {
     }
 }
 
-fn change([before, after]: [usize; 2]) -> String {
+fn memory(node: &NodeMemory) -> [String; 3] {
+    let share = node.peak_percent().map(|percent| format!(" ({percent}%)")).unwrap_or_default();
+    [
+        change([node.before, node.after].map(bytes)),
+        bytes(node.peak) + &share,
+        node.limit.map_or("none".to_owned(), bytes),
+    ]
+}
+
+fn change<T: PartialEq + std::fmt::Display>([before, after]: [T; 2]) -> String {
     if before == after { after.to_string() } else { format!("{before} -> {after}") }
 }

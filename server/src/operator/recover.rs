@@ -60,6 +60,7 @@ pub(super) fn run(target: &mut Target, mode: Mode, timeout: Duration) -> Result<
             resharding.moved_slots
         ))?;
     }
+    super::memory::check_recovery(target, lost.iter().copied().collect());
     match mode {
         Mode::DryRun => return Ok(None),
         Mode::Ask => confirm()?,

@@ -149,7 +149,11 @@ impl Target {
     fn ask_once<T: DeserializeOwned>(&mut self, request: &Request) -> Result<T, Failure> {
         if !matches!(
             request,
-            Request::Export { .. } | Request::Verify { .. } | Request::Change(_) | Request::Preview(_)
+            Request::Export { .. }
+                | Request::Verify { .. }
+                | Request::Change(_)
+                | Request::ForcedChange(_)
+                | Request::Preview(_)
         ) {
             return self.runtime.block_on(self.client.ask(request, ANSWER_MAX));
         }

@@ -54,6 +54,7 @@ impl ClientSession {
                 arguments[0] = serde_json::to_vec(&request).expect("plain data").into();
                 Ok(None)
             }
+            Request::Sizes if is_admin => Ok(None),
             // A download is logged once, with its first chunk.
             Request::Read { offset: 1.., .. } if is_admin => Ok(None),
             _ if is_admin => {

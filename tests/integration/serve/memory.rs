@@ -15,7 +15,7 @@ fn start(maxmemory: &str) -> SingleNode {
     SingleNode::start_with_flags(&["--maxmemory", maxmemory, "--proposal-timeout-ms", "60000"])
 }
 
-fn info(address: SocketAddr, field: &str) -> u64 {
+pub(super) fn info(address: SocketAddr, field: &str) -> u64 {
     let text = send_to(address, "INFO\r\n");
     let value = text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
     value.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("no {field} in {text}"))

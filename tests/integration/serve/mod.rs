@@ -1,6 +1,7 @@
 //! End-to-end tests of `raftyard serve`, with real processes and Redis Cluster clients.
 
 mod admin;
+mod capacity;
 mod clients;
 mod commands;
 mod connections;

@@ -15,6 +15,17 @@ pub fn figure(value: f64) -> String {
     }
 }
 
+/// Formats a size with a binary unit.
+pub fn bytes(bytes: u64) -> String {
+    match bytes.max(1).ilog(1024) {
+        0 => format!("{bytes} B"),
+        power => {
+            let unit = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"][power as usize - 1];
+            format!("{} {unit}", figure(bytes as f64 / 1024_u64.pow(power) as f64))
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

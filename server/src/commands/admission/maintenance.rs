@@ -71,6 +71,7 @@ fn track_replicas(store: &Store, reports: &mut BTreeMap<NodeId, Arc<Report>>) {
         total_bytes += clock.memory.bytes();
         for (node, _) in &placed.members {
             *shared_bytes.entry(*node).or_default() += clock.memory.bytes();
+            replicas.group_bytes.extend((*node == own).then(|| (group.handle.id().0, clock.memory.bytes())));
             leaders.extend(placed.last_leader.filter(|_| *node == own));
         }
     }
@@ -82,6 +83,7 @@ fn track_replicas(store: &Store, reports: &mut BTreeMap<NodeId, Arc<Report>>) {
     }
     replicas.unshared_bytes =
         peers().map(|(node, _)| (node.0, unshared(node))).filter(|(_, bytes)| *bytes > 0).collect();
+    replicas.peer_limits = reports.iter().map(|(node, report)| (node.0, report.limit())).collect();
     store.admission.leaders.store(leaders.len() as u64, Relaxed);
     store.admission.memory.set_replicas(replicas);
 }

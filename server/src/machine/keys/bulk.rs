@@ -23,9 +23,16 @@ fn tag_of(slot: u16) -> u8 {
 }
 
 impl Keys {
-    /// A point-in-time copy that is only for reading, because it lacks the index of expiry times.
+    /// A point-in-time copy that is only for reading, because it lacks the index of expiry times and the slots' sizes.
     pub(in crate::machine) fn view(&self) -> Keys {
-        Keys { buckets: self.buckets.clone(), expiring: BTreeSet::new(), missed: 0.into(), undo: None, ..*self }
+        Keys {
+            buckets: self.buckets.clone(),
+            expiring: BTreeSet::new(),
+            missed: 0.into(),
+            slot_sizes: Default::default(),
+            undo: None,
+            ..*self
+        }
     }
 
     /// Removes all keys of clients. Missing keys stay watched, unless more than `watches_max` keys are watched.

@@ -89,6 +89,8 @@ fn the_size_is_exact_and_never_grows_by_more_than_the_estimate() {
             now += random.0.below(50) as Time;
             m.change(&draft.stamp(now, 0), step);
             assert_eq!(m.keys.size(), recount(&m.keys), "seed {seed}, step {step}");
+            let expected = Vec::from_iter((m.keys.size() > 0).then(|| (key_slot(b"k"), m.keys.size() as u64)));
+            assert_eq!(slot_sizes::decode(m.read(&slot_sizes::query())), Some(expected), "seed {seed}, step {step}");
             assert!(sets_ttl || m.keys.size() <= bound, "seed {seed}, step {step}: {estimate:?}");
         }
         assert_eq!(restored(&m.bytes()).unwrap().keys.size(), m.keys.size(), "seed {seed}");

@@ -8,6 +8,7 @@
 //! Set `RAFTYARD_MEMBERSHIP_SEEDS` to run more than one seed.
 
 mod group;
+mod memory;
 mod world;
 
 use super::protocol::{Change, Failure};
@@ -39,6 +40,8 @@ enum Command {
     CreateOrphans(Id),
     /// See [`World::delete_members`].
     DeleteMembers(Id),
+    /// The slots get keys of unequal sizes, and the nodes get these limits, in megabytes.
+    Fill(&'static [u64]),
 }
 
 #[derive(Debug)]
@@ -110,6 +113,10 @@ impl Scenario {
                 Some(Command::AwaitSlots) if !world.has_moved_slots() => Err(Failure::later("no slot has moved")),
                 Some(Command::AwaitFeatures) if world.levels() != [LEVEL].into() => Err(Failure::later("they are off")),
                 Some(Command::Pause | Command::AwaitSlots | Command::AwaitFeatures) => Ok(()),
+                Some(Command::Fill(limits)) => {
+                    world.memory = Some(memory::Memory::new(limits));
+                    Ok(())
+                }
                 Some(Command::Kill(node)) => {
                     world.kill(*node);
                     Ok(())
@@ -134,6 +141,8 @@ impl Scenario {
                 Err(Failure::Refused(why)) if why.contains("no active node") => drop(commands.pop_front()),
                 // The operator repeats the command until the previous resharding has finished.
                 Err(Failure::Refused(why)) if why.contains("already changing") => {}
+                // The only node that has free memory is down.
+                Err(Failure::Refused(why)) if why.starts_with("not enough memory") => {}
                 Err(failure) => panic!("{failure}"),
             }
             world.tick();
@@ -268,6 +277,15 @@ fn new_features_start_with_the_finalisation_and_survive_a_recovery() {
     scenario(3, 1, &[], &[&[add(4)], &finalise[..]].concat()).explore();
     let recover = [Command::Kill(1), Command::Kill(2), Command::Recover, remove(1, Some(1)), remove(2, Some(1))];
     scenario(3, 0, &[], &[&finalise[..], &recover, &[Command::AwaitFeatures]].concat()).explore();
+}
+
+#[test]
+fn no_node_exceeds_its_predicted_peak_or_its_memory_limit() {
+    for change in [remove(1, None), drain(1, false), add(5), reshard(2)] {
+        let spares = Id::from(matches!(change, Command::Change(_, Some(_))));
+        Scenario { replicas: 2, ..scenario(4, spares, &[], &[Command::Fill(&[200, 200, 200, 25, 5]), change]) }
+            .explore();
+    }
 }
 
 #[test]

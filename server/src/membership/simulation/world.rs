@@ -1,6 +1,7 @@
 //! Simulated nodes that run the real membership decisions, and the invariants that their actions must keep.
 
 use super::group::{Group, Replica};
+use super::memory::Memory;
 use crate::membership::admission::{self, Admission};
 use crate::membership::cluster_state::ClusterState;
 use crate::membership::data_dir::Record;
@@ -38,6 +39,8 @@ pub(super) struct World {
     received: BTreeMap<u16, u16>,
     /// The last epoch that was committed.
     topology: Arc<Topology>,
+    /// `None` if the groups are empty and the nodes have no limits.
+    pub(super) memory: Option<Memory>,
     /// Every action, in order.
     pub(super) history: Vec<String>,
 }
@@ -60,7 +63,8 @@ impl World {
         };
         let (groups, hosts) = (groups.collect(), (1..=members + spares).map(host).collect());
         let (rng, received) = (Rng::new(seed), [(0, SLOTS)].into());
-        let mut world = World { rng, now: Instant::now(), hosts, groups, received, topology, history: Vec::new() };
+        let mut world =
+            World { rng, now: Instant::now(), hosts, groups, received, topology, memory: None, history: Vec::new() };
         (1..=members + spares).for_each(|id| world.start(id, 0));
         (0..3).for_each(|_| world.tick());
         world
@@ -91,6 +95,7 @@ impl World {
         self.groups.values_mut().for_each(|group| group.tick(&serving, &mut self.rng));
         for id in Vec::from_iter(self.hosts.keys().copied()) {
             self.run_node(id);
+            self.memory.iter().for_each(|memory| memory.check(&self.groups, &self.received));
         }
         if let Some(coordinator) = self.coordinator() {
             let mut next = changes::updated(self.cluster_state(coordinator), &self.topology);
@@ -109,7 +114,12 @@ impl World {
         changes::check(cluster_state, change, self.now)?;
         let mut next = changes::updated(cluster_state, &self.topology);
         let edit = changes::edit(cluster_state, &next, change.clone(), report);
-        edit.and_then(|edit| edit(&mut next)).map_err(Failure::Refused)?;
+        let census = self.memory.as_ref().map(|memory| memory.census(cluster_state, &next, &self.serving()));
+        let applied = edit.and_then(|edit| match self.memory.as_mut().zip(census) {
+            Some((memory, census)) => memory.plan(&mut next, change, edit, &census),
+            None => edit(&mut next),
+        });
+        applied.map_err(Failure::Refused)?;
         self.history.push(format!("{change:?}"));
         self.commit(coordinator, next);
         Ok(())
