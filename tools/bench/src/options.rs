@@ -390,7 +390,8 @@ fn allow_negative_numbers(flag: clap::Arg) -> clap::Arg {
 fn integer_in<N: TryFrom<u64> + PartialOrd + Display + Clone>(
     range: RangeInclusive<N>,
 ) -> impl Fn(&str) -> Result<N, String> + Clone {
-    Unit::Count.flag(range)
+    let rule = format!("must be a whole number from {} to {}", range.start(), range.end());
+    move |text| Unit::Count.parse_in(text, &range).map_err(|_| rule.clone())
 }
 
 fn target(text: &str) -> Result<String, &'static str> {
