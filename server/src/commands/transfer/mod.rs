@@ -160,8 +160,9 @@ struct Leader<'a> {
 
 impl Leader<'_> {
     fn leader_of(&self, target: GroupId) -> Result<NodeId, String> {
-        let leader = self.store.membership.view().group(target).and_then(|group| group.leader);
-        leader.ok_or_else(|| format!("group {target} has no leader"))
+        let polled = self.store.membership.view().group(target).and_then(|group| group.leader);
+        let role = self.store.group_with_id(target).map_or(Role::Unknown, Group::role);
+        current_leader(role, self.store.membership.own(), polled).ok_or_else(|| format!("group {target} has no leader"))
     }
 
     async fn stamp(&self, draft: Draft) -> Result<Bytes, String> {
@@ -170,6 +171,16 @@ impl Leader<'_> {
         self.group.take_over(draft.slot, true).await.map_err(|_| not_leader())?;
         let clock = self.group.clock.lock();
         (clock.role == Role::Leader).then(|| draft.stamp(clock.now(), clock.lag())).ok_or_else(not_leader)
+    }
+}
+
+/// Prefers the leader that this node's replica knows. The view shows a new leader only after the next poll of the groups, and
+/// requests for the frozen slots would wait for that poll.
+fn current_leader(role: Role, own: NodeId, polled: Option<NodeId>) -> Option<NodeId> {
+    match role {
+        Role::Unknown => polled,
+        Role::Follower(leader) => Some(leader),
+        Role::Elected | Role::Marking | Role::Leader => Some(own),
     }
 }
 
@@ -226,6 +237,14 @@ mod tests {
     use crate::slots::Slots;
     use raftyard_node::NodeId;
     use std::sync::Arc;
+
+    #[test]
+    fn chunks_go_to_a_new_leader_before_the_view_shows_it() {
+        let [own, former, new] = [1, 2, 3].map(NodeId);
+        for (role, leader) in [(Role::Follower(new), new), (Role::Elected, own), (Role::Unknown, former)] {
+            assert_eq!(current_leader(role, own, Some(former)), Some(leader));
+        }
+    }
 
     #[test]
     fn a_recreated_group_is_repaired_to_serve_only_its_side_of_the_boundary() {
