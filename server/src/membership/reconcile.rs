@@ -16,6 +16,7 @@ use raftyard_cluster::steps::{Group, Step};
 use raftyard_node::entries::LogIndex;
 use raftyard_node::errors::CreateGroupError;
 use raftyard_node::requests::{CreateGroup, MemberChange};
+use raftyard_node::status::RoleName;
 use raftyard_node::{GroupConfig, GroupId, Member, Node, NodeId, ReplicaId};
 use std::collections::BTreeMap;
 
@@ -27,12 +28,15 @@ const FILLS_MAX: usize = 8;
 const GROUPS_PER_FILL: usize = 32;
 /// Maximum number of mismatches in a report. The node reports the others when these have been resolved.
 const MISMATCHES_MAX: usize = 256;
+/// Maximum number of pre-votes that a node repeats at a time.
+const CAMPAIGNS_MAX: usize = 256;
 
 /// An operation on this node's replica of a group.
 #[derive(Debug)]
 pub(super) enum Action {
     /// Create a group of a resharding, as one of its initial members.
     Create(GroupConfig),
+    Campaign,
     Join(ReplicaId),
     Delete,
     Transfer(NodeId),
@@ -61,6 +65,7 @@ impl Reconciler {
             tracing::debug!(target: LOG_TARGET, %group, "{action:?}");
             match action {
                 Action::Create(config) => drop(node.create_group(config)),
+                Action::Campaign => drop(node.group(group).campaign()),
                 Action::Join(replica) => {
                     self.joins.entry((group, replica)).or_insert_with(|| node.join_group(group, replica));
                 }
@@ -83,6 +88,7 @@ pub(super) fn plan(cluster_state: &mut ClusterState) -> Vec<(GroupId, Action)> {
     let mut actions = move_led_groups(cluster_state, &topology, resolutions);
     actions.extend(cluster_state.obsolete.iter().map(|group| (*group, Action::Delete)));
     actions.extend(create_next_groups(cluster_state, &topology));
+    actions.extend(repeat_pre_votes(cluster_state, &topology));
     cluster_state.own.mismatches = follow_leaders(cluster_state, &topology, &mut actions);
     actions
 }
@@ -127,6 +133,16 @@ fn create_next_groups(cluster_state: &ClusterState, topology: &Topology) -> impl
     });
     let configs = missing.flat_map(move |(group_index, nodes)| initial_config(layout.group(group_index), nodes));
     configs.map(|config| (config.group, Action::Create(config)))
+}
+
+/// A preferred leader that creates its replica before the other nodes gets no reply to its pre-vote. Any node could then win
+/// after an election timeout, and would hand the group over while slots move.
+fn repeat_pre_votes(cluster_state: &ClusterState, topology: &Topology) -> impl Iterator<Item = (GroupId, Action)> {
+    let groups = (usize::from(topology.layout().current.groups())..).zip(&topology.creating);
+    let preferred = groups.filter(|(_, nodes)| nodes.first() == Some(&cluster_state.own.node));
+    let statuses = preferred.filter_map(|(group_index, _)| cluster_state.local.get(&group_index));
+    let unanswered = statuses.filter(|status| status.role == RoleName::PreCandidate);
+    unanswered.take(CAMPAIGNS_MAX).map(|status| (status.group, Action::Campaign))
 }
 
 /// Returns one change for each local group that has a reported mismatch, by the group's index.

@@ -113,8 +113,13 @@ mod tests {
     use super::super::Phase;
     use super::super::data_dir::Record;
     use super::super::protocol::{Identity, Lead, Report};
+    use super::super::reconcile::{self, Action};
+    use super::super::topology::initial_config;
     use super::*;
     use crate::slots::Slots;
+    use raftyard_node::ReplicaId;
+    use raftyard_node::entries::{LogIndex, Term};
+    use raftyard_node::status::{GroupStatus, RoleName};
     use std::sync::Arc;
     use std::time::Instant;
 
@@ -175,6 +180,36 @@ mod tests {
         assert!(may_move(0..7, &creating(2), None));
         assert!(!may_move(0..5, &creating(2), None) && !may_move(0..7, &three_nodes(), None));
         assert!(!may_move(0..7, &creating(2), Some(3)));
+    }
+
+    #[test]
+    fn only_the_preferred_leader_of_a_new_group_repeats_an_unanswered_pre_vote() {
+        let topology = creating(1);
+        let (group, nodes) = (topology.layout().group(4), &topology.creating[0]);
+        let campaigns = |id: Id, role| {
+            let config = initial_config(group, nodes).expect("three nodes");
+            let status = GroupStatus {
+                group,
+                replica: ReplicaId(id),
+                role,
+                term: Term(0),
+                leader: None,
+                preferred_leader: config.preferred_leader,
+                peers: Vec::new(),
+                configuration: config.configuration.into(),
+                configuration_index: LogIndex(0),
+                last_index: LogIndex(0),
+                durable_index: LogIndex(0),
+                commit_index: LogIndex(0),
+                applied_index: LogIndex(0),
+                failure: None,
+            };
+            let mut node = member(id, &topology, []);
+            node.observe(vec![status], Instant::now());
+            matches!(reconcile::plan(&mut node)[..], [(planned, Action::Campaign)] if planned == group)
+        };
+        assert!(campaigns(nodes[0], RoleName::PreCandidate));
+        assert!(!campaigns(nodes[1], RoleName::PreCandidate) && !campaigns(nodes[0], RoleName::Candidate));
     }
 
     #[test]

@@ -331,6 +331,7 @@ impl World {
         let group = self.groups.get_mut(&group).expect("a group of a committed epoch");
         match action {
             Action::Create(config) => group.create(id, &config),
+            Action::Campaign => unreachable!("a simulated election has no pre-vote"),
             Action::Join(replica) if group.has_tombstone(id, replica) => {
                 let group = group.id;
                 self.cluster_state_mut(id).tombstones.insert(group, replica);
