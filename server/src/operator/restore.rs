@@ -24,8 +24,9 @@ pub struct RestoreArgs {
     /// compressed with gzip.
     #[arg(value_name = "BACKUP")]
     from: PathBuf,
-    /// A node's new or empty data directory. Repeat the flag for each node on this host.
-    #[arg(long, value_name = "DIR", required_unless_present = "check")]
+    /// A node's new or empty data directory. Repeat the flag for each node on this host [default: the value of
+    /// RAFTYARD_DATA_DIR].
+    #[arg(long, value_name = "DIR")]
     data_dir: Vec<PathBuf>,
     /// Only verify the backup's checksums, without restoring it.
     #[arg(long, conflicts_with = "data_dir")]
@@ -76,13 +77,22 @@ fn corrupt_archive(_: io::Error) -> OperatorError {
     )
 }
 
+fn data_dirs(args: &RestoreArgs) -> Result<Vec<PathBuf>, String> {
+    if args.check || !args.data_dir.is_empty() {
+        return Ok(args.data_dir.clone());
+    }
+    let directory = raftyard_terminal::path::from_variable("RAFTYARD_DATA_DIR")?;
+    Ok(vec![directory.ok_or("a data directory is required: pass --data-dir <DIR>, or set RAFTYARD_DATA_DIR")?])
+}
+
 pub(super) fn run(args: &RestoreArgs) -> Result<(), OperatorError> {
-    if let Some(used) = args.data_dir.iter().find(|directory| !files::is_empty(directory)) {
+    let data_dirs = data_dirs(args).map_err(OperatorError::Usage)?;
+    if let Some(used) = data_dirs.iter().find(|directory| !files::is_empty(directory)) {
         return Err(OperatorError::file(used)(io::Error::other(
             "the directory is not empty: a backup can only be restored into a new or empty directory",
         )));
     }
-    let directories = args.data_dir.iter().map(|directory| archive::staged(directory)).collect();
+    let directories = data_dirs.iter().map(|directory| archive::staged(directory)).collect();
     let mut staging = Staging { directories, sums: BTreeMap::new(), manifest: None, progress: Progress::new() };
     let staged = staging.read(&args.from).and_then(|()| staging.finish());
     staging.progress.clear();

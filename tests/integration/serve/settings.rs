@@ -43,6 +43,23 @@ fn a_command_reads_password_variables_like_a_node_and_still_accepts_a_password_w
 }
 
 #[test]
+fn restore_reads_the_data_directory_variable_and_warns_about_a_comment_in_it() {
+    let node = SingleNode::start_with_settings("groups = 1");
+    let run = |line: &str, value: &str| {
+        let (code, _, errors) = capture(raftyard(node.dir(), line).env("RAFTYARD_DATA_DIR", value));
+        (code, errors.contains("seems to end in a comment"))
+    };
+    for line in
+        [&format!("backup saved --target={}", node.address), "restore saved --check", "restore saved --data-dir=a#1"]
+    {
+        assert_eq!(run(line, "unused"), (Some(0), false), "{line}");
+    }
+    assert_eq!(run("restore saved", ""), (Some(2), false));
+    assert_eq!(run("restore saved", "b # fast disk"), (Some(0), true));
+    assert_eq!(["unused", "a#1", "b # fast disk"].map(|name| node.dir().join(name).exists()), [false, true, true]);
+}
+
+#[test]
 fn every_command_accepts_the_common_notation() {
     let mut node = SingleNode::start_with_settings("groups = 1");
     let (dir, port) = (node.dir().to_owned(), node.address.port());

@@ -40,7 +40,7 @@ pub fn for_login(setting: &str, file: Option<&Path>) -> Result<Option<Login>, St
     }
 }
 
-fn variable(name: &str) -> Result<Option<String>, String> {
+pub(crate) fn variable(name: &str) -> Result<Option<String>, String> {
     match std::env::var(name) {
         Ok(text) => Ok(Some(text.trim().to_owned()).filter(|text| !value::bare(text).is_empty())),
         Err(VarError::NotPresent) => Ok(None),

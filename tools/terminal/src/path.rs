@@ -3,7 +3,8 @@
 //! Earlier releases took every path literally, so they may have stored data in a directory named `~`. A path that exists
 //! as it is written therefore always keeps its meaning.
 
-use crate::value;
+use crate::password::variable;
+use crate::{print_warning, value};
 use std::path::{Path, PathBuf};
 
 const HOME_NAMES: [&str; 3] = ["~", "$HOME", "${HOME}"];
@@ -12,6 +13,12 @@ const HOME_NAMES: [&str; 3] = ["~", "$HOME", "${HOME}"];
 pub fn resolve(text: &str, warn: impl FnOnce(String)) -> Result<PathBuf, String> {
     let (literal, meant) = (Path::new(text), expand(value::bare(text), std::env::home_dir()));
     if meant.as_deref() == Ok(literal) || literal.symlink_metadata().is_err() {
+        if meant.is_ok() && [" #", "\t#"].iter().any(|mark| text.contains(mark)) {
+            warn(
+                "the path seems to end in a comment, but the whole text is used; put comments on their own lines"
+                    .to_owned(),
+            );
+        }
         return meant;
     }
     // The operator has moved the files, and has left their directory behind.
@@ -23,6 +30,12 @@ pub fn resolve(text: &str, warn: impl FnOnce(String)) -> Result<PathBuf, String>
         meant.map(|meant| format!(", or move it to {meant:?} while it is not in use")).unwrap_or_default();
     warn(format!("{text:?} is taken literally, because {used:?} exists; specify that full path{alternative}"));
     Ok(literal.to_owned())
+}
+
+/// Reads a path from an environment variable, and prints any warning. An empty variable counts as not set.
+pub fn from_variable(name: &str) -> Result<Option<PathBuf>, String> {
+    let path = variable(name)?.map(|text| resolve(&text, |warning| print_warning(name, &warning)));
+    path.transpose().map_err(|allowed| format!("{name}: expected {allowed}"))
 }
 
 /// Returns a warning if a relative path in a settings file may be meant as relative to that file.
