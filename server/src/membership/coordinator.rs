@@ -9,7 +9,7 @@ use super::changes::{self, updated};
 use super::client::{Access, Client};
 use super::protocol::{Change, Failure, Preview, Report};
 use super::topology::{Id, LEVEL, Topology};
-use super::{Membership, blocking, random, resharding};
+use super::{Membership, blocking, random, resharding, upgrade};
 use crate::machine::command::{Operation, encode};
 use crate::reply::answer::reply;
 use crate::reply::{OK, Reply};
@@ -106,6 +106,11 @@ impl Membership {
         joining: Option<Report>,
     ) -> Result<(Topology, Forecast), Failure> {
         let mut census = self.census(&next).await?;
+        let layout = next.layout();
+        if layout.next.is_none() && matches!(change, Change::Reshard { groups } if groups != layout.current.groups()) {
+            let (slot, bytes) = census.largest_slot();
+            upgrade::check_slot(upgrade::level(&self.cluster_state()), slot, bytes).map_err(Failure::Refused)?;
+        }
         census.joining_limit = joining.as_ref().map(Report::memory_limit);
         let edit = changes::edit(&self.cluster_state(), &next, change.clone(), joining).map_err(Failure::Refused)?;
         // Placing thousands of groups takes seconds, and the node must keep serving report requests during that time.

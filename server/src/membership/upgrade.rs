@@ -6,9 +6,14 @@
 use super::cluster_state::ClusterState;
 use super::compatibility::required_level;
 use super::protocol::Failure;
-use super::topology::{Id, LEVEL, NodeState, RESHARD_LEVEL, TOPOLOGY_LEVEL, Topology};
+use super::topology::{INCREMENTAL_LEVEL, Id, LEVEL, NodeState, RESHARD_LEVEL, TOPOLOGY_LEVEL, Topology};
+use raftyard_terminal::numbers;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
+
+/// Maximum size of a slot that moves in one piece, because the upgrade is not finalised. Importing it takes a fraction of
+/// the default election timeout.
+pub(crate) const WHOLE_SLOT_BYTES_MAX: u64 = 32 << 20;
 
 /// The state of an upgrade, as operators see it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,6 +87,18 @@ pub(super) fn check_enabled(cluster_state: &ClusterState, wanted: u32) -> Result
         ));
     }
     Ok(())
+}
+
+/// Fails if a slot is too large to move at a feature level.
+pub(crate) fn check_slot(level: u32, slot: u16, bytes: u64) -> Result<(), String> {
+    if level >= INCREMENTAL_LEVEL || bytes <= WHOLE_SLOT_BYTES_MAX {
+        return Ok(());
+    }
+    let (size, mebibytes_max) = (numbers::bytes(bytes), WHOLE_SLOT_BYTES_MAX >> 20);
+    Err(format!(
+        "slot {slot} holds {size}, and a slot of more than {mebibytes_max} MiB cannot move until you run `raftyard cluster \
+         finalise`"
+    ))
 }
 
 pub(super) fn check_finalise(cluster_state: &ClusterState) -> Result<(), Failure> {

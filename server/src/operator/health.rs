@@ -1,7 +1,7 @@
 //! Decides whether a cluster is healthy, from its status and from the problems that its nodes report.
 
-use super::OperatorError;
 use super::target::Target;
+use super::{OperatorError, upgrade};
 use crate::membership::protocol::{ClusterStatus, Request, Resharding};
 use crate::membership::survey::Survey;
 use crate::membership::topology::Id;
@@ -56,7 +56,16 @@ pub(super) struct Finding {
 /// Checks a cluster for `raftyard cluster status`.
 pub(super) fn check(target: &mut Target, status: ClusterStatus, args: &HealthArgs) -> Result<Health, OperatorError> {
     let may_end = |found: &Finding| found.is_one_of(&BRIEF) && !found.reported_by.is_empty();
-    wait(target, status, args, STATUS_WAIT_MAX, may_end)
+    let mut health = wait(target, status, args, STATUS_WAIT_MAX, may_end)?;
+    if let Some(problem) = upgrade::blocked_resharding(target, &health.status) {
+        health.problems.push(Finding {
+            ignored: args.ignore.contains(&problem.kind),
+            problem,
+            reported_by: Vec::new(),
+        });
+        health.problems.sort_by_key(|found| found.problem.rank());
+    }
+    Ok(health)
 }
 
 /// Fails if a request for this number of groups would start a resharding on an unhealthy cluster. Waiting for a
@@ -72,13 +81,7 @@ pub(super) fn check_reshard(
     }
     let may_end = |found: &Finding| found.is_one_of(&BRIEF) || found.is_one_of(&LINGERING);
     let health = wait(target, status.clone(), args, RESHARD_WAIT_MAX, may_end)?;
-    let Some(worst) = health.counted().next() else { return Ok(()) };
-    let kinds = BTreeSet::from_iter(health.counted().map(|found| found.problem.kind.as_str()));
-    Err(OperatorError::Refused(format!(
-        "a resharding needs a healthy cluster: {worst}; fix the problems that `raftyard cluster status` lists, or accept \
-         them with --ignore {}",
-        Vec::from_iter(kinds).join(",").escape_debug()
-    )))
+    health.resharding_rejection().map_or(Ok(()), |why| Err(OperatorError::Refused(why)))
 }
 
 /// Repeats the check while the cluster has problems and all of them may end soon.
@@ -140,6 +143,19 @@ impl Health {
         let mut parts = Vec::from_iter(derived.iter().map(|found| found.problem.message.clone()));
         parts.extend((!kinds.is_empty()).then(|| format!("nodes report {}", list(kinds))));
         (!parts.is_empty()).then(|| parts.join("; ").replace(char::is_control, " "))
+    }
+
+    fn resharding_rejection(&self) -> Option<String> {
+        let worst = self.counted().next()?;
+        let rejection = format!(
+            "a resharding needs a healthy cluster: {worst}; fix the problems that `raftyard cluster status` lists"
+        );
+        // A resharding needs all nodes and all leaders, whatever the operator ignores.
+        if self.status.without_leader > 0 || self.status.nodes.iter().any(|node| !node.up) {
+            return Some(rejection);
+        }
+        let kinds = BTreeSet::from_iter(self.counted().map(|found| found.problem.kind.as_str()));
+        Some(format!("{rejection}, or accept them with --ignore {}", Vec::from_iter(kinds).join(",").escape_debug()))
     }
 
     fn counted(&self) -> impl Iterator<Item = &Finding> {
@@ -204,6 +220,26 @@ mod tests {
         let status = json!({ "epoch": 1, "groups": 1, "replicas": 3, "nodes": nodes, "removed": [], "next_id": 4,
             "without_leader": 0, "moving": 0, "not_upgraded": [] });
         serde_json::from_value(status).expect("a status")
+    }
+
+    #[test]
+    fn ignoring_is_recommended_only_if_the_resharding_could_then_run() {
+        let rejection = |status| {
+            let survey = Survey::from([(1, Some(vec![Problem::new("disk_slow", None, String::new())]))]);
+            Health::new(status, survey, &[]).resharding_rejection().expect("a problem")
+        };
+        assert!(rejection(three_healthy_nodes()).ends_with("--ignore disk_slow"));
+        let mut down = three_healthy_nodes();
+        (down.nodes[2].up, down.nodes[2].trouble) = (false, Some("no reply yet".to_owned()));
+        for status in [down, ClusterStatus { without_leader: 1, ..three_healthy_nodes() }] {
+            assert!(!rejection(status).contains("--ignore"));
+        }
+    }
+
+    #[test]
+    fn the_reply_of_an_older_node_is_not_attributed_to_the_target() {
+        let line = upgrade::describe(&three_healthy_nodes());
+        assert!(line.contains("ask an upgraded node") && !line.contains("target"), "{line}");
     }
 
     #[test]

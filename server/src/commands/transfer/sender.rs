@@ -4,6 +4,7 @@
 use crate::layout::Boundary;
 use crate::machine::command::Draft;
 use crate::machine::ownership::{Chunk, Export, Receipt, fitting, freeze, give};
+use crate::membership::upgrade::WHOLE_SLOT_BYTES_MAX;
 use crate::reply::Reply;
 use crate::slots::Slots;
 use raftyard_node::GroupId;
@@ -11,9 +12,6 @@ use std::ops::Range;
 
 /// Maximum number of slots in one step.
 const STEP_SLOTS_MAX: u16 = 256;
-/// Maximum size of a slot that moves in one piece, because the upgrade is not finalised. Importing it takes a fraction of
-/// the default election timeout.
-const WHOLE_SLOT_BYTES_MAX: u64 = 32 << 20;
 pub(super) const NEEDS_FINALISATION: &str =
     "a slot of more than 32 MiB moves only after the upgrade is finalised: run `raftyard cluster finalise`";
 

@@ -47,10 +47,21 @@ fn a_large_slot_stays_available_and_moves_when_the_upgrade_is_finalised() {
     let fields = client.request("HKEYS k");
     assert!(fields.starts_with("*9000 $1 0 $1 1 "));
     let slot: u64 = client.request("CLUSTER KEYSLOT k")[1..].parse().expect("a slot");
+    let names_cause =
+        |text: String| text.contains(&format!("slot {slot} holds")) && text.contains("cannot move until you run");
+    for flag in ["--dry-run", "--force"] {
+        assert!(names_cause(cluster.cluster_command(0, &format!("reshard --groups 2 --ignore disk_slow {flag}"), 1)));
+    }
+
+    // The slot grows after the check, while the new groups are created and the lower slots move.
+    assert_eq!(client.request("DEL {k}8"), ":1");
     cluster.start_resharding(2);
+    assert_eq!(client.request("SETRANGE {k}8 3999999 x"), ":4000000");
     assert!(cluster.wait_for_moved_slots(0, slot));
     assert_eq!([client.request("SET {k}late v"), cluster.record()["format"].to_string()], ["+OK", "2"]);
     assert!(cluster.cluster_command(0, "status", 3).contains(&format!("{slot} of 16384")));
+    assert!(names_cause(cluster.cluster_command(0, "status --ignore resharding", 3)));
+    cluster.cluster_command(0, "status --ignore resharding,resharding_stalled,disk_slow", 0);
 
     cluster.cluster_command(0, "finalise", 0);
     cluster.cluster_command(0, "reshard --groups 2", 0);
@@ -69,6 +80,7 @@ fn no_request_enables_a_feature_before_the_upgrade_is_finalised() {
     for command in ["finalise --dry-run", "status"] {
         assert!(cluster.cluster_command(0, command, 0).contains("feature level 3 of 6: a downgrade is possible"));
     }
+    assert!(cluster.cluster_command(0, "finalise --dry-run", 0).contains("would raise the feature level from 3 to 6"));
     assert_eq!(cluster.record()["format"], 1);
 
     for command in ["finalise", "finalize", "status"] {
