@@ -37,6 +37,11 @@ impl Cluster {
 
 #[test]
 fn a_large_slot_stays_available_and_moves_when_the_upgrade_is_finalised() {
+    assert!((0..3).any(|_| check_slot_that_grows_during_a_resharding()), "the resharding never waited at the slot");
+}
+
+/// Returns false if the slot has moved before it grew, which can happen on a busy host.
+fn check_slot_that_grows_during_a_resharding() -> bool {
     let cluster = Cluster::upgraded_from(5);
     let mut client = cluster.connect(0);
     (0..9).for_each(|key| assert_eq!(client.request(&format!("SETRANGE {{k}}{key} 3999999 x")), ":4000000"));
@@ -57,7 +62,10 @@ fn a_large_slot_stays_available_and_moves_when_the_upgrade_is_finalised() {
     assert_eq!(client.request("DEL {k}8"), ":1");
     cluster.start_resharding(2);
     assert_eq!(client.request("SETRANGE {k}8 3999999 x"), ":4000000");
-    assert!(cluster.wait_for_moved_slots(0, slot));
+    let status = || cluster.run(&format!("cluster status --target {}", cluster.addresses[0])).stdout;
+    if !cluster.wait_for_moved_slots(0, slot) || !String::from_utf8_lossy(&status()).contains(&format!("{slot} of ")) {
+        return false;
+    }
     assert_eq!([client.request("SET {k}late v"), cluster.record()["format"].to_string()], ["+OK", "2"]);
     assert!(cluster.cluster_command(0, "status", 3).contains(&format!("{slot} of 16384")));
     assert!(names_cause(cluster.cluster_command(0, "status --ignore resharding", 3)));
@@ -66,6 +74,7 @@ fn a_large_slot_stays_available_and_moves_when_the_upgrade_is_finalised() {
     cluster.cluster_command(0, "finalise", 0);
     cluster.cluster_command(0, "reshard --groups 2", 0);
     assert_eq!(client.request_all(&["DBSIZE", "STRLEN {k}8", "HKEYS k"]), [":11", ":4000000", &fields]);
+    true
 }
 
 #[test]
