@@ -131,11 +131,14 @@ impl World {
 
 /// Checks that the cluster has done what it can about a fault, and that its status shows the fault.
 fn check_reaction(fault: Fault, victim: NodeId, must_replace: bool, status: &ClusterStatus) -> Result<(), String> {
-    let node = status.nodes.iter().find(|node| node.spec.id == victim).ok_or("the node is not listed")?;
     let hosted = || status.partitions.iter().filter(|own| own.members.voters().any(|voter| voter.node == victim));
     let can_lead =
         |id: NodeId| id != victim && status.nodes.iter().any(|own| own.spec.id == id && own.state == NodeState::Active);
     let has_all_copies = status.partitions.iter().all(|own| own.problem.is_none());
+    let Some(node) = status.nodes.iter().find(|node| node.spec.id == victim) else {
+        // The node's removal was in flight when the fault started.
+        return (has_all_copies && hosted().count() == 0).then_some(()).ok_or_else(|| format!("{status:?}"));
+    };
     let has_reacted = match fault {
         Fault::CutLink => {
             status.nodes.iter().all(|node| node.is_alive && !node.is_down) && (!must_replace || has_all_copies)
