@@ -21,6 +21,8 @@ const CHECKED_MAX: usize = 16 << 10;
 const RUNNING_MAX: usize = 1024;
 /// While data moves, a review runs in almost every round. It then looks at only this many partitions per search.
 const SAMPLED_MAX: usize = 64;
+/// Above this number of partitions, every review takes samples, because the last few moves would need hundreds of complete passes.
+const EXHAUSTIVE_MAX: usize = 100_000;
 
 /// A node that leads some partitions, and a node that follows in them.
 type Pair = (NodeId, NodeId);
@@ -53,7 +55,8 @@ impl Leaders {
     /// Starts a review of the groups that have changed, and of the pairs of nodes whose weights differ too much. The end of the last
     /// copy causes a review that looks at all candidates.
     pub(super) fn start_review(&mut self, situation: Situation<'_>) {
-        self.searched_max = if situation.operations.moves_data() { SAMPLED_MAX } else { usize::MAX };
+        let takes_samples = situation.operations.moves_data() || situation.inventory.entries.len() > EXHAUSTIVE_MAX;
+        self.searched_max = if takes_samples { SAMPLED_MAX } else { usize::MAX };
         let (Situation { facts, inventory, .. }, tolerance) = (situation, tolerance(situation));
         self.unchecked.append(&mut self.changed);
         let rechecked: Vec<GroupId> =
