@@ -1,9 +1,11 @@
 #!/usr/bin/env python3
-"""Measures how resharding one large slot affects the writes to other slots, on three local servers with default timeouts.
+"""Measures how resharding one large slot affects the writes to other slots, on three local servers.
 
 Fails if a group loses its leader, if a write to another slot fails or takes 100 ms longer than the median before the
-resharding, or if data is lost. A write's time includes its redirects. The default size needs 5 GB of memory and 3 GB of disk.
+resharding, or if data is lost. A write's time includes its redirects.
+The servers use their default timeouts. The default size needs 5 GB of memory and 3 GB of disk.
 """
+
 import argparse
 import binascii
 import concurrent.futures
@@ -120,8 +122,12 @@ def measure(name, ports, key_sets, action):
     times = sorted(value for writer in writers for value in writer.result()[0])
     errors = [error for writer in writers for error in writer.result()[1]]
     median, tail = times[len(times) // 2], times[len(times) * 99 // 100]
-    print(f"{name}: {time.monotonic() - start:.1f} s, {len(times)} writes, {len(errors)} failed, "
-          f"median {median:.1f} ms, p99 {tail:.1f} ms, maximum {times[-1]:.1f} ms", *errors[:3], flush=True)
+    print(
+        f"{name}: {time.monotonic() - start:.1f} s, {len(times)} writes, {len(errors)} failed, "
+        f"median {median:.1f} ms, p99 {tail:.1f} ms, maximum {times[-1]:.1f} ms",
+        *errors[:3],
+        flush=True,
+    )
     return median, times[-1], errors
 
 
@@ -157,12 +163,15 @@ def run(args, ports):
     usual, _, _ = measure("before", ports, key_sets, lambda: time.sleep(10))
     before = [leader_changes(port) for port in ports]
     _, longest, errors = measure("resharding from 3 to 6 groups", ports, key_sets, reshard)
-    elections = max(leader_changes(port) - count for port, count in zip(ports, before)) - 6 - handovers
+    elections = max(leader_changes(port) - count for port, count in zip(ports, before, strict=True)) - 6 - handovers
     count = client.ask(b"HLEN", tag) if args.hash else client.ask(b"CLUSTER", b"COUNTKEYSINSLOT", b"%d" % slot)
     samples = rng.choices(range(args.keys), k=1000)
     is_intact = int(count) == args.keys and all(client.ask(*read, b"%s%d" % (tag, n)) == value_of(n) for n in samples)
     is_intact = is_intact and operate(args, "verify").returncode == 0
-    print(f"new groups: 6 first leaders, {handovers} handovers; other leader changes: {elections}; data intact: {is_intact}")
+    print(
+        f"new groups: 6 first leaders, {handovers} handovers; other leader changes: {elections}; "
+        f"data intact: {is_intact}"
+    )
     return 0 if elections == 0 and not errors and longest <= usual + EXCESS_MAX_MS and is_intact else 1
 
 
