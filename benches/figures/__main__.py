@@ -25,7 +25,7 @@ def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="scripts/figures.sh",
         description="Regenerates the tables of docs/performance.md, the chart and the README's headline. "
-        "With the defaults, the measurements take about 17 minutes on two cores.",
+        "With the defaults, the measurements take about 16 minutes on two cores.",
     )
     add = parser.add_argument
     add("subjects", nargs="*", metavar="SUBJECT", help=f"some of {', '.join(SUBJECTS)} (default: all)")

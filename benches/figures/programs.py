@@ -124,7 +124,7 @@ def scheduler_table(results: Results) -> str:
 def rest_steps() -> list[Step]:
     def step(partitions: str) -> Step:
         def measure(host: Host) -> dict[str, Sample]:
-            output = host.run("ranges-bench", "rest", "--nodes=256", f"--partitions={partitions}")
+            output = host.run("ranges-bench", "rest", "--nodes=64", f"--partitions={partitions}")
             found = _find(r"busiest node: (\S+) .* median node: (\S+) %\nall traffic: (\d+)", output)
             return {partitions: dict(zip(REST_FIGURES, found, strict=True))}
 
