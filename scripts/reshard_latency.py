@@ -21,6 +21,7 @@ import tempfile
 import threading
 import time
 import urllib.request
+from collections.abc import Callable
 
 SLOTS, BATCH, EXCESS_MAX_MS, WAIT_MAX_SECONDS = 16384, 5000, 100, 300
 TARGET = pathlib.Path(__file__).resolve().parent.parent / "target"
@@ -33,11 +34,11 @@ class Rejected(Exception):
 class Client:
     """Follows redirects, and retries nothing else."""
 
-    def __init__(self, ports):
+    def __init__(self, ports: list[int]) -> None:
         self.port = ports[0]
         self.links = {port: socket.create_connection(("127.0.0.1", port), 30).makefile("rwb") for port in ports}
 
-    def ask(self, *words):
+    def ask(self, *words: bytes) -> bytes:
         request = b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in words)
         deadline = time.monotonic() + 5
         while True:
@@ -53,26 +54,26 @@ class Client:
         return link.read(int(line[1:]) + 2)[:-2] if line[:1] == b"$" and line != b"$-1" else line[1:]
 
 
-def slot_of(tag):
+def slot_of(tag: bytes) -> int:
     return binascii.crc_hqx(tag, 0) % SLOTS
 
 
-def tag_of(slot):
+def tag_of(slot: int) -> bytes:
     return next(tag for tag in (b"%d" % number for number in itertools.count()) if slot_of(tag) == slot % SLOTS)
 
 
-def value_of(number):
+def value_of(number: int) -> bytes:
     return b"%050d" % number
 
 
-def operate(args, *words):
+def operate(args: argparse.Namespace, *words: str) -> subprocess.CompletedProcess[str]:
     command = [args.binary, "cluster", *words, "--target", f"127.0.0.1:{args.port}"]
     if words[0] != "verify":
         command += ["--ignore", "disk_filling"]
     return subprocess.run(command, capture_output=True, text=True, timeout=WAIT_MAX_SECONDS)
 
 
-def wait_until_healthy(args):
+def wait_until_healthy(args: argparse.Namespace) -> None:
     deadline = time.monotonic() + WAIT_MAX_SECONDS
     while (status := operate(args, "status")).returncode:
         if time.monotonic() > deadline:
@@ -80,24 +81,24 @@ def wait_until_healthy(args):
         time.sleep(0.5)
 
 
-def leader_changes(port):
+def leader_changes(port: int) -> int:
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     lines = opener.open(f"http://127.0.0.1:{port + 20000}/metrics", timeout=30).read().decode().splitlines()
     return sum(int(line.split()[-1]) for line in lines if line.startswith("raftyard_leader_changes_total"))
 
 
-def misplaced_leaders(args):
+def misplaced_leaders(args: argparse.Namespace) -> int:
     """Waits for the first leaders of the new groups. Returns how many of them will hand over to a preferred leader."""
     for _ in range(WAIT_MAX_SECONDS):
         status = json.loads(operate(args, "status", "--json").stdout)
         if status["without_leader"] == 0 and ("resharding" in status or status["groups"] == 6):
-            leads = [node["leads"] for node in status["nodes"]]
+            leads: list[int] = [node["leads"] for node in status["nodes"]]
             return sum(max(0, count - sum(leads) // len(leads)) for count in leads)
         time.sleep(0.2)
     sys.exit("the new groups have no leaders")
 
 
-def write_until(stop, ports, keys):
+def write_until(stop: threading.Event, ports: list[int], keys: list[bytes]) -> tuple[list[float], list[Rejected]]:
     """Returns the times of the writes in milliseconds, and their errors."""
     client, times, errors = Client(ports), [], []
     for key in itertools.takewhile(lambda _: not stop.wait(0.002), itertools.cycle(keys)):
@@ -110,7 +111,9 @@ def write_until(stop, ports, keys):
     return times, errors
 
 
-def measure(name, ports, key_sets, action):
+def measure(
+    name: str, ports: list[int], key_sets: list[list[bytes]], action: Callable[[], None]
+) -> tuple[float, float, list[Rejected]]:
     """Runs one writer for each set of keys during an action. Returns the median, the maximum and the errors."""
     stop, start = threading.Event(), time.monotonic()
     with concurrent.futures.ThreadPoolExecutor(len(key_sets)) as pool:
@@ -131,7 +134,7 @@ def measure(name, ports, key_sets, action):
     return median, times[-1], errors
 
 
-def run(args, ports):
+def run(args: argparse.Namespace, ports: list[int]) -> int:
     rng = random.Random(args.seed)
     slot = rng.randrange(SLOTS)
     tag = b"{%s}" % tag_of(slot)
@@ -146,7 +149,7 @@ def run(args, ports):
 
     handovers = 0
 
-    def reshard():
+    def reshard() -> None:
         nonlocal handovers
         if (result := operate(args, "reshard", "--groups", "6", "--timeout", "0")).returncode not in (0, 3):
             sys.exit(f"the resharding was rejected: {result.stderr}")
@@ -175,7 +178,7 @@ def run(args, ports):
     return 0 if elections == 0 and not errors and longest <= usual + EXCESS_MAX_MS and is_intact else 1
 
 
-def main():
+def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
     parser.add_argument("--keys", type=int, default=3_000_000, help="the size of the large slot")
     parser.add_argument("--seed", type=int, default=1, help="chooses the large slot and the other keys")
