@@ -5,7 +5,7 @@
 use super::BatchSeq;
 use super::StoreId;
 use super::field::{Fields, put};
-use super::record::{State, read_state, write_state};
+use super::record::{State, read_position, read_state, write_state};
 use super::segment::BatchPlace;
 use crate::io::WalId;
 use bytes::Bytes;
@@ -20,6 +20,7 @@ const TAG_PEER: u32 = 3;
 const TAG_PROMISE: u32 = 4;
 const TAG_END: u32 = 5;
 const TAG_MOVED: u32 = 6;
+const FLAG_COMMIT: u16 = 16;
 const FLAG_IDENTITY: u16 = 8;
 const FLAG_ARRIVING: u16 = 4;
 
@@ -105,6 +106,8 @@ pub struct GroupItem {
     pub epoch: u32,
     /// The log that the replica is moving from. It is set only until the move has completed.
     pub arriving: Option<WalId>,
+    /// The position in the group's last commit record, unless it has been compacted.
+    pub commit: Option<LogPosition>,
 }
 
 /// An item of a checkpoint.
@@ -245,11 +248,12 @@ impl GroupItem {
         let arriving = if self.arriving.is_some() { FLAG_ARRIVING } else { 0 };
         let flags = u16::from(self.state.snapshot.is_some()) | u16::from(self.incoming.is_some()) << 1 | arriving;
         let flags = flags | if self.state.identity != 0 { FLAG_IDENTITY } else { 0 };
+        let flags = flags | if self.commit.is_some() { FLAG_COMMIT } else { 0 };
         out.extend_from_slice(&flags.to_le_bytes());
         out.extend_from_slice(&self.arriving.unwrap_or_default().0.to_le_bytes());
         out.extend_from_slice(&self.epoch.to_le_bytes());
         write_state(out, &self.state);
-        for position in &self.terms {
+        for position in self.commit.iter().chain(&self.terms) {
             out.extend_from_slice(&position.index.0.to_le_bytes());
             out.extend_from_slice(&position.term.0.to_le_bytes());
         }
@@ -277,10 +281,11 @@ impl GroupItem {
         let (flags, from, epoch) = (fields.u16()?, WalId(fields.u16()?), fields.u32()?);
         let (has_snapshot, has_incoming) = (flags & 1 != 0, flags & 2 != 0);
         let arriving = (flags & FLAG_ARRIVING != 0).then_some(from);
-        if flags > 15 || (arriving.is_none() && from != WalId(0)) {
+        if flags > 31 || (arriving.is_none() && from != WalId(0)) {
             return None;
         }
         let state = read_state(fields, has_snapshot, flags & FLAG_IDENTITY != 0)?;
+        let commit = if flags & FLAG_COMMIT != 0 { Some(read_position(fields)?) } else { None };
         // Limit each allocation by the number of remaining bytes, so that a corrupt count cannot allocate excessive
         // memory.
         let bounded = |count: u32, each: usize| (count as usize).min(fields.peek().len() / each + 1);
@@ -293,6 +298,7 @@ impl GroupItem {
             state,
             epoch,
             arriving,
+            commit,
         };
         for _ in 0..terms {
             item.terms.push(LogPosition { index: LogIndex(fields.u64()?), term: Term(fields.u64()?) });

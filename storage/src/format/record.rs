@@ -14,7 +14,7 @@ use raftyard_raft::{
 use std::time::Duration;
 
 pub(crate) use encode::{
-    GroupHead, encode_checkpoint, encode_chunk, encode_creation, encode_group, encode_move, encode_peer,
+    GroupHead, encode_checkpoint, encode_chunk, encode_commit, encode_creation, encode_group, encode_move, encode_peer,
     encode_promise, encode_relocated, encode_removal, encode_state, group_bytes,
 };
 pub(super) use encode::{append_signed, write_state};
@@ -48,7 +48,8 @@ const KIND_CHECKPOINT: u8 = 9;
 const KIND_ARRIVAL: u8 = 10;
 const KIND_MOVED_IN: u8 = 11;
 const KIND_MOVED_OUT: u8 = 12;
-const KIND_LAST: u8 = KIND_MOVED_OUT;
+const KIND_COMMIT: u8 = 13;
+const KIND_LAST: u8 = KIND_COMMIT;
 const FLAG_RESET: u8 = 1;
 const FLAG_SNAPSHOT: u8 = 2;
 const FLAG_IDENTITY: u8 = 4;
@@ -97,6 +98,15 @@ pub enum Record<'a> {
     Checkpoint(Part<'a>),
     /// A step of a replica's move from one log of this node to another.
     Move(Move),
+    /// An entry that the replica knows to be committed.
+    Commit {
+        /// The group.
+        group: GroupId,
+        /// The replica.
+        replica: ReplicaId,
+        /// The entry's position.
+        position: LogPosition,
+    },
 }
 
 impl Record<'_> {
@@ -104,7 +114,9 @@ impl Record<'_> {
     #[must_use]
     pub fn replica(&self) -> Option<(GroupId, ReplicaId)> {
         match self {
-            Record::Creation { group, replica, .. } | Record::Removal { group, replica } => Some((*group, *replica)),
+            Record::Creation { group, replica, .. }
+            | Record::Removal { group, replica }
+            | Record::Commit { group, replica, .. } => Some((*group, *replica)),
             Record::Group(record) | Record::Relocated(record) => Some((record.group, record.replica)),
             Record::State(state) => Some((state.group, state.replica)),
             Record::Chunk(chunk) => Some((chunk.group, chunk.replica)),
@@ -430,6 +442,7 @@ fn decode_next<'a>(version: u16, fields: &mut Fields<'a>, prove: bool) -> Result
         KIND_PROMISE => Record::Promise { wait: Duration::from_nanos(body.u64().ok_or(RecordFault::Length)?) },
         KIND_STATE => decode_state(&mut body, flags)?,
         KIND_REMOVAL => decode_removal(&mut body).ok_or(RecordFault::Length)?,
+        KIND_COMMIT => decode_commit(&mut body).ok_or(RecordFault::Length)?,
         KIND_CHUNK => decode_chunk(&mut body).ok_or(RecordFault::Length)?,
         KIND_CHECKPOINT => Record::Checkpoint(Part::decode(&mut body, flags).ok_or(RecordFault::Field)?),
         KIND_ARRIVAL => decode_move(&mut body, MoveStep::Arrival)?,
@@ -549,6 +562,14 @@ pub(super) fn read_state(fields: &mut Fields<'_>, has_snapshot: bool, has_identi
 
 fn decode_removal<'a>(body: &mut Fields<'_>) -> Option<Record<'a>> {
     Some(Record::Removal { group: GroupId(body.u64()?), replica: ReplicaId(body.u64()?) })
+}
+
+fn decode_commit<'a>(body: &mut Fields<'_>) -> Option<Record<'a>> {
+    Some(Record::Commit {
+        group: GroupId(body.u64()?),
+        replica: ReplicaId(body.u64()?),
+        position: read_position(body)?,
+    })
 }
 
 fn decode_move<'a>(body: &mut Fields<'_>, step: MoveStep) -> Result<Record<'a>, RecordFault> {

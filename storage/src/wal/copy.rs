@@ -85,6 +85,10 @@ fn begin(disk: &mut dyn Disk, from: &Wal, to: &mut Wal, group: GroupId) -> Resul
     }
     to.ensure_space(disk)?;
     to.record_state(group, known.replica, StateChange::full(&known));
+    if let Some(position) = known.commit {
+        to.ensure_space(disk)?;
+        to.record_commit(group, known.replica, position);
+    }
     Ok(())
 }
 

@@ -177,6 +177,7 @@ fn batch(file: FilePath, range: Range<usize>, bytes: &[u8], header: &SegmentHead
             Record::Group(record) => ("group", Some(record.group)),
             Record::Relocated(record) => ("relocated", Some(record.group)),
             Record::State(state) => ("state", Some(state.group)),
+            Record::Commit { group, .. } => ("commit", Some(group)),
             Record::Removal { group, .. } => ("removal", Some(group)),
             Record::Chunk(chunk) => ("chunk", Some(chunk.group)),
             Record::Move(step) => ("move", Some(step.group)),

@@ -2,8 +2,8 @@
 
 use super::{
     CHECKSUM_AT, Chunk, ENTRY_OVERHEAD_BYTES, EntryIn, FLAG_IDENTITY, FLAG_LIMITED, FLAG_RESET, FLAG_SNAPSHOT,
-    KIND_CHECKPOINT, KIND_CHUNK, KIND_CREATION, KIND_GROUP, KIND_PEER, KIND_PROMISE, KIND_RELOCATED, KIND_REMOVAL,
-    KIND_STATE, Move, RECORD_HEADER_BYTES, STATE_BYTES, State,
+    KIND_CHECKPOINT, KIND_CHUNK, KIND_COMMIT, KIND_CREATION, KIND_GROUP, KIND_PEER, KIND_PROMISE, KIND_RELOCATED,
+    KIND_REMOVAL, KIND_STATE, Move, RECORD_HEADER_BYTES, STATE_BYTES, State,
 };
 use crate::aligned::AlignedBuf;
 use crate::checksum::{ChecksumCache, append_known};
@@ -193,6 +193,14 @@ pub(crate) fn encode_removal(out: &mut AlignedBuf, group: GroupId, replica: Repl
     let start = begin(out, KIND_REMOVAL, 0, 0);
     put_u64(out, group.0);
     put_u64(out, replica.0);
+    finish(out, start);
+}
+
+pub(crate) fn encode_commit(out: &mut AlignedBuf, group: GroupId, replica: ReplicaId, position: LogPosition) {
+    let start = begin(out, KIND_COMMIT, 0, 0);
+    for number in [group.0, replica.0, position.index.0, position.term.0] {
+        put_u64(out, number);
+    }
     finish(out, start);
 }
 

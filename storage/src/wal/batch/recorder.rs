@@ -6,8 +6,8 @@ use crate::aligned::AlignedBuf;
 use crate::checksum::ChecksumCache;
 use crate::format::record::{
     CHUNK_OVERHEAD_BYTES, Chunk, EntryIn, GroupHead, Move, MoveStep, RECORD_OVERHEAD_BYTES_MAX, encode_checkpoint,
-    encode_chunk, encode_creation, encode_group, encode_move, encode_peer, encode_promise, encode_removal,
-    encode_state, group_bytes,
+    encode_chunk, encode_commit, encode_creation, encode_group, encode_move, encode_peer, encode_promise,
+    encode_removal, encode_state, group_bytes,
 };
 use crate::format::{BatchSeq, StoreId};
 use crate::io::WalId;
@@ -105,6 +105,14 @@ impl<'a> Recorder<'a> {
         change.apply(&mut state);
         self.record(RECORD_OVERHEAD_BYTES_MAX, |out| encode_state(out, &state));
         self.index.set_state(row, &state);
+        self.touch(row);
+        self.batch.sequence()
+    }
+
+    pub(crate) fn record_commit(&mut self, group: GroupId, replica: ReplicaId, position: LogPosition) -> BatchSeq {
+        let row = self.row(group, replica);
+        self.record(RECORD_OVERHEAD_BYTES_MAX, |out| encode_commit(out, group, replica, position));
+        self.index.at_mut(row).set_commit(position);
         self.touch(row);
         self.batch.sequence()
     }

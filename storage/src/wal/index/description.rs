@@ -32,6 +32,8 @@ pub struct RecoveredGroup {
     pub snapshot: Option<(LogPosition, u64)>,
     /// The group's identity, which distinguishes unrelated groups that have the same id. It is zero if it is unknown.
     pub identity: u64,
+    /// The last entry of the log that was [recorded as committed](crate::wal::Wal::record_commit).
+    pub commit: Option<LogPosition>,
 }
 
 impl RecoveredGroup {
@@ -55,6 +57,7 @@ impl RecoveredGroup {
             configurations: tracked.configurations().to_vec(),
             snapshot: tracked.snapshot().map(|snapshot| (snapshot.position, snapshot.bytes)),
             identity: tracked.identity,
+            commit: tracked.commit(),
         }
     }
 }

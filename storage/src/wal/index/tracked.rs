@@ -51,6 +51,8 @@ struct Rare {
     incoming: Option<Snapshot>,
     /// Whether the group should have a snapshot, but chunks of that snapshot are lost.
     snapshot_lost: bool,
+    /// The position in the last commit record, while it is after the base. The log may have lost that entry.
+    commit: Option<LogPosition>,
 }
 
 /// A state machine's snapshot in the log.
@@ -85,7 +87,7 @@ impl Tracked {
     /// Builds the state from a checkpoint item. `started_in` is the segment and byte offset of the batch in which the
     /// item starts. The item may refer to records of that batch by their offsets within the batch.
     pub(super) fn of_item(item: GroupItem, started_in: (u32, u32), live: &mut Live) -> Tracked {
-        let GroupItem { state, terms, runs, configurations, chunks, incoming, epoch, arriving } = item;
+        let GroupItem { state, terms, runs, configurations, chunks, incoming, epoch, arriving, commit } = item;
         let mut tracked = Tracked::new(state.group, state.replica, Arc::new(state.configuration.clone()));
         tracked.hard_state = state.hard_state;
         (tracked.base, tracked.last) = (state.base, state.last);
@@ -121,7 +123,7 @@ impl Tracked {
         let snapshot_lost = state.snapshot.is_some_and(|(_, bytes)| bytes != at);
         let snapshot = state.snapshot.filter(|_| !snapshot_lost);
         let snapshot = snapshot.map(|(position, bytes)| Snapshot { position, bytes, chunks: locations });
-        let rare = Rare { limit: state.limit, configurations, snapshot, incoming, snapshot_lost };
+        let rare = Rare { limit: state.limit, configurations, snapshot, incoming, snapshot_lost, commit };
         tracked.rare = Some(Box::new(rare));
         tracked.tidy();
         tracked
@@ -171,6 +173,15 @@ impl Tracked {
         }
     }
 
+    /// Returns the recorded commit position, if the log contains that entry.
+    pub(crate) fn commit(&self) -> Option<LogPosition> {
+        self.rare.as_ref()?.commit.filter(|commit| self.term(commit.index) == Some(commit.term))
+    }
+
+    pub(crate) fn set_commit(&mut self, position: LogPosition) {
+        self.rare.get_or_insert_default().commit = Some(position);
+    }
+
     fn tidy(&mut self) {
         self.rare.take_if(|rare| {
             rare.limit == DiskLoss::None
@@ -178,6 +189,7 @@ impl Tracked {
                 && rare.snapshot.is_none()
                 && rare.incoming.is_none()
                 && !rare.snapshot_lost
+                && rare.commit.is_none()
         });
     }
 
@@ -234,6 +246,7 @@ impl Tracked {
             }),
             epoch: self.epoch,
             arriving: self.arriving,
+            commit: self.rare.as_ref().and_then(|rare| rare.commit),
         }
     }
 
@@ -282,6 +295,7 @@ impl Tracked {
         self.base = base;
         if let Some(rare) = &mut self.rare {
             rare.configurations.retain(|(index, _)| *index > base.index);
+            rare.commit.take_if(|commit| commit.index <= base.index);
             self.tidy();
         }
     }

@@ -280,6 +280,12 @@ impl Wal {
         self.index.group(group).map(RecoveredGroup::of)
     }
 
+    /// Returns the last entry of a group's log that was [recorded as committed](Wal::record_commit).
+    #[must_use]
+    pub fn commit(&self, group: GroupId) -> Option<LogPosition> {
+        self.index.group(group)?.commit()
+    }
+
     /// Returns whether a group's log contains the entry at this position, or starts directly after this position.
     #[must_use]
     pub fn holds(&self, group: GroupId, position: LogPosition) -> bool {

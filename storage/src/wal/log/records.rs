@@ -111,6 +111,15 @@ impl Wal {
         self.recorder().record_state(group, replica, change)
     }
 
+    /// Records that the entry at `position` is committed. [`RecoveredGroup::commit`] reports the position while the log
+    /// contains that entry.
+    ///
+    /// # Panics
+    /// Panics if the replica is not in this log.
+    pub fn record_commit(&mut self, group: GroupId, replica: ReplicaId, position: LogPosition) -> BatchSeq {
+        self.recorder().record_commit(group, replica, position)
+    }
+
     /// Records that a replica's entries from `first` on are unreadable. Those entries are removed from its log. The replica
     /// is then restricted (`DiskLoss::Bound`) until it has caught up to its previous last position.
     ///

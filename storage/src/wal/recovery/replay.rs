@@ -250,6 +250,10 @@ impl Replay {
                 let bytes = u64::from(location.len) - CHUNK_OVERHEAD_BYTES as u64;
                 self.index.chunk(row, chunk.snapshot, chunk.offset, bytes, location);
             }
+            Record::Commit { group, replica, position } => {
+                let row = self.row_of(group, replica, sequence);
+                self.index.at_mut(row).set_commit(position);
+            }
             Record::Peer { node, store } => {
                 self.holds_records = true;
                 // The last record wins, because an operator may have replaced the node.

@@ -142,7 +142,7 @@ fn entries_of<'a>(record: &'a Record<'_>) -> Option<&'a EntriesIn<'a>> {
 
 fn group_of(record: &Record<'_>) -> Option<GroupId> {
     match record {
-        Record::Creation { group, .. } | Record::Removal { group, .. } => Some(*group),
+        Record::Creation { group, .. } | Record::Removal { group, .. } | Record::Commit { group, .. } => Some(*group),
         Record::Group(record) | Record::Relocated(record) => Some(record.group),
         Record::State(state) => Some(state.group),
         Record::Chunk(chunk) => Some(chunk.group),

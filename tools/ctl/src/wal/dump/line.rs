@@ -88,6 +88,9 @@ impl Line {
             Record::Relocated(record) => line("relocated").group(record),
             Record::State(state) => line("state").state(state),
             Record::Removal { group, replica } => line("removal").of(*group, *replica),
+            Record::Commit { group, replica, position } => {
+                line("commit").of(*group, *replica).position("committed", Some(*position))
+            }
             Record::Chunk(chunk) => line("chunk")
                 .of(chunk.group, chunk.replica)
                 .position("snapshot", Some(chunk.snapshot))
