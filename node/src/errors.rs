@@ -22,6 +22,7 @@ pub use raftyard_runtime::consistency::VerifyError;
 #[cfg(feature = "tls")]
 pub use raftyard_runtime::driver::tls::CertificateError;
 pub use raftyard_runtime::driver::{CoreLost, StartError};
+pub use raftyard_runtime::founding::CreateOrJoinError;
 pub use raftyard_runtime::request::{
     CampaignError, ChangeError, ChangeIfError, CompactError, CreateGroupError, EntriesError, ForceError, Limit,
     MoveError, NotChanged, NotCreated, NotProposed, Overload, ProposeError, ReadError, RemoveError, RestartError,

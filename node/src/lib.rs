@@ -31,6 +31,7 @@ mod config;
 mod create_groups;
 mod delivery;
 mod forwarding;
+mod founding;
 mod group;
 mod log_reader;
 mod node;

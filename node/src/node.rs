@@ -311,7 +311,8 @@ impl Node {
     ///
     /// Call this on every initial member, with the same arguments. Each member must have **the same data**, which Raftyard cannot
     /// check. The data must be fsynced, and the state machine must report exactly `position` when it opens. Both the index and the
-    /// term must be above zero. Members that you add later receive the data as a snapshot.
+    /// term must be above zero. A state machine that stores no terms may report term 0 instead. Members that you add later
+    /// receive the data as a snapshot.
     ///
     /// # Errors
     /// Returns the errors of [`create_group`](Node::create_group). If the state machine reports another position or other members, or is in

@@ -91,6 +91,20 @@ pub struct NodeOptions {
     /// they take longer, [`Node::shutdown`](crate::Node::shutdown) returns an error, and the shutdown continues in the
     /// background. Default: 1 min.
     pub engine_close_timeout: Duration,
+    /// Stack size of the threads that open and run the node's engines or its store, up to 1 GiB. A value below 256 KiB is
+    /// raised to that size. `None` means the size of other Rust threads, which is normally 2 MiB. Default: None.
+    pub apply_stack_bytes: Option<usize>,
+    /// Whether an opening replica applies the entries that it knew to be committed, without waiting for a leader. The replay
+    /// is complete when the status's `applied_index` reaches the `commit_index` that it had after the open.
+    ///
+    /// After a shutdown or [`close_group`](crate::Node::close_group), the replay includes everything that had been applied. After
+    /// a crash, it includes every applied membership change, but may lack the commands of the last heartbeat interval. Nothing
+    /// is recorded while the disk is full. Releases without this setting cannot read a log that was written with it.
+    /// Default: false.
+    pub replay_on_open: bool,
+    /// Whether the node's existing groups start as after [`close_group`](crate::Node::close_group). The node opens a group's
+    /// state machine only when you [restart](crate::GroupHandle::restart) or remove the group. Default: false.
+    pub start_closed: bool,
     /// How long a core keeps polling for input after its last input, before it sleeps. Polling removes the wake-up
     /// latency from each step of a request, but a core uses its whole CPU while it polls. Enable polling only if every
     /// core has a dedicated CPU (see [`NodeConfig::pin`]). Heartbeats count as input. If this value exceeds
@@ -126,6 +140,9 @@ impl Default for NodeOptions {
             engine_stall_timeout: None,
             engine_open_timeout: Duration::from_secs(600),
             engine_close_timeout: Duration::from_secs(60),
+            apply_stack_bytes: None,
+            replay_on_open: false,
+            start_closed: false,
             busy_poll: Duration::ZERO,
             wal_dirs: Vec::new(),
             trace: None,
@@ -160,6 +177,7 @@ impl NodeOptions {
             ("inflight_appends_max", self.inflight_appends_max, Settings::INFLIGHT_APPENDS_LIMIT),
             ("inflight_bytes_max", self.inflight_bytes_max, NodeConfig::SEND_BUFFER_BYTES_MAX),
             ("apply_bytes_max", self.apply_bytes_max, NodeConfig::LOG_BYTES_MAX),
+            ("apply_stack_bytes", self.apply_stack_bytes.unwrap_or(1), 1 << 30),
             ("snapshot_transfers_max", self.snapshot_transfers_max, usize::MAX),
             ("retain_bytes_per_core", self.retain_bytes_per_core.map_or(1, saturating_usize), usize::MAX),
             ("wal_index_bytes_max", self.wal_index_bytes_max.map_or(1, saturating_usize), usize::MAX),
@@ -232,6 +250,8 @@ impl NodeOptions {
         CoreConfig {
             raft: Settings { append_bytes_max, inflight_appends_max, inflight_bytes_max, ..Settings::default() },
             apply_bytes_max,
+            replay_on_open: self.replay_on_open,
+            start_closed: self.start_closed,
             snapshots_out: Permits::new(self.snapshot_transfers_max),
             snapshots_in: Permits::new(self.snapshot_transfers_max),
             ..CoreConfig::default()
@@ -252,6 +272,9 @@ impl fmt::Debug for NodeOptions {
             .field("engine_stall_timeout", &self.engine_stall_timeout)
             .field("engine_open_timeout", &self.engine_open_timeout)
             .field("engine_close_timeout", &self.engine_close_timeout)
+            .field("apply_stack_bytes", &self.apply_stack_bytes)
+            .field("replay_on_open", &self.replay_on_open)
+            .field("start_closed", &self.start_closed)
             .field("busy_poll", &self.busy_poll)
             .field("wal_dirs", &self.wal_dirs)
             .finish_non_exhaustive()

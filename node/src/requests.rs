@@ -5,8 +5,9 @@
 
 use crate::entries::{LogEntry, LogIndex, LogPosition};
 use crate::errors::{
-    CallError, CampaignError, ChangeError, ChangeIfError, CompactError, CreateGroupError, EntriesError, ForceError,
-    ForwardError, MoveError, ProposeError, ReadError, RemoveError, RestartError, TransferError, Unavailable,
+    CallError, CampaignError, ChangeError, ChangeIfError, CompactError, CreateGroupError, CreateOrJoinError,
+    EntriesError, ForceError, ForwardError, MoveError, ProposeError, ReadError, RemoveError, RestartError,
+    TransferError, Unavailable,
 };
 use crate::pending::Pending;
 use crate::status::GroupStatus;
@@ -78,6 +79,9 @@ pub type Locate = Pending<Result<GroupLocation, Unavailable>>;
 
 /// The result of [`Node::remove_group`](crate::Node::remove_group).
 pub type RemoveGroup = Pending<Result<(), RemoveError>>;
+
+/// The result of [`Node::create_or_join_group`](crate::Node::create_or_join_group).
+pub type CreateOrJoinGroup = Pending<Result<(), CreateOrJoinError>>;
 
 /// The result of [`Node::move_group`](crate::Node::move_group).
 pub type MoveGroup = Pending<Result<(), MoveError>>;

@@ -173,4 +173,8 @@ pub enum Bug {
     PollProvesHealth = 232,
     NoDetour = 233,
     NoticeBeforeCommit = 240,
+    SnapshotTermIgnored = 250,
+    GuessedTermTrusted = 251,
+    ChangeBeforeCommitRecord = 252,
+    SilenceFoundsGroup = 253,
 }

@@ -277,6 +277,21 @@ impl Raft {
         Ok(raft)
     }
 
+    /// Reports to a newly opened replica that the entry at `position` is committed, so that it applies the entries up to there
+    /// without a leader. Has no effect unless the log contains that entry.
+    pub fn restore_commit(&mut self, position: LogPosition) {
+        if self.log.contains(position) && self.limit() != DiskLoss::Amnesia {
+            self.commit_to(position.index);
+        }
+    }
+
+    /// Returns the position of the last entry that is both committed and durable, or the log's base if that is later. A caller may
+    /// store it for [`restore_commit`](Raft::restore_commit).
+    #[must_use]
+    pub fn durable_commit(&self) -> LogPosition {
+        self.log.position(self.commit.min(self.log.durable()).max(self.log.base().index))
+    }
+
     /// Handles a message that a peer sent from the node `from`.
     ///
     /// # Errors

@@ -150,6 +150,15 @@ impl Cores {
         })
     }
 
+    /// Delivers a request to the core of `group`, or responds to it with the reason why that has failed.
+    pub(crate) fn deliver_or_refuse(&self, group: GroupId, request: Request) {
+        if let Err((request, why)) = self.deliver(self.core_of(group), request)
+            && let Some(answer) = request.refuse(why)
+        {
+            answer.deliver();
+        }
+    }
+
     /// Starts to collect the groups that move between cores. A query of all cores may miss these groups or find them twice.
     #[must_use]
     pub fn watch_moves(&self) -> Arc<MovedGroups> {

@@ -3,6 +3,7 @@
 use crate::call::{CallError, ForwardError, NoReply, NotHandled};
 use crate::cause::Cause;
 use crate::consistency::VerifyError;
+use crate::founding::CreateOrJoinError;
 use crate::request::{
     CampaignError, ChangeError, ChangeIfError, CompactError, CreateGroupError, EntriesError, ForceError, MoveError,
     NotChanged, NotProposed, ProposeError, ReadError, RemoveError, RestartError, SnapshotError, TransferError,
@@ -194,6 +195,14 @@ diagnoses! {
         Self::Forgetful { .. } => (Cause::DataLost, GiveUp),
         Self::WalFailed => (Cause::WalFailed, GiveUp),
         Self::Stopped => (Cause::Stopped, GiveUp),
+    }
+    CreateOrJoinError {
+        Self::Undecided { .. } => (Cause::Unreachable, Retry),
+        Self::NotReady { .. } => (Cause::NotReady, Retry),
+        Self::Moved { .. } => (Cause::Conflict, GiveUp),
+        Self::Nodes(_) => (Cause::InvalidRequest, GiveUp),
+        Self::Create(error) => error.diagnosis(),
+        Self::Unavailable(reason) => reason.diagnosis(),
     }
     RemoveError {
         Self::Member { .. } => (Cause::Conflict, GiveUp),

@@ -102,6 +102,8 @@ pub trait Engine: Send {
     /// Raftyard compacts the log only up to this position, and replays every entry **after** it when the engine is
     /// opened. This method is called after every batch of commands, so it should return a cached value.
     ///
+    /// An engine that stores only an index reports it with term 0, and Raftyard looks the term up. Never guess a term.
+    ///
     /// An engine may fsync in the background, so the position can advance between batches. Raftyard therefore polls
     /// this method while the log is due for compaction, and while the disk is full. It also calls the method when you
     /// request a compaction.
@@ -334,6 +336,7 @@ pub struct ApplyThreads {
     threads: Threads<Submitted>,
     /// The threads for the concurrent reads of a store.
     readers: Threads<Submitted>,
+    stack_bytes: Option<usize>,
     /// The number of cores that may submit jobs.
     users: AtomicUsize,
     /// The number of completed jobs that opened or destroyed an engine.
@@ -381,11 +384,22 @@ impl ApplyThreads {
     /// If every thread is occupied by a blocked engine, all other engines wait. With 0 threads, engines run directly on
     /// their cores, which is faster for engines that never block.
     pub fn new(threads: usize, engines: impl EngineFactory + 'static) -> ApplyThreads {
+        ApplyThreads::with_stacks(threads, None, engines)
+    }
+
+    /// Like [`new`](ApplyThreads::new), for `NodeBuilder::apply_stack_bytes`. This is not part of the supported API.
+    #[doc(hidden)]
+    pub fn with_stacks(
+        threads: usize,
+        stack_bytes: Option<usize>,
+        engines: impl EngineFactory + 'static,
+    ) -> ApplyThreads {
         ApplyThreads {
             engines: Arc::new(engines),
             store: None,
-            threads: Threads::new("apply", threads),
-            readers: Threads::new("read", 0),
+            threads: Threads::new("apply", threads, stack_bytes),
+            readers: Threads::new("read", 0, None),
+            stack_bytes,
             users: AtomicUsize::new(0),
             lifecycle_jobs: AtomicU64::new(0),
             #[cfg(feature = "executor")]
@@ -396,10 +410,20 @@ impl ApplyThreads {
     /// Creates a pool like [`new`](ApplyThreads::new), for a store that holds all groups. `NodeBuilder::open_store` calls this
     /// for you. With 0 threads, each batch has only one group.
     pub fn with_store(threads: usize, store: Arc<dyn Store>) -> ApplyThreads {
+        ApplyThreads::with_store_and_stacks(threads, None, store)
+    }
+
+    /// Like [`with_store`](ApplyThreads::with_store), for `NodeBuilder::apply_stack_bytes`. This is not part of the supported API.
+    #[doc(hidden)]
+    pub fn with_store_and_stacks(threads: usize, stack_bytes: Option<usize>, store: Arc<dyn Store>) -> ApplyThreads {
         let store = Arc::new(SharedStore::new(store));
         let readers = store.concurrent_reads.as_ref().map_or(0, |_| threads.saturating_mul(READERS_PER_THREAD));
-        let readers = Threads::new("read", readers);
-        ApplyThreads { store: Some(Arc::clone(&store)), readers, ..ApplyThreads::new(threads, StoreEngines(store)) }
+        let readers = Threads::new("read", readers, stack_bytes);
+        ApplyThreads {
+            store: Some(Arc::clone(&store)),
+            readers,
+            ..ApplyThreads::with_stacks(threads, stack_bytes, StoreEngines(store))
+        }
     }
 
     /// Runs each engine on its group's core, using glommio instead of a thread pool. This is intended for
@@ -439,10 +463,10 @@ impl ApplyThreads {
         ThreadsInUse(self)
     }
 
-    /// Whether the engines run on threads other than the cores.
+    /// Configures the opening thread of a core. Returns `None` if the engines run on the cores.
     #[cfg(feature = "driver")]
-    pub(crate) const fn has_threads(&self) -> bool {
-        self.threads.count() > 0
+    pub(crate) fn opening_thread(&self, core: u16) -> Option<std::thread::Builder> {
+        (self.threads.count() > 0).then(|| crate::threads::engine_thread("open", core.into(), self.stack_bytes))
     }
 
     pub(crate) fn note_lifecycle_job(&self) {
@@ -534,6 +558,9 @@ impl StateMachineFactory for ApplyThreads {
 
 impl fmt::Debug for ApplyThreads {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ApplyThreads").field("threads", &self.threads).finish_non_exhaustive()
+        f.debug_struct("ApplyThreads")
+            .field("threads", &self.threads)
+            .field("stack_bytes", &self.stack_bytes)
+            .finish_non_exhaustive()
     }
 }

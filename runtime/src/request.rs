@@ -6,6 +6,7 @@ use crate::consistency::{ConsistencyReport, VerifyError};
 use crate::core::CoreMessage;
 use crate::core::jobs::Done;
 use crate::core::port::CoreId;
+use crate::founding::Presence;
 use crate::group::{CoreStatus, GroupConfig, GroupStatus, Joining, LogEntry};
 use crate::health::CoreHealth;
 use crate::identity::{GroupIdentity, HistoryPin};
@@ -374,6 +375,16 @@ pub enum Request {
         /// Receives the reply.
         reply: Reply<Result<ApplyStatus, Unavailable>>,
     },
+    /// Report what this node knows of a group, for [`create_or_join`](crate::founding::create_or_join).
+    Presence {
+        /// The group.
+        group: GroupId,
+        /// Whether this node is the one that wants a replica. If its replica still waits to be added to the group, that replica
+        /// then accepts the id that the leader chooses.
+        is_local: bool,
+        /// Receives the reply.
+        reply: Reply<Result<Presence, Unavailable>>,
+    },
     /// Report the location of a group, as far as this node knows it.
     Locate {
         /// The group.
@@ -503,6 +514,8 @@ pub enum Answer {
     Status(Reply<Result<GroupStatus, Unavailable>>, Result<Box<GroupStatus>, Unavailable>),
     /// The reply to [`Request::ApplyStatus`].
     ApplyStatus(Reply<Result<ApplyStatus, Unavailable>>, Result<Box<ApplyStatus>, Unavailable>),
+    /// The reply to [`Request::Presence`].
+    Presence(Reply<Result<Presence, Unavailable>>, Result<Presence, Unavailable>),
     /// The reply to [`Request::Locate`].
     Locate(Reply<Result<GroupLocation, Unavailable>>, Result<GroupLocation, Unavailable>),
     /// The reply to [`Request::Load`].
@@ -544,6 +557,7 @@ impl Answer {
             Answer::MoveGroup(reply, result) => drop(reply.send(result)),
             Answer::Status(reply, status) => drop(reply.send(status.map(|s| *s))),
             Answer::ApplyStatus(reply, status) => drop(reply.send(status.map(|s| *s))),
+            Answer::Presence(reply, result) => drop(reply.send(result)),
             Answer::Locate(reply, result) => drop(reply.send(result)),
             Answer::Load(reply, result) => drop(reply.send(result)),
             Answer::Health(reply, result) => drop(reply.send(result)),

@@ -23,6 +23,17 @@ const BATCH_BYTES_MAX: usize = 4 << 20;
 const BATCH_JOBS_MAX: usize = 256;
 /// During a run of short jobs, the cores are woken for their results at this interval.
 const WAKE_INTERVAL: Duration = Duration::from_micros(500);
+/// Raftyard's own calls need part of a thread's stack.
+const STACK_BYTES_MIN: usize = 256 << 10;
+
+/// Configures a thread that runs the code of engines.
+pub(crate) fn engine_thread(purpose: &str, number: usize, stack_bytes: Option<usize>) -> std::thread::Builder {
+    let thread = std::thread::Builder::new().name(format!("raftyard-{purpose}-{number}"));
+    match stack_bytes {
+        Some(bytes) => thread.stack_size(bytes.max(STACK_BYTES_MIN)),
+        None => thread,
+    }
+}
 
 /// A job of the pool. It must not panic.
 pub(crate) trait Task: Send + Sized + 'static {
@@ -91,14 +102,14 @@ struct BatchQueue<T> {
 
 impl<T: Task> Threads<T> {
     /// Starts the threads. If no thread can be started, jobs run on the caller's thread, as they do when `count` is 0.
-    pub(crate) fn new(purpose: &str, count: usize) -> Threads<T> {
+    pub(crate) fn new(purpose: &str, count: usize, stack_bytes: Option<usize>) -> Threads<T> {
         let ((lanes, ready, batch_queues, wakers), woken_at) = (Default::default(), Instant::now());
         let state =
             State { lanes, ready, batch_queues, wakers, woken_at, sleeping: 0, is_stopping: false, ended: false };
         let queue = Arc::new(Queue { state: Mutex::new(state), news: Condvar::new(), idle: Condvar::new() });
         let started = (0..count).take_while(|number| {
             let queue = Arc::clone(&queue);
-            let thread = std::thread::Builder::new().name(format!("raftyard-{purpose}-{number}"));
+            let thread = engine_thread(purpose, *number, stack_bytes);
             thread.spawn(move || queue.serve()).is_ok()
         });
         let started = started.count();
@@ -337,7 +348,7 @@ mod tests {
     #[test]
     fn a_result_is_announced_although_later_jobs_of_its_turn_block() {
         for (threads, blocking, is_short) in [(1, 1, true), (3, 2, true), (1, 2, false)] {
-            let (threads, (_release, blocks)) = (Threads::new("apply", threads), flume::unbounded());
+            let (threads, (_release, blocks)) = (Threads::new("apply", threads, None), flume::unbounded());
             threads.queue.lock().woken_at += Duration::from_secs(3600);
             let (notifier, woken) = flume::unbounded();
             let waker = Waker::from(Arc::new(Notifier(notifier)));
@@ -373,7 +384,7 @@ mod tests {
 
     #[test]
     fn jobs_that_arrive_during_a_batch_form_bounded_batches_with_one_job_per_lane() {
-        let threads = Threads::new("apply", 3);
+        let threads = Threads::new("apply", 3, None);
         let ((batches, started), (finish, may_finish)) = (mpsc::channel(), flume::unbounded());
         let submit = |lane, number, bytes| {
             let (batches, may_finish) = (batches.clone(), may_finish.clone());
@@ -390,7 +401,7 @@ mod tests {
 
     #[test]
     fn a_batch_has_a_bounded_number_of_jobs() {
-        let threads = Threads::new("apply", 2);
+        let threads = Threads::new("apply", 2, None);
         let ((batches, started), (finish, may_finish)) = (mpsc::channel(), flume::unbounded());
         let submit = |number| {
             let (batches, may_finish) = (batches.clone(), may_finish.clone());
@@ -406,7 +417,7 @@ mod tests {
 
     #[test]
     fn lanes_keep_their_order_and_do_not_block_each_other() {
-        let threads = Threads::<Work>::new("apply", 2);
+        let threads = Threads::<Work>::new("apply", 2, None);
         let (say, hear) = mpsc::channel();
         let (release, blocked) = mpsc::channel::<()>();
         threads.run(Lane::of(GroupId(1)), Box::new(move || blocked.recv().expect("it is released")));
@@ -428,7 +439,7 @@ mod tests {
 
     #[test]
     fn stop_waits_for_running_jobs_and_drops_queued_jobs() {
-        let threads = Threads::<Work>::new("apply", 1);
+        let threads = Threads::<Work>::new("apply", 1, None);
         let (say, hear) = mpsc::channel();
         let (begin, began) = mpsc::channel();
         let (release, blocked) = mpsc::channel::<()>();
@@ -455,7 +466,7 @@ mod tests {
     #[test]
     fn stop_wakes_another_caller_that_waits_for_a_job_that_it_drops() {
         // The test takes the steps of the only worker thread.
-        let mut threads = Threads::<Work>::new("apply", 0);
+        let mut threads = Threads::<Work>::new("apply", 0, None);
         threads.count = 1;
         let (threads, [running, queued]) = (Arc::new(threads), [1, 2].map(|group| Lane::of(GroupId(group))));
         threads.run(running, Box::new(|| ()));
@@ -477,7 +488,7 @@ mod tests {
 
     #[test]
     fn queued_jobs_complete_after_the_pool_is_dropped() {
-        let threads = Threads::<Work>::new("apply", 1);
+        let threads = Threads::<Work>::new("apply", 1, None);
         let (say, hear) = mpsc::channel();
         for number in 0..10 {
             let say = say.clone();

@@ -34,6 +34,7 @@ impl Request {
             | Request::Restart { group, .. }
             | Request::MoveGroup { group, .. }
             | Request::ApplyStatus { group, .. }
+            | Request::Presence { group, .. }
             | Request::Locate { group, .. }
             | Request::StatusQueryOf { group, .. }
             | Request::Status { group, .. } => Some(*group),
@@ -97,6 +98,7 @@ impl Request {
             Request::MoveGroup { reply, .. } => Answer::MoveGroup(reply, Err(why.into())),
             Request::Status { reply, .. } => Answer::Status(reply, Err(why)),
             Request::ApplyStatus { reply, .. } => Answer::ApplyStatus(reply, Err(why)),
+            Request::Presence { reply, .. } => Answer::Presence(reply, Err(why)),
             Request::Locate { reply, .. } => Answer::Locate(reply, Err(why)),
             Request::Load { reply } => Answer::Load(reply, Err(why)),
             Request::Health { reply } => Answer::Health(reply, Err(why)),

@@ -119,7 +119,8 @@ impl NodeBuilder {
     /// }
     /// ```
     pub fn open_engines(self, engines: impl EngineFactory + 'static) -> Result<Node, OpenError> {
-        let threads = ApplyThreads::new(self.apply_threads, engines);
+        self.validate()?;
+        let threads = ApplyThreads::with_stacks(self.apply_threads, self.options.apply_stack_bytes, engines);
         self.open(threads)
     }
 
@@ -129,10 +130,12 @@ impl NodeBuilder {
     /// # Errors
     /// Returns the same errors as [`open_engines`](NodeBuilder::open_engines).
     pub fn open_store(self, store: Arc<impl Store>) -> Result<Node, OpenError> {
+        self.validate()?;
         // With concurrent batches, each further core gets a further thread, so that batches cannot occupy all threads.
         let is_concurrent = self.apply_threads > 0 && store.accepts_concurrent_batches();
         let added = if is_concurrent { self.config.cores.saturating_sub(1) } else { 0 };
-        let threads = ApplyThreads::with_store(self.apply_threads.saturating_add(added.into()), store);
+        let count = self.apply_threads.saturating_add(added.into());
+        let threads = ApplyThreads::with_store_and_stacks(count, self.options.apply_stack_bytes, store);
         self.open(threads)
     }
 

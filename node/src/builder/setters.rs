@@ -298,6 +298,16 @@ impl NodeBuilder {
         /// Sets the maximum time that a shutdown waits for the node's engines. Default: 1 min.
         engine_close_timeout: Duration,
 
+        /// Sets the stack size of the threads that open and run the engines or the store. `None` normally means 2 MiB.
+        /// Default: None.
+        apply_stack_bytes: impl Into<Option<usize>>,
+
+        /// Sets whether an opening replica applies its committed entries without waiting for a leader. Default: false.
+        replay_on_open: bool,
+
+        /// Sets whether existing groups stay closed until you restart them. Default: false.
+        start_closed: bool,
+
         /// Sets a queue that receives timestamps for the stages of sampled proposals. Default: None.
         trace: impl Into<Option<Trace>>,
     }

@@ -19,6 +19,7 @@ mod engine_journal;
 mod engines;
 mod events;
 mod forwarding;
+mod founding;
 mod group_failures;
 mod group_identity;
 mod groups;

@@ -89,6 +89,18 @@ impl Request {
         Request::Call(Box::new(OutgoingCall { operation: Operation::Read(group, mode), data, timeout: None, caller }))
     }
 
+    /// A request to ask another node what it knows of a group.
+    pub(crate) fn ask_presence(
+        group: GroupId,
+        node: NodeId,
+        timeout: Duration,
+        reply: Reply<Result<Bytes, CallError>>,
+    ) -> Request {
+        let caller = Caller { target: Target::Node(node), reply: CallerReply::Application(reply) };
+        let operation = Operation::Presence(group);
+        Request::Call(Box::new(OutgoingCall { operation, data: Bytes::new(), timeout: Some(timeout), caller }))
+    }
+
     /// A request to call the application on another node. The default timeout is `proposal_timeout`.
     #[must_use]
     pub fn call(
@@ -173,12 +185,14 @@ pub(crate) enum Operation {
     Propose(GroupId),
     Read(GroupId, ReadMode),
     Application,
+    /// Reports what the node knows of a group. The response is an encoded [`Presence`](crate::founding::Presence).
+    Presence(GroupId),
 }
 
 impl Operation {
     pub(crate) const fn group(self) -> Option<GroupId> {
         match self {
-            Operation::Propose(group) | Operation::Read(group, _) => Some(group),
+            Operation::Propose(group) | Operation::Read(group, _) | Operation::Presence(group) => Some(group),
             Operation::Application => None,
         }
     }

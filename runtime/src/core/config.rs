@@ -101,6 +101,10 @@ pub struct CoreConfig {
     /// A node that fails twice within a short time receives no leadership transfers for this long. Each further failure extends
     /// the pause by the same amount.
     pub handover_pause: Duration,
+    /// Whether the core records commit positions, and an opening replica applies the entries up to its recorded position.
+    pub replay_on_open: bool,
+    /// Whether the groups in the log start closed, without their state machines.
+    pub start_closed: bool,
 }
 
 impl Default for CoreConfig {
@@ -137,6 +141,8 @@ impl Default for CoreConfig {
             creations_max: 1 << 20,
             leader_handovers_per_second: 100,
             handover_pause: Duration::from_secs(60),
+            replay_on_open: false,
+            start_closed: false,
         }
     }
 }

@@ -338,6 +338,14 @@ impl Jobs {
         });
     }
 
+    /// Drops the rarer results of a job, which may include a snapshot that is no longer needed.
+    #[cold]
+    pub(super) fn discard_other_work(&self, work: &mut EngineWork) {
+        if let Some(snapshot) = work.other.take().and_then(|other| other.snapshot) {
+            self.discard(work.group, snapshot);
+        }
+    }
+
     /// Drops a value that belongs to an engine. That may be slow, so it runs as a job.
     pub(super) fn discard(&self, group: GroupId, what: impl Send + 'static) {
         self.give(Lane::of(group), move || {

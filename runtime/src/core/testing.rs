@@ -101,7 +101,7 @@ impl TestHost {
 
     fn fresh_replica(&self, group: GroupId, members: Configuration) -> Replica {
         let machine = Machine::OnCore(Contained::new(self.cx.machines.open(group)));
-        let opened = OpenedMachine { machine, holds: None, preloaded: false, members_lost: false };
+        let opened = OpenedMachine::new(machine, None);
         let created = RecoveredGroup::created(group, ReplicaId(self.cx.config.node.0), Arc::new(members));
         restore_replica(&self.parts.cx, &self.parts.log.wal, created, opened, Duration::ZERO, self.cx.now)
             .expect("a fresh replica")

@@ -7,6 +7,7 @@ use crate::core::{Core, CoreConfig, OpenError};
 use crate::cores::Cores;
 use crate::group::StateMachineFactory;
 use crate::mailbox::Mailbox;
+use crate::off_core::OpeningThread;
 use crate::request::Answer;
 use raftyard_raft::NodeId;
 use raftyard_storage::io::IoId;
@@ -143,7 +144,8 @@ impl Network {
             state.disks.remove(&node)
         };
         let (report, opened) = mpsc::sync_channel(1);
-        let thread = std::thread::Builder::new().name(format!("raftyard-{node}-memory")).spawn(move || {
+        let opening_thread = OpeningThread::start(&machines, 0).expect("cannot start the core's opening thread");
+        let run = move || {
             let (initialised, mut disk) = (disk.is_some(), disk.unwrap_or_default());
             let seed = config.boot ^ config.node.0;
             let (log, recovered) = Wal::open(&mut disk, wal(initialised), seed).expect("a disk in memory can be read");
@@ -167,7 +169,9 @@ impl Network {
             while runner.turn() {}
             runner.end();
             Ok(())
-        });
+        };
+        let thread =
+            std::thread::Builder::new().name(format!("raftyard-{node}-memory")).spawn(|| opening_thread.serve(run));
         let thread = thread.expect("cannot start the core's thread");
         let (mailbox, cores) = opened.recv().expect("the core reports its result before it exits")?;
         Ok((CoreRunning { mailbox, address: SocketAddr::from(([0, 0, 0, 0], 0)), thread }, cores))

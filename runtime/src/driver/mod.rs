@@ -42,6 +42,7 @@ use crate::core::port::CoreId;
 use crate::cores::Cores;
 use crate::group::StateMachineFactory;
 use crate::mailbox::Mailbox;
+use crate::off_core::OpeningThread;
 use crate::trace::Trace;
 use opening::Opening;
 use raftyard_raft::NodeId;
@@ -218,9 +219,10 @@ pub fn start_with(start: CoreStart, options: CoreOptions) -> Result<CoreStarting
     let name = format!("raftyard-{}-{}", start.config.node, start.config.core.0);
     let opening = Arc::new(Opening::new(start.machines.apply_threads().and(options.engine_open_timeout)));
     let shared = Arc::clone(&opening);
+    let opening_thread = OpeningThread::start(&start.machines, start.config.core.0).map_err(StartError::Thread)?;
     let thread = std::thread::Builder::new()
         .name(name)
-        .spawn(move || thread::run(start, options, shared, &reporter, &gone))
+        .spawn(move || opening_thread.serve(|| thread::run(start, options, shared, &reporter, &gone)))
         .map_err(StartError::Thread)?;
     Ok(CoreStarting { report, go, mailbox: None, opening, thread })
 }

@@ -23,7 +23,6 @@ use crate::request::Answer;
 use raftyard_storage::device::UringDisk;
 use raftyard_storage::io::WalId;
 use raftyard_storage::wal::{Recovered, Settled, Wal};
-use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use socket2::Socket;
 use std::collections::VecDeque;
 use std::io;
@@ -124,9 +123,6 @@ struct Read {
     disk: UringDisk,
     socket: Socket,
     notifier: Notifier,
-    /// The CPUs on which the engines are opened, if the core is pinned and its engines have their own threads. The threads that an
-    /// engine starts inherit these CPUs.
-    unpinned: Option<CpuSet>,
     start: CoreStart,
 }
 
@@ -141,21 +137,19 @@ fn pin(core: crate::core::port::CoreId, cpu: Option<usize>) -> Result<(), StartE
 }
 
 fn read(start: CoreStart) -> Result<Read, StartError> {
-    let has_threads = start.machines.apply_threads().is_some_and(ApplyThreads::has_threads);
-    let unpinned = sched_getaffinity(None).ok().filter(|_| has_threads && start.pin.is_some());
     pin(start.config.core, start.pin)?;
     let address = start.listen;
     let socket = socket::bind_with_retry(address, PORT_PATIENCE).map_err(|error| StartError::listen(address, error))?;
     let notifier = Notifier::new().map_err(StartError::Bell)?;
     let mut disk = UringDisk::open(start.data_dir.clone(), RING_ENTRIES).map_err(StartError::Ring)?;
     let (wal, recovered) = Wal::open(&mut disk, start.wal.clone(), start.seed).map_err(StartError::Wal)?;
-    Ok(Read { wal, recovered, disk, socket, notifier, unpinned, start })
+    Ok(Read { wal, recovered, disk, socket, notifier, start })
 }
 
 impl Read {
     /// Opens the groups that are on this core, according to the logs of all cores together.
     fn open(self, settled: &Settled, opening: Arc<Opening>) -> Result<Opened, StartError> {
-        let Read { mut wal, mut recovered, mut disk, socket, notifier, unpinned, start } = self;
+        let Read { mut wal, mut recovered, mut disk, socket, notifier, start } = self;
         let cores = start.config.cores;
         let home = |group| WalId(core_of(group, cores).0);
         let lost = wal.settle_moves(&mut disk, &mut recovered, settled, &home).map_err(StartError::Wal)?;
@@ -169,15 +163,11 @@ impl Read {
             opening.note(None);
             (core, disk)
         };
-        if let Some(Err(error)) = unpinned.map(|cpus| sched_setaffinity(None, &cpus)) {
-            tracing::warn!(%error, "cannot unpin a core while it opens its engines, so their threads may be confined to its CPU");
-        }
         #[cfg(feature = "executor")]
         let (engines, (core, disk)) = tasks::open_core(id, &*start.machines, open).map_err(StartError::Executor)?;
         #[cfg(not(feature = "executor"))]
         let (core, disk) = open();
         let mut core = core.map_err(StartError::Core)?;
-        pin(id, start.pin)?;
         core.measure_with(clock::now);
         if !lost.is_empty() {
             tracing::error!(

@@ -96,7 +96,7 @@ impl Call {
                 entries.retain(|entry| entry.index <= position.index);
                 !entries.is_empty()
             }
-            Call::Install { base, .. } => base.position == position,
+            Call::Install { base, .. } => base.position.index == position.index,
             Call::Destroy => position == LogPosition::default(),
         };
         has_effect.then_some(self)

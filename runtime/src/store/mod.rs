@@ -31,6 +31,8 @@ pub trait Store: Send + Sync + 'static {
     /// Called when a group's replica opens. Returns the position that is stored with the group's data, or the default position
     /// if the group has no data. Raftyard replays every entry after this position.
     ///
+    /// A store that keeps only an index reports it with term 0, and Raftyard looks the term up. Never guess a term.
+    ///
     /// # Errors
     /// Return an error if the storage cannot be read.
     fn open(&self, group: GroupId) -> io::Result<LogPosition>;

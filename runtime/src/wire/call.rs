@@ -59,6 +59,11 @@ pub(crate) fn take_batched<'a>(batch: &mut &'a [u8]) -> Result<Frame<'a>, FrameE
     Ok(Frame { kind, payload, body })
 }
 
+/// The first wire version that has an operation.
+pub(crate) const fn version_of(operation: Operation) -> u8 {
+    if matches!(operation, Operation::Presence(_)) { 10 } else { CALLS_VERSION }
+}
+
 /// Returns the body of a call's frame.
 pub(crate) fn encode_call(id: CallId, operation: Operation) -> [[u8; 8]; 4] {
     let code = match operation {
@@ -67,6 +72,7 @@ pub(crate) fn encode_call(id: CallId, operation: Operation) -> [[u8; 8]; 4] {
         Operation::Read(_, ReadMode::Index) => 2,
         Operation::Read(_, ReadMode::Lease) => 3,
         Operation::Read(_, ReadMode::Follower) => 4,
+        Operation::Presence(_) => 5,
     };
     [id.boot, id.number, code, operation.group().map_or(0, |group| group.0)].map(u64::to_le_bytes)
 }
@@ -80,6 +86,7 @@ pub(crate) fn read_call(body: &[u8]) -> Result<(CallId, Operation), FrameError> 
         2 => Operation::Read(GroupId(group), ReadMode::Index),
         3 => Operation::Read(GroupId(group), ReadMode::Lease),
         4 => Operation::Read(GroupId(group), ReadMode::Follower),
+        5 => Operation::Presence(GroupId(group)),
         _ => return Err(FrameError::Body("a call has an unknown operation")),
     };
     Ok((CallId { boot, number }, operation))

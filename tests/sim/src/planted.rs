@@ -344,6 +344,14 @@ registry! {
     NoDetour: simulator,
     /// A leader sends a commit notice for its last entry although that entry may not be committed.
     NoticeBeforeCommit: simulator,
+    /// An opening replica overlooks the log's record of a snapshot that its state machine has installed.
+    SnapshotTermIgnored: simulator,
+    /// A state machine that reports a wrong term is treated as if it had installed a snapshot.
+    GuessedTermTrusted: simulator,
+    /// A membership change is applied before the log has recorded that it is committed.
+    ChangeBeforeCommitRecord: simulator,
+    /// A node creates a group although most of the group's nodes have not replied.
+    SilenceFoundsGroup: simulator,
 }
 
 #[cfg(test)]

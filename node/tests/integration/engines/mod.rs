@@ -4,5 +4,7 @@
 mod async_io;
 mod blocking;
 mod hangs;
+mod off_core;
+mod opening;
 mod stalls;
 mod threads;

@@ -3,6 +3,7 @@
 pub(crate) mod counter;
 pub(crate) mod durable_sum;
 pub(crate) mod echo;
+pub(crate) mod probe;
 pub(crate) mod process;
 pub(crate) mod single_group;
 pub(crate) mod text;

@@ -14,7 +14,7 @@ use crate::core::ids::{CoreId, LinkId};
 use crate::core::transport::Links;
 use crate::request::{Answer, Limit};
 use crate::wire::FrameKind;
-use crate::wire::call::{CALLS_VERSION, encode_call};
+use crate::wire::call::{encode_call, version_of};
 use bytes::Bytes;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, Instant, NodeId};
@@ -193,7 +193,7 @@ impl Outgoing {
         let error = match view.links.connected_core(node, route) {
             None if view.cx.now < call.connect_by => return self.unsent.push(call),
             None => NotHandled::Unreachable(node),
-            Some(_) if !view.links.supports(node, CALLS_VERSION) => NotHandled::OlderRelease(node),
+            Some(_) if !view.links.supports(node, version_of(call.operation)) => NotHandled::OlderRelease(node),
             Some(core) => {
                 // The number is assigned only now, so that the numbers on each connection increase.
                 let id = self.next_id(view.cx);

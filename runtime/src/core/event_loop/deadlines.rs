@@ -60,6 +60,7 @@ impl Core {
             self.lifecycle.expire_discards(&mut self.host.cx, &mut self.host.replicas, now);
             self.lifecycle.expire_moves(&mut self.host.cx, &mut self.host.replicas, now);
             self.calls.handle_heartbeat(&mut self.host.call_view());
+            self.commits.handle_heartbeat(&self.host.replicas);
             self.conflicts.expire(&self.host.cx);
             self.lifecycle.expire_engine_waits(&mut self.host.cx, &self.host.replicas);
             self.admission.handle_heartbeat(&mut self.host.cx, &mut self.host.replicas);

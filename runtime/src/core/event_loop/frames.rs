@@ -277,6 +277,10 @@ impl Core {
         if identity == own {
             return true;
         }
+        if self.lifecycle.may_take_id(&self.host.cx, &self.host.replicas, &self.host.log.wal, row, message.to) {
+            self.replace(message.group, Some(row), message.to);
+            return false;
+        }
         let admitted = self.conflicts.admit(&mut self.host.identity_view(), row, (node, identity), message);
         if own.is_known() && own != self.host.replicas[row].identity() {
             // A snapshot that is being received belongs to the previous identity.

@@ -30,6 +30,7 @@ use crate::core::host::Host;
 use crate::core::identity::Conflicts;
 use crate::core::leadership::Leadership;
 use crate::core::lifecycle::Lifecycle;
+use crate::core::lifecycle::commits::CommitRecords;
 use crate::core::lifecycle::departure::announce_moved_groups;
 use crate::core::lifecycle::restoring::SnapshotLoader;
 use crate::core::machine::opening::MachineError;
@@ -87,6 +88,7 @@ pub struct Core {
     pub(super) snapshots: Snapshots,
     pub(super) lifecycle: Lifecycle,
     snapshot_loader: SnapshotLoader,
+    commits: CommitRecords,
     calls: Calls,
     conflicts: Conflicts,
     pub(super) checks: Checks,
@@ -100,6 +102,8 @@ pub struct Core {
     pub(super) responses: Responses,
     /// When the next heartbeats are due.
     next_heartbeat: Instant,
+    /// When the promises of the previous process end. They also bind a replica that opens after the startup.
+    promised_until: Instant,
     /// Whether the core takes the shortcuts for steady groups. Only tests clear this.
     uses_shortcuts: bool,
 }
@@ -144,6 +148,7 @@ impl Core {
             leadership: Leadership::new(now),
             snapshots: Snapshots::new(seed),
             lifecycle: Lifecycle::default(),
+            commits: CommitRecords::default(),
             calls: Calls::default(),
             conflicts: Conflicts::default(),
             checks: Checks::default(),
@@ -156,6 +161,7 @@ impl Core {
             responses: Responses::default(),
             snapshot_loader: SnapshotLoader::default(),
             next_heartbeat: now,
+            promised_until: now.after(recovered.promise),
             uses_shortcuts: true,
             host: Host::new(Context::new(config, machines, seed, now), wal, &recovered),
         };

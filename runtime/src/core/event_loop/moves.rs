@@ -111,12 +111,7 @@ impl Core {
         self.lifecycle.forget_request(group);
         self.host.log.losses.retain(|(lost, ..)| *lost != row);
         let vacant = RecoveredGroup::created(group, replica, Arc::new(Configuration::joining()));
-        let no_machine = OpenedMachine {
-            machine: Machine::OnCore(Contained::new(Box::new(NoMachine))),
-            holds: None,
-            preloaded: false,
-            members_lost: false,
-        };
+        let no_machine = OpenedMachine::new(Machine::OnCore(Contained::new(Box::new(NoMachine))), None);
         let mut vacant =
             restore_replica(&self.host.cx, &self.host.log.wal, vacant, no_machine, Duration::ZERO, self.host.cx.now)
                 .expect("a fresh replica can be made");

@@ -12,6 +12,7 @@ use crate::core::log::durable::{Creation, Requester};
 use crate::core::machine::engine::EngineCell;
 use crate::core::machine::opening::{MachineError, check_matches_log, open_machine_with};
 use crate::core::machine::{Contained, Machine, MachineFailed, NoMachine, OpenedMachine};
+use crate::core::operations::failure::close_replica;
 use crate::core::operations::identity::set_identity;
 use crate::event::Event;
 use crate::group::Joining;
@@ -35,7 +36,12 @@ impl Core {
         let id = group.group;
         // Discard the chunks of any snapshot that was incomplete when the node stopped.
         self.host.log.wal.abandon_snapshot(id);
-        let machine = Machine::open(&*self.host.cx.machines, id, EngineCell::default());
+        if self.host.cx.config.start_closed {
+            let row = self.restore_without_machine(group, promise, now)?;
+            close_replica(&mut self.host.cx, &mut self.host.replicas, &mut self.host.links.outbox(), row);
+            self.clean_up_failed();
+            return Ok(());
+        }
         let mut lost = BatchSeq(0);
         let snapshot = match group.snapshot.map(|_| load(&self.host.log.wal, id)) {
             None => None,
@@ -49,8 +55,13 @@ impl Core {
             }
             Some(Err(error)) => return Err(OpenError::Snapshot { group: id, error }),
         };
-        let opened = machine.map_err(|failed| MachineError::Machine(failed.reason));
-        let opened = match opened.and_then(|machine| open_machine_with(machine, &group, snapshot.as_deref())) {
+        let machines = Arc::clone(&self.host.cx.machines);
+        let (opened, mut group) = crate::off_core::run(move || {
+            let machine = Machine::open(&*machines, id, EngineCell::default());
+            let machine = machine.map_err(|failed| MachineError::Machine(failed.reason));
+            (machine.and_then(|machine| open_machine_with(machine, &group, snapshot.as_deref())), group)
+        });
+        let opened = match opened {
             Ok(opened) => opened,
             Err(MachineError::Machine(reason)) => return self.open_stopped(group, reason, promise, now),
             // This program does not match the data directory. The error would affect every group, and no restart would fix it.
@@ -67,11 +78,16 @@ impl Core {
         let row = row.map_err(|error| OpenError::Restore { group: id, error })?;
         // The loss must be durable before the replica responds to any peer.
         self.host.replicas[row].stored.note_recorded(lost, 0);
+        self.campaign_if_last_leader(row);
+        Ok(())
+    }
+
+    /// Lets a replica that has probably led its group before the node stopped campaign without waiting for a timeout.
+    pub(super) fn campaign_if_last_leader(&mut self, row: Row) {
         let raft = &self.host.replicas[row].raft;
         if raft.vote() == Some(raft.replica()) {
             self.leadership.campaign_first(&self.host.replicas, row);
         }
-        Ok(())
     }
 
     /// Opens a group in the failed state, because its state machine is unusable. The other groups keep serving.
@@ -82,6 +98,18 @@ impl Core {
         promise: Duration,
         now: Instant,
     ) -> Result<(), OpenError> {
+        let row = self.restore_without_machine(group, promise, now)?;
+        self.fail_group(row, MachineFailed { reason, at: Some(LogIndex(0)) });
+        Ok(())
+    }
+
+    /// Restores a replica that the caller must stop at once.
+    fn restore_without_machine(
+        &mut self,
+        group: RecoveredGroup,
+        promise: Duration,
+        now: Instant,
+    ) -> Result<Row, OpenError> {
         let id = group.group;
         let holds = Base {
             position: group.base,
@@ -92,11 +120,8 @@ impl Core {
             true => Machine::Engine(EngineCell::default(), Some(holds.clone())),
             false => Machine::OnCore(Contained::new(Box::new(NoMachine))),
         };
-        let stopped = OpenedMachine { machine, holds: Some(holds), preloaded: false, members_lost: false };
-        let row = self.restore(group, stopped, promise, now);
-        let row = row.map_err(|error| OpenError::Restore { group: id, error })?;
-        self.fail_group(row, MachineFailed { reason, at: Some(LogIndex(0)) });
-        Ok(())
+        let stopped = OpenedMachine::new(machine, Some(holds));
+        self.restore(group, stopped, promise, now).map_err(|error| OpenError::Restore { group: id, error })
     }
 
     fn restore(

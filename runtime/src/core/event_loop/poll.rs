@@ -149,6 +149,10 @@ impl Core {
             self.poll_persist(row);
         }
         self.poll_messages(row);
+        if self.host.cx.config.replay_on_open && self.commits.delays_apply(&self.host.replicas, &self.host.log.wal, row)
+        {
+            return self.end_poll(row, turn);
+        }
         let group = &self.host.replicas[row];
         if group.has_engine() {
             self.host.feed_engine(row);

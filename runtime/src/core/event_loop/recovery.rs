@@ -181,6 +181,7 @@ impl Core {
         } else {
             Duration::ZERO
         };
+        let promised = promised.max(self.promised_until.since(now));
         let fits = opened.as_ref().map_or(Ok(()), |opened| check_matches_log(opened, &recovered));
         if fits.is_ok() && opened.as_ref().is_ok_and(|opened| opened.members_lost) {
             return self.host.log.losses.push((row, group, recovered.replica, Loss::Everything));
@@ -210,6 +211,9 @@ impl Core {
         match reopened {
             Ok(reopened) => {
                 self.put(row, reopened);
+                if self.host.cx.config.start_closed {
+                    self.campaign_if_last_leader(row);
+                }
                 self.lifecycle.finish_restart(&mut self.host.cx, &self.host.replicas, row, Ok(()));
                 if let Some(loss) = self.lifecycle.take_loss(row) {
                     // The log found this loss after the replica's remaining state had been read.

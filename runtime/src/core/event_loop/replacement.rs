@@ -43,7 +43,7 @@ impl Core {
     }
 
     /// Creates a new replica that replaces the one in `row`, if there is one.
-    fn replace(&mut self, group: GroupId, row: Option<Row>, replica: ReplicaId) {
+    pub(super) fn replace(&mut self, group: GroupId, row: Option<Row>, replica: ReplicaId) {
         let created = RecoveredGroup::created(group, replica, Arc::new(Configuration::joining()));
         if let Some(row) = row.filter(|_| !planted(Bug::OpenedTwice)) {
             self.snapshots.drop_snapshots(&mut self.host.snapshot_view(), row);
@@ -106,7 +106,11 @@ impl Core {
                 return;
             }
         };
-        tracing::warn!(%group, %replica, "the disk lost this node's replica; replacing it with a new replica");
+        if row.is_some_and(|row| self.host.replicas[row].has_provisional_id()) {
+            tracing::info!(%group, %replica, "the group has added this node under another replica id; creating that replica");
+        } else {
+            tracing::warn!(%group, %replica, "the disk lost this node's replica; replacing it with a new replica");
+        }
         if row.is_none() && machine.holds.as_ref().is_some_and(|holds| holds.position.index > LogIndex(0)) {
             tracing::warn!(
                 %group,

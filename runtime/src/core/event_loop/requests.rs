@@ -48,6 +48,7 @@ impl Core {
             Request::CreateGroup { .. }
             | Request::AdoptGroup { .. }
             | Request::CloseGroup { .. }
+            | Request::Presence { .. }
             | Request::CheckMembers { .. }
             | Request::CreateGroups { .. }
             | Request::JoinGroup { .. }
@@ -99,6 +100,11 @@ impl Core {
             Request::CloseGroup { group, reply } => {
                 let result = self.close_group(group);
                 self.host.cx.answer(Answer::CloseGroup(reply, result));
+            }
+            Request::Presence { group, is_local, reply } => {
+                let host = &mut self.host;
+                let presence = self.lifecycle.handle_presence(&mut host.replicas, &host.log.wal, group, is_local);
+                host.cx.answer(Answer::Presence(reply, host.cx.check_running().map(|()| presence)));
             }
             Request::CheckMembers { config, reply } => {
                 let checked = self.lifecycle.check_members(&self.host.cx, &self.host.links, &config);

@@ -34,9 +34,7 @@ impl Core {
             Finished::Other(outcome) => return self.handle_outcome(*outcome),
         };
         if !work.cell.as_ref().is_some_and(|cell| self.host.replicas.expects_result_from(work.row, cell)) {
-            if let Some(snapshot) = work.other.and_then(|unwanted| unwanted.snapshot) {
-                self.host.cx.jobs.discard(work.group, snapshot);
-            }
+            self.host.cx.jobs.discard_other_work(&mut work);
         } else if let Some(failed) = work.failure.take() {
             self.fail_engine(work.row, *failed);
         } else {

@@ -2,6 +2,7 @@
 
 use super::Core;
 use crate::core::context::Phase;
+use crate::core::lifecycle::commits::record_all_commits;
 use crate::core::log::durable::Waiting;
 use crate::core::machine::Machine;
 use crate::core::operations::engines::{close_engines, close_remaining_engines};
@@ -89,6 +90,11 @@ impl Core {
         self.is_flushing = self.host.cx.phase == Phase::Stopping
             && (cramped || !self.calls.is_forwarding(self.host.cx.now))
             && finished();
+        if self.is_flushing && self.host.cx.config.replay_on_open {
+            record_all_commits(&self.host.replicas, &mut self.host.log);
+            self.host.log.wal.submit();
+            self.host.log.poll_io(&mut self.host.cx);
+        }
         if self.is_flushing && (self.host.log.wal.is_idle() || self.host.log.wal.awaits_room()) {
             self.host.cx.phase = Phase::Closing;
             self.snapshots.drop_all_snapshots(&mut self.host.cx, &mut self.host.log.wal, Unavailable::Stopped);

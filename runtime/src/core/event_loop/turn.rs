@@ -105,7 +105,7 @@ impl Core {
         self.host.log.record_losses();
         self.host.links.retired.record(&mut self.host.log.wal);
         self.host.links.record_provisional(&mut self.host.log.wal);
-        self.lifecycle.record_restarts(&self.host.replicas, &mut self.host.log);
+        self.lifecycle.record_restarts(&self.host.cx, &self.host.replicas, &mut self.host.log);
         self.lifecycle.record_removals(&self.host.replicas, &mut self.host.log);
         self.host.log.wal.select_share(Share::Creations);
         self.lifecycle.create_in_bulk(&mut self.host.creation_view());
@@ -121,7 +121,14 @@ impl Core {
             self.host.readers.note_applied(&self.host.replicas, row);
         }
         self.host.log.wal.select_share(Share::Entries);
-        self.poll_groups();
+        if self.host.cx.config.replay_on_open {
+            self.commits.resume(&mut self.host.cx, &mut self.host.replicas, &self.host.log.wal, &self.host.links);
+            self.poll_groups();
+            self.host.log.wal.select_share(Share::Replicas);
+            self.commits.record(&self.host.replicas, &mut self.host.log);
+        } else {
+            self.poll_groups();
+        }
         self.host.log.wal.select_share(Share::Moves);
         self.advance_moves();
         self.lifecycle.respond_to_replacements(&self.host.replicas, &mut self.host.links.outbox());

@@ -3,7 +3,7 @@
 use super::replica::Replica;
 use super::state::MoveId;
 use crate::request::{MoveError, Reply, Request, Unavailable};
-use raftyard_raft::{Entry, GroupId, HardState};
+use raftyard_raft::{Entry, GroupId, HardState, LogPosition};
 use raftyard_storage::wal::RecoveredGroup;
 use std::fmt;
 
@@ -37,7 +37,7 @@ pub(in crate::core) enum MoveMessage {
     Chunk(u64, Vec<u8>),
     /// The next entries. If `FinalState` is present, they are the last entries, the replica is paused, and the response is `MovedIn`.
     /// Otherwise the response is `Ack`.
-    Entries(Vec<Entry>, Option<FinalState>),
+    Entries(Vec<Entry>, Option<Box<FinalState>>),
     /// The replica itself. It moved out, and runs on the destination core from now on.
     LiveReplica(Box<LiveReplica>),
     /// The move was aborted, and the group stays on the source core.
@@ -57,6 +57,7 @@ pub(in crate::core) enum MoveMessage {
 pub(in crate::core) struct FinalState {
     pub(in crate::core) hard_state: HardState,
     pub(in crate::core) limit: raftyard_raft::DiskLoss,
+    pub(in crate::core) commit: Option<LogPosition>,
 }
 
 /// A live replica, with the callers that wait for it.

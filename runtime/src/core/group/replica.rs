@@ -25,6 +25,7 @@ use crate::identity::GroupIdentity;
 use crate::request::{Answer, ProposeError, Unknown};
 use coalescing::Coalescing;
 use engine::HostedEngine;
+use lifecycle::Origin;
 use members::LeaderState;
 use proposals::Pending;
 use raftyard_raft::{Base, DiskLoss, Instant, LogIndex, LogPosition, NodeId, Raft, ReplicaId, Role, Term};
@@ -45,8 +46,7 @@ pub(in crate::core) struct Replica {
     pub(in crate::core) raft: Protocol,
     /// The history that the replica belongs to.
     identity: GroupIdentity,
-    /// Whether the replica was created for an import.
-    imports: bool,
+    origin: Origin,
     /// Whether subscribers were notified that the replica is no longer a member.
     removal_reported: bool,
     /// Whether the replica's own leader has notified it of its removal.
@@ -118,7 +118,7 @@ impl Replica {
         Replica {
             raft: Protocol::new(raft),
             identity: GroupIdentity::UNKNOWN,
-            imports: false,
+            origin: Origin::Ordinary,
             removal_reported: false,
             removed_by_leader: false,
             machine,

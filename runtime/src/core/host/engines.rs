@@ -35,6 +35,9 @@ impl Host {
         // A follower's entries came from the reader's pool.
         let is_recycled = !work.needs_responses;
         work.entries.drain(..).filter(|_| is_recycled).for_each(|entry| self.links.reader.recycle(entry.data));
+        if work.other.is_some() {
+            self.cx.jobs.discard_other_work(&mut work);
+        }
         self.cx.jobs.reuse(work);
         if let Some(completed) = answered {
             self.replicas[row].note_completed(&mut self.cx, completed);

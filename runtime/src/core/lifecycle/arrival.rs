@@ -128,7 +128,9 @@ impl Lifecycle {
             MoveMessage::Begin(known, epoch) => self.begin_arrival(cx, id, known, epoch),
             MoveMessage::LiveReplica(live) => self.take_over(cx, id.group, *live),
             MoveMessage::Chunk(at, bytes) => self.set_next_record(id, NextRecord::Chunk(at, bytes)),
-            MoveMessage::Entries(entries, end) => self.set_next_record(id, NextRecord::Entries(entries, end)),
+            MoveMessage::Entries(entries, end) => {
+                self.set_next_record(id, NextRecord::Entries(entries, end.map(|end| *end)))
+            }
             MoveMessage::Abandoned => self.set_next_record(id, NextRecord::Abandon),
             // `Lost` comes from the source core if the group is arriving here. Otherwise it comes from the destination core.
             MoveMessage::Lost if self.arriving(id).is_some() => self.handle_source_lost(cx, id),
@@ -165,7 +167,11 @@ impl Lifecycle {
                 log.wal.record_group(group, replica, None, (&entries, &[]));
             }
             NextRecord::Entries(_, None) => send_to_core_of_node(cx, id.from, id, MoveMessage::Ack),
-            NextRecord::Entries(_, Some(FinalState { hard_state, limit })) => {
+            NextRecord::Entries(entries, Some(end @ FinalState { commit: Some(position), .. })) => {
+                arrival.todo = NextRecord::Entries(entries, Some(FinalState { commit: None, ..end }));
+                log.wal.record_commit(group, replica, position);
+            }
+            NextRecord::Entries(_, Some(FinalState { hard_state, limit, commit: None })) => {
                 arrival.todo = NextRecord::MoveIn;
                 let (hard_state, limit) = (Some(hard_state).filter(|_| !planted(Bug::VoteLeftBehind)), Some(limit));
                 log.wal.record_state(group, replica, StateChange { hard_state, limit, ..StateChange::default() });

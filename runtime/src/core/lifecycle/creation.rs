@@ -27,8 +27,8 @@ use crate::outcome::RemoveError;
 use crate::request::{Answer, BulkCreationReply, CreateGroupError, NotCreated, Reply, Unavailable};
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{
-    Base, Configuration, ConfigurationEntry, DiskLoss, EntryKind, GroupId, Instant, LogIndex, LogPosition, Member,
-    NodeId, Paged, Raft, ReplicaId, RestoreError, Restored, Term,
+    Base, Configuration, ConfigurationEntry, DiskLoss, EntryKind, GroupId, HardState, Instant, LogIndex, LogPosition,
+    Member, NodeId, Paged, Raft, ReplicaId, RestoreError, Restored, Term,
 };
 use raftyard_storage::wal::{BatchSeq, RecoveredGroup, StateChange, Wal};
 use std::collections::VecDeque;
@@ -220,7 +220,13 @@ impl Lifecycle {
             }
             let seq = log.wal.record_creation(creation.group, creation.replica, &creation.configuration);
             if creation.identity != 0 {
-                let change = StateChange { identity: Some(creation.identity), ..StateChange::default() };
+                let mut change = StateChange { identity: Some(creation.identity), ..StateChange::default() };
+                if let Some(adopted) = creation.machine.holds.as_ref().filter(|_| creation.machine.lacks_term) {
+                    // After a crash, only the log can supply the term.
+                    change.base = Some((adopted.position, creation.configuration.clone(), adopted.configuration_index));
+                    (change.reset, change.hard_state) =
+                        (true, Some(HardState { term: adopted.position.term, vote: None }));
+                }
                 log.wal.record_state(creation.group, creation.replica, change);
             }
             log.durable.push(seq, Waiting::Creation(creation));
@@ -314,7 +320,9 @@ impl Lifecycle {
         requester: Requester,
     ) {
         let (group, replica) = (new_replica.group, new_replica.replica);
-        let created = RecoveredGroup::created(group, replica, Arc::new(new_replica.configuration.clone()));
+        let mut created = RecoveredGroup::created(group, replica, Arc::new(new_replica.configuration.clone()));
+        // Adopted data is like an installed snapshot, whose term applies if the state machine reports none.
+        created.snapshot = (new_replica.position.index > LogIndex(0)).then_some((new_replica.position, 0));
         if let Err(error) = self.check_creation(cx, replicas, wal, group, replica).and(checked) {
             return self.respond_to_creation(cx, requester, group, Err(error));
         }
@@ -503,6 +511,9 @@ pub(in crate::core) fn restore_replica(
     let seed = cx.seed ^ group.group.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ group.replica.0.rotate_left(32);
     let settings = Arc::clone(&cx.settings);
     let mut raft = Raft::new(group.group, group.replica, restored, settings, now, seed)?;
+    if let Some(position) = group.commit.filter(|_| cx.config.replay_on_open) {
+        raft.restore_commit(position);
+    }
     raft.share_configuration(|own| cx.configurations.borrow_mut().share(own));
     let mut replica = Replica::new(raft, machine);
     replica.adopt_identity(GroupIdentity::from_bits(group.identity), GroupIdentity::marks_import(group.identity));

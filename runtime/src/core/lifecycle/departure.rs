@@ -284,7 +284,9 @@ impl Lifecycle {
         let replica = &mut replicas[departure.row];
         let paused = replica.state().moves().is_some();
         let all = known.as_ref().filter(|known| paused && departure.copied == known.last);
-        let end = all.map(|known| FinalState { hard_state: known.hard_state, limit: known.limit });
+        let end = all.map(|known| {
+            Box::new(FinalState { hard_state: known.hard_state, limit: known.limit, commit: known.commit })
+        });
         if end.is_some() {
             replica.reach_move_step(MoveStep::Copied);
         }

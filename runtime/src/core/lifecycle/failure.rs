@@ -6,6 +6,7 @@
 //! machine. It waits until all records of the replica are durable, so that messages still in flight to peers remain true.
 
 use super::Lifecycle;
+use super::commits::record_commit;
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::ids::Row;
@@ -68,10 +69,15 @@ impl Lifecycle {
     }
 
     /// Starts pending restarts until the batch is full.
-    pub(in crate::core) fn record_restarts(&mut self, replicas: &ReplicaTable, log: &mut Log) {
+    pub(in crate::core) fn record_restarts(&mut self, cx: &Context, replicas: &ReplicaTable, log: &mut Log) {
         while log.wal.has_room_for(0)
             && let Some(row) = self.failures.due.pop_front()
         {
+            if cx.config.replay_on_open && record_commit(replicas, log, row) {
+                // The batch may have no space for a second record.
+                self.failures.due.push_front(row);
+                continue;
+            }
             let raft = &replicas[row].raft;
             let (group, replica) = (raft.group(), raft.replica());
             // A snapshot that was being recorded will not be completed.
@@ -219,7 +225,7 @@ mod tests {
         fail(&mut host, 1);
         lifecycle.note_loss(0, Loss::From(LogIndex(1)));
         restart(&mut lifecycle, &mut host);
-        lifecycle.record_restarts(&host.parts.replicas, &mut host.parts.log);
+        lifecycle.record_restarts(&host.parts.cx, &host.parts.replicas, &mut host.parts.log);
         let stable = host.log.wal.last_stable();
         assert!(host.log.durable.pop_stable(stable).is_none());
         host.write();
@@ -238,7 +244,7 @@ mod tests {
         lifecycle.forget_failure(&mut host.parts.cx, &mut host.parts.replicas, 0);
         host.deliver();
         assert_eq!(answer.try_recv(), Ok(Err(RestartError::Unavailable(Unavailable::NoSuchGroup))));
-        lifecycle.record_restarts(&host.parts.replicas, &mut host.parts.log);
+        lifecycle.record_restarts(&host.parts.cx, &host.parts.replicas, &mut host.parts.log);
         assert!(host.log.durable.is_empty(), "the group is not reopened");
     }
 }

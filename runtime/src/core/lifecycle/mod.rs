@@ -1,12 +1,14 @@
 //! Creation, failure, restart, move, replacement and removal of the groups of a core.
 
 mod arrival;
+pub(super) mod commits;
 pub(super) mod creation;
 pub(super) mod departure;
 mod engine_waits;
 mod failure;
 mod former_members;
 pub(super) mod opening;
+mod presence;
 mod recreation;
 mod replacement;
 mod rereplication;

@@ -6,13 +6,18 @@ pub(super) mod engine;
 pub(super) mod envelope;
 pub(crate) mod feed;
 pub(super) mod opening;
+mod position;
 pub(super) mod store;
 pub(super) mod witness;
 
-use crate::group::{Commands, GroupOptions, Responses, StateMachine, StateMachineFactory};
+use crate::consistency::Checksum;
+use crate::engine::{Engine, EngineSink};
+use crate::group::{
+    Commands, GroupOptions, Responses, SnapshotSink, SnapshotSource, StateMachine, StateMachineFactory,
+};
 use engine::EngineCell;
 use raftyard_raft::planted::{Bug, planted};
-use raftyard_raft::{Base, GroupId, LogIndex, Term};
+use raftyard_raft::{Base, GroupId, LogIndex, LogPosition, Term};
 use std::io;
 use std::ops::{Deref, DerefMut};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -27,9 +32,9 @@ pub(crate) struct MachineFailed {
 
 /// An object made by the application: a state machine, a snapshot of one, or the sink for a snapshot. Dropping it may
 /// panic like any call to it, and that panic is contained too.
-pub(super) struct Contained<T: ?Sized>(Option<Box<T>>);
+pub(super) struct Contained<T: Disposable + ?Sized>(Option<Box<T>>);
 
-impl<T: ?Sized> Contained<T> {
+impl<T: Disposable + ?Sized> Contained<T> {
     pub(super) fn new(held: Box<T>) -> Contained<T> {
         Contained(Some(held))
     }
@@ -40,7 +45,7 @@ impl<T: ?Sized> Contained<T> {
     }
 }
 
-impl<T: ?Sized> Deref for Contained<T> {
+impl<T: Disposable + ?Sized> Deref for Contained<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
@@ -48,25 +53,51 @@ impl<T: ?Sized> Deref for Contained<T> {
     }
 }
 
-impl<T: ?Sized> DerefMut for Contained<T> {
+impl<T: Disposable + ?Sized> DerefMut for Contained<T> {
     fn deref_mut(&mut self) -> &mut T {
         self.0.as_deref_mut().expect("it is held until it is taken")
     }
 }
 
-impl<T: ?Sized> Drop for Contained<T> {
+impl<T: Disposable + ?Sized> Drop for Contained<T> {
     fn drop(&mut self) {
-        let held = self.0.take();
-        if planted(Bug::EndNotContained) {
-            return drop(held);
+        self.0.take().into_iter().for_each(T::dispose);
+    }
+}
+
+/// Selects the thread on which an application's object is dropped.
+pub(super) trait Disposable {
+    fn dispose(self: Box<Self>) {
+        drop_contained(self);
+    }
+}
+
+impl Disposable for dyn StateMachine {}
+impl Disposable for dyn SnapshotSource {}
+impl Disposable for dyn SnapshotSink {}
+
+macro_rules! disposed_off_core {
+    ($($object:ty),+) => {$(
+        impl Disposable for $object {
+            fn dispose(self: Box<Self>) {
+                crate::off_core::run(|| drop_contained(self));
+            }
         }
-        let ended = contain(|| {
-            drop(held);
-            Ok(())
-        });
-        if let Err(failed) = ended {
-            tracing::warn!(reason = failed.reason, "a state machine panicked while it was being closed");
-        }
+    )+};
+}
+
+disposed_off_core!(dyn Engine, dyn EngineSink, dyn SnapshotSource + Send, Checksum);
+
+fn drop_contained<T: ?Sized>(object: Box<T>) {
+    if planted(Bug::EndNotContained) {
+        return drop(object);
+    }
+    let ended = contain(|| {
+        drop(object);
+        Ok(())
+    });
+    if let Err(failed) = ended {
+        tracing::warn!(reason = failed.reason, "a state machine panicked while it was being closed");
     }
 }
 
@@ -193,6 +224,24 @@ pub(super) struct OpenedMachine {
     /// the state machine's position. The replica would act on an outdated configuration, so it counts as completely lost. Its
     /// replacement learns the members from the leader.
     pub(super) members_lost: bool,
+    /// Whether the state machine has reported an index without a term. The term in `holds` is then the log's, or zero if the log
+    /// does not know it.
+    pub(super) lacks_term: bool,
+    /// The entry of the log that rules out the state machine's position.
+    pub(super) contradicted_by: Option<LogPosition>,
+}
+
+impl OpenedMachine {
+    pub(super) const fn new(machine: Machine, holds: Option<Base>) -> OpenedMachine {
+        OpenedMachine {
+            machine,
+            holds,
+            preloaded: false,
+            members_lost: false,
+            lacks_term: false,
+            contradicted_by: None,
+        }
+    }
 }
 
 /// Calls a state machine, and converts an error or a panic into `MachineFailed`.

@@ -1,6 +1,7 @@
 //! Opens a replica's state machine, either from its own storage or from the snapshot in the log.
 
 use super::envelope::{is_empty_envelope, open_envelope, read_members};
+use super::position::{applied_term, contradiction};
 use super::{Machine, MachineFailed, OpenedMachine};
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Base, ConfigurationEntry, DiskLoss, LogIndex, LogPosition, Term};
@@ -31,6 +32,11 @@ pub(in crate::core) fn open_machine_with(
     let failed = |failed: MachineFailed| MachineError::Machine(failed.reason);
     let is_new = opened.holds.as_ref().is_none_or(|holds| holds.position.index == LogIndex(0));
     opened.preloaded = is_new && !opened.machine.is_empty().map_err(failed)?;
+    let is_unknown = opened.lacks_term && opened.holds.as_ref().is_some_and(|holds| holds.position.term == Term(0));
+    if is_unknown || opened.contradicted_by.is_some() {
+        // The replica will not start, and the state machine must not store such a base.
+        return Ok(opened);
+    }
     let base = opened.holds.clone().unwrap_or_else(|| log_base(group));
     let term = group.hard_state.term.max(base.position.term);
     opened.machine.on_open(&base, term).map_err(failed)?;
@@ -53,9 +59,14 @@ fn complete_machine(
     if let Machine::None = machine {
         // A witness has no state, so it never needs the entries that were compacted.
         let holds = Some(log_base(group));
-        return Ok(OpenedMachine { machine, holds, preloaded: false, members_lost: false });
+        return Ok(OpenedMachine::new(machine, holds));
     }
     if let Some(mut holds) = machine.durable().map_err(failed)? {
+        let lacks_term = holds.position.index > LogIndex(0) && holds.position.term == Term(0);
+        let contradicted_by = contradiction(group, &holds).filter(|_| !lacks_term);
+        if lacks_term {
+            holds.position.term = applied_term(group, holds.position.index).unwrap_or_default();
+        }
         let mut members_lost = false;
         // A state machine that stores the position of its last command may have applied a configuration after that position.
         if holds.configuration.is_empty() || holds.configuration_index > holds.position.index {
@@ -73,16 +84,21 @@ fn complete_machine(
                 }
             };
         }
-        return Ok(OpenedMachine { machine, holds: Some(holds), preloaded: false, members_lost });
+        return Ok(OpenedMachine {
+            members_lost,
+            lacks_term,
+            contradicted_by,
+            ..OpenedMachine::new(machine, Some(holds))
+        });
     }
     // The log of a former witness contains the members of a snapshot, but no state.
     let (Some((position, _)), Some(bytes)) = (group.snapshot, snapshot.filter(|bytes| !is_empty_envelope(bytes)))
     else {
-        return Ok(OpenedMachine { machine, holds: None, preloaded: false, members_lost: false });
+        return Ok(OpenedMachine::new(machine, None));
     };
     let (base, bytes) = open_envelope(position, bytes).ok_or(MachineError::Unreadable)?;
     let machine = machine.restored(&base, bytes).map_err(failed)?.ok_or(MachineError::TakesNone)?;
-    Ok(OpenedMachine { machine, holds: Some(base), preloaded: false, members_lost: false })
+    Ok(OpenedMachine::new(machine, Some(base)))
 }
 
 /// Why a replica cannot continue with the state machine that was opened. The state machine's storage was lost, is corrupt, or is
@@ -103,6 +119,20 @@ pub(in crate::core) enum MachineMismatch {
     /// The reported position cannot occur in any log.
     #[error("its state machine reports an invalid position: index {}, term {}", .0.index, .0.term)]
     Impossible(LogPosition),
+    /// The state machine stores no term, and the log does not have its entry.
+    #[error(
+        "its state machine reports index {applied} without a term, but the log, which ends at index {last}, has lost that \
+         entry or never had it. Correct the index, or delete the state machine's data so that it is replicated again, and \
+         restart the group"
+    )]
+    TermUnknown { applied: LogIndex, last: LogIndex },
+    /// Continuing from the reported position would discard acknowledged entries.
+    #[error(
+        "its state machine reports index {} with term {}, but entry {} of the log has term {}. Report the term of the last \
+         applied entry, or term 0 if the state machine does not store it, and restart the group",
+        .reported.index, .reported.term, .logged.index, .logged.term
+    )]
+    Contradicted { reported: LogPosition, logged: LogPosition },
 }
 
 /// Checks that a newly opened state machine is consistent with the log.
@@ -121,11 +151,15 @@ pub(in crate::core) fn check_matches_log(
         return if base > LogIndex(0) { Err(MachineMismatch::Behind { applied: LogIndex(0), base }) } else { Ok(()) };
     };
     let LogPosition { index: applied, term } = holds.position;
-    if (applied == LogIndex(0)) != (term == Term(0)) {
+    if applied == LogIndex(0) && term != Term(0) {
         Err(MachineMismatch::Impossible(holds.position))
     } else if applied < base {
         // Checked before `is_valid`: the members at this position are unknown if only the log had them.
         Err(MachineMismatch::Behind { applied, base })
+    } else if applied > LogIndex(0) && term == Term(0) {
+        Err(MachineMismatch::TermUnknown { applied, last: group.last.index })
+    } else if let Some(logged) = opened.contradicted_by {
+        Err(MachineMismatch::Contradicted { reported: holds.position, logged })
     } else if holds.is_valid(Term::MAX) {
         Ok(())
     } else {
@@ -231,6 +265,7 @@ mod tests {
         assert_eq!([fit(40, 1), fit(45, 1), fit(60, 1)], [Ok(()); 3]);
         let behind = |applied| Err(MachineMismatch::Behind { applied: LogIndex(applied), base: LogIndex(40) });
         assert_eq!([fit(0, 0), fit(39, 1)], [behind(0), behind(39)]);
-        assert!([fit(45, 0), fit(20, 0)].iter().all(|fit| matches!(fit, Err(MachineMismatch::Impossible(_)))));
+        assert_eq!(fit(20, 0), behind(20));
+        assert!(matches!(fit(0, 1), Err(MachineMismatch::Impossible(_))));
     }
 }

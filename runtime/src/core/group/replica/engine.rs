@@ -451,8 +451,8 @@ impl Replica {
         if work.calls_engine {
             engine.durable = work.durable.take();
         }
-        if let Some(other) = work.other.take() {
-            engine.handle_other_results(now, *other, answers);
+        if let Some(other) = &mut work.other {
+            engine.handle_other_results(now, other, answers);
         }
         completed
     }
@@ -472,11 +472,11 @@ impl Replica {
 
 impl HostedEngine {
     #[inline(never)]
-    fn handle_other_results(&mut self, now: Instant, other: OtherWork, answers: &mut impl Extend<Answer>) {
+    fn handle_other_results(&mut self, now: Instant, other: &mut OtherWork, answers: &mut impl Extend<Answer>) {
         if let Some((_, given)) = self.takeover.take_if(|(job, _)| *job == self.completed) {
             self.takeover_took = now.since(given);
         }
-        for response in other.queries {
+        for response in other.queries.drain(..) {
             let (_, reply) = self.reads.pop_front().expect("each response belongs to a submitted read");
             if let Some(reply) = reply {
                 self.awaited -= 1;
@@ -487,7 +487,7 @@ impl HostedEngine {
             && let EngineSnapshot::Begun(began, base) = std::mem::replace(&mut self.snapshot, EngineSnapshot::Unwanted)
         {
             self.snapshot_took = now.since(began);
-            self.snapshot = EngineSnapshot::Made(now, base, other.snapshot);
+            self.snapshot = EngineSnapshot::Made(now, base, other.snapshot.take());
         }
     }
 }

@@ -5,7 +5,16 @@ use crate::core::group::state::{MoveStep, ReplicaState};
 use crate::group::GroupOptions;
 use crate::identity::GroupIdentity;
 use crate::request::{Answer, Unknown};
-use raftyard_raft::Message;
+use raftyard_raft::{DiskLoss, Message, Term};
+
+/// The kind of request that has created a replica.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Origin {
+    Ordinary,
+    Import,
+    /// The application has left the choice of the replica's id to the group. This is not stored.
+    WithoutId,
+}
 
 impl Replica {
     /// The history that the replica belongs to.
@@ -16,12 +25,25 @@ impl Replica {
 
     /// Whether the replica was created for an import.
     pub(in crate::core) const fn imports(&self) -> bool {
-        self.imports
+        matches!(self.origin, Origin::Import)
+    }
+
+    /// Lets the group choose another id for the replica, until the replica has taken part in the group.
+    pub(in crate::core) const fn mark_id_as_provisional(&mut self) {
+        if !self.imports() {
+            self.origin = Origin::WithoutId;
+        }
+    }
+
+    pub(in crate::core) fn has_provisional_id(&self) -> bool {
+        let raft = &self.raft;
+        let is_unused = raft.term() == Term(0) && raft.configuration().is_empty() && raft.limit() == DiskLoss::None;
+        self.origin == Origin::WithoutId && is_unused
     }
 
     /// Makes the replica part of a history. The log must have that identity, or must record it before anything else.
     pub(in crate::core) const fn adopt_identity(&mut self, identity: GroupIdentity, imports: bool) {
-        (self.identity, self.imports) = (identity, imports);
+        (self.identity, self.origin) = (identity, if imports { Origin::Import } else { Origin::Ordinary });
     }
 
     /// Applies the group's options to a replica that is being opened.

@@ -68,7 +68,7 @@ fn follower_that_is_restricted_after_data_loss_does_not_agree() {
     let (_, recovered) = follower.log.wal.record_loss(GroupId(1), ReplicaId(2), LogIndex(1));
     follower.write();
     let machine = Machine::OnCore(Contained::new(follower.cx.machines.open(GroupId(1))));
-    let opened = OpenedMachine { machine, holds: None, preloaded: false, members_lost: false };
+    let opened = OpenedMachine::new(machine, None);
     let reopened = restore_replica(
         &follower.parts.cx,
         &follower.parts.log.wal,

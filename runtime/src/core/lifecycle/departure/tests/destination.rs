@@ -82,7 +82,7 @@ fn vote_and_restriction_at_the_end_of_the_copy_are_recorded() {
         &mut lifecycle,
         &mut host,
         FIRST_MOVE,
-        MoveMessage::Entries(Vec::new(), Some(FinalState { hard_state, limit })),
+        MoveMessage::Entries(Vec::new(), Some(Box::new(FinalState { hard_state, limit, commit: None }))),
     );
     let recorded = host.log.wal.describe(GROUP).expect("the group has moved in");
     assert_eq!((recorded.hard_state, recorded.limit), (hard_state, limit));

@@ -52,7 +52,7 @@ fn begin_reading(lifecycle: &mut Lifecycle, host: &mut TestHost) -> (Moved, Fetc
 
 fn end_of(sent: &[MoveMessage]) -> FinalState {
     let [MoveMessage::Entries(_, Some(end))] = sent else { panic!("the copy has not ended") };
-    *end
+    **end
 }
 
 #[test]

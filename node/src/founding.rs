@@ -1,0 +1,51 @@
+//! Creating or joining a group without replica ids.
+
+use crate::errors::Unavailable;
+use crate::pending::Pending;
+use crate::requests::CreateOrJoinGroup;
+use crate::{GroupId, Node, NodeId};
+use raftyard_runtime::founding::create_or_join;
+use std::sync::Arc;
+
+/// # Groups without replica ids
+impl Node {
+    /// Gives this node a replica of a group, whether the group is new or exists on other nodes. The result resolves when the
+    /// replica is durable, or at once if this node already has a replica, even a closed one.
+    ///
+    /// `nodes` lists this node and the group's other nodes, in any order. This node asks them about the group, and waits about one
+    /// second for those that do not reply. They must be running, but need not have made this call.
+    ///
+    /// - If one of them has the group, this node joins it. Unless this node is an initial member, add it with
+    ///   [`change_membership`](crate::GroupHandle::change_membership) before or after this call.
+    /// - If a majority of `nodes` has never had the group, and no reply shows that it has existed, this node creates it. All `nodes` are
+    ///   voters, with the replica ids 1, 2, 3 and so on in ascending order of their node ids. Only this case uses `preferred_leader`.
+    /// - If all `nodes` have removed the group, this node creates it again, with higher replica ids.
+    ///
+    /// **When you add nodes, at least half of `nodes` must already have the group.** A majority of newcomers that cannot reach
+    /// any member would create a second group.
+    ///
+    /// # Errors
+    /// If the replies allow no decision, the error [is retryable](crate::errors::CreateOrJoinError::is_retryable). Repeat the call
+    /// after a short pause.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use raftyard::*;
+    /// # use raftyard_testkit::doc_examples as example;
+    /// # let (_cluster, node) = example::node();
+    /// node.create_or_join_group(GroupId(7), vec![node.id()], None).wait()?;
+    /// assert_eq!(node.group(GroupId(7)).status().wait()?.replica, ReplicaId(1));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn create_or_join_group(
+        &self,
+        group: GroupId,
+        nodes: Vec<NodeId>,
+        preferred_leader: Option<NodeId>,
+    ) -> CreateOrJoinGroup {
+        let (reply, receiver) = oneshot::channel();
+        create_or_join(Arc::clone(self.router()), self.id(), group, nodes, preferred_leader, reply);
+        Pending::sent(receiver, || Err(Unavailable::Stopped.into()))
+    }
+}

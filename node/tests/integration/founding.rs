@@ -1,0 +1,143 @@
+//! `Node::create_or_join_group`.
+#![allow(clippy::unwrap_used, reason = "a test may panic")]
+
+use crate::support::probe::write;
+use raftyard::errors::{Cause, CreateOrJoinError};
+use raftyard::requests::MemberChange;
+use raftyard::testing::TestCluster;
+use raftyard::{Commands, GroupId, Member, Node, NodeId, ReplicaId, Responses, StateMachine};
+use raftyard_testkit::{eventually, wait_until};
+
+const GROUP: GroupId = GroupId(1);
+
+struct Nothing;
+
+impl StateMachine for Nothing {
+    fn apply(&mut self, _: Commands<'_>, _: &mut Responses) {}
+}
+
+fn open<const N: usize>(cluster: &TestCluster, nodes: [u64; N]) -> [Node; N] {
+    nodes.map(|node| cluster.open(NodeId(node), |_| Nothing))
+}
+
+fn ids(nodes: &[u64]) -> Vec<NodeId> {
+    nodes.iter().copied().map(NodeId).collect()
+}
+
+/// Repeats the call until it has a final result, and returns the id of the replica.
+fn host(node: &Node, group: GroupId, nodes: &[u64]) -> Result<u64, CreateOrJoinError> {
+    let call = || node.create_or_join_group(group, ids(nodes), None).wait();
+    eventually("a decision", || Some(call()).filter(|result| !result.is_err_and(|error| error.is_retryable())))?;
+    Ok(node.group(group).status().wait().unwrap().replica.0)
+}
+
+/// Waits until the node's configuration has the change, which need not be committed.
+fn change(leader: &Node, change: MemberChange) {
+    let group = leader.group(GROUP);
+    let index = || group.status().wait().unwrap().configuration_index;
+    let before = index();
+    wait_until("the change", || {
+        drop(group.change_membership(vec![change], ""));
+        index() > before
+    });
+}
+
+fn member(replica: u64, node: u64) -> Member {
+    Member { replica: ReplicaId(replica), node: NodeId(node) }
+}
+
+/// Waits until `node` applies a new command, and returns the id of its replica.
+fn catch_up(writer: &Node, node: &Node) -> u64 {
+    let index = write(writer, GROUP);
+    let status = || node.group(GROUP).status().wait().ok().filter(|status| status.applied_index >= index);
+    eventually("the command", status).replica.0
+}
+
+#[test]
+fn a_majority_of_founders_is_necessary_and_sufficient() {
+    let cluster = TestCluster::new(5);
+    let [five] = open(&cluster, [5]);
+    let error = five.create_or_join_group(GROUP, ids(&[5, 2, 4]), None).wait().unwrap_err();
+    assert_eq!((error.root_cause(), error.is_retryable()), (Cause::Unreachable, true));
+    assert!(five.statuses().wait().unwrap().is_empty());
+
+    let [two] = open(&cluster, [2]);
+    assert_eq!([host(&five, GROUP, &[5, 2, 4]), host(&two, GROUP, &[4, 5, 2])], [Ok(3), Ok(1)]);
+    write(&two, GROUP);
+    let [four] = open(&cluster, [4]);
+    assert_eq!(host(&four, GROUP, &[2, 4, 5]), Ok(2));
+    assert_eq!(catch_up(&two, &four), 2);
+    assert_eq!(four.group(GROUP).status().wait().unwrap().configuration.voters().count(), 3);
+}
+
+#[test]
+fn a_newcomer_gets_the_id_under_which_it_is_added_even_if_the_change_needs_its_vote() {
+    for calls_first in [false, true] {
+        let [one, two] = open(&TestCluster::new(2), [1, 2]);
+        host(&one, GROUP, &[1]).unwrap();
+        if calls_first {
+            assert_eq!(host(&two, GROUP, &[1, 2]), Ok(2));
+        }
+        change(&one, MemberChange::AddVoter(member(9, 2)));
+        if !calls_first {
+            assert_eq!(host(&two, GROUP, &[1, 2]), Ok(9));
+        }
+        assert_eq!(catch_up(&one, &two), 9);
+    }
+}
+
+#[test]
+fn a_removed_node_returns_with_a_new_id() {
+    let [one, two] = open(&TestCluster::new(2), [1, 2]);
+    host(&one, GROUP, &[1]).unwrap();
+    for replica in [2, 3] {
+        assert_eq!(host(&two, GROUP, &[1, 2]), Ok(replica));
+        change(&one, MemberChange::AddLearner(member(replica, 2)));
+        assert_eq!(catch_up(&one, &two), replica);
+        change(&one, MemberChange::Remove(ReplicaId(replica)));
+        two.remove_group_anyway(GROUP).wait().unwrap();
+    }
+}
+
+#[test]
+fn a_group_is_created_again_only_if_all_nodes_have_removed_it() {
+    let [one, two, three] = open(&TestCluster::new(3), [1, 2, 3]);
+    for expected in [[Ok(1), Ok(2)], [Ok(3), Ok(4)]] {
+        assert_eq!([&one, &two].map(|node| host(node, GROUP, &[1, 2])), expected);
+        catch_up(&one, &two);
+        [&one, &two].iter().for_each(|node| node.remove_group_anyway(GROUP).wait().unwrap());
+        assert_eq!(host(&three, GROUP, &[1, 2, 3]), Err(CreateOrJoinError::Moved { group: GROUP, node: NodeId(2) }));
+    }
+}
+
+#[test]
+fn invalid_arguments_are_rejected() {
+    let [node] = open(&TestCluster::new(2), [1]);
+    for (group, nodes) in [(0, &[1][..]), (1, &[]), (1, &[2]), (1, &[1, 1]), (1, &[0, 1])] {
+        assert_eq!(host(&node, GroupId(group), nodes).unwrap_err().root_cause(), Cause::InvalidRequest, "{nodes:?}");
+    }
+    assert_eq!(host(&node, GROUP, &[1, 7]).unwrap_err().root_cause(), Cause::UnknownNode);
+}
+
+#[test]
+fn a_thousand_concurrent_calls_on_each_node_agree() {
+    let nodes = open(&TestCluster::with_settings(3, |builder| builder.segment_bytes(4 << 20)), [1, 2, 3]);
+    let all = || (1..=1000).flat_map(|group| nodes.iter().map(move |node| (node, GroupId(group))));
+    wait_until("all replicas", || {
+        let calls: Vec<_> =
+            all().map(|(node, group)| node.create_or_join_group(group, ids(&[3, 1, 2]), Some(NodeId(2)))).collect();
+        calls
+            .into_iter()
+            .filter_map(|call| call.wait().err())
+            .inspect(|error| assert!(error.is_retryable(), "{error}"))
+            .count()
+            == 0
+    });
+    for node in &nodes {
+        let statuses = node.statuses().wait().unwrap();
+        assert_eq!(statuses.len(), 1000);
+        assert!(
+            statuses.iter().all(|status| (status.replica.0, status.preferred_leader) == (node.id().0, Some(NodeId(2))))
+        );
+    }
+}

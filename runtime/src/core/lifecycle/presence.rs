@@ -1,0 +1,67 @@
+//! A core's part in [`create_or_join`](crate::founding::create_or_join).
+
+use super::Lifecycle;
+use crate::core::context::{Context, Phase};
+use crate::core::group::ReplicaTable;
+use crate::core::ids::Row;
+use crate::founding::{KnownMembers, Presence};
+use crate::identity::GroupIdentity;
+use raftyard_raft::{Configuration, GroupId, LogIndex, LogPosition, ReplicaId};
+use raftyard_storage::wal::Wal;
+use std::sync::Arc;
+
+impl Lifecycle {
+    /// Handles a [`Request::Presence`](crate::request::Request::Presence).
+    pub(in crate::core) fn handle_presence(
+        &self,
+        replicas: &mut ReplicaTable,
+        wal: &Wal,
+        group: GroupId,
+        is_local: bool,
+    ) -> Presence {
+        if let Some(&row) = replicas.index.get(&group) {
+            let replica = &mut replicas[row];
+            if is_local {
+                replica.mark_id_as_provisional();
+            }
+            let (raft, leads) = (&replica.raft, replica.leads());
+            return hosted(raft.configuration(), raft.configuration_index(), replica.identity(), leads);
+        }
+        match wal.describe(group) {
+            _ if self.replacing.contains(&group) => Presence::Changing,
+            Some(new) if self.creating.contains(&group) && !is_local => {
+                hosted(&new.configuration, new.configuration_index, GroupIdentity::from_bits(new.identity), false)
+            }
+            Some(_) => Presence::Changing,
+            None if self.may_have_lost_replicas => Presence::Forgotten,
+            None => wal.removed_replica(group).map_or(Presence::Never, Presence::Removed),
+        }
+    }
+
+    /// Whether a replica with a provisional id may be created again under `id`, by which a member has addressed it. The log
+    /// proves that this node has never used that id, because it is higher than the id of the node's current replica.
+    #[cold]
+    pub(in crate::core) fn may_take_id(
+        &self,
+        cx: &Context,
+        replicas: &ReplicaTable,
+        wal: &Wal,
+        row: Row,
+        id: ReplicaId,
+    ) -> bool {
+        let replica = &replicas[row];
+        let has_space = self.creations.len() < cx.config.creations_max && !wal.is_full();
+        let can_create = has_space && cx.phase == Phase::Running && !self.may_have_lost_replicas;
+        can_create
+            && replica.runs()
+            && !replica.is_departing()
+            && replica.has_provisional_id()
+            && id > replica.raft.replica()
+    }
+}
+
+fn hosted(configuration: &Arc<Configuration>, index: LogIndex, identity: GroupIdentity, leads: bool) -> Presence {
+    let are_founders =
+        index == LogIndex(0) && identity == GroupIdentity::imported(configuration, LogPosition::default(), 0);
+    Presence::Hosted(KnownMembers { configuration: Arc::clone(configuration), index, are_founders, leads })
+}

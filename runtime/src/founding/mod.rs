@@ -1,0 +1,177 @@
+//! Gives this node a replica of a group, for a caller that knows neither whether the group exists nor any replica id.
+//!
+//! The node asks the group's nodes what they know of the group, and then sends an ordinary request to create or to join it. Each
+//! step runs on the thread that delivers the previous reply, so the operation proceeds although the caller does not poll it.
+
+mod decision;
+mod presence;
+
+pub use presence::{KnownMembers, Presence};
+
+use crate::call::{CallError, NoReply};
+use crate::cores::Cores;
+use crate::group::{GroupConfig, Joining};
+use crate::relay::on_reply;
+use crate::request::{CreateGroupError, Reply, Request, Unavailable};
+use bytes::Bytes;
+use decision::{Decision, Reports, decide, founders};
+use raftyard_raft::{ConfigurationError, GroupId, NodeId, ReplicaId};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+/// Maximum time to wait for the report of another node.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The reason why `Node::create_or_join_group` has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum CreateOrJoinError {
+    /// Too few nodes have reported whether the group exists. Repeat the call.
+    #[error(
+        "cannot determine whether group {group} exists, because node {node} is unreachable, runs an older release or has lost \
+         records; try again when more of the group's nodes are available"
+    )]
+    Undecided {
+        /// The group.
+        group: GroupId,
+        /// One of the nodes whose report is missing.
+        node: NodeId,
+    },
+    /// A node is overloaded, or its replica is being created or removed, or does not know the members yet. Repeat the call.
+    #[error("node {node} cannot report the members of group {group} yet; try again")]
+    NotReady {
+        /// The group.
+        group: GroupId,
+        /// The node, which may be this node.
+        node: NodeId,
+    },
+    /// None of the nodes has a replica, but some of them have had one, so the group may continue on other nodes.
+    #[error(
+        "group {group} was removed from node {node} and is on none of the given nodes; pass its current nodes, or use another \
+         group id"
+    )]
+    Moved {
+        /// The group.
+        group: GroupId,
+        /// A node whose replica was removed.
+        node: NodeId,
+    },
+    /// The list of nodes is invalid.
+    #[error(transparent)]
+    Nodes(#[from] ConfigurationError),
+    /// The replica could not be created.
+    #[error(transparent)]
+    Create(#[from] CreateGroupError),
+    /// This node cannot serve the request.
+    #[error(transparent)]
+    Unavailable(#[from] Unavailable),
+}
+
+/// Starts the operation on the node `this`. It never blocks. `reply` is dropped if the node stops.
+pub fn create_or_join(
+    cores: Arc<Cores>,
+    this: NodeId,
+    group: GroupId,
+    mut nodes: Vec<NodeId>,
+    preferred_leader: Option<NodeId>,
+    reply: Reply<Result<(), CreateOrJoinError>>,
+) {
+    nodes.sort_unstable();
+    Attempt { cores, this, group, nodes, preferred_leader, reply }.unless_hosted(|attempt, own| {
+        match attempt.check(&own) {
+            Ok(()) => attempt.ask_nodes(own),
+            Err(error) => attempt.finish(Err(error)),
+        }
+    });
+}
+
+struct Attempt {
+    cores: Arc<Cores>,
+    this: NodeId,
+    group: GroupId,
+    nodes: Vec<NodeId>,
+    preferred_leader: Option<NodeId>,
+    reply: Reply<Result<(), CreateOrJoinError>>,
+}
+
+impl Attempt {
+    /// Succeeds if this node has a replica, and continues with `next` otherwise.
+    fn unless_hosted(self, next: impl FnOnce(Attempt, Presence) + Send + 'static) {
+        let (cores, group) = (Arc::clone(&self.cores), self.group);
+        let reply = on_reply(move |own| match own.unwrap_or(Err(Unavailable::Stopped)) {
+            Ok(Presence::Hosted(_)) => self.finish(Ok(())),
+            Ok(own) => next(self, own),
+            Err(reason) => self.finish(Err(reason.into())),
+        });
+        cores.deliver_or_refuse(group, Request::Presence { group, is_local: true, reply });
+    }
+
+    fn check(&self, own: &Presence) -> Result<(), CreateOrJoinError> {
+        let (group, node) = (self.group, self.this);
+        founders(self.nodes.iter(), ReplicaId(0))?;
+        match own {
+            _ if group == GroupId(0) => Err(CreateGroupError::ZeroId.into()),
+            _ if !self.nodes.contains(&node) => Err(CreateGroupError::NotMember { group, node }.into()),
+            Presence::Forgotten => Err(CreateGroupError::Forgetful { group }.into()),
+            Presence::Changing => Err(CreateOrJoinError::NotReady { group, node }),
+            _ => Ok(()),
+        }
+    }
+
+    fn ask_nodes(self, own: Presence) {
+        let (cores, this, group, nodes) = (Arc::clone(&self.cores), self.this, self.group, self.nodes.clone());
+        let survey = Arc::new(Survey(Mutex::new(Some((self, Reports::new())))));
+        survey.add(this, Ok(own));
+        for node in nodes.into_iter().filter(|node| *node != this) {
+            let survey = Arc::clone(&survey);
+            let reply = on_reply(move |result: Option<Result<Bytes, CallError>>| {
+                let decode = |bytes: Bytes| Presence::decode(&bytes).ok_or(NoReply::Invalid(node).into());
+                survey.add(node, result.unwrap_or(Err(NoReply::Stopped.into())).and_then(decode));
+            });
+            cores.deliver_or_refuse(group, Request::ask_presence(group, node, REPORT_TIMEOUT, reply));
+        }
+    }
+
+    fn create(self, decision: Decision) {
+        let (cores, node, group, preferred_leader) =
+            (Arc::clone(&self.cores), self.this, self.group, self.preferred_leader);
+        let reply = on_reply(move |result| match result.unwrap_or(Err(CreateGroupError::Stopped)) {
+            // A concurrent request may have created or removed a replica. The query also marks a new replica's id as provisional.
+            Ok(()) | Err(CreateGroupError::Exists(_) | CreateGroupError::Removed { .. }) => {
+                self.unless_hosted(move |attempt, _| attempt.finish(Err(CreateOrJoinError::NotReady { group, node })));
+            }
+            Err(error) => self.finish(Err(error.into())),
+        });
+        let config = |configuration, preferred_leader| GroupConfig { group, configuration, preferred_leader };
+        let request = match decision {
+            Decision::Found(members) => Request::CreateGroup { config: config(members, preferred_leader), reply },
+            Decision::Follow(members) => Request::CreateGroup { config: config(members, None), reply },
+            Decision::Join(replica) => Request::JoinGroup { joining: Joining { group, replica }, reply },
+        };
+        cores.deliver_or_refuse(group, request);
+    }
+
+    fn finish(self, result: Result<(), CreateOrJoinError>) {
+        drop(self.reply.send(result));
+    }
+}
+
+/// An attempt and its reports, until the attempt has decided.
+struct Survey(Mutex<Option<(Attempt, Reports)>>);
+
+impl Survey {
+    fn add(&self, node: NodeId, report: Result<Presence, CallError>) {
+        // A majority does not end the wait, because the slowest node may be the only one that has the group.
+        let is_from_leader =
+            matches!(&report, Ok(Presence::Hosted(known)) if known.leads && !known.configuration.is_empty());
+        let complete = self.0.lock().unwrap_or_else(PoisonError::into_inner).take_if(|(attempt, reports)| {
+            reports.insert(node, report);
+            is_from_leader || reports.len() == attempt.nodes.len()
+        });
+        let Some((attempt, reports)) = complete else { return };
+        match decide(attempt.group, attempt.this, &reports) {
+            Ok(decision) => attempt.create(decision),
+            Err(error) => attempt.finish(Err(error)),
+        }
+    }
+}
