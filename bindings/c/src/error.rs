@@ -1,0 +1,219 @@
+//! Converts the errors and the panics of the Rust library to codes and messages.
+
+use crate::codes::*;
+use crate::values::c_string;
+use raftyard_cluster::{OperationError, Rejection, RequestError};
+use raftyard_node::NodeId;
+use raftyard_node::errors::*;
+use std::cell::RefCell;
+use std::ffi::{CString, c_char};
+use std::fmt::Display;
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Duration;
+
+pub(crate) type Result<T> = std::result::Result<T, Error>;
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Error {
+    pub(crate) code: Code,
+    pub(crate) message: String,
+    pub(crate) is_retryable: bool,
+    pub(crate) is_outcome_unknown: bool,
+    pub(crate) leader: Option<NodeId>,
+    pub(crate) retry_after: Option<Duration>,
+}
+
+thread_local! {
+    static LAST_ERROR: RefCell<CString> = RefCell::default();
+}
+
+/// Returns the message of the last function that has failed on this thread. The text is valid until another function
+/// fails on it.
+#[unsafe(no_mangle)]
+pub extern "C" fn raftyard_last_error() -> *const c_char {
+    LAST_ERROR.try_with(|text| text.borrow().as_ptr()).unwrap_or(c"".as_ptr())
+}
+
+/// Runs the body of an entry point.
+pub(crate) fn guard(body: impl FnOnce() -> Result<()>) -> Code {
+    let Err(error) = catch_panic(body) else { return RAFTYARD_OK };
+    // The variable is already destroyed if a C++ destructor calls the library while its thread exits.
+    let _ = LAST_ERROR.try_with(|text| text.replace(c_string(&error.message)));
+    error.code
+}
+
+pub(crate) fn catch_panic<T>(body: impl FnOnce() -> Result<T>) -> Result<T> {
+    catch_unwind(AssertUnwindSafe(body)).unwrap_or_else(|panic| {
+        let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
+        let message = format!("Raftyard has panicked, which is a bug: {}", text.unwrap_or("no message"));
+        Err(Error::new(RAFTYARD_PANICKED, message).unknown_if(true))
+    })
+}
+
+pub(crate) fn required<T>(name: &str, pointer: Option<T>) -> Result<T> {
+    pointer.ok_or_else(|| Error::argument(format!("{name} must not be null")))
+}
+
+impl Error {
+    pub(crate) fn new(code: Code, message: impl Display) -> Error {
+        Error { code, message: message.to_string(), ..Error::default() }
+    }
+
+    pub(crate) fn argument(message: impl Display) -> Error {
+        Error::new(RAFTYARD_INVALID_ARGUMENT, message)
+    }
+
+    pub(crate) fn option(message: impl Display) -> Error {
+        Error::new(RAFTYARD_INVALID_OPTION, message)
+    }
+
+    pub(crate) fn stopped() -> Error {
+        Error::new(RAFTYARD_STOPPED, "the node has been shut down")
+    }
+
+    pub(crate) fn retryable_if(self, is_retryable: bool) -> Error {
+        Error { is_retryable, ..self }
+    }
+
+    pub(crate) fn unknown_if(self, is_outcome_unknown: bool) -> Error {
+        Error { is_outcome_unknown, ..self }
+    }
+}
+
+/// Converts errors that diagnose themselves. The pattern matches those after which the request may still have taken
+/// effect.
+macro_rules! diagnosed {
+    ($($error:ty $(=> $unknown:pat)?,)*) => {$(
+        impl From<$error> for Error {
+            fn from(error: $error) -> Error {
+                Error {
+                    is_retryable: error.is_retryable(),
+                    $(is_outcome_unknown: matches!(error, $unknown),)?
+                    leader: error.leader(),
+                    retry_after: error.retry_after(),
+                    ..Error::new(code_of(error.root_cause()), &error)
+                }
+            }
+        }
+    )*};
+}
+
+diagnosed! {
+    CallError => CallError::NoReply(_),
+    CampaignError,
+    ChangeError => ChangeError::Unknown(_),
+    ChangeIfError => ChangeIfError::Change(ChangeError::Unknown(_)),
+    CompactError,
+    EntriesError,
+    ForceError => ForceError::Unknown(_),
+    ForwardError<ProposeError> => ForwardError::NoReply(_) | ForwardError::Failed { error: ProposeError::Unknown(_), .. },
+    ForwardError<ReadError>,
+    ProposeError => ProposeError::Unknown(_),
+    ReadError,
+    RemoveError => RemoveError::Unavailable(Unavailable::GroupFailed | Unavailable::Stopped | Unavailable::WalFailed),
+    RestartError,
+    TransferError,
+    Unavailable,
+    VerifyError,
+}
+
+impl From<CreateGroupError> for Error {
+    fn from(error: CreateGroupError) -> Error {
+        let exists = matches!(error, CreateGroupError::Exists(_));
+        Error::new(if exists { RAFTYARD_EXISTS } else { code_of(error.root_cause()) }, error)
+            .retryable_if(error.is_retryable())
+            .unknown_if(matches!(error, CreateGroupError::WalFailed | CreateGroupError::Stopped))
+    }
+}
+
+impl From<CreateOrJoinError> for Error {
+    fn from(error: CreateOrJoinError) -> Error {
+        Error { retry_after: error.retry_after(), ..Error::new(code_of(error.root_cause()), &error) }
+            .retryable_if(error.is_retryable())
+    }
+}
+
+impl From<BackupError> for Error {
+    fn from(error: BackupError) -> Error {
+        match error {
+            BackupError::Create(error) => error.into(),
+            _ => Error::new(code_of(error.root_cause()), &error).retryable_if(error.is_retryable()),
+        }
+    }
+}
+
+impl From<OpenError> for Error {
+    fn from(error: OpenError) -> Error {
+        Error::new(code_of(error.root_cause()), error)
+    }
+}
+
+impl From<CoreLost> for Error {
+    fn from(error: CoreLost) -> Error {
+        Error::new(code_of(error.root_cause()), error)
+    }
+}
+
+impl From<CertificateError> for Error {
+    fn from(error: CertificateError) -> Error {
+        Error::new(RAFTYARD_CERTIFICATE, error)
+    }
+}
+
+impl From<io::Error> for Error {
+    fn from(error: io::Error) -> Error {
+        Error::new(
+            if error.kind() == io::ErrorKind::StorageFull { RAFTYARD_DISK_FULL } else { RAFTYARD_STORAGE },
+            error,
+        )
+    }
+}
+
+impl From<raftyard_cluster::OpenError> for Error {
+    fn from(error: raftyard_cluster::OpenError) -> Error {
+        match error {
+            raftyard_cluster::OpenError::Node(error) => error.into(),
+            raftyard_cluster::OpenError::Config(_) => Error::option(error),
+            raftyard_cluster::OpenError::Store(_) => Error::new(RAFTYARD_MACHINE_FAILED, error),
+            _ => Error::new(RAFTYARD_WRONG_DATA, error),
+        }
+    }
+}
+
+impl From<raftyard_cluster::BackupError> for Error {
+    fn from(error: raftyard_cluster::BackupError) -> Error {
+        match error {
+            raftyard_cluster::BackupError::Cluster(error) => error.into(),
+            _ => Error::new(RAFTYARD_STORAGE, error),
+        }
+    }
+}
+
+impl From<RequestError> for Error {
+    fn from(error: RequestError) -> Error {
+        Error { retry_after: error.retry_after(), ..Error::new(code_of(error.root_cause()), &error) }
+            .retryable_if(error.is_retryable())
+            .unknown_if(matches!(error, RequestError::Unknown(_)))
+    }
+}
+
+impl From<OperationError> for Error {
+    fn from(error: OperationError) -> Error {
+        let code = match error {
+            OperationError::Request(error) => return error.into(),
+            OperationError::Rejected(Rejection::ClusterExists(_)) => RAFTYARD_EXISTS,
+            OperationError::Rejected(Rejection::UnknownNode(_)) => RAFTYARD_UNKNOWN_NODE,
+            OperationError::Rejected(Rejection::UpgradeIncomplete) => RAFTYARD_NOT_READY,
+            OperationError::Rejected(Rejection::Stale(_) | Rejection::Conflict(_) | Rejection::Aborted) => {
+                RAFTYARD_PARTITION_CHANGING
+            }
+            OperationError::Rejected(Rejection::KeyOutsideRange | Rejection::KeyTooLong(_) | Rejection::Invalid(_)) => {
+                RAFTYARD_INVALID_ARGUMENT
+            }
+            OperationError::Rejected(_) => RAFTYARD_CONFLICT,
+            _ => RAFTYARD_IN_PROGRESS,
+        };
+        Error::new(code, &error).retryable_if(error.is_retryable()).unknown_if(code == RAFTYARD_IN_PROGRESS)
+    }
+}

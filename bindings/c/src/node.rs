@@ -1,0 +1,329 @@
+//! Starts and stops a node, and changes its settings while it runs.
+
+use crate::addresses::{Addresses, resolve};
+use crate::calls::OpenCalls;
+use crate::codes::{Code, RAFTYARD_ENGINE_TIMED_OUT, RAFTYARD_UNSUPPORTED};
+use crate::error::{Error, Result, guard, required};
+use crate::options::{GroupTable, Options};
+use crate::outcome::Outcome;
+use crate::queue::{Queue, complete_requests};
+use crate::reply::subscribe;
+use crate::storage::engine::{EngineCallbacks, Engines};
+use crate::storage::partitions::{ForeignPartitions, PartitionCallbacks};
+use crate::storage::store::{ForeignStore, StoreCallbacks};
+use crate::storage::{Callbacks, Foreign};
+use crate::values::{Slice, Text, give};
+use crate::{lock, logging};
+use futures_util::StreamExt;
+use raftyard_cluster::Cluster;
+use raftyard_cluster::admin::Admin;
+use raftyard_node::settings::NodeTls;
+use raftyard_node::{GroupHandle, GroupId, NodeBuilder, NodeId};
+use std::ffi::c_void;
+use std::mem::MaybeUninit;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::time::{Duration, Instant};
+
+/// A shutdown looks this often for requests that were sent concurrently with it.
+const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// A running node. Any thread can use it.
+pub struct Node {
+    /// Sends requests without a lock, also after the shutdown.
+    pub(crate) requests: raftyard_node::Node,
+    pub(crate) is_cluster: bool,
+    pub(crate) admin: Admin,
+    pub(crate) calls: Arc<OpenCalls>,
+    pub(crate) group_options: Arc<Mutex<GroupTable>>,
+    running: RwLock<Option<Running>>,
+    addresses: Arc<Addresses>,
+    port: u16,
+    tls: Option<NodeTls>,
+    /// Disconnects when the `release` callback has returned.
+    released: flume::Receiver<()>,
+    close_timeout: Duration,
+    shutdown: OnceLock<Result<()>>,
+}
+
+enum Running {
+    Groups(raftyard_node::Node),
+    Cluster(Cluster),
+}
+
+/// Starts a node of a cluster that places, routes, splits and merges its partitions automatically. Set the option
+/// `listen`, and either `join` or `initial_nodes`. Such a node accepts the `raftyard_cluster_` requests, and rejects
+/// requests that change a group.
+///
+/// All three functions that start a node copy the table, and pass `state` to its callbacks. Unless the table is null or
+/// has an invalid `size`, the library calls `release` exactly once, even if the start fails.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn raftyard_open_cluster(
+    options: Option<&Options>,
+    callbacks: *const PartitionCallbacks,
+    state: *mut c_void,
+    node: Option<&mut MaybeUninit<*mut Node>>,
+) -> Code {
+    let start = |builder, options: &Options, _, foreign| {
+        if !options.peers.is_empty() {
+            return Err(Error::option("a cluster does not use peers; set join or initial_nodes instead"));
+        }
+        Ok(Running::Cluster(Cluster::open(builder, options.cluster.clone(), ForeignPartitions(foreign))?))
+    };
+    // SAFETY: the caller passes null or a table.
+    unsafe { open(options, callbacks, state, node, start) }
+}
+
+/// Starts a node whose groups you manage, and which keeps all of them in one database.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn raftyard_open_store(
+    options: Option<&Options>,
+    callbacks: *const StoreCallbacks,
+    state: *mut c_void,
+    node: Option<&mut MaybeUninit<*mut Node>>,
+) -> Code {
+    let start = |builder, options: &Options, addresses, foreign| {
+        Ok(Running::Groups(for_groups(builder, options, addresses)?.open_store(Arc::new(ForeignStore(foreign)))?))
+    };
+    // SAFETY: the caller passes null or a table.
+    unsafe { open(options, callbacks, state, node, start) }
+}
+
+/// Starts a node whose groups you manage, and which has a separate engine for each group.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn raftyard_open_engines(
+    options: Option<&Options>,
+    callbacks: *const EngineCallbacks,
+    state: *mut c_void,
+    node: Option<&mut MaybeUninit<*mut Node>>,
+) -> Code {
+    let start = |builder, options: &Options, addresses, foreign| {
+        Ok(Running::Groups(for_groups(builder, options, addresses)?.open_engines(Engines(foreign))?))
+    };
+    // SAFETY: the caller passes null or a table.
+    unsafe { open(options, callbacks, state, node, start) }
+}
+
+/// Stops a node, and blocks until its `release` callback has returned. Every request in flight gets a result, and later
+/// requests fail with `RAFTYARD_STOPPED`. A repeated call returns the same code. Never call this from a callback.
+///
+/// After `RAFTYARD_ENGINE_TIMED_OUT`, a callback is still running, and `release` is called later. It is safe to exit
+/// the process.
+#[unsafe(no_mangle)]
+pub extern "C" fn raftyard_node_shutdown(node: Option<&Node>) -> Code {
+    guard(|| required("node", node)?.shut_down())
+}
+
+/// Shuts the node down if it is running, and frees the handle. No other thread may be using the handle, except for
+/// callbacks.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn raftyard_node_free(node: *mut Node) {
+    // SAFETY: the caller passes null or a live handle.
+    let Some(shared) = (unsafe { node.as_ref() }) else { return };
+    raftyard_node_shutdown(Some(shared));
+    // A callback that hangs may still use the handle, so it is leaked in that case.
+    if shared.released.is_disconnected() {
+        // SAFETY: `give` has boxed the handle, the caller no longer uses it, and the last callback has returned.
+        crate::values::free(unsafe { Box::from_raw(node) });
+    }
+}
+
+/// Returns the port on which the node's first core listens, or 0 if `node` is null. Each further core uses the next
+/// port.
+#[unsafe(no_mangle)]
+pub extern "C" fn raftyard_node_port(node: Option<&Node>) -> u16 {
+    node.map_or(0, |node| node.port)
+}
+
+/// Adds or changes the `HOST:PORT` of another node, for all later connections. This call blocks while it resolves a
+/// name.
+#[unsafe(no_mangle)]
+pub extern "C" fn raftyard_node_set_peer(node: Option<&Node>, peer: u64, address: Text) -> Code {
+    guard(|| {
+        let node = required("node", node)?;
+        node.groups()?;
+        node.addresses.set(NodeId(peer), parse("address", address, resolve)?);
+        Ok(())
+    })
+}
+
+/// Subscribes to the nodes whose addresses are needed but missing, so that you can call `raftyard_node_set_peer`. Each
+/// item sets `node`, and is repeated at most once per second. A new subscription ends the previous one.
+#[unsafe(no_mangle)]
+pub extern "C" fn raftyard_node_subscribe_missing_peers(
+    node: Option<&Node>,
+    queue: Option<&Queue>,
+    token: u64,
+) -> Code {
+    subscribe(queue, token, || {
+        let node = required("node", node)?;
+        let missing = node.while_running(|_| Ok(node.addresses.subscribe()))?;
+        Ok(missing.into_stream().map(|peer| Outcome::new(|fields, _| fields.node = peer.0)))
+    })
+}
+
+/// Permanently bans a node that was removed from all groups. A crash can lose the ban, so repeat the call after every
+/// start.
+#[unsafe(no_mangle)]
+pub extern "C" fn raftyard_node_retire_peer(node: Option<&Node>, peer: u64) -> Code {
+    guard(|| required("node", node)?.groups().map(|node| node.retire_node(NodeId(peer))))
+}
+
+/// Starts or stops handing all of this node's leaderships to other voters. Drain a node before you shut it down.
+#[unsafe(no_mangle)]
+pub extern "C" fn raftyard_node_set_draining(node: Option<&Node>, is_draining: bool) -> Code {
+    guard(|| required("node", node).map(|node| node.requests.set_draining(is_draining)))
+}
+
+/// Limits the bandwidth of the snapshots that this node sends, and separately of those that it receives.
+#[unsafe(no_mangle)]
+pub extern "C" fn raftyard_node_limit_snapshots(node: Option<&Node>, bytes_per_second: u64) -> Code {
+    guard(|| required("node", node).map(|node| node.requests.limit_snapshots(bytes_per_second)))
+}
+
+/// Replaces the certificates of `raftyard_options_set_tls` without a restart. After an error, the node keeps the old
+/// certificates.
+#[unsafe(no_mangle)]
+pub extern "C" fn raftyard_node_replace_tls(
+    node: Option<&Node>,
+    authorities: Slice,
+    certificate: Slice,
+    key: Slice,
+) -> Code {
+    guard(|| {
+        let without = || Error::option("the node was started without TLS; restart it with certificates");
+        let tls = required("node", node)?.tls.as_ref().ok_or_else(without)?;
+        Ok(tls.replace(authorities.read("authorities")?, certificate.read("certificate")?, key.read("key")?)?)
+    })
+}
+
+/// Parses an argument. The error of `parser` describes the values that are allowed.
+pub(crate) fn parse<T>(
+    name: &str,
+    text: Text,
+    parser: impl FnOnce(&str) -> std::result::Result<T, String>,
+) -> Result<T> {
+    let text = text.read(name)?;
+    parser(text).map_err(|allowed| Error::argument(format!("{name} is {text:?}, but must be {allowed}")))
+}
+
+/// # Safety
+/// See [`Foreign::new`].
+unsafe fn open<T: Callbacks>(
+    options: Option<&Options>,
+    callbacks: *const T,
+    state: *mut c_void,
+    node: Option<&mut MaybeUninit<*mut Node>>,
+    start: impl FnOnce(NodeBuilder, &Options, Arc<Addresses>, Arc<Foreign<T>>) -> Result<Running>,
+) -> Code {
+    guard(|| {
+        logging::install();
+        let (in_use, released) = flume::bounded(0);
+        // SAFETY: the caller guarantees this.
+        let foreign = unsafe { Foreign::new(callbacks, state, in_use) };
+        give("node", node, || {
+            let (foreign, options) = (foreign?, required("options", options)?);
+            let addresses =
+                Arc::new(Addresses::new(options.peers.iter().map(|peer| (peer.id, peer.address)).collect()));
+            let (tls, group_options) = (options.tls()?, Arc::new(Mutex::new(options.groups.clone())));
+            let table = Arc::clone(&group_options);
+            let builder = options
+                .builder
+                .clone()
+                .tls(tls.clone())
+                .group_options(move |group, own| *own = lock(&table).get(group));
+            let close_timeout = builder.options().engine_close_timeout;
+            let running = start(builder, options, Arc::clone(&addresses), foreign).inspect_err(|_| logging::flush())?;
+            let (started, is_cluster) = match &running {
+                Running::Groups(node) => (node, false),
+                Running::Cluster(cluster) => (cluster.node(), true),
+            };
+            Ok(Node {
+                requests: started.detached(),
+                port: started.address().port(),
+                is_cluster,
+                admin: options.admin.clone(),
+                calls: Arc::default(),
+                group_options,
+                running: RwLock::new(Some(running)),
+                addresses,
+                tls,
+                released,
+                close_timeout,
+                shutdown: OnceLock::new(),
+            })
+        })
+    })
+}
+
+fn for_groups(builder: NodeBuilder, options: &Options, addresses: Arc<Addresses>) -> Result<NodeBuilder> {
+    if let Some(name) = &options.cluster_option {
+        return Err(Error::option(format!("{name} applies only to a cluster; remove the option, or open a cluster")));
+    }
+    // The builder validates the peers, and the resolver serves them.
+    let own = builder.config().node;
+    Ok(builder
+        .peers(options.peers.iter().filter(|peer| peer.id != own).map(|peer| (peer.id, peer.address)))
+        .resolver(addresses))
+}
+
+impl Node {
+    /// Returns the node, if the application manages its groups.
+    pub(crate) fn groups(&self) -> Result<&raftyard_node::Node> {
+        if self.is_cluster {
+            let problem = "the cluster manages this node's groups and peers; use the raftyard_cluster_ functions";
+            return Err(Error::new(RAFTYARD_UNSUPPORTED, problem));
+        }
+        Ok(&self.requests)
+    }
+
+    pub(crate) fn group(&self, group: u64) -> Result<GroupHandle> {
+        Ok(self.groups()?.group(GroupId(group)))
+    }
+
+    /// `read` must not block, because a shutdown waits for it.
+    pub(crate) fn with_cluster<T>(&self, read: impl FnOnce(&Cluster) -> Result<T>) -> Result<T> {
+        self.while_running(|running| match running {
+            Running::Cluster(cluster) => read(cluster),
+            Running::Groups(_) => {
+                Err(Error::new(RAFTYARD_UNSUPPORTED, "this node has no cluster; start it with raftyard_open_cluster"))
+            }
+        })
+    }
+
+    pub(crate) fn check_running(&self) -> Result<()> {
+        self.while_running(|_| Ok(()))
+    }
+
+    fn while_running<T>(&self, read: impl FnOnce(&Running) -> Result<T>) -> Result<T> {
+        read(self.running.read().unwrap_or_else(PoisonError::into_inner).as_ref().ok_or_else(Error::stopped)?)
+    }
+
+    fn shut_down(&self) -> Result<()> {
+        let stop = || {
+            let (started, running) =
+                (Instant::now(), self.running.write().unwrap_or_else(PoisonError::into_inner).take());
+            let stopped = running.map_or(Ok(()), |running| match running {
+                Running::Groups(node) => node.shutdown(),
+                Running::Cluster(cluster) => cluster.shutdown(),
+            });
+            self.addresses.end_subscription();
+            logging::flush();
+            self.wait_for_release(started).and(stopped.map_err(Error::from))
+        };
+        self.shutdown.get_or_init(stop).clone()
+    }
+
+    fn wait_for_release(&self, started: Instant) -> Result<()> {
+        loop {
+            complete_requests(std::ptr::from_ref(self).addr());
+            if self.released.recv_timeout(RELEASE_POLL_INTERVAL) == Err(flume::RecvTimeoutError::Disconnected) {
+                return Ok(());
+            }
+            if started.elapsed() >= self.close_timeout {
+                let problem =
+                    format!("the storage is still in use after {:?} (engine_close_timeout)", self.close_timeout);
+                return Err(Error::new(RAFTYARD_ENGINE_TIMED_OUT, problem + "; a callback has probably not returned"));
+            }
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! Delivers the result of a request to a queue or to a thread that waits.
+
+use crate::codes::Code;
+use crate::error::{Error, Result, catch_panic, guard, required};
+use crate::node::Node;
+use crate::outcome::{Fields, Outcome};
+use crate::queue::{Queue, only};
+use futures_util::{FutureExt, Stream, StreamExt};
+use std::ptr;
+
+/// The last argument of every request, which selects how its result is delivered. Create it with `raftyard_wait` or
+/// `raftyard_notify`.
+#[derive(Debug)]
+#[repr(C)]
+pub struct Reply {
+    queue: *const Queue,
+    token: u64,
+    result: *mut *mut Fields,
+    blocks: bool,
+}
+
+impl Reply {
+    /// Runs the body of a request's entry point. `start` checks and copies the arguments.
+    pub(crate) fn deliver<T: Into<Outcome>, E: Into<Error>, F>(
+        self,
+        node: Option<&Node>,
+        start: impl FnOnce(&Node) -> Result<F>,
+    ) -> Code
+    where
+        F: Future<Output = std::result::Result<T, E>> + Send + 'static,
+    {
+        if !self.blocks && self.queue.is_null() {
+            return guard(|| required("the queue of reply", None));
+        }
+        let started = catch_panic(|| start(required("node", node)?));
+        let results = match started {
+            Ok(future) => future.map(|result| result.map(T::into).map_err(E::into)).into_stream().boxed(),
+            Err(error) => only(Err(error)),
+        };
+        guard(|| self.send(node, results))
+    }
+
+    /// Like `deliver`, for a result that is known at once.
+    pub(crate) fn deliver_now<T: Into<Outcome>>(
+        self,
+        node: Option<&Node>,
+        get: impl FnOnce(&Node) -> Result<T>,
+    ) -> Code {
+        self.deliver(node, |node| Ok(std::future::ready(get(node).map(T::into))))
+    }
+
+    fn send(self, node: Option<&Node>, mut results: crate::queue::Results) -> Result<()> {
+        // SAFETY: the caller of the entry point passes null or a live queue.
+        if let Some(queue) = unsafe { self.queue.as_ref() } {
+            queue.start(node.map_or(0, |node| ptr::from_ref(node).addr()), self.token, results);
+            return Ok(());
+        }
+        let wait = || futures_lite::future::block_on(results.next()).expect("a request has one result");
+        let (outcome, returned) = match catch_panic(wait) {
+            Ok(outcome) => (outcome, Ok(())),
+            Err(error) => (Outcome::from(&error), Err(error)),
+        };
+        if !self.result.is_null() {
+            // SAFETY: the caller of the entry point passes null or the address of a variable.
+            unsafe { self.result.write(Box::into_raw(Box::new(outcome)).cast()) };
+        }
+        returned
+    }
+}
+
+/// Runs the body of a subscription's entry point.
+pub(crate) fn subscribe<S>(queue: Option<&Queue>, token: u64, start: impl FnOnce() -> Result<S>) -> Code
+where
+    S: Stream<Item = Outcome> + Send + 'static,
+{
+    guard(|| {
+        let queue = required("queue", queue)?;
+        queue.start(0, token, start()?.map(|item| Ok(item.with(|fields, _| fields.has_more = true))).boxed());
+        Ok(())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codes::RAFTYARD_PANICKED;
+
+    #[test]
+    fn a_panic_in_a_blocking_request_returns_a_code_and_a_message() {
+        let reply = Reply { queue: ptr::null(), token: 0, result: ptr::null_mut(), blocks: true };
+        let results = async { panic!("an invariant is broken") }.into_stream().boxed();
+        assert_eq!(guard(|| reply.send(None, results)), RAFTYARD_PANICKED);
+        // SAFETY: the text is valid until the next failure on this thread.
+        let message = unsafe { std::ffi::CStr::from_ptr(crate::error::raftyard_last_error()) };
+        assert_eq!(message, c"Raftyard has panicked, which is a bug: an invariant is broken");
+    }
+}

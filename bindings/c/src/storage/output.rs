@@ -1,0 +1,138 @@
+//! Collects what a callback returns.
+
+use crate::codes::{Code, RAFTYARD_DECLINED, RAFTYARD_MACHINE_FAILED, RAFTYARD_OK};
+use crate::error::{Error, Result, guard, required};
+use crate::values::{Slice, Text, array};
+use raftyard_node::Bytes;
+use raftyard_node::store::{FileSink, FileSource};
+use std::io;
+
+/// Receives the results of one callback, and is valid until that callback returns. Its functions copy their arguments.
+/// If one of them fails, the callback fails too, so you need not check their codes.
+#[derive(Default)]
+pub struct Output {
+    pub(super) data: Vec<u8>,
+    /// The responses by slot. The list is empty while all responses are.
+    pub(super) responses: Vec<Bytes>,
+    commands: usize,
+    rare: Option<Box<RareResults>>,
+}
+
+#[derive(Default)]
+pub(super) struct RareResults {
+    error: Option<String>,
+    pub(super) failed_groups: Vec<(u64, String)>,
+    pub(super) records: Vec<(Bytes, Bytes)>,
+    pub(super) file_source: Option<FileSource>,
+    pub(super) file_sink: Option<FileSink>,
+}
+
+/// Appends to the bytes that the callback returns, such as the response to a query or a chunk of a snapshot.
+#[unsafe(no_mangle)]
+pub extern "C" fn raftyard_output_write(output: Option<&mut Output>, data: Slice) -> Code {
+    update(output, |output| data.read("data").map(|data| output.data.extend_from_slice(data)))
+}
+
+/// Sets the response to the `raftyard_command` that has this `slot`. The default response is empty.
+#[unsafe(no_mangle)]
+pub extern "C" fn raftyard_output_respond(output: Option<&mut Output>, slot: usize, response: Slice) -> Code {
+    update(output, |output| output.respond(slot, response.copy("response")?))
+}
+
+/// Sets the responses of the first `count` slots at once, for languages in which a call is expensive. `responses`
+/// contains them one after another, and `sizes` has their lengths.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn raftyard_output_respond_all(
+    output: Option<&mut Output>,
+    responses: Slice,
+    sizes: *const usize,
+    count: usize,
+) -> Code {
+    // SAFETY: the caller passes an array of this length.
+    let sizes = unsafe { array("sizes", sizes, count) };
+    update(output, |output| {
+        let (mut responses, sizes) = (responses.copy("responses")?, sizes?);
+        if sizes.iter().try_fold(responses.len(), |rest, size| rest.checked_sub(*size)) != Some(0) {
+            return Err(Error::argument("sizes must add up to the size of responses"));
+        }
+        sizes.iter().enumerate().try_for_each(|(slot, size)| output.respond(slot, responses.split_to(*size)))
+    })
+}
+
+/// Adds a record to the result of the `records` callback.
+#[unsafe(no_mangle)]
+pub extern "C" fn raftyard_output_add_record(output: Option<&mut Output>, key: Slice, value: Slice) -> Code {
+    update(output, |output| {
+        output.rare().records.push((key.copy("key")?, value.copy("value")?));
+        Ok(())
+    })
+}
+
+/// Fails the callback, and returns `RAFTYARD_MACHINE_FAILED` for it to return. The message appears in the status and in
+/// the log.
+#[unsafe(no_mangle)]
+pub extern "C" fn raftyard_output_fail(output: Option<&mut Output>, message: Text) -> Code {
+    update(output, |_| Err(Error::new(RAFTYARD_MACHINE_FAILED, message.read_lossy())))
+}
+
+/// Stops only one group's replica, in the `apply` callback of `raftyard_store_callbacks`. Write neither its data nor
+/// its position.
+#[unsafe(no_mangle)]
+pub extern "C" fn raftyard_output_fail_group(output: Option<&mut Output>, group: u64, message: Text) -> Code {
+    update(output, |output| {
+        output.rare().failed_groups.push((group, message.read_lossy()));
+        Ok(())
+    })
+}
+
+pub(super) fn update(output: Option<&mut Output>, change: impl FnOnce(&mut Output) -> Result<()>) -> Code {
+    guard(|| {
+        let output = required("output", output)?;
+        change(output).inspect_err(|error| _ = output.rare().error.get_or_insert_with(|| error.message.clone()))
+    })
+}
+
+impl Output {
+    /// Runs a callback that receives this number of commands. `call` returns `None` if the callback is null.
+    pub(super) fn collect(
+        name: &str,
+        commands: usize,
+        call: impl FnOnce(&mut Output) -> Option<Code>,
+    ) -> io::Result<Option<Output>> {
+        let mut output = Output { commands, ..Output::default() };
+        match (call(&mut output), output.rare.as_mut().and_then(|rare| rare.error.take())) {
+            (_, Some(message)) => Err(io::Error::other(format!("the callback {name} has failed: {message}"))),
+            (Some(RAFTYARD_OK), None) => Ok(Some(output)),
+            (None | Some(RAFTYARD_DECLINED), None) => Ok(None),
+            (Some(code), None) => Err(io::Error::other(format!("the callback {name} has returned the code {code}"))),
+        }
+    }
+
+    pub(super) fn rare(&mut self) -> &mut RareResults {
+        self.rare.get_or_insert_default()
+    }
+
+    pub(super) fn failed_groups(&self) -> &[(u64, String)] {
+        self.rare.as_ref().map_or(&[], |rare| &rare.failed_groups)
+    }
+
+    pub(super) fn into_bytes(self) -> Bytes {
+        self.data.into()
+    }
+
+    fn respond(&mut self, slot: usize, response: Bytes) -> Result<()> {
+        if slot >= self.commands {
+            let problem = format!("slot {slot} is not one of this callback's {} slots", self.commands);
+            return Err(Error::argument(
+                problem + "; pass the slot of a raftyard_command, or use raftyard_output_write",
+            ));
+        }
+        if slot >= self.responses.len() && !response.is_empty() {
+            self.responses.resize(self.commands, Bytes::new());
+        }
+        if let Some(own) = self.responses.get_mut(slot) {
+            *own = response;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,73 @@
+#!/usr/bin/env bash
+# Builds libraftyard, and installs it with the C and C++ headers and the files for pkg-config and CMake.
+# Usage: bindings/install.sh [PREFIX]    (default: /usr/local)
+# DESTDIR stages the files for a package. RAFTYARD_ARCHIVE names a libraftyard_c.a to use instead of a new release build.
+set -euo pipefail
+
+if (($# > 1)) || [[ ${1:-} == -* ]]; then
+    echo "usage: $0 [PREFIX]    (default: /usr/local)" >&2
+    [[ $1 == -h || $1 == --help ]] && exit 0 || exit 2
+fi
+bindings=$(dirname "$(realpath "$0")")
+prefix=$(realpath -ms "${1:-/usr/local}")
+root=${DESTDIR:-}$prefix
+version=$(sed -n 's/^version = "\(.*\)"/\1/p' "$bindings/../Cargo.toml")
+system_libraries=(-lpthread -ldl -lm)
+
+if ! mkdir -p "$root"/{include,lib/pkgconfig,lib/cmake/raftyard} 2>/dev/null || [[ ! -w $root/lib ]]; then
+    echo "cannot write to $root; pass another prefix, such as ~/.local" >&2
+    exit 1
+fi
+archive=${RAFTYARD_ARCHIVE:-$(
+    cargo build --release --locked --manifest-path "$bindings/c/Cargo.toml" --message-format json-render-diagnostics |
+        grep -o '[^"]*/libraftyard_c\.a'
+)}
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+
+# Link the archive into one object whose only global symbols are the header's functions. Rust's own symbols would otherwise collide
+# with those of any other Rust library in a program.
+grep -vE '^( |//|static)' "$bindings/c/include/raftyard.h" | grep -oE 'raftyard_[a-z_]+\(' | tr -d '(' >"$work/symbols"
+mapfile -t roots < <(sed 's/^/--require-defined=/' "$work/symbols")
+ld -r --gc-sections --force-group-allocation --strip-debug "${roots[@]}" "$archive" -o "$work/raftyard.o"
+objcopy --keep-global-symbols "$work/symbols" --remove-section .llvmbc --remove-section .llvmcmd "$work/raftyard.o"
+ar rcs "$work/libraftyard.a" "$work/raftyard.o"
+# The soname never changes, because the ABI only grows. The library has threads, so it must not be unloaded.
+cc -shared -Wl,-soname,libraftyard.so.1,-z,nodelete,-z,noexecstack,--gc-sections,--no-undefined "$work/raftyard.o" \
+    "${system_libraries[@]}" -o "$work/libraftyard.so.1"
+
+install -m 644 "$work/libraftyard.a" "$work/libraftyard.so.1" "$root/lib"
+ln -sf libraftyard.so.1 "$root/lib/libraftyard.so"
+cp -R "$bindings"/*/include/. "$root/include"
+cp "$bindings/c/raftyard-config.cmake" "$root/lib/cmake/raftyard"
+cat >"$root/lib/cmake/raftyard/raftyard-config-version.cmake" <<END
+set(PACKAGE_VERSION $version)
+if(PACKAGE_FIND_VERSION VERSION_LESS_EQUAL PACKAGE_VERSION)
+    set(PACKAGE_VERSION_COMPATIBLE TRUE)
+endif()
+if(PACKAGE_FIND_VERSION VERSION_EQUAL PACKAGE_VERSION)
+    set(PACKAGE_VERSION_EXACT TRUE)
+endif()
+END
+
+write_pkg_config() {
+    cat >"$root/lib/pkgconfig/$1.pc" <<END
+prefix=${prefix// /\\ }
+libdir=\${prefix}/lib
+includedir=\${prefix}/include
+
+Name: $1
+Description: A runtime that hosts very many Raft groups on one node
+Version: $version
+Cflags: -I\${includedir}
+Libs: $2
+Libs.private: ${system_libraries[*]}
+END
+}
+# With the run path, a program finds the library in any prefix, without ldconfig or LD_LIBRARY_PATH.
+[[ $prefix == /usr ]] || run_path="-Wl,-rpath,\${libdir}"
+write_pkg_config raftyard "-L\${libdir} ${run_path:-} -lraftyard"
+write_pkg_config raftyard-static "\${libdir}/libraftyard.a ${system_libraries[*]}"
+
+echo "Installed libraftyard $version in $root. If your build does not find it, run:"
+printf '  export PKG_CONFIG_PATH=%q CMAKE_PREFIX_PATH=%q\n' "$prefix/lib/pkgconfig" "$prefix"
