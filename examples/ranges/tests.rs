@@ -25,7 +25,8 @@ const WRITERS: u64 = 4;
 fn node(id: usize, listen: SocketAddr, clients: SocketAddr, initial: &[SocketAddr]) -> Command {
     let initial = initial.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(",");
     let arguments = format!("node --id {id} --dir {id} --listen {listen} --clients {clients} --initial {initial}");
-    let mut command = Command::new(PROGRAM);
+    // `bindings/campaign.sh` runs the crash test against the examples in other languages.
+    let mut command = Command::new(std::env::var_os("RANGES_PROGRAM").unwrap_or(PROGRAM.into()));
     command.args(arguments.split(' ')).arg("--exit-with-parent");
     command
 }
