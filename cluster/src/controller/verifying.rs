@@ -67,7 +67,11 @@ impl ClusterLink {
     pub(super) async fn compare(&self, group: GroupId, timeout: Duration) -> Option<Result<Verification, Rejection>> {
         let report = self.router.node.group(group).verify(timeout).await.ok()?;
         let verified: Vec<_> = report.replicas.iter().filter(|replica| replica.checksum().is_some()).collect();
-        let charter = self.router.local.charter();
+        let charter = match self.router.local.charter() {
+            // The cluster may have its first charter before this node has learned of it, and the result would then be lost.
+            None if report.differing().next().is_some() => self.current_charter().await.ok(),
+            known => known,
+        };
         let is_marked = |replica| charter.as_ref().is_some_and(|charter| charter.differing.contains(&(group, replica)));
         let mut differing: Vec<NodeId> = report.differing().map(|replica| replica.node).collect();
         let marked: Vec<NodeId> = verified.iter().filter(|it| is_marked(it.replica)).map(|it| it.node).collect();

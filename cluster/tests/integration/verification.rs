@@ -154,3 +154,16 @@ fn a_recovery_prefers_a_copy_that_does_not_differ_and_otherwise_warns() {
     assert!(plan(1).to_string().contains("differed from the other replicas"), "{}", plan(1));
     assert_eq!(plan(2).ranges().next().unwrap().nodes, [NodeId(5)]);
 }
+
+#[test]
+fn a_difference_is_recorded_although_the_leader_has_not_learned_the_identity_yet() {
+    let mut config = config(3, "hp");
+    config.partitions.poll_interval = Duration::from_secs(1);
+    let (nodes, stores) = open_all(&TestCluster::new(3), 3, &config);
+    ["a", "i", "q"].into_iter().for_each(|key| corrupt(&stores[2], key));
+    // Only the node that is asked polls the catalog early.
+    identity(&nodes[0]);
+    let comparisons = ["a", "i", "q"].map(|key| nodes[0].verify(&route(&nodes[0], key)).start());
+    comparisons.into_iter().for_each(|comparison| assert_eq!(comparison.wait().unwrap().differing, [NodeId(3)]));
+    assert_eq!(differing(&nodes[0]), [[NodeId(3)]; 3]);
+}
