@@ -21,6 +21,8 @@ const HEALTH_PAUSE_PER_GROUP: Duration = Duration::from_micros(200);
 const BROKEN_MAX: usize = 64;
 /// The number of poll intervals for which the verdicts of an earlier leader are passed on.
 const VERDICTS_KEPT_FOR: u32 = 80;
+/// An idle store gets this many writes per `down_after`, so that its failure is noticed.
+const PROBES_PER_DOWN_AFTER: u32 = 4;
 
 /// What the last queries have found.
 #[derive(Debug, Default)]
@@ -117,7 +119,7 @@ impl ClusterLink {
         found
     }
 
-    /// Measures the store's space, and repeats a write while writes fail. A node without replicas would otherwise never recover.
+    /// Measures the store's space, and writes to a store that is idle or failing. Its condition would otherwise never change.
     async fn watch_store(&self) {
         let (router, mut measure_at) = (&self.router, Duration::ZERO);
         loop {
@@ -127,7 +129,9 @@ impl ClusterLink {
                     lock(&self.observations).space = space.filter(|space| space.capacity > 0);
                 }
             }
-            if router.local.monitor.needs_probe() && self.view().head.is_some() {
+            if router.local.monitor.needs_probe(self.settings().down_after / PROBES_PER_DOWN_AFTER)
+                && self.view().head.is_some()
+            {
                 let _ = router.unblock(Local::probe).await;
             }
             router.environment.sleep(router.config.poll_interval * 2).await;

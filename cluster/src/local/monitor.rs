@@ -42,6 +42,7 @@ pub(crate) struct Monitor {
 struct State {
     in_flight: BTreeMap<u64, (Work, Duration)>,
     failed_writes: u32,
+    last_write: Duration,
     has_failed_sync: bool,
     rejected_snapshots: u32,
     last_rejection: Duration,
@@ -64,10 +65,11 @@ impl Monitor {
         let _ = self.clock.set((environment, slow_after));
     }
 
-    /// Whether the last write has failed. Another write shows whether the store has recovered.
-    pub(crate) fn needs_probe(&self) -> bool {
+    /// Whether the last write has failed, or is older than `idle_max`. Another write shows whether the store works.
+    pub(crate) fn needs_probe(&self, idle_max: Duration) -> bool {
         let state = lock(&self.state);
-        state.failed_writes > 0 && state.in_flight.is_empty()
+        (state.failed_writes > 0 || self.now().saturating_sub(state.last_write) > idle_max)
+            && state.in_flight.is_empty()
     }
 
     /// Returns the store's condition, and its last error unless it is healthy.
@@ -101,6 +103,9 @@ impl Monitor {
         let (mut state, now) = (lock(&self.state), self.now());
         let number = state.in_flight.last_key_value().map_or(0, |(last, _)| last + 1);
         state.in_flight.insert(number, (work, now));
+        if work != Work::Sync {
+            state.last_write = now;
+        }
         Timer { monitor: self, number, would_fail: work != Work::Sync }
     }
 

@@ -246,3 +246,15 @@ fn a_new_leader_of_the_catalog_does_not_report_working_nodes_as_silent() {
     let status = nodes[0].status().wait().unwrap();
     assert!(status.nodes.iter().all(|node| node.is_alive), "{status:?}");
 }
+
+#[test]
+fn a_failed_store_is_noticed_although_no_client_writes() {
+    let network = TestCluster::new(4);
+    let mut config = config(4, "");
+    config.down_after = Duration::from_secs(2);
+    let (nodes, stores) = open_faulty(&network, 4, &config);
+    nodes.iter().for_each(|node| _ = crate::identity(node));
+    settled(&nodes[0], "the start", |status| status.partitions[0].usage.is_some());
+    stores.0[3].faults().is_read_only = true;
+    status_with(&nodes[0], "the diagnosis", |status| status.nodes[3].condition == NodeCondition::Failing);
+}
