@@ -57,7 +57,8 @@ impl Cluster {
     /// Returns [`OpenError::Mismatch`] if the store or the log directory belongs to another cluster, or if the node is too old for it.
     pub fn open(builder: NodeBuilder, config: ClusterConfig, store: impl PartitionStore) -> Result<Cluster, OpenError> {
         builder.validate().map_err(|error| OpenError::Config(error.to_string()))?;
-        config.partitions.check_node(builder.config()).map_err(OpenError::Config)?;
+        config.partitions.check_node(&builder).map_err(OpenError::Config)?;
+        let stack_bytes = builder.options().apply_stack_bytes;
         let setup = NodeSetup {
             id: builder.config().node,
             entry_bytes_max: builder.config().entry_bytes_max,
@@ -72,7 +73,7 @@ impl Cluster {
         let prepared = PreparedCluster::new(setup, config, store)?;
         let node = builder.resolver(prepared.addresses.clone()).open_store(Arc::clone(&prepared.local))?;
         let mut link = None;
-        let node = PartitionService::start(node, |node, environment| {
+        let node = PartitionService::start(node, stack_bytes, |node, environment| {
             let (created, controller) = prepared.link(node, environment);
             (Arc::clone(&link.insert(created).router), controller)
         })?;

@@ -4,7 +4,7 @@ use crate::identity::ClusterId;
 use crate::partition::KEY_BYTES_MAX;
 use crate::settings::{SharedSettings, check_duration};
 use bytes::Bytes;
-use raftyard_node::{Configuration, NodeConfig, NodeId, ReadMode};
+use raftyard_node::{Configuration, NodeBuilder, NodeId, ReadMode};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -90,9 +90,13 @@ impl Default for PartitionConfig {
 
 impl PartitionConfig {
     /// Checks the settings that depend on those of the node.
-    pub(crate) fn check_node(&self, node: &NodeConfig) -> Result<(), String> {
+    pub(crate) fn check_node(&self, node: &NodeBuilder) -> Result<(), String> {
         require(
-            self.read_mode != ReadMode::Lease || node.leases,
+            !node.options().start_closed && !node.options().replay_on_open,
+            "start_closed and replay_on_open cannot be used with partitions, which open automatically; remove the setting",
+        )?;
+        require(
+            self.read_mode != ReadMode::Lease || node.config().leases,
             "read_mode is Lease, but the node's leases are disabled; enable leases on all nodes, or use another read_mode",
         )
     }

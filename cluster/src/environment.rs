@@ -29,16 +29,22 @@ pub trait Environment: Send + Sync {
     fn unblock(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<()>;
 }
 
+/// The stack size of a Rust thread.
+const DEFAULT_STACK_BYTES: usize = 2 << 20;
+
 /// The environment of a real process.
 pub(crate) struct Host {
     started: Instant,
     /// Each piece of blocking work holds a clone, so that a shutdown can wait until the store is no longer in use.
     in_use: flume::WeakSender<()>,
+    /// The stack that the store needs, if that is more than the threads for blocking work have.
+    stack_bytes: Option<usize>,
 }
 
 impl Host {
-    pub(crate) fn new(in_use: &flume::Sender<()>) -> Host {
-        Host { started: Instant::now(), in_use: in_use.downgrade() }
+    pub(crate) fn new(in_use: &flume::Sender<()>, stack_bytes: Option<usize>) -> Host {
+        let stack_bytes = stack_bytes.filter(|bytes| *bytes > DEFAULT_STACK_BYTES);
+        Host { started: Instant::now(), in_use: in_use.downgrade(), stack_bytes }
     }
 }
 
@@ -60,9 +66,22 @@ impl Environment for Host {
     }
 
     fn unblock(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<()> {
-        let in_use = self.in_use.upgrade();
+        let (in_use, stack_bytes) = (self.in_use.upgrade(), self.stack_bytes);
         Box::pin(blocking::unblock(move || {
-            work();
+            let mut work = Some(work);
+            let mut run = || work.take().into_iter().for_each(|work| work());
+            // The pool's stack size cannot be set. If no thread can be started, the work runs on the smaller stack.
+            if let Some(bytes) = stack_bytes {
+                let thread = std::thread::Builder::new().name("raftyard-store".to_owned()).stack_size(bytes);
+                std::thread::scope(|scope| {
+                    drop(
+                        thread
+                            .spawn_scoped(scope, &mut run)
+                            .map(|thread| thread.join().map_err(std::panic::resume_unwind)),
+                    )
+                });
+            }
+            run();
             drop(in_use);
         }))
     }

@@ -140,7 +140,8 @@ impl PartitionedNode for Node {
         first: &GroupConfig,
         store: impl PartitionStore,
     ) -> Result<Node, OpenError> {
-        config.validate().and(config.check_node(builder.config())).map_err(OpenError::Config)?;
+        config.validate().and(config.check_node(&builder)).map_err(OpenError::Config)?;
+        let stack_bytes = builder.options().apply_stack_bytes;
         builder.validate().map_err(|error| OpenError::Config(error.to_string()))?;
         if first.group <= CATALOG || first.configuration.is_joint() {
             return Err(OpenError::Config(
@@ -165,7 +166,7 @@ impl PartitionedNode for Node {
             let router = Arc::new(Router::new(node, local, environment, config));
             (Arc::clone(&router), Controller::new(router, None).run())
         };
-        Ok(PartitionService::start(node, start)?)
+        Ok(PartitionService::start(node, stack_bytes, start)?)
     }
 
     fn propose(&self, key: impl Into<Bytes>, command: impl Into<Bytes>) -> Operation<Result<Bytes, RequestError>> {

@@ -23,10 +23,11 @@ impl PartitionService {
     /// Runs the controller that `create` returns on a new thread, until the node stops.
     pub(crate) fn start(
         node: Node,
+        stack_bytes: Option<usize>,
         create: impl FnOnce(Node, Arc<dyn Environment>) -> (Arc<Router>, BoxFuture<()>),
     ) -> io::Result<Node> {
         let ((running, stopped), (in_use, released)) = (flume::bounded::<()>(0), flume::bounded::<()>(0));
-        let (router, controller) = create(node.detached(), Arc::new(Host::new(&in_use)));
+        let (router, controller) = create(node.detached(), Arc::new(Host::new(&in_use, stack_bytes)));
         let stopping = Arc::clone(&router);
         let thread = std::thread::Builder::new().name("raftyard-cluster".to_owned()).spawn(move || {
             futures_lite::future::block_on(async { stopped.recv_async().await.unwrap_or_default() }.or(controller));

@@ -51,3 +51,13 @@ fn a_lower_limit_splits_an_idle_partition_whose_growth_was_too_small_to_report()
     cluster.change_settings(|settings| (settings.split_bytes, settings.merge_bytes) = (150, 0)).wait().unwrap();
     wait_until("the partition is split", || cluster.local_partitions().len() == 2);
 }
+
+#[test]
+fn the_settings_that_control_how_groups_open_are_rejected() {
+    let builder = || TestCluster::new(1).builder(raftyard_node::NodeId(1));
+    for builder in [builder().start_closed(true), builder().replay_on_open(true)] {
+        let store = raftyard_cluster::testing::MemoryStore::default();
+        let error = raftyard_cluster::Cluster::open(builder, config(1, ""), store).unwrap_err();
+        assert!(error.to_string().contains("cannot be used with partitions"), "{error}");
+    }
+}
