@@ -454,7 +454,8 @@ typedef struct raftyard_record {
 // `free` whenever it is set, even if the callback fails. This struct can grow.
 typedef struct raftyard_source {
     void *state;
-    // Writes the next chunk of about `bytes_max` bytes to `output`. Writing nothing ends the snapshot.
+    // Writes the next chunk of about `bytes_max` bytes to `output`. Writing nothing ends the snapshot. If the chunk is
+    // not ready, return `RAFTYARD_DECLINED` to be called again.
     raftyard_code (*next)(void *state, size_t bytes_max, struct raftyard_output *output);
     // Optional. If a store on another node receives the snapshot, this gets that store's reply before the first chunk
     // is read.
@@ -923,7 +924,7 @@ raftyard_code raftyard_options_set_group(struct raftyard_options *options,
 // Adds a key to the `initial_splits` of a new cluster. Add the keys in ascending order.
 raftyard_code raftyard_options_add_split(struct raftyard_options *options, struct raftyard_bytes key);
 
-// Enables TLS 1.3 between the nodes. The arguments are the contents of PEM files. docs/library/nodes.md describes the
+// Enables TLS 1.3 between the nodes. The arguments are the contents of PEM files. docs/security.md describes the
 // certificates.
 raftyard_code raftyard_options_set_tls(struct raftyard_options *options,
                                        struct raftyard_bytes authorities,
@@ -1368,10 +1369,10 @@ raftyard_code raftyard_staging_new(raftyard_string directory, struct raftyard_st
 // Frees the handle. Transfers in progress do not need it.
 void raftyard_staging_free(struct raftyard_staging *staging);
 
-// Makes the snapshot consist of the files in `directory`, which must not change and may be hard links. THE LIBRARY
-// DELETES THE DIRECTORY afterwards. Call this in a `snapshot` callback instead of setting `next`. If creating the
-// files takes long, call it in `next` instead, which may return `RAFTYARD_DECLINED` after each step of that work to be
-// called again.
+// Adds the files in `directory` to a snapshot, which then must consist only of files with distinct names. They must
+// not change, and may be hard links. THE LIBRARY DELETES THE DIRECTORY afterwards. Call this once in a `snapshot`
+// callback instead of setting `next`. If creating the files takes long, call it once in each `next` instead, until you
+// have no more files.
 raftyard_code raftyard_output_send_files(struct raftyard_output *output, raftyard_string directory);
 
 // Receives the files of `raftyard_output_send_files`. Call this in a `restore` callback instead of setting `write`.

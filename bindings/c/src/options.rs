@@ -117,7 +117,7 @@ pub extern "C" fn raftyard_options_add_split(options: Option<&mut Options>, key:
     })
 }
 
-/// Enables TLS 1.3 between the nodes. The arguments are the contents of PEM files. docs/library/nodes.md describes the
+/// Enables TLS 1.3 between the nodes. The arguments are the contents of PEM files. docs/security.md describes the
 /// certificates.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_options_set_tls(

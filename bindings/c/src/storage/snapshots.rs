@@ -23,7 +23,8 @@ use std::sync::Arc;
 #[repr(C)]
 pub struct Source {
     state: *mut c_void,
-    /// Writes the next chunk of about `bytes_max` bytes to `output`. Writing nothing ends the snapshot.
+    /// Writes the next chunk of about `bytes_max` bytes to `output`. Writing nothing ends the snapshot. If the chunk is
+    /// not ready, return `RAFTYARD_DECLINED` to be called again.
     next: Option<unsafe extern "C" fn(state: *mut c_void, bytes_max: usize, output: *mut Output) -> Code>,
     /// Optional. If a store on another node receives the snapshot, this gets that store's reply before the first chunk
     /// is read.
@@ -83,10 +84,10 @@ pub extern "C" fn raftyard_staging_free(staging: Option<Box<Staging>>) {
     free(staging);
 }
 
-/// Makes the snapshot consist of the files in `directory`, which must not change and may be hard links. THE LIBRARY
-/// DELETES THE DIRECTORY afterwards. Call this in a `snapshot` callback instead of setting `next`. If creating the
-/// files takes long, call it in `next` instead, which may return `RAFTYARD_DECLINED` after each step of that work to be
-/// called again.
+/// Adds the files in `directory` to a snapshot, which then must consist only of files with distinct names. They must
+/// not change, and may be hard links. THE LIBRARY DELETES THE DIRECTORY afterwards. Call this once in a `snapshot`
+/// callback instead of setting `next`. If creating the files takes long, call it once in each `next` instead, until you
+/// have no more files.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_output_send_files(output: Option<&mut Output>, directory: Text) -> Code {
     update(output, |output| {
@@ -173,7 +174,11 @@ impl ForeignSource {
 impl SnapshotSource for ForeignSource {
     fn next(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
         if let Some(files) = &mut self.files {
-            return files.next(bytes_max);
+            let chunk = files.next(bytes_max)?;
+            if chunk.is_some() || self.source.next.is_none() {
+                return Ok(chunk);
+            }
+            self.files = None;
         }
         let Some(mut output) = invoke!(self.source, next(self.source.state, bytes_max))? else {
             return Ok(Some(Bytes::new()));
@@ -182,7 +187,8 @@ impl SnapshotSource for ForeignSource {
             return Ok(Some(output.into_bytes()).filter(|chunk| !chunk.is_empty()));
         };
         files.on_accepted(&self.reply);
-        self.files.insert(files).next(bytes_max)
+        // An empty directory does not end the snapshot.
+        Ok(Some(self.files.insert(files).next(bytes_max)?.unwrap_or_default()))
     }
 
     fn on_accepted(&mut self, reply: &[u8]) {
