@@ -7,7 +7,7 @@ from pathlib import Path
 
 from runner.processes import RunError
 
-from . import bench, comparison, programs
+from . import bench, bindings, comparison, programs
 from .host import REPOSITORY, Step
 from .markdown import replace_regions
 from .results import Origin, Results
@@ -31,6 +31,7 @@ class Subject:
 SUBJECTS = {
     "paths": Subject(bench.path_steps, bench.path_table),
     "rivals": Subject(comparison.steps, comparison.full_table),
+    "bindings": Subject(bindings.steps, bindings.full_table),
     "groups": Subject(bench.group_steps, bench.group_table),
     "ranges": Subject(programs.ranges_steps, programs.ranges_table),
     "latency": Subject(bench.latency_steps, bench.latency_table),

@@ -207,3 +207,24 @@ fn choice<T: Copy, const N: usize>(choices: [(&str, T); N]) -> impl Fn(&str) -> 
         chosen.map(|(_, value)| *value).ok_or_else(|| format!("one of {}", choices.map(|(name, _)| name).join(", ")))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_documented_setting_has_an_option_or_its_own_function() {
+        let options = &mut Options::new(raftyard_node::Node::builder(NodeId(1), "unused"));
+        let rows = include_str!("../../../docs/configuration.md")
+            .lines()
+            .filter_map(|line| line.strip_prefix("| `")?.split_once("` | `"));
+        let is_unknown = |result: Result<()>| result.is_err_and(|error| error.message.contains("lists the names"));
+        let mut missing: Vec<_> = rows.map(|(name, _)| name).collect();
+        missing.retain(|name| {
+            is_unknown(set_option(options, name, ""))
+                && is_unknown(set_group_option(&mut GroupOptions::default(), name, ""))
+        });
+        missing.sort_unstable();
+        assert_eq!(missing, ["data_dir", "initial_splits", "node", "partitions", "resolver", "tls", "trace"]);
+    }
+}

@@ -1,0 +1,62 @@
+"""Compares C, C++ and Go with Rust, and Go with dragonboat."""
+
+import tempfile
+
+from runner import install
+from runner.processes import run
+from runner.programs import Case, Program, Window
+
+from .bench import sample_of
+from .host import REPOSITORY, TARGET, Host, Step
+from .markdown import number, table, with_spread
+from .results import Results, Sample
+
+PROGRAMS = TARGET / "bindings" / "bench"
+NAMES = {"rust": "Rust", "c": "C", "cpp": "C++", "go": "Go", "tiglabs": "Go, tiglabs API", "dragonboat": "dragonboat"}
+LANGUAGES = ["rust", "c", "cpp", "go"]
+CLIENTS = 1024
+# The program, the trait and the number of groups.
+CASES = [
+    *((name, "engine", 1000) for name in [*LANGUAGES, "tiglabs"]),
+    *((name, path, 1000) for path in ("cluster", "store") for name in LANGUAGES),
+    ("dragonboat", "", 1000),
+    ("go", "store", 48),
+    ("dragonboat", "", 48),
+]
+
+
+def _case(name: str, path: str, groups: int) -> str:
+    return f"{name}/{path}/{groups}"
+
+
+def steps() -> list[Step]:
+    """Builds the programs, unless they are up to date."""
+    run([REPOSITORY / "bindings" / "bench" / "build.sh", PROGRAMS], REPOSITORY, install.environment())
+    rival, version = install.build_rival("dragonboat")
+
+    def sample(host: Host, name: str, path: str, groups: int) -> Sample:
+        if name == "dragonboat":
+            window = Window(warmup_ms=300, duration_ms=round(host.seconds * 1000))
+            [report] = Program(name, (str(rival),), version).measure([Case(groups, CLIENTS)], window, host.scratch)
+            return sample_of(report)
+        with tempfile.TemporaryDirectory(dir=host.scratch) as directory:
+            arguments = [name if name == "tiglabs" else path, str(groups), f"{host.seconds:g}", directory]
+            rate, cpu_us = host.run(PROGRAMS / name, *arguments).split()[-2:]
+        return {"rate": float(rate), "cpu_us": float(cpu_us)}
+
+    def step(case: tuple[str, str, int]) -> Step:
+        return Step(_case(*case), lambda host: {_case(*case): sample(host, *case)})
+
+    return [step(case) for case in CASES]
+
+
+def full_table(results: Results) -> str:
+    def row(name: str, path: str, groups: int) -> list[str]:
+        case = _case(name, path, groups)
+        others = [_case("rust", path, groups), _case("dragonboat", "", groups)]
+        ratios = (results.ratio(case, other, "rate") for other in others)
+        figures = [with_spread(results, case, "rate"), number(results.median(case, "cpu_us"))]
+        return [NAMES[name], path.title(), f"{groups:,}", *figures, *(number(each) if each else "" for each in ratios)]
+
+    headings = ["Program", "API", "Groups", "Writes per second", "CPU per write (µs)"]
+    return table([*headings, "Against Rust", "Against dragonboat"], (row(*case) for case in CASES), labels=2)

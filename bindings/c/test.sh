@@ -1,0 +1,60 @@
+#!/usr/bin/env bash
+# Tests the installed C library under AddressSanitizer. bindings/test.sh installs the library and runs this script.
+set -euo pipefail
+here=$(dirname "$(realpath "$0")")
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+cd "$work"
+
+"$here/header.sh" --check
+libdir=$(pkg-config --variable libdir raftyard)
+if { nm -D --defined-only "$libdir/libraftyard.so"; nm -g --defined-only "$libdir/libraftyard.a"; } | grep -E '^\w+ \w ' | grep -v ' T raftyard_'; then
+    echo "the library exports these foreign symbols" >&2
+    exit 1
+fi
+
+# Usage: build PACKAGE SOURCE
+build() {
+    local flags
+    read -ra flags < <(pkg-config --cflags --libs "$1")
+    cc -std=c11 -D_GNU_SOURCE -g -Wall -Wextra -Wpedantic -Wno-unused-parameter -Werror -fsanitize=address,undefined \
+        -fno-sanitize-recover=all "$2" "${flags[@]}" -o "$(basename "$2" .c)"
+}
+
+# Runs a program in a new directory. Older sanitizers crash at random under the address randomisation of newer kernels.
+run() (
+    cd "$(mktemp -d -p .)"
+    timeout 600 setarch -R "../$1" "${@:2}"
+)
+
+new_certificate() {
+    openssl req -x509 -newkey ed25519 -nodes -subj "/CN=$1" -keyout "$1.key" -out "$1.pem" "${@:2}" 2>/dev/null
+}
+new_certificate authority
+new_certificate node -CA authority.pem -CAkey authority.key -addext basicConstraints=CA:FALSE \
+    -addext subjectAltName=DNS:node-1.cluster-1.raftyard,DNS:node-2.cluster-1.raftyard
+
+# Call every function that takes a pointer with only zeroes and null pointers.
+{
+    echo '#include <assert.h>'
+    echo '#include <raftyard.h>'
+    echo 'int main(void) {'
+    grep -v '^ *//' "$here/include/raftyard.h" | tr -d '\n' | grep -oE 'raftyard_code raftyard_\w+\([^)]*\*[^)]*\)' | sed -E '
+        s/^raftyard_code //; s/struct raftyard_reply reply/@/; s/([(,]) *([^,()@]*[ *])\w+/\1(\2){0}/g
+        s/@/raftyard_wait(NULL)/; s/.*/assert(& == RAFTYARD_INVALID_ARGUMENT \&\& strstr(raftyard_last_error(), "null"));/'
+    echo '}'
+} >nulls.c
+grep -q raftyard_group_propose nulls.c
+# shellcheck disable=SC2016
+sed -n '/^```c$/,/^```$/{/^```/!p}' "$here/../../docs/library/c.md" >page.c
+
+for source in nulls.c page.c "$here"/tests/{groups,cluster}.c "$here/../bench/bench.c"; do
+    build raftyard "$source"
+done
+build raftyard-static "$here/tests/nodes.c"
+run nulls
+run nodes
+run groups
+run groups store
+run cluster
+diff <(setarch -R ./page && setarch -R ./page || echo failed) <(printf 'the counter is %s\n' 1 2)

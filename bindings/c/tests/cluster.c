@@ -1,0 +1,215 @@
+// A cluster whose store has one counter for each key of one byte, and sends its snapshots as files.
+#include "check.h"
+
+enum { KEYS = 256, RECORDS_MAX = 1024 };
+
+typedef struct {
+    uint64_t values[KEYS];
+    raftyard_record records[RECORDS_MAX];
+    size_t record_count;
+    atomic_int splits, releases;
+} database;
+
+// A batch, which works on a copy of the values.
+typedef struct {
+    database *target;
+    uint64_t values[KEYS];
+} transaction;
+
+static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
+static raftyard_staging *staging;
+
+static bool is_in(const raftyard_range *range, int key) {
+    return (range->start.size == 0 || key >= range->start.data[0]) && (!range->has_end || key < range->end.data[0]);
+}
+
+// Copies the values in `range`, and zeroes the others.
+static void capture(database *self, const raftyard_range *range, uint64_t values[KEYS]) {
+    check_thread();
+    pthread_mutex_lock(&mutex);
+    for (int key = 0; key < KEYS; key++) values[key] = is_in(range, key) ? self->values[key] : 0;
+    pthread_mutex_unlock(&mutex);
+}
+
+static raftyard_bytes duplicate(raftyard_bytes bytes) {
+    return raftyard_bytes_of(memcpy(malloc(bytes.size + 1), bytes.data, bytes.size), bytes.size);
+}
+
+static raftyard_code store(database *self, const raftyard_range *range, const uint64_t values[KEYS],
+                           const raftyard_record *changes, size_t count) {
+    pthread_mutex_lock(&mutex);
+    for (int key = 0; key < KEYS; key++) self->values[key] = is_in(range, key) ? values[key] : self->values[key];
+    for (size_t i = 0; i < count; i++) {
+        raftyard_bytes key = changes[i].key;
+        raftyard_record *record = self->records, *end = record + self->record_count;
+        while (record < end && (record->key.size != key.size || memcmp(record->key.data, key.data, key.size))) record++;
+        if (record == end) {
+            CHECK(self->record_count++ < RECORDS_MAX);
+            record->key = duplicate(key);
+        }
+        free((void *)record->value.data);
+        record->value = duplicate(changes[i].value);
+        record->is_deleted = changes[i].is_deleted;
+    }
+    pthread_mutex_unlock(&mutex);
+    return RAFTYARD_OK;
+}
+
+static raftyard_code records(void *state, raftyard_output *output) {
+    database *self = state;
+    pthread_mutex_lock(&mutex);
+    for (raftyard_record *record = self->records; record < self->records + self->record_count; record++) {
+        if (!record->is_deleted) raftyard_output_add_record(output, record->key, record->value);
+    }
+    pthread_mutex_unlock(&mutex);
+    return RAFTYARD_OK;
+}
+
+static raftyard_code begin(void *state, void **batch, raftyard_output *output) {
+    transaction *self = *batch = malloc(sizeof *self);
+    capture(self->target = state, &(raftyard_range){0}, self->values);
+    return RAFTYARD_OK;
+}
+
+static raftyard_code apply(void *batch, const raftyard_request *command, raftyard_output *output) {
+    CHECK(is_in(&command->range, command->key.data[0]) && command->position.index > 0);
+    uint64_t value = ++((transaction *)batch)->values[command->key.data[0]];
+    return raftyard_output_write(output, raftyard_bytes_of(&value, sizeof value));
+}
+
+static raftyard_code clear(void *batch, const raftyard_range *range, raftyard_output *output) {
+    for (int key = 0; key < KEYS; key++) ((transaction *)batch)->values[key] *= !is_in(range, key);
+    return RAFTYARD_OK;
+}
+
+static raftyard_code commit(void *batch, const raftyard_record *changes, size_t count, raftyard_output *output) {
+    transaction *self = batch;
+    return store(self->target, &(raftyard_range){0}, self->values, changes, count);
+}
+
+static raftyard_code sync_nothing(void *state, raftyard_output *output) { return RAFTYARD_OK; }
+
+static raftyard_code query(void *state, const raftyard_request *request, raftyard_output *output) {
+    if (contains(request->data, "fail")) return raftyard_output_fail(output, "a bad sector");
+    uint64_t values[KEYS];
+    capture(state, &request->range, values);
+    return raftyard_output_write(output, raftyard_bytes_of(&values[request->key.data[0]], sizeof *values));
+}
+
+static raftyard_code snapshot(void *state, const raftyard_range *range, raftyard_source *source,
+                              raftyard_output *output) {
+    uint64_t values[KEYS];
+    capture(state, range, values);
+    char directory[] = "snapshot-XXXXXX";
+    FORMAT(path, "%s/values", mkdtemp(directory));
+    FILE *file = fopen(path, "w");
+    CHECK(file && fwrite(values, sizeof values, 1, file) == 1 && fclose(file) == 0);
+    return raftyard_output_send_files(output, directory);
+}
+
+static raftyard_code finish(void *state, const raftyard_install *install, raftyard_output *output) {
+    uint64_t values[KEYS];
+    FORMAT(path, "%s/values", install->directory);
+    FILE *file = fopen(path, "r");
+    CHECK(file && fread(values, sizeof values, 1, file) == 1 && fclose(file) == 0);
+    return store(state, &install->replaced, values, install->records, install->record_count);
+}
+
+static raftyard_code restore(void *state, const raftyard_range *range, raftyard_sink *sink, raftyard_output *output) {
+    *sink = (raftyard_sink){.state = state, .finish = finish};
+    return raftyard_output_receive_files(output, staging, NULL, 0);
+}
+
+static raftyard_code measure(void *state, const raftyard_range *range, uint64_t *bytes, raftyard_output *output) {
+    use_large_stack();
+    *bytes = 77;
+    return RAFTYARD_OK;
+}
+
+static raftyard_code has_data(void *state, const raftyard_range *range, bool *found, raftyard_output *output) {
+    uint64_t values[KEYS];
+    capture(state, range, values);
+    for (int key = 0; key < KEYS; key++) *found |= values[key] > 0;
+    return RAFTYARD_OK;
+}
+
+static void on_event(void *state, const raftyard_partition_event *event) {
+    ((database *)state)->splits += event->kind == RAFTYARD_PARTITION_SPLIT && contains(event->right->range.start, "m");
+}
+
+static void release(void *state) { ((database *)state)->releases++; }
+
+// Starts a node of the cluster that the node `founder` creates.
+static raftyard_node *start(uint64_t id, uint64_t founder, database *state) {
+    const raftyard_partition_callbacks callbacks = {
+        .size = sizeof callbacks, .release = release, .records = records, .begin = begin, .apply = apply,
+        .clear = clear, .commit = commit, .end = free, .sync = sync_nothing, .read = query, .snapshot = snapshot,
+        .restore = restore, .measure = measure, .has_data = has_data, .checksum = snapshot, .on_event = on_event,
+    };
+    raftyard_options *options = options_of(id);
+    OK(raftyard_options_set(options, "join", address_of(founder)));
+    OK(raftyard_options_set(options, "policy_interval", "200ms"));
+    OK(raftyard_options_set(options, "request_timeout", "2m"));
+    raftyard_node *node;
+    OK(raftyard_open_cluster(options, &callbacks, state, &node));
+    raftyard_options_free(options);
+    FORMAT(nodes, "%d=%s/east", (int)id, address_of(id));
+    if (id == founder) OK(raftyard_cluster_create(node, nodes, keep()));
+    return node;
+}
+
+static uint64_t value_of(raftyard_node *node, const char *key) {
+    RETRY(raftyard_cluster_read(node, raftyard_text(key), raftyard_text(""), keep()));
+    return number_in(last->data);
+}
+
+static void a_cluster_splits_merges_grows_restarts_and_is_restored(void) {
+    static database states[3];
+    raftyard_bytes a = raftyard_text("a"), m = raftyard_text("m"), z = raftyard_text("z");
+    raftyard_node *first = start(1, 1, &states[0]), *second = start(2, 1, &states[1]);
+    OK(raftyard_cluster_propose(first, a, a, keep()));
+    for (int i = 0; i < 2; i++) RETRY(raftyard_cluster_propose_with_id(first, m, z, z, keep()));
+    RETRY(raftyard_cluster_split(first, m, keep()));
+    CHECK(last->count == 2 && contains(last->partitions[0]->range.end, "m") && !last->partitions[1]->range.has_end);
+    EVENTUALLY(states[0].splits == 1 && raftyard_cluster_split(first, m, keep()) == RAFTYARD_EXISTS);
+    FAILS(raftyard_cluster_read(first, a, raftyard_text("fail"), keep()), RAFTYARD_MACHINE_FAILED, "a bad sector");
+    FAILS(raftyard_group_close(first, 2, keep()), RAFTYARD_UNSUPPORTED, "the cluster manages");
+    FAILS(raftyard_cluster_set_option(first, "cores", "2", keep()), RAFTYARD_INVALID_OPTION, "shared setting");
+    RETRY(raftyard_cluster_merge(first, a, keep()));
+
+    OK(raftyard_cluster_add_node(first, 2, address_of(2), NULL, keep()));
+    EVENTUALLY(raftyard_cluster_status(second, keep()) == RAFTYARD_OK && last->cluster->is_settled &&
+               last->cluster->partitions[0]->membership->count == 2 && last->cluster->partitions[0]->bytes > 0);
+    CHECK(last->cluster->partition_count == 1 && strcmp(last->cluster->nodes[0]->zone, "east") == 0);
+    raftyard_node_free(second);
+    CHECK(states[1].values['z'] == 1 && states[1].releases == 1);
+    second = start(2, 1, &states[1]);
+    OK(raftyard_cluster_propose_exactly_once(second, a, a, keep()));
+    EVENTUALLY(raftyard_cluster_verify(second, a, keep()) == RAFTYARD_OK && last->comparison->unverified_count == 0);
+    CHECK(last->comparison->differing_count == 0);
+    RETRY(raftyard_cluster_command(first, "balancing pause", keep()));
+    OK(raftyard_node_http(first, "POST", "/command", NULL, raftyard_text("balancing resume"), keep()));
+    CHECK(last->number == 403);
+
+    RETRY(raftyard_cluster_backup(first, "backup", keep()));
+    raftyard_node *restored = start(3, 3, &states[2]);
+    RETRY(raftyard_cluster_restore(restored, "backup", keep()));
+    CHECK(value_of(restored, "a") == 2 && value_of(restored, "z") == 1);
+    raftyard_node_free(restored);
+
+    // A request in a queue that is not polled does not keep the store open.
+    raftyard_node_free(first);
+    raftyard_queue *queue;
+    OK(raftyard_queue_new(&queue));
+    OK(raftyard_cluster_propose(second, a, a, raftyard_notify(queue, 7)));
+    OK(raftyard_node_shutdown(second));
+    CHECK(states[1].releases == 2 && next_result(queue)->code != RAFTYARD_OK);
+    raftyard_node_free(second);
+    raftyard_queue_free(queue);
+}
+
+int main(void) {
+    OK(raftyard_staging_new("staging", &staging));
+    RUN(a_cluster_splits_merges_grows_restarts_and_is_restored);
+    raftyard_staging_free(staging);
+}
