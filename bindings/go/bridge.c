@@ -1,0 +1,281 @@
+// The tables of callbacks. See bridge.h.
+
+#include <stdlib.h>
+
+#include "_cgo_export.h"
+
+#define NOTIFY(target, ...) raftyardGoCallback(&(bridge_call){.handle = (uintptr_t)(target), .op = __VA_ARGS__})
+#define CALL(target, ...) NOTIFY(target, __VA_ARGS__, .output = output)
+#define ENGINE(state) (((engine *)(state))->handle)
+
+typedef struct {
+    uintptr_t handle;
+    // Saves a call into Go after every batch.
+    bool is_in_memory;
+} engine;
+
+static void release(void *state) {
+    NOTIFY(state, OP_FREE);
+}
+
+static raftyard_code source_next(void *state, size_t bytes_max, raftyard_output *output) {
+    return CALL(state, OP_NEXT, .count = bytes_max);
+}
+
+static void source_on_accepted(void *state, raftyard_bytes reply) {
+    NOTIFY(state, OP_ACCEPTED, .in = &reply);
+}
+
+void bridge_fill_source(raftyard_source *source, uintptr_t handle) {
+    source->state = (void *)handle;
+    source->next = source_next;
+    source->on_accepted = source_on_accepted;
+    source->free = release;
+}
+
+static raftyard_code sink_write(void *state, raftyard_bytes chunk, raftyard_output *output) {
+    return CALL(state, OP_WRITE, .in = &chunk);
+}
+
+static raftyard_code sink_finish(void *state, const raftyard_install *install, raftyard_output *output) {
+    return CALL(state, OP_FINISH, .in = install);
+}
+
+void bridge_fill_sink(raftyard_sink *sink, uintptr_t handle) {
+    sink->state = (void *)handle;
+    sink->write = sink_write;
+    sink->finish = sink_finish;
+    sink->free = release;
+}
+
+static raftyard_code engine_open(void *state, uint64_t group, void **result, raftyard_output *output) {
+    engine *opened = calloc(1, sizeof *opened);
+    if (!opened) return raftyard_output_fail(output, "out of memory");
+    raftyard_code code = CALL(state, OP_OPEN, .group = group, .out = &opened->handle);
+    if (code == RAFTYARD_OK) {
+        *result = opened;
+    } else {
+        free(opened);
+    }
+    return code;
+}
+
+static void engine_close(void *state) {
+    NOTIFY(ENGINE(state), OP_FREE);
+    free(state);
+}
+
+static raftyard_code engine_durable(void *state, raftyard_position *position, raftyard_output *output) {
+    engine *self = state;
+    if (self->is_in_memory) return RAFTYARD_DECLINED;
+    raftyard_code code = CALL(self->handle, OP_DURABLE, .out = position);
+    self->is_in_memory = code == RAFTYARD_DECLINED;
+    return code;
+}
+
+static raftyard_code engine_apply(void *state, const raftyard_command *commands, size_t count,
+                                  raftyard_output *output) {
+    return CALL(ENGINE(state), OP_APPLY, .in = commands, .count = count);
+}
+
+static raftyard_code engine_read(void *state, raftyard_bytes query, raftyard_output *output) {
+    return CALL(ENGINE(state), OP_READ, .in = &query);
+}
+
+static raftyard_code engine_snapshot(void *state, raftyard_source *source, raftyard_output *output) {
+    return CALL(ENGINE(state), OP_SNAPSHOT, .out = source);
+}
+
+static raftyard_code engine_restore(void *state, raftyard_sink *sink, raftyard_output *output) {
+    return CALL(ENGINE(state), OP_RESTORE, .out = sink);
+}
+
+static raftyard_code engine_checksum(void *state, raftyard_source *source, raftyard_output *output) {
+    return CALL(ENGINE(state), OP_CHECKSUM, .out = source);
+}
+
+static raftyard_code engine_has_data(void *state, bool *has_data, raftyard_output *output) {
+    return CALL(ENGINE(state), OP_HAS_DATA, .out = has_data);
+}
+
+static raftyard_code engine_destroy(void *state, raftyard_output *output) {
+    return CALL(ENGINE(state), OP_DESTROY);
+}
+
+static raftyard_code engine_on_open(void *state, raftyard_position at, const raftyard_membership *members, uint64_t term,
+                                    raftyard_output *output) {
+    return CALL(ENGINE(state), OP_OPENED, .position = at, .in = members, .term = term);
+}
+
+static raftyard_code engine_apply_membership(void *state, const raftyard_membership *members, raftyard_output *output) {
+    return CALL(ENGINE(state), OP_APPLY_MEMBERSHIP, .in = members);
+}
+
+static void engine_on_leader_change(void *state, uint64_t leader, uint64_t term) {
+    NOTIFY(ENGINE(state), OP_LEADER_CHANGE, .leader = leader, .term = term);
+}
+
+static void engine_on_fatal(void *state, raftyard_string reason) {
+    NOTIFY(ENGINE(state), OP_FATAL, .in = reason);
+}
+
+raftyard_code bridge_open_engines(const raftyard_options *options, uintptr_t handle, raftyard_node **node) {
+    raftyard_engine_callbacks table = {
+        .size = sizeof table,
+        .release = release,
+        .open = engine_open,
+        .close = engine_close,
+        .apply = engine_apply,
+        .durable = engine_durable,
+        .read = engine_read,
+        .snapshot = engine_snapshot,
+        .restore = engine_restore,
+        .checksum = engine_checksum,
+        .has_data = engine_has_data,
+        .destroy = engine_destroy,
+        .on_open = engine_on_open,
+        .apply_membership = engine_apply_membership,
+        .on_leader_change = engine_on_leader_change,
+        .on_fatal = engine_on_fatal,
+    };
+    return raftyard_open_engines(options, &table, (void *)handle, node);
+}
+
+static raftyard_code store_open(void *state, uint64_t group, raftyard_position *position, raftyard_output *output) {
+    return CALL(state, OP_OPEN, .group = group, .out = position);
+}
+
+static raftyard_code store_apply(void *state, const raftyard_batch *const *batches, size_t count,
+                                 raftyard_output *output) {
+    return CALL(state, OP_APPLY, .in = batches, .count = count);
+}
+
+static raftyard_code store_sync(void *state, raftyard_output *output) {
+    return CALL(state, OP_SYNC);
+}
+
+static raftyard_code store_destroy(void *state, uint64_t group, raftyard_output *output) {
+    return CALL(state, OP_DESTROY, .group = group);
+}
+
+static raftyard_code store_read(void *state, uint64_t group, raftyard_bytes query, raftyard_output *output) {
+    return CALL(state, OP_READ, .group = group, .in = &query);
+}
+
+static raftyard_code store_snapshot(void *state, uint64_t group, raftyard_source *source, raftyard_output *output) {
+    return CALL(state, OP_SNAPSHOT, .group = group, .out = source);
+}
+
+static raftyard_code store_restore(void *state, uint64_t group, raftyard_bytes header, raftyard_sink *sink,
+                                   raftyard_output *output) {
+    return CALL(state, OP_RESTORE, .group = group, .in = &header, .out = sink);
+}
+
+static raftyard_code store_checksum(void *state, uint64_t group, raftyard_source *source, raftyard_output *output) {
+    return CALL(state, OP_CHECKSUM, .group = group, .out = source);
+}
+
+static void store_on_leader_change(void *state, uint64_t group, uint64_t leader) {
+    NOTIFY(state, OP_LEADER_CHANGE, .group = group, .leader = leader);
+}
+
+raftyard_code bridge_open_store(const raftyard_options *options, uint64_t flags, uintptr_t handle, raftyard_node **node) {
+    raftyard_store_callbacks table = {
+        .size = sizeof table,
+        .flags = flags,
+        .release = release,
+        .open = store_open,
+        .apply = store_apply,
+        .sync = store_sync,
+        .destroy = store_destroy,
+        .read = store_read,
+        .snapshot = store_snapshot,
+        .restore = store_restore,
+        .checksum = store_checksum,
+        .on_leader_change = store_on_leader_change,
+    };
+    return raftyard_open_store(options, &table, (void *)handle, node);
+}
+
+static raftyard_code partition_records(void *state, raftyard_output *output) {
+    return CALL(state, OP_RECORDS);
+}
+
+static raftyard_code partition_begin(void *state, void **batch, raftyard_output *output) {
+    return CALL(state, OP_BEGIN, .out = batch);
+}
+
+static raftyard_code partition_apply(void *state, const raftyard_request *command, raftyard_output *output) {
+    return CALL(state, OP_APPLY, .in = command);
+}
+
+static raftyard_code partition_clear(void *state, const raftyard_range *range, raftyard_output *output) {
+    return CALL(state, OP_CLEAR, .in = range);
+}
+
+static raftyard_code partition_commit(void *state, const raftyard_record *records, size_t count,
+                                      raftyard_output *output) {
+    return CALL(state, OP_COMMIT, .in = records, .count = count);
+}
+
+static raftyard_code partition_read(void *state, const raftyard_request *query, raftyard_output *output) {
+    return CALL(state, OP_READ, .in = query);
+}
+
+static raftyard_code partition_snapshot(void *state, const raftyard_range *range, raftyard_source *source,
+                                        raftyard_output *output) {
+    return CALL(state, OP_SNAPSHOT, .in = range, .out = source);
+}
+
+static raftyard_code partition_restore(void *state, const raftyard_range *range, raftyard_sink *sink,
+                                       raftyard_output *output) {
+    return CALL(state, OP_RESTORE, .in = range, .out = sink);
+}
+
+static raftyard_code partition_checksum(void *state, const raftyard_range *range, raftyard_source *source,
+                                        raftyard_output *output) {
+    return CALL(state, OP_CHECKSUM, .in = range, .out = source);
+}
+
+static raftyard_code partition_measure(void *state, const raftyard_range *range, uint64_t *bytes,
+                                       raftyard_output *output) {
+    return CALL(state, OP_MEASURE, .in = range, .out = bytes);
+}
+
+static raftyard_code partition_has_data(void *state, const raftyard_range *range, bool *has_data,
+                                        raftyard_output *output) {
+    return CALL(state, OP_HAS_DATA, .in = range, .out = has_data);
+}
+
+static raftyard_code partition_space(void *state, uint64_t *capacity, uint64_t *available, raftyard_output *output) {
+    uint64_t *results[] = {capacity, available};
+    return CALL(state, OP_SPACE, .out = results);
+}
+
+static void partition_on_event(void *state, const raftyard_partition_event *event) {
+    NOTIFY(state, OP_EVENT, .in = event);
+}
+
+raftyard_code bridge_open_cluster(const raftyard_options *options, uint64_t flags, uintptr_t handle, raftyard_node **node) {
+    raftyard_partition_callbacks table = {
+        .size = sizeof table,
+        .flags = flags,
+        .release = release,
+        .end = release,
+        .sync = store_sync,
+        .records = partition_records,
+        .begin = partition_begin,
+        .apply = partition_apply,
+        .clear = partition_clear,
+        .commit = partition_commit,
+        .read = partition_read,
+        .snapshot = partition_snapshot,
+        .restore = partition_restore,
+        .measure = partition_measure,
+        .has_data = partition_has_data,
+        .checksum = partition_checksum,
+        .space = partition_space,
+        .on_event = partition_on_event,
+    };
+    return raftyard_open_cluster(options, &table, (void *)handle, node);
+}

@@ -1,0 +1,142 @@
+package raftyard
+
+// #include "bridge.h"
+import "C"
+
+import (
+	"errors"
+	"fmt"
+	"runtime/cgo"
+	"runtime/debug"
+)
+
+// A callee receives the callbacks of one object, such as an engine or a snapshot. Its last operation is OP_FREE.
+type callee interface {
+	handle(call) error
+}
+
+// A call has the arguments of one callback.
+type call struct {
+	args          *C.bridge_call
+	surviveGoexit bool
+}
+
+type registration struct {
+	callee        callee
+	surviveGoexit bool
+}
+
+// register returns the integer by which C refers to a callee.
+func register(c callee, surviveGoexit bool) C.uintptr_t {
+	return C.uintptr_t(cgo.NewHandle(&registration{c, surviveGoexit}))
+}
+
+//export raftyardGoCallback
+func raftyardGoCallback(args *C.bridge_call) (code C.raftyard_code) {
+	handle := cgo.Handle(args.handle)
+	target := handle.Value().(*registration)
+	if args.op == C.OP_FREE {
+		handle.Delete()
+	}
+	c := call{args, target.surviveGoexit}
+	if c.surviveGoexit {
+		return c.runOnNewGoroutine(target.callee)
+	}
+	c.run(target.callee, &code)
+	return code
+}
+
+// runOnNewGoroutine exists because nothing can stop runtime.Goexit, and it is fatal on a thread that C has started.
+func (c call) runOnNewGoroutine(target callee) (code C.raftyard_code) {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		c.run(target, &code)
+	}()
+	<-done
+	return code
+}
+
+// run stores a code even if the goroutine exits.
+func (c call) run(target callee, code *C.raftyard_code) {
+	hasReturned := false
+	defer func() {
+		if hasReturned {
+			return
+		}
+		if err := reportPanic(recover()); c.args.output != nil {
+			*code = c.code(err)
+		}
+	}()
+	*code = c.code(target.handle(c))
+	hasReturned = true
+}
+
+func (c call) code(err error) C.raftyard_code {
+	switch {
+	case err == nil:
+		return C.RAFTYARD_OK
+	case errors.Is(err, ErrDeclined):
+		return C.RAFTYARD_DECLINED
+	case c.args.output == nil:
+		logger().Warn("cannot close an engine, a batch or a snapshot", "error", err)
+		return C.RAFTYARD_OK
+	}
+	return C.raftyard_output_fail(c.args.output, cMessage(err))
+}
+
+// reportPanic logs the result of recover in a function that has not returned.
+func reportPanic(value any) error {
+	err := errors.New("runtime.Goexit was called")
+	if value != nil {
+		err = fmt.Errorf("panic: %v", value)
+	}
+	logger().Error("a callback has not returned", "error", err, "stack", string(debug.Stack()))
+	return err
+}
+
+// protect runs the application's code on one of this package's goroutines.
+func protect(function func()) {
+	defer func() {
+		if value := recover(); value != nil {
+			_ = reportPanic(value)
+		}
+	}()
+	function()
+}
+
+func (c call) bytes() []byte {
+	return goBytes(*(*C.raftyard_bytes)(c.args.in))
+}
+
+func (c call) keys() Range {
+	return goRange((*C.raftyard_range)(c.args.in), &arena{})
+}
+
+func (c call) returnBytes(data []byte, err error) error {
+	if err == nil && len(data) > 0 {
+		C.bridge_write(c.args.output, cData(data), cLen(data))
+	}
+	return err
+}
+
+func (c call) returnBool(value bool, err error) error {
+	*(*C.bool)(c.args.out) = C.bool(value)
+	return err
+}
+
+func (c call) returnPosition(position Position, err error) error {
+	*(*C.raftyard_position)(c.args.out) = cPosition(position)
+	return err
+}
+
+func (c call) returnCallee(created callee, isNil bool, err error) error {
+	if err != nil {
+		return err
+	}
+	if isNil {
+		return errors.New("both results are nil; return a value or an error")
+	}
+	*(*C.uintptr_t)(c.args.out) = register(created, c.surviveGoexit)
+	return nil
+}

@@ -1,0 +1,97 @@
+// Bench measures what the Go package costs. It runs three durable nodes in one process, on storage that does nothing.
+//
+// Usage: bench PATH GROUPS SECONDS DIRECTORY
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"slices"
+
+	"raftyard"
+	"raftyard/internal/load"
+	"raftyard/internal/loopback"
+)
+
+const nodeCount = 3
+
+func main() {
+	load.Main(map[string]load.Setup{
+		"engine":  setUpGroups(openEngines),
+		"store":   setUpGroups(openStore),
+		"cluster": setUpCluster,
+	})
+}
+
+func startNodes[Node any](dir string, open func(raftyard.Config) (Node, error)) ([]Node, error) {
+	addresses, err := loopback.Addresses(nodeCount)
+	if err != nil {
+		return nil, err
+	}
+	var peers []raftyard.Peer
+	for i, address := range addresses {
+		peers = append(peers, raftyard.Peer{ID: uint64(i + 1), Address: address})
+	}
+	nodes := make([]Node, nodeCount)
+	for i, peer := range peers {
+		nodes[i], err = open(raftyard.Config{
+			ID: peer.ID, Dir: filepath.Join(dir, fmt.Sprint(peer.ID)), Listen: peer.Address, Peers: peers,
+			Options: raftyard.Options{"cores": "1", "pin": "false"},
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	return nodes, nil
+}
+
+func setUpGroups(open func(raftyard.Config) (*raftyard.Node, error)) load.Setup {
+	return func(groups int, dir string) (load.Write, error) {
+		nodes, err := startNodes(dir, open)
+		if err != nil {
+			return nil, err
+		}
+		for group := 0; group < groups; group++ {
+			config := raftyard.GroupConfig{Members: raftyard.Voters(1, 2, 3), PreferredLeader: uint64(group%nodeCount + 1)}
+			// The leader comes last, so that it wins its first election.
+			for i := 1; i <= nodeCount; i++ {
+				if err := nodes[(group+i)%nodeCount].Group(uint64(group+1)).Create(context.Background(), config); err != nil {
+					return nil, err
+				}
+			}
+		}
+		return func(group int, value []byte) error {
+			_, err := nodes[group%nodeCount].Group(uint64(group+1)).Propose(context.Background(), value)
+			return err
+		}, nil
+	}
+}
+
+func setUpCluster(groups int, dir string) (load.Write, error) {
+	keys := make([][]byte, groups)
+	for group := range keys {
+		keys[group] = fmt.Appendf(nil, "%08d", group)
+	}
+	nodes, err := startNodes(dir, func(config raftyard.Config) (*raftyard.Cluster, error) {
+		config.InitialSplits, config.Options["merge_bytes"] = keys[1:], "0"
+		return raftyard.OpenCluster(config, &recordStore{records: map[string]raftyard.Record{}})
+	})
+	if err != nil {
+		return nil, err
+	}
+	var status raftyard.ClusterStatus
+	isStarting := func(partition raftyard.PartitionStatus) bool { return !partition.Measured || partition.Leader == 0 }
+	err = load.Retry(func() (err error) {
+		status, err = nodes[0].Status(context.Background())
+		if err == nil && (!status.Settled || len(status.Partitions) != groups || slices.ContainsFunc(status.Partitions, isStarting)) {
+			return errors.New("the cluster has not settled; use an empty directory or fewer groups")
+		}
+		return err
+	})
+	return func(group int, value []byte) error {
+		_, err := nodes[status.Partitions[group].Leader-1].Propose(context.Background(), keys[group], value)
+		return err
+	}, err
+}

@@ -1,0 +1,123 @@
+package raftyard
+
+// #include "bridge.h"
+import "C"
+
+import (
+	"fmt"
+	"strings"
+)
+
+// Config describes a node. The defaults are durable.
+type Config struct {
+	// ID must be above 0, and unique in the cluster.
+	ID uint64
+	// Dir is created for the node's log. Its filesystem must support direct I/O.
+	Dir string
+	// Listen is the address for other nodes, such as "10.0.0.1:7000" or ":7000". Each further core uses the next port.
+	Listen string
+	// Peers lists the other nodes, and may include this node. For [OpenCluster], it lists all initial nodes instead.
+	// Host names are resolved once.
+	Peers []Peer
+	// Resolve, if set, returns the address of a node that is missing from Peers. It runs on its own goroutine, and is called
+	// again after an error. A [Cluster] does not use it.
+	Resolve func(node uint64) (string, error)
+	// Join lists addresses of an existing [Cluster]. Set it instead of Peers on a node that you add.
+	Join []string
+	// InitialSplits lists the keys at which a new [Cluster] is split, in ascending order.
+	InitialSplits [][]byte
+	// Options has all other settings of the node and of its cluster.
+	Options Options
+	// GroupOptions has the options of [Group.SetOption] by group id. The id 0 stands for all groups.
+	GroupOptions map[uint64]Options
+	// TLS, if set, enables TLS 1.3 between the nodes.
+	TLS *TLS
+	// ConcurrentBatches lets a [Store] or a [PartitionStore] write several batches at once, one for each core.
+	ConcurrentBatches bool
+	// SerialReads makes a partition's queries wait for its writes, for a [PartitionStore] that has no consistent view.
+	SerialReads bool
+	// SurviveGoexit treats runtime.Goexit in a callback, and therefore t.Fatal, like a panic. Go otherwise ends the process.
+	// Every callback then runs on a new goroutine, which costs two thread switches, so this is meant for tests.
+	SurviveGoexit bool
+}
+
+// Options maps the names in docs/configuration.md to values such as "250ms", "64MiB" or "true". The further options
+// "tls_mode" and "admin_token" are described in raftyard.h.
+type Options map[string]string
+
+// A Peer is a node and its address.
+type Peer struct {
+	ID uint64
+	// Address has the form HOST:PORT.
+	Address string
+	// Zone is optional. A [Cluster] spreads the replicas of each partition over the zones.
+	Zone string
+}
+
+// TLS has the contents of PEM files. docs/security.md describes the certificates.
+type TLS struct {
+	Authorities, Certificate, Key []byte
+}
+
+func formatPeers(peers []Peer) string {
+	return strings.Join(convertAll(peers, func(peer Peer) string {
+		return strings.TrimSuffix(fmt.Sprintf("%d=%s/%s", peer.ID, peer.Address, peer.Zone), "/")
+	}), ",")
+}
+
+func (c *Config) flags() (flags u64) {
+	if c.ConcurrentBatches {
+		flags |= C.RAFTYARD_CONCURRENT_BATCHES
+	}
+	if c.SerialReads {
+		flags |= C.RAFTYARD_SERIAL_READS
+	}
+	return flags
+}
+
+// options returns options that the caller frees, even after an error. Peers becomes the option named peersOption.
+func (c *Config) options(peersOption string) (o *C.raftyard_options, err error) {
+	step := func(function func() C.raftyard_code, texts ...string) {
+		if err == nil {
+			err = check(function, texts...)
+		}
+	}
+	set := func(name, value string) {
+		step(func() C.raftyard_code { return C.raftyard_options_set(o, cString(name), cString(value)) }, name, value)
+	}
+	step(func() C.raftyard_code {
+		return C.raftyard_options_new(C.RAFTYARD_ABI_VERSION, u64(c.ID), cString(c.Dir), &o)
+	}, c.Dir)
+	fields := Options{"listen": c.Listen, peersOption: formatPeers(c.Peers), "join": strings.Join(c.Join, ",")}
+	for name, value := range fields {
+		if value != "" {
+			set(name, value)
+		}
+	}
+	for name, value := range c.Options {
+		set(name, value)
+	}
+	setGroup := func(group uint64) {
+		for name, value := range c.GroupOptions[group] {
+			step(func() C.raftyard_code {
+				return C.raftyard_options_set_group(o, u64(group), cString(name), cString(value))
+			}, name, value)
+		}
+	}
+	// The options of one group override those of all groups.
+	setGroup(0)
+	for group := range c.GroupOptions {
+		if group != 0 {
+			setGroup(group)
+		}
+	}
+	for _, key := range c.InitialSplits {
+		step(func() C.raftyard_code { return C.raftyard_options_add_split(o, cBytes(key)) })
+	}
+	if tls := c.TLS; tls != nil {
+		step(func() C.raftyard_code {
+			return C.raftyard_options_set_tls(o, cBytes(tls.Authorities), cBytes(tls.Certificate), cBytes(tls.Key))
+		})
+	}
+	return o, err
+}

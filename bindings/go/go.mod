@@ -1,0 +1,3 @@
+module raftyard
+
+go 1.21

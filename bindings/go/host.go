@@ -1,0 +1,217 @@
+package raftyard
+
+// #include "bridge.h"
+import "C"
+
+import (
+	"context"
+	"io"
+	"net/http"
+	"sync"
+)
+
+// Maximum size of the body of an HTTP request, which is an operator's command.
+const httpBodyBytesMax = 1 << 20
+
+// host owns the library's node, and has the methods that Node and Cluster share.
+type host struct {
+	// mutex is held for reading during each use of handle. The handle is nil once the node is closed.
+	mutex  sync.RWMutex
+	handle *C.raftyard_node
+
+	port      int
+	queue     *queue
+	inFlight  inFlight
+	delivered chan struct{}
+	// lifetime ends the subscriptions.
+	lifetime    context.Context
+	endLifetime context.CancelFunc
+	closeOnce   sync.Once
+	closeError  error
+}
+
+type opener func(*C.raftyard_options, C.uintptr_t, **C.raftyard_node) C.raftyard_code
+
+func (h *host) open(config *Config, peersOption string, storage callee, open opener) error {
+	options, err := config.options(peersOption)
+	defer C.raftyard_options_free(options)
+	if err != nil {
+		return err
+	}
+	if h.queue, err = newQueue(); err != nil {
+		return err
+	}
+	var handle *C.raftyard_node
+	state := register(storage, config.SurviveGoexit)
+	if err := check(func() C.raftyard_code { return open(options, state, &handle) }); err != nil {
+		h.queue.free()
+		return err
+	}
+	h.handle, h.port, h.delivered = handle, int(C.raftyard_node_port(handle)), make(chan struct{})
+	h.lifetime, h.endLifetime = context.WithCancel(context.Background())
+	go h.inFlight.deliver(h.queue, h.delivered)
+	return nil
+}
+
+// Close stops the node, and waits for the last callback of its storage. You can then close your database. Every request
+// in flight gets a result, and later calls fail with [ErrStopped]. A repeated Close returns the same result.
+//
+// After [ErrEngineTimedOut], a callback is still running. It is safe to exit the process.
+func (h *host) Close() error {
+	h.closeOnce.Do(func() {
+		h.mutex.Lock()
+		handle := h.handle
+		h.handle = nil
+		h.mutex.Unlock()
+		if handle == nil {
+			return
+		}
+		h.closeError = check(func() C.raftyard_code { return C.raftyard_node_shutdown(handle) })
+		h.endLifetime()
+		h.queue.interrupt()
+		<-h.delivered
+		h.queue.free()
+		C.raftyard_node_free(handle)
+	})
+	return h.closeError
+}
+
+// Port returns the port on which the node's first core listens.
+func (h *host) Port() int { return h.port }
+
+// SetDraining starts or stops handing this node's leaderships to other voters. Drain a node before you close it.
+func (h *host) SetDraining(draining bool) error {
+	return h.use(func(n *C.raftyard_node) C.raftyard_code { return C.raftyard_node_set_draining(n, C.bool(draining)) })
+}
+
+// LimitSnapshots limits the bandwidth of the snapshots that this node sends, and separately of those that it receives.
+func (h *host) LimitSnapshots(bytesPerSecond uint64) error {
+	return h.use(func(n *C.raftyard_node) C.raftyard_code {
+		return C.raftyard_node_limit_snapshots(n, u64(bytesPerSecond))
+	})
+}
+
+// ReplaceTLS replaces the certificates without a restart. After an error, the node keeps the old certificates.
+func (h *host) ReplaceTLS(tls TLS) error {
+	return h.use(func(n *C.raftyard_node) C.raftyard_code {
+		return C.raftyard_node_replace_tls(n, cBytes(tls.Authorities), cBytes(tls.Certificate), cBytes(tls.Key))
+	})
+}
+
+// Groups returns the status of all groups on this node.
+func (h *host) Groups(ctx context.Context) ([]GroupStatus, error) {
+	return asStatuses.await(ctx, h, func(n *C.raftyard_node, r C.raftyard_reply) { C.raftyard_node_statuses(n, false, r) })
+}
+
+// UnhealthyGroups returns the status of the groups on this node that need attention.
+func (h *host) UnhealthyGroups(ctx context.Context) ([]GroupStatus, error) {
+	return asStatuses.await(ctx, h, func(n *C.raftyard_node, r C.raftyard_reply) { C.raftyard_node_statuses(n, true, r) })
+}
+
+// Metrics returns the metrics of the node and of its cluster, as OpenMetrics text.
+func (h *host) Metrics(ctx context.Context) ([]byte, error) {
+	return asData.await(ctx, h, func(n *C.raftyard_node, r C.raftyard_reply) { C.raftyard_node_metrics(n, r) })
+}
+
+// Events returns the node's future events. The channel is closed when ctx ends or the node closes. A slow reader never
+// delays the node, and receives [EventMissed].
+func (h *host) Events(ctx context.Context) (<-chan Event, error) {
+	events := make(chan Event)
+	start := func(n *C.raftyard_node, q *C.raftyard_queue) C.raftyard_code {
+		return C.raftyard_node_subscribe_events(n, q, 0)
+	}
+	receive := func(item *C.raftyard_result) {
+		select {
+		case events <- goEvent(item.event):
+		case <-ctx.Done():
+		case <-h.lifetime.Done():
+		}
+	}
+	if err := h.subscribe(ctx, start, receive, func() { close(events) }); err != nil {
+		return nil, err
+	}
+	return events, nil
+}
+
+type page struct {
+	status      int
+	contentType string
+	body        []byte
+}
+
+var asPage = resultsAs(func(r *C.raftyard_result) page { return page{int(r.number), C.GoString(r.message), goBytes(r.data)} })
+
+// ServeHTTP serves a status page at "/" and the metrics at "/metrics". A [Cluster] also serves "/node", and "/command"
+// for `raftyard partitions`. Commands that change the cluster need the option "admin_token".
+func (h *host) ServeHTTP(w http.ResponseWriter, request *http.Request) {
+	var body []byte
+	method, path, authorization := request.Method, request.URL.RequestURI(), request.Header.Get("Authorization")
+	err := checkStrings([]string{method, path, authorization})
+	if err == nil && request.Body != nil {
+		body, err = io.ReadAll(http.MaxBytesReader(w, request.Body, httpBodyBytesMax))
+	}
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusBadRequest)
+		return
+	}
+	response, err := asPage.await(request.Context(), h, func(n *C.raftyard_node, r C.raftyard_reply) {
+		var header *C.char
+		if authorization != "" {
+			header = cString(authorization)
+		}
+		C.raftyard_node_http(n, cString(method), cString(path), header, cBytes(body), r)
+	})
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusServiceUnavailable)
+		return
+	}
+	w.Header().Set("Content-Type", response.contentType)
+	w.WriteHeader(response.status)
+	_, _ = w.Write(response.body)
+}
+
+// use is like check, for a function that needs the node.
+func (h *host) use(function func(*C.raftyard_node) C.raftyard_code, texts ...string) error {
+	h.mutex.RLock()
+	defer h.mutex.RUnlock()
+	if h.handle == nil {
+		return closedError(false)
+	}
+	return check(func() C.raftyard_code { return function(h.handle) }, texts...)
+}
+
+func (h *host) send(to receiver, send sender) error {
+	h.mutex.RLock()
+	defer h.mutex.RUnlock()
+	if h.handle == nil {
+		return closedError(false)
+	}
+	send(h.handle, C.raftyard_reply{queue: h.queue.handle, token: h.inFlight.add(to)})
+	return nil
+}
+
+// await waits for a request that returns no value.
+func (h *host) await(ctx context.Context, send sender, texts ...string) error {
+	_, err := asNothing.await(ctx, h, send, texts...)
+	return err
+}
+
+type subscriber func(*C.raftyard_node, *C.raftyard_queue) C.raftyard_code
+
+// subscribe starts a subscription that also ends when the node closes.
+func (h *host) subscribe(ctx context.Context, start subscriber, receive func(*C.raftyard_result), ended func()) error {
+	ctx, cancel := context.WithCancel(ctx)
+	stop := context.AfterFunc(h.lifetime, cancel)
+	end := func() {
+		stop()
+		cancel()
+		ended()
+	}
+	err := subscribe(ctx, func(q *C.raftyard_queue) error {
+		return h.use(func(n *C.raftyard_node) C.raftyard_code { return start(n, q) })
+	}, receive, end)
+	if err != nil {
+		end()
+	}
+	return err
+}

@@ -1,0 +1,11 @@
+package raftyard
+
+// #cgo !raftyard_static pkg-config: raftyard
+// #cgo raftyard_static pkg-config: raftyard-static
+// #include <raftyard.h>
+import "C"
+
+// Version returns the release of the linked library, such as "1.2.3".
+func Version() string {
+	return C.GoString(C.raftyard_version())
+}

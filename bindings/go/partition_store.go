@@ -1,0 +1,120 @@
+package raftyard
+
+// #include "bridge.h"
+import "C"
+
+// A PartitionStore is the ordered key-value database of a [Cluster]'s node. Embed [PartitionStoreDefaults], which has
+// Checksum, Space and OnEvent. One batch or snapshot is written at a time. All other calls may overlap with a write and
+// with each other.
+type PartitionStore interface {
+	// Records returns every stored record, in any order.
+	Records() ([]Record, error)
+	// Begin starts an atomic write.
+	Begin() (WriteBatch, error)
+	// Sync fsyncs everything that was written before the call started.
+	Sync() error
+	// Read returns the response to a query. It must see each batch completely or not at all. An error or a panic fails
+	// only the query.
+	Read(query Request) ([]byte, error)
+	// Snapshot captures your data in a range.
+	Snapshot(keys Range) (Source, error)
+	// Restore starts to receive a snapshot of a range.
+	Restore(keys Range) (Sink, error)
+	// Measure returns the approximate size of your data in a range, and a key that roughly halves the data. Without that
+	// key, the partition is not split.
+	Measure(keys Range) (bytes uint64, middle []byte, err error)
+	// HasData reports whether a range contains any of your keys.
+	HasData(keys Range) (bool, error)
+	// Checksum is like Snapshot, but the bytes are hashed to compare replicas. Equal data must give equal bytes.
+	Checksum(keys Range) (Source, error)
+	// Space returns the size and the free space of the disk, so that the cluster does not overfill this node.
+	Space() (capacity, available uint64, err error)
+	// OnEvent receives a change after it was written. After a crash, an event may be repeated or missing.
+	OnEvent(event PartitionEvent)
+
+	mustEmbedPartitionStoreDefaults()
+}
+
+// A WriteBatch is one atomic write, which may span several partitions. This interface never gets new methods.
+type WriteBatch interface {
+	// Apply applies a command, and returns its response. The command must see the earlier commands of its batch.
+	Apply(command Request) ([]byte, error)
+	// Clear deletes your data in a range. A batch that clears a range contains no commands.
+	Clear(keys Range) error
+	// Commit writes the batch and the records atomically. The write must be visible afterwards, but need not be fsynced.
+	Commit(records []Record) error
+	// Close is the last call, and discards the batch unless it was committed. An error is only logged.
+	Close() error
+}
+
+// PartitionStoreDefaults implements the optional methods of a [PartitionStore].
+type PartitionStoreDefaults struct{}
+
+// Checksum declines.
+func (PartitionStoreDefaults) Checksum(Range) (Source, error) { return Source{}, ErrDeclined }
+
+// Space declines.
+func (PartitionStoreDefaults) Space() (capacity, available uint64, err error) {
+	return 0, 0, ErrDeclined
+}
+
+// OnEvent does nothing.
+func (PartitionStoreDefaults) OnEvent(PartitionEvent) {}
+
+func (PartitionStoreDefaults) mustEmbedPartitionStoreDefaults() {}
+
+type partitionStoreCallee struct{ PartitionStore }
+
+func (s partitionStoreCallee) handle(c call) error {
+	switch args := c.args; args.op {
+	case C.OP_RECORDS:
+		records, err := s.Records()
+		for _, record := range records {
+			C.raftyard_output_add_record(args.output, cBytes(record.Key), cBytes(record.Value))
+		}
+		return err
+	case C.OP_BEGIN:
+		batch, err := s.Begin()
+		return c.returnCallee(batchCallee{batch}, batch == nil, err)
+	case C.OP_SYNC:
+		return s.Sync()
+	case C.OP_READ:
+		return c.returnBytes(s.Read(goRequest((*C.raftyard_request)(args.in))))
+	case C.OP_SNAPSHOT:
+		return c.returnSource(s.Snapshot(c.keys()))
+	case C.OP_RESTORE:
+		return c.returnSink(s.Restore(c.keys()))
+	case C.OP_MEASURE:
+		bytes, middle, err := s.Measure(c.keys())
+		*(*uint64)(args.out) = bytes
+		return c.returnBytes(middle, err)
+	case C.OP_HAS_DATA:
+		return c.returnBool(s.HasData(c.keys()))
+	case C.OP_CHECKSUM:
+		return c.returnSource(s.Checksum(c.keys()))
+	case C.OP_SPACE:
+		capacity, available, err := s.Space()
+		results := (*[2]*uint64)(args.out)
+		*results[0], *results[1] = capacity, available
+		return err
+	case C.OP_EVENT:
+		s.OnEvent(goPartitionEvent((*C.raftyard_partition_event)(args.in)))
+	}
+	return nil
+}
+
+type batchCallee struct{ WriteBatch }
+
+func (b batchCallee) handle(c call) error {
+	switch args := c.args; args.op {
+	case C.OP_APPLY:
+		return c.returnBytes(b.Apply(goRequest((*C.raftyard_request)(args.in))))
+	case C.OP_CLEAR:
+		return b.Clear(c.keys())
+	case C.OP_COMMIT:
+		return b.Commit(goList((*C.raftyard_record)(args.in), args.count, goRecord))
+	case C.OP_FREE:
+		return b.Close()
+	}
+	return nil
+}

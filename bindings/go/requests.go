@@ -1,0 +1,149 @@
+package raftyard
+
+// #include "bridge.h"
+import "C"
+
+import (
+	"context"
+	"sync"
+)
+
+// A sender passes a request to the library. Its code needs no check, because every error arrives through the queue.
+type sender func(*C.raftyard_node, C.raftyard_reply)
+
+// A receiver gets the outcome of one request. The result is valid only during the call, and only if err is nil.
+type receiver interface {
+	receive(result *C.raftyard_result, err error)
+}
+
+// inFlight holds the receivers of a node's requests. A token is an index of the list.
+type inFlight struct {
+	mutex     sync.Mutex
+	receivers []receiver
+	unused    []u64
+}
+
+func (f *inFlight) add(r receiver) u64 {
+	f.mutex.Lock()
+	defer f.mutex.Unlock()
+	if last := len(f.unused) - 1; last >= 0 {
+		token := f.unused[last]
+		f.unused, f.receivers[token] = f.unused[:last], r
+		return token
+	}
+	f.receivers = append(f.receivers, r)
+	return u64(len(f.receivers) - 1)
+}
+
+func (f *inFlight) take(token u64) receiver {
+	f.mutex.Lock()
+	defer f.mutex.Unlock()
+	r := f.receivers[token]
+	f.unused, f.receivers[token] = append(f.unused, token), nil
+	return r
+}
+
+// deliver completes requests until the node has closed and interrupted q, and then closes done.
+func (f *inFlight) deliver(q *queue, done chan<- struct{}) {
+	hasReturned := false
+	defer func() {
+		// The other requests must complete even if a receiver has panicked or has called runtime.Goexit.
+		if !hasReturned {
+			_ = reportPanic(recover())
+			go f.deliver(q, done)
+		}
+	}()
+	for result := q.next(); result != nil; result = q.next() {
+		f.take(result.token).receive(result, resultError(result))
+	}
+	// A request that was sent during the shutdown may have no result.
+	f.mutex.Lock()
+	count := u64(len(f.receivers))
+	f.mutex.Unlock()
+	for token := u64(0); token < count; token++ {
+		if r := f.take(token); r != nil {
+			r.receive(nil, closedError(true))
+		}
+	}
+	hasReturned = true
+	close(done)
+}
+
+// A resultKind converts results to T, and keeps the idle waiters for that type.
+type resultKind[T any] struct {
+	convert func(*C.raftyard_result) T
+	waiters sync.Pool
+}
+
+func resultsAs[T any](convert func(*C.raftyard_result) T) *resultKind[T] {
+	return &resultKind[T]{convert: convert}
+}
+
+var (
+	asNothing = resultsAs(func(*C.raftyard_result) struct{} { return struct{}{} })
+	asData    = resultsAs(func(r *C.raftyard_result) []byte { return goBytes(r.data) })
+	asIndex   = resultsAs(func(r *C.raftyard_result) uint64 { return uint64(r.index) })
+	asNumber  = resultsAs(func(r *C.raftyard_result) uint64 { return uint64(r.number) })
+	asResult  = resultsAs(func(r *C.raftyard_result) Result {
+		return Result{Position{uint64(r.index), uint64(r.term)}, goBytes(r.data)}
+	})
+)
+
+// await sends a request that has texts among its arguments, and waits for its result.
+func (k *resultKind[T]) await(ctx context.Context, h *host, send sender, texts ...string) (T, error) {
+	var none T
+	if err := checkStrings(texts); err != nil {
+		return none, err
+	}
+	if err := ctx.Err(); err != nil {
+		return none, contextError(err, false)
+	}
+	w, _ := k.waiters.Get().(*waiter[T])
+	if w == nil {
+		w = &waiter[T]{kind: k, done: make(chan error, 1)}
+	}
+	err := h.send(w, send)
+	if err != nil {
+		return none, err
+	}
+	if ended := ctx.Done(); ended == nil {
+		err = <-w.done
+	} else {
+		select {
+		case err = <-w.done:
+		case <-ended:
+			// The waiter cannot be reused, because its result will still arrive.
+			return none, contextError(ctx.Err(), true)
+		}
+	}
+	value := w.value
+	w.value = none
+	k.waiters.Put(w)
+	return value, err
+}
+
+func (k *resultKind[T]) outcome(result *C.raftyard_result, err error) (value T, _ error) {
+	if err == nil {
+		value = k.convert(result)
+	}
+	return value, err
+}
+
+type waiter[T any] struct {
+	kind  *resultKind[T]
+	value T
+	done  chan error
+}
+
+func (w *waiter[T]) receive(result *C.raftyard_result, err error) {
+	w.value, err = w.kind.outcome(result, err)
+	w.done <- err
+}
+
+type completion func(Result, error)
+
+func (done completion) receive(result *C.raftyard_result, err error) {
+	if done != nil {
+		done(asResult.outcome(result, err))
+	}
+}
