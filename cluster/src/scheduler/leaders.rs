@@ -21,7 +21,7 @@ const CHECKED_MAX: usize = 16 << 10;
 const RUNNING_MAX: usize = 1024;
 /// While data moves, a review runs in almost every round. It then looks at only this many partitions per search.
 const SAMPLED_MAX: usize = 64;
-/// Above this number of partitions, every review takes samples, because the last few moves would need hundreds of complete passes.
+/// Above this number of partitions, every review takes samples, because each of the last few moves would need a complete pass.
 const EXHAUSTIVE_MAX: usize = 100_000;
 
 /// A node that leads some partitions, and a node that follows in them.
@@ -53,7 +53,8 @@ impl Leaders {
     }
 
     /// Starts a review of the groups that have changed, and of the pairs of nodes whose weights differ too much. The end of the last
-    /// copy causes a review that looks at all candidates.
+    /// copy causes a review that looks at all candidates, up to `EXHAUSTIVE_MAX` partitions.
+    /// A larger cluster may keep a small imbalance.
     pub(super) fn start_review(&mut self, situation: Situation<'_>) {
         let takes_samples = situation.operations.moves_data() || situation.inventory.entries.len() > EXHAUSTIVE_MAX;
         self.searched_max = if takes_samples { SAMPLED_MAX } else { usize::MAX };
