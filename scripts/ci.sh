@@ -46,7 +46,7 @@ run_independent_checks() {
     step nice -n 19 target/planted/release/raftyard-sim sim --compare --seeds 1000..1100
 }
 
-# Each of these builds compiles the workspace again, which does not fit into the 45 minutes that CI has on two cores.
+# Each of these builds compiles the workspace again, which does not fit into the time that CI has on two cores.
 check_other_builds() {
     # The synchronous core, without the executor that drives it.
     step cargo check -p raftyard-runtime --no-default-features --locked
@@ -118,6 +118,7 @@ fi
 RAFTYARD_TEST_ENGINES=1 step cargo test --workspace --locked --test core -- --skip driver::
 # Test the beacon against Python members, using the binary that the tests built.
 step bash scripts/beacon.sh python target/debug/raftyard
+step bash bindings/test.sh
 
 status=0
 wait "$independent_checks" || status=$?

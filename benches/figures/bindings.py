@@ -1,5 +1,6 @@
 """Compares C, C++ and Go with Rust, and Go with dragonboat."""
 
+import os
 import tempfile
 
 from runner import install
@@ -31,7 +32,7 @@ def _case(name: str, path: str, groups: int) -> str:
 
 def steps() -> list[Step]:
     """Builds the programs, unless they are up to date."""
-    run([REPOSITORY / "bindings" / "bench" / "build.sh", PROGRAMS], REPOSITORY, install.environment())
+    run([REPOSITORY / "bindings" / "bench" / "build.sh", PROGRAMS], REPOSITORY, os.environ)
     rival, version = install.build_rival("dragonboat")
 
     def sample(host: Host, name: str, path: str, groups: int) -> Sample:
