@@ -1,0 +1,86 @@
+// A node of a cluster that places, routes, splits and merges its partitions automatically.
+#pragma once
+
+#include "node.hpp"
+#include "partition_store.hpp"
+
+namespace raftyard {
+
+// The methods are the raftyard_cluster_ functions. requests.hpp describes the argument `reply`.
+class Cluster : public BasicNode {
+public:
+    // Starts the node. Set the option `listen`, and either `join` or `initial_nodes`.
+    Cluster(const Options &options, std::shared_ptr<PartitionStore> store)
+        : BasicNode(detail::open_cluster(options.handle(), std::move(store))) {}
+
+    // Commands and queries. Any node accepts them for any key.
+    template <class Reply = Wait> auto propose(std::string_view key, std::string_view command, Reply reply = {}) const {
+        return reply.send(raftyard_cluster_propose, handle(), bytes(key), bytes(command));
+    }
+    template <class Reply = Wait>
+    auto propose_exactly_once(std::string_view key, std::string_view command, Reply reply = {}) const {
+        return reply.send(raftyard_cluster_propose_exactly_once, handle(), bytes(key), bytes(command));
+    }
+    template <class Reply = Wait>
+    auto propose_with_id(std::string_view id, std::string_view key, std::string_view command, Reply reply = {}) const {
+        return reply.send(raftyard_cluster_propose_with_id, handle(), bytes(id), bytes(key), bytes(command));
+    }
+    template <class Reply = Wait> auto read(std::string_view key, std::string_view query, Reply reply = {}) const {
+        return reply.send(raftyard_cluster_read, handle(), bytes(key), bytes(query));
+    }
+
+    // Partitions.
+    template <class Reply = Wait> auto route(std::string_view key, Reply reply = {}) const {
+        return reply.send(raftyard_cluster_route, handle(), bytes(key));
+    }
+    template <class Reply = Wait> auto local_partitions(Reply reply = {}) const {
+        return reply.send(raftyard_cluster_local_partitions, handle());
+    }
+    template <class Reply = Wait> auto split(std::string_view key, Reply reply = {}) const {
+        return reply.send(raftyard_cluster_split, handle(), bytes(key));
+    }
+    template <class Reply = Wait> auto merge(std::string_view key, Reply reply = {}) const {
+        return reply.send(raftyard_cluster_merge, handle(), bytes(key));
+    }
+    template <class Reply = Wait> auto verify(std::string_view key, Reply reply = {}) const {
+        return reply.send(raftyard_cluster_verify, handle(), bytes(key));
+    }
+    template <class Reply = Wait> auto replace_replica(std::string_view key, uint64_t node, Reply reply = {}) const {
+        return reply.send(raftyard_cluster_replace_replica, handle(), bytes(key), node);
+    }
+
+    // Nodes. `nodes` is a list such as "1=10.0.0.1:7000,2=db2:7000", and `state` is a RAFTYARD_NODE_ constant.
+    template <class Reply = Wait> auto create(const std::string &nodes, Reply reply = {}) const {
+        return reply.send(raftyard_cluster_create, handle(), detail::text(nodes));
+    }
+    template <class Reply = Wait>
+    auto add_node(uint64_t id, const std::string &address, const std::string &zone = {}, Reply reply = {}) const {
+        return reply.send(raftyard_cluster_add_node, handle(), id, detail::text(address), detail::text(zone));
+    }
+    template <class Reply = Wait> auto set_node_state(uint64_t id, uint32_t state, Reply reply = {}) const {
+        return reply.send(raftyard_cluster_set_node_state, handle(), id, state);
+    }
+
+    // Administration.
+    template <class Reply = Wait> auto status(Reply reply = {}) const {
+        return reply.send(raftyard_cluster_status, handle());
+    }
+    template <class Reply = Wait> auto application_version(Reply reply = {}) const {
+        return reply.send(raftyard_cluster_application_version, handle());
+    }
+    template <class Reply = Wait>
+    auto set_option(const std::string &name, const std::string &value, Reply reply = {}) const {
+        return reply.send(raftyard_cluster_set_option, handle(), detail::text(name), detail::text(value));
+    }
+    template <class Reply = Wait> auto command(const std::string &line, Reply reply = {}) const {
+        return reply.send(raftyard_cluster_command, handle(), detail::text(line));
+    }
+    template <class Reply = Wait> auto backup(const std::string &path, Reply reply = {}) const {
+        return reply.send(raftyard_cluster_backup, handle(), detail::text(path));
+    }
+    template <class Reply = Wait> auto restore(const std::string &path, Reply reply = {}) const {
+        return reply.send(raftyard_cluster_restore, handle(), detail::text(path));
+    }
+};
+
+} // namespace raftyard

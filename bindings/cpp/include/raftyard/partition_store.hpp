@@ -1,0 +1,137 @@
+// Storage for the partitions of a `Cluster`. <raftyard/rocksdb.hpp> has a ready-made implementation.
+#pragma once
+
+#include "snapshots.hpp"
+
+namespace raftyard {
+
+// A command or a query. The fields are those of raftyard_request, and are valid until the call returns.
+struct Request {
+    std::string_view key;
+    std::string_view data;
+    // The request must not read or write any key outside this range.
+    Range range;
+    uint64_t group = 0;
+    uint64_t generation = 0;
+    Position position{};
+};
+
+inline Request view(const raftyard_request &raw) {
+    return {view(raw.key), view(raw.data), view(raw.range), raw.group, raw.generation, raw.position};
+}
+
+struct Size {
+    uint64_t bytes = 0;
+    // A key that roughly halves the data. If it is empty, the partition is not split.
+    std::string middle;
+};
+
+// The size and the free space of a disk, in bytes.
+struct Space {
+    uint64_t capacity;
+    uint64_t available;
+};
+
+// An atomic write. If it is destroyed without `commit`, it must have no effect.
+class WriteBatch {
+public:
+    virtual ~WriteBatch() = default;
+    // Returns the response. The command must see the earlier commands of the batch.
+    virtual std::string apply(const Request &command) = 0;
+    // A batch that clears a range contains no commands.
+    virtual void clear(Range range) = 0;
+    // Writes the batch and the records atomically and visibly. It need not fsync them.
+    virtual void commit(Records records) = 0;
+};
+
+// raftyard_partition_callbacks describes each method, and which calls may overlap. The store outlives its batches,
+// sources and sinks.
+class PartitionStore {
+public:
+    virtual ~PartitionStore() = default;
+    virtual std::vector<std::pair<std::string, std::string>> records() = 0;
+    virtual std::unique_ptr<WriteBatch> begin() = 0;
+    virtual void sync() = 0;
+    // An exception fails only this query.
+    virtual std::string read(const Request &query) = 0;
+    virtual std::unique_ptr<Source> snapshot(Range range) = 0;
+    virtual std::unique_ptr<Sink> restore(Range range) = 0;
+    virtual Size measure(Range range) = 0;
+    virtual bool has_data(Range range) = 0;
+    virtual std::unique_ptr<Source> checksum(Range) { return nullptr; }
+    virtual std::optional<Space> space() { return std::nullopt; }
+    virtual bool accepts_concurrent_batches() const { return false; }
+    virtual bool accepts_concurrent_reads() const { return true; }
+    // An exception from this method is written to stderr, and has no other effect.
+    virtual void on_event(const PartitionEvent &) {}
+};
+
+namespace detail {
+
+inline raftyard_node *open_cluster(const raftyard_options *options, std::shared_ptr<PartitionStore> store) {
+    using State = std::shared_ptr<PartitionStore>;
+    raftyard_partition_callbacks table{};
+    table.size = sizeof table;
+    if (required(store, "the store")->accepts_concurrent_batches()) table.flags |= RAFTYARD_CONCURRENT_BATCHES;
+    if (!store->accepts_concurrent_reads()) table.flags |= RAFTYARD_SERIAL_READS;
+    table.release = destroy<State>;
+    table.records = [](void *state, raftyard_output *output) {
+        return guard(output, [&] {
+            for (const auto &[key, value] : as<State>(state)->records()) {
+                raftyard_output_add_record(output, bytes(key), bytes(value));
+            }
+        });
+    };
+    table.begin = [](void *state, void **batch, raftyard_output *output) {
+        return guard(output, [&] { *batch = required(as<State>(state)->begin(), "a batch").release(); });
+    };
+    table.apply = [](void *batch, const raftyard_request *command, raftyard_output *output) {
+        return guard(output, [&] { write(output, as<WriteBatch>(batch).apply(view(*command))); });
+    };
+    table.clear = [](void *batch, const raftyard_range *range, raftyard_output *output) {
+        return guard(output, [&] { as<WriteBatch>(batch).clear(view(*range)); });
+    };
+    table.commit = [](void *batch, const raftyard_record *records, size_t count, raftyard_output *output) {
+        return guard(output, [&] { as<WriteBatch>(batch).commit({records, count, output}); });
+    };
+    table.end = destroy<WriteBatch>;
+    table.sync = [](void *state, raftyard_output *output) { return guard(output, [&] { as<State>(state)->sync(); }); };
+    table.read = [](void *state, const raftyard_request *query, raftyard_output *output) {
+        return guard(output, [&] { write(output, as<State>(state)->read(view(*query))); });
+    };
+    table.snapshot = [](void *state, const raftyard_range *range, raftyard_source *source, raftyard_output *output) {
+        return guard(output, [&] { return hand_over(as<State>(state)->snapshot(view(*range)), source, output); });
+    };
+    table.restore = [](void *state, const raftyard_range *range, raftyard_sink *sink, raftyard_output *output) {
+        return guard(output, [&] { return hand_over(as<State>(state)->restore(view(*range)), sink, output); });
+    };
+    table.measure = [](void *state, const raftyard_range *range, uint64_t *total, raftyard_output *output) {
+        return guard(output, [&] {
+            Size size = as<State>(state)->measure(view(*range));
+            *total = size.bytes;
+            write(output, size.middle);
+        });
+    };
+    table.has_data = [](void *state, const raftyard_range *range, bool *has_data, raftyard_output *output) {
+        return guard(output, [&] { *has_data = as<State>(state)->has_data(view(*range)); });
+    };
+    table.checksum = [](void *state, const raftyard_range *range, raftyard_source *source, raftyard_output *output) {
+        return guard(output, [&] { return hand_over(as<State>(state)->checksum(view(*range)), source, output); });
+    };
+    table.space = [](void *state, uint64_t *capacity, uint64_t *available, raftyard_output *output) {
+        return guard(output, [&] {
+            auto space = as<State>(state)->space();
+            if (!space) return false;
+            *capacity = space->capacity;
+            *available = space->available;
+            return true;
+        });
+    };
+    table.on_event = [](void *state, const PartitionEvent *event) {
+        notify("on_event", [&] { as<State>(state)->on_event(*event); });
+    };
+    return create<raftyard_node>(raftyard_open_cluster, options, &table, new State(std::move(store)));
+}
+
+} // namespace detail
+} // namespace raftyard

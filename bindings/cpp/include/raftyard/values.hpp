@@ -1,0 +1,160 @@
+// Errors, and the conversions between the values of C and C++.
+#pragma once
+
+#include <raftyard.h>
+
+#include <chrono>
+#include <cstdio>
+#include <memory>
+#include <optional>
+#include <stdexcept>
+#include <string>
+#include <string_view>
+#include <utility>
+
+namespace raftyard {
+
+using Change = raftyard_change;
+using Member = raftyard_member;
+using Membership = raftyard_membership;
+using PartitionEvent = raftyard_partition_event;
+using Position = raftyard_position;
+
+// The failure of a call or of a request. The fields are those of raftyard_result.
+struct Error : std::runtime_error {
+    Error(raftyard_code cause, const std::string &message) : runtime_error(message), code(cause) {}
+    explicit Error(const raftyard_result &result)
+        : runtime_error(result.message), code(result.code), is_retryable(result.is_retryable),
+          is_outcome_unknown(result.is_outcome_unknown), leader(result.node), retry_after(result.retry_after_us) {}
+
+    raftyard_code code;
+    bool is_retryable = false;
+    bool is_outcome_unknown = false;
+    // The node that probably leads the group, or 0.
+    uint64_t leader = 0;
+    std::chrono::microseconds retry_after{0};
+};
+
+inline std::string_view view(raftyard_bytes data) { return {reinterpret_cast<const char *>(data.data), data.size}; }
+inline raftyard_bytes bytes(std::string_view data) { return raftyard_bytes_of(data.data(), data.size()); }
+
+// The keys from `start` up to, but excluding, `end`. The last range has no end. Both keys are borrowed.
+struct Range {
+    std::string_view start;
+    std::optional<std::string_view> end;
+
+    bool contains(std::string_view key) const { return key >= start && (!end || key < *end); }
+};
+
+inline Range view(const raftyard_range &range) {
+    return {view(range.start), range.has_end ? std::optional(view(range.end)) : std::nullopt};
+}
+
+// A borrowed array of a callback. Its items are converted while you iterate, so that a batch needs no allocation.
+template <class Item, class Raw> class Items {
+public:
+    struct Iterator {
+        const Raw *raw;
+        raftyard_output *output;
+
+        Item operator*() const { return Item(*raw, output); }
+        void operator++() { ++raw; }
+        bool operator!=(const Iterator &other) const { return raw != other.raw; }
+    };
+
+    Items(const Raw *first, size_t count, raftyard_output *output) : first_(first), count_(count), output_(output) {}
+
+    Iterator begin() const { return {first_, output_}; }
+    Iterator end() const { return {first_ + count_, output_}; }
+    size_t size() const { return count_; }
+    bool empty() const { return count_ == 0; }
+    Item operator[](size_t index) const { return Item(first_[index], output_); }
+    Item back() const { return (*this)[count_ - 1]; }
+
+private:
+    const Raw *first_;
+    size_t count_;
+    raftyard_output *output_;
+};
+
+namespace detail {
+
+template <auto free> struct Free {
+    template <class T> void operator()(T *handle) const { free(handle); }
+};
+template <class T, auto free> using Handle = std::unique_ptr<T, Free<free>>;
+
+inline void check(raftyard_code code) {
+    if (code != RAFTYARD_OK) throw Error(code, raftyard_last_error());
+}
+
+// Calls a function whose last argument receives a new handle.
+template <class T, class Function, class... Arguments> T *create(Function function, Arguments... arguments) {
+    T *handle = nullptr;
+    check(function(arguments..., &handle));
+    return handle;
+}
+
+inline const char *text(const std::string &string) {
+    if (string.find('\0') == std::string::npos) return string.c_str();
+    throw Error(RAFTYARD_INVALID_ARGUMENT, "a name, path or option contains a null character; remove it");
+}
+
+inline uint64_t microseconds(std::chrono::microseconds duration) {
+    if (duration.count() >= 0) return static_cast<uint64_t>(duration.count());
+    throw Error(RAFTYARD_INVALID_ARGUMENT, "a duration is negative; pass zero or more");
+}
+
+template <class Pointer> Pointer required(Pointer pointer, const char *name) {
+    if (!pointer) throw Error(RAFTYARD_INVALID_ARGUMENT, std::string(name) + " must not be null");
+    return pointer;
+}
+
+// Describes the exception that is being handled. The text is valid until the caller's handler ends.
+inline const char *current_message() noexcept {
+    try {
+        throw;
+    } catch (const std::exception &error) {
+        return error.what();
+    } catch (...) {
+        return "an exception that is not a std::exception";
+    }
+}
+
+// Runs the body of a callback, and turns an exception into a failure. A body that returns false declines.
+template <class Body> raftyard_code guard(raftyard_output *output, Body body) noexcept {
+    try {
+        if constexpr (std::is_void_v<decltype(body())>) {
+            body();
+            return RAFTYARD_OK;
+        } else {
+            return body() ? RAFTYARD_OK : RAFTYARD_DECLINED;
+        }
+    } catch (...) {
+        return raftyard_output_fail(output, current_message());
+    }
+}
+
+// Runs the body of a callback that cannot report a failure.
+template <class Body> void notify(const char *name, Body body) noexcept {
+    try {
+        body();
+    } catch (...) {
+        std::fprintf(stderr, "raftyard: ignoring an exception from %s: %s\n", name, current_message());
+    }
+}
+
+inline void write(raftyard_output *output, std::string_view data) {
+    if (!data.empty()) raftyard_output_write(output, bytes(data));
+}
+
+inline bool write_optional(raftyard_output *output, const std::optional<std::string> &data) {
+    if (data) write(output, *data);
+    return data.has_value();
+}
+
+template <class T> T &as(void *state) { return *static_cast<T *>(state); }
+template <class T> void destroy(void *state) noexcept { delete static_cast<T *>(state); }
+
+} // namespace detail
+} // namespace raftyard
