@@ -1,0 +1,82 @@
+// A ready-made partition store on RocksDB. docs/library/cpp.md has a complete program.
+#pragma once
+
+#include "../raftyard.hpp"
+#include "rocksdb/measure.hpp"
+#include "rocksdb/transaction.hpp"
+#include "rocksdb/transfer.hpp"
+
+#include <atomic>
+
+namespace raftyard::rocks {
+
+// Holds all partitions of a node. A subclass can override `measure` to adjust the split keys, or `on_event`.
+class Store : public PartitionStore {
+public:
+    // Opens or creates the store in `directory`, which it owns. Both functions are called from several threads at
+    // once, but the commands of one partition never overlap. `options` tunes RocksDB. Options that can break the
+    // storage contract are rejected, and only the filesystem of `options.env` is used.
+    Store(const std::string &directory, Apply apply, Query query, const rocksdb::Options &options = {})
+        : directory_(checked_directory(directory)), apply_(raftyard::detail::required(std::move(apply), "apply")),
+          query_(raftyard::detail::required(std::move(query), "query")), database_(directory_, options),
+          staging_(directory_ + "/incoming-snapshots") {
+        std::filesystem::remove_all(outgoing_);
+    }
+
+    // For properties, statistics and manual compactions. A direct write would make the replicas diverge.
+    rocksdb::DB &db() const { return *database_.get(); }
+
+    std::vector<std::pair<std::string, std::string>> records() override {
+        std::vector<std::pair<std::string, std::string>> all;
+        std::unique_ptr<rocksdb::Iterator> record(database_->NewIterator(detail::uncached(), database_.records()));
+        for (record->SeekToFirst(); record->Valid(); record->Next()) {
+            if (record->key() == detail::VERSION_KEY) continue;
+            all.emplace_back(record->key().ToString(), record->value().ToString());
+        }
+        detail::check(record->status());
+        return all;
+    }
+
+    std::unique_ptr<WriteBatch> begin() override { return std::make_unique<detail::Batch>(database_, apply_); }
+    bool accepts_concurrent_batches() const override { return true; }
+    void sync() override { detail::check(database_->SyncWAL()); }
+
+    std::string read(const Request &query) override {
+        rocksdb::ManagedSnapshot moment(database_.get());
+        return query_(query, View(database_, query.range, moment.snapshot()));
+    }
+
+    std::unique_ptr<Source> snapshot(Range range) override {
+        return std::make_unique<detail::TableSource>(database_, range, outgoing_ + "/" + std::to_string(snapshots_++));
+    }
+    std::unique_ptr<Sink> restore(Range range) override {
+        return std::make_unique<detail::TableSink>(database_, staging_, range);
+    }
+    std::unique_ptr<Source> checksum(Range range) override {
+        return std::make_unique<detail::PairSource>(database_, range);
+    }
+
+    Size measure(Range range) override { return detail::measure(database_, range); }
+    bool has_data(Range range) override { return detail::Cursor(database_, range, detail::uncached()).advance(); }
+
+    std::optional<Space> space() override {
+        auto disk = std::filesystem::space(directory_);
+        // The blocks that are reserved for root count as neither used nor free, as in the percentage of `df`.
+        return Space{disk.capacity - disk.free + disk.available, disk.available};
+    }
+
+private:
+    static std::string checked_directory(const std::string &directory) {
+        if (directory.empty()) throw Error(RAFTYARD_INVALID_ARGUMENT, "the store's path is empty; name a directory");
+        return std::filesystem::absolute(raftyard::detail::text(directory));
+    }
+
+    const std::string directory_, outgoing_ = directory_ + "/outgoing-snapshots";
+    const Apply apply_;
+    const Query query_;
+    detail::Database database_;
+    Staging staging_;
+    std::atomic<uint64_t> snapshots_{0};
+};
+
+} // namespace raftyard::rocks

@@ -1,0 +1,64 @@
+// Finds the size and the middle of a range, with a bounded number of reads.
+#pragma once
+
+#include "database.hpp"
+
+namespace raftyard::rocks::detail {
+
+// RocksDB's estimates are too coarse for a small range, so a range within both limits is measured exactly.
+inline constexpr size_t MEASURED_BYTES_MAX = 1 << 20;
+inline constexpr size_t MEASURED_PAIRS_MAX = 4096;
+inline constexpr int BISECTIONS_MAX = 64;
+
+// Returns a key that is above `low` and at most `high`, which must be above `low`.
+inline std::string key_between(const std::string &low, const std::string &high) {
+    auto [in_low, in_high] = std::mismatch(low.begin(), low.end(), high.begin(), high.end());
+    int below = in_low == low.end() ? -1 : static_cast<unsigned char>(*in_low);
+    int above = static_cast<unsigned char>(*in_high);
+    return std::string(high.begin(), in_high) + static_cast<char>((below + above + 1) / 2);
+}
+
+// Bisects the key space. Both ends move to existing keys, so that long common prefixes and gaps cost no steps.
+inline std::string estimate_middle(const Database &database, Cursor &cursor, std::string low, uint64_t total) {
+    auto current = [&] { return cursor.is_valid() ? cursor->key().ToString() : std::string(); };
+    cursor->SeekToLast();
+    std::string high = current(), best;
+    uint64_t best_error = UINT64_MAX, half = total / 2;
+    for (int step = 0; step < BISECTIONS_MAX && low < high && best_error > total / 32; ++step) {
+        cursor->Seek(key_between(low, high));
+        std::string key = current();
+        uint64_t before = database.estimate(cursor.bounds.start, key);
+        if (uint64_t error = std::max(before, half) - std::min(before, half); error < best_error) {
+            best_error = error;
+            best = user_key(key);
+        }
+        if (before < half) {
+            low = key;
+        } else {
+            cursor->Prev();
+            high = current();
+        }
+    }
+    return best;
+}
+
+inline Size measure(const Database &database, Range range) {
+    Cursor cursor(database, range, uncached());
+    // Each key, with the offset of the middle of its pair.
+    std::vector<std::pair<std::string, uint64_t>> keys;
+    uint64_t total = 0;
+    while (cursor.advance()) {
+        if (total >= MEASURED_BYTES_MAX || keys.size() >= MEASURED_PAIRS_MAX) {
+            uint64_t estimate = database.estimate(cursor.bounds.start, cursor.bounds.end);
+            return {std::max(total, estimate), estimate_middle(database, cursor, keys[0].first, estimate)};
+        }
+        keys.emplace_back(cursor->key().ToString(), total + cursor.pair_bytes() / 2);
+        total += cursor.pair_bytes();
+    }
+    for (size_t index = 1; index < keys.size(); ++index) {
+        if (keys[index].second >= total / 2) return {total, std::string(user_key(keys[index].first))};
+    }
+    return {total, {}};
+}
+
+} // namespace raftyard::rocks::detail

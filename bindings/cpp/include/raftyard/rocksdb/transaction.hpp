@@ -1,0 +1,126 @@
+// The access that a command or a query has to the keys of its partition.
+#pragma once
+
+#include "database.hpp"
+
+#include <rocksdb/utilities/write_batch_with_index.h>
+
+#include <functional>
+
+namespace raftyard::rocks {
+
+// A consistent view of one partition, which is valid until your function returns. A key outside the request's range
+// causes std::out_of_range. A failure of RocksDB causes an `Error`, which a command must not catch.
+class View {
+public:
+    View(const detail::Database &database, Range range, const rocksdb::Snapshot *snapshot)
+        : database_(database), range_(range), snapshot_(snapshot) {}
+    View(const View &) = delete;
+
+    std::optional<std::string> get(std::string_view key) const {
+        std::string value, stored = checked_key(key);
+        auto status = batch_ ? batch_->GetFromBatchAndDB(database_.get(), options(), database_.data(), stored, &value)
+                             : database_->Get(options(), database_.data(), stored, &value);
+        return detail::is_found(status) ? std::optional(std::move(value)) : std::nullopt;
+    }
+
+    // Visits the partition's pairs in order, starting at the first key that is at least `from`, until `visit` returns
+    // false. The key and the value are valid during that call. In a command, `visit` may write.
+    void scan(std::string_view from, const std::function<bool(std::string_view, std::string_view)> &visit) const {
+        from = std::max(from, range_.start);
+        if (!range_.contains(from)) return;
+        detail::Cursor cursor(database_, {from, range_.end}, options());
+        if (!batch_) {
+            while (cursor.advance() && visit(detail::user_key(cursor->key()), cursor->value().ToStringView())) {}
+            return;
+        }
+        cursor.iterator.reset(batch_->NewIteratorWithBase(database_.data(), cursor.iterator.release()));
+        for (cursor.advance(); cursor.is_valid();) {
+            // A write invalidates both the position of the iterator and the memory of its pair.
+            std::string key = cursor->key().ToString(), value = cursor->value().ToString();
+            auto writes = batch_->GetWriteBatch()->Count();
+            if (!visit(detail::user_key(key), value)) return;
+            writes == batch_->GetWriteBatch()->Count() ? cursor->Next() : cursor->Seek(key + '\0');
+        }
+    }
+
+private:
+    friend class Transaction;
+
+    std::string checked_key(std::string_view key) const {
+        if (range_.contains(key)) return detail::stored_key(key);
+        throw std::out_of_range("a key is outside the request's partition; check it with range.contains first");
+    }
+
+    rocksdb::ReadOptions options() const {
+        rocksdb::ReadOptions read_options;
+        read_options.snapshot = snapshot_;
+        return read_options;
+    }
+
+    const detail::Database &database_;
+    Range range_;
+    const rocksdb::Snapshot *snapshot_;
+    rocksdb::WriteBatchWithIndex *batch_ = nullptr;
+};
+
+// The atomic writes of a command. Its reads see those writes, and the writes of all earlier commands.
+class Transaction : public View {
+public:
+    Transaction(const detail::Database &database, Range range, rocksdb::WriteBatchWithIndex &batch)
+        : View(database, range, nullptr) {
+        batch_ = &batch;
+    }
+
+    void put(std::string_view key, std::string_view value) {
+        detail::check(batch_->Put(database_.data(), checked_key(key), value));
+    }
+    void erase(std::string_view key) { detail::check(batch_->Delete(database_.data(), checked_key(key))); }
+};
+
+// Applies a command deterministically, and returns its response. An exception stops the replicas of the whole batch.
+using Apply = std::function<std::string(const Request &, Transaction &)>;
+// Returns the response to a query. An exception fails only that query.
+using Query = std::function<std::string(const Request &, const View &)>;
+
+namespace detail {
+
+class Batch : public WriteBatch {
+public:
+    Batch(const Database &database, const Apply &function) : database_(database), apply_(function) {}
+
+    std::string apply(const Request &command) override {
+        Transaction transaction(database_, command.range, indexed_);
+        return apply_(command, transaction);
+    }
+
+    void clear(Range range) override {
+        Bounds bounds(range);
+        reclaims_ |= database_.is_worth_reclaiming(bounds);
+        check(batch_.DeleteRange(database_.data(), bounds.start, bounds.end));
+    }
+
+    void commit(Records records) override {
+        for (auto [key, value] : records) {
+            check(value ? batch_.Put(database_.records(), key, *value) : batch_.Delete(database_.records(), key));
+        }
+        check(database_->Write({}, &batch_));
+        if (!reclaims_) return;
+        // A range deletion triggers a compaction only once it is in a table.
+        rocksdb::FlushOptions in_background;
+        in_background.wait = false;
+        in_background.allow_write_stall = true;
+        check(database_->Flush(in_background, database_.data()));
+    }
+
+private:
+    const Database &database_;
+    const Apply &apply_;
+    rocksdb::WriteBatchWithIndex indexed_{rocksdb::BytewiseComparator(), 0, /*overwrite_key=*/true};
+    // The writes that no command reads bypass the index.
+    rocksdb::WriteBatch &batch_ = *indexed_.GetWriteBatch();
+    bool reclaims_ = false;
+};
+
+} // namespace detail
+} // namespace raftyard::rocks
