@@ -1,0 +1,28 @@
+# Builds the example, the benchmark and the tests. The wrapper itself consists only of headers, which install.sh copies.
+cmake_minimum_required(VERSION 3.20)
+set(CMAKE_BUILD_TYPE Release CACHE STRING "The type of the build")
+project(raftyard-cpp CXX)
+option(RAFTYARD_TESTS "Build the tests, which need GoogleTest" OFF)
+
+set(CMAKE_CXX_STANDARD 17)
+set(CMAKE_CXX_EXTENSIONS OFF)
+add_compile_options(-Wall -Wextra -Wpedantic -Wshadow -Wconversion)
+
+find_package(raftyard REQUIRED)
+find_package(RocksDB REQUIRED)
+# The installed copies may be outdated, and count as system headers, whose warnings the compiler hides.
+include_directories(include)
+link_libraries(raftyard::raftyard)
+
+add_executable(bench bench.cpp)
+
+add_library(database STATIC example/database.cpp example/protocol.cpp example/demo.cpp)
+target_link_libraries(database RocksDB::rocksdb-shared)
+add_executable(rocks-ranges example/main.cpp)
+target_link_libraries(rocks-ranges database)
+
+if(RAFTYARD_TESTS)
+    find_package(GTest REQUIRED)
+    add_executable(tests tests/cluster.cpp tests/example.cpp tests/groups.cpp tests/power_failure.cpp tests/rocksdb.cpp)
+    target_link_libraries(tests database GTest::gtest_main)
+endif()

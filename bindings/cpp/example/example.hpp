@@ -1,0 +1,22 @@
+// A range-partitioned key-value database on RocksDB.
+#pragma once
+
+#include "system.hpp"
+
+#include <raftyard.hpp>
+
+// A command is one of these bytes, followed by a value. Its response is empty, or describes why it is invalid.
+enum CommandKind : char { PUT = 'p', APPEND = 'a', DELETE = 'd' };
+
+// database.cpp
+raftyard::Options node_options(uint64_t id, const std::string &directory, uint64_t split_bytes);
+raftyard::Cluster open_node(const raftyard::Options &options, const std::string &directory);
+
+// protocol.cpp
+// Returns the text that follows `ok` in the reply to a request, or throws.
+std::string execute(const raftyard::Cluster &cluster, std::string_view line);
+// Serves one connection until the client closes it.
+void serve(const raftyard::Cluster &cluster, const Socket &client);
+
+// demo.cpp
+void run_demo();

@@ -1,0 +1,111 @@
+// Runs one node of the database. Without arguments, it runs a demonstration with four nodes.
+#include "example.hpp"
+
+#include <algorithm>
+#include <iostream>
+#include <map>
+#include <sstream>
+#include <thread>
+
+namespace {
+
+constexpr char HELP[] = R"(A range-partitioned key-value database on RocksDB. Without arguments, runs a demonstration.
+
+Usage: rocks-ranges node --id ID --dir DIRECTORY --listen ADDRESS --clients ADDRESS --join ADDRESSES
+
+  --id ID              The node's id. A new node waits until a request `create` or `add` names it
+  --dir DIRECTORY      The directory for the log and the database
+  --listen ADDRESS     The address for other nodes
+  --clients ADDRESS    The IPv4 address for clients. Send `help` to it for a list of the requests
+  --join ADDRESSES     The addresses of some members of the cluster, separated by commas
+  --initial ADDRESSES  Instead of --join: the nodes 1, 2, 3 and so on, which create the cluster without a request
+  --split-bytes BYTES  The size at which a partition is split (default: 67108864)
+  --exit-with-parent   Exit when standard input is closed
+)";
+
+using Flags = std::map<std::string, std::string>;
+
+[[noreturn]] void reject(const std::string &problem) { throw std::invalid_argument(problem + "; see --help"); }
+
+Flags parse_flags(const std::vector<std::string> &words) {
+    if (words[0] != "node") reject("the command " + words[0] + " is unknown");
+    const char *required[] = {"--id", "--dir", "--listen", "--clients"};
+    Flags flags{{"--join", ""}, {"--initial", ""}, {"--split-bytes", "67108864"}, {"--exit-with-parent", ""}};
+    for (const char *name : required) flags[name] = "";
+    for (size_t index = 1; index < words.size(); ++index) {
+        const std::string &word = words[index], name = word.substr(0, word.find('='));
+        if (flags.count(name) == 0) reject("the flag " + name + " is unknown");
+        if (name == "--exit-with-parent") {
+            if (name != word) reject(name + " takes no value");
+            flags[name] = "true";
+        } else if (name != word) {
+            flags[name] = word.substr(name.size() + 1);
+        } else {
+            if (++index == words.size() || words[index].find("--") == 0) reject(name + " needs a value");
+            flags[name] = words[index];
+        }
+    }
+    for (std::string name : required) {
+        if (flags[name].empty()) reject(name + " is missing");
+    }
+    if (flags["--join"].empty() == flags["--initial"].empty()) reject("pass either --join or --initial");
+    return flags;
+}
+
+std::string with_ids(const std::string &addresses) {
+    std::istringstream stream(addresses);
+    std::string list, address;
+    for (int id = 1; std::getline(stream, address, ','); ++id) {
+        list += (id > 1 ? "," : "") + std::to_string(id) + "=" + address;
+    }
+    return list;
+}
+
+// Serves each client on a separate thread.
+[[noreturn]] void serve_all(const raftyard::Cluster &cluster, const Socket &listener) {
+    while (true) {
+        try {
+            auto client = std::make_unique<Socket>(accept4(listener.fd, nullptr, nullptr, SOCK_CLOEXEC));
+            std::thread([&cluster, socket = std::move(client)] { serve(cluster, *socket); }).detach();
+        } catch (const std::system_error &error) {
+            std::cerr << "cannot accept a client: " << error.what() << '\n';
+            std::this_thread::sleep_for(std::chrono::milliseconds(100));
+        }
+    }
+}
+
+[[noreturn]] void run_node(Flags flags) {
+    uint64_t id = parse_number(flags["--id"], "--id");
+    auto options = node_options(id, flags["--dir"], parse_number(flags["--split-bytes"], "--split-bytes"));
+    options.set("listen", flags["--listen"]);
+    options.set("join", flags["--join"]).set("initial_nodes", with_ids(flags["--initial"]));
+    Socket listener;
+    listener.bind(flags["--clients"]);
+    if (listen(listener.fd, SOMAXCONN) != 0) throw_errno("cannot listen on " + flags["--clients"]);
+    if (!flags["--exit-with-parent"].empty()) {
+        std::thread([] {
+            for (char byte; read(STDIN_FILENO, &byte, 1) > 0;) {}
+            std::_Exit(0);
+        }).detach();
+    }
+    raftyard::log_to_stderr(RAFTYARD_LOG_INFO);
+    raftyard::Cluster cluster = open_node(options, flags["--dir"]);
+    std::cout << "node " << id << " serves clients on " << flags["--clients"] << std::endl;
+    serve_all(cluster, listener);
+}
+
+} // namespace
+
+int main(int argc, char **argv) try {
+    std::vector<std::string> words(argv + 1, argv + argc);
+    if (std::any_of(words.begin(), words.end(), [](const auto &word) { return word == "--help" || word == "-h"; })) {
+        std::cout << HELP;
+    } else if (words.empty()) {
+        run_demo();
+    } else {
+        run_node(parse_flags(words));
+    }
+} catch (const std::exception &error) {
+    std::cerr << "error: " << error.what() << '\n';
+    return 1;
+}

@@ -1,0 +1,20 @@
+#!/usr/bin/env bash
+# Tests the C++ wrapper, the RocksDB store and the example under AddressSanitizer, and runs the program of docs/library/cpp.md.
+# bindings/test.sh runs this script after it has installed the library, and has set PKG_CONFIG_PATH, CMAKE_PREFIX_PATH and TMPDIR.
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+build=$PWD/target/bindings/cpp
+
+# A unity build compiles the headers only once for each program.
+cmake -S bindings/cpp -B "$build" -DRAFTYARD_TESTS=ON -DCMAKE_BUILD_TYPE=None -DCMAKE_UNITY_BUILD=ON \
+    -DCMAKE_CXX_FLAGS="-Werror -g1 -fsanitize=address -D_GLIBCXX_ASSERTIONS" >/dev/null
+cmake --build "$build" --parallel "$(nproc)"
+
+# The page's program uses the installed headers, as a reader's program does.
+awk '/^```/ { is_code = /cpp/; next } is_code' docs/library/cpp.md >"$build/words.cpp"
+read -ra flags < <(pkg-config --cflags --libs raftyard rocksdb)
+"${CXX:-c++}" -std=c++17 -Wall -Wextra -Werror "$build/words.cpp" -o "$build/words" "${flags[@]}"
+
+# The tests start the other programs in their working directory.
+(cd "$build" && timeout 900 ./tests --gtest_brief=1)
+bindings/campaign.sh "$build/rocks-ranges" 20

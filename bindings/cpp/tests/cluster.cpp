@@ -1,0 +1,106 @@
+// Nodes of a `Cluster` on the RocksDB store.
+#include "script_store.hpp"
+
+namespace {
+
+struct KeyValueStore : rocks::Store {
+    explicit KeyValueStore(const std::string &directory) : Store(directory, put, get) {}
+
+    // Responds with the previous value.
+    static std::string put(const Request &command, rocks::Transaction &transaction) {
+        std::string previous = transaction.get(command.key).value_or("");
+        if (command.data == "throw") throw std::runtime_error("a planted failure");
+        transaction.put(command.key, command.data == "large" ? std::string(1 << 20, 'v') : command.data);
+        return previous;
+    }
+    static std::string get(const Request &query, const rocks::View &view) {
+        return view.get(query.data.empty() ? query.key : query.data).value_or("");
+    }
+    void on_event(const PartitionEvent &event) override {
+        if (event.kind != RAFTYARD_PARTITION_SPLIT) return;
+        has_split = true;
+        throw std::runtime_error("a planted failure");
+    }
+
+    std::atomic<bool> has_split{false};
+};
+
+struct Clusters : Fixture {
+    // Without a member to join, the node is a cluster of its own.
+    Cluster open(uint64_t id, uint64_t member = 0) {
+        Options settings = options(id);
+        if (member != 0) settings.set("join", local.address(member));
+        else settings.set("initial_nodes", std::to_string(id) + "=" + local.address(id));
+        settings.set("request_timeout", "2m").set("policy_interval", "200ms").set("application_version", "7");
+        auto opened = std::make_shared<KeyValueStore>(local.directory(id) + "/data");
+        store = opened;
+        return {settings, opened};
+    }
+
+    static void split(const Cluster &cluster, const char *key) {
+        eventually([&] { return error_of([&] { cluster.split(key); }).code == RAFTYARD_EXISTS; });
+    }
+
+    std::weak_ptr<KeyValueStore> store;
+};
+
+TEST_F(Clusters, DataAndPartitionsSurviveARestart) {
+    Cluster cluster = open(1);
+    cluster.propose_exactly_once("x", "1");
+    eventually([&] { return cluster.application_version()->number == 7; });
+    cluster.set_option("session_timeout", "60m");
+    for (int attempt = 0; attempt < 2; ++attempt) EXPECT_EQ(cluster.propose_with_id("id", "x", "2").data(), "1");
+    split(cluster, "m");
+    eventually([&] { return store.lock()->has_split.load(); });
+    cluster.shutdown();
+    EXPECT_TRUE(store.expired());
+    EXPECT_EQ(error_of([&] { cluster.read("x", ""); }).code, RAFTYARD_STOPPED);
+
+    cluster = open(1);
+    EXPECT_EQ(cluster.read("x", "").data(), "2");
+    EXPECT_EQ(view(cluster.route("x")->partitions[0]->range).start, "m");
+    EXPECT_PRED2(contains, cluster.metrics().data(), "raftyard_");
+    EXPECT_EQ(cluster.http("GET", "/metrics")->number, 200U);
+    // The status has the store's `space`.
+    eventually([&] { return contains(cluster.command("status").data(), "iB of "); });
+}
+
+TEST_F(Clusters, AnExceptionFailsOnlyAQueryButStopsTheReplicaOfACommand) {
+    Cluster cluster = open(1);
+    split(cluster, "m");
+    EXPECT_PRED2(contains, error_of([&] { cluster.read("a", "x"); }).what(), "outside the request's partition");
+    EXPECT_EQ(cluster.read("a", "b").data(), "");
+
+    Queue queue;
+    std::string failure;
+    cluster.subscribe_events(queue.then([&](const Result &item) {
+        if (item.ok() && item->event->kind == RAFTYARD_EVENT_GROUP_FAILED) failure += item->event->text;
+    }));
+    cluster.propose("a", "throw", queue.then([](const Result &result) { EXPECT_FALSE(result.ok()); }));
+    eventually([&] { return queue.poll(0), contains(failure, "a planted failure"); });
+}
+
+TEST_F(Clusters, APartitionOfSeveralTablesReachesANewNodeAndABackup) {
+    Cluster first = open(1);
+    split(first, "a");
+    for (int number = 10; number < 45; ++number) first.propose_exactly_once("k" + std::to_string(number), "large");
+    std::string backup = local.directory(1) + "/backup";
+    first.backup(backup);
+
+    Cluster second = open(2, 1);
+    first.add_node(2, local.address(2));
+    eventually([&] { return store.lock()->has_data({"k44", {}}); });
+    eventually([&] {
+        Result result = second.verify("k");
+        EXPECT_EQ(result->comparison->differing_count, 0U);
+        return result->comparison->unverified_count == 0;
+    });
+    ASSERT_TRUE(store.lock()->db().Put({}, "dk44", "diverged").ok());
+    eventually([&] { return second.verify("k")->comparison->differing_count > 0; });
+
+    Cluster restored = open(3);
+    eventually([&] { return restored.restore(backup).ok(); });
+    for (auto *key : {"k10", "k44"}) EXPECT_EQ(restored.read(key, "").data().size(), 1U << 20);
+}
+
+} // namespace

@@ -1,0 +1,165 @@
+// Interrupts the RocksDB store at its fsyncs, with simulated power failures and with queries.
+#include "script_store.hpp"
+
+#include <future>
+#include <set>
+
+namespace {
+
+using rocksdb::IODebugContext;
+using rocksdb::IOOptions;
+using rocksdb::IOStatus;
+using FilePointer = std::unique_ptr<rocksdb::FSWritableFile>;
+
+// Tracks how much of each file has been fsynced. Changes of directories count as durable at once.
+struct Disk : rocksdb::FileSystemWrapper {
+    struct File : rocksdb::FSWritableFileOwnerWrapper {
+        File(FilePointer file, Disk &owner, std::string name)
+            : FSWritableFileOwnerWrapper(std::move(file)), disk(owner), path(std::move(name)) {}
+        IOStatus Fsync(const IOOptions &options, IODebugContext *debug) override { return Sync(options, debug); }
+        IOStatus Sync(const IOOptions &, IODebugContext *) override {
+            std::lock_guard lock(disk.mutex);
+            disk.synced[path] = fs::file_size(path);
+            if (disk.on_sync) disk.on_sync(path);
+            return {};
+        }
+        Disk &disk;
+        std::string path;
+    };
+
+    Disk() : FileSystemWrapper(FileSystem::Default()) {}
+    const char *Name() const override { return "Disk"; }
+
+    IOStatus NewWritableFile(const std::string &path, const rocksdb::FileOptions &options, FilePointer *file,
+                             IODebugContext *debug) override {
+        return ReopenWritableFile(path, options, file, debug);
+    }
+    IOStatus ReopenWritableFile(const std::string &path, const rocksdb::FileOptions &options, FilePointer *file,
+                                IODebugContext *debug) override {
+        std::lock_guard lock(mutex);
+        IOStatus status = target()->ReopenWritableFile(path, options, file, debug);
+        if (status.ok()) *file = std::make_unique<File>(std::move(*file), *this, path);
+        synced.emplace(path, 0);
+        return status;
+    }
+    IOStatus DeleteFile(const std::string &path, const IOOptions &options, IODebugContext *debug) override {
+        std::lock_guard lock(mutex);
+        return target()->DeleteFile(path, options, debug);
+    }
+
+    void watch(std::function<void(const std::string &)> function) {
+        std::lock_guard lock(mutex);
+        on_sync = std::move(function);
+    }
+
+    std::recursive_mutex mutex;
+    std::map<std::string, uintmax_t> synced;
+    std::function<void(const std::string &)> on_sync;
+};
+
+struct Interruption : Fixture {
+    Interruption() { sender.put({{"a", "new"}, {"c", "new"}}); }
+
+    rocksdb::Options on_disk() const {
+        rocksdb::Options tuning;
+        tuning.env = env.get();
+        return tuning;
+    }
+
+    // Returns the store's content after a power failure, in which only the file `intact` keeps its unsynced bytes.
+    Pairs recover(const std::string &intact = "") {
+        std::lock_guard lock(disk->mutex);
+        fs::path image = local.directory(3);
+        fs::remove_all(image);
+        fs::create_directories(image / "db");
+        for (fs::path file : fs::directory_iterator(local.directory(1) + "/db")) {
+            fs::path copy = image / "db" / file.filename();
+            fs::copy_file(file, copy);
+            if (file != intact && disk->synced.count(file)) fs::resize_file(copy, disk->synced[file]);
+        }
+        return ScriptStore(image).content();
+    }
+
+    void install() { store.install(*sender.snapshot({"a", "d"}), {"a", "d"}, {"a", "m"}, {{"r", "new"}}); }
+
+    std::shared_ptr<Disk> disk = std::make_shared<Disk>();
+    std::unique_ptr<rocksdb::Env> env = rocksdb::NewCompositeEnv(disk);
+    ScriptStore store{local.directory(1), on_disk()}, sender{local.directory(2)};
+};
+
+TEST_F(Interruption, ABatchSurvivesAPowerFailureOnceItIsSynced) {
+    store.put({{"a", "1"}}, {{"r", "1"}});
+    EXPECT_EQ(recover(), Pairs{});
+    store.sync();
+    EXPECT_EQ(recover(), store.content());
+}
+
+TEST_F(Interruption, APowerFailureDuringAnInstallationLeavesTheOldOrTheNewContent) {
+    store.put({{"a", "old"}, {"b", "old"}, {"f", "old"}, {"x", "old"}}, {{"r", "old"}});
+    store.sync();
+    std::set<Pairs> seen, expected{store.content(), {{"#r", "new"}, {"a", "new"}, {"c", "new"}, {"x", "old"}}};
+    disk->watch([&](const std::string &path) {
+        seen.insert(recover());
+        if (!contains(path, "MANIFEST")) return;
+        // The last change of the manifest is torn.
+        --disk->synced[path];
+        seen.insert(recover());
+        ++disk->synced[path];
+    });
+    install();
+    disk->watch(nullptr);
+    EXPECT_EQ(seen, expected);
+
+    store.put({{"b", "later"}}, {{"r", "later"}});
+    store.sync();
+    EXPECT_EQ(recover(), store.content());
+}
+
+TEST_F(Interruption, AnInstallationDoesNotOvertakeAnEarlierBatch) {
+    store.put({{"x", "earlier"}}, {{"x", "earlier"}});
+    install();
+    EXPECT_EQ(recover(), store.content());
+}
+
+TEST_F(Interruption, ANewLogFileDoesNotOvertakeThePreviousFile) {
+    store.sync();
+    store.put({{"a", "earlier"}});
+    rocksdb::FlushOptions only_switch;
+    only_switch.wait = false;
+    only_switch.allow_write_stall = true;
+    ASSERT_TRUE(store.db().PauseBackgroundWork().ok() && store.db().Flush(only_switch).ok());
+    store.put({{"b", "later"}});
+    std::unique_ptr<rocksdb::LogFile> newest;
+    ASSERT_TRUE(store.db().GetCurrentWalFile(&newest).ok());
+    EXPECT_EQ(recover(store.db().GetName() + newest->PathName()), store.content());
+}
+
+TEST_F(Interruption, AQueryThatStartsDuringAnInstallationKeepsItsView) {
+    // In the first round, the new tables overlap no data.
+    for (int round = 0; round < 2; ++round) {
+        std::promise<void> installed;
+        std::vector<std::thread> readers;
+        disk->watch([&, done = installed.get_future().share()](const std::string &path) {
+            if (!contains(path, "MANIFEST")) return;
+            auto started = std::make_shared<std::promise<void>>();
+            auto has_started = started->get_future();
+            readers.emplace_back([this, started, done] {
+                store.query({}, [&](auto &view) {
+                    Pairs first = pairs_of(view);
+                    started->set_value();
+                    done.wait();
+                    EXPECT_EQ(pairs_of(view), first);
+                });
+            });
+            has_started.wait();
+        });
+        install();
+        disk->watch(nullptr);
+        installed.set_value();
+        EXPECT_FALSE(readers.empty());
+        for (auto &reader : readers) reader.join();
+        store.put({{"a", "old"}, {"b", "old"}, {"f", "old"}});
+    }
+}
+
+} // namespace

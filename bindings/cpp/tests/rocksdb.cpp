@@ -1,0 +1,179 @@
+// The RocksDB store without a node.
+#include "script_store.hpp"
+
+#include <rocksdb/perf_context.h>
+
+#include <fstream>
+
+namespace {
+
+struct RocksStore : Fixture {
+    ScriptStore store{local.directory(1)}, other{local.directory(2)};
+
+    static std::string key(size_t number) { return "a/long/common/prefix/" + std::to_string(100'000 + number); }
+
+    static void fill(ScriptStore &target, size_t count, size_t value_bytes) {
+        std::string value = incompressible(value_bytes);
+        for (size_t number = 0; number < count; ++number) target.put({{key(number), value}});
+        ASSERT_TRUE(target.db().Flush({}).ok());
+    }
+
+    static std::string checksum_input(ScriptStore &target) {
+        std::string all, chunk;
+        for (auto source = target.checksum({}); !(chunk = std::get<0>(source->next(4))).empty();) all += chunk;
+        return all;
+    }
+
+    static uint64_t table_bytes(ScriptStore &target) {
+        uint64_t size = 0;
+        EXPECT_TRUE(target.db().GetIntProperty("rocksdb.live-sst-files-size", &size));
+        return size;
+    }
+};
+
+TEST_F(RocksStore, ACommandSeesItsBatchButOnlyItsPartition) {
+    store.put({{"a", "1"}, {"c", "1"}, {"d", "1"}, {"x", "1"}});
+    Pairs before = store.content();
+    auto batch = store.begin();
+    store.command(*batch, {}, [](auto &transaction) {
+        for (auto *name : {"aa", "b", "m"}) transaction.put(name, "2");
+        transaction.erase("c");
+    });
+    store.command(*batch, {"b", "m"}, [](auto &transaction) {
+        EXPECT_EQ(pairs_of(transaction), (Pairs{{"b", "2"}, {"d", "1"}}));
+        EXPECT_EQ(transaction.get("b"), "2");
+        EXPECT_FALSE(transaction.get("c"));
+        EXPECT_THROW(transaction.put("m", ""), std::out_of_range);
+        EXPECT_THROW(transaction.get("a"), std::out_of_range);
+    });
+    batch.reset();
+    EXPECT_EQ(store.content(), before);
+}
+
+TEST_F(RocksStore, ACommandCanWriteWhileItScans) {
+    store.put({{"a", "1"}, {"c", "1"}, {"d", "1"}});
+    auto batch = store.begin();
+    std::string visited;
+    store.command(*batch, {}, [&](auto &transaction) {
+        transaction.scan("", [&](auto name, auto) {
+            if (name == "a") transaction.put("b", std::string(1000, 'b'));
+            transaction.erase("c");
+            transaction.erase(name);
+            visited += name;
+            return true;
+        });
+    });
+    store.commit(*batch);
+    EXPECT_EQ(visited, "abd");
+    EXPECT_FALSE(store.has_data({}));
+}
+
+TEST_F(RocksStore, ASnapshotReplacesExactlyItsRangeWithTheDataOfItsMoment) {
+    store.put({{"a", "new"}, {"d", "new"}, {"e", "new"}, {"m", "new"}}, {{"private", "1"}});
+    auto source = store.snapshot({"d", "m"});
+    store.put({{"e", "later"}, {"f", "later"}});
+    for (auto *name : {"a", "b", "d", "g", "m", "x", "\xff\xff"}) other.put({{name, "old"}}, {{"gone", "1"}});
+    other.install(*source, {"d", "m"}, {"b", "x"}, {{"r", "1"}, {"gone", ""}, {"r", "2"}});
+    EXPECT_EQ(other.content(),
+              (Pairs{{"#r", "2"}, {"a", "old"}, {"d", "new"}, {"e", "new"}, {"x", "old"}, {"\xff\xff", "old"}}));
+
+    other.install(*store.snapshot({"n", {}}), {"n", {}}, {"e", {}});
+    EXPECT_EQ(other.content(), (Pairs{{"#r", "2"}, {"a", "old"}, {"d", "new"}}));
+}
+
+TEST_F(RocksStore, ASnapshotOfAnotherRangeChangesNothing) {
+    store.put({{"a", "new"}});
+    other.put({{"x", "old"}});
+    EXPECT_EQ(error_of([&] { other.install(*store.snapshot({}), {"", "m"}, {"", "m"}); }).code, RAFTYARD_WRONG_DATA);
+    EXPECT_EQ(other.content(), (Pairs{{"x", "old"}}));
+}
+
+TEST_F(RocksStore, ALargeSnapshotIsWrittenInStepsAndBypassesLevelZero) {
+    fill(store, 560, 64 << 10);
+    EXPECT_GE(other.install(*store.snapshot({}), {}, {}), 35U);
+    std::vector<rocksdb::LiveFileMetaData> tables;
+    other.db().GetLiveFilesMetaData(&tables);
+    EXPECT_EQ(std::count_if(tables.begin(), tables.end(), [](auto &table) { return table.level > 0; }), 2);
+
+    other.put({{key(511) + "-between-the-tables", "old"}});
+    other.install(*store.snapshot({}), {}, {});
+    EXPECT_TRUE(other.content() == store.content());
+
+    EXPECT_TRUE(std::holds_alternative<Pending>(store.snapshot({})->next(1)));
+    EXPECT_TRUE(fs::is_empty(local.directory(1) + "/outgoing-snapshots"));
+}
+
+TEST_F(RocksStore, ClearedAndReplacedRangesFreeTheirDiskSpace) {
+    for (auto *target : {&store, &other}) {
+        fill(*target, 200, 16 << 10);
+        ASSERT_TRUE(target->db().CompactRange({}, nullptr, nullptr).ok());
+        ASSERT_GT(table_bytes(*target), 3'000'000U);
+    }
+    store.put({{"b", "kept"}});
+    auto batch = store.begin();
+    batch->clear({"", "b"});
+    store.commit(*batch, {{"r", "1"}});
+    EXPECT_EQ(store.content(), (Pairs{{"#r", "1"}, {"b", "kept"}}));
+    other.install(*store.snapshot({}), {}, {});
+    eventually([&] { return table_bytes(store) < 100'000; });
+    eventually([&] { return table_bytes(other) < 100'000; });
+}
+
+TEST_F(RocksStore, ASmallRangeIsMeasuredExactly) {
+    store.put({{"a", "123"}, {"b", "123"}, {"c", "123"}, {"d", "123"}}, {{"r", "1"}});
+    EXPECT_EQ(store.measure({}).bytes, 16U);
+    EXPECT_EQ(store.measure({}).middle, "c");
+    EXPECT_EQ(store.measure({"b", "c"}).middle, "");
+    EXPECT_EQ(store.measure({"e", {}}).bytes, 0U);
+    EXPECT_TRUE(store.has_data({"d", {}}) && !store.has_data({"", "a"}));
+}
+
+TEST_F(RocksStore, ALargeRangeIsHalvedWithoutReadingIt) {
+    store.put({{"", "first"}, {"\xff", "last"}});
+    fill(store, 2000, 8000);
+    rocksdb::get_perf_context()->Reset();
+    Size size = store.measure({});
+    EXPECT_NEAR(double(rocksdb::get_perf_context()->block_read_byte), 1.5e6, 1e6);
+    EXPECT_NEAR(double(size.bytes), 16e6, 1e6);
+    EXPECT_TRUE(key(900) < size.middle && size.middle < key(1100)) << size.middle;
+    size = store.measure({key(1234), key(1634)});
+    EXPECT_TRUE(key(1414) < size.middle && size.middle < key(1454)) << size.middle;
+}
+
+TEST_F(RocksStore, TheFormatsOfVersionOneAreStable) {
+    store.put({{"", ""}, {"key", "value"}}, {{"r", "1"}});
+    std::string value, summary;
+    EXPECT_TRUE(store.db().Get({}, "dkey", &value).ok() && value == "value");
+    std::vector<std::string> families;
+    EXPECT_TRUE(rocksdb::DB::ListColumnFamilies({}, local.directory(1) + "/db", &families).ok());
+    EXPECT_EQ(families, (std::vector<std::string>{"default", "raftyard-records"}));
+    EXPECT_EQ(checksum_input(store), "0:0:3:key5:value");
+    auto source = store.snapshot({"k", {}});
+    std::string directory = std::get<Files>(source->next(1)).directory;
+    std::ifstream(directory + "/summary") >> summary;
+    EXPECT_EQ(summary, "1:12:dk1:e1:1");
+    EXPECT_TRUE(fs::exists(directory + "/0.sst"));
+}
+
+TEST_F(RocksStore, UnsuitableDirectoriesAndOptionsAreRejected) {
+    rocksdb::Options tuning;
+    auto open = [&](uint64_t id) { return error_of([&] { ScriptStore(local.directory(id), tuning); }); };
+    EXPECT_EQ(open(1).code, RAFTYARD_IN_USE);
+
+    ScriptStore(local.directory(3)).put({}, {{"", "2"}});
+    EXPECT_PRED2(contains, open(3).what(), "layout version 2");
+
+    tuning.create_if_missing = true;
+    fs::create_directory(local.directory(4));
+    for (int round = 0; round < 2; ++round) {
+        rocksdb::DB *unrelated = nullptr;
+        ASSERT_TRUE(rocksdb::DB::Open(tuning, local.directory(4) + "/db", &unrelated).ok());
+        ASSERT_TRUE(std::unique_ptr<rocksdb::DB>(unrelated)->Put({}, "key", "value").ok());
+        EXPECT_EQ(open(4).code, RAFTYARD_WRONG_DATA);
+    }
+
+    tuning.comparator = rocksdb::ReverseBytewiseComparator();
+    EXPECT_PRED2(contains, open(5).what(), "option comparator");
+}
+
+} // namespace
