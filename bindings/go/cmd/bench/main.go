@@ -22,6 +22,7 @@ func main() {
 		"engine":  setUpGroups(openEngines),
 		"store":   setUpGroups(openStore),
 		"cluster": setUpCluster,
+		"tiglabs": setUpTiglabs,
 	})
 }
 

@@ -1,0 +1,7 @@
+module github.com/tiglabs/raft
+
+go 1.21
+
+require raftyard v0.0.0
+
+replace raftyard => ../..

@@ -1,0 +1,72 @@
+//go:build cgo && linux
+
+package raft
+
+import (
+	"bufio"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"syscall"
+)
+
+// replaceFile writes a file atomically and durably. It also reports the write errors that produce ignores.
+func replaceFile(path string, produce func(*bufio.Writer) error) error {
+	file, err := os.Create(path + ".tmp")
+	if err != nil {
+		return err
+	}
+	output := bufio.NewWriter(file)
+	if err = errors.Join(produce(output), output.Flush(), file.Sync(), file.Close()); err == nil {
+		err = os.Rename(file.Name(), path)
+	}
+	if err != nil {
+		os.Remove(file.Name())
+		return err
+	}
+	return syncDir(filepath.Dir(path))
+}
+
+func syncDir(path string) error {
+	dir, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	return dir.Sync()
+}
+
+func writeJSON(path string, value any) error {
+	return replaceFile(path, func(output *bufio.Writer) error { return json.NewEncoder(output).Encode(value) })
+}
+
+// readJSON leaves value unchanged if the file is missing.
+func readJSON(path string, value any) error {
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return ignoreMissing(err)
+	}
+	if err := json.Unmarshal(text, value); err != nil {
+		return fmt.Errorf("%s is corrupt; restore it, or replace this replica: %w", path, err)
+	}
+	return nil
+}
+
+func ignoreMissing(err error) error {
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return err
+}
+
+// deviceOf returns the filesystem of a path, or of its closest ancestor that exists.
+func deviceOf(path string) uint64 {
+	var info syscall.Stat_t
+	for syscall.Stat(path, &info) != nil && path != filepath.Dir(path) {
+		path = filepath.Dir(path)
+	}
+	return info.Dev
+}

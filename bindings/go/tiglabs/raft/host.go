@@ -1,0 +1,188 @@
+//go:build cgo && linux
+
+package raft
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"raftyard"
+	"raftyard/tiglabs/raft/logger"
+)
+
+// host owns the node, and routes its events to the running replicas.
+type host struct {
+	config    Config
+	node      *raftyard.Node
+	ctx       context.Context
+	cancel    context.CancelFunc
+	addresses addresses
+	registry  *registry
+	budget    *budget
+	// running maps an id to its *replica from CreateRaft until the replica stops.
+	running sync.Map
+	// attached maps an id to the *replica that has claimed its log, which may already have stopped.
+	attached sync.Map
+	// closing orders CreateRaft before or after Stop.
+	closing sync.RWMutex
+	workers sync.WaitGroup
+}
+
+func openHost(config Config) (backend, error) {
+	options, err := config.nodeOptions()
+	if err = errors.Join(err, forwardLog()); err != nil {
+		return nil, err
+	}
+	h := &host{config: config, budget: &budget{countMax: nodeCommandsMax, bytesMax: nodeBytesMax}}
+	h.addresses.resolver = config.Resolver
+	h.node, err = raftyard.OpenEngines(raftyard.Config{
+		ID: config.NodeID, Dir: filepath.Join(config.DataDir, "log"), Listen: config.ReplicateAddr,
+		Resolve: h.addresses.resolve, Options: options, SurviveGoexit: config.SurviveGoexit,
+		GroupOptions: map[uint64]raftyard.Options{0: {"compact_by_hand": "true"}},
+	}, h.openEngine)
+	if err != nil {
+		return nil, err
+	}
+	h.addresses.node = h.node
+	h.ctx, h.cancel = context.WithCancel(context.Background())
+	if err := h.start(); err != nil {
+		h.close()
+		return nil, err
+	}
+	return h, nil
+}
+
+func (h *host) start() (err error) {
+	if h.registry, err = openRegistry(h.ctx, h.node, filepath.Join(h.config.DataDir, "rafts")); err != nil {
+		return err
+	}
+	events, err := h.node.Events(h.ctx)
+	if err != nil {
+		return err
+	}
+	go h.route(events)
+	interval := min(h.config.electionTimeout(), time.Second)
+	h.every(interval, h.poll)
+	h.every(interval, h.registry.sweep)
+	h.every(interval, h.addresses.refresh)
+	if h.config.LeaseCheck {
+		h.every(h.config.electionTimeout()/4, func() { go renewLeases(h) })
+	}
+	return h.node.HandleCalls(h.ctx, func(from uint64, data []byte) []byte { return serveCall(h, from, data) })
+}
+
+func (h *host) close() {
+	h.closing.Lock()
+	h.cancel()
+	h.closing.Unlock()
+	for _, r := range h.replicas() {
+		r.stop(ErrStopped)
+	}
+	if err := h.node.Close(); err != nil {
+		logger.Error("node %d has not stopped cleanly: %v", h.config.NodeID, err)
+	}
+	h.workers.Wait()
+	if h.registry != nil {
+		h.registry.close()
+	}
+}
+
+func (h *host) create(config RaftConfig) error {
+	r, err := newReplica(h, config)
+	if err != nil {
+		return err
+	}
+	h.closing.RLock()
+	if h.ctx.Err() != nil {
+		err = ErrStopped
+	} else if _, exists := h.running.LoadOrStore(config.ID, r); exists {
+		err = ErrRaftExists
+	}
+	h.closing.RUnlock()
+	if err != nil {
+		return err
+	}
+	opened := make(chan error, 1)
+	go (&lifecycle{replica: r}).run(opened)
+	return <-opened
+}
+
+func (h *host) find(id uint64) instance {
+	if r := h.replica(id); r != nil {
+		return r
+	}
+	return nil
+}
+
+func (h *host) replica(id uint64) *replica {
+	value, _ := h.running.Load(id)
+	r, _ := value.(*replica)
+	return r
+}
+
+func (h *host) replicas() (all []*replica) {
+	h.running.Range(func(_, r any) bool {
+		all = append(all, r.(*replica))
+		return true
+	})
+	return all
+}
+
+func (h *host) openEngine(id uint64) (raftyard.Engine, error) {
+	if r, ok := h.attached.Load(id); ok {
+		return r.(*replica).machine, nil
+	}
+	return detachedEngine{}, nil
+}
+
+// detachedEngine lets the library remove a group that has no state machine.
+type detachedEngine struct{ raftyard.EngineDefaults }
+
+func (detachedEngine) Apply([]*raftyard.Command) error { return ErrStopped }
+
+func (h *host) every(interval time.Duration, work func()) {
+	h.workers.Add(1)
+	go func() {
+		defer h.workers.Done()
+		for pause(h.ctx, interval) {
+			work()
+		}
+	}()
+}
+
+// route uses events only as triggers, because an event may stem from an earlier replica with the same id.
+func (h *host) route(events <-chan raftyard.Event) {
+	for event := range events {
+		switch r := h.replica(event.Group); {
+		case event.Kind == raftyard.EventPeerUnreachable:
+			h.addresses.unreachable.Store(event.Node, true)
+		case event.Kind == raftyard.EventPeerConnected:
+			h.addresses.unreachable.Delete(event.Node)
+		case event.Kind == raftyard.EventCoreFailed:
+			for _, r := range h.replicas() {
+				r.stop(fmt.Errorf("the log has failed; fix the disk and restart the node: %s", event.Text))
+			}
+		case r != nil:
+			offer(r.changed, struct{}{})
+		}
+	}
+}
+
+// poll wakes the replicas that have periodic work, or have missed an event.
+func (h *host) poll() {
+	statuses, _ := h.node.Groups(h.ctx) // After an error, every replica reads its own status.
+	settled := make(map[uint64]bool, len(statuses))
+	for _, status := range statuses {
+		r := h.replica(status.Group)
+		settled[status.Group] = r != nil && r.isSettled(status)
+	}
+	for _, r := range h.replicas() {
+		if !settled[r.config.ID] {
+			offer(r.ticks, struct{}{})
+		}
+	}
+}

@@ -1,0 +1,74 @@
+// Package handle implements storage.Storage for rafts whose entries are in the node's shared log.
+package handle
+
+import (
+	"errors"
+	"sync/atomic"
+
+	"raftyard/tiglabs/raft/proto"
+)
+
+var (
+	errShared  = errors.New("raft: the server manages the log; use its methods Submit, GetEntries and Truncate")
+	errUnbound = errors.New("raft: the log is not open; call CreateRaft with this storage first")
+)
+
+// State describes the log of a running raft.
+type State struct {
+	proto.HardState
+	First, Last uint64
+}
+
+// Log reports the bounds of a raft's log, and rejects direct access to the entries.
+type Log struct {
+	read atomic.Pointer[func() (State, error)]
+}
+
+// Bind connects the handle to a raft.
+func Bind(log *Log, read func() (State, error)) { log.read.Store(&read) }
+
+func (l *Log) state() (State, error) {
+	if read := l.read.Load(); read != nil {
+		return (*read)()
+	}
+	return State{}, errUnbound
+}
+
+// InitialState returns the term and the commit index of the running raft.
+func (l *Log) InitialState() (proto.HardState, error) {
+	state, err := l.state()
+	return state.HardState, err
+}
+
+// FirstIndex returns the first index that the running raft has not truncated.
+func (l *Log) FirstIndex() (uint64, error) {
+	state, err := l.state()
+	return state.First, err
+}
+
+// LastIndex returns the index of the running raft's last entry.
+func (l *Log) LastIndex() (uint64, error) {
+	state, err := l.state()
+	return state.Last, err
+}
+
+// Entries returns an error. Use RaftServer.GetEntries.
+func (*Log) Entries(_, _, _ uint64) ([]*proto.Entry, bool, error) { return nil, false, errShared }
+
+// Term returns an error. Use RaftServer.GetEntries.
+func (*Log) Term(uint64) (uint64, bool, error) { return 0, false, errShared }
+
+// StoreEntries returns an error, because only the server writes the log.
+func (*Log) StoreEntries([]*proto.Entry) error { return errShared }
+
+// StoreHardState returns an error, because only the server writes the log.
+func (*Log) StoreHardState(proto.HardState) error { return errShared }
+
+// ApplySnapshot returns an error, because only the server writes the log.
+func (*Log) ApplySnapshot(proto.SnapshotMeta) error { return errShared }
+
+// Truncate returns an error. Use RaftServer.Truncate.
+func (*Log) Truncate(uint64) error { return errShared }
+
+// Close disconnects the handle from its raft.
+func (l *Log) Close() { l.read.Store(nil) }

@@ -1,0 +1,115 @@
+//go:build cgo && linux
+
+package raft
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"testing"
+
+	"raftyard/tiglabs/raft/storage"
+)
+
+func TestIsLeaderWaitsForHandleLeaderChange(t *testing.T) {
+	c := newCluster(t, 1, 1, calm)
+	gate, open := c.gate()
+	var announced atomic.Uint64
+	c.prepare = func(_ *testNode, j *journal) { j.onLeader = func(id uint64) { announced.Store(id); <-gate } }
+	n := c.createAll().nodes[0]
+	c.until(func() bool { return announced.Load() == 1 })
+	c.equal(n.IsLeader(testID), false)
+	open()
+	c.leader()
+	c.until(func() bool { return n.AppliedIndex(testID) == 1 })
+}
+
+func TestLeadershipIsLostWhileApplyBlocks(t *testing.T) {
+	c := newCluster(t, 2, 2)
+	gate, _ := c.gate()
+	var blocked atomic.Bool
+	c.prepare = func(n *testNode, j *journal) {
+		if n.node == 1 {
+			j.onApply = func(string, uint64) error { blocked.Store(true); <-gate; return nil }
+		}
+	}
+	n := c.createAll().nodes[0]
+	n.takesOver()
+	c.until(func() bool { return c.leader().Submit(testID, []byte("a")) != nil && blocked.Load() })
+	c.nodes[1].Stop()
+	c.until(func() bool { return !n.IsLeader(testID) })
+}
+
+func TestLeaseExpiresBeforeTheLeaderStepsDown(t *testing.T) {
+	c := newCluster(t, 2, 2, func(config *Config) {
+		config.LeaseCheck, config.Options["election_timeout_max"] = true, "10m"
+	}).createAll()
+	n := c.nodes[0]
+	n.takesOver()
+	confirmed := func() uint64 { return n.host.(*host).replica(testID).leadership.current.Load().confirmed.Load() }
+	before := confirmed()
+	c.until(func() bool { return n.TryToLeader(testID) != nil && confirmed() > before })
+	c.nodes[1].Stop()
+	c.until(func() bool { return !n.IsLeader(testID) })
+}
+
+func TestTryToLeaderMovesTheLeadership(t *testing.T) {
+	c := newCluster(t, 3, 3).createAll()
+	for _, n := range c.nodes {
+		n.takesOver()
+		c.submit(fmt.Sprint(n.node))
+	}
+	c.nodes[0].awaits("1", "2", "3")
+}
+
+func TestHighestPriorityLeadsFirst(t *testing.T) {
+	c := newCluster(t, 3, 3, calm)
+	for i := range c.nodes {
+		id, peers := uint64(10+3*i), slices.Clone(c.peers)
+		peers[i].Priority = 1000
+		for step := 1; step <= 3; step++ {
+			n, log := c.nodes[(i+step)%3], storage.DefaultMemoryStorage()
+			c.must(n.CreateRaft(&RaftConfig{ID: id, Peers: peers, Storage: log, StateMachine: &journal{}}))
+			c.until(func() bool { _, err := n.host.(*host).replica(id).status(); return err == nil })
+		}
+		c.until(func() bool { return c.nodes[i].IsLeader(id) })
+	}
+}
+
+func TestStatusAndMonitorReportSilentMembers(t *testing.T) {
+	c := newCluster(t, 3, 3).createAll()
+	index := c.submit("a")
+	c.until(func() bool {
+		status, current := c.leader().Status(testID), 0
+		for _, replica := range status.Replicas {
+			if replica.Active && replica.Commit >= index {
+				current++
+			}
+		}
+		return current == 3 && status.State == "StateLeader" && json.Valid([]byte(status.String()))
+	})
+	c.nodes[2].RemoveRaft(testID)
+	c.nodes[2].awaitsReport("stopped")
+	c.until(func() bool {
+		n := c.leader()
+		return slices.Equal(n.GetUnreachable(testID), []uint64{3}) && len(n.GetDownReplicas(testID)) == 1 &&
+			slices.Contains(n.journal.state().reports, "zombie 3")
+	})
+	n := c.nodes[0]
+	n.journal.update(func() { n.journal.reports = nil })
+	c.nodes[1].Stop()
+	n.awaitsReport("election")
+}
+
+func TestResolverIsAskedAgainAfterANodeMoves(t *testing.T) {
+	c := newCluster(t, 2, 2).createAll()
+	for _, n := range c.nodes {
+		c.submit(fmt.Sprint(n.node))
+		n.move()
+		n.start()
+		n.create(journalState{})
+	}
+	c.submit("3")
+	c.nodes[1].awaits("1", "2", "3")
+}

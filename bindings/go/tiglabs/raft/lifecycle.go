@@ -1,0 +1,204 @@
+//go:build cgo && linux
+
+package raft
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"raftyard"
+	"raftyard/tiglabs/raft/internal/handle"
+	"raftyard/tiglabs/raft/logger"
+)
+
+// lifecycle is the goroutine that opens, watches and closes the group of one replica. No callback ever waits for it.
+type lifecycle struct {
+	*replica
+	slot   *slot
+	exists bool
+	// leaderless is the time at which the leader was lost, or zero.
+	leaderless time.Time
+	// failedTicks counts how long the group has been failed. The library recovers from some failures automatically.
+	failedTicks int
+	// problem is the last logged reason why the group does not exist.
+	problem string
+	reports serial
+}
+
+const failedTicksMax = 3
+
+// run sends the result of CreateRaft to opened, and returns when the replica has stopped.
+func (l *lifecycle) run(opened chan<- error) {
+	l.slot = l.host.registry.slot(l.config.ID)
+	if !l.slot.acquire(l.ctx) {
+		opened <- ErrStopped
+		return
+	}
+	defer l.slot.release()
+	defer l.close()
+	if err := l.open(); err != nil {
+		l.stop(err)
+		if err = context.Cause(l.ctx); err == ErrStopped || l.host.ctx.Err() != nil {
+			opened <- ErrStopped
+		} else {
+			opened <- fmt.Errorf("raft %d: %w", l.config.ID, err)
+		}
+		return
+	}
+	opened <- nil
+	for isTick := true; l.ctx.Err() == nil; {
+		l.inspect(isTick)
+		isTick = false
+		select {
+		case _, isTick = <-l.ticks:
+		case id := <-l.invitations:
+			l.join(id)
+		case <-l.changed:
+		case <-l.ctx.Done():
+		}
+	}
+	l.reports.add(l.reportStop)
+}
+
+func (l *lifecycle) open() (err error) {
+	if l.exists, err = (opening{l.replica, l.slot}).open(); err != nil {
+		return err
+	}
+	l.isOpen.Store(true)
+	handle.Bind(l.handle, l.logState)
+	if node := l.host.config.NodeID; l.config.Leader != node || !slices.Equal(l.nodes(), []uint64{node}) {
+		return nil
+	}
+	// The only member can accept commands as soon as CreateRaft returns.
+	return retry(l.ctx, func() error {
+		if l.inspect(!l.exists); l.exists && !l.leads() && l.failedTicks == 0 && len(l.nodes()) == 1 {
+			return raftyard.ErrNotReady
+		}
+		return nil
+	})
+}
+
+func (l *lifecycle) close() {
+	ctx := l.host.ctx
+	err := retry(ctx, func() error { return l.group.Close(ctx) })
+	if err != nil && ctx.Err() == nil && !isAny(err, raftyard.ErrNoSuchGroup, raftyard.ErrReplicaStopped) {
+		logger.Error("raft %d cannot be closed: %v", l.config.ID, err)
+	}
+	l.host.attached.Delete(l.config.ID)
+}
+
+// create makes one attempt. A node that is not in its own Peers waits for an invitation, and never starts a new raft.
+func (l *lifecycle) create() {
+	nodes := l.nodes()
+	if !slices.Contains(nodes, l.host.config.NodeID) {
+		return
+	}
+	for _, node := range nodes {
+		if l.slot.WasDeleted && node != l.host.config.NodeID {
+			// Otherwise, this node could join the remains of the deleted raft. CreateOrJoin reports a silent node.
+			call(l.host, node, callSweep, l.config.ID, 0)
+		}
+	}
+	l.noteCreation(l.group.CreateOrJoin(l.host.ctx, nodes, l.peers.firstLeader(l.config.Leader)))
+}
+
+// join creates the replica that the leader expects. An older replica is left over from an earlier membership.
+func (l *lifecycle) join(id uint64) {
+	status, err := l.status()
+	switch {
+	case err == nil && status.Replica < id && status.LastIndex > 0:
+		err = removeGroup(l.host.ctx, l.group)
+	case l.exists || slices.Contains(l.nodes(), l.host.config.NodeID):
+		return
+	default:
+		err = nil
+	}
+	if err == nil {
+		err = l.group.Join(l.host.ctx, id)
+	}
+	l.noteCreation(err)
+}
+
+func (l *lifecycle) noteCreation(err error) {
+	if l.exists = err == nil; !l.exists && l.host.ctx.Err() == nil && err.Error() != l.problem {
+		l.problem = err.Error()
+		logger.Warn("raft %d has not started yet: %v", l.config.ID, err)
+	}
+}
+
+func (l *lifecycle) inspect(isTick bool) {
+	if isTick && !l.exists {
+		l.create()
+	}
+	status, err := l.status()
+	if err != nil || status.Role == raftyard.RoleFailed {
+		status.Leader, status.Term = NoLeader, l.leadership.current.Load().term
+	}
+	l.leadership.update(status.Leader, status.Term, func(leader uint64) {
+		l.guard(func() { l.config.StateMachine.HandleLeaderChange(leader) })
+	})
+	if status.Leader != NoLeader {
+		l.leaderless = time.Time{}
+	} else if l.leaderless.IsZero() {
+		l.leaderless = time.Now()
+	}
+	if status.Role != raftyard.RoleFailed {
+		l.failedTicks = 0
+	} else if l.ctx.Err() == nil {
+		l.handleFailure(status.Failure, isTick)
+	}
+	if isTick && status.Role == raftyard.RoleLeader {
+		l.membership.maintain(status)
+	}
+	if isTick {
+		l.report(status)
+	}
+}
+
+func (l *lifecycle) handleFailure(reason string, isTick bool) {
+	if l.failedTicks == 0 || isTick {
+		l.failedTicks++
+	}
+	if isTick && l.machine.hasFailedTransfer.Swap(false) {
+		if l.group.Restart(l.host.ctx) == nil {
+			l.failedTicks = 0
+		}
+	} else if l.failedTicks > failedTicksMax {
+		l.stop(errors.New(reason))
+	}
+}
+
+func (l *lifecycle) report(status raftyard.GroupStatus) {
+	monitor, leaderless := l.config.Monitor, l.leaderless
+	if monitor == nil || !l.reports.isIdle() {
+		return
+	}
+	l.reports.add(func() {
+		l.guard(func() {
+			replicas := fmt.Sprint(l.nodes())
+			if !leaderless.IsZero() {
+				monitor.MonitorElection(l.config.ID, replicas, time.Since(leaderless))
+			}
+			for _, peer := range status.Peers {
+				if peer.DownFor > 0 {
+					monitor.MonitorZombie(l.config.ID, l.peers.peer(peer.Node), replicas, peer.DownFor)
+				}
+			}
+		})
+	})
+}
+
+// reportStop lets a panic in HandleFatalEvent exit the process, which is what applications intend with it.
+func (l *lifecycle) reportStop() {
+	id := l.config.ID
+	l.host.running.CompareAndDelete(id, l.replica)
+	if l.config.Monitor != nil {
+		l.config.Monitor.RemovePartition(id, l.peers.list())
+	}
+	if cause := context.Cause(l.ctx); cause != ErrStopped {
+		l.config.StateMachine.HandleFatalEvent(&FatalError{id, fmt.Errorf("raft %d has stopped: %w", id, cause)})
+	}
+}

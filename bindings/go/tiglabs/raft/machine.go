@@ -1,0 +1,154 @@
+//go:build cgo && linux
+
+package raft
+
+import (
+	"errors"
+	"io"
+	"sync/atomic"
+
+	"raftyard"
+	"raftyard/tiglabs/raft/logger"
+	"raftyard/tiglabs/raft/proto"
+)
+
+// machine presents a StateMachine as an engine. The library may open it several times, and then replays entries that
+// the state machine already has.
+type machine struct {
+	raftyard.EngineDefaults
+	replica *replica
+	app     StateMachine
+	tail    *tailFile
+	// delivered is the last entry that was passed to the state machine, whose call may still be running.
+	delivered atomic.Uint64
+	applied   atomic.Uint64
+	// durable is only what the application has vouched for, with Applied, Truncate or ApplySnapshot.
+	durable atomic.Uint64
+	// sending and receiving count the snapshots in progress.
+	sending, receiving atomic.Int64
+	// hasFailedTransfer is set if an error in a snapshot may have stopped the library's replica, which can continue.
+	hasFailedTransfer atomic.Bool
+	// isIncomplete is set while the state may be a part of a snapshot.
+	isIncomplete atomic.Bool
+}
+
+func (m *machine) reset(index uint64) {
+	m.delivered.Store(index)
+	m.applied.Store(index)
+	m.durable.Store(index)
+}
+
+func (m *machine) Durable() (raftyard.Position, error) {
+	return raftyard.Position{Index: m.durable.Load()}, nil
+}
+
+// Destroy keeps the application's data. The replica that replaces this one starts with an empty log.
+func (m *machine) Destroy() error {
+	m.durable.Store(0)
+	return m.tail.remove()
+}
+
+func (m *machine) OnOpen(_ raftyard.Position, members *raftyard.Membership, _ uint64) error {
+	m.replica.peers.setMembers(members)
+	return nil
+}
+
+func (m *machine) Apply(commands []*raftyard.Command) error {
+	for _, command := range commands {
+		if err := m.deliver(command.Index, command.Data); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (m *machine) ApplyMembership(members *raftyard.Membership) error {
+	m.replica.peers.setMembers(members)
+	return m.deliver(members.Index, members.Context)
+}
+
+func (m *machine) deliver(index uint64, data []byte) error {
+	if index <= m.delivered.Load() {
+		return nil
+	}
+	op, err := decode(data)
+	if m.isIncomplete.Load() {
+		err = errors.New("ApplySnapshot has failed, and the state is unknown; reload it and call CreateRaft")
+	}
+	if err != nil {
+		m.replica.stop(err)
+		return err
+	}
+	value, result := any(nil), ErrStopped
+	if future := m.replica.proposals.take(op.nonce, op.sequence); future != nil {
+		defer func() { future.resolve(value, result) }()
+	}
+	return m.replica.guard(func() {
+		m.delivered.Store(index)
+		value, result = m.execute(index, op)
+		raise(&m.applied, index)
+	})
+}
+
+func (m *machine) execute(index uint64, op operation) (any, error) {
+	if len(op.command) > 0 {
+		return m.app.Apply(op.command, index)
+	}
+	if op.change == nil {
+		return nil, nil
+	}
+	r, kind, peer := m.replica, op.change.Type, op.change.Peer
+	value, err := m.app.ApplyMemberChange(op.change, index)
+	if kind != proto.ConfRemoveNode {
+		r.peers.describe(peer)
+		go r.host.addresses.update(peer.ID)
+	} else if r.config.Monitor != nil && err == nil {
+		r.config.Monitor.RemovePeer(r.config.ID, peer)
+	}
+	return value, err
+}
+
+// replayTail advances the state machine to the start of the log, if the tail file has the entries in between.
+func (m *machine) replayTail() error {
+	tail, err := m.tail.open(m.delivered.Load())
+	if tail == nil {
+		return err
+	}
+	defer tail.close()
+	if err := tail.frames.eachEntry(m.deliver); err != nil {
+		return err
+	}
+	m.reset(tail.last)
+	return nil
+}
+
+func (m *machine) Snapshot() (raftyard.Source, error) {
+	source := &snapshotSource{machine: m}
+	m.sending.Add(1)
+	if err := source.open(); err != nil {
+		source.close()
+		logger.Warn("raft %d: a snapshot is postponed: %v", m.replica.config.ID, err)
+		return raftyard.Source{}, raftyard.ErrDeclined
+	}
+	return raftyard.Source{Reader: source, Close: source.close}, nil
+}
+
+// Restore spools the stream, because ApplySnapshot destroys the live data and a transfer can be abandoned.
+func (m *machine) Restore() (raftyard.Sink, error) {
+	sink, err := raftyard.Spool(m.replica.host.config.DataDir, func(stream io.Reader, at *raftyard.Install) error {
+		err := installSnapshot(m, newFrameReader(stream), at)
+		m.hasFailedTransfer.Store(err != nil)
+		return err
+	})
+	if err != nil {
+		logger.Warn("raft %d: a snapshot cannot be received: %v", m.replica.config.ID, err)
+		return sink, raftyard.ErrDeclined
+	}
+	m.receiving.Add(1)
+	closeSpool := sink.Close
+	sink.Close = func() {
+		closeSpool()
+		m.receiving.Add(-1)
+	}
+	return sink, nil
+}

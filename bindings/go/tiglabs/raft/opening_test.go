@@ -1,0 +1,145 @@
+//go:build cgo && linux
+
+package raft
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"hash/crc32"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+
+	"raftyard/tiglabs/raft/proto"
+)
+
+func TestCreateRaftReplaysFromAppliedWithoutALeader(t *testing.T) {
+	c := newCluster(t, 2, 2).createAll()
+	stored := journalState{commands: []string{"a"}, index: c.submit("a")}
+	n := c.nodes[0]
+	c.nodes[1].takesOver()
+	n.takesOver()
+	c.change(proto.ConfUpdateNode, c.peers[0])
+	c.submit("b")
+	n.awaits("a", "b")
+	c.nodes[1].Stop()
+	for _, stop := range []func(){n.start, func() { n.RemoveRaft(testID) }} {
+		stop()
+		c.equal(n.Status(testID).Stopped, true)
+		c.fails(n.CreateRaft(n.raftConfig(journalState{index: 1000})), "1000")
+		n.create(stored)
+		state := n.journal.state()
+		c.equal([]any{state.commands, state.faults, len(state.changes) > 0}, []any{[]string{"a", "b"}, 0, true})
+	}
+	c.nodes[1].start()
+	c.nodes[1].create(journalState{})
+	c.submit("c")
+	c.nodes[1].awaits("a", "b", "c")
+}
+
+func TestDeletedRaftStartsEmptyUnderTheSameID(t *testing.T) {
+	c := newCluster(t, 3, 3)
+	for _, command := range []string{"old", "new"} {
+		c.createAll().submit(command)
+		for _, n := range c.nodes {
+			n.awaits(command)
+		}
+		for _, n := range c.nodes {
+			n.erase()
+		}
+	}
+	c.until(func() bool { return !slices.ContainsFunc(c.nodes, (*testNode).hasLog) })
+}
+
+func TestRenamedDirectoryKeepsItsLog(t *testing.T) {
+	c := newCluster(t, 1, 1).createAll()
+	n := c.nodes[0]
+	c.submit("a")
+	c.must(errors.Join(n.RemoveRaft(testID), os.Rename(n.dir, n.dir+"-backup")))
+	n.host.(*host).registry.sweepNow(context.Background(), testID)
+	n.start()
+	n.host.(*host).registry.sweep()
+	n.dir += "-backup"
+	n.create(journalState{})
+	n.awaits("a")
+
+	n.start()
+	c.must(os.RemoveAll(n.dir))
+	n.host.(*host).registry.sweepNow(context.Background(), testID)
+	c.equal(n.hasLog(), false)
+}
+
+func TestWrongDirectoriesAreRejected(t *testing.T) {
+	c := newCluster(t, 1, 1).createAll()
+	n, dir := c.nodes[0], c.nodes[0].dir
+	c.submit("a")
+	n.start()
+	n.dir += "-typo"
+	c.fails(n.CreateRaft(n.raftConfig(journalState{})), "its directory is "+dir)
+	c.fails(n.CreateRaft(soleMember(testID, &journal{})), "another kind of Storage")
+	n.dir, n.config.DataDir = dir, n.dir
+	n.start()
+	c.fails(n.CreateRaft(n.raftConfig(journalState{})), "use the right DataDir")
+}
+
+// writeOldLog writes entries of term 3 from index 1 onwards, in the format of tiglabs/raft.
+func writeOldLog(n *testNode, commit uint64, commands ...string) (segment string) {
+	put := binary.BigEndian.AppendUint64
+	var data []byte
+	for i, command := range commands {
+		entry := append(put(put([]byte{0}, 3), uint64(i+1)), command...)
+		sum := crc32.Checksum(entry, crc32.MakeTable(crc32.Castagnoli))
+		data = append(put(append(data, 1), uint64(len(entry))), entry...)
+		data = binary.BigEndian.AppendUint32(data, (sum<<17|sum>>15)+0xa282ead8)
+	}
+	segment = filepath.Join(n.dir, "0000000000000001-0000000000000001.log")
+	n.c.must(errors.Join(os.MkdirAll(n.dir, 0o755), os.WriteFile(segment, data, 0o644),
+		os.WriteFile(filepath.Join(n.dir, "META"), put(put(put(nil, 3), commit), 1), 0o644)))
+	return segment
+}
+
+func TestAdoptionContinuesTheIndexes(t *testing.T) {
+	c := newCluster(t, 3, 3, func(config *Config) { config.AdoptLogs = true })
+	stored := []journalState{{}, {commands: []string{"a"}, index: 2}, {commands: []string{"a", "b"}, index: 3}}
+	for i, n := range c.nodes {
+		writeOldLog(n, 3, []string{"", "a", "b", "", ""}[:3+i]...)
+		n.create(stored[i])
+		c.equal([]any{n.journal.state().commands, n.FirstCommittedIndex(testID)}, []any{[]string{"a", "b"}, uint64(4)})
+	}
+	c.equal(c.submit("c") > 4, true)
+	for i, n := range c.nodes {
+		n.config.AdoptLogs = false
+		n.start()
+		n.create(stored[i])
+		n.awaits("a", "b", "c")
+	}
+}
+
+func TestUnsafeAdoptionIsRejected(t *testing.T) {
+	c := newCluster(t, 1, 1)
+	n := c.nodes[0]
+	create := func(applied uint64) error { return n.CreateRaft(n.raftConfig(journalState{index: applied})) }
+	writeOldLog(n, 1, "a", "b")
+	c.fails(create(0), "set Config.AdoptLogs")
+	n.config.AdoptLogs = true
+	n.start()
+	c.fails(create(0), "entry 2 is not known to be committed")
+	c.fails(create(3), "it ends at index 2")
+	c.must(os.Truncate(writeOldLog(n, 2, "a", "b"), 40))
+	c.fails(create(0), "corrupt record")
+	writeOldLog(n, 2, "a", "b")
+	c.must(create(0))
+	n.awaits("a", "b")
+}
+
+func TestReplicaThatAdoptsAnotherIndexStops(t *testing.T) {
+	c := newCluster(t, 3, 3, func(config *Config) { config.AdoptLogs = true })
+	writeOldLog(c.nodes[0], 2, "a", "b")
+	writeOldLog(c.nodes[1], 2, "a", "b")
+	writeOldLog(c.nodes[2], 1, "a")
+	c.createAll().submit("c")
+	c.until(func() bool { return c.nodes[2].journal.state().fatal != nil })
+	c.nodes[2].awaits("a")
+}

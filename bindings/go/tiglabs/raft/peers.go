@@ -1,0 +1,102 @@
+//go:build cgo && linux
+
+package raft
+
+import (
+	"slices"
+	"sync"
+
+	"raftyard"
+	"raftyard/tiglabs/raft/proto"
+)
+
+// peerTable has the applied members, and the fields of each Peer that the library does not store.
+type peerTable struct {
+	mu      sync.Mutex
+	members []raftyard.Member
+	details map[uint64]proto.Peer
+}
+
+func newPeerTable(peers []proto.Peer) *peerTable {
+	table := &peerTable{details: map[uint64]proto.Peer{}}
+	table.describe(peers...)
+	for node := range table.details {
+		table.members = append(table.members, raftyard.Member{Node: node})
+	}
+	return table
+}
+
+func (t *peerTable) describe(peers ...proto.Peer) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, peer := range peers {
+		t.details[peer.ID] = peer
+	}
+}
+
+// setMembers ignores the empty membership of a replica that is joining.
+func (t *peerTable) setMembers(membership *raftyard.Membership) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if membership != nil && len(membership.Members) > 0 {
+		t.members = membership.Members
+	}
+}
+
+func (t *peerTable) peer(node uint64) proto.Peer {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	peer := t.details[node]
+	peer.ID = node
+	return peer
+}
+
+func (t *peerTable) list() (peers []proto.Peer) {
+	for _, node := range t.nodes() {
+		peers = append(peers, t.peer(node))
+	}
+	return peers
+}
+
+func (t *peerTable) nodes() []uint64 {
+	return t.where(func(m raftyard.Member) bool { return !isLeaving(m) })
+}
+
+func (t *peerTable) voters() []uint64 { return t.where(votes) }
+
+func (t *peerTable) where(matches func(raftyard.Member) bool) (nodes []uint64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, member := range t.members {
+		if matches(member) {
+			nodes = append(nodes, member.Node)
+		}
+	}
+	slices.Sort(nodes)
+	return slices.Compact(nodes)
+}
+
+// firstLeader returns the requested node if it is a member, or else the member with the highest priority above 0.
+func (t *peerTable) firstLeader(requested uint64) uint64 {
+	var best proto.Peer
+	for _, peer := range t.list() {
+		if peer.ID == requested {
+			return requested
+		}
+		if peer.Priority > best.Priority {
+			best = peer
+		}
+	}
+	return best.ID
+}
+
+func votes(member raftyard.Member) bool {
+	return member.Kind == raftyard.MemberVoter || member.Kind == raftyard.MemberOutgoing
+}
+
+// isLeaving reports whether the application has removed the member. Nothing else makes a member a plain learner.
+func isLeaving(member raftyard.Member) bool { return member.Kind == raftyard.MemberLearner }
+
+func hasNode(membership *raftyard.Membership, node uint64) bool {
+	return slices.ContainsFunc(membership.Members, func(m raftyard.Member) bool { return m.Node == node && !isLeaving(m) })
+}

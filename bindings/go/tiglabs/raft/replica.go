@@ -1,0 +1,276 @@
+//go:build cgo && linux
+
+package raft
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/binary"
+	"fmt"
+	"runtime/debug"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"raftyard"
+	"raftyard/tiglabs/raft/internal/handle"
+	"raftyard/tiglabs/raft/logger"
+	"raftyard/tiglabs/raft/proto"
+	"raftyard/tiglabs/raft/storage"
+	"raftyard/tiglabs/raft/storage/wal"
+)
+
+// replica is a raft from CreateRaft until it stops. It serves the application's requests.
+type replica struct {
+	host   *host
+	config RaftConfig
+	group  raftyard.Group
+	// dir is the directory of a wal.Storage, or empty.
+	dir    string
+	handle *handle.Log
+	ctx    context.Context
+	cancel context.CancelCauseFunc
+	// isOpen is set once the library's group belongs to this replica, and not to its predecessor.
+	isOpen atomic.Bool
+
+	machine    *machine
+	peers      *peerTable
+	proposals  proposals
+	membership membership
+	leadership leadership
+	truncation truncation
+
+	// These channels wake the lifecycle.
+	changed, ticks chan struct{}
+	invitations    chan uint64
+}
+
+func newReplica(h *host, config RaftConfig) (*replica, error) {
+	r := &replica{
+		host: h, config: config, group: h.node.Group(config.ID), peers: newPeerTable(config.Peers),
+		changed: make(chan struct{}, 1), ticks: make(chan struct{}, 1), invitations: make(chan uint64, 1),
+	}
+	if log, _ := config.Storage.(*wal.Storage); log != nil {
+		r.dir, r.handle = log.Dir(), &log.Log
+	} else if log, _ := config.Storage.(*storage.MemoryStorage); log != nil {
+		r.handle = &log.Log
+	} else {
+		return nil, fmt.Errorf("raft %d: this %T cannot store the log; use wal.NewStorage", config.ID, config.Storage)
+	}
+	var nonce uint64
+	if err := binary.Read(rand.Reader, binary.BigEndian, &nonce); err != nil {
+		return nil, err
+	}
+	r.ctx, r.cancel = context.WithCancelCause(context.Background())
+	r.proposals = proposals{
+		ctx: r.ctx, group: r.group, nonce: nonce, futures: map[uint64]*Future{},
+		own: budget{countMax: h.config.AppBufferSize, bytesMax: raftBytesMax}, shared: h.budget,
+	}
+	r.machine = &machine{replica: r, app: config.StateMachine, tail: h.registry.tail(config.ID)}
+	r.machine.reset(config.Applied)
+	r.membership.replica, r.truncation.replica = r, r
+	r.leadership.current.Store(&reign{})
+	return r, nil
+}
+
+// stop never blocks. Any cause other than ErrStopped is reported as fatal.
+func (r *replica) stop(cause error) {
+	r.cancel(cause)
+	r.host.running.CompareAndDelete(r.config.ID, r)
+	r.proposals.failAll()
+}
+
+// guard calls the application unless the replica has stopped, and stops the replica if the call does not return.
+func (r *replica) guard(work func()) (err error) {
+	if r.ctx.Err() != nil {
+		return ErrStopped
+	}
+	err = ErrStopped
+	defer func() {
+		if err != nil {
+			value := recover()
+			logger.Error("raft %d: the state machine has panicked: %v\n%s", r.config.ID, value, debug.Stack())
+			r.stop(fmt.Errorf("the state machine has panicked: %v", value))
+		}
+	}()
+	work()
+	return nil
+}
+
+func (r *replica) leads() bool { return r.leadership.current.Load().leader == r.host.config.NodeID }
+
+func (r *replica) leaderTerm() (leader, term uint64) { return r.leadership.visible(&r.host.config) }
+
+func (r *replica) appliedIndex() uint64 { return r.machine.applied.Load() }
+
+func (r *replica) isRestoring() bool { return r.machine.receiving.Load() > 0 && r.appliedIndex() == 0 }
+
+func (r *replica) nodes() []uint64 { return r.peers.nodes() }
+
+func (r *replica) truncate(index uint64) { r.truncation.request(index) }
+
+func (r *replica) submit(command []byte, future *Future) {
+	if !r.leads() {
+		future.resolve(nil, ErrNotLeader)
+		return
+	}
+	r.proposals.submit(encodeCommand(command), future)
+}
+
+func (r *replica) changeMember(change proto.ConfChange, future *Future) {
+	switch {
+	case change.Peer.ID == 0 || change.Type > proto.ConfUpdateNode:
+		future.resolve(nil, fmt.Errorf("raft: the change %v is invalid; pass a known type and an ID above 0", &change))
+	case !r.leads():
+		future.resolve(nil, ErrNotLeader)
+	default:
+		r.membership.request(change, future)
+	}
+}
+
+func (r *replica) forceRemoval(node uint64) {
+	if err := r.membership.force(node); err != nil {
+		logger.Error("raft %d: RemoveRaftForce has not removed node %d: %v", r.config.ID, node, err)
+	}
+}
+
+func (r *replica) readIndex() (any, error) {
+	if !r.leads() {
+		return nil, ErrNotLeader
+	}
+	if r.host.config.ReadOnlyOption == ReadOnlyLeaseBased {
+		if _, err := r.group.ReadBarrier(r.ctx, raftyard.ReadLease); err == nil {
+			return nil, nil
+		}
+	}
+	_, err := fetch(r.ctx, func(ctx context.Context) (uint64, error) { return r.group.ReadBarrier(ctx, raftyard.ReadIndex) })
+	return nil, translate(r.ctx, err)
+}
+
+func (r *replica) tryToLead() (any, error) {
+	go func() {
+		status, err := r.status()
+		if err != nil || status.Role == raftyard.RoleLeader {
+			return
+		}
+		if status.Leader != NoLeader {
+			if _, err := call(r.host, status.Leader, callHandOver, r.config.ID, 0); err == nil {
+				return
+			}
+		}
+		if err := r.group.Campaign(r.ctx); err != nil {
+			logger.Info("raft %d: no election was started: %v", r.config.ID, err)
+		}
+	}()
+	return nil, nil
+}
+
+func (r *replica) entries(first, bytesMax uint64) (any, error) {
+	status, err := r.status()
+	switch {
+	case !r.leads():
+		return nil, ErrNotLeader
+	case first == 0:
+		return nil, ErrCompacted
+	case err != nil || first > r.appliedIndex():
+		return nil, translate(r.ctx, err)
+	}
+	stored, err := r.readLog(first, max(status.AppliedIndex, r.appliedIndex()), int(min(max(bytesMax, 1), nodeBytesMax)))
+	entries := make([]*proto.Entry, len(stored))
+	for i, entry := range stored {
+		op, err := decode(payload(entry))
+		if err != nil {
+			return nil, err
+		}
+		entries[i] = &proto.Entry{Term: entry.Term, Index: entry.Index, Data: op.command}
+		if op.change != nil {
+			entries[i].Type, entries[i].Data = proto.EntryConfChange, op.change.Encode()
+		}
+	}
+	return entries, translate(r.ctx, err)
+}
+
+// readLog returns at least one entry. It waits for the library to learn that the entry at first has been applied.
+func (r *replica) readLog(first, last uint64, bytesMax int) ([]raftyard.Entry, error) {
+	return fetch(r.ctx, func(ctx context.Context) ([]raftyard.Entry, error) {
+		entries, err := r.group.Entries(ctx, first, last, bytesMax)
+		if err == nil && len(entries) == 0 {
+			err = raftyard.ErrNotReady
+		}
+		return entries, err
+	})
+}
+
+func (r *replica) firstIndex() uint64 {
+	first, _ := fetch(r.ctx, r.group.FirstIndex) // A log that does not exist yet starts at 1.
+	return max(first, 1)
+}
+
+// status also advances the applied index over the entries for which the library makes no call.
+func (r *replica) status() (raftyard.GroupStatus, error) {
+	if !r.isOpen.Load() {
+		return raftyard.GroupStatus{}, raftyard.ErrNoSuchGroup
+	}
+	status, err := fetch(r.ctx, r.group.Status)
+	if err == nil && status.Role != raftyard.RoleFailed {
+		raise(&r.machine.applied, status.AppliedIndex)
+	}
+	return status, err
+}
+
+func (r *replica) logState() (handle.State, error) {
+	status := r.describe()
+	if status.Stopped {
+		return handle.State{}, ErrStopped
+	}
+	hard := proto.HardState{Term: status.Term, Commit: status.Commit}
+	return handle.State{HardState: hard, First: r.firstIndex(), Last: status.Index}, nil
+}
+
+// isSettled reports whether the lifecycle would have nothing to do with this status.
+func (r *replica) isSettled(status raftyard.GroupStatus) bool {
+	current := r.leadership.current.Load()
+	return status.Leader != NoLeader && status.Leader == current.leader && status.Term == current.term &&
+		status.Failure == "" && status.AppliedIndex <= r.appliedIndex() &&
+		!slices.ContainsFunc(status.Peers, isSilent) && !slices.ContainsFunc(status.Membership.Members, isLeaving)
+}
+
+func isSilent(peer raftyard.PeerStatus) bool { return peer.DownFor > 0 || peer.MatchIndex == 0 }
+
+func (r *replica) describe() *Status {
+	group, _ := r.status() // A replica that is still being created is an empty follower.
+	applied := r.appliedIndex()
+	commit := max(group.CommitIndex, applied)
+	status := &Status{
+		ID: r.config.ID, NodeID: r.host.config.NodeID, Leader: group.Leader, Term: group.Term, State: "StateFollower",
+		Index: max(group.LastIndex, commit), Commit: commit, Applied: applied,
+		PendQueue: r.proposals.count(), AppQueue: int(commit - applied),
+		Stopped: r.ctx.Err() != nil, RestoringSnapshot: r.machine.receiving.Load() > 0,
+	}
+	switch group.Role {
+	case raftyard.RolePreCandidate, raftyard.RoleCandidate:
+		status.State = "StateCandidate"
+	case raftyard.RoleLeader:
+		status.State, status.Replicas = "StateLeader", map[uint64]*ReplicaStatus{}
+		for _, peer := range append(group.Peers, raftyard.PeerStatus{Node: status.NodeID, MatchIndex: status.Index}) {
+			if hasNode(group.Membership, peer.Node) {
+				status.Replicas[peer.Node] = describePeer(peer, commit)
+			}
+		}
+	}
+	return status
+}
+
+func describePeer(peer raftyard.PeerStatus, commit uint64) *ReplicaStatus {
+	status := &ReplicaStatus{
+		Match: peer.MatchIndex, Commit: min(peer.MatchIndex, commit), Next: peer.MatchIndex + 1,
+		State: "ReplicaStateReplicate", Snapshoting: peer.NeedsSnapshot, Paused: peer.NeedsSnapshot || peer.DownFor > 0,
+		Active: peer.DownFor == 0, LastActive: time.Now().Add(-peer.DownFor),
+	}
+	if peer.NeedsSnapshot {
+		status.State = "ReplicaStateSnapshot"
+	} else if isSilent(peer) {
+		status.State = "ReplicaStateProbe"
+	}
+	return status
+}

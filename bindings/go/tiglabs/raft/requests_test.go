@@ -1,0 +1,178 @@
+//go:build cgo && linux
+
+package raft
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"runtime"
+	"strings"
+	"testing"
+
+	"raftyard"
+	"raftyard/tiglabs/raft/proto"
+	"raftyard/tiglabs/raft/storage"
+)
+
+func TestFutureCarriesTheResultOfApply(t *testing.T) {
+	c, rejection := newCluster(t, 1, 1, calm), errors.New("rejected")
+	c.prepare = func(_ *testNode, j *journal) {
+		j.onApply = func(command string, _ uint64) error { return map[string]error{"bad": rejection}[command] }
+	}
+	n := c.createAll().leader()
+	_, errs := n.Submit(testID, []byte("bad")).AsyncResponse()
+	c.equal(<-errs == rejection, true)
+	c.must(errorOf(n.Submit(testID, nil)))
+	future := n.Submit(testID, []byte("good"))
+	value, _ := future.Response()
+	values, _ := future.AsyncResponse()
+	c.equal([]any{value, <-values}, []any{n.AppliedIndex(testID), n.CommittedIndex(testID)})
+	n.awaits("good")
+	c.equal(errors.Is(errorOf(n.Submit(testID, make([]byte, 3*MB))), raftyard.ErrTooLarge), true)
+}
+
+func TestPanicStopsOnlyItsRaft(t *testing.T) {
+	for name, crash := range map[string]func(){"broken": func() { panic("broken") }, "panicked": runtime.Goexit} {
+		name, crash := name, crash
+		t.Run(name, func(t *testing.T) {
+			c := newCluster(t, 1, 1, calm, func(config *Config) { config.SurviveGoexit = name != "broken" })
+			n := c.nodes[0]
+			config := n.raftConfig(journalState{})
+			n.journal.onApply = func(string, uint64) error { crash(); return nil }
+			c.must(errors.Join(n.CreateRaft(config), n.CreateRaft(soleMember(8, &journal{}))))
+			c.equal(errorOf(c.leader().Submit(testID, []byte("a"))), ErrStopped)
+			c.until(func() bool { return n.journal.state().fatal != nil })
+			c.fails(n.journal.state().fatal.Err, name)
+			c.equal(n.Status(testID).Stopped, true)
+			c.must(errorOf(n.Submit(8, []byte("b"))))
+			n.create(journalState{})
+			n.awaits("a")
+		})
+	}
+}
+
+func soleMember(id uint64, j *journal) *RaftConfig {
+	return &RaftConfig{ID: id, Leader: 1, Peers: []proto.Peer{{ID: 1}}, Storage: storage.DefaultMemoryStorage(), StateMachine: j}
+}
+
+func TestSubmitBlocksOnlyTheFullRaftAndKeepsTheOrder(t *testing.T) {
+	c := newCluster(t, 1, 1, calm, func(config *Config) { config.AppBufferSize = 3 })
+	gate, open := c.gate()
+	c.prepare = func(_ *testNode, j *journal) { j.onApply = func(string, uint64) error { <-gate; return nil } }
+	n, commands := c.createAll().leader(), strings.Split("abcdefghijklmnop", "")
+	futures := make(chan *Future, len(commands))
+	go func() {
+		for _, command := range commands {
+			futures <- n.Submit(testID, []byte(command))
+		}
+	}()
+	c.until(func() bool { return len(futures) >= 3 })
+	c.must(errors.Join(n.CreateRaft(soleMember(8, &journal{})), errorOf(n.Submit(8, []byte("other")))))
+	c.equal(len(futures), 3)
+	open()
+	for range commands {
+		c.must(errorOf(<-futures))
+	}
+	n.awaits(commands...)
+}
+
+func TestRemoveRaftReleasesBlockedSubmitters(t *testing.T) {
+	c := newCluster(t, 1, 1, calm, func(config *Config) { config.AppBufferSize = 2 })
+	gate, _ := c.gate()
+	c.prepare = func(_ *testNode, j *journal) { j.onApply = func(string, uint64) error { <-gate; return nil } }
+	n, errs := c.createAll().leader(), make(chan error, 5)
+	n.Submit(testID, []byte("blocks"))
+	for i := 0; i < cap(errs); i++ {
+		go func() { errs <- errorOf(n.Submit(testID, []byte("waits"))) }()
+	}
+	c.until(func() bool { return n.Status(testID).AppQueue >= 2 })
+	c.must(n.RemoveRaft(testID))
+	c.until(func() bool { return len(errs) == cap(errs) })
+	c.equal(isAny(<-errs, ErrStopped, ErrRaftNotExists), true)
+}
+
+func TestSubmitRetriesWhenTheLibraryIsOverloaded(t *testing.T) {
+	c := newCluster(t, 1, 1, calm, func(config *Config) { config.Options["proposals_max"] = "1" })
+	n, futures := c.createAll().leader(), make([]*Future, 50)
+	for i := range futures {
+		futures[i] = n.Submit(testID, []byte{byte(i)})
+	}
+	for _, future := range futures {
+		c.must(errorOf(future))
+	}
+	c.equal(len(n.journal.state().commands), len(futures))
+}
+
+func TestErrorsKeepTheirIdentityAndText(t *testing.T) {
+	c := newCluster(t, 2, 2).createAll()
+	n := c.leader()
+	check := func(got, want error, text string) {
+		t.Helper()
+		c.equal([]any{got == want, fmt.Sprint(got)}, []any{true, text})
+	}
+	check(errorOf(n.Submit(99, nil)), ErrRaftNotExists, "raft not exists.")
+	check(n.CreateRaft(soleMember(testID, &journal{})), ErrRaftExists, "raft already exists.")
+	other := c.nodes[2-n.node]
+	other.Stop()
+	check(other.CreateRaft(soleMember(8, &journal{})), ErrStopped, "raft is already shutdown.")
+	for _, future := range []*Future{n.Submit(testID, []byte("a")), n.ReadIndex(testID)} {
+		check(errorOf(future), ErrNotLeader, "raft is not the leader.")
+	}
+}
+
+func TestInvalidInputIsRejected(t *testing.T) {
+	c := newCluster(t, 1, 1)
+	n := c.nodes[0]
+	for text, spoil := range map[string]func(*Config){
+		"NodeID":       func(c *Config) { c.NodeID = 0 },
+		"Resolver":     func(c *Config) { c.Resolver = nil },
+		"LeaseCheck":   func(c *Config) { c.ReadOnlyOption = ReadOnlyLeaseBased },
+		"colour":       func(c *Config) { c.Options = map[string]string{"colour": "red"} },
+		"start_closed": func(c *Config) { c.Options = map[string]string{"start_closed": "false"} },
+	} {
+		config := n.config
+		spoil(&config)
+		_, err := NewRaftServer(&config)
+		c.fails(err, text)
+	}
+	for text, spoil := range map[string]func(*RaftConfig){
+		"use wal.NewStorage": func(c *RaftConfig) { c.Storage = struct{ storage.Storage }{c.Storage} },
+		"incomplete":         func(c *RaftConfig) { c.StateMachine = nil },
+		"IDs above 0":        func(c *RaftConfig) { c.Peers = []proto.Peer{{}} },
+		"Applied is 5":       func(c *RaftConfig) { c.Applied = 5 },
+	} {
+		config := n.raftConfig(journalState{})
+		spoil(config)
+		c.fails(n.CreateRaft(config), text)
+	}
+	c.fails(errorOf(c.createAll().leader().ChangeMember(testID, 9, c.peers[0], nil)), "invalid")
+}
+
+func TestEnvironmentCompletesTheConfig(t *testing.T) {
+	c := &cluster{T: t}
+	config := Config{NodeID: 3, TransportConfig: TransportConfig{Resolver: c}}
+	t.Setenv("RAFTYARD_DATA_DIR", "")
+	c.fails(config.complete(), "set Config.DataDir")
+	t.Setenv("RAFTYARD_DATA_DIR", "data")
+	t.Setenv("RAFTYARD_ADOPT_LOGS", "1")
+	c.must(config.complete())
+	c.equal([]any{config.DataDir, config.AdoptLogs}, []any{"data/node-3", true})
+}
+
+func TestReadIndexAndGetEntries(t *testing.T) {
+	c := newCluster(t, 1, 1, calm, func(c *Config) { c.LeaseCheck, c.ReadOnlyOption = true, ReadOnlyLeaseBased })
+	n, index := c.createAll().leader(), c.submit("a")
+	c.change(proto.ConfUpdateNode, proto.Peer{ID: 1, Priority: 4})
+	c.must(errorOf(n.ReadIndex(testID)))
+	_, term := n.LeaderTerm(testID)
+	entries, _ := n.GetEntries(testID, index, math.MaxUint64).Response()
+	c.equal(entries, []*proto.Entry{
+		{Term: term, Index: index, Data: []byte("a")},
+		{Type: proto.EntryConfChange, Term: term, Index: index + 1, Data: n.journal.state().changes[0].Encode()},
+	})
+	entries, err := n.GetEntries(testID, index+2, MB).Response()
+	c.equal([]any{entries, err}, []any{nil, nil})
+	n.truncateTo(index)
+	c.equal(errorOf(n.GetEntries(testID, index, MB)), ErrCompacted)
+}
