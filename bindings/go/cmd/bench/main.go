@@ -54,19 +54,18 @@ func setUpGroups(open func(raftyard.Config) (*raftyard.Node, error)) load.Setup 
 		if err != nil {
 			return nil, err
 		}
-		for group := 0; group < groups; group++ {
+		err = load.ForEach(groups, func(group int) (err error) {
 			config := raftyard.GroupConfig{Members: raftyard.Voters(1, 2, 3), PreferredLeader: uint64(group%nodeCount + 1)}
 			// The leader comes last, so that it wins its first election.
-			for i := 1; i <= nodeCount; i++ {
-				if err := nodes[(group+i)%nodeCount].Group(uint64(group+1)).Create(context.Background(), config); err != nil {
-					return nil, err
-				}
+			for i := 1; i <= nodeCount && err == nil; i++ {
+				err = nodes[(group+i)%nodeCount].Group(uint64(group+1)).Create(context.Background(), config)
 			}
-		}
+			return err
+		})
 		return func(group int, value []byte) error {
 			_, err := nodes[group%nodeCount].Group(uint64(group+1)).Propose(context.Background(), value)
 			return err
-		}, nil
+		}, err
 	}
 }
 

@@ -60,6 +60,24 @@ func Retry(step func() error) error {
 	}
 }
 
+// ForEach runs a step of the setup for many groups at once, and returns the first error.
+func ForEach(groups int, step func(group int) error) error {
+	results := make(chan error, groups)
+	for first := 0; first < writers; first++ {
+		go func(group int) {
+			for ; group < groups; group += writers {
+				results <- step(group)
+			}
+		}(first)
+	}
+	for i := 0; i < groups; i++ {
+		if err := <-results; err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 func parse(paths map[string]Setup, arguments []string) (Setup, int, time.Duration) {
 	if len(arguments) != 4 {
 		return nil, 0, 0
@@ -75,10 +93,8 @@ func parse(paths map[string]Setup, arguments []string) (Setup, int, time.Duratio
 // measure leaves the writers running, because the process exits next.
 func measure(write Write, groups int, duration time.Duration) error {
 	value := bytes.Repeat([]byte{7}, ValueBytes)
-	for group := 0; group < groups; group++ {
-		if err := Retry(func() error { return write(group, value) }); err != nil {
-			return err
-		}
+	if err := ForEach(groups, func(group int) error { return Retry(func() error { return write(group, value) }) }); err != nil {
+		return err
 	}
 	var succeeded, failed atomic.Int64
 	var lastError atomic.Value
