@@ -2,7 +2,7 @@
 
 #include <stdlib.h>
 
-#include "_cgo_export.h"
+#include "bridge.h"
 
 #define NOTIFY(target, ...) raftyardGoCallback(&(bridge_call){.handle = (uintptr_t)(target), .op = __VA_ARGS__})
 #define CALL(target, ...) NOTIFY(target, __VA_ARGS__, .output = output)

@@ -32,7 +32,7 @@ typedef enum {
 } bridge_op;
 
 typedef struct {
-    // The cgo.Handle of the Go value that receives the call.
+    // The handle of the Go value that receives the call.
     uintptr_t handle;
     bridge_op op;
     // Null if the callback cannot fail.
@@ -45,24 +45,34 @@ typedef struct {
     raftyard_position position;
 } bridge_call;
 
+raftyard_code raftyardGoCallback(bridge_call *call);
+
 raftyard_code bridge_open_engines(const raftyard_options *options, uintptr_t handle, raftyard_node **node);
 raftyard_code bridge_open_store(const raftyard_options *options, uint64_t flags, uintptr_t handle, raftyard_node **node);
 raftyard_code bridge_open_cluster(const raftyard_options *options, uint64_t flags, uintptr_t handle, raftyard_node **node);
 void bridge_fill_source(raftyard_source *source, uintptr_t handle);
 void bridge_fill_sink(raftyard_sink *sink, uintptr_t handle);
 
-// The frequent calls take plain byte pointers, which need neither cgo's checks nor the copy in cBytes.
+// A proposal to a group, or to a cluster if `is_routed`. Its key and its command follow those of the previous proposal.
+typedef struct {
+    uint64_t token, group;
+    size_t key_size, size;
+    bool is_routed;
+} bridge_proposal;
 
+static inline void bridge_propose(raftyard_node *node, raftyard_queue *queue, const bridge_proposal *proposals,
+                                  size_t count, const uint8_t *data) {
+    for (const bridge_proposal *p = proposals; p < proposals + count; data += p->key_size + p->size, p++) {
+        raftyard_bytes command = raftyard_bytes_of(data + p->key_size, p->size);
+        if (p->is_routed) {
+            raftyard_cluster_propose(node, raftyard_bytes_of(data, p->key_size), command, raftyard_notify(queue, p->token));
+        } else {
+            raftyard_group_propose(node, p->group, command, raftyard_notify(queue, p->token));
+        }
+    }
+}
+
+// A plain byte pointer needs neither cgo's checks nor the copy in cBytes.
 static inline void bridge_write(raftyard_output *output, const uint8_t *data, size_t size) {
     raftyard_output_write(output, raftyard_bytes_of(data, size));
-}
-
-static inline void bridge_propose(raftyard_node *node, uint64_t group, const uint8_t *command, size_t size,
-                                  raftyard_reply reply) {
-    raftyard_group_propose(node, group, raftyard_bytes_of(command, size), reply);
-}
-
-static inline void bridge_cluster_propose(raftyard_node *node, const uint8_t *key, size_t key_size,
-                                          const uint8_t *command, size_t size, raftyard_reply reply) {
-    raftyard_cluster_propose(node, raftyard_bytes_of(key, key_size), raftyard_bytes_of(command, size), reply);
 }

@@ -6,7 +6,6 @@ import "C"
 import (
 	"errors"
 	"fmt"
-	"runtime/cgo"
 	"runtime/debug"
 )
 
@@ -21,22 +20,11 @@ type call struct {
 	surviveGoexit bool
 }
 
-type registration struct {
-	callee        callee
-	surviveGoexit bool
-}
-
-// register returns the integer by which C refers to a callee.
-func register(c callee, surviveGoexit bool) C.uintptr_t {
-	return C.uintptr_t(cgo.NewHandle(&registration{c, surviveGoexit}))
-}
-
 //export raftyardGoCallback
 func raftyardGoCallback(args *C.bridge_call) (code C.raftyard_code) {
-	handle := cgo.Handle(args.handle)
-	target := handle.Value().(*registration)
+	target := *lookUp(args.handle)
 	if args.op == C.OP_FREE {
-		handle.Delete()
+		unregister(args.handle)
 	}
 	c := call{args, target.surviveGoexit}
 	if c.surviveGoexit {

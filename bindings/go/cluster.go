@@ -52,8 +52,8 @@ func (c *Cluster) Create(ctx context.Context, nodes []Peer) (uint64, error) {
 // Propose applies a command at most once, in the partition that has key, and returns the response. It retries for up to
 // "request_timeout" while that is safe.
 func (c *Cluster) Propose(ctx context.Context, key, command []byte) ([]byte, error) {
-	return asData.await(ctx, &c.host, func(n *C.raftyard_node, r C.raftyard_reply) {
-		C.bridge_cluster_propose(n, cData(key), cLen(key), cData(command), cLen(command), r)
+	return asData.wait(ctx, func(to receiver) error {
+		return c.outbox.add(to, C.bridge_proposal{is_routed: true}, key, command)
 	})
 }
 

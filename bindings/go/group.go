@@ -142,7 +142,7 @@ func (g Group) SetOption(name, value string) error {
 
 // Propose replicates and applies a command. This node must be the leader.
 func (g Group) Propose(ctx context.Context, command []byte) (Result, error) {
-	return asResult.await(ctx, g.host, g.proposal(command))
+	return asResult.wait(ctx, func(to receiver) error { return g.propose(to, command) })
 }
 
 // ProposeAsync is like Propose, but returns at once. The commands that one goroutine proposes to a group are applied in
@@ -152,13 +152,11 @@ func (g Group) Propose(ctx context.Context, command []byte) (Result, error) {
 // goroutine that completes all of the node's requests. That function may call ProposeAsync, but must not block, wait for
 // a request or close the node.
 func (g Group) ProposeAsync(command []byte, done func(Result, error)) error {
-	return g.host.send(completion(done), g.proposal(command))
+	return g.propose(completion(done), command)
 }
 
-func (g Group) proposal(command []byte) sender {
-	return func(n *C.raftyard_node, r C.raftyard_reply) {
-		C.bridge_propose(n, g.id, cData(command), cLen(command), r)
-	}
+func (g Group) propose(to receiver, command []byte) error {
+	return g.host.outbox.add(to, C.bridge_proposal{group: g.id}, nil, command)
 }
 
 // ProposeOn is like Propose, but forwards the command to the node target, or to the [Leader].

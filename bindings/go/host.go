@@ -22,6 +22,7 @@ type host struct {
 	port      int
 	queue     *queue
 	inFlight  inFlight
+	outbox    outbox
 	delivered chan struct{}
 	// lifetime ends the subscriptions.
 	lifetime    context.Context
@@ -49,6 +50,7 @@ func (h *host) open(config *Config, peersOption string, storage callee, open ope
 	}
 	h.handle, h.port, h.delivered = handle, int(C.raftyard_node_port(handle)), make(chan struct{})
 	h.lifetime, h.endLifetime = context.WithCancel(context.Background())
+	h.outbox.open(handle, h.queue.handle, &h.inFlight)
 	go h.inFlight.deliver(h.queue, h.delivered)
 	return nil
 }
@@ -66,6 +68,7 @@ func (h *host) Close() error {
 		if handle == nil {
 			return
 		}
+		h.outbox.close()
 		h.closeError = check(func() C.raftyard_code { return C.raftyard_node_shutdown(handle) })
 		h.endLifetime()
 		h.queue.interrupt()
@@ -180,7 +183,12 @@ func (h *host) use(function func(*C.raftyard_node) C.raftyard_code, texts ...str
 	return check(func() C.raftyard_code { return function(h.handle) }, texts...)
 }
 
-func (h *host) send(to receiver, send sender) error {
+func (h *host) send(to receiver, send sender, texts []string) error {
+	if err := checkStrings(texts); err != nil {
+		return err
+	}
+	// A request must not overtake the proposals that its goroutine has made.
+	h.outbox.flush()
 	h.mutex.RLock()
 	defer h.mutex.RUnlock()
 	if h.handle == nil {

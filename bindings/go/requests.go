@@ -56,7 +56,7 @@ func (f *inFlight) deliver(q *queue, done chan<- struct{}) {
 	for result := q.next(); result != nil; result = q.next() {
 		f.take(result.token).receive(result, resultError(result))
 	}
-	// A request that was sent during the shutdown may have no result.
+	// No caller may keep waiting, even if the shutdown has failed to complete its request.
 	f.mutex.Lock()
 	count := u64(len(f.receivers))
 	f.mutex.Unlock()
@@ -91,33 +91,33 @@ var (
 
 // await sends a request that has texts among its arguments, and waits for its result.
 func (k *resultKind[T]) await(ctx context.Context, h *host, send sender, texts ...string) (T, error) {
+	return k.wait(ctx, func(to receiver) error { return h.send(to, send, texts) })
+}
+
+func (k *resultKind[T]) wait(ctx context.Context, start func(receiver) error) (T, error) {
 	var none T
-	if err := checkStrings(texts); err != nil {
-		return none, err
-	}
 	if err := ctx.Err(); err != nil {
 		return none, contextError(err, false)
 	}
 	w, _ := k.waiters.Get().(*waiter[T])
 	if w == nil {
-		w = &waiter[T]{kind: k, done: make(chan error, 1)}
+		w = &waiter[T]{kind: k, done: make(chan struct{}, 1)}
 	}
-	err := h.send(w, send)
-	if err != nil {
+	if err := start(w); err != nil {
 		return none, err
 	}
 	if ended := ctx.Done(); ended == nil {
-		err = <-w.done
+		<-w.done
 	} else {
 		select {
-		case err = <-w.done:
+		case <-w.done:
 		case <-ended:
 			// The waiter cannot be reused, because its result will still arrive.
 			return none, contextError(ctx.Err(), true)
 		}
 	}
-	value := w.value
-	w.value = none
+	value, err := w.value, w.err
+	w.value, w.err = none, nil
 	k.waiters.Put(w)
 	return value, err
 }
@@ -132,12 +132,13 @@ func (k *resultKind[T]) outcome(result *C.raftyard_result, err error) (value T, 
 type waiter[T any] struct {
 	kind  *resultKind[T]
 	value T
-	done  chan error
+	err   error
+	done  chan struct{}
 }
 
 func (w *waiter[T]) receive(result *C.raftyard_result, err error) {
-	w.value, err = w.kind.outcome(result, err)
-	w.done <- err
+	w.value, w.err = w.kind.outcome(result, err)
+	w.done <- struct{}{}
 }
 
 type completion func(Result, error)

@@ -15,8 +15,8 @@ import (
 // Maximum size of a chunk that is read from a Source.
 const chunkBytesMax = 256 << 10
 
-// A Source is a snapshot of your data at one moment. Later commands must not affect it. Set either Reader or Files. Both
-// may return [ErrDeclined] if their data is not ready, and are then called again.
+// A Source is a snapshot of your data at one moment. Later commands and restores must not affect it. Set either Reader
+// or Files. Both may return [ErrDeclined] if their data is not ready, and are then called again.
 type Source struct {
 	// Reader has the bytes of the snapshot. If it is an io.Closer, it is closed at the end.
 	Reader io.Reader
