@@ -1,0 +1,193 @@
+package raftyard_test
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"io"
+	"maps"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"raftyard"
+)
+
+// mapStore appends each command to the value of its key. A batch is a copy of all data, which replaces it on commit.
+type mapStore struct {
+	raftyard.PartitionStoreDefaults
+	calls       journal
+	current     atomic.Pointer[mapBatch]
+	openBatches atomic.Int64
+}
+
+type mapBatch struct {
+	store         *mapStore
+	data, records map[string]string
+}
+
+func newMapStore() *mapStore {
+	store := new(mapStore)
+	store.current.Store(&mapBatch{store, map[string]string{}, map[string]string{}})
+	return store
+}
+
+func startCluster(t *testing.T, config raftyard.Config, store *mapStore) *raftyard.Cluster {
+	maps.Copy(config.Options, raftyard.Options{
+		"merge_bytes": "0", "poll_interval": "50ms", "policy_interval": "200ms", "application_version": "4", "request_timeout": "2m",
+	})
+	return closing(t, must(raftyard.OpenCluster(config, store)))
+}
+
+func (s *mapStore) within(keys raftyard.Range) map[string]string {
+	data := maps.Clone(s.current.Load().data)
+	maps.DeleteFunc(data, func(key, _ string) bool { return !keys.Contains([]byte(key)) })
+	return data
+}
+
+func (s *mapStore) Records() (records []raftyard.Record, _ error) {
+	for key, value := range s.current.Load().records {
+		records = append(records, raftyard.Record{Key: []byte(key), Value: []byte(value)})
+	}
+	return records, nil
+}
+
+func (s *mapStore) Begin() (raftyard.WriteBatch, error) {
+	s.openBatches.Add(1)
+	return &mapBatch{s, s.within(raftyard.Range{}), maps.Clone(s.current.Load().records)}, nil
+}
+
+func (s *mapStore) Read(query raftyard.Request) ([]byte, error) {
+	if len(query.Data) > 0 {
+		panic(string(query.Data))
+	}
+	return []byte(s.within(query.Range)[string(query.Key)]), nil
+}
+
+func (s *mapStore) Snapshot(keys raftyard.Range) (raftyard.Source, error) {
+	return raftyard.Source{Reader: bytes.NewReader(must(json.Marshal(s.within(keys))))}, nil
+}
+
+func (s *mapStore) Restore(raftyard.Range) (raftyard.Sink, error) {
+	return raftyard.Spool("", func(snapshot io.Reader, install *raftyard.Install) error {
+		b := must(s.Begin()).(*mapBatch)
+		return errors.Join(b.Clear(install.Replaced), json.NewDecoder(snapshot).Decode(&b.data), b.Commit(install.Records), b.Close())
+	})
+}
+
+func (s *mapStore) Measure(keys raftyard.Range) (uint64, []byte, error) {
+	return 1000 * uint64(len(s.within(keys))), nil, nil
+}
+
+func (s *mapStore) OnEvent(event raftyard.PartitionEvent) {
+	if event.Kind == raftyard.PartitionSplit {
+		s.calls.note("split at", string(event.Right.Range.Start))
+	}
+}
+
+func (s *mapStore) Sync() error                                           { return nil }
+func (s *mapStore) HasData(keys raftyard.Range) (bool, error)             { return len(s.within(keys)) > 0, nil }
+func (s *mapStore) Checksum(keys raftyard.Range) (raftyard.Source, error) { return s.Snapshot(keys) }
+func (s *mapStore) Space() (uint64, uint64, error)                        { return 4 << 40, 3 << 40, nil }
+
+func (b *mapBatch) Apply(command raftyard.Request) ([]byte, error) {
+	b.data[string(command.Key)] += string(command.Data)
+	return []byte(b.data[string(command.Key)]), nil
+}
+
+func (b *mapBatch) Clear(keys raftyard.Range) error {
+	maps.DeleteFunc(b.data, func(key, _ string) bool { return keys.Contains([]byte(key)) })
+	return nil
+}
+
+func (b *mapBatch) Commit(records []raftyard.Record) error {
+	for _, record := range records {
+		b.records[string(record.Key)] = string(record.Value)
+		if record.Deleted {
+			delete(b.records, string(record.Key))
+		}
+	}
+	b.store.current.Store(b)
+	return nil
+}
+
+func (b *mapBatch) Close() error {
+	b.store.openBatches.Add(-1)
+	return nil
+}
+
+func awaitCluster(t *testing.T, cluster *raftyard.Cluster, holds func(raftyard.ClusterStatus) bool) {
+	t.Helper()
+	eventually(t, func() error {
+		status, err := cluster.Status(ctx)
+		return errors.Join(err, unless(len(status.Partitions) > 0 && holds(status), status))
+	})
+}
+
+func TestAClusterKeepsItsDataAcrossSplitsMergesAndRestarts(t *testing.T) {
+	t.Parallel()
+	config, store, key := configs(t, 1)[0], newMapStore(), []byte("x")
+	config.Options["replicas"] = "1"
+	cluster := startCluster(t, config, store)
+	equal(t, string(must(cluster.Propose(ctx, key, []byte("a")))), "a")
+	equal(t, string(must(cluster.ProposeExactlyOnce(ctx, key, []byte("b")))), "ab")
+	for i := 0; i < 2; i++ {
+		equal(t, string(must(cluster.ProposeWithID(ctx, []byte("id"), key, []byte("c")))), "abc")
+	}
+	failsWith(t, errorOf(cluster.Read(ctx, key, []byte("bad query"))), raftyard.ErrMachineFailed, "panic: bad query")
+	eventually(t, func() error {
+		left, right, err := cluster.Split(ctx, []byte("m"))
+		equal(t, err != nil || string(left.Range.End) == "m" && right.Range.End == nil, true)
+		return except(raftyard.ErrExists, err)
+	})
+	store.calls.await(t, "split at m")
+	awaitCluster(t, cluster, func(s raftyard.ClusterStatus) bool { return len(s.Partitions) == 2 && s.Partitions[1].Bytes == 1000 })
+	equal(t, must(cluster.Route(ctx, key)).Range, raftyard.Range{Start: []byte("m")})
+	eventually(t, func() error {
+		_, err := cluster.Merge(ctx, nil)
+		local := must(cluster.LocalPartitions(ctx))
+		return unless(len(local) == 1 && local[0].Range.End == nil, err)
+	})
+	eventually(t, func() error { return unless(must(cluster.ApplicationVersion(ctx)) == 4, "no version") })
+	equal(t, strings.Contains(must(cluster.Command(ctx, "help")), "may-stop"), true)
+	failsWith(t, cluster.SetOption(ctx, "split_bytes", "many"), raftyard.ErrInvalidOption, "a size")
+	check(cluster.Close())
+	equal(t, store.openBatches.Load(), 0)
+	failsWith(t, errorOf(cluster.Propose(ctx, key, nil)), raftyard.ErrStopped, "closed")
+	equal(t, string(must(startCluster(t, config, store).Read(ctx, key, nil))), "abc")
+}
+
+func TestPartitionsMoveToAnAddedNode(t *testing.T) {
+	t.Parallel()
+	all, stores, key := configs(t, 2), []*mapStore{newMapStore(), newMapStore()}, []byte("x")
+	added := raftyard.Peer{ID: 2, Address: all[1].Listen, Zone: "east"}
+	all[0].Peers, all[0].InitialSplits, all[0].Options["replicas"] = all[0].Peers[:1], [][]byte{[]byte("m")}, "1"
+	all[1].Peers, all[1].Join = nil, []string{all[0].Listen}
+	first, second := startCluster(t, all[0], stores[0]), startCluster(t, all[1], stores[1])
+	must(first.Propose(ctx, key, []byte("a")))
+	eventually(t, func() error { return except(raftyard.ErrExists, first.AddNode(ctx, added)) })
+	eventually(t, func() error { return first.SetNodeState(ctx, 1, raftyard.NodeDrained) })
+	awaitCluster(t, second, func(s raftyard.ClusterStatus) bool { return len(s.Nodes) == 2 && s.Nodes[1].Peer == added })
+	eventually(t, func() error { return unless(len(stores[0].within(raftyard.Range{})) == 0, "node 1 still has data") })
+	equal(t, string(must(first.Read(ctx, key, nil))), "a")
+	awaitEqualChecksums(t, func() (raftyard.Comparison, error) { return first.Verify(ctx, key) })
+}
+
+func TestABackupIsRestoredIntoACreatedCluster(t *testing.T) {
+	t.Parallel()
+	key, path := []byte("x"), filepath.Join(t.TempDir(), "backup")
+	create := func() *raftyard.Cluster {
+		config := configs(t, 1)[0]
+		peers := config.Peers
+		config.Peers, config.Join, config.Options["replicas"] = nil, []string{config.Listen}, "1"
+		cluster := startCluster(t, config, newMapStore())
+		eventually(t, func() error { return except(raftyard.ErrExists, errorOf(cluster.Create(ctx, peers))) })
+		return cluster
+	}
+	original, restored := create(), create()
+	must(original.Propose(ctx, key, []byte("a")))
+	size := retry(t, func() (uint64, error) { return original.Backup(ctx, path) })
+	equal(t, retry(t, func() (uint64, error) { return restored.Restore(ctx, path) }), size)
+	equal(t, string(must(restored.Read(ctx, key, nil))), "a")
+}

@@ -1,0 +1,62 @@
+#!/usr/bin/env bash
+# Lints and tests every Go module, and runs the program of docs/library/go.md. bindings/test.sh prepares the environment.
+set -euo pipefail
+cd "$(dirname "$0")"
+
+staticcheck_version=2026.1
+module=$PWD
+tools=$(realpath -m ../../target/bindings/go)
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+
+export PATH=$tools/bin:$PATH
+if [[ $(staticcheck -version 2>/dev/null) != "staticcheck $staticcheck_version "* ]]; then
+    # Compiling staticcheck is slow, so prefer the build from conda-forge.
+    if command -v micromamba >/dev/null; then
+        rm -rf "$tools"
+        micromamba create --quiet --yes --prefix "$tools" --channel conda-forge "staticcheck==$staticcheck_version"
+    else
+        GOBIN=$tools/bin go install "honnef.co/go/tools/cmd/staticcheck@$staticcheck_version"
+    fi
+fi
+
+# All commands have the same flags, so that each package is compiled once. The tag makes Pebble use the system's zstd.
+export GOFLAGS="-race -buildvcs=false -tags=external_libzstd"
+# Go's cache ignores the header and the output of pkg-config, but not this variable.
+include=$(pkg-config --variable includedir raftyard)
+CGO_CPPFLAGS=-DRAFTYARD_INSTALLATION=$(sha256sum "$include/raftyard.h" | cksum | cut -d ' ' -f 1)
+export CGO_CPPFLAGS
+
+lint() {
+    gofmt -d . | diff /dev/null -
+    go vet ./...
+    staticcheck ./...
+}
+
+cc -fsyntax-only -Wall -Wextra -Werror -I "$include" bridge.c
+mapfile -t modules < <(find . -name go.mod -printf '%h\n' | sort)
+for directory in "${modules[@]}"; do
+    (
+        cd "$directory"
+        lint
+        # The tests mostly wait, and a cached result would ignore a changed library.
+        go test -count=1 -parallel=4 ./...
+    )
+done
+
+# Follow the page in a separate module, with vendoring and the static library.
+cd "$work"
+awk '/^```/ { is_go = /go$/; next } is_go' "$module/../../docs/library/go.md" >main.go
+# The page has fixed ports, so each run of this script uses its own loopback address.
+sed -i "s/127\.0\.0\.1:/127.$((1 + $$ / 65536)).$(($$ / 256 % 256)).$(($$ % 256)):/g" main.go
+go mod init example 2>/dev/null
+go mod edit -require raftyard@v0.0.0 -replace "raftyard=$module"
+lint
+go mod vendor
+go build -tags raftyard_static
+# On a loaded host, an election can make the outcome of the program's one write unknown.
+for _ in 1 2 3; do
+    rm -rf data
+    output=$(./example) && break
+done
+diff <(printf 'added\n5\n') - <<<"$output"
