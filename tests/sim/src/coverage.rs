@@ -171,6 +171,10 @@ pub const CLASSES: &[&str] = &[
     "verification incomplete",
     "engine stalled",
     // Drills.
+    "term taken from a snapshot",
+    "guessed term rejected",
+    "replayed without a leader",
+    "provisional id replaced",
     "membership forced",
     "forced membership rejected",
     "witness group lost a disk",

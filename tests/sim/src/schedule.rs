@@ -11,6 +11,8 @@ use std::time::Duration;
 
 /// One in this many seeds runs a drill after its storm.
 const SEEDS_PER_DRILL: u64 = 2;
+/// One in this many seeds runs a drill that creates and opens replicas.
+const SEEDS_PER_OPENING_DRILL: u64 = 4;
 
 /// The result of a schedule without violations.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,8 +52,8 @@ pub fn run(seed: u64, tracing: bool) -> Result<Report, Violation> {
     // The world is kept outside the closure, so that its trace survives a panic.
     let outcome = catch_panics(seed, || world.insert(World::new(seed, tracing)?).run_phases());
     let mut report = conclude(seed, world, outcome)?;
-    if seed.is_multiple_of(SEEDS_PER_DRILL) {
-        let drill = run_drill(seed / SEEDS_PER_DRILL, tracing).map_err(|violation| Violation { seed, ..violation })?;
+    if let Some(number) = drill_after(seed) {
+        let drill = run_drill(number, tracing).map_err(|violation| Violation { seed, ..violation })?;
         report.trace_hash ^= drill.trace_hash;
         report.coverage.add(&drill.coverage);
         report.trace_lines.extend(drill.trace_lines);
@@ -59,7 +61,15 @@ pub fn run(seed: u64, tracing: bool) -> Result<Report, Violation> {
     Ok(report)
 }
 
-/// Runs one drill without a storm. Drill `n` is the one that follows the storm of seed `2 * n`.
+/// The number of the drill that follows the storm of a seed.
+fn drill_after(seed: u64) -> Option<u64> {
+    let opening =
+        (seed % SEEDS_PER_OPENING_DRILL == 1).then_some(drills::FIRST_OPENING_DRILL + seed / SEEDS_PER_OPENING_DRILL);
+    opening.or(seed.is_multiple_of(SEEDS_PER_DRILL).then_some(seed / SEEDS_PER_DRILL))
+}
+
+/// Runs one drill without a storm. Drill `n` is the one that follows the storm of seed `2 * n`, and drill `1_000_000_000 + n`
+/// follows seed `4 * n + 1`.
 ///
 /// # Errors
 /// The first guarantee that was violated, or a panic.

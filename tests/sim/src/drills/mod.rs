@@ -8,11 +8,13 @@ mod backups;
 mod drill;
 mod engines;
 mod forcing;
+mod founding;
 mod full_disks;
 mod histories;
 mod leases;
 mod limits;
 mod load;
+mod opening;
 mod outages;
 mod priorities;
 mod removals;
@@ -77,9 +79,16 @@ const SCENARIOS: &[Scenario] = &[
     witnesses::DATA_DISK_LOST,
 ];
 
+/// The scenarios that create and open replicas. They have their own range of numbers.
+const OPENING_SCENARIOS: &[Scenario] =
+    &[founding::WITHOUT_IDS, opening::GUESSED_TERM, opening::NO_TERM, opening::REPLAY];
+/// The number of the first drill that runs one of [`OPENING_SCENARIOS`].
+pub(crate) const FIRST_OPENING_DRILL: u64 = 1_000_000_000;
+
 /// The scenario of the drill with this number.
 pub(crate) fn scenario(number: u64) -> &'static Scenario {
-    &SCENARIOS[(number % SCENARIOS.len() as u64) as usize]
+    let scenarios = if number < FIRST_OPENING_DRILL { SCENARIOS } else { OPENING_SCENARIOS };
+    &scenarios[(number % scenarios.len() as u64) as usize]
 }
 
 /// The name of the scenario that the drill with this number runs.

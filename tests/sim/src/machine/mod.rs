@@ -13,7 +13,7 @@ use crate::machine::store::Exclusive;
 use crate::partitions::StoreDisk;
 use crate::workload::single_replica::FIRST_GROUP;
 use bytes::Bytes;
-use raftyard_raft::{Base, Configuration, GroupId, LogIndex, LogPosition};
+use raftyard_raft::{Base, Configuration, GroupId, LogIndex, LogPosition, Term};
 use raftyard_runtime::consistency::Checksum;
 use raftyard_runtime::engine::{Engine, EngineSink};
 use raftyard_runtime::group::{Command, Commands, Responses, SnapshotSink, SnapshotSource, StateMachine};
@@ -91,6 +91,8 @@ pub(crate) struct MachineHost {
     pub(crate) violation: Option<String>,
     /// This many of the next requests for a snapshot return none.
     pub(crate) snapshots_to_reject: u32,
+    /// The term that is reported with a stored index instead of the real term.
+    pub(crate) reported_term: Option<Term>,
     /// The number of snapshots that were taken.
     pub(crate) snapshots_taken: usize,
     /// The snapshots that were restored since the world last collected them, each with its last index.
@@ -241,6 +243,21 @@ impl MachineHost {
         self.profile.durable && group.0 < FIRST_GROUP
     }
 
+    fn reported(&self, position: LogPosition) -> LogPosition {
+        let term = self.reported_term.filter(|_| position.index > LogIndex(0));
+        LogPosition { term: term.unwrap_or(position.term), ..position }
+    }
+
+    /// The position of a group's data on the state machines' disk.
+    pub(crate) fn stored_position(&self, group: GroupId) -> LogPosition {
+        self.stored.get(&group).map(|stored| stored.base.position).unwrap_or_default()
+    }
+
+    /// Stores an initial state at `position`, for a group that is then adopted.
+    pub(crate) fn preload(&mut self, group: GroupId, position: LogPosition) {
+        self.stored.insert(group, Stored { base: Base::at(position), state: State::default() });
+    }
+
     fn to_stored(&self, mut base: Base, state: State) -> Stored {
         if !self.profile.stores_members {
             (base.configuration, base.configuration_index) = (Arc::new(Configuration::joining()), LogIndex(0));
@@ -379,7 +396,8 @@ impl StateMachine for Machine {
     fn durable(&self) -> Option<Base> {
         let host = self.machines.lock();
         let none = || Base::initial(Arc::new(Configuration::joining()));
-        host.has_disk(self.group).then(|| host.stored.get(&self.group).map_or_else(none, |stored| stored.base.clone()))
+        let reported = |Stored { base, .. }: &Stored| Base { position: host.reported(base.position), ..base.clone() };
+        host.has_disk(self.group).then(|| host.stored.get(&self.group).map_or_else(none, reported))
     }
 
     fn apply(&mut self, commands: Commands<'_>, responses: &mut Responses) {

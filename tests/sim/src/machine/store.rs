@@ -103,7 +103,7 @@ impl Store for MachineStore {
         let mut host = self.machines.lock();
         let applied = host.visible_state(group).applied;
         host.applied.insert(group, applied);
-        Ok(host.visible_position(group))
+        Ok(host.reported(host.visible_position(group)))
     }
 
     fn members(&self, group: GroupId) -> io::Result<Option<(Configuration, LogIndex)>> {

@@ -144,7 +144,10 @@ impl SimNode {
         let mut disk = std::mem::take(&mut self.disk);
         let operations_max = crash_at.unwrap_or(u64::MAX);
         let mut crashing = CrashingDisk { disk: &mut disk, left: operations_max };
+        let is_intact = !self.corrupted && !self.lost;
+        self.machines.lock().reported_term = shape.reported_term.filter(|_| is_intact);
         let opened = self.open(&mut crashing, shape, now, rng);
+        self.machines.lock().reported_term.take_if(|_| !shape.scripted);
         let left = crashing.left;
         self.disk = disk;
         if left == 0 {
@@ -230,7 +233,10 @@ impl SimNode {
             opened_core.share_entries([1, 64, usize::MAX][self.id.0 as usize % 3]);
             if self.old {
                 opened_core.limit_wire_version(shape.old_release.wire_version);
-            } else if boot.is_multiple_of(4) && shape.capacity.link.is_none_or(|_| !shape.scripted) {
+            } else if boot.is_multiple_of(4)
+                && !shape.needs_newest_wire
+                && shape.capacity.link.is_none_or(|_| !shape.scripted)
+            {
                 // This version has all features but the compact messages, so restarts change the layout of a link's frames.
                 // A drill on slow links needs the current version, which lets small messages overtake appends.
                 opened_core.limit_wire_version(8);

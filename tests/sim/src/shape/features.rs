@@ -5,6 +5,7 @@
 use crate::machine::MachineProfile;
 use crate::shape::Shape;
 use crate::shape::capacity::{LinkCapacity, Rate};
+use raftyard_raft::Term;
 use raftyard_runtime::wire::{FrameKind, Purpose};
 use raftyard_testkit::Rng;
 
@@ -83,6 +84,12 @@ impl Shape {
         // A store syncs mostly for compactions.
         self.retained = self.retained.or_else(|| rng.chance(60).then(|| (100 + rng.below(3_000), 1 + rng.below(4))));
         self.choose_overlaps(rng);
+    }
+
+    /// Sometimes makes replicas replay without a leader, and state machines report no term.
+    pub(crate) fn choose_opening(&mut self, rng: &mut Rng) {
+        self.replay_on_open = rng.chance(15);
+        self.reported_term = rng.chance(50).then_some(Term(0));
     }
 
     pub(crate) fn choose_overlaps(&mut self, rng: &mut Rng) {

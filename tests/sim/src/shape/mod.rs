@@ -11,7 +11,7 @@ use crate::shape::capacity::Capacity;
 use crate::shape::features::Release;
 use crate::workload::single_replica::FIRST_GROUP;
 use raftyard_cluster::ClusterConfig;
-use raftyard_raft::{GroupId, NodeId, Settings};
+use raftyard_raft::{GroupId, NodeId, Settings, Term};
 use raftyard_runtime::CoreConfig;
 use raftyard_runtime::core::Directory;
 use raftyard_runtime::core::port::CoreId;
@@ -86,6 +86,13 @@ pub(crate) struct Shape {
     pub(crate) old_nodes: Vec<usize>,
     pub(crate) old_release: Release,
     pub(crate) reads_max: usize,
+    pub(crate) replay_on_open: bool,
+    pub(crate) start_closed: bool,
+    /// The term that state machines report instead of the real one. Outside of drills, they do so only while a node starts on an
+    /// intact disk.
+    pub(crate) reported_term: Option<Term>,
+    /// Whether every node always uses the newest wire version.
+    pub(crate) needs_newest_wire: bool,
     /// `None` is the default, which the slow jobs of a storm rarely reach.
     pub(crate) engine_stall_timeout: Option<Duration>,
     /// A drill controls this world, so failed replicas are expected and are not restarted automatically.
@@ -154,6 +161,10 @@ impl Shape {
             old_nodes: Vec::new(),
             old_release: Release::OLDEST,
             reads_max: CoreConfig::default().reads_max,
+            replay_on_open: false,
+            start_closed: false,
+            reported_term: None,
+            needs_newest_wire: false,
             engine_stall_timeout: None,
             scripted: false,
             ledger: Ledger::default(),
@@ -229,6 +240,8 @@ impl Shape {
             frame_bytes_max: 64 << 10,
             send_buffer_bytes_max: self.send_buffer_bytes_max,
             apply_bytes_max: self.apply_bytes_max,
+            replay_on_open: self.replay_on_open,
+            start_closed: self.start_closed,
             ..defaults
         }
     }

@@ -85,6 +85,7 @@ impl World {
         shape.choose_capacity(&mut platform);
         shape.choose_previous_release(&mut platform);
         shape.choose_store(&mut platform);
+        shape.choose_opening(&mut platform);
         let callers = Callers::choose(&shape, features);
         let mut world = World::with_shape(shape, rng, tracing)?;
         world.has_turnover = seed % 3 == 2 && world.shape.nodes > 1;

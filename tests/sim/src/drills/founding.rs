@@ -1,0 +1,111 @@
+//! Creating and joining a group without replica ids.
+
+use super::drill::{TIMEOUT, member, node_id};
+use super::{Drill, GROUP, NODES, SPARE, Scenario, ensure, others};
+use raftyard_raft::{MemberChange, Raft};
+use raftyard_runtime::founding::{CreateOrJoinError, create_or_join};
+
+/// Two founders create a group, a newcomer joins before or after it is added, the third founder calls at any time, and a removed
+/// node returns. All make the same call under faults. A node that is cut off must create nothing, and every other node must end up
+/// with the replica that the group expects.
+pub(super) const WITHOUT_IDS: Scenario = Scenario {
+    name: "create or join",
+    prepare: |shape, _| (shape.spares, shape.needs_newest_wire) = (1, true),
+    run: without_ids,
+};
+
+const ALL: [usize; 4] = [0, 1, 2, SPARE];
+
+fn call(drill: &mut Drill, node: usize, nodes: &[usize]) -> oneshot::Receiver<Result<(), CreateOrJoinError>> {
+    let (reply, receiver) = oneshot::channel();
+    let mut ids: Vec<_> = nodes.iter().copied().map(node_id).collect();
+    ids.rotate_left(drill.rng.index(nodes.len()));
+    if let Some(cores) = &drill.world.nodes[node].core {
+        create_or_join(cores.mailboxes(), node_id(node), GROUP, ids, None, reply);
+        drill.world.turn_soon(node);
+    }
+    receiver
+}
+
+/// Repeats the call until it succeeds. A fault may strike during each attempt.
+fn host(drill: &mut Drill, node: usize, nodes: &[usize]) -> Result<(), String> {
+    drill.retry("a node has a replica", TIMEOUT, |drill| {
+        let result = call(drill, node, nodes);
+        let delay = drill.rng.micros(10, 2_000);
+        drill.advance(delay)?;
+        let incarnation = drill.world.nodes[node].incarnation;
+        if drill.world.nodes.iter().all(|node| node.core.is_some()) {
+            drill.disturb(GROUP);
+        }
+        match drill.receive(&result)? {
+            Some(Err(error)) if !error.is_retryable() && drill.world.is_running(node, incarnation) => {
+                Err(format!("node {} gets no replica: {error}", node + 1))
+            }
+            result => Ok(result.and_then(Result::ok)),
+        }
+    })
+}
+
+fn check_silence(drill: &mut Drill, node: usize, nodes: &[usize]) -> Result<(), String> {
+    drill.revive(node)?;
+    drill.isolate(node);
+    let result = call(drill, node, nodes);
+    let result = drill.receive(&result)?;
+    drill.world.heal_network();
+    let is_undecided = matches!(result, Some(Err(CreateOrJoinError::Undecided { .. })));
+    ensure(is_undecided, || format!("node {} is cut off, but its call returned {result:?}", node + 1))
+}
+
+/// Adds a voter whose vote the change may need. Its node calls before or after that, and again after any restart.
+fn add(drill: &mut Drill, node: usize, replica: u64) -> Result<(), String> {
+    let new = member(node, replica);
+    check_silence(drill, node, &ALL)?;
+    if drill.rng.chance(50) {
+        host(drill, node, &ALL)?;
+        if drill.replica(node, GROUP).is_some_and(|raft| raft.replica() != new.replica) {
+            drill.world.coverage.record("provisional id replaced");
+        }
+    } else {
+        drill
+            .change(GROUP, MemberChange::AddVoterWhenCaughtUp(new), |members| members.member_on(new.node).is_some())?;
+        host(drill, node, &ALL)?;
+    }
+    drill.revive(node)?;
+    let repeated = call(drill, node, &ALL);
+    drill.receive(&repeated)?;
+    drill.change(GROUP, MemberChange::AddVoter(new), |members| {
+        members.member_on(new.node).is_some_and(|member| members.is_voter(member.replica))
+    })
+}
+
+fn without_ids(drill: &mut Drill) -> Result<(), String> {
+    let late = drill.rng.index(3);
+    check_silence(drill, late, &NODES)?;
+    if drill.rng.chance(50) {
+        drill.isolate(late);
+    }
+    if drill.rng.chance(50) {
+        others(late).into_iter().for_each(|node| drop(call(drill, node, &NODES)));
+    }
+    others(late).into_iter().try_for_each(|node| host(drill, node, &NODES))?;
+    drill.write_under_faults(GROUP)?;
+    drill.world.heal_network();
+    if drill.rng.chance(50) {
+        host(drill, late, &NODES)?;
+    }
+    let replica = 4 + drill.rng.below(3);
+    add(drill, SPARE, replica)?;
+    drill.write_under_faults(GROUP)?;
+    host(drill, late, &NODES)?;
+    drill.check_converged(GROUP, &ALL)?;
+
+    let node = drill.rng.index(ALL.len());
+    let old = drill.replica(node, GROUP).map(Raft::replica).ok_or("a member has no replica")?;
+    ensure(node == SPARE || old.0 == node_id(node).0, || format!("founder {} has the replica id {old}", node + 1))?;
+    drill.change(GROUP, MemberChange::Remove(old), |members| members.node_of(old).is_none())?;
+    drill.remove(node, GROUP)?;
+    drill.world.checks.removed(node, GROUP, old);
+    add(drill, node, 20)?;
+    drill.write_under_faults(GROUP)?;
+    drill.check_converged(GROUP, &ALL)
+}
