@@ -51,8 +51,8 @@ pub enum SettingsError {
     ElectionTimeoutMin,
     /// `election_timeout_max` is not greater than `election_timeout_min`, or exceeds 24 hours.
     #[error(
-        "election_timeout_max must be above election_timeout_min ({min:?}) and at most {max:?}, not {max:?}",
-        max = Settings::ELECTION_TIMEOUT_LIMIT
+        "election_timeout_max must be above election_timeout_min ({min:?}) and at most {limit:?}, not {max:?}",
+        limit = Settings::ELECTION_TIMEOUT_LIMIT
     )]
     ElectionTimeoutMax {
         /// The minimum.

@@ -73,6 +73,13 @@ fn new_builder_has_the_default_settings() {
 }
 
 #[test]
+fn an_invalid_election_timeout_is_reported_with_its_value() {
+    let error =
+        builder().election_timeout_max(Duration::from_millis(7)).validate().expect_err("it is below the minimum");
+    assert!(error.to_string().ends_with("at most 86400s, not 7ms"), "{error}");
+}
+
+#[test]
 fn methods_store_their_values() {
     let builder = builder()
         .cores(3)
