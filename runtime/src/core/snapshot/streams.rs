@@ -252,6 +252,10 @@ impl EngineWriter {
                 Some(sink) => sink.into_inner().finish(&base),
                 None => Err(io::Error::other("the snapshot was aborted")),
             });
+            if let Err(MachineFailed { reason, .. }) = &finished {
+                // The sink may have replaced part of the old engine's data, so the jobs that are queued must not call that engine.
+                drop(cell.call(|_| Err::<(), _>(MachineFailed { reason: reason.clone(), at: None })));
+            }
             let result = finished.and_then(|engine| {
                 *cell.open() = Some(Contained::new(engine));
                 cell.call(|engine| contain(|| engine.durable()))
@@ -298,5 +302,45 @@ impl Drop for EngineWriter {
             drop(lock(&state).sink.take());
             Outcome::Woken
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::ids::CoreId;
+    use crate::engine::Engine;
+    use crate::group::{Commands, Responses};
+    use raftyard_raft::LogPosition;
+
+    struct FailsToFinish;
+
+    impl Engine for FailsToFinish {
+        fn apply(&mut self, _: Commands<'_>, _: &mut Responses) -> io::Result<()> {
+            Ok(())
+        }
+
+        fn restore(&mut self) -> io::Result<Option<Box<dyn EngineSink>>> {
+            Ok(Some(Box::new(FailsToFinish)))
+        }
+    }
+
+    impl EngineSink for FailsToFinish {
+        fn write(&mut self, _: &[u8]) -> io::Result<()> {
+            Ok(())
+        }
+
+        fn finish(self: Box<Self>, _: &Base) -> io::Result<Box<dyn Engine>> {
+            Err(io::Error::other("the disk has failed"))
+        }
+    }
+
+    #[test]
+    fn a_failed_installation_closes_the_old_engine_before_the_next_job() {
+        let (cell, jobs) = (EngineCell::default(), Jobs::new(CoreId(0), None));
+        *cell.open() = Some(Contained::new(Box::new(FailsToFinish)));
+        EngineWriter::new(&cell, GroupId(1), &jobs).install(0, Base::at(LogPosition::default()));
+        std::iter::from_fn(|| jobs.next()).for_each(|job| drop(job.run()));
+        assert!(cell.open().is_none());
     }
 }
