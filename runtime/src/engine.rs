@@ -465,8 +465,13 @@ impl ApplyThreads {
 
     /// Configures the opening thread of a core. Returns `None` if the engines run on the cores.
     #[cfg(feature = "driver")]
-    pub(crate) fn opening_thread(&self, core: u16) -> Option<std::thread::Builder> {
-        (self.threads.count() > 0).then(|| crate::threads::engine_thread("open", core.into(), self.stack_bytes))
+    pub(crate) fn opening_thread(&self, core: u16) -> io::Result<Option<std::thread::Builder>> {
+        if self.threads.has_failed() || self.readers.has_failed() {
+            return Err(io::Error::other(
+                "the apply threads cannot be started; raise the limits for threads and memory, or lower apply_stack_bytes",
+            ));
+        }
+        Ok((self.threads.count() > 0).then(|| crate::threads::engine_thread("open", core.into(), self.stack_bytes)))
     }
 
     pub(crate) fn note_lifecycle_job(&self) {

@@ -33,7 +33,7 @@ impl OpeningThread {
         machines: &std::sync::Arc<dyn crate::group::StateMachineFactory>,
         core: u16,
     ) -> std::io::Result<OpeningThread> {
-        let Some(thread) = machines.apply_threads().and_then(|threads| threads.opening_thread(core)) else {
+        let Some(thread) = machines.apply_threads().map_or(Ok(None), |threads| threads.opening_thread(core))? else {
             return Ok(OpeningThread(None));
         };
         let ((sender, queue), machines) = (mpsc::channel::<Work>(), std::sync::Arc::clone(machines));

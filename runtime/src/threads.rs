@@ -59,6 +59,8 @@ pub(crate) trait Task: Send + Sized + 'static {
 pub(crate) struct Threads<T> {
     queue: Arc<Queue<T>>,
     count: usize,
+    /// Whether the pool should have threads, but none could be started.
+    has_failed: bool,
 }
 
 struct Queue<T> {
@@ -116,12 +118,17 @@ impl<T: Task> Threads<T> {
         if started < count {
             tracing::warn!(wanted = count, started, "the operating system could not start all {purpose} threads");
         }
-        Threads { queue, count: started }
+        Threads { queue, count: started, has_failed: count > 0 && started == 0 }
     }
 
     #[cfg(feature = "driver")]
     pub(crate) const fn count(&self) -> usize {
         self.count
+    }
+
+    #[cfg(feature = "driver")]
+    pub(crate) const fn has_failed(&self) -> bool {
+        self.has_failed
     }
 
     /// Runs each task after all earlier jobs of its lane.
@@ -298,7 +305,10 @@ impl<T: Task> BatchQueue<T> {
 
 impl<T> fmt::Debug for Threads<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Threads").field("count", &self.count).finish_non_exhaustive()
+        f.debug_struct("Threads")
+            .field("count", &self.count)
+            .field("has_failed", &self.has_failed)
+            .finish_non_exhaustive()
     }
 }
 

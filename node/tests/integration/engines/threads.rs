@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 use raftyard::entries::LogPosition;
+use raftyard::machine::ApplyThreads;
 use raftyard::store::{GroupBatch, Offer, Snapshot, Store};
 use raftyard::testing::TestCluster;
 use raftyard::{Commands, Engine, GroupId, Node, NodeId, Responses};
@@ -37,6 +38,14 @@ fn an_engine_can_use_all_cpus_after_a_restart_of_a_pinned_node() {
         assert_eq!(opened.recv_timeout(TIMEOUT).unwrap().count(), all.count(), "restart: {is_restart}");
         node.shutdown().unwrap();
     }
+}
+
+#[test]
+fn a_node_does_not_start_if_its_engines_would_have_to_run_on_the_cores() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let threads = ApplyThreads::with_stacks(1, Some(1 << 60), |_| Ok(Nothing));
+    let error = Node::builder(NodeId(1), directory.path().join("node")).pin(false).open(threads).unwrap_err();
+    assert!(error.to_string().contains("the apply threads cannot be started"), "{error}");
 }
 
 /// Its batches wait while a test holds the write lock of `gate`.
