@@ -283,6 +283,8 @@ pub trait StateMachine: Send {
     ///   commands, those commands are applied a second time after a restart. Either make the commands idempotent, or
     ///   store the position atomically with the data.
     /// - The position may also be beyond the last entry of this replica's log.
+    /// - If your state machine stores only the index, return it with term 0, and Raftyard looks the term up. The log must then
+    ///   know that index. Never guess a term, because the replica fails if the log contradicts it.
     /// - If your state machine stores the membership, return the membership as of that position. Otherwise use
     ///   [`Configuration::joining`].
     ///

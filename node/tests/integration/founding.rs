@@ -80,6 +80,7 @@ fn a_newcomer_gets_the_id_under_which_it_is_added_even_if_the_change_needs_its_v
         }
         change(&one, MemberChange::AddVoter(member(9, 2)));
         if !calls_first {
+            wait_until("the loss of the quorum", || one.group(GROUP).status().wait().unwrap().leader.is_none());
             assert_eq!(host(&two, GROUP, &[1, 2]), Ok(9));
         }
         assert_eq!(catch_up(&one, &two), 9);

@@ -252,15 +252,20 @@ mod tests {
     #[test]
     fn operations_have_the_documented_codes() {
         let read = |mode| Operation::Read(GroupId(5), mode);
-        let operations =
-            [Operation::Propose(GroupId(5)), read(ReadMode::Index), read(ReadMode::Lease), read(ReadMode::Follower)];
+        let operations = [
+            Operation::Propose(GroupId(5)),
+            read(ReadMode::Index),
+            read(ReadMode::Lease),
+            read(ReadMode::Follower),
+            Operation::Presence(GroupId(5)),
+        ];
         for (code, operation) in (1..).zip(operations) {
             assert_eq!(encode_call(ID, operation).as_flattened(), body([7, 9, code, 5]));
             assert_eq!(read_call(&body([7, 9, code, 5])), Ok((ID, operation)));
         }
         assert_eq!(encode_call(ID, Operation::Application).as_flattened(), body([7, 9, 0, 0]));
         assert_eq!(read_call(&body([7, 9, 0, 0, 1])), Ok((ID, Operation::Application)));
-        assert!(read_call(&body([7, 9, 5, 5])).is_err() && read_call(&body([7, 9, 1])).is_err());
+        assert!(read_call(&body([7, 9, 6, 5])).is_err() && read_call(&body([7, 9, 1])).is_err());
     }
 
     #[test]

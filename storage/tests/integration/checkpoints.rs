@@ -118,3 +118,24 @@ fn replica_identity_is_recovered_from_a_checkpoint() {
     let identities: Vec<_> = recovered.groups.iter().map(|group| (group.group, group.identity)).collect();
     assert_eq!(identities, [(idle, 42), (busy, 0)]);
 }
+
+#[test]
+fn a_commit_position_is_recovered_for_as_long_as_the_log_has_its_entry() {
+    for checkpoint_bytes in [4 << 10, 1 << 20] {
+        let (mut disk, group, replica) = (SimDisk::new(), GroupId(1), ReplicaId(1));
+        let (mut wal, _) = Wal::open(&mut disk, WalConfig { checkpoint_bytes, ..config(false) }, 1).unwrap();
+        wal.record_creation(group, replica, &fixture::configuration());
+        let committed = fixture::entry(1, 2, b"").position();
+        for index in 1..20 {
+            wal.record_group(group, replica, None, (&[fixture::entry(1, index, b"")], &[]));
+            if index == 3 {
+                wal.record_commit(group, replica, committed);
+            }
+            settle(&mut wal, &mut disk);
+        }
+        let (mut wal, recovered) = fixture::open(&mut disk, true).unwrap();
+        assert_eq!(recovered.stats.checkpoint.is_some(), checkpoint_bytes == 4 << 10);
+        assert_eq!(recovered.groups[0].commit, Some(committed));
+        assert_eq!(wal.record_loss(group, replica, committed.index).1.commit, None);
+    }
+}

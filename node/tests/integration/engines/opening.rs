@@ -19,7 +19,11 @@ fn failure(node: &Node) -> String {
 
 /// Returns a stopped node that has adopted 5 commands at index 100 and term 7, and the indexes of 10 further commands.
 fn adopted(is_store: bool) -> (TestCluster, Probe, Vec<LogIndex>) {
-    let (cluster, probe) = (TestCluster::new(1), Probe::default());
+    // The only voter must never step down, because a repeated write would change the count.
+    let patient = |builder: NodeBuilder| {
+        builder.segment_bytes(1 << 20).election_timeout_min(TIMEOUT * 2).election_timeout_max(TIMEOUT * 3)
+    };
+    let (cluster, probe) = (TestCluster::with_settings(1, patient), Probe::default());
     probe.set(5, 100);
     let node = probe.start(builder(&cluster), is_store);
     node.adopt_group(cluster.group_of_all(GROUP), LogPosition { index: LogIndex(100), term: Term(7) }).wait().unwrap();

@@ -189,9 +189,9 @@ fn removing_a_group_deletes_its_storage_but_shutdown_does_not() {
 #[test]
 fn impossible_durable_position_does_not_discard_the_log() {
     let mut fixture = Fixture::new();
-    let impossible = (LogPosition { index: LogIndex(45), term: Term(0) }, 44);
+    let impossible = (LogPosition { index: LogIndex(0), term: Term(1) }, 44);
     let third = fixture.restart_third(false, |store| store.lock_state().extend([(CORRUPTED, impossible)]));
-    assert!(failure(&third).contains("index 45, term 0"));
+    assert!(failure(&third).contains("index 0, term 1"));
     assert!(third.group(CORRUPTED).restart().wait().is_err());
     let last = third.group(CORRUPTED).status().wait().expect("the group exists").last_index;
     assert!(last >= LogIndex(50), "{last}");
