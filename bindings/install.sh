@@ -10,6 +10,12 @@ if (($# > 1)) || [[ ${1:-} == -* ]]; then
 fi
 bindings=$(dirname "$(realpath "$0")")
 prefix=$(realpath -ms "${1:-/usr/local}")
+# These characters have a meaning in a run path or in a pkg-config file. An empty argument is probably an unset variable.
+if [[ ${1-default} == '' || $prefix == *[,:\#\$\"\'\\]* ]]; then
+    echo "the prefix must not be empty or contain any of , : # \$ \" ' \\; pass another prefix" >&2
+    exit 2
+fi
+umask 022
 root=${DESTDIR:-}$prefix
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' "$bindings/../Cargo.toml")
 system_libraries=(-lpthread -ldl -lm)
@@ -27,7 +33,7 @@ trap 'rm -rf "$work"' EXIT
 
 # Link the archive into one object whose only global symbols are the header's functions. Rust's own symbols would otherwise collide
 # with those of any other Rust library in a program.
-grep -vE '^( |//|static)' "$bindings/c/include/raftyard.h" | grep -oE 'raftyard_[a-z_]+\(' | tr -d '(' >"$work/symbols"
+grep -vE '^( |//|static)' "$bindings/c/include/raftyard.h" | grep -oE 'raftyard_[a-z0-9_]+\(' | tr -d '(' >"$work/symbols"
 mapfile -t roots < <(sed 's/^/--require-defined=/' "$work/symbols")
 ld -r --gc-sections --force-group-allocation --strip-debug "${roots[@]}" "$archive" -o "$work/raftyard.o"
 objcopy --keep-global-symbols "$work/symbols" --remove-section .llvmbc --remove-section .llvmcmd "$work/raftyard.o"
@@ -38,8 +44,8 @@ cc -shared -Wl,-soname,libraftyard.so.1,-z,nodelete,-z,noexecstack,--gc-sections
 
 install -m 644 "$work/libraftyard.a" "$work/libraftyard.so.1" "$root/lib"
 ln -sf libraftyard.so.1 "$root/lib/libraftyard.so"
-cp -R "$bindings"/*/include/. "$root/include"
-cp "$bindings/c/raftyard-config.cmake" "$root/lib/cmake/raftyard"
+cp -R --no-preserve=mode "$bindings"/*/include/. "$root/include"
+install -m 644 "$bindings/c/raftyard-config.cmake" "$root/lib/cmake/raftyard"
 cat >"$root/lib/cmake/raftyard/raftyard-config-version.cmake" <<END
 set(PACKAGE_VERSION $version)
 if(PACKAGE_FIND_VERSION VERSION_LESS_EQUAL PACKAGE_VERSION)

@@ -13,10 +13,18 @@ if { nm -D --defined-only "$libdir/libraftyard.so"; nm -g --defined-only "$libdi
     exit 1
 fi
 
+for prefix in '' a,b a:b 'a#b'; do
+    message=$(DESTDIR=$work RAFTYARD_ARCHIVE=unused "$here/../install.sh" "$prefix" 2>&1) || true
+    grep -q 'pass another prefix' <<<"$message"
+done
+(umask 077 && RAFTYARD_ARCHIVE=$libdir/libraftyard.a "$here/../install.sh" 'a prefix' >/dev/null)
+diff /dev/null <(find 'a prefix' ! -perm -o=r)
+
 # Usage: build PACKAGE SOURCE
 build() {
     local flags
-    read -ra flags < <(pkg-config --cflags --libs "$1")
+    # shellcheck disable=SC2162 # pkg-config escapes a space with a backslash.
+    read -a flags < <(pkg-config --cflags --libs "$1")
     cc -std=c11 -D_GNU_SOURCE -g -Wall -Wextra -Wpedantic -Wno-unused-parameter -Werror -fsanitize=address,undefined \
         -fno-sanitize-recover=all "$2" "${flags[@]}" -o "$(basename "$2" .c)"
 }
@@ -48,13 +56,15 @@ grep -q raftyard_group_propose nulls.c
 # shellcheck disable=SC2016
 sed -n '/^```c$/,/^```$/{/^```/!p}' "$here/../../docs/library/c.md" >page.c
 
-for source in nulls.c page.c "$here"/tests/{groups,cluster}.c "$here/../bench/bench.c"; do
+for source in nulls.c "$here"/tests/{groups,cluster,mistakes}.c "$here/../bench/bench.c"; do
     build raftyard "$source"
 done
+PKG_CONFIG_PATH="$work/a prefix/lib/pkgconfig" build raftyard page.c
 build raftyard-static "$here/tests/nodes.c"
 run nulls
 run nodes
 run groups
 run groups store
 run cluster
+run mistakes
 diff <(setarch -R ./page && setarch -R ./page || echo failed) <(printf 'the counter is %s\n' 1 2)

@@ -8,9 +8,9 @@
 // - With raftyard_wait(&result), it blocks and returns the result's code. It always stores a result, which you free with
 //   raftyard_result_free. Pass null if you need only the code.
 // - With raftyard_notify(queue, token), it returns RAFTYARD_OK at once. Exactly one result then arrives in the queue,
-//   even if another argument is invalid.
+//   even if another argument is invalid. Only a host name in an argument can delay the call, which resolves it.
 // Requests have timeouts, which are options. A subscription delivers results with `has_more`, and then one result with
-// RAFTYARD_STOPPED.
+// RAFTYARD_STOPPED. If the function that subscribes returns an error, the queue gets no result.
 //
 // Memory. The library copies every argument before the function returns. The arguments of a callback are valid until the
 // callback returns.
@@ -23,6 +23,7 @@
 //
 // Versions. A compiled program works with all later libraries. Zero a table of callbacks, and set its `size`. A struct
 // that "can grow" gets new fields at its end, so only the library allocates it. The other structs never change.
+// Later versions may also add codes, kinds, roles and states.
 
 #ifndef RAFTYARD_H
 #define RAFTYARD_H
@@ -195,7 +196,8 @@ typedef struct raftyard_node raftyard_node;
 typedef struct raftyard_options raftyard_options;
 
 // Receives the results of one callback, and is valid until that callback returns. Its functions copy their arguments.
-// If one of them fails, the callback fails too, so you need not check their codes.
+// If one of them fails, the callback fails too, so you need not check their codes. Only one thread at a
+// time may use it.
 typedef struct raftyard_output raftyard_output;
 
 // Delivers the results of requests and subscriptions. One queue can serve many nodes, and any thread can send requests
@@ -450,12 +452,14 @@ typedef struct raftyard_record {
 } raftyard_record;
 
 // Produces a snapshot in chunks. The library passes a zeroed struct to a `snapshot` or `checksum` callback, which
-// captures the data at that moment and fills the struct. Later commands must not affect the chunks. The library calls
-// `free` whenever it is set, even if the callback fails. This struct can grow.
+// captures the data at that moment and fills the struct. The bytes that this callback writes to its own output are not
+// part of the chunks. Neither later commands nor a sink's `finish` may affect the chunks, because the library can still
+// read a source after the data was replaced. The library calls `free` whenever it is set, even if the callback fails.
+// This struct can grow.
 typedef struct raftyard_source {
     void *state;
     // Writes the next chunk of about `bytes_max` bytes to `output`. Writing nothing ends the snapshot. If the chunk is
-    // not ready, return `RAFTYARD_DECLINED` to be called again.
+    // not ready, write nothing and return `RAFTYARD_DECLINED` to be called again.
     raftyard_code (*next)(void *state, size_t bytes_max, struct raftyard_output *output);
     // Optional. If a store on another node receives the snapshot, this gets that store's reply before the first chunk
     // is read.
@@ -618,7 +622,7 @@ typedef struct raftyard_store_callbacks {
     raftyard_code (*sync)(void *state, struct raftyard_output *output);
     // Deletes a group's data and its position, because the replica is being removed.
     raftyard_code (*destroy)(void *state, uint64_t group, struct raftyard_output *output);
-    // Writes the response to a query to `output`.
+    // Writes the response to a query to `output`. Without this callback, every response is empty.
     raftyard_code (*read)(void *state, uint64_t group, struct raftyard_bytes query, struct raftyard_output *output);
     // Captures a group's data. It may write a header of up to 32 KiB to `output`. If it declines, the library asks
     // again later.
@@ -666,9 +670,9 @@ typedef struct raftyard_engine_callbacks {
                            struct raftyard_output *output);
     // Stores the position up to which the data has been fsynced. After `open`, it must be exactly the position of the
     // data. This is called after every batch, so keep it cheap. Without this callback, the engine is in memory: it
-    // must open empty, and the library keeps its snapshots in the log.
+    // must open empty, and the library keeps its snapshots in the log. It must decline either always or never.
     raftyard_code (*durable)(void *engine, struct raftyard_position *position, struct raftyard_output *output);
-    // Writes the response to a query to `output`.
+    // Writes the response to a query to `output`. Without this callback, every response is empty.
     raftyard_code (*read)(void *engine, struct raftyard_bytes query, struct raftyard_output *output);
     // Captures the effects of exactly the commands applied so far. If it declines, the library asks again later.
     raftyard_code (*snapshot)(void *engine, struct raftyard_source *source, struct raftyard_output *output);
@@ -722,7 +726,8 @@ typedef struct raftyard_change {
 #define RAFTYARD_OK 0
 
 // An optional callback returns this code to get the behaviour of a null callback. No function returns it.
-#define RAFTYARD_DECLINED -1
+// The value is neither -1 nor a negated errno, so that those fail the callback.
+#define RAFTYARD_DECLINED -10000
 
 // The group or the cluster has already been created.
 #define RAFTYARD_EXISTS 1
@@ -904,7 +909,7 @@ void raftyard_options_free(struct raftyard_options *options);
 //     listen                    "10.0.0.1:7000", or ":7000" for all interfaces
 //     peers, initial_nodes      "1=10.0.0.1:7000,2=db2:7000". The list may include this node. "/ZONE" may follow an address.
 //     join, wal_dirs            A list with commas
-//     tls_mode                  "require" (the default), "prefer" or "allow"
+//     tls_mode                  "require" (the default), "prefer" or "allow". It needs `raftyard_options_set_tls`.
 //     admin_token               The token with which `raftyard_node_http` accepts commands that change a cluster
 //
 // This call resolves host names once. `apply_threads` must be above 0, and the default of `apply_stack_bytes` is 8
@@ -915,7 +920,7 @@ raftyard_code raftyard_options_set(struct raftyard_options *options,
 
 // Sets an option of this node's replica of a group, or of all groups if `group` is 0. The names are `retain_bytes`,
 // `retain_entries`, `compact_by_hand`, `election_priority` and `witness`. These options are not stored, so set them at
-// every start.
+// every start. A cluster does not accept them.
 raftyard_code raftyard_options_set_group(struct raftyard_options *options,
                                          uint64_t group,
                                          raftyard_string name,
@@ -936,7 +941,8 @@ raftyard_code raftyard_options_set_tls(struct raftyard_options *options,
 // requests that change a group.
 //
 // All three functions that start a node copy the table, and pass `state` to its callbacks. Unless the table is null or
-// has an invalid `size`, the library calls `release` exactly once, even if the start fails.
+// has an invalid `size`, the library calls `release` exactly once, even if the start fails. A failed start calls
+// it before returning, except with `RAFTYARD_ENGINE_TIMED_OUT`. Callbacks can run before `*node` is set.
 raftyard_code raftyard_open_cluster(const struct raftyard_options *options,
                                     const struct raftyard_partition_callbacks *callbacks,
                                     void *state,
@@ -954,7 +960,7 @@ raftyard_code raftyard_open_engines(const struct raftyard_options *options,
                                     void *state,
                                     struct raftyard_node **node);
 
-// Stops a node, and blocks until its `release` callback has returned. Every request in flight gets a result, and later
+// Stops a node, and calls its `release` callback on this thread. Every request in flight gets a result, and later
 // requests fail with `RAFTYARD_STOPPED`. A repeated call returns the same code. Never call this from a callback.
 //
 // After `RAFTYARD_ENGINE_TIMED_OUT`, a callback is still running, and `release` is called later. It is safe to exit
@@ -986,7 +992,8 @@ raftyard_code raftyard_node_retire_peer(const struct raftyard_node *node, uint64
 // Starts or stops handing all of this node's leaderships to other voters. Drain a node before you shut it down.
 raftyard_code raftyard_node_set_draining(const struct raftyard_node *node, bool is_draining);
 
-// Limits the bandwidth of the snapshots that this node sends, and separately of those that it receives.
+// Limits the bandwidth of the snapshots that this node sends, and separately of those that it receives. The limit
+// must be above 0.
 raftyard_code raftyard_node_limit_snapshots(const struct raftyard_node *node, uint64_t bytes_per_second);
 
 // Replaces the certificates of `raftyard_options_set_tls` without a restart. After an error, the node keeps the old
@@ -1036,7 +1043,8 @@ raftyard_code raftyard_group_adopt(const struct raftyard_node *node,
                                    struct raftyard_position position,
                                    struct raftyard_reply reply);
 
-// Writes a snapshot of this node's replica to a new file. Sets `index` and `term` to the snapshot's position.
+// Writes a snapshot of this node's replica to `path`, and replaces any file there. Sets `index` and `term` to the
+// snapshot's position.
 raftyard_code raftyard_group_export(const struct raftyard_node *node,
                                     uint64_t group,
                                     raftyard_string path,
@@ -1359,7 +1367,7 @@ raftyard_code raftyard_output_add_record(struct raftyard_output *output,
 raftyard_code raftyard_output_fail(struct raftyard_output *output, raftyard_string message);
 
 // Stops only one group's replica, in the `apply` callback of `raftyard_store_callbacks`. Write neither its data nor
-// its position.
+// its position. In any other callback, this is the same as `raftyard_output_fail`.
 raftyard_code raftyard_output_fail_group(struct raftyard_output *output, uint64_t group, raftyard_string message);
 
 // Creates a staging directory on the filesystem of your database, and deletes the transfers that a crash has left in

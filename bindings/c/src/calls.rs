@@ -47,7 +47,9 @@ pub extern "C" fn raftyard_node_call(
 pub extern "C" fn raftyard_node_subscribe_calls(node: Option<&Node>, queue: Option<&Queue>, token: u64) -> Code {
     subscribe(queue, token, || {
         let node = required("node", node)?;
-        Ok(futures_util::stream::unfold((node.groups()?.calls(), Arc::clone(&node.calls)), |(calls, open)| async {
+        let groups = node.groups()?;
+        let calls = node.subscribe(|| groups.calls())?;
+        Ok(futures_util::stream::unfold((calls, Arc::clone(&node.calls)), |(calls, open)| async {
             let call = calls.next().await?;
             Some((open.add(call), (calls, open)))
         }))

@@ -8,7 +8,8 @@ pub type Code = i32;
 /// The call has succeeded.
 pub const RAFTYARD_OK: Code = 0;
 /// An optional callback returns this code to get the behaviour of a null callback. No function returns it.
-pub const RAFTYARD_DECLINED: Code = -1;
+/// The value is neither -1 nor a negated errno, so that those fail the callback.
+pub const RAFTYARD_DECLINED: Code = -10000;
 /// The group or the cluster has already been created.
 pub const RAFTYARD_EXISTS: Code = 1;
 /// The request needs the leader, and this replica is not the leader.

@@ -129,8 +129,10 @@ impl From<CreateGroupError> for Error {
 
 impl From<CreateOrJoinError> for Error {
     fn from(error: CreateOrJoinError) -> Error {
-        Error { retry_after: error.retry_after(), ..Error::new(code_of(error.root_cause()), &error) }
+        let code = code_of(error.root_cause());
+        Error { retry_after: error.retry_after(), ..Error::new(code, &error) }
             .retryable_if(error.is_retryable())
+            .unknown_if(matches!(code, RAFTYARD_STOPPED | RAFTYARD_WAL_FAILED))
     }
 }
 

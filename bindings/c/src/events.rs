@@ -60,7 +60,8 @@ pub struct Event {
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_node_subscribe_events(node: Option<&Node>, queue: Option<&Queue>, token: u64) -> Code {
     subscribe(queue, token, || {
-        let mut events = required("node", node)?.requests.events();
+        let node = required("node", node)?;
+        let mut events = node.subscribe(|| node.requests.events())?;
         Ok(stream::poll_fn(move |context| events.poll_next(context)).map(|event| {
             Outcome::new(|fields, arena| {
                 let event = Event::new(event, arena);

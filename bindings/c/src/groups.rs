@@ -75,7 +75,8 @@ pub unsafe extern "C" fn raftyard_group_adopt(
     })
 }
 
-/// Writes a snapshot of this node's replica to a new file. Sets `index` and `term` to the snapshot's position.
+/// Writes a snapshot of this node's replica to `path`, and replaces any file there. Sets `index` and `term` to the
+/// snapshot's position.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_group_export(node: Option<&Node>, group: u64, path: Text, reply: Reply) -> Code {
     reply.deliver(node, |node| Ok(node.group(group)?.export(path.path("path")?)))
@@ -126,5 +127,9 @@ pub extern "C" fn raftyard_group_remove(node: Option<&Node>, group: u64, even_if
 /// Sets an option like `raftyard_options_set_group`. It takes effect when the replica is next created or restarted.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_group_set_option(node: Option<&Node>, group: u64, name: Text, value: Text) -> Code {
-    guard(|| lock(&required("node", node)?.group_options).set(group, name, value))
+    guard(|| {
+        let node = required("node", node)?;
+        node.groups()?;
+        lock(&node.group_options).set(group, name, value)
+    })
 }

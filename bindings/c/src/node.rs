@@ -10,6 +10,7 @@ use crate::queue::{Queue, complete_requests};
 use crate::reply::subscribe;
 use crate::storage::engine::{EngineCallbacks, Engines};
 use crate::storage::partitions::{ForeignPartitions, PartitionCallbacks};
+use crate::storage::release::{self, Releaser};
 use crate::storage::store::{ForeignStore, StoreCallbacks};
 use crate::storage::{Callbacks, Foreign};
 use crate::values::{Slice, Text, give};
@@ -39,6 +40,9 @@ pub struct Node {
     addresses: Arc<Addresses>,
     port: u16,
     tls: Option<NodeTls>,
+    /// The shutdown takes these. The sender belongs to `stopped`.
+    ending: Mutex<Option<(Releaser, flume::Sender<()>)>>,
+    stopped: flume::Receiver<()>,
     /// Disconnects when the `release` callback has returned.
     released: flume::Receiver<()>,
     close_timeout: Duration,
@@ -55,7 +59,8 @@ enum Running {
 /// requests that change a group.
 ///
 /// All three functions that start a node copy the table, and pass `state` to its callbacks. Unless the table is null or
-/// has an invalid `size`, the library calls `release` exactly once, even if the start fails.
+/// has an invalid `size`, the library calls `release` exactly once, even if the start fails. A failed start calls
+/// it before returning, except with `RAFTYARD_ENGINE_TIMED_OUT`. Callbacks can run before `*node` is set.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftyard_open_cluster(
     options: Option<&Options>,
@@ -66,6 +71,9 @@ pub unsafe extern "C" fn raftyard_open_cluster(
     let start = |builder, options: &Options, _, foreign| {
         if !options.peers.is_empty() {
             return Err(Error::option("a cluster does not use peers; set join or initial_nodes instead"));
+        }
+        if options.has_group_options {
+            return Err(Error::option("a cluster manages its groups; remove the options of groups"));
         }
         Ok(Running::Cluster(Cluster::open(builder, options.cluster.clone(), ForeignPartitions(foreign))?))
     };
@@ -103,7 +111,7 @@ pub unsafe extern "C" fn raftyard_open_engines(
     unsafe { open(options, callbacks, state, node, start) }
 }
 
-/// Stops a node, and blocks until its `release` callback has returned. Every request in flight gets a result, and later
+/// Stops a node, and calls its `release` callback on this thread. Every request in flight gets a result, and later
 /// requests fail with `RAFTYARD_STOPPED`. A repeated call returns the same code. Never call this from a callback.
 ///
 /// After `RAFTYARD_ENGINE_TIMED_OUT`, a callback is still running, and `release` is called later. It is safe to exit
@@ -156,7 +164,7 @@ pub extern "C" fn raftyard_node_subscribe_missing_peers(
 ) -> Code {
     subscribe(queue, token, || {
         let node = required("node", node)?;
-        let missing = node.while_running(|_| Ok(node.addresses.subscribe()))?;
+        let missing = node.subscribe(|| node.addresses.subscribe())?;
         Ok(missing.into_stream().map(|peer| Outcome::new(|fields, _| fields.node = peer.0)))
     })
 }
@@ -174,10 +182,18 @@ pub extern "C" fn raftyard_node_set_draining(node: Option<&Node>, is_draining: b
     guard(|| required("node", node).map(|node| node.requests.set_draining(is_draining)))
 }
 
-/// Limits the bandwidth of the snapshots that this node sends, and separately of those that it receives.
+/// Limits the bandwidth of the snapshots that this node sends, and separately of those that it receives. The limit
+/// must be above 0.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_node_limit_snapshots(node: Option<&Node>, bytes_per_second: u64) -> Code {
-    guard(|| required("node", node).map(|node| node.requests.limit_snapshots(bytes_per_second)))
+    guard(|| {
+        let node = required("node", node)?;
+        if bytes_per_second == 0 {
+            return Err(Error::argument("bytes_per_second is 0, which would stop all snapshots; pass a higher limit"));
+        }
+        node.requests.limit_snapshots(bytes_per_second);
+        Ok(())
+    })
 }
 
 /// Replaces the certificates of `raftyard_options_set_tls` without a restart. After an error, the node keeps the old
@@ -217,10 +233,12 @@ unsafe fn open<T: Callbacks>(
 ) -> Code {
     guard(|| {
         logging::install();
-        let (in_use, released) = flume::bounded(0);
+        let (in_use, releaser, released) = release::channel();
+        let mut releaser = Some(releaser);
+        let close_timeout = options.map_or(Duration::ZERO, |options| options.builder.options().engine_close_timeout);
         // SAFETY: the caller guarantees this.
         let foreign = unsafe { Foreign::new(callbacks, state, in_use) };
-        give("node", node, || {
+        let opened = give("node", node, || {
             let (foreign, options) = (foreign?, required("options", options)?);
             let addresses =
                 Arc::new(Addresses::new(options.peers.iter().map(|peer| (peer.id, peer.address)).collect()));
@@ -231,12 +249,12 @@ unsafe fn open<T: Callbacks>(
                 .clone()
                 .tls(tls.clone())
                 .group_options(move |group, own| *own = lock(&table).get(group));
-            let close_timeout = builder.options().engine_close_timeout;
             let running = start(builder, options, Arc::clone(&addresses), foreign).inspect_err(|_| logging::flush())?;
             let (started, is_cluster) = match &running {
                 Running::Groups(node) => (node, false),
                 Running::Cluster(cluster) => (cluster.node(), true),
             };
+            let (unstopped, stopped) = flume::bounded(0);
             Ok(Node {
                 requests: started.detached(),
                 port: started.address().port(),
@@ -247,10 +265,17 @@ unsafe fn open<T: Callbacks>(
                 running: RwLock::new(Some(running)),
                 addresses,
                 tls,
+                ending: Mutex::new(releaser.take().zip(Some(unstopped))),
+                stopped,
                 released,
                 close_timeout,
                 shutdown: OnceLock::new(),
             })
+        });
+        opened.map_err(|error| {
+            let timeout = if error.code == RAFTYARD_ENGINE_TIMED_OUT { Duration::ZERO } else { close_timeout };
+            let is_released = releaser.is_some_and(|releaser| releaser.release_within(timeout));
+            if is_released { error } else { Error { code: RAFTYARD_ENGINE_TIMED_OUT, ..error } }
         })
     })
 }
@@ -294,6 +319,17 @@ impl Node {
         self.while_running(|_| Ok(()))
     }
 
+    /// Waits until the node has stopped, and returns the error of the requests that are still in flight.
+    pub(crate) async fn stopped(&self) -> Error {
+        let _ = self.stopped.recv_async().await;
+        Error::stopped().unknown_if(true)
+    }
+
+    /// Opens a subscription that the shutdown ends. A subscription to a stopped node would never end.
+    pub(crate) fn subscribe<T>(&self, open: impl FnOnce() -> T) -> Result<T> {
+        self.while_running(|_| Ok(open()))
+    }
+
     fn while_running<T>(&self, read: impl FnOnce(&Running) -> Result<T>) -> Result<T> {
         read(self.running.read().unwrap_or_else(PoisonError::into_inner).as_ref().ok_or_else(Error::stopped)?)
     }
@@ -314,9 +350,11 @@ impl Node {
     }
 
     fn wait_for_release(&self, started: Instant) -> Result<()> {
+        let Some((releaser, unstopped)) = lock(&self.ending).take() else { return Ok(()) };
+        drop(unstopped);
         loop {
             complete_requests(std::ptr::from_ref(self).addr());
-            if self.released.recv_timeout(RELEASE_POLL_INTERVAL) == Err(flume::RecvTimeoutError::Disconnected) {
+            if releaser.release_within(RELEASE_POLL_INTERVAL) {
                 return Ok(());
             }
             if started.elapsed() >= self.close_timeout {

@@ -24,11 +24,12 @@ pub struct Options {
     pub(crate) builder: NodeBuilder,
     pub(crate) peers: Vec<NodeSpec>,
     pub(crate) groups: GroupTable,
+    pub(crate) has_group_options: bool,
     pub(crate) cluster: ClusterConfig,
     /// The last option that was set and that applies only to a cluster.
     pub(crate) cluster_option: Option<String>,
     pub(crate) admin: Admin,
-    pub(crate) tls_mode: TlsMode,
+    pub(crate) tls_mode: Option<TlsMode>,
     certificates: Option<[Bytes; 3]>,
 }
 
@@ -83,7 +84,7 @@ pub extern "C" fn raftyard_options_free(options: Option<Box<Options>>) {
 ///     listen                    "10.0.0.1:7000", or ":7000" for all interfaces
 ///     peers, initial_nodes      "1=10.0.0.1:7000,2=db2:7000". The list may include this node. "/ZONE" may follow an address.
 ///     join, wal_dirs            A list with commas
-///     tls_mode                  "require" (the default), "prefer" or "allow"
+///     tls_mode                  "require" (the default), "prefer" or "allow". It needs `raftyard_options_set_tls`.
 ///     admin_token               The token with which `raftyard_node_http` accepts commands that change a cluster
 ///
 /// This call resolves host names once. `apply_threads` must be above 0, and the default of `apply_stack_bytes` is 8
@@ -95,7 +96,7 @@ pub extern "C" fn raftyard_options_set(options: Option<&mut Options>, name: Text
 
 /// Sets an option of this node's replica of a group, or of all groups if `group` is 0. The names are `retain_bytes`,
 /// `retain_entries`, `compact_by_hand`, `election_priority` and `witness`. These options are not stored, so set them at
-/// every start.
+/// every start. A cluster does not accept them.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_options_set_group(
     options: Option<&mut Options>,
@@ -103,7 +104,12 @@ pub extern "C" fn raftyard_options_set_group(
     name: Text,
     value: Text,
 ) -> Code {
-    guard(|| required("options", options)?.groups.set(group, name, value))
+    guard(|| {
+        let options = required("options", options)?;
+        options.groups.set(group, name, value)?;
+        options.has_group_options = true;
+        Ok(())
+    })
 }
 
 /// Adds a key to the `initial_splits` of a new cluster. Add the keys in ascending order.
@@ -142,17 +148,21 @@ impl Options {
             builder: builder.apply_stack_bytes(STACK_BYTES),
             peers: Vec::new(),
             groups: GroupTable::default(),
+            has_group_options: false,
             cluster: ClusterConfig::new([]),
             cluster_option: None,
             admin: Admin::read_only(),
-            tls_mode: TlsMode::default(),
+            tls_mode: None,
             certificates: None,
         }
     }
 
     pub(crate) fn tls(&self) -> Result<Option<NodeTls>> {
-        let Some([authorities, certificate, key]) = &self.certificates else { return Ok(None) };
-        Ok(Some(NodeTls::new(authorities, certificate, key)?.with_mode(self.tls_mode)))
+        let Some([authorities, certificate, key]) = &self.certificates else {
+            let missing = |_| Err(Error::option("tls_mode is set, but the node has no certificates; set them too"));
+            return self.tls_mode.map_or(Ok(None), missing);
+        };
+        Ok(Some(NodeTls::new(authorities, certificate, key)?.with_mode(self.tls_mode.unwrap_or_default())))
     }
 }
 

@@ -5,6 +5,7 @@ use crate::error::{Error, Result, catch_panic, guard, required};
 use crate::node::Node;
 use crate::outcome::{Fields, Outcome};
 use crate::queue::{Queue, only};
+use futures_lite::future::{block_on, or};
 use futures_util::{FutureExt, Stream, StreamExt};
 use std::ptr;
 
@@ -55,7 +56,12 @@ impl Reply {
             queue.start(node.map_or(0, |node| ptr::from_ref(node).addr()), self.token, results);
             return Ok(());
         }
-        let wait = || futures_lite::future::block_on(results.next()).expect("a request has one result");
+        let result = async { results.next().await.expect("a request has one result") };
+        let wait = || match node.filter(|node| node.is_cluster) {
+            // A cluster's request keeps the store open, and may retry for a long time after the shutdown.
+            Some(node) => block_on(or(result, node.stopped().map(Err))),
+            None => block_on(result),
+        };
         let (outcome, returned) = match catch_panic(wait) {
             Ok(outcome) => (outcome, Ok(())),
             Err(error) => (Outcome::from(&error), Err(error)),

@@ -74,7 +74,7 @@ setters!(fn set_node {
 
 fields!(fn set_own(Options) {
     nodes => peers;
-    choice([("require", TlsMode::Require), ("prefer", TlsMode::Prefer), ("allow", TlsMode::Allow)]) => tls_mode;
+    tls_mode => tls_mode;
 });
 
 shared_fields!(fn set_cluster(ClusterConfig) {
@@ -183,6 +183,10 @@ fn boolean(text: &str) -> Parsed<bool> {
 
 fn thread_count(text: &str) -> Parsed<usize> {
     Unit::Count.parse_in(text, &(1..=4096)).map_err(|allowed| allowed + "; callbacks cannot run on a core")
+}
+
+fn tls_mode(text: &str) -> Parsed<Option<TlsMode>> {
+    choice([("require", TlsMode::Require), ("prefer", TlsMode::Prefer), ("allow", TlsMode::Allow)])(text).map(Some)
 }
 
 fn listen_address(text: &str) -> Parsed<SocketAddr> {

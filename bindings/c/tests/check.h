@@ -56,7 +56,8 @@ static inline bool contains(raftyard_bytes bytes, const char *text) {
 static inline void check_thread(void) {
     char name[17] = "";
     prctl(PR_GET_NAME, name);
-    CHECK(strstr(name, "core") == NULL);
+    // The thread of a core is named raftyard-NODE-CORE.
+    CHECK(sscanf(name, "raftyard-%u", &(unsigned){0}) != 1);
 }
 
 // Crashes on the default stack of a Rust thread.

@@ -8,6 +8,8 @@ typedef struct {
     raftyard_record records[RECORDS_MAX];
     size_t record_count;
     atomic_int splits, releases;
+    // A queue with one request, which `release` polls and frees.
+    raftyard_queue *queue;
 } database;
 
 // A batch, which works on a copy of the values.
@@ -137,7 +139,14 @@ static void on_event(void *state, const raftyard_partition_event *event) {
     ((database *)state)->splits += event->kind == RAFTYARD_PARTITION_SPLIT && contains(event->right->range.start, "m");
 }
 
-static void release(void *state) { ((database *)state)->releases++; }
+static void release(void *state) {
+    database *self = state;
+    if (self->queue) {
+        CHECK(next_result(self->queue)->code != RAFTYARD_OK);
+        raftyard_queue_free(self->queue);
+    }
+    self->releases++;
+}
 
 // Starts a node of the cluster that the node `founder` creates.
 static raftyard_node *start(uint64_t id, uint64_t founder, database *state) {
@@ -152,6 +161,10 @@ static raftyard_node *start(uint64_t id, uint64_t founder, database *state) {
     OK(raftyard_options_set(options, "request_timeout", "2m"));
     raftyard_node *node;
     OK(raftyard_open_cluster(options, &callbacks, state, &node));
+    OK(raftyard_options_set_group(options, 0, "witness", "true"));
+    FAILS(raftyard_open_cluster(options, &callbacks, &(database){0}, &(raftyard_node *){0}), RAFTYARD_INVALID_OPTION,
+          "options of groups");
+    FAILS(raftyard_group_set_option(node, 0, "witness", "true"), RAFTYARD_UNSUPPORTED, "the cluster manages");
     raftyard_options_free(options);
     FORMAT(nodes, "%d=%s/east", (int)id, address_of(id));
     if (id == founder) OK(raftyard_cluster_create(node, nodes, keep()));
@@ -199,17 +212,34 @@ static void a_cluster_splits_merges_grows_restarts_and_is_restored(void) {
 
     // A request in a queue that is not polled does not keep the store open.
     raftyard_node_free(first);
-    raftyard_queue *queue;
-    OK(raftyard_queue_new(&queue));
-    OK(raftyard_cluster_propose(second, a, a, raftyard_notify(queue, 7)));
+    OK(raftyard_queue_new(&states[1].queue));
+    OK(raftyard_cluster_propose(second, a, a, raftyard_notify(states[1].queue, 7)));
     OK(raftyard_node_shutdown(second));
-    CHECK(states[1].releases == 2 && next_result(queue)->code != RAFTYARD_OK);
+    CHECK(states[1].releases == 2);
     raftyard_node_free(second);
-    raftyard_queue_free(queue);
+}
+
+static void *create_with_a_missing_node(void *node) {
+    FORMAT(nodes, "1=%s,2=%s", address_of(1), address_of(2));
+    CHECK(raftyard_cluster_create(node, nodes, raftyard_wait(NULL)) != RAFTYARD_OK);
+    return NULL;
+}
+
+static void a_shutdown_ends_a_blocking_request(void) {
+    static database state;
+    raftyard_node *node = start(1, 2, &state);
+    pthread_t thread;
+    CHECK(pthread_create(&thread, NULL, create_with_a_missing_node, node) == 0);
+    // The checks also hold if the request starts after this pause.
+    usleep(200000);
+    OK(raftyard_node_shutdown(node));
+    CHECK(pthread_join(thread, NULL) == 0 && state.releases == 1);
+    raftyard_node_free(node);
 }
 
 int main(void) {
     OK(raftyard_staging_new("staging", &staging));
     RUN(a_cluster_splits_merges_grows_restarts_and_is_restored);
+    RUN(a_shutdown_ends_a_blocking_request);
     raftyard_staging_free(staging);
 }

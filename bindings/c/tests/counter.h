@@ -101,6 +101,8 @@ static raftyard_code destroy(void *state, raftyard_output *output) {
     return RAFTYARD_OK;
 }
 
+static void close_engine(void *state) { check_thread(); }
+
 static raftyard_code open_engine(void *state, uint64_t group, void **engine, raftyard_output *output) {
     counter *self = *engine = state;
     check_thread();
@@ -111,7 +113,7 @@ static raftyard_code open_engine(void *state, uint64_t group, void **engine, raf
 static const raftyard_engine_callbacks ENGINE = {
     .size = sizeof ENGINE, .release = release, .open = open_engine, .apply = apply, .durable = durable, .read = query,
     .snapshot = snapshot, .restore = restore, .checksum = snapshot, .destroy = destroy,
-    .apply_membership = apply_membership,
+    .apply_membership = apply_membership, .close = close_engine,
 };
 
 static raftyard_code store_open(void *state, uint64_t group, raftyard_position *position, raftyard_output *output) {

@@ -4,6 +4,7 @@ use super::output::Output;
 use super::snapshots::{ForeignSink, ForeignSource, Sink, Source};
 use super::{Foreign, State, demand, invoke, notify, table};
 use crate::codes::Code;
+use crate::error::{Error, Result};
 use crate::lock;
 use crate::membership::Membership;
 use crate::values::{Arena, Position, Slice, Text, id_or_zero};
@@ -13,7 +14,7 @@ use raftyard_node::{Bytes, Commands, Configuration, GroupId, NodeId, Responses};
 use std::cell::Cell;
 use std::ffi::c_void;
 use std::io;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 /// A committed command.
 #[derive(Debug)]
@@ -52,9 +53,9 @@ pub struct EngineCallbacks {
     >,
     /// Stores the position up to which the data has been fsynced. After `open`, it must be exactly the position of the
     /// data. This is called after every batch, so keep it cheap. Without this callback, the engine is in memory: it
-    /// must open empty, and the library keeps its snapshots in the log.
+    /// must open empty, and the library keeps its snapshots in the log. It must decline either always or never.
     durable: Option<unsafe extern "C" fn(engine: *mut c_void, position: *mut Position, output: *mut Output) -> Code>,
-    /// Writes the response to a query to `output`.
+    /// Writes the response to a query to `output`. Without this callback, every response is empty.
     read: Option<unsafe extern "C" fn(engine: *mut c_void, query: Slice, output: *mut Output) -> Code>,
     /// Captures the effects of exactly the commands applied so far. If it declines, the library asks again later.
     snapshot: Option<unsafe extern "C" fn(engine: *mut c_void, source: *mut Source, output: *mut Output) -> Code>,
@@ -88,11 +89,21 @@ pub struct EngineCallbacks {
     on_fatal: Option<unsafe extern "C" fn(engine: *mut c_void, reason: Text)>,
 }
 
-table!(EngineCallbacks: open, apply);
+table!(EngineCallbacks: open, apply; EngineCallbacks::check_snapshots);
 
 thread_local! {
     /// The buffer in which this thread passes commands.
     pub(super) static COMMANDS: Cell<Vec<Command>> = const { Cell::new(Vec::new()) };
+}
+
+impl EngineCallbacks {
+    /// The log would be replaced with a snapshot that the engine cannot load at its next start.
+    fn check_snapshots(&self) -> Result<()> {
+        if self.durable.is_none() && self.snapshot.is_some() && self.restore.is_none() {
+            return Err(Error::argument("an engine in memory that has the callback snapshot also needs restore"));
+        }
+        Ok(())
+    }
 }
 
 impl Command {
@@ -117,6 +128,8 @@ struct ForeignEngine(Arc<Instance>);
 struct Instance {
     foreign: Arc<Foreign<EngineCallbacks>>,
     engine: State,
+    /// Whether the first call of `durable` has reported a position.
+    is_durable: OnceLock<bool>,
     sources: Dependents<ForeignSource>,
     sinks: Dependents<ForeignSink>,
 }
@@ -137,7 +150,7 @@ impl EngineFactory for Engines {
         let (foreign, mut engine) = (Arc::clone(&self.0), State::default());
         demand!(foreign.table, open(foreign.state.0, group.0, &raw mut engine.0))?;
         let (sources, sinks) = (Dependents(Mutex::default()), Dependents(Mutex::default()));
-        Ok(Box::new(ForeignEngine(Arc::new(Instance { foreign, engine, sources, sinks }))))
+        Ok(Box::new(ForeignEngine(Arc::new(Instance { foreign, engine, is_durable: OnceLock::new(), sources, sinks }))))
     }
 }
 
@@ -161,7 +174,12 @@ impl ForeignEngine {
 impl Engine for ForeignEngine {
     fn durable(&self) -> io::Result<Option<Base>> {
         let mut position = Position::default();
-        Ok(invoke!(self.table(), durable(self.state(), &raw mut position))?.map(|_| Base::at(position.into())))
+        let is_durable = invoke!(self.table(), durable(self.state(), &raw mut position))?.is_some();
+        // The log of an engine in memory is compacted without regard to what the engine has fsynced.
+        if *self.0.is_durable.get_or_init(|| is_durable) != is_durable {
+            return Err(io::Error::other("the callback durable declines only sometimes; always report a position"));
+        }
+        Ok(is_durable.then(|| Base::at(position.into())))
     }
 
     fn is_empty(&self) -> io::Result<bool> {
@@ -179,10 +197,11 @@ impl Engine for ForeignEngine {
         let mut buffer = COMMANDS.take();
         Command::lend_all(&mut buffer, commands);
         if !buffer.is_empty() {
-            let output = demand!(self.table(), apply(self.state(), buffer.as_ptr(), buffer.len()), buffer.len())?;
-            if let Some((_, message)) = output.failed_groups().first() {
-                return Err(io::Error::other(message.clone()));
-            }
+            let output = demand!(
+                self.table(),
+                apply(self.state(), buffer.as_ptr(), buffer.len()),
+                Output::for_commands(buffer.len())
+            )?;
             output.responses.into_iter().for_each(|response| responses.push(response));
         }
         buffer.clear();

@@ -3,10 +3,12 @@
 pub mod engine;
 pub mod output;
 pub mod partitions;
+pub(crate) mod release;
 pub mod snapshots;
 pub mod store;
 
 use crate::error::{Error, Result, required};
+use release::InUse;
 use std::ffi::c_void;
 use std::sync::Arc;
 
@@ -16,10 +18,10 @@ const TABLE_BYTES_MAX: usize = 4096;
 /// Calls a callback with the arguments and an output. Returns `Ok(None)` if the callback is null or declines.
 macro_rules! invoke {
     ($table:expr, $name:ident($($argument:expr),*)) => {
-        $crate::storage::invoke!($table, $name($($argument),*), 0)
+        $crate::storage::invoke!($table, $name($($argument),*), Default::default())
     };
-    ($table:expr, $name:ident($($argument:expr),*), $commands:expr) => {
-        $crate::storage::output::Output::collect(stringify!($name), $commands, |output| {
+    ($table:expr, $name:ident($($argument:expr),*), $output:expr) => {
+        $crate::storage::output::Output::collect(stringify!($name), $output, |output| {
             // SAFETY: the application guarantees that its callbacks accept their state. The other arguments outlive the
             // call.
             $table.$name.map(|callback| unsafe { callback($($argument,)* output) })
@@ -46,14 +48,14 @@ macro_rules! notify {
     };
 }
 
-/// Implements `Callbacks`, given the names of the required callbacks.
+/// Implements `Callbacks`, given the names of the required callbacks and a function that checks the rest.
 macro_rules! table {
-    ($table:ty: $($name:ident),+) => {
+    ($table:ty: $($name:ident),+; $check:expr) => {
         // SAFETY: each table starts with its size, and has only integers and optional function pointers.
         unsafe impl $crate::storage::Callbacks for $table {
             fn check(&self) -> $crate::error::Result<()> {
                 $($crate::error::required(concat!("the callback ", stringify!($name)), self.$name)?;)+
-                Ok(())
+                $check(self)
             }
 
             fn release(&self) -> Option<unsafe extern "C" fn(*mut c_void)> {
@@ -74,6 +76,16 @@ pub(crate) unsafe trait Callbacks: Default + 'static {
     fn release(&self) -> Option<unsafe extern "C" fn(*mut c_void)>;
 }
 
+/// A later release can give the other bits a meaning only if no program sets them.
+fn check_flags(flags: u64) -> Result<()> {
+    if flags & !(store::RAFTYARD_CONCURRENT_BATCHES | partitions::RAFTYARD_SERIAL_READS) != 0 {
+        return Err(Error::argument(format!(
+            "callbacks->flags is {flags:#x}, which has unknown bits; zero the table first"
+        )));
+    }
+    Ok(())
+}
+
 /// The application's pointer to one of its objects.
 #[derive(Clone, Copy, Default)]
 struct State(*mut c_void);
@@ -87,7 +99,7 @@ unsafe impl Sync for State {}
 pub(crate) struct Foreign<T: Callbacks> {
     table: T,
     state: State,
-    _in_use: flume::Sender<()>,
+    in_use: Option<InUse>,
 }
 
 impl<T: Callbacks> Foreign<T> {
@@ -95,11 +107,7 @@ impl<T: Callbacks> Foreign<T> {
     ///
     /// # Safety
     /// `callbacks` must be null, or must point to as many bytes as its first field states.
-    pub(crate) unsafe fn new(
-        callbacks: *const T,
-        state: *mut c_void,
-        in_use: flume::Sender<()>,
-    ) -> Result<Arc<Foreign<T>>> {
+    pub(crate) unsafe fn new(callbacks: *const T, state: *mut c_void, in_use: InUse) -> Result<Arc<Foreign<T>>> {
         // SAFETY: the caller guarantees this.
         let size = *required("callbacks", unsafe { callbacks.cast::<usize>().as_ref() })?;
         if !(1..=TABLE_BYTES_MAX).contains(&size) || !size.is_multiple_of(size_of::<usize>()) {
@@ -108,7 +116,7 @@ impl<T: Callbacks> Foreign<T> {
         let mut table = T::default();
         // SAFETY: both tables have at least this many bytes, and every bit pattern is valid.
         unsafe { callbacks.cast::<u8>().copy_to_nonoverlapping((&raw mut table).cast(), size.min(size_of::<T>())) };
-        let foreign = Arc::new(Foreign { table, state: State(state), _in_use: in_use });
+        let foreign = Arc::new(Foreign { table, state: State(state), in_use: Some(in_use) });
         foreign.table.check()?;
         Ok(foreign)
     }
@@ -116,6 +124,8 @@ impl<T: Callbacks> Foreign<T> {
 
 impl<T: Callbacks> Drop for Foreign<T> {
     fn drop(&mut self) {
-        notify!(self.table.release(), self.state.0);
+        if let Some(in_use) = self.in_use.take() {
+            in_use.end(self.table.release(), self.state);
+        }
     }
 }

@@ -8,13 +8,17 @@ use raftyard_node::store::{FileSink, FileSource};
 use std::io;
 
 /// Receives the results of one callback, and is valid until that callback returns. Its functions copy their arguments.
-/// If one of them fails, the callback fails too, so you need not check their codes.
+/// If one of them fails, the callback fails too, so you need not check their codes. Only one thread at a
+/// time may use it.
 #[derive(Default)]
 pub struct Output {
     pub(super) data: Vec<u8>,
     /// The responses by slot. The list is empty while all responses are.
     pub(super) responses: Vec<Bytes>,
     commands: usize,
+    /// Whether the callback can fail for some groups and succeed for the others.
+    has_groups: bool,
+    is_chunk: bool,
     rare: Option<Box<RareResults>>,
 }
 
@@ -76,10 +80,13 @@ pub extern "C" fn raftyard_output_fail(output: Option<&mut Output>, message: Tex
 }
 
 /// Stops only one group's replica, in the `apply` callback of `raftyard_store_callbacks`. Write neither its data nor
-/// its position.
+/// its position. In any other callback, this is the same as `raftyard_output_fail`.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_output_fail_group(output: Option<&mut Output>, group: u64, message: Text) -> Code {
     update(output, |output| {
+        if !output.has_groups {
+            return Err(Error::new(RAFTYARD_MACHINE_FAILED, message.read_lossy()));
+        }
         output.rare().failed_groups.push((group, message.read_lossy()));
         Ok(())
     })
@@ -93,16 +100,35 @@ pub(super) fn update(output: Option<&mut Output>, change: impl FnOnce(&mut Outpu
 }
 
 impl Output {
-    /// Runs a callback that receives this number of commands. `call` returns `None` if the callback is null.
+    pub(super) fn for_commands(commands: usize) -> Output {
+        Output { commands, ..Output::default() }
+    }
+
+    pub(super) fn for_groups(commands: usize) -> Output {
+        Output { has_groups: true, ..Output::for_commands(commands) }
+    }
+
+    /// The output of a source's `next`.
+    pub(super) fn for_chunk() -> Output {
+        Output { is_chunk: true, ..Output::default() }
+    }
+
+    /// Runs a callback. `call` returns `None` if the callback is null.
     pub(super) fn collect(
         name: &str,
-        commands: usize,
+        mut output: Output,
         call: impl FnOnce(&mut Output) -> Option<Code>,
     ) -> io::Result<Option<Output>> {
-        let mut output = Output { commands, ..Output::default() };
         match (call(&mut output), output.rare.as_mut().and_then(|rare| rare.error.take())) {
             (_, Some(message)) => Err(io::Error::other(format!("the callback {name} has failed: {message}"))),
             (Some(RAFTYARD_OK), None) => Ok(Some(output)),
+            (Some(RAFTYARD_DECLINED), None)
+                if output.is_chunk && (!output.data.is_empty() || output.rare.is_some()) =>
+            {
+                Err(io::Error::other(
+                    "the callback next has written a chunk and then declined; return RAFTYARD_OK with it",
+                ))
+            }
             (None | Some(RAFTYARD_DECLINED), None) => Ok(None),
             (Some(code), None) => Err(io::Error::other(format!("the callback {name} has returned the code {code}"))),
         }

@@ -3,7 +3,7 @@
 use super::output::Output;
 use super::snapshots::{ForeignSink, ForeignSource, Install, Sink, Source};
 use super::store::RAFTYARD_CONCURRENT_BATCHES;
-use super::{Foreign, demand, invoke, notify, table};
+use super::{Foreign, check_flags, demand, invoke, notify, table};
 use crate::cluster_status::Partition;
 use crate::codes::Code;
 use crate::values::{Arena, Position, Range, Slice, first_of, id_or_zero};
@@ -136,7 +136,8 @@ pub struct PartitionCallbacks {
     on_event: Option<unsafe extern "C" fn(state: *mut c_void, event: *const PartitionEvent)>,
 }
 
-table!(PartitionCallbacks: records, begin, apply, clear, commit, end, sync, read, snapshot, restore, measure, has_data);
+table!(PartitionCallbacks: records, begin, apply, clear, commit, end, sync, read, snapshot, restore, measure, has_data;
+    |table: &Self| check_flags(table.flags));
 
 pub(crate) struct ForeignPartitions(pub(crate) Arc<Foreign<PartitionCallbacks>>);
 

@@ -4,7 +4,7 @@ use super::output::{Output, update};
 use super::partitions::Record;
 use super::{demand, invoke, notify};
 use crate::codes::Code;
-use crate::error::{Result, guard, required};
+use crate::error::{Error, Result, guard, required};
 use crate::membership::Membership;
 use crate::values::{Arena, Position, Range, Slice, Text, array, free, give};
 use raftyard_node::Bytes;
@@ -17,14 +17,16 @@ use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 
 /// Produces a snapshot in chunks. The library passes a zeroed struct to a `snapshot` or `checksum` callback, which
-/// captures the data at that moment and fills the struct. Later commands must not affect the chunks. The library calls
-/// `free` whenever it is set, even if the callback fails. This struct can grow.
+/// captures the data at that moment and fills the struct. The bytes that this callback writes to its own output are not
+/// part of the chunks. Neither later commands nor a sink's `finish` may affect the chunks, because the library can still
+/// read a source after the data was replaced. The library calls `free` whenever it is set, even if the callback fails.
+/// This struct can grow.
 #[derive(Debug, Default)]
 #[repr(C)]
 pub struct Source {
     state: *mut c_void,
     /// Writes the next chunk of about `bytes_max` bytes to `output`. Writing nothing ends the snapshot. If the chunk is
-    /// not ready, return `RAFTYARD_DECLINED` to be called again.
+    /// not ready, write nothing and return `RAFTYARD_DECLINED` to be called again.
     next: Option<unsafe extern "C" fn(state: *mut c_void, bytes_max: usize, output: *mut Output) -> Code>,
     /// Optional. If a store on another node receives the snapshot, this gets that store's reply before the first chunk
     /// is read.
@@ -91,6 +93,9 @@ pub extern "C" fn raftyard_staging_free(staging: Option<Box<Staging>>) {
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_output_send_files(output: Option<&mut Output>, directory: Text) -> Code {
     update(output, |output| {
+        if output.rare().file_source.is_some() {
+            return Err(Error::argument("a callback can send only one directory; send the others from next"));
+        }
         output.rare().file_source = Some(FileSource::new(directory.path("directory")?)?);
         Ok(())
     })
@@ -180,12 +185,15 @@ impl SnapshotSource for ForeignSource {
             }
             self.files = None;
         }
-        let Some(mut output) = invoke!(self.source, next(self.source.state, bytes_max))? else {
+        let Some(mut output) = invoke!(self.source, next(self.source.state, bytes_max), Output::for_chunk())? else {
             return Ok(Some(Bytes::new()));
         };
         let Some(mut files) = output.rare().file_source.take() else {
             return Ok(Some(output.into_bytes()).filter(|chunk| !chunk.is_empty()));
         };
+        if !output.data.is_empty() {
+            return Err(io::Error::other("the callback next has sent both bytes and files; put the bytes in a file"));
+        }
         files.on_accepted(&self.reply);
         // An empty directory does not end the snapshot.
         Ok(Some(self.files.insert(files).next(bytes_max)?.unwrap_or_default()))

@@ -3,7 +3,7 @@
 use super::engine::{COMMANDS, Command};
 use super::output::Output;
 use super::snapshots::{ForeignSink, ForeignSource, Sink, Source};
-use super::{Foreign, demand, invoke, notify, table};
+use super::{Foreign, check_flags, demand, invoke, notify, table};
 use crate::codes::Code;
 use crate::membership::Membership;
 use crate::values::{Arena, Position, Slice, first_of, id_or_zero};
@@ -64,7 +64,7 @@ pub struct StoreCallbacks {
     sync: Option<unsafe extern "C" fn(state: *mut c_void, output: *mut Output) -> Code>,
     /// Deletes a group's data and its position, because the replica is being removed.
     destroy: Option<unsafe extern "C" fn(state: *mut c_void, group: u64, output: *mut Output) -> Code>,
-    /// Writes the response to a query to `output`.
+    /// Writes the response to a query to `output`. Without this callback, every response is empty.
     read: Option<unsafe extern "C" fn(state: *mut c_void, group: u64, query: Slice, output: *mut Output) -> Code>,
     /// Captures a group's data. It may write a header of up to 32 KiB to `output`. If it declines, the library asks
     /// again later.
@@ -89,7 +89,7 @@ pub struct StoreCallbacks {
     on_leader_change: Option<unsafe extern "C" fn(state: *mut c_void, group: u64, leader: u64)>,
 }
 
-table!(StoreCallbacks: open, apply, sync, destroy);
+table!(StoreCallbacks: open, apply, sync, destroy; |table: &Self| check_flags(table.flags));
 
 pub(crate) struct ForeignStore(pub(crate) Arc<Foreign<StoreCallbacks>>);
 
@@ -104,8 +104,11 @@ impl Store for ForeignStore {
         let (mut commands, mut arena) = (COMMANDS.take(), Arena::default());
         let batches = lend(parts, &mut commands, &mut arena);
         let pointers: Vec<_> = batches.iter().map(ptr::from_ref).collect();
-        let mut output =
-            demand!(self.0.table, apply(self.0.state.0, first_of(&pointers), pointers.len()), commands.len())?;
+        let mut output = demand!(
+            self.0.table,
+            apply(self.0.state.0, first_of(&pointers), pointers.len()),
+            Output::for_groups(commands.len())
+        )?;
         let mut responses = std::mem::take(&mut output.responses).into_iter();
         for (part, batch) in parts.iter_mut().zip(&batches) {
             responses.by_ref().take(batch.count).for_each(|response| part.respond(response));
