@@ -130,7 +130,7 @@ impl From<CreateGroupError> for Error {
 impl From<CreateOrJoinError> for Error {
     fn from(error: CreateOrJoinError) -> Error {
         let code = code_of(error.root_cause());
-        Error { retry_after: error.retry_after(), ..Error::new(code, &error) }
+        Error { retry_after: error.retry_after(), ..Error::new(code, error) }
             .retryable_if(error.is_retryable())
             .unknown_if(matches!(code, RAFTYARD_STOPPED | RAFTYARD_WAL_FAILED))
     }
