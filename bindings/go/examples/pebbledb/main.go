@@ -1,0 +1,118 @@
+// Pebbledb is a replicated, range-partitioned key-value database on Pebble. Install the library as docs/library/go.md
+// describes, and run one of these commands in this directory:
+//
+//	go run .               # start three nodes, fill them until they split, and add a fourth node
+//	go run . node --help   # run one node
+//
+// With the zstd development package installed, "-tags external_libzstd" shortens the first build.
+//
+// A client sends one request per line, such as "put pear green" or "scan 10". Each reply is one line that starts with
+// "ok", "error" or "unknown". The last means that the request may have taken effect, or still may.
+//
+// To build your own database, start with commands.go. The files store.go and snapshots.go work for any commands.
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"os/signal"
+	"strings"
+	"syscall"
+
+	"raftyard"
+)
+
+func main() {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	if err := run(ctx, os.Args[1:]); err != nil {
+		fmt.Fprintln(os.Stderr, "error:", err)
+		os.Exit(1)
+	}
+}
+
+func run(ctx context.Context, arguments []string) error {
+	if len(arguments) == 0 {
+		// The system's temporary directory is often in memory, where the log cannot use direct I/O.
+		return runDemo(ctx, ".", os.Stdout)
+	}
+	if arguments[0] != "node" {
+		return errors.New(`the command is unknown; pass no arguments for a demonstration, or "node --help"`)
+	}
+	settings, err := parseFlags(arguments[1:])
+	if errors.Is(err, flag.ErrHelp) {
+		return nil
+	} else if err != nil {
+		return fmt.Errorf(`%w; see "node --help"`, err)
+	}
+	return runNode(ctx, settings)
+}
+
+type settings struct {
+	raftyard.Config
+	clients        string
+	exitWithParent bool
+}
+
+func parseFlags(arguments []string) (s settings, err error) {
+	flags := flag.NewFlagSet("node", flag.ContinueOnError)
+	flags.Uint64Var(&s.ID, "id", 0, "The node's id")
+	flags.StringVar(&s.Dir, "dir", "", "The directory for the log and the database")
+	flags.StringVar(&s.Listen, "listen", "", "The address for other nodes")
+	flags.StringVar(&s.clients, "clients", "", "The address for clients")
+	flags.BoolVar(&s.exitWithParent, "exit-with-parent", false, "Exit when standard input is closed")
+	flags.Func("initial", "The `addresses` of the initial nodes 1, 2, 3 and so on, with commas", func(list string) error {
+		s.Peers = numbered(strings.Split(list, ","))
+		return nil
+	})
+	flags.Func("join", "For a node that you add, the `addresses` of some members, with commas", func(list string) error {
+		s.Join = strings.Split(list, ",")
+		return nil
+	})
+	s.Options = raftyard.Options{}
+	flags.Func("option", "A `NAME=VALUE` from docs/configuration.md. The flag may be repeated", func(option string) error {
+		name, value, _ := strings.Cut(option, "=")
+		s.Options[name] = value
+		return nil
+	})
+	flags.SetOutput(io.Discard)
+	switch err = flags.Parse(arguments); {
+	case errors.Is(err, flag.ErrHelp):
+		flags.SetOutput(os.Stdout)
+		flags.Usage()
+	case err != nil:
+	case flags.NArg() > 0:
+		err = fmt.Errorf("%q is not a flag", flags.Arg(0))
+	case s.ID == 0 || s.Dir == "" || s.Listen == "" || s.clients == "" || (s.Peers == nil) == (s.Join == nil):
+		err = errors.New("a node needs --id, --dir, --listen, --clients, and either --initial or --join")
+	}
+	return s, err
+}
+
+func runNode(ctx context.Context, s settings) error {
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+	if s.exitWithParent {
+		go func() {
+			_, _ = io.Copy(io.Discard, os.Stdin)
+			stop()
+		}()
+	}
+	listener, err := net.Listen("tcp", s.clients)
+	if err != nil {
+		return fmt.Errorf("%w; choose another address for --clients", err)
+	}
+	context.AfterFunc(ctx, func() { _ = listener.Close() })
+	n, err := openNode(s.Config)
+	if err != nil {
+		return err
+	}
+	fmt.Printf("node %d serves clients on %s\n", s.ID, listener.Addr())
+	n.serveAll(ctx, listener)
+	return n.close()
+}

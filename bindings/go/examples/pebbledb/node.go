@@ -1,0 +1,49 @@
+package main
+
+import (
+	"errors"
+	"maps"
+	"path/filepath"
+
+	"raftyard"
+)
+
+// A node is a running member of the database.
+type node struct {
+	cluster *raftyard.Cluster
+	store   *store
+}
+
+// openNode keeps the log and the database in subdirectories of config.Dir.
+func openNode(config raftyard.Config) (*node, error) {
+	store, err := openStore(filepath.Join(config.Dir, "data"), nil)
+	if err != nil {
+		return nil, err
+	}
+	// Several nodes may share this host, so they do not pin their threads.
+	options := raftyard.Options{"pin": "false", "segment_bytes": "16MiB", "policy_interval": "500ms"}
+	maps.Copy(options, config.Options)
+	config.Dir, config.Options, config.ConcurrentBatches = filepath.Join(config.Dir, "log"), options, true
+	cluster, err := raftyard.OpenCluster(config, store)
+	if err != nil {
+		return nil, errors.Join(err, store.db.Close())
+	}
+	return &node{cluster, store}, nil
+}
+
+func (n *node) close() error {
+	err := n.cluster.Close()
+	if errors.Is(err, raftyard.ErrEngineTimedOut) {
+		// A callback is still using the database.
+		return err
+	}
+	return errors.Join(err, n.store.db.Close())
+}
+
+// numbered gives the addresses the ids 1, 2, 3 and so on.
+func numbered(addresses []string) (peers []raftyard.Peer) {
+	for i, address := range addresses {
+		peers = append(peers, raftyard.Peer{ID: uint64(i + 1), Address: address})
+	}
+	return peers
+}

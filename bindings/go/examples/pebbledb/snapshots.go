@@ -1,0 +1,64 @@
+package main
+
+import (
+	"bytes"
+	"io"
+
+	"github.com/cockroachdb/pebble"
+
+	"raftyard"
+)
+
+// Snapshot opens an iterator, which does not see later writes. Raftyard closes the reader.
+func (s *store) Snapshot(keys raftyard.Range) (raftyard.Source, error) {
+	pairs, err := s.db.NewIter(bounds(dataPrefix, keys))
+	if err != nil {
+		return raftyard.Source{}, err
+	}
+	pairs.First()
+	return raftyard.Source{Reader: &snapshotReader{pairs: pairs}}, nil
+}
+
+// Checksum can use a snapshot, because the sorted pairs are the same on all replicas.
+func (s *store) Checksum(keys raftyard.Range) (raftyard.Source, error) {
+	return s.Snapshot(keys)
+}
+
+// Restore collects the snapshot in a file, so that an abandoned transfer changes nothing.
+func (s *store) Restore(raftyard.Range) (raftyard.Sink, error) {
+	return raftyard.Spool(s.dir, s.install)
+}
+
+// install replaces the data and the records in one batch, which holds the whole partition in memory.
+func (s *store) install(snapshot io.Reader, install *raftyard.Install) error {
+	b := batch{s.db.NewBatch()}
+	defer b.Close()
+	if err := b.Clear(install.Replaced); err != nil {
+		return err
+	}
+	set := func(key, value []byte) error { return b.changes.Set(storedKey(dataPrefix, key), value, nil) }
+	if err := readPairs(snapshot, set); err != nil {
+		return err
+	}
+	return b.Commit(install.Records)
+}
+
+type snapshotReader struct {
+	pairs  *pebble.Iterator
+	unread bytes.Buffer
+}
+
+func (r *snapshotReader) Read(chunk []byte) (int, error) {
+	for ; r.unread.Len() < len(chunk) && r.pairs.Valid(); r.pairs.Next() {
+		r.unread.Write(appendPair(r.unread.AvailableBuffer(), r.pairs.Key()[1:], r.pairs.Value()))
+	}
+	// A failed read must not look like the end of the snapshot.
+	if err := r.pairs.Error(); err != nil {
+		return 0, err
+	}
+	return r.unread.Read(chunk)
+}
+
+func (r *snapshotReader) Close() error {
+	return r.pairs.Close()
+}
