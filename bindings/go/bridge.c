@@ -1,18 +1,13 @@
 // The tables of callbacks. See bridge.h.
 
-#include <stdlib.h>
-
 #include "bridge.h"
 
 #define NOTIFY(target, ...) raftyardGoCallback(&(bridge_call){.handle = (uintptr_t)(target), .op = __VA_ARGS__})
 #define CALL(target, ...) NOTIFY(target, __VA_ARGS__, .output = output)
-#define ENGINE(state) (((engine *)(state))->handle)
 
-typedef struct {
-    uintptr_t handle;
-    // Saves a call into Go after every batch.
-    bool is_in_memory;
-} engine;
+// The state of an engine is its handle and this bit, which saves a call into Go after every batch.
+#define IN_MEMORY ((uintptr_t)1 << 63)
+#define ENGINE(state) ((uintptr_t)(state) & ~IN_MEMORY)
 
 static void release(void *state) {
     NOTIFY(state, OP_FREE);
@@ -49,28 +44,24 @@ void bridge_fill_sink(raftyard_sink *sink, uintptr_t handle) {
 }
 
 static raftyard_code engine_open(void *state, uint64_t group, void **result, raftyard_output *output) {
-    engine *opened = calloc(1, sizeof *opened);
-    if (!opened) return raftyard_output_fail(output, "out of memory");
-    raftyard_code code = CALL(state, OP_OPEN, .group = group, .out = &opened->handle);
-    if (code == RAFTYARD_OK) {
-        *result = opened;
-    } else {
-        free(opened);
+    uintptr_t handle;
+    raftyard_code code = CALL(state, OP_OPEN, .group = group, .out = &handle);
+    if (code != RAFTYARD_OK) return code;
+    code = CALL(handle, OP_DURABLE, .out = &(raftyard_position){0, 0});
+    if (code != RAFTYARD_OK && code != RAFTYARD_DECLINED) {
+        NOTIFY(handle, OP_FREE);
+        return code;
     }
-    return code;
+    *result = (void *)(code == RAFTYARD_DECLINED ? handle | IN_MEMORY : handle);
+    return RAFTYARD_OK;
 }
 
 static void engine_close(void *state) {
     NOTIFY(ENGINE(state), OP_FREE);
-    free(state);
 }
 
 static raftyard_code engine_durable(void *state, raftyard_position *position, raftyard_output *output) {
-    engine *self = state;
-    if (self->is_in_memory) return RAFTYARD_DECLINED;
-    raftyard_code code = CALL(self->handle, OP_DURABLE, .out = position);
-    self->is_in_memory = code == RAFTYARD_DECLINED;
-    return code;
+    return (uintptr_t)state & IN_MEMORY ? RAFTYARD_DECLINED : CALL(state, OP_DURABLE, .out = position);
 }
 
 static raftyard_code engine_apply(void *state, const raftyard_command *commands, size_t count,
