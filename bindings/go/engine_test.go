@@ -204,7 +204,10 @@ func TestThreeVotersForwardRequestsAndHandOverLeadership(t *testing.T) {
 	equal(t, string(written.Data), "A")
 	result := retry(t, func() (raftyard.Result, error) { return group.ReadOn(ctx, raftyard.Leader, raftyard.ReadIndex, nil) })
 	equal(t, result.Data[0], 'a')
-	eventually(t, func() error { return nodes[0].Group(1).TransferLeadership(ctx, 3) })
+	eventually(t, func() error {
+		leader := max(must(group.Status(ctx)).Leader, 1)
+		return nodes[leader-1].Group(1).TransferLeadership(ctx, leader%3+1)
+	})
 	eventually(t, func() error { return unless(must(group.Status(ctx)).Term > written.Term, "no new term") })
 	equal(t, read(t, group)[0], 'a')
 

@@ -39,8 +39,8 @@ for directory in "${modules[@]}"; do
     (
         cd "$directory"
         lint
-        # The tests mostly wait, and a cached result would ignore a changed library.
-        go test -count=1 -parallel=4 ./...
+        # The tests mostly wait, and a cached result would ignore a changed library. A test that runs go chooses its own flags.
+        go test -count=1 -parallel=4 -exec 'env -u GOFLAGS' ./...
     )
 done
 
