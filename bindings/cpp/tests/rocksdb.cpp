@@ -81,6 +81,40 @@ TEST_F(RocksStore, ASnapshotReplacesExactlyItsRangeWithTheDataOfItsMoment) {
     EXPECT_EQ(other.content(), (Pairs{{"#r", "2"}, {"a", "old"}, {"d", "new"}}));
 }
 
+TEST_F(RocksStore, RandomWritesInstallationsAndRestartsMatchAModel) {
+    // With --gtest_repeat, each run continues the sequence.
+    static std::mt19937 random;
+    std::optional<ScriptStore> tested(local.directory(3));
+    Pairs model;
+    for (int step = 0; step < 100; ++step) {
+        size_t first = random() % 20, action = random() % 10;
+        std::string start = key(first), end = key(first + 1 + random() % 8), value = std::to_string(step);
+        store.put({{key(random() % 28), "sent " + value}});
+        Pairs sent = store.content(), before = model;
+        auto earlier_source = tested->snapshot({});
+        model["#r"] = value;
+        if (action < 4) model.erase(model.lower_bound(start), model.lower_bound(end));
+        if (action < 3) {
+            tested->install(*store.snapshot({start, end}), {start, end}, {start, end}, {{"r", value}});
+            model.insert(sent.lower_bound(start), sent.lower_bound(end));
+        } else if (action == 3) {
+            auto batch = tested->begin();
+            batch->clear({start, end});
+            tested->commit(*batch, {{"r", value}});
+        } else {
+            tested->put({{start, model[start] = value}}, {{"r", value}});
+        }
+        if (random() % 10 == 0) {
+            other.install(*earlier_source, {}, {});
+            before.erase("#r");
+            ASSERT_EQ(other.content(), before) << step;
+            earlier_source.reset();
+            tested.emplace(local.directory(3));
+        }
+        ASSERT_EQ(tested->content(), model) << step;
+    }
+}
+
 TEST_F(RocksStore, ASnapshotOfAnotherRangeChangesNothing) {
     store.put({{"a", "new"}});
     other.put({{"x", "old"}});
@@ -138,6 +172,15 @@ TEST_F(RocksStore, ALargeRangeIsHalvedWithoutReadingIt) {
     EXPECT_TRUE(key(900) < size.middle && size.middle < key(1100)) << size.middle;
     size = store.measure({key(1234), key(1634)});
     EXPECT_TRUE(key(1414) < size.middle && size.middle < key(1454)) << size.middle;
+}
+
+TEST_F(RocksStore, RangesInTheMemtableAreHalvedToo) {
+    for (size_t number = 0; number < 2000; ++number) store.put({{key(number), std::string(4000, 'v')}});
+    for (size_t first = 0; first < 2000; first += 500) {
+        Size size = store.measure({key(first), key(first + 500)});
+        EXPECT_EQ(size.bytes, 500 * (4000 + key(0).size()));
+        EXPECT_TRUE(key(first + 225) < size.middle && size.middle < key(first + 275)) << size.middle;
+    }
 }
 
 TEST_F(RocksStore, TheFormatsOfVersionOneAreStable) {

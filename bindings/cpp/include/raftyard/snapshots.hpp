@@ -20,7 +20,7 @@ struct Pending {};
 // An empty string, which is also `Chunk{}`, ends the snapshot. A snapshot consists either of bytes or of files.
 using Chunk = std::variant<std::string, Files, Pending>;
 
-// Produces a snapshot. Its constructor captures the data, and later commands must not affect the chunks.
+// Produces a snapshot. Later commands, and later calls of `Sink::finish`, must not affect the chunks.
 class Source {
 public:
     virtual ~Source() = default;

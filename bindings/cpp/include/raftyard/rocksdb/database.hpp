@@ -110,18 +110,16 @@ public:
     rocksdb::ColumnFamilyHandle *data() const { return data_.get(); }
     rocksdb::ColumnFamilyHandle *records() const { return records_.get(); }
 
-    // Estimates the size in the tables and the memtables, without reading any pairs.
-    uint64_t estimate(rocksdb::Slice start, rocksdb::Slice end) const {
-        rocksdb::SizeApproximationOptions options;
-        options.include_memtables = true;
+    // Estimates the size in the tables, without reading any pairs.
+    uint64_t table_bytes(rocksdb::Slice start, rocksdb::Slice end) const {
         rocksdb::Range range(start, end);
         uint64_t size = 0;
-        check(db_->GetApproximateSizes(options, data(), &range, 1, &size));
+        check(db_->GetApproximateSizes(rocksdb::SizeApproximationOptions(), data(), &range, 1, &size));
         return size;
     }
 
     // Whether deleting the range frees enough space to justify a flush or a compaction.
-    bool is_worth_reclaiming(const Bounds &bounds) const { return estimate(bounds.start, bounds.end) >= 1 << 20; }
+    bool is_worth_reclaiming(const Bounds &bounds) const { return table_bytes(bounds.start, bounds.end) >= 1 << 20; }
 
 private:
     static void reject_unsafe(const rocksdb::Options &options) {
