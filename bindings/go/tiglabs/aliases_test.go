@@ -37,7 +37,7 @@ func TestAliasesCoverEveryExportedName(t *testing.T) {
 
 func TestPackagesAndAliasesCompileWithoutCgo(t *testing.T) {
 	build := exec.Command("go", "build", "./...")
-	build.Dir, build.Env = "aliases", append(os.Environ(), "CGO_ENABLED=0")
+	build.Dir, build.Env = "aliases", append(os.Environ(), "CGO_ENABLED=0", "GOFLAGS=")
 	if output, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, output)
 	}

@@ -19,22 +19,23 @@ func setUpTiglabs(groups int, dir string) (load.Write, error) {
 	if err != nil {
 		return nil, err
 	}
-	for group := 0; group < groups; group++ {
+	err = load.ForEach(groups, func(group int) error {
 		for i := 1; i <= nodeCount; i++ {
 			node := (group + i) % nodeCount
 			storage, err := wal.NewStorage(filepath.Join(dir, fmt.Sprint("wal-", node+1), fmt.Sprint(group)), nil)
 			if err != nil {
-				return nil, err
+				return err
 			}
 			err = servers[node].CreateRaft(&raft.RaftConfig{
 				ID: uint64(group + 1), Leader: uint64(group%nodeCount + 1), Term: 1,
 				Peers: []proto.Peer{{ID: 1}, {ID: 2}, {ID: 3}}, Storage: storage, StateMachine: idleMachine{},
 			})
 			if err != nil {
-				return nil, err
+				return err
 			}
 		}
-	}
+		return nil
+	})
 	return func(group int, value []byte) error {
 		for i := 0; i < nodeCount; i++ {
 			if server := servers[(group+i)%nodeCount]; server.IsLeader(uint64(group + 1)) {
@@ -43,7 +44,7 @@ func setUpTiglabs(groups int, dir string) (load.Write, error) {
 			}
 		}
 		return raft.ErrNotLeader
-	}, nil
+	}, err
 }
 
 func startServers(dir string) (servers [nodeCount]*raft.RaftServer, err error) {

@@ -7,7 +7,7 @@ import (
 	"encoding/binary"
 	"time"
 
-	"raftyard/tiglabs/raft/logger"
+	"raftyard"
 )
 
 // A call between two servers is one of these bytes, the raft's id and an argument. The reply is a number. All numbers
@@ -20,10 +20,16 @@ const (
 	// callInvite names the replica id that the leader expects on the node. The reply is the id of the node's replica
 	// if that replica is empty and waits to be added.
 	callInvite
-	// callSweep makes the node check at once whether the raft's directory was deleted.
+	// callSweep makes the node check at once whether the raft's directory was deleted. The reply is a presence.
 	callSweep
 	// callAwaitCommit returns once the replica knows that an index is committed, or is not running.
 	callAwaitCommit
+)
+
+const (
+	presenceUnknown uint64 = iota
+	presenceAbsent
+	presenceRunning
 )
 
 func call(h *host, node uint64, kind byte, id, argument uint64) (uint64, error) {
@@ -46,12 +52,13 @@ func serveCall(h *host, from uint64, data []byte) []byte {
 	ctx, cancel := context.WithTimeout(h.ctx, h.config.electionTimeout())
 	defer cancel()
 	switch r := h.replica(id); {
-	case kind == callSweep && r == nil:
-		h.registry.sweepNow(ctx, id)
-	case kind == callHandOver && r != nil:
-		if err := retry(ctx, func() error { return r.group.TransferLeadership(r.ctx, from) }); err != nil {
-			logger.Info("raft %d: the leadership was not transferred to node %d: %v", id, from, err)
+	case kind == callSweep:
+		if r == nil {
+			h.registry.sweepNow(ctx, id)
 		}
+		binary.BigEndian.PutUint64(reply, presenceOf(h, id))
+	case kind == callHandOver && r != nil:
+		r.handOver(ctx, from)
 	case kind == callAwaitCommit && r != nil:
 		for r.ctx.Err() == nil && r.describe().Commit < argument && pause(ctx, 5*time.Millisecond) {
 		}
@@ -62,4 +69,16 @@ func serveCall(h *host, from uint64, data []byte) []byte {
 		}
 	}
 	return reply
+}
+
+func presenceOf(h *host, id uint64) uint64 {
+	if r := h.replica(id); r != nil {
+		if status, err := r.status(); err == nil && len(status.Membership.Members) > 0 {
+			return presenceRunning
+		}
+	}
+	if _, err := h.node.Group(id).Status(h.ctx); isAny(err, raftyard.ErrNoSuchGroup) {
+		return presenceAbsent
+	}
+	return presenceUnknown
 }

@@ -5,7 +5,6 @@ package raft
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
 	"math"
@@ -35,8 +34,6 @@ func TestMain(m *testing.M) {
 	if os.Getenv("RAFTYARD_TEST_LOG") == "" {
 		logger.SetLogger(logger.NewDefaultLogger(math.MaxInt32))
 	}
-	// The tests mostly wait, so more of them than there are CPUs can run at once. The command line overrides this.
-	flag.Set("test.parallel", "4")
 	os.Exit(m.Run())
 }
 
@@ -218,6 +215,16 @@ func (c *cluster) createAll() *cluster {
 	return c
 }
 
+// grow makes all nodes voters of the first node's raft, without an election.
+func (c *cluster) grow() {
+	for _, n := range c.nodes[1:] {
+		c.change(proto.ConfAddNode, proto.Peer{ID: n.node})
+		c.peers = append(c.peers, proto.Peer{ID: n.node})
+		n.create(journalState{})
+		c.until(func() bool { return len(c.nodes[0].host.(*host).replica(testID).peers.voters()) == len(c.peers) })
+	}
+}
+
 func (c *cluster) must(err error) {
 	c.Helper()
 	if err != nil {
@@ -345,7 +352,15 @@ func (n *testNode) truncateTo(index uint64) {
 
 func (n *testNode) takesOver() {
 	n.c.Helper()
-	n.c.until(func() bool { return errorOf(n.TryToLeader(testID)) == nil && n.IsLeader(testID) })
+	// The pauses grow, because a new election cancels one that waits for a slow disk.
+	start, next := time.Now(), time.Duration(0)
+	n.c.until(func() bool {
+		if elapsed := time.Since(start); elapsed >= next {
+			next = elapsed*5/4 + 50*time.Millisecond
+			n.c.must(errorOf(n.TryToLeader(testID)))
+		}
+		return n.IsLeader(testID)
+	})
 }
 
 func (n *testNode) hasLog() bool {
@@ -365,5 +380,5 @@ func (c *cluster) gate() (<-chan struct{}, func()) {
 	return ctx.Done(), open
 }
 
-// calm suits a single node, which needs no timeout for its election and must not step down while the disk is slow.
+// calm keeps the first leader in office, however slow the host is.
 func calm(config *Config) { config.TickInterval = 20 * time.Second }

@@ -42,16 +42,17 @@ func TestLeadershipIsLostWhileApplyBlocks(t *testing.T) {
 }
 
 func TestLeaseExpiresBeforeTheLeaderStepsDown(t *testing.T) {
-	c := newCluster(t, 2, 2, func(config *Config) {
-		config.LeaseCheck, config.Options["election_timeout_max"] = true, "10m"
+	c := newCluster(t, 2, 1, func(config *Config) {
+		config.LeaseCheck, config.Options["election_timeout_min"], config.Options["election_timeout_max"] = true, "5m", "10m"
 	}).createAll()
 	n := c.nodes[0]
-	n.takesOver()
+	c.grow()
 	confirmed := func() uint64 { return n.host.(*host).replica(testID).leadership.current.Load().confirmed.Load() }
 	before := confirmed()
-	c.until(func() bool { return n.TryToLeader(testID) != nil && confirmed() > before })
+	c.until(func() bool { return n.IsLeader(testID) && confirmed() > before })
 	c.nodes[1].Stop()
 	c.until(func() bool { return !n.IsLeader(testID) })
+	c.equal(n.Status(testID).State, "StateLeader")
 }
 
 func TestTryToLeaderMovesTheLeadership(t *testing.T) {
@@ -65,6 +66,11 @@ func TestTryToLeaderMovesTheLeadership(t *testing.T) {
 
 func TestHighestPriorityLeadsFirst(t *testing.T) {
 	c := newCluster(t, 3, 3, calm)
+	// Only the first attempt to win an election can succeed in time, so the nodes must already be connected.
+	c.createAll()
+	for _, n := range c.nodes {
+		c.until(func() bool { _, err := call(n.host.(*host), n.node%3+1, callPing, 0, 0); return err == nil })
+	}
 	for i := range c.nodes {
 		id, peers := uint64(10+3*i), slices.Clone(c.peers)
 		peers[i].Priority = 1000

@@ -19,6 +19,9 @@ type lifecycle struct {
 	*replica
 	slot   *slot
 	exists bool
+	// yields is set for a restarted replica with a MemoryStorage until it knows a leader. In tiglabs/raft, such a
+	// replica has an empty log, and so never leads first.
+	yields bool
 	// leaderless is the time at which the leader was lost, or zero.
 	leaderless time.Time
 	// failedTicks counts how long the group has been failed. The library recovers from some failures automatically.
@@ -68,6 +71,7 @@ func (l *lifecycle) open() (err error) {
 		return err
 	}
 	l.isOpen.Store(true)
+	l.yields = l.exists && l.dir == ""
 	handle.Bind(l.handle, l.logState)
 	if node := l.host.config.NodeID; l.config.Leader != node || !slices.Equal(l.nodes(), []uint64{node}) {
 		return nil
@@ -96,13 +100,26 @@ func (l *lifecycle) create() {
 	if !slices.Contains(nodes, l.host.config.NodeID) {
 		return
 	}
+	err := l.checkNoRemains(nodes)
+	if err == nil {
+		err = l.group.CreateOrJoin(l.host.ctx, nodes, l.peers.firstLeader(l.config.Leader))
+	}
+	l.noteCreation(err)
+}
+
+// checkNoRemains keeps this node from joining a raft that was deleted, but whose log another node has not swept yet.
+func (l *lifecycle) checkNoRemains(nodes []uint64) (err error) {
 	for _, node := range nodes {
-		if l.slot.WasDeleted && node != l.host.config.NodeID {
-			// Otherwise, this node could join the remains of the deleted raft. CreateOrJoin reports a silent node.
-			call(l.host, node, callSweep, l.config.ID, 0)
+		if !l.slot.WasDeleted || node == l.host.config.NodeID {
+			continue
+		}
+		if presence, _ := call(l.host, node, callSweep, l.config.ID, 0); presence == presenceRunning {
+			return nil
+		} else if presence != presenceAbsent {
+			err = fmt.Errorf("node %d may have a stopped replica; start it, or delete its directory", node)
 		}
 	}
-	l.noteCreation(l.group.CreateOrJoin(l.host.ctx, nodes, l.peers.firstLeader(l.config.Leader)))
+	return err
 }
 
 // join creates the replica that the leader expects. An older replica is left over from an earlier membership.
@@ -134,6 +151,14 @@ func (l *lifecycle) inspect(isTick bool) {
 		l.create()
 	}
 	status, err := l.status()
+	if l.yields && status.Leader != NoLeader {
+		l.yields = false
+		if i := slices.IndexFunc(status.Peers, isInContact); i >= 0 {
+			// If the transfer fails, this replica can safely lead.
+			l.handOver(l.ctx, status.Peers[i].Node)
+			status, err = l.status()
+		}
+	}
 	if err != nil || status.Role == raftyard.RoleFailed {
 		status.Leader, status.Term = NoLeader, l.leadership.current.Load().term
 	}

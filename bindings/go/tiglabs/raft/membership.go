@@ -54,7 +54,7 @@ func (m *membership) propose(change proto.ConfChange, data []byte) error {
 			return ErrRetryLater
 		}
 		kind := raftyard.ChangeRemove
-		if slices.ContainsFunc(status.Peers, func(p raftyard.PeerStatus) bool { return p.Node == peer.ID && !isSilent(p) }) {
+		if slices.ContainsFunc(status.Peers, func(p raftyard.PeerStatus) bool { return p.Node == peer.ID && isInContact(p) }) {
 			// A removed member receives no entries, but its state machine expects this one.
 			kind = raftyard.ChangeDemote
 		}

@@ -6,6 +6,7 @@ import (
 	"os"
 	"testing"
 
+	"raftyard"
 	"raftyard/tiglabs/raft/proto"
 )
 
@@ -72,22 +73,40 @@ func TestEveryChangeReachesTheStateMachine(t *testing.T) {
 
 func TestRemovedMemberDeletesItselfInApplyMemberChange(t *testing.T) {
 	// A member that is removed during an election may never receive the entry.
-	c := newCluster(t, 3, 3, calm)
+	c := newCluster(t, 3, 1, calm)
 	c.prepare = func(n *testNode, j *journal) {
 		j.onChange = func(change *proto.ConfChange) {
-			if change.Peer.ID == n.node {
+			if change.Type == proto.ConfRemoveNode && change.Peer.ID == n.node {
 				n.RemoveRaft(testID)
 				os.RemoveAll(n.dir)
 			}
 		}
 	}
-	c.createAll().nodes[0].takesOver()
+	c.createAll().grow()
 	c.submit("a")
 	for _, n := range []*testNode{c.nodes[2], c.nodes[0]} {
 		n.awaits("a")
 		c.change(proto.ConfRemoveNode, proto.Peer{ID: n.node})
 		c.until(func() bool { return !n.hasLog() })
 	}
+}
+
+func TestLeaderCompletesAnInterruptedRemoval(t *testing.T) {
+	c := newCluster(t, 2, 1, calm).createAll()
+	c.grow()
+	r := c.nodes[0].host.(*host).replica(testID)
+	c.must(retry(r.ctx, func() error { return r.membership.change(nil, raftyard.Change{Kind: raftyard.ChangeDemote, Node: 2}) }))
+	c.equal(len(r.describe().Replicas), 1)
+	c.until(func() bool { status, err := r.status(); return err == nil && len(status.Membership.Members) == 1 })
+}
+
+func TestRemoveRaftForceOnALeaderThatHasLostItsMajority(t *testing.T) {
+	c := newCluster(t, 2, 1, calm).createAll()
+	c.grow()
+	c.nodes[1].Stop()
+	c.nodes[0].RemoveRaftForce(testID, &proto.ConfChange{Type: proto.ConfRemoveNode, Peer: c.peers[1]})
+	c.submit("a")
+	c.equal(c.nodes[0].GetPeers(testID), []uint64{1})
 }
 
 func TestMemberWithAnErasedDirectoryIsReplicatedAgain(t *testing.T) {
@@ -114,7 +133,10 @@ func TestRemoveRaftForceRecoversTheLastReplica(t *testing.T) {
 	c.until(func() bool { return n.Status(testID).Leader == NoLeader })
 	n.RemoveRaftForce(testID, &proto.ConfChange{Type: proto.ConfRemoveNode, Peer: c.peers[1]})
 	c.equal(n.GetPeers(testID), []uint64{1, 2, 3})
-	n.RemoveRaftForce(testID, &proto.ConfChange{Type: proto.ConfRemoveNode, Peer: c.peers[2]})
+	c.until(func() bool {
+		n.RemoveRaftForce(testID, &proto.ConfChange{Type: proto.ConfRemoveNode, Peer: c.peers[2]})
+		return n.IsLeader(testID)
+	})
 	c.submit("b")
 	n.awaits("a", "b")
 	c.equal([]any{n.GetPeers(testID), len(n.journal.state().changes)}, []any{[]uint64{1}, 0})

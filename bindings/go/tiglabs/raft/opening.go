@@ -32,10 +32,6 @@ func (o opening) open() (exists bool, err error) {
 		o.host.addresses.update(node)
 	}
 	priority := min(o.peers.peer(o.host.config.NodeID).Priority, 254)
-	if exists && o.dir == "" {
-		// An application with a MemoryStorage expects a restarted replica to lose elections, as an empty log would.
-		priority = 0
-	}
 	switch err = o.group.SetOption("election_priority", fmt.Sprint(priority)); {
 	case err != nil:
 		return false, err

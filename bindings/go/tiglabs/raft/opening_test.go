@@ -53,6 +53,21 @@ func TestDeletedRaftStartsEmptyUnderTheSameID(t *testing.T) {
 	c.until(func() bool { return !slices.ContainsFunc(c.nodes, (*testNode).hasLog) })
 }
 
+func TestNewRaftDoesNotJoinTheRemainsOfADeletedRaft(t *testing.T) {
+	c := newCluster(t, 2, 2).createAll()
+	c.submit("old")
+	first, late := c.nodes[0], c.nodes[1]
+	late.start()
+	first.erase()
+	first.create(journalState{})
+	first.awaitsReport("election")
+	c.equal(first.hasLog(), false)
+	late.erase()
+	late.create(journalState{})
+	c.submit("new")
+	late.awaits("new")
+}
+
 func TestRenamedDirectoryKeepsItsLog(t *testing.T) {
 	c := newCluster(t, 1, 1).createAll()
 	n := c.nodes[0]

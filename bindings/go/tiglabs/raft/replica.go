@@ -165,6 +165,12 @@ func (r *replica) tryToLead() (any, error) {
 	return nil, nil
 }
 
+func (r *replica) handOver(ctx context.Context, node uint64) {
+	if err := retry(ctx, func() error { return r.group.TransferLeadership(r.ctx, node) }); err != nil {
+		logger.Info("raft %d: the leadership was not transferred to node %d: %v", r.config.ID, node, err)
+	}
+}
+
 func (r *replica) entries(first, bytesMax uint64) (any, error) {
 	status, err := r.status()
 	switch {
@@ -234,6 +240,8 @@ func (r *replica) isSettled(status raftyard.GroupStatus) bool {
 		status.Failure == "" && status.AppliedIndex <= r.appliedIndex() &&
 		!slices.ContainsFunc(status.Peers, isSilent) && !slices.ContainsFunc(status.Membership.Members, isLeaving)
 }
+
+func isInContact(peer raftyard.PeerStatus) bool { return peer.Reachable && peer.DownFor == 0 }
 
 func isSilent(peer raftyard.PeerStatus) bool { return peer.DownFor > 0 || peer.MatchIndex == 0 }
 
