@@ -68,6 +68,22 @@ TEST_F(RocksStore, ACommandCanWriteWhileItScans) {
     EXPECT_FALSE(store.has_data({}));
 }
 
+TEST_F(RocksStore, ACommandThatCatchesAFailureOfTheDiskStillFails) {
+    fill(store, 3, 8000);
+    std::vector<rocksdb::LiveFileMetaData> tables;
+    store.db().GetLiveFilesMetaData(&tables);
+    std::fstream(tables.at(0).db_path + tables.at(0).name).seekp(12'000) << "corrupts the second pair";
+    auto catching = [&](const std::function<void(rocks::Transaction &)> &access) {
+        auto command = [&](auto &transaction) { EXPECT_ANY_THROW(access(transaction)); };
+        return error_of([&] { store.command(*store.begin(), {"a", "m"}, command); }).code;
+    };
+    EXPECT_EQ(catching([](auto &view) { view.get(key(1)); }), RAFTYARD_STORAGE);
+    EXPECT_EQ(catching(pairs_of), RAFTYARD_STORAGE);
+    // These exceptions are the same on all replicas.
+    EXPECT_EQ(catching([](auto &view) { view.get("x"); }), RAFTYARD_OK);
+    EXPECT_EQ(catching([](auto &view) { view.scan("", [](auto, auto) -> bool { throw 1; }); }), RAFTYARD_OK);
+}
+
 TEST_F(RocksStore, ASnapshotReplacesExactlyItsRangeWithTheDataOfItsMoment) {
     store.put({{"a", "new"}, {"d", "new"}, {"e", "new"}, {"m", "new"}}, {{"private", "1"}});
     auto source = store.snapshot({"d", "m"});

@@ -9,8 +9,12 @@
 
 namespace raftyard::rocks {
 
+namespace detail {
+class Batch;
+}
+
 // A consistent view of one partition, which is valid until your function returns. A key outside the request's range
-// causes std::out_of_range. A failure of RocksDB causes an `Error`, which a command must not catch.
+// causes std::out_of_range. A failure of RocksDB causes an `Error`, which fails a command even if it is caught.
 class View {
 public:
     View(const detail::Database &database, Range range, const rocksdb::Snapshot *snapshot)
@@ -21,7 +25,9 @@ public:
         std::string value, stored = checked_key(key);
         auto status = batch_ ? batch_->GetFromBatchAndDB(database_.get(), options(), database_.data(), stored, &value)
                              : database_->Get(options(), database_.data(), stored, &value);
-        return detail::is_found(status) ? std::optional(std::move(value)) : std::nullopt;
+        if (status.IsNotFound()) return std::nullopt;
+        check(status);
+        return value;
     }
 
     // Visits the partition's pairs in order, starting at the first key that is at least `from`, until `visit` returns
@@ -35,7 +41,9 @@ public:
             return;
         }
         cursor.iterator.reset(batch_->NewIteratorWithBase(database_.data(), cursor.iterator.release()));
-        for (cursor.advance(); cursor.is_valid();) {
+        for (cursor->Seek(cursor.bounds.start);;) {
+            check(cursor->status());
+            if (!cursor.is_valid()) return;
             // A write invalidates both the position of the iterator and the memory of its pair.
             std::string key = cursor->key().ToString(), value = cursor->value().ToString();
             auto writes = batch_->GetWriteBatch()->Count();
@@ -46,6 +54,12 @@ public:
 
 private:
     friend class Transaction;
+    friend class detail::Batch;
+
+    void check(const rocksdb::Status &status) const {
+        if (batch_ && !status.ok()) failure_ = status;
+        detail::check(status);
+    }
 
     std::string checked_key(std::string_view key) const {
         if (range_.contains(key)) return detail::stored_key(key);
@@ -62,6 +76,7 @@ private:
     Range range_;
     const rocksdb::Snapshot *snapshot_;
     rocksdb::WriteBatchWithIndex *batch_ = nullptr;
+    mutable rocksdb::Status failure_;
 };
 
 // The atomic writes of a command. Its reads see those writes, and the writes of all earlier commands.
@@ -73,9 +88,9 @@ public:
     }
 
     void put(std::string_view key, std::string_view value) {
-        detail::check(batch_->Put(database_.data(), checked_key(key), value));
+        check(batch_->Put(database_.data(), checked_key(key), value));
     }
-    void erase(std::string_view key) { detail::check(batch_->Delete(database_.data(), checked_key(key))); }
+    void erase(std::string_view key) { check(batch_->Delete(database_.data(), checked_key(key))); }
 };
 
 // Applies a command deterministically, and returns its response. An exception stops the replicas of the whole batch.
@@ -91,7 +106,10 @@ public:
 
     std::string apply(const Request &command) override {
         Transaction transaction(database_, command.range, indexed_);
-        return apply_(command, transaction);
+        std::string response = apply_(command, transaction);
+        // A command that has caught a failure of this node's disk has another effect than on the other replicas.
+        check(transaction.failure_);
+        return response;
     }
 
     void clear(Range range) override {
