@@ -169,6 +169,23 @@ TEST_F(RocksStore, ClearedAndReplacedRangesFreeTheirDiskSpace) {
     eventually([&] { return table_bytes(other) < 100'000; });
 }
 
+TEST_F(RocksStore, ClearingARangeSucceedsWhileOtherBatchesStallTheWriters) {
+    // The range keeps its size, so every batch requests a flush.
+    ASSERT_TRUE(store.db().SetOptions({{"disable_auto_compactions", "true"}}).ok());
+    fill(store, 2, 800'000);
+    auto clear_repeatedly = [&] {
+        for (int round = 0; round < 20; ++round) {
+            auto batch = store.begin();
+            batch->clear({});
+            EXPECT_NO_THROW(store.commit(*batch));
+        }
+    };
+    std::thread writers[4];
+    for (auto &writer : writers) writer = std::thread(clear_repeatedly);
+    for (auto &writer : writers) writer.join();
+    EXPECT_FALSE(store.has_data({}));
+}
+
 TEST_F(RocksStore, ASmallRangeIsMeasuredExactly) {
     store.put({{"a", "123"}, {"b", "123"}, {"c", "123"}, {"d", "123"}}, {{"r", "1"}});
     EXPECT_EQ(store.measure({}).bytes, 16U);

@@ -128,7 +128,9 @@ public:
         rocksdb::FlushOptions in_background;
         in_background.wait = false;
         in_background.allow_write_stall = true;
-        check(database_->Flush(in_background, database_.data()));
+        // The batch is written, so it must not fail now. While RocksDB stalls its writers, it rejects this request, and
+        // a later flush frees the space.
+        database_->Flush(in_background, database_.data()).PermitUncheckedError();
     }
 
 private:

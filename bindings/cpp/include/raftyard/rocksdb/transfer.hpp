@@ -115,7 +115,7 @@ public:
         check(database_->SyncWAL());
         ingest(ingestions);
         rocksdb::Slice start(replaced.start), end(replaced.end);
-        if (reclaims) check(database_->SuggestCompactRange(database_.data(), &start, &end));
+        if (reclaims) database_->SuggestCompactRange(database_.data(), &start, &end).PermitUncheckedError();
     }
 
 private:
