@@ -248,8 +248,16 @@ TEST_F(RocksStore, UnsuitableDirectoriesAndOptionsAreRejected) {
         EXPECT_EQ(open(4).code, RAFTYARD_WRONG_DATA);
     }
 
-    tuning.comparator = rocksdb::ReverseBytewiseComparator();
-    EXPECT_PRED2(contains, open(5).what(), "option comparator");
+    std::map<std::string, rocksdb::Options> unsafe;
+    unsafe["comparator"].comparator = rocksdb::ReverseBytewiseComparator();
+    unsafe["enable_blob_files"].enable_blob_files = true;
+    unsafe["env"].env = nullptr;
+    unsafe["table_factory"].table_factory.reset(rocksdb::NewPlainTableFactory());
+    unsafe["wal_dir"].wal_dir = local.directory(6);
+    for (const auto &[name, changed] : unsafe) {
+        tuning = changed;
+        EXPECT_PRED2(contains, open(5).what(), "option " + name);
+    }
 }
 
 } // namespace

@@ -5,6 +5,7 @@
 
 #include <rocksdb/db.h>
 #include <rocksdb/file_system.h>
+#include <rocksdb/table.h>
 #include <rocksdb/table_properties.h>
 
 #include <algorithm>
@@ -123,7 +124,15 @@ public:
 
 private:
     static void reject_unsafe(const rocksdb::Options &options) {
+        const auto &tables = options.table_factory;
         const std::pair<const char *, bool> changes[] = {
+            {"env", options.env == nullptr},
+            // The other kinds of table have no range deletions.
+            {"table_factory", !tables || !tables->IsInstanceOf(rocksdb::TableFactory::kBlockBasedTableName())},
+            // RocksDB's estimates omit blobs, so a partition would grow far beyond `split_bytes`.
+            {"enable_blob_files", options.enable_blob_files},
+            // If that directory changes or is not mounted, RocksDB silently opens without the synced batches.
+            {"wal_dir", !options.wal_dir.empty()},
             {"comparator", options.comparator != rocksdb::BytewiseComparator()},
             {"prefix_extractor", options.prefix_extractor != nullptr},
             {"compaction_filter", options.compaction_filter != nullptr},
