@@ -3,6 +3,8 @@
 
 #include <poll.h>
 
+#include <algorithm>
+
 namespace {
 
 // The storage of one node, in which each group keeps its last command. A test can make any callback throw.
@@ -36,7 +38,8 @@ struct Registers : Store {
     void apply(GroupBatches batches) override {
         for (GroupBatch batch : batches) {
             if (batch.membership) enter("membership " + std::string(view(batch.membership->context)));
-            if (!batch.commands.empty() && batch.commands[0].data == "fail") batch.fail("only this group");
+            auto fails = [](Command command) { return command.data == "fail"; };
+            if (std::any_of(batch.commands.begin(), batch.commands.end(), fails)) batch.fail("only this group");
             else write(batch.group, batch.commands, batch.position);
         }
     }

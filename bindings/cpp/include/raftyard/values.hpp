@@ -5,6 +5,7 @@
 
 #include <chrono>
 #include <cstdio>
+#include <iterator>
 #include <memory>
 #include <optional>
 #include <stdexcept>
@@ -54,11 +55,22 @@ inline Range view(const raftyard_range &range) {
 template <class Item, class Raw> class Items {
 public:
     struct Iterator {
+        using iterator_category = std::input_iterator_tag;
+        using value_type = Item;
+        using difference_type = std::ptrdiff_t;
+        using pointer = void;
+        using reference = Item;
+
         const Raw *raw;
         raftyard_output *output;
 
         Item operator*() const { return Item(*raw, output); }
-        void operator++() { ++raw; }
+        Iterator &operator++() {
+            ++raw;
+            return *this;
+        }
+        Iterator operator++(int) { return {raw++, output}; }
+        bool operator==(const Iterator &other) const { return raw == other.raw; }
         bool operator!=(const Iterator &other) const { return raw != other.raw; }
     };
 
