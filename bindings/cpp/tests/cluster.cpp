@@ -32,6 +32,8 @@ struct Clusters : Fixture {
         if (member != 0) settings.set("join", local.address(member));
         else settings.set("initial_nodes", std::to_string(id) + "=" + local.address(id));
         settings.set("request_timeout", "2m").set("policy_interval", "200ms").set("application_version", "7");
+        // A new node must receive replicas even if this host's disk is nearly full.
+        settings.set("fill_percent_max", "100");
         auto opened = std::make_shared<KeyValueStore>(local.directory(id) + "/data");
         store = opened;
         return {settings, opened};

@@ -71,7 +71,7 @@ struct RegisterEngine : Engine {
     RegisterEngine(Registers &registers, uint64_t id) : all(registers), group(id) { all.enter("open"); }
 
     void apply(Commands commands) override { all.write(group, commands, commands.back().position); }
-    std::optional<Position> durable() override { return all.open(group); }
+    std::optional<Position> durable() override { return all.enter("durable"), all.positions[group]; }
     std::optional<std::string> read(std::string_view query) override { return all.read(group, query); }
     std::unique_ptr<Source> snapshot() override { return all.snapshot(group); }
     std::unique_ptr<Source> checksum() override { return all.checksum(group); }
