@@ -6,6 +6,7 @@ import "C"
 import (
 	"errors"
 	"fmt"
+	"log/slog"
 	"runtime/debug"
 )
 
@@ -67,7 +68,7 @@ func (c call) code(err error) C.raftyard_code {
 	case errors.Is(err, ErrDeclined):
 		return C.RAFTYARD_DECLINED
 	case c.args.output == nil:
-		logger().Warn("cannot close an engine, a batch or a snapshot", "error", err)
+		logLine(slog.LevelWarn, "cannot close an engine, a batch or a snapshot", "error", err)
 		return C.RAFTYARD_OK
 	}
 	return C.raftyard_output_fail(c.args.output, cMessage(err))
@@ -79,7 +80,7 @@ func reportPanic(value any) error {
 	if value != nil {
 		err = fmt.Errorf("panic: %v", value)
 	}
-	logger().Error("a callback has not returned", "error", err, "stack", string(debug.Stack()))
+	logLine(slog.LevelError, "a callback has not returned", "error", err, "stack", string(debug.Stack()))
 	return err
 }
 

@@ -43,7 +43,10 @@ func OpenCluster(config Config, store PartitionStore) (*Cluster, error) {
 // Create creates a cluster of running nodes that were started with Join and with empty stores, and returns its identity.
 // Call it once, on any of the nodes. A repeated call fails with [ErrExists].
 func (c *Cluster) Create(ctx context.Context, nodes []Peer) (uint64, error) {
-	list := formatPeers(nodes)
+	list, err := formatPeers(nodes)
+	if err != nil {
+		return 0, err
+	}
 	return asNumber.await(ctx, &c.host, func(n *C.raftyard_node, r C.raftyard_reply) {
 		C.raftyard_cluster_create(n, cString(list), r)
 	}, list)
@@ -158,7 +161,7 @@ func (c *Cluster) SetNodeState(ctx context.Context, node uint64, state NodeState
 // SetOption changes a shared setting on all nodes, such as "split_bytes". docs/configuration.md marks those settings.
 func (c *Cluster) SetOption(ctx context.Context, name, value string) error {
 	return c.await(ctx, func(n *C.raftyard_node, r C.raftyard_reply) {
-		C.raftyard_cluster_set_option(n, cString(name), cString(value), r)
+		C.raftyard_cluster_set_option(n, cString(name), cOptionValue(value), r)
 	}, name, value)
 }
 

@@ -6,6 +6,7 @@ import "C"
 import (
 	"fmt"
 	"strings"
+	"time"
 )
 
 // Config describes a node. The defaults are durable.
@@ -41,8 +42,8 @@ type Config struct {
 	SurviveGoexit bool
 }
 
-// Options maps the names in docs/configuration.md to values such as "250ms", "64MiB" or "true". The further options
-// "tls_mode" and "admin_token" are described in raftyard.h.
+// Options maps the names in docs/configuration.md to values such as "250ms", "64MiB" or "true". The String of a
+// time.Duration is valid too. The further options "tls_mode" and "admin_token" are described in raftyard.h.
 type Options map[string]string
 
 // A Peer is a node and its address.
@@ -59,10 +60,26 @@ type TLS struct {
 	Authorities, Certificate, Key []byte
 }
 
-func formatPeers(peers []Peer) string {
-	return strings.Join(convertAll(peers, func(peer Peer) string {
-		return strings.TrimSuffix(fmt.Sprintf("%d=%s/%s", peer.ID, peer.Address, peer.Zone), "/")
-	}), ",")
+func formatPeers(peers []Peer) (string, error) {
+	entries := make([]string, len(peers))
+	for i, peer := range peers {
+		if strings.ContainsAny(peer.Address, ",/") || strings.Contains(peer.Zone, ",") {
+			return "", invalid("node %d has the address %q and the zone %q; pass one HOST:PORT, and a zone without commas",
+				peer.ID, peer.Address, peer.Zone)
+		}
+		if entries[i] = fmt.Sprintf("%d=%s", peer.ID, peer.Address); peer.Zone != "" {
+			entries[i] += "/" + peer.Zone
+		}
+	}
+	return strings.Join(entries, ","), nil
+}
+
+// cOptionValue translates the text of a long time.Duration, such as "1m30s", because the library accepts only one unit.
+func cOptionValue(value string) *C.char {
+	if duration, err := time.ParseDuration(value); err == nil && duration >= time.Minute && duration.String() == value {
+		value = fmt.Sprint(duration.Microseconds(), "us")
+	}
+	return cString(value)
 }
 
 func (c *Config) flags() (flags u64) {
@@ -77,18 +94,19 @@ func (c *Config) flags() (flags u64) {
 
 // options returns options that the caller frees, even after an error. Peers becomes the option named peersOption.
 func (c *Config) options(peersOption string) (o *C.raftyard_options, err error) {
+	peers, err := formatPeers(c.Peers)
 	step := func(function func() C.raftyard_code, texts ...string) {
 		if err == nil {
 			err = check(function, texts...)
 		}
 	}
 	set := func(name, value string) {
-		step(func() C.raftyard_code { return C.raftyard_options_set(o, cString(name), cString(value)) }, name, value)
+		step(func() C.raftyard_code { return C.raftyard_options_set(o, cString(name), cOptionValue(value)) }, name, value)
 	}
 	step(func() C.raftyard_code {
 		return C.raftyard_options_new(C.RAFTYARD_ABI_VERSION, u64(c.ID), cString(c.Dir), &o)
 	}, c.Dir)
-	fields := Options{"listen": c.Listen, peersOption: formatPeers(c.Peers), "join": strings.Join(c.Join, ",")}
+	fields := Options{"listen": c.Listen, peersOption: peers, "join": strings.Join(c.Join, ",")}
 	for name, value := range fields {
 		if value != "" {
 			set(name, value)

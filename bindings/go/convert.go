@@ -44,7 +44,7 @@ func checkStrings(texts []string) error {
 }
 
 func cMicroseconds(duration time.Duration) u64 {
-	return u64(max(duration.Microseconds(), 0))
+	return u64(duration.Microseconds())
 }
 
 func goDuration(microseconds u64) time.Duration {

@@ -3,6 +3,8 @@ package raftyard
 // #include "bridge.h"
 import "C"
 
+import "errors"
+
 // An Engine holds the data of one group. Embed [EngineDefaults], and implement at least Apply. The calls to one engine
 // never overlap, and different engines run concurrently. Without Snapshot and Restore, a new or lagging replica cannot
 // catch up with a compacted log.
@@ -12,7 +14,7 @@ type Engine interface {
 	Apply(commands []*Command) error
 	// Durable returns the position up to which the data has been fsynced. After opening, that must be exactly the position
 	// of the data. It is called after every batch, so keep it cheap. With the default, the engine is in memory: it must
-	// open empty, and Raftyard keeps its snapshots in the log.
+	// open empty, and Raftyard keeps its snapshots in the log. Your own method cannot return [ErrDeclined].
 	Durable() (Position, error)
 	// Read returns the response to a query.
 	Read(query []byte) ([]byte, error)
@@ -43,8 +45,10 @@ type Engine interface {
 // EngineDefaults implements the optional methods of an [Engine].
 type EngineDefaults struct{}
 
+var errInMemory = errors.New("raftyard: the engine is in memory")
+
 // Durable declares that the engine is in memory.
-func (EngineDefaults) Durable() (Position, error) { return Position{}, ErrDeclined }
+func (EngineDefaults) Durable() (Position, error) { return Position{}, errInMemory }
 
 // Read returns an empty response.
 func (EngineDefaults) Read([]byte) ([]byte, error) { return nil, nil }
@@ -114,7 +118,7 @@ func (e engineCallee) handle(c call) error {
 		}
 		buffers.finish(args.output)
 	case C.OP_DURABLE:
-		return c.returnPosition(e.Durable())
+		return c.returnPosition(e.durable())
 	case C.OP_READ:
 		return c.returnBytes(e.Read(c.bytes()))
 	case C.OP_SNAPSHOT:
@@ -139,4 +143,17 @@ func (e engineCallee) handle(c call) error {
 		return e.Close()
 	}
 	return nil
+}
+
+// durable lets only the default decline. An engine that has declined is never asked again, and its log is compacted
+// without regard to what it has fsynced.
+func (e engineCallee) durable() (Position, error) {
+	position, err := e.Durable()
+	switch {
+	case errors.Is(err, errInMemory):
+		err = ErrDeclined
+	case errors.Is(err, ErrDeclined):
+		err = errors.New("this method cannot decline; return the zero Position for empty storage")
+	}
+	return position, err
 }

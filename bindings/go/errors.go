@@ -57,6 +57,10 @@ func invalid(format string, arguments ...any) error {
 	return &Error{Code: ErrInvalidArgument, Message: fmt.Sprintf(format, arguments...)}
 }
 
+func negative(name string) error {
+	return invalid("%s is negative; pass 0 or more", name)
+}
+
 func closedError(wasSent bool) error {
 	return &Error{Code: ErrStopped, Message: "the node is closed", OutcomeUnknown: wasSent}
 }

@@ -182,6 +182,9 @@ func (g Group) ReadOn(ctx context.Context, target uint64, mode ReadMode, query [
 
 // ReadStale is like Read on any replica, but the data may be outdated by up to stalenessMax.
 func (g Group) ReadStale(ctx context.Context, stalenessMax time.Duration, query []byte) (Result, error) {
+	if stalenessMax < 0 {
+		return Result{}, negative("stalenessMax")
+	}
 	return asResult.await(ctx, g.host, func(n *C.raftyard_node, r C.raftyard_reply) {
 		C.raftyard_group_read_stale(n, g.id, cMicroseconds(stalenessMax), cBytes(query), r)
 	})
@@ -228,8 +231,11 @@ func (g Group) Campaign(ctx context.Context) error {
 
 // Entries returns the applied entries from first up to and including last, but only about bytesMax bytes of them.
 func (g Group) Entries(ctx context.Context, first, last uint64, bytesMax int) ([]Entry, error) {
+	if bytesMax < 0 {
+		return nil, negative("bytesMax")
+	}
 	return asEntries.await(ctx, g.host, func(n *C.raftyard_node, r C.raftyard_reply) {
-		C.raftyard_group_entries(n, g.id, u64(first), u64(last), C.size_t(max(bytesMax, 0)), r)
+		C.raftyard_group_entries(n, g.id, u64(first), u64(last), C.size_t(bytesMax), r)
 	})
 }
 
@@ -257,6 +263,9 @@ func (g Group) Status(ctx context.Context) (GroupStatus, error) {
 
 // Verify compares the checksums that the replicas return within timeout. This node must be the leader.
 func (g Group) Verify(ctx context.Context, timeout time.Duration) (Comparison, error) {
+	if timeout < 0 {
+		return Comparison{}, negative("timeout")
+	}
 	return asComparison.await(ctx, g.host, func(n *C.raftyard_node, r C.raftyard_reply) {
 		C.raftyard_group_verify(n, g.id, cMicroseconds(timeout), r)
 	})

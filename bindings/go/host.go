@@ -5,6 +5,7 @@ import "C"
 
 import (
 	"context"
+	"errors"
 	"io"
 	"net/http"
 	"sync"
@@ -165,7 +166,11 @@ func (h *host) ServeHTTP(w http.ResponseWriter, request *http.Request) {
 		C.raftyard_node_http(n, cString(method), cString(path), header, cBytes(body), r)
 	})
 	if err != nil {
-		http.Error(w, err.Error(), http.StatusServiceUnavailable)
+		status := http.StatusServiceUnavailable
+		if errors.Is(err, ErrInvalidArgument) {
+			status = http.StatusBadRequest
+		}
+		http.Error(w, err.Error(), status)
 		return
 	}
 	w.Header().Set("Content-Type", response.contentType)
@@ -208,6 +213,9 @@ type subscriber func(*C.raftyard_node, *C.raftyard_queue) C.raftyard_code
 
 // subscribe starts a subscription that also ends when the node closes.
 func (h *host) subscribe(ctx context.Context, start subscriber, receive func(*C.raftyard_result), ended func()) error {
+	if err := ctx.Err(); err != nil {
+		return contextError(err, false)
+	}
 	ctx, cancel := context.WithCancel(ctx)
 	stop := context.AfterFunc(h.lifetime, cancel)
 	end := func() {

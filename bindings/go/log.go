@@ -45,9 +45,12 @@ func cLevel(isEnabled func(slog.Level) bool) (level C.uint32_t) {
 	return level
 }
 
-func logger() *slog.Logger {
-	if chosen := chosenLogger.Load(); chosen != nil {
-		return chosen
+// logLine drops the line if the logger panics, because there is nowhere else to report that panic.
+func logLine(level slog.Level, message string, attributes ...any) {
+	defer func() { _ = recover() }()
+	logger := chosenLogger.Load()
+	if logger == nil {
+		logger = slog.Default()
 	}
-	return slog.Default()
+	logger.Log(context.Background(), level, message, attributes...)
 }

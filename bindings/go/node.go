@@ -5,6 +5,8 @@ import "C"
 
 import (
 	"context"
+	"errors"
+	"log/slog"
 	"sync"
 	"time"
 )
@@ -51,15 +53,20 @@ func (node *Node) RetirePeer(id uint64) error {
 func (node *Node) Call(ctx context.Context, peer uint64, data []byte) ([]byte, error) {
 	var timeout time.Duration
 	if deadline, ok := ctx.Deadline(); ok {
-		timeout = time.Until(deadline)
+		timeout = max(time.Until(deadline), time.Microsecond)
 	}
-	return asData.await(ctx, &node.host, func(n *C.raftyard_node, r C.raftyard_reply) {
+	response, err := asData.await(ctx, &node.host, func(n *C.raftyard_node, r C.raftyard_reply) {
 		C.raftyard_node_call(n, u64(peer), cBytes(data), cMicroseconds(timeout), r)
 	})
+	if timeout > 0 && errors.Is(err, ErrTimedOut) {
+		// The library's timer can fire before the context's timer.
+		err = contextError(context.DeadlineExceeded, IsOutcomeUnknown(err))
+	}
+	return response, err
 }
 
 // HandleCalls returns at once, and serves each [Node.Call] on a new goroutine until ctx ends or the node closes. If the
-// handler panics, the panic is logged and the call times out.
+// handler panics, the panic is logged and the call times out. Close does not wait for running handlers.
 func (node *Node) HandleCalls(ctx context.Context, handler func(from uint64, data []byte) []byte) error {
 	if handler == nil {
 		return invalid("the handler is nil; pass a function")
@@ -94,7 +101,7 @@ func (node *Node) resolveWith(resolve func(uint64) (string, error)) error {
 				err = node.SetPeer(peer, address)
 			}
 			if err != nil {
-				logger().Warn("cannot resolve the address of a node", "node", peer, "error", err)
+				logLine(slog.LevelWarn, "cannot resolve the address of a node", "node", peer, "error", err)
 			}
 		})
 	}, func() {})

@@ -35,7 +35,7 @@ type Source struct {
 // A Sink receives a snapshot, and must not change the live data before Finish. Set Finish, and either Writer or Staging.
 // To receive the snapshot as an io.Reader, use [Spool].
 type Sink struct {
-	// Writer receives the bytes of a source's Reader. It must not keep the slices.
+	// Writer receives the bytes of a source's Reader. It must not keep the slices, and is neither flushed nor closed.
 	Writer io.Writer
 	// Staging receives the Files of a source.
 	Staging *Staging
