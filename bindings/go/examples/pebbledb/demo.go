@@ -15,9 +15,9 @@ import (
 )
 
 const (
-	demoKeys       = 1000
+	demoKeys       = 250
 	demoWriters    = 32
-	demoValueBytes = 500
+	demoValueBytes = 2000
 	// This is far below a realistic size, so that a small database has several partitions.
 	demoSplitBytes = 100_000
 	demoTimeout    = 5 * time.Minute
