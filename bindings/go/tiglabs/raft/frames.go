@@ -65,6 +65,12 @@ func (r frameReader) next(kind byte) (frame, error) {
 	return frame{raw[0], binary.BigEndian.Uint64(raw[1:]), raw[frameHeaderBytes:end]}, err
 }
 
+// hasEmptyLists reports whether the next two frames both end a list. It consumes nothing.
+func (r frameReader) hasEmptyLists() bool {
+	ahead, err := r.input.Peek(frameHeaderBytes + crc32.Size + 1)
+	return err == nil && ahead[0] == frameEnd && ahead[len(ahead)-1] == frameEnd
+}
+
 // extend allocates in steps, because the size is not verified yet.
 func (r frameReader) extend(buffer []byte, size uint64) (_ []byte, err error) {
 	for ; size > 0 && err == nil; size -= min(size, MB) {

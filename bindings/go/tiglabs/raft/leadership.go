@@ -3,8 +3,11 @@
 package raft
 
 import (
+	"context"
 	"sync/atomic"
 	"time"
+
+	"raftyard"
 )
 
 var processStart = time.Now()
@@ -22,27 +25,53 @@ type reign struct {
 type leadership struct {
 	current atomic.Pointer[reign]
 	notices serial
+	// endReign cancels the context of the current reign.
+	endReign context.CancelFunc
+	// announced is the argument of the last HandleLeaderChange. Only the notices use it.
+	announced uint64
 }
 
-// update stores a new leader or term, and queues the calls of notify. Only one goroutine may call it.
-func (l *leadership) update(leader, term uint64, notify func(leader uint64)) {
+// update stores a new leader or term, and queues the calls of HandleLeaderChange. Only one goroutine may call it.
+func (l *leadership) update(r *replica, leader, term uint64) {
 	old, next := l.current.Load(), &reign{leader: leader, term: term}
 	if old.leader == leader && old.term == term {
 		return
 	}
 	next.confirmed.Store(uint64(time.Since(processStart)))
 	l.current.Store(next)
-	if old.leader == NoLeader && leader == NoLeader {
-		return
+	if l.endReign != nil {
+		l.endReign()
 	}
+	ctx, cancel := context.WithCancel(r.ctx)
+	l.endReign = cancel
 	l.notices.add(func() {
-		if old.leader == leader {
+		if l.announced == leader {
 			// Another node may have led between the two terms.
-			notify(NoLeader)
+			l.announce(r, NoLeader)
 		}
-		notify(leader)
-		next.isAnnounced.Store(true)
+		if leader != r.host.config.NodeID || awaitEarlierTerms(ctx, r) {
+			l.announce(r, leader)
+			next.isAnnounced.Store(true)
+		}
 	})
+}
+
+func (l *leadership) announce(r *replica, leader uint64) {
+	if l.announced != leader {
+		l.announced = leader
+		r.guard(func() { r.config.StateMachine.HandleLeaderChange(leader) })
+	}
+}
+
+// awaitEarlierTerms returns true once a new leader has applied the commands that its predecessors have acknowledged.
+// Applications load their caches in HandleLeaderChange, and serve reads as soon as IsLeader is true.
+func awaitEarlierTerms(ctx context.Context, r *replica) bool {
+	return retry(ctx, func() error {
+		if _, err := r.group.ReadBarrier(ctx, raftyard.ReadIndex); err != nil {
+			return raftyard.ErrNotReady
+		}
+		return nil
+	}) == nil
 }
 
 // visible hides this node's leadership until it has been announced, and after its lease has expired.

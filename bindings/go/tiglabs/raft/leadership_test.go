@@ -36,7 +36,12 @@ func TestLeadershipIsLostWhileApplyBlocks(t *testing.T) {
 	}
 	n := c.createAll().nodes[0]
 	n.takesOver()
-	c.until(func() bool { return c.leader().Submit(testID, []byte("a")) != nil && blocked.Load() })
+	c.until(func() bool {
+		for _, n := range c.nodes {
+			n.Submit(testID, []byte("a"))
+		}
+		return blocked.Load()
+	})
 	c.nodes[1].Stop()
 	c.until(func() bool { return !n.IsLeader(testID) })
 }

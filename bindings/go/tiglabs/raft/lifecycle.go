@@ -116,7 +116,7 @@ func (l *lifecycle) checkNoRemains(nodes []uint64) (err error) {
 		if presence, _ := call(l.host, node, callSweep, l.config.ID, 0); presence == presenceRunning {
 			return nil
 		} else if presence != presenceAbsent {
-			err = fmt.Errorf("node %d may have a stopped replica; start it, or delete its directory", node)
+			err = fmt.Errorf("node %d may have a stopped replica; call CreateRaft on that node", node)
 		}
 	}
 	return err
@@ -127,6 +127,9 @@ func (l *lifecycle) join(id uint64) {
 	status, err := l.status()
 	switch {
 	case err == nil && status.Replica < id && status.LastIndex > 0:
+		if !l.isLeftOver(status) {
+			return
+		}
 		err = removeGroup(l.host.ctx, l.group)
 	case l.exists || slices.Contains(l.nodes(), l.host.config.NodeID):
 		return
@@ -137,6 +140,16 @@ func (l *lifecycle) join(id uint64) {
 		err = l.group.Join(l.host.ctx, id)
 	}
 	l.noteCreation(err)
+}
+
+// isLeftOver is false for a voter of a working raft with commands, which merely has the same id as the inviting raft.
+func (l *lifecycle) isLeftOver(status raftyard.GroupStatus) bool {
+	voters := l.peers.voters()
+	if l.machine.delivered.Load() == 0 || !slices.Contains(voters, l.host.config.NodeID) {
+		return true
+	}
+	return len(voters) > 1 && status.Leader == NoLeader && !l.leaderless.IsZero() &&
+		time.Since(l.leaderless) > 8*l.host.config.electionTimeout()
 }
 
 func (l *lifecycle) noteCreation(err error) {
@@ -162,9 +175,7 @@ func (l *lifecycle) inspect(isTick bool) {
 	if err != nil || status.Role == raftyard.RoleFailed {
 		status.Leader, status.Term = NoLeader, l.leadership.current.Load().term
 	}
-	l.leadership.update(status.Leader, status.Term, func(leader uint64) {
-		l.guard(func() { l.config.StateMachine.HandleLeaderChange(leader) })
-	})
+	l.leadership.update(l.replica, status.Leader, status.Term)
 	if status.Leader != NoLeader {
 		l.leaderless = time.Time{}
 	} else if l.leaderless.IsZero() {

@@ -83,6 +83,9 @@ func (o opening) claim() (exists, adopts bool, err error) {
 
 // reopen returns once the state machine has the entries that the log knows to be committed.
 func (o opening) reopen() error {
+	if err := repeatEmptySnapshot(o.machine); err != nil {
+		return err
+	}
 	if err := o.machine.replayTail(); err != nil {
 		return err
 	}
@@ -110,7 +113,7 @@ func (o opening) reopen() error {
 func (o opening) adopt() (exists bool, err error) {
 	var end raftyard.Position
 	nodes := o.nodes()
-	err = o.slot.tail.write(o.config.Applied, func(visit entryVisitor) (_ uint64, err error) {
+	err = o.slot.tail.write(o.config.Applied, nil, func(visit entryVisitor) (_ uint64, err error) {
 		end.Index, end.Term, err = oldlog.Read(o.dir, o.config.Applied, func(entry proto.Entry) error {
 			if entry.Type == proto.EntryNormal {
 				return visit(entry.Index, encodeCommand(entry.Data))

@@ -41,6 +41,7 @@ type StateMachine interface {
 	// HandleFatalEvent reports that the raft has stopped. CreateRaft can start it again.
 	HandleFatalEvent(err *FatalError)
 	// HandleLeaderChange may run concurrently with Apply. IsLeader becomes true only after it has returned.
+	// A new leader receives the call once it has applied the commands of earlier terms.
 	HandleLeaderChange(leader uint64)
 }
 

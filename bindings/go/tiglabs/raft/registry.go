@@ -67,6 +67,9 @@ func openRegistry(ctx context.Context, node *raftyard.Node, dir string) (*regist
 		s := g.slot(status.Group)
 		if err := readJSON(s.path, &s.record); err != nil {
 			logger.Error("raft %d: %v", status.Group, err)
+		} else if s.Dir != "" {
+			marker, _ := os.Open(filepath.Join(s.Dir, markerName)) // Without it, the log is kept for sweepGrace.
+			s.watch(marker)
 		}
 	}
 	return g, err
@@ -87,7 +90,7 @@ func (g *registry) sweep() {
 		s := value.(*slot)
 		select {
 		case s.lock <- struct{}{}:
-			s.sweep(g.ctx, time.Since(g.started) > sweepGrace)
+			s.sweep(g.ctx, g.trustsPaths())
 			s.release()
 		default:
 		}
@@ -98,9 +101,11 @@ func (g *registry) sweep() {
 func (g *registry) sweepNow(ctx context.Context, id uint64) {
 	if s, ok := g.slots.Load(id); ok && s.(*slot).acquire(ctx) {
 		defer s.(*slot).release()
-		s.(*slot).sweep(g.ctx, true)
+		s.(*slot).sweep(g.ctx, g.trustsPaths())
 	}
 }
+
+func (g *registry) trustsPaths() bool { return time.Since(g.started) > sweepGrace }
 
 func (g *registry) close() {
 	g.slots.Range(func(_, s any) bool {

@@ -129,7 +129,17 @@ func installSnapshot(m *machine, frames frameReader, at *raftyard.Install) error
 		return err
 	}
 	r, last := m.replica, at.Position.Index
-	err = m.tail.write(start.index, func(visit entryVisitor) (uint64, error) { return last, frames.eachEntry(visit) })
+	if !frames.hasEmptyLists() {
+		start.data = nil
+	}
+	err = m.tail.write(start.index, start.data, func(visit entryVisitor) (uint64, error) {
+		return last, frames.eachEntry(func(index uint64, data []byte) error {
+			if index > last {
+				return nil // The sender was replaying its log. This entry will arrive in the log.
+			}
+			return visit(index, data)
+		})
+	})
 	if err != nil {
 		return err
 	}
@@ -149,6 +159,27 @@ func installSnapshot(m *machine, frames frameReader, at *raftyard.Install) error
 	m.durable.Store(last)
 	if err = m.replayTail(); err != nil {
 		r.stop(err)
+	}
+	return err
+}
+
+// repeatEmptySnapshot advances a state machine that could not store the index of its last snapshot, because that
+// snapshot had no blocks. A newer snapshot would be empty too, and would skip the commands in between.
+func repeatEmptySnapshot(m *machine) error {
+	tail, err := m.tail.read()
+	if tail == nil {
+		return err
+	}
+	if tail.close(); len(tail.peers) == 0 || m.delivered.Load() >= tail.after {
+		return nil
+	}
+	var peers []proto.Peer
+	if err := json.Unmarshal(tail.peers, &peers); err != nil {
+		return err
+	}
+	stopped := m.replica.guard(func() { err = m.app.ApplySnapshot(peers, &blockIterator{err: io.EOF}) })
+	if err = errors.Join(stopped, err); err == nil {
+		m.reset(tail.after)
 	}
 	return err
 }

@@ -17,6 +17,7 @@ import (
 // arises when the library installs a snapshot or adopts data at a later index than the application has stored.
 //
 // The file has a frameStart with the index before the gap, the entries, and a frameEnd with the gap's last index.
+// If the gap follows a snapshot without blocks and entries, the data of the frameStart is the peers as JSON.
 type tailFile struct {
 	path string
 	mu   sync.Mutex
@@ -26,14 +27,15 @@ type openTail struct {
 	file        *os.File
 	frames      frameReader
 	after, last uint64
+	peers       []byte
 }
 
 // write replaces the file with the entries of produce, which returns the gap's last index.
-func (t *tailFile) write(after uint64, produce func(entryVisitor) (uint64, error)) error {
+func (t *tailFile) write(after uint64, peers []byte, produce func(entryVisitor) (uint64, error)) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return replaceFile(t.path, func(output *bufio.Writer) error {
-		output.Write(frame{kind: frameStart, index: after}.appendTo(nil))
+		output.Write(frame{frameStart, after, peers}.appendTo(nil))
 		last, err := produce(func(index uint64, data []byte) error {
 			_, err := output.Write(frame{frameEntry, index, data}.appendTo(output.AvailableBuffer()))
 			return err
@@ -68,7 +70,7 @@ func (t *tailFile) read() (*openTail, error) {
 			return nil, fmt.Errorf("%s: %w", t.path, err)
 		}
 	}
-	return &openTail{file, frames, start.index, end.index}, nil
+	return &openTail{file, frames, start.index, end.index, start.data}, nil
 }
 
 func (t *tailFile) removeUpTo(index uint64) error {
