@@ -21,7 +21,8 @@ type Config struct {
 	// Host names are resolved once.
 	Peers []Peer
 	// Resolve, if set, returns the address of a node that is missing from Peers. It runs on its own goroutine, and is called
-	// again after an error. A [Cluster] does not use it.
+	// again after an error. A [Cluster] does not use it. A node that connects before it has been resolved is rejected, and
+	// tries again after five seconds. To avoid that delay, use Peers or SetPeer.
 	Resolve func(node uint64) (string, error)
 	// Join lists addresses of an existing [Cluster]. Set it instead of Peers on a node that you add.
 	Join []string
