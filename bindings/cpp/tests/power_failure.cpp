@@ -21,7 +21,7 @@ struct Disk : rocksdb::FileSystemWrapper {
             std::lock_guard lock(disk.mutex);
             disk.synced[path] = fs::file_size(path);
             if (disk.on_sync) disk.on_sync(path);
-            return {};
+            return disk.is_failing ? IOStatus::IOError("a planted failure") : IOStatus();
         }
         Disk &disk;
         std::string path;
@@ -55,6 +55,8 @@ struct Disk : rocksdb::FileSystemWrapper {
     std::recursive_mutex mutex;
     std::map<std::string, uintmax_t> synced;
     std::function<void(const std::string &)> on_sync;
+    // An fsync then reports an error, although the bytes have reached the disk.
+    bool is_failing = false;
 };
 
 struct Interruption : Fixture {
@@ -113,6 +115,18 @@ TEST_F(Interruption, APowerFailureDuringAnInstallationLeavesTheOldOrTheNewConten
     store.put({{"b", "later"}}, {{"r", "later"}});
     store.sync();
     EXPECT_EQ(recover(), store.content());
+}
+
+TEST_F(Interruption, TheStoreOpensAfterTheLastFsyncOfAnInstallationHasFailed) {
+    disk->watch([&, is_linked = false](const std::string &path) mutable {
+        is_linked |= contains(path, store.db().GetName()) && contains(path, ".sst");
+        disk->is_failing = is_linked && contains(path, "MANIFEST");
+    });
+    EXPECT_PRED2(contains, error_of([&] { install(); }).what(), "a planted failure");
+    disk->watch(nullptr);
+    // A batch that builds on the old content must not be replayed over the new content.
+    EXPECT_THROW(store.put({{"a", "later"}}), Error);
+    EXPECT_EQ(recover(), (Pairs{{"#r", "new"}, {"a", "new"}, {"c", "new"}}));
 }
 
 TEST_F(Interruption, AnInstallationDoesNotOvertakeAnEarlierBatch) {

@@ -67,6 +67,29 @@ private:
     std::string current_log_;
 };
 
+// If the fsync of the manifest fails, an ingestion deletes its tables although the manifest may list them, and the
+// database never opens again. This class leaves those tables to RocksDB's periodic search for obsolete files.
+class KeepIngestedTables : public rocksdb::FileSystemWrapper {
+public:
+    // Marks the thread that ingests.
+    struct Scope {
+        Scope() { is_ingesting_ = true; }
+        ~Scope() { is_ingesting_ = false; }
+    };
+
+    using FileSystemWrapper::FileSystemWrapper;
+    const char *Name() const override { return "RaftyardKeepIngestedTables"; }
+
+    rocksdb::IOStatus DeleteFile(const std::string &path, const rocksdb::IOOptions &options,
+                                 rocksdb::IODebugContext *debug) override {
+        if (is_ingesting_ && std::filesystem::path(path).extension() == ".sst") return {};
+        return target()->DeleteFile(path, options, debug);
+    }
+
+private:
+    static inline thread_local bool is_ingesting_ = false;
+};
+
 // Makes RocksDB compact each table that has a range deletion, so that a partition that has left frees its disk space.
 class CompactRangeDeletions : public rocksdb::TablePropertiesCollectorFactory {
     static constexpr char NAME[] = "RaftyardCompactRangeDeletions";
@@ -92,7 +115,8 @@ class Database {
 public:
     Database(const std::string &directory, rocksdb::Options options) {
         reject_unsafe(options);
-        env_ = rocksdb::NewCompositeEnv(std::make_shared<OrderedLogs>(options.env->GetFileSystem()));
+        auto files = std::make_shared<KeepIngestedTables>(options.env->GetFileSystem());
+        env_ = rocksdb::NewCompositeEnv(std::make_shared<OrderedLogs>(files));
         options.env = env_.get();
         options.create_if_missing = options.create_missing_column_families = true;
         options.table_properties_collector_factories.push_back(std::make_shared<CompactRangeDeletions>());

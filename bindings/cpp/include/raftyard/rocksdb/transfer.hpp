@@ -133,6 +133,7 @@ private:
         // Unless a snapshot exists, a table that overlaps nothing gets the sequence number 0. Its pairs would then
         // appear in the middle of a query that starts during the ingestion.
         rocksdb::ManagedSnapshot snapshot(database_.get());
+        KeepIngestedTables::Scope scope;
         check(database_->IngestExternalFiles(ingestions));
     }
 
