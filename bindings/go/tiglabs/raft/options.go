@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"runtime"
 	"sync"
 	"time"
 
@@ -47,7 +48,7 @@ func (c *Config) nodeOptions() (raftyard.Options, error) {
 		"snapshot_timeout":            "1m",
 		"engine_close_timeout":        "10s",
 		"leader_handovers_per_second": "0",
-		"apply_threads":               "32",
+		"apply_threads":               fmt.Sprint(max(4, runtime.GOMAXPROCS(0))),
 		"pin":                         "false",
 	}
 	maps.Copy(options, c.Options)
