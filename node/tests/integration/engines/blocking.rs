@@ -220,7 +220,7 @@ fn a_snapshot_that_takes_long_to_install_is_sent_once() {
     cluster.stop(3);
     (0..100).for_each(|_| write(&cluster, FAULTY));
     let leader = cluster.node(1);
-    eventually("a compacted log", || leader.group(FAULTY).compact(LogIndex(90)).wait().ok());
+    crate::support::compact(&leader.group(FAULTY), LogIndex(90));
     let control = Arc::clone(&controls[2]);
     control.install_ms.store(3_000, Ordering::SeqCst);
     cluster.start(3);

@@ -20,7 +20,7 @@ fn exercise(builder: impl Fn(NodeId) -> NodeBuilder, stop: impl Fn(Node), is_sto
     sender.set(0, 0);
     leader.create_group(config).wait().unwrap();
     let index = write(&leader, GROUP);
-    eventually("the compaction", || group.compact(index).wait().ok());
+    crate::support::compact(&group, index);
     eventually("a read", || group.read(ReadMode::Index, "").wait().ok());
     eventually("a checksum", || group.verify(TIMEOUT).wait().ok());
 

@@ -5,7 +5,7 @@ use crate::support::probe::{Probe, write};
 use raftyard::entries::{LogIndex, LogPosition, Term};
 use raftyard::testing::TestCluster;
 use raftyard::{GroupId, Node, NodeBuilder, NodeId};
-use raftyard_testkit::{TIMEOUT, eventually, wait_until};
+use raftyard_testkit::{TIMEOUT, wait_until};
 
 const GROUP: GroupId = GroupId(1);
 
@@ -41,7 +41,7 @@ fn an_index_without_a_term_is_enough_to_adopt_reopen_and_compact() {
         let node = probe.start(builder(&cluster), is_store);
         let last = write(&node, GROUP);
         assert_eq!(probe.state().count, 16);
-        eventually("the compaction", || node.group(GROUP).compact(last).wait().ok());
+        crate::support::compact(&node.group(GROUP), last);
         node.shutdown().unwrap();
         write(&probe.start(builder(&cluster), is_store), GROUP);
         assert_eq!(probe.state().count, 17);

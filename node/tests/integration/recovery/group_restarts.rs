@@ -82,7 +82,7 @@ fn compacted(cluster: &TestCluster, disks: &[Disk; 3]) -> LogPosition {
     let nodes = open(cluster, disks);
     nodes.iter().for_each(|node| node.create_group(members([1, 2, 3])).wait().expect("the group is new"));
     let [first, _, last] = [(); 3].map(|()| write(&nodes));
-    nodes.iter().for_each(|node| eventually("compaction", || node.group(GROUP).compact(last.index).wait().ok()));
+    nodes.iter().for_each(|node| crate::support::compact(&node.group(GROUP), last.index));
     first
 }
 

@@ -111,7 +111,7 @@ impl Fixture {
         for group in [CORRUPTED, HEALTHY] {
             (0..50).for_each(|_| fixture.write(group));
         }
-        eventually("a compacted log", || fixture.cluster.group(3, CORRUPTED).compact(LogIndex(40)).wait().ok());
+        crate::support::compact(&fixture.cluster.group(3, CORRUPTED), LogIndex(40));
         fixture
     }
 

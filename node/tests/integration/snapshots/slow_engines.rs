@@ -93,7 +93,7 @@ fn create(nodes: &[Node]) {
     nodes.iter().for_each(|node| node.create_group(config.clone()).wait().expect("created"));
     let applied = eventually("a leader", || nodes.iter().find_map(|node| node.group(GROUP).propose("x").wait().ok()));
     for node in nodes {
-        eventually("compaction", || node.group(GROUP).compact(applied.index).wait().ok());
+        crate::support::compact(&node.group(GROUP), applied.index);
     }
 }
 

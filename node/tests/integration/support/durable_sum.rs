@@ -132,6 +132,6 @@ pub(crate) fn holds_soon(condition: impl FnMut() -> bool) -> bool {
 /// Writes three commands and compacts the logs of the nodes. Returns the state after the first command.
 pub(crate) fn write_and_compact(nodes: &[Node]) -> (u64, LogPosition) {
     let [first, _, last] = [(); 3].map(|()| write_command(nodes, "x"));
-    nodes.iter().for_each(|node| eventually("compaction", || node.group(GROUP).compact(last.index).wait().ok()));
+    nodes.iter().for_each(|node| crate::support::compact(&node.group(GROUP), last.index));
     (1, first)
 }
