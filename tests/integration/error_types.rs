@@ -28,6 +28,7 @@ errors!(LIBRARY_ERRORS:
     raftyard::CoreLost,
     raftyard::CreateGroupError,
     raftyard::CreateGroupsError,
+    raftyard::errors::CreateOrJoinError,
     raftyard::DecodeError,
     raftyard::EntriesError,
     raftyard::ForceError,
