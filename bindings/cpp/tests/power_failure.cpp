@@ -153,8 +153,11 @@ TEST_F(Interruption, AQueryThatStartsDuringAnInstallationKeepsItsView) {
     for (int round = 0; round < 2; ++round) {
         std::promise<void> installed;
         std::vector<std::thread> readers;
+        bool has_tables = false;
         disk->watch([&, done = installed.get_future().share()](const std::string &path) {
-            if (!contains(path, "MANIFEST")) return;
+            // The snapshot of an earlier query would protect the later queries.
+            has_tables |= contains(path, "/db/") && contains(path, ".sst");
+            if (!has_tables || !contains(path, "MANIFEST")) return;
             auto started = std::make_shared<std::promise<void>>();
             auto has_started = started->get_future();
             readers.emplace_back([this, started, done] {
