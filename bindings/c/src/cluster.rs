@@ -37,7 +37,7 @@ pub extern "C" fn raftyard_cluster_create(node: Option<&Node>, nodes: Text, repl
 /// to `request_timeout` while that is safe. Sets `data` to the response.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_cluster_propose(node: Option<&Node>, key: Slice, command: Slice, reply: Reply) -> Code {
-    deliver(node, reply, |cluster| Ok(cluster.propose(key.copy("key")?, command.copy("command")?)))
+    deliver(node, reply, |cluster| Ok(cluster.propose(key.copy_briefly("key")?, command.copy_briefly("command")?)))
 }
 
 /// Like `raftyard_cluster_propose`, but also retries after a leader has failed, without applying the command twice.
@@ -69,7 +69,7 @@ pub extern "C" fn raftyard_cluster_propose_with_id(
 /// Performs a linearizable read in the partition that has `key`. Sets `data` to the response.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_cluster_read(node: Option<&Node>, key: Slice, query: Slice, reply: Reply) -> Code {
-    deliver(node, reply, |cluster| Ok(cluster.read(key.copy("key")?, query.copy("query")?)))
+    deliver(node, reply, |cluster| Ok(cluster.read(key.copy_briefly("key")?, query.copy_briefly("query")?)))
 }
 
 /// Sets `partitions` to the one partition that has `key`, and `node` to its leader or 0, as far as this node knows.

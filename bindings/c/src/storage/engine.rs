@@ -11,7 +11,7 @@ use crate::values::{Arena, Position, Slice, Text, id_or_zero};
 use raftyard_node::entries::{LogIndex, Term};
 use raftyard_node::machine::{self, Base, Checksum, Engine, EngineFactory, EngineSink, SnapshotSource};
 use raftyard_node::{Bytes, Commands, Configuration, GroupId, NodeId, Responses};
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::ffi::c_void;
 use std::io;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
@@ -92,6 +92,8 @@ pub struct EngineCallbacks {
 table!(EngineCallbacks: open, apply; EngineCallbacks::check_snapshots);
 
 thread_local! {
+    /// `Base::at` would allocate an empty membership after every batch.
+    static WITHOUT_MEMBERS: Base = Base::at(Default::default());
     /// The buffer in which this thread passes commands.
     pub(super) static COMMANDS: Cell<Vec<Command>> = const { Cell::new(Vec::new()) };
 }
@@ -123,7 +125,13 @@ pub(crate) struct Engines(pub(crate) Arc<Foreign<EngineCallbacks>>);
 
 /// A Rust sink returns a new engine, whereas a foreign sink changes its engine. The old and the new Rust engine share
 /// the instance.
-struct ForeignEngine(Arc<Instance>);
+struct ForeignEngine {
+    instance: Arc<Instance>,
+    /// Every batch needs the next three fields. They are copies, because reading the instance would cost a cache miss.
+    foreign: Arc<Foreign<EngineCallbacks>>,
+    engine: State,
+    is_durable: OnceCell<bool>,
+}
 
 struct Instance {
     foreign: Arc<Foreign<EngineCallbacks>>,
@@ -150,24 +158,30 @@ impl EngineFactory for Engines {
         let (foreign, mut engine) = (Arc::clone(&self.0), State::default());
         demand!(foreign.table, open(foreign.state.0, group.0, &raw mut engine.0))?;
         let (sources, sinks) = (Dependents(Mutex::default()), Dependents(Mutex::default()));
-        Ok(Box::new(ForeignEngine(Arc::new(Instance { foreign, engine, is_durable: OnceLock::new(), sources, sinks }))))
+        Ok(ForeignEngine::boxed(Arc::new(Instance { foreign, engine, is_durable: OnceLock::new(), sources, sinks })))
     }
 }
 
 impl ForeignEngine {
+    fn boxed(instance: Arc<Instance>) -> Box<dyn Engine> {
+        let (foreign, engine) = (Arc::clone(&instance.foreign), instance.engine);
+        Box::new(ForeignEngine { instance, foreign, engine, is_durable: OnceCell::new() })
+    }
+
     fn table(&self) -> &EngineCallbacks {
-        &self.0.foreign.table
+        &self.foreign.table
     }
 
     fn state(&self) -> *mut c_void {
-        self.0.engine.0
+        self.engine.0
     }
 
     fn source(
         &self,
         fill: impl FnOnce(*mut Source) -> io::Result<Option<Output>>,
     ) -> io::Result<Option<Box<dyn SnapshotSource + Send>>> {
-        Ok(ForeignSource::new(self.0.foreign.clone(), fill)?.map(|source| Box::new(self.0.sources.add(source)) as _))
+        Ok(ForeignSource::new(self.foreign.clone(), fill)?
+            .map(|source| Box::new(self.instance.sources.add(source)) as _))
     }
 }
 
@@ -176,10 +190,10 @@ impl Engine for ForeignEngine {
         let mut position = Position::default();
         let is_durable = invoke!(self.table(), durable(self.state(), &raw mut position))?.is_some();
         // The log of an engine in memory is compacted without regard to what the engine has fsynced.
-        if *self.0.is_durable.get_or_init(|| is_durable) != is_durable {
+        if *self.is_durable.get_or_init(|| *self.instance.is_durable.get_or_init(|| is_durable)) != is_durable {
             return Err(io::Error::other("the callback durable declines only sometimes; always report a position"));
         }
-        Ok(is_durable.then(|| Base::at(position.into())))
+        Ok(is_durable.then(|| Base { position: position.into(), ..WITHOUT_MEMBERS.with(Base::clone) }))
     }
 
     fn is_empty(&self) -> io::Result<bool> {
@@ -232,7 +246,7 @@ impl Engine for ForeignEngine {
     }
 
     fn destroy(self: Box<Self>) -> io::Result<()> {
-        self.0.free_dependents();
+        self.instance.free_dependents();
         invoke!(self.table(), destroy(self.state())).map(drop)
     }
 
@@ -247,9 +261,10 @@ impl Engine for ForeignEngine {
     }
 
     fn restore(&mut self) -> io::Result<Option<Box<dyn EngineSink>>> {
-        let sink = ForeignSink::new(self.0.foreign.clone(), |sink| invoke!(self.table(), restore(self.state(), sink)))?;
-        Ok(sink
-            .map(|sink| Box::new(Restoring { sink: self.0.sinks.add(sink), instance: Arc::downgrade(&self.0) }) as _))
+        let sink = ForeignSink::new(self.foreign.clone(), |sink| invoke!(self.table(), restore(self.state(), sink)))?;
+        Ok(sink.map(|sink| {
+            Box::new(Restoring { sink: self.instance.sinks.add(sink), instance: Arc::downgrade(&self.instance) }) as _
+        }))
     }
 }
 
@@ -307,7 +322,7 @@ impl EngineSink for Restoring {
     fn finish(self: Box<Self>, base: &Base) -> io::Result<Box<dyn Engine>> {
         let instance = self.instance.upgrade().ok_or_else(closed)?;
         self.sink.with(|sink| sink.install_group(base))?;
-        Ok(Box::new(ForeignEngine(instance)))
+        Ok(ForeignEngine::boxed(instance))
     }
 }
 
