@@ -5,20 +5,28 @@ import tempfile
 
 from runner import install
 from runner.processes import run
-from runner.programs import Case, Program, Window
+from runner.programs import Case, Program, Window, go_environment
 
 from .bench import sample_of
-from .host import REPOSITORY, TARGET, Host, Step
+from .host import REPOSITORY, TARGET, TIMEOUT_S, Host, Step
 from .markdown import number, table, with_spread
 from .results import Results, Sample
 
 PROGRAMS = TARGET / "bindings" / "bench"
-NAMES = {"rust": "Rust", "c": "C", "cpp": "C++", "go": "Go", "tiglabs": "Go, tiglabs API", "dragonboat": "dragonboat"}
+NAMES = {
+    "rust": "Rust",
+    "c": "C",
+    "cpp": "C++",
+    "go": "Go",
+    "go-defaults": "Go, default runtime settings",
+    "tiglabs": "Go, tiglabs API",
+    "dragonboat": "dragonboat",
+}
 LANGUAGES = ["rust", "c", "cpp", "go"]
 CLIENTS = 1024
 # The program, the trait and the number of groups.
 CASES = [
-    *((name, "engine", 1000) for name in [*LANGUAGES, "tiglabs"]),
+    *((name, "engine", 1000) for name in [*LANGUAGES, "tiglabs", "go-defaults"]),
     *((name, path, 1000) for path in ("cluster", "store") for name in LANGUAGES),
     ("dragonboat", "", 1000),
     ("go", "store", 48),
@@ -42,7 +50,9 @@ def steps() -> list[Step]:
             return sample_of(report)
         with tempfile.TemporaryDirectory(dir=host.scratch) as directory:
             arguments = [name if name == "tiglabs" else path, str(groups), f"{host.seconds:g}", directory]
-            rate, cpu_us = host.run(PROGRAMS / name, *arguments).split()[-2:]
+            program = PROGRAMS / (name if name in LANGUAGES else "go")
+            env = install.environment() if name == "go-defaults" else go_environment("dragonboat")
+            rate, cpu_us = run([program, *arguments], host.scratch, env, TIMEOUT_S + host.seconds).split()[-2:]
         return {"rate": float(rate), "cpu_us": float(cpu_us)}
 
     def step(case: tuple[str, str, int]) -> Step:

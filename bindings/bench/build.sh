@@ -19,4 +19,3 @@ cp "$programs/cmake/bench" "$programs/cpp"
 # Go's cache ignores the header and the output of pkg-config, but not this variable.
 CGO_CPPFLAGS=-DRAFTYARD_INSTALLATION=$(sha256sum "$programs/prefix/include/raftyard.h" | cksum | cut -d ' ' -f 1) \
     go -C bindings/go build -o "$programs/go" ./cmd/bench
-ln -sf go "$programs/tiglabs"

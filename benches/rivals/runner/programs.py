@@ -100,8 +100,7 @@ class Program:
         """Starts one cluster, and returns the report of every window."""
         flags = ["--groups", str(cases[0].groups), "--concurrency", ",".join(str(case.concurrency) for case in cases)]
         flags += ["--warmup-ms", str(window.warmup_ms), "--duration-ms", str(window.duration_ms)]
-        slots = CPUS * GO_SLOTS_PER_CPU.get(self.name, GO_SLOTS_PER_CPU_DEFAULT)
-        env = {**install.environment(), "GOMAXPROCS": str(slots), "GOGC": "400"}
+        env = go_environment(self.name)
         if cases[0].groups > HUGE_PAGES_GROUPS_MAX:
             env["MIMALLOC_ALLOW_THP"] = "0"
         with tempfile.TemporaryDirectory(dir=scratch) as directory:
@@ -112,6 +111,11 @@ class Program:
         if len(reports) != len(cases):
             raise RunError(f"{self.name} gave {len(reports)} reports for {len(cases)} windows")
         return reports
+
+
+def go_environment(rival: str) -> dict[str, str]:
+    slots = CPUS * GO_SLOTS_PER_CPU.get(rival, GO_SLOTS_PER_CPU_DEFAULT)
+    return {**install.environment(), "GOMAXPROCS": str(slots), "GOGC": "400"}
 
 
 def _dragonboat_settings(case: Case) -> dict[str, int]:
