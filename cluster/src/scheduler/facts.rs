@@ -162,9 +162,10 @@ impl Facts {
         nodes.iter().filter(|other| **other != node && zone.is_some() && self.zone_of(**other) == zone).count()
     }
 
-    /// Whether a node has stopped working, and may return before it is replaced. Balancing would be wasted meanwhile.
+    /// Whether an active node has stopped working, and may return before it is replaced. Balancing would be wasted meanwhile.
+    /// A node that is drained or leaving gets no share of the replicas, so its return changes nothing.
     pub(super) fn is_unsettled(&self) -> bool {
-        let is_in_doubt = |host: &Host| !host.is_working && !host.is_down && host.state != NodeState::Leaving;
+        let is_in_doubt = |host: &Host| !host.is_working && !host.is_down && host.state == NodeState::Active;
         self.policy.is_outage || self.hosts.iter().any(is_in_doubt)
     }
 }

@@ -284,6 +284,17 @@ fn leaders_leave_the_ends_of_a_cut_link_and_a_drained_node() {
 }
 
 #[test]
+fn a_drained_node_that_has_stopped_delays_neither_the_balance_nor_the_review() {
+    let mut model = settled(4, 0, 40);
+    model.host(3).is_working = false;
+    model.set_state(3, NodeState::Drained);
+    model.add_node(5, 0);
+    model.settle_or_fail();
+    assert!(model.catalog.head.unreviewed.is_none());
+    assert_eq!([1, 2, 3, 4, 5].map(|id| model.voters_on(id)), [30, 30, 0, 30, 30]);
+}
+
+#[test]
 fn empty_partitions_merge_within_one_period_except_at_kept_boundaries() {
     let mut model = Model::new(3, 0, 128, || 0);
     model.policy.settings.merge_after = Duration::from_secs(100);

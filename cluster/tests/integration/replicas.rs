@@ -16,6 +16,7 @@ fn a_replica_that_its_group_never_added_is_deleted_with_its_data() {
     let group = route(&nodes[0], "a").group();
     wait_until("node 3 has the data", || !stores[2].pairs().is_empty());
     nodes.remove(2).shutdown().unwrap();
+    wait_until("node 3 is silent", || nodes[0].status().wait().is_ok_and(|status| !status.nodes[2].is_alive));
     nodes[0].drain_node(NodeId(3)).wait().unwrap();
     let status = settled(&nodes[0], "the partition has left node 3", |status| replicas_on(status, 3) == 0);
 
