@@ -48,7 +48,7 @@ pub extern "C" fn raftyard_node_subscribe_calls(node: Option<&Node>, queue: Opti
     subscribe(queue, token, || {
         let node = required("node", node)?;
         let groups = node.groups()?;
-        let calls = node.subscribe(|| groups.calls())?;
+        let calls = node.if_running(|| groups.calls())?;
         Ok(futures_util::stream::unfold((calls, Arc::clone(&node.calls)), |(calls, open)| async {
             let call = calls.next().await?;
             Some((open.add(call), (calls, open)))

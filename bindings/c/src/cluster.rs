@@ -6,14 +6,15 @@ use crate::codes::*;
 use crate::error::{Error, Result};
 use crate::node::{Node, parse};
 use crate::outcome::Outcome;
+use crate::queue::Results;
 use crate::reply::Reply;
 use crate::settings;
 use crate::status::Comparison;
 use crate::values::{Slice, Text, id_or_zero};
 use futures_util::{FutureExt, TryFutureExt};
 use raftyard_cluster::admin::{Admin, HttpRequest};
-use raftyard_cluster::{Cluster, ClusterId, Descriptor, NodeSpec};
-use raftyard_node::NodeId;
+use raftyard_cluster::{Cluster, ClusterId, Descriptor, NodeSpec, Operation, RequestError};
+use raftyard_node::{Bytes, NodeId};
 
 /// The node gets its share of the replicas and the leaders.
 pub const RAFTYARD_NODE_ACTIVE: u32 = 0;
@@ -37,7 +38,7 @@ pub extern "C" fn raftyard_cluster_create(node: Option<&Node>, nodes: Text, repl
 /// to `request_timeout` while that is safe. Sets `data` to the response.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_cluster_propose(node: Option<&Node>, key: Slice, command: Slice, reply: Reply) -> Code {
-    deliver(node, reply, |cluster| Ok(cluster.propose(key.copy_briefly("key")?, command.copy_briefly("command")?)))
+    deliver_routed(node, key, ("command", command), reply, Cluster::propose)
 }
 
 /// Like `raftyard_cluster_propose`, but also retries after a leader has failed, without applying the command twice.
@@ -48,7 +49,7 @@ pub extern "C" fn raftyard_cluster_propose_exactly_once(
     command: Slice,
     reply: Reply,
 ) -> Code {
-    deliver(node, reply, |cluster| Ok(cluster.propose_exactly_once(key.copy("key")?, command.copy("command")?)))
+    deliver_routed(node, key, ("command", command), reply, Cluster::propose_exactly_once)
 }
 
 /// Applies a command once, however often it is proposed with the same `id` and `key` through any node within
@@ -69,7 +70,7 @@ pub extern "C" fn raftyard_cluster_propose_with_id(
 /// Performs a linearizable read in the partition that has `key`. Sets `data` to the response.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_cluster_read(node: Option<&Node>, key: Slice, query: Slice, reply: Reply) -> Code {
-    deliver(node, reply, |cluster| Ok(cluster.read(key.copy_briefly("key")?, query.copy_briefly("query")?)))
+    deliver_routed(node, key, ("query", query), reply, Cluster::read)
 }
 
 /// Sets `partitions` to the one partition that has `key`, and `node` to its leader or 0, as far as this node knows.
@@ -230,6 +231,18 @@ where
     F: Future<Output = std::result::Result<T, E>> + Send + 'static,
 {
     reply.deliver(node, |node| node.with_cluster(start))
+}
+
+fn deliver_routed(
+    node: Option<&Node>,
+    key: Slice,
+    (name, data): (&str, Slice),
+    reply: Reply,
+    send: impl FnOnce(&Cluster, Bytes, Bytes) -> Operation<std::result::Result<Bytes, RequestError>>,
+) -> Code {
+    reply.deliver_results(node, |node| {
+        node.with_cluster(|cluster| Ok(Results::Routed(send(cluster, node.copy("key", key)?, node.copy(name, data)?))))
+    })
 }
 
 fn route(cluster: &Cluster, key: &[u8]) -> Result<Descriptor> {

@@ -39,6 +39,7 @@ pub mod status;
 pub mod storage;
 
 mod addresses;
+mod buffers;
 mod settings;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -1,6 +1,7 @@
 //! Starts and stops a node, and changes its settings while it runs.
 
 use crate::addresses::{Addresses, resolve};
+use crate::buffers::Buffers;
 use crate::calls::OpenCalls;
 use crate::codes::{Code, RAFTYARD_ENGINE_TIMED_OUT, RAFTYARD_UNSUPPORTED};
 use crate::error::{Error, Result, guard, required};
@@ -19,7 +20,7 @@ use futures_util::StreamExt;
 use raftyard_cluster::Cluster;
 use raftyard_cluster::admin::Admin;
 use raftyard_node::settings::NodeTls;
-use raftyard_node::{GroupHandle, GroupId, NodeBuilder, NodeId};
+use raftyard_node::{Bytes, GroupHandle, GroupId, NodeBuilder, NodeId};
 use std::ffi::c_void;
 use std::mem::MaybeUninit;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
@@ -36,6 +37,7 @@ pub struct Node {
     pub(crate) admin: Admin,
     pub(crate) calls: Arc<OpenCalls>,
     pub(crate) group_options: Arc<Mutex<GroupTable>>,
+    buffers: Buffers,
     running: RwLock<Option<Running>>,
     addresses: Arc<Addresses>,
     port: u16,
@@ -164,7 +166,7 @@ pub extern "C" fn raftyard_node_subscribe_missing_peers(
 ) -> Code {
     subscribe(queue, token, || {
         let node = required("node", node)?;
-        let missing = node.subscribe(|| node.addresses.subscribe())?;
+        let missing = node.if_running(|| node.addresses.subscribe())?;
         Ok(missing.into_stream().map(|peer| Outcome::new(|fields, _| fields.node = peer.0)))
     })
 }
@@ -262,6 +264,7 @@ unsafe fn open<T: Callbacks>(
                 admin: options.admin.clone(),
                 calls: Arc::default(),
                 group_options,
+                buffers: Buffers::default(),
                 running: RwLock::new(Some(running)),
                 addresses,
                 tls,
@@ -305,6 +308,11 @@ impl Node {
         Ok(self.groups()?.group(GroupId(group)))
     }
 
+    /// Copies an argument of a frequent request.
+    pub(crate) fn copy(&self, name: &str, argument: Slice) -> Result<Bytes> {
+        Ok(self.buffers.copy(argument.read(name)?))
+    }
+
     /// `read` must not block, because a shutdown waits for it.
     pub(crate) fn with_cluster<T>(&self, read: impl FnOnce(&Cluster) -> Result<T>) -> Result<T> {
         self.while_running(|running| match running {
@@ -315,19 +323,15 @@ impl Node {
         })
     }
 
-    pub(crate) fn check_running(&self) -> Result<()> {
-        self.while_running(|_| Ok(()))
-    }
-
     /// Waits until the node has stopped, and returns the error of the requests that are still in flight.
     pub(crate) async fn stopped(&self) -> Error {
         let _ = self.stopped.recv_async().await;
         Error::stopped().unknown_if(true)
     }
 
-    /// Opens a subscription that the shutdown ends. A subscription to a stopped node would never end.
-    pub(crate) fn subscribe<T>(&self, open: impl FnOnce() -> T) -> Result<T> {
-        self.while_running(|_| Ok(open()))
+    /// Calls `start`, and delays a shutdown meanwhile. A subscription to a stopped node would never end.
+    pub(crate) fn if_running<T>(&self, start: impl FnOnce() -> T) -> Result<T> {
+        self.while_running(|_| Ok(start()))
     }
 
     fn while_running<T>(&self, read: impl FnOnce(&Running) -> Result<T>) -> Result<T> {

@@ -4,9 +4,10 @@ use crate::codes::Code;
 use crate::error::{Error, Result, catch_panic, guard, required};
 use crate::node::Node;
 use crate::outcome::{Fields, Outcome};
-use crate::queue::{Queue, only};
+use crate::queue::{Queue, Results};
 use futures_lite::future::{block_on, or};
 use futures_util::{FutureExt, Stream, StreamExt};
+use std::future::poll_fn;
 use std::ptr;
 
 /// The last argument of every request, which selects how its result is delivered. Create it with `raftyard_wait` or
@@ -30,15 +31,17 @@ impl Reply {
     where
         F: Future<Output = std::result::Result<T, E>> + Send + 'static,
     {
+        let convert = |result: std::result::Result<T, E>| result.map(T::into).map_err(E::into);
+        self.deliver_results(node, |node| Ok(Results::of(start(node)?.map(convert).into_stream())))
+    }
+
+    /// Like `deliver`, for a request that has its own variant of `Results`.
+    pub(crate) fn deliver_results(self, node: Option<&Node>, start: impl FnOnce(&Node) -> Result<Results>) -> Code {
         if !self.blocks && self.queue.is_null() {
             return guard(|| required("the queue of reply", None));
         }
         let started = catch_panic(|| start(required("node", node)?));
-        let results = match started {
-            Ok(future) => future.map(|result| result.map(T::into).map_err(E::into)).into_stream().boxed(),
-            Err(error) => only(Err(error)),
-        };
-        guard(|| self.send(node, results))
+        guard(|| self.send(node, started.unwrap_or_else(|error| Results::only(Err(error)))))
     }
 
     /// Like `deliver`, for a result that is known at once.
@@ -50,13 +53,13 @@ impl Reply {
         self.deliver(node, |node| Ok(std::future::ready(get(node).map(T::into))))
     }
 
-    fn send(self, node: Option<&Node>, mut results: crate::queue::Results) -> Result<()> {
+    fn send(self, node: Option<&Node>, mut results: Results) -> Result<()> {
         // SAFETY: the caller of the entry point passes null or a live queue.
         if let Some(queue) = unsafe { self.queue.as_ref() } {
             queue.start(node.map_or(0, |node| ptr::from_ref(node).addr()), self.token, results);
             return Ok(());
         }
-        let result = async { results.next().await.expect("a request has one result") };
+        let result = poll_fn(|context| results.poll_next(context));
         let wait = || match node.filter(|node| node.is_cluster) {
             // A cluster's request keeps the store open, and may retry for a long time after the shutdown.
             Some(node) => block_on(or(result, node.stopped().map(Err))),
@@ -81,7 +84,7 @@ where
 {
     guard(|| {
         let queue = required("queue", queue)?;
-        queue.start(0, token, start()?.map(|item| Ok(item.with(|fields, _| fields.has_more = true))).boxed());
+        queue.start(0, token, Results::of(start()?.map(|item| Ok(item.with(|fields, _| fields.has_more = true)))));
         Ok(())
     })
 }
@@ -94,7 +97,7 @@ mod tests {
     #[test]
     fn a_panic_in_a_blocking_request_returns_a_code_and_a_message() {
         let reply = Reply { queue: ptr::null(), token: 0, result: ptr::null_mut(), blocks: true };
-        let results = async { panic!("an invariant is broken") }.into_stream().boxed();
+        let results = Results::of(async { panic!("an invariant is broken") }.into_stream());
         assert_eq!(guard(|| reply.send(None, results)), RAFTYARD_PANICKED);
         // SAFETY: the text is valid until the next failure on this thread.
         let message = unsafe { std::ffi::CStr::from_ptr(crate::error::raftyard_last_error()) };

@@ -5,6 +5,7 @@ use crate::error::{Error, Result};
 use crate::membership::Membership;
 use crate::node::Node;
 use crate::outcome::Outcome;
+use crate::queue::Results;
 use crate::reply::Reply;
 use crate::values::{Arena, Slice, node_or_none};
 use futures_util::TryFutureExt;
@@ -37,7 +38,8 @@ pub struct Entry {
 /// fail.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_group_propose(node: Option<&Node>, group: u64, command: Slice, reply: Reply) -> Code {
-    reply.deliver(node, |node| Ok(node.group(group)?.propose(command.copy("command")?)))
+    reply
+        .deliver_results(node, |node| Ok(Results::Proposal(node.group(group)?.propose(node.copy("command", command)?))))
 }
 
 /// Like `raftyard_group_propose`, but forwards the command to the node `target`. With 0, the target is the leader that
@@ -51,7 +53,7 @@ pub extern "C" fn raftyard_group_propose_on(
     reply: Reply,
 ) -> Code {
     reply.deliver(node, |node| {
-        let (group, command) = (node.group(group)?, command.copy("command")?);
+        let (group, command) = (node.group(group)?, node.copy("command", command)?);
         Ok(match node_or_none(target) {
             Some(target) => group.propose_on(target, command),
             None => group.propose_on_leader(command),
@@ -62,7 +64,7 @@ pub extern "C" fn raftyard_group_propose_on(
 /// Passes a query to the `read` callback on this node. `mode` is a `RAFTYARD_READ_` constant. Sets `data` and `index`.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_group_read(node: Option<&Node>, group: u64, mode: u32, query: Slice, reply: Reply) -> Code {
-    reply.deliver(node, |node| Ok(node.group(group)?.read(read_mode(mode)?, query.copy("query")?)))
+    reply.deliver(node, |node| Ok(node.group(group)?.read(read_mode(mode)?, node.copy("query", query)?)))
 }
 
 /// Like `raftyard_group_read`, but forwards the query as `raftyard_group_propose_on` does.
@@ -76,7 +78,7 @@ pub extern "C" fn raftyard_group_read_on(
     reply: Reply,
 ) -> Code {
     reply.deliver(node, |node| {
-        let (group, mode, query) = (node.group(group)?, read_mode(mode)?, query.copy("query")?);
+        let (group, mode, query) = (node.group(group)?, read_mode(mode)?, node.copy("query", query)?);
         Ok(match node_or_none(target) {
             Some(target) => group.read_on(target, mode, query),
             None => group.read_on_leader(mode, query),
@@ -101,7 +103,7 @@ pub extern "C" fn raftyard_group_read_stale(
     reply: Reply,
 ) -> Code {
     reply.deliver(node, |node| {
-        Ok(node.group(group)?.read_stale(Duration::from_micros(staleness_max_us), query.copy("query")?))
+        Ok(node.group(group)?.read_stale(Duration::from_micros(staleness_max_us), node.copy("query", query)?))
     })
 }
 

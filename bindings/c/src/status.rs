@@ -157,7 +157,7 @@ fn respond(
         let response = node.with_cluster(|cluster| Ok(node.admin.respond(cluster, request)))?;
         return Ok(response.map(|response| (response.status, response.content_type, response.body)).boxed());
     }
-    node.check_running()?;
+    node.if_running(|| ())?;
     let (id, path, is_get) = (node.requests.id(), path.to_owned(), matches!(method, "GET" | "HEAD"));
     let text = |status, text: &str| (status, "text/plain; charset=utf-8", format!("{text}\n"));
     let document = node.requests.health().map_ok(move |health| metrics::respond(id, &health, &path));

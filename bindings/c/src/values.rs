@@ -1,12 +1,10 @@
 //! The plain values that cross the boundary, and the memory behind those that the library lends.
 
 use crate::error::{Error, Result};
-use bytes::BytesMut;
 use raftyard_cluster::KeyRange;
 use raftyard_node::entries::{LogIndex, LogPosition, Term};
 use raftyard_node::{Bytes, NodeId};
 use std::any::Any;
-use std::cell::RefCell;
 use std::ffi::{CStr, CString, OsStr, c_char};
 use std::mem::MaybeUninit;
 use std::os::unix::ffi::OsStrExt;
@@ -64,20 +62,6 @@ impl Slice {
 
     pub(crate) fn copy(&self, name: &str) -> Result<Bytes> {
         self.read(name).map(Bytes::copy_from_slice)
-    }
-
-    /// Like `copy`, for a request that drops the bytes at once. Small copies then reuse one buffer.
-    pub(crate) fn copy_briefly(&self, name: &str) -> Result<Bytes> {
-        const REUSED_BYTES_MAX: usize = 4096;
-        thread_local!(static BUFFER: RefCell<BytesMut> = RefCell::new(BytesMut::with_capacity(4 * REUSED_BYTES_MAX)));
-        let bytes = self.read(name)?;
-        let append = |buffer: &RefCell<BytesMut>| {
-            let mut buffer = buffer.borrow_mut();
-            buffer.extend_from_slice(bytes);
-            buffer.split().freeze()
-        };
-        let reused = (bytes.len() <= REUSED_BYTES_MAX).then(|| BUFFER.try_with(append).ok()).flatten();
-        Ok(reused.unwrap_or_else(|| Bytes::copy_from_slice(bytes)))
     }
 }
 
