@@ -2,12 +2,37 @@
 
 #include "bridge.h"
 
-#define NOTIFY(target, ...) raftyardGoCallback(&(bridge_call){.handle = (uintptr_t)(target), .op = __VA_ARGS__})
+#define NOTIFY(target, ...) call_go(&(bridge_call){.handle = (uintptr_t)(target), .op = __VA_ARGS__})
 #define CALL(target, ...) NOTIFY(target, __VA_ARGS__, .output = output)
 
 // The state of an engine is its handle and this bit, which saves a call into Go after every batch.
 #define IN_MEMORY ((uintptr_t)1 << 63)
 #define ENGINE(state) ((uintptr_t)(state) & ~IN_MEMORY)
+
+enum { CACHE_LINE_BYTES = 64, PREFETCHED_BYTES_MAX = 256 };
+
+// The library asks for the durable position after every batch, so OP_APPLY of a durable engine also returns it. The
+// position is valid only for the next callback on the same thread.
+static _Thread_local struct {
+    bool is_valid;
+    void *engine;
+    raftyard_position position;
+} last_durable;
+
+static raftyard_code call_go(bridge_call *call) {
+    last_durable.is_valid = false;
+    return raftyardGoCallback(call);
+}
+
+// A core has written the commands, and Go copies them next. Their cache misses overlap with the switch to Go.
+static void prefetch(const raftyard_command *commands, size_t count) {
+    for (size_t i = 0; i < count; i++) {
+        raftyard_bytes data = commands[i].data;
+        size_t size = data.size < PREFETCHED_BYTES_MAX ? data.size : PREFETCHED_BYTES_MAX;
+        for (size_t offset = 0; offset < size; offset += CACHE_LINE_BYTES) __builtin_prefetch(data.data + offset);
+        __builtin_prefetch(data.data + size);
+    }
+}
 
 static void release(void *state) {
     NOTIFY(state, OP_FREE);
@@ -61,12 +86,21 @@ static void engine_close(void *state) {
 }
 
 static raftyard_code engine_durable(void *state, raftyard_position *position, raftyard_output *output) {
-    return (uintptr_t)state & IN_MEMORY ? RAFTYARD_DECLINED : CALL(state, OP_DURABLE, .out = position);
+    if ((uintptr_t)state & IN_MEMORY) return RAFTYARD_DECLINED;
+    if (!last_durable.is_valid || last_durable.engine != state) return CALL(state, OP_DURABLE, .out = position);
+    last_durable.is_valid = false;
+    *position = last_durable.position;
+    return RAFTYARD_OK;
 }
 
 static raftyard_code engine_apply(void *state, const raftyard_command *commands, size_t count,
                                   raftyard_output *output) {
-    return CALL(ENGINE(state), OP_APPLY, .in = commands, .count = count);
+    prefetch(commands, count);
+    if ((uintptr_t)state & IN_MEMORY) return CALL(ENGINE(state), OP_APPLY, .in = commands, .count = count);
+    raftyard_code code = CALL(state, OP_APPLY, .in = commands, .count = count, .out = &last_durable.position);
+    last_durable.is_valid = code == RAFTYARD_OK;
+    last_durable.engine = state;
+    return code;
 }
 
 static raftyard_code engine_read(void *state, raftyard_bytes query, raftyard_output *output) {
@@ -138,6 +172,7 @@ static raftyard_code store_open(void *state, uint64_t group, raftyard_position *
 
 static raftyard_code store_apply(void *state, const raftyard_batch *const *batches, size_t count,
                                  raftyard_output *output) {
+    for (size_t i = 0; i < count; i++) prefetch(batches[i]->commands, batches[i]->count);
     return CALL(state, OP_APPLY, .in = batches, .count = count);
 }
 

@@ -117,6 +117,9 @@ func (e engineCallee) handle(c call) error {
 			return err
 		}
 		buffers.finish(args.output)
+		if args.out != nil {
+			return c.returnPosition(e.durable())
+		}
 	case C.OP_DURABLE:
 		return c.returnPosition(e.durable())
 	case C.OP_READ:

@@ -247,3 +247,45 @@ func TestExistingDataIsRejectedUnlessItIsAdopted(t *testing.T) {
 	check(node.Group(1).Adopt(ctx, alone, position))
 	calls.await(t, "opened {100 3} [{1 1 0}]")
 }
+
+// fsyncingEngine fsyncs when it applies the command "fsync", and cannot report its position after the command "fail".
+type fsyncingEngine struct {
+	raftyard.EngineDefaults
+	durable raftyard.Position
+	err     error
+}
+
+func (e *fsyncingEngine) Apply(commands []*raftyard.Command) error {
+	for _, command := range commands {
+		switch string(command.Data) {
+		case "fsync":
+			e.durable = command.Position
+		case "fail":
+			e.err = errors.New("the fsync has failed")
+		}
+	}
+	return nil
+}
+
+func (e *fsyncingEngine) Durable() (raftyard.Position, error) { return e.durable, e.err }
+
+func TestDurableLimitsTheCompactionAndIsCalledAfterEveryBatch(t *testing.T) {
+	t.Parallel()
+	config := configs(t, 1)[0]
+	config.Options["apply_threads"] = "1"
+	open := func(uint64) (raftyard.Engine, error) { return &fsyncingEngine{}, nil }
+	node := closing(t, must(raftyard.OpenEngines(config, open)))
+	behind, ahead := lead(t, node, 1), lead(t, node, 2)
+	durable := must(behind.Propose(ctx, []byte("fsync"))).Index
+	unsynced := must(behind.Propose(ctx, []byte("write"))).Index
+	for i := 0; i < 5; i++ {
+		check(ahead.Compact(ctx, must(ahead.Propose(ctx, []byte("fsync"))).Index))
+		read(t, behind)
+		equal(t, behind.Compact(ctx, unsynced) != nil, true)
+	}
+	check(behind.Compact(ctx, durable))
+	equal(t, must(behind.FirstIndex(ctx)), durable+1)
+
+	equal(t, raftyard.IsOutcomeUnknown(errorOf(behind.Propose(ctx, []byte("fail")))), true)
+	awaitFailure(t, behind, "the fsync has failed")
+}
