@@ -32,8 +32,9 @@ type outbox struct {
 }
 
 type proposals struct {
-	list []C.bridge_proposal
-	data []byte
+	list      []C.bridge_proposal
+	receivers []receiver
+	data      []byte
 }
 
 func (o *outbox) open(node *C.raftyard_node, queue *C.raftyard_queue, inFlight *inFlight) {
@@ -53,9 +54,10 @@ func (o *outbox) add(to receiver, proposal C.bridge_proposal, key, command []byt
 		o.mutex.Unlock()
 		return closedError(false)
 	}
-	proposal.token, proposal.key_size, proposal.size = o.inFlight.add(to), cLen(key), cLen(command)
+	proposal.key_size, proposal.size = cLen(key), cLen(command)
 	w := &o.waiting
-	w.list, w.data = append(w.list, proposal), append(append(w.data, key...), command...)
+	w.list, w.receivers = append(w.list, proposal), append(w.receivers, to)
+	w.data = append(append(w.data, key...), command...)
 	if len(w.list) == 1 && len(o.wake) == 0 {
 		o.wake <- struct{}{}
 	}
@@ -75,12 +77,14 @@ func (o *outbox) flush() {
 	o.waiting = o.spare
 	o.mutex.Unlock()
 	if len(batch.list) > 0 {
+		o.inFlight.addAll(batch.receivers, batch.list)
+		clear(batch.receivers)
 		C.bridge_propose(o.node, o.queue, &batch.list[0], cLen(batch.list), cData(batch.data))
 	}
 	if cap(batch.data) > 4*outboxBytesMax {
 		batch.data = nil
 	}
-	o.spare = proposals{batch.list[:0], batch.data[:0]}
+	o.spare = proposals{batch.list[:0], batch.receivers[:0], batch.data[:0]}
 }
 
 // close sends the remaining proposals. The outbox does not use the node afterwards.

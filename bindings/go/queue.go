@@ -47,9 +47,14 @@ func (q *queue) register() (err error) {
 	return q.eventfd.SetReadDeadline(time.Time{})
 }
 
-// next waits for a result, which is valid until the next call. It returns nil if the queue is interrupted and empty.
+// wait waits until a result is unread. It returns false if the queue is interrupted and empty.
+func (q *queue) wait() bool {
+	return len(q.unread) > 0 || q.poller.Read(func(uintptr) bool { return q.poll() }) == nil || q.poll()
+}
+
+// next waits for a result, which is valid until the next call or wait. It returns nil if wait returns false.
 func (q *queue) next() *C.raftyard_result {
-	if len(q.unread) == 0 && q.poller.Read(func(uintptr) bool { return q.poll() }) != nil && !q.poll() {
+	if !q.wait() {
 		return nil
 	}
 	result := q.unread[0]

@@ -11,64 +11,6 @@ import (
 // A sender passes a request to the library. Its code needs no check, because every error arrives through the queue.
 type sender func(*C.raftyard_node, C.raftyard_reply)
 
-// A receiver gets the outcome of one request. The result is valid only during the call, and only if err is nil.
-type receiver interface {
-	receive(result *C.raftyard_result, err error)
-}
-
-// inFlight holds the receivers of a node's requests. A token is an index of the list.
-type inFlight struct {
-	mutex     sync.Mutex
-	receivers []receiver
-	unused    []u64
-}
-
-func (f *inFlight) add(r receiver) u64 {
-	f.mutex.Lock()
-	defer f.mutex.Unlock()
-	if last := len(f.unused) - 1; last >= 0 {
-		token := f.unused[last]
-		f.unused, f.receivers[token] = f.unused[:last], r
-		return token
-	}
-	f.receivers = append(f.receivers, r)
-	return u64(len(f.receivers) - 1)
-}
-
-func (f *inFlight) take(token u64) receiver {
-	f.mutex.Lock()
-	defer f.mutex.Unlock()
-	r := f.receivers[token]
-	f.unused, f.receivers[token] = append(f.unused, token), nil
-	return r
-}
-
-// deliver completes requests until the node has closed and interrupted q, and then closes done.
-func (f *inFlight) deliver(q *queue, done chan<- struct{}) {
-	hasReturned := false
-	defer func() {
-		// The other requests must complete even if a receiver has panicked or has called runtime.Goexit.
-		if !hasReturned {
-			_ = reportPanic(recover())
-			go f.deliver(q, done)
-		}
-	}()
-	for result := q.next(); result != nil; result = q.next() {
-		f.take(result.token).receive(result, resultError(result))
-	}
-	// No caller may keep waiting, even if the shutdown has failed to complete its request.
-	f.mutex.Lock()
-	count := u64(len(f.receivers))
-	f.mutex.Unlock()
-	for token := u64(0); token < count; token++ {
-		if r := f.take(token); r != nil {
-			r.receive(nil, closedError(true))
-		}
-	}
-	hasReturned = true
-	close(done)
-}
-
 // A resultKind converts results to T, and keeps the idle waiters for that type.
 type resultKind[T any] struct {
 	convert func(*C.raftyard_result) T
@@ -136,12 +78,16 @@ type waiter[T any] struct {
 	done  chan struct{}
 }
 
+func (w *waiter[T]) preload() int { return len(w.done) }
+
 func (w *waiter[T]) receive(result *C.raftyard_result, err error) {
 	w.value, w.err = w.kind.outcome(result, err)
 	w.done <- struct{}{}
 }
 
 type completion func(Result, error)
+
+func (completion) preload() int { return 0 }
 
 func (done completion) receive(result *C.raftyard_result, err error) {
 	if done != nil {
