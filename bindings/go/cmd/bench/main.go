@@ -19,10 +19,12 @@ const nodeCount = 3
 
 func main() {
 	load.Main(map[string]load.Setup{
-		"engine":  setUpGroups(openEngines),
-		"store":   setUpGroups(openStore),
-		"cluster": setUpCluster,
-		"tiglabs": setUpTiglabs,
+		"engine":       setUpGroups(openEngines, false),
+		"store":        setUpGroups(openStore, false),
+		"engine-async": setUpGroups(openEngines, true),
+		"store-async":  setUpGroups(openStore, true),
+		"cluster":      setUpCluster,
+		"tiglabs":      setUpTiglabs,
 	})
 }
 
@@ -48,11 +50,11 @@ func startNodes[Node any](dir string, open func(raftyard.Config) (Node, error)) 
 	return nodes, nil
 }
 
-func setUpGroups(open func(raftyard.Config) (*raftyard.Node, error)) load.Setup {
-	return func(groups int, dir string) (load.Write, error) {
+func setUpGroups(open func(raftyard.Config) (*raftyard.Node, error), isAsync bool) load.Setup {
+	return func(groups int, dir string) (load.Client, error) {
 		nodes, err := startNodes(dir, open)
 		if err != nil {
-			return nil, err
+			return load.Client{}, err
 		}
 		err = load.ForEach(groups, func(group int) (err error) {
 			config := raftyard.GroupConfig{Members: raftyard.Voters(1, 2, 3), PreferredLeader: uint64(group%nodeCount + 1)}
@@ -62,14 +64,23 @@ func setUpGroups(open func(raftyard.Config) (*raftyard.Node, error)) load.Setup 
 			}
 			return err
 		})
-		return func(group int, value []byte) error {
-			_, err := nodes[group%nodeCount].Group(uint64(group+1)).Propose(context.Background(), value)
+		leader := func(group int) raftyard.Group { return nodes[group%nodeCount].Group(uint64(group + 1)) }
+		client := load.Client{Write: func(group int, value []byte) error {
+			_, err := leader(group).Propose(context.Background(), value)
 			return err
-		}, err
+		}}
+		if isAsync {
+			client.Async = func(done func(error)) func(int, []byte) {
+				receive := func(_ raftyard.Result, err error) { done(err) }
+				// The call fails only if the node is closed.
+				return func(group int, value []byte) { _ = leader(group).ProposeAsync(value, receive) }
+			}
+		}
+		return client, err
 	}
 }
 
-func setUpCluster(groups int, dir string) (load.Write, error) {
+func setUpCluster(groups int, dir string) (load.Client, error) {
 	keys := make([][]byte, groups)
 	for group := range keys {
 		keys[group] = fmt.Appendf(nil, "%08d", group)
@@ -79,7 +90,7 @@ func setUpCluster(groups int, dir string) (load.Write, error) {
 		return raftyard.OpenCluster(config, &recordStore{records: map[string]raftyard.Record{}})
 	})
 	if err != nil {
-		return nil, err
+		return load.Client{}, err
 	}
 	var status raftyard.ClusterStatus
 	isStarting := func(partition raftyard.PartitionStatus) bool { return !partition.Measured || partition.Leader == 0 }
@@ -90,8 +101,8 @@ func setUpCluster(groups int, dir string) (load.Write, error) {
 		}
 		return err
 	})
-	return func(group int, value []byte) error {
+	return load.Client{Write: func(group int, value []byte) error {
 		_, err := nodes[status.Partitions[group].Leader-1].Propose(context.Background(), keys[group], value)
 		return err
-	}, err
+	}}, err
 }

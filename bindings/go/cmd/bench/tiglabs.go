@@ -14,10 +14,10 @@ import (
 	"raftyard/tiglabs/raft/storage/wal"
 )
 
-func setUpTiglabs(groups int, dir string) (load.Write, error) {
+func setUpTiglabs(groups int, dir string) (load.Client, error) {
 	servers, err := startServers(dir)
 	if err != nil {
-		return nil, err
+		return load.Client{}, err
 	}
 	err = load.ForEach(groups, func(group int) error {
 		for i := 1; i <= nodeCount; i++ {
@@ -36,7 +36,7 @@ func setUpTiglabs(groups int, dir string) (load.Write, error) {
 		}
 		return nil
 	})
-	return func(group int, value []byte) error {
+	return load.Client{Write: func(group int, value []byte) error {
 		for i := 0; i < nodeCount; i++ {
 			if server := servers[(group+i)%nodeCount]; server.IsLeader(uint64(group + 1)) {
 				_, err := server.Submit(uint64(group+1), value).Response()
@@ -44,7 +44,7 @@ func setUpTiglabs(groups int, dir string) (load.Write, error) {
 			}
 		}
 		return raft.ErrNotLeader
-	}, err
+	}}, err
 }
 
 func startServers(dir string) (servers [nodeCount]*raft.RaftServer, err error) {

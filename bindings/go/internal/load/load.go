@@ -1,4 +1,4 @@
-// Package load drives the benchmark: 1,024 goroutines each keep one write to a random group in flight.
+// Package load drives the benchmark: 1,024 writers each keep one write to a random group in flight.
 package load
 
 import (
@@ -26,8 +26,15 @@ const (
 // Write writes to the leader of a group and waits for the result. The groups are numbered from 0.
 type Write func(group int, value []byte) error
 
+// A Client sends the writes. Each writer is a goroutine that calls Write, unless Async is set.
+type Client struct {
+	Write Write
+	// Async returns a function that starts a write, and later passes the result to done.
+	Async func(done func(error)) func(group int, value []byte)
+}
+
 // Setup starts three nodes in dir. The groups need not have leaders yet.
-type Setup func(groups int, dir string) (Write, error)
+type Setup func(groups int, dir string) (Client, error)
 
 // Main runs the path that the command line selects, and prints the writes per second and the CPU microseconds per write.
 func Main(paths map[string]Setup) {
@@ -41,9 +48,9 @@ func Main(paths map[string]Setup) {
 		fmt.Fprintf(os.Stderr, "usage: %s %s GROUPS SECONDS DIRECTORY\n", os.Args[0], strings.Join(names, "|"))
 		os.Exit(2)
 	}
-	write, err := setup(groups, os.Args[4])
+	client, err := setup(groups, os.Args[4])
 	if err == nil {
-		err = measure(write, groups, duration)
+		err = measure(client, groups, duration)
 	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -91,25 +98,21 @@ func parse(paths map[string]Setup, arguments []string) (Setup, int, time.Duratio
 }
 
 // measure leaves the writers running, because the process exits next.
-func measure(write Write, groups int, duration time.Duration) error {
+func measure(client Client, groups int, duration time.Duration) error {
 	value := bytes.Repeat([]byte{7}, ValueBytes)
-	if err := ForEach(groups, func(group int) error { return Retry(func() error { return write(group, value) }) }); err != nil {
+	if err := ForEach(groups, func(group int) error { return Retry(func() error { return client.Write(group, value) }) }); err != nil {
 		return err
 	}
 	var succeeded, failed atomic.Int64
 	var lastError atomic.Value
-	for i := 0; i < writers; i++ {
-		go func() {
-			for {
-				if err := write(rand.Intn(groups), value); err != nil {
-					lastError.Store(err.Error())
-					failed.Add(1)
-				} else {
-					succeeded.Add(1)
-				}
-			}
-		}()
-	}
+	client.startWriters(groups, value, func(err error) {
+		if err != nil {
+			lastError.Store(err.Error())
+			failed.Add(1)
+		} else {
+			succeeded.Add(1)
+		}
+	})
 	time.Sleep(warmUp)
 	start, cpuBefore := time.Now(), cpuTime()
 	succeeded.Store(0)
@@ -121,6 +124,27 @@ func measure(write Write, groups int, duration time.Duration) error {
 	}
 	fmt.Printf("%.0f %.2f\n", float64(writes)/elapsed.Seconds(), float64(cpu.Microseconds())/float64(writes))
 	return nil
+}
+
+func (c Client) startWriters(groups int, value []byte, count func(error)) {
+	if c.Async == nil {
+		for i := 0; i < writers; i++ {
+			go func() {
+				for {
+					count(c.Write(rand.Intn(groups), value))
+				}
+			}()
+		}
+		return
+	}
+	var start func(group int, value []byte)
+	start = c.Async(func(err error) {
+		count(err)
+		start(rand.Intn(groups), value)
+	})
+	for i := 0; i < writers; i++ {
+		start(rand.Intn(groups), value)
+	}
 }
 
 func cpuTime() time.Duration {
