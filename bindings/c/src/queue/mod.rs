@@ -15,6 +15,7 @@ use crate::lock;
 use crate::outcome::{Fields, Outcome};
 use crate::values::{first_of, free, give};
 use ready::ReadyList;
+use slab::Slab;
 use std::ffi::c_int;
 use std::hint::black_box;
 use std::mem::MaybeUninit;
@@ -27,6 +28,8 @@ use task::Task;
 /// Maximum number of tasks that one poll runs, and of the results that it takes from one subscription. The tasks and
 /// the results of a larger batch would leave the CPU's cache before they are used again.
 const BATCH_MAX: usize = 256;
+/// Maximum number of tasks that a queue keeps for later requests.
+const IDLE_MAX: usize = 4096;
 
 /// A node that shuts down finds its requests through this list.
 static QUEUES: Mutex<Vec<Weak<Mutex<Tasks>>>> = Mutex::new(Vec::new());
@@ -39,11 +42,9 @@ pub struct Queue {
     batch: Mutex<Batch>,
 }
 
-/// Tasks are reused, so a queue has as many of them as it has ever had requests in flight.
 #[derive(Default)]
 struct Tasks {
-    /// A task's key is its index.
-    all: Vec<Arc<Task>>,
+    all: Slab<Arc<Task>>,
     idle: Vec<Arc<Task>>,
 }
 
@@ -108,7 +109,7 @@ pub extern "C" fn raftyard_queue_post(queue: Option<&Queue>, token: u64) -> Code
 /// polled.
 pub(crate) fn complete_requests(owner: usize) {
     let queues: Vec<_> = lock(&QUEUES).iter().filter_map(Weak::upgrade).collect();
-    queues.iter().flat_map(|tasks| lock(tasks).all.clone()).for_each(|task| task.complete_for(owner));
+    queues.iter().flat_map(|tasks| lock(tasks).all.clone()).for_each(|(_, task)| task.complete_for(owner));
 }
 
 impl Queue {
@@ -123,8 +124,8 @@ impl Queue {
         let task = {
             let Tasks { all, idle } = &mut *lock(&self.tasks);
             idle.pop().unwrap_or_else(|| {
-                let task = Task::new(Arc::clone(&self.ready), all.len());
-                all.push(Arc::clone(&task));
+                let task = Task::new(Arc::clone(&self.ready), all.vacant_key());
+                all.insert(Arc::clone(&task));
                 task
             })
         };
@@ -156,11 +157,14 @@ impl Queue {
         {
             let all = &lock(&self.tasks).all;
             // The cache misses overlap in this loop. The atomic increments of the clones would serialise them.
-            keys.iter().for_each(|key| _ = black_box(Arc::strong_count(&all[*key])));
-            tasks.extend(keys.drain(..).map(|key| Arc::clone(&all[key])));
+            keys.iter().for_each(|key| _ = black_box(all.get(*key).map(Arc::strong_count)));
+            tasks.extend(keys.drain(..).filter_map(|key| all.get(key).cloned()));
         }
         tasks.retain(|task| task.run(BATCH_MAX, outcomes));
-        lock(&self.tasks).idle.append(tasks);
+        let Tasks { all, idle } = &mut *lock(&self.tasks);
+        let kept = tasks.len().min(IDLE_MAX - idle.len());
+        tasks.drain(kept..).for_each(|task| drop(all.remove(task.key())));
+        idle.append(tasks);
         true
     }
 }
@@ -169,7 +173,7 @@ impl Drop for Queue {
     fn drop(&mut self) {
         // A task's results own a waker, which owns the task.
         let tasks = std::mem::take(&mut *lock(&self.tasks));
-        tasks.all.iter().for_each(|task| task.cancel());
+        tasks.all.iter().for_each(|(_, task)| task.cancel());
         lock(&QUEUES).retain(|queue| queue.as_ptr() != Arc::as_ptr(&self.tasks));
     }
 }
@@ -228,6 +232,17 @@ mod tests {
         assert_eq!(lock(&queue.tasks).all.len(), 2, "the first task is reused");
         complete_requests(73);
         assert_eq!(poll(&queue), [(2, RAFTYARD_STOPPED)]);
+    }
+
+    #[test]
+    fn a_queue_frees_most_tasks_after_a_burst() {
+        let (queue, burst) = (Queue::new().unwrap(), 2 * IDLE_MAX as u64);
+        for _ in 0..2 {
+            (0..burst).for_each(|token| _ = raftyard_queue_post(Some(&queue), token));
+            let results = std::iter::repeat_with(|| poll(&queue)).take_while(|results| !results.is_empty());
+            assert!(results.flatten().map(|(token, _)| token).eq(0..burst));
+            assert_eq!(lock(&queue.tasks).all.len(), IDLE_MAX);
+        }
     }
 
     #[test]

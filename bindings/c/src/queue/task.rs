@@ -27,6 +27,10 @@ impl Task {
         Arc::new(Task { ready, key, work: Mutex::default() })
     }
 
+    pub(super) const fn key(&self) -> usize {
+        self.key
+    }
+
     /// Gives work to an idle task, and polls it once.
     pub(super) fn start(self: &Arc<Task>, owner: usize, token: u64, mut results: Results) {
         // A wake-up during this poll must not find the task idle.
