@@ -3,7 +3,10 @@ package raftyard
 // #include "bridge.h"
 import "C"
 
-import "errors"
+import (
+	"errors"
+	"fmt"
+)
 
 // An Engine holds the data of one group. Embed [EngineDefaults], and implement at least Apply. The calls to one engine
 // never overlap, and different engines run concurrently. Without Snapshot and Restore, a new or lagging replica cannot
@@ -118,7 +121,7 @@ func (e engineCallee) handle(c call) error {
 		}
 		buffers.finish(args.output)
 		if args.out != nil {
-			return c.returnPosition(e.durable())
+			return c.returnPosition(e.durableAfterApply())
 		}
 	case C.OP_DURABLE:
 		return c.returnPosition(e.durable())
@@ -157,6 +160,18 @@ func (e engineCallee) durable() (Position, error) {
 		err = ErrDeclined
 	case errors.Is(err, ErrDeclined):
 		err = errors.New("this method cannot decline; return the zero Position for empty storage")
+	}
+	return position, err
+}
+
+// durableAfterApply names its method in an error, because the library knows only that the batch has failed.
+func (e engineCallee) durableAfterApply() (Position, error) {
+	position, err := e.durable()
+	switch {
+	case errors.Is(err, ErrDeclined):
+		err = errors.New("its call of Durable has returned the default; always report a position")
+	case err != nil:
+		err = fmt.Errorf("its call of Durable has returned an error: %w", err)
 	}
 	return position, err
 }

@@ -289,3 +289,13 @@ func TestDurableLimitsTheCompactionAndIsCalledAfterEveryBatch(t *testing.T) {
 	equal(t, raftyard.IsOutcomeUnknown(errorOf(behind.Propose(ctx, []byte("fail")))), true)
 	awaitFailure(t, behind, "the fsync has failed")
 }
+
+func TestAFailureOfDurableAfterABatchNamesThatMethod(t *testing.T) {
+	t.Parallel()
+	open := func(uint64) (raftyard.Engine, error) { return &fsyncingEngine{}, nil }
+	group := lead(t, closing(t, must(raftyard.OpenEngines(configs(t, 1)[0], open))), 1)
+	equal(t, raftyard.IsOutcomeUnknown(errorOf(group.Propose(ctx, []byte("fail")))), true)
+	awaitFailure(t, group, "the fsync has failed")
+	equal(t, must(group.Status(ctx)).Failure,
+		"the callback apply has failed: its call of Durable has returned an error: the fsync has failed")
+}
