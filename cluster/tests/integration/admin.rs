@@ -11,6 +11,7 @@ const TOKEN: &str = "0123456789abcdef";
 #[test]
 fn nothing_changes_without_the_token() {
     let (nodes, _stores) = open_faulty(&TestCluster::new(1), 1, &config(1, ""));
+    crate::identity(&nodes[0]);
     let admin = Admin::with_token(&format!("\u{feff}{TOKEN}\r\n")).unwrap();
     let changes = ["drain 1", "remove 1", "activate 1", "add 2 127.0.0.1:9", "address 1 127.0.0.1:9", "replicas 5"];
     for command in changes.into_iter().chain(["maintenance 1 on", "balancing pause", "keep 2 on"]) {

@@ -16,6 +16,7 @@ fn value(key: &str) -> String {
 
 fn filled(nodes: u64, splits: &str) -> Vec<Cluster> {
     let (nodes, _) = open_all(&TestCluster::new(nodes), nodes, &config(nodes, splits));
+    crate::identity(&nodes[0]);
     KEYS.into_iter().for_each(|key| drop(nodes[0].propose_exactly_once(key, value(key)).wait().unwrap()));
     nodes
 }

@@ -101,10 +101,14 @@ fn a_new_leader_corrects_the_load_that_its_predecessor_has_reported() {
 #[test]
 fn a_power_failure_drops_unsynced_writes_and_the_log_restores_them() {
     let (network, journal) = (TestCluster::new(1), Journal::default());
+    let mut config = config(1, "");
+    config.partitions.sync_interval = Duration::from_secs(600);
     let open = |store: &MemoryStore| {
-        Cluster::open(network.builder(NodeId(1)), config(1, ""), journal.recover(store.clone()).unwrap()).unwrap()
+        Cluster::open(network.builder(NodeId(1)), config.clone(), journal.recover(store.clone()).unwrap()).unwrap()
     };
     let cluster = open(&MemoryStore::default());
+    // Storing the identity syncs the store, so it must not follow the last write.
+    crate::identity(&cluster);
     cluster.propose("z", "1").wait().unwrap();
     cluster.split(&route(&cluster, "z"), "m").wait().unwrap();
     settled(&cluster, "the child is listed", |status| status.partitions.len() == 2);

@@ -36,6 +36,8 @@ fn leaders_on(status: &ClusterStatus, node: u64) -> usize {
 fn check_replacement(fault: fn(&mut Faults), condition: NodeCondition) {
     let network = TestCluster::new(4);
     let (nodes, stores) = open_faulty(&network, 4, &impatient(4));
+    // A store that fails before it has stored its promise prevents the identity, and the status then has no diagnoses.
+    nodes.iter().for_each(|node| _ = crate::identity(node));
     settled(&nodes[1], "the start", |_| true);
     fault(&mut stores.0[0].faults());
     // These writes may fail until the leaders have moved.

@@ -9,6 +9,7 @@ use raftyard_testkit::wait_until;
 #[test]
 fn a_changed_setting_takes_effect_and_the_status_shows_the_nodes_that_differ() {
     let (nodes, _) = open_all(&TestCluster::new(2), 2, &config(2, ""));
+    identity(&nodes[0]);
     ["a", "b"].into_iter().for_each(|key| drop(nodes[0].propose_exactly_once(key, "x".repeat(100)).wait().unwrap()));
     let error = nodes[1].change_settings(|settings| settings.split_bytes = 100).wait().unwrap_err();
     assert!(error.to_string().contains("merge_bytes must be at most half"), "{error}");

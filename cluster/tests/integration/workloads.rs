@@ -1,7 +1,7 @@
 //! Splits and merges follow the workload.
 
 use crate::faulty::open_faulty;
-use crate::{config, open, open_all, route, settled};
+use crate::{config, identity, open, open_all, route, settled};
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{Cluster, ClusterConfig, NodeSpec, OperationError, Rejection, RequestError};
 use raftyard_node::NodeId;
@@ -49,6 +49,7 @@ fn partitions_whose_data_expires_are_merged_except_at_kept_boundaries() {
     let (network, mut config) = (TestCluster::new(1), config(1, "bcd"));
     (config.split_bytes, config.merge_bytes, config.merge_after) = (1 << 20, 0, Duration::from_millis(200));
     let (nodes, stores) = open_faulty(&network, 1, &config);
+    identity(&nodes[0]);
     ["a", "b", "c", "d"].into_iter().for_each(|key| drop(nodes[0].propose(key, vec![7; 50_000]).wait().unwrap()));
     settled(&nodes[0], "the sizes", |status| {
         status.partitions.iter().all(|own| own.usage.is_some_and(|usage| usage.bytes > 0))
@@ -83,6 +84,7 @@ fn a_paused_cluster_does_not_merge() {
     let (network, mut config) = (TestCluster::new(1), config(1, "m"));
     (config.merge_bytes, config.merge_after) = (0, Duration::from_millis(1));
     let (nodes, _stores) = open_all(&network, 1, &config);
+    identity(&nodes[0]);
     nodes[0].pause_balancing(true).wait().unwrap();
     nodes[0].change_settings(|settings| settings.merge_bytes = 1000).wait().unwrap();
     // The scheduler has seen both changes when it has reviewed a later one.
