@@ -56,27 +56,26 @@ fn the_status_the_page_and_the_metrics_show_a_failing_store() {
     stores.0[2].faults().is_read_only = true;
     let _write = nodes[0].propose("a", "value").start();
     let has_cause = |body: &str| body.contains("Node 3: its storage fails: the <disk> is read-only");
-    let status =
-        eventually("the problem", || Some(respond("POST", "/command", "status")).filter(|own| has_cause(&own.body)));
-    assert!(
-        status.status == 503 && status.body.contains("lacks a copy") && !status.body.contains('\u{1b}'),
-        "{}",
-        status.body
-    );
+    // After a stall, the partitions briefly have a worse problem, and a new leader of the catalog has no diagnoses yet.
+    let status = eventually("the problem", || {
+        Some(respond("POST", "/command", "status"))
+            .filter(|own| has_cause(&own.body) && own.body.contains("lacks a copy"))
+    });
+    assert!(status.status == 503 && !status.body.contains('\u{1b}'), "{}", status.body);
     assert_eq!(respond("POST", "/command", "may-stop 2").status, 409);
-    let page = respond("GET", "/", "").body;
-    assert!(
-        page.contains("the &lt;disk&gt; is read-only") && !page.contains("<b>") && !page.contains("\"<\""),
-        "{page}"
-    );
-    let metrics = respond("GET", "/metrics?x", "").body;
+    let get_with = |path: &'static str, text: &str| {
+        eventually(text, || Some(respond("GET", path, "").body).filter(|body| body.contains(text)))
+    };
+    let page = get_with("/", "the &lt;disk&gt; is read-only");
+    assert!(!page.contains("<b>") && !page.contains("\"<\""), "{page}");
+    let metrics = get_with("/metrics?x", "partition_node_working{node=\"3\"} 0");
     let alerts = include_str!("../../../examples/monitoring/cluster-alerts.yml");
     for name in
         alerts.split("raftyard_").skip(1).filter_map(|used| used.split(|own| !matches!(own, 'a'..='z' | '_')).next())
     {
         assert!(metrics.contains(&format!("# TYPE raftyard_{name} gauge")), "an alert uses {name}");
     }
-    for line in ["partition_node_working{node=\"3\"} 0", "partition_status_available 1", "raftyard_groups{"] {
+    for line in ["partition_status_available 1", "raftyard_groups{"] {
         assert!(metrics.contains(line), "{line} is not in {metrics}");
     }
 }

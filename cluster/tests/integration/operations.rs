@@ -44,6 +44,9 @@ fn a_merge_waits_for_a_node_that_is_down_and_conflicts_with_other_operations() {
     let [first, second, third] = ["a", "h", "p"].map(|key| route(&nodes[0], key));
     network.cut_off(NodeId(3), true);
     wait_until("the merge is requested", || nodes[0].merge(&first, &second).wait() == Err(OperationError::InProgress));
+    wait_until("node 1 has seen the request", || {
+        nodes[0].status().wait().is_ok_and(|status| status.partitions[0].is_merging)
+    });
     assert_eq!(nodes[0].split(&route(&nodes[0], "h"), "k").wait(), Err(Rejection::Conflict(second.group()).into()));
     assert_eq!(nodes[0].merge(&route(&nodes[0], "h"), &third).wait(), Err(Rejection::Conflict(second.group()).into()));
     assert_eq!(nodes[1].propose_exactly_once("k", "served").wait().unwrap(), "served");

@@ -95,6 +95,7 @@ fn full_nodes_do_not_hold_up_the_repair() {
     let status = status_with(&nodes[0], "the repair", |status| {
         (4..=6).all(|id| replicas_on(status, id) == 0)
             && status.partitions.iter().all(|partition| partition.problem.is_none())
+            && status.nodes[5].space.is_some()
     });
     assert_eq!(status.nodes[5].space, Some(Space::new(1000, 100)));
     assert!(reporting.inner.pairs().is_empty());
