@@ -1,6 +1,6 @@
 //! Creating a cluster, joining it, and the mistakes that could create a second one.
 
-use crate::{config, explains, identity, join_config, open, open_all, replicas_on, settled, spec};
+use crate::{config, explains, identity, join_config, open, open_all, refusal, replicas_on, settled, spec};
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{Cluster, ClusterConfig, KeyRange, OpenError, PartitionStore, Rejection, Request};
 use raftyard_node::errors::Cause;
@@ -202,7 +202,7 @@ fn real_nodes_join_through_any_member_after_the_first_node_is_gone() {
     identity(&other);
     other.shutdown().unwrap();
     for (log, member, store) in [(5, 1, &stores[0]), (5, 2, &other_store)] {
-        let error = start(1, log, member, store).unwrap_err().to_string();
+        let error = refusal(|| start(1, log, member, store));
         assert!(error.contains(&created.to_string()) && error.contains(&other_identity.to_string()), "{error}");
     }
 }

@@ -1,6 +1,6 @@
 //! Stores, logs and nodes that belong to another cluster.
 
-use crate::{config, identity, open, open_all, open_error, route, settled, spec};
+use crate::{config, identity, open, open_all, open_error, refusal, route, settled, spec};
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{Cluster, ClusterConfig, ClusterId};
 use raftyard_node::testing::TestCluster;
@@ -48,7 +48,7 @@ fn an_added_node_of_another_cluster_gets_no_replicas_and_causes_no_deletions() {
     nodes.iter().for_each(|node| assert_eq!(identity(node), own));
     nodes[0].add_node(spec(4)).wait().unwrap();
     let names_both = |text: &str| text.contains(&own.to_string()) && text.contains(&foreign.to_string());
-    assert!(names_both(&open_error(&network, 4, &config, &leftover)));
+    assert!(names_both(&refusal(|| Cluster::open(network.builder(NodeId(4)), config.clone(), leftover.clone()))));
 
     // With its old settings, the node is a healthy cluster of its own, which the wrong address must not disturb.
     let fourth: Cluster = open(&network, 4, &ClusterConfig::new([spec(4)]), &leftover);
@@ -84,7 +84,8 @@ fn a_member_with_the_setting_identity_starts_although_another_cluster_has_its_jo
     let [(own, store), (_, other)] = [1, 2].map(|id| trial(&network, id));
     let _foreign = open(&network, 2, &ClusterConfig::new([spec(2)]), &other);
     let mut config = ClusterConfig::new([spec(2)]);
-    assert!(open_error(&network, 1, &config, &store).contains("set identity"));
+    let error = refusal(|| Cluster::open(network.builder(NodeId(1)), config.clone(), store.clone()));
+    assert!(error.contains("set identity"), "{error}");
     config.identity = Some(own);
     assert_eq!(open(&network, 1, &config, &store).read("c", "").wait().unwrap(), "trial");
 }

@@ -24,7 +24,7 @@ mod verification;
 mod workloads;
 
 use raftyard_cluster::testing::MemoryStore;
-use raftyard_cluster::{Cluster, ClusterConfig, ClusterId, ClusterStatus, Descriptor, NodeSpec};
+use raftyard_cluster::{Cluster, ClusterConfig, ClusterId, ClusterStatus, Descriptor, NodeSpec, OpenError};
 use raftyard_node::NodeId;
 use raftyard_node::testing::TestCluster;
 use raftyard_testkit::{eventually, wait_until};
@@ -56,6 +56,13 @@ fn open_error(network: &TestCluster, id: u64, config: &ClusterConfig, store: &Me
     Cluster::open(network.builder(NodeId(id)), config.clone(), store.clone())
         .expect_err("the node must not start")
         .to_string()
+}
+
+/// Returns the error of a start that only another node can prevent. A node waits at most a second for that node's reply, so the start
+/// is repeated.
+#[track_caller]
+fn refusal(start: impl Fn() -> Result<Cluster, OpenError>) -> String {
+    eventually("a refused start", || start().map(|node| node.shutdown().unwrap()).err()).to_string()
 }
 
 /// Waits until this node has stored the cluster's identity, and returns that identity.
