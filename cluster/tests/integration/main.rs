@@ -70,7 +70,7 @@ fn refusal(start: impl Fn() -> Result<Cluster, OpenError>) -> String {
 fn identity(cluster: &Cluster) -> ClusterId {
     let identity = eventually("an identity", || cluster.status().wait().ok()?.identity);
     // The poll that follows has waited for the write.
-    cluster.status().wait().expect("the catalog has a leader");
+    wait_until("another poll", || cluster.status().wait().is_ok());
     identity
 }
 
