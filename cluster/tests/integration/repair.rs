@@ -148,8 +148,9 @@ fn requests_and_polls_go_around_a_cut_link() {
         KEYS.into_iter().for_each(|key| assert_eq!(node.read(key, "").wait().unwrap(), "value".repeat(writes)));
     }
     assert!(KEYS.iter().all(|key| !nodes[2].propose(*key, vec![0; 200 << 10]).wait().unwrap_err().is_retryable()));
-    let status = status_with(&nodes[2], "the diagnosis", |status| status.nodes[0].problem.is_some());
-    assert!(status.nodes.iter().all(|node| node.is_alive && !node.is_down), "{status:?}");
+    status_with(&nodes[2], "the diagnosis, while all nodes poll", |status| {
+        status.nodes[0].problem.is_some() && status.nodes.iter().all(|node| node.is_alive && !node.is_down)
+    });
 }
 
 #[test]

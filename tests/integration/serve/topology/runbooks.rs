@@ -45,6 +45,7 @@ fn a_problem_that_only_another_node_knows_fails_the_status_and_prevents_a_reshar
     assert!(cluster.cluster_command(0, "status --ignore memory_filling", 0).contains("(ignored)"));
     cluster.cluster_command(0, "status --ignore memory", 2);
     (0..20).for_each(|key| client.del::<_, ()>(key).expect("deleted"));
+    wait_until("the problem has ended", || !cluster.status_json()["problems"].to_string().contains("memory_filling"));
     cluster.cluster_command(0, "status", 0);
 }
 
