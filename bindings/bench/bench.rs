@@ -75,9 +75,13 @@ impl Run {
             configuration: configuration.clone(),
             preferred_leader: Some(NODES[number % 3]),
         };
-        let creations: Vec<_> =
-            nodes.iter().map(|node| node.create_groups((0..self.groups).map(config).collect())).collect();
-        creations.into_iter().try_for_each(|creation| creation.wait())?;
+        // The leader comes last, so that its first election succeeds.
+        for turn in 1..=3 {
+            for (index, node) in nodes.iter().enumerate() {
+                let numbers = (0..self.groups).filter(|number| (number + turn) % 3 == index);
+                node.create_groups(numbers.map(config).collect()).wait()?;
+            }
+        }
         for handle in &handles {
             while handle.propose(VALUE).wait().is_err() {
                 thread::sleep(Duration::from_millis(20));

@@ -118,9 +118,11 @@ struct Benchmark {
             members.push_back({id, id, RAFTYARD_MEMBER_VOTER});
         }
         Queue queue;
-        for (uint64_t number = 0, pending = 0; number < groups || pending > 0; pending -= queue.poll()) {
-            for (; number < groups && pending < IN_FLIGHT; ++number, pending += nodes.size()) {
-                for (const Node &node : nodes) {
+        // The leader comes last, so that its first election succeeds.
+        for (uint64_t turn = 1; turn <= 3; ++turn) {
+            for (uint64_t number = 0, pending = 0; number < groups || pending > 0; pending -= queue.poll()) {
+                for (; number < groups && pending < IN_FLIGHT; ++number, ++pending) {
+                    const Node &node = nodes[(number + turn) % 3];
                     node.group(number + 1).create(members, number % 3 + 1, queue.then(&Result::check));
                 }
             }
