@@ -526,6 +526,10 @@ impl Task for Submitted {
         Some(self.mailbox.into())
     }
 
+    fn prefetch(&self, depth: usize) {
+        self.job.prefetch(depth);
+    }
+
     fn is_short(&self) -> bool {
         self.job.only_applies()
     }

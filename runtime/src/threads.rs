@@ -8,7 +8,7 @@
 //! leaves jobs in the queue wakes the next thread, and the cores are woken only once for a run of short jobs.
 
 use crate::core::jobs::Lane;
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 use std::collections::VecDeque;
 use std::collections::hash_map::Entry;
 use std::fmt;
@@ -23,6 +23,8 @@ const BATCH_BYTES_MAX: usize = 4 << 20;
 const BATCH_JOBS_MAX: usize = 256;
 /// During a run of short jobs, the cores are woken for their results at this interval.
 const WAKE_INTERVAL: Duration = Duration::from_micros(500);
+/// A thread prefetches for the ready jobs at these positions. Each step follows the pointers that the step before it has loaded.
+const PREFETCHED_POSITIONS: [usize; 3] = [4, 2, 0];
 /// Raftyard's own calls need part of a thread's stack.
 const STACK_BYTES_MIN: usize = 256 << 10;
 
@@ -39,6 +41,9 @@ pub(crate) fn engine_thread(purpose: &str, number: usize, stack_bytes: Option<us
 pub(crate) trait Task: Send + Sized + 'static {
     /// Returns the waker of the result's receiver. The pool calls it at the latest before it starts the last job that is ready.
     fn run(self) -> Option<Waker>;
+
+    /// Prefetches the memory that is `depth` pointers away from the job. It must not block.
+    fn prefetch(&self, _depth: usize) {}
 
     /// Whether the job is usually so short that the receivers of earlier results may wait for it.
     fn is_short(&self) -> bool {
@@ -72,17 +77,20 @@ struct Queue<T> {
 }
 
 struct State<T> {
-    /// The lanes whose first job is running, or is in `ready` or in a batch queue. Each has the jobs that follow that job.
-    lanes: FxHashMap<Lane, VecDeque<T>>,
+    /// The lanes whose first job is running, or is in `ready` or in a batch queue.
+    lanes: FxHashSet<Lane>,
+    /// The jobs that follow the first job of their lane. No list is empty.
+    waiting: FxHashMap<Lane, VecDeque<T>>,
     ready: VecDeque<Ready<T>>,
     batch_queues: Vec<BatchQueue<T>>,
     /// One waker for each receiver that has a result and has not been woken.
     wakers: Vec<Waker>,
     /// When receivers were last woken.
     woken_at: Instant,
-    /// The number of threads that wait for `news` and have not been notified. A notification is a system call even if no thread
-    /// waits. A spurious wake-up makes this number too high, which is harmless.
+    /// The number of threads that wait for `news`. A notification is a system call even if no thread waits.
     sleeping: usize,
+    /// Whether a thread was notified and has not run yet. It wakes the next thread if it leaves work in the queue.
+    is_waking: bool,
     /// Whether a caller may be waiting for `idle`.
     is_stopping: bool,
     ended: bool,
@@ -105,9 +113,10 @@ struct BatchQueue<T> {
 impl<T: Task> Threads<T> {
     /// Starts the threads. If no thread can be started, jobs run on the caller's thread, as they do when `count` is 0.
     pub(crate) fn new(purpose: &str, count: usize, stack_bytes: Option<usize>) -> Threads<T> {
-        let ((lanes, ready, batch_queues, wakers), woken_at) = (Default::default(), Instant::now());
+        let (lanes, waiting, ready, batch_queues, wakers, sleeping, is_waking, is_stopping, ended) = Default::default();
+        let woken_at = Instant::now();
         let state =
-            State { lanes, ready, batch_queues, wakers, woken_at, sleeping: 0, is_stopping: false, ended: false };
+            State { lanes, waiting, ready, batch_queues, wakers, woken_at, sleeping, is_waking, is_stopping, ended };
         let queue = Arc::new(Queue { state: Mutex::new(state), news: Condvar::new(), idle: Condvar::new() });
         let started = (0..count).take_while(|number| {
             let queue = Arc::clone(&queue);
@@ -138,12 +147,10 @@ impl<T: Task> Threads<T> {
         }
         let mut state = self.queue.lock();
         for (lane, task) in tasks {
-            match state.lanes.entry(lane) {
-                Entry::Occupied(waiting) => waiting.into_mut().push_back(task),
-                Entry::Vacant(vacant) => {
-                    vacant.insert(VecDeque::new());
-                    state.schedule(lane, task);
-                }
+            if state.lanes.insert(lane) {
+                state.schedule(lane, task);
+            } else {
+                state.waiting.entry(lane).or_default().push_back(task);
             }
         }
         self.queue.unlock(state, Vec::new());
@@ -185,6 +192,7 @@ impl<T: Task> Queue<T> {
         loop {
             match state.ready.pop_front() {
                 Some(Ready::Job(lane, task)) => {
+                    state.prefetch();
                     let is_due = state.ready.is_empty()
                         || !task.is_short()
                         || now.duration_since(state.woken_at) >= WAKE_INTERVAL;
@@ -216,6 +224,7 @@ impl<T: Task> Queue<T> {
                 None => {
                     state.sleeping += 1;
                     state = self.news.wait(state).unwrap_or_else(PoisonError::into_inner);
+                    (state.sleeping, state.is_waking) = (state.sleeping - 1, false);
                     now = Instant::now();
                 }
             }
@@ -227,8 +236,8 @@ impl<T: Task> Queue<T> {
 
     /// Releases the lock. Then wakes the receivers of results, and one thread if work is ready.
     fn unlock(&self, mut state: MutexGuard<'_, State<T>>, wakers: Vec<Waker>) {
-        let needs_thread = !state.ready.is_empty() && state.sleeping > 0;
-        state.sleeping -= usize::from(needs_thread);
+        let needs_thread = !state.ready.is_empty() && state.sleeping > 0 && !state.is_waking;
+        state.is_waking |= needs_thread;
         drop(state);
         if needs_thread {
             self.news.notify_one();
@@ -240,11 +249,15 @@ impl<T: Task> Queue<T> {
 impl<T: Task> State<T> {
     /// Schedules the next job of a lane whose job has finished, or removes the lane.
     fn advance(&mut self, lane: Lane) {
-        let Entry::Occupied(mut waiting) = self.lanes.entry(lane) else { return };
-        match waiting.get_mut().pop_front() {
-            Some(task) => self.schedule(lane, task),
-            None => drop(waiting.remove()),
+        let Entry::Occupied(mut waiting) = self.waiting.entry(lane) else {
+            self.lanes.remove(&lane);
+            return;
+        };
+        let task = waiting.get_mut().pop_front().expect("no list is empty");
+        if waiting.get().is_empty() {
+            waiting.remove();
         }
+        self.schedule(lane, task);
     }
 
     /// Queues the first job of a lane after the jobs of the other lanes.
@@ -265,6 +278,15 @@ impl<T: Task> State<T> {
         }
     }
 
+    /// The locks around each job would otherwise make its cache misses wait for those of the previous job.
+    fn prefetch(&self) {
+        for (depth, position) in PREFETCHED_POSITIONS.into_iter().enumerate() {
+            if let Some(Ready::Job(_, task)) = self.ready.get(position) {
+                task.prefetch(depth);
+            }
+        }
+    }
+
     fn take_wakers(&mut self, now: Instant) -> Vec<Waker> {
         if !self.wakers.is_empty() {
             self.woken_at = now;
@@ -281,7 +303,7 @@ impl<T: Task> State<T> {
                 Ready::Batch(number) => self.batch_queues[number].has_batch = false,
             }
         }
-        let mut queued: Vec<T> = self.lanes.values_mut().flat_map(std::mem::take).collect();
+        let mut queued: Vec<T> = self.waiting.drain().flat_map(|(_, tasks)| tasks).collect();
         for (lane, task) in first {
             self.lanes.remove(&lane);
             queued.push(task);

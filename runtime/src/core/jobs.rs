@@ -9,6 +9,7 @@ use super::machine::{MachineFailed, OpenedMachine, contain};
 use crate::store::{ConcurrentReads, SharedStore};
 use bytes::Bytes;
 use raftyard_raft::{Base, Entry, GroupId};
+use raftyard_storage::prefetch::prefetch;
 use raftyard_storage::wal::RecoveredGroup;
 use rustc_hash::FxHashMap;
 use std::cell::RefCell;
@@ -93,6 +94,17 @@ impl Job {
     /// Whether the job only passes entries to an engine.
     pub(crate) fn only_applies(&self) -> bool {
         matches!(&self.work, Work::Engine(work) if work.other.is_none())
+    }
+
+    /// Prefetches the memory that is `depth` pointers away from the work of an engine's job.
+    #[inline]
+    pub(crate) fn prefetch(&self, depth: usize) {
+        match (&self.work, depth) {
+            (Work::Engine(work), 0) => prefetch(&**work),
+            (Work::Engine(work), 1) => work.prefetch_parts(),
+            (Work::Engine(work), _) => work.prefetch_arguments(),
+            _ => {}
+        }
     }
 
     /// Whether the job is a read that may take long, and should not occupy a thread that applies entries.

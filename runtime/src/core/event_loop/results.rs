@@ -3,6 +3,7 @@
 use super::Core;
 use crate::core::jobs::{Done, Finished, Outcome};
 use crate::core::machine::MachineFailed;
+use crate::core::machine::engine::EngineWork;
 use raftyard_raft::Instant;
 use raftyard_storage::prefetch::prefetch;
 use std::collections::VecDeque;
@@ -15,7 +16,7 @@ impl Core {
             let count = results.len().min(Self::PREFETCH_MAX);
             results.iter().skip(count).take(count).filter_map(Done::work).for_each(prefetch);
             let works = results.iter().take(count).filter_map(Done::work);
-            works.clone().flat_map(|work| work.entries.first()).for_each(prefetch);
+            works.clone().for_each(EngineWork::prefetch_parts);
             self.host.replicas.prefetch_for_results(works.map(|work| work.row));
             for done in results.drain(..count) {
                 self.handle_done(done);

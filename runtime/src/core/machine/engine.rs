@@ -7,10 +7,14 @@ use crate::group::{Responses, SnapshotSource};
 use crate::store::SharedStore;
 use bytes::Bytes;
 use raftyard_raft::{Base, Entry, GroupId, Instant, LogIndex, NodeId, Term};
-use raftyard_storage::prefetch::prefetch_start;
+use raftyard_storage::prefetch::{prefetch, prefetch_start};
 use std::io;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
+
+/// The number of a job's commands that are prefetched, and the number of bytes of each.
+const PREFETCHED_COMMANDS_MAX: usize = 16;
+const PREFETCHED_BYTES_MAX: usize = 128;
 
 /// A shared cell that holds an engine. Empty after the engine has failed or was closed.
 #[derive(Clone, Default)]
@@ -115,6 +119,23 @@ impl EngineWork {
             durable: None,
             other: None,
             failure: None,
+        }
+    }
+
+    /// Prefetches the allocations to which this value points.
+    #[inline]
+    pub(in crate::core) fn prefetch_parts(&self) {
+        prefetch(&self.entries[..]);
+        self.cell.iter().for_each(EngineCell::prefetch);
+    }
+
+    /// Prefetches the engine and its commands. The job must be the first of its lane.
+    pub(in crate::core) fn prefetch_arguments(&self) {
+        if let Some(Ok(engine)) = self.cell.as_ref().map(|cell| cell.0.try_lock()) {
+            engine.iter().for_each(|engine| prefetch_start(&**engine));
+        }
+        for Entry { data, .. } in self.entries.iter().take(PREFETCHED_COMMANDS_MAX) {
+            prefetch(&data[..data.len().min(PREFETCHED_BYTES_MAX)]);
         }
     }
 
