@@ -12,7 +12,7 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 /// A busy log does not shrink its buffer if the capacity is at most this many entries.
-const CAPACITY_KEPT: usize = 4;
+const CAPACITY_KEPT: usize = 16;
 
 /// A replica's log. The entries after the base, up to the floor, are only on disk. The entries after the floor are in memory.
 ///
@@ -66,6 +66,13 @@ impl Log {
     #[inline]
     pub(crate) fn oldest(&self) -> Option<&Entry> {
         self.entries.front()
+    }
+
+    /// The end of the entries in memory. The next entry usually goes there.
+    pub(crate) fn end_of_entries(&self) -> &[Entry] {
+        let (left, right) = self.entries.as_slices();
+        let last = if right.is_empty() { left } else { right };
+        &last[last.len()..]
     }
 
     /// The start of the buffer for entries, if one is allocated. The next entry goes there if none is in memory.
@@ -289,7 +296,7 @@ impl Log {
     #[inline]
     fn shrink_buffer(&mut self) {
         let (len, capacity) = (self.entries.len(), self.entries.capacity());
-        // Under steady writes, a follower alternates between one and two entries.
+        // Under steady writes, a follower repeatedly collects a few entries and applies them.
         if capacity > CAPACITY_KEPT && len <= capacity / 4 {
             self.entries.shrink_to_fit();
         }

@@ -27,16 +27,29 @@ impl Raft {
     /// Visits the allocations that are reached through the parts from `visit_allocations`: the progress of each peer, and the data
     /// of the oldest entry in memory.
     pub fn visit_peers(&self, viewer: &impl Viewer) {
+        self.visit_progress(viewer);
+        // This entry is usually the next to be applied. The hardware prefetcher loads the rest of its data.
+        if let Some(first) = self.log.oldest().and_then(|oldest| oldest.data.first()) {
+            viewer.view(first);
+        }
+    }
+
+    /// Like `visit_peers`, for a caller that does not read the data of committed entries. It visits the place of the next entry instead.
+    pub fn visit_peers_and_log_end(&self, viewer: &impl Viewer) {
+        self.visit_progress(viewer);
+        if self.log.oldest().is_some() {
+            viewer.view(self.log.end_of_entries());
+        }
+    }
+
+    #[inline(always)]
+    fn visit_progress(&self, viewer: &impl Viewer) {
         if let State::Leader(leadership) = &self.state {
             match leadership.peers.as_array::<2>() {
                 // A part of constant size needs no loop.
                 Some(both) => viewer.view(both),
                 None => leadership.peers.iter().for_each(|peer| viewer.view(peer)),
             }
-        }
-        // This entry is usually the next to be applied. The hardware prefetcher loads the rest of its data.
-        if let Some(first) = self.log.oldest().and_then(|oldest| oldest.data.first()) {
-            viewer.view(first);
         }
     }
 }

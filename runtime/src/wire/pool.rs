@@ -4,6 +4,7 @@
 //! memory alive than the append that carried the command.
 
 use bytes::Bytes;
+use raftyard_storage::prefetch::prefetch;
 
 /// Larger buffers are not reused, because their allocation costs little compared with their copies and checksums.
 const BUFFER_BYTES_MAX: usize = 1024;
@@ -26,9 +27,14 @@ impl Pool {
     /// Like [`Bytes::copy_from_slice`].
     #[inline(always)]
     pub(super) fn copy(&mut self, data: &[u8]) -> Bytes {
-        let Some(mut buffer) = self.by_size.get_mut(data.len()).and_then(Vec::pop) else {
+        let Some((mut buffer, list)) = self.by_size.get_mut(data.len()).and_then(|list| Some((list.pop()?, list)))
+        else {
             return Bytes::copy_from_slice(data);
         };
+        // An apply thread may have been the last to read the buffers.
+        if let Some([later, _]) = list.last_chunk() {
+            prefetch(&**later);
+        }
         self.count -= 1;
         buffer.copy_from_slice(data);
         Bytes::from(buffer)

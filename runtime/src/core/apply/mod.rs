@@ -5,6 +5,7 @@
 //! results only start, delay or skip ordinary leadership transfers, campaigns and promotions.
 
 mod backlog;
+pub(super) mod batching;
 pub(super) mod deferred;
 pub(super) mod durability;
 mod leading;

@@ -61,6 +61,8 @@ impl Core {
             self.lifecycle.expire_moves(&mut self.host.cx, &mut self.host.replicas, now);
             self.calls.handle_heartbeat(&mut self.host.call_view());
             self.commits.handle_heartbeat(&self.host.replicas);
+            let appended = self.host.log.meter.appended_entries();
+            self.host.batching.handle_heartbeat(self.host.cx.config.heartbeat_interval, appended);
             self.conflicts.expire(&self.host.cx);
             self.lifecycle.expire_engine_waits(&mut self.host.cx, &self.host.replicas);
             self.admission.handle_heartbeat(&mut self.host.cx, &mut self.host.replicas);

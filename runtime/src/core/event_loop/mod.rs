@@ -190,6 +190,12 @@ impl Core {
         self.uses_shortcuts = false;
     }
 
+    /// Makes followers collect entries for their engines as they do on a busy core, for tests with little load.
+    #[doc(hidden)]
+    pub const fn force_follower_batching(&mut self) {
+        self.host.batching.force();
+    }
+
     /// Sets how long work may wait for a state machine before its replica counts as
     /// [stalled](crate::apply::ApplyState::Stalled). Default: 3 seconds, or `election_timeout_max` if that is longer.
     pub fn set_engine_stall_timeout(&mut self, timeout: Duration) {

@@ -39,7 +39,7 @@ impl Core {
         message: CompactMessage<'_, '_, WIDE>,
         allows_shortcuts: bool,
     ) -> bool {
-        let Host { cx, replicas, links, .. } = &mut self.host;
+        let Host { cx, replicas, links, batching, .. } = &mut self.host;
         let (CompactMessage::Acceptance(head) | CompactMessage::Append(head, _)) = message;
         // The general code updates the route to a group that has moved.
         if remote.cores > 1 && links.core_hosting(remote.from.node, head.group()) != Some(remote.core) {
@@ -81,9 +81,9 @@ impl Core {
                     applies,
                     #[inline(always)]
                     |replica| {
+                        let append = batching.limit_commit(now, replica, head.append(), commands.len());
                         let raft = replica.raft_mut();
-                        (may_append && raft.try_handle_commands(now, remote.from, &head.append(), commands))
-                            .then_some(true)
+                        (may_append && raft.try_handle_commands(now, remote.from, &append, commands)).then_some(true)
                     },
                 )
             }

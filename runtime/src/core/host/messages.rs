@@ -41,6 +41,7 @@ impl Host {
         if !entries.is_empty() && !has_capacity_for_entries(&mut self.cx, &self.replicas, &self.log.wal) {
             return false;
         }
+        let message = &self.batching.limit_commit(now, &self.replicas[update.row()], *message, entries.len());
         let (row, raft) = (update.row(), self.replicas.raft_mut(update));
         if let Some(tracer) = &self.cx.tracer {
             tracer.note_message(raft, remote.from.node, &message.with_entries(entries));

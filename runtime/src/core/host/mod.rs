@@ -10,6 +10,7 @@ mod routing;
 mod views;
 
 use crate::core::apply::ApplyTracker;
+use crate::core::apply::batching::FollowerBatching;
 use crate::core::context::Context;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::log::Log;
@@ -24,6 +25,7 @@ pub(super) struct Host {
     pub(super) log: Log,
     pub(super) links: Links,
     pub(super) watch: ApplyTracker,
+    pub(super) batching: FollowerBatching,
     pub(super) readers: Readers,
 }
 
@@ -36,6 +38,7 @@ impl Host {
             log: Log::new(wal, cx.now),
             links,
             watch: ApplyTracker::default(),
+            batching: FollowerBatching::default(),
             readers: Readers::default(),
             cx,
         }

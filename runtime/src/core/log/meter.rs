@@ -1,4 +1,4 @@
-//! Measures a log, using the timestamps of the core's inputs. The core's behaviour does not depend on these measurements.
+//! Measures a log, using the timestamps of the core's inputs. The core's behaviour does not depend on the measured latencies.
 
 use crate::core::context::Context;
 use crate::health::{DiskHealth, WriteLatency};
@@ -24,6 +24,10 @@ impl Meter {
     pub(in crate::core) fn note_appended(&mut self, entries: usize, bytes: u64) {
         self.entries += entries as u64;
         self.bytes += bytes;
+    }
+
+    pub(in crate::core) fn appended_entries(&self) -> u64 {
+        self.entries
     }
 
     pub(in crate::core) fn appended_bytes(&self) -> u64 {

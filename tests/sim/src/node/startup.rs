@@ -241,6 +241,10 @@ impl SimNode {
                 // A drill on slow links needs the current version, which lets small messages overtake appends.
                 opened_core.limit_wire_version(8);
             }
+            // Few schedules have the load at which followers start to collect entries.
+            if !boot.is_multiple_of(3) {
+                opened_core.force_follower_batching();
+            }
             if crate::shortcuts::are_disabled() {
                 opened_core.disable_shortcuts();
             }

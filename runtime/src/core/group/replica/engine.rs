@@ -43,6 +43,7 @@ pub(in crate::core) struct HostedEngine {
     durable_version: u32,
     /// The ticks from the submission of the last job to its result.
     pub(super) job_ticks: u32,
+    last_submission: Tick,
     /// The number of jobs in flight.
     busy: u8,
     /// Whether the replica had nothing to do but to apply commands when it was last polled, and nothing has been asked of the engine
@@ -99,6 +100,7 @@ impl HostedEngine {
             // This differs from the store's version, so the first job asks for the durable position.
             durable_version: u32::MAX,
             job_ticks: 0,
+            last_submission: Tick::default(),
             is_quiet: false,
             quiesced: None,
             leader: (None, Term(0)),
@@ -137,6 +139,11 @@ impl HostedEngine {
     /// Notes that a snapshot replaces the engine. The new engine has not been notified of a leader.
     pub(super) const fn forget_leader(&mut self) {
         (self.leader, self.is_quiet) = ((None, Term(0)), false);
+    }
+
+    /// When the last job was submitted.
+    pub(in crate::core) const fn last_submission(&self) -> Tick {
+        self.last_submission
     }
 
     pub(in crate::core) const fn jobs_completed(&self) -> u64 {
@@ -390,7 +397,7 @@ impl Replica {
         (work.applied, work.submitted_at, work.needs_responses) = (raft.applied(), now, !pending.is_empty());
         work.calls_engine = !knows_durable || !engine.is_idle() || other.is_some();
         work.other = other.map(Box::new);
-        engine.busy += 1;
+        (engine.busy, engine.last_submission) = (engine.busy + 1, Tick::of(now));
         jobs.feed(work);
     }
 
