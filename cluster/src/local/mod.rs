@@ -17,6 +17,7 @@ mod records;
 mod samples;
 mod snapshots;
 mod standing;
+mod syncs;
 mod table;
 mod transaction;
 
@@ -50,8 +51,9 @@ use samples::Sampler;
 use snapshots::Reservations;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
+use syncs::Syncs;
 use transaction::Writer;
 
 /// The number of entries that a recovery applies in one write.
@@ -77,10 +79,7 @@ pub(crate) struct Local {
     is_restoring: AtomicBool,
     pub(crate) monitor: Monitor,
     pub(crate) sampler: Sampler,
-    /// The number of fsyncs that have started. They run one at a time.
-    syncs_started: AtomicU64,
-    /// The error of an fsync that has failed. It is locked during each fsync.
-    sync_failure: Mutex<Option<String>>,
+    syncs: Syncs,
     /// Whether a write has completed since the last fsync started.
     has_unsynced: AtomicBool,
     this: Weak<Local>,
@@ -150,8 +149,7 @@ impl Local {
             is_restoring: AtomicBool::new(loaded.standing.charter.as_deref().is_some_and(Charter::is_restoring)),
             monitor: Monitor::default(),
             sampler: Sampler::default(),
-            syncs_started: AtomicU64::new(0),
-            sync_failure: Mutex::default(),
+            syncs: Syncs::default(),
             has_unsynced: AtomicBool::new(false),
             this: Weak::clone(this),
         });
@@ -308,22 +306,12 @@ impl Store for Local {
     }
 
     fn sync(&self) -> io::Result<()> {
-        let started_before = self.syncs_started.load(Ordering::SeqCst);
-        // The controller syncs too, and after a failure no later fsync can be trusted.
-        let mut failure = lock(&self.sync_failure);
-        if let Some(error) = &*failure {
-            self.monitor.note_failed_sync(error);
-            return Err(io::Error::other(format!("an fsync of the store has failed, so restart the node: {error}")));
-        } else if self.syncs_started.load(Ordering::SeqCst) > started_before {
-            // An fsync has started after this call, and has succeeded. All callers that waited for the same lock share it.
-            return Ok(());
-        }
-        self.syncs_started.fetch_add(1, Ordering::SeqCst);
-        self.has_unsynced.store(false, Ordering::SeqCst);
-        *failure = Some("the store panicked".to_owned());
-        let (_timer, result) = (self.monitor.time(Work::Sync), self.store.sync());
-        *failure = result.as_ref().err().map(io::Error::to_string);
-        result.inspect_err(|error| self.monitor.note_failed_sync(error))
+        let result = self.syncs.run(|| {
+            self.has_unsynced.store(false, Ordering::SeqCst);
+            let _timer = self.monitor.time(Work::Sync);
+            self.store.sync()
+        });
+        result.inspect_err(|_| self.syncs.failure().iter().for_each(|error| self.monitor.note_failed_sync(error)))
     }
 
     fn read(&self, group: GroupId, query: &Bytes) -> io::Result<Bytes> {
