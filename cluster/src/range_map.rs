@@ -8,6 +8,8 @@ use slab::Slab;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+pub(crate) const HEAD_BYTES: usize = 15;
+
 /// A value that belongs to one version of a partition.
 pub(crate) trait Versioned {
     fn descriptor(&self) -> &Descriptor;
@@ -27,7 +29,6 @@ pub(crate) struct RangeMap<V> {
 /// A key whose first bytes are stored inline, so that most comparisons follow no pointer. It has the same order as the key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct SortKey<'a> {
-    /// Up to 15 bytes, padded with zeroes, and then their number.
     head: u128,
     tail: Cow<'a, [u8]>,
 }
@@ -115,12 +116,18 @@ impl<V: Versioned> RangeMap<V> {
     }
 }
 
+/// Returns the first [`HEAD_BYTES`] bytes of a key, padded with zeroes, and then their number. Different heads have the order of
+/// their keys.
+pub(crate) fn head_of(key: &[u8]) -> u128 {
+    let (mut head, first) = ([0; 16], &key[..key.len().min(HEAD_BYTES)]);
+    head[..first.len()].copy_from_slice(first);
+    head[HEAD_BYTES] = first.len() as u8;
+    u128::from_be_bytes(head)
+}
+
 impl SortKey<'_> {
     fn new(key: &[u8]) -> SortKey<'_> {
-        let (mut head, (first, tail)) = ([0; 16], key.split_at(key.len().min(15)));
-        head[..first.len()].copy_from_slice(first);
-        head[15] = first.len() as u8;
-        SortKey { head: u128::from_be_bytes(head), tail: tail.into() }
+        SortKey { head: head_of(key), tail: key.get(HEAD_BYTES..).unwrap_or_default().into() }
     }
 
     fn into_owned(self) -> SortKey<'static> {

@@ -1,8 +1,11 @@
 //! This node's best knowledge of where each key is served. It may be outdated, because a partition checks every request.
 
+mod index;
+
 use crate::partition::{Members, Record};
 use crate::range::Descriptor;
 use crate::range_map::{RangeMap, Versioned};
+use index::LeaderIndex;
 use raftyard_node::entries::LogIndex;
 use raftyard_node::{GroupId, NodeId};
 use rustc_hash::FxHashMap;
@@ -37,6 +40,7 @@ pub(crate) struct Destination {
 pub(crate) struct Routes {
     partitions: RangeMap<Route>,
     leaders: FxHashMap<GroupId, NodeId>,
+    index: LeaderIndex,
 }
 
 impl Routes {
@@ -49,6 +53,7 @@ impl Routes {
         if self.partitions.get(descriptor.group).is_some_and(|known| known.version() >= version) {
             return;
         }
+        self.index.clear();
         let nodes = members.possible_leaders().into_iter().collect();
         let replaced =
             self.partitions.insert(Route { descriptor: descriptor.clone(), members_index: members.index, nodes });
@@ -58,10 +63,13 @@ impl Routes {
     }
 
     pub(crate) fn set_leader(&mut self, group: GroupId, leader: Option<NodeId>) {
-        match leader {
+        let old = match leader {
             Some(leader) => self.leaders.insert(group, leader),
             None => self.leaders.remove(&group),
         };
+        if old != leader {
+            self.index.clear();
+        }
     }
 
     /// Records the result of an attempt that started with the leader `hint`. A leader that was learned during the attempt stays, unless
@@ -92,7 +100,15 @@ impl Routes {
     }
 
     /// The partition that has `key` and its leader, if both are known.
-    pub(crate) fn leader_of(&self, key: &[u8]) -> Option<(GroupId, NodeId)> {
+    pub(crate) fn leader_of(&mut self, key: &[u8]) -> Option<(GroupId, NodeId)> {
+        if self.index.count_lookup(self.partitions.len()) {
+            let descriptors = self.partitions.values().map(Versioned::descriptor);
+            self.index.build(descriptors.map(|descriptor| (descriptor, self.leaders.get(&descriptor.group).copied())));
+        }
+        self.index.find(key).or_else(|| self.search_leader(key))
+    }
+
+    fn search_leader(&self, key: &[u8]) -> Option<(GroupId, NodeId)> {
         let Descriptor { group, range, .. } = &self.partitions.floor(key)?.descriptor;
         let leader = *self.leaders.get(group)?;
         range.end.as_deref().is_none_or(|end| key < end).then_some((*group, leader))
@@ -114,6 +130,7 @@ mod tests {
     use super::*;
     use crate::range::KeyRange;
     use raftyard_node::{Configuration, Member, ReplicaId};
+    use raftyard_testkit::Rng;
 
     #[test]
     fn requests_are_not_sent_to_learners() {
@@ -133,5 +150,35 @@ mod tests {
         assert_eq!(routes.destination(group, [].into()).leader, new);
         routes.correct_leader(group, new, None);
         assert_eq!(routes.destination(group, [].into()).leader, None);
+    }
+
+    #[test]
+    fn the_index_agrees_with_routes_that_change_overlap_and_have_gaps() {
+        let voter = Member { replica: ReplicaId(1), node: NodeId(1) };
+        let (members, mut found) = (Members::initial(Configuration::new(vec![voter]).unwrap()), 0);
+        let random_key = |rng: &mut Rng| {
+            let prefix = vec![1; [0, 13, 14, 15][rng.index(4)]];
+            prefix.into_iter().chain((0..rng.below(3)).map(|_| rng.below(3) as u8)).collect::<bytes::Bytes>()
+        };
+        for seed in 0..100 {
+            let (mut rng, mut routes) = (Rng::new(seed), Routes::default());
+            let mut all = vec![Descriptor { group: GroupId(1), range: KeyRange::default(), generation: 1, next: None }];
+            for child in 2..60 {
+                let (index, key) = (rng.index(all.len()), random_key(&mut rng));
+                match rng.below(3) {
+                    0 if all[index].range.can_split_at(&key) => {
+                        let (left, right) = all[index].split(&key, GroupId(child));
+                        all.splice(index..=index, [left, right]);
+                    }
+                    1 => routes.set_leader(all[index].group, rng.below(4).checked_sub(1).map(NodeId)),
+                    _ => routes.learn(&all[index], &members),
+                }
+                for key in (0..20).map(|_| random_key(&mut rng)) {
+                    assert_eq!(routes.leader_of(&key), routes.search_leader(&key), "seed {seed}");
+                    found += usize::from(routes.index.find(&key).is_some());
+                }
+            }
+        }
+        assert!(found > 10_000, "the index has served only {found} lookups");
     }
 }
