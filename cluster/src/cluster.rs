@@ -111,7 +111,13 @@ impl Cluster {
 
     /// Applies a command at most once. See [`PartitionedNode::propose`].
     pub fn propose(&self, key: impl Into<Bytes>, command: impl Into<Bytes>) -> Operation<Result<Bytes, RequestError>> {
-        Operation::new(Arc::clone(&self.link.router).write(key.into(), command.into()))
+        self.propose_borrowed(&key.into(), &command.into())
+    }
+
+    /// Saves the C library a copy of each command. This is not part of the supported API.
+    #[doc(hidden)]
+    pub fn propose_borrowed(&self, key: &[u8], command: &[u8]) -> Operation<Result<Bytes, RequestError>> {
+        Arc::clone(&self.link.router).write(key, command)
     }
 
     /// Applies a command exactly once, even if its leader fails. See [`PartitionedNode::propose_exactly_once`].
@@ -143,7 +149,7 @@ impl Cluster {
 
     /// Performs a linearizable read. See [`PartitionedNode::read`].
     pub fn read(&self, key: impl Into<Bytes>, query: impl Into<Bytes>) -> Operation<Result<Bytes, RequestError>> {
-        Operation::new(Arc::clone(&self.link.router).read(key.into(), query.into()))
+        Arc::clone(&self.link.router).read(&key.into(), &query.into())
     }
 
     /// Returns the partition that has `key`, as far as this node knows. See [`PartitionedNode::route`].

@@ -11,6 +11,10 @@ use serde::de::DeserializeOwned;
 use std::io;
 
 const VERSION: u8 = 1;
+/// The start of the first variant of any enum.
+pub(crate) const FIRST_VARIANT: &[u8] = &[VERSION, 0];
+/// An `Option` without a value.
+pub(crate) const NONE: &[u8] = &[0];
 
 pub(crate) fn encode(value: &impl Serialize) -> Bytes {
     // Most values are positions, record keys, short commands and replies. An exact copy of those needs only one allocation.
@@ -53,7 +57,12 @@ pub(crate) fn starts_with_variant(bytes: &[u8], number: u8) -> bool {
 
 /// If the bytes encode the first variant of an enum, and that variant starts with a byte string, returns the string and the rest.
 pub(crate) fn first_field(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
-    postcard::take_from_bytes(bytes.strip_prefix(&[VERSION, 0])?).ok()
+    postcard::take_from_bytes(bytes.strip_prefix(FIRST_VARIANT)?).ok()
+}
+
+/// Encodes the length that precedes a byte string.
+pub(crate) fn length_of<'a>(bytes: &[u8], buffer: &'a mut [u8; 10]) -> &'a [u8] {
+    postcard::to_slice(&bytes.len(), buffer).expect("a length has at most ten bytes")
 }
 
 /// Whether no release can have encoded these bytes, because they do not start with a version.

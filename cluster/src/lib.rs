@@ -40,6 +40,7 @@ pub mod testing;
 
 mod addresses;
 mod backup;
+mod buffers;
 mod catalog;
 mod cluster;
 mod codec;
@@ -71,6 +72,8 @@ mod store;
 mod vitals;
 
 pub use backup::{Backup, BackupError};
+#[doc(hidden)]
+pub use buffers::Buffers;
 pub use catalog::{NodeState, Usage};
 pub use cluster::Cluster;
 pub use config::{ClusterConfig, NodeSpec, PartitionConfig};

@@ -171,7 +171,7 @@ impl PartitionedNode for Node {
 
     fn propose(&self, key: impl Into<Bytes>, command: impl Into<Bytes>) -> Operation<Result<Bytes, RequestError>> {
         match router(self) {
-            Ok(router) => Operation::new(router.write(key.into(), command.into())),
+            Ok(router) => router.write(&key.into(), &command.into()),
             Err(error) => Operation::new(std::future::ready(Err(error))),
         }
     }
@@ -187,7 +187,7 @@ impl PartitionedNode for Node {
 
     fn read(&self, key: impl Into<Bytes>, query: impl Into<Bytes>) -> Operation<Result<Bytes, RequestError>> {
         match router(self) {
-            Ok(router) => Operation::new(router.read(key.into(), query.into())),
+            Ok(router) => router.read(&key.into(), &query.into()),
             Err(error) => Operation::new(std::future::ready(Err(error))),
         }
     }

@@ -38,7 +38,7 @@ pub extern "C" fn raftyard_cluster_create(node: Option<&Node>, nodes: Text, repl
 /// to `request_timeout` while that is safe. Sets `data` to the response.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_cluster_propose(node: Option<&Node>, key: Slice, command: Slice, reply: Reply) -> Code {
-    deliver_routed(node, key, ("command", command), reply, Cluster::propose)
+    deliver_routed(node, reply, |_, cluster| Ok(cluster.propose_borrowed(key.read("key")?, command.read("command")?)))
 }
 
 /// Like `raftyard_cluster_propose`, but also retries after a leader has failed, without applying the command twice.
@@ -49,7 +49,9 @@ pub extern "C" fn raftyard_cluster_propose_exactly_once(
     command: Slice,
     reply: Reply,
 ) -> Code {
-    deliver_routed(node, key, ("command", command), reply, Cluster::propose_exactly_once)
+    deliver_routed(node, reply, |node, cluster| {
+        Ok(cluster.propose_exactly_once(node.copy("key", key)?, node.copy("command", command)?))
+    })
 }
 
 /// Applies a command once, however often it is proposed with the same `id` and `key` through any node within
@@ -62,15 +64,15 @@ pub extern "C" fn raftyard_cluster_propose_with_id(
     command: Slice,
     reply: Reply,
 ) -> Code {
-    deliver(node, reply, |cluster| {
-        Ok(cluster.propose_with_id(id.copy("id")?, key.copy("key")?, command.copy("command")?))
+    deliver_routed(node, reply, |node, cluster| {
+        Ok(cluster.propose_with_id(node.copy("id", id)?, node.copy("key", key)?, node.copy("command", command)?))
     })
 }
 
 /// Performs a linearizable read in the partition that has `key`. Sets `data` to the response.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_cluster_read(node: Option<&Node>, key: Slice, query: Slice, reply: Reply) -> Code {
-    deliver_routed(node, key, ("query", query), reply, Cluster::read)
+    deliver_routed(node, reply, |node, cluster| Ok(cluster.read(node.copy("key", key)?, node.copy("query", query)?)))
 }
 
 /// Sets `partitions` to the one partition that has `key`, and `node` to its leader or 0, as far as this node knows.
@@ -235,14 +237,10 @@ where
 
 fn deliver_routed(
     node: Option<&Node>,
-    key: Slice,
-    (name, data): (&str, Slice),
     reply: Reply,
-    send: impl FnOnce(&Cluster, Bytes, Bytes) -> Operation<std::result::Result<Bytes, RequestError>>,
+    send: impl FnOnce(&Node, &Cluster) -> Result<Operation<std::result::Result<Bytes, RequestError>>>,
 ) -> Code {
-    reply.deliver_results(node, |node| {
-        node.with_cluster(|cluster| Ok(Results::Routed(send(cluster, node.copy("key", key)?, node.copy(name, data)?))))
-    })
+    reply.deliver_results(node, |node| node.with_cluster(|cluster| send(node, cluster).map(Results::Routed)))
 }
 
 fn route(cluster: &Cluster, key: &[u8]) -> Result<Descriptor> {

@@ -39,7 +39,6 @@ pub mod status;
 pub mod storage;
 
 mod addresses;
-mod buffers;
 mod settings;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

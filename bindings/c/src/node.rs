@@ -1,7 +1,6 @@
 //! Starts and stops a node, and changes its settings while it runs.
 
 use crate::addresses::{Addresses, resolve};
-use crate::buffers::Buffers;
 use crate::calls::OpenCalls;
 use crate::codes::{Code, RAFTYARD_ENGINE_TIMED_OUT, RAFTYARD_UNSUPPORTED};
 use crate::error::{Error, Result, guard, required};
@@ -17,8 +16,8 @@ use crate::storage::{Callbacks, Foreign};
 use crate::values::{Slice, Text, give};
 use crate::{lock, logging};
 use futures_util::StreamExt;
-use raftyard_cluster::Cluster;
 use raftyard_cluster::admin::Admin;
+use raftyard_cluster::{Buffers, Cluster};
 use raftyard_node::settings::NodeTls;
 use raftyard_node::{Bytes, GroupHandle, GroupId, NodeBuilder, NodeId};
 use std::ffi::c_void;

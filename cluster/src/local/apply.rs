@@ -20,6 +20,14 @@ use std::hint::black_box;
 use std::io;
 use std::sync::Arc;
 
+/// The state that the parts of a batch share.
+struct Scratch {
+    loads: Vec<Load>,
+    /// The key and the data of the last write. They are copies, so that a store that keeps a key does not keep its whole entry.
+    key: Bytes,
+    data: Bytes,
+}
+
 pub(super) fn apply(local: &Local, batch: &mut [GroupBatch<'_>]) -> io::Result<()> {
     // The core has written the commands, so they are not in this CPU's cache. Their cache misses overlap in this loop.
     batch.iter().flat_map(GroupBatch::commands).for_each(|command| {
@@ -32,20 +40,20 @@ pub(super) fn apply(local: &Local, batch: &mut [GroupBatch<'_>]) -> io::Result<(
     });
     let mut transaction =
         if has_only_writes { Transaction::begin_writes(local) } else { Transaction::begin(local, Work::Transaction) }?;
-    let mut loads = Vec::with_capacity(batch.len());
+    let mut scratch = Scratch { loads: Vec::with_capacity(batch.len()), key: Bytes::new(), data: Bytes::new() };
     if has_only_writes {
         // No part can change another part's record, so one visit to the table is enough.
         let all = local.table().get_many(batch.iter().map(GroupBatch::group));
         for (part, hosted) in batch.iter_mut().zip(all) {
-            apply_part(&mut transaction, part, hosted, &mut loads)?;
+            apply_part(&mut transaction, part, hosted, &mut scratch)?;
         }
     } else {
         for part in batch {
             let hosted = transaction.get(part.group());
-            apply_part(&mut transaction, part, hosted, &mut loads)?;
+            apply_part(&mut transaction, part, hosted, &mut scratch)?;
         }
     }
-    local.activities().count(loads);
+    local.activities().count(scratch.loads);
     transaction.end()
 }
 
@@ -53,7 +61,7 @@ fn apply_part(
     transaction: &mut Transaction<'_>,
     part: &mut GroupBatch<'_>,
     hosted: Option<Hosted>,
-    loads: &mut Vec<Load>,
+    scratch: &mut Scratch,
 ) -> io::Result<()> {
     let group = part.group();
     let members = part
@@ -70,6 +78,13 @@ fn apply_part(
     let (mut requests, mut bytes) = (0, 0);
     for command in part.commands() {
         let position = LogPosition { index: command.index, term: command.term };
+        if let Some((key, data)) = Command::decode_plain_write(command.data) {
+            (requests, bytes) = (requests + 1, bytes + command.data.len() as u64);
+            let (key, data) = (overwrite(&mut scratch.key, key), overwrite(&mut scratch.data, data));
+            respond(part, partition.write_if_new(key, data, Verdict::New, position)?);
+            partition.hosted.position = position;
+            continue;
+        }
         let reply = match decode(command.data) {
             Ok(Command::Write { key, data, session }) => {
                 (requests, bytes) = (requests + 1, bytes + command.data.len() as u64);
@@ -98,19 +113,37 @@ fn apply_part(
             }
         };
         partition.hosted.position = position;
-        match reply {
-            _ if !part.needs_responses() => {}
-            Reply::Response(response) if response.is_empty() => part.respond(Reply::EMPTY_RESPONSE),
-            reply => part.respond(encode(&reply)),
-        }
+        respond(part, reply);
     }
     if let Some(members) = members {
         partition.set_record(partition.hosted.record.with_members(members));
     }
     partition.hosted.position = part.position();
     partition.save();
-    loads.push((group, requests, bytes));
+    scratch.loads.push((group, requests, bytes));
     Ok(())
+}
+
+#[inline]
+fn respond(part: &mut GroupBatch<'_>, reply: Reply) {
+    match reply {
+        _ if !part.needs_responses() => {}
+        Reply::Response(response) if response.is_empty() => part.respond(Reply::EMPTY_RESPONSE),
+        reply => part.respond(encode(&reply)),
+    }
+}
+
+/// Replaces `buffer` with a copy of `data`. Reuses the allocation if it has the same size and the store has not kept it.
+#[inline]
+fn overwrite<'a>(buffer: &'a mut Bytes, data: &[u8]) -> &'a Bytes {
+    *buffer = if buffer.len() == data.len() && buffer.is_unique() {
+        let mut reused = Vec::from(std::mem::take(buffer));
+        reused.copy_from_slice(data);
+        reused.into()
+    } else {
+        Bytes::copy_from_slice(data)
+    };
+    buffer
 }
 
 /// Applies only the commands that affect the application's data and its sessions. A recovery replaces all other state.

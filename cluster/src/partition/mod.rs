@@ -6,7 +6,8 @@ mod sessions;
 pub(crate) use legacy_sessions::{ClientId, LastCommand, LegacySessions};
 pub(crate) use sessions::{Horizons, Session, SessionId, Sessions, Ticket, Verdict};
 
-use crate::codec::{first_field, starts_with_variant};
+use crate::buffers::Buffers;
+use crate::codec::{FIRST_VARIANT, NONE, first_field, length_of, starts_with_variant};
 use crate::error::Rejection;
 use crate::range::{Descriptor, KeyRange};
 use bytes::{Buf, Bytes};
@@ -159,9 +160,28 @@ pub(crate) enum Reply {
 }
 
 impl Command {
+    /// Encodes a `Write` without a session.
+    pub(crate) fn encode_plain_write(buffers: &Buffers, key: &[u8], data: &[u8]) -> Bytes {
+        encode_request(buffers, key, data, NONE)
+    }
+
+    /// Returns the key and the data if these bytes encode a `Write` without a session.
+    #[inline]
+    pub(crate) fn decode_plain_write(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+        let (key, rest) = first_field(bytes)?;
+        let (data, session) = postcard::take_from_bytes(rest).ok()?;
+        (session == NONE).then_some((key, data))
+    }
+
     /// Whether these bytes encode `Write`, `WriteOnce` or `Expire`, which affect no other partition.
     pub(crate) fn is_write(bytes: &[u8]) -> bool {
         [0, 8, 9].into_iter().any(|number| starts_with_variant(bytes, number))
+    }
+}
+
+impl Query {
+    pub(crate) fn encode_read(buffers: &Buffers, key: &[u8], data: &[u8]) -> Bytes {
+        encode_request(buffers, key, data, &[])
     }
 }
 
@@ -179,6 +199,11 @@ impl Reply {
             _ => Err(encoded),
         }
     }
+}
+
+fn encode_request(buffers: &Buffers, key: &[u8], data: &[u8], rest: &[u8]) -> Bytes {
+    let [key_length, data_length] = &mut <[_; 2]>::default();
+    buffers.concat([FIRST_VARIANT, length_of(key, key_length), key, length_of(data, data_length), data, rest])
 }
 
 /// Returns the key of a [`Command::Write`] or a [`Query::Read`] that this node has encoded.
@@ -343,6 +368,21 @@ mod tests {
         }
         for other in [encode(&Reply::Expired(0)), encode(&Reply::SessionsFull), Bytes::from_static(&[1, 0, 5])] {
             assert_eq!(Reply::into_response(other.clone()), Err(other));
+        }
+    }
+
+    #[test]
+    fn plain_requests_have_the_bytes_of_the_codec() {
+        let (buffers, lengths) = (Buffers::default(), [0, 1, 127, 128, 2040, 20_000]);
+        for (key, data) in lengths.into_iter().flat_map(|key| lengths.map(|data| (key, data))) {
+            let (key, data) = (Bytes::from(vec![7; key]), Bytes::from(vec![0; data]));
+            let read = encode(&Query::Read { key: key.clone(), data: data.clone() });
+            let write = encode(&Command::Write { key: key.clone(), data: data.clone(), session: None });
+            assert_eq!(Query::encode_read(&buffers, &key, &data), read);
+            assert_eq!(Command::encode_plain_write(&buffers, &key, &data), write);
+            assert_eq!(Command::decode_plain_write(&write), Some((&key[..], &data[..])));
+            let with_session = [&read[..], &[1, 0, 0, 0]].concat();
+            assert_eq!([&read[..], &with_session].map(Command::decode_plain_write), [None; 2]);
         }
     }
 }

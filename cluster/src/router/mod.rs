@@ -13,6 +13,7 @@ pub(crate) use attempt::{Payload, unavailable_problem};
 pub(crate) use relay::{Envelope, decline_request};
 pub(crate) use restructuring::{check_merge, check_split, uncertain};
 
+use crate::buffers::Buffers;
 use crate::catalog::Charter;
 use crate::codec::decode;
 use crate::config::{FRESH_FOR, PartitionConfig};
@@ -50,6 +51,7 @@ pub(crate) struct Router {
     /// The nodes that are known to belong to this node's cluster. The set matters only until the cluster has an identity.
     confirmed: Mutex<BTreeSet<NodeId>>,
     clients: Clients,
+    buffers: Buffers,
     pub(crate) reach: Reach,
 }
 
@@ -80,7 +82,7 @@ impl Router {
         let clients = Clients::new(nonce);
         local.exports.start_ids_after(nonce);
         let (refresh, membership, charter_expected_until) = (flume::bounded(1), Mutex::default(), Mutex::default());
-        let (confirmed, reach) = Default::default();
+        let (confirmed, buffers, reach) = Default::default();
         Router {
             node,
             local,
@@ -91,6 +93,7 @@ impl Router {
             charter_expected_until,
             confirmed,
             clients,
+            buffers,
             reach,
         }
     }

@@ -6,7 +6,7 @@
 use super::attempt::Miss;
 use super::retries::Attempted;
 use super::{Payload, Router, response};
-use crate::codec::encode;
+use crate::environment::Operation;
 use crate::error::{Rejection, RequestError};
 use crate::partition::{Command, Query, Reply, key_of_request};
 use crate::problem::Problem;
@@ -17,13 +17,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 impl Router {
-    pub(crate) fn write(self: Arc<Self>, key: Bytes, data: Bytes) -> impl Future<Output = Result<Bytes, RequestError>> {
-        self.request(None, encode(&Command::Write { key, data, session: None }))
+    pub(crate) fn write(self: Arc<Self>, key: &[u8], data: &[u8]) -> Operation<Result<Bytes, RequestError>> {
+        let encoded = Command::encode_plain_write(&self.buffers, key, data);
+        Operation::new(self.request(None, encoded))
     }
 
-    pub(crate) fn read(self: Arc<Self>, key: Bytes, data: Bytes) -> impl Future<Output = Result<Bytes, RequestError>> {
-        let mode = self.config.read_mode;
-        self.request(Some(mode), encode(&Query::Read { key, data }))
+    pub(crate) fn read(self: Arc<Self>, key: &[u8], data: &[u8]) -> Operation<Result<Bytes, RequestError>> {
+        let (mode, encoded) = (self.config.read_mode, Query::encode_read(&self.buffers, key, data));
+        Operation::new(self.request(Some(mode), encoded))
     }
 
     /// Sends a query if `mode` is set, and otherwise a command.

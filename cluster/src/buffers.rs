@@ -13,21 +13,29 @@ const CHUNKS_MAX: usize = 128;
 /// The allocation of a larger argument costs little compared with its copies and checksums.
 const SHARED_BYTES_MAX: usize = 2 << 10;
 
-/// The chunks of one node. The last chunk is being filled, and the first one was filled the longest time ago.
-#[derive(Default)]
-pub(crate) struct Buffers(Mutex<VecDeque<BytesMut>>);
+/// The chunks of one node. The last chunk is being filled, and the first one was filled the longest time ago. The C library
+/// uses this type too, but it is not part of the supported API.
+#[derive(Debug, Default)]
+pub struct Buffers(Mutex<VecDeque<BytesMut>>);
 
 impl Buffers {
     /// Like [`Bytes::copy_from_slice`]. It never waits for another thread.
-    pub(crate) fn copy(&self, data: &[u8]) -> Bytes {
-        if (1..=SHARED_BYTES_MAX).contains(&data.len())
+    pub fn copy(&self, data: &[u8]) -> Bytes {
+        self.concat([data])
+    }
+
+    /// Like [`copy`](Buffers::copy), for data in several parts.
+    #[inline]
+    pub(crate) fn concat<const N: usize>(&self, parts: [&[u8]; N]) -> Bytes {
+        let bytes = parts.iter().map(|part| part.len()).sum();
+        if (1..=SHARED_BYTES_MAX).contains(&bytes)
             && let Ok(mut chunks) = self.0.try_lock()
-            && let Some(chunk) = chunk_for(data.len(), &mut chunks)
+            && let Some(chunk) = chunk_for(bytes, &mut chunks)
         {
-            chunk.extend_from_slice(data);
+            parts.iter().for_each(|part| chunk.extend_from_slice(part));
             return chunk.split().freeze();
         }
-        Bytes::copy_from_slice(data)
+        parts.concat().into()
     }
 }
 
@@ -48,7 +56,7 @@ fn chunk_for(bytes: usize, chunks: &mut VecDeque<BytesMut>) -> Option<&mut Bytes
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lock;
+    use crate::lock::lock;
 
     fn command(number: usize) -> Vec<u8> {
         number.to_le_bytes().repeat(1 + number % 40)
