@@ -95,7 +95,6 @@ static raftyard_code engine_durable(void *state, raftyard_position *position, ra
 
 static raftyard_code engine_apply(void *state, const raftyard_command *commands, size_t count,
                                   raftyard_output *output) {
-    prefetch(commands, count);
     if ((uintptr_t)state & IN_MEMORY) return CALL(ENGINE(state), OP_APPLY, .in = commands, .count = count);
     raftyard_code code = CALL(state, OP_APPLY, .in = commands, .count = count, .out = &last_durable.position);
     last_durable.is_valid = code == RAFTYARD_OK;

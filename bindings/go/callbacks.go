@@ -29,14 +29,14 @@ func raftyardGoCallback(args *C.bridge_call) (code C.raftyard_code) {
 	}
 	c := call{args, target.surviveGoexit}
 	if c.surviveGoexit {
-		return c.runOnNewGoroutine(target.callee)
+		return c.runOnNewGoroutine(target)
 	}
-	c.run(target.callee, &code)
+	c.run(target, &code)
 	return code
 }
 
 // runOnNewGoroutine exists because nothing can stop runtime.Goexit, and it is fatal on a thread that C has started.
-func (c call) runOnNewGoroutine(target callee) (code C.raftyard_code) {
+func (c call) runOnNewGoroutine(target registration) (code C.raftyard_code) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -47,7 +47,7 @@ func (c call) runOnNewGoroutine(target callee) (code C.raftyard_code) {
 }
 
 // run stores a code even if the goroutine exits.
-func (c call) run(target callee, code *C.raftyard_code) {
+func (c call) run(target registration, code *C.raftyard_code) {
 	hasReturned := false
 	defer func() {
 		if hasReturned {

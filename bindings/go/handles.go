@@ -24,6 +24,15 @@ type handlePage [handlesPerPage]registration
 type registration struct {
 	callee        callee
 	surviveGoexit bool
+	// engine is set instead of callee for an engine, which saves a cache miss per batch.
+	engine engineCallee
+}
+
+func (r *registration) handle(c call) error {
+	if r.callee == nil {
+		return r.engine.handle(c)
+	}
+	return r.callee.handle(c)
 }
 
 func register(c callee, surviveGoexit bool) (handle C.uintptr_t) {
@@ -38,7 +47,11 @@ func register(c callee, surviveGoexit bool) (handle C.uintptr_t) {
 			addHandlePage()
 		}
 	}
-	*lookUp(handle) = registration{c, surviveGoexit}
+	if engine, isEngine := c.(engineCallee); isEngine {
+		*lookUp(handle) = registration{engine: engine, surviveGoexit: surviveGoexit}
+	} else {
+		*lookUp(handle) = registration{callee: c, surviveGoexit: surviveGoexit}
+	}
 	return handle
 }
 

@@ -4,7 +4,10 @@ import "sync"
 
 // Future is the result of a request. It allocates channels only for a caller of AsyncResponse.
 type Future struct {
-	resolved sync.WaitGroup
+	// link belongs to the proposals of the replica.
+	link pendingLink
+	// A WaitGroup would keep its waiters in a tree that the whole process shares.
+	resolved sync.Cond
 	mu       sync.Mutex
 	isDone   bool
 	value    any
@@ -15,7 +18,11 @@ type Future struct {
 
 // Response waits for the result. Repeated calls return the same result.
 func (f *Future) Response() (any, error) {
-	f.resolved.Wait()
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for !f.isDone {
+		f.resolved.Wait()
+	}
 	return f.value, f.err
 }
 
@@ -32,7 +39,7 @@ func (f *Future) AsyncResponse() (<-chan any, <-chan error) {
 
 func newFuture() *Future {
 	future := &Future{}
-	future.resolved.Add(1)
+	future.resolved.L = &future.mu
 	return future
 }
 
@@ -44,7 +51,7 @@ func (f *Future) resolve(value any, err error) {
 	}
 	f.publish()
 	f.mu.Unlock()
-	f.resolved.Done()
+	f.resolved.Broadcast()
 }
 
 func (f *Future) publish() {

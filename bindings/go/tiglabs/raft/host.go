@@ -23,8 +23,7 @@ type host struct {
 	addresses addresses
 	registry  *registry
 	budget    *budget
-	// running maps an id to its *replica from CreateRaft until the replica stops.
-	running sync.Map
+	running   runningReplicas
 	// attached maps an id to the *replica that has claimed its log, which may already have stopped.
 	attached sync.Map
 	// closing orders CreateRaft before or after Stop.
@@ -99,7 +98,7 @@ func (h *host) create(config RaftConfig) error {
 	h.closing.RLock()
 	if h.ctx.Err() != nil {
 		err = ErrStopped
-	} else if _, exists := h.running.LoadOrStore(config.ID, r); exists {
+	} else if !h.running.add(r) {
 		err = ErrRaftExists
 	}
 	h.closing.RUnlock()
@@ -118,23 +117,13 @@ func (h *host) find(id uint64) instance {
 	return nil
 }
 
-func (h *host) replica(id uint64) *replica {
-	value, _ := h.running.Load(id)
-	r, _ := value.(*replica)
-	return r
-}
+func (h *host) replica(id uint64) *replica { return h.running.get(id) }
 
-func (h *host) replicas() (all []*replica) {
-	h.running.Range(func(_, r any) bool {
-		all = append(all, r.(*replica))
-		return true
-	})
-	return all
-}
+func (h *host) replicas() []*replica { return h.running.all() }
 
 func (h *host) openEngine(id uint64) (raftyard.Engine, error) {
 	if r, ok := h.attached.Load(id); ok {
-		return r.(*replica).machine, nil
+		return &r.(*replica).machine, nil
 	}
 	return detachedEngine{}, nil
 }

@@ -230,7 +230,7 @@ func (l *lifecycle) report(status raftyard.GroupStatus) {
 // reportStop lets a panic in HandleFatalEvent exit the process, which is what applications intend with it.
 func (l *lifecycle) reportStop() {
 	id := l.config.ID
-	l.host.running.CompareAndDelete(id, l.replica)
+	l.host.running.remove(l.replica)
 	if l.config.Monitor != nil {
 		l.config.Monitor.RemovePartition(id, l.peers.list())
 	}

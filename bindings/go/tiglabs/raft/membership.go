@@ -23,9 +23,9 @@ type membership struct {
 
 func (m *membership) request(change proto.ConfChange, future *Future) {
 	r, data := m.replica, encodeChange(&change)
-	sequence := r.proposals.register(data, future)
+	r.proposals.register(data, future)
 	m.changes.add(func() {
-		r.proposals.fail(sequence, retry(r.ctx, func() error { return m.propose(change, data) }))
+		r.proposals.fail(future, retry(r.ctx, func() error { return m.propose(change, data) }))
 		m.dismiss()
 	})
 }

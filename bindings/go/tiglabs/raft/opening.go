@@ -83,7 +83,7 @@ func (o opening) claim() (exists, adopts bool, err error) {
 
 // reopen returns once the state machine has the entries that the log knows to be committed.
 func (o opening) reopen() error {
-	if err := repeatEmptySnapshot(o.machine); err != nil {
+	if err := repeatEmptySnapshot(&o.machine); err != nil {
 		return err
 	}
 	if err := o.machine.replayTail(); err != nil {

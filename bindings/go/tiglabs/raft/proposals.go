@@ -5,6 +5,7 @@ package raft
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 
 	"raftyard"
 )
@@ -54,45 +55,46 @@ func (b *budget) release(size int) {
 
 // proposals owns the futures of one replica. The goroutine that takes a future resolves it.
 type proposals struct {
+	nonce uint64
+	// isStopped is set after ctx has ended, and before the futures are failed. Reading ctx would cost a cache miss.
+	isStopped atomic.Bool
+	mu        sync.Mutex
+	futures   pendingList
+
 	ctx    context.Context
 	group  raftyard.Group
 	own    budget
 	shared *budget
-	nonce  uint64
 	// backlog has the commands that the library has rejected as overloaded, and those submitted after them.
 	backlog serial
-
-	mu       sync.Mutex
-	sequence uint64
-	futures  map[uint64]*Future
 }
 
 func (p *proposals) submit(data []byte, future *Future) {
 	p.own.acquire(len(data))
 	p.shared.acquire(len(data))
-	sequence := p.register(data, future)
+	p.register(data, future)
 	var err error
 	switch {
-	case p.ctx.Err() != nil:
+	case p.isStopped.Load():
 		err = ErrStopped
 	case !p.backlog.isIdle():
 		err = raftyard.ErrOverloaded
 	default:
-		err = p.group.ProposeAsync(data, func(_ raftyard.Result, err error) { p.complete(data, sequence, err) })
+		err = p.group.ProposeAsync(data, func(_ raftyard.Result, err error) { p.complete(data, future, err) })
 	}
 	if err != nil {
-		p.complete(data, sequence, err)
+		p.complete(data, future, err)
 	}
 }
 
-func (p *proposals) complete(data []byte, sequence uint64, err error) {
+func (p *proposals) complete(data []byte, future *Future, err error) {
 	if isAny(err, raftyard.ErrOverloaded) {
-		p.backlog.add(func() { p.complete(data, sequence, p.propose(data)) })
+		p.backlog.add(func() { p.complete(data, future, p.propose(data)) })
 		return
 	}
 	p.own.release(len(data))
 	p.shared.release(len(data))
-	p.fail(sequence, err)
+	p.fail(future, err)
 }
 
 func (p *proposals) propose(data []byte) error {
@@ -101,13 +103,10 @@ func (p *proposals) propose(data []byte) error {
 }
 
 // register writes a new sequence number into the envelope.
-func (p *proposals) register(data []byte, future *Future) uint64 {
+func (p *proposals) register(data []byte, future *Future) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.sequence++
-	p.futures[p.sequence] = future
-	stamp(data, p.nonce, p.sequence)
-	return p.sequence
+	stamp(data, p.nonce, p.futures.push(future))
 }
 
 // take returns nil if another replica has proposed the entry, or if the future has already failed.
@@ -117,17 +116,18 @@ func (p *proposals) take(nonce, sequence uint64) *Future {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	future := p.futures[sequence]
-	delete(p.futures, sequence)
-	return future
+	return p.futures.take(sequence)
 }
 
 // fail does nothing if err is nil, because the state machine then resolves the future.
-func (p *proposals) fail(sequence uint64, err error) {
+func (p *proposals) fail(future *Future, err error) {
 	if err == nil {
 		return
 	}
-	if future := p.take(p.nonce, sequence); future != nil {
+	p.mu.Lock()
+	wasPending := p.futures.remove(future)
+	p.mu.Unlock()
+	if wasPending {
 		future.resolve(nil, translate(p.ctx, err))
 	}
 }
@@ -135,16 +135,16 @@ func (p *proposals) fail(sequence uint64, err error) {
 func (p *proposals) failAll() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, future := range p.futures {
+	for future := p.futures.first; future != nil; future = p.futures.first {
+		p.futures.remove(future)
 		future.resolve(nil, ErrStopped)
 	}
-	clear(p.futures)
 }
 
 func (p *proposals) count() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return len(p.futures)
+	return p.futures.count
 }
 
 // translate maps an error of the replica with this ctx to the errors that applications compare by identity.

@@ -22,7 +22,12 @@ import (
 
 // replica is a raft from CreateRaft until it stops. It serves the application's requests.
 type replica struct {
-	host   *host
+	// The fields that every command needs come first, so that they share cache lines.
+	machine    machine
+	proposals  proposals
+	host       *host
+	leadership leadership
+
 	config RaftConfig
 	group  raftyard.Group
 	// dir is the directory of a wal.Storage, or empty.
@@ -33,11 +38,8 @@ type replica struct {
 	// isOpen is set once the library's group belongs to this replica, and not to its predecessor.
 	isOpen atomic.Bool
 
-	machine    *machine
 	peers      *peerTable
-	proposals  proposals
 	membership membership
-	leadership leadership
 	truncation truncation
 
 	// These channels wake the lifecycle.
@@ -63,10 +65,10 @@ func newReplica(h *host, config RaftConfig) (*replica, error) {
 	}
 	r.ctx, r.cancel = context.WithCancelCause(context.Background())
 	r.proposals = proposals{
-		ctx: r.ctx, group: r.group, nonce: nonce, futures: map[uint64]*Future{},
+		ctx: r.ctx, group: r.group, nonce: nonce,
 		own: budget{countMax: h.config.AppBufferSize, bytesMax: raftBytesMax}, shared: h.budget,
 	}
-	r.machine = &machine{replica: r, app: config.StateMachine, tail: h.registry.tail(config.ID)}
+	r.machine = machine{replica: r, app: config.StateMachine, tail: h.registry.tail(config.ID)}
 	r.machine.reset(config.Applied)
 	r.membership.replica, r.truncation.replica = r, r
 	r.leadership.current.Store(&reign{})
@@ -76,13 +78,14 @@ func newReplica(h *host, config RaftConfig) (*replica, error) {
 // stop never blocks. Any cause other than ErrStopped is reported as fatal.
 func (r *replica) stop(cause error) {
 	r.cancel(cause)
-	r.host.running.CompareAndDelete(r.config.ID, r)
+	r.proposals.isStopped.Store(true)
+	r.host.running.remove(r)
 	r.proposals.failAll()
 }
 
 // guard calls the application unless the replica has stopped, and stops the replica if the call does not return.
 func (r *replica) guard(work func()) (err error) {
-	if r.ctx.Err() != nil {
+	if r.proposals.isStopped.Load() {
 		return ErrStopped
 	}
 	err = ErrStopped

@@ -1,0 +1,61 @@
+package raft
+
+// pendingLink is a future's place in a pendingList. Its sequence is 0 while the future is not in the list.
+type pendingLink struct {
+	sequence       uint64
+	previous, next *Future
+}
+
+// pendingList has the futures of a replica's proposals in the order of their sequence numbers. Commands are almost
+// always applied in that order.
+type pendingList struct {
+	first, last *Future
+	count       int
+	sequence    uint64
+}
+
+// push returns the future's new sequence number.
+func (l *pendingList) push(future *Future) uint64 {
+	l.sequence++
+	future.link = pendingLink{sequence: l.sequence, previous: l.last}
+	if l.last == nil {
+		l.first = future
+	} else {
+		l.last.link.next = future
+	}
+	l.last = future
+	l.count++
+	return l.sequence
+}
+
+// take removes and returns the future that has this number, or returns nil.
+func (l *pendingList) take(sequence uint64) *Future {
+	for future := l.first; future != nil && future.link.sequence <= sequence; future = future.link.next {
+		if future.link.sequence == sequence {
+			l.remove(future)
+			return future
+		}
+	}
+	return nil
+}
+
+// remove returns false if the future has already left the list.
+func (l *pendingList) remove(future *Future) bool {
+	link := future.link
+	if link.sequence == 0 {
+		return false
+	}
+	if link.previous == nil {
+		l.first = link.next
+	} else {
+		link.previous.link.next = link.next
+	}
+	if link.next == nil {
+		l.last = link.previous
+	} else {
+		link.next.link.previous = link.previous
+	}
+	future.link = pendingLink{}
+	l.count--
+	return true
+}

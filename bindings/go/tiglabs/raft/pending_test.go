@@ -1,0 +1,34 @@
+package raft
+
+import (
+	"math/rand"
+	"testing"
+)
+
+func TestEachPendingFutureLeavesItsListOnceInAnyOrder(t *testing.T) {
+	for seed := int64(0); seed < 200; seed++ {
+		random, pending := rand.New(rand.NewSource(seed)), map[uint64]*Future{}
+		var list pendingList
+		var all []*Future
+		for step := 0; step < 100; step++ {
+			if len(all) == 0 || random.Intn(4) == 0 {
+				future := newFuture()
+				all, pending[list.push(future)] = append(all, future), future
+				continue
+			}
+			sequence := uint64(1 + random.Intn(len(all)))
+			expected := pending[sequence]
+			delete(pending, sequence)
+			if random.Intn(2) == 0 {
+				if list.take(sequence) != expected {
+					t.Fatalf("seed %d: take(%d) has returned the wrong future", seed, sequence)
+				}
+			} else if list.remove(all[sequence-1]) != (expected != nil) {
+				t.Fatalf("seed %d: remove has the wrong result for future %d", seed, sequence)
+			}
+			if list.count != len(pending) {
+				t.Fatalf("seed %d: the list counts %d futures, but %d are pending", seed, list.count, len(pending))
+			}
+		}
+	}
+}
