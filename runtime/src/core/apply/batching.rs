@@ -2,12 +2,12 @@
 //!
 //! Each append usually commits only the entry before it, and a job costs more than a small entry. A follower therefore ignores the
 //! commit index of an append for a short time after its last job. Raft does not depend on when a follower learns that index.
-//! The follower needs no timer: an append with entries is always followed by another append, a heartbeat or a commit notice, and the
-//! last two are never ignored.
+//! The follower needs no timer, because its leader sends a heartbeat or a commit notice when the appends stop. If the leader fails,
+//! the collected entries wait for the next leader, as the last entry always does.
 
 use crate::core::group::replica::Replica;
 use crate::core::throughput::{Tick, ticks_of};
-use raftyard_raft::{Body, Instant, Message};
+use raftyard_raft::{Body, DiskLoss, Instant, Message};
 use std::time::Duration;
 
 /// A core is busy if its log has received this many entries per second during the last heartbeat interval.
@@ -54,6 +54,8 @@ impl FollowerBatching {
             && entries > 0
             && Tick::of(now).since(engine.last_submission()) < self.window
             && (1..=ENTRIES_MAX).contains(&commit.0.saturating_sub(replica.raft.commit().0))
+            // A heartbeat, which a read causes, can repeat only an index that this replica has acknowledged.
+            && *commit <= replica.raft.durable()
             && may_wait(replica)
         {
             *commit = replica.raft.commit();
@@ -62,12 +64,14 @@ impl FollowerBatching {
     }
 }
 
-/// A read, an operator's request, a membership change and a former leader's proposal must not wait.
+/// A read, an operator's request, a membership change and a former leader's proposal must not wait. A limited replica
+/// ignores the commit index of heartbeats.
 #[inline]
 fn may_wait(replica: &Replica) -> bool {
     let raft = &replica.raft;
     replica.is_steady()
         && replica.proposals() == 0
         && raft.configuration_index() <= raft.applied()
+        && raft.limit() == DiskLoss::None
         && raft.log_bytes() <= BYTES_MAX
 }

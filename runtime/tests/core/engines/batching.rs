@@ -2,7 +2,10 @@
 
 use crate::harness::{SingleCore, frames};
 use bytes::Bytes;
-use raftyard_raft::{Body, GroupId, Instant, LogIndex, Message, ReplicaId, Term};
+use raftyard_raft::{
+    Body, Configuration, ConfigurationEntry, Entry, EntryKind, GroupId, Instant, LogIndex, LogPosition, Member,
+    Message, NodeId, ReplicaId, Term,
+};
 use raftyard_runtime::CoreConfig;
 use raftyard_runtime::core::port::LinkId;
 use raftyard_runtime::request::{ReadMode, Request};
@@ -38,12 +41,12 @@ impl Follower {
         Follower::after_entries(100)
     }
 
-    /// Receives appends that commit their own entries. Returns the number of unapplied entries after each of them.
+    /// Receives appends that each commit the previous entry. Returns the number of collected entries after each of them.
     fn append(&mut self, count: usize, command: &'static [u8]) -> Vec<u64> {
         let append = |_| {
             self.last += 1;
-            self.sim.receive(self.link, &frames::append(GROUP, self.last, command));
-            self.unapplied()
+            self.sim.receive(self.link, &frames::append_with_commit(GROUP, self.last, self.last - 1, command));
+            self.unapplied() - 1
         };
         (0..count).map(append).collect()
     }
@@ -94,4 +97,30 @@ fn a_follower_collects_no_entries_while_a_read_waits() {
     let (mode, query) = (ReadMode::Follower, Bytes::new());
     let _read = follower.sim.request(|reply| Request::Read { group: GROUP, mode, query, reply });
     assert_eq!(follower.append(2, b"x"), [0, 0]);
+}
+
+/// The heartbeat for a later read could not repeat such a commit index.
+#[test]
+fn a_follower_accepts_a_commit_index_that_it_has_not_acknowledged() {
+    let mut follower = Follower::busy();
+    assert_eq!(follower.append(2, b"x"), [1, 2]);
+    follower.last += 1;
+    follower.sim.receive(follower.link, &frames::append(GROUP, follower.last, b"x"));
+    assert_eq!(follower.unapplied(), 0);
+}
+
+#[test]
+fn a_membership_change_that_arrives_committed_does_not_wait() {
+    let mut follower = Follower::busy();
+    let members = [1, 2, 3].map(|id| Member { replica: ReplicaId(id), node: NodeId(id) });
+    let configuration = Configuration::new(members.to_vec()).expect("distinct nodes");
+    let data = ConfigurationEntry { configuration, context: Bytes::new(), forced: false }.encode();
+    let (term, index) = (Term(5), LogIndex(follower.last + 1));
+    let entries = [Entry { term, index, kind: EntryKind::Configuration, data }];
+    let previous = LogPosition { index: LogIndex(follower.last), term };
+    let body = Body::Append { previous, commit: index, entries: (&entries, &[]) };
+    let append = Message { group: GROUP, from: ReplicaId(2), to: ReplicaId(1), term, body };
+    follower.sim.receive(follower.link, &frames::message(&append));
+    follower.sim.settle();
+    assert_eq!(follower.sim.status(GROUP.0).expect("a hosted group").commit_index, index);
 }

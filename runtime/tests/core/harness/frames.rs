@@ -34,9 +34,13 @@ pub(crate) fn message(message: &Message<'_>) -> Vec<u8> {
 
 /// An append of one command from replica 2, which leads in term 5. It commits all entries up to that command.
 pub(crate) fn append(group: GroupId, index: u64, command: &'static [u8]) -> Vec<u8> {
+    append_with_commit(group, index, index, command)
+}
+
+pub(crate) fn append_with_commit(group: GroupId, index: u64, commit: u64, command: &'static [u8]) -> Vec<u8> {
     let entries = [Entry { term: Term(5), index: LogIndex(index), kind: EntryKind::Command, data: command.into() }];
     let previous = LogPosition { index: LogIndex(index - 1), term: Term(if index == 1 { 0 } else { 5 }) };
-    let body = Body::Append { previous, commit: LogIndex(index), entries: (&entries, &[]) };
+    let body = Body::Append { previous, commit: LogIndex(commit), entries: (&entries, &[]) };
     message(&Message { group, from: ReplicaId(2), to: ReplicaId(1), term: Term(5), body })
 }
 
