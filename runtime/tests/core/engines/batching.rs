@@ -13,7 +13,7 @@ use raftyard_runtime::wire::Purpose;
 use std::time::Duration;
 
 const GROUP: GroupId = GroupId(1);
-const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(10);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 
 struct Follower {
     sim: SingleCore,
@@ -28,6 +28,8 @@ impl Follower {
         config.raft.election_timeout_min = Duration::from_secs(10);
         config.raft.election_timeout_max = Duration::from_secs(20);
         let mut sim = SingleCore::with_engines(config);
+        // The first heartbeat is due at once, and would end the interval early.
+        sim.advance(HEARTBEAT_INTERVAL);
         let link = sim.connect_peer(Purpose::Messages);
         sim.create_group_with(GROUP.0, &[2, 1]).expect("a new group");
         let mut follower = Follower { sim, link, last: 0 };
@@ -38,7 +40,7 @@ impl Follower {
     }
 
     fn busy() -> Follower {
-        Follower::after_entries(100)
+        Follower::after_entries(1000)
     }
 
     /// Receives appends that each commit the previous entry. Returns the number of collected entries after each of them.
@@ -59,7 +61,7 @@ impl Follower {
 
 #[test]
 fn a_follower_collects_entries_only_while_its_core_is_busy() {
-    assert_eq!(Follower::after_entries(90).append(3, b"x"), [0, 0, 0]);
+    assert_eq!(Follower::after_entries(900).append(3, b"x"), [0, 0, 0]);
     let mut follower = Follower::busy();
     assert_eq!(follower.append(3, b"x"), [1, 2, 3]);
     follower.sim.advance(HEARTBEAT_INTERVAL);
