@@ -111,9 +111,7 @@ impl ReplicaTable {
         let engines = || groups().filter_map(|group| group.engine.as_deref());
         engines().for_each(prefetch_start);
         groups().for_each(|group| group.raft.visit_peers_and_log_end(&Prefetcher));
-        // Most polls of a busy follower submit no job.
-        let proposers = groups().filter(|group| group.proposals() > 0);
-        proposers.filter_map(Replica::engine).for_each(|engine| engine.cell.prefetch());
+        engines().for_each(|engine| engine.cell.prefetch());
     }
 }
 
