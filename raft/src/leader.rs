@@ -200,13 +200,13 @@ fn peer_index(own: Option<usize>, member_index: usize) -> Option<usize> {
 impl Raft {
     /// Records that the peer's durable log matches this log up to `matched`.
     #[inline]
-    pub(crate) fn handle_append_accepted(&mut self, replica: ReplicaId, matched: LogIndex) {
+    pub(crate) fn handle_append_accepted(&mut self, now: Instant, replica: ReplicaId, matched: LogIndex) {
         let Some(peer) = self.peer(replica) else { return };
         // An acknowledgement of committed entries cannot advance the commit index.
         if peer.accepted(matched) && matched > self.commit {
             self.advance_commit();
         }
-        self.push_transfer();
+        self.push_transfer(now);
     }
 
     /// Handles a peer that lacks the entry before an append. The leader backs up a whole term at a time (Raft paper, end of

@@ -320,7 +320,7 @@ impl Raft {
                 self.handle_heartbeat_answer(peer.replica, sent, from.keeps_promises);
             }
             Body::AppendAccepted { matched } if planted(Bug::OldTermCounts) && message.term < self.term => {
-                self.handle_append_accepted(peer.replica, matched.min(self.log.last_index()));
+                self.handle_append_accepted(now, peer.replica, matched.min(self.log.last_index()));
             }
             Body::VoteAnswer { granted: true } if planted(Bug::OldTermCounts) && message.term < self.term => {
                 self.count_vote(peer.replica);
@@ -366,7 +366,7 @@ impl Raft {
             }
             Body::AppendAccepted { matched } if message.term == self.term && !self.is_limited() => {
                 self.check(from, message)?;
-                self.handle_append_accepted(message.from, matched);
+                self.handle_append_accepted(now, message.from, matched);
                 Ok(())
             }
             _ => self.handle_message(now, from, message.with_entries(entries)),
@@ -469,7 +469,7 @@ impl Raft {
                 self.handle_snapshot(now, last, configuration, configuration_index);
             }
             Body::TimeoutNow { last } => self.handle_timeout_now(now, peer, last),
-            Body::AppendAccepted { matched } => self.handle_append_accepted(peer.replica, matched),
+            Body::AppendAccepted { matched } => self.handle_append_accepted(now, peer.replica, matched),
             Body::AppendRejected { rejected, hint, lost, .. } => {
                 self.handle_append_rejected(peer.replica, rejected, hint, lost);
             }

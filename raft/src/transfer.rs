@@ -1,5 +1,7 @@
 //! Leadership transfer (Raft thesis, section 3.10). The leader rejects proposals, waits for the target voter to catch up, and
-//! then asks it to campaign immediately. The transfer is aborted after an election timeout.
+//! then asks it to campaign immediately. The transfer is aborted after `election_timeout_max`, but no earlier than
+//! `election_timeout_min` after that request. If the leader appended entries while the target's vote was being written, the target
+//! would depose it and then lose the election.
 //!
 //! Once the target has been asked, no lease is valid for the rest of the term, because the target's election ignores the promises
 //! that leases rely on. If the transfer then fails, a leader that uses leases starts a new term (see `authority`).
@@ -70,7 +72,7 @@ impl Raft {
         let deadline = now.after(self.settings.election_timeout_max);
         self.rare().transfer = Some(Transfer { to, deadline, asked: false });
         self.advance_deadline_for_transfer();
-        self.push_transfer();
+        self.push_transfer(now);
         Ok(())
     }
 
@@ -110,7 +112,7 @@ impl Raft {
 
     /// Asks the target to campaign once it has the whole log.
     #[inline]
-    pub(crate) fn push_transfer(&mut self) {
+    pub(crate) fn push_transfer(&mut self, now: Instant) {
         let Some(Transfer { to, asked: false, .. }) = self.rare.as_ref().and_then(|rare| rare.transfer) else { return };
         let last = self.log.last_index();
         let Some(peer) = self.peer(to) else { return };
@@ -121,8 +123,9 @@ impl Raft {
         if let State::Leader(leadership) = &mut self.state {
             leadership.lease_ended = !planted(Bug::LeaseInTransfer);
         }
+        let election_ends = now.after(self.settings.election_timeout_min);
         if let Some(transfer) = &mut self.rare().transfer {
-            transfer.asked = true;
+            (transfer.asked, transfer.deadline) = (true, transfer.deadline.max(election_ends));
         }
     }
 

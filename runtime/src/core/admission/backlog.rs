@@ -117,10 +117,12 @@ impl Backlog {
     pub(super) fn resume_held(&mut self, cx: &Context, replicas: &ReplicaTable) -> bool {
         let count = self.held.len();
         for (group, until) in std::mem::take(&mut self.held) {
-            // A leader that aborted a transfer may campaign in a new term. Hold the group until that election is decided.
+            // A target that has caught up late gets more time for its election, and a leader that aborted a transfer may campaign in
+            // a new term. Hold the group until both elections are decided.
             let renews = |row: &Row| {
-                let campaigns = replicas[*row].raft.role() == Role::Candidate;
-                campaigns && cx.now < until.after(cx.settings.election_timeout_min)
+                let raft = &replicas[*row].raft;
+                let campaigns = raft.role() == Role::Candidate || raft.transferee().is_some();
+                campaigns && cx.now < until.after(cx.settings.election_timeout_min * 2)
             };
             let in_time = |row: &&Row| cx.phase == Phase::Running && (cx.now < until || renews(row));
             let row = replicas.index.get(&group).filter(in_time);
