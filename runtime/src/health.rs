@@ -153,12 +153,13 @@ pub struct PeerHealth {
     pub connected: bool,
     /// The number of the peer's replicas in groups that this node leads.
     pub replicas: u64,
-    /// The number of the peer's replicas that are unreachable, or have not responded for `election_timeout_max`.
+    /// The number of the peer's replicas that are unreachable, or have not responded for `election_timeout_max`. A replica
+    /// that is silent because its state machine hangs in a snapshot counts as stalled instead.
     pub replicas_down: u64,
     /// The number of the peer's replicas that respond but are lagging. A replica is lagging if it needs a snapshot or
     /// is missing more than [`LAG_ENTRIES_MAX`](Self::LAG_ENTRIES_MAX) entries.
     pub replicas_lagging: u64,
-    /// The number of the peer's replicas that respond, but whose state machines are
+    /// The number of the peer's replicas that are not down, but whose state machines are
     /// [stalled](crate::apply::ApplyState::Stalled).
     pub replicas_stalled: u64,
     /// The largest number of committed entries that one of the peer's replicas has not applied. The value is based on

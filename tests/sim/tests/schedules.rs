@@ -77,3 +77,9 @@ fn partitions_survive_a_few_storms_deterministically() {
 fn a_split_waits_until_its_child_can_have_a_majority() {
     run_partitions(1903, false).unwrap_or_else(|violation| panic!("{violation}"));
 }
+
+/// In this drill, a follower's engine hangs while it installs a snapshot.
+#[test]
+fn a_follower_that_hangs_in_a_snapshot_is_reported_as_stalled() {
+    run_drill(8_344, false).unwrap_or_else(|violation| panic!("{violation}"));
+}

@@ -100,7 +100,10 @@ impl HealthCount {
         let problems = replicas.peers_of(cx, links, row).into_iter().filter_map(|follower| {
             let peer = self.peer(follower.node);
             peer.replicas += 1;
-            if follower.down_for.is_some() || !follower.reachable {
+            // A follower does not respond while its engine installs a snapshot, but it keeps that transfer alive.
+            let is_stalled_in_snapshot = replicas.lagging.state(row, follower.replica) == ApplyState::Stalled
+                && replicas[row].raft.is_sending_snapshot_to(follower.replica);
+            if follower.down_for.is_some() && !is_stalled_in_snapshot || !follower.reachable {
                 peer.replicas_down += 1;
                 return Some(GroupProblem::ReplicaDown(peer.node));
             }
