@@ -60,12 +60,14 @@ async fn sync_members(router: &Router, parent: GroupId) -> Result<(), RequestErr
     Err(router.unavailable_or_failed(Problem::new(Cause::DataLost, details)))
 }
 
-/// Serves all waiting calls with one fsync. If the fsync fails, the calls are dropped.
+/// Serves all waiting calls with one fsync. The calls are dropped if the fsync fails, or if the store could not apply a split. A store
+/// may still complete its fsyncs while its writes fail or hang.
 pub(super) async fn serve(router: &Router, waiting: flume::Receiver<Call>) {
     let reply = encode_extended(&true, router.node.has_lost_records().then_some(true));
     while let Ok(first) = waiting.recv_async().await {
         let calls: Vec<Call> = waiting.drain().chain([first]).collect();
         match router.unblock(Store::sync).await {
+            Ok(()) if !router.local.monitor.completes_writes_within(router.config.merge_timeout / 2) => {}
             Ok(()) => calls.into_iter().for_each(|call| call.reply(reply.clone())),
             Err(error) => tracing::debug!(%error, "cannot sync the store before a split or a merge"),
         }

@@ -1,4 +1,4 @@
-//! Watches how long the store's calls take, and whether they fail. Only the node's health depends on it.
+//! Watches how long the store's calls take, and whether they fail. Safety never depends on it.
 
 use crate::environment::Environment;
 use crate::lock::lock;
@@ -70,6 +70,14 @@ impl Monitor {
         let state = lock(&self.state);
         (state.failed_writes > 0 || self.now().saturating_sub(state.last_write) > idle_max)
             && state.in_flight.is_empty()
+    }
+
+    /// Whether the last write has succeeded, and no write has been in flight for longer than `limit`.
+    pub(crate) fn completes_writes_within(&self, limit: Duration) -> bool {
+        let (state, now) = (lock(&self.state), self.now());
+        let is_overdue =
+            |(work, started): &(Work, Duration)| *work != Work::Sync && now.saturating_sub(*started) > limit;
+        state.failed_writes == 0 && !state.in_flight.values().any(is_overdue)
     }
 
     /// Returns the store's condition, and its last error unless it is healthy.
