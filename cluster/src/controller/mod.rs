@@ -33,13 +33,14 @@ pub(crate) use survey::Survey;
 pub use verifying::Verification;
 pub(crate) use view::{ClusterLink, View};
 
+use crate::catalog::CATALOG;
 use crate::environment::BoxFuture;
 use crate::router::Router;
 use futures_util::future::{FutureExt, join, join3};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use raftyard_node::GroupId;
 use raftyard_node::entries::LogIndex;
-use raftyard_node::status::Event;
+use raftyard_node::status::{Event, RoleName};
 use schedule::Schedule;
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -86,7 +87,7 @@ impl Controller {
                     join3(cluster.follow_catalog(), cluster.send_reports(), cluster.coordinate()).await;
                 }
             };
-            let groups = join3(self.visit_groups(), self.watch_failures(), self.serve_calls());
+            let groups = join3(self.visit_groups(), self.watch_events(), self.serve_calls());
             let timers = join(presync::sync_at_intervals(&self.router), watching::ping_doubted_nodes(&self.router));
             join3(groups, timers, cluster).await;
         })
@@ -123,32 +124,48 @@ impl Controller {
         poll_fn(step).await;
     }
 
-    /// Wakes all groups at startup, and later those that fail.
-    async fn watch_failures(&self) {
+    /// Wakes all groups at startup, and later those that fail. Also notices deposed leaders, of which a hung or failed store is not notified.
+    async fn watch_events(&self) {
         let Router { node, local, environment, config, .. } = &*self.router;
         let (mut events, mut may_have_missed) = (node.events(), true);
         let stored: Vec<GroupId> = local.table().values().map(|hosted| hosted.record.group()).collect();
-        stored.into_iter().chain([crate::catalog::CATALOG]).for_each(|group| local.activities().wake(group));
+        stored.into_iter().chain([CATALOG]).for_each(|group| local.activities().wake(group));
         loop {
-            while std::mem::take(&mut may_have_missed) {
-                match node.unhealthy_groups().await {
-                    Ok(statuses) => statuses
-                        .iter()
-                        .filter(|status| status.failure.is_some())
-                        .for_each(|status| local.activities().wake(status.group)),
-                    Err(_) => may_have_missed = true,
-                }
+            while may_have_missed {
+                may_have_missed = self.make_up_for_missed_events().await.is_none();
                 environment.sleep(config.poll_interval).await;
             }
             match events.next().await {
                 Some(Event::GroupFailed { group, .. } | Event::GroupRemoved { group, .. }) => {
-                    local.activities().wake(group)
+                    let mut activities = local.activities();
+                    activities.note_role(group, false);
+                    activities.wake(group);
+                }
+                Some(Event::LeaderChanged { group, leader, .. }) => {
+                    local.activities().note_role(group, leader == Some(local.own))
                 }
                 Some(Event::Missed { .. }) => may_have_missed = true,
                 Some(_) => {}
                 None => return,
             }
         }
+    }
+
+    /// Returns `None` if the node cannot query its groups now.
+    async fn make_up_for_missed_events(&self) -> Option<()> {
+        let Router { node, local, .. } = &*self.router;
+        let statuses = node.unhealthy_groups().await.ok()?;
+        let mut activities = local.activities();
+        activities.forget_roles();
+        for status in statuses {
+            if status.failure.is_some() {
+                activities.wake(status.group);
+            }
+            if status.role != RoleName::Leader && activities.get(status.group).leads {
+                activities.note_role(status.group, false);
+            }
+        }
+        Some(())
     }
 
     fn waited(&self, visit: &Visit) -> Duration {

@@ -9,6 +9,7 @@ use crate::lock::lock;
 use crate::scheduler::{Facts, Plan, Policy, Scheduler};
 use crate::vitals::Vitals;
 use futures_util::future::{join, join_all};
+use raftyard_node::status::RoleName;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,6 +31,10 @@ impl ClusterLink {
 
     fn leads_catalog(&self) -> bool {
         self.router.local.activities().get(CATALOG).leads && self.is_current()
+    }
+
+    async fn core_leads_catalog(&self) -> bool {
+        self.router.node.group(CATALOG).status().await.is_ok_and(|status| status.role == RoleName::Leader)
     }
 
     async fn detect_failures(&self) {
@@ -67,6 +72,10 @@ impl ClusterLink {
                 down_after,
                 now,
             });
+            // A deposed leader serves no polls, so it would mark all nodes as down. The event of its deposition may have been missed.
+            if !judgement.changes.is_empty() && !self.core_leads_catalog().await {
+                continue;
+            }
             let mut commands: Vec<Command> =
                 self.next_amendment().filter(|_| self.has_greetings()).into_iter().collect();
             for &(node, is_down) in &judgement.changes {

@@ -8,7 +8,12 @@ use std::time::Duration;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Activity {
+    /// Whether the replica leads, according to both the store and the node's events.
     pub(crate) leads: bool,
+    /// Whether the store was last notified that the replica leads. A hung store receives no notifications.
+    was_elected: bool,
+    /// Whether the node's last event has named another leader, or none.
+    is_deposed: bool,
     pub(crate) has_leader: bool,
     /// Whether the replica has opened with the stored data, or has installed it.
     pub(crate) has_data: bool,
@@ -178,19 +183,35 @@ impl Activities {
 
     pub(super) fn note_opened(&mut self, group: GroupId, has_data: bool) {
         let activity = self.groups.entry(group).or_default();
-        (activity.has_data, activity.leads, activity.has_leader, activity.lacks_source) =
-            (has_data, false, false, false);
-        activity.is_open = true;
+        (activity.has_data, activity.has_leader, activity.lacks_source) = (has_data, false, false);
+        (activity.leads, activity.was_elected, activity.is_open) = (false, false, true);
         self.wake(group);
     }
 
     pub(super) fn note_leader(&mut self, group: GroupId, has_leader: bool, leads: bool) {
         let activity = self.groups.entry(group).or_default();
-        (activity.has_leader, activity.leads) = (has_leader, leads);
+        (activity.has_leader, activity.was_elected) = (has_leader, leads);
+        activity.leads = leads && !activity.is_deposed;
         if has_leader {
             self.elections.remove(&group);
         }
         self.wake(group);
+    }
+
+    /// Notes whether a replica leads according to its core, which does not wait for the store.
+    pub(crate) fn note_role(&mut self, group: GroupId, leads: bool) {
+        let Some(activity) = self.groups.get_mut(&group) else { return };
+        activity.is_deposed = !leads;
+        let led = std::mem::replace(&mut activity.leads, leads && activity.was_elected);
+        if activity.leads && !led {
+            self.wake(group);
+        }
+    }
+
+    /// Relies on the store alone again, because the event of an election may have been missed.
+    pub(crate) fn forget_roles(&mut self) {
+        let deposed = self.groups.iter().filter(|(_, activity)| activity.is_deposed).map(|(group, _)| *group);
+        deposed.collect::<Vec<_>>().into_iter().for_each(|group| self.note_role(group, true));
     }
 
     pub(super) fn note_split(&mut self, parent: GroupId, child: GroupId) {
@@ -235,6 +256,20 @@ mod tests {
         activities.note_leader(GROUP, true, false);
         assert!(elections.iter().all(flume::Receiver::is_disconnected));
         assert!(activities.watch_election(GROUP).is_none());
+    }
+
+    #[test]
+    fn a_deposed_replica_does_not_lead_even_if_its_store_learns_of_the_election_later() {
+        let mut activities = Activities::default();
+        activities.note_opened(GROUP, true);
+        activities.note_role(GROUP, true);
+        assert!(!activities.get(GROUP).leads, "the store has not been notified yet");
+        activities.note_role(GROUP, false);
+        activities.note_leader(GROUP, true, true);
+        assert!(activities.led().is_empty());
+        activities.take_woken(Waker::noop());
+        activities.forget_roles();
+        assert!(activities.get(GROUP).leads && activities.take_woken(Waker::noop()).contains(&GROUP));
     }
 
     #[test]

@@ -20,6 +20,7 @@ pub(crate) struct FaultyStore {
 #[derive(Default)]
 pub(crate) struct Faults {
     pub(crate) is_read_only: bool,
+    pub(crate) is_unreadable: bool,
     pub(crate) hangs: bool,
     pub(crate) rejects_snapshots: bool,
     pub(crate) write_time: Duration,
@@ -55,7 +56,7 @@ impl FaultyStore {
 
 impl PartitionStore for FaultyStore {
     fn records(&self) -> io::Result<Vec<(Bytes, Bytes)>> {
-        self.inner.records()
+        if self.faults().is_unreadable { Err(io::Error::other("the disk is gone")) } else { self.inner.records() }
     }
 
     fn begin(&self) -> io::Result<Box<dyn WriteBatch + '_>> {

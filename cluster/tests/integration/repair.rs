@@ -8,7 +8,7 @@ use raftyard_cluster::{
 };
 use raftyard_node::testing::TestCluster;
 use raftyard_node::{Node, NodeId};
-use raftyard_testkit::{eventually, free_addresses, wait_until};
+use raftyard_testkit::{eventually, free_addresses, holds_within, wait_until};
 use std::time::Duration;
 
 const KEYS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
@@ -59,6 +59,23 @@ fn a_node_whose_store_is_read_only_is_replaced_and_returns_after_its_repair() {
 #[test]
 fn a_node_whose_store_hangs_is_replaced_and_returns_after_its_repair() {
     check_replacement(|faults| faults.hangs = true, NodeCondition::Hung);
+}
+
+/// Node 1 leads the catalog, and cannot reopen that replica after it has failed. It serves no polls, so it sees all nodes as silent.
+#[test]
+fn a_former_leader_of_the_catalog_whose_disk_is_gone_marks_no_other_node_as_down() {
+    let (network, config) = (TestCluster::new(4), impatient(4));
+    let (nodes, stores) = open_faulty(&network, 4, &config);
+    nodes.iter().for_each(|node| _ = crate::identity(node));
+    settled(&nodes[1], "the start", |_| true);
+    let partition = crate::route(&nodes[1], "a");
+    *stores.0[0].faults() = Faults { is_read_only: true, is_unreadable: true, ..Faults::default() };
+    // The allocation of an id fails the catalog's replica before node 1 starts to drain.
+    let _split = nodes[1].split(&partition, "aa").start();
+    let others_are_down =
+        || nodes[1].status().wait().is_ok_and(|status| status.nodes[1..].iter().all(|node| node.is_down));
+    assert!(!holds_within(config.down_after * 3, others_are_down));
+    settled(&nodes[1], "the repair", |status| status.nodes[0].is_down && replicas_on(status, 1) == 0);
 }
 
 #[test]

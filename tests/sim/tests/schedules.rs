@@ -78,6 +78,12 @@ fn a_split_waits_until_its_child_can_have_a_majority() {
     run_partitions(1903, false).unwrap_or_else(|violation| panic!("{violation}"));
 }
 
+/// As above, but the store still completes its fsyncs, and its node has led the catalog.
+#[test]
+fn a_store_whose_writes_hang_harms_neither_a_split_nor_the_other_nodes() {
+    run_partitions(18_377, false).unwrap_or_else(|violation| panic!("{violation}"));
+}
+
 /// In this drill, a follower's engine hangs while it installs a snapshot.
 #[test]
 fn a_follower_that_hangs_in_a_snapshot_is_reported_as_stalled() {

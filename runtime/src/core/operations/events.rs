@@ -10,7 +10,7 @@ use crate::event::Event;
 use raftyard_raft::LogIndex;
 use std::sync::Arc;
 
-/// Reports leader and membership changes that a group's state machine has learned of since `before`.
+/// Reports the changes of a group's leader and members since `before`. Only the members wait for the engine.
 #[inline]
 pub(in crate::core) fn report_changes(
     cx: &mut Context,

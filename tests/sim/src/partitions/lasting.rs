@@ -4,7 +4,7 @@ use super::KEYS;
 use super::store::Defect;
 use super::workload::Task;
 use crate::world::World;
-use raftyard_cluster::{ClusterStatus, NodeState};
+use raftyard_cluster::{ClusterStatus, NodeState, NodeStatus};
 use raftyard_raft::NodeId;
 use raftyard_testkit::Rng;
 use std::time::Duration;
@@ -72,10 +72,15 @@ impl World {
                 self.run(self.now.after(Duration::from_millis(20)))?;
             }
         }
+        let is_up = |node: &&NodeStatus| !node.is_down && node.spec.id != self.nodes[victim].id;
+        let bystanders: Vec<NodeId> = status.nodes.iter().filter(is_up).map(|node| node.spec.id).collect();
         let mut last = Err(String::new());
         while last.is_err() && self.now < end {
             let status = self.run_task(second, async |task: Task| task.cluster.status().await.ok())?.flatten();
             let status = status.ok_or("the catalog has not responded".to_owned());
+            if matches!(fault, Fault::FailedStore | Fault::HungStore) {
+                status.iter().try_for_each(|status| check_are_up(fault, &bystanders, status))?;
+            }
             last = status.and_then(|status| check_reaction(fault, self.nodes[victim].id, must_replace, &status));
             // A store is slow or hung only while it is used.
             let key = 1 + rng.below(KEYS.into()) as u8;
@@ -126,6 +131,14 @@ impl World {
             self.nodes[node].machines.lock().store.set_defect(None);
             self.end_slow_writes(node);
         }
+    }
+}
+
+/// A broken store must not get any other node marked as down.
+fn check_are_up(fault: Fault, bystanders: &[NodeId], status: &ClusterStatus) -> Result<(), String> {
+    match status.nodes.iter().find(|node| node.is_down && bystanders.contains(&node.spec.id)) {
+        Some(node) => Err(format!("node {} is marked as down during the fault {fault:?}: {status:?}", node.spec.id)),
+        None => Ok(()),
     }
 }
 
