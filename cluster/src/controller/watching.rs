@@ -11,6 +11,7 @@ use crate::router::Router;
 use crate::vitals::{Memory, NodeCondition, Space, Vitals};
 use futures_util::future::{join_all, join3};
 use raftyard_node::health::Health;
+use raftyard_node::status::RoleName;
 use raftyard_node::{GroupId, NodeId};
 use std::time::Duration;
 
@@ -19,6 +20,8 @@ const HEALTH_INTERVALS: u32 = 4;
 const HEALTH_PAUSE_PER_GROUP: Duration = Duration::from_micros(200);
 /// Maximum number of broken replicas that one poll names.
 const BROKEN_MAX: usize = 64;
+/// Maximum number of leaders that one query of the health hands over.
+const HANDOVERS_MAX: usize = 1024;
 /// The number of poll intervals for which the verdicts of an earlier leader are passed on.
 const VERDICTS_KEPT_FOR: u32 = 80;
 /// An idle store gets this many writes per `down_after`, so that its failure is noticed.
@@ -79,11 +82,16 @@ impl ClusterLink {
     }
 
     async fn watch_groups(&self) {
-        let (router, mut groups) = (&self.router, 0);
+        let (router, mut groups, mut broken_for) = (&self.router, 0, 0);
         loop {
             let pause = router.config.poll_interval * HEALTH_INTERVALS + HEALTH_PAUSE_PER_GROUP * groups;
             router.environment.sleep(pause).await;
             let Ok(Health { groups: counts, peers, cores, .. }) = router.node.health().await else { continue };
+            let works = router.local.monitor.condition(router.config.poll_interval).0.is_working();
+            broken_for = if works { 0 } else { broken_for + 1 };
+            if broken_for > 1 && counts.led > 0 {
+                self.hand_over_remaining_leaders(broken_for).await;
+            }
             router
                 .reach
                 .doubt(peers.iter().filter(|peer| !peer.connected || peer.replicas_down > 0).map(|peer| peer.node));
@@ -98,6 +106,22 @@ impl ClusterLink {
                 core.disk.failure.or(core.disk.full.then(|| "the disk of its log is full".to_owned()))
             });
             groups = u32::try_from(observations.followers + counts.led).unwrap_or(u32::MAX);
+        }
+    }
+
+    /// Draining does not move a leader to another draining node. Such a node is still the better leader if this node's store does not
+    /// work, because this node could not replace its own replica. Each `round` tries the next voter.
+    async fn hand_over_remaining_leaders(&self, round: usize) {
+        let troubled: Vec<NodeId> = self.view().verdicts.memory.troubled.iter().map(|(node, _)| *node).collect();
+        let statuses = self.router.node.statuses().await.unwrap_or_default();
+        let handovers = statuses.iter().filter(|status| status.role == RoleName::Leader).filter_map(|status| {
+            let successors = status.peers.iter().filter(|peer| {
+                peer.is_healthy() && status.configuration.is_voter(peer.replica) && !troubled.contains(&peer.node)
+            });
+            Some((status.group, successors.clone().nth(round.checked_rem(successors.count())?)?.node))
+        });
+        for (group, successor) in handovers.take(HANDOVERS_MAX) {
+            drop(self.router.node.group(group).transfer_leadership(successor));
         }
     }
 

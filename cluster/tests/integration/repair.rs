@@ -79,6 +79,21 @@ fn a_former_leader_of_the_catalog_whose_disk_is_gone_marks_no_other_node_as_down
 }
 
 #[test]
+fn a_node_whose_store_hangs_hands_its_idle_partitions_to_draining_nodes() {
+    let network = TestCluster::new(3);
+    let (nodes, stores) = open_faulty(&network, 3, &impatient(3));
+    nodes.iter().for_each(|node| _ = crate::identity(node));
+    settled(&nodes[0], "leaders on node 3", |status| leaders_on(status, 3) > 1);
+    nodes[..2].iter().for_each(|node| node.node().set_draining(true));
+    let led = |node: &Cluster| node.node().health().wait().unwrap().groups.led;
+    wait_until("all leaders on node 3", || led(&nodes[2]) == KEYS.len() as u64 + 1);
+    stores.0[2].faults().hangs = true;
+    let _write = nodes[0].propose("a", "first").start();
+    wait_until("the handover", || led(&nodes[2]) == 0);
+    status_with(&nodes[0], "the new leaders", |status| leaders_on(status, 1) + leaders_on(status, 2) == KEYS.len());
+}
+
+#[test]
 fn a_slow_node_hands_over_its_leaders_and_keeps_its_replicas() {
     let (network, mut config) = (TestCluster::new(3), impatient(3));
     config.slow_after = Duration::from_millis(100);
