@@ -160,6 +160,9 @@ impl Cluster {
 
     /// Returns the node that leads the partition of `key`, as far as this node knows. A client that sends its requests to that node
     /// saves a hop. The result is only a hint, because every node accepts every request.
+    ///
+    /// A node without a replica of the partition learns the leader from its own requests, and returns `None` before the first one.
+    /// If it has only sent follower reads, it may return another voter.
     #[must_use]
     pub fn leader_of(&self, key: &[u8]) -> Option<NodeId> {
         self.link.router.local.routes().leader_of(key).map(|(_, leader)| leader)

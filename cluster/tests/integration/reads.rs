@@ -140,3 +140,17 @@ fn a_response_that_is_too_large_to_forward_is_not_reported_as_an_unknown_outcome
     assert!(matches!(error, RequestError::Failed(_)) && error.root_cause() == Cause::TooLarge, "{error}");
     assert!(!error.to_string().contains("unknown"), "{error}");
 }
+
+#[test]
+fn a_node_without_a_replica_learns_the_leader_from_a_successful_first_attempt() {
+    let (network, mut config) = (TestCluster::new(2), config(1, ""));
+    config.replicas = 1;
+    let nodes = [1, 2].map(|id| ObservedStore::default().open(&network, id, &config));
+    nodes[0].propose_exactly_once("a", "x").wait().unwrap();
+    nodes[0].add_node(spec(2)).wait().unwrap();
+    nodes[0].drain_node(NodeId(2)).wait().unwrap();
+    settled(&nodes[1], "a node without replicas", |status| crate::replicas_on(status, 2) == 0);
+    route(&nodes[1], "a");
+    nodes[1].propose("a", "y").wait().unwrap();
+    assert_eq!(nodes[1].leader_of(b"a"), Some(NodeId(1)));
+}
