@@ -42,6 +42,9 @@ pub(super) fn apply(local: &Local, batch: &mut [GroupBatch<'_>]) -> io::Result<(
         if has_only_writes { Transaction::begin_writes(local) } else { Transaction::begin(local, Work::Transaction) }?;
     let mut scratch = Scratch { loads: Vec::with_capacity(batch.len()), key: Bytes::new(), data: Bytes::new() };
     if has_only_writes {
+        let uses_sessions =
+            |part: &&GroupBatch<'_>| !part.commands().all(|own| Command::decode_plain_write(own.data).is_some());
+        transaction.claim_annexes(batch.iter().filter(uses_sessions).map(GroupBatch::group));
         // No part can change another part's record, so one visit to the table is enough.
         let all = local.table().get_many(batch.iter().map(GroupBatch::group));
         for (part, hosted) in batch.iter_mut().zip(all) {

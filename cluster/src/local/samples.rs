@@ -29,9 +29,12 @@ impl Sampler {
         }
     }
 
+    /// Skips the request if another thread is sampling, so that concurrent batches never wait for each other here.
     #[cold]
     fn sample(&self, group: GroupId, key: &[u8]) {
-        lock(&self.samples).entry(group).and_modify(|samples| samples.add(key));
+        if let Ok(mut samples) = self.samples.try_lock() {
+            samples.entry(group).and_modify(|samples| samples.add(key));
+        }
     }
 
     /// If the partition is busy, returns its samples so far and starts new ones. Otherwise stops sampling it.

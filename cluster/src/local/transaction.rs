@@ -86,6 +86,8 @@ pub(crate) struct Transaction<'a> {
     /// The new positions of other partitions, which this transaction does not use again before it commits.
     positions: Vec<Change>,
     records: Changes,
+    /// The annexes that this transaction has taken out of the shared map until it ends.
+    claimed: BTreeMap<GroupId, Annex>,
     /// The events that follow the next commit.
     events: Vec<PartitionEvent>,
     timer: Timer<'a>,
@@ -95,6 +97,9 @@ pub(crate) struct Transaction<'a> {
 
 impl Drop for Transaction<'_> {
     fn drop(&mut self) {
+        if !self.claimed.is_empty() {
+            self.annexes().extend(std::mem::take(&mut self.claimed));
+        }
         if self.timer.would_fail {
             self.local.writer.invalidate();
         }
@@ -141,8 +146,8 @@ impl<'a> Transaction<'a> {
     }
 
     fn with_access(local: &'a Local, access: Access<'a>, timer: Timer<'a>) -> Transaction<'a> {
-        let (batch, partitions, positions, records, events) = Default::default();
-        Transaction { local, batch, partitions, positions, records, events, timer, access }
+        let (batch, partitions, positions, records, claimed, events) = Default::default();
+        Transaction { local, batch, partitions, positions, records, claimed, events, timer, access }
     }
 
     pub(super) fn end(mut self) -> io::Result<()> {
@@ -318,10 +323,26 @@ impl<'a> Transaction<'a> {
         Ok(())
     }
 
+    /// Takes the annexes of a concurrent batch under one lock, so that its commands share no lock with other batches. The batch
+    /// holds the lanes of these partitions, and every other user of their annexes waits for it.
+    pub(super) fn claim_annexes(&mut self, groups: impl Iterator<Item = GroupId>) {
+        if matches!(self.access, Access::Concurrent { .. }) {
+            let groups: Vec<GroupId> = groups.collect();
+            let mut annexes = self.annexes();
+            self.claimed.extend(groups.into_iter().map(|group| (group, annexes.remove(&group).unwrap_or_default())));
+        }
+    }
+
     /// Gives access to a partition's annex, and stores the changes of its sessions.
     pub(super) fn with_annex<T>(&mut self, group: GroupId, change: impl FnOnce(&mut Annex, &mut Changes) -> T) -> T {
-        let mut annexes = self.annexes();
-        let annex = annexes.entry(group).or_default();
+        let mut annexes;
+        let annex = match self.claimed.get_mut(&group) {
+            Some(annex) => annex,
+            None => {
+                annexes = lock(&self.local.writer.annexes);
+                annexes.entry(group).or_default()
+            }
+        };
         let result = change(annex, &mut self.records);
         annex.store_sessions(group, &mut self.records);
         result
