@@ -29,6 +29,11 @@ use std::sync::Arc;
 use std::time::Duration;
 pub(crate) use tracked::Tracked;
 
+/// If a batch touches at most this many groups, their rows are probably still in the CPU's cache when the batch is finished.
+const CACHED_GROUPS: usize = 128;
+/// A pass over the groups of a larger batch prefetches the row that is this many groups ahead.
+const PREFETCH_DISTANCE: usize = 8;
+
 /// The position of a group in an index. Reused when the group is removed.
 pub(crate) type Row = u32;
 
@@ -220,7 +225,11 @@ impl Index {
     ) {
         assert_eq!(touched.len(), echoes.len(), "each group has one echo");
         let mut located = Amount::default();
-        for (&Touched { row, group, replica, first }, bytes) in touched.iter().zip(echoes) {
+        let prefetches = touched.len() > CACHED_GROUPS;
+        for (position, (&Touched { row, group, replica, first }, bytes)) in touched.iter().zip(echoes).enumerate() {
+            if prefetches && let Some(later) = touched.get(position + PREFETCH_DISTANCE) {
+                self.prefetch_hinted(GroupHint(later.row));
+            }
             let mut echo = None;
             // In the meantime, the group may have been removed, its row reused, or the entries replaced.
             if let Some(Some(tracked)) = self.rows.get_mut(row as usize) {
