@@ -205,7 +205,9 @@ fn paced_baseline_reports_its_rate_even_if_it_has_time_for_only_one_write() {
     let scratch = scratch_dir();
     let flags = "--nodes 1 --groups 2 --rate 2 --arrivals fixed --duration 1s --warmup 50ms --no-pause";
     let output = run(scratch.path(), &flags.split(' ').collect::<Vec<_>>());
-    for expected in ["1 node of 1 core, 2 groups", "write paced at 2.00/s", "fewer than 100 paced writes"] {
+    for expected in
+        ["1 node of 1 core, 2 groups", "write paced at 2.00/s", "from its schedule", "fewer than 100 paced writes"]
+    {
         assert!(String::from_utf8_lossy(&output.stdout).contains(expected), "{output:?}");
     }
 }

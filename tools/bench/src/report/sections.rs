@@ -84,6 +84,9 @@ impl Report {
         if let Some(paced) = &self.paced_floor {
             let cells = [paced.durable_write_us.p50, paced.durable_write_us.p99].map(figure);
             rows.push(row(&format!("write paced at {}/s", figure(paced.achieved_per_s)), cells));
+            if let Some(latency) = paced.latency_us {
+                rows.push(row("  from its schedule", [latency.p50, latency.p99].map(figure)));
+            }
         }
         let steal = floor.moments().map(|moment| cell(moment.and_then(|probes| probes.steal_percent)));
         rows.push(row("steal, %", [String::new(), String::new()].into_iter().chain(steal)));
