@@ -30,6 +30,8 @@ struct State {
     groups: BTreeMap<GroupId, (LogPosition, Vec<u8>)>,
     /// The number of groups in each batch that has started.
     batches: Vec<usize>,
+    /// The last value of `needs_responses`.
+    needed_responses: Option<bool>,
     syncs: usize,
     fails_sync: bool,
     /// Whether the next write returns an error after it has taken effect.
@@ -74,6 +76,7 @@ impl Store for Recorder {
         }
         let mut state = self.state();
         for part in batch {
+            state.needed_responses = Some(part.needs_responses());
             let (position, data) = state.groups.entry(part.group()).or_default();
             for command in part.commands() {
                 data.extend_from_slice(command.data);
@@ -205,6 +208,17 @@ fn commands_of_many_groups_share_a_batch_and_a_failed_batch_stops_all_of_them() 
     }
     assert_eq!(node.unhealthy_groups().wait().unwrap().len(), 19);
     assert_eq!(store.state().syncs, 0, "short logs need no sync");
+}
+
+#[test]
+fn only_the_store_of_the_leader_has_to_compute_responses() {
+    let cluster = TestCluster::new(2);
+    let nodes = [1, 2].map(|id| open(&cluster, id));
+    let config = GroupConfig { preferred_leader: Some(NodeId(1)), ..cluster.group_of_all(GROUP) };
+    nodes.iter().for_each(|(node, _)| node.create_group(config.clone()).wait().unwrap());
+    let applied = eventually("a write", || nodes[0].0.group(GROUP).propose("a").wait().ok());
+    wait_until("the follower's batch", || nodes[1].1.data() == applied.response);
+    assert_eq!(nodes.each_ref().map(|(_, store)| store.state().needed_responses), [Some(true), Some(false)]);
 }
 
 #[test]
