@@ -111,14 +111,13 @@ impl Monitor {
         let (mut state, now) = (lock(&self.state), self.now());
         let number = state.in_flight.last_key_value().map_or(0, |(last, _)| last + 1);
         state.in_flight.insert(number, (work, now));
-        if work != Work::Sync {
-            state.last_write = now;
-        }
         Timer { monitor: self, number, would_fail: work != Work::Sync }
     }
 
+    /// Notes that the store has accepted a write. A transaction without changes does not reach the store, and so proves nothing.
     pub(super) fn note_write(&self) {
-        lock(&self.state).failed_writes = 0;
+        let mut state = lock(&self.state);
+        (state.failed_writes, state.last_write) = (0, self.now());
     }
 
     pub(super) fn note_failed_sync(&self, error: &dyn fmt::Display) {

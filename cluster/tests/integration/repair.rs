@@ -287,7 +287,9 @@ fn a_new_leader_of_the_catalog_does_not_report_working_nodes_as_silent() {
 fn a_failed_store_is_noticed_although_no_client_writes() {
     let network = TestCluster::new(4);
     let mut config = config(4, "");
-    config.down_after = Duration::from_secs(2);
+    config.down_after = Duration::from_secs(4);
+    // As with the defaults, the node looks for expired sessions more often than it probes its store.
+    config.session_timeout = Duration::from_secs(1);
     let (nodes, stores) = open_faulty(&network, 4, &config);
     nodes.iter().for_each(|node| _ = crate::identity(node));
     settled(&nodes[0], "the start", |status| status.partitions[0].usage.is_some());
