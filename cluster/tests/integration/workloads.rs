@@ -21,9 +21,14 @@ fn load_sensitive() -> ClusterConfig {
 
 #[test]
 fn a_split_for_load_divides_the_accessed_keys_and_not_the_data() {
-    let cluster = open(&TestCluster::new(1), 1, &load_sensitive(), &MemoryStore::default());
+    // On a slow host, the writes that create the data would cause a split too.
+    let mut config = load_sensitive();
+    let split_load = std::mem::replace(&mut config.split_load, 1_000_000);
+    let cluster = open(&TestCluster::new(1), 1, &config, &MemoryStore::default());
+    identity(&cluster);
     let writes: Vec<_> = (0..200).map(|number| cluster.propose_exactly_once(key(number), "value").start()).collect();
     writes.into_iter().for_each(|write| drop(write.wait().unwrap()));
+    cluster.change_settings(move |settings| settings.split_load = split_load).wait().unwrap();
     wait_until("the split", || {
         (0..50).for_each(|number| drop(cluster.read(key(10 + number % 2), "").wait()));
         route(&cluster, &key(10)) != route(&cluster, &key(11))
