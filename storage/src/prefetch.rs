@@ -5,6 +5,9 @@ const LINE_BYTES: usize = 64;
 /// Only the start of a larger value is prefetched, because the rest would evict other useful data.
 const BYTES_MAX: usize = 1024;
 
+/// The state of this many groups probably stays in the CPU's cache, so prefetching it would only add instructions.
+pub const CACHED_GROUPS: usize = 128;
+
 /// Asks the CPU to load `value` into its cache, without waiting. Prefetching many scattered values before using them
 /// lets their cache misses overlap.
 #[inline]

@@ -5,12 +5,10 @@ use super::ReplicaTable;
 use super::replica::Replica;
 use crate::core::ids::Row;
 use raftyard_raft::{GroupId, Viewer};
-use raftyard_storage::prefetch::{prefetch, prefetch_start};
+use raftyard_storage::prefetch::{CACHED_GROUPS, prefetch, prefetch_start};
 
 /// Maximum number of groups per prefetch. More groups would evict each other from the cache.
 pub(in crate::core) const PREFETCH_MAX: usize = 32;
-/// A core with at most this many groups keeps them all in its cache, and does not prefetch.
-const CACHED_GROUPS: Row = 128;
 
 /// Stands for the row of a group that the core does not host.
 const NO_ROW: Row = Row::MAX;
@@ -27,7 +25,7 @@ impl Viewer for Prefetcher {
 
 impl ReplicaTable {
     pub(in crate::core) fn prefetches(&self) -> bool {
-        self.count() > CACHED_GROUPS
+        self.count() as usize > CACHED_GROUPS
     }
 
     pub(in crate::core) fn prefetch_groups(&self, groups: impl Iterator<Item = GroupId>) {
@@ -53,7 +51,7 @@ impl ReplicaTable {
         rows: &mut [Row; PREFETCH_MAX],
     ) -> usize {
         // An acknowledgement follows a proposal, whose group is still in the cache unless many proposals are in flight.
-        let is_busy = self.proposals > CACHED_GROUPS as usize;
+        let is_busy = self.proposals > CACHED_GROUPS;
         let (mut count, mut cold) = (0, ColdReplicas::default());
         // The cache misses of these lookups overlap only if no prefetches are issued between them.
         messages.all(|(group, is_acceptance)| {
@@ -71,7 +69,7 @@ impl ReplicaTable {
 
     /// Prefetches replicas that were last used together with `used` others, if so many no longer fit into the cache.
     pub(in crate::core) fn prefetch_again(&self, rows: impl Iterator<Item = Row>, used: usize) {
-        if used > CACHED_GROUPS as usize {
+        if used > CACHED_GROUPS {
             self.prefetch(rows);
         }
     }

@@ -14,7 +14,7 @@ use crate::format::StoreId;
 use crate::format::checkpoint::GroupItem;
 use crate::format::echo::{ECHO_BYTES, Echo, EchoState};
 use crate::format::record::{EntryIn, RecordFault, State};
-use crate::prefetch::prefetch;
+use crate::prefetch::{CACHED_GROUPS, prefetch};
 pub use description::RecoveredGroup;
 use live::{Amount, Live};
 use members::Shared;
@@ -29,9 +29,7 @@ use std::sync::Arc;
 use std::time::Duration;
 pub(crate) use tracked::Tracked;
 
-/// If a batch touches at most this many groups, their rows are probably still in the CPU's cache when the batch is finished.
-const CACHED_GROUPS: usize = 128;
-/// A pass over the groups of a larger batch prefetches the row that is this many groups ahead.
+/// A pass over the groups of a large batch prefetches the row that is this many groups ahead.
 const PREFETCH_DISTANCE: usize = 8;
 
 /// The position of a group in an index. Reused when the group is removed.
