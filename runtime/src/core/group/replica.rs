@@ -161,6 +161,7 @@ impl Replica {
     pub(in crate::core) fn prefetch_parts(&self) {
         self.raft.visit_allocations(&Prefetcher);
         prefetch_start(&*self.machine);
+        self.options.as_deref().into_iter().for_each(prefetch_start);
         if self.pending.capacity() > 0 {
             prefetch_start(self.pending.as_slices().0);
         }
