@@ -14,6 +14,7 @@ use crate::error::{Error, Result, guard, required};
 use crate::lock;
 use crate::outcome::{Fields, Outcome};
 use crate::values::{first_of, free, give};
+use raftyard_storage::prefetch::prefetch;
 use ready::ReadyList;
 use slab::Slab;
 use std::ffi::c_int;
@@ -123,6 +124,10 @@ impl Queue {
     pub(crate) fn start(&self, owner: usize, token: u64, results: Results) {
         let task = {
             let Tasks { all, idle } = &mut *lock(&self.tasks);
+            // The thread that polls was the last to use the tasks, so they are often in another CPU's cache.
+            if let Some([later, _]) = idle.last_chunk() {
+                prefetch(&**later);
+            }
             idle.pop().unwrap_or_else(|| {
                 let task = Task::new(Arc::clone(&self.ready), all.vacant_key());
                 all.insert(Arc::clone(&task));
