@@ -9,7 +9,7 @@
 #define IN_MEMORY ((uintptr_t)1 << 63)
 #define ENGINE(state) ((uintptr_t)(state) & ~IN_MEMORY)
 
-enum { CACHE_LINE_BYTES = 64, PREFETCHED_BYTES_MAX = 256 };
+enum { CACHE_LINE_BYTES = 64, PRELOADED_BYTES_MAX = 256 };
 
 // The library asks for the durable position after every batch, so OP_APPLY of a durable engine also returns it. The
 // position is valid only for the next callback on the same thread.
@@ -24,13 +24,14 @@ static raftyard_code call_go(bridge_call *call) {
     return raftyardGoCallback(call);
 }
 
-// A core has written the commands, and Go copies them next. Their cache misses overlap with the switch to Go.
-static void prefetch(const raftyard_command *commands, size_t count) {
+// A core has written the commands, and Go copies them next. Their cache misses overlap in this loop. It uses loads, because
+// some CPUs ignore most of a burst of prefetch instructions.
+static void preload(const raftyard_command *commands, size_t count) {
     for (size_t i = 0; i < count; i++) {
-        raftyard_bytes data = commands[i].data;
-        size_t size = data.size < PREFETCHED_BYTES_MAX ? data.size : PREFETCHED_BYTES_MAX;
-        for (size_t offset = 0; offset < size; offset += CACHE_LINE_BYTES) __builtin_prefetch(data.data + offset);
-        __builtin_prefetch(data.data + size);
+        const volatile uint8_t *data = commands[i].data.data;
+        size_t size = commands[i].data.size < PRELOADED_BYTES_MAX ? commands[i].data.size : PRELOADED_BYTES_MAX;
+        for (size_t offset = 0; offset < size; offset += CACHE_LINE_BYTES) (void)data[offset];
+        if (size > 0) (void)data[size - 1];
     }
 }
 
@@ -171,7 +172,7 @@ static raftyard_code store_open(void *state, uint64_t group, raftyard_position *
 
 static raftyard_code store_apply(void *state, const raftyard_batch *const *batches, size_t count,
                                  raftyard_output *output) {
-    for (size_t i = 0; i < count; i++) prefetch(batches[i]->commands, batches[i]->count);
+    for (size_t i = 0; i < count; i++) preload(batches[i]->commands, batches[i]->count);
     return CALL(state, OP_APPLY, .in = batches, .count = count);
 }
 
