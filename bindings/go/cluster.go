@@ -55,9 +55,17 @@ func (c *Cluster) Create(ctx context.Context, nodes []Peer) (uint64, error) {
 // Propose applies a command at most once, in the partition that has key, and returns the response. It retries for up to
 // "request_timeout" while that is safe.
 func (c *Cluster) Propose(ctx context.Context, key, command []byte) ([]byte, error) {
-	return asData.wait(ctx, func(to receiver) error {
-		return c.outbox.add(to, C.bridge_proposal{is_routed: true}, key, command)
-	})
+	return asData.wait(ctx, func(to receiver) error { return c.propose(to, key, command) })
+}
+
+// ProposeAsync is like Propose, but returns at once. Commands that are in flight together may be applied in any order,
+// because each is retried separately. The error and done follow the rules of [Group.ProposeAsync].
+func (c *Cluster) ProposeAsync(key, command []byte, done func(response []byte, err error)) error {
+	return c.propose(dataCompletion(done), key, command)
+}
+
+func (c *Cluster) propose(to receiver, key, command []byte) error {
+	return c.outbox.add(to, C.bridge_proposal{is_routed: true}, key, command)
 }
 
 // ProposeExactlyOnce is like Propose, but also retries after a leader has failed, without applying the command twice.

@@ -33,7 +33,7 @@ func newMapStore() *mapStore {
 	return store
 }
 
-func startCluster(t *testing.T, config raftyard.Config, store *mapStore) *raftyard.Cluster {
+func startCluster(t *testing.T, config raftyard.Config, store raftyard.PartitionStore) *raftyard.Cluster {
 	maps.Copy(config.Options, raftyard.Options{
 		"merge_bytes": "0", "poll_interval": "50ms", "policy_interval": "200ms", "application_version": "4", "request_timeout": "2m",
 	})
@@ -190,4 +190,17 @@ func TestABackupIsRestoredIntoACreatedCluster(t *testing.T) {
 	size := retry(t, func() (uint64, error) { return original.Backup(ctx, path) })
 	equal(t, retry(t, func() (uint64, error) { return restored.Restore(ctx, path) }), size)
 	equal(t, string(must(restored.Read(ctx, key, nil))), "a")
+}
+
+func TestClosingAClusterCompletesItsAsyncProposals(t *testing.T) {
+	t.Parallel()
+	// The other nodes never start, so the proposals keep waiting.
+	cluster, results := startCluster(t, configs(t, 3)[0], newMapStore()), make(chan error, 2)
+	done := func(_ []byte, err error) { results <- err }
+	check(cluster.ProposeAsync([]byte("x"), nil, nil))
+	check(cluster.ProposeAsync([]byte("x"), nil, done))
+	check(cluster.Close())
+	failsWith(t, cluster.ProposeAsync([]byte("x"), nil, done), raftyard.ErrStopped, "closed")
+	equal(t, len(results), 1)
+	failsWith(t, <-results, raftyard.ErrStopped, "")
 }

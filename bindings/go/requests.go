@@ -94,3 +94,13 @@ func (done completion) receive(result *C.raftyard_result, err error) {
 		done(asResult.outcome(result, err))
 	}
 }
+
+type dataCompletion func([]byte, error)
+
+func (dataCompletion) preload() int { return 0 }
+
+func (done dataCompletion) receive(result *C.raftyard_result, err error) {
+	if done != nil {
+		done(asData.outcome(result, err))
+	}
+}
