@@ -17,8 +17,13 @@ type callee interface {
 
 // A call has the arguments of one callback.
 type call struct {
-	args          *C.bridge_call
-	surviveGoexit bool
+	args *C.bridge_call
+	callSettings
+}
+
+// callSettings has the parts of a node's Config that affect its callbacks.
+type callSettings struct {
+	surviveGoexit, reuseBuffers bool
 }
 
 //export raftyardGoCallback
@@ -27,7 +32,7 @@ func raftyardGoCallback(args *C.bridge_call) (code C.raftyard_code) {
 	if args.op == C.OP_FREE {
 		unregister(args.handle)
 	}
-	c := call{args, target.surviveGoexit}
+	c := call{args, target.callSettings}
 	if c.surviveGoexit {
 		return c.runOnNewGoroutine(target)
 	}
@@ -126,6 +131,6 @@ func (c call) returnCallee(created callee, isNil bool, err error) error {
 	if isNil {
 		return errors.New("both results are nil; return a value or an error")
 	}
-	*(*C.uintptr_t)(c.args.out) = register(created, c.surviveGoexit)
+	*(*C.uintptr_t)(c.args.out) = register(created, c.callSettings)
 	return nil
 }

@@ -8,13 +8,17 @@ import (
 	"unsafe"
 )
 
+// An idle buffer that has grown beyond this size is freed.
+const idleBufferBytesMax = 16 << 20
+
 // A Position identifies a log entry. Empty storage has the zero position. Storage that keeps only the index may report
 // term 0, and Raftyard then looks the term up. Never guess a term.
 type Position struct {
 	Index, Term uint64
 }
 
-// A Command is a committed command. You may keep Data, but the struct is reused after Apply returns.
+// A Command is a committed command. The struct is reused after Apply returns. You may keep Data, unless you have set
+// [Config.ReuseBuffers].
 type Command struct {
 	Position
 	Data []byte
@@ -55,12 +59,16 @@ type applyBuffers struct {
 	batches   reusedList[Batch]
 	responses []byte
 	sizes     []C.size_t
+	// data holds the bytes of the commands if reusesData is set.
+	data       arena
+	reusesData bool
 }
 
-var idleBuffers = sync.Pool{New: func() any { return new(applyBuffers) }}
+var idleBuffers = sync.Pool{New: func() any { return &applyBuffers{data: arena{}} }}
 
-func takeBuffers(batches, commands int) *applyBuffers {
+func (c call) takeBuffers(batches, commands int) *applyBuffers {
 	b := idleBuffers.Get().(*applyBuffers)
+	b.data, b.reusesData = b.data[:0], c.reuseBuffers
 	b.batches.reset(batches)
 	b.commands.reset(commands)
 	return b
@@ -69,9 +77,16 @@ func takeBuffers(batches, commands int) *applyBuffers {
 func (b *applyBuffers) addCommands(first *C.raftyard_command, count C.size_t) []*Command {
 	start := len(b.commands.pointers)
 	for _, command := range unsafe.Slice(first, count) {
-		b.commands.add(Command{Position: Position{uint64(command.index), uint64(command.term)}, Data: goBytes(command.data)})
+		b.commands.add(Command{Position: Position{uint64(command.index), uint64(command.term)}, Data: b.copy(command.data)})
 	}
 	return b.commands.pointers[start:][:count:count]
+}
+
+func (b *applyBuffers) copy(data C.raftyard_bytes) []byte {
+	if b.reusesData {
+		return b.data.copy(data)
+	}
+	return goBytes(data)
 }
 
 // finish passes all responses to the library in one call, and releases the buffers.
@@ -87,5 +102,7 @@ func (b *applyBuffers) finish(output *C.raftyard_output) {
 	}
 	clear(b.commands.values)
 	clear(b.batches.values)
-	idleBuffers.Put(b)
+	if max(cap(b.data), cap(b.responses)) <= idleBufferBytesMax {
+		idleBuffers.Put(b)
+	}
 }

@@ -38,6 +38,9 @@ type Config struct {
 	ConcurrentBatches bool
 	// SerialReads makes a partition's queries wait for its writes, for a [PartitionStore] that has no consistent view.
 	SerialReads bool
+	// ReuseBuffers saves an allocation per command on every replica. The byte slices that Apply receives are then
+	// overwritten after it returns, so it must copy the bytes that it keeps. A response may still refer to them.
+	ReuseBuffers bool
 	// SurviveGoexit treats runtime.Goexit in a callback, and therefore t.Fatal, like a panic. Go otherwise ends the process.
 	// Every callback then runs on a new goroutine, which costs two thread switches, so this is meant for tests.
 	SurviveGoexit bool

@@ -18,8 +18,8 @@
 // An error or a panic stops the replicas that the call serves, so report an invalid command in its response instead. A
 // panic is logged with its stack, and has no other effect in a callback that cannot return an error.
 //
-// You may keep the byte slices that a callback receives, except in Write. The structs [Command] and [Batch] and the lists
-// of them are reused after Apply returns.
+// You may keep the byte slices that a callback receives, except in Write, and in Apply with [Config.ReuseBuffers]. The
+// structs [Command] and [Batch] and the lists of them are reused after Apply returns.
 //
 // # Compatibility
 //

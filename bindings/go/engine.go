@@ -115,7 +115,7 @@ type engineCallee struct{ Engine }
 func (e engineCallee) handle(c call) error {
 	switch args := c.args; args.op {
 	case C.OP_APPLY:
-		buffers := takeBuffers(0, int(args.count))
+		buffers := c.takeBuffers(0, int(args.count))
 		if err := e.Apply(buffers.addCommands((*C.raftyard_command)(args.in), args.count)); err != nil {
 			return err
 		}

@@ -22,8 +22,8 @@ var handles struct {
 type handlePage [handlesPerPage]registration
 
 type registration struct {
-	callee        callee
-	surviveGoexit bool
+	callee callee
+	callSettings
 	// engine is set instead of callee for an engine, which saves a cache miss per batch.
 	engine engineCallee
 }
@@ -35,7 +35,7 @@ func (r *registration) handle(c call) error {
 	return r.callee.handle(c)
 }
 
-func register(c callee, surviveGoexit bool) (handle C.uintptr_t) {
+func register(c callee, settings callSettings) (handle C.uintptr_t) {
 	handles.mutex.Lock()
 	defer handles.mutex.Unlock()
 	if last := len(handles.unused) - 1; last >= 0 {
@@ -48,9 +48,9 @@ func register(c callee, surviveGoexit bool) (handle C.uintptr_t) {
 		}
 	}
 	if engine, isEngine := c.(engineCallee); isEngine {
-		*lookUp(handle) = registration{engine: engine, surviveGoexit: surviveGoexit}
+		*lookUp(handle) = registration{engine: engine, callSettings: settings}
 	} else {
-		*lookUp(handle) = registration{callee: c, surviveGoexit: surviveGoexit}
+		*lookUp(handle) = registration{callee: c, callSettings: settings}
 	}
 	return handle
 }

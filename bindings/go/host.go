@@ -44,7 +44,7 @@ func (h *host) open(config *Config, peersOption string, storage callee, open ope
 		return err
 	}
 	var handle *C.raftyard_node
-	state := register(storage, config.SurviveGoexit)
+	state := register(storage, callSettings{surviveGoexit: config.SurviveGoexit, reuseBuffers: config.ReuseBuffers})
 	if err := check(func() C.raftyard_code { return open(options, state, &handle) }); err != nil {
 		h.queue.free()
 		return err

@@ -75,11 +75,11 @@ func (s partitionStoreCallee) handle(c call) error {
 		return err
 	case C.OP_BEGIN:
 		batch, err := s.Begin()
-		return c.returnCallee(batchCallee{batch}, batch == nil, err)
+		return c.returnCallee(&batchCallee{WriteBatch: batch}, batch == nil, err)
 	case C.OP_SYNC:
 		return s.Sync()
 	case C.OP_READ:
-		return c.returnBytes(s.Read(goRequest((*C.raftyard_request)(args.in))))
+		return c.returnBytes(s.Read(goRequest((*C.raftyard_request)(args.in), new([]byte))))
 	case C.OP_SNAPSHOT:
 		return c.returnSource(s.Snapshot(c.keys()))
 	case C.OP_RESTORE:
@@ -103,12 +103,19 @@ func (s partitionStoreCallee) handle(c call) error {
 	return nil
 }
 
-type batchCallee struct{ WriteBatch }
+type batchCallee struct {
+	WriteBatch
+	// buffer holds the bytes of the last command.
+	buffer []byte
+}
 
-func (b batchCallee) handle(c call) error {
+func (b *batchCallee) handle(c call) error {
 	switch args := c.args; args.op {
 	case C.OP_APPLY:
-		return c.returnBytes(b.Apply(goRequest((*C.raftyard_request)(args.in))))
+		if !c.reuseBuffers {
+			b.buffer = nil
+		}
+		return c.returnBytes(b.Apply(goRequest((*C.raftyard_request)(args.in), &b.buffer)))
 	case C.OP_CLEAR:
 		return b.Clear(c.keys())
 	case C.OP_COMMIT:

@@ -84,8 +84,12 @@ func goPartition(p *C.raftyard_partition) Partition {
 	return Partition{uint64(p.group), uint64(p.generation), goRange(&p._range, &arena{})}
 }
 
-func goRequest(r *C.raftyard_request) Request {
-	memory := make(arena, 0, r.key.size+r.data.size+r._range.start.size+r._range.end.size)
+// goRequest overwrites *buffer, and replaces it if it is nil or too small.
+func goRequest(r *C.raftyard_request, buffer *[]byte) Request {
+	if size := int(r.key.size + r.data.size + r._range.start.size + r._range.end.size); *buffer == nil || cap(*buffer) < size {
+		*buffer = make([]byte, 0, size)
+	}
+	memory := arena(*buffer)
 	partition := Partition{uint64(r.group), uint64(r.generation), goRange(&r._range, &memory)}
 	return Request{Partition: partition, Key: memory.copy(r.key), Data: memory.copy(r.data), Position: goPosition(r.position)}
 }

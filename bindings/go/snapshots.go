@@ -122,7 +122,7 @@ func (c call) returnSource(source Source, err error) error {
 	if err != nil {
 		return err
 	}
-	C.bridge_fill_source((*C.raftyard_source)(c.args.out), register(&sourceCallee{Source: source}, c.surviveGoexit))
+	C.bridge_fill_source((*C.raftyard_source)(c.args.out), register(&sourceCallee{Source: source}, c.callSettings))
 	if (source.Reader == nil) == (source.Files == nil) {
 		return errors.New("the Source is invalid; set either Reader or Files")
 	}
@@ -189,7 +189,7 @@ func (c call) returnSink(sink Sink, err error) error {
 	if err != nil {
 		return err
 	}
-	C.bridge_fill_sink((*C.raftyard_sink)(c.args.out), register(&sinkCallee{sink}, c.surviveGoexit))
+	C.bridge_fill_sink((*C.raftyard_sink)(c.args.out), register(&sinkCallee{sink}, c.callSettings))
 	if sink.Finish == nil || (sink.Writer == nil) == (sink.Staging == nil) {
 		return errors.New("the Sink is invalid; set Finish, and either Writer or Staging")
 	}

@@ -83,7 +83,7 @@ func (s storeCallee) handle(c call) error {
 	case C.OP_OPEN:
 		return c.returnPosition(s.Open(group))
 	case C.OP_APPLY:
-		return s.apply(unsafe.Slice((**C.raftyard_batch)(c.args.in), c.args.count), c.args.output)
+		return s.apply(c)
 	case C.OP_SYNC:
 		return s.Sync()
 	case C.OP_DESTROY:
@@ -102,12 +102,13 @@ func (s storeCallee) handle(c call) error {
 	return nil
 }
 
-func (s storeCallee) apply(batches []*C.raftyard_batch, output *C.raftyard_output) error {
+func (s storeCallee) apply(c call) error {
+	batches, output := unsafe.Slice((**C.raftyard_batch)(c.args.in), c.args.count), c.args.output
 	commands := 0
 	for _, batch := range batches {
 		commands += int(batch.count)
 	}
-	buffers := takeBuffers(len(batches), commands)
+	buffers := c.takeBuffers(len(batches), commands)
 	for _, b := range batches {
 		buffers.batches.add(Batch{
 			Group: uint64(b.group), Position: goPosition(b.position), Commands: buffers.addCommands(b.commands, b.count),

@@ -24,6 +24,8 @@ func openNode(config raftyard.Config) (*node, error) {
 	options := raftyard.Options{"pin": "false", "segment_bytes": "16MiB", "policy_interval": "500ms"}
 	maps.Copy(options, config.Options)
 	config.Dir, config.Options, config.ConcurrentBatches = filepath.Join(config.Dir, "log"), options, true
+	// Pebble copies the keys and the values into its batch.
+	config.ReuseBuffers = true
 	cluster, err := raftyard.OpenCluster(config, store)
 	if err != nil {
 		return nil, errors.Join(err, store.db.Close())
