@@ -19,7 +19,7 @@ NAMES = {
     "cpp": "C++",
     "go": "Go",
     "go-async": "Go, `ProposeAsync`",
-    "go-defaults": "Go, default runtime settings",
+    "go-defaults": "Go, default settings",
     "tiglabs": "Go, tiglabs API",
     "dragonboat": "dragonboat",
 }
@@ -28,7 +28,7 @@ CLIENTS = 1024
 # The program, the trait and the number of groups.
 CASES = [
     *((name, "engine", 1000) for name in [*LANGUAGES, "go-async", "tiglabs", "go-defaults"]),
-    *((name, "cluster", 1000) for name in LANGUAGES),
+    *((name, "cluster", 1000) for name in [*LANGUAGES, "go-async"]),
     *((name, "store", 1000) for name in [*LANGUAGES, "go-async"]),
     ("dragonboat", "", 1000),
     ("go", "store", 48),
@@ -51,8 +51,8 @@ def steps() -> list[Step]:
             [report] = Program(name, (str(rival),), version).measure([Case(groups, CLIENTS)], window, host.scratch)
             return sample_of(report)
         with tempfile.TemporaryDirectory(dir=host.scratch) as directory:
-            variant = {"tiglabs": "tiglabs", "go-async": f"{path}-async"}.get(name, path)
-            arguments = [variant, str(groups), f"{host.seconds:g}", directory]
+            variants = {"tiglabs": "tiglabs", "go-async": f"{path}-async", "go-defaults": f"{path}-defaults"}
+            arguments = [variants.get(name, path), str(groups), f"{host.seconds:g}", directory]
             program = PROGRAMS / (name if name in LANGUAGES else "go")
             env = install.environment() if name == "go-defaults" else go_environment("dragonboat")
             rate, cpu_us = run([program, *arguments], host.scratch, env, TIMEOUT_S + host.seconds).split()[-2:]

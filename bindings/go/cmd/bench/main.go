@@ -19,13 +19,23 @@ const nodeCount = 3
 
 func main() {
 	load.Main(map[string]load.Setup{
-		"engine":       setUpGroups(openEngines, false),
-		"store":        setUpGroups(openStore, false),
-		"engine-async": setUpGroups(openEngines, true),
-		"store-async":  setUpGroups(openStore, true),
-		"cluster":      setUpCluster,
-		"tiglabs":      setUpTiglabs,
+		"engine":          blocking(setUpGroups(openEngines)),
+		"store":           blocking(setUpGroups(openStore)),
+		"cluster":         blocking(setUpCluster),
+		"engine-async":    setUpGroups(openEngines),
+		"store-async":     setUpGroups(openStore),
+		"cluster-async":   setUpCluster,
+		"engine-defaults": blocking(setUpGroups(openEnginesWithoutReuse)),
+		"tiglabs":         setUpTiglabs,
 	})
+}
+
+// blocking makes the load use one goroutine for each write in flight.
+func blocking(setup load.Setup) load.Setup {
+	return func(groups int, dir string) (load.Client, error) {
+		client, err := setup(groups, dir)
+		return load.Client{Write: client.Write}, err
+	}
 }
 
 func startNodes[Node any](dir string, open func(raftyard.Config) (Node, error)) ([]Node, error) {
@@ -41,7 +51,7 @@ func startNodes[Node any](dir string, open func(raftyard.Config) (Node, error)) 
 	for i, peer := range peers {
 		nodes[i], err = open(raftyard.Config{
 			ID: peer.ID, Dir: filepath.Join(dir, fmt.Sprint(peer.ID)), Listen: peer.Address, Peers: peers,
-			Options: raftyard.Options{"cores": "1", "pin": "false"},
+			Options: raftyard.Options{"cores": "1", "pin": "false"}, ReuseBuffers: true,
 		})
 		if err != nil {
 			return nil, err
@@ -50,7 +60,7 @@ func startNodes[Node any](dir string, open func(raftyard.Config) (Node, error)) 
 	return nodes, nil
 }
 
-func setUpGroups(open func(raftyard.Config) (*raftyard.Node, error), isAsync bool) load.Setup {
+func setUpGroups(open func(raftyard.Config) (*raftyard.Node, error)) load.Setup {
 	return func(groups int, dir string) (load.Client, error) {
 		nodes, err := startNodes(dir, open)
 		if err != nil {
@@ -69,12 +79,10 @@ func setUpGroups(open func(raftyard.Config) (*raftyard.Node, error), isAsync boo
 			_, err := leader(group).Propose(context.Background(), value)
 			return err
 		}}
-		if isAsync {
-			client.Async = func(done func(error)) func(int, []byte) {
-				receive := func(_ raftyard.Result, err error) { done(err) }
-				// The call fails only if the node is closed.
-				return func(group int, value []byte) { _ = leader(group).ProposeAsync(value, receive) }
-			}
+		client.Async = func(done func(error)) func(int, []byte) {
+			receive := func(_ raftyard.Result, err error) { done(err) }
+			// The call fails only if the node is closed.
+			return func(group int, value []byte) { _ = leader(group).ProposeAsync(value, receive) }
 		}
 		return client, err
 	}
@@ -101,8 +109,17 @@ func setUpCluster(groups int, dir string) (load.Client, error) {
 		}
 		return err
 	})
-	return load.Client{Write: func(group int, value []byte) error {
-		_, err := nodes[status.Partitions[group].Leader-1].Propose(context.Background(), keys[group], value)
+	var leaders []uint64
+	for _, partition := range status.Partitions {
+		leaders = append(leaders, partition.Leader)
+	}
+	client := load.Client{Write: func(group int, value []byte) error {
+		_, err := nodes[leaders[group]-1].Propose(context.Background(), keys[group], value)
 		return err
-	}}, err
+	}}
+	client.Async = func(done func(error)) func(int, []byte) {
+		receive := func(_ []byte, err error) { done(err) }
+		return func(group int, value []byte) { _ = nodes[leaders[group]-1].ProposeAsync(keys[group], value, receive) }
+	}
+	return client, err
 }

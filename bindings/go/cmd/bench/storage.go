@@ -15,6 +15,11 @@ func openEngines(config raftyard.Config) (*raftyard.Node, error) {
 	return raftyard.OpenEngines(config, func(uint64) (raftyard.Engine, error) { return emptyEngine{}, nil })
 }
 
+func openEnginesWithoutReuse(config raftyard.Config) (*raftyard.Node, error) {
+	config.ReuseBuffers = false
+	return openEngines(config)
+}
+
 type emptyStore struct{ raftyard.StoreDefaults }
 
 func (emptyStore) Open(uint64) (raftyard.Position, error) { return raftyard.Position{}, nil }
