@@ -2,6 +2,7 @@
 #include "script_store.hpp"
 
 #include <rocksdb/perf_context.h>
+#include <rocksdb/slice_transform.h>
 
 #include <fstream>
 
@@ -252,6 +253,8 @@ TEST_F(RocksStore, UnsuitableDirectoriesAndOptionsAreRejected) {
     unsafe["comparator"].comparator = rocksdb::ReverseBytewiseComparator();
     unsafe["enable_blob_files"].enable_blob_files = true;
     unsafe["env"].env = nullptr;
+    unsafe["memtable_insert_with_hint_prefix_extractor"].memtable_insert_with_hint_prefix_extractor.reset(
+        rocksdb::NewFixedPrefixTransform(2));
     unsafe["table_factory"].table_factory.reset(rocksdb::NewPlainTableFactory());
     unsafe["wal_dir"].wal_dir = local.directory(6);
     for (const auto &[name, changed] : unsafe) {

@@ -159,6 +159,8 @@ private:
             {"wal_dir", !options.wal_dir.empty()},
             {"comparator", options.comparator != rocksdb::BytewiseComparator()},
             {"prefix_extractor", options.prefix_extractor != nullptr},
+            // RocksDB shares these hints between pairs and range deletions, which corrupts the memtable.
+            {"memtable_insert_with_hint_prefix_extractor", bool(options.memtable_insert_with_hint_prefix_extractor)},
             {"compaction_filter", options.compaction_filter != nullptr},
             {"compaction_filter_factory", options.compaction_filter_factory != nullptr},
             {"compaction_style", options.compaction_style != rocksdb::kCompactionStyleLevel},
