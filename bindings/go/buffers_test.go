@@ -17,6 +17,10 @@ type keeper struct {
 }
 
 func (k *keeper) keep(data []byte) []byte {
+	// Replicas batch differently, so they could diverge if an empty command were nil only in a new buffer.
+	if data == nil {
+		return []byte("the data is nil")
+	}
 	k.mutex.Lock()
 	defer k.mutex.Unlock()
 	k.kept, k.copies = append(k.kept, data), append(k.copies, bytes.Clone(data))
@@ -70,7 +74,12 @@ func (s keepingPartitions) Begin() (raftyard.WriteBatch, error) {
 }
 
 func (b keepingBatch) Apply(command raftyard.Request) ([]byte, error) {
-	return b.keep(command.Data), unless(string(command.Key) == "key" && command.Range.End == nil, command)
+	return b.keep(command.Data), unless(bytes.Equal(command.Key, keyOf(command.Data)) && command.Range.End == nil, command)
+}
+
+// keyOf gives an empty command an empty key, so that its request has no bytes at all.
+func keyOf(command []byte) []byte {
+	return bytes.Repeat([]byte("k"), min(len(command), 3))
 }
 
 type asyncProposer func(command []byte, done func([]byte, error)) error
@@ -95,7 +104,7 @@ var keepingNodes = map[string]func(*testing.T, raftyard.Config, *keeper) asyncPr
 		cluster := startCluster(t, config, keepingPartitions{newMapStore(), k})
 		must(cluster.Read(ctx, nil, nil))
 		return func(command []byte, done func([]byte, error)) error {
-			return cluster.ProposeAsync([]byte("key"), command, done)
+			return cluster.ProposeAsync(keyOf(command), command, done)
 		}
 	},
 }

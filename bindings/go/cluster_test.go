@@ -203,4 +203,6 @@ func TestClosingAClusterCompletesItsAsyncProposals(t *testing.T) {
 	failsWith(t, cluster.ProposeAsync([]byte("x"), nil, done), raftyard.ErrStopped, "closed")
 	equal(t, len(results), 1)
 	failsWith(t, <-results, raftyard.ErrStopped, "")
+	// Calling the nil function would only log a panic with its stack.
+	equal(t, strings.Contains(logged.String(), "dataCompletion.receive"), false)
 }
