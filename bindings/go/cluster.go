@@ -60,6 +60,9 @@ func (c *Cluster) Propose(ctx context.Context, key, command []byte) ([]byte, err
 
 // ProposeAsync is like Propose, but returns at once. Commands that are in flight together may be applied in any order,
 // because each is retried separately. The error and done follow the rules of [Group.ProposeAsync].
+//
+// Limit the number of commands in flight. While a partition is unavailable, each stays in memory for up to
+// "request_timeout".
 func (c *Cluster) ProposeAsync(key, command []byte, done func(response []byte, err error)) error {
 	return c.propose(dataCompletion(done), key, command)
 }

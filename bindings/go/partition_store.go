@@ -38,6 +38,7 @@ type PartitionStore interface {
 // A WriteBatch is one atomic write, which may span several partitions. This interface never gets new methods.
 type WriteBatch interface {
 	// Apply applies a command, and returns its response. The command must see the earlier commands of its batch.
+	// With [Config.ReuseBuffers], the next command overwrites Key, Data and Range, so do not keep them until Commit.
 	Apply(command Request) ([]byte, error)
 	// Clear deletes your data in a range. A batch that clears a range contains no commands.
 	Clear(keys Range) error
