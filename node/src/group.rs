@@ -310,8 +310,8 @@ impl GroupHandle {
     /// the waiting proposals fail with an error that names the new leader. If the target does not take over within an
     /// election timeout, the transfer fails and the current leader keeps leading. The transfer also fails if the target
     /// is waiting for a snapshot, or if the target's state machine does not catch up within `election_timeout_max`.
-    /// A target whose log catches up late still gets `election_timeout_min` for its election, so a transfer lasts at most
-    /// the sum of the two timeouts.
+    /// A target whose log catches up late still gets `election_timeout_min` for its election. The result waits for the
+    /// winner of that election, for at most `proposal_timeout`.
     ///
     /// The transfer does not change the preferred leader. If another node is the preferred leader, leadership later
     /// returns to that node, unless [`leader_handovers_per_second`](crate::NodeConfig::leader_handovers_per_second)
