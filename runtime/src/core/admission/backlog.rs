@@ -121,7 +121,8 @@ impl Backlog {
             // a new term. Hold the group until both elections are decided.
             let renews = |row: &Row| {
                 let raft = &replicas[*row].raft;
-                let campaigns = raft.role() == Role::Candidate || raft.transferee().is_some();
+                let has_new_term = raft.term() > replicas[*row].notified_leader().1;
+                let campaigns = raft.role() == Role::Candidate || raft.transferee().is_some() || has_new_term;
                 campaigns && cx.now < until.after(cx.settings.election_timeout_min * 2)
             };
             let in_time = |row: &&Row| cx.phase == Phase::Running && (cx.now < until || renews(row));
@@ -186,5 +187,40 @@ impl Backlog {
         let Some(queue) = self.queues.get_mut(&group) else { return 0 };
         queue.slow_reviews = if is_slow { queue.slow_reviews.saturating_add(1) } else { 0 };
         queue.slow_reviews
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::testing::TestHost;
+    use raftyard_raft::{Body, LogIndex, LogPosition, ReplicaId, Term};
+
+    #[test]
+    fn proposals_wait_for_the_election_of_a_late_target() {
+        for wins in [true, false] {
+            let (mut host, mut backlog) = (TestHost::new(), Backlog::default());
+            let row = host.lead_group(1, &[1, 2, 3], &[]);
+            let (now, election) = (host.cx.now, host.cx.settings.election_timeout_min);
+            let until = now.after(host.cx.settings.election_timeout_max);
+            host.replicas[row].raft.transfer_leadership(now, ReplicaId(2)).expect("it is a voter");
+            backlog.hold(GroupId(1), until);
+
+            let last = LogPosition { index: LogIndex(1), term: Term(1) };
+            host.cx.now = Instant(until.0 - 1);
+            host.receive_message(row, 2, 1, Body::AppendAccepted { matched: last.index });
+            host.cx.now = until.after(election / 2);
+            assert!(!backlog.resume_held(&host.cx, &host.replicas), "the target is writing its vote");
+            host.receive_message(row, 2, 2, Body::Vote { last, transfer: true });
+            host.settle(row);
+            assert!(!backlog.resume_held(&host.cx, &host.replicas), "a rejection could not name the new leader yet");
+
+            if wins {
+                host.receive_message(row, 2, 2, Body::Heartbeat { commit: LogIndex(0), sent: Instant(1) });
+            } else {
+                host.cx.now = until.after(election * 2);
+            }
+            assert!(backlog.resume_held(&host.cx, &host.replicas));
+        }
     }
 }
