@@ -84,7 +84,7 @@ pub enum NotHandled {
         bytes_max: usize,
     },
     /// The application on the target has not called `Node::calls`, or has dropped the receiver.
-    #[error("the application on node {0} does not receive calls; it must use Node::calls")]
+    #[error("the application on node {0} does not receive calls; it must subscribe to them (Node::calls in Rust)")]
     NoReceiver(NodeId),
     /// The target is shutting down.
     #[error("node {0} is shutting down")]
