@@ -66,6 +66,17 @@ fn a_store_is_notified_of_a_failed_write_that_has_taken_effect() {
 }
 
 #[test]
+fn a_concurrent_batch_recognises_the_commands_of_earlier_batches() {
+    let network = TestCluster::new(1);
+    let store = ObservedStore { has_concurrent_batches: true, ..ObservedStore::default() };
+    let cluster = store.open(&network, 1, &config(1, ""));
+    settled(&cluster, "an identity", |status| status.identity.is_some());
+    let write = |id| cluster.propose_with_id(id, "key", id).wait().unwrap();
+    assert_eq!(["a", "b", "a", "b"].map(write), ["a", "ab", "a", "ab"]);
+    assert_eq!(store.calls().commands.len(), 2);
+}
+
+#[test]
 fn each_core_commits_its_own_batches_and_a_restart_finds_all_their_positions() {
     let (directory, address) = (tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap(), free_port_ranges(1, 2)[0]);
     let (store, keys) =
