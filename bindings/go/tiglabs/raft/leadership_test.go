@@ -124,3 +124,15 @@ func TestResolverIsAskedAgainAfterANodeMoves(t *testing.T) {
 	c.submit("3")
 	c.nodes[1].awaits("1", "2", "3")
 }
+
+func TestPreVoteKeepsTheTermOfAnIsolatedReplica(t *testing.T) {
+	c := newCluster(t, 2, 2).createAll()
+	n := c.nodes[0]
+	c.submit("a")
+	c.nodes[1].Stop()
+	n.start()
+	n.create(journalState{})
+	term := n.Status(testID).Term
+	c.until(func() bool { return n.Status(testID).State == "StateCandidate" })
+	c.equal(n.Status(testID).Term, term)
+}

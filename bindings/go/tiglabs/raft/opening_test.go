@@ -101,10 +101,18 @@ func TestWrongDirectoriesAreRejected(t *testing.T) {
 
 // writeOldLog writes entries of term 3 from index 1 onwards, in the format of tiglabs/raft.
 func writeOldLog(n *testNode, commit uint64, commands ...string) (segment string) {
+	entries := make([]proto.Entry, len(commands))
+	for i, command := range commands {
+		entries[i].Data = []byte(command)
+	}
+	return writeOldEntries(n, commit, entries...)
+}
+
+func writeOldEntries(n *testNode, commit uint64, entries ...proto.Entry) (segment string) {
 	put := binary.BigEndian.AppendUint64
 	var data []byte
-	for i, command := range commands {
-		entry := append(put(put([]byte{0}, 3), uint64(i+1)), command...)
+	for i, old := range entries {
+		entry := append(put(put([]byte{byte(old.Type)}, 3), uint64(i+1)), old.Data...)
 		sum := crc32.Checksum(entry, crc32.MakeTable(crc32.Castagnoli))
 		data = append(put(append(data, 1), uint64(len(entry))), entry...)
 		data = binary.BigEndian.AppendUint32(data, (sum<<17|sum>>15)+0xa282ead8)
@@ -157,4 +165,24 @@ func TestReplicaThatAdoptsAnotherIndexStops(t *testing.T) {
 	c.createAll().submit("c")
 	c.until(func() bool { return c.nodes[2].journal.state().fatal != nil })
 	c.nodes[2].awaits("a")
+
+	c.nodes[2].erase()
+	c.nodes[2].create(journalState{})
+	c.nodes[2].awaits("a", "b", "c")
+}
+
+func TestReplicasAdoptTheSameMembersWhetherOrNotTheyReplayAChange(t *testing.T) {
+	c := newCluster(t, 2, 2, func(config *Config) { config.AdoptLogs = true })
+	change := proto.ConfChange{Type: proto.ConfAddNode, Peer: c.peers[0]}
+	for _, n := range c.nodes {
+		writeOldEntries(n, 2, proto.Entry{Type: proto.EntryConfChange, Data: change.Encode()}, proto.Entry{Data: []byte("a")})
+	}
+	c.nodes[0].create(journalState{commands: []string{"a"}, index: 2})
+	c.peers = c.peers[1:]
+	c.nodes[1].create(journalState{})
+	c.submit("b")
+	for _, n := range c.nodes {
+		n.awaits("a", "b")
+		c.equal(n.GetPeers(testID), []uint64{1, 2})
+	}
 }
