@@ -64,6 +64,11 @@ func (m *machine) Apply(commands []*raftyard.Command) error {
 
 func (m *machine) ApplyMembership(members *raftyard.Membership) error {
 	m.replica.peers.setMembers(members)
+	op, _ := decode(members.Context) // deliver reports an error.
+	if op.change != nil && op.change.Type == proto.ConfAddNode && members.Index > m.delivered.Load() {
+		// This member is new, because a repeated addition is a command. RemoveRaftForce may have left older details.
+		m.replica.peers.describe(op.change.Peer)
+	}
 	return m.deliver(members.Index, members.Context)
 }
 
@@ -99,8 +104,8 @@ func (m *machine) execute(index uint64, op operation) (any, error) {
 	}
 	r, kind, peer := m.replica, op.change.Type, op.change.Peer
 	value, err := m.app.ApplyMemberChange(op.change, index)
+	r.peers.record(kind, peer)
 	if kind != proto.ConfRemoveNode {
-		r.peers.describe(peer)
 		go r.host.addresses.update(peer.ID)
 	} else if r.config.Monitor != nil && err == nil {
 		r.config.Monitor.RemovePeer(r.config.ID, peer)

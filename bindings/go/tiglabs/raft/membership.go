@@ -41,8 +41,8 @@ func (m *membership) propose(change proto.ConfChange, data []byte) error {
 		m.dismiss()
 		return raftyard.ErrInProgress
 	}
-	isMember, current := hasNode(status.Membership, peer.ID), r.peers.peer(peer.ID).PeerID
-	namesOtherReplica := current != 0 && peer.PeerID != 0 && current != peer.PeerID
+	isMember := hasNode(status.Membership, peer.ID)
+	namesOtherReplica := areDifferentReplicas(r.peers.peer(peer.ID), peer)
 	switch {
 	case change.Type == proto.ConfAddNode && !isMember:
 		// A voter would count towards the majority at once, but the application may create it only after this change.

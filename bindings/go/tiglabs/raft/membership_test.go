@@ -141,3 +141,16 @@ func TestRemoveRaftForceRecoversTheLastReplica(t *testing.T) {
 	n.awaits("a", "b")
 	c.equal([]any{n.GetPeers(testID), len(n.journal.state().changes)}, []any{[]uint64{1}, 0})
 }
+
+func TestRepeatedAdditionKeepsThePeerID(t *testing.T) {
+	c := newCluster(t, 1, 1, calm).createAll()
+	n := c.nodes[0]
+	c.change(proto.ConfAddNode, proto.Peer{ID: 2, PeerID: 10})
+	n.RemoveRaftForce(testID, &proto.ConfChange{Peer: proto.Peer{ID: 2}})
+	for _, id := range []uint64{20, 30} {
+		c.change(proto.ConfAddNode, proto.Peer{ID: 2, PeerID: id})
+		c.change(proto.ConfAddNode, proto.Peer{ID: 2, PeerID: id + 1})
+		c.change(proto.ConfRemoveNode, proto.Peer{ID: 2, PeerID: id})
+		c.equal(n.GetPeers(testID), []uint64{1})
+	}
+}

@@ -34,6 +34,18 @@ func (t *peerTable) describe(peers ...proto.Peer) {
 	}
 }
 
+// record updates the details for an applied change. Adding a member again does not replace its details.
+func (t *peerTable) record(kind proto.ConfChangeType, peer proto.Peer) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	switch current, isKnown := t.details[peer.ID]; {
+	case kind == proto.ConfAddNode && !isKnown, kind == proto.ConfUpdateNode:
+		t.details[peer.ID] = peer
+	case kind == proto.ConfRemoveNode && !areDifferentReplicas(current, peer):
+		delete(t.details, peer.ID)
+	}
+}
+
 // setMembers ignores the empty membership of a replica that is joining.
 func (t *peerTable) setMembers(membership *raftyard.Membership) {
 	t.mu.Lock()
@@ -88,6 +100,11 @@ func (t *peerTable) firstLeader(requested uint64) uint64 {
 		}
 	}
 	return best.ID
+}
+
+// areDifferentReplicas compares two peers of one node. A PeerID of 0 matches every replica.
+func areDifferentReplicas(a, b proto.Peer) bool {
+	return a.PeerID != 0 && b.PeerID != 0 && a.PeerID != b.PeerID
 }
 
 func votes(member raftyard.Member) bool {
