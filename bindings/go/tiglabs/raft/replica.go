@@ -83,11 +83,16 @@ func (r *replica) stop(cause error) {
 	r.proposals.failAll()
 }
 
-// guard calls the application unless the replica has stopped, and stops the replica if the call does not return.
-func (r *replica) guard(work func()) (err error) {
+// guard is contain, but skips the call if the replica has stopped.
+func (r *replica) guard(work func()) error {
 	if r.proposals.isStopped.Load() {
 		return ErrStopped
 	}
+	return r.contain(work)
+}
+
+// contain calls the application, and stops the replica if the call does not return.
+func (r *replica) contain(work func()) (err error) {
 	err = ErrStopped
 	defer func() {
 		if err != nil {

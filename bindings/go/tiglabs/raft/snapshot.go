@@ -114,7 +114,7 @@ func (s *snapshotSource) close() {
 		s.tail.close()
 	}
 	if s.snapshot != nil {
-		s.snapshot.Close()
+		s.machine.replica.contain(s.snapshot.Close)
 	}
 }
 

@@ -107,6 +107,23 @@ func TestFailedSnapshotsAreRepeated(t *testing.T) {
 	c.nodes[1].awaits("a", "b")
 }
 
+type unclosableSnapshot struct{ proto.Snapshot }
+
+func (unclosableSnapshot) Close() { panic("broken") }
+
+func TestPanicWhileClosingASnapshotIsFatal(t *testing.T) {
+	c := newCluster(t, 2, 1)
+	c.prepare = func(_ *testNode, j *journal) {
+		j.onSnapshot = func() (proto.Snapshot, error) { return unclosableSnapshot{snapshotOf(j.state())}, nil }
+	}
+	n := c.nodes[0]
+	n.truncateTo(c.createAll().submit("a"))
+	c.change(proto.ConfAddNode, proto.Peer{ID: 2})
+	c.nodes[1].create(journalState{})
+	c.until(func() bool { return n.journal.state().fatal != nil })
+	c.fails(n.journal.state().fatal.Err, "broken")
+}
+
 func TestEmptyStateMachineWithATruncatedLogGetsASnapshot(t *testing.T) {
 	c := newCluster(t, 3, 3).createAll()
 	n, index := c.nodes[2], c.submit("a")
