@@ -20,38 +20,55 @@ const (
 // budget limits the commands in flight. The last command may exceed bytesMax, so that large commands cannot starve.
 type budget struct {
 	countMax, bytesMax int
-	// line lets one caller at a time wait for capacity.
-	line         sync.Mutex
-	mu           sync.Mutex
-	count, bytes int
-	freed        chan struct{}
+	mu                 sync.Mutex
+	count, bytes       int
+	// waiters is a queue. It is empty unless the budget is full.
+	waiters []*waiter
 }
 
-// acquire always returns eventually, because every proposal completes when its replica stops.
-func (b *budget) acquire(size int) {
-	b.line.Lock()
+type waiter struct {
+	size        int
+	admitted    chan struct{}
+	isCancelled bool
+}
+
+// acquire waits for capacity, and returns false if ctx ends first.
+func (b *budget) acquire(ctx context.Context, size int) bool {
 	b.mu.Lock()
-	for b.count >= b.countMax || b.bytes >= b.bytesMax {
-		freed := make(chan struct{})
-		b.freed = freed
-		b.mu.Unlock()
-		<-freed
-		b.mu.Lock()
+	defer b.mu.Unlock()
+	if !b.isFull() {
+		b.count, b.bytes = b.count+1, b.bytes+size
+		return true
 	}
-	b.count, b.bytes = b.count+1, b.bytes+size
+	w := &waiter{size: size, admitted: make(chan struct{})}
+	b.waiters = append(b.waiters, w)
 	b.mu.Unlock()
-	b.line.Unlock()
+	select {
+	case <-w.admitted:
+	case <-ctx.Done():
+	}
+	b.mu.Lock()
+	select {
+	case <-w.admitted:
+	default:
+		w.isCancelled = true
+	}
+	return !w.isCancelled
 }
 
 func (b *budget) release(size int) {
 	b.mu.Lock()
+	defer b.mu.Unlock()
 	b.count, b.bytes = b.count-1, b.bytes-size
-	if b.freed != nil {
-		close(b.freed)
-		b.freed = nil
+	for ; len(b.waiters) > 0 && !b.isFull(); b.waiters = b.waiters[1:] {
+		if w := b.waiters[0]; !w.isCancelled {
+			b.count, b.bytes = b.count+1, b.bytes+w.size
+			close(w.admitted)
+		}
 	}
-	b.mu.Unlock()
 }
+
+func (b *budget) isFull() bool { return b.count >= b.countMax || b.bytes >= b.bytesMax }
 
 // proposals owns the futures of one replica. The goroutine that takes a future resolves it.
 type proposals struct {
@@ -70,8 +87,10 @@ type proposals struct {
 }
 
 func (p *proposals) submit(data []byte, future *Future) {
-	p.own.acquire(len(data))
-	p.shared.acquire(len(data))
+	if !p.reserve(len(data)) {
+		future.resolve(nil, ErrStopped)
+		return
+	}
 	p.register(data, future)
 	var err error
 	switch {
@@ -85,6 +104,18 @@ func (p *proposals) submit(data []byte, future *Future) {
 	if err != nil {
 		p.complete(data, future, err)
 	}
+}
+
+// reserve returns false if the replica stops before both budgets have capacity.
+func (p *proposals) reserve(size int) bool {
+	if !p.own.acquire(p.ctx, size) {
+		return false
+	}
+	if !p.shared.acquire(p.ctx, size) {
+		p.own.release(size)
+		return false
+	}
+	return true
 }
 
 func (p *proposals) complete(data []byte, future *Future, err error) {

@@ -92,6 +92,31 @@ func TestRemoveRaftReleasesBlockedSubmitters(t *testing.T) {
 	c.equal(isAny(<-errs, ErrStopped, ErrRaftNotExists), true)
 }
 
+func TestRemoveRaftReleasesSubmittersThatWaitForAnotherRaft(t *testing.T) {
+	c := newCluster(t, 1, 1, calm)
+	h := c.nodes[0].host.(*host)
+	h.budget.countMax = 1
+	gate, open := c.gate()
+	c.prepare = func(_ *testNode, j *journal) { j.onApply = func(string, uint64) error { <-gate; return nil } }
+	n, errs := c.createAll().leader(), make(chan error, 2)
+	c.must(n.CreateRaft(soleMember(8, &journal{})))
+	n.Submit(testID, []byte("blocks"))
+	for i := 0; i < cap(errs); i++ {
+		go func() { errs <- errorOf(n.Submit(8, []byte("waits"))) }()
+	}
+	own := &h.replica(8).proposals.own
+	c.until(func() bool {
+		own.mu.Lock()
+		defer own.mu.Unlock()
+		return own.count == cap(errs)
+	})
+	c.must(n.RemoveRaft(8))
+	c.until(func() bool { return len(errs) == cap(errs) })
+	c.equal([]error{<-errs, <-errs}, []error{ErrStopped, ErrStopped})
+	open()
+	c.submit("continues")
+}
+
 func TestSubmitRetriesWhenTheLibraryIsOverloaded(t *testing.T) {
 	c := newCluster(t, 1, 1, calm, func(config *Config) { config.Options["proposals_max"] = "1" })
 	n, futures := c.createAll().leader(), make([]*Future, 50)
