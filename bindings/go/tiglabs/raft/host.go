@@ -8,11 +8,15 @@ import (
 	"fmt"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"raftyard"
 	"raftyard/tiglabs/raft/logger"
 )
+
+// stopTimeout is how long Stop waits for calls to the state machines.
+const stopTimeout = 10 * time.Second
 
 // host owns the node, and routes its events to the running replicas.
 type host struct {
@@ -29,6 +33,9 @@ type host struct {
 	// closing orders CreateRaft before or after Stop.
 	closing sync.RWMutex
 	workers sync.WaitGroup
+	// callers counts the goroutines that may be calling the application. The library waits only for its own threads.
+	callers     atomic.Int64
+	stopTimeout time.Duration
 }
 
 func openHost(config Config) (backend, error) {
@@ -36,7 +43,7 @@ func openHost(config Config) (backend, error) {
 	if err = errors.Join(err, forwardLog()); err != nil {
 		return nil, err
 	}
-	h := &host{config: config, budget: &budget{countMax: nodeCommandsMax, bytesMax: nodeBytesMax}}
+	h := &host{config: config, stopTimeout: stopTimeout, budget: &budget{countMax: nodeCommandsMax, bytesMax: nodeBytesMax}}
 	h.addresses.resolver = config.Resolver
 	h.node, err = raftyard.OpenEngines(raftyard.Config{
 		ID: config.NodeID, Dir: filepath.Join(config.DataDir, "log"), Listen: config.ReplicateAddr,
@@ -75,6 +82,8 @@ func (h *host) start() (err error) {
 }
 
 func (h *host) close() {
+	ctx, cancel := context.WithTimeout(context.Background(), h.stopTimeout)
+	defer cancel()
 	h.closing.Lock()
 	h.cancel()
 	h.closing.Unlock()
@@ -85,9 +94,17 @@ func (h *host) close() {
 		logger.Error("node %d has not stopped cleanly: %v", h.config.NodeID, err)
 	}
 	h.workers.Wait()
+	for h.callers.Load() > 0 && pause(ctx, time.Millisecond) {
+	}
 	if h.registry != nil {
 		h.registry.close()
 	}
+}
+
+// delayStop makes Stop wait until done is called. Call it before replica.guard, which skips the calls after Stop.
+func (h *host) delayStop() (done func()) {
+	h.callers.Add(1)
+	return func() { h.callers.Add(-1) }
 }
 
 func (h *host) create(config RaftConfig) error {

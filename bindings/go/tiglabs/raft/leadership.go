@@ -59,6 +59,7 @@ func (l *leadership) update(r *replica, leader, term uint64) {
 func (l *leadership) announce(r *replica, leader uint64) {
 	if l.announced != leader {
 		l.announced = leader
+		defer r.host.delayStop()()
 		r.guard(func() { r.config.StateMachine.HandleLeaderChange(leader) })
 	}
 }

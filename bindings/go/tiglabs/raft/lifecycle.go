@@ -67,6 +67,7 @@ func (l *lifecycle) run(opened chan<- error) {
 }
 
 func (l *lifecycle) open() (err error) {
+	defer l.host.delayStop()()
 	if l.exists, err = (opening{l.replica, l.slot}).open(); err != nil {
 		return err
 	}
@@ -213,6 +214,7 @@ func (l *lifecycle) report(status raftyard.GroupStatus) {
 		return
 	}
 	l.reports.add(func() {
+		defer l.host.delayStop()()
 		l.guard(func() {
 			replicas := fmt.Sprint(l.nodes())
 			if !leaderless.IsZero() {

@@ -46,7 +46,7 @@ func (c *Config) nodeOptions() (raftyard.Options, error) {
 		"entry_bytes_max":             fmt.Sprint(raftBytesMax + envelopeBytes),
 		"proposal_timeout":            "24h",
 		"snapshot_timeout":            "1m",
-		"engine_close_timeout":        "10s",
+		"engine_close_timeout":        text(stopTimeout),
 		"leader_handovers_per_second": "0",
 		"apply_threads":               fmt.Sprint(max(4, runtime.GOMAXPROCS(0))),
 		"pin":                         "false",

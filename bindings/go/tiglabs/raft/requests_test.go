@@ -8,6 +8,7 @@ import (
 	"math"
 	"runtime"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"raftyard"
@@ -200,4 +201,39 @@ func TestReadIndexAndGetEntries(t *testing.T) {
 	c.equal([]any{entries, err}, []any{nil, nil})
 	n.truncateTo(index)
 	c.equal(errorOf(n.GetEntries(testID, index, MB)), ErrCompacted)
+}
+
+func TestStopWaitsForCallsOutsideTheApplyThreads(t *testing.T) {
+	for name, prepare := range map[string]func(n *testNode, block func()){
+		"HandleLeaderChange": func(n *testNode, block func()) { n.journal.onLeader = func(uint64) { block() } },
+		"adoption": func(n *testNode, block func()) {
+			writeOldLog(n, 1, "a")
+			n.journal.onApply = func(string, uint64) error { block(); return nil }
+		},
+	} {
+		prepare := prepare
+		t.Run(name, func(t *testing.T) {
+			c := newCluster(t, 1, 1, calm, func(config *Config) { config.AdoptLogs = true })
+			n := c.nodes[0]
+			n.host.(*host).stopTimeout = 2 * patience
+			gate, open := c.gate()
+			var isBlocked, hasStopped atomic.Bool
+			config := n.raftConfig(journalState{})
+			prepare(n, func() { isBlocked.Store(true); <-gate })
+			go n.CreateRaft(config)
+			c.until(isBlocked.Load)
+			go func() { n.Stop(); hasStopped.Store(true) }()
+			// Once another server can open the log, Stop has nothing else to wait for.
+			c.until(func() bool {
+				next, err := NewRaftServer(&n.config)
+				if err == nil {
+					next.Stop()
+				}
+				return err == nil
+			})
+			c.equal(hasStopped.Load(), false)
+			open()
+			c.until(hasStopped.Load)
+		})
+	}
 }
