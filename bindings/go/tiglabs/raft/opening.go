@@ -59,8 +59,9 @@ func (o opening) claim() (exists, adopts bool, err error) {
 	switch adopts = len(segments) > 0; {
 	case err != nil:
 	case adopts && (exists || o.slot.WasDeleted):
-		err = fmt.Errorf("%s has log files of tiglabs/raft, but this node has already run the raft; delete the "+
-			"directory and the state machine's data", o.dir)
+		err = fmt.Errorf("%s has log files of tiglabs/raft, but this node has already run the raft; if you have "+
+			"restored all nodes from a backup, start each with an empty DataDir; otherwise, delete the directory and "+
+			"the state machine's data", o.dir)
 	case adopts && !o.host.config.AdoptLogs:
 		err = fmt.Errorf("%s has log files of tiglabs/raft; to continue from them, stop all old nodes and set "+
 			"Config.AdoptLogs or RAFTYARD_ADOPT_LOGS=1", o.dir)

@@ -186,3 +186,20 @@ func TestReplicasAdoptTheSameMembersWhetherOrNotTheyReplayAChange(t *testing.T) 
 		c.equal(n.GetPeers(testID), []uint64{1, 2})
 	}
 }
+
+func TestRestoredBackupIsAdoptedWithAnEmptyDataDir(t *testing.T) {
+	c := newCluster(t, 1, 1, func(config *Config) { config.AdoptLogs = true })
+	n := c.nodes[0]
+	writeOldLog(n, 1, "a")
+	c.createAll().submit("lost")
+	n.Stop()
+	c.must(os.RemoveAll(n.dir))
+	writeOldLog(n, 2, "a", "b")
+	n.start()
+	c.fails(n.CreateRaft(n.raftConfig(journalState{})), "an empty DataDir")
+	n.Stop()
+	c.must(os.RemoveAll(n.config.DataDir))
+	n.start()
+	n.create(journalState{})
+	n.awaits("a", "b")
+}
