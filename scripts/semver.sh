@@ -6,7 +6,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-commit=$(git rev-parse --verify "${1:-9ca85c00}^{commit}")
+commit=$(git rev-parse --verify "${1:-92ac3ab3}^{commit}")
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 work="$target/semver"
 crates=(raftyard raftyard-{beacon,cluster,node,raft,runtime,storage})
