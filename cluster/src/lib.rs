@@ -69,6 +69,7 @@ mod settings;
 mod startup;
 mod status;
 mod store;
+mod store_error;
 mod vitals;
 
 pub use backup::{Backup, BackupError};
@@ -88,6 +89,7 @@ pub use scheduler::{OperationReason, OperationState, OperationStatus};
 pub use settings::SharedSettings;
 pub use status::{ClusterStatus, NodeStatus, PartitionProblem, PartitionStatus};
 pub use store::{PartitionSink, PartitionStore, RecordChange, Request, Size, WriteBatch, checksum_of};
+pub use store_error::StoreErrorKind;
 pub use vitals::{NodeCondition, Space};
 
 /// The parts that the simulator needs to run a cluster without threads. They are not part of the supported API.

@@ -11,7 +11,7 @@ const DELAY_PREFIX: &str = " (retry after ";
 const DELAY_SUFFIX: &str = " ms)";
 
 /// The causes that a request can have, with their labels.
-const LABELS: [(Cause, &str); 27] = [
+const LABELS: [(Cause, &str); 28] = [
     (Cause::NotLeader, "not the leader"),
     (Cause::NoLeader, "no leader"),
     (Cause::LeaderChanged, "leader changed"),
@@ -39,6 +39,7 @@ const LABELS: [(Cause, &str); 27] = [
     (Cause::Restoring, "restoring"),
     (Cause::CatalogUnavailable, "catalog unavailable"),
     (Cause::NodeRemoved, "node removed"),
+    (Cause::Corrupt, "data corrupt"),
 ];
 
 /// A cause with its details. It is displayed as the text of a `RequestError`.

@@ -5,6 +5,7 @@ use std::any::Any;
 use std::fmt::Debug;
 
 pub use raftyard_runtime::affiliation::{Affiliation, Conflict, Credentials};
+pub use raftyard_runtime::cause::{io_cause, io_error};
 pub use raftyard_runtime::store::ConcurrentReads;
 pub use raftyard_runtime::wire::Refusal;
 

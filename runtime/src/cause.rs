@@ -104,6 +104,8 @@ pub enum Cause {
     NodeRemoved,
     /// The error was not created by Raftyard, or has none of the other causes.
     Other,
+    /// A store has reported corrupt data, or the replicas that could serve the request are quarantined.
+    Corrupt,
 }
 
 /// The payload of an [`io::Error`] whose cause is known.

@@ -13,8 +13,9 @@ use raftyard_node::{Configuration, GroupId, NodeId, ReplicaId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// The newest format of commands and records that this release supports. Version 0.1.3 supports only format 1.
-pub(crate) const FORMAT: u32 = 2;
+/// The newest format of commands and records that this release supports. Version 0.1.3 supports format 1, and
+/// version 0.1.4 supports format 2.
+pub(crate) const FORMAT: u32 = 3;
 /// The format that has added the charter.
 pub(crate) const CHARTER_FORMAT: u32 = 2;
 /// Maximum number of differing replicas that the catalog lists.
