@@ -38,7 +38,7 @@
 
 // The version of this header. It rises when a release adds something. A library supports all headers up to its own
 // version.
-#define RAFTYARD_ABI_VERSION 1
+#define RAFTYARD_ABI_VERSION 2
 
 // The member votes.
 #define RAFTYARD_MEMBER_VOTER 0
@@ -166,6 +166,15 @@
 
 // The replica has failed, or is closed.
 #define RAFTYARD_ROLE_FAILED 5
+
+// Stored data is corrupt or missing. A cluster quarantines the replica whose data the callback has read.
+#define RAFTYARD_STORE_CORRUPT 1
+
+// The disk is full, and the stored data is intact.
+#define RAFTYARD_STORE_NO_SPACE 2
+
+// The query is invalid, and would fail on every replica. A cluster fails only that request.
+#define RAFTYARD_STORE_BAD_QUERY 3
 
 // A flag of a partition store that has no consistent view for a query: the queries of a partition then wait for its
 // writes.
@@ -459,7 +468,8 @@ typedef struct raftyard_record {
 typedef struct raftyard_source {
     void *state;
     // Writes the next chunk of about `bytes_max` bytes to `output`. Writing nothing ends the snapshot. If the chunk is
-    // not ready, write nothing and return `RAFTYARD_DECLINED` to be called again.
+    // not ready, write nothing and return `RAFTYARD_DECLINED` to be called again. If an iterator stops, check its
+    // status before you end the snapshot. After a failure, this callback is not called again.
     raftyard_code (*next)(void *state, size_t bytes_max, struct raftyard_output *output);
     // Optional. If a store on another node receives the snapshot, this gets that store's reply before the first chunk
     // is read.
@@ -851,6 +861,9 @@ typedef struct raftyard_change {
 
 // The error has none of the other causes.
 #define RAFTYARD_OTHER 40
+
+// A store has reported corrupt data, or the replicas that could serve the request are quarantined.
+#define RAFTYARD_CORRUPT 41
 
 #ifdef __cplusplus
 extern "C" {
@@ -1365,6 +1378,11 @@ raftyard_code raftyard_output_add_record(struct raftyard_output *output,
 // Fails the callback, and returns `RAFTYARD_MACHINE_FAILED` for it to return. The message appears in the status and in
 // the log.
 raftyard_code raftyard_output_fail(struct raftyard_output *output, raftyard_string message);
+
+// Like `raftyard_output_fail`, but also reports what went wrong. `kind` is a `RAFTYARD_STORE_` constant. Without a
+// kind, a cluster must find the cause from evidence, which takes longer. The code that a callback returns never selects
+// a kind. On a node whose groups you manage, the failure stops the same replicas as any other failure.
+raftyard_code raftyard_output_fail_as(struct raftyard_output *output, uint32_t kind, raftyard_string message);
 
 // Stops only one group's replica, in the `apply` callback of `raftyard_store_callbacks`. Write neither its data nor
 // its position. In any other callback, this is the same as `raftyard_output_fail`.

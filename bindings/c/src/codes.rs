@@ -93,6 +93,8 @@ pub const RAFTYARD_CATALOG_UNAVAILABLE: Code = 38;
 pub const RAFTYARD_NODE_REMOVED: Code = 39;
 /// The error has none of the other causes.
 pub const RAFTYARD_OTHER: Code = 40;
+/// A store has reported corrupt data, or the replicas that could serve the request are quarantined.
+pub const RAFTYARD_CORRUPT: Code = 41;
 
 pub(crate) const fn code_of(cause: Cause) -> Code {
     match cause {
@@ -134,6 +136,7 @@ pub(crate) const fn code_of(cause: Cause) -> Code {
         Cause::Restoring => RAFTYARD_RESTORING,
         Cause::CatalogUnavailable => RAFTYARD_CATALOG_UNAVAILABLE,
         Cause::NodeRemoved => RAFTYARD_NODE_REMOVED,
+        Cause::Corrupt => RAFTYARD_CORRUPT,
         _ => RAFTYARD_OTHER,
     }
 }

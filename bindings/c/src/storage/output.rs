@@ -3,9 +3,17 @@
 use crate::codes::{Code, RAFTYARD_DECLINED, RAFTYARD_MACHINE_FAILED, RAFTYARD_OK};
 use crate::error::{Error, Result, guard, required};
 use crate::values::{Slice, Text, array};
+use raftyard_cluster::StoreErrorKind;
 use raftyard_node::Bytes;
 use raftyard_node::store::{FileSink, FileSource};
 use std::io;
+
+/// Stored data is corrupt or missing. A cluster quarantines the replica whose data the callback has read.
+pub const RAFTYARD_STORE_CORRUPT: u32 = 1;
+/// The disk is full, and the stored data is intact.
+pub const RAFTYARD_STORE_NO_SPACE: u32 = 2;
+/// The query is invalid, and would fail on every replica. A cluster fails only that request.
+pub const RAFTYARD_STORE_BAD_QUERY: u32 = 3;
 
 /// Receives the results of one callback, and is valid until that callback returns. Its functions copy their arguments.
 /// If one of them fails, the callback fails too, so you need not check their codes. Only one thread at a
@@ -25,6 +33,7 @@ pub struct Output {
 #[derive(Default)]
 pub(super) struct RareResults {
     error: Option<String>,
+    error_kind: Option<StoreErrorKind>,
     pub(super) failed_groups: Vec<(u64, String)>,
     pub(super) records: Vec<(Bytes, Bytes)>,
     pub(super) file_source: Option<FileSource>,
@@ -79,6 +88,25 @@ pub extern "C" fn raftyard_output_fail(output: Option<&mut Output>, message: Tex
     update(output, |_| Err(Error::new(RAFTYARD_MACHINE_FAILED, message.read_lossy())))
 }
 
+/// Like `raftyard_output_fail`, but also reports what went wrong. `kind` is a `RAFTYARD_STORE_` constant. Without a
+/// kind, a cluster must find the cause from evidence, which takes longer. The code that a callback returns never selects
+/// a kind. On a node whose groups you manage, the failure stops the same replicas as any other failure.
+#[unsafe(no_mangle)]
+pub extern "C" fn raftyard_output_fail_as(output: Option<&mut Output>, kind: u32, message: Text) -> Code {
+    update(output, |output| {
+        let message = message.read_lossy();
+        let kind = match kind {
+            RAFTYARD_STORE_CORRUPT => StoreErrorKind::Corrupt,
+            RAFTYARD_STORE_NO_SPACE => StoreErrorKind::NoSpace,
+            RAFTYARD_STORE_BAD_QUERY => StoreErrorKind::BadQuery,
+            _ => return Err(Error::argument(format!("{message} (its kind {kind} is not a RAFTYARD_STORE_ constant)"))),
+        };
+
+        output.rare().error_kind.get_or_insert(kind);
+        Err(Error::new(RAFTYARD_MACHINE_FAILED, message))
+    })
+}
+
 /// Stops only one group's replica, in the `apply` callback of `raftyard_store_callbacks`. Write neither its data nor
 /// its position. In any other callback, this is the same as `raftyard_output_fail`.
 #[unsafe(no_mangle)]
@@ -97,6 +125,13 @@ pub(super) fn update(output: Option<&mut Output>, change: impl FnOnce(&mut Outpu
         let output = required("output", output)?;
         change(output).inspect_err(|error| _ = output.rare().error.get_or_insert_with(|| error.message.clone()))
     })
+}
+
+pub(super) fn failure(kind: Option<StoreErrorKind>, message: String) -> io::Error {
+    match kind {
+        Some(kind) => kind.error(message),
+        None => io::Error::other(message),
+    }
 }
 
 impl Output {
@@ -120,7 +155,9 @@ impl Output {
         call: impl FnOnce(&mut Output) -> Option<Code>,
     ) -> io::Result<Option<Output>> {
         match (call(&mut output), output.rare.as_mut().and_then(|rare| rare.error.take())) {
-            (_, Some(message)) => Err(io::Error::other(format!("the callback {name} has failed: {message}"))),
+            (_, Some(message)) => {
+                Err(failure(output.rare().error_kind, format!("the callback {name} has failed: {message}")))
+            }
             (Some(RAFTYARD_OK), None) => Ok(Some(output)),
             (Some(RAFTYARD_DECLINED), None)
                 if output.is_chunk && (!output.data.is_empty() || output.rare.is_some()) =>
@@ -160,5 +197,35 @@ impl Output {
             *own = response;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codes::{RAFTYARD_CORRUPT, RAFTYARD_DISK_FULL, RAFTYARD_INVALID_ARGUMENT};
+
+    fn kind_of(callback: impl FnOnce(&mut Output) -> Code) -> Option<StoreErrorKind> {
+        let result = Output::collect("read", Output::default(), |output| Some(callback(output)));
+        StoreErrorKind::of(&result.err().unwrap())
+    }
+
+    #[test]
+    fn a_callback_reports_the_kind_of_its_failure() {
+        let fail_as = |kind| kind_of(|output| raftyard_output_fail_as(Some(output), kind, Text::default()));
+
+        assert_eq!(fail_as(RAFTYARD_STORE_CORRUPT), Some(StoreErrorKind::Corrupt));
+        assert_eq!(fail_as(RAFTYARD_STORE_NO_SPACE), Some(StoreErrorKind::NoSpace));
+        assert_eq!(fail_as(RAFTYARD_STORE_BAD_QUERY), Some(StoreErrorKind::BadQuery));
+        assert_eq!(fail_as(0), None);
+    }
+
+    #[test]
+    fn a_returned_code_or_a_plain_failure_has_no_kind() {
+        assert_eq!(kind_of(|output| raftyard_output_fail(Some(output), Text::default())), None);
+
+        for code in [1, RAFTYARD_CORRUPT, RAFTYARD_DISK_FULL, RAFTYARD_INVALID_ARGUMENT] {
+            assert_eq!(kind_of(|_| code), None);
+        }
     }
 }

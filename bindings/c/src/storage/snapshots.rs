@@ -1,12 +1,13 @@
 //! The sources and the sinks of snapshots, which are the same for all kinds of storage.
 
-use super::output::{Output, update};
+use super::output::{Output, failure, update};
 use super::partitions::Record;
 use super::{demand, invoke, notify};
 use crate::codes::Code;
 use crate::error::{Error, Result, guard, required};
 use crate::membership::Membership;
 use crate::values::{Arena, Position, Range, Slice, Text, array, free, give};
+use raftyard_cluster::StoreErrorKind;
 use raftyard_node::Bytes;
 use raftyard_node::machine::{Base, Checksum, SnapshotSource};
 use raftyard_node::store::{FileSink, FileSource};
@@ -26,7 +27,8 @@ use std::sync::Arc;
 pub struct Source {
     state: *mut c_void,
     /// Writes the next chunk of about `bytes_max` bytes to `output`. Writing nothing ends the snapshot. If the chunk is
-    /// not ready, write nothing and return `RAFTYARD_DECLINED` to be called again.
+    /// not ready, write nothing and return `RAFTYARD_DECLINED` to be called again. If an iterator stops, check its
+    /// status before you end the snapshot. After a failure, this callback is not called again.
     next: Option<unsafe extern "C" fn(state: *mut c_void, bytes_max: usize, output: *mut Output) -> Code>,
     /// Optional. If a store on another node receives the snapshot, this gets that store's reply before the first chunk
     /// is read.
@@ -130,6 +132,8 @@ pub(super) struct ForeignSource {
     pub(super) header: Bytes,
     /// The receiver's reply, for files that are created later.
     reply: Vec<u8>,
+    /// The first failure. A failed iterator often looks exhausted afterwards, which would end the snapshot normally.
+    failure: Option<(Option<StoreErrorKind>, String)>,
     _storage: Storage,
 }
 
@@ -168,16 +172,21 @@ impl ForeignSource {
         if files.is_none() && source.next.is_none() {
             return Err(io::Error::other("the callback has returned a source without next"));
         }
-        Ok(Some(ForeignSource { files, source, header: output.into_bytes(), reply: Vec::new(), _storage: storage }))
+        Ok(Some(ForeignSource {
+            files,
+            source,
+            header: output.into_bytes(),
+            reply: Vec::new(),
+            failure: None,
+            _storage: storage,
+        }))
     }
 
     pub(super) fn into_checksum(self) -> Checksum {
         raftyard_cluster::checksum_of(Box::new(self))
     }
-}
 
-impl SnapshotSource for ForeignSource {
-    fn next(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
+    fn read_chunk(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
         if let Some(files) = &mut self.files {
             let chunk = files.next(bytes_max)?;
             if chunk.is_some() || self.source.next.is_none() {
@@ -197,6 +206,17 @@ impl SnapshotSource for ForeignSource {
         files.on_accepted(&self.reply);
         // An empty directory does not end the snapshot.
         Ok(Some(self.files.insert(files).next(bytes_max)?.unwrap_or_default()))
+    }
+}
+
+impl SnapshotSource for ForeignSource {
+    fn next(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
+        if let Some((kind, message)) = &self.failure {
+            return Err(failure(*kind, message.clone()));
+        }
+
+        self.read_chunk(bytes_max)
+            .inspect_err(|error| self.failure = Some((StoreErrorKind::of(error), error.to_string())))
     }
 
     fn on_accepted(&mut self, reply: &[u8]) {
@@ -237,5 +257,37 @@ impl ForeignSink {
             install.directory = arena.text(files.path().as_os_str().as_bytes());
         }
         demand!(self.sink, finish(self.sink.state, &raw const install)).map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codes::RAFTYARD_OK;
+    use crate::storage::output::{RAFTYARD_STORE_CORRUPT, raftyard_output_fail_as};
+
+    /// Reports a failure if `bytes_max` is 1, but always returns like a source that has reached its end.
+    unsafe extern "C" fn next(_: *mut c_void, bytes_max: usize, output: *mut Output) -> Code {
+        if bytes_max == 1 {
+            // SAFETY: the library passes a live output.
+            raftyard_output_fail_as(unsafe { output.as_mut() }, RAFTYARD_STORE_CORRUPT, Text::default());
+        }
+
+        RAFTYARD_OK
+    }
+
+    #[test]
+    fn a_failed_source_never_ends_normally() {
+        let fill = |source: *mut Source| {
+            // SAFETY: the library passes a live source.
+            unsafe { (*source).next = Some(next) };
+            Ok(Some(Output::default()))
+        };
+        let mut source = ForeignSource::new(Arc::new(()), fill).unwrap().unwrap();
+
+        for bytes_max in [1, 2] {
+            let error = source.next(bytes_max).unwrap_err();
+            assert_eq!(StoreErrorKind::of(&error), Some(StoreErrorKind::Corrupt));
+        }
     }
 }

@@ -36,6 +36,22 @@ struct Error : std::runtime_error {
     std::chrono::microseconds retry_after{0};
 };
 
+// The RAFTYARD_STORE_ constants describe the kinds.
+enum class StoreErrorKind : uint32_t {
+    corrupt = RAFTYARD_STORE_CORRUPT,
+    no_space = RAFTYARD_STORE_NO_SPACE,
+    bad_query = RAFTYARD_STORE_BAD_QUERY,
+};
+
+// Throw this from any method of a store, a batch, a source or a sink, to report what went wrong. Every other exception
+// is a failure without a kind.
+struct StoreError : Error {
+    StoreError(StoreErrorKind cause, const std::string &message)
+        : Error(RAFTYARD_MACHINE_FAILED, message), kind(cause) {}
+
+    StoreErrorKind kind;
+};
+
 inline std::string_view view(raftyard_bytes data) { return {reinterpret_cast<const char *>(data.data), data.size}; }
 inline raftyard_bytes bytes(std::string_view data) { return raftyard_bytes_of(data.data(), data.size()); }
 
@@ -142,6 +158,8 @@ template <class Body> raftyard_code guard(raftyard_output *output, Body body) no
         } else {
             return body() ? RAFTYARD_OK : RAFTYARD_DECLINED;
         }
+    } catch (const StoreError &error) {
+        return raftyard_output_fail_as(output, static_cast<uint32_t>(error.kind), error.what());
     } catch (...) {
         return raftyard_output_fail(output, current_message());
     }
