@@ -1,8 +1,10 @@
 //! The storage engine: one fjall keyspace with the pairs of all partitions on a node, and Raftyard's records.
 
 use crate::write_back::write_back;
-use fjall::{Database, Iter, Keyspace, KeyspaceCreateOptions, PersistMode, Readable, Slice};
-use raftyard_cluster::{KeyRange, PartitionSink, PartitionStore, RecordChange, Request, Size, Space, WriteBatch};
+use fjall::{Database, Iter, Keyspace, KeyspaceCreateOptions, LsmError, PersistMode, Readable, Slice};
+use raftyard_cluster::{
+    KeyRange, PartitionSink, PartitionStore, RecordChange, Request, Size, Space, StoreErrorKind, WriteBatch,
+};
 use raftyard_node::Bytes;
 use raftyard_node::machine::{Checksum, SnapshotSource};
 use std::collections::BTreeMap;
@@ -64,7 +66,7 @@ impl Lsm {
             };
             io::Error::other(format!("cannot open the database in {}: {cause}", path.display()))
         })?;
-        let keyspace = database.keyspace("ranges", KeyspaceCreateOptions::default).map_err(io::Error::other)?;
+        let keyspace = database.keyspace("ranges", KeyspaceCreateOptions::default).map_err(classify)?;
         Ok(Lsm { database, keyspace, path: path.into(), unsynced_bytes: Arc::default(), committing: Arc::default() })
     }
 
@@ -76,7 +78,7 @@ impl Lsm {
     }
 
     fn get(&self, key: &[u8]) -> io::Result<Option<Slice>> {
-        self.keyspace.get(stored(DATA, key)).map_err(io::Error::other)
+        self.keyspace.get(stored(DATA, key)).map_err(classify)
     }
 }
 
@@ -93,12 +95,16 @@ impl PartitionStore for Lsm {
     fn sync(&self) -> io::Result<()> {
         // If this fails, the fsync only takes longer.
         let _ = write_back(&self.path, self.unsynced_bytes.swap(0, Ordering::Relaxed));
-        self.database.persist(PersistMode::SyncData).map_err(io::Error::other)
+        self.database.persist(PersistMode::SyncData).map_err(classify)
     }
 
     /// A query is the maximum number of pairs to return, starting at its key, or is empty to return only that key's pair. A scan's
     /// last pair has the key at which it continues, unless it has reached the end of all keys.
     fn read(&self, query: Request<'_>) -> io::Result<Bytes> {
+        if (1..size_of::<u32>()).contains(&query.data.len()) {
+            return Err(StoreErrorKind::BadQuery.error("a query must be empty or have four bytes"));
+        }
+
         let mut response = Vec::new();
         if query.key.len() > KEY_BYTES_MAX {
             return Ok(Bytes::new());
@@ -143,7 +149,7 @@ impl PartitionStore for Lsm {
     /// Reads the whole range, because fjall has no estimate for the size of a range. The pairs are not copied.
     fn measure(&self, range: &KeyRange) -> io::Result<Size> {
         let sizes = || {
-            let pairs = self.pairs(&range.start, range).0.map(|pair| pair.into_inner().map_err(io::Error::other));
+            let pairs = self.pairs(&range.start, range).0.map(|pair| pair.into_inner().map_err(classify));
             pairs.map(|pair| pair.map(|(key, value)| ((key.len() - 1 + value.len()) as u64, key)))
         };
         let bytes = sizes().map(|size| size.map(|(bytes, _)| bytes)).sum::<io::Result<u64>>()?;
@@ -209,7 +215,7 @@ impl WriteBatch for Batch<'_> {
         records.iter().for_each(|record| add(RECORD, &record.key, record.value.as_deref().map(Slice::new)));
         self.store.unsynced_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         let _committing = self.store.committing.write();
-        batch.commit().map_err(io::Error::other)
+        batch.commit().map_err(classify)
     }
 }
 
@@ -220,7 +226,7 @@ impl Iterator for Pairs {
     type Item = io::Result<(Bytes, Bytes)>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let pair = self.0.next()?.into_inner().map_err(io::Error::other);
+        let pair = self.0.next()?.into_inner().map_err(classify);
         Some(pair.map(|(key, value)| (Bytes::copy_from_slice(&key[1..]), Bytes::copy_from_slice(&value))))
     }
 }
@@ -256,6 +262,27 @@ impl PartitionSink for Sink {
             .changes
             .extend(decode_pairs(self.bytes.into())?.into_iter().map(|(key, value)| (key, Some(Slice::new(&value)))));
         batch.commit(records)
+    }
+}
+
+/// Reports the kind of a failure, so that the cluster replaces a corrupt replica at once.
+fn classify(error: fjall::Error) -> io::Error {
+    match error {
+        fjall::Error::Io(error) | fjall::Error::Storage(LsmError::Io(error)) => match error.kind() {
+            // A table is missing or truncated.
+            io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof => StoreErrorKind::Corrupt.error(error),
+            // The cluster recognises the operating system's error for a full disk.
+            _ => error,
+        },
+        fjall::Error::Storage(
+            LsmError::ChecksumMismatch { .. }
+            | LsmError::Decompress(_)
+            | LsmError::InvalidHeader(_)
+            | LsmError::InvalidTag(_)
+            | LsmError::InvalidTrailer
+            | LsmError::Unrecoverable,
+        ) => StoreErrorKind::Corrupt.error(error),
+        error => io::Error::other(error),
     }
 }
 
@@ -299,6 +326,41 @@ mod tests {
         let (key, data, mut batch) = ("a".into(), vec![command::APPEND; 1_000_000].into(), store.begin().unwrap());
         let mut append = || batch.apply(Request::new(&key, &data, &KeyRange::default())).unwrap().is_empty();
         assert_eq!([append(), append(), append()], [true, true, false]);
+    }
+
+    #[test]
+    fn a_corrupt_table_fails_scans_and_snapshots_instead_of_ending_them() {
+        for damaged in 0..3 {
+            let directory = tempfile::tempdir().unwrap();
+            let store = Lsm::open(directory.path()).unwrap();
+            for key in 0..3 {
+                store.keyspace.insert(stored(DATA, &[key]), vec![key; 1000]).unwrap();
+                store.keyspace.rotate_memtable_and_wait().unwrap();
+            }
+
+            let table = store.keyspace.path().join("tables").join(damaged.to_string());
+            std::fs::File::options().write(true).open(table).unwrap().write_all_at(b"damage", 40).unwrap();
+
+            let all = KeyRange::default();
+            let errors = [
+                store.read(Request::new(&Bytes::new(), &vec![0xff; 4].into(), &all)).err(),
+                store.snapshot(&all).unwrap().next(usize::MAX).err(),
+                store.measure(&all).err(),
+            ];
+            assert_eq!(errors.map(|error| StoreErrorKind::of(&error?)), [Some(StoreErrorKind::Corrupt); 3]);
+        }
+    }
+
+    #[test]
+    fn a_bad_query_and_a_full_disk_have_their_kinds() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = Lsm::open(directory.path()).unwrap();
+
+        let invalid = store.read(Request::new(&"a".into(), &"?".into(), &KeyRange::default())).unwrap_err();
+        assert_eq!(StoreErrorKind::of(&invalid), Some(StoreErrorKind::BadQuery));
+
+        let full = classify(fjall::Error::Io(io::ErrorKind::StorageFull.into()));
+        assert_eq!(StoreErrorKind::of(&full), Some(StoreErrorKind::NoSpace));
     }
 
     #[test]
