@@ -46,6 +46,11 @@ struct Disk : rocksdb::FileSystemWrapper {
         std::lock_guard lock(mutex);
         return target()->DeleteFile(path, options, debug);
     }
+    IOStatus RenameFile(const std::string &from, const std::string &to, const IOOptions &options,
+                        IODebugContext *debug) override {
+        std::lock_guard lock(mutex);
+        return target()->RenameFile(from, to, options, debug);
+    }
 
     void watch(std::function<void(const std::string &)> function) {
         std::lock_guard lock(mutex);
@@ -74,6 +79,7 @@ struct Interruption : Fixture {
         fs::path image = local.directory(3);
         fs::remove_all(image);
         fs::create_directories(image / "db");
+        fs::copy(local.directory(1) + "/synced", image / "synced");
         for (fs::path file : fs::directory_iterator(local.directory(1) + "/db")) {
             fs::path copy = image / "db" / file.filename();
             fs::copy_file(file, copy);

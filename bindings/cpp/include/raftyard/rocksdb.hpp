@@ -27,23 +27,28 @@ public:
     rocksdb::DB &db() const { return *database_.get(); }
 
     std::vector<std::pair<std::string, std::string>> records() override {
+        detail::Bounds every_key("", std::string(detail::RECORD_KEY_BYTES_MAX + 1, '\xff'));
+        detail::Cursor record(database_, database_.records(), every_key, detail::uncached());
+
         std::vector<std::pair<std::string, std::string>> all;
-        std::unique_ptr<rocksdb::Iterator> record(database_->NewIterator(detail::uncached(), database_.records()));
-        for (record->SeekToFirst(); record->Valid(); record->Next()) {
-            if (record->key() == detail::VERSION_KEY) continue;
-            all.emplace_back(record->key().ToString(), record->value().ToString());
+        while (record.advance()) {
+            if (record.key() == detail::VERSION_KEY) continue;
+            all.emplace_back(record.key().ToString(), record.value().ToString());
         }
-        detail::check(record->status());
         return all;
     }
 
     std::unique_ptr<WriteBatch> begin() override { return std::make_unique<detail::Batch>(database_, apply_); }
     bool accepts_concurrent_batches() const override { return true; }
-    void sync() override { detail::check(database_->SyncWAL()); }
+    void sync() override { database_.sync(); }
 
     std::string read(const Request &query) override {
-        rocksdb::ManagedSnapshot moment(database_.get());
-        return query_(query, View(database_, query.range, moment.snapshot()));
+        for (;;) {
+            // The purge of a corrupt table can take pairs out of the query's snapshot.
+            uint64_t purges = database_.purges();
+            std::string response = read_snapshot(query);
+            if (purges == database_.purges()) return response;
+        }
     }
 
     std::unique_ptr<Source> snapshot(Range range) override {
@@ -66,6 +71,17 @@ public:
     }
 
 private:
+    std::string read_snapshot(const Request &query) const {
+        rocksdb::ManagedSnapshot moment(database_.get());
+        View view(database_, query.range, moment.snapshot());
+
+        try {
+            return view.run([&] { return query_(query, view); });
+        } catch (const detail::OutsidePartition &error) {
+            throw StoreError(StoreErrorKind::bad_query, error.what());
+        }
+    }
+
     static std::string checked_directory(const std::string &directory) {
         if (directory.empty()) throw Error(RAFTYARD_INVALID_ARGUMENT, "the store's path is empty; name a directory");
         return std::filesystem::absolute(raftyard::detail::text(directory));

@@ -2,6 +2,9 @@
 #pragma once
 
 #include "../partition_store.hpp"
+#include "open_check.hpp"
+#include "purge.hpp"
+#include "read_watch.hpp"
 
 #include <rocksdb/db.h>
 #include <rocksdb/file_system.h>
@@ -18,54 +21,7 @@ inline constexpr char LAYOUT_VERSION[] = "1";
 // This key is in the column family of the records. The key of a record is never empty.
 inline constexpr char VERSION_KEY[] = "";
 inline constexpr char RECORDS_FAMILY[] = "raftyard-records";
-// A range deletion needs an end, so all of the application's keys get a prefix that has a successor.
-inline constexpr char DATA_PREFIX[] = "d";
-inline constexpr char DATA_END[] = "e";
-
-inline void check(const rocksdb::Status &status) {
-    if (!status.ok()) throw Error(RAFTYARD_STORAGE, "RocksDB: " + status.ToString());
-}
-
-inline bool is_found(const rocksdb::Status &status) {
-    if (!status.IsNotFound()) check(status);
-    return status.ok();
-}
-
-inline std::string stored_key(std::string_view key) { return std::string(DATA_PREFIX).append(key); }
-inline std::string_view user_key(rocksdb::Slice stored) { return stored.ToStringView().substr(1); }
-
-// A range of stored keys.
-struct Bounds {
-    explicit Bounds(Range range) : start(stored_key(range.start)), end(range.end ? stored_key(*range.end) : DATA_END) {}
-    std::string start, end;
-};
-
-// Fsyncs RocksDB's log file before it starts the next one. A power failure could otherwise cut the older file at the
-// end of a batch, and RocksDB would replay the newer file without noticing the gap.
-class OrderedLogs : public rocksdb::FileSystemWrapper {
-public:
-    using FileSystemWrapper::FileSystemWrapper;
-    const char *Name() const override { return "RaftyardOrderedLogs"; }
-
-    rocksdb::IOStatus NewWritableFile(const std::string &path, const rocksdb::FileOptions &options,
-                                      std::unique_ptr<rocksdb::FSWritableFile> *file,
-                                      rocksdb::IODebugContext *debug) override {
-        bool is_log = std::filesystem::path(path).extension() == ".log";
-        if (is_log && !current_log_.empty()) {
-            std::unique_ptr<rocksdb::FSWritableFile> previous;
-            auto status = target()->ReopenWritableFile(current_log_, options, &previous, debug);
-            if (status.ok()) status = previous->Fsync({}, debug);
-            if (!status.ok()) return status;
-        }
-        auto status = target()->NewWritableFile(path, options, file, debug);
-        if (is_log && status.ok()) current_log_ = path;
-        return status;
-    }
-
-private:
-    // RocksDB creates one log file at a time, and blocks its writers meanwhile.
-    std::string current_log_;
-};
+inline constexpr size_t RECORD_KEY_BYTES_MAX = 32;
 
 // If the fsync of the manifest fails, an ingestion deletes its tables although the manifest may list them, and the
 // database never opens again. This class leaves those tables to RocksDB's periodic search for obsolete files.
@@ -115,9 +71,16 @@ class Database {
 public:
     Database(const std::string &directory, rocksdb::Options options) {
         reject_unsafe(options);
-        auto files = std::make_shared<KeepIngestedTables>(options.env->GetFileSystem());
-        env_ = rocksdb::NewCompositeEnv(std::make_shared<OrderedLogs>(files));
+
+        auto files = options.env->GetFileSystem();
+        synced_ = std::make_shared<SyncedFiles>(files, directory + "/db", directory + "/synced");
+        env_ = rocksdb::NewCompositeEnv(watch_reads(std::make_shared<KeepIngestedTables>(synced_)));
+        for (const char *name : {"/db", "/synced", "/corrupt-tables"}) create_durably(directory + name);
+        corrupt_ = std::make_shared<CorruptTables>(Markers(files, directory + "/corrupt-tables"));
+
         options.env = env_.get();
+        options.listeners.push_back(corrupt_);
+        options.compaction_filter_factory = std::make_shared<SkipRanges>();
         options.create_if_missing = options.create_missing_column_families = true;
         options.table_properties_collector_factories.push_back(std::make_shared<CompactRangeDeletions>());
         // Writing back in small steps keeps each fsync short, including those of a Raft log on the same disk.
@@ -125,15 +88,38 @@ public:
         if (options.wal_bytes_per_sync == 0) options.wal_bytes_per_sync = 1 << 20;
         // The records fill their memtable slowly, and would otherwise keep many log files alive.
         if (options.max_total_wal_size == 0) options.max_total_wal_size = 4 * options.write_buffer_size;
-        create_durably(directory + "/db");
+
+        check_nothing_is_lost(directory + "/db", options, *synced_);
         open(directory + "/db", options);
         check_version(directory);
+        synced_->forget_obsolete(first_needed_log(*db_));
     }
 
     rocksdb::DB *operator->() const { return db_.get(); }
     rocksdb::DB *get() const { return db_.get(); }
     rocksdb::ColumnFamilyHandle *data() const { return data_.get(); }
     rocksdb::ColumnFamilyHandle *records() const { return records_.get(); }
+
+    void sync() const {
+        check(db_->SyncWAL());
+        synced_->forget_obsolete(first_needed_log(*db_));
+    }
+
+    // `cleared` lists the ranges that the batch deletes.
+    void write(rocksdb::WriteBatch &batch, const std::vector<Bounds> &cleared) const {
+        auto needs_purge = [&](const Bounds &bounds) { return !corrupt_tables(bounds).empty(); };
+        if (std::any_of(cleared.begin(), cleared.end(), needs_purge)) return purger_.write(*db_, batch, cleared);
+
+        check(db_->Write({}, &batch));
+    }
+
+    void check_read(const rocksdb::Status &status) const {
+        if (is_corrupt(status)) corrupt_->note(status);
+        check(status);
+    }
+
+    std::vector<Table> corrupt_tables(const Bounds &bounds) const { return corrupt_->within(*db_, bounds); }
+    uint64_t purges() const { return purger_.count(); }
 
     // Estimates the size in the tables, without reading any pairs.
     uint64_t table_bytes(rocksdb::Slice start, rocksdb::Slice end) const {
@@ -198,19 +184,14 @@ private:
         std::vector<rocksdb::ColumnFamilyHandle *> handles;
         // A new column family would prevent the owner of an unrelated database from opening it.
         std::vector<std::string> names;
-        rocksdb::DB *db = nullptr;
         if (rocksdb::DB::ListColumnFamilies(options, path, &names).ok() && names.size() == 1) {
-            check(rocksdb::DB::OpenForReadOnly(options, path, &db));
-            if (std::unique_ptr<rocksdb::DB>(db)->GetLatestSequenceNumber() > 0) {
+            if (open_read_only(path, options)->GetLatestSequenceNumber() > 0) {
                 throw Error(RAFTYARD_WRONG_DATA, path + " has another program's database; choose another directory");
             }
         }
-        auto status = rocksdb::DB::Open(options, path, families, &handles, &db);
-        if (status.IsIOError() && status.ToString().find("/LOCK") != std::string::npos) {
-            throw Error(RAFTYARD_IN_USE, "cannot lock the database (" + status.ToString() +
-                                             "); stop the node that uses it, or choose another directory");
-        }
-        check(status);
+
+        rocksdb::DB *db = nullptr;
+        check_lock(rocksdb::DB::Open(options, path, families, &handles, &db));
         db_.reset(db);
         data_.reset(handles[0]);
         records_.reset(handles[1]);
@@ -226,55 +207,12 @@ private:
         }
     }
 
+    std::shared_ptr<SyncedFiles> synced_;
+    std::shared_ptr<CorruptTables> corrupt_;
+    mutable Purger purger_;
     std::unique_ptr<rocksdb::Env> env_;
     std::unique_ptr<rocksdb::DB> db_;
     std::unique_ptr<rocksdb::ColumnFamilyHandle> data_, records_;
 };
-
-// Iterates over the pairs that a range had when the cursor was created.
-class Cursor {
-public:
-    Cursor(const Database &database, Range range, rocksdb::ReadOptions options) : bounds(range) {
-        options.iterate_lower_bound = &start_;
-        options.iterate_upper_bound = &end_;
-        iterator.reset(database->NewIterator(options, database.data()));
-    }
-    // The iterator points to the bounds.
-    Cursor(Cursor &&) = delete;
-
-    // Moves to the first pair, or to the next one. Returns false at the end.
-    bool advance() {
-        if (!std::exchange(is_started_, true)) {
-            iterator->Seek(start_);
-        } else if (is_valid()) {
-            iterator->Next();
-        }
-        return is_valid();
-    }
-
-    bool is_valid() const {
-        // The iterator of a batch ignores the bounds.
-        if (iterator->Valid()) return iterator->key().compare(end_) < 0;
-        check(iterator->status());
-        return false;
-    }
-
-    size_t pair_bytes() const { return user_key(iterator->key()).size() + iterator->value().size(); }
-    rocksdb::Iterator *operator->() const { return iterator.get(); }
-
-    const Bounds bounds;
-    std::unique_ptr<rocksdb::Iterator> iterator;
-
-private:
-    rocksdb::Slice start_{bounds.start}, end_{bounds.end};
-    bool is_started_ = false;
-};
-
-// Background work must not evict the blocks that requests need.
-inline rocksdb::ReadOptions uncached() {
-    rocksdb::ReadOptions options;
-    options.fill_cache = false;
-    return options;
-}
 
 } // namespace raftyard::rocks::detail

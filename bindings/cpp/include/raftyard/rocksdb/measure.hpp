@@ -1,7 +1,7 @@
 // Finds the size and the middle of a range, without reading all of its tables.
 #pragma once
 
-#include "database.hpp"
+#include "cursor.hpp"
 
 #include <map>
 
@@ -23,7 +23,7 @@ public:
         Cursor cursor(database, range, options);
         uint64_t offset = 0;
         for (; cursor.advance(); offset += cursor.pair_bytes()) {
-            if (offset >= offsets_.size() * SAMPLE_BYTES) offsets_.emplace(cursor->key().ToString(), offset);
+            if (offset >= offsets_.size() * SAMPLE_BYTES) offsets_.emplace(cursor.key().ToString(), offset);
         }
         offsets_.emplace(cursor.bounds.end, offset);
     }
@@ -49,12 +49,12 @@ inline std::string key_between(const std::string &low, const std::string &high) 
 
 // Bisects the key space. Both ends move to existing keys, so that long common prefixes and gaps cost no steps.
 inline std::string estimate_middle(const Estimate &estimate, Cursor &cursor, std::string low, uint64_t total) {
-    auto current = [&] { return cursor.is_valid() ? cursor->key().ToString() : std::string(); };
-    cursor->SeekToLast();
+    auto current = [&] { return cursor.is_valid() ? cursor.key().ToString() : std::string(); };
+    cursor.seek_to_last();
     std::string high = current(), best;
     uint64_t best_error = UINT64_MAX, half = total / 2;
     for (int step = 0; step < BISECTIONS_MAX && low < high && best_error > total / 32; ++step) {
-        cursor->Seek(key_between(low, high));
+        cursor.seek(key_between(low, high));
         std::string key = current();
         uint64_t before = estimate.before(key);
         if (uint64_t error = std::max(before, half) - std::min(before, half); error < best_error) {
@@ -64,14 +64,25 @@ inline std::string estimate_middle(const Estimate &estimate, Cursor &cursor, std
         if (before < half) {
             low = key;
         } else {
-            cursor->Prev();
+            cursor.retreat();
             high = current();
         }
     }
     return best;
 }
 
+// Throws if the range needs a corrupt block. This is how the cluster learns of corruption that a compaction has found.
+inline void read_corrupt_tables(const Database &database, Range range) {
+    for (const Table &table : database.corrupt_tables(Bounds(range))) {
+        Cursor cursor(database, range, uncached());
+        cursor.seek(std::max(table.smallestkey, cursor.bounds.start));
+        while (cursor.is_valid() && cursor.key().compare(table.largestkey) < 0) cursor.advance();
+    }
+}
+
 inline Size measure(const Database &database, Range range) {
+    read_corrupt_tables(database, range);
+
     Cursor cursor(database, range, uncached());
     // Each key, with the offset of the middle of its pair.
     std::vector<std::pair<std::string, uint64_t>> keys;
@@ -82,7 +93,7 @@ inline Size measure(const Database &database, Range range) {
             uint64_t size = estimate.before(cursor.bounds.end);
             return {std::max(total, size), estimate_middle(estimate, cursor, keys[0].first, size)};
         }
-        keys.emplace_back(cursor->key().ToString(), total + cursor.pair_bytes() / 2);
+        keys.emplace_back(cursor.key().ToString(), total + cursor.pair_bytes() / 2);
         total += cursor.pair_bytes();
     }
     for (size_t index = 1; index < keys.size(); ++index) {

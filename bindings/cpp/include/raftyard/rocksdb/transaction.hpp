@@ -1,7 +1,7 @@
 // The access that a command or a query has to the keys of its partition.
 #pragma once
 
-#include "database.hpp"
+#include "cursor.hpp"
 
 #include <rocksdb/utilities/write_batch_with_index.h>
 
@@ -11,10 +11,14 @@ namespace raftyard::rocks {
 
 namespace detail {
 class Batch;
-}
+
+struct OutsidePartition : std::out_of_range {
+    using out_of_range::out_of_range;
+};
+} // namespace detail
 
 // A consistent view of one partition, which is valid until your function returns. A key outside the request's range
-// causes std::out_of_range. A failure of RocksDB causes an `Error`, which fails a command even if it is caught.
+// causes std::out_of_range. A failure of RocksDB causes an `Error`, which fails the request even if it is caught.
 class View {
 public:
     View(const detail::Database &database, Range range, const rocksdb::Snapshot *snapshot)
@@ -35,35 +39,60 @@ public:
     void scan(std::string_view from, const std::function<bool(std::string_view, std::string_view)> &visit) const {
         from = std::max(from, range_.start);
         if (!range_.contains(from)) return;
-        detail::Cursor cursor(database_, {from, range_.end}, options());
+
+        detail::Cursor cursor(database_, {from, range_.end}, options(), batch_);
+        auto advance = [&] { return access([&] { return cursor.advance(); }); };
         if (!batch_) {
-            while (cursor.advance() && visit(detail::user_key(cursor->key()), cursor->value().ToStringView())) {}
+            while (advance() && visit(detail::user_key(cursor.key()), cursor.value().ToStringView())) {}
             return;
         }
-        cursor.iterator.reset(batch_->NewIteratorWithBase(database_.data(), cursor.iterator.release()));
-        for (cursor->Seek(cursor.bounds.start);;) {
-            check(cursor->status());
-            if (!cursor.is_valid()) return;
+
+        for (bool has_pair = advance(); has_pair;) {
             // A write invalidates both the position of the iterator and the memory of its pair.
-            std::string key = cursor->key().ToString(), value = cursor->value().ToString();
+            std::string key = cursor.key().ToString();
+            std::string value = cursor.value().ToString();
             auto writes = batch_->GetWriteBatch()->Count();
             if (!visit(detail::user_key(key), value)) return;
-            writes == batch_->GetWriteBatch()->Count() ? cursor->Next() : cursor->Seek(key + '\0');
+
+            bool has_written = writes != batch_->GetWriteBatch()->Count();
+            has_pair = has_written ? access([&] { return cursor.seek(key + '\0'); }) : advance();
         }
     }
 
 private:
+    friend class Store;
     friend class Transaction;
     friend class detail::Batch;
 
+    // Runs the application's function. If RocksDB has failed meanwhile, the function has seen other data than on the
+    // other replicas, so that failure replaces its response or its own exception.
+    template <class Function> std::string run(Function function) const {
+        try {
+            std::string response = function();
+            if (!failure_) return response;
+        } catch (...) {
+            if (!failure_) throw;
+        }
+        std::rethrow_exception(failure_);
+    }
+
+    template <class Call> std::invoke_result_t<Call> access(Call call) const {
+        try {
+            return call();
+        } catch (...) {
+            // A query may share its view between threads.
+            if (!has_failed_.exchange(true)) failure_ = std::current_exception();
+            throw;
+        }
+    }
+
     void check(const rocksdb::Status &status) const {
-        if (batch_ && !status.ok()) failure_ = status;
-        detail::check(status);
+        if (!status.ok()) access([&] { database_.check_read(status); });
     }
 
     std::string checked_key(std::string_view key) const {
         if (range_.contains(key)) return detail::stored_key(key);
-        throw std::out_of_range("a key is outside the request's partition; check it with range.contains first");
+        throw detail::OutsidePartition("a key is outside the request's partition; check it with range.contains first");
     }
 
     rocksdb::ReadOptions options() const {
@@ -76,7 +105,8 @@ private:
     Range range_;
     const rocksdb::Snapshot *snapshot_;
     rocksdb::WriteBatchWithIndex *batch_ = nullptr;
-    mutable rocksdb::Status failure_;
+    mutable std::atomic<bool> has_failed_{false};
+    mutable std::exception_ptr failure_;
 };
 
 // The atomic writes of a command. Its reads see those writes, and the writes of all earlier commands.
@@ -106,14 +136,11 @@ public:
 
     std::string apply(const Request &command) override {
         Transaction transaction(database_, command.range, indexed_);
-        std::string response = apply_(command, transaction);
-        // A command that has caught a failure of this node's disk has another effect than on the other replicas.
-        check(transaction.failure_);
-        return response;
+        return transaction.run([&] { return apply_(command, transaction); });
     }
 
     void clear(Range range) override {
-        Bounds bounds(range);
+        const Bounds &bounds = cleared_.emplace_back(range);
         reclaims_ |= database_.is_worth_reclaiming(bounds);
         check(batch_.DeleteRange(database_.data(), bounds.start, bounds.end));
     }
@@ -122,7 +149,7 @@ public:
         for (auto [key, value] : records) {
             check(value ? batch_.Put(database_.records(), key, *value) : batch_.Delete(database_.records(), key));
         }
-        check(database_->Write({}, &batch_));
+        database_.write(batch_, cleared_);
         if (!reclaims_) return;
         // A range deletion triggers a compaction only once it is in a table.
         rocksdb::FlushOptions in_background;
@@ -139,6 +166,7 @@ private:
     rocksdb::WriteBatchWithIndex indexed_{rocksdb::BytewiseComparator(), 0, /*overwrite_key=*/true};
     // The writes that no command reads bypass the index.
     rocksdb::WriteBatch &batch_ = *indexed_.GetWriteBatch();
+    std::vector<Bounds> cleared_;
     bool reclaims_ = false;
 };
 

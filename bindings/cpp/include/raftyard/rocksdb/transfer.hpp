@@ -1,7 +1,7 @@
 // Sends a range as table files, and installs those files. docs/internals/rocksdb.md describes the format.
 #pragma once
 
-#include "database.hpp"
+#include "cursor.hpp"
 
 #include <rocksdb/snapshot.h>
 #include <rocksdb/sst_file_writer.h>
@@ -36,7 +36,7 @@ inline std::string table_path(const std::string &directory, size_t number) {
 struct TableWriter : rocksdb::SstFileWriter {
     TableWriter(const rocksdb::Options &options, const std::string &path)
         : SstFileWriter(rocksdb::EnvOptions(options), options, nullptr, /*invalidate_page_cache=*/false) {
-        check(Open(path));
+        check_transfer(Open(path));
     }
 };
 
@@ -55,7 +55,7 @@ public:
         if (is_complete_) return {};
         if (steps_++ == 0) cursor_.advance();
         std::string part = directory_ + "/" + std::to_string(tables_);
-        if (!writer_) std::filesystem::create_directories(part);
+        if (!writer_) create_directories(part);
         if (cursor_.is_valid()) {
             if (!writer_) writer_.emplace(database_->GetOptions(), table_path(part, tables_));
             copy_pairs();
@@ -64,16 +64,25 @@ public:
         }
         is_complete_ = !cursor_.is_valid();
         if (is_complete_) {
-            check(WriteStringToFile(database_->GetEnv(), summary(cursor_.bounds, tables_), part + SUMMARY_FILE));
+            std::string content = summary(cursor_.bounds, tables_);
+            check_transfer(WriteStringToFile(database_->GetEnv(), content, part + SUMMARY_FILE));
         }
         return Files{part};
     }
 
 private:
+    static void create_directories(const std::string &path) {
+        std::error_code error;
+        std::filesystem::create_directories(path, error);
+
+        if (error == std::errc::no_space_on_device) check_transfer(rocksdb::Status::NoSpace(path));
+        if (error) check_transfer(rocksdb::Status::IOError(path, error.message()));
+    }
+
     void copy_pairs() {
         size_t size = 0, pairs = 0;
         do {
-            check(writer_->Put(cursor_->key(), cursor_->value()));
+            check_transfer(writer_->Put(cursor_.key(), cursor_.value()));
             size += cursor_.pair_bytes();
         } while (cursor_.advance() && size < STEP_BYTES_MAX && ++pairs < STEP_PAIRS_MAX);
     }
@@ -81,9 +90,9 @@ private:
     // A range deletion does not affect the pairs of its own table. One deletion for the whole range would overlap all
     // tables, and RocksDB would then ingest them all into level 0.
     void finish_table() {
-        std::string end = cursor_.is_valid() ? cursor_->key().ToString() : cursor_.bounds.end;
-        check(writer_->DeleteRange(table_start_, end));
-        check(writer_->Finish());
+        std::string end = cursor_.is_valid() ? cursor_.key().ToString() : cursor_.bounds.end;
+        check_transfer(writer_->DeleteRange(table_start_, end));
+        check_transfer(writer_->Finish());
         writer_.reset();
         table_start_ = end;
         ++tables_;
@@ -112,7 +121,7 @@ public:
         }
         bool reclaims = database_.is_worth_reclaiming(replaced);
         // An ingestion is durable at once, and a power failure must not keep it while losing an earlier batch.
-        check(database_->SyncWAL());
+        database_.sync();
         ingest(ingestions);
         rocksdb::Slice start(replaced.start), end(replaced.end);
         if (reclaims) database_->SuggestCompactRange(database_.data(), &start, &end).PermitUncheckedError();
@@ -126,6 +135,8 @@ private:
         argument.external_files = std::move(tables);
         argument.options.move_files = true;
         argument.options.write_global_seqno = false;
+        // RocksDB would otherwise accept a table with a corrupt block.
+        argument.options.verify_checksums_before_ingest = true;
         return argument;
     }
 
@@ -134,7 +145,10 @@ private:
         // appear in the middle of a query that starts during the ingestion.
         rocksdb::ManagedSnapshot snapshot(database_.get());
         KeepIngestedTables::Scope scope;
-        check(database_->IngestExternalFiles(ingestions));
+        auto status = database_->IngestExternalFiles(ingestions);
+
+        if (mentions(status, database_->GetName() + "/")) database_.check_read(status);
+        check_transfer(status);
     }
 
     // Returns the received tables, and new tables that delete the rest of `replaced`.
@@ -143,7 +157,7 @@ private:
         auto next_path = [&] { return table_path(directory, tables.size()); };
         while (std::filesystem::exists(next_path())) tables.push_back(next_path());
         std::string received, path = directory + SUMMARY_FILE;
-        if (std::filesystem::exists(path)) check(ReadFileToString(database_->GetEnv(), path, &received));
+        if (std::filesystem::exists(path)) check_transfer(ReadFileToString(database_->GetEnv(), path, &received));
         if (received != summary(bounds_, tables.size())) {
             throw Error(RAFTYARD_WRONG_DATA, "the snapshot is incomplete, or has another range or format; use the "
                                              "same store for all nodes and backups");
@@ -151,8 +165,8 @@ private:
         auto add_deletion = [&](const std::string &start, const std::string &end) {
             if (start >= end) return;
             TableWriter writer(database_->GetOptions(), tables.emplace_back(next_path()));
-            check(writer.DeleteRange(start, end));
-            check(writer.Finish());
+            check_transfer(writer.DeleteRange(start, end));
+            check_transfer(writer.Finish());
         };
         add_deletion(replaced.start, tables.empty() ? bounds_.end : bounds_.start);
         add_deletion(bounds_.end, replaced.end);
@@ -164,8 +178,8 @@ private:
         for (Record record : records) sorted[record.key] = record.value;
         std::string path = directory + "/records.sst";
         TableWriter writer(database_->GetOptions(database_.records()), path);
-        for (auto [key, value] : sorted) check(value ? writer.Put(key, *value) : writer.Delete(key));
-        check(writer.Finish());
+        for (auto [key, value] : sorted) check_transfer(value ? writer.Put(key, *value) : writer.Delete(key));
+        check_transfer(writer.Finish());
         return path;
     }
 
@@ -181,8 +195,8 @@ public:
     Chunk next(size_t bytes_max) override {
         std::string chunk;
         while (chunk.size() < bytes_max && cursor_.advance()) {
-            append_field(chunk, user_key(cursor_->key()));
-            append_field(chunk, cursor_->value().ToStringView());
+            append_field(chunk, user_key(cursor_.key()));
+            append_field(chunk, cursor_.value().ToStringView());
         }
         return chunk;
     }
