@@ -214,7 +214,8 @@ impl Cluster {
     }
 
     /// Compares the [checksums](PartitionStore::checksum) of a partition's replicas at one log position. The partition keeps serving. A
-    /// replica that differs appears in the [`status`](Cluster::status) until it is replaced, or until a later comparison finds it equal.
+    /// replica that differs from a majority is [quarantined](crate::QuarantinedReplica), and is then replaced automatically.
+    /// If no checksum has a majority, all compared voters are quarantined until another replica or the operator decides.
     ///
     /// # Errors
     /// Returns an error if the partition was merged away, or has no leader within `request_timeout`.
@@ -228,15 +229,30 @@ impl Cluster {
     ///
     /// # Errors
     /// Returns a [`Rejection`] if the partition's range has changed, if the node has no such replica, if the partition already lacks a
-    /// replica, or if the other replicas are not a healthy majority.
+    /// replica, or if the other replicas are not a healthy majority or are all known to be faulty.
     pub fn replace_replica(&self, partition: &Descriptor, node: NodeId) -> Operation<Result<(), OperationError>> {
         let (link, partition) = (Arc::clone(&self.link), partition.clone());
         Operation::new(async move { link.replace_replica(&partition, node).await })
     }
 
+    /// Decides that the replica on `node` has the right data, for a partition that has
+    /// [no sound copy](crate::PartitionProblem::NoSoundCopy). That replica serves again. **The cluster then replaces every
+    /// replica that differs from it,** including those that are down now, so copy their stores first if you can.
+    ///
+    /// # Errors
+    /// Returns a [`Rejection`] if the partition's range has changed, if the node has no running voter of the partition,
+    /// or if a running voter is not quarantined.
+    pub fn trust_replica(&self, partition: &Descriptor, node: NodeId) -> Operation<Result<(), OperationError>> {
+        let link = Arc::clone(&self.link);
+        let partition = partition.clone();
+
+        Operation::new(async move { link.trust_replica(&partition, node).await })
+    }
+
     /// Writes a backup of the whole cluster to a new file on this host. The cluster keeps serving. The backup contains every write that
     /// was acknowledged before the call, and each partition is consistent in itself. The file gets its name only when it is complete and
-    /// fsynced. The backup has no sessions and no settings.
+    /// fsynced. The backup has no sessions and no settings. Each partition is checked against a second replica if that is
+    /// possible, which [`Backup::is_checked`] reports.
     ///
     /// # Errors
     /// Returns an error if the file exists or cannot be written, or if a partition has no leader within `request_timeout`.

@@ -4,7 +4,7 @@
 const LAYERS: &[&[&str]] = &[
     // Values and pure functions.
     &["codec", "controls", "environment", "identity", "lock", "placement", "problem", "range", "reconcile"],
-    &["buffers", "settings", "steps", "store_error", "vitals"],
+    &["buffers", "quarantine", "settings", "steps", "store_error", "vitals"],
     &["addresses", "error", "events", "range_map"],
     &["partition"],
     &["config", "routes", "store"],

@@ -8,6 +8,7 @@ use crate::error::{OpenError, OperationError, Rejection, RequestError};
 use crate::local::Local;
 use crate::partition::{Members, Record};
 use crate::problem::Problem;
+use crate::quarantine::QuarantinedReplica;
 use crate::range::{Descriptor, KeyRange};
 use crate::router::{Router, check_merge, check_split, unavailable_problem};
 use crate::service::PartitionService;
@@ -28,6 +29,8 @@ use std::sync::Arc;
 /// - Remove the replicas that are no longer members, and those of a source on nodes that do not host its target. A node defers every
 ///   snapshot that overlaps such a replica.
 /// - Restart the replicas that have failed. Replace a replica that fails because it lacks the source of a merge.
+/// - Replace the replicas that are [quarantined](PartitionedNode::quarantined_partitions) because their store has reported
+///   corruption.
 /// - Send each request, split and merge to a node that has a replica of the partition. Other nodes may not know where it is.
 ///
 /// The node uses [`Node::calls`] for its own messages, so your program must not receive calls.
@@ -89,7 +92,7 @@ pub trait PartitionedNode: sealed::Sealed {
     /// Performs a linearizable read on the partition that has `key`, and returns the response of [`PartitionStore::read`].
     ///
     /// # Errors
-    /// Returns an error if no leader responds in time. Returns [`RequestError::Failed`] without a retry if the store fails on the query,
+    /// Returns an error if no leader responds in time. Returns [`RequestError::Failed`] if the query fails on every replica,
     /// or if a [concurrent](PartitionStore::accepts_concurrent_reads) query still runs after the node's `proposal_timeout`.
     /// It is always safe to repeat a read.
     fn read(&self, key: impl Into<Bytes>, query: impl Into<Bytes>) -> Operation<Result<Bytes, RequestError>>;
@@ -102,6 +105,18 @@ pub trait PartitionedNode: sealed::Sealed {
     /// Returns the partitions whose data is on this node, in the order of their keys.
     #[must_use]
     fn local_partitions(&self) -> Vec<Descriptor>;
+
+    /// Returns the partitions whose replica on this node is quarantined. Such a replica hands over its leadership, and
+    /// serves nothing until it is replaced.
+    #[must_use]
+    fn quarantined_partitions(&self) -> Vec<(Descriptor, QuarantinedReplica)>;
+
+    /// Lets this node's replica of a partition serve again. Use this only if no sound replica exists.
+    ///
+    /// # Errors
+    /// Returns an error if the store fails. The node of a `Cluster` rejects this call, and has
+    /// [`trust_replica`](crate::Cluster::trust_replica) instead.
+    fn end_quarantine(&self, partition: &Descriptor) -> Operation<Result<(), RequestError>>;
 
     /// Splits a partition, and returns both parts. The keys from `key` on move to the new group `child`, which has the same members.
     /// No data is copied. The cluster must **never have used** the id `child`.
@@ -201,6 +216,23 @@ impl PartitionedNode for Node {
         router.local.table().owners().map(|hosted| hosted.record.descriptor.clone()).collect()
     }
 
+    fn quarantined_partitions(&self) -> Vec<(Descriptor, QuarantinedReplica)> {
+        router(self).map(|router| router.local.quarantined_partitions()).unwrap_or_default()
+    }
+
+    fn end_quarantine(&self, partition: &Descriptor) -> Operation<Result<(), RequestError>> {
+        let router = router_without_catalog(self);
+        let range = partition.range.clone();
+
+        Operation::new(async move {
+            let router = router?;
+            router.local.end_quarantine(&range);
+
+            let stored = router.unblock(Local::sync_with_marks).await;
+            stored.map_err(|error| Problem::new(Cause::MachineFailed, error).into_unknown())
+        })
+    }
+
     fn split(
         &self,
         partition: &Descriptor,
@@ -244,7 +276,8 @@ fn router(node: &Node) -> Result<Arc<Router>, RequestError> {
 fn router_without_catalog(node: &Node) -> Result<Arc<Router>, RequestError> {
     let router = router(node)?;
     if router.local.has_catalog {
-        let problem = "this node belongs to a Cluster; call Cluster::split or Cluster::merge instead";
+        let problem =
+            "this node belongs to a Cluster; call Cluster::split, Cluster::merge or Cluster::trust_replica instead";
         return Err(Problem::new(Cause::InvalidRequest, problem).into_failed());
     }
     Ok(router)

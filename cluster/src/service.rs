@@ -1,12 +1,12 @@
 //! Ties the controller's thread to the lifetime of its node.
 
 use crate::environment::{BoxFuture, Environment, Host};
+use crate::local::Local;
 use crate::lock::lock;
 use crate::router::{Membership, Router};
 use futures_lite::FutureExt;
 use raftyard_node::Node;
 use raftyard_node::service::Service;
-use raftyard_node::store::Store;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::{fmt, io};
@@ -53,7 +53,7 @@ impl Service for PartitionService {
         let local = Arc::clone(&self.router.local);
         drop(self);
         // A restart would replay the unsynced writes from the log, but a recovery reads only the store.
-        if let Err(error) = local.catch_panic(Store::sync) {
+        if let Err(error) = local.catch_panic(Local::sync_with_marks) {
             tracing::warn!(%error, "cannot sync the store, so it may lack the latest writes until the node restarts");
         }
     }

@@ -8,13 +8,14 @@ use crate::config::NodeSpec;
 use crate::controls::Boundaries;
 use crate::environment::Operation;
 use crate::error::OperationError;
+use crate::range::Descriptor;
 use crate::status::ClusterStatus;
 use futures_lite::FutureExt;
 use raftyard_node::{GroupId, NodeId};
 use std::sync::Arc;
 
 /// Each command with its arguments, and what it does.
-const USAGE: [(&str, &str); 13] = [
+const USAGE: [(&str, &str); 14] = [
     ("status", "Show the nodes, the problems and the operations. Fails if there is a problem"),
     ("list", "List all partitions"),
     ("may-stop NODE", "Check that every group has a majority without this node"),
@@ -27,6 +28,7 @@ const USAGE: [(&str, &str); 13] = [
     ("replicas COUNT", "Change the number of replicas of each partition"),
     ("balancing pause|resume", "Pause or resume the moves for balance, and automatic merges"),
     ("keep PARTITION on|off", "Keep the boundary at the start of a partition, or let it be merged"),
+    ("trust PARTITION NODE", "Choose the replica to keep if a partition has no sound copy"),
     ("help", "List the commands"),
 ];
 
@@ -45,6 +47,7 @@ pub(super) enum Command {
     Replicas(usize),
     PauseBalancing(bool),
     Keep(GroupId, bool),
+    Trust(GroupId, NodeId),
 }
 
 impl Command {
@@ -80,6 +83,7 @@ impl Command {
             ("replicas", [count]) => Command::Replicas(count.parse().ok()?),
             ("balancing", [switch]) => Command::PauseBalancing(choice(switch, "pause", "resume")?),
             ("keep", [group, switch]) => Command::Keep(GroupId(group.parse().ok()?), choice(switch, "on", "off")?),
+            ("trust", [group, id]) => Command::Trust(GroupId(group.parse().ok()?), node(id)?),
             _ => return None,
         })
     }
@@ -114,10 +118,11 @@ impl Command {
             Command::Address(node, address) => cluster.set_node_address(node, address),
             Command::Replicas(count) => cluster.set_replicas(count),
             Command::PauseBalancing(is_paused) => cluster.pause_balancing(is_paused),
-            Command::Keep(group, _) if cluster.link.router.local.routes().descriptor(group).is_none() => {
-                let text = format!("{group} is not a partition; the command list shows their ids");
-                return Operation::new(async move { HttpResponse::text(409, text) });
-            }
+            Command::Trust(group, node) => match find_partition(cluster, group) {
+                Some(partition) => cluster.trust_replica(&partition, node),
+                None => return no_partition(group),
+            },
+            Command::Keep(group, _) if find_partition(cluster, group).is_none() => return no_partition(group),
             Command::Keep(group, keeps) => cluster.amend(Amendment::Keep(Boundaries::new([group]), keeps)),
         };
         Operation::new(async move {
@@ -128,6 +133,15 @@ impl Command {
             }
         })
     }
+}
+
+fn find_partition(cluster: &Cluster, group: GroupId) -> Option<Descriptor> {
+    cluster.link.router.local.routes().descriptor(group).cloned()
+}
+
+fn no_partition(group: GroupId) -> Operation<HttpResponse> {
+    let text = format!("{group} is not a partition; the command list shows their ids");
+    Operation::new(async move { HttpResponse::text(409, text) })
 }
 
 fn inspect(

@@ -2,13 +2,15 @@
 
 use crate::catalog::NodeState;
 use crate::scheduler::{OperationReason, OperationState};
-use crate::status::{ClusterStatus, NodeStatus, PartitionStatus};
+use crate::status::{ClusterStatus, NodeStatus, PartitionProblem, PartitionStatus};
 use raftyard_node::NodeId;
 use std::collections::BTreeMap;
 use std::fmt;
 
 /// Maximum number of rows in the tables of partitions and of operations.
 const ROWS_MAX: usize = 50;
+/// Maximum number of partitions whose decision is spelled out.
+const DECISIONS_MAX: usize = 5;
 /// Maximum number of a key's bytes that are shown.
 const KEY_BYTES_SHOWN: usize = 40;
 
@@ -78,6 +80,8 @@ pub(super) fn problems(status: &ClusterStatus) -> Vec<String> {
     problems.extend(
         counts.into_iter().map(|(problem, count)| format!("Partitions with the problem \"{problem}\": {count}.")),
     );
+    problems.extend(status.partitions.iter().filter_map(decision).take(DECISIONS_MAX));
+
     let stuck = status
         .operations
         .iter()
@@ -87,6 +91,22 @@ pub(super) fn problems(status: &ClusterStatus) -> Vec<String> {
     problems
 }
 
+/// Describes what the operator must decide about a partition.
+fn decision(partition: &PartitionStatus) -> Option<String> {
+    partition.problem.filter(|problem| *problem == PartitionProblem::NoSoundCopy)?;
+    let group = partition.descriptor.group;
+
+    let first_choice = match partition.unavailable.is_empty() {
+        true => "Decide".to_owned(),
+        false => format!("Bring back the unavailable nodes ({}), or decide", ids(&partition.unavailable)),
+    };
+    Some(format!(
+        "Partition {group} has no sound copy. {first_choice} which quarantined replica (nodes {}) has the right data, \
+         and run: trust {group} NODE",
+        ids(&partition.differing)
+    ))
+}
+
 /// The tables that have rows, with their titles.
 pub(super) fn tables(status: &ClusterStatus) -> Vec<(String, Table)> {
     let title = |name: &str, count: usize| match count > ROWS_MAX {
@@ -94,7 +114,9 @@ pub(super) fn tables(status: &ClusterStatus) -> Vec<(String, Table)> {
         false => name.to_owned(),
     };
     let mut troubled: Vec<&PartitionStatus> = status.partitions.iter().filter(|own| own.problem.is_some()).collect();
-    troubled.sort_by_key(|partition| partition.problem);
+    troubled.sort_by_key(|partition| (partition.problem != Some(PartitionProblem::NoSoundCopy), partition.problem));
+    let quarantined = quarantined_rows(&troubled);
+
     let mut operations: Vec<_> = status.operations.iter().collect();
     operations.sort_by_key(|own| (own.reason, own.state == OperationState::Queued));
     let operations = operations.into_iter().take(ROWS_MAX).map(|own| {
@@ -111,6 +133,10 @@ pub(super) fn tables(status: &ClusterStatus) -> Vec<(String, Table)> {
     let tables = [
         ("Nodes".to_owned(), nodes(status)),
         (title("Partitions with a problem", troubled.len()), partitions(troubled.into_iter().take(ROWS_MAX))),
+        (
+            title("Quarantined replicas", quarantined.len()),
+            Table::new(["Partition", "Node", "Reason", "Error"], quarantined.into_iter().take(ROWS_MAX)),
+        ),
         (
             title("Operations", status.operation_counts.iter().map(|(_, count)| count).sum()),
             Table::new(["Group", "Operation", "To", "Deadline", "Failures", "State"], operations),
@@ -136,6 +162,18 @@ pub(super) fn partitions<'a>(partitions: impl Iterator<Item = &'a PartitionStatu
         ]
     };
     Table::new(["Partition", "First key", "Size", "Leader", "Voters", "Unavailable", "Problem"], partitions.map(row))
+}
+
+fn quarantined_rows(partitions: &[&PartitionStatus]) -> Vec<[String; 4]> {
+    let mut rows = Vec::new();
+
+    for partition in partitions {
+        for replica in &partition.quarantined {
+            let group = partition.descriptor.group.to_string();
+            rows.push([group, replica.node.to_string(), replica.reason.to_string(), printable(&replica.error)]);
+        }
+    }
+    rows
 }
 
 fn nodes(status: &ClusterStatus) -> Table {

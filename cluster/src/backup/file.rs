@@ -5,7 +5,7 @@
 //! are little-endian. A range whose copy was abandoned has no `END` frame, and is followed by another copy.
 
 use super::{Backup, BackupError};
-use crate::codec::{decode, encode};
+use crate::codec::{decode, decode_extended, encode, encode_extended};
 use crate::identity::ClusterId;
 use crate::range::KeyRange;
 use bytes::Bytes;
@@ -24,7 +24,8 @@ const BEGIN: u8 = 2;
 /// A part of the store's snapshot.
 const CHUNK: u8 = 3;
 const END: u8 = 4;
-/// The last frame. Its payload is the application's version (`u64`).
+/// The last frame. Its payload is the application's version (`u64`). The number of checked partitions follows unless it
+/// is zero, and version 0.1.4 ignores that number.
 const TRAILER: u8 = 5;
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -53,7 +54,13 @@ pub(super) struct Reader<R> {
 
 impl<W: Write> Writer<W> {
     pub(super) const fn new(output: W, header: Header) -> Writer<W> {
-        let backup = Backup { identity: header.identity, application_version: 0, partitions: 0, bytes: 0 };
+        let backup = Backup {
+            identity: header.identity,
+            application_version: 0,
+            partitions: 0,
+            bytes: 0,
+            checked_partitions: 0,
+        };
         Writer { output, header, offset: 0, backup, range_bytes: 0 }
     }
 
@@ -72,14 +79,16 @@ impl<W: Write> Writer<W> {
         chunk.chunks(PAYLOAD_BYTES_MAX).try_for_each(|part| self.write_frame(CHUNK, part))
     }
 
-    pub(super) fn end_range(&mut self) -> io::Result<()> {
+    pub(super) fn end_range(&mut self, is_checked: bool) -> io::Result<()> {
+        self.backup.checked_partitions += usize::from(is_checked);
         self.backup.partitions += 1;
         self.backup.bytes += self.range_bytes;
         self.write_frame(END, &[])
     }
 
     pub(super) fn finish(&mut self, application_version: u64) -> io::Result<Backup> {
-        self.write_frame(TRAILER, &encode(&application_version))?;
+        let checked = Some(self.backup.checked_partitions).filter(|checked| *checked > 0);
+        self.write_frame(TRAILER, &encode_extended(&application_version, checked))?;
         self.output.flush()?;
         Ok(Backup { application_version, ..self.backup.clone() })
     }
@@ -100,7 +109,7 @@ impl<R: Read + Seek> Reader<R> {
         if magic != MAGIC {
             return Err(invalid("it is another kind of file, or a newer release has written it"));
         }
-        let backup = Backup { identity: None, application_version: 0, partitions: 0, bytes: 0 };
+        let backup = Backup { identity: None, application_version: 0, partitions: 0, bytes: 0, checked_partitions: 0 };
         let mut reader = Reader { input, offset: MAGIC.len() as u64, id: 0, backup, ranges: Vec::new() };
         let Header { id, identity } = parse(&reader.read_frame()?.1)?;
         (reader.id, reader.backup.identity) = (id, identity);
@@ -117,8 +126,10 @@ impl<R: Read + Seek> Reader<R> {
                     reader.ranges.push((range, offset));
                 }
                 ((TRAILER, payload), None) if next.is_none() => {
-                    (reader.backup.application_version, reader.backup.partitions) =
-                        (parse(&payload)?, reader.ranges.len());
+                    let (version, checked) = decode_extended(&payload).map_err(undecodable)?;
+                    reader.backup.application_version = version;
+                    reader.backup.checked_partitions = checked.unwrap_or(0);
+                    reader.backup.partitions = reader.ranges.len();
                     return Ok(reader);
                 }
                 _ => return Err(invalid("its ranges do not cover all keys")),
@@ -169,7 +180,11 @@ fn checksum(id: u64, offset: u64, frame: &[u8]) -> u32 {
 }
 
 fn parse<T: DeserializeOwned>(payload: &[u8]) -> Result<T, BackupError> {
-    decode(payload).map_err(|_| invalid("it has a frame that this release cannot decode"))
+    decode(payload).map_err(undecodable)
+}
+
+fn undecodable(_: io::Error) -> BackupError {
+    invalid("it has a frame that this release cannot decode")
 }
 
 fn invalid(problem: &str) -> BackupError {
@@ -190,7 +205,7 @@ mod tests {
             writer.begin_range(range).unwrap();
             writer.write_chunk(chunk.as_bytes()).unwrap();
             if is_complete {
-                writer.end_range().unwrap();
+                writer.end_range(false).unwrap();
             }
         }
         let backup = writer.finish(3).unwrap();

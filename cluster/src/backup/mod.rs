@@ -1,35 +1,28 @@
 //! Backups of a running cluster, and their restore into a new cluster.
 //!
-//! A backup is one file with a snapshot of every partition. Each snapshot is taken after a linearizable read, so the backup contains
+//! A backup is one file with a snapshot of every partition. Each snapshot is linearizable, so the backup contains
 //! every write that was acknowledged before it started. Different partitions are from different moments.
 
+mod copying;
 mod file;
 mod restore;
 pub(crate) mod simulation;
 
 pub(crate) use restore::restore;
 
-use crate::codec::{decode, encode};
-use crate::controller::{ClusterLink, Message};
+use crate::controller::ClusterLink;
 use crate::error::{OperationError, RequestError};
 use crate::identity::ClusterId;
 use crate::lock::lock;
-use crate::partition::{Query, Reply};
-use crate::problem::Problem;
-use crate::range::KeyRange;
-use crate::router::{Payload, Router, unexpected};
+use crate::router::Router;
 use bytes::Bytes;
+use copying::Copier;
 use file::{Header, Reader, Writer};
-use raftyard_node::errors::Cause;
 use raftyard_node::files::{private_file, sync_parent};
-use raftyard_node::{NodeId, ReadMode};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
-
-/// A range is copied at most this many times, if its leader keeps failing during the copy.
-const ATTEMPTS_MAX: usize = 10;
 
 /// The description of a complete backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,6 +36,8 @@ pub struct Backup {
     pub partitions: usize,
     /// The size of their snapshots.
     pub bytes: u64,
+    /// The number of partitions whose snapshot has agreed with a second replica.
+    pub checked_partitions: usize,
 }
 
 /// Why a backup or a restore has failed.
@@ -67,6 +62,13 @@ impl From<RequestError> for BackupError {
 }
 
 impl Backup {
+    /// Returns whether every partition was checked against a second replica. Otherwise, the backup may contain corruption
+    /// that one node's store has not noticed. A check needs a second sound replica, and version 0.1.5 on all nodes.
+    #[must_use]
+    pub const fn is_checked(&self) -> bool {
+        self.checked_partitions == self.partitions
+    }
+
     /// Reads a whole backup, and verifies its checksums. This needs no cluster, and blocks.
     ///
     /// # Errors
@@ -135,59 +137,23 @@ pub(crate) async fn write_file(link: &ClusterLink, path: PathBuf) -> Result<Back
 /// Copies the keys from left to right. Each snapshot starts where the previous one ended, so splits and merges leave no gap.
 pub(crate) async fn write(link: &ClusterLink, output: impl Write + Send + 'static) -> Result<Backup, BackupError> {
     let router = &*link.router;
+    router.expected_charter().await;
     let header = Header { id: router.environment.nonce(), identity: router.local.identity() };
     let writer = Blocking::new(Writer::new(output, header));
-    let (mut next, mut attempts) = (Some(Bytes::new()), 0);
-    while let Some(start) = next.clone() {
-        let query = encode(&Query::Export { start: start.clone() });
-        let mut request = router.attempts(router.config.request_timeout, true);
-        let (node, export, range) =
-            match request.send_request(&start, || Payload::Read(ReadMode::Index, query.clone())).await? {
-                Reply::Export { node, export, range } => (node, export, range),
-                Reply::Rejected(crate::error::Rejection::Conflict(group)) => {
-                    let problem =
-                        format!("the leader of partition {group} differs from its followers; call replace_replica");
-                    return Err(Problem::new(Cause::WrongData, problem).into_failed().into());
-                }
-                Reply::Rejected(_) => {
-                    let problem = Problem::new(Cause::Unsupported, "a leader runs version 0.1.3; upgrade it");
-                    return Err(problem.into_unavailable().into());
-                }
-                other => return Err(unexpected(&other).into()),
-            };
-        match copy(link, &writer, (node, export), range.clone()).await? {
-            Ok(()) => (next, attempts) = (range.end, 0),
-            Err(_) if attempts + 1 < ATTEMPTS_MAX => attempts += 1,
-            Err(cause) => {
-                let problem = Problem::new(Cause::Interrupted, format_args!("cannot copy {range}: {cause}"));
-                return Err(router.unavailable_or_failed(problem).into());
-            }
-        }
+
+    let mut copier = Copier::new(link, &writer);
+    let mut next = Some(Bytes::new());
+    while let Some(start) = next {
+        next = copier.copy_partition(&start).await?;
     }
+
     // A version that was raised during the backup may have changed the data. The catalog need not be available, though.
     let version = router.local.charter().map_or(0, |charter| charter.versions.application);
-    writer.run(router, move |writer| Ok(writer.finish(version)?)).await
-}
+    let backup = writer.run(router, move |writer| Ok(writer.finish(version)?)).await?;
 
-/// Copies one snapshot. The inner error means that the range must be copied again.
-async fn copy<W: Write + Send + 'static>(
-    link: &ClusterLink,
-    writer: &Blocking<Writer<W>>,
-    (node, export): (NodeId, u64),
-    range: KeyRange,
-) -> Result<Result<(), String>, BackupError> {
-    let router = &*link.router;
-    writer.run(router, move |writer| Ok(writer.begin_range(&range)?)).await?;
-    for number in 0.. {
-        let call = encode(&Message::Chunk { export, number, bytes_max: link.message_bytes });
-        let reply = router.call(router.config.request_timeout, node, call).await.map_err(|error| error.to_string());
-        match reply
-            .and_then(|reply| decode::<Result<Option<Bytes>, String>>(&reply).map_err(|error| error.to_string())?)
-        {
-            Ok(Some(chunk)) => writer.run(router, move |writer| Ok(writer.write_chunk(&chunk)?)).await?,
-            Ok(None) => break,
-            Err(cause) => return Ok(Err(cause)),
-        }
+    if !backup.is_checked() {
+        let unchecked = backup.partitions - backup.checked_partitions;
+        tracing::warn!(unchecked, "some partitions of the backup were not checked against a second replica");
     }
-    writer.run(router, |writer| Ok(writer.end_range()?)).await.map(Ok)
+    Ok(backup)
 }

@@ -160,6 +160,7 @@ async fn inspect(router: &Router, key: &Bytes) -> Result<(Descriptor, bool), Ope
             router.local.routes().learn_record(&record);
             Ok((record.descriptor.clone(), has_data))
         }
+        Reply::Rejected(rejection) => Err(rejection.into()),
         other => Err(unexpected(&other).into()),
     }
 }

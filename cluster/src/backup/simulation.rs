@@ -17,7 +17,7 @@ pub fn pack_backup(store: &impl PartitionStore, ranges: &[KeyRange]) -> io::Resu
         while let Some(chunk) = snapshot.next(4)? {
             writer.write_chunk(&chunk)?;
         }
-        writer.end_range()?;
+        writer.end_range(false)?;
     }
     writer.finish(0)?;
     Ok(bytes)

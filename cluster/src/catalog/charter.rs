@@ -18,6 +18,8 @@ use std::collections::BTreeSet;
 pub(crate) const FORMAT: u32 = 3;
 /// The format that has added the charter.
 pub(crate) const CHARTER_FORMAT: u32 = 2;
+/// The format that has added the commands that compare and quarantine replicas.
+const INTEGRITY_FORMAT: u32 = 3;
 /// Maximum number of differing replicas that the catalog lists.
 const DIFFERING_MAX: usize = 256;
 
@@ -37,7 +39,7 @@ pub(crate) struct Charter {
     /// The last values on which the local settings of all nodes agreed. They show whether the operator has changed those since.
     pub(crate) configured: SharedSettings,
     pub(crate) restore: Restore,
-    /// The replicas whose data differed in their partition's last comparison.
+    /// The replicas whose data has differed in a comparison before format 3. Since then, each replica stores its own mark.
     pub(crate) differing: BTreeSet<(GroupId, ReplicaId)>,
     pub(crate) controls: Controls,
 }
@@ -108,6 +110,10 @@ impl Charter {
 
     pub(crate) const fn is_restoring(&self) -> bool {
         matches!(self.restore, Restore::InProgress(_))
+    }
+
+    pub(crate) const fn has_integrity_format(&self) -> bool {
+        self.versions.format >= INTEGRITY_FORMAT
     }
 
     pub(super) fn amend(

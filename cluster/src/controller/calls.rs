@@ -1,6 +1,7 @@
 //! The calls between the controllers of two nodes.
 
 use super::coordinator::Contact;
+use super::integrity::IntegrityCall;
 use super::{Controller, presync};
 use crate::catalog::{Blueprint, Charter, Entry, Head, Versions};
 use crate::codec::{decode_extended, encode, encode_extended};
@@ -45,7 +46,7 @@ pub(crate) enum Message {
     Verify(GroupId, Duration),
     /// Asks a partition's leader to remove a member. The reply is like that of `Verify`, but has no value.
     Discard(GroupId, ReplicaId),
-    /// Reads a snapshot that `Query::Export` has opened. The reply is a `Result<Option<Bytes>, String>`.
+    /// Reads a snapshot that `Query::Export` or `Command::Capture` has opened. The reply is a `Result<Option<Bytes>, String>`.
     Chunk { export: u64, number: u64, bytes_max: usize },
     /// The reply is empty.
     Ping,
@@ -53,6 +54,8 @@ pub(crate) enum Message {
     Led { after: GroupId },
     /// Asks the catalog's leader for the health of the nodes and for its operations. The reply is an `Option<Briefing>`.
     Brief,
+    /// Version 0.1.4 drops these calls.
+    Integrity(IntegrityCall),
 }
 
 /// What a node knows about its cluster.
@@ -213,7 +216,8 @@ impl Controller {
             }
             (Message::Chunk { export, number, bytes_max }, Some(cluster)) => {
                 let bytes_max = bytes_max.clamp(1, cluster.message_bytes);
-                let chunk = self.router.unblock(move |local| local.exports.read(export, number, bytes_max)).await;
+                let chunk =
+                    self.router.unblock(move |local| local.captures.read(local, export, number, bytes_max)).await;
                 call.reply(encode(&chunk.map_err(|error| error.to_string())));
             }
             (Message::Led { after }, Some(cluster)) => {
@@ -222,6 +226,7 @@ impl Controller {
                 }
             }
             (Message::Brief, Some(cluster)) => call.reply(encode(&cluster.serve_briefing())),
+            (Message::Integrity(request), _) => call.reply(self.auditor.serve(sender, request).await),
             (Message::Ping, _) => call.reply(Bytes::new()),
             (Message::Sync, _) => drop(syncs.try_send(call)),
             _ => {}

@@ -118,7 +118,7 @@ impl ClusterLink {
     fn deafness(&self, node: NodeId) -> Option<String> {
         let (router, polled_at) = (&self.router, *lock(&self.newcomers).get(&node)?);
         // Each of its polls waits for a timeout, and it also tries the other nodes.
-        let is_recent = router.environment.now() < polled_at + self.call_timeout() * 16;
+        let is_recent = router.environment.now() < polled_at + self.router.call_timeout() * 16;
         let address = self.addresses.get(node).filter(|_| is_recent && router.reach.is_unreachable(node))?;
         Some(format!(
             "it polls, but the catalog's leader cannot connect to it at {address}; check its address and the network"
@@ -128,7 +128,7 @@ impl ClusterLink {
     pub(super) async fn coordinate(&self) {
         let since_format_2 = async {
             if self.has_greetings() {
-                let cleanup = join(self.expire_sessions(), self.close_abandoned_exports());
+                let cleanup = join(self.expire_sessions(), self.close_abandoned_captures());
                 let upkeep = join3(self.greet_absent_nodes(), self.resolve_names(), self.verify_in_background());
                 join(upkeep, cleanup).await;
             }
@@ -137,12 +137,12 @@ impl ClusterLink {
     }
 
     /// A snapshot keeps the store from freeing old data, so it must not outlive a backup that has failed.
-    async fn close_abandoned_exports(&self) {
+    async fn close_abandoned_captures(&self) {
         loop {
             self.router.environment.sleep(self.router.config.request_timeout).await;
-            if !self.router.local.exports.is_empty() {
+            if !self.router.local.captures.is_empty() {
                 let close = |local: &crate::local::Local| {
-                    local.exports.close_abandoned();
+                    local.captures.close_abandoned();
                     Ok(())
                 };
                 let _ = self.router.unblock(close).await;

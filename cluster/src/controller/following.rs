@@ -34,7 +34,7 @@ impl ClusterLink {
             let replicas_missing = self.view().missing.len();
             let poll =
                 encode_extended(&Message::Poll { version, cores: node.cores(), replicas_missing }, self.presence());
-            let reply = self.router.call(self.call_timeout(), target, poll).await;
+            let reply = self.router.call(self.router.call_timeout(), target, poll).await;
             let mut pause = config.poll_interval;
             match reply.ok().and_then(|reply| decode_extended::<_, Notes>(&reply).ok()) {
                 Some((PollReply::Changes(changes), notes)) if self.is_foreign(target, &changes, notes.as_ref()) => {

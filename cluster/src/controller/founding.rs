@@ -232,7 +232,7 @@ impl ClusterLink {
                 "node {own} takes part in a call of create with other nodes; wait until that call has ended"
             ));
         }
-        founding.reservation = Some((ids, now + self.call_timeout() * 4));
+        founding.reservation = Some((ids, now + self.router.call_timeout() * 4));
         Ok(())
     }
 
@@ -338,7 +338,7 @@ impl ClusterLink {
     /// Version 0.1.3 drops greetings, but responds to polls.
     async fn ask_previous_release(&self, node: NodeId, blueprint: &Blueprint) -> Vote {
         let poll = encode(&Message::Poll { version: 0, cores: self.router.node.cores(), replicas_missing: 1 });
-        let reply = self.router.node.call_within(self.call_timeout(), node, poll).await;
+        let reply = self.router.node.call_within(self.router.call_timeout(), node, poll).await;
         match reply.ok().and_then(|reply| decode(&reply).ok()) {
             Some(PollReply::NotLeader(None)) => return Vote::Presumed,
             Some(PollReply::NotLeader(Some((leader, _)))) if !blueprint.lists(leader) => {

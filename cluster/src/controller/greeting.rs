@@ -13,7 +13,6 @@ use raftyard_node::NodeId;
 use raftyard_node::errors::{CallError, NoReply};
 use raftyard_node::service::{Conflict, Refusal};
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 /// For this many rounds after its start, a node greets the nodes in its settings that its stored cluster does not know.
 const PROBING_ROUNDS: u32 = 8;
@@ -152,10 +151,6 @@ impl ClusterLink {
 
     pub(super) fn conflicts(&self) -> BTreeMap<NodeId, Conflict> {
         self.router.local.affiliation.get().map(|affiliation| affiliation.conflicts()).unwrap_or_default()
-    }
-
-    pub(super) fn call_timeout(&self) -> Duration {
-        self.router.config.poll_interval * FRESH_FOR / 2
     }
 
     /// Logs a warning, unless it is the same as the previous one.

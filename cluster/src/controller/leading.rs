@@ -7,7 +7,7 @@ use crate::partition::{Command, Phase, Record};
 use crate::steps::{Group, Step};
 use raftyard_node::requests::MemberChange;
 use raftyard_node::status::{GroupStatus, PeerStatus, RoleName};
-use raftyard_node::{Member, NodeId, ReplicaId};
+use raftyard_node::{Configuration, Member, NodeId, ReplicaId};
 use raftyard_raft::planted::{Bug, planted};
 use std::sync::Arc;
 
@@ -32,10 +32,21 @@ impl Controller {
             Some(Phase::Serving) | None => {}
         }
         let is_aborting = record.as_ref().is_some_and(|record| record.phase != Phase::Serving);
+
+        let doubts = self.auditor.review(status);
+        if let Some(step) = self.auditor.hand_over(status).await {
+            return self.perform(status, step).await;
+        }
+        if record.as_ref().is_some_and(|record| self.router.local.is_quarantined(record)) {
+            // This replica can neither send a copy nor choose a split key.
+            return Work::Pending;
+        }
+
         let work = match (cluster, placement) {
             (None, _) => Work::Done,
             (Some(cluster), Placement::Listed { wanted, .. }) if cluster.is_current() => {
-                let moves = self.move_replicas(cluster, status, wanted, visit).await;
+                // A merge waits too, because it would combine the faulty replicas of both partitions.
+                let moves = self.move_replicas(cluster, status, wanted, visit).await.max(doubts);
                 match record.filter(|_| !is_aborting) {
                     Some(record) => self.apply_policy(cluster, status, record, moves).await.max(moves),
                     None => moves,
@@ -58,40 +69,52 @@ impl Controller {
         if configuration.is_joint() || index > status.commit_index {
             return Work::Pending;
         }
-        // A replica that differs must not serve reads or send snapshots, so it leads only if no other voter can.
+        if let Some(step) = self.auditor.discard_faulty(cluster, status, wanted) {
+            return self.perform(status, step).await;
+        }
+
         let differing = self.router.local.differing_nodes(status.group, configuration);
         let mut wanted = wanted.to_vec();
+        self.auditor.sort_leaders(status.group, &mut wanted);
         wanted.sort_by_key(|node| differing.contains(node));
-        let handover =
-            differing.contains(&self.router.local.own).then(|| hand_over(status, &wanted, &differing)).flatten();
-        let has_wanted_voters = configuration.members().len() == wanted.len()
-            && configuration.voters().filter(|voter| wanted.contains(&voter.node)).count() == wanted.len();
+
         let committed = visit.committed.replace(status.commit_index).unwrap_or(status.commit_index);
         let step = {
             let mut view = cluster.view();
             let alive = view.alive.clone();
             let group = Group { status, wanted: &wanted, agreeing: &alive, committed, may_share: true };
-            let step = handover.or_else(|| group.next_step(view.has_scheduler || view.filling.len() < FILLS_MAX));
+            let step = group.next_step(view.has_scheduler || view.filling.len() < FILLS_MAX);
             visit.is_filling =
                 !view.has_scheduler && (group.has_learner_catching_up() || matches!(step, Some(Step::Add(_))));
             view.filling.extend(visit.is_filling.then_some(status.group));
             step
         };
-        let has_arrived = has_wanted_voters && status.preferred_leader == wanted.first().copied();
+
+        let has_arrived =
+            has_only_voters_on(configuration, &wanted) && status.preferred_leader == wanted.first().copied();
+        match step {
+            Some(step) if self.auditor.allows(cluster, status, &step) => self.perform(status, step).await,
+            None if has_arrived => Work::Done,
+            _ => Work::Pending,
+        }
+    }
+
+    /// Takes a step. The next visit checks its result.
+    async fn perform(&self, status: &GroupStatus, step: Step) -> Work {
         let handle = self.router.node.group(status.group);
         let changes = match step {
-            None => return if has_arrived { Work::Done } else { Work::Pending },
-            Some(Step::Transfer(to)) => {
+            Step::Transfer(to) => {
                 let _ = handle.transfer_leadership(to).await;
                 return Work::Pending;
             }
-            Some(Step::Change(changes)) => changes,
-            Some(Step::Add(node)) => {
-                let replica = ReplicaId(configuration.highest_replica().0 + 1);
+            Step::Change(changes) => changes,
+            Step::Add(node) => {
+                let replica = ReplicaId(status.configuration.highest_replica().0 + 1);
                 vec![MemberChange::AddLearner(Member { replica, node })]
             }
         };
-        let result = handle.change_membership_if(index, changes.clone(), "").await;
+
+        let result = handle.change_membership_if(status.configuration_index, changes.clone(), "").await;
         tracing::debug!(group = %status.group, ?changes, ?result, "changing the members");
         Work::Pending
     }
@@ -127,16 +150,8 @@ impl Controller {
     }
 }
 
-/// Returns the next step that moves the leadership to a healthy voter that does not differ, if the group has such a voter.
-fn hand_over(status: &GroupStatus, wanted: &[NodeId], differing: &[NodeId]) -> Option<Step> {
-    let is_successor = |peer: &&PeerStatus| {
-        status.configuration.is_voter(peer.replica) && peer.is_healthy() && !differing.contains(&peer.node)
-    };
-    let successor = status.peers.iter().filter(is_successor).max_by_key(|peer| peer.node == wanted[0])?;
-    // The library would return the leadership to the preferred leader.
-    Some(if status.preferred_leader.is_some_and(|node| differing.contains(&node)) {
-        Step::Change(vec![MemberChange::PreferLeader(successor.replica)])
-    } else {
-        Step::Transfer(successor.node)
-    })
+/// Whether a group has a voter on each of these nodes, and no other member.
+pub(super) fn has_only_voters_on(members: &Configuration, nodes: &[NodeId]) -> bool {
+    members.members().len() == nodes.len()
+        && members.voters().filter(|voter| nodes.contains(&voter.node)).count() == nodes.len()
 }

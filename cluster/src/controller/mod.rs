@@ -9,6 +9,7 @@ mod expiring;
 mod following;
 mod founding;
 mod greeting;
+mod integrity;
 mod leading;
 mod merging;
 mod mismatches;
@@ -26,18 +27,20 @@ mod view;
 mod watching;
 
 pub(crate) use calls::Message;
+pub(crate) use integrity::Capture;
+pub use integrity::Verification;
 pub(crate) use presync::sync_and_split;
 #[cfg(test)]
 pub(crate) use requested_merges::merge_outcome;
 pub(crate) use survey::Survey;
-pub use verifying::Verification;
 pub(crate) use view::{ClusterLink, View};
 
 use crate::catalog::CATALOG;
 use crate::environment::BoxFuture;
 use crate::router::Router;
-use futures_util::future::{FutureExt, join, join3};
+use futures_util::future::{FutureExt, join, join3, join4};
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use integrity::{Auditor, Report, investigate_symptoms};
 use raftyard_node::GroupId;
 use raftyard_node::entries::LogIndex;
 use raftyard_node::status::{Event, RoleName};
@@ -51,6 +54,7 @@ pub(crate) struct Controller {
     router: Arc<Router>,
     /// `None` on a node without a catalog.
     cluster: Option<Arc<ClusterLink>>,
+    auditor: Arc<Auditor>,
 }
 
 /// What the controller remembers about a group between two visits, while work is pending.
@@ -65,6 +69,8 @@ struct Visit {
     /// The number of restarts of a failed replica, and the earliest time of the next one.
     restarts: u32,
     restart_at: Duration,
+    /// What a doubtful replica has last reported to its leader.
+    reported: Option<Report>,
 }
 
 /// Whether a group needs another visit even if nothing changes.
@@ -75,8 +81,13 @@ enum Work {
 }
 
 impl Controller {
-    pub(crate) const fn new(router: Arc<Router>, cluster: Option<Arc<ClusterLink>>) -> Controller {
-        Controller { router, cluster }
+    pub(crate) fn new(router: Arc<Router>, cluster: Option<Arc<ClusterLink>>) -> Controller {
+        let auditor = match &cluster {
+            Some(cluster) => Arc::clone(&cluster.auditor),
+            None => Arc::new(Auditor::new(Arc::clone(&router))),
+        };
+
+        Controller { router, cluster, auditor }
     }
 
     /// Returns the future that does all the work. It runs until it is dropped.
@@ -84,12 +95,13 @@ impl Controller {
         Box::pin(async move {
             let cluster = async {
                 if let Some(cluster) = &self.cluster {
-                    join3(cluster.follow_catalog(), cluster.send_reports(), cluster.coordinate()).await;
+                    let catalog = join3(cluster.follow_catalog(), cluster.send_reports(), cluster.coordinate());
+                    join3(catalog, self.auditor.run_comparisons(cluster), investigate_symptoms(cluster)).await;
                 }
             };
             let groups = join3(self.visit_groups(), self.watch_events(), self.serve_calls());
             let timers = join(presync::sync_at_intervals(&self.router), watching::ping_doubted_nodes(&self.router));
-            join3(groups, timers, cluster).await;
+            join4(groups, timers, self.auditor.save_marks(), cluster).await;
         })
     }
 

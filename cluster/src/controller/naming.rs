@@ -66,7 +66,7 @@ impl ClusterLink {
         self.addresses.set_resolved(node, addresses);
         if is_outdated && self.router.local.activities().get(CATALOG).leads {
             // The next lookup repeats a command that fails.
-            let _ = self.command(&command, self.call_timeout()).await;
+            let _ = self.command(&command, self.router.call_timeout()).await;
         }
     }
 

@@ -1,5 +1,6 @@
 //! Creates, restarts and removes this node's replicas.
 
+use super::leading::has_only_voters_on;
 use super::view::Placement;
 use super::{Controller, Visit, Work};
 use crate::catalog::CATALOG;
@@ -38,6 +39,9 @@ impl Controller {
             // A restart takes a moment, during which the replica stays broken.
             let is_broken = keeps_failing || view.broken.contains(&group) && view.missing.contains(&group);
             _ = if is_broken { view.broken.insert(group) } else { view.broken.remove(&group) };
+        }
+        if work == Work::Done {
+            self.auditor.forget(group);
         }
         if may_fail_again { Work::Pending } else { work }
     }
@@ -83,6 +87,12 @@ impl Controller {
             }
             Placement::Unlisted | Placement::Unknown => Standing::Expected,
         };
+        if let (Some(status), Placement::Listed { wanted, .. }) = (&status, &placement)
+            && has_only_voters_on(&status.configuration, wanted)
+        {
+            self.auditor.note_arrival(group);
+        }
+
         let is_obsolete = standing == Standing::Obsolete;
         let work = match (&status, state) {
             _ if is_obsolete && !local.may_remove(group) => return Work::Pending,
@@ -100,11 +110,16 @@ impl Controller {
         // The partition must be in the catalog even if it has no leader, because other members may have to join it.
         let is_reported =
             self.cluster.as_ref().is_none_or(|cluster| cluster.report_if_newer(group, self.waited(visit)));
-        if let (Standing::NotAdded, Some(status), Placement::Listed { members, .. }) = (standing, status, &placement) {
+        if let (Standing::NotAdded, Some(status), Placement::Listed { members, .. }) = (standing, &status, &placement) {
             self.report_mismatch(group, members, Mismatch::NotAdded(status.replica)).await;
             return Work::Pending;
         }
-        if is_reported { work } else { Work::Pending }
+
+        let doubts = match &status {
+            Some(status) => self.auditor.report(status, &mut visit.reported).await,
+            None => Work::Done,
+        };
+        if is_reported { work.max(doubts) } else { Work::Pending }
     }
 
     fn note_missing(&self, group: GroupId, is_missing: bool) {

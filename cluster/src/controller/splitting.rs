@@ -36,6 +36,7 @@ impl ClusterLink {
             Ok(measured) => measured,
             Err(error) => {
                 tracing::warn!(%group, %error, "cannot measure a partition");
+                router.local.note_store_error(&record.descriptor, &error, None);
                 router.local.activities().note_outdated_report(group);
                 return Work::Done;
             }

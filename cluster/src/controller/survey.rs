@@ -1,13 +1,15 @@
 //! Asks all nodes which groups they lead, and the catalog's leader what it is doing. Only a request for the status causes this work.
 
 use super::calls::Message;
+use super::integrity::list_quarantined;
 use super::view::{ClusterLink, View, take_message};
 use crate::codec::{decode, encode};
 use crate::config::FRESH_FOR;
 use crate::health::Diagnosis;
 use crate::lock::lock;
+use crate::quarantine::QuarantinedReplica;
 use crate::scheduler::Overview;
-use futures_util::future::{join, join_all};
+use futures_util::future::{join_all, join3};
 use raftyard_node::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -23,6 +25,7 @@ pub(crate) struct Survey {
     pub(crate) leaders: BTreeMap<GroupId, (NodeId, Vec<NodeId>)>,
     /// `None` if the catalog's leader has not replied, or has only just been elected.
     pub(crate) briefing: Option<Briefing>,
+    pub(crate) quarantined: BTreeMap<(GroupId, NodeId), QuarantinedReplica>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -48,8 +51,9 @@ impl ClusterLink {
     pub(crate) async fn survey(&self) -> Option<Survey> {
         self.router.local.charter()?;
         let nodes = self.view().alive.clone();
-        let (led, briefing) =
-            join(join_all(nodes.clone().into_iter().map(|node| self.ask_for_led(node))), self.ask_for_briefing()).await;
+        let led = join_all(nodes.clone().into_iter().map(|node| self.ask_for_led(node)));
+        let (led, briefing, quarantined) = join3(led, self.ask_for_briefing(), self.ask_for_quarantined(&nodes)).await;
+
         let rows = nodes.iter().zip(led).flat_map(|(node, led)| led.into_iter().map(move |row| (*node, row)));
         let mut rows: Vec<_> = rows.collect();
         // A deposed leader may not know that yet, and has lost more of its followers than the new one.
@@ -57,14 +61,28 @@ impl ClusterLink {
         Some(Survey {
             leaders: rows.into_iter().map(|(node, (group, behind))| (group, (node, behind))).collect(),
             briefing,
+            quarantined,
         })
+    }
+
+    /// A node speaks for its own replicas. The leaders speak only for the nodes that do not reply.
+    async fn ask_for_quarantined(&self, nodes: &[NodeId]) -> BTreeMap<(GroupId, NodeId), QuarantinedReplica> {
+        let ask = async |node: NodeId| Some((node, list_quarantined(&self.router, node, self.message_bytes).await?));
+        let replies: BTreeMap<_, _> = join_all(nodes.iter().copied().map(ask)).await.into_iter().flatten().collect();
+
+        let mut quarantined = BTreeMap::new();
+        for (sender, rows) in &replies {
+            let trusted = rows.iter().filter(|(_, row)| row.node == *sender || !replies.contains_key(&row.node));
+            quarantined.extend(trusted.map(|(group, row)| ((*group, row.node), row.clone())));
+        }
+        quarantined
     }
 
     async fn ask_for_led(&self, node: NodeId) -> Vec<(GroupId, Vec<NodeId>)> {
         let mut rows: Vec<(GroupId, Vec<NodeId>)> = Vec::new();
         loop {
             let call = encode(&Message::Led { after: rows.last().map_or(GroupId(0), |(group, _)| *group) });
-            let reply = self.router.call(self.call_timeout(), node, call).await;
+            let reply = self.router.call(self.router.call_timeout(), node, call).await;
             let (page, has_more): Page = reply.ok().and_then(|reply| decode(&reply).ok()).unwrap_or_default();
             rows.extend(page);
             if !has_more {
@@ -75,7 +93,7 @@ impl ClusterLink {
 
     async fn ask_for_briefing(&self) -> Option<Briefing> {
         let leader = self.view().catalog_leader?;
-        decode(&self.router.call(self.call_timeout(), leader, encode(&Message::Brief)).await.ok()?).ok()?
+        decode(&self.router.call(self.router.call_timeout(), leader, encode(&Message::Brief)).await.ok()?).ok()?
     }
 
     /// Returns `None` if the node cannot query its groups now.

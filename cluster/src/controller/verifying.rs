@@ -1,18 +1,19 @@
-//! Compares the replicas of partitions, and replaces a replica on request.
+//! The operator's requests to compare, replace and trust replicas, and the periodic comparison.
 
 use super::calls::Message;
+use super::integrity::{Verification, check_discard, publish};
 use super::view::{ClusterLink, Placement, View};
 use crate::catalog::{Amendment, CATALOG, Entry};
 use crate::codec::{decode, encode};
 use crate::error::{OperationError, Rejection};
 use crate::problem::Problem;
+use crate::quarantine::{Mark, QuarantineReason, Ruling};
 use crate::range::Descriptor;
 use raftyard_node::errors::Cause;
 use raftyard_node::requests::MemberChange;
 use raftyard_node::status::RoleName;
 use raftyard_node::{GroupId, NodeId, ReplicaId};
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// The first comparison starts at most this long after the node, so that frequent restarts do not prevent it.
@@ -23,25 +24,6 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
 const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(600);
 /// A partition counts as at least this large, which limits the number of comparisons per second.
 const PARTITION_BYTES_MIN: u64 = 256 << 10;
-
-/// The result of comparing the replicas of a partition at one log position.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Verification {
-    /// The nodes whose checksum differs from the most common one. In a tie, the result of an earlier comparison stands. If there is
-    /// none, the leader's checksum counts, although it may be wrong.
-    pub differing: Vec<NodeId>,
-    /// The nodes that have reported no checksum, because they are down or slow, or because their store has no checksums.
-    pub unverified: Vec<NodeId>,
-}
-
-impl Verification {
-    /// Returns whether all replicas have reported the same checksum.
-    #[must_use]
-    pub const fn is_consistent(&self) -> bool {
-        self.differing.is_empty() && self.unverified.is_empty()
-    }
-}
 
 impl ClusterLink {
     pub(crate) async fn verify(&self, partition: &Descriptor) -> Result<Verification, OperationError> {
@@ -63,8 +45,47 @@ impl ClusterLink {
         self.wait_for(self.router.config.request_timeout, is_gone).await.ok_or(OperationError::InProgress)
     }
 
-    /// Compares the replicas, and records the result in the catalog. Returns `None` unless this node leads the partition.
+    /// Ends the quarantine of one voter, and marks all other members as differing from it.
+    pub(crate) async fn trust_replica(&self, partition: &Descriptor, node: NodeId) -> Result<(), OperationError> {
+        let group = partition.group;
+        let rejected = |problem: String| Err(Rejection::Invalid(problem).into());
+        self.router.expected_charter().await;
+        if !self.router.local.has_integrity_format() {
+            return rejected("trusting a replica needs version 0.1.5 on all nodes; complete the upgrade".to_owned());
+        }
+
+        let record = self.router.describe(group, self.router.config.request_timeout).await?;
+        if record.descriptor.range != partition.range {
+            return Err(Rejection::Stale(group).into());
+        }
+
+        let marks = self.auditor.marks_of_voters(&record).await;
+        if let Some((sound, _)) = marks.iter().find(|(_, mark)| !mark.is_quarantined()) {
+            return rejected(format!("partition {group} has a sound replica on node {sound}, so it needs no decision"));
+        }
+        if !marks.contains_key(&node) {
+            return rejected(format!(
+                "partition {group} has no running voter on node {node}; see the cluster's status"
+            ));
+        }
+
+        let ruling = |other| if other == node { Ruling::Trust } else { Ruling::Quarantine(QuarantineReason::Differs) };
+        let rulings: Vec<_> = record.members.nodes().into_iter().map(|other| (other, ruling(other))).collect();
+        Ok(publish(&self.router, &partition.range, &rulings).await?)
+    }
+
+    /// Compares the replicas, and quarantines those that differ. Returns `None` unless this node leads the partition.
     pub(super) async fn compare(&self, group: GroupId, timeout: Duration) -> Option<Result<Verification, Rejection>> {
+        self.router.expected_charter().await;
+
+        match self.router.local.has_integrity_format() {
+            true => self.auditor.verify(self, group, timeout).await.map(Ok),
+            false => self.compare_in_format_2(group, timeout).await,
+        }
+    }
+
+    /// Compares the replicas while a node may run version 0.1.4, which learns the result only from the charter.
+    async fn compare_in_format_2(&self, group: GroupId, timeout: Duration) -> Option<Result<Verification, Rejection>> {
         let report = self.router.node.group(group).verify(timeout).await.ok()?;
         let verified: Vec<_> = report.replicas.iter().filter(|replica| replica.checksum().is_some()).collect();
         let charter = match self.router.local.charter() {
@@ -102,19 +123,18 @@ impl ClusterLink {
         if status.configuration.node_of(replica).is_none() {
             return (status.configuration_index <= status.commit_index).then_some(Ok(()));
         }
-        let is_healthy = |id| status.peers.iter().all(|peer| peer.replica != id || peer.is_healthy());
-        let others: Vec<_> = status.configuration.voters().filter(|voter| voter.replica != replica).collect();
-        if others.iter().filter(|voter| is_healthy(voter.replica)).count() <= others.len() / 2 {
-            let problem = format!(
-                "partition {group} would have no healthy majority without this replica; bring its other replicas back first"
-            );
+
+        let wanted = if let Placement::Listed { wanted, .. } = self.placement(group) { wanted } else { Vec::new() };
+        if let Err(problem) = check_discard(&status, replica, &wanted) {
             return Some(Err(Rejection::Invalid(problem)));
         }
-        let is_short = |wanted: &[NodeId]| status.configuration.voters().count() < wanted.len();
-        if matches!(self.placement(group), Placement::Listed { wanted, .. } if is_short(&wanted)) {
-            let problem = format!("partition {group} already lacks a replica; wait until the status is settled");
+        if self.auditor.voters_except(&status, Mark::is_faulty).await.iter().all(|(voter, _)| voter.replica == replica)
+        {
+            let problem =
+                format!("partition {group} has no other sound replica; if all are quarantined, trust one of them");
             return Some(Err(Rejection::Invalid(problem)));
         }
+
         let changes = vec![MemberChange::Remove(replica)];
         handle.change_membership_if(status.configuration_index, changes, "").await.ok().map(|_| Ok(()))
     }

@@ -3,6 +3,7 @@
 use super::calls::Notes;
 use super::coordinator::Contacts;
 use super::founding::Founding;
+use super::integrity::Auditor;
 use super::presync::sync_and_split;
 use super::scheduling::Conclusions;
 use super::watching::Observations;
@@ -45,6 +46,7 @@ const IDS_PER_ALLOCATION: u32 = 64;
 pub(crate) struct ClusterLink {
     pub(crate) router: Arc<Router>,
     pub(crate) config: ClusterConfig,
+    pub(super) auditor: Arc<Auditor>,
     /// The size at which a list of entries is continued in another message.
     pub(crate) message_bytes: usize,
     /// Maximum length of a split key. The four bounds of a merge must fit into one entry of the catalog's log.
@@ -168,6 +170,7 @@ impl ClusterLink {
             *lock(&router.membership) = Membership::Removed;
         }
         ClusterLink {
+            auditor: Arc::new(Auditor::new(Arc::clone(&router))),
             router,
             config,
             message_bytes: (setup.entry_bytes_max / 4).min(256 << 10),
@@ -217,6 +220,16 @@ impl ClusterLink {
     pub(super) fn is_current(&self) -> bool {
         let age = self.view().complete_at.map(|at| self.router.environment.now().saturating_sub(at));
         age.is_some_and(|age| age <= self.router.config.poll_interval * FRESH_FOR)
+    }
+
+    /// Whether the catalog's leader has recently found that a node does not work.
+    pub(crate) fn is_troubled(&self, node: NodeId) -> bool {
+        self.view().verdicts.memory.troubled.iter().any(|(troubled, _)| *troubled == node)
+    }
+
+    /// Whether a node is alive, and has the same `application_version` as this node.
+    pub(super) fn runs_same_application(&self, node: NodeId) -> bool {
+        self.view().notes.nodes.get(&node).is_some_and(|notes| notes.application_version == self.supported.application)
     }
 
     /// Proposes a command to the catalog, and returns its result.
@@ -279,7 +292,7 @@ impl ClusterLink {
         }
         let written = async { Some(self.router.unblock(move |local| (write(local), in_flight).0).await) };
         let timeout = async {
-            self.router.environment.sleep(self.call_timeout()).await;
+            self.router.environment.sleep(self.router.call_timeout()).await;
             None
         };
         written.or(timeout).await

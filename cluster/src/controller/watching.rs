@@ -174,10 +174,12 @@ impl ClusterLink {
                 view.head.as_ref().is_some_and(is_inactive) || view.verdicts.slow.contains(&own)
             };
             let should_drain = is_unwanted
+                || self.auditor.needs_draining()
                 || router.local.charter().is_some_and(|charter| charter.controls.maintenance.contains(&own))
                 || !self.storage_condition().0.is_working();
             if std::mem::replace(&mut is_draining, should_drain) != should_drain {
                 router.node.set_draining(should_drain);
+                self.auditor.note_draining(should_drain);
             }
             router.environment.sleep(router.config.poll_interval).await;
         }

@@ -1,5 +1,7 @@
 //! Applies committed commands to partitions and to the catalog.
 
+mod integrity;
+
 use super::activity::Load;
 use super::monitor::Work;
 use super::{Hosted, Local, Transaction, invalid_request, no_record};
@@ -29,6 +31,27 @@ struct Scratch {
 }
 
 pub(super) fn apply(local: &Local, batch: &mut [GroupBatch<'_>]) -> io::Result<()> {
+    if !local.integrity.may_have_quarantine() {
+        return apply_together(local, batch);
+    }
+
+    // A command that meets corrupt data fails its whole write, which must not stop the sound replicas again and again.
+    let may_fail = |part: &GroupBatch<'_>| {
+        local.hosted(part.group()).is_some_and(|hosted| local.mark_of(&hosted.record).has_store_failed())
+    };
+    batch.sort_by_cached_key(may_fail);
+    let (sound, faulty) = batch.split_at_mut(batch.iter().position(may_fail).unwrap_or(batch.len()));
+
+    for part in faulty {
+        if let Err(error) = local.catch_panic(|local| apply_together(local, std::slice::from_mut(part))) {
+            local.monitor.note_error(&error);
+            part.fail(error);
+        }
+    }
+    apply_together(local, sound)
+}
+
+fn apply_together(local: &Local, batch: &mut [GroupBatch<'_>]) -> io::Result<()> {
     // The core has written the commands, so they are not in this CPU's cache. Their cache misses overlap in this loop.
     batch.iter().flat_map(GroupBatch::commands).for_each(|command| {
         black_box([0, 64, 128].map(|offset| command.data.get(offset).copied()));
@@ -84,7 +107,8 @@ fn apply_part(
         if let Some((key, data)) = Command::decode_plain_write(command.data) {
             (requests, bytes) = (requests + 1, bytes + command.data.len() as u64);
             let (key, data) = (overwrite(&mut scratch.key, key), overwrite(&mut scratch.data, data));
-            respond(part, partition.write_if_new(key, data, Verdict::New, position)?);
+            let reply = partition.write_if_new(key, data, Verdict::New, position)?;
+            partition.respond(part, reply);
             partition.hosted.position = position;
             continue;
         }
@@ -99,7 +123,7 @@ fn apply_part(
             }
             Ok(Command::Expire { epoch }) => partition.expire(epoch),
             Ok(command) => {
-                // A step of a split or a merge gets a separate batch, because it may clear a range.
+                // Any other command gets a separate batch, because it may clear a range or take a view of the store.
                 partition.save();
                 partition.transaction.commit()?;
                 if let Err(problem) = partition.check_local_state(&command) {
@@ -116,7 +140,7 @@ fn apply_part(
             }
         };
         partition.hosted.position = position;
-        respond(part, reply);
+        partition.respond(part, reply);
     }
     if let Some(members) = members {
         partition.set_record(partition.hosted.record.with_members(members));
@@ -125,15 +149,6 @@ fn apply_part(
     partition.save();
     scratch.loads.push((group, requests, bytes));
     Ok(())
-}
-
-#[inline]
-fn respond(part: &mut GroupBatch<'_>, reply: Reply) {
-    match reply {
-        _ if !part.needs_responses() => {}
-        Reply::Response(response) if response.is_empty() => part.respond(Reply::EMPTY_RESPONSE),
-        reply => part.respond(encode(&reply)),
-    }
 }
 
 /// Replaces `buffer` with a copy of `data`. Reuses the allocation if it has the same size and the store has not kept it.
@@ -163,6 +178,7 @@ pub(super) fn replay(transaction: &mut Transaction<'_>, group: GroupId, entries:
                 drop(partition.write_once(&key, &data, &ticket, entry.position())?)
             }
             Some(Command::Expire { epoch }) => drop(partition.expire(epoch)),
+            Some(Command::Judge { range, rulings }) => drop(partition.judge(&range, &rulings, entry.index)),
             _ => {}
         }
         partition.hosted.position = entry.position();
@@ -194,6 +210,18 @@ impl Applying<'_, '_> {
             self.transaction.put(self.hosted.clone());
         } else {
             self.transaction.set_position(self.hosted.record.group(), self.hosted.position);
+        }
+    }
+
+    #[inline]
+    fn respond(&self, part: &mut GroupBatch<'_>, reply: Reply) {
+        match reply {
+            _ if !part.needs_responses() => {}
+            Reply::Response(_) if self.transaction.local.is_quarantined(&self.hosted.record) => {
+                part.respond(encode(&Reply::Withheld(part.group())));
+            }
+            Reply::Response(response) if response.is_empty() => part.respond(Reply::EMPTY_RESPONSE),
+            reply => part.respond(encode(&reply)),
         }
     }
 
@@ -245,12 +273,10 @@ impl Applying<'_, '_> {
         }
         self.transaction.local.sampler.note_request(record.group(), key);
         Ok(match verdict {
-            Verdict::New => Reply::Response(self.transaction.batch()?.apply(Request::of(
-                key,
-                data,
-                &record.descriptor,
-                position,
-            ))?),
+            Verdict::New => {
+                let result = self.transaction.batch()?.apply(Request::of(key, data, &record.descriptor, position));
+                Reply::Response(result.inspect_err(|error| self.note_failed_command(error, position.index))?)
+            }
             Verdict::Duplicate(response) => Reply::Response(response),
             Verdict::Expired(horizon) => Reply::Expired(horizon),
             Verdict::Full => Reply::SessionsFull,
@@ -300,7 +326,7 @@ impl Applying<'_, '_> {
         }
     }
 
-    /// Applies a step of a split or a merge.
+    /// Applies a command that has its own batch, such as a step of a split or a merge.
     fn restructure(&mut self, command: Command, position: LogPosition) -> io::Result<Reply> {
         let record = Arc::clone(&self.hosted.record);
         let (group, phase) = (record.group(), record.phase);
@@ -335,6 +361,8 @@ impl Applying<'_, '_> {
                 Ok(()) => return self.import(attempt, chunks, position),
                 Err(rejection) => Err(rejection),
             },
+            Command::Capture { start, content } => return Ok(self.capture(&start, content, position.index)),
+            Command::Judge { range, rulings } => return Ok(self.judge(&range, &rulings, position.index)),
             Command::Write { .. } | Command::WriteOnce { .. } | Command::Expire { .. } => {
                 unreachable!("the caller applies the commands that can share a batch")
             }

@@ -7,9 +7,11 @@
 mod activity;
 mod annex;
 mod apply;
+mod captures;
 mod children;
 mod deltas;
-mod exports;
+mod integrity;
+mod marks;
 mod monitor;
 mod positions;
 mod reads;
@@ -22,6 +24,8 @@ mod table;
 mod transaction;
 
 pub(crate) use activity::Activities;
+pub(crate) use captures::Digest;
+pub(crate) use integrity::Symptom;
 pub(crate) use records::{Loaded, load as load_records};
 pub use records::{StoredPartition, has_stored_identity, stored_catalog_members, stored_partitions};
 pub(crate) use samples::Samples;
@@ -39,7 +43,8 @@ use crate::partition::{Members, Phase, Reply};
 use crate::routes::Routes;
 use crate::store::PartitionStore;
 use bytes::Bytes;
-use exports::Exports;
+use captures::Captures;
+use integrity::Integrity;
 use monitor::{Monitor, Work};
 use raftyard_node::entries::{LogIndex, LogPosition};
 use raftyard_node::machine::Checksum;
@@ -74,7 +79,8 @@ pub(crate) struct Local {
     charter: Mutex<Option<Arc<Charter>>>,
     /// The credentials for the handshakes. Only a `Cluster` has them.
     pub(crate) affiliation: OnceLock<Arc<Affiliation>>,
-    pub(crate) exports: Exports,
+    pub(crate) captures: Captures,
+    pub(crate) integrity: Integrity,
     /// Whether the charter shows a restore in progress. Every request checks this.
     is_restoring: AtomicBool,
     pub(crate) monitor: Monitor,
@@ -145,7 +151,8 @@ impl Local {
             routes: Mutex::new(routes),
             charter: Mutex::new(loaded.standing.charter.clone()),
             affiliation: OnceLock::new(),
-            exports: Exports::default(),
+            captures: Captures::default(),
+            integrity: Integrity::new(loaded.marks),
             is_restoring: AtomicBool::new(loaded.standing.charter.as_deref().is_some_and(Charter::is_restoring)),
             monitor: Monitor::default(),
             sampler: Sampler::default(),
@@ -153,6 +160,10 @@ impl Local {
             has_unsynced: AtomicBool::new(false),
             this: Weak::clone(this),
         });
+        if let Some(charter) = &loaded.standing.charter {
+            local.integrity.follow_charter(charter);
+        }
+
         let is_recovered = loaded.recovery.is_some();
         Ok((local, Remembered { seen_head: loaded.seen_head, standing: loaded.standing, is_recovered }))
     }
@@ -184,7 +195,21 @@ impl Local {
             affiliation.set_credentials(Credentials { identity, version_min, ..affiliation.credentials() });
         }
         self.is_restoring.store(charter.is_restoring(), Ordering::Relaxed);
-        *lock(&self.charter) = Some(charter);
+        self.integrity.follow_charter(&charter);
+        let old = lock(&self.charter).replace(Arc::clone(&charter));
+
+        // The marked replicas may now have something to report.
+        if old.is_none_or(|old| old.versions != charter.versions || old.differing != charter.differing) {
+            let listed = charter.differing.iter().map(|(group, _)| *group);
+            for group in listed.chain(self.marked_partitions()) {
+                self.activities().wake(group);
+            }
+        }
+    }
+
+    /// Whether all nodes understand the commands that compare and quarantine replicas.
+    pub(crate) fn has_integrity_format(&self) -> bool {
+        lock(&self.charter).as_deref().is_some_and(Charter::has_integrity_format)
     }
 
     pub(crate) fn is_restoring(&self) -> bool {
@@ -277,7 +302,7 @@ impl Local {
         self.write_durably(|transaction| if self.table().is_pinned(group) { Ok(()) } else { transaction.delete(group) })
     }
 
-    /// The nodes whose replica differed in a partition's last comparison.
+    /// The nodes whose replica has differed in a comparison before format 3.
     pub(crate) fn differing_nodes(&self, group: GroupId, members: &Configuration) -> Vec<NodeId> {
         self.charter().map(|charter| charter.differing_nodes(group, members)).unwrap_or_default()
     }
@@ -344,10 +369,19 @@ impl Store for Local {
     }
 
     fn checksum(&self, group: GroupId) -> io::Result<Option<Checksum>> {
-        // The target of a merge may already be writing to the keys of a source that it has absorbed.
-        self.write(|transaction| match transaction.get(group).filter(|hosted| hosted.record.phase != Phase::Merged) {
-            Some(hosted) => self.store.checksum(&hosted.record.descriptor.range),
-            None => Ok(None),
+        let local = self.this.upgrade().expect("the caller holds a reference");
+
+        self.write(|transaction| {
+            // The target of a merge may already be writing to the keys of a source that it has absorbed.
+            let hosted = transaction.get(group).filter(|hosted| hosted.record.phase != Phase::Merged);
+            let Some(Hosted { record, .. }) = hosted.filter(|hosted| !self.mark_of(&hosted.record).is_faulty()) else {
+                return Ok(None);
+            };
+
+            let checksum = self.store.checksum(&record.descriptor.range);
+            let note = move |error: &_| local.note_store_error(&record.descriptor, error, Some(Symptom::Checksum));
+            let checksum = checksum.inspect_err(&note)?;
+            Ok(checksum.map(|mut checksum| Checksum::in_steps(move || checksum.step().inspect_err(&note))))
         })
     }
 

@@ -2,6 +2,7 @@
 
 use crate::environment::Environment;
 use crate::lock::lock;
+use crate::store_error::StoreErrorKind;
 use crate::vitals::NodeCondition;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -137,7 +138,11 @@ impl Monitor {
         result.inspect_err(|error| {
             self.note_error(error);
             let mut state = lock(&self.state);
-            (state.rejected_snapshots, state.last_rejection) = (state.rejected_snapshots.saturating_add(1), self.now());
+
+            // A store that reports a full disk need not prove it again.
+            let weight = if StoreErrorKind::of(error) == Some(StoreErrorKind::NoSpace) { FAILURES_MIN } else { 1 };
+            state.rejected_snapshots = state.rejected_snapshots.saturating_add(weight);
+            state.last_rejection = self.now();
         })
     }
 

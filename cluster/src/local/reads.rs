@@ -4,13 +4,14 @@
 //! its read index, and sees one state of the store, which consists of committed entries. That is linearizable as long as the partition owns
 //! the range. A read is therefore discarded if a write may have changed the range meanwhile.
 
-use super::{Local, invalid_request, no_record};
+use super::{Hosted, Local, Symptom, invalid_request, no_record};
 use crate::catalog::CATALOG;
 use crate::codec::{decode, encode, starts_with_variant};
 use crate::error::Rejection;
-use crate::partition::{Query, Reply};
+use crate::partition::{Content, Query, Reply};
 use crate::range::KeyRange;
 use crate::store::{Request, finds_data};
+use crate::store_error::StoreErrorKind;
 use bytes::Bytes;
 use raftyard_node::GroupId;
 use raftyard_node::service::ConcurrentReads;
@@ -32,47 +33,65 @@ pub(super) fn read(local: &Local, group: GroupId, query: &[u8]) -> io::Result<Re
     let Some(query) = decode::<Query>(query).ok().filter(|_| group != CATALOG) else { return Ok(invalid_request()) };
     let hosted = local.hosted(group).ok_or_else(|| no_record(group))?;
     let record = Arc::clone(&hosted.record);
-    let (Query::Read { key, .. } | Query::Export { start: key } | Query::Inspect { key }) = &query else {
-        return Ok(Reply::Record(record));
+
+    let key = match &query {
+        Query::Read { key, .. } | Query::Export { start: key } | Query::Inspect { key } => key,
+        Query::Describe => return Ok(Reply::Record(record)),
+        Query::Suspect(failed) => {
+            local.integrity.note_symptom(group, Symptom::Query(failed.clone()));
+            return Ok(Reply::Record(record));
+        }
     };
     let range = &record.descriptor.range;
     if !record.is_serving() || !range.contains(key) && !planted(Bug::RangeNotChecked) {
         return Ok(Reply::Elsewhere(record));
     }
+    if local.is_quarantined(&record) {
+        return Ok(Reply::quarantined(group));
+    }
+
     match &query {
-        Query::Read { data, .. } => {
-            let differs = local.differing_nodes(group, &record.members.configuration).contains(&local.own);
-            if differs && !local.activities().get(group).leads {
-                // The router then asks the leader.
-                return Ok(Reply::Rejected(Rejection::Conflict(group)));
-            }
-            local.activities().count([(group, 1, 0)]);
-            local.sampler.note_request(group, key);
-            let request = Request::of(key, data, &record.descriptor, hosted.position);
-            let result = local.catch_panic(|local| local.store.read(request));
-            if !local.table().still_serves(&record.descriptor) && !planted(Bug::ReadNotRevalidated) {
-                return Ok(Reply::Elsewhere(record));
-            }
-            Ok(result.map_or_else(|error| failed(local, group, &error), Reply::Response))
-        }
+        Query::Read { data, .. } => Ok(run_query(local, &hosted, key, data)),
         // The group applies nothing during the other queries, and no other group can change its keys.
-        Query::Export { .. } if local.differing_nodes(group, &record.members.configuration).contains(&local.own) => {
-            Ok(Reply::Rejected(Rejection::Conflict(group)))
-        }
-        Query::Export { .. } => {
+        Query::Export { .. } => local.write(|_| {
+            let export = local.captures.next_id();
+            local.captures.open(local, export, &record, key, Content::Snapshot);
+
             let range = KeyRange { start: Bytes::clone(key), end: range.end.clone() };
-            let export = local.exports.open(local.write(|_| local.store.snapshot(&range))?);
             Ok(Reply::Export { node: local.own, export, range })
-        }
-        Query::Inspect { .. } | Query::Describe => {
+        }),
+        _ => {
             // A restore replaces the range, so it must not rely on an estimate.
-            Ok(Reply::Inspected(Arc::clone(&record), finds_data(&*local.store, range)?))
+            let note = |error: &_| local.note_store_error(&record.descriptor, error, None);
+            let has_data = finds_data(&*local.store, range).inspect_err(note)?;
+            Ok(Reply::Inspected(record, has_data))
         }
     }
 }
 
-/// A query changes nothing, so its failure need not stop the replica. It would probably fail on every other replica too.
-fn failed(local: &Local, group: GroupId, error: &io::Error) -> Reply {
-    tracing::warn!(partition = %group, %error, "the store failed on a query");
-    Reply::Rejected(Rejection::Invalid(format!("the store of node {} failed on the query: {error}", local.own)))
+/// Runs a query of the application. A query changes nothing, so its failure does not stop the replica.
+fn run_query(local: &Local, Hosted { record, position, .. }: &Hosted, key: &Bytes, data: &Bytes) -> Reply {
+    let group = record.group();
+    local.activities().count([(group, 1, 0)]);
+    local.sampler.note_request(group, key);
+
+    let request = Request::of(key, data, &record.descriptor, *position);
+    let result = local.catch_panic(|local| local.store.read(request));
+    if let Err(error) = &result {
+        local.note_store_error(&record.descriptor, error, None);
+    }
+
+    if !local.table().still_serves(&record.descriptor) && !planted(Bug::ReadNotRevalidated) {
+        return Reply::Elsewhere(Arc::clone(record));
+    }
+    if local.is_quarantined(record) {
+        return Reply::quarantined(group);
+    }
+
+    result.map(Reply::Response).unwrap_or_else(|error| {
+        if StoreErrorKind::of(&error) != Some(StoreErrorKind::BadQuery) {
+            tracing::warn!(partition = %group, %error, "the store failed on a query");
+        }
+        Reply::failed_query(local.own, &error)
+    })
 }

@@ -2,11 +2,13 @@
 
 use super::annex::Annex;
 use super::deltas::Deltas;
+use super::marks::Marks;
 use super::positions::StoredPositions;
 use super::{Hosted, Standing, Table};
 use crate::catalog::{CATALOG, Catalog, Head};
 use crate::codec::{decode, encode};
 use crate::partition::{ClientId, Phase, Record, SessionId};
+use crate::quarantine::{Mark, QuarantineReason};
 use crate::range::Descriptor;
 use bytes::Bytes;
 use raftyard_node::entries::LogPosition;
@@ -51,12 +53,15 @@ pub(crate) enum Key {
     Replayed,
     /// The positions that one write has changed, as `deltas.rs` describes.
     Delta(u32),
+    /// `(KeyRange, Mark)`, as `marks.rs` describes. This record belongs to format 3.
+    Mark(u64),
 }
 
 #[derive(Default)]
 pub(crate) struct Loaded {
     pub(crate) owner: Option<NodeId>,
     pub(crate) table: Table,
+    pub(crate) marks: Marks,
     pub(super) annexes: BTreeMap<GroupId, Annex>,
     pub(super) deltas: Deltas,
     pub(crate) catalog: Option<Catalog>,
@@ -94,6 +99,7 @@ pub(crate) fn load(records: Vec<(Bytes, Bytes)>) -> io::Result<Loaded> {
                 loaded.deltas.allow();
             }
             Key::Delta(number) => positions.add_delta(loaded.deltas.read(number, &value)?),
+            Key::Mark(id) => loaded.marks.read_record(id, &value)?,
             Key::Charter => charter = Some(decode(&value)?),
             Key::Recovery => loaded.recovery = Some(decode(&value)?),
         }
@@ -105,6 +111,13 @@ pub(crate) fn load(records: Vec<(Bytes, Bytes)>) -> io::Result<Loaded> {
     }
     if let Some(head) = head {
         loaded.catalog = Some(Catalog::new(positions.get(CATALOG)?, head, entries).with_charter(charter));
+    }
+
+    // A crash may have followed the deletion of marked data.
+    for range in loaded.marks.ranges() {
+        if loaded.table.overlapping(&range).next().is_none() {
+            loaded.marks.set(&range, Mark::default());
+        }
     }
     Ok(loaded)
 }
@@ -126,6 +139,10 @@ pub struct StoredPartition {
     pub is_frozen: bool,
     /// Whether it takes no part in a merge.
     pub is_idle: bool,
+    /// Why the data is quarantined, if it is.
+    pub quarantine: Option<QuarantineReason>,
+    /// Whether the data has come from a snapshot, and has not passed a comparison.
+    pub is_unchecked_copy: bool,
 }
 
 /// Returns the members of the catalog, if a node's records contain a replica of it.
@@ -144,6 +161,7 @@ pub fn has_stored_identity(records: &[(Bytes, Bytes)]) -> bool {
 
 /// Decodes the partitions in a node's records.
 pub fn stored_partitions(records: Vec<(Bytes, Bytes)>) -> io::Result<Vec<StoredPartition>> {
+    let loaded = load(records)?;
     let describe = |Hosted { record, position, .. }: &Hosted| StoredPartition {
         descriptor: record.descriptor.clone(),
         next: record.descriptor.next,
@@ -152,6 +170,8 @@ pub fn stored_partitions(records: Vec<(Bytes, Bytes)>) -> io::Result<Vec<StoredP
         owns_keys: record.phase != Phase::Merged,
         is_frozen: matches!(record.phase, Phase::Frozen(_)),
         is_idle: record.phase == Phase::Serving,
+        quarantine: loaded.marks.of(&record.descriptor.range).reason,
+        is_unchecked_copy: loaded.marks.of(&record.descriptor.range).is_unchecked_copy,
     };
-    Ok(load(records)?.table.values().map(describe).collect())
+    Ok(loaded.table.values().map(describe).collect())
 }

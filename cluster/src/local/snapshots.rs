@@ -4,12 +4,13 @@
 //! annex, and continues with the application's snapshot. The catalog has an empty header, and its whole state takes the place of
 //! the annex.
 
-use super::{Hosted, Local, Table, Transaction};
+use super::{Hosted, Local, Symptom, Table, Transaction};
 use crate::catalog::{CATALOG, Catalog, Entry, Head};
 use crate::codec::{corrupt, decode, decode_extended, encode, encode_extended};
 use crate::events::PartitionEvent;
 use crate::lock::lock;
 use crate::partition::{Phase, Record};
+use crate::quarantine::{DataVersion, Mark};
 use crate::range::KeyRange;
 use crate::store::PartitionSink;
 use bytes::Bytes;
@@ -40,9 +41,14 @@ pub(super) fn take(transaction: &mut Transaction<'_>, group: GroupId) -> io::Res
     else {
         return Ok(None);
     };
-    let (annex, data) =
-        (transaction.with_annex(group, |annex, _| annex.encode()), local.store.snapshot(&record.descriptor.range)?);
-    Ok(Some(Snapshot::new(Source::new(&annex, Some(data))).with_header(encode(&record))))
+    if local.is_quarantined(&record) {
+        return Ok(None);
+    }
+
+    let annex = transaction.with_annex(group, |annex, _| annex.encode());
+    let header = encode(&record);
+    let data = Guarded::take(local, record)?;
+    Ok(Some(Snapshot::new(Source::new(&annex, Some(Box::new(data)))).with_header(header)))
 }
 
 pub(super) fn offer(local: &Arc<Local>, group: GroupId, header: &[u8]) -> io::Result<Offer> {
@@ -129,6 +135,38 @@ impl SnapshotSource for Source {
 
     fn on_accepted(&mut self, reply: &[u8]) {
         self.data.iter_mut().for_each(|data| data.on_accepted(reply));
+    }
+}
+
+/// The application's snapshot. It reports the store's errors, and fails if the replica is quarantined meanwhile.
+struct Guarded {
+    local: Arc<Local>,
+    record: Arc<Record>,
+    data: Box<dyn SnapshotSource + Send>,
+}
+
+impl Guarded {
+    fn take(local: &Local, record: Arc<Record>) -> io::Result<Guarded> {
+        let note = |error: &_| local.note_store_error(&record.descriptor, error, Some(Symptom::Snapshot));
+        let data = local.store.snapshot(&record.descriptor.range).inspect_err(note)?;
+
+        Ok(Guarded { local: local.this.upgrade().expect("the caller holds a reference"), record, data })
+    }
+}
+
+impl SnapshotSource for Guarded {
+    fn next(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
+        let note = |error: &_| self.local.note_store_error(&self.record.descriptor, error, Some(Symptom::Snapshot));
+        let chunk = self.data.next(bytes_max).inspect_err(note)?;
+
+        if self.local.is_quarantined(&self.record) {
+            return Err(io::Error::other("the replica was quarantined while it was sending a snapshot"));
+        }
+        Ok(chunk)
+    }
+
+    fn on_accepted(&mut self, reply: &[u8]) {
+        self.data.on_accepted(reply);
     }
 }
 
@@ -225,11 +263,23 @@ fn install(
     }
     transaction.with_annex(group, |own, records| own.install(group, annex, records))?;
     transaction.notify(PartitionEvent::Replaced { partition: record.descriptor.clone(), position: base.position });
+
+    // Only a `Cluster` compares its copies. The old data keeps its own mark until the write has succeeded.
+    let local = transaction.local;
+    let range = record.descriptor.range.clone();
+    let version = DataVersion { generation: record.descriptor.generation, index: base.position.index };
+    let mark = if local.has_catalog { Mark::unchecked_copy(version) } else { Mark::default() };
+    local.update_mark(&range, |old| old.combine(&mark));
+
     transaction.put(Hosted { record: Arc::new(record), position: base.position, is_detached: false });
-    transaction.local.activities().note_opened(group, true);
-    let monitor = &transaction.local.monitor;
-    transaction.commit_with(|records| monitor.watch_snapshot(data.finish(&replaced, records)))?;
-    monitor.note_installed_snapshot();
+    local.activities().note_opened(group, true);
+    transaction.commit_with(|records| local.monitor.watch_snapshot(data.finish(&replaced, records)))?;
+    local.monitor.note_installed_snapshot();
+
+    local.update_mark(&range, |_| mark);
+    if let Some(end) = range.end.filter(|end| replaced.contains(end)) {
+        local.update_mark(&KeyRange { start: end, end: replaced.end }, |_| Mark::default());
+    }
     Ok(())
 }
 

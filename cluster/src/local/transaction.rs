@@ -14,6 +14,7 @@ use crate::codec::encode;
 use crate::events::PartitionEvent;
 use crate::lock::lock;
 use crate::partition::{INITIAL_POSITION, Phase, Record};
+use crate::quarantine::Mark;
 use crate::range::{Descriptor, KeyRange};
 use crate::store::{RecordChange, WriteBatch};
 use raftyard_node::GroupId;
@@ -90,6 +91,8 @@ pub(crate) struct Transaction<'a> {
     claimed: BTreeMap<GroupId, Annex>,
     /// The events that follow the next commit.
     events: Vec<PartitionEvent>,
+    /// The ranges whose data the next commit deletes.
+    cleared: Vec<KeyRange>,
     timer: Timer<'a>,
     /// This field is last, so that an unfinished batch is dropped before the next transaction starts.
     access: Access<'a>,
@@ -115,6 +118,7 @@ impl<'a> Transaction<'a> {
             let loaded = records::load(local.store.records()?)?;
             *lock(&writer.annexes) = loaded.annexes;
             *lock(&writer.deltas) = loaded.deltas;
+            local.integrity.absorb(loaded.marks);
             writer.has_owner.store(loaded.owner.is_some(), Ordering::Relaxed);
             // A write that has reported an error may have been committed.
             let groups: Vec<GroupId> = loaded.table.values().map(|hosted| hosted.record.group()).collect();
@@ -147,7 +151,18 @@ impl<'a> Transaction<'a> {
 
     fn with_access(local: &'a Local, access: Access<'a>, timer: Timer<'a>) -> Transaction<'a> {
         let (batch, partitions, positions, records, claimed, events) = Default::default();
-        Transaction { local, batch, partitions, positions, records, claimed, events, timer, access }
+        Transaction {
+            local,
+            batch,
+            partitions,
+            positions,
+            records,
+            claimed,
+            events,
+            cleared: Vec::new(),
+            timer,
+            access,
+        }
     }
 
     pub(super) fn end(mut self) -> io::Result<()> {
@@ -177,11 +192,22 @@ impl<'a> Transaction<'a> {
             self.records.insert(Key::Owner, Some(encode(&self.local.own)));
         }
         self.prepare_table();
+
+        let is_exclusive = matches!(self.access, Access::Exclusive { .. });
+        let marks = if is_exclusive { self.local.integrity.begin_write() } else { None };
+        if let Some(marks) = &marks {
+            self.records.extend(marks.clone());
+        }
+
         let records = std::mem::take(&mut self.records).into_iter();
         let written = write(&records.map(|(key, value)| RecordChange { key: encode(&key), value }).collect::<Vec<_>>());
         self.local.has_unsynced.store(true, Ordering::SeqCst);
         written?;
         self.local.monitor.note_write();
+        if let Some(marks) = &marks {
+            self.local.integrity.confirm_write(marks);
+        }
+
         let (mut table, mut changed) = (self.local.table(), Vec::new());
         for (group, position) in self.positions.drain(..) {
             position.into_iter().for_each(|position| table.set_position(group, position));
@@ -195,6 +221,9 @@ impl<'a> Transaction<'a> {
         for (group, hosted) in changed {
             hosted.iter().for_each(|hosted| self.local.routes().learn_record(&hosted.record));
             self.local.activities().wake(group);
+        }
+        for range in self.cleared.drain(..) {
+            self.local.update_mark(&range, |_| Mark::default());
         }
         self.events.drain(..).for_each(|event| self.local.store.on_event(&event));
         Ok(())
@@ -300,6 +329,7 @@ impl<'a> Transaction<'a> {
     }
 
     pub(super) fn clear(&mut self, range: &KeyRange) -> io::Result<()> {
+        self.cleared.push(range.clone());
         self.batch()?.clear(range)
     }
 

@@ -1,14 +1,17 @@
 //! The replicated state of one partition, and the commands that change it. This module performs no I/O.
 
 mod legacy_sessions;
+mod query_failure;
 mod sessions;
 
 pub(crate) use legacy_sessions::{ClientId, LastCommand, LegacySessions};
+pub(crate) use query_failure::QueryFailure;
 pub(crate) use sessions::{Horizons, Session, SessionId, Sessions, Ticket, Verdict};
 
 use crate::buffers::Buffers;
 use crate::codec::{FIRST_VARIANT, NONE, first_field, length_of, starts_with_variant};
 use crate::error::Rejection;
+use crate::quarantine::Ruling;
 use crate::range::{Descriptor, KeyRange};
 use bytes::{Buf, Bytes};
 use raftyard_node::entries::{LogIndex, LogPosition, Term};
@@ -118,6 +121,23 @@ pub(crate) enum Command {
         attempt: u64,
         chunks: u32,
     },
+    /// Makes each replica take a view of its keys from `start` on. This and all later variants need format 3.
+    Capture {
+        start: Bytes,
+        content: Content,
+    },
+    /// Changes the marks that these nodes have for the partition's part of `range`.
+    Judge {
+        range: KeyRange,
+        rulings: Vec<(NodeId, Ruling)>,
+    },
+}
+
+/// The kind of view that a capture takes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Content {
+    Checksum,
+    Snapshot,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -134,6 +154,8 @@ pub(crate) enum Query {
     Inspect {
         key: Bytes,
     },
+    /// Another replica has served this encoded query, on which the receiver has failed.
+    Suspect(Bytes),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -157,6 +179,11 @@ pub(crate) enum Reply {
     },
     /// The record, and whether the partition has data.
     Inspected(Arc<Record>, bool),
+    /// The record and the index at which the replicas take their views.
+    Captured(Arc<Record>, LogIndex),
+    /// The command was applied, but the leader of this partition is quarantined, so its response may be wrong. Earlier
+    /// releases cannot decode this reply, and so report an unknown outcome.
+    Withheld(GroupId),
 }
 
 impl Command {
@@ -211,6 +238,11 @@ pub(crate) fn key_of_request(encoded: &[u8]) -> &[u8] {
     first_field(encoded).expect("both variants are the first of their enums, and start with the key").0
 }
 
+/// Returns the id under which all replicas keep their views for the [`Command::Capture`] at `index`.
+pub(crate) fn capture_id(group: GroupId, index: LogIndex) -> u64 {
+    xxhash_rust::xxh3::xxh3_64([group.0, index.0].map(u64::to_le_bytes).as_flattened())
+}
+
 impl Members {
     pub(crate) fn initial(configuration: Configuration) -> Members {
         Members { configuration: Arc::new(configuration), index: LogIndex(0) }
@@ -258,6 +290,10 @@ impl Record {
             Phase::Frozen(_) => planted(Bug::FrozenServes),
             Phase::Merged => false,
         }
+    }
+
+    pub(crate) fn serves(&self, key: &[u8]) -> bool {
+        self.is_serving() && self.descriptor.range.contains(key)
     }
 
     pub(crate) fn with_phase(&self, phase: Phase) -> Record {

@@ -64,10 +64,16 @@ impl Tail {
         let keeps_range = |entry: &Entry| {
             use Command::{AbortMerge, BeginMerge, EndMerge, Expire, Write, WriteOnce};
             let command = decode(&entry.data);
-            matches!(
-                command,
-                Ok(Write { .. } | WriteOnce { .. } | Expire { .. } | BeginMerge { .. } | AbortMerge(_) | EndMerge(_))
-            )
+            matches!(command, Ok(Command::Capture { .. } | Command::Judge { .. }))
+                || matches!(
+                    command,
+                    Ok(Write { .. }
+                        | WriteOnce { .. }
+                        | Expire { .. }
+                        | BeginMerge { .. }
+                        | AbortMerge(_)
+                        | EndMerge(_))
+                )
         };
         let last = entries.last().map(|last| (last.term, last.index));
         let members = entries.iter().rfind(|entry| entry.kind == EntryKind::Configuration).and_then(|entry| {

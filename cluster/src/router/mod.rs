@@ -3,6 +3,7 @@
 mod attempt;
 mod clients;
 mod once;
+mod queries;
 mod reach;
 mod relay;
 mod requests;
@@ -80,7 +81,7 @@ impl Router {
     ) -> Router {
         let nonce = environment.nonce();
         let clients = Clients::new(nonce);
-        local.exports.start_ids_after(nonce);
+        local.captures.start_ids_after(nonce);
         let (refresh, membership, charter_expected_until) = (flume::bounded(1), Mutex::default(), Mutex::default());
         let (confirmed, buffers, reach) = Default::default();
         Router {
@@ -114,6 +115,11 @@ impl Router {
 
     pub(crate) fn backoff(&self, timeout: Duration) -> Backoff<'_> {
         Backoff::new(&*self.environment, timeout)
+    }
+
+    /// The timeout of a call that the receiver serves without waiting for its store.
+    pub(crate) fn call_timeout(&self) -> Duration {
+        self.config.poll_interval * FRESH_FOR / 2
     }
 
     pub(crate) fn request_refresh(&self) {

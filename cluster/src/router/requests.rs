@@ -4,14 +4,13 @@
 //! each byte of their futures costs cache misses, so the state for retries is allocated only after that attempt has failed.
 
 use super::attempt::Miss;
+use super::queries::query_response;
 use super::retries::Attempted;
 use super::{Payload, Router, response};
 use crate::environment::Operation;
-use crate::error::{Rejection, RequestError};
+use crate::error::RequestError;
 use crate::partition::{Command, Query, Reply, key_of_request};
-use crate::problem::Problem;
 use bytes::Bytes;
-use raftyard_node::errors::Cause;
 use raftyard_node::{GroupId, NodeId, ReadMode};
 use std::sync::Arc;
 use std::time::Duration;
@@ -75,25 +74,6 @@ impl Router {
         let Some(mode) = mode else {
             return response(attempts.send_request(key, || Payload::Propose(encoded.clone())).await?);
         };
-        attempts.needs_leader = mode != ReadMode::Follower;
-        match attempts.send_request(key, || Payload::Read(mode, encoded.clone())).await? {
-            // The follower is known to differ from the other replicas.
-            Reply::Rejected(Rejection::Conflict(_)) => {
-                attempts.needs_leader = true;
-                query_response(attempts.send_request(key, || Payload::Read(ReadMode::Index, encoded.clone())).await?)
-            }
-            reply => query_response(reply),
-        }
-    }
-}
-
-fn query_response(reply: Reply) -> Result<Bytes, RequestError> {
-    match reply {
-        Reply::Rejected(Rejection::Conflict(group)) => {
-            let details = format!("the replica of partition {group} differs from the others; call replace_replica");
-            Err(Problem::new(Cause::WrongData, details).into_failed())
-        }
-        Reply::Rejected(rejection) => Err(Problem::new(Cause::MachineFailed, rejection).into_failed()),
-        reply => response(reply),
+        query_response(attempts.query(key, mode, encoded).await?)
     }
 }

@@ -16,20 +16,22 @@ use std::time::Duration;
 
 /// The attempts of one request.
 pub(crate) struct Attempts<'a> {
-    router: &'a Router,
+    pub(super) router: &'a Router,
     pub(super) backoff: Backoff<'a>,
     /// Whether the request may be sent again although an earlier attempt may have been applied.
     is_repeatable: bool,
     pub(crate) may_be_applied: bool,
     /// Whether an overloaded group is tried again sooner than it suggests. The rare steps of splits and merges would otherwise
     /// get only a few attempts against the load.
-    is_urgent: bool,
+    pub(crate) is_urgent: bool,
     /// If this is false, any replica can serve the request, and the first attempt goes to this node's replica.
     pub(super) needs_leader: bool,
     /// Selects the node to try if no leader is known.
     turn: usize,
     /// An attempt that the caller has made itself. Its result is handled in place of the next attempt.
     pub(super) unhandled: Option<Box<Attempted>>,
+    /// The replica that has sent the last reply.
+    pub(super) responder: Option<(GroupId, NodeId)>,
 }
 
 /// An attempt that has ended.
@@ -54,6 +56,7 @@ impl Router {
             needs_leader: true,
             turn: 0,
             unhandled: None,
+            responder: None,
         }
     }
 }
@@ -78,6 +81,7 @@ impl Attempts<'_> {
                     if is_news && (self.needs_leader || hint.is_none() && node != router.node.id()) {
                         router.local.routes().set_leader(group, Some(node));
                     }
+                    self.responder = Some((group, node));
                     return Ok(response);
                 }
                 Err(miss) => miss,
@@ -176,6 +180,10 @@ impl Attempts<'_> {
             let response = self.send(|routes| routes.locate_key(key), |_| payload()).await?;
             let record = match decode_reply(&response)? {
                 Reply::Elsewhere(record) => record,
+                Reply::Withheld(group) => {
+                    self.wait_for_sound_leader(group).await?;
+                    continue;
+                }
                 reply => return Ok(reply),
             };
             self.router.local.routes().learn_record(&record);
@@ -187,6 +195,20 @@ impl Attempts<'_> {
                 self.pause(Problem::new(Cause::PartitionChanging, details)).await?;
             }
         }
+    }
+
+    /// Handles a command whose response a quarantined leader has withheld. With a session, the next leader has it too.
+    async fn wait_for_sound_leader(&mut self, group: GroupId) -> Result<(), RequestError> {
+        let details = format!("the leader of partition {group} is quarantined, and has withheld its response");
+        let problem = Problem::new(Cause::Corrupt, details);
+
+        self.may_be_applied = true;
+        if !self.is_repeatable {
+            return Err(problem.into_unknown());
+        }
+
+        // Each attempt adds an entry to the log.
+        self.pause(problem.with_retry_after(Some(self.router.config.poll_interval))).await
     }
 
     pub(super) async fn send_to_group(

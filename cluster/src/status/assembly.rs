@@ -3,6 +3,7 @@
 use super::{ClusterStatus, NodeStatus, PartitionProblem, PartitionStatus};
 use crate::catalog::{CATALOG, Charter, Entry, Head, NodeRecord};
 use crate::controller::{Survey, View};
+use crate::quarantine::{QuarantineReason, QuarantinedReplica};
 use crate::scheduler::OperationStatus;
 use crate::settings::SharedSettings;
 use crate::vitals::NodeCondition;
@@ -101,12 +102,17 @@ impl Sources<'_> {
     fn partition(&self, entry: &Entry) -> PartitionStatus {
         let (group, members) = (entry.descriptor.group, &entry.members.configuration);
         let leader = self.survey.and_then(|survey| Some(survey.leaders.get(&group)?.0));
-        let differing = self.charter.map(|charter| charter.differing_nodes(group, members)).unwrap_or_default();
+        let quarantined = self.quarantined(group, members);
+        let differing: Vec<NodeId> = quarantined.iter().map(|replica| replica.node).collect();
         let (unavailable, voters) = (self.unavailable(group, members), members.voters().count());
         let working = members.voters().filter(|voter| !unavailable.contains(&voter.node)).count();
+        let has_sound_copy =
+            members.voters().any(|voter| !differing.contains(&voter.node) && !unavailable.contains(&voter.node));
+
         let problems = [
             (working * 2 <= voters, PartitionProblem::NoMajority),
             (leader.is_none() && self.survey.is_some(), PartitionProblem::NoLeader),
+            (!has_sound_copy, PartitionProblem::NoSoundCopy),
             (!differing.is_empty(), PartitionProblem::Differs),
             (working < self.copies, PartitionProblem::LacksCopy),
         ];
@@ -117,12 +123,24 @@ impl Sources<'_> {
             usage: entry.usage,
             is_merging: entry.absorbs.is_some(),
             differing,
+            quarantined,
             leader,
             unavailable,
             problem: problems.into_iter().find_map(|(applies, problem)| applies.then_some(problem)),
             operation: self.operations.get(&group).map(|operation| OperationStatus::clone(operation)),
             is_kept: self.charter.is_some_and(|charter| charter.controls.kept.contains(group)),
         }
+    }
+
+    fn quarantined(&self, group: GroupId, members: &Configuration) -> Vec<QuarantinedReplica> {
+        let listed = self.charter.map(|charter| charter.differing_nodes(group, members)).unwrap_or_default();
+        let find = |node: NodeId| {
+            let reported = self.survey.and_then(|survey| survey.quarantined.get(&(group, node))).cloned();
+            let differs = QuarantinedReplica { node, reason: QuarantineReason::Differs, error: String::new() };
+            reported.or(listed.contains(&node).then_some(differs))
+        };
+
+        members.members().iter().filter_map(|member| find(member.node)).collect()
     }
 
     fn unavailable(&self, group: GroupId, members: &Configuration) -> Vec<NodeId> {

@@ -4,11 +4,12 @@ use super::{ClusterStatus, NodeStatus, PartitionProblem};
 use crate::scheduler::OperationState;
 use raftyard_node::metrics::{Family, Value::Gauge};
 
-const PROBLEMS: [(PartitionProblem, &str); 4] = [
+const PROBLEMS: [(PartitionProblem, &str); 5] = [
     (PartitionProblem::NoMajority, "no_majority"),
     (PartitionProblem::NoLeader, "no_leader"),
     (PartitionProblem::Differs, "differs"),
     (PartitionProblem::LacksCopy, "lacks_copy"),
+    (PartitionProblem::NoSoundCopy, "no_sound_copy"),
 ];
 
 impl ClusterStatus {
@@ -46,7 +47,7 @@ impl ClusterStatus {
             }),
             per_node(
                 "partition_replicas_differing",
-                "Replicas whose data differs from that of their peers.",
+                "Replicas that are quarantined, because their data differs or is corrupt.",
                 &differing,
             ),
             per_node("partition_node_working", "1 if the node's replicas count towards their majorities.", &|node| {

@@ -8,6 +8,7 @@ use crate::catalog::{CATALOG, NodeState, Usage};
 use crate::config::NodeSpec;
 use crate::error::Rejection;
 use crate::identity::ClusterId;
+use crate::quarantine::QuarantinedReplica;
 use crate::range::Descriptor;
 use crate::scheduler::{OperationState, OperationStatus};
 use crate::settings::SharedSettings;
@@ -99,8 +100,10 @@ pub struct PartitionStatus {
     pub usage: Option<Usage>,
     /// Whether the partition is about to absorb its right neighbour.
     pub is_merging: bool,
-    /// The nodes whose data differed from that of the other replicas in the last [comparison](crate::Cluster::verify).
+    /// The nodes of the [`quarantined`](PartitionStatus::quarantined) replicas.
     pub differing: Vec<NodeId>,
+    /// The replicas whose data is not trusted. The cluster replaces them when the sound replicas agree.
+    pub quarantined: Vec<QuarantinedReplica>,
     /// The node that leads the partition. It is `None` until the cluster has an identity.
     pub leader: Option<NodeId>,
     /// The nodes whose voters do not work, or do not respond to the leader, or need a snapshot.
@@ -121,10 +124,13 @@ pub enum PartitionProblem {
     NoMajority,
     /// No node that is alive leads the partition. That is normal for a moment after a failure or a split.
     NoLeader,
-    /// The data of a replica differs from that of the others.
+    /// A replica is [quarantined](PartitionStatus::quarantined), and the other replicas serve.
     Differs,
     /// The partition serves, but has fewer working voters than it should have.
     LacksCopy,
+    /// Every voter is quarantined or unavailable, so the partition serves no requests. Bring the unavailable replicas
+    /// back, or [choose a replica](crate::Cluster::trust_replica).
+    NoSoundCopy,
 }
 
 impl ClusterStatus {
@@ -153,10 +159,11 @@ impl ClusterStatus {
         let has_survey = self.identity.is_some();
         let catalog =
             needs_node(&self.catalog.0, &self.catalog.1, self.has_diagnoses || !has_survey).then_some(CATALOG);
-        let partitions = self
-            .partitions
-            .iter()
-            .filter(|own| needs_node(&own.members, &own.unavailable, own.leader.is_some() || !has_survey));
+        let partitions = self.partitions.iter().filter(|own| {
+            // A quarantined replica votes, but it cannot serve, and it is about to be removed.
+            let unusable = [&own.unavailable[..], &own.differing].concat();
+            needs_node(&own.members, &unusable, own.leader.is_some() || !has_survey)
+        });
         let mut needing = catalog.into_iter().chain(partitions.map(|own| own.descriptor.group));
         needing.next().map_or(Ok(()), |group| Err(Rejection::NodeNeeded { node, group, count: 1 + needing.count() }))
     }
@@ -169,6 +176,7 @@ impl fmt::Display for PartitionProblem {
             Self::NoLeader => "no leader",
             Self::Differs => "a replica differs",
             Self::LacksCopy => "lacks a copy",
+            Self::NoSoundCopy => "no sound copy",
         })
     }
 }

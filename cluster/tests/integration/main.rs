@@ -5,6 +5,7 @@
 mod admin;
 mod applying;
 mod backups;
+mod corruptible;
 mod creation;
 mod faulty;
 mod identity;
@@ -12,6 +13,7 @@ mod nodes;
 mod observed;
 mod operations;
 mod partitioned_node;
+mod quarantine;
 mod reads;
 mod recovery;
 mod repair;

@@ -1,21 +1,17 @@
 //! Comparing replicas, and replacing a replica that differs.
 
+use crate::corruptible::corrupt;
 use crate::{config, identity, open, open_all, replicas_on, route, settled, spec};
 use raftyard_cluster::recovery::{RecoveryPlan, Survivor};
 use raftyard_cluster::testing::MemoryStore;
-use raftyard_cluster::{Cluster, KeyRange, PartitionStore, Rejection, Request};
+use raftyard_cluster::{Cluster, Rejection};
 use raftyard_node::testing::TestCluster;
 use raftyard_node::{NodeId, ReadMode};
 use raftyard_testkit::wait_until;
 use std::time::Duration;
 
-fn corrupt(store: &MemoryStore, key: &'static str) {
-    let mut batch = store.begin().unwrap();
-    batch.apply(Request::new(&key.into(), &"corrupt".into(), &KeyRange::default())).unwrap();
-    batch.commit(&[]).unwrap();
-}
-
-/// Returns three nodes with one partition, whose leader is node 1 and is known to differ in the key "z".
+/// Returns three nodes with one partition, whose leader is node 1 and is known to differ in the key "z". Node 1
+/// is then in maintenance, so its replica is not replaced automatically.
 fn with_differing_leader(network: &TestCluster) -> (Vec<Cluster>, Vec<MemoryStore>) {
     let (nodes, stores) = open_all(network, 3, &config(3, ""));
     nodes.iter().for_each(|node| _ = identity(node));
@@ -23,6 +19,7 @@ fn with_differing_leader(network: &TestCluster) -> (Vec<Cluster>, Vec<MemoryStor
     assert_eq!(settled(&nodes[0], "all replicas are in place", |_| true).partitions[0].wanted[0], NodeId(1));
     corrupt(&stores[0], "z");
     assert_eq!(nodes[0].verify(&route(&nodes[0], "a")).wait().unwrap().differing, [NodeId(1)]);
+    nodes[0].set_maintenance(NodeId(1), true).wait().unwrap();
     nodes.iter().for_each(|node| drop(node.status().wait().unwrap()));
     (nodes, stores)
 }

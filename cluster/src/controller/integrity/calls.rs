@@ -1,0 +1,177 @@
+//! The calls with which nodes learn about each other's replicas.
+
+use super::Auditor;
+use crate::codec::{decode, encode};
+use crate::controller::Message;
+use crate::controller::view::take_message;
+use crate::local::{Digest, Local};
+use crate::partition::{Query, Record};
+use crate::quarantine::{Mark, QuarantinedReplica};
+use crate::router::Router;
+use bytes::Bytes;
+use futures_util::future::join_all;
+use raftyard_node::entries::LogIndex;
+use raftyard_node::errors::{Cause, Unavailable};
+use raftyard_node::status::{GroupStatus, RoleName};
+use raftyard_node::{GroupId, Member, NodeId, ReplicaId};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum IntegrityCall {
+    /// The reply is an `Option<Condition>`, which is `None` if the node has no data of the partition.
+    Inspect(GroupId),
+    /// Notifies a partition's leader of a replica that needs its attention. The reply is empty.
+    Report(GroupId, Condition),
+    /// Continues to hash a capture. The reply is an `Option<Digest>`, which is `None` until the hash is complete.
+    Hash { capture: u64, is_probe: bool },
+    /// Closes a capture. The reply is empty.
+    Close(u64),
+    /// Asks for the quarantined replicas that a node knows of. The reply is a [`Page`].
+    List { after: Option<(GroupId, NodeId)>, bytes_max: usize },
+}
+
+/// Some quarantined replicas, in the order of their groups and nodes. An empty page is the last one.
+type Page = Vec<(GroupId, QuarantinedReplica)>;
+
+/// What a replica reports about itself.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Condition {
+    pub(super) replica: ReplicaId,
+    pub(crate) mark: Mark,
+    /// The position of the store.
+    pub(super) applied: LogIndex,
+    pub(super) is_running: bool,
+    /// Whether the node hands over its leaders.
+    pub(super) is_draining: bool,
+    /// The number of this replica's snapshots that have resulted in a faulty learner during the current move.
+    pub(super) failed_copies: u32,
+}
+
+/// Makes a call, and repeats it only while a node is overloaded.
+pub(super) async fn ask<T: DeserializeOwned>(
+    router: &Router,
+    node: NodeId,
+    call: IntegrityCall,
+    timeout: Duration,
+) -> Option<T> {
+    let message = encode(&Message::Integrity(call));
+    let mut backoff = router.backoff(timeout);
+
+    loop {
+        match router.call(timeout, node, message.clone()).await {
+            Ok(reply) => return decode(&reply).ok(),
+            Err(error) if error.root_cause() == Cause::Overloaded && backoff.pause().await => {}
+            Err(_) => return None,
+        }
+    }
+}
+
+/// Returns a member's condition, if that member replies and has the partition's data.
+pub(super) async fn inspect(router: &Router, group: GroupId, member: Member, timeout: Duration) -> Option<Condition> {
+    let condition: Option<Condition> = ask(router, member.node, IntegrityCall::Inspect(group), timeout).await?;
+    condition.filter(|condition| condition.replica == member.replica)
+}
+
+/// Returns a node's quarantined replicas, and those of the partitions that it leads. Returns `None` if a call fails.
+pub(in crate::controller) async fn list_quarantined(router: &Router, node: NodeId, bytes_max: usize) -> Option<Page> {
+    let mut rows = Page::new();
+
+    loop {
+        let after = rows.last().map(|(group, replica)| (*group, replica.node));
+        let page: Page = ask(router, node, IntegrityCall::List { after, bytes_max }, router.call_timeout()).await?;
+        if page.is_empty() {
+            return Some(rows);
+        }
+        rows.extend(page);
+    }
+}
+
+impl Auditor {
+    pub(in crate::controller) async fn serve(&self, sender: NodeId, call: IntegrityCall) -> Bytes {
+        match call {
+            IntegrityCall::Inspect(group) => {
+                let status = self.status_of(group).await;
+                encode(&status.and_then(|status| self.condition(&status)))
+            }
+            IntegrityCall::Report(group, condition) => {
+                let local = &self.router.local;
+                let leads = local.activities().get(group).leads;
+                if leads && self.with_case(group, |case| case.note(sender, &condition)) {
+                    local.activities().wake(group);
+                }
+                encode(&())
+            }
+            IntegrityCall::Hash { capture, is_probe } => {
+                let digest = self.router.unblock(move |local| Ok(local.captures.hash(local, capture, is_probe))).await;
+                encode(&digest.unwrap_or(Some(Digest::Missing)))
+            }
+            IntegrityCall::Close(capture) => {
+                let close = move |local: &Local| {
+                    local.captures.close(capture);
+                    Ok(())
+                };
+                let _ = self.router.unblock(close).await;
+                encode(&())
+            }
+            IntegrityCall::List { after, bytes_max } => encode(&self.list(after, bytes_max)),
+        }
+    }
+
+    /// Returns the marks of the voters that reply, and that can apply the partition's latest entries.
+    pub(in crate::controller) async fn marks_of_voters(&self, partition: &Record) -> BTreeMap<NodeId, Mark> {
+        let router = &*self.router;
+        let read = async |voter: Member| {
+            router.query_replica(partition.group(), voter.node, encode(&Query::Describe)).await?;
+            let condition = inspect(router, partition.group(), voter, router.config.request_timeout).await?;
+            Some((voter.node, condition.mark))
+        };
+
+        join_all(partition.members.configuration.voters().map(read)).await.into_iter().flatten().collect()
+    }
+
+    /// Returns the status of a local replica. A full mailbox must not make the replica look absent.
+    pub(super) async fn status_of(&self, group: GroupId) -> Option<GroupStatus> {
+        let mut backoff = self.router.backoff(self.router.call_timeout());
+
+        loop {
+            match self.router.node.group(group).status().await {
+                Err(Unavailable::Overloaded(_)) if backoff.pause().await => {}
+                result => return result.ok(),
+            }
+        }
+    }
+
+    pub(super) fn condition(&self, status: &GroupStatus) -> Option<Condition> {
+        let hosted = self.router.local.hosted(status.group)?;
+        let mark = self.router.local.mark_of(&hosted.record);
+        let state = self.state();
+
+        Some(Condition {
+            replica: status.replica,
+            mark,
+            applied: hosted.position.index,
+            is_running: status.role != RoleName::Failed,
+            is_draining: state.is_draining,
+            failed_copies: state.failed_copies.get(&status.group).copied().unwrap_or(0),
+        })
+    }
+
+    fn list(&self, after: Option<(GroupId, NodeId)>, bytes_max: usize) -> Page {
+        let local = &self.router.local;
+        let mut known = BTreeMap::new();
+
+        for (group, case) in &self.state().cases {
+            let peers = case.quarantined().filter(|replica| replica.node != local.own);
+            known.extend(peers.map(|replica| ((*group, replica.node), replica)));
+        }
+        for (partition, own) in local.quarantined_partitions() {
+            known.insert((partition.group, local.own), own);
+        }
+
+        let mut rows = known.into_iter().filter(|(key, _)| Some(*key) > after);
+        take_message(bytes_max, || rows.next().map(|((group, _), replica)| (group, replica)))
+    }
+}

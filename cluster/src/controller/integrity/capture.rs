@@ -1,0 +1,108 @@
+//! Makes all replicas of a partition take a view of their data at one log index, and reads those views from any node.
+
+use super::calls::{Condition, IntegrityCall, ask, inspect};
+use crate::codec::encode;
+use crate::controller::Message;
+use crate::error::RequestError;
+use crate::local::Digest;
+use crate::partition::{Command, Content, Query, Record, Reply, capture_id};
+use crate::quarantine::DataVersion;
+use crate::router::{Payload, Router, unexpected};
+use bytes::Bytes;
+use futures_lite::FutureExt;
+use raftyard_node::entries::LogIndex;
+use raftyard_node::{Member, NodeId};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The views of a partition's replicas. Dropping this value closes them.
+pub(crate) struct Capture<'a> {
+    router: &'a Router,
+    pub(crate) record: Arc<Record>,
+    index: LogIndex,
+    /// The time that the leader has needed. The other replicas may need as long.
+    duration: Duration,
+}
+
+impl<'a> Capture<'a> {
+    /// Captures the keys from `start` to the end of their partition. The cluster must have format 3.
+    pub(crate) async fn take(
+        router: &'a Router,
+        start: &Bytes,
+        content: Content,
+        timeout: Duration,
+    ) -> Result<Capture<'a>, RequestError> {
+        let started = router.environment.now();
+        let command = encode(&Command::Capture { start: start.clone(), content });
+
+        let mut attempts = router.attempts(timeout, true);
+        attempts.is_urgent = true;
+        let (record, index) = match attempts.send_to_key(start, || Payload::Propose(command.clone())).await? {
+            Reply::Captured(record, index) => (record, index),
+            other => return Err(unexpected(&other)),
+        };
+
+        let duration = router.environment.now().saturating_sub(started);
+        Ok(Capture { router, record, index, duration })
+    }
+
+    pub(crate) fn id(&self) -> u64 {
+        capture_id(self.record.group(), self.index)
+    }
+
+    pub(super) fn version(&self) -> DataVersion {
+        DataVersion { generation: self.record.descriptor.generation, index: self.index }
+    }
+
+    /// Whether a replica in this condition has applied the command.
+    pub(crate) fn is_reached_by(&self, condition: &Condition) -> bool {
+        condition.applied >= self.index
+    }
+
+    /// Waits until a member has applied the command, has stopped, or has used up `patience`. Returns its last condition.
+    pub(crate) async fn wait_for(&self, member: Member, patience: Duration) -> Option<Condition> {
+        let group = self.record.group();
+        let patience = patience + self.duration;
+        let mut backoff = self.router.backoff(patience);
+
+        loop {
+            let condition = inspect(self.router, group, member, patience).await?;
+            if self.is_reached_by(&condition) || !condition.is_running || !backoff.pause().await {
+                return Some(condition);
+            }
+            catch_up(self.router, &self.record, member.node, backoff.remaining()).await;
+        }
+    }
+
+    /// Lets a node hash its view. Each step may take `request_timeout`, so the size of the partition has no limit.
+    pub(crate) async fn digest(&self, node: NodeId, is_probe: bool) -> Digest {
+        loop {
+            let call = IntegrityCall::Hash { capture: self.id(), is_probe };
+            match ask(self.router, node, call, self.router.config.request_timeout).await {
+                Some(Some(digest)) => return digest,
+                Some(None) => {}
+                None => return Digest::Missing,
+            }
+        }
+    }
+}
+
+impl Drop for Capture<'_> {
+    /// A node that misses the call closes its view after a timeout.
+    fn drop(&mut self) {
+        let call = encode(&Message::Integrity(IntegrityCall::Close(self.id())));
+
+        for node in self.record.members.nodes() {
+            drop(self.router.node.call_within(self.router.call_timeout(), node, call.clone()));
+        }
+    }
+}
+
+/// Waits at most `timeout` for a replica to apply all committed entries. Without the read, a follower would learn of the
+/// last commit only with its leader's next message.
+pub(super) async fn catch_up(router: &Router, partition: &Record, node: NodeId, timeout: Duration) {
+    let query = encode(&Query::Describe);
+    let read = async { drop(router.query_replica(partition.group(), node, query).await) };
+
+    read.or(router.environment.sleep(timeout)).await;
+}

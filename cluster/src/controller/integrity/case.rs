@@ -1,0 +1,145 @@
+//! What a leader knows about the doubtful replicas of its partition, and when it compares them. This module performs
+//! no I/O. Nothing here is stored, because the replicas report to each new leader.
+
+use super::calls::Condition;
+use super::comparison::Comparison;
+use crate::quarantine::{Mark, QuarantinedReplica};
+use raftyard_node::{Configuration, Member, NodeId, ReplicaId};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The number of poll intervals for which a replacement must have been possible before it starts. The partition has one
+/// voter fewer during a replacement, so it should not start one while nodes are still failing or returning.
+const REPLACE_AFTER: u32 = 20;
+/// The number of poll intervals for which a comparison can justify a change of the members.
+const COMPARISON_VALID_FOR: u32 = 16;
+/// The pause between two comparisons, and between two copies that fail, doubles at most this many times.
+const COMPARISON_BACKOFF_MAX: u32 = 10;
+const COPY_BACKOFF_MAX: u32 = 6;
+
+#[derive(Debug, Default)]
+pub(super) struct Case {
+    /// The members whose data is not trusted.
+    marks: BTreeMap<ReplicaId, (NodeId, Mark)>,
+    failed_copies: BTreeMap<NodeId, u32>,
+    /// The members that could take part in a comparison at the last visit.
+    available: Vec<ReplicaId>,
+    /// The faulty replica that is next to be replaced, and since when that has been possible.
+    replaceable: Option<(ReplicaId, Duration)>,
+    /// The last comparison, and when it expires.
+    comparison: Option<(Comparison, Duration)>,
+    /// The number of comparisons since anything has changed, and the earliest time of the next comparison.
+    attempts: u32,
+    retry_at: Duration,
+}
+
+/// A replica with a lower rank is the better leader, and so the better source of copies.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Rank {
+    pub(super) is_quarantined: bool,
+    failed_copies: u32,
+}
+
+impl Case {
+    /// Returns whether the report has any news.
+    pub(super) fn note(&mut self, node: NodeId, condition: &Condition) -> bool {
+        let has_new_count = condition.failed_copies > self.failed_copies_of(node);
+        if has_new_count {
+            self.failed_copies.insert(node, condition.failed_copies);
+        }
+
+        self.note_mark(Member { replica: condition.replica, node }, &condition.mark) || has_new_count
+    }
+
+    /// Forgets the former members. A member that has returned may decide an open comparison, so it ends the backoff.
+    pub(super) fn note_members(&mut self, members: &Configuration, available: &[ReplicaId]) {
+        self.marks.retain(|replica, (node, _)| members.node_of(*replica) == Some(*node));
+
+        if self.available != available {
+            self.available = available.to_vec();
+            self.end_backoff();
+        }
+    }
+
+    /// Notes the end of a comparison, which has no result if it has failed.
+    pub(super) fn note_comparison(&mut self, result: Option<Comparison>, now: Duration, interval: Duration) {
+        for (member, mark) in result.iter().flat_map(Comparison::marks) {
+            self.note_mark(member, &mark);
+        }
+
+        self.comparison = result.map(|comparison| (comparison, now + interval * COMPARISON_VALID_FOR));
+        self.retry_at = now + interval * (1 << self.attempts);
+        self.attempts = COMPARISON_BACKOFF_MAX.min(self.attempts + 1);
+    }
+
+    pub(super) fn forget_failed_copies(&mut self) {
+        self.failed_copies.clear();
+    }
+
+    pub(super) fn has_marks(&self) -> bool {
+        !self.marks.is_empty()
+    }
+
+    pub(super) fn quarantined(&self) -> impl Iterator<Item = QuarantinedReplica> {
+        self.marks.values().filter_map(|(node, mark)| mark.describe(*node))
+    }
+
+    pub(super) fn faulty(&self) -> impl Iterator<Item = Member> {
+        let faulty = self.marks.iter().filter(|(_, (_, mark))| mark.is_faulty());
+        faulty.map(|(replica, (node, _))| Member { replica: *replica, node: *node })
+    }
+
+    pub(super) fn rank(&self, node: NodeId) -> Rank {
+        let is_quarantined = self.marks.values().any(|(marked, mark)| *marked == node && mark.is_quarantined());
+        Rank { is_quarantined, failed_copies: self.failed_copies_of(node) }
+    }
+
+    /// Whether an available voter is disputed or is an unchecked copy.
+    pub(super) fn has_undecided_voter(&self, members: &Configuration) -> bool {
+        let mut undecided = self.marks.iter().filter(|(_, (_, mark))| !mark.is_faulty());
+        undecided.any(|(replica, _)| members.is_voter(*replica) && self.available.contains(replica))
+    }
+
+    /// Notes which replica could be replaced now, and returns whether that has been possible for long enough.
+    pub(super) fn is_replacement_due(&mut self, replica: Option<ReplicaId>, now: Duration, interval: Duration) -> bool {
+        self.replaceable.take_if(|(known, _)| Some(*known) != replica);
+        let Some(replica) = replica else { return false };
+
+        let (_, since) = *self.replaceable.get_or_insert((replica, now));
+        let failures: u32 = self.failed_copies.values().sum();
+        now >= since + interval * (REPLACE_AFTER << failures.min(COPY_BACKOFF_MAX))
+    }
+
+    pub(super) fn recent_comparison(&self, now: Duration) -> Option<&Comparison> {
+        self.comparison.as_ref().filter(|(_, expires)| now < *expires).map(|(comparison, _)| comparison)
+    }
+
+    /// Returns the number of earlier attempts, if the next comparison may start.
+    pub(super) fn next_attempt(&self, now: Duration) -> Option<u32> {
+        (now >= self.retry_at).then_some(self.attempts)
+    }
+
+    fn note_mark(&mut self, member: Member, mark: &Mark) -> bool {
+        let old = match mark.is_trusted() {
+            true => self.marks.remove(&member.replica),
+            false => self.marks.insert(member.replica, (member.node, mark.clone())),
+        };
+        let old = old.map(|(_, old)| old).unwrap_or_default();
+
+        let has_changed = old.reason != mark.reason || old.is_unchecked_copy != mark.is_unchecked_copy;
+        if has_changed && !mark.is_trusted() {
+            self.comparison = None;
+            self.end_backoff();
+        }
+        has_changed
+    }
+
+    fn failed_copies_of(&self, node: NodeId) -> u32 {
+        self.failed_copies.get(&node).copied().unwrap_or(0)
+    }
+
+    const fn end_backoff(&mut self) {
+        self.attempts = 0;
+        self.retry_at = Duration::ZERO;
+    }
+}

@@ -1,0 +1,226 @@
+//! Runs the comparisons of the partitions that this node leads, and publishes their results.
+
+use super::Auditor;
+use super::calls::inspect;
+use super::capture::{Capture, catch_up};
+use super::comparison::{Comparison, Finding, Reading};
+use crate::catalog::Amendment;
+use crate::codec::encode;
+use crate::controller::view::ClusterLink;
+use crate::error::RequestError;
+use crate::local::Digest;
+use crate::partition::{Command, Content, Reply};
+use crate::quarantine::Ruling;
+use crate::range::KeyRange;
+use crate::router::{Payload, Router, unexpected};
+use futures_lite::FutureExt;
+use futures_util::future::join_all;
+use futures_util::stream::StreamExt;
+use raftyard_node::status::RoleName;
+use raftyard_node::{GroupId, Member, NodeId};
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// Maximum number of comparisons that a node runs at a time for moves and repairs.
+const COMPARISONS_MAX: usize = 8;
+/// The number of poll intervals for which the first of those comparisons waits for a replica to catch up.
+const PATIENCE: u32 = 8;
+
+/// The result of comparing the replicas of a partition at one log position.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Verification {
+    /// The nodes whose replicas are quarantined after the comparison. If the checksums disagree and none has a majority,
+    /// these are all voters that have reported one. The [status](crate::PartitionStatus::quarantined) has the reasons.
+    pub differing: Vec<NodeId>,
+    /// The other nodes that have reported no checksum, because they are down or slow, or because their store has no
+    /// checksums.
+    pub unverified: Vec<NodeId>,
+}
+
+impl Verification {
+    /// Returns whether all replicas have reported the same checksum.
+    #[must_use]
+    pub const fn is_consistent(&self) -> bool {
+        self.differing.is_empty() && self.unverified.is_empty()
+    }
+
+    fn of(comparison: &Comparison) -> Verification {
+        let mut verification = Verification { differing: Vec::new(), unverified: Vec::new() };
+
+        for (reading, finding) in comparison.findings() {
+            match finding {
+                Finding::Quarantined(_) => verification.differing.push(reading.member.node),
+                Finding::Agrees if reading.checksum().is_some() => {}
+                Finding::Agrees | Finding::Unknown => verification.unverified.push(reading.member.node),
+            }
+        }
+        verification
+    }
+}
+
+/// How long a comparison waits for a replica.
+#[derive(Clone, Copy)]
+enum Limit {
+    /// A caller waits, so the replica has this much time for all of its work.
+    Total(Duration),
+    /// The replica's time to catch up doubles with each of these earlier attempts. Hashing may take any time.
+    AfterAttempts(u32),
+}
+
+impl Auditor {
+    /// Compares a partition now. Returns `None` if this node does not lead it, or cannot commit the result.
+    pub(in crate::controller) async fn verify(
+        &self,
+        cluster: &ClusterLink,
+        group: GroupId,
+        timeout: Duration,
+    ) -> Option<Verification> {
+        let comparison = self.compare(cluster, group, Limit::Total(timeout)).await?;
+
+        // In a tie, earlier releases have listed only the followers, and a program may act on the first node.
+        let mut verification = Verification::of(&comparison);
+        verification.differing.sort_by_key(|node| *node == self.router.local.own);
+
+        self.note_comparison(group, Some(comparison));
+        Some(verification)
+    }
+
+    /// Runs the queued comparisons. A comparison can take minutes, so the partition's visit must not wait for it.
+    pub(in crate::controller) async fn run_comparisons(&self, cluster: &ClusterLink) {
+        let run = |(group, attempts)| async move {
+            let comparison = self.compare(cluster, group, Limit::AfterAttempts(attempts)).await;
+            self.state().comparing.remove(&group);
+            self.note_comparison(group, comparison);
+        };
+
+        self.queue.1.stream().for_each_concurrent(COMPARISONS_MAX, run).await;
+    }
+
+    /// Returns whether a recent comparison meets a requirement. Otherwise, it requests another comparison.
+    pub(super) fn require_comparison(&self, group: GroupId, is_enough: impl FnOnce(&Comparison) -> bool) -> bool {
+        let now = self.router.environment.now();
+        let is_met = self.with_case(group, |case| case.recent_comparison(now).is_some_and(is_enough));
+
+        if !is_met {
+            self.request_comparison(group);
+        }
+        is_met
+    }
+
+    pub(super) fn request_comparison(&self, group: GroupId) {
+        let now = self.router.environment.now();
+        let Some(attempts) = self.with_case(group, |case| case.next_attempt(now)) else { return };
+
+        if self.state().comparing.insert(group) {
+            self.queue.0.send((group, attempts)).expect("the auditor owns the receiver");
+        }
+    }
+
+    fn note_comparison(&self, group: GroupId, comparison: Option<Comparison>) {
+        let now = self.router.environment.now();
+
+        self.with_case(group, |case| case.note_comparison(comparison, now, self.router.config.poll_interval));
+        self.router.local.activities().wake(group);
+    }
+
+    async fn compare(&self, cluster: &ClusterLink, group: GroupId, limit: Limit) -> Option<Comparison> {
+        let router = &*self.router;
+        self.status_of(group).await.filter(|status| status.role == RoleName::Leader)?;
+
+        let start = router.local.hosted(group)?.record.descriptor.range.start.clone();
+        let capture = Capture::take(router, &start, Content::Checksum, router.config.request_timeout).await.ok()?;
+        if capture.record.group() != group {
+            return None;
+        }
+
+        let members = capture.record.members.configuration.members();
+        let readings = join_all(members.iter().map(|member| read(cluster, &capture, *member, limit))).await;
+        let comparison = Comparison::new(capture.version(), readings);
+
+        let differing = Verification::of(&comparison).differing;
+        if !differing.is_empty() {
+            tracing::error!(%group, ?differing, "a partition has quarantined replicas; see the cluster's status");
+        }
+
+        publish(router, &capture.record.descriptor.range, &comparison.rulings()).await.ok()?;
+        clear_listed(cluster, group, &comparison).await;
+        Some(comparison)
+    }
+}
+
+async fn read(cluster: &ClusterLink, capture: &Capture<'_>, member: Member, limit: Limit) -> Reading {
+    let router = &*cluster.router;
+    let is_voter = capture.record.members.possible_leaders().contains(&member.node);
+    let mut reading = Reading { member, is_voter, mark: None, digest: Digest::Missing };
+
+    // The repair of a failed node's partitions must not wait long for that node each time.
+    let intervals = if cluster.is_troubled(member.node) { 1 } else { PATIENCE };
+    let patience = match limit {
+        Limit::Total(timeout) => timeout,
+        Limit::AfterAttempts(attempts) => router.config.poll_interval * (intervals << attempts),
+    };
+
+    let work = async {
+        let Some(condition) = capture.wait_for(member, patience).await else { return };
+        let has_view = capture.is_reached_by(&condition);
+        reading.mark = Some(condition.mark);
+        if !has_view {
+            return;
+        }
+
+        // The store may have reported corruption meanwhile.
+        let digest = capture.digest(member.node, false).await;
+        if let Some(latest) = inspect(router, capture.record.group(), member, patience).await {
+            reading.mark = reading.mark.take().map(|mark| mark.combine(&latest.mark));
+        }
+        reading.digest = digest;
+    };
+    match limit {
+        Limit::Total(timeout) => work.or(router.environment.sleep(timeout)).await,
+        Limit::AfterAttempts(_) => work.await,
+    }
+
+    reading
+}
+
+/// Commits rulings in the log of each partition that has keys of `range` by now. A replica applies its ruling before it
+/// serves any later read, even if it is down at the moment.
+pub(in crate::controller) async fn publish(
+    router: &Router,
+    range: &KeyRange,
+    rulings: &[(NodeId, Ruling)],
+) -> Result<(), RequestError> {
+    let mut next = (!rulings.is_empty()).then(|| range.start.clone());
+
+    while let Some(start) = next.filter(|start| range.contains(start)) {
+        let rest = KeyRange { start: start.clone(), end: range.end.clone() };
+        let command = encode(&Command::Judge { range: rest, rulings: rulings.to_vec() });
+
+        let mut attempts = router.attempts(router.config.request_timeout, true);
+        attempts.is_urgent = true;
+        let record = match attempts.send_to_key(&start, || Payload::Propose(command.clone())).await? {
+            Reply::Record(record) => record,
+            other => return Err(unexpected(&other)),
+        };
+
+        // A status that follows should show the result.
+        let timeout = router.config.poll_interval * PATIENCE;
+        join_all(rulings.iter().map(|(node, _)| catch_up(router, &record, *node, timeout))).await;
+        next = record.descriptor.range.end.clone();
+    }
+    Ok(())
+}
+
+/// Removes the replicas that have received a ruling from the list that the charter had before format 3.
+async fn clear_listed(cluster: &ClusterLink, group: GroupId, comparison: &Comparison) {
+    let Some(charter) = cluster.router.local.charter() else { return };
+    let judged = comparison.marks().map(|(member, _)| member.replica);
+    let listed = judged.filter(|replica| charter.differing.contains(&(group, *replica)));
+    let cleared: Vec<_> = listed.map(|replica| (replica, false)).collect();
+
+    if !cleared.is_empty() {
+        // After a failure, the replica stays disputed, which causes another comparison.
+        let _ = cluster.amend(Amendment::Compared(group, cleared)).await;
+    }
+}

@@ -1,0 +1,143 @@
+//! Finds out whether a failure that the store has not explained is the fault of this node's replica.
+//!
+//! The node repeats the call here and on the other voters. It quarantines its replica only if the call fails here in
+//! every round, succeeds on a sound voter, and fails on none. A bad query or a passing error therefore changes nothing.
+
+use super::calls::inspect;
+use super::capture::Capture;
+use crate::controller::view::ClusterLink;
+use crate::local::{Digest, Symptom};
+use crate::partition::{Content, QueryFailure, Record, Reply};
+use crate::quarantine::QuarantineReason;
+use crate::router::Router;
+use bytes::Bytes;
+use futures_util::future::join_all;
+use futures_util::stream::{self, StreamExt};
+use raftyard_node::entries::LogIndex;
+use raftyard_node::{GroupId, Member};
+
+/// Maximum number of partitions that are investigated at a time.
+const INVESTIGATIONS_MAX: usize = 8;
+/// The replicas do not run a query at the same position, so a query that fails only on some values needs many rounds.
+const QUERY_ROUNDS: u32 = 16;
+const OTHER_ROUNDS: u32 = 3;
+/// The number of poll intervals over which the rounds are spread. A failed replica restarts three times within
+/// `COMMAND_PERIOD`.
+const PERIOD: u32 = 4;
+const COMMAND_PERIOD: u32 = 24;
+
+/// The result of repeating a call on one replica.
+enum Trial {
+    Succeeded,
+    Failed(String),
+    NoResult,
+}
+
+pub(in crate::controller) async fn investigate_symptoms(cluster: &ClusterLink) {
+    let router = &*cluster.router;
+
+    loop {
+        router.environment.sleep(router.config.poll_interval).await;
+        let symptoms = router.local.integrity.take_symptoms();
+
+        // Before format 3, the cluster could not replace the replica, and the mark would prevent a downgrade.
+        if router.local.has_integrity_format() {
+            let run = |(group, symptom)| async move { investigate(cluster, group, &symptom).await };
+            stream::iter(symptoms).for_each_concurrent(INVESTIGATIONS_MAX, run).await;
+        }
+    }
+}
+
+async fn investigate(cluster: &ClusterLink, group: GroupId, symptom: &Symptom) {
+    let router = &*cluster.router;
+    let (rounds, period) = match symptom {
+        Symptom::Query(_) => (QUERY_ROUNDS, PERIOD),
+        Symptom::Snapshot | Symptom::Checksum => (OTHER_ROUNDS, PERIOD),
+        Symptom::Command(..) => (OTHER_ROUNDS, COMMAND_PERIOD),
+    };
+
+    for round in 1..=rounds {
+        router.environment.sleep(router.config.poll_interval * period / rounds).await;
+
+        let hosted = router.local.hosted(group).filter(|hosted| !router.local.mark_of(&hosted.record).is_faulty());
+        let Some(hosted) = hosted else { return };
+        let Some(error) = run_round(cluster, &hosted.record, symptom).await else { return };
+
+        if round == rounds {
+            router.local.quarantine(&hosted.record.descriptor.range, QuarantineReason::Unreadable, &error);
+        }
+    }
+}
+
+/// Returns the local error if only this node's replica fails.
+async fn run_round(cluster: &ClusterLink, record: &Record, symptom: &Symptom) -> Option<String> {
+    let router = &*cluster.router;
+    let members = &record.members.configuration;
+    let own = members.member_on(router.local.own)?;
+
+    // Another version of the application may understand other requests.
+    let peers = members.voters().filter(|peer| *peer != own && cluster.runs_same_application(peer.node)).collect();
+
+    let content = match symptom {
+        Symptom::Query(query) => {
+            return fails_only_here(own, peers, |member| try_query(router, record.group(), member, query)).await;
+        }
+        Symptom::Command(index, error) => {
+            return fails_only_here(own, peers, |member| try_command(router, record.group(), member, *index, error))
+                .await;
+        }
+        Symptom::Snapshot => Content::Snapshot,
+        Symptom::Checksum => Content::Checksum,
+    };
+
+    let start = &record.descriptor.range.start;
+    let capture = Capture::take(router, start, content, router.config.request_timeout).await.ok()?;
+    if capture.record.descriptor.range != record.descriptor.range {
+        return None;
+    }
+    fails_only_here(own, peers, |member| try_capture(router, &capture, member)).await
+}
+
+async fn fails_only_here<F: Future<Output = Trial>>(
+    own: Member,
+    peers: Vec<Member>,
+    repeat: impl Fn(Member) -> F,
+) -> Option<String> {
+    let Trial::Failed(error) = repeat(own).await else { return None };
+    let trials = join_all(peers.into_iter().map(repeat)).await;
+
+    let has_success = trials.iter().any(|trial| matches!(trial, Trial::Succeeded));
+    let has_failure = trials.iter().any(|trial| matches!(trial, Trial::Failed(_)));
+    (has_success && !has_failure).then_some(error)
+}
+
+async fn try_query(router: &Router, group: GroupId, member: Member, query: &Bytes) -> Trial {
+    let Some(reply) = router.query_replica(group, member.node, query.clone()).await else { return Trial::NoResult };
+
+    match (reply.query_failure(), reply) {
+        (Some(QueryFailure::Unexplained), Reply::Rejected(rejection)) => Trial::Failed(rejection.to_string()),
+        (_, Reply::Response(_)) => Trial::Succeeded,
+        _ => Trial::NoResult,
+    }
+}
+
+/// The controller restarts a failed replica, which repeats the command. This function only observes the result.
+async fn try_command(router: &Router, group: GroupId, member: Member, index: LogIndex, error: &str) -> Trial {
+    match inspect(router, group, member, router.call_timeout()).await {
+        Some(condition) if condition.applied < index && !condition.is_running => Trial::Failed(error.to_owned()),
+        Some(condition) if condition.applied >= index && !condition.mark.is_quarantined() => Trial::Succeeded,
+        _ => Trial::NoResult,
+    }
+}
+
+async fn try_capture(router: &Router, capture: &Capture<'_>, member: Member) -> Trial {
+    let is_own = member.node == router.local.own;
+    let Some(condition) = capture.wait_for(member, router.call_timeout()).await else { return Trial::NoResult };
+
+    match capture.digest(member.node, true).await {
+        Digest::Value(_) if !condition.mark.is_quarantined() => Trial::Succeeded,
+        // The call has no input that could be at fault, so a second failing replica does not excuse this replica.
+        Digest::Failed(error) if is_own => Trial::Failed(error),
+        _ => Trial::NoResult,
+    }
+}

@@ -1,0 +1,89 @@
+//! Finds faulty replicas, keeps them from leading, and replaces them.
+//!
+//! A replica enforces its own quarantine in `local/`, so a failure here can delay a repair but cannot serve bad data.
+//! `docs/internals/integrity.md` describes the design.
+
+mod calls;
+mod capture;
+mod case;
+mod comparing;
+mod comparison;
+mod investigating;
+mod repairing;
+
+pub(super) use calls::{IntegrityCall, list_quarantined};
+pub(crate) use capture::Capture;
+pub use comparing::Verification;
+pub(super) use comparing::publish;
+pub(super) use investigating::investigate_symptoms;
+pub(super) use repairing::{Report, check_discard};
+
+use crate::local::Local;
+use crate::lock::lock;
+use crate::router::Router;
+use case::Case;
+use raftyard_node::GroupId;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+/// The number of poll intervals between two attempts to store the marks.
+const SAVE_RETRY_AFTER: u32 = 4;
+
+/// A node's part in checking and repairing replicas.
+pub(crate) struct Auditor {
+    router: Arc<Router>,
+    state: Mutex<State>,
+    /// The comparisons that wait to start, each with the number of earlier attempts. A partition has at most one.
+    queue: (flume::Sender<(GroupId, u32)>, flume::Receiver<(GroupId, u32)>),
+}
+
+#[derive(Default)]
+struct State {
+    /// The partitions that this node leads, while they have a doubtful replica or are moving.
+    cases: BTreeMap<GroupId, Case>,
+    /// The partitions whose comparison is queued or running.
+    comparing: BTreeSet<GroupId>,
+    /// The `failed_copies` of this node's replicas. They outlast its leadership.
+    failed_copies: BTreeMap<GroupId, u32>,
+    /// The partitions whose quarantined replica on this node has handed its leadership to a draining node.
+    led_by_draining: BTreeSet<GroupId>,
+    is_draining: bool,
+}
+
+impl Auditor {
+    pub(super) fn new(router: Arc<Router>) -> Auditor {
+        Auditor { router, state: Mutex::default(), queue: flume::unbounded() }
+    }
+
+    /// Makes each change of a quarantine durable, even if the store gets no other writes.
+    pub(super) async fn save_marks(&self) {
+        loop {
+            self.router.local.integrity.changed().await;
+
+            while let Err(error) = self.router.unblock(Local::sync_with_marks).await {
+                tracing::debug!(%error, "cannot store a quarantine yet");
+                self.router.environment.sleep(self.router.config.poll_interval * SAVE_RETRY_AFTER).await;
+            }
+        }
+    }
+
+    /// Drops the state of a partition that needs no more visits.
+    pub(super) fn forget(&self, group: GroupId) {
+        let leads = self.router.local.activities().get(group).leads;
+        let mut state = self.state();
+        state.failed_copies.remove(&group);
+
+        // A report may have arrived during the last visit.
+        if !leads || !state.cases.get(&group).is_some_and(Case::has_marks) {
+            state.cases.remove(&group);
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        lock(&self.state)
+    }
+
+    fn with_case<T>(&self, group: GroupId, change: impl FnOnce(&mut Case) -> T) -> T {
+        change(self.state().cases.entry(group).or_default())
+    }
+}

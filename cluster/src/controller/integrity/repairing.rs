@@ -1,0 +1,259 @@
+//! The steps of a visit that concern doubtful replicas. A follower reports itself, a quarantined leader hands over, and
+//! a sound leader removes faulty members. The usual moves then add new replicas, which are checked here too.
+
+use super::Auditor;
+use super::calls::{IntegrityCall, ask, inspect};
+use super::case::Rank;
+use crate::controller::Work;
+use crate::controller::view::ClusterLink;
+use crate::quarantine::{Mark, QuarantineReason};
+use crate::steps::Step;
+use futures_util::future::join_all;
+use raftyard_node::requests::MemberChange;
+use raftyard_node::status::{GroupStatus, RoleName};
+use raftyard_node::{GroupId, Member, NodeId, ReplicaId};
+use std::time::Duration;
+
+/// The number of poll intervals after which a replica repeats an unchanged report.
+const REPORT_AGAIN_AFTER: u32 = 4;
+
+/// The last report of a replica.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::controller) struct Report {
+    leader: Option<NodeId>,
+    reason: Option<QuarantineReason>,
+    repeat_at: Duration,
+}
+
+impl Auditor {
+    /// Keeps the leader informed while this node's replica is doubtful.
+    pub(in crate::controller) async fn report(&self, status: &GroupStatus, last: &mut Option<Report>) -> Work {
+        let router = &*self.router;
+        if status.role == RoleName::Leader {
+            *last = None;
+            return Work::Done;
+        }
+        self.state().cases.remove(&status.group);
+
+        // A learner is checked when it is promoted.
+        let Some(condition) = self.condition(status) else { return Work::Done };
+        let awaits_check = condition.mark.is_unchecked_copy
+            && status.configuration.is_voter(status.replica)
+            && router.local.has_integrity_format();
+        let is_doubtful = awaits_check || condition.mark.is_quarantined() || condition.failed_copies > 0;
+        if !is_doubtful && last.take().is_none() {
+            return Work::Done;
+        }
+
+        let now = router.environment.now();
+        let leader = status.leader.filter(|_| condition.is_running);
+        let reason = condition.mark.reason;
+        if last.is_some_and(|last| last.leader == leader && last.reason == reason && now < last.repeat_at) {
+            return Work::Pending;
+        }
+
+        let repeat_at = now + router.config.poll_interval * REPORT_AGAIN_AFTER;
+        *last = is_doubtful.then_some(Report { leader, reason, repeat_at });
+
+        let voters = status.configuration.voters().map(|voter| voter.node);
+        let receivers = voters.filter(|node| leader.is_none_or(|leader| leader == *node) && router.is_confirmed(*node));
+        let call = IntegrityCall::Report(status.group, condition);
+        join_all(receivers.map(|node| ask::<()>(router, node, call.clone(), router.config.poll_interval))).await;
+        Work::Pending
+    }
+
+    /// Notes that a partition has all of its wanted voters, so that it no longer needs a source for copies.
+    pub(in crate::controller) fn note_arrival(&self, group: GroupId) {
+        let mut state = self.state();
+
+        state.failed_copies.remove(&group);
+        if let Some(case) = state.cases.get_mut(&group) {
+            case.forget_failed_copies();
+        }
+    }
+
+    /// Updates a leader's knowledge at the start of its visit, and compares the replicas if one of them is undecided.
+    pub(in crate::controller) fn review(&self, status: &GroupStatus) -> Work {
+        let local = &self.router.local;
+        let Some(own) = self.condition(status) else { return Work::Done };
+        let members = status.configuration.members().iter().map(|member| member.replica);
+        let available: Vec<ReplicaId> = members.filter(|replica| is_healthy(status, *replica)).collect();
+
+        let (has_quarantined, has_undecided) = self.with_case(status.group, |case| {
+            case.note(local.own, &own);
+            case.note_members(&status.configuration, &available);
+            (case.quarantined().next().is_some(), case.has_undecided_voter(&status.configuration))
+        });
+
+        let needs_comparison = has_undecided && local.has_integrity_format();
+        if needs_comparison {
+            self.request_comparison(status.group);
+        }
+        if has_quarantined || needs_comparison { Work::Pending } else { Work::Done }
+    }
+
+    /// Moves the nodes that should not lead to the end of the list.
+    pub(in crate::controller) fn sort_leaders(&self, group: GroupId, nodes: &mut [NodeId]) {
+        self.with_case(group, |case| nodes.sort_by_key(|node| case.rank(*node)));
+    }
+
+    /// Returns the next step that moves the leadership away, if this replica is quarantined or its copies have failed,
+    /// and if another voter is better.
+    pub(in crate::controller) async fn hand_over(&self, status: &GroupStatus) -> Option<Step> {
+        let local = &self.router.local;
+        let group = status.group;
+        let own_rank = self.with_case(group, |case| case.rank(local.own));
+        if own_rank == Rank::default() {
+            return None;
+        }
+
+        // Without asking first, quarantined replicas would pass the leadership around until their reports arrive.
+        let rank = |voter: &Member| self.with_case(group, |case| case.rank(voter.node));
+        let is_preferred = |voter: &Member| status.preferred_leader == Some(voter.node);
+        let (successor, is_draining) = self
+            .voters_except(status, Mark::is_quarantined)
+            .await
+            .into_iter()
+            .filter(|(voter, is_draining)| rank(voter) < own_rank && (own_rank.is_quarantined || !is_draining))
+            .min_by_key(|(voter, is_draining)| (*is_draining, rank(voter), !is_preferred(voter)))?;
+
+        if is_draining {
+            self.state().led_by_draining.insert(group);
+        }
+
+        // The library would return the leadership to the preferred leader.
+        Some(match is_preferred(&successor) {
+            true => Step::Transfer(successor.node),
+            false => Step::Change(vec![MemberChange::PreferLeader(successor.replica)]),
+        })
+    }
+
+    /// Whether this node must drain too. A draining leader would otherwise return the leadership to a quarantined
+    /// replica on this node.
+    pub(in crate::controller) fn needs_draining(&self) -> bool {
+        let local = &self.router.local;
+        let groups = &mut self.state().led_by_draining;
+
+        groups.retain(|group| local.hosted(*group).is_some_and(|hosted| local.is_quarantined(&hosted.record)));
+        !groups.is_empty()
+    }
+
+    pub(in crate::controller) fn note_draining(&self, is_draining: bool) {
+        self.state().is_draining = is_draining;
+    }
+
+    /// Asks the healthy voters of a partition that this node leads. Returns those whose mark is not excluded, each with
+    /// whether its node is draining.
+    pub(in crate::controller) async fn voters_except(
+        &self,
+        status: &GroupStatus,
+        is_excluded: fn(&Mark) -> bool,
+    ) -> Vec<(Member, bool)> {
+        let router = &*self.router;
+        let listed = router.local.differing_nodes(status.group, &status.configuration);
+
+        let check = async |voter: Member| {
+            let Some(condition) = inspect(router, status.group, voter, router.call_timeout()).await else {
+                // Version 0.1.4 does not reply.
+                let may_be_sound = !router.local.has_integrity_format() && !listed.contains(&voter.node);
+                return may_be_sound.then_some((voter, false));
+            };
+
+            self.with_case(status.group, |case| case.note(voter.node, &condition));
+            (!is_excluded(&condition.mark)).then_some((voter, condition.is_draining))
+        };
+
+        let healthy = status.configuration.voters().filter(|voter| is_healthy(status, voter.replica));
+        join_all(healthy.map(check)).await.into_iter().flatten().collect()
+    }
+
+    /// Returns the step that removes a faulty member, if that is due and safe. Its node stays wanted.
+    pub(in crate::controller) fn discard_faulty(
+        &self,
+        cluster: &ClusterLink,
+        status: &GroupStatus,
+        wanted: &[NodeId],
+    ) -> Option<Step> {
+        let router = &*self.router;
+        let group = status.group;
+        let charter = router.local.charter().filter(|charter| charter.has_integrity_format())?;
+
+        // A replica keeps its vote for as long as its node could not take a new copy.
+        let is_learner = |member: &Member| status.configuration.is_learner(member.replica);
+        let is_replaceable = |member: &Member| {
+            cluster.view().alive.contains(&member.node)
+                && !charter.controls.maintenance.contains(&member.node)
+                && check_discard(status, member.replica, wanted).is_ok()
+        };
+        let faulty: Vec<Member> = self.with_case(group, |case| case.faulty().collect());
+        let next = faulty.iter().copied().find(is_learner).or_else(|| faulty.into_iter().find(is_replaceable));
+
+        let now = router.environment.now();
+        let replica = next.map(|member| member.replica);
+        let is_due = self.with_case(group, |case| case.is_replacement_due(replica, now, router.config.poll_interval));
+        let member = next.filter(|_| is_due)?;
+
+        if is_learner(&member) {
+            // The snapshots of this replica may be at fault, so another voter should send the next one.
+            *self.state().failed_copies.entry(group).or_default() += 1;
+        } else if !self.require_comparison(group, |comparison| comparison.allows_discarding(member.replica)) {
+            return None;
+        }
+
+        tracing::warn!(%group, node = %member.node, "replacing a quarantined replica");
+        Some(Step::Change(vec![MemberChange::Remove(member.replica)]))
+    }
+
+    /// Whether a step may be taken. A step that promotes a learner or removes a voter needs a recent comparison.
+    pub(in crate::controller) fn allows(&self, cluster: &ClusterLink, status: &GroupStatus, step: &Step) -> bool {
+        let local = &self.router.local;
+        let changes = match step {
+            Step::Add(_) => return true,
+            Step::Transfer(node) => return !self.with_case(status.group, |case| case.rank(*node).is_quarantined),
+            Step::Change(changes) => changes,
+        };
+
+        let mut promoted = Vec::new();
+        let mut removed = Vec::new();
+        for change in changes {
+            match *change {
+                MemberChange::Promote(replica) => promoted.push(replica),
+                MemberChange::Remove(replica) if status.configuration.is_voter(replica) => removed.push(replica),
+                _ => {}
+            }
+        }
+
+        let can_compare = local.has_integrity_format() && local.hosted(status.group).is_some();
+        if !can_compare || promoted.is_empty() && removed.is_empty() {
+            return true;
+        }
+
+        let is_lost = |voter: Member| !is_healthy(status, voter.replica) || cluster.is_troubled(voter.node);
+        self.require_comparison(status.group, |comparison| comparison.allows_exchange(&promoted, &removed, is_lost))
+    }
+}
+
+/// Checks that a partition can spare a voter until its replacement has caught up. `status` is that of the leader.
+pub(in crate::controller) fn check_discard(
+    status: &GroupStatus,
+    replica: ReplicaId,
+    wanted: &[NodeId],
+) -> Result<(), String> {
+    let group = status.group;
+    let others = || status.configuration.voters().filter(|voter| voter.replica != replica);
+
+    if others().filter(|voter| is_healthy(status, voter.replica)).count() <= others().count() / 2 {
+        Err(format!(
+            "partition {group} would have no healthy majority without this replica; bring its other replicas back first"
+        ))
+    } else if status.configuration.voters().count() < wanted.len() {
+        Err(format!("partition {group} already lacks a replica; wait until the status is settled"))
+    } else {
+        Ok(())
+    }
+}
+
+/// The leader is not among its own peers, and counts as healthy.
+fn is_healthy(status: &GroupStatus, replica: ReplicaId) -> bool {
+    status.peers.iter().all(|peer| peer.replica != replica || peer.is_healthy())
+}

@@ -1,0 +1,58 @@
+//! Applies the commands that compare and quarantine replicas. They change neither the data nor the partition's record.
+
+use super::Applying;
+use crate::local::Symptom;
+use crate::partition::{Content, Reply, capture_id};
+use crate::quarantine::{DataVersion, Ruling};
+use crate::range::KeyRange;
+use bytes::Bytes;
+use raftyard_node::NodeId;
+use raftyard_node::entries::LogIndex;
+use std::io;
+use std::sync::Arc;
+
+impl Applying<'_, '_> {
+    /// Takes this replica's view. All earlier commands must have been committed to the store.
+    pub(super) fn capture(&self, start: &Bytes, content: Content, index: LogIndex) -> Reply {
+        let local = self.transaction.local;
+        let record = &self.hosted.record;
+        if !record.serves(start) {
+            return Reply::Elsewhere(Arc::clone(record));
+        }
+
+        let mark = local.mark_of(record);
+        let is_needed = match content {
+            Content::Checksum => !mark.has_store_failed(),
+            Content::Snapshot => !mark.is_quarantined() && record.members.possible_leaders().contains(&local.own),
+        };
+        if is_needed {
+            local.captures.open(local, capture_id(record.group(), index), record, start, content);
+        }
+
+        Reply::Captured(Arc::clone(record), index)
+    }
+
+    /// Applies this node's ruling to the partition's part of `range`.
+    pub(super) fn judge(&self, range: &KeyRange, rulings: &[(NodeId, Ruling)], index: LogIndex) -> Reply {
+        let local = self.transaction.local;
+        let record = &self.hosted.record;
+        if !record.serves(&range.start) {
+            return Reply::Elsewhere(Arc::clone(record));
+        }
+
+        let end = range.end.iter().chain(&record.descriptor.range.end).min().cloned();
+        let own_part = KeyRange { start: range.start.clone(), end };
+        let now = DataVersion { generation: record.descriptor.generation, index };
+        if let Some((_, ruling)) = rulings.iter().find(|(node, _)| *node == local.own) {
+            local.update_mark(&own_part, |mark| mark.after(*ruling, now));
+        }
+
+        Reply::Record(Arc::clone(record))
+    }
+
+    #[cold]
+    pub(super) fn note_failed_command(&self, error: &io::Error, index: LogIndex) {
+        let symptom = Symptom::Command(index, error.to_string());
+        self.transaction.local.note_store_error(&self.hosted.record.descriptor, error, Some(symptom));
+    }
+}

@@ -1,0 +1,193 @@
+//! The views of partitions that backups and comparisons are reading from this node.
+
+use super::{Local, Symptom};
+use crate::lock::lock;
+use crate::partition::{Content, Record};
+use crate::range::KeyRange;
+use crate::store::checksum_of;
+use crate::store_error::StoreErrorKind;
+use bytes::Bytes;
+use raftyard_node::machine::{Checksum, SnapshotSource};
+use serde::{Deserialize, Serialize};
+use std::io;
+use std::sync::{Arc, Mutex};
+
+/// Maximum numbers of open snapshots and checksums. Another view replaces the view that was used least recently.
+const SNAPSHOTS_MAX: usize = 16;
+const CHECKSUMS_MAX: usize = 256;
+/// The number of steps of a checksum that one call of [`Captures::hash`] runs.
+const STEPS_PER_CALL: usize = 16;
+
+/// The result of hashing a replica's view.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Digest {
+    Value(u64),
+    /// The store has no checksums.
+    Unsupported,
+    /// The store has returned this error, without naming its kind.
+    Failed(String),
+    /// The replica has no result for any other reason.
+    Missing,
+}
+
+#[derive(Default)]
+pub(crate) struct Captures(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    /// The capture that was used last is at the end.
+    open: Vec<Capture>,
+    last_id: u64,
+}
+
+struct Capture {
+    id: u64,
+    record: Arc<Record>,
+    content: Content,
+    view: io::Result<View>,
+    is_recently_used: bool,
+}
+
+enum View {
+    Snapshot(Chunks),
+    Checksum(Option<Checksum>),
+}
+
+struct Chunks {
+    source: Box<dyn SnapshotSource + Send>,
+    /// What is left of a chunk that was larger than requested.
+    rest: Bytes,
+    next_number: u64,
+}
+
+impl Captures {
+    /// Sets the first id. It must be random, so that a reader does not continue with a snapshot of the next process.
+    pub(crate) fn start_ids_after(&self, nonce: u64) {
+        lock(&self.0).last_id = nonce >> 1;
+    }
+
+    /// Returns an id for a capture that only this replica takes.
+    pub(super) fn next_id(&self) -> u64 {
+        let mut state = lock(&self.0);
+        state.last_id += 1;
+        state.last_id
+    }
+
+    /// Takes a view of a partition's keys from `start` on. The caller must hold an exclusive transaction. An error of
+    /// the store is kept for the reader, because it need not stop the replica.
+    pub(super) fn open(&self, local: &Local, id: u64, record: &Arc<Record>, start: &Bytes, content: Content) {
+        let range = KeyRange { start: start.clone(), end: record.descriptor.range.end.clone() };
+        let view = local.catch_panic(|local| match content {
+            Content::Checksum => local.store.checksum(&range).map(View::Checksum),
+            Content::Snapshot => local.store.snapshot(&range).map(Chunks::new).map(View::Snapshot),
+        });
+
+        if let Err(error) = &view {
+            local.note_store_error(&record.descriptor, error, None);
+        }
+        self.close(id);
+        self.keep(Capture { id, record: Arc::clone(record), content, view, is_recently_used: true });
+    }
+
+    /// Returns the next chunk of a snapshot, or `None` after the last chunk. This blocks.
+    pub(crate) fn read(&self, local: &Local, id: u64, number: u64, bytes_max: usize) -> io::Result<Option<Bytes>> {
+        let gone = || io::Error::other("the node no longer has the snapshot");
+        let capture = self.take(id).ok_or_else(gone)?;
+        let note = |error: &_| local.note_store_error(&capture.record.descriptor, error, Some(Symptom::Snapshot));
+
+        let mut chunks = match capture.view.inspect_err(note)? {
+            View::Snapshot(chunks) if chunks.next_number == number => chunks,
+            _ => return Err(gone()),
+        };
+        let chunk = local.catch_panic(|_| chunks.next(bytes_max)).inspect_err(note)?;
+        if local.is_quarantined(&capture.record) {
+            return Err(io::Error::other(format!("the replica on node {} is quarantined", local.own)));
+        }
+
+        if chunk.is_some() {
+            self.keep(Capture { view: Ok(View::Snapshot(chunks)), ..capture });
+        }
+        Ok(chunk)
+    }
+
+    /// Continues to hash a view, and returns the result if it is complete. This blocks. A failure counts as a symptom
+    /// unless the call `is_probe` of an investigation, because two failing replicas would keep alerting each other.
+    pub(crate) fn hash(&self, local: &Local, id: u64, is_probe: bool) -> Option<Digest> {
+        let Some(capture) = self.take(id) else { return Some(Digest::Missing) };
+        let failed = |error: io::Error| {
+            let symptom = if capture.content == Content::Snapshot { Symptom::Snapshot } else { Symptom::Checksum };
+            local.note_store_error(&capture.record.descriptor, &error, (!is_probe).then_some(symptom));
+
+            let is_explained = StoreErrorKind::of(&error).is_some();
+            Some(if is_explained { Digest::Missing } else { Digest::Failed(error.to_string()) })
+        };
+
+        let mut checksum = match capture.view {
+            Ok(View::Checksum(Some(checksum))) => checksum,
+            Ok(View::Checksum(None)) => return Some(Digest::Unsupported),
+            Ok(View::Snapshot(chunks)) => checksum_of(chunks.source),
+            Err(error) => return failed(error),
+        };
+        for _ in 0..STEPS_PER_CALL {
+            match local.catch_panic(|_| checksum.step()) {
+                Ok(None) => {}
+                Ok(Some(value)) => return Some(Digest::Value(value)),
+                Err(error) => return failed(error),
+            }
+        }
+
+        self.keep(Capture { view: Ok(View::Checksum(Some(checksum))), ..capture });
+        None
+    }
+
+    /// This may block.
+    pub(crate) fn close(&self, id: u64) {
+        drop(self.take(id));
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        lock(&self.0).open.is_empty()
+    }
+
+    /// Closes the views that were not used since the last call. This may block.
+    pub(crate) fn close_abandoned(&self) {
+        let is_abandoned = |capture: &mut Capture| !std::mem::take(&mut capture.is_recently_used);
+        let closed: Vec<_> = lock(&self.0).open.extract_if(.., is_abandoned).collect();
+        drop(closed);
+    }
+
+    fn take(&self, id: u64) -> Option<Capture> {
+        lock(&self.0).open.extract_if(.., |capture| capture.id == id).next()
+    }
+
+    fn keep(&self, capture: Capture) {
+        let content = capture.content;
+        let limit = if content == Content::Snapshot { SNAPSHOTS_MAX } else { CHECKSUMS_MAX };
+
+        let mut state = lock(&self.0);
+        let is_full = state.open.iter().filter(|other| other.content == content).count() >= limit;
+        let evicted = state.open.extract_if(.., |other| is_full && other.content == content).next();
+        state.open.push(Capture { is_recently_used: true, ..capture });
+
+        drop(state);
+        drop(evicted);
+    }
+}
+
+impl Chunks {
+    fn new(mut source: Box<dyn SnapshotSource + Send>) -> Chunks {
+        // The reader has none of the files.
+        source.on_accepted(&[]);
+        Chunks { source, rest: Bytes::new(), next_number: 0 }
+    }
+
+    fn next(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
+        if self.rest.is_empty() {
+            let Some(chunk) = self.source.next(bytes_max)? else { return Ok(None) };
+            self.rest = chunk;
+        }
+
+        self.next_number += 1;
+        Ok(Some(self.rest.split_to(self.rest.len().min(bytes_max))))
+    }
+}

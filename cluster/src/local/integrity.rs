@@ -1,0 +1,200 @@
+//! What this node knows about the integrity of its data: its marks, and the failures that are not explained yet.
+//!
+//! A mark takes effect in memory at once, because a corrupt store may accept no more writes. The next exclusive write
+//! stores it. A mark is removed only after its data was deleted or replaced, so a crash cannot leave bad data unmarked.
+
+use super::Local;
+use super::annex::Changes;
+use super::marks::Marks;
+use crate::catalog::Charter;
+use crate::lock::lock;
+use crate::partition::Record;
+use crate::quarantine::{Mark, QuarantineReason, QuarantinedReplica};
+use crate::range::{Descriptor, KeyRange};
+use crate::store_error::StoreErrorKind;
+use bytes::Bytes;
+use raftyard_node::GroupId;
+use raftyard_node::entries::LogIndex;
+use raftyard_node::store::Store;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::{fmt, io};
+
+/// Maximum number of partitions whose symptoms wait for an investigation. A dropped symptom recurs if its cause lasts.
+const SYMPTOMS_MAX: usize = 256;
+
+/// A call on which the store has failed without naming the kind of its failure.
+#[derive(Clone, Debug)]
+pub(crate) enum Symptom {
+    /// Another replica has served this encoded query.
+    Query(Bytes),
+    Snapshot,
+    Checksum,
+    /// The command at this index has failed with this error.
+    Command(LogIndex, String),
+}
+
+pub(crate) struct Integrity {
+    marks: Mutex<Marks>,
+    /// These flags spare the requests and the writes of a healthy node the lock.
+    has_quarantine: AtomicBool,
+    has_unsaved: AtomicBool,
+    /// Whether the charter lists differing replicas, as it does if they were found before format 3.
+    has_listed: AtomicBool,
+    symptoms: Mutex<BTreeMap<GroupId, Symptom>>,
+    /// A message means that a quarantine has started or ended.
+    changed: (flume::Sender<()>, flume::Receiver<()>),
+}
+
+impl Integrity {
+    pub(super) fn new(marks: Marks) -> Integrity {
+        Integrity {
+            has_quarantine: marks.has_quarantine().into(),
+            has_unsaved: marks.has_unsaved().into(),
+            has_listed: false.into(),
+            marks: marks.into(),
+            symptoms: Mutex::default(),
+            changed: flume::bounded(1),
+        }
+    }
+
+    /// Whether any of the node's replicas may be quarantined.
+    #[inline]
+    pub(super) fn may_have_quarantine(&self) -> bool {
+        self.has_quarantine.load(Ordering::SeqCst) || self.has_listed.load(Ordering::SeqCst)
+    }
+
+    /// Waits until a quarantine has started or ended, so that the marks should be fsynced.
+    pub(crate) async fn changed(&self) {
+        self.changed.1.recv_async().await.unwrap_or_default();
+    }
+
+    pub(crate) fn note_symptom(&self, group: GroupId, symptom: Symptom) {
+        let mut symptoms = lock(&self.symptoms);
+        if symptoms.len() < SYMPTOMS_MAX {
+            symptoms.insert(group, symptom);
+        }
+    }
+
+    pub(crate) fn take_symptoms(&self) -> BTreeMap<GroupId, Symptom> {
+        std::mem::take(&mut lock(&self.symptoms))
+    }
+
+    pub(super) fn follow_charter(&self, charter: &Charter) {
+        self.has_listed.store(!charter.differing.is_empty(), Ordering::SeqCst);
+        if charter.has_integrity_format() {
+            self.change(Marks::start_storing_copies);
+        }
+    }
+
+    /// Handles a reload of the records. The node's previous process may have written after the first read.
+    pub(super) fn absorb(&self, stored: Marks) {
+        self.change(|marks| marks.absorb(stored));
+    }
+
+    /// Returns the records that the next exclusive write must include.
+    #[inline]
+    pub(super) fn begin_write(&self) -> Option<Changes> {
+        self.has_unsaved.load(Ordering::SeqCst).then(|| self.change(Marks::begin_write))
+    }
+
+    pub(super) fn confirm_write(&self, changes: &Changes) {
+        self.change(|marks| marks.confirm_write(changes));
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut Marks) -> T) -> T {
+        let mut marks = lock(&self.marks);
+        let result = change(&mut marks);
+
+        self.has_quarantine.store(marks.has_quarantine(), Ordering::SeqCst);
+        self.has_unsaved.store(marks.has_unsaved(), Ordering::SeqCst);
+        result
+    }
+}
+
+impl Local {
+    /// Returns the mark of a local partition.
+    pub(crate) fn mark_of(&self, record: &Record) -> Mark {
+        let mut mark = lock(&self.integrity.marks).of(&record.descriptor.range);
+
+        // A comparison before format 3 has assumed in a tie that the leader is right, so its result proves nothing.
+        let is_listed = self.integrity.has_listed.load(Ordering::SeqCst)
+            && self.differing_nodes(record.group(), &record.members.configuration).contains(&self.own);
+        if is_listed {
+            mark.reason.get_or_insert(QuarantineReason::Disputed);
+        }
+        mark
+    }
+
+    #[inline]
+    pub(crate) fn is_quarantined(&self, record: &Record) -> bool {
+        self.integrity.may_have_quarantine() && self.mark_of(record).is_quarantined()
+    }
+
+    pub(crate) fn quarantined_partitions(&self) -> Vec<(Descriptor, QuarantinedReplica)> {
+        let describe = |group| {
+            let record = self.hosted(group)?.record;
+            Some((record.descriptor.clone(), self.mark_of(&record).describe(self.own)?))
+        };
+
+        self.marked_partitions().into_iter().filter_map(describe).collect()
+    }
+
+    pub(super) fn marked_partitions(&self) -> BTreeSet<GroupId> {
+        let ranges = lock(&self.integrity.marks).ranges();
+        let table = self.table();
+        ranges.iter().flat_map(|range| table.overlapping(range)).collect()
+    }
+
+    pub(crate) fn quarantine(&self, range: &KeyRange, reason: QuarantineReason, error: &dyn fmt::Display) {
+        let added = Mark::quarantined(reason, error);
+        self.update_mark(range, |mark| mark.combine(&added));
+    }
+
+    /// Handles the error of a call that has read a partition's data. `symptom` describes that call.
+    pub(crate) fn note_store_error(&self, partition: &Descriptor, error: &io::Error, symptom: Option<Symptom>) {
+        match (StoreErrorKind::of(error), symptom) {
+            (Some(StoreErrorKind::Corrupt), _) => self.quarantine(&partition.range, QuarantineReason::Corrupt, error),
+            (None, Some(symptom)) => self.integrity.note_symptom(partition.group, symptom),
+            _ => {}
+        }
+    }
+
+    /// Removes the mark of a range, because the program has decided that its data is sound.
+    pub(crate) fn end_quarantine(&self, range: &KeyRange) {
+        self.update_mark(range, |_| Mark::default());
+    }
+
+    /// Stores the marks that have changed, and fsyncs the store. This blocks.
+    pub(crate) fn sync_with_marks(&self) -> io::Result<()> {
+        let written = if self.integrity.has_unsaved.load(Ordering::SeqCst) { self.probe() } else { Ok(()) };
+        self.sync().and(written)
+    }
+
+    /// Replaces the mark of a range, and notifies the controller.
+    pub(super) fn update_mark(&self, range: &KeyRange, update: impl FnOnce(Mark) -> Mark) {
+        let (old, new) = self.integrity.change(|marks| {
+            let old = marks.of(range);
+            let new = update(old.clone());
+            marks.set(range, new.clone());
+            (old, new)
+        });
+        if old.is_trusted() && new.is_trusted() {
+            return;
+        }
+
+        let partitions: Vec<GroupId> = self.table().overlapping(range).collect();
+        for group in &partitions {
+            self.activities().wake(*group);
+        }
+
+        if let Some(reason) = new.reason.filter(|_| new.reason != old.reason) {
+            tracing::error!(?partitions, %reason, error = new.error, "this node's replica is quarantined");
+        }
+        if old.is_quarantined() || new.is_quarantined() {
+            // If the channel is full, the marks are about to be saved.
+            let _ = self.integrity.changed.0.try_send(());
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! Sends a query to the other replicas if the first replica cannot serve it.
+
+use super::retries::Attempts;
+use super::{Payload, Router, decode_reply, response};
+use crate::codec::encode;
+use crate::error::RequestError;
+use crate::partition::{Query, QueryFailure, Reply};
+use crate::problem::Problem;
+use bytes::Bytes;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use raftyard_node::errors::Cause;
+use raftyard_node::{GroupId, NodeId, ReadMode};
+
+impl Attempts<'_> {
+    /// Sends a query until a replica that is not quarantined has replied. If its store has failed for a reason that may
+    /// be local, each other voter gets one attempt.
+    pub(crate) async fn query(&mut self, key: &[u8], mode: ReadMode, query: &Bytes) -> Result<Reply, RequestError> {
+        self.needs_leader = mode != ReadMode::Follower;
+
+        loop {
+            let first = self.send_request(key, || Payload::Read(mode, query.clone())).await?;
+            let (group, node) = self.responder.expect("a replica has replied");
+            let failure = match first.query_failure() {
+                None | Some(QueryFailure::BadQuery) => return Ok(first),
+                Some(failure) => failure,
+            };
+
+            let voters = self.router.local.routes().locate_group(group).map(|to| to.nodes).unwrap_or_default();
+            let others = voters.iter().filter(|other| **other != node && self.router.is_confirmed(**other));
+            let mut replies: FuturesUnordered<_> =
+                others.map(|other| self.router.query_replica(group, *other, query.clone())).collect();
+
+            let mut store_error = (failure != QueryFailure::Quarantined).then_some(first);
+            while let Some(reply) = replies.next().await {
+                let Some(reply) = reply else { continue };
+
+                match reply.query_failure() {
+                    Some(QueryFailure::Quarantined) => {}
+                    Some(_) => _ = store_error.get_or_insert(reply),
+                    None => {
+                        if failure == QueryFailure::Unexplained && matches!(reply, Reply::Response(_)) {
+                            self.router.report_suspicion(group, node, query);
+                        }
+                        return Ok(reply);
+                    }
+                }
+            }
+
+            drop(replies);
+            match store_error {
+                Some(reply) => return Ok(reply),
+                None => self.pause(no_sound_replica(group)).await?,
+            }
+        }
+    }
+}
+
+impl Router {
+    /// Makes one linearizable attempt at one replica. Returns `None` if that replica does not serve the key now.
+    pub(crate) async fn query_replica(&self, group: GroupId, node: NodeId, query: Bytes) -> Option<Reply> {
+        if self.reach.is_unreachable(node) {
+            return None;
+        }
+
+        let reply = self.attempt_read(group, node, ReadMode::Follower, query).await.ok()?;
+        decode_reply(&reply).ok().filter(|reply| !matches!(reply, Reply::Elsewhere(_)))
+    }
+
+    /// Notifies a replica that a query on which it has failed works elsewhere. The caller does not wait for that.
+    fn report_suspicion(&self, group: GroupId, node: NodeId, query: &Bytes) {
+        let handle = self.node.group(group);
+        let report = encode(&Query::Suspect(query.clone()));
+
+        if node == self.local.own {
+            drop(handle.read(ReadMode::Follower, report));
+        } else {
+            drop(handle.read_on(node, ReadMode::Follower, report));
+        }
+    }
+}
+
+fn no_sound_replica(group: GroupId) -> Problem {
+    let details = format!("each replica of partition {group} is quarantined or unavailable; see the cluster's status");
+    Problem::new(Cause::Corrupt, details)
+}
+
+pub(super) fn query_response(reply: Reply) -> Result<Bytes, RequestError> {
+    let cause = match reply.query_failure() {
+        Some(QueryFailure::BadQuery) => Cause::InvalidRequest,
+        Some(QueryFailure::NoSpace) => Cause::DiskFull,
+        _ => Cause::MachineFailed,
+    };
+
+    match reply {
+        Reply::Rejected(rejection) => Err(Problem::new(cause, rejection).into_failed()),
+        reply => response(reply),
+    }
+}

@@ -1,0 +1,210 @@
+//! A store whose data a test can corrupt, and a cluster of such stores.
+
+use crate::{config, identity, settled};
+use raftyard_cluster::testing::MemoryStore;
+use raftyard_cluster::{
+    Cluster, ClusterConfig, KeyRange, PartitionSink, PartitionStore, QuarantineReason, RecordChange, Request, Size,
+    StoreErrorKind, WriteBatch, checksum_of,
+};
+use raftyard_node::machine::{Checksum, SnapshotSource};
+use raftyard_node::testing::TestCluster;
+use raftyard_node::{Bytes, NodeId};
+use raftyard_testkit::wait_until;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+/// The key that can become unreadable, and that a short snapshot lacks.
+pub(crate) const KEY: &str = "z";
+
+#[derive(Clone, Default)]
+pub(crate) struct CorruptibleStore {
+    pub(crate) inner: MemoryStore,
+    faults: Arc<Mutex<Faults>>,
+}
+
+#[derive(Default)]
+pub(crate) struct Faults {
+    /// Every call that reads [`KEY`] fails with this error, until the key is deleted.
+    pub(crate) error: Option<fn() -> io::Error>,
+    /// Whether the calls that read other keys fail too.
+    pub(crate) fails_everywhere: bool,
+    pub(crate) has_short_snapshots: bool,
+    pub(crate) lacks_checksums: bool,
+    pub(crate) queries: usize,
+}
+
+pub(crate) fn corruption() -> io::Error {
+    StoreErrorKind::Corrupt.error("block 7 is bad")
+}
+
+pub(crate) fn plain_error() -> io::Error {
+    io::Error::other("cannot read block 7")
+}
+
+/// Appends to a key without the cluster.
+pub(crate) fn corrupt(store: &MemoryStore, key: &'static str) {
+    let mut batch = store.begin().unwrap();
+    batch.apply(Request::new(&key.into(), &"corrupt".into(), &KeyRange::default())).unwrap();
+    batch.commit(&[]).unwrap();
+}
+
+/// A settled cluster in which the keys "a" and [`KEY`] have the value "x". Node 1 leads the first partition.
+pub(crate) struct Fixture {
+    network: TestCluster,
+    config: ClusterConfig,
+    nodes: Vec<Option<Cluster>>,
+    stores: Vec<CorruptibleStore>,
+}
+
+impl Fixture {
+    pub(crate) fn new(nodes: u64) -> Fixture {
+        Fixture::with_config(config(nodes, ""))
+    }
+
+    pub(crate) fn with_config(config: ClusterConfig) -> Fixture {
+        let initial = config.initial_nodes.len();
+        let network = TestCluster::new(4);
+        let stores = (0..4).map(|_| CorruptibleStore::default()).collect();
+        let mut fixture = Fixture { network, config, nodes: (0..4).map(|_| None).collect(), stores };
+
+        (1..=initial as u64).for_each(|id| fixture.start(id));
+        fixture.nodes.iter().flatten().for_each(|node| _ = identity(node));
+        fixture.node(1).pause_balancing(true).wait().unwrap();
+        for key in ["a", KEY] {
+            fixture.node(1).propose_exactly_once(key, "x").wait().unwrap();
+        }
+
+        wait_until("all stores have the data", || (1..=initial as u64).all(|id| fixture.value_on(id) == "x"));
+        settled(fixture.node(1), "node 1 leads", |status| status.partitions[0].leader == Some(NodeId(1)));
+        fixture
+    }
+
+    pub(crate) fn node(&self, id: u64) -> &Cluster {
+        self.nodes[id as usize - 1].as_ref().expect("the node runs")
+    }
+
+    pub(crate) fn store(&self, id: u64) -> &CorruptibleStore {
+        &self.stores[id as usize - 1]
+    }
+
+    pub(crate) fn start(&mut self, id: u64) {
+        let node = Cluster::open(self.network.builder(NodeId(id)), self.config.clone(), self.store(id).clone());
+        self.nodes[id as usize - 1] = Some(node.unwrap());
+    }
+
+    pub(crate) fn stop(&mut self, id: u64) {
+        self.nodes[id as usize - 1].take().unwrap().shutdown().unwrap();
+    }
+
+    /// Keeps the cluster from replacing a node's replicas.
+    pub(crate) fn hold_replacements(&self, id: u64) {
+        self.node(id).set_maintenance(NodeId(id), true).wait().unwrap();
+    }
+
+    pub(crate) fn value_on(&self, id: u64) -> Bytes {
+        self.store(id).inner.pairs().remove(KEY.as_bytes()).unwrap_or_default()
+    }
+
+    /// Waits until the last partition has exactly these quarantined replicas.
+    #[track_caller]
+    pub(crate) fn expect_quarantined(&self, expected: &[(u64, QuarantineReason)]) {
+        let node = self.nodes.iter().flatten().next().unwrap();
+
+        wait_until(&format!("the quarantined replicas are {expected:?}"), || {
+            let partition = node.status().wait().ok().and_then(|mut status| status.partitions.pop());
+            partition.is_some_and(|partition| {
+                partition.quarantined.iter().map(|own| (own.node.0, own.reason)).eq(expected.iter().copied())
+            })
+        });
+    }
+
+    /// Waits until these nodes are the voters, and all of them can read this value.
+    #[track_caller]
+    pub(crate) fn expect_repaired(&self, voters: &[u64], value: &str) {
+        let is_intact = |id: &u64| self.value_on(*id) == value && self.store(*id).faults().error.is_none();
+        wait_until("the stores are repaired", || voters.iter().all(is_intact));
+
+        settled(self.node(voters[0]), "the voters are sound", |status| {
+            let partition = status.partitions.last().unwrap();
+            let is_wanted = |id: &u64| partition.wanted.contains(&NodeId(*id));
+            partition.quarantined.is_empty() && voters.iter().all(is_wanted)
+        });
+    }
+}
+
+impl CorruptibleStore {
+    pub(crate) fn faults(&self) -> MutexGuard<'_, Faults> {
+        self.faults.lock().unwrap()
+    }
+
+    fn check(&self, reads_key: bool) -> io::Result<()> {
+        let faults = self.faults();
+        faults.error.filter(|_| reads_key || faults.fails_everywhere).map_or(Ok(()), |error| Err(error()))
+    }
+}
+
+impl PartitionStore for CorruptibleStore {
+    fn records(&self) -> io::Result<Vec<(Bytes, Bytes)>> {
+        self.inner.records()
+    }
+
+    fn begin(&self) -> io::Result<Box<dyn WriteBatch + '_>> {
+        Ok(Box::new(Batch { store: self, inner: self.inner.begin()? }))
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.inner.sync()
+    }
+
+    fn read(&self, query: Request<'_>) -> io::Result<Bytes> {
+        self.faults().queries += 1;
+        self.check(query.key == KEY)?;
+        self.inner.read(query)
+    }
+
+    fn snapshot(&self, range: &KeyRange) -> io::Result<Box<dyn SnapshotSource + Send>> {
+        let has_key = range.contains(KEY.as_bytes());
+        self.check(has_key)?;
+
+        let end = if has_key && self.faults().has_short_snapshots { Some(KEY.into()) } else { range.end.clone() };
+        self.inner.snapshot(&KeyRange { start: range.start.clone(), end })
+    }
+
+    fn restore(&self, range: &KeyRange) -> io::Result<Box<dyn PartitionSink>> {
+        self.inner.restore(range)
+    }
+
+    fn measure(&self, range: &KeyRange) -> io::Result<Size> {
+        self.inner.measure(range)
+    }
+
+    fn checksum(&self, range: &KeyRange) -> io::Result<Option<Checksum>> {
+        if self.faults().lacks_checksums {
+            return Ok(None);
+        }
+
+        self.check(range.contains(KEY.as_bytes()))?;
+        Ok(Some(checksum_of(self.inner.snapshot(range)?)))
+    }
+}
+
+struct Batch<'a> {
+    store: &'a CorruptibleStore,
+    inner: Box<dyn WriteBatch + 'a>,
+}
+
+impl WriteBatch for Batch<'_> {
+    fn apply(&mut self, command: Request<'_>) -> io::Result<Bytes> {
+        self.store.check(command.key == KEY)?;
+        self.inner.apply(command)
+    }
+
+    fn clear(&mut self, range: &KeyRange) -> io::Result<()> {
+        self.store.faults().error.take_if(|_| range.contains(KEY.as_bytes()));
+        self.inner.clear(range)
+    }
+
+    fn commit(self: Box<Self>, records: &[RecordChange]) -> io::Result<()> {
+        self.inner.commit(records)
+    }
+}

@@ -1,0 +1,269 @@
+//! A faulty replica serves nothing, is copied nowhere, and is replaced without a guess.
+
+use crate::corruptible::{CorruptibleStore, Fixture, KEY, corrupt, corruption, plain_error};
+use crate::{config, route, settled, spec};
+use raftyard_cluster::QuarantineReason::{Corrupt, Differs, Disputed, Unreadable};
+use raftyard_cluster::simulation::{stored_partitions, unpack_backup};
+use raftyard_cluster::testing::MemoryStore;
+use raftyard_cluster::{
+    Backup, Descriptor, PartitionConfig, PartitionProblem, PartitionStore, PartitionedNode, RequestError,
+    StoreErrorKind,
+};
+use raftyard_node::errors::Cause;
+use raftyard_node::testing::TestCluster;
+use raftyard_node::{Bytes, GroupId, Node, NodeId};
+use raftyard_testkit::wait_until;
+use std::time::Duration;
+
+fn verify(fixture: &Fixture, id: u64) -> Vec<NodeId> {
+    fixture.node(id).verify(&route(fixture.node(id), KEY)).wait().unwrap().differing
+}
+
+/// Returns the description of a new backup, and its value of the key.
+fn back_up(fixture: &Fixture) -> (Backup, Bytes) {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("backup");
+    let backup = fixture.node(1).backup(&path).wait().unwrap();
+    assert_eq!(Backup::check(&path).unwrap(), backup);
+
+    let restored = MemoryStore::default();
+    unpack_backup(&std::fs::read(path).unwrap(), &restored).unwrap();
+    (backup, restored.pairs().remove(KEY.as_bytes()).unwrap_or_default())
+}
+
+fn replace_node_3(fixture: &mut Fixture) {
+    fixture.start(4);
+    fixture.node(1).add_node(spec(4)).wait().unwrap();
+    fixture.node(1).remove_node(NodeId(3)).wait().unwrap();
+}
+
+/// Requests are retried until their timeout while a partition has no sound copy.
+fn with_short_timeout(nodes: u64) -> Fixture {
+    let mut config = config(nodes, "");
+    config.partitions.request_timeout = Duration::from_secs(4);
+    Fixture::with_config(config)
+}
+
+#[test]
+fn a_leader_that_cannot_read_is_bypassed_and_replaced_even_without_checksums() {
+    for error in [corruption, plain_error] {
+        let fixture = Fixture::new(3);
+        (1..=3).for_each(|id| fixture.store(id).faults().lacks_checksums = true);
+        fixture.store(1).faults().error = Some(error);
+
+        wait_until("the replica is discarded", || {
+            assert_eq!(fixture.node(2).read(KEY, "").wait().unwrap(), "x");
+            fixture.store(1).faults().error.is_none()
+        });
+        fixture.expect_repaired(&[1, 2, 3], "x");
+    }
+}
+
+#[test]
+fn a_replica_that_fails_on_a_command_is_replaced() {
+    for error in [corruption, plain_error] {
+        let fixture = Fixture::new(3);
+        fixture.store(2).faults().error = Some(error);
+
+        assert_eq!(fixture.node(1).propose_exactly_once(KEY, "y").wait().unwrap(), "xy");
+        fixture.expect_repaired(&[1, 2, 3], "xy");
+    }
+}
+
+#[test]
+fn a_checksum_that_fails_on_only_one_replica_quarantines_it() {
+    let fixture = Fixture::new(3);
+    fixture.hold_replacements(2);
+    fixture.store(2).faults().error = Some(plain_error);
+
+    wait_until("a quarantine", || verify(&fixture, 1) == [NodeId(2)]);
+    fixture.expect_quarantined(&[(2, Unreadable)]);
+}
+
+#[test]
+fn a_query_that_fails_everywhere_fails_only_its_request() {
+    let fixture = Fixture::new(3);
+    let bad_query: fn() -> _ = || StoreErrorKind::BadQuery.error("no such column");
+    let no_space: fn() -> _ = || StoreErrorKind::NoSpace.error("cannot sort");
+
+    for (error, cause, runs) in
+        [(bad_query, Cause::InvalidRequest, 1), (no_space, Cause::DiskFull, 3), (plain_error, Cause::MachineFailed, 3)]
+    {
+        (1..=3).for_each(|id| fixture.store(id).faults().error = Some(error));
+        assert_eq!(fixture.node(2).read(KEY, "").wait().unwrap_err().root_cause(), cause);
+
+        let queries = (1..=3).map(|id| std::mem::take(&mut fixture.store(id).faults().queries));
+        assert_eq!(queries.sum::<usize>(), runs);
+    }
+    assert_eq!(verify(&fixture, 1), []);
+}
+
+#[test]
+fn the_last_copy_is_kept_but_serves_nothing_even_after_a_restart() {
+    let mut fixture = with_short_timeout(1);
+    fixture.store(1).faults().error = Some(corruption);
+    assert_eq!(verify(&fixture, 1), [NodeId(1)]);
+
+    fixture.stop(1);
+    fixture.store(1).faults().error = None;
+    fixture.start(1);
+    fixture.expect_quarantined(&[(1, Corrupt)]);
+
+    let node = fixture.node(1);
+    assert_eq!(node.read("a", "").wait().unwrap_err().root_cause(), Cause::Corrupt);
+    assert!(matches!(node.propose(KEY, "y").wait(), Err(RequestError::Unknown(text)) if text.contains("withheld")));
+    assert!(node.backup_to(std::io::sink()).wait().unwrap_err().to_string().contains("quarantined"));
+
+    node.trust_replica(&route(node, KEY), NodeId(1)).wait().unwrap();
+    assert_eq!(node.read(KEY, "").wait().unwrap(), "xy");
+}
+
+#[test]
+fn a_tie_waits_for_the_operator() {
+    let fixture = with_short_timeout(2);
+    let node = fixture.node(2);
+    let partition = route(node, KEY);
+    assert!(node.trust_replica(&partition, NodeId(1)).wait().unwrap_err().to_string().contains("needs no decision"));
+
+    corrupt(&fixture.store(1).inner, KEY);
+    assert_eq!(verify(&fixture, 2).len(), 2);
+    assert_eq!(node.read(KEY, "").wait().unwrap_err().root_cause(), Cause::Corrupt);
+    fixture.expect_quarantined(&[(1, Disputed), (2, Disputed)]);
+    assert_eq!(node.status().wait().unwrap().partitions[0].problem, Some(PartitionProblem::NoSoundCopy));
+
+    #[cfg(feature = "metrics")]
+    {
+        use raftyard_cluster::admin::{Admin, HttpRequest};
+        let report = Admin::read_only().respond(node, HttpRequest::new("POST", "/command", b"status")).wait();
+        assert!(report.body.contains("(nodes 1, 2) has the right data, and run: trust 2 NODE"), "{}", report.body);
+    }
+
+    node.trust_replica(&partition, NodeId(2)).wait().unwrap();
+    fixture.expect_repaired(&[1, 2], "x");
+}
+
+#[test]
+fn a_returning_replica_decides_a_tie() {
+    let mut fixture = Fixture::new(3);
+    fixture.stop(3);
+    corrupt(&fixture.store(1).inner, KEY);
+    assert_eq!(verify(&fixture, 1).len(), 2);
+
+    fixture.start(3);
+    assert_eq!(fixture.node(1).propose_exactly_once(KEY, "y").wait().unwrap(), "xy");
+    fixture.expect_repaired(&[1, 2, 3], "xy");
+}
+
+#[test]
+fn a_copy_of_a_corrupt_leader_does_not_outvote_the_sound_replica() {
+    let mut fixture = Fixture::new(3);
+    fixture.stop(3);
+    corrupt(&fixture.store(1).inner, KEY);
+    fixture.node(1).propose_exactly_once("a", "y").wait().unwrap();
+
+    let group = fixture.node(1).node().group(GroupId(2));
+    let applied = group.status().wait().unwrap().applied_index;
+    group.compact(applied).wait().unwrap();
+    fixture.start(3);
+
+    fixture.expect_quarantined(&[(1, Disputed), (2, Disputed), (3, Disputed)]);
+    assert_eq!(fixture.value_on(2), "x");
+}
+
+#[test]
+fn a_move_finds_a_corrupt_source_before_it_deletes_the_old_copy() {
+    let mut fixture = Fixture::new(3);
+    corrupt(&fixture.store(1).inner, KEY);
+    replace_node_3(&mut fixture);
+
+    wait_until("the old copy is deleted", || fixture.value_on(3).is_empty());
+    assert_eq!(fixture.value_on(4), "x");
+    fixture.expect_repaired(&[1, 2, 4], "x");
+}
+
+#[test]
+fn short_snapshots_reach_neither_a_backup_nor_a_voter() {
+    let mut fixture = Fixture::new(3);
+    fixture.store(1).faults().has_short_snapshots = true;
+
+    let (backup, value) = back_up(&fixture);
+    assert!(backup.is_checked() && value == "x");
+
+    replace_node_3(&mut fixture);
+    wait_until("the old copy is deleted", || fixture.value_on(3).is_empty());
+    assert_eq!(fixture.value_on(4), "x");
+}
+
+#[test]
+fn a_backup_avoids_a_corrupt_leader() {
+    let fixture = Fixture::new(3);
+    corrupt(&fixture.store(1).inner, KEY);
+
+    let (backup, value) = back_up(&fixture);
+    assert!(backup.is_checked() && value == "x");
+    fixture.expect_repaired(&[1, 2, 3], "x");
+}
+
+#[test]
+fn a_backup_without_a_second_sound_replica_reports_that_it_is_unchecked() {
+    let mut fixture = Fixture::new(3);
+    fixture.hold_replacements(2);
+    corrupt(&fixture.store(2).inner, KEY);
+    verify(&fixture, 1);
+    fixture.expect_quarantined(&[(2, Differs)]);
+    assert!(fixture.node(1).status().wait().unwrap().may_stop(NodeId(3)).is_err());
+
+    fixture.stop(3);
+    let (backup, value) = back_up(&fixture);
+    assert!(!backup.is_checked() && value == "x");
+}
+
+#[test]
+fn hundreds_of_replicas_can_be_quarantined() {
+    let mut config = config(1, "");
+    config.initial_splits = (0..299).map(|number| format!("b{number:03}").into()).collect();
+    let mut fixture = Fixture::with_config(config);
+    fixture.store(1).faults().fails_everywhere = true;
+    fixture.store(1).faults().error = Some(corruption);
+
+    let node = fixture.node(1);
+    let read = |partition: &Descriptor| node.read(partition.range().start.clone(), "").start();
+    let _reads: Vec<_> = node.local_partitions().iter().map(read).collect();
+
+    wait_until("the status lists all replicas", || {
+        node.status().wait().unwrap().partitions.iter().all(|partition| partition.differing == [NodeId(1)])
+    });
+    fixture.stop(1);
+    let stored = stored_partitions(fixture.store(1).records().unwrap()).unwrap();
+    assert_eq!(stored.iter().filter(|partition| partition.quarantine == Some(Corrupt)).count(), 300);
+}
+
+#[test]
+fn a_partition_does_not_shrink_to_a_corrupt_replica() {
+    let fixture = Fixture::new(3);
+    corrupt(&fixture.store(1).inner, KEY);
+    [2, 3].into_iter().for_each(|id| fixture.node(1).drain_node(NodeId(id)).wait().unwrap());
+    fixture.node(1).set_replicas(1).wait().unwrap();
+
+    settled(fixture.node(1), "one replica is left", |status| status.partitions[0].members.members().len() == 1);
+    assert_eq!(fixture.node(1).read(KEY, "").wait().unwrap(), "x");
+}
+
+#[test]
+fn a_node_without_a_catalog_reports_its_quarantine_to_the_program() {
+    let network = TestCluster::new(1);
+    let store = CorruptibleStore::default();
+    let mut config = PartitionConfig::default();
+    config.request_timeout = Duration::from_secs(4);
+    let first = network.group_of_all(GroupId(2));
+    let node = Node::open_partitions(network.builder(NodeId(1)), config, &first, store.clone()).unwrap();
+    node.propose("a", "x").wait().unwrap();
+
+    store.faults().error = Some(corruption);
+    assert_eq!(node.read(KEY, "").wait().unwrap_err().root_cause(), Cause::Corrupt);
+    let (partition, replica) = node.quarantined_partitions().remove(0);
+    assert_eq!(replica.error, "block 7 is bad");
+
+    node.end_quarantine(&partition).wait().unwrap();
+    assert_eq!(node.read("a", "").wait().unwrap(), "x");
+}
