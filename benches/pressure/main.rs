@@ -11,6 +11,7 @@ mod forwarding;
 mod load;
 mod neighbours;
 mod overload;
+mod retries;
 
 use clap::{Parser, Subcommand};
 
@@ -60,6 +61,8 @@ enum Benchmark {
     Cores(cores::Options),
     /// Latency of a write that a follower forwards, compared with a write on the leader
     Forwarding(forwarding::Options),
+    /// Pauses the stores under clients that time out and retry, and reports when the retries end
+    Retries(retries::Options),
 }
 
 fn main() -> ExitCode {
@@ -72,6 +75,7 @@ fn main() -> ExitCode {
         Benchmark::Engine(engine) => engine::run(&options, engine),
         Benchmark::Cores(cores) => cores::run(&options, cores),
         Benchmark::Forwarding(forwarding) => forwarding::run(&options, forwarding),
+        Benchmark::Retries(retries) => retries::run(&options, retries),
         Benchmark::Comeback(comeback) => comeback::run(&options, comeback),
     };
     match done {

@@ -11,6 +11,7 @@ use crate::identity::ClusterId;
 use crate::lock::lock;
 use crate::partitioned_node::PartitionedNode;
 use crate::range::Descriptor;
+use crate::requests::Requests;
 use crate::router::{Membership, Router, check_split};
 use crate::service::PartitionService;
 use crate::settings::SharedSettings;
@@ -109,6 +110,12 @@ impl Cluster {
         &self.node
     }
 
+    /// Returns a handle whose commands and queries have this timeout instead of `request_timeout`.
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Requests {
+        Requests::new(Ok(Arc::clone(&self.link.router)), timeout)
+    }
+
     /// Applies a command at most once. See [`PartitionedNode::propose`].
     pub fn propose(&self, key: impl Into<Bytes>, command: impl Into<Bytes>) -> Operation<Result<Bytes, RequestError>> {
         self.propose_borrowed(&key.into(), &command.into())
@@ -117,7 +124,7 @@ impl Cluster {
     /// Saves the C library a copy of each command. This is not part of the supported API.
     #[doc(hidden)]
     pub fn propose_borrowed(&self, key: &[u8], command: &[u8]) -> Operation<Result<Bytes, RequestError>> {
-        Arc::clone(&self.link.router).write(key, command)
+        Arc::clone(&self.link.router).write(key, command, None)
     }
 
     /// Applies a command exactly once, even if its leader fails. See [`PartitionedNode::propose_exactly_once`].
@@ -126,8 +133,7 @@ impl Cluster {
         key: impl Into<Bytes>,
         command: impl Into<Bytes>,
     ) -> Operation<Result<Bytes, RequestError>> {
-        let (router, key, command) = (Arc::clone(&self.link.router), key.into(), command.into());
-        Operation::new(async move { router.write_exactly_once(key, command).await })
+        Arc::clone(&self.link.router).write_once(None, key.into(), command.into(), None)
     }
 
     /// Applies a command once, however often it is proposed with the same `id` and `key` through any node. A repetition returns the
@@ -135,21 +141,22 @@ impl Cluster {
     /// UUID. The partition remembers the id for at least [`session_timeout`](ClusterConfig::session_timeout).
     ///
     /// # Errors
-    /// After any error, it is safe to repeat the call within that time. The error is [`RequestError::Unavailable`] while the partition's
-    /// ids and responses exceed `session_bytes_max`, or while the cluster has no identity.
+    /// After any error, it is safe to start another call within that time of the first call. If a call is delayed until the
+    /// partition may have forgotten the id, it fails with [`RequestError::Unknown`] and is not applied again. The error is
+    /// [`RequestError::Unavailable`] while the partition's ids and responses exceed `session_bytes_max`, or while the cluster
+    /// has no identity.
     pub fn propose_with_id(
         &self,
         id: impl Into<Bytes>,
         key: impl Into<Bytes>,
         command: impl Into<Bytes>,
     ) -> Operation<Result<Bytes, RequestError>> {
-        let (router, id, key, command) = (Arc::clone(&self.link.router), id.into(), key.into(), command.into());
-        Operation::new(async move { router.write_with_id(&id, key, command).await })
+        Arc::clone(&self.link.router).write_once(Some(id.into()), key.into(), command.into(), None)
     }
 
     /// Performs a linearizable read. See [`PartitionedNode::read`].
     pub fn read(&self, key: impl Into<Bytes>, query: impl Into<Bytes>) -> Operation<Result<Bytes, RequestError>> {
-        Arc::clone(&self.link.router).read(&key.into(), &query.into())
+        Arc::clone(&self.link.router).read(&key.into(), &query.into(), None)
     }
 
     /// Returns the partition that has `key`, as far as this node knows. See [`PartitionedNode::route`].
@@ -480,7 +487,13 @@ impl PreparedCluster {
     }
 
     fn link(self, node: Node, environment: Arc<dyn Environment>) -> (Arc<ClusterLink>, BoxFuture<()>) {
-        let router = Arc::new(Router::new(node, Arc::clone(&self.local), environment, self.config.partitions.clone()));
+        let router = Arc::new(Router::new(
+            node,
+            Arc::clone(&self.local),
+            environment,
+            self.config.partitions.clone(),
+            self.setup.proposal_timeout,
+        ));
         let link = Arc::new(ClusterLink::new(Arc::clone(&router), self));
         (Arc::clone(&link), Controller::new(router, Some(link)).run())
     }

@@ -50,8 +50,8 @@ impl NodeSpec {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PartitionConfig {
-    /// How long a request is retried. An attempt that has started may take up to 1.25 times the node's `proposal_timeout` longer.
-    /// Default: 30 s.
+    /// The deadline of a command or a query, unless it is sent through `with_timeout`. Other operations are retried for this
+    /// long, and finish an attempt that has started. Default: 30 s.
     pub request_timeout: Duration,
     /// How reads are confirmed. With `Follower`, a voter of the partition serves the read itself. `Lease` needs the
     /// node's setting `leases`. Default: Index.

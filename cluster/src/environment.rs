@@ -2,18 +2,20 @@
 
 use futures_lite::future::block_on;
 use raftyard_node::Pending;
+use raftyard_node::service::clock;
+use std::cell::Cell;
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 /// A future that any executor can run.
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// The services of the host.
 pub trait Environment: Send + Sync {
-    /// A monotonic clock.
+    /// The monotonic clock that the node's cores use.
     fn now(&self) -> Duration;
 
     /// The time of day in microseconds. Safety does not depend on it.
@@ -34,7 +36,6 @@ const DEFAULT_STACK_BYTES: usize = 2 << 20;
 
 /// The environment of a real process.
 pub(crate) struct Host {
-    started: Instant,
     /// Each piece of blocking work holds a clone, so that a shutdown can wait until the store is no longer in use.
     in_use: flume::WeakSender<()>,
     /// The stack that the store needs, if that is more than the threads for blocking work have.
@@ -44,13 +45,13 @@ pub(crate) struct Host {
 impl Host {
     pub(crate) fn new(in_use: &flume::Sender<()>, stack_bytes: Option<usize>) -> Host {
         let stack_bytes = stack_bytes.filter(|bytes| *bytes > DEFAULT_STACK_BYTES);
-        Host { started: Instant::now(), in_use: in_use.downgrade(), stack_bytes }
+        Host { in_use: in_use.downgrade(), stack_bytes }
     }
 }
 
 impl Environment for Host {
     fn now(&self) -> Duration {
-        self.started.elapsed()
+        Duration::from_nanos(clock::now().0)
     }
 
     fn timestamp(&self) -> u64 {
@@ -87,8 +88,21 @@ impl Environment for Host {
     }
 }
 
+thread_local! {
+    static IS_STARTING: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Whether this thread is in [`Operation::start`].
+#[inline]
+pub(crate) fn is_starting() -> bool {
+    IS_STARTING.get()
+}
+
 /// A request or an operation. Await it on any executor, or call [`wait`](Operation::wait). It starts when it is first polled,
 /// unless you call [`start`](Operation::start).
+///
+/// Dropping it cancels it: a request is no longer retried, and is withdrawn from its leader's queue. A command that was
+/// already appended may still be applied.
 #[must_use = "an operation does nothing until it is started, awaited or waited for"]
 pub struct Operation<T>(BoxFuture<T>);
 
@@ -101,7 +115,8 @@ impl<T> Operation<T> {
     ///
     /// Everything else happens only while you await the result or wait for it: retries, the later steps of a split or a backup, and even
     /// the first attempt if this node has not learned the partition or the cluster's identity yet. The `request_timeout` runs from this
-    /// call, so start a limited number of requests and wait for them soon.
+    /// call, so start a limited number of requests and wait for them soon. Dropping the result withdraws that first
+    /// attempt only if the request comes from [`Requests`](crate::Requests).
     ///
     /// Until its next blocking wait, the calling thread counts as an async executor's. Dropping a node on such a thread does not wait for
     /// the node to stop, so call `shutdown` instead.
@@ -109,7 +124,11 @@ impl<T> Operation<T> {
     where
         T: Send + 'static,
     {
-        match self.0.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+        IS_STARTING.set(true);
+        let polled = self.0.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+        IS_STARTING.set(false);
+
+        match polled {
             Poll::Ready(result) => Operation::new(std::future::ready(result)),
             Poll::Pending => self,
         }

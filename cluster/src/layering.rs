@@ -16,7 +16,7 @@ const LAYERS: &[&[&str]] = &[
     &["local"],
     &["recovery", "router", "startup"],
     // The background work.
-    &["controller", "service"],
+    &["controller", "requests", "service"],
     &["backup", "partitioned_node", "status"],
     &["cluster"],
     &["admin"],

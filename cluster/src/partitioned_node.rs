@@ -10,6 +10,7 @@ use crate::partition::{Members, Record};
 use crate::problem::Problem;
 use crate::quarantine::QuarantinedReplica;
 use crate::range::{Descriptor, KeyRange};
+use crate::requests::Requests;
 use crate::router::{Router, check_merge, check_split, unavailable_problem};
 use crate::service::PartitionService;
 use crate::store::PartitionStore;
@@ -17,6 +18,7 @@ use bytes::Bytes;
 use raftyard_node::errors::Cause;
 use raftyard_node::{GroupConfig, GroupId, Node, NodeBuilder};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Adds splits, merges and requests by key to [`Node`], for programs that have their own placement service.
 ///
@@ -67,6 +69,10 @@ pub trait PartitionedNode: sealed::Sealed {
         first: &GroupConfig,
         store: impl PartitionStore,
     ) -> Result<Node, OpenError>;
+
+    /// Returns a handle whose commands and queries have this timeout instead of `request_timeout`.
+    #[must_use]
+    fn with_timeout(&self, timeout: Duration) -> Requests;
 
     /// Applies a command on the partition that has `key`, and returns the response of [`WriteBatch::apply`](crate::WriteBatch::apply).
     ///
@@ -176,17 +182,22 @@ impl PartitionedNode for Node {
                 transaction.create(Record::new(descriptor, Members::initial(members), config.sessions_max));
             }
         })?;
+        let proposal_timeout = builder.config().proposal_timeout;
         let node = builder.open_store(Arc::clone(&local))?;
         let start = |node, environment| {
-            let router = Arc::new(Router::new(node, local, environment, config));
+            let router = Arc::new(Router::new(node, local, environment, config, proposal_timeout));
             (Arc::clone(&router), Controller::new(router, None).run())
         };
         Ok(PartitionService::start(node, stack_bytes, start)?)
     }
 
+    fn with_timeout(&self, timeout: Duration) -> Requests {
+        Requests::new(router(self), timeout)
+    }
+
     fn propose(&self, key: impl Into<Bytes>, command: impl Into<Bytes>) -> Operation<Result<Bytes, RequestError>> {
         match router(self) {
-            Ok(router) => router.write(&key.into(), &command.into()),
+            Ok(router) => router.write(&key.into(), &command.into(), None),
             Err(error) => Operation::new(std::future::ready(Err(error))),
         }
     }
@@ -196,13 +207,15 @@ impl PartitionedNode for Node {
         key: impl Into<Bytes>,
         command: impl Into<Bytes>,
     ) -> Operation<Result<Bytes, RequestError>> {
-        let (router, key, command) = (router(self), key.into(), command.into());
-        Operation::new(async move { router?.write_exactly_once(key, command).await })
+        match router(self) {
+            Ok(router) => router.write_once(None, key.into(), command.into(), None),
+            Err(error) => Operation::new(std::future::ready(Err(error))),
+        }
     }
 
     fn read(&self, key: impl Into<Bytes>, query: impl Into<Bytes>) -> Operation<Result<Bytes, RequestError>> {
         match router(self) {
-            Ok(router) => router.read(&key.into(), &query.into()),
+            Ok(router) => router.read(&key.into(), &query.into(), None),
             Err(error) => Operation::new(std::future::ready(Err(error))),
         }
     }

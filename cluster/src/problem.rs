@@ -11,7 +11,7 @@ const DELAY_PREFIX: &str = " (retry after ";
 const DELAY_SUFFIX: &str = " ms)";
 
 /// The causes that a request can have, with their labels.
-const LABELS: [(Cause, &str); 28] = [
+const LABELS: [(Cause, &str); 29] = [
     (Cause::NotLeader, "not the leader"),
     (Cause::NoLeader, "no leader"),
     (Cause::LeaderChanged, "leader changed"),
@@ -36,6 +36,7 @@ const LABELS: [(Cause, &str); 28] = [
     (Cause::Stopped, "node stopped"),
     (Cause::PartitionChanging, "partition changing"),
     (Cause::SessionLimit, "session limit"),
+    (Cause::SessionExpired, "request id expired"),
     (Cause::Restoring, "restoring"),
     (Cause::CatalogUnavailable, "catalog unavailable"),
     (Cause::NodeRemoved, "node removed"),

@@ -5,10 +5,11 @@ use raftyard_runtime::call::{CallError, ForwardError, NoReply, NotHandled};
 use raftyard_runtime::consistency::VerifyError;
 use raftyard_runtime::mailbox::{Mailbox, SendError};
 use raftyard_runtime::request::{
-    CampaignError, ChangeError, ChangeIfError, CompactError, CreateGroupError, EntriesError, ForceError, MoveError,
-    NotChanged, NotProposed, Overload, ProposeError, ReadError, RemoveError, Reply, Request, RestartError,
+    CampaignError, ChangeError, ChangeIfError, CompactError, CreateGroupError, EntriesError, ForceError, Limit,
+    MoveError, NotChanged, NotProposed, Overload, ProposeError, ReadError, RemoveError, Reply, Request, RestartError,
     SnapshotError, TransferError, Unavailable, Unknown,
 };
+use std::time::Duration;
 
 /// Sends a request, and returns its pending result.
 pub(crate) fn send_request<T, E: DeliveryError>(
@@ -40,12 +41,21 @@ pub(crate) trait DeliveryError: Sized {
 
     /// The mailbox is full.
     fn full(overload: Overload) -> Self;
+
+    /// The caller's deadline has passed without a reply.
+    fn timed_out() -> Self {
+        Self::full(Overload { limit: Limit::Mailbox, retry_after: Duration::from_millis(1) })
+    }
 }
 
 impl DeliveryError for ProposeError {
     const CLOSED: ProposeError = ProposeError::NotProposed(NotProposed::ShuttingDown);
     const LOST: ProposeError = ProposeError::Unknown(Unknown::Stopped);
     const IS_PROPOSAL: bool = true;
+
+    fn timed_out() -> ProposeError {
+        ProposeError::Unknown(Unknown::TimedOut)
+    }
 
     fn full(overload: Overload) -> ProposeError {
         ProposeError::NotProposed(NotProposed::Overloaded(overload))
@@ -83,6 +93,10 @@ impl DeliveryError for ChangeError {
     const CLOSED: ChangeError = ChangeError::NotChanged(NotChanged::NotProposed(NotProposed::ShuttingDown));
     const LOST: ChangeError = ChangeError::Unknown(Unknown::Stopped);
 
+    fn timed_out() -> ChangeError {
+        ChangeError::Unknown(Unknown::TimedOut)
+    }
+
     fn full(overload: Overload) -> ChangeError {
         ChangeError::NotChanged(NotChanged::NotProposed(NotProposed::Overloaded(overload)))
     }
@@ -91,6 +105,10 @@ impl DeliveryError for ChangeError {
 impl DeliveryError for ChangeIfError {
     const CLOSED: ChangeIfError = ChangeIfError::Change(ChangeError::CLOSED);
     const LOST: ChangeIfError = ChangeIfError::Change(ChangeError::LOST);
+
+    fn timed_out() -> ChangeIfError {
+        ChangeIfError::Change(ChangeError::timed_out())
+    }
 
     fn full(overload: Overload) -> ChangeIfError {
         ChangeIfError::Change(ChangeError::full(overload))
@@ -101,8 +119,25 @@ impl DeliveryError for ForceError {
     const CLOSED: ForceError = ForceError::Unavailable(Unavailable::CLOSED);
     const LOST: ForceError = ForceError::Unknown(Unknown::Stopped);
 
+    fn timed_out() -> ForceError {
+        ForceError::Unknown(Unknown::TimedOut)
+    }
+
     fn full(overload: Overload) -> ForceError {
         ForceError::Unavailable(Unavailable::full(overload))
+    }
+}
+
+impl DeliveryError for ReadError {
+    const CLOSED: ReadError = ReadError::Unavailable(Unavailable::CLOSED);
+    const LOST: ReadError = ReadError::Unavailable(Unavailable::LOST);
+
+    fn timed_out() -> ReadError {
+        ReadError::TimedOut
+    }
+
+    fn full(overload: Overload) -> ReadError {
+        ReadError::Unavailable(Unavailable::full(overload))
     }
 }
 
@@ -134,7 +169,6 @@ report_as_unavailable!(
     CompactError,
     EntriesError,
     MoveError,
-    ReadError,
     RemoveError,
     RestartError,
     SnapshotError,

@@ -1,9 +1,8 @@
 //! Proposals and reads that this node forwards to another node.
 
-use crate::delivery::send_request;
 use crate::requests::{ForwardProposal, ForwardRead};
 use crate::{Bytes, GroupHandle, NodeId, ReadMode};
-use raftyard_runtime::call::Target;
+use raftyard_runtime::call::{ForwardError, NoReply, Target};
 use raftyard_runtime::request::Request;
 
 /// # Requests from any node
@@ -100,11 +99,20 @@ impl GroupHandle {
 
     fn forward_proposal(&self, target: Target, command: Bytes) -> ForwardProposal {
         let group = self.id();
-        send_request(self.cores().mailbox_of(group), |reply| Request::forward_proposal(group, target, command, reply))
+        self.send_or(|| timed_out(target), |reply| Request::forward_proposal(group, target, command, reply))
     }
 
     fn forward_read(&self, target: Target, mode: ReadMode, query: Bytes) -> ForwardRead {
         let group = self.id();
-        send_request(self.cores().mailbox_of(group), |reply| Request::forward_read(group, target, mode, query, reply))
+        self.send_or(|| timed_out(target), |reply| Request::forward_read(group, target, mode, query, reply))
     }
+}
+
+/// Only the core knows which node leads, so the error then has the node id zero.
+const fn timed_out<E>(target: Target) -> ForwardError<E> {
+    let node = match target {
+        Target::Node(node) => node,
+        Target::Leader => NodeId(0),
+    };
+    ForwardError::NoReply(NoReply::TimedOut(node))
 }

@@ -7,10 +7,12 @@ use crate::requests::{
     Campaign, ChangeMembership, ChangeMembershipIf, Compact, Entries, FirstIndex, ForceMembership, LastPosition,
     Locate, Propose, Read, Restart, Status, Transfer,
 };
+use crate::time_limit::TimeLimit;
 use bytes::Bytes;
 use raftyard_raft::{GroupId, LogIndex, Member, MemberChange, NodeId};
 use raftyard_runtime::apply::ApplyStatus;
 use raftyard_runtime::cores::Cores;
+use raftyard_runtime::deadline::Deadline;
 use raftyard_runtime::identity::HistoryPin;
 use raftyard_runtime::request::{ReadMode, Request, Unavailable};
 use std::ops::{Bound, RangeBounds};
@@ -44,6 +46,7 @@ const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(5);
 pub struct GroupHandle {
     group: GroupId,
     cores: Arc<Cores>,
+    pub(crate) limit: TimeLimit,
 }
 
 impl GroupHandle {
@@ -52,7 +55,7 @@ impl GroupHandle {
     }
 
     pub(crate) fn new(group: GroupId, cores: Arc<Cores>) -> GroupHandle {
-        GroupHandle { group, cores }
+        GroupHandle { group, cores, limit: TimeLimit::Deadline(Deadline::NONE) }
     }
 
     /// Returns the group's id.
@@ -64,8 +67,8 @@ impl GroupHandle {
     /// Proposes a command.
     ///
     /// The command is sent immediately, whether or not you await the result. Dropping the result does not cancel the
-    /// proposal. The result resolves when this node has applied the command. By then, the command is durable on a
-    /// majority.
+    /// proposal, unless the handle comes from [`with_timeout`](GroupHandle::with_timeout). The result resolves when this
+    /// node has applied the command. By then, the command is durable on a majority.
     ///
     /// Only the leader accepts proposals. Any other node returns [`NotProposed::NotLeader`](crate::NotProposed::NotLeader), which names the leader if
     /// it is known. To send the command to the leader instead, use [`propose_on_leader`](GroupHandle::propose_on_leader).
@@ -91,11 +94,7 @@ impl GroupHandle {
     /// }
     /// ```
     pub fn propose(&self, command: impl Into<Bytes>) -> Propose {
-        send_request(self.cores.mailbox_of(self.group), |reply| Request::Propose {
-            group: self.group,
-            data: command.into(),
-            reply,
-        })
+        self.send(|reply| Request::Propose { group: self.group, data: command.into(), reply })
     }
 
     /// Blocks this thread until this node knows the group's leader, and returns the leader's node id. Returns `None` if
@@ -159,7 +158,7 @@ impl GroupHandle {
     /// ```
     pub fn read(&self, mode: ReadMode, query: impl Into<Bytes>) -> Read {
         let request = |reply| Request::Read { group: self.group, mode, query: query.into(), reply };
-        send_request(self.cores.mailbox_of(self.group), request)
+        self.send(request)
     }
 
     /// Waits until this node's state reflects every command that any node acknowledged before this call.
@@ -183,7 +182,7 @@ impl GroupHandle {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn read_barrier(&self, mode: ReadMode) -> Read {
-        send_request(self.cores.mailbox_of(self.group), |reply| Request::ReadBarrier { group: self.group, mode, reply })
+        self.send(|reply| Request::ReadBarrier { group: self.group, mode, reply })
     }
 
     /// Reads from this node's replica with bounded staleness. The replica may have any role.
@@ -220,7 +219,7 @@ impl GroupHandle {
     /// ```
     pub fn read_stale(&self, staleness_max: Duration, query: impl Into<Bytes>) -> Read {
         let request = |reply| Request::ReadStale { group: self.group, staleness_max, query: query.into(), reply };
-        send_request(self.cores.mailbox_of(self.group), request)
+        self.send(request)
     }
 
     /// Reads the committed entries in `range` from this node's log. Only entries that this node has applied are
@@ -254,19 +253,19 @@ impl GroupHandle {
             Bound::Unbounded => LogIndex(u64::MAX),
         };
         let request = |reply| Request::Entries { group: self.group, first, last, bytes_max, wait: false, reply };
-        send_request(self.cores.mailbox_of(self.group), request)
+        self.send(request)
     }
 
     /// Returns the index at which this node's log starts. All earlier entries have been compacted. If the log is empty,
     /// this is the index of its next entry. The call does not read from disk.
     pub fn first_index(&self) -> FirstIndex {
-        send_request(self.cores.mailbox_of(self.group), |reply| Request::FirstIndex { group: self.group, reply })
+        self.send(|reply| Request::FirstIndex { group: self.group, reply })
     }
 
     /// Returns the term and index of the last entry in this node's log, which may be uncommitted. The call does not
     /// read from disk.
     pub fn last_position(&self) -> LastPosition {
-        send_request(self.cores.mailbox_of(self.group), |reply| Request::LastPosition { group: self.group, reply })
+        self.send(|reply| Request::LastPosition { group: self.group, reply })
     }
 
     /// Streams every committed entry from index `first`, as this node applies it. Use this for change data capture.
@@ -342,7 +341,7 @@ impl GroupHandle {
     /// ```
     pub fn transfer_leadership(&self, to: NodeId) -> Transfer {
         let request = |reply| Request::TransferLeadership { group: self.group, to, reply };
-        send_request(self.cores.mailbox_of(self.group), request)
+        self.send(request)
     }
 
     /// Changes the group's membership atomically: either all `changes` take effect or none does. Call this on the
@@ -371,7 +370,7 @@ impl GroupHandle {
     /// ```
     pub fn change_membership(&self, changes: Vec<MemberChange>, context: impl Into<Bytes>) -> ChangeMembership {
         let request = |reply| Request::ChangeMembership { group: self.group, changes, context: context.into(), reply };
-        send_request(self.cores.mailbox_of(self.group), request)
+        self.send(request)
     }
 
     /// Changes the membership like [`change_membership`](GroupHandle::change_membership), but only if the group's
@@ -411,7 +410,7 @@ impl GroupHandle {
     ) -> ChangeMembershipIf {
         let (group, context) = (self.group, context.into());
         let request = |reply| Request::ChangeMembershipIf { group, expected, changes, context, reply };
-        send_request(self.cores.mailbox_of(self.group), request)
+        self.send(request)
     }
 
     /// Makes this node's replica start an election now. The result resolves when the election has started.
@@ -419,7 +418,7 @@ impl GroupHandle {
     /// This does not depose a leader that is in contact with a majority.
     pub fn campaign(&self) -> Campaign {
         let request = |reply| Request::Campaign { group: self.group, reply };
-        send_request(self.cores.mailbox_of(self.group), request)
+        self.send(request)
     }
 
     /// Recovers a group that has **permanently lost its majority**. This can lose acknowledged commands.
@@ -439,7 +438,7 @@ impl GroupHandle {
     /// 4. Add new members.
     pub fn force_membership(&self, learners: Vec<Member>) -> ForceMembership {
         let request = |reply| Request::ForceMembership { group: self.group, learners, reply };
-        send_request(self.cores.mailbox_of(self.group), request)
+        self.send(request)
     }
 
     /// Compacts this node's log by durably discarding the entries up to and including `index`.
@@ -464,7 +463,7 @@ impl GroupHandle {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn compact(&self, index: LogIndex) -> Compact {
-        send_request(self.cores.mailbox_of(self.group), |reply| Request::Compact { group: self.group, index, reply })
+        self.send(|reply| Request::Compact { group: self.group, index, reply })
     }
 
     /// Restarts this node's replica after its state machine has panicked or returned an error
@@ -484,7 +483,7 @@ impl GroupHandle {
     /// evidence, the voter keeps its log and the call fails with [`RestartError::NotOpened`](crate::RestartError::NotOpened). `GroupStatus::failure`
     /// then explains how to recover.
     pub fn restart(&self) -> Restart {
-        send_request(self.cores.mailbox_of(self.group), |reply| Request::Restart { group: self.group, reply })
+        self.send(|reply| Request::Restart { group: self.group, reply })
     }
 
     /// Reports which core hosts the group on this node. If this node's replica was removed, the result lists
@@ -492,7 +491,7 @@ impl GroupHandle {
     ///
     /// If a request fails with [`Unavailable::NoSuchGroup`], use this method to find the next node to try.
     pub fn locate(&self) -> Locate {
-        send_request(self.cores.mailbox_of(self.group), |reply| Request::Locate { group: self.group, reply })
+        self.send(|reply| Request::Locate { group: self.group, reply })
     }
 
     /// Reports how far the group's replicas have applied its log, and whether their state machines keep up.
@@ -504,7 +503,7 @@ impl GroupHandle {
     /// Returns an error if the group does not run on this node, or if too many calls to this method are in progress on
     /// the group's core.
     pub fn apply_status(&self) -> Pending<Result<ApplyStatus, Unavailable>> {
-        send_request(self.cores.mailbox_of(self.group), |reply| Request::ApplyStatus { group: self.group, reply })
+        self.send(|reply| Request::ApplyStatus { group: self.group, reply })
     }
 
     /// Returns the status of this node's replica.
@@ -521,6 +520,6 @@ impl GroupHandle {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn status(&self) -> Status {
-        send_request(self.cores.mailbox_of(self.group), |reply| Request::Status { group: self.group, reply })
+        self.send(|reply| Request::Status { group: self.group, reply })
     }
 }

@@ -45,6 +45,7 @@ mod startup;
 mod statuses;
 #[cfg(feature = "executor")]
 mod tasks;
+mod time_limit;
 mod verify;
 mod wal_dirs;
 mod wal_stamps;

@@ -2,6 +2,7 @@
 //! on it.
 
 use crate::shutdown::{record_await, record_blocking_wait};
+use futures_timer::Delay;
 use oneshot::RecvTimeoutError;
 use std::fmt;
 use std::future::{Future, IntoFuture};
@@ -14,8 +15,8 @@ const ALREADY_TAKEN: &str = "the result was already taken";
 
 /// The result of a request that has already been sent.
 ///
-/// Await it on any executor, or call [`wait`](Pending::wait) on a thread that may block. Dropping it does not cancel
-/// the request.
+/// Await it on any executor, or call [`wait`](Pending::wait) on a thread that may block. Dropping it cancels the
+/// request only if the request was sent through [`GroupHandle::with_timeout`](crate::GroupHandle::with_timeout).
 #[must_use = "the result reports whether the request succeeded"]
 pub struct Pending<T> {
     state: State<T>,
@@ -29,7 +30,17 @@ enum State<T> {
     /// The request was sent and the future has not been polled yet, so `wait` can still block on the channel.
     Sent(oneshot::Receiver<T>),
     Polled(oneshot::AsyncReceiver<T>),
+    Timed(Box<Timed<T>>),
     Done,
+}
+
+/// A result that resolves at a deadline at the latest.
+struct Timed<T> {
+    reply: Pending<T>,
+    deadline: Instant,
+    timed_out: T,
+    /// Created when the future is first polled before the reply has arrived.
+    timer: Option<Delay>,
 }
 
 impl<T> Pending<T> {
@@ -49,6 +60,13 @@ impl<T> Pending<T> {
         Pending { state: State::Ready(result), lost: || unreachable!("the result is known") }
     }
 
+    /// Resolves to `timed_out` if no reply arrives within `timeout`.
+    pub(crate) fn or_after(self, timeout: Duration, timed_out: T) -> Pending<T> {
+        let lost = self.lost;
+        let timed = Timed { reply: self, deadline: Instant::now() + timeout, timed_out, timer: None };
+        Pending { state: State::Timed(Box::new(timed)), lost }
+    }
+
     /// Blocks this thread until the result arrives. Do not call this on an async executor or on a core's thread.
     ///
     /// # Panics
@@ -57,6 +75,7 @@ impl<T> Pending<T> {
         record_blocking_wait();
         let received = match self.state {
             State::Ready(result) => return result,
+            State::Timed(timed) => return timed.wait(),
             State::Sent(receiver) => receiver.recv(),
             State::Polled(mut receiver) => block_on_polled(&mut receiver, None).expect("there is no deadline"),
             State::Done => panic!("{ALREADY_TAKEN}"),
@@ -77,6 +96,14 @@ impl<T> Pending<T> {
         let Pending { state, lost } = self;
         let received = match state {
             State::Ready(result) => return Ok(result),
+            State::Timed(timed) if timed.remaining() <= timeout => return Ok(timed.wait()),
+            State::Timed(mut timed) => match timed.reply.wait_timeout(timeout) {
+                Ok(result) => Some(result),
+                Err(reply) => {
+                    timed.reply = reply;
+                    return Err(Pending { state: State::Timed(timed), lost });
+                }
+            },
             State::Sent(receiver) => match receiver.recv_timeout(timeout) {
                 Err(RecvTimeoutError::Timeout) => return Err(Pending { state: State::Sent(receiver), lost }),
                 received => received.ok(),
@@ -88,6 +115,34 @@ impl<T> Pending<T> {
             State::Done => panic!("{ALREADY_TAKEN}"),
         };
         Ok(received.unwrap_or_else(lost))
+    }
+}
+
+impl<T> Timed<T> {
+    fn remaining(&self) -> Duration {
+        self.deadline.saturating_duration_since(Instant::now())
+    }
+
+    fn wait(self) -> T {
+        let remaining = self.remaining();
+        self.reply.wait_timeout(remaining).unwrap_or(self.timed_out)
+    }
+
+    /// Returns to `state` unless the result is ready.
+    #[inline(never)]
+    fn poll(mut self: Box<Self>, state: &mut State<T>, context: &mut Context<'_>) -> Poll<T> {
+        if let Poll::Ready(result) = Pin::new(&mut self.reply).poll(context) {
+            return Poll::Ready(result);
+        }
+
+        let remaining = self.remaining();
+        let timer = self.timer.get_or_insert_with(|| Delay::new(remaining));
+        if Pin::new(timer).poll(context).is_ready() {
+            return Poll::Ready(self.timed_out);
+        }
+
+        *state = State::Timed(self);
+        Poll::Pending
     }
 }
 
@@ -129,6 +184,7 @@ impl<T> Future for Pending<T> {
             State::Ready(result) => return Poll::Ready(result),
             State::Sent(receiver) => receiver.into_future(),
             State::Polled(receiver) => receiver,
+            State::Timed(timed) => return timed.poll(&mut this.state, context),
             State::Done => panic!("polled after it was ready"),
         };
         match Pin::new(&mut receiver).poll(context) {
@@ -145,7 +201,7 @@ impl<T> fmt::Debug for Pending<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let state = match self.state {
             State::Ready(_) => "ready",
-            State::Sent(_) | State::Polled(_) => "sent",
+            State::Sent(_) | State::Polled(_) | State::Timed(_) => "sent",
             State::Done => "done",
         };
         f.debug_tuple("Pending").field(&state).finish()

@@ -1,10 +1,10 @@
 //! Proposals with a per-call deadline.
 
+use crate::time_limit::{TimeLimit, core_deadline};
 use crate::{Applied, Bytes, GroupHandle, NodeConfig, Propose, ProposeError, Unknown};
-use futures_timer::Delay;
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const TIMED_OUT: ProposeError = ProposeError::Unknown(Unknown::TimedOut);
 
@@ -14,17 +14,14 @@ const TIMED_OUT: ProposeError = ProposeError::Unknown(Unknown::TimedOut);
 #[derive(Debug)]
 pub struct ProposeWithin {
     reply: Propose,
-    deadline: Instant,
-    /// Created when the future is first polled before the reply has arrived.
-    timer: Option<Delay>,
 }
 
 impl GroupHandle {
     /// Proposes a command like [`propose`](GroupHandle::propose), but waits at most `timeout` from this call.
     ///
-    /// When the timeout expires, the result is [`Unknown::TimedOut`], even if the core is stalled. The command may
-    /// still be applied later. The node's [`proposal_timeout`](NodeConfig::proposal_timeout) also applies, so this
-    /// method can only shorten the wait. All futures that this method returns share one timer thread.
+    /// When the timeout expires, the result is [`Unknown::TimedOut`], even if the core is stalled. The command is not
+    /// appended after that time, but an entry that was appended earlier may still be applied. The timeout works like that
+    /// of [`with_timeout`](GroupHandle::with_timeout), except that it does not make a drop cancel the proposal.
     ///
     /// # Examples
     ///
@@ -39,8 +36,15 @@ impl GroupHandle {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn propose_within(&self, timeout: Duration, command: impl Into<Bytes>) -> ProposeWithin {
-        let deadline = Instant::now() + timeout.min(NodeConfig::DURATION_MAX);
-        ProposeWithin { reply: self.propose(command), deadline, timer: None }
+        let timeout = timeout.min(NodeConfig::DURATION_MAX);
+        let reply = match self.limit {
+            TimeLimit::Timeout(own) => self.with_timeout(timeout.min(own)).propose(command),
+            TimeLimit::Deadline(_) => {
+                self.clone().until(core_deadline(timeout)).propose(command).or_after(timeout, Err(TIMED_OUT))
+            }
+        };
+
+        ProposeWithin { reply }
     }
 }
 
@@ -51,7 +55,7 @@ impl ProposeWithin {
     /// # Errors
     /// Returns an error if the command was rejected or its outcome is unknown.
     pub fn wait(self) -> Result<Applied, ProposeError> {
-        self.reply.wait_timeout(self.deadline.saturating_duration_since(Instant::now())).unwrap_or(Err(TIMED_OUT))
+        self.reply.wait()
     }
 }
 
@@ -59,11 +63,6 @@ impl Future for ProposeWithin {
     type Output = Result<Applied, ProposeError>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let ProposeWithin { reply, deadline, timer } = self.get_mut();
-        if let Poll::Ready(reply) = Pin::new(reply).poll(context) {
-            return Poll::Ready(reply);
-        }
-        let timer = timer.get_or_insert_with(|| Delay::new(deadline.saturating_duration_since(Instant::now())));
-        Pin::new(timer).poll(context).map(|()| Err(TIMED_OUT))
+        Pin::new(&mut self.get_mut().reply).poll(context)
     }
 }

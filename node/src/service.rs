@@ -6,6 +6,8 @@ use std::fmt::Debug;
 
 pub use raftyard_runtime::affiliation::{Affiliation, Conflict, Credentials};
 pub use raftyard_runtime::cause::{io_cause, io_error};
+pub use raftyard_runtime::deadline::Deadline;
+pub use raftyard_runtime::driver::clock;
 pub use raftyard_runtime::store::ConcurrentReads;
 pub use raftyard_runtime::wire::Refusal;
 

@@ -3,12 +3,12 @@
 use crate::errors::{Cause, ForwardError, Limit, NoReply, NotHandled, Overload};
 use crate::pending::block_on_polled;
 use crate::shutdown::record_blocking_wait;
+use crate::time_limit::core_deadline;
 use crate::{
     Applied, Bytes, GroupHandle, NodeConfig, NodeId, NotProposed, ProposeError, Session, SessionError, Unknown,
 };
 use futures_timer::Delay;
 use std::fmt;
-use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
@@ -178,8 +178,8 @@ impl SessionProposeError {
 /// [`wait`](SessionPropose::wait) on a thread that may block.
 ///
 /// Nothing is sent until you await the result or call `wait`. If you drop the future after polling it, retries stop and
-/// the outcome is unknown. The client remains usable. The abandoned command may still take effect later. It can no
-/// longer do so once the client's next command in the same session has been applied.
+/// the outcome is unknown. The client remains usable. If the command was already appended, it may still take effect. It
+/// can no longer do so once the client's next command in the same session has been applied.
 #[must_use = "the command is not proposed until you await this or call `wait`"]
 pub struct SessionPropose<'a>(Pin<Box<dyn Future<Output = Result<Applied, SessionProposeError>> + Send + 'a>>);
 
@@ -293,7 +293,7 @@ impl SessionClient {
         let (mut in_doubt, mut pause, mut round) = (false, PAUSE_MIN, Vec::new());
         loop {
             let timeout = attempt_timeout.min(remaining());
-            let (error, cause) = match self.attempt(timeout, command.clone()).await? {
+            let (error, cause) = match self.attempt(timeout, remaining(), command.clone()).await? {
                 Ok(applied) => return Ok(Attempts { last: Ok(applied), in_doubt }),
                 Err(failed) => failed,
             };
@@ -324,23 +324,23 @@ impl SessionClient {
     async fn attempt(
         &self,
         timeout: Duration,
+        remaining: Duration,
         command: Bytes,
     ) -> Result<Result<Applied, FailedAttempt>, SessionProposeError> {
-        let replica = &self.replicas[self.next];
+        // The leader gets all of the remaining time. It would otherwise reject every attempt while its queue is long.
+        let replica = self.replicas[self.next].clone().until(core_deadline(remaining).or_drop());
         if !self.forwards {
-            return Ok(replica.propose_within(timeout, command).await.map_err(|error| (error, error.root_cause())));
+            let result =
+                replica.propose(command).or_after(timeout, Err(ProposeError::Unknown(Unknown::TimedOut))).await;
+            return Ok(result.map_err(|error| (error, error.root_cause())));
         }
-        let (mut reply, mut timer) = (replica.propose_on_leader(command), Delay::new(timeout));
-        let reply_or_timeout = poll_fn(|context| match Pin::new(&mut reply).poll(context) {
-            Poll::Ready(result) => Poll::Ready(Some(result)),
-            Poll::Pending => Pin::new(&mut timer).poll(context).map(|()| None),
-        });
-        match reply_or_timeout.await {
-            None => Ok(Err((ProposeError::Unknown(Unknown::TimedOut), Cause::TimedOut))),
-            Some(Err(ForwardError::NoReply(NoReply::TooLarge { bytes, bytes_max, .. }))) => {
+
+        let timed_out = ForwardError::NoReply(NoReply::TimedOut(NodeId(0)));
+        match replica.propose_on_leader(command).or_after(timeout, Err(timed_out)).await {
+            Err(ForwardError::NoReply(NoReply::TooLarge { bytes, bytes_max, .. })) => {
                 Err(SessionProposeError::ResponseTooLarge { bytes, bytes_max })
             }
-            Some(result) => Ok(result.map_err(|error| (as_local_error(error), error.root_cause()))),
+            result => Ok(result.map_err(|error| (as_local_error(error), error.root_cause()))),
         }
     }
 }

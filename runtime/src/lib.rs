@@ -10,6 +10,7 @@ mod configurations;
 pub mod consistency;
 pub mod core;
 pub mod cores;
+pub mod deadline;
 mod diagnosis;
 #[cfg(feature = "driver")]
 pub mod driver;

@@ -429,7 +429,7 @@ impl Wake for Mailbox {
 #[inline]
 pub(crate) const fn may_be_held(request: &Request) -> bool {
     match request {
-        Request::Propose { .. } => true,
+        Request::Propose { .. } | Request::ProposeUntil { .. } => true,
         Request::Call(call) => matches!(call.operation, Operation::Propose(_)),
         _ => false,
     }
@@ -439,8 +439,13 @@ pub(crate) const fn may_be_held(request: &Request) -> bool {
 #[inline]
 const fn reserves_of(request: &Request) -> usize {
     match request {
-        Request::Propose { .. } => 0,
-        Request::Read { .. } | Request::ReadBarrier { .. } | Request::ReadStale { .. } | Request::Call(_) => 1,
+        Request::Propose { .. } | Request::ProposeUntil { .. } => 0,
+        Request::Until(_, request) => reserves_of(request),
+        Request::Read { .. }
+        | Request::ReadBarrier { .. }
+        | Request::ReadStale { .. }
+        | Request::Call(_)
+        | Request::Cancel { .. } => 1,
         _ => RESERVES,
     }
 }

@@ -6,6 +6,7 @@ use crate::consistency::{ConsistencyReport, VerifyError};
 use crate::core::CoreMessage;
 use crate::core::jobs::Done;
 use crate::core::port::CoreId;
+use crate::deadline::{CallTag, Deadline};
 use crate::founding::Presence;
 use crate::group::{CoreStatus, GroupConfig, GroupStatus, Joining, LogEntry};
 use crate::health::CoreHealth;
@@ -452,6 +453,26 @@ pub enum Request {
         /// Receives the reply.
         reply: Reply<Result<(), Unavailable>>,
     },
+    /// A proposal [with a deadline](Request::with_deadline). Unlike [`Request::Until`], it needs no allocation.
+    ProposeUntil {
+        /// The group.
+        group: GroupId,
+        /// The command.
+        data: Bytes,
+        /// The command is not appended after this deadline.
+        deadline: Deadline,
+        /// Receives the reply.
+        reply: Reply<Result<Applied, ProposeError>>,
+    },
+    /// Any other request [with a deadline](Request::with_deadline).
+    Until(Deadline, Box<Request>),
+    /// Reject a forwarded proposal if it has not been appended yet, because its caller has given up.
+    Cancel {
+        /// The group.
+        group: GroupId,
+        /// The call that has carried the proposal.
+        call: CallTag,
+    },
 }
 
 impl Request {
@@ -459,7 +480,8 @@ impl Request {
     #[must_use]
     pub fn bytes(&self) -> usize {
         match self {
-            Request::Propose { data, .. } => data.len(),
+            Request::Propose { data, .. } | Request::ProposeUntil { data, .. } => data.len(),
+            Request::Until(_, request) => request.bytes(),
             Request::Read { query, .. } | Request::ReadStale { query, .. } => query.len(),
             Request::ChangeMembership { context, .. } | Request::ChangeMembershipIf { context, .. } => context.len(),
             Request::Call(call) => call.data.len(),

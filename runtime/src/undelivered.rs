@@ -13,6 +13,8 @@ impl Request {
     pub fn group(&self) -> Option<GroupId> {
         match self {
             Request::Propose { group, .. }
+            | Request::ProposeUntil { group, .. }
+            | Request::Cancel { group, .. }
             | Request::RemoveGroup { group, .. }
             | Request::Read { group, .. }
             | Request::ReadStale { group, .. }
@@ -38,6 +40,7 @@ impl Request {
             | Request::Locate { group, .. }
             | Request::StatusQueryOf { group, .. }
             | Request::Status { group, .. } => Some(*group),
+            Request::Until(_, request) => request.group(),
             Request::CreateGroup { config, .. } => Some(config.group),
             Request::AdoptGroup { config, .. } => Some(config.group),
             Request::JoinGroup { joining, .. } | Request::JoinToImport { joining, .. } => Some(joining.group),
@@ -70,7 +73,10 @@ impl Request {
             Unavailable::NoSuchGroup | Unavailable::GroupFailed | Unavailable::Stopped => CreateGroupError::Stopped,
         };
         Some(match self {
-            Request::Propose { reply, .. } => Answer::Propose(reply, Err(ProposeError::NotProposed(why.into()))),
+            Request::Until(_, request) => return request.refuse(why),
+            Request::Propose { reply, .. } | Request::ProposeUntil { reply, .. } => {
+                Answer::Propose(reply, Err(ProposeError::NotProposed(why.into())))
+            }
             Request::CreateGroup { reply, .. }
             | Request::AdoptGroup { reply, .. }
             | Request::CheckMembers { reply, .. }
@@ -118,7 +124,8 @@ impl Request {
             | Request::Named { .. }
             | Request::Retire { .. }
             | Request::Drain { .. }
-            | Request::LimitSnapshots { .. } => return None,
+            | Request::LimitSnapshots { .. }
+            | Request::Cancel { .. } => return None,
         })
     }
 }

@@ -178,7 +178,7 @@ impl Controller {
     async fn relay(&self, envelope: Envelope, call: Call) {
         let reply = match envelope {
             Envelope::Request { group, leader, mode, data } => {
-                Some(self.router.serve_request(group, leader, mode, data).await)
+                Some(self.router.serve_request(group, leader, mode, data, call.deadline()).await)
             }
             Envelope::Forward { to, timeout, data } => self.router.forward(call.sender(), to, timeout, data).await,
             Envelope::Forwarded { .. } => None,

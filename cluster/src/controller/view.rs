@@ -160,7 +160,6 @@ impl ClusterLink {
             // The list is no longer needed, and may be long.
             config.initial_splits = Vec::new();
         }
-        router.reach.set_proposal_timeout(setup.proposal_timeout);
         local.monitor.start(Arc::clone(&router.environment), config.slow_after);
         router.reach.set_peers(addresses.nodes().into_iter().filter(|node| *node != local.own).collect());
         if supported.format >= CHARTER_FORMAT {

@@ -9,7 +9,9 @@ use crate::catalog::{self, CATALOG};
 use crate::codec::{decode, encode, is_stray};
 use crate::error::Rejection;
 use crate::events::PartitionEvent;
-use crate::partition::{Attempt, ClientId, Command, LastCommand, Members, Phase, Record, Reply, Ticket, Verdict};
+use crate::partition::{
+    Attempt, ClientId, Command, EPOCHS_KEPT, Fence, LastCommand, Members, Phase, Record, Reply, Ticket, Verdict,
+};
 use crate::store::Request;
 use bytes::Bytes;
 use raftyard_node::GroupId;
@@ -119,9 +121,15 @@ fn apply_part(
             }
             Ok(Command::WriteOnce { key, data, ticket }) => {
                 (requests, bytes) = (requests + 1, bytes + command.data.len() as u64);
-                partition.write_once(&key, &data, &ticket, position)?
+                partition.write_once(&key, &data, &ticket, None, position)?
             }
-            Ok(Command::Expire { epoch }) => partition.expire(epoch),
+            Ok(Command::WriteFenced { key, data, ticket, fence }) => {
+                requests += 1;
+                bytes += command.data.len() as u64;
+                partition.write_once(&key, &data, &ticket, Some(fence), position)?
+            }
+            Ok(Command::Expire { epoch }) => partition.expire(epoch, 1),
+            Ok(Command::EndEpoch { epoch }) => partition.expire(epoch, EPOCHS_KEPT),
             Ok(command) => {
                 // Any other command gets a separate batch, because it may clear a range or take a view of the store.
                 partition.save();
@@ -175,9 +183,13 @@ pub(super) fn replay(transaction: &mut Transaction<'_>, group: GroupId, entries:
                 drop(partition.write(&key, &data, session, entry.position())?)
             }
             Some(Command::WriteOnce { key, data, ticket }) => {
-                drop(partition.write_once(&key, &data, &ticket, entry.position())?)
+                drop(partition.write_once(&key, &data, &ticket, None, entry.position())?)
             }
-            Some(Command::Expire { epoch }) => drop(partition.expire(epoch)),
+            Some(Command::WriteFenced { key, data, ticket, fence }) => {
+                drop(partition.write_once(&key, &data, &ticket, Some(fence), entry.position())?)
+            }
+            Some(Command::Expire { epoch }) => drop(partition.expire(epoch, 1)),
+            Some(Command::EndEpoch { epoch }) => drop(partition.expire(epoch, EPOCHS_KEPT)),
             Some(Command::Judge { range, rulings }) => drop(partition.judge(&range, &rulings, entry.index)),
             _ => {}
         }
@@ -248,9 +260,24 @@ impl Applying<'_, '_> {
         Ok(reply)
     }
 
-    fn write_once(&mut self, key: &Bytes, data: &Bytes, ticket: &Ticket, position: LogPosition) -> io::Result<Reply> {
+    fn write_once(
+        &mut self,
+        key: &Bytes,
+        data: &Bytes,
+        ticket: &Ticket,
+        fence: Option<Fence>,
+        position: LogPosition,
+    ) -> io::Result<Reply> {
         let group = self.hosted.record.group();
-        let verdict = self.transaction.with_annex(group, |annex, _| annex.sessions.check(ticket));
+        let generation = self.hosted.record.descriptor.generation;
+        let verdict = self.transaction.with_annex(group, |annex, _| {
+            let current = Fence { group, generation, epoch: annex.sessions.horizons().epoch };
+            match annex.sessions.check(ticket) {
+                Verdict::New | Verdict::Full if fence.is_some_and(|fence| fence != current) => Verdict::Fenced(current),
+                verdict => verdict,
+            }
+        });
+
         let (is_new, reply) = (verdict == Verdict::New, self.write_if_new(key, data, verdict, position)?);
         if let (true, Reply::Response(response)) = (is_new, &reply) {
             self.transaction
@@ -280,13 +307,14 @@ impl Applying<'_, '_> {
             Verdict::Duplicate(response) => Reply::Response(response),
             Verdict::Expired(horizon) => Reply::Expired(horizon),
             Verdict::Full => Reply::SessionsFull,
+            Verdict::Fenced(current) => Reply::Fenced(current),
         })
     }
 
     /// A frozen source must not change, because the replicas of its target absorb it at different positions of its log.
-    fn expire(&mut self, epoch: u64) -> Reply {
+    fn expire(&mut self, epoch: u64, kept: u64) -> Reply {
         let (group, is_serving) = (self.hosted.record.group(), self.hosted.record.is_serving());
-        if is_serving && self.transaction.with_annex(group, |annex, _| annex.sessions.expire(epoch)) {
+        if is_serving && self.transaction.with_annex(group, |annex, _| annex.sessions.expire(epoch, kept)) {
             self.limit_legacy_sessions(0);
         }
         Reply::Record(Arc::clone(&self.hosted.record))
@@ -363,7 +391,11 @@ impl Applying<'_, '_> {
             },
             Command::Capture { start, content } => return Ok(self.capture(&start, content, position.index)),
             Command::Judge { range, rulings } => return Ok(self.judge(&range, &rulings, position.index)),
-            Command::Write { .. } | Command::WriteOnce { .. } | Command::Expire { .. } => {
+            Command::Write { .. }
+            | Command::WriteOnce { .. }
+            | Command::WriteFenced { .. }
+            | Command::Expire { .. }
+            | Command::EndEpoch { .. } => {
                 unreachable!("the caller applies the commands that can share a batch")
             }
         };

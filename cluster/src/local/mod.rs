@@ -291,6 +291,11 @@ impl Local {
         })
     }
 
+    /// Returns the epoch of a local replica's sessions, unless a batch is using them. This never waits for the store.
+    pub(crate) fn session_epoch(&self, group: GroupId) -> Option<u64> {
+        self.writer.session_epoch(group)
+    }
+
     /// Makes a change, and then fsyncs the store.
     pub(crate) fn write_durably(&self, change: impl FnOnce(&mut Transaction<'_>) -> io::Result<()>) -> io::Result<()> {
         self.write(change)?;

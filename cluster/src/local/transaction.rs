@@ -73,6 +73,10 @@ impl Writer {
     pub(super) fn invalidate(&self) {
         self.is_dirty.store(true, Ordering::Relaxed);
     }
+
+    pub(super) fn session_epoch(&self, group: GroupId) -> Option<u64> {
+        self.annexes.try_lock().ok()?.get(&group).map(|annex| annex.sessions.horizons().epoch)
+    }
 }
 
 enum Access<'a> {

@@ -6,7 +6,9 @@ mod sessions;
 
 pub(crate) use legacy_sessions::{ClientId, LastCommand, LegacySessions};
 pub(crate) use query_failure::QueryFailure;
-pub(crate) use sessions::{Horizons, Session, SessionId, Sessions, Ticket, Verdict};
+pub(crate) use sessions::{
+    EPOCHS_KEPT, FENCES_FORMAT, Fence, Horizons, Session, SessionId, Sessions, Ticket, Verdict, epoch_length,
+};
 
 use crate::buffers::Buffers;
 use crate::codec::{FIRST_VARIANT, NONE, first_field, length_of, starts_with_variant};
@@ -131,6 +133,17 @@ pub(crate) enum Command {
         range: KeyRange,
         rulings: Vec<(NodeId, Ruling)>,
     },
+    /// Like `WriteOnce`, but an unknown id is applied only if `fence` is current.
+    WriteFenced {
+        key: Bytes,
+        data: Bytes,
+        ticket: Ticket,
+        fence: Fence,
+    },
+    /// Like `Expire`, but keeps the sessions of [`EPOCHS_KEPT`] epochs.
+    EndEpoch {
+        epoch: u64,
+    },
 }
 
 /// The kind of view that a capture takes.
@@ -184,6 +197,8 @@ pub(crate) enum Reply {
     /// The command was applied, but the leader of this partition is quarantined, so its response may be wrong. Earlier
     /// releases cannot decode this reply, and so report an unknown outcome.
     Withheld(GroupId),
+    /// The partition does not know the request's id, but may have forgotten it. This attempt has had no effect.
+    Fenced(Fence),
 }
 
 impl Command {
@@ -200,9 +215,9 @@ impl Command {
         (session == NONE).then_some((key, data))
     }
 
-    /// Whether these bytes encode `Write`, `WriteOnce` or `Expire`, which affect no other partition.
+    /// Whether these bytes encode an application's command or the end of an epoch, which affect no other partition.
     pub(crate) fn is_write(bytes: &[u8]) -> bool {
-        [0, 8, 9].into_iter().any(|number| starts_with_variant(bytes, number))
+        [0, 8, 9, 14, 15].into_iter().any(|number| starts_with_variant(bytes, number))
     }
 }
 
@@ -392,6 +407,13 @@ impl Record {
 mod tests {
     use super::*;
     use crate::codec::encode;
+
+    #[test]
+    fn the_commands_of_sessions_count_as_writes() {
+        let ticket = Ticket { id: [0; 16], stamp: None, sessions_max: 1, bytes_max: 1 };
+        let fenced = Command::WriteFenced { key: Bytes::new(), data: Bytes::new(), ticket, fence: Fence::default() };
+        assert!([fenced, Command::EndEpoch { epoch: 0 }].iter().all(|command| Command::is_write(&encode(command))));
+    }
 
     #[test]
     fn the_shortcuts_agree_with_the_codec() {

@@ -5,20 +5,42 @@
 //! - A *client* belongs to a node, and has one command in flight. Its session may be evicted at any time, because the partition then
 //!   rejects all commands of that node up to the session's stamp.
 //! - A *named* request has an id from the application, and may be repeated through any node. Nothing could recognise it after an
-//!   eviction, so its session stays until it expires, and a full table rejects new requests.
+//!   eviction, so its session stays until it expires, and a full table rejects new requests. A [`Fence`] rejects the
+//!   attempts that arrive after that.
 
 use super::KEY_BYTES_MAX;
 use crate::range::KeyRange;
 use bytes::Bytes;
-use raftyard_node::NodeId;
 use raftyard_node::entries::LogIndex;
+use raftyard_node::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// The bytes that a session counts in addition to its key and its response. Replicas must agree on this number.
 const OVERHEAD_BYTES: u64 = 64;
 
+/// The first format that has the commands `WriteFenced` and `EndEpoch`.
+pub(crate) const FENCES_FORMAT: u32 = 3;
+/// A session stays for this many epochs after its own: two for `session_timeout`, and one for a call that starts at the
+/// end of that time. Replicas must agree on this number.
+pub(crate) const EPOCHS_KEPT: u64 = 3;
+
+/// The minimum duration of an epoch.
+pub(crate) fn epoch_length(session_timeout: Duration) -> Duration {
+    session_timeout / 2
+}
+
 pub(crate) type SessionId = [u8; 16];
+
+/// A period in which a partition forgets no request id. The generation is part of it, because a key could move to another
+/// partition, lose its ids there, and return within one epoch. The default matches no partition.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Fence {
+    pub(crate) group: GroupId,
+    pub(crate) generation: u64,
+    pub(crate) epoch: u64,
+}
 
 /// Identifies the attempts of one command.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -58,6 +80,8 @@ pub(crate) enum Verdict {
     Expired(u64),
     /// There is no space for another named request.
     Full,
+    /// The request may have been forgotten. This is the current fence.
+    Fenced(Fence),
 }
 
 #[derive(Debug, Default)]
@@ -117,13 +141,13 @@ impl Sessions {
         }
     }
 
-    /// Ends `epoch`, and evicts the sessions of earlier epochs. Returns false if that epoch has already ended.
-    pub(crate) fn expire(&mut self, epoch: u64) -> bool {
+    /// Ends `epoch`, and keeps only the sessions of the last `kept` epochs. Returns false if that epoch has already ended.
+    pub(crate) fn expire(&mut self, epoch: u64, kept: u64) -> bool {
         if epoch != self.horizons.epoch {
             return false;
         }
         let old: Vec<SessionId> =
-            self.iter().filter(|(_, session)| session.arrival.0 < epoch).map(|(id, _)| id).collect();
+            self.iter().filter(|(_, session)| session.arrival.0 + kept <= epoch).map(|(id, _)| id).collect();
         old.into_iter().for_each(|id| self.evict(id));
         self.set_horizons(Horizons { epoch: epoch + 1, ..self.horizons.clone() });
         true
@@ -243,12 +267,22 @@ mod tests {
             [client(1, 1, 1), named(4)].map(|ticket| sessions.check(&ticket)),
             [Verdict::Expired(1), Verdict::Full]
         );
-        assert!(sessions.expire(0) && !sessions.expire(0) && remembers(&sessions, named(3)));
-        assert!(sessions.expire(1) && sessions.is_empty());
+        assert!(sessions.expire(0, 1) && !sessions.expire(0, 1) && remembers(&sessions, named(3)));
+        assert!(sessions.expire(1, 1) && sessions.is_empty());
         assert_eq!(
             [client(2, 1, 2), named(4)].map(|ticket| sessions.check(&ticket)),
             [Verdict::Expired(2), Verdict::New]
         );
+    }
+
+    #[test]
+    fn an_id_outlasts_a_call_that_starts_at_the_end_of_the_session_timeout() {
+        let timeout = Duration::from_secs(60);
+        let mut sessions = with(&[(named(1), "a", 1)]);
+
+        // The id's own epoch may end at once.
+        let epochs = (0..10).take_while(|epoch| sessions.expire(*epoch, EPOCHS_KEPT) && !sessions.is_empty()).count();
+        assert_eq!(epoch_length(timeout) * epochs as u32, timeout + epoch_length(timeout));
     }
 
     #[test]
@@ -263,9 +297,9 @@ mod tests {
         assert_eq!((left.iter().count(), right.iter().count()), (1, 2));
         assert_eq!(right.check(&client(1, 1, 1)), Verdict::Expired(1));
         right.record(&client(5, 2, 9), b"z", Bytes::new(), LogIndex(2));
-        left.expire(0);
+        left.expire(0, 1);
         left.absorb(&right, LogIndex(9));
-        left.expire(1);
+        left.expire(1, 1);
         assert!([client(3, 1, 3), named(4), client(5, 2, 9)].into_iter().all(|ticket| remembers(&left, ticket)));
     }
 }

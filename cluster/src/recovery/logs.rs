@@ -62,14 +62,16 @@ impl Tail {
     fn new(mut entries: Vec<Entry>) -> Tail {
         let is_command = |entry: &Entry| entry.kind == EntryKind::Command && !is_stray(&entry.data);
         let keeps_range = |entry: &Entry| {
-            use Command::{AbortMerge, BeginMerge, EndMerge, Expire, Write, WriteOnce};
+            use Command::{AbortMerge, BeginMerge, EndEpoch, EndMerge, Expire, Write, WriteFenced, WriteOnce};
             let command = decode(&entry.data);
             matches!(command, Ok(Command::Capture { .. } | Command::Judge { .. }))
                 || matches!(
                     command,
                     Ok(Write { .. }
                         | WriteOnce { .. }
+                        | WriteFenced { .. }
                         | Expire { .. }
+                        | EndEpoch { .. }
                         | BeginMerge { .. }
                         | AbortMerge(_)
                         | EndMerge(_))

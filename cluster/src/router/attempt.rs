@@ -1,6 +1,7 @@
 //! Makes one attempt of a request, and classifies its failure.
 
 use super::Router;
+use super::time_limit::AttemptLimit;
 use crate::problem::Problem;
 use bytes::Bytes;
 use futures_util::future::{Either, TryFutureExt};
@@ -23,7 +24,7 @@ pub(super) struct Miss {
     pub(super) leader: Option<NodeId>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) enum MissKind {
     Temporary,
     Permanent,
@@ -33,10 +34,16 @@ pub(super) enum MissKind {
 }
 
 impl Router {
-    pub(super) async fn attempt(&self, group: GroupId, node: NodeId, payload: Payload) -> Result<Bytes, Miss> {
+    pub(super) async fn attempt(
+        &self,
+        group: GroupId,
+        node: NodeId,
+        payload: Payload,
+        limit: AttemptLimit,
+    ) -> Result<Bytes, Miss> {
         match payload {
-            Payload::Propose(command) => self.attempt_proposal(group, node, command).await,
-            Payload::Read(mode, query) => self.attempt_read(group, node, mode, query).await,
+            Payload::Propose(command) => self.attempt_proposal(group, node, command, limit).await,
+            Payload::Read(mode, query) => self.attempt_read(group, node, mode, query, limit).await,
         }
     }
 
@@ -46,14 +53,16 @@ impl Router {
         group: GroupId,
         node: NodeId,
         command: Bytes,
+        limit: AttemptLimit,
     ) -> impl Future<Output = Result<Bytes, Miss>> {
-        let handle = self.node.group(group);
+        let handle = self.node.group(group).until(limit.deadline);
         let sent = if node == self.local.own {
             Either::Left(handle.propose(command).map_err(move |error| ForwardError::Failed { node, error }))
         } else {
             Either::Right(handle.propose_on(node, command))
         };
-        sent.map_ok(|applied| applied.response).map_err(|error| self.proposal_missed(error))
+        let result = sent.map_ok(|applied| applied.response).map_err(|error| self.proposal_missed(error));
+        self.within(limit, node, MissKind::Unknown, result)
     }
 
     /// Sends a query now.
@@ -63,14 +72,16 @@ impl Router {
         node: NodeId,
         mode: ReadMode,
         query: Bytes,
+        limit: AttemptLimit,
     ) -> impl Future<Output = Result<Bytes, Miss>> {
-        let handle = self.node.group(group);
+        let handle = self.node.group(group).until(limit.deadline);
         let sent = if node == self.local.own {
             Either::Left(handle.read(mode, query).map_err(move |error| ForwardError::Failed { node, error }))
         } else {
             Either::Right(handle.read_on(node, mode, query))
         };
-        sent.map_ok(|answer| answer.response).map_err(|error| self.read_missed(error))
+        let result = sent.map_ok(|answer| answer.response).map_err(|error| self.read_missed(error));
+        self.within(limit, node, MissKind::Temporary, result)
     }
 
     fn doubt_target<E>(&self, error: &ForwardError<E>) {

@@ -3,16 +3,21 @@
 mod attempt;
 mod clients;
 mod once;
+mod patience;
 mod queries;
 mod reach;
 mod relay;
+mod request_ids;
 mod requests;
 mod restructuring;
 mod retries;
+mod time_limit;
+mod waiting;
 
 pub(crate) use attempt::{Payload, unavailable_problem};
 pub(crate) use relay::{Envelope, decline_request};
 pub(crate) use restructuring::{check_merge, check_split, uncertain};
+pub(crate) use time_limit::TimeLimit;
 
 use crate::buffers::Buffers;
 use crate::catalog::Charter;
@@ -26,14 +31,17 @@ use crate::partition::Reply;
 use crate::problem::Problem;
 use bytes::Bytes;
 use clients::Clients;
+use patience::Patience;
 use raftyard_node::errors::Cause;
 use raftyard_node::{Node, NodeId};
 use reach::Reach;
+use request_ids::KnownEpochs;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use waiting::WaitingRequests;
 
 /// The advice for the clients of a node that cannot reach the catalog.
 pub(crate) const OUT_OF_CONTACT: &str = "this node cannot reach the catalog's leader. Try another node, and check in its status that this \
@@ -54,6 +62,12 @@ pub(crate) struct Router {
     clients: Clients,
     buffers: Buffers,
     pub(crate) reach: Reach,
+    /// The longest time that an attempt takes. A detour waits this long for the peer's own attempt, which takes up to 1.25
+    /// times `proposal_timeout`.
+    attempt_timeout: Duration,
+    patience: Patience,
+    waiting: WaitingRequests,
+    epochs: KnownEpochs,
 }
 
 /// What this node knows about its own part in a cluster.
@@ -78,6 +92,7 @@ impl Router {
         local: Arc<Local>,
         environment: Arc<dyn Environment>,
         config: PartitionConfig,
+        proposal_timeout: Duration,
     ) -> Router {
         let nonce = environment.nonce();
         let clients = Clients::new(nonce);
@@ -96,6 +111,10 @@ impl Router {
             clients,
             buffers,
             reach,
+            attempt_timeout: proposal_timeout * 3 / 2,
+            patience: Patience::default(),
+            waiting: WaitingRequests::default(),
+            epochs: KnownEpochs::default(),
         }
     }
 

@@ -1,24 +1,61 @@
 //! Commands that are retried although an attempt may have been applied.
 
-use super::{Payload, Router, response};
+use super::patience::Awaited;
+use super::{Payload, Router, TimeLimit, response};
 use crate::codec::encode;
-use crate::error::{Rejection, RequestError};
+use crate::environment::Operation;
+use crate::error::RequestError;
 use crate::partition::{Command, Reply, SessionId, Ticket};
 use crate::problem::Problem;
 use crate::settings::SharedSettings;
 use bytes::Bytes;
+use futures_lite::FutureExt;
 use raftyard_node::NodeId;
 use raftyard_node::errors::Cause;
-use xxhash_rust::xxh3::xxh3_128;
+use std::sync::Arc;
 
 impl Router {
-    pub(crate) async fn write_exactly_once(&self, key: Bytes, data: Bytes) -> Result<Bytes, RequestError> {
+    /// Applies a command once. Without an `id`, only the attempts of this call are recognised as repetitions.
+    pub(crate) fn write_once(
+        self: Arc<Self>,
+        id: Option<Bytes>,
+        key: Bytes,
+        data: Bytes,
+        limit: Option<TimeLimit>,
+    ) -> Operation<Result<Bytes, RequestError>> {
+        Operation::new(async move {
+            let limit = self.limit_or_default(limit, self.now());
+            let awaited = Awaited::new(&self, limit.started);
+
+            let result = match id {
+                None => self.send_exactly_once(key, data, limit).await,
+                Some(id) if self.local.has_catalog => self.send_with_id(&id, key, data, limit).await,
+                Some(_) => Err(Problem::new(Cause::InvalidRequest, "request ids need a Cluster").into_failed()),
+            };
+
+            awaited.complete();
+            result
+        })
+    }
+
+    pub(super) async fn send_exactly_once(
+        &self,
+        key: Bytes,
+        data: Bytes,
+        limit: TimeLimit,
+    ) -> Result<Bytes, RequestError> {
+        let half_time = async {
+            self.environment.sleep(limit.deadline.since(self.now()) / 2).await;
+            None
+        };
         // All attempts must have the same format, because each format has its own sessions.
-        let settings = self.expected_charter().await.map(|charter| charter.settings);
+        let settings = self.expected_charter().or(half_time).await.map(|charter| charter.settings);
+
         let mut client = self.clients.take();
         // A legacy session stays on both sides of a split, so it still rejects the client's earlier commands.
         client.is_reusable = settings.is_none();
-        let (mut attempts, mut horizon) = (self.attempts(self.config.request_timeout, true), 0);
+        let mut attempts = self.request_attempts(limit, data.len(), true);
+        let mut horizon = 0;
         let result = loop {
             // The time of day only spares a restarted node the rejection of its first command.
             let stamp = self.clients.next_stamp(self.environment.timestamp().max(horizon));
@@ -53,40 +90,8 @@ impl Router {
         client.is_reusable |= !attempts.may_be_applied;
         result
     }
-
-    pub(crate) async fn write_with_id(&self, id: &[u8], key: Bytes, data: Bytes) -> Result<Bytes, RequestError> {
-        let mut attempts = self.attempts(self.config.request_timeout, true);
-        let settings = loop {
-            match self.local.charter() {
-                Some(charter) => break charter.settings,
-                None => {
-                    self.permanent_failure().map_or(Ok(()), |problem| Err(problem.into_failed()))?;
-                    let problem = match self.advice() {
-                        Some(_) => {
-                            Problem::new(Cause::CatalogUnavailable, "this node has not learned the cluster's identity")
-                        }
-                        None => Problem::new(Cause::Unsupported, Rejection::UpgradeIncomplete),
-                    };
-                    attempts.pause_without_refresh(problem).await?;
-                }
-            }
-        };
-        // An id belongs to its key, so its meaning does not depend on where the partitions are split.
-        let id = xxh3_128(&encode(&(id, &key))).to_le_bytes();
-        let command = encode(&Command::WriteOnce { key: key.clone(), data, ticket: ticket(id, None, &settings) });
-        loop {
-            match attempts.send_request(&key, || Payload::Propose(command.clone())).await? {
-                Reply::SessionsFull => {
-                    let details = "the partition remembers too many request ids; raise session_bytes_max, or lower session_timeout";
-                    let problem = Problem::new(Cause::SessionLimit, details);
-                    attempts.pause(problem.with_retry_after(Some(self.config.poll_interval))).await?;
-                }
-                reply => return response(reply),
-            }
-        }
-    }
 }
 
-const fn ticket(id: SessionId, stamp: Option<(NodeId, u64)>, settings: &SharedSettings) -> Ticket {
+pub(super) const fn ticket(id: SessionId, stamp: Option<(NodeId, u64)>, settings: &SharedSettings) -> Ticket {
     Ticket { id, stamp, sessions_max: settings.sessions_max, bytes_max: settings.session_bytes_max }
 }

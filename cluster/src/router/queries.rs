@@ -1,6 +1,7 @@
 //! Sends a query to the other replicas if the first replica cannot serve it.
 
 use super::retries::Attempts;
+use super::time_limit::AttemptLimit;
 use super::{Payload, Router, decode_reply, response};
 use crate::codec::encode;
 use crate::error::RequestError;
@@ -25,10 +26,11 @@ impl Attempts<'_> {
                 Some(failure) => failure,
             };
 
+            let limit = self.attempt_limit(false)?;
             let voters = self.router.local.routes().locate_group(group).map(|to| to.nodes).unwrap_or_default();
             let others = voters.iter().filter(|other| **other != node && self.router.is_confirmed(**other));
             let mut replies: FuturesUnordered<_> =
-                others.map(|other| self.router.query_replica(group, *other, query.clone())).collect();
+                others.map(|other| self.router.query_replica_within(group, *other, query.clone(), limit)).collect();
 
             let mut store_error = (failure != QueryFailure::Quarantined).then_some(first);
             while let Some(reply) = replies.next().await {
@@ -58,11 +60,21 @@ impl Attempts<'_> {
 impl Router {
     /// Makes one linearizable attempt at one replica. Returns `None` if that replica does not serve the key now.
     pub(crate) async fn query_replica(&self, group: GroupId, node: NodeId, query: Bytes) -> Option<Reply> {
+        self.query_replica_within(group, node, query, AttemptLimit::NONE).await
+    }
+
+    async fn query_replica_within(
+        &self,
+        group: GroupId,
+        node: NodeId,
+        query: Bytes,
+        limit: AttemptLimit,
+    ) -> Option<Reply> {
         if self.reach.is_unreachable(node) {
             return None;
         }
 
-        let reply = self.attempt_read(group, node, ReadMode::Follower, query).await.ok()?;
+        let reply = self.attempt_read(group, node, ReadMode::Follower, query, limit).await.ok()?;
         decode_reply(&reply).ok().filter(|reply| !matches!(reply, Reply::Elsewhere(_)))
     }
 

@@ -12,7 +12,6 @@ use raftyard_raft::planted::{Bug, planted};
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 #[derive(Default)]
 pub(crate) struct Reach {
@@ -29,7 +28,6 @@ struct State {
     peers: Vec<NodeId>,
     /// Selects the peer. It advances when a peer has failed.
     turn: usize,
-    detour_timeout: Duration,
 }
 
 impl Reach {
@@ -60,15 +58,6 @@ impl Reach {
             _ => _ = state.unreachable.remove(&node),
         }
         self.has_unreachable.store(!state.unreachable.is_empty(), Ordering::Relaxed);
-    }
-
-    /// A detour waits longer than the peer's own attempt, which takes up to 1.25 times `proposal_timeout`.
-    pub(crate) fn set_proposal_timeout(&self, timeout: Duration) {
-        lock(&self.state).detour_timeout = timeout * 3 / 2;
-    }
-
-    pub(super) fn detour_timeout(&self) -> Duration {
-        lock(&self.state).detour_timeout
     }
 
     pub(crate) fn set_peers(&self, peers: Vec<NodeId>) {

@@ -3,12 +3,15 @@
 use super::Router;
 use super::attempt::{Miss, MissKind, Payload};
 use super::reach::may_be_unreachable;
+use super::time_limit::AttemptLimit;
 use crate::codec::{decode, encode};
 use crate::identity::ClusterId;
 use crate::problem::{Problem, read_problem};
 use bytes::Bytes;
+use futures_util::FutureExt;
 use raftyard_node::errors::{CallError, Cause, NoReply, NotHandled};
 use raftyard_node::{GroupId, NodeId, ReadMode};
+use raftyard_raft::Instant;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -63,7 +66,15 @@ impl Router {
     }
 
     /// Handles [`Envelope::Request`].
-    pub(crate) async fn serve_request(&self, group: GroupId, leader: NodeId, mode: Option<u8>, data: Bytes) -> Bytes {
+    pub(crate) async fn serve_request(
+        &self,
+        group: GroupId,
+        leader: NodeId,
+        mode: Option<u8>,
+        data: Bytes,
+        deadline: Instant,
+    ) -> Bytes {
+        let limit = AttemptLimit::relayed(deadline);
         let known = self.local.routes().destination(group, [].into()).leader;
         let (node, mode) = (known.unwrap_or(leader), mode.map(|mode| MODES.get(usize::from(mode)).copied()));
         let result = match mode {
@@ -71,8 +82,8 @@ impl Router {
                 let details = format!("node {} cannot reach node {node} either", self.local.own);
                 return decline_request(node, &details);
             }
-            Some(mode) => self.attempt_read(group, node, mode.unwrap_or(ReadMode::Index), data).await,
-            None => self.attempt_proposal(group, node, data).await,
+            Some(mode) => self.attempt_read(group, node, mode.unwrap_or(ReadMode::Index), data, limit).await,
+            None => self.attempt_proposal(group, node, data, limit).await,
         };
         if let Err(miss) = &result {
             self.local.routes().correct_leader(group, known, miss.leader);
@@ -88,6 +99,7 @@ impl Router {
         group: GroupId,
         leader: NodeId,
         payload: Payload,
+        limit: AttemptLimit,
     ) -> (NodeId, Result<Bytes, Miss>) {
         let (mode, data) = match payload {
             Payload::Propose(command) => (None, command),
@@ -95,10 +107,18 @@ impl Router {
                 (Some(MODES.iter().position(|known| *known == mode).unwrap_or(0) as u8), query)
             }
         };
-        let reply = self
-            .node
-            .call_within(self.reach.detour_timeout(), peer, self.seal(Envelope::Request { group, leader, mode, data }))
-            .await;
+
+        let envelope = self.seal(Envelope::Request { group, leader, mode, data });
+        let call = self.node.call_until(self.attempt_timeout, limit.deadline, peer, envelope);
+        let if_late = kind_of_lost_reply(NoReply::TimedOut(peer), mode.is_some());
+        let reply = match self.within(limit, peer, if_late, call.map(Ok)).await {
+            Ok(reply) => reply,
+            Err(miss) => {
+                self.reach.try_another_peer();
+                return (leader, Err(miss));
+            }
+        };
+
         let reply =
             reply.and_then(|reply| decode::<Outcome>(&reply).map_err(|_| CallError::NoReply(NoReply::Invalid(peer))));
         let (node, mut miss) = match reply {

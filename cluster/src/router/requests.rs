@@ -4,26 +4,36 @@
 //! each byte of their futures costs cache misses, so the state for retries is allocated only after that attempt has failed.
 
 use super::attempt::Miss;
+use super::patience::Awaited;
 use super::queries::query_response;
 use super::retries::Attempted;
-use super::{Payload, Router, response};
+use super::{Payload, Router, TimeLimit, response};
 use crate::environment::Operation;
 use crate::error::RequestError;
 use crate::partition::{Command, Query, Reply, key_of_request};
 use bytes::Bytes;
 use raftyard_node::{GroupId, NodeId, ReadMode};
 use std::sync::Arc;
-use std::time::Duration;
 
 impl Router {
-    pub(crate) fn write(self: Arc<Self>, key: &[u8], data: &[u8]) -> Operation<Result<Bytes, RequestError>> {
+    pub(crate) fn write(
+        self: Arc<Self>,
+        key: &[u8],
+        data: &[u8],
+        limit: Option<TimeLimit>,
+    ) -> Operation<Result<Bytes, RequestError>> {
         let encoded = Command::encode_plain_write(&self.buffers, key, data);
-        Operation::new(self.request(None, encoded))
+        Operation::new(self.request(None, encoded, limit))
     }
 
-    pub(crate) fn read(self: Arc<Self>, key: &[u8], data: &[u8]) -> Operation<Result<Bytes, RequestError>> {
+    pub(crate) fn read(
+        self: Arc<Self>,
+        key: &[u8],
+        data: &[u8],
+        limit: Option<TimeLimit>,
+    ) -> Operation<Result<Bytes, RequestError>> {
         let (mode, encoded) = (self.config.read_mode, Query::encode_read(&self.buffers, key, data));
-        Operation::new(self.request(Some(mode), encoded))
+        Operation::new(self.request(Some(mode), encoded, limit))
     }
 
     /// Sends a query if `mode` is set, and otherwise a command.
@@ -32,22 +42,34 @@ impl Router {
         self: Arc<Self>,
         mode: Option<ReadMode>,
         encoded: Bytes,
+        limit: Option<TimeLimit>,
     ) -> impl Future<Output = Result<Bytes, RequestError>> {
         async move {
-            let (started, mut first) = (self.environment.now(), None);
-            if let Some((group, node)) = self.known_leader(mode, &encoded) {
+            let now = self.now();
+            let limit = self.limit_or_default(limit, now);
+            let awaited = mode.is_none().then(|| Awaited::new(&self, limit.started));
+
+            let mut first = None;
+            if let Some((group, node)) = self.known_leader(mode, &encoded).filter(|_| now < limit.deadline) {
+                let attempt = self.attempt_limit(limit, now, mode.is_none());
                 let result = match mode {
-                    None => self.attempt_proposal(group, node, encoded.clone()).await,
-                    Some(mode) => self.attempt_read(group, node, mode, encoded.clone()).await,
+                    None => self.attempt_proposal(group, node, encoded.clone(), attempt).await,
+                    Some(mode) => self.attempt_read(group, node, mode, encoded.clone(), attempt).await,
                 };
                 let result: Result<Bytes, Miss> = match result.map(Reply::into_response) {
-                    Ok(Ok(response)) => return Ok(response),
+                    Ok(Ok(response)) => {
+                        awaited.into_iter().for_each(Awaited::complete);
+                        return Ok(response);
+                    }
                     Ok(Err(reply)) => Ok(reply),
                     Err(miss) => Err(miss),
                 };
                 first = Some(Box::new(Attempted { group, hint: Some(node), node, election: None, result }));
             }
-            Box::pin(self.retry(mode, &encoded, started, first)).await
+
+            let result = Box::pin(self.retry(mode, &encoded, limit, first)).await;
+            awaited.into_iter().for_each(Awaited::complete);
+            result
         }
     }
 
@@ -64,11 +86,10 @@ impl Router {
         &self,
         mode: Option<ReadMode>,
         encoded: &Bytes,
-        started: Duration,
+        limit: TimeLimit,
         first: Option<Box<Attempted>>,
     ) -> Result<Bytes, RequestError> {
-        let elapsed = self.environment.now().saturating_sub(started);
-        let mut attempts = self.attempts(self.config.request_timeout.saturating_sub(elapsed), mode.is_some());
+        let mut attempts = self.request_attempts(limit, encoded.len(), mode.is_some());
         attempts.unhandled = first;
         let key = key_of_request(encoded);
         let Some(mode) = mode else {

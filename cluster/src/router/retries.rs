@@ -1,18 +1,24 @@
 //! Repeats the attempts of a request while that is safe.
 
 use super::attempt::{Miss, MissKind, Payload};
+use super::time_limit::{AttemptLimit, TimeLimit};
+use super::waiting::Waiter;
 use super::{Router, decode_reply, unexpected};
 use crate::environment::Backoff;
 use crate::error::{OperationError, RequestError};
-use crate::partition::{Record, Reply};
+use crate::partition::{QueryFailure, Record, Reply};
 use crate::problem::Problem;
 use crate::routes::{Destination, Routes};
 use bytes::Bytes;
 use futures_lite::FutureExt;
 use raftyard_node::errors::Cause;
 use raftyard_node::{GroupId, NodeId};
+use raftyard_raft::Instant;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// The requests whose partition this node does not know share the queue of this id, which no group has.
+const UNKNOWN_GROUP: GroupId = GroupId(0);
 
 /// The attempts of one request.
 pub(crate) struct Attempts<'a> {
@@ -32,6 +38,12 @@ pub(crate) struct Attempts<'a> {
     pub(super) unhandled: Option<Box<Attempted>>,
     /// The replica that has sent the last reply.
     pub(super) responder: Option<(GroupId, NodeId)>,
+    /// `None` for the cluster's own steps, which are few and never wait in a queue.
+    limit: Option<TimeLimit>,
+    bytes: usize,
+    /// The group of the last attempt.
+    group: GroupId,
+    waiter: Option<Waiter<'a>>,
 }
 
 /// An attempt that has ended.
@@ -57,11 +69,28 @@ impl Router {
             turn: 0,
             unhandled: None,
             responder: None,
+            limit: None,
+            bytes: 0,
+            group: UNKNOWN_GROUP,
+            waiter: None,
         }
+    }
+
+    /// The attempts of a command or a query of the application, which has `bytes` bytes.
+    pub(super) fn request_attempts(&self, limit: TimeLimit, bytes: usize, is_repeatable: bool) -> Attempts<'_> {
+        Attempts { limit: Some(limit), bytes, ..self.attempts(limit.deadline.since(self.now()), is_repeatable) }
     }
 }
 
 impl Attempts<'_> {
+    /// Moves the deadline of an application's request forward.
+    pub(super) fn end_by(&mut self, deadline: Instant) {
+        if let Some(limit) = self.limit.as_mut().filter(|limit| deadline < limit.deadline) {
+            limit.deadline = deadline;
+            self.backoff = self.router.backoff(deadline.since(self.router.now()));
+        }
+    }
+
     /// Sends a request until a leader responds.
     pub(crate) async fn send(
         &mut self,
@@ -74,6 +103,7 @@ impl Attempts<'_> {
                 Some(attempted) => *attempted,
                 None => self.attempt(&locate, &payload).await?,
             };
+            self.group = group;
             let mut miss = match result {
                 Ok(response) => {
                     // A follower that has served a read is a better guess than none, because the other voters may be down.
@@ -141,10 +171,12 @@ impl Attempts<'_> {
             };
             // An election may end during the attempt. A first attempt almost always finds its leader, so it saves this lock.
             let election = (self.turn > 0).then(|| router.local.activities().watch_election(group)).flatten();
+            let payload = payload(node);
+            let limit = self.attempt_limit(matches!(payload, Payload::Propose(_)))?;
             let (node, result) = match peer {
-                None => (node, router.attempt(group, node, payload(node)).await),
+                None => (node, router.attempt(group, node, payload, limit).await),
                 Some(peer) => {
-                    let (node, result) = Box::pin(router.attempt_through(peer, group, node, payload(node))).await;
+                    let (node, result) = Box::pin(router.attempt_through(peer, group, node, payload, limit)).await;
                     if result.is_ok() {
                         router.local.routes().set_leader(group, Some(node));
                     }
@@ -153,6 +185,17 @@ impl Attempts<'_> {
             };
             return Ok(Attempted { group, hint, node, election, result });
         }
+    }
+
+    /// Returns the limit of an attempt that starts now, or fails if the deadline has passed.
+    pub(super) fn attempt_limit(&self, is_command: bool) -> Result<AttemptLimit, RequestError> {
+        let Some(limit) = self.limit else { return Ok(AttemptLimit::NONE) };
+        let now = self.router.now();
+        if now >= limit.deadline {
+            return Err(self.give_up(Problem::new(Cause::TimedOut, "the request's deadline has passed")));
+        }
+
+        Ok(self.router.attempt_limit(limit, now, is_command))
     }
 
     /// Sends a request that must not see a partly restored cluster.
@@ -184,7 +227,11 @@ impl Attempts<'_> {
                     self.wait_for_sound_leader(group).await?;
                     continue;
                 }
-                reply => return Ok(reply),
+                reply if reply.query_failure() == Some(QueryFailure::Quarantined) => return Ok(reply),
+                reply => {
+                    self.waiter.take().into_iter().for_each(Waiter::leave_with_reply);
+                    return Ok(reply);
+                }
             };
             self.router.local.routes().learn_record(&record);
             if last.replace(record.group()) == Some(record.group())
@@ -260,17 +307,56 @@ impl Attempts<'_> {
     }
 
     /// Pauses because of a problem that newer routes would not solve.
-    pub(super) async fn pause_without_refresh(&mut self, mut problem: Problem) -> Result<(), RequestError> {
-        if self.backoff.pause_at_least(problem.retry_after.filter(|_| !self.is_urgent).unwrap_or_default()).await {
+    pub(super) async fn pause_without_refresh(&mut self, problem: Problem) -> Result<(), RequestError> {
+        self.enter_queue(&problem)?;
+
+        let minimum = problem.retry_after.filter(|_| !self.is_urgent).unwrap_or_default();
+        if self.backoff.pause_at_least(minimum).await && self.wait_for_turn().await {
             return Ok(());
         }
+
+        Err(self.give_up(problem))
+    }
+
+    /// Puts an application's request into the queue of its partition, or fails if that queue is full.
+    fn enter_queue(&mut self, problem: &Problem) -> Result<(), RequestError> {
+        if self.limit.is_none() || self.waiter.as_ref().is_some_and(|waiter| waiter.group == self.group) {
+            return Ok(());
+        }
+
+        self.waiter = self.router.waiting.enter(self.group, self.bytes);
+        if self.waiter.is_some() {
+            return Ok(());
+        }
+
+        let details = format_args!("too many requests are waiting for the partition ({problem})");
+        let retry_after = Some(self.router.config.poll_interval);
+        Err(self.give_up(Problem::new(Cause::Overloaded, details).with_retry_after(retry_after)))
+    }
+
+    /// Waits in the partition's queue. Returns false at the deadline if there was no time for another attempt.
+    async fn wait_for_turn(&mut self) -> bool {
+        let router = self.router;
+        let Some((waiter, limit)) = self.waiter.as_mut().zip(self.limit) else { return true };
+
+        waiter.wait_for_turn(&*router.environment, limit.last_retry().since(router.now())).await;
+        if router.now() < limit.last_retry() {
+            return true;
+        }
+
+        self.waiter = None;
+        router.environment.sleep(limit.deadline.since(router.now())).await;
+        false
+    }
+
+    fn give_up(&self, mut problem: Problem) -> RequestError {
         if let Some(advice) = self.router.advice() {
             if problem.cause == Cause::PartitionChanging {
                 problem.cause = Cause::CatalogUnavailable;
             }
             problem.details = format!("{}. Also, {advice}", problem.details);
         }
-        Err(if self.may_be_applied { problem.into_unknown() } else { problem.into_unavailable() })
+        if self.may_be_applied { problem.into_unknown() } else { problem.into_unavailable() }
     }
 
     /// Pauses, but continues as soon as the channel of the election closes.
@@ -279,7 +365,11 @@ impl Attempts<'_> {
         election: Option<flume::Receiver<()>>,
         problem: Problem,
     ) -> Result<(), RequestError> {
+        // The probes wake the rest of their queue. Leaving the channel takes time for each of its other receivers.
+        self.enter_queue(&problem)?;
+        let election = election.filter(|_| self.waiter.as_ref().is_none_or(Waiter::is_probe));
         let Some(election) = election else { return self.pause(problem).await };
+
         let elected = async {
             election.recv_async().await.unwrap_or_default();
             Ok(())

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 /// A clock on which only the first sleep ends.
 #[derive(Default)]
-struct OneSleep(AtomicU32);
+pub(super) struct OneSleep(AtomicU32);
 
 impl Environment for OneSleep {
     fn now(&self) -> Duration {
@@ -39,7 +39,13 @@ fn a_request_continues_at_once_if_an_election_ends_during_a_retry() {
     let (network, group, own, leader) = (TestCluster::new(1), GroupId(3), NodeId(1), NodeId(2));
     let (local, _) = Local::load(own, false, Box::new(MemoryStore::default())).unwrap();
     let node = network.builder(own).open_store(Arc::clone(&local)).unwrap();
-    let router = Router::new(node, Arc::clone(&local), Arc::new(OneSleep::default()), PartitionConfig::default());
+    let router = Router::new(
+        node,
+        Arc::clone(&local),
+        Arc::new(OneSleep::default()),
+        PartitionConfig::default(),
+        Duration::from_secs(5),
+    );
     local.on_leader_change(group, None);
     // The node has no replica of the group, so every attempt fails.
     let (sent, (destinations, tried)) = (Cell::new(0), flume::unbounded());
@@ -72,9 +78,10 @@ fn a_dropped_request_returns_its_client() {
     let network = TestCluster::new(1);
     let (local, _) = Local::load(NodeId(1), false, Box::new(MemoryStore::default())).unwrap();
     let node = network.builder(NodeId(1)).open_store(Arc::clone(&local)).unwrap();
-    let router = Router::new(node, local, Arc::new(OneSleep::default()), PartitionConfig::default());
+    let router =
+        Router::new(node, local, Arc::new(OneSleep::default()), PartitionConfig::default(), Duration::from_secs(5));
     for _ in 0..3 {
-        let write = router.write_exactly_once("a".into(), "1".into());
+        let write = router.send_exactly_once("a".into(), "1".into(), router.limit_after(Duration::from_secs(30)));
         assert!(futures_lite::future::block_on(futures_lite::future::poll_once(write)).is_none());
     }
     assert_eq!(router.clients.take().id.1, 1);

@@ -7,6 +7,7 @@ mod applying;
 mod backups;
 mod corruptible;
 mod creation;
+mod deadlines;
 mod faulty;
 mod identity;
 mod nodes;

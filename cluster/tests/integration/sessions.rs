@@ -2,10 +2,12 @@
 
 use crate::{config, identity, open, open_all, route};
 use futures_util::future::join_all;
-use raftyard_cluster::PartitionStore;
 use raftyard_cluster::testing::MemoryStore;
+use raftyard_cluster::{PartitionStore, RequestError};
+use raftyard_node::NodeId;
+use raftyard_node::errors::Cause;
 use raftyard_node::testing::TestCluster;
-use raftyard_testkit::wait_until;
+use raftyard_testkit::{eventually, wait_until};
 use std::time::Duration;
 
 fn record_bytes(store: &MemoryStore) -> usize {
@@ -56,4 +58,28 @@ fn request_ids_are_never_evicted_early_and_a_raised_limit_takes_effect() {
     assert_eq!(cluster.propose_with_id("1", "a", "another command").wait().unwrap(), first);
     cluster.change_settings(|settings| settings.session_bytes_max = 1000).wait().unwrap();
     assert_eq!(cluster.propose_with_id("2", "b", "y").wait().unwrap(), "y");
+}
+
+#[test]
+fn a_call_that_is_delayed_until_its_id_is_forgotten_is_not_applied_again() {
+    let network = TestCluster::new(3);
+    let mut config = config(3, "");
+    config.session_timeout = Duration::from_millis(500);
+    let (nodes, stores) = open_all(&network, 3, &config);
+    nodes.iter().for_each(|node| _ = identity(node));
+
+    let command = vec![7; 20_000];
+    network.cut_off(NodeId(3), true);
+    let delayed = nodes[2].with_timeout(Duration::MAX).propose_with_id("id", "key", command.clone()).start();
+
+    let first = eventually("an applied command", || {
+        drop(nodes[0].propose_with_id("id", "key", command.clone()).wait());
+        nodes[0].read("key", "").wait().ok().filter(|value| !value.is_empty())
+    });
+    wait_until("the id is forgotten", || !stores[0].pairs().is_empty() && record_bytes(&stores[0]) < command.len());
+
+    network.cut_off(NodeId(3), false);
+    let error = delayed.wait().map(|value| value.len()).unwrap_err();
+    assert!(matches!(error, RequestError::Unknown(_)) && error.root_cause() == Cause::SessionExpired, "{error}");
+    assert_eq!(nodes[0].read("key", "").wait().unwrap().len(), first.len());
 }

@@ -98,8 +98,9 @@ pub enum NotHandled {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NoReply {
-    /// The reply did not arrive within the timeout.
-    #[error("node {0} did not reply in time")]
+    /// The reply did not arrive within the timeout. The node id is zero if the caller's own deadline has ended a request
+    /// for the leader.
+    #[error("{} did not reply in time", if _0.0 == 0 { "the leader".to_owned() } else { format!("node {_0}") })]
     TimedOut(NodeId),
     /// A connection to the target closed after the request was sent.
     #[error("the connection to node {0} was lost before its reply arrived")]

@@ -3,7 +3,7 @@
 use super::Response;
 use super::serving::Responder;
 use bytes::Bytes;
-use raftyard_raft::NodeId;
+use raftyard_raft::{Instant, NodeId};
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -23,6 +23,7 @@ pub struct Calls(Arc<Queue>);
 #[derive(Debug)]
 pub struct Call {
     data: Bytes,
+    deadline: Instant,
     responder: Responder,
 }
 
@@ -70,6 +71,13 @@ impl Call {
         &self.data
     }
 
+    /// When the caller gives up, on the clock of this node's cores. This is not part of the supported API.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn deadline(&self) -> Instant {
+        self.deadline
+    }
+
     /// Sends the reply, which may have up to `entry_bytes_max` bytes. This never blocks. The reply is discarded if the
     /// caller has stopped waiting.
     pub fn reply(self, data: impl Into<Bytes>) {
@@ -100,11 +108,11 @@ impl Inbox {
         drop(open);
     }
 
-    pub(super) fn deliver(&self, data: Bytes, responder: Responder) {
+    pub(super) fn deliver(&self, data: Bytes, deadline: Instant, responder: Responder) {
         // The strong reference ensures that the queue's `drop` runs after the send, and so finds this call.
         let open = self.lock().as_ref().and_then(|(sender, queue)| Some((sender.clone(), queue.upgrade()?)));
         match open {
-            Some((sender, _queue)) => drop(sender.send(Call { data, responder })),
+            Some((sender, _queue)) => drop(sender.send(Call { data, deadline, responder })),
             None => responder.respond(Response::NoReceiver),
         }
     }

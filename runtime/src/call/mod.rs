@@ -14,11 +14,14 @@ pub use inbox::{Call, Calls};
 pub(crate) use serving::serve;
 
 use crate::core::port::CoreId;
+use crate::deadline::{CallTag, Deadline};
 use crate::request::{
     Applied, NotProposed, ProposeError, ReadAnswer, ReadError, ReadMode, Reply, Request, Unavailable,
 };
 use bytes::Bytes;
-use raftyard_raft::{GroupId, NodeId};
+use raftyard_raft::{GroupId, Instant, NodeId};
+use rustc_hash::FxBuildHasher;
+use std::hash::BuildHasher;
 use std::time::Duration;
 
 /// The result of a forwarded proposal.
@@ -43,15 +46,20 @@ pub struct OutgoingCall {
     pub(crate) data: Bytes,
     /// `None` selects `proposal_timeout`.
     pub(crate) timeout: Option<Duration>,
+    pub(crate) deadline: Deadline,
     pub(crate) caller: Caller,
 }
 
 /// A call that this node has received. The driver must pass it to [`Cores::serve`](crate::cores::Cores::serve).
 #[derive(Debug)]
-pub struct IncomingCall {
-    pub(crate) ticket: Ticket,
-    pub(crate) operation: Operation,
-    pub(crate) data: Bytes,
+pub struct IncomingCall(pub(crate) Received);
+
+#[derive(Debug)]
+pub(crate) enum Received {
+    /// `deadline` is when the caller gives up, on this node's clock.
+    Call { ticket: Ticket, operation: Operation, data: Bytes, deadline: Instant },
+    /// The caller of a forwarded proposal has given up.
+    Cancellation(GroupId, CallTag),
 }
 
 /// The result of an [`IncomingCall`], on its way back to the core that received the call.
@@ -73,7 +81,7 @@ impl Request {
     #[must_use]
     pub fn forward_proposal(group: GroupId, target: Target, data: Bytes, reply: Reply<ForwardedProposal>) -> Request {
         let caller = Caller { target, reply: CallerReply::Propose(reply) };
-        Request::Call(Box::new(OutgoingCall { operation: Operation::Propose(group), data, timeout: None, caller }))
+        Request::send_call(Operation::Propose(group), data, None, caller)
     }
 
     /// A request to read on another node.
@@ -86,7 +94,7 @@ impl Request {
         reply: Reply<ForwardedRead>,
     ) -> Request {
         let caller = Caller { target, reply: CallerReply::Read(reply) };
-        Request::Call(Box::new(OutgoingCall { operation: Operation::Read(group, mode), data, timeout: None, caller }))
+        Request::send_call(Operation::Read(group, mode), data, None, caller)
     }
 
     /// A request to ask another node what it knows of a group.
@@ -98,7 +106,7 @@ impl Request {
     ) -> Request {
         let caller = Caller { target: Target::Node(node), reply: CallerReply::Application(reply) };
         let operation = Operation::Presence(group);
-        Request::Call(Box::new(OutgoingCall { operation, data: Bytes::new(), timeout: Some(timeout), caller }))
+        Request::send_call(operation, Bytes::new(), Some(timeout), caller)
     }
 
     /// A request to call the application on another node. The default timeout is `proposal_timeout`.
@@ -110,7 +118,11 @@ impl Request {
         reply: Reply<Result<Bytes, CallError>>,
     ) -> Request {
         let caller = Caller { target: Target::Node(node), reply: CallerReply::Application(reply) };
-        Request::Call(Box::new(OutgoingCall { operation: Operation::Application, data, timeout, caller }))
+        Request::send_call(Operation::Application, data, timeout, caller)
+    }
+
+    fn send_call(operation: Operation, data: Bytes, timeout: Option<Duration>, caller: Caller) -> Request {
+        Request::Call(Box::new(OutgoingCall { operation, data, timeout, deadline: Deadline::NONE, caller }))
     }
 }
 
@@ -166,9 +178,13 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
-    /// Whether the caller of an application's call has dropped its future. Such a call may have no timeout.
+    /// Whether the caller has dropped its future.
     pub(crate) fn has_left(&self) -> bool {
-        matches!(&self.reply, CallerReply::Application(reply) if reply.is_closed())
+        match &self.reply {
+            CallerReply::Propose(reply) => reply.is_closed(),
+            CallerReply::Read(reply) => reply.is_closed(),
+            CallerReply::Application(reply) => reply.is_closed(),
+        }
     }
 }
 
@@ -207,6 +223,15 @@ pub(crate) struct CallId {
     pub(crate) number: u64,
 }
 
+impl CallId {
+    /// `node` and `core` are the sender.
+    #[inline]
+    pub(crate) fn tag(self, node: NodeId, core: CoreId) -> CallTag {
+        let sender = FxBuildHasher.hash_one((self.boot, node.0, core.0));
+        CallTag(sender.wrapping_add(self.number) as u32)
+    }
+}
+
 /// The information that a core needs to reply to a call and to give back the call's share of its limits.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ticket {
@@ -222,12 +247,15 @@ pub(crate) struct Share {
     pub(crate) node: NodeId,
     /// Forwarded requests and the application's calls have separate limits, so that neither can block the other.
     pub(crate) is_forwarded: bool,
+    /// The low bits of the id of a forwarded request's group.
+    pub(crate) group_bits: u8,
     pub(crate) bytes: usize,
 }
 
 impl Share {
     pub(crate) fn new(node: NodeId, operation: Operation, data: &[u8]) -> Share {
-        Share { node, is_forwarded: operation != Operation::Application, bytes: data.len() }
+        let group_bits = operation.group().map_or(0, |group| group.0 as u8);
+        Share { node, is_forwarded: operation != Operation::Application, group_bits, bytes: data.len() }
     }
 }
 

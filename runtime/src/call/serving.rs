@@ -3,9 +3,10 @@
 //! A forwarded request enters the mailbox of its group's core like a request from a local thread. It is therefore subject to
 //! the same limits, and it follows a group that moves between cores.
 
-use super::{IncomingCall, Operation, Response, ServedCall, Ticket};
+use super::{IncomingCall, Operation, Received, Response, ServedCall, Ticket};
 use crate::core::port::CoreId;
 use crate::cores::Cores;
+use crate::deadline::{Cancellation, Deadline};
 use crate::founding::Presence;
 use crate::mailbox::Mailbox;
 use crate::relay::on_reply;
@@ -13,18 +14,26 @@ use crate::request::{ProposeError, Reply, Request, Unavailable, Unknown};
 use std::sync::Arc;
 
 /// Starts to serve a call that `core` has received. This never blocks.
-pub(crate) fn serve(cores: &Cores, core: CoreId, IncomingCall { ticket, operation, data }: IncomingCall) {
+pub(crate) fn serve(cores: &Cores, core: CoreId, IncomingCall(received): IncomingCall) {
+    let (ticket, operation, data, deadline) = match received {
+        Received::Call { ticket, operation, data, deadline } => (ticket, operation, data, deadline),
+        Received::Cancellation(group, call) => return cores.deliver_or_refuse(group, Request::Cancel { group, call }),
+    };
+
     let responder = Responder { ticket, mailbox: Some(cores.shared_mailbox(core)) };
     let (group, request) = match operation {
-        Operation::Application => return cores.inbox().deliver(data, responder),
+        Operation::Application => return cores.inbox().deliver(data, deadline, responder),
         Operation::Propose(group) => {
             let respond =
                 |result: Option<_>| Response::Proposed(result.unwrap_or(Err(ProposeError::Unknown(Unknown::Stopped))));
-            (group, Request::Propose { group, data, reply: responder.relay(respond) })
+            let cancellation = Cancellation::ByPeer(ticket.id.tag(ticket.share.node, ticket.core));
+            let deadline = Deadline { at: deadline, cancellation };
+            (group, Request::ProposeUntil { group, data, deadline, reply: responder.relay(respond) })
         }
         Operation::Read(group, mode) => {
             let respond = |result: Option<_>| Response::Read(result.unwrap_or(Err(Unavailable::Stopped.into())));
-            (group, Request::Read { group, mode, query: data, reply: responder.relay(respond) })
+            let read = Request::Read { group, mode, query: data, reply: responder.relay(respond) };
+            (group, read.with_deadline(Deadline::at(deadline)))
         }
         Operation::Presence(group) => {
             let respond = |result: Option<Result<Presence, _>>| match result {

@@ -144,6 +144,13 @@ impl Context {
         Instant(now.0.saturating_add(self.proposal_nanos))
     }
 
+    /// Whether a caller gives up so long before `expires`, the end of `proposal_timeout`, that the limits for that timeout
+    /// do not protect its request.
+    #[inline(always)]
+    pub(super) const fn is_early(&self, deadline: Instant, expires: Instant) -> bool {
+        deadline.0 < expires.0.saturating_sub(self.proposal_nanos / 4)
+    }
+
     /// Records the latency of completed proposals. `expires` is the deadline of the oldest of them.
     pub(super) fn note_response_time(&mut self, expires: Instant) {
         let nanos = self.now.0.saturating_sub(expires.0.saturating_sub(self.proposal_nanos));

@@ -33,24 +33,26 @@ impl Requests<'_> {
     pub(super) fn handle_read(
         &mut self,
         now: Instant,
+        deadline: Instant,
         group: GroupId,
         mode: ReadMode,
         query: Option<Bytes>,
         reply: ReadReply,
     ) {
-        self.handle_read_with(now, group, query, reply, |replica| begin_read(replica.raft_mut(), now, mode));
+        self.handle_read_with(now, deadline, group, query, reply, |replica| begin_read(replica.raft_mut(), now, mode));
     }
 
     /// Handles a read that must observe everything committed more than `staleness_max` ago.
     pub(super) fn handle_stale_read(
         &mut self,
         now: Instant,
+        deadline: Instant,
         group: GroupId,
         staleness_max: Duration,
         query: Bytes,
         reply: ReadReply,
     ) {
-        self.handle_read_with(now, group, Some(query), reply, |replica| {
+        self.handle_read_with(now, deadline, group, Some(query), reply, |replica| {
             let (raft, reads) = replica.raft_and_reads();
             reads.begin_stale_read(raft, now, staleness_max)
         });
@@ -59,6 +61,7 @@ impl Requests<'_> {
     fn handle_read_with(
         &mut self,
         now: Instant,
+        deadline: Instant,
         group: GroupId,
         query: Option<Bytes>,
         reply: ReadReply,
@@ -74,7 +77,7 @@ impl Requests<'_> {
         };
         self.replicas.update(self.cx, self.links, row, |replica, cx| match begin(replica) {
             Ok(wait) => {
-                replica.reads.push(wait, query, now.after(cx.config.proposal_timeout), reply);
+                replica.reads.push(wait, query, cx.proposal_deadline(now).min(deadline), reply);
                 true
             }
             Err(error) => {

@@ -149,7 +149,7 @@ impl GroupThroughput {
     }
 
     #[inline(always)]
-    fn base_ticks(&self) -> u32 {
+    pub(super) fn base_ticks(&self) -> u32 {
         u32::from(self.base) << BASE_BITS
     }
 
@@ -273,6 +273,11 @@ impl CoreThroughput {
     #[inline(always)]
     pub(super) const fn base_max(&self) -> u32 {
         if self.is_shared || self.contended_for > 0 { self.base } else { u32::MAX }
+    }
+
+    /// The latency of a proposal on an idle core.
+    pub(super) const fn base_ticks(&self) -> u32 {
+        self.base
     }
 
     /// Changes whenever a proposal completes.

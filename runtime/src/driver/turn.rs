@@ -196,7 +196,7 @@ impl Driver {
             }
             let Some(request) = requests.pop_front() else { break };
             match request {
-                Request::Propose { .. } => self.batching.handle_proposal(),
+                Request::Propose { .. } | Request::ProposeUntil { .. } => self.batching.handle_proposal(),
                 Request::Shutdown { .. } => self.stop_by = Some(now.after(SHUTDOWN_MAX)),
                 _ => {}
             }

@@ -8,7 +8,7 @@ use crate::request::{
     Applied, Limit, NotProposed, Overload, ProposeError, ReadAnswer, ReadError, ReadMode, Unavailable, Unknown,
 };
 use bytes::Bytes;
-use raftyard_raft::{GroupId, LogIndex, NodeId, Term};
+use raftyard_raft::{GroupId, Instant, LogIndex, NodeId, Term};
 use std::time::Duration;
 
 /// The first wire version that has calls.
@@ -36,7 +36,7 @@ const LIMITS: [Limit; 9] = [
 
 /// Appends a call or a reply to the payload of a batch.
 pub(crate) fn push_batched(batch: &mut Vec<u8>, Frame { kind, payload, body }: Frame<'_>) {
-    let body_len = u8::try_from(body.len()).expect("a body has at most five numbers");
+    let body_len = u8::try_from(body.len()).expect("a body has at most six numbers");
     let [low, high] = u16::try_from(payload.len()).expect("only small data is batched").to_le_bytes();
     batch.extend_from_slice(&[kind as u8, body_len, low, high]);
     batch.extend_from_slice(body);
@@ -64,7 +64,7 @@ pub(crate) const fn version_of(operation: Operation) -> u8 {
     if matches!(operation, Operation::Presence(_)) { 10 } else { CALLS_VERSION }
 }
 
-/// Returns the body of a call's frame.
+/// Returns the fields of a call's body that every release has.
 pub(crate) fn encode_call(id: CallId, operation: Operation) -> [[u8; 8]; 4] {
     let code = match operation {
         Operation::Application => 0,
@@ -75,6 +75,37 @@ pub(crate) fn encode_call(id: CallId, operation: Operation) -> [[u8; 8]; 4] {
         Operation::Presence(_) => 5,
     };
     [id.boot, id.number, code, operation.group().map_or(0, |group| group.0)].map(u64::to_le_bytes)
+}
+
+/// The fields that follow a call's operation. Releases before 0.1.5 neither send nor read them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct CallTimes {
+    /// How long the caller still waits.
+    pub(crate) remaining_nanos: u64,
+    /// The sender's clock.
+    pub(crate) sent: Instant,
+}
+
+/// Returns the body of a call's frame, with its times.
+pub(crate) fn encode_timed_call(id: CallId, operation: Operation, times: CallTimes) -> [[u8; 8]; 6] {
+    let [boot, number, code, group] = encode_call(id, operation);
+    [boot, number, code, group, times.remaining_nanos.to_le_bytes(), times.sent.0.to_le_bytes()]
+}
+
+pub(crate) fn read_call_times(body: &[u8]) -> Option<CallTimes> {
+    let [_, _, _, _, remaining_nanos, sent] = numbers(body).ok()?;
+    Some(CallTimes { remaining_nanos, sent: Instant(sent) })
+}
+
+/// Returns the body of a frame that cancels a forwarded proposal. It looks like a call with the number zero, which
+/// releases before 0.1.5 ignore as a repetition.
+pub(crate) fn encode_cancellation(id: CallId, group: GroupId) -> [[u8; 8]; 5] {
+    [id.boot, 0, 0, group.0, id.number].map(u64::to_le_bytes)
+}
+
+pub(crate) fn read_cancellation(body: &[u8]) -> Option<(CallId, GroupId)> {
+    let [boot, 0, 0, group, number] = numbers(body).ok()? else { return None };
+    Some((CallId { boot, number }, GroupId(group)))
 }
 
 /// Decodes the body of a call's frame.

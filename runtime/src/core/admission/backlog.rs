@@ -8,17 +8,23 @@ use crate::core::context::{Context, Phase};
 use crate::core::group::ReplicaTable;
 use crate::core::ids::Row;
 use crate::core::throughput::{UNIT_BYTES, units_of};
+use crate::deadline::{CallTag, Cancellation, Deadline};
 use crate::request::Request;
 use bytes::Bytes;
 use raftyard_raft::{GroupId, Instant, Raft, Role};
 use rustc_hash::FxHashMap;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
+
+/// Maximum number of cancellations per heartbeat interval. Beyond that, proposals wait until their deadlines.
+const CANCELLED_MAX: usize = 1 << 16;
 
 /// A proposal that waits for a later turn.
 #[derive(Debug)]
 pub(super) struct Deferred {
     pub(super) data: Bytes,
+    /// The end of `proposal_timeout`.
     pub(super) expires: Instant,
+    pub(super) deadline: Deadline,
     pub(super) reply: ProposeReply,
 }
 
@@ -41,8 +47,17 @@ pub(super) struct Backlog {
     /// Groups whose leadership is being transferred, and until when their proposals are held. Each group appears once, and the
     /// list is short.
     held: Vec<(GroupId, Instant)>,
+    /// The calls that were cancelled since the last heartbeat. A search for each of them would take quadratic time.
+    cancelled: BTreeSet<CallTag>,
     len: usize,
     bytes: usize,
+}
+
+impl Deferred {
+    fn is_abandoned(&self, now: Instant, cancelled: &BTreeSet<CallTag>) -> bool {
+        self.deadline.is_over(now, self.reply.is_closed())
+            || matches!(self.deadline.cancellation, Cancellation::ByPeer(call) if cancelled.contains(&call))
+    }
 }
 
 impl Backlog {
@@ -162,8 +177,8 @@ impl Backlog {
     /// Removes the waiting proposals of a group that leaves this core.
     pub(super) fn take(&mut self, group: GroupId) -> impl Iterator<Item = Request> {
         std::iter::from_fn(move || {
-            let Deferred { data, reply, .. } = self.pop(group)?;
-            Some(Request::Propose { group, data, reply })
+            let Deferred { data, deadline, reply, .. } = self.pop(group)?;
+            Some(Request::Propose { group, data, reply }.with_deadline(deadline))
         })
     }
 
@@ -180,6 +195,28 @@ impl Backlog {
             }
         }
         late
+    }
+
+    pub(super) fn cancel(&mut self, call: CallTag) {
+        if self.len > 0 && self.cancelled.len() < CANCELLED_MAX {
+            self.cancelled.insert(call);
+        }
+    }
+
+    /// Whether the caller of a waiting proposal has given up.
+    pub(super) fn is_abandoned(&self, deferred: &Deferred, now: Instant) -> bool {
+        deferred.is_abandoned(now, &self.cancelled)
+    }
+
+    /// Removes the proposals whose callers have given up.
+    pub(super) fn remove_abandoned(&mut self, now: Instant) -> Vec<Deferred> {
+        let cancelled = std::mem::take(&mut self.cancelled);
+        let is_abandoned = |deferred: &Deferred| deferred.is_abandoned(now, &cancelled);
+
+        let affected = self.queues.iter().filter(|(_, queue)| queue.proposals.iter().any(is_abandoned));
+        let groups: Vec<GroupId> = affected.map(|(group, _)| *group).collect();
+
+        groups.into_iter().flat_map(|group| self.remove_where(group, |deferred, _| is_abandoned(deferred))).collect()
     }
 
     /// Records whether a review has found a group slow, and returns in how many consecutive reviews that was so.

@@ -11,8 +11,9 @@
 
 use super::backlog::Deferred;
 use super::proposals::{ProposeReply, append_proposal};
+use super::remaining_time::would_be_late;
 use super::waiting_time::{Window, exceeded_window, time_needed};
-use super::{Admission, AdmissionView};
+use super::{Admission, AdmissionView, out_of_time};
 use crate::core::context::{Context, Phase};
 use crate::core::group::replica::Replica;
 use crate::core::group::{LastRecorded, ReplicaTable};
@@ -21,6 +22,7 @@ use crate::core::liveness::replicas::Replicas;
 use crate::core::operations::limits::row_for_proposal;
 use crate::core::throughput::{UNIT_BYTES, duration_of, units_of};
 use crate::core::transport::Links;
+use crate::deadline::Deadline;
 use crate::request::{Answer, Limit, NotProposed, ProposeError};
 use bytes::Bytes;
 use raftyard_raft::{GroupId, Instant, Role};
@@ -41,16 +43,28 @@ impl Admission {
         now: Instant,
         group: GroupId,
         data: Bytes,
+        deadline: Option<Deadline>,
         reply: ProposeReply,
     ) {
         let expires = view.cx.proposal_deadline(now);
         let admitted = row_for_proposal(view.cx, view.replicas, view.wal, group, data.len());
+
+        if let (Some(deadline), Ok(row)) = (deadline, admitted) {
+            let is_late = view.cx.is_early(deadline.at, expires)
+                && would_be_late(view.cx, view.replicas, row, self.backlog.units_of(group), deadline.at);
+            if is_late || deadline.is_over(now, reply.is_closed()) {
+                let why = out_of_time(view.cx);
+                return view.cx.answer(Answer::Propose(reply, Err(ProposeError::NotProposed(why))));
+            }
+        }
+
         match admitted
             .and_then(|row| Ok((row, self.has_to_wait(view.cx, view.replicas, view.wal, row, group, data.len())?)))
         {
             Ok((_, true)) => {
                 view.cx.counters.proposals_deferred += 1;
-                self.backlog.push(group, Deferred { data, expires, reply });
+                let deadline = deadline.unwrap_or(Deadline::NONE);
+                self.backlog.push(group, Deferred { data, expires, deadline, reply });
             }
             Ok((row, false)) => append_proposal(view.cx, view.replicas, view.links, expires, row, data, reply),
             Err(why) => view.cx.answer(Answer::Propose(reply, Err(ProposeError::NotProposed(why)))),
@@ -175,9 +189,12 @@ impl Admission {
             let needed =
                 leader.map_or(0, |row| time_needed(view.cx, view.replicas[row].throughput().target(&view.cx.targets)));
             let is_late = view.cx.now.after(duration_of(needed)) >= next.expires;
-            let has_room = !(is_blocked || (is_late && leader.is_some()))
+            let misses_deadline = self.backlog.is_abandoned(next, view.cx.now)
+                || view.cx.is_early(next.deadline.at, next.expires)
+                    && leader.is_some_and(|row| would_be_late(view.cx, view.replicas, row, 0, next.deadline.at));
+            let has_room = !(is_blocked || misses_deadline || (is_late && leader.is_some()))
                 && row.is_none_or(|row| !has_used_share(view.cx, view.replicas, view.wal, row));
-            if !has_room && !is_late {
+            if !has_room && !is_late && !misses_deadline {
                 return is_blocked;
             }
             let Some(next) = self.backlog.pop(group) else { break };
@@ -185,7 +202,7 @@ impl Admission {
             let row = if has_room {
                 row_for_proposal(view.cx, view.replicas, view.wal, group, next.data.len())
             } else {
-                Err(NotProposed::Overloaded(view.cx.overload(Limit::Proposals)))
+                Err(out_of_time(view.cx))
             };
             match row {
                 Ok(row) => {
@@ -239,6 +256,7 @@ pub(in crate::core) fn smallest_share_bytes(cx: &Context) -> usize {
 mod tests {
     use super::*;
     use crate::core::testing::{TestHost, is_awaited};
+    use crate::deadline::{CallTag, Cancellation};
     use crate::request::Applied;
     use raftyard_raft::{Body, LogIndex, NodeId, ReplicaId};
     use std::time::Duration;
@@ -248,8 +266,27 @@ mod tests {
     fn propose(admission: &mut Admission, host: &mut TestHost, group: u64, data: &[u8]) -> Waits {
         let (reply, answer) = oneshot::channel();
         let now = host.cx.now;
-        admission.handle_propose(&mut host.admission_view(), now, GroupId(group), Bytes::copy_from_slice(data), reply);
+        admission.handle_propose(
+            &mut host.admission_view(),
+            now,
+            GroupId(group),
+            Bytes::copy_from_slice(data),
+            None,
+            reply,
+        );
         answer
+    }
+
+    fn propose_until(admission: &mut Admission, host: &mut TestHost, group: u64, deadline: Deadline) -> Waits {
+        let (reply, answer) = oneshot::channel();
+        let now = host.cx.now;
+        admission.handle_propose(&mut host.admission_view(), now, GroupId(group), "x".into(), Some(deadline), reply);
+        host.deliver();
+        answer
+    }
+
+    fn is_rejected(answer: &Waits) -> bool {
+        matches!(answer.try_recv(), Ok(Err(ProposeError::NotProposed(NotProposed::Overloaded(_)))))
     }
 
     fn applied(host: &mut TestHost, answers: &[Waits]) -> usize {
@@ -320,6 +357,49 @@ mod tests {
         let late = answers[4].try_recv().expect("it is answered");
         assert!(matches!(late, Err(ProposeError::NotProposed(NotProposed::Overloaded(_)))), "{late:?}");
         assert!(!admission.has_work());
+    }
+
+    #[test]
+    fn a_waiting_proposal_is_not_appended_after_its_caller_has_given_up() {
+        for has_heartbeat in [false, true] {
+            let (mut admission, mut host, [row, _]) = two_groups();
+            let _share = [(); 4].map(|()| propose(&mut admission, &mut host, 1, b"x"));
+            let last = host.replicas[row].raft.last().index;
+
+            let soon = Deadline::at(host.cx.now.after(Duration::from_millis(10)));
+            let forwarded = |tag| Deadline { cancellation: Cancellation::ByPeer(CallTag(tag)), ..Deadline::NONE };
+            let [expired, dropped, cancelled, wanted] = [soon, Deadline::NONE.or_drop(), forwarded(1), forwarded(2)]
+                .map(|deadline| propose_until(&mut admission, &mut host, 1, deadline));
+
+            host.settle(row);
+            host.pass(Duration::from_millis(10));
+            drop(dropped);
+            admission.cancel(CallTag(1));
+            if has_heartbeat {
+                admission.handle_heartbeat(&mut host.parts.cx, &mut host.parts.replicas);
+                assert_eq!(admission.deferred(), 1);
+            }
+
+            admission.serve_backlog(&mut host.admission_view());
+            host.settle(row);
+            assert_eq!(applied(&mut host, &[wanted]), 1);
+            assert!(is_rejected(&expired) && is_rejected(&cancelled));
+            assert_eq!(host.replicas[row].raft.last().index, last.next());
+        }
+    }
+
+    #[test]
+    fn a_proposal_needs_enough_time_for_the_queue_of_its_own_group() {
+        let (mut admission, mut host, _) = two_groups();
+        host.lead_group(3, &[1, 2], &[]);
+        let _stuck = propose(&mut admission, &mut host, 3, b"x");
+        host.pass(Duration::from_millis(200));
+
+        for (group, millis, is_admitted) in [(3, 300, false), (3, 1000, true), (1, 1, true), (2, 0, false)] {
+            let deadline = Deadline::at(host.cx.now.after(Duration::from_millis(millis)));
+            let answer = propose_until(&mut admission, &mut host, group, deadline);
+            assert_eq!(!is_rejected(&answer), is_admitted, "group {group}, {millis} ms");
+        }
     }
 
     #[test]

@@ -6,6 +6,7 @@ mod backlog;
 mod backpressure;
 pub(super) mod fairness;
 pub(super) mod proposals;
+mod remaining_time;
 mod waiting_time;
 
 use crate::core::context::Context;
@@ -13,8 +14,9 @@ use crate::core::group::ReplicaTable;
 use crate::core::ids::Row;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::transport::Links;
+use crate::deadline::CallTag;
 use crate::group::GroupLoad;
-use crate::request::Request;
+use crate::request::{Answer, Limit, NotProposed, ProposeError, Request};
 use accounts::Accounts;
 use backlog::Backlog;
 use raftyard_raft::{GroupId, Instant};
@@ -65,6 +67,11 @@ impl Admission {
         self.backlog.take(group)
     }
 
+    /// Withdraws the proposal that a call has carried, if that proposal is still waiting.
+    pub(super) fn cancel(&mut self, call: CallTag) {
+        self.backlog.cancel(call);
+    }
+
     /// The groups that put the most load on this core.
     pub(super) fn busiest(&self) -> Vec<GroupLoad> {
         self.accounts.status()
@@ -93,8 +100,19 @@ impl Admission {
 
     pub(super) fn handle_heartbeat(&mut self, cx: &mut Context, replicas: &mut ReplicaTable) {
         self.accounts.roll_window(cx.now);
+
+        for abandoned in self.backlog.remove_abandoned(cx.now) {
+            cx.answer(Answer::Propose(abandoned.reply, Err(ProposeError::NotProposed(out_of_time(cx)))));
+        }
+
         self.waiting_time.review(cx, replicas, &mut self.backlog);
         // A window also opens when a leader steps down or a proposal times out.
         self.blocked_at = None;
     }
+}
+
+/// The error for a proposal that cannot complete before its caller gives up.
+#[cold]
+fn out_of_time(cx: &Context) -> NotProposed {
+    NotProposed::Overloaded(cx.overload(Limit::Proposals))
 }

@@ -1,18 +1,21 @@
 //! The calls that a core has received and is serving.
 
 use super::quotas::Quotas;
-use crate::call::{CallId, IncomingCall, Response, Ticket};
+use super::transit::{Passage, Transit};
+use crate::call::{CallId, IncomingCall, Operation, Received, Response, Ticket};
 use crate::core::context::Context;
 use crate::core::ids::LinkId;
+use crate::deadline::CallTag;
 use crate::request::Limit;
-use raftyard_raft::Instant;
+use crate::wire::call::CallTimes;
+use bytes::Bytes;
 use raftyard_raft::planted::{Bug, planted};
+use raftyard_raft::{GroupId, Instant};
 use std::collections::{BTreeMap, VecDeque};
 
 #[derive(Debug, Default)]
 pub(super) struct Incoming {
-    /// The highest call number that has arrived over each connection.
-    highest: BTreeMap<LinkId, u64>,
+    links: BTreeMap<LinkId, Arrivals>,
     /// The calls that were admitted and have not been served yet.
     quotas: Quotas,
     /// The admitted calls that the driver has not taken yet.
@@ -21,27 +24,68 @@ pub(super) struct Incoming {
     flushed_by: Instant,
 }
 
+/// The calls that have arrived over one connection.
+#[derive(Debug, Default)]
+struct Arrivals {
+    highest_number: u64,
+    transit: Option<Transit>,
+}
+
 impl Incoming {
-    /// Returns whether a call is new. TCP neither repeats nor reorders frames, but Raft's messages tolerate both, and applying a
-    /// command only once should not depend on a stronger assumption.
-    pub(super) fn note_arrival(&mut self, link: LinkId, id: CallId) -> bool {
-        let highest = self.highest.entry(link).or_default();
-        let is_new = id.number > *highest;
-        *highest = id.number.max(*highest);
-        is_new || planted(Bug::CallServedTwice)
+    /// Returns the deadline of a new call, or `None` if the call is not new. TCP neither repeats nor reorders frames, but
+    /// Raft's messages tolerate both, and applying a command only once should not depend on a stronger assumption.
+    pub(super) fn note_arrival(
+        &mut self,
+        cx: &Context,
+        link: LinkId,
+        id: CallId,
+        times: Option<CallTimes>,
+    ) -> Option<Instant> {
+        let arrivals = self.links.entry(link).or_default();
+        if id.number <= arrivals.highest_number && !planted(Bug::CallServedTwice) {
+            return None;
+        }
+        arrivals.highest_number = id.number;
+
+        let Some(CallTimes { remaining_nanos, sent }) = times else { return Some(Instant::NEVER) };
+        let passage = Passage { sent, received: cx.now };
+        let transit = arrivals.transit.get_or_insert_with(|| Transit::new(passage));
+        let delay = transit.note(passage, cx.settings.clock_drift_max_ppm);
+
+        Some(Instant(cx.now.0.saturating_add(remaining_nanos.saturating_sub(delay))))
     }
 
     pub(super) fn forget_link(&mut self, link: LinkId) {
-        self.highest.remove(&link);
+        self.links.remove(&link);
+    }
+
+    /// Queues a cancellation for the driver, which takes it to the group's core on the same path as its proposal.
+    pub(super) fn cancel(&mut self, cx: &Context, group: GroupId, call: CallTag) {
+        if self.quotas.has_forwarded() && self.admitted.len() < cx.config.proposals_max {
+            self.admitted.push_back(IncomingCall(Received::Cancellation(group, call)));
+        }
     }
 
     /// Queues a call for the driver, or returns the response that rejects it.
-    pub(super) fn admit(&mut self, cx: &Context, call: IncomingCall) -> Result<(), Response> {
+    pub(super) fn admit(
+        &mut self,
+        cx: &Context,
+        ticket: Ticket,
+        operation: Operation,
+        data: Bytes,
+        deadline: Instant,
+    ) -> Result<(), Response> {
         cx.check_running().map_err(|_| Response::ShuttingDown)?;
-        if !self.quotas.reserve(&cx.config, call.ticket.share) {
+        if !self.quotas.reserve(&cx.config, ticket.share) {
             return Err(Response::QueueFull { retry_after: cx.overload(Limit::Proposals).retry_after });
         }
-        self.admitted.push_back(call);
+
+        // A read's deadline costs an allocation, and matters only if the read would not time out by about that time.
+        let is_needless =
+            matches!(operation, Operation::Read(..)) && !cx.is_early(deadline, cx.proposal_deadline(cx.now));
+        let deadline = if is_needless { Instant::NEVER } else { deadline };
+
+        self.admitted.push_back(IncomingCall(Received::Call { ticket, operation, data, deadline }));
         Ok(())
     }
 

@@ -7,6 +7,7 @@ mod quotas;
 mod replies;
 #[cfg(test)]
 mod tests;
+mod transit;
 
 use crate::call::{CallId, IncomingCall, Operation, OutgoingCall, Response, ServedCall, Share, Ticket};
 use crate::core::context::{Context, Phase};
@@ -16,11 +17,14 @@ use crate::core::transport::Links;
 use crate::core::transport::accepted::RemoteCore;
 use crate::core::transport::outbox::Outbox;
 use crate::request::Unavailable;
-use crate::wire::call::{CALL_BATCH_VERSION, batch_of, read_call, read_reply, take_batched};
+use crate::wire::call::{
+    CALL_BATCH_VERSION, batch_of, encode_cancellation, read_call, read_call_times, read_cancellation, read_reply,
+    take_batched,
+};
 use crate::wire::{Frame, FrameError, FrameKind};
 use bytes::Bytes;
 use incoming::Incoming;
-use outgoing::Outgoing;
+use outgoing::{Cancelled, Outgoing};
 use raftyard_raft::Instant;
 use replies::Replies;
 
@@ -48,13 +52,16 @@ struct OwnCall {
     id: CallId,
     operation: Operation,
     data: Bytes,
+    deadline: Instant,
 }
 
 impl Calls {
     pub(super) fn handle_call(&mut self, view: &mut CallView<'_>, call: OutgoingCall) {
-        let Some(OwnCall { id, operation, data }) = self.outgoing.start(view, &self.replies, call) else { return };
+        let Some(OwnCall { id, operation, data, deadline }) = self.outgoing.start(view, &self.replies, call) else {
+            return;
+        };
         let ticket = Ticket { id, core: view.cx.config.core, share: Share::new(view.cx.config.node, operation, &data) };
-        self.admit(view, IncomingCall { ticket, operation, data });
+        self.admit(view, ticket, operation, data, deadline);
     }
 
     /// Handles a call, a reply or a batch of them that arrived over `link`.
@@ -87,11 +94,17 @@ impl Calls {
             self.outgoing.complete(view.cx, remote.from.node, id, response);
             return Ok(());
         }
+
+        if let Some((id, group)) = read_cancellation(frame.body) {
+            self.incoming.cancel(view.cx, group, id.tag(remote.from.node, remote.core));
+            return Ok(());
+        }
+
         let (id, operation) = read_call(frame.body)?;
-        if self.incoming.note_arrival(link, id) {
+        if let Some(deadline) = self.incoming.note_arrival(view.cx, link, id, read_call_times(frame.body)) {
             let ticket =
                 Ticket { id, core: remote.core, share: Share::new(remote.from.node, operation, frame.payload) };
-            self.admit(view, IncomingCall { ticket, operation, data: Bytes::copy_from_slice(frame.payload) });
+            self.admit(view, ticket, operation, Bytes::copy_from_slice(frame.payload), deadline);
         }
         Ok(())
     }
@@ -145,7 +158,16 @@ impl Calls {
 
     pub(super) fn handle_heartbeat(&mut self, view: &mut CallView<'_>) {
         self.resume(view);
-        self.outgoing.expire(view.cx);
+
+        for Cancelled { id, group, node, core } in self.outgoing.expire(view.cx) {
+            if node == view.cx.config.node {
+                self.incoming.cancel(view.cx, group, id.tag(node, core));
+            } else {
+                // If this frame is lost, the proposal still has its deadline.
+                let body = encode_cancellation(id, group);
+                view.links.send_call((node, core), FrameKind::Call, &[], body.as_flattened(), true);
+            }
+        }
     }
 
     /// Call this before the connection is removed from `links`.
@@ -166,9 +188,8 @@ impl Calls {
         self.replies = Replies::default();
     }
 
-    fn admit(&mut self, view: &mut CallView<'_>, call: IncomingCall) {
-        let ticket = call.ticket;
-        if let Err(rejection) = self.incoming.admit(view.cx, call) {
+    fn admit(&mut self, view: &mut CallView<'_>, ticket: Ticket, operation: Operation, data: Bytes, deadline: Instant) {
+        if let Err(rejection) = self.incoming.admit(view.cx, ticket, operation, data, deadline) {
             self.reply(view, ticket, rejection);
         }
     }

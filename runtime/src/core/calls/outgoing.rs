@@ -12,9 +12,10 @@ use crate::call::{
 use crate::core::context::Context;
 use crate::core::ids::{CoreId, LinkId};
 use crate::core::transport::Links;
+use crate::deadline::{Cancellation, Deadline};
 use crate::request::{Answer, Limit};
 use crate::wire::FrameKind;
-use crate::wire::call::{encode_call, version_of};
+use crate::wire::call::{CallTimes, encode_timed_call, version_of};
 use bytes::Bytes;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, Instant, NodeId};
@@ -49,6 +50,7 @@ struct Unsent {
     waiter: Waiter,
     operation: Operation,
     data: Bytes,
+    deadline: Deadline,
     /// The call fails if there is no connection by this time.
     connect_by: Instant,
     /// The call fails if the connection has no space by this time. A reply would then be unlikely to arrive in time.
@@ -62,6 +64,37 @@ struct Sent {
     core: CoreId,
     /// Whether the connection that carried the call has closed.
     is_disconnected: bool,
+    on_drop: OnDrop,
+}
+
+/// What happens to a sent call if its caller drops the future.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum OnDrop {
+    Continue,
+    Forget,
+    /// The receiver is asked not to append the proposal to this group.
+    Cancel(GroupId),
+}
+
+/// A sent proposal whose caller has given up, and the core that has received it.
+pub(super) struct Cancelled {
+    pub(super) id: CallId,
+    pub(super) group: GroupId,
+    pub(super) node: NodeId,
+    pub(super) core: CoreId,
+}
+
+impl Sent {
+    const fn new(waiter: Waiter, core: CoreId, operation: Operation, deadline: Deadline) -> Sent {
+        let on_drop = match (operation, deadline.cancellation) {
+            (Operation::Propose(group), Cancellation::OnDrop) => OnDrop::Cancel(group),
+            // An application's call may have no timeout.
+            (Operation::Application | Operation::Presence(_), _) | (_, Cancellation::OnDrop) => OnDrop::Forget,
+            _ => OnDrop::Continue,
+        };
+
+        Sent { waiter, core, is_disconnected: false, on_drop }
+    }
 }
 
 impl Outgoing {
@@ -74,24 +107,28 @@ impl Outgoing {
                 return None;
             }
         };
-        let OutgoingCall { operation, data, timeout, caller } = call;
+        let OutgoingCall { operation, data, timeout, deadline, caller } = call;
         let mut timeout = timeout.unwrap_or(view.cx.config.proposal_timeout);
         if matches!(operation, Operation::Read(..)) && view.cx.jobs.concurrent_reads().is_some() {
             // Wait beyond the peer's own deadline, because its response then shows whether the query was too slow to be repeated.
             timeout += timeout / 4;
         }
-        // A forwarded request may also have to wait at the leader, which does not know how long it has waited here.
+        // A forwarded request may also have to wait at the leader.
         let wait_max = if operation.group().is_some() { timeout / 5 } else { timeout / 2 };
         let (expires, send_by) = (view.cx.now.after(timeout), view.cx.now.after(wait_max));
         let waiter = Waiter { caller, share, expires };
         if share.node == view.cx.config.node {
             let id = self.next_id(view.cx);
-            self.sent.insert(id.number, Sent { waiter, core: view.cx.config.core, is_disconnected: false });
-            return Some(OwnCall { id, operation, data });
+            self.sent.insert(id.number, Sent::new(waiter, view.cx.config.core, operation, deadline));
+            return Some(OwnCall { id, operation, data, deadline: deadline.at.min(expires) });
         }
-        let connect_by = expires.min(view.cx.now.after(view.cx.settings.election_timeout_max));
+
+        // Failing well before the deadline lets the caller learn that the call has had no effect, and try another node.
+        let fail_by = Instant(view.cx.now.0 + deadline.at.0.saturating_sub(view.cx.now.0) / 4);
+        let send_by = send_by.min(fail_by);
+        let connect_by = expires.min(fail_by).min(view.cx.now.after(view.cx.settings.election_timeout_max));
         let is_next = !self.has_unsent_for(share.node) && !replies.has_waiting_for(share.node);
-        self.send(view, Unsent { waiter, operation, data, connect_by, send_by }, is_next);
+        self.send(view, Unsent { waiter, operation, data, deadline, connect_by, send_by }, is_next);
         None
     }
 
@@ -111,8 +148,9 @@ impl Outgoing {
         let sent_before = self.sent.len();
         for call in std::mem::take(&mut self.unsent) {
             let Waiter { caller, share, .. } = &call.waiter;
+            let is_over = call.waiter.expires <= view.cx.now || call.deadline.is_over(view.cx.now, caller.has_left());
             // If the leader has changed, failing now lets the caller try the new leader.
-            if call.waiter.expires <= view.cx.now || resolve(view, caller.target, call.operation) != Ok(share.node) {
+            if is_over || resolve(view, caller.target, call.operation) != Ok(share.node) {
                 let error = NotHandled::Unreachable(share.node).into();
                 finish(view.cx, &mut self.quotas, call.waiter, Err(error));
             } else {
@@ -131,15 +169,25 @@ impl Outgoing {
         !self.unsent.is_empty()
     }
 
-    /// Fails the calls whose replies have not arrived in time.
-    pub(super) fn expire(&mut self, cx: &mut Context) {
+    /// Fails the calls whose replies have not arrived in time, or whose callers have left. Returns the proposals to cancel.
+    pub(super) fn expire(&mut self, cx: &mut Context) -> Vec<Cancelled> {
         let now = cx.now;
-        let is_over = |_: &u64, sent: &mut Sent| sent.waiter.expires <= now || sent.waiter.caller.has_left();
-        for (_, Sent { waiter, is_disconnected, .. }) in self.sent.extract_if(is_over) {
+        let is_over = |_: &u64, sent: &mut Sent| {
+            sent.waiter.expires <= now || sent.on_drop != OnDrop::Continue && sent.waiter.caller.has_left()
+        };
+
+        let mut cancelled = Vec::new();
+        for (number, Sent { waiter, core, is_disconnected, on_drop }) in self.sent.extract_if(is_over) {
             let node = waiter.share.node;
+            if let OnDrop::Cancel(group) = on_drop {
+                cancelled.push(Cancelled { id: CallId { boot: cx.config.boot, number }, group, node, core });
+            }
+
             let error = if is_disconnected { connection_lost(node) } else { NoReply::TimedOut(node).into() };
             finish(cx, &mut self.quotas, waiter, Err(error));
         }
+
+        cancelled
     }
 
     pub(super) fn handle_link_down(&mut self, cx: &mut Context, links: &Links, link: LinkId) {
@@ -182,6 +230,9 @@ impl Outgoing {
         if node != view.cx.config.node && !view.links.can_reach(view.cx, node) {
             return Err(NotHandled::UnknownNode(node));
         }
+        if call.deadline.is_over(view.cx.now, call.caller.has_left()) {
+            return Err(queue_full(view.cx, node));
+        }
         let share = Share::new(node, call.operation, &call.data);
         if self.quotas.reserve(&view.cx.config, share) { Ok(share) } else { Err(queue_full(view.cx, node)) }
     }
@@ -197,9 +248,10 @@ impl Outgoing {
             Some(core) => {
                 // The number is assigned only now, so that the numbers on each connection increase.
                 let id = self.next_id(view.cx);
-                let body = encode_call(id, call.operation);
+                let remaining_nanos = call.deadline.at.min(call.waiter.expires).0.saturating_sub(view.cx.now.0);
+                let body = encode_timed_call(id, call.operation, CallTimes { remaining_nanos, sent: view.cx.now });
                 if view.links.send_call((node, core), FrameKind::Call, &call.data, body.as_flattened(), is_next) {
-                    self.sent.insert(id.number, Sent { waiter: call.waiter, core, is_disconnected: false });
+                    self.sent.insert(id.number, Sent::new(call.waiter, core, call.operation, call.deadline));
                     return;
                 }
                 if view.cx.now < call.send_by {

@@ -1,11 +1,13 @@
 use super::*;
-use crate::call::{CallError, NoReply, NotHandled};
+use crate::call::{CallError, ForwardedProposal, NoReply, NotHandled, Received, Target};
 use crate::core::config::CoreConfig;
 use crate::core::ids::CoreId;
 use crate::core::testing::{TestHost, is_awaited};
+use crate::deadline::Deadline;
 use crate::request::Request;
 use crate::wire::call::{BATCHED_BYTES_MAX, CALL_BATCH_VERSION, CALLS_VERSION, encode_call, encode_reply};
 use raftyard_raft::{GroupId, NodeId, Sender};
+use std::time::Duration;
 
 const PEER: NodeId = NodeId(2);
 /// The connection over which the peer's frames arrive.
@@ -16,6 +18,18 @@ type Result = oneshot::Receiver<std::result::Result<Bytes, CallError>>;
 struct Fixture {
     host: TestHost,
     calls: Calls,
+}
+
+impl IncomingCall {
+    fn into_data(self) -> Bytes {
+        let Received::Call { data, .. } = self.0 else { panic!("{self:?} is not a call") };
+        data
+    }
+
+    fn ticket(&self) -> Ticket {
+        let Received::Call { ticket, .. } = self.0 else { panic!("{self:?} is not a call") };
+        ticket
+    }
 }
 
 impl Fixture {
@@ -41,6 +55,22 @@ impl Fixture {
         self.calls.handle_call(&mut self.host.call_view(), *call);
         self.host.deliver();
         result
+    }
+
+    fn forward(&mut self, group: u64, deadline: Deadline) -> oneshot::Receiver<ForwardedProposal> {
+        let (reply, result) = oneshot::channel();
+        let request = Request::forward_proposal(GroupId(group), Target::Node(PEER), "x".into(), reply);
+        let Request::Call(call) = request.with_deadline(deadline) else { unreachable!() };
+        self.calls.handle_call(&mut self.host.call_view(), *call);
+        self.host.deliver();
+        result
+    }
+
+    /// Receives the one call that was sent, as if the peer had sent it.
+    fn reflect(&mut self) -> Received {
+        let frame = self.host.sent().into_iter().find(|frame| frame.kind == FrameKind::Call).unwrap();
+        self.receive(PEER, FrameKind::Call, &frame.payload, frame.body.as_chunks().0);
+        self.calls.poll_call().unwrap().0
     }
 
     fn sent_calls(&mut self) -> Vec<(CallId, Vec<u8>)> {
@@ -70,7 +100,7 @@ impl Fixture {
 
     fn serve(&mut self, number: u64, operation: Operation, response: Response) {
         self.receive_call(number, operation);
-        let ticket = self.calls.poll_call().unwrap().ticket;
+        let ticket = self.calls.poll_call().unwrap().ticket();
         self.calls.handle_served(&mut self.host.call_view(), ServedCall { ticket, response });
     }
 
@@ -124,7 +154,7 @@ fn small_calls_and_replies_share_a_frame_and_keep_their_order() {
     for frame in &frames {
         receiver.receive(PEER, frame.kind, &frame.payload, frame.body.as_chunks().0);
     }
-    let served: Vec<Bytes> = std::iter::from_fn(|| receiver.calls.poll_call()).map(|call| call.data).collect();
+    let served: Vec<Bytes> = std::iter::from_fn(|| receiver.calls.poll_call()).map(IncomingCall::into_data).collect();
     assert_eq!(served, all);
 }
 
@@ -181,7 +211,8 @@ fn unreachable_peer_uses_up_only_its_own_limit() {
 fn repeated_frame_is_served_once() {
     let mut fixture = Fixture::connected(|_| ());
     [1, 2, 2, 1].into_iter().for_each(|number| fixture.receive_call(number, Operation::Application));
-    let served: Vec<u64> = std::iter::from_fn(|| fixture.calls.poll_call()).map(|call| call.ticket.id.number).collect();
+    let served: Vec<u64> =
+        std::iter::from_fn(|| fixture.calls.poll_call()).map(|call| call.ticket().id.number).collect();
     assert_eq!(served, [1, 2]);
     assert_eq!(fixture.sent_replies(), [], "a rejection would claim that the call was not handled");
 }
@@ -257,7 +288,7 @@ fn shutdown_gives_the_last_forwarded_reply_time_to_leave() {
 fn failed_core_does_not_dial_to_send_a_reply() {
     let mut fixture = Fixture::connected(|_| ());
     fixture.receive_call(1, Operation::Application);
-    let ticket = fixture.calls.poll_call().unwrap().ticket;
+    let ticket = fixture.calls.poll_call().unwrap().ticket();
     let host = &mut fixture.host.parts;
     host.cx.phase = Phase::Failed;
     host.links.close_all_except_heartbeats(&mut host.cx.outputs);
@@ -317,4 +348,51 @@ fn reply_on_the_bulk_connection_may_arrive_after_the_message_connection_has_clos
     fixture.disconnect(FROM_PEER);
     fixture.receive_reply(PEER, id);
     assert_eq!(result.try_recv(), Ok(Ok("reply".into())));
+}
+
+#[test]
+fn the_remaining_time_and_a_cancellation_reach_the_receiver() {
+    let mut fixture = Fixture::connected(|_| ());
+    let at = fixture.host.cx.now.after(Duration::from_secs(1));
+    let result = fixture.forward(7, Deadline::at(at).or_drop());
+    let Received::Call { ticket, deadline, .. } = fixture.reflect() else { panic!("a call was sent") };
+    assert_eq!(deadline, at);
+
+    drop(result);
+    fixture.pass(Duration::from_millis(1));
+    let Received::Cancellation(group, call) = fixture.reflect() else { panic!("a cancellation was sent") };
+    assert_eq!((group, call), (GroupId(7), ticket.id.tag(PEER, ticket.core)));
+
+    let _delayed = fixture.forward(7, Deadline::at(at));
+    fixture.host.pass(Duration::from_secs(2));
+    assert!(matches!(fixture.reflect(), Received::Call { deadline, .. } if deadline <= fixture.host.cx.now));
+}
+
+#[test]
+fn a_release_that_reads_only_four_fields_ignores_a_cancellation() {
+    let mut fixture = Fixture::connected(|_| ());
+    let body = encode_cancellation(CallId { boot: 5, number: 1 }, GroupId(7));
+    fixture.receive(PEER, FrameKind::Call, &[], &body[..4]);
+    assert!(fixture.calls.poll_call().is_none());
+}
+
+#[test]
+fn a_call_is_not_sent_after_its_caller_has_given_up() {
+    let mut fixture = Fixture::new(|_| ());
+    let soon = Deadline::at(fixture.host.cx.now.after(Duration::from_millis(1)));
+    let _expired = fixture.forward(7, soon);
+    drop(fixture.forward(7, Deadline::NONE.or_drop()));
+
+    fixture.host.pass(Duration::from_millis(1));
+    fixture.connect(PEER, CALLS_VERSION);
+    let _late = fixture.forward(7, soon);
+    assert_eq!(fixture.sent_calls(), []);
+}
+
+#[test]
+fn a_group_that_never_replies_leaves_capacity_for_other_groups() {
+    let mut fixture = Fixture::connected(|config| config.proposals_max = 90);
+    let stuck = [(); 90].map(|()| fixture.forward(7, Deadline::NONE));
+    assert_eq!(stuck.iter().filter(|result| is_awaited(result)).count(), 80);
+    assert!(is_awaited(&fixture.forward(8, Deadline::NONE)));
 }

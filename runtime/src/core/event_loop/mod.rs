@@ -226,6 +226,12 @@ impl Core {
                 self.host.cx.now = now;
                 self.handle_proposal(now, group, data, reply);
             }
+            Input::Mail(Request::ProposeUntil { group, data, deadline, reply })
+                if self.lifecycle.routes_nothing(&self.host.log.wal) =>
+            {
+                self.host.cx.now = now;
+                self.handle_proposal_until(now, group, data, deadline, reply);
+            }
             input => self.dispatch(now, input),
         }
         if !self.host.replicas.failed.is_empty() {
@@ -417,7 +423,9 @@ impl Core {
     /// handle them.
     pub fn prefetch_requests<'a>(&self, requests: impl Iterator<Item = &'a Request>) {
         self.host.replicas.prefetch_groups(requests.take(Self::PREFETCH_MAX).filter_map(|request| match request {
-            Request::Propose { group, .. } | Request::Read { group, .. } => Some(*group),
+            Request::Propose { group, .. } | Request::ProposeUntil { group, .. } | Request::Read { group, .. } => {
+                Some(*group)
+            }
             _ => None,
         }));
     }

@@ -9,16 +9,29 @@ use crate::core::log::reader::WalReader;
 use crate::core::operations::engines::close_engines;
 use crate::core::readers::Query;
 use crate::core::status::{handle_status_query_of, locate, status_of};
+use crate::deadline::Deadline;
 use crate::group::CoreStatus;
 use crate::identity::GroupIdentity;
-use crate::request::{Answer, Request, Unavailable};
+use crate::request::{Answer, Limit, Request, Unavailable};
 use bytes::Bytes;
 use raftyard_raft::{GroupId, Instant, LogIndex};
 
 impl Core {
     #[inline(never)]
     pub(super) fn handle_proposal(&mut self, now: Instant, group: GroupId, data: Bytes, reply: ProposeReply) {
-        self.admission.handle_propose(&mut self.host.admission_view(), now, group, data, reply);
+        self.admission.handle_propose(&mut self.host.admission_view(), now, group, data, None, reply);
+    }
+
+    #[inline(never)]
+    pub(super) fn handle_proposal_until(
+        &mut self,
+        now: Instant,
+        group: GroupId,
+        data: Bytes,
+        deadline: Deadline,
+        reply: ProposeReply,
+    ) {
+        self.admission.handle_propose(&mut self.host.admission_view(), now, group, data, Some(deadline), reply);
     }
 
     pub(super) fn handle_request(&mut self, now: Instant, request: Request) {
@@ -40,6 +53,11 @@ impl Core {
                 }
             }
             Request::Propose { group, data, reply } => self.handle_proposal(now, group, data, reply),
+            Request::ProposeUntil { group, data, deadline, reply } => {
+                self.handle_proposal_until(now, group, data, deadline, reply)
+            }
+            Request::Until(deadline, request) => self.handle_request_until(now, deadline, *request),
+            Request::Cancel { call, .. } => self.admission.cancel(call),
             Request::Call(call) => self.calls.handle_call(&mut self.host.call_view(), *call),
             Request::Served(call) => self.calls.handle_served(&mut self.host.call_view(), *call),
             // A driver that has an executor intercepts this request.
@@ -64,7 +82,7 @@ impl Core {
             | Request::Entries { .. }
             | Request::Follow { .. }
             | Request::FirstIndex { .. }
-            | Request::LastPosition { .. } => self.handle_read_request(now, request),
+            | Request::LastPosition { .. } => self.handle_read_request(now, Instant::NEVER, request),
             Request::ChangeMembership { .. }
             | Request::ChangeMembershipIf { .. }
             | Request::ForceMembership { .. }
@@ -85,6 +103,21 @@ impl Core {
             | Request::Health { .. }
             | Request::StatusQuery { .. }
             | Request::StatusQueryOf { .. } => self.handle_status_request(request),
+        }
+    }
+
+    fn handle_request_until(&mut self, now: Instant, deadline: Deadline, request: Request) {
+        if deadline.is_over(now, request.is_dropped()) {
+            let overload = self.host.cx.overload(Limit::Mailbox);
+            self.host.cx.outputs.extend(request.expire(overload));
+            return;
+        }
+
+        match request {
+            Request::Read { .. } | Request::ReadBarrier { .. } | Request::ReadStale { .. } => {
+                self.handle_read_request(now, deadline.at, request)
+            }
+            request => self.handle_request(now, request),
         }
     }
 
@@ -145,16 +178,16 @@ impl Core {
     }
 
     /// Handles a request that reads a group's state or its log.
-    fn handle_read_request(&mut self, now: Instant, request: Request) {
+    fn handle_read_request(&mut self, now: Instant, deadline: Instant, request: Request) {
         match request {
             Request::Read { group, mode, query, reply } => {
-                self.host.requests().handle_read(now, group, mode, Some(query), reply)
+                self.host.requests().handle_read(now, deadline, group, mode, Some(query), reply)
             }
             Request::ReadBarrier { group, mode, reply } => {
-                self.host.requests().handle_read(now, group, mode, None, reply)
+                self.host.requests().handle_read(now, deadline, group, mode, None, reply)
             }
             Request::ReadStale { group, staleness_max, query, reply } => {
-                self.host.requests().handle_stale_read(now, group, staleness_max, query, reply);
+                self.host.requests().handle_stale_read(now, deadline, group, staleness_max, query, reply);
             }
             Request::Entries { group, first, last, bytes_max, wait, reply } => {
                 self.host.readers.handle_entries(

@@ -30,7 +30,7 @@ struct WaitingRead {
     reply: ReadReply,
 }
 
-/// The reads of a group, oldest first.
+/// The reads of a group, in the order in which they expire.
 #[derive(Debug, Default)]
 pub(in crate::core) struct Reads {
     waiting: Vec<WaitingRead>,
@@ -62,13 +62,14 @@ impl Reads {
         }
     }
 
-    /// When the oldest read expires.
+    /// When the first read expires.
     pub(in crate::core) fn next_expiry(&self) -> Option<Instant> {
         self.waiting.first().map(|read| read.expires)
     }
 
     pub(in crate::core) fn push(&mut self, wait: Wait, query: Option<Bytes>, expires: Instant, reply: ReadReply) {
-        self.waiting.push(WaitingRead { wait, query, expires, reply });
+        let position = self.waiting.iter().rposition(|read| read.expires <= expires).map_or(0, |earlier| earlier + 1);
+        self.waiting.insert(position, WaitingRead { wait, query, expires, reply });
     }
 
     pub(super) fn queries(&self) -> impl Iterator<Item = &Bytes> {
@@ -164,7 +165,6 @@ impl Reads {
 
     /// Fails the reads that have timed out.
     pub(in crate::core) fn expire(&mut self, now: Instant, answers: &mut impl Extend<Answer>) {
-        // All reads wait equally long, so the oldest expires first.
         let late = self.waiting.iter().take_while(|read| read.expires <= now).count();
         answers.extend(self.waiting.drain(..late).map(|read| Answer::Read(read.reply, Err(ReadError::TimedOut))));
     }
@@ -319,7 +319,7 @@ mod tests {
     #[test]
     fn reads_expire_one_by_one() {
         let (mut reads, mut answers) = (Reads::default(), Vec::new());
-        let [first, second] = [10, 20].map(|at| wait(&mut reads, Wait::Applied(LogIndex(9)), at));
+        let [second, first] = [20, 10].map(|at| wait(&mut reads, Wait::Applied(LogIndex(9)), at));
         reads.expire(Instant(10), &mut answers);
         answers.drain(..).for_each(Answer::deliver);
         assert_eq!(first.try_recv(), Ok(Err(ReadError::TimedOut)));

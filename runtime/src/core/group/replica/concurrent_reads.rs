@@ -9,6 +9,7 @@ use bytes::Bytes;
 use raftyard_raft::Instant;
 use raftyard_raft::planted::{Bug, planted};
 use std::collections::VecDeque;
+use std::time::Duration;
 
 /// The submitted reads, in the order of their [deadlines](SubmittedRead::deadline).
 #[derive(Default)]
@@ -30,13 +31,28 @@ pub(super) enum Stage {
     /// to expire.
     StartsBy(Instant),
     StartedInTime,
-    /// The read has waited for its confirmation or its entries for more than half of its time.
-    SubmittedLate,
+    /// Like `StartsBy`, for a read that has too little time to be blamed. It has an early deadline, or has waited long
+    /// for its confirmation or its entries.
+    StartsLateBy(Instant),
+    StartedLate,
+}
+
+impl Stage {
+    pub(super) fn new(now: Instant, expires: Instant, timeout: Duration) -> Stage {
+        let remaining = expires.since(now);
+        let spare = remaining.saturating_sub(timeout / 2);
+
+        if spare >= timeout / 4 {
+            Stage::StartsBy(now.after(spare))
+        } else {
+            Stage::StartsLateBy(now.after(remaining / 2))
+        }
+    }
 }
 
 impl SubmittedRead {
     const fn deadline(&self) -> Instant {
-        if let Stage::StartsBy(at) = self.stage { at } else { self.expires }
+        if let Stage::StartsBy(at) | Stage::StartsLateBy(at) = self.stage { at } else { self.expires }
     }
 }
 
@@ -67,6 +83,7 @@ impl SubmittedReads {
             let has_started = !read.claim.take();
             match read.stage {
                 Stage::StartsBy(_) if has_started => self.push(SubmittedRead { stage: Stage::StartedInTime, ..read }),
+                Stage::StartsLateBy(_) if has_started => self.push(SubmittedRead { stage: Stage::StartedLate, ..read }),
                 Stage::StartedInTime => answers.extend([Answer::Read(read.reply, Ok(read.timed_out))]),
                 _ => answers.extend([Answer::Read(read.reply, Err(ReadError::TimedOut))]),
             }
@@ -90,18 +107,22 @@ mod tests {
     fn only_a_read_that_has_started_in_time_is_blamed_for_its_timeout() {
         let (mut reads, mut answers) = (SubmittedReads::default(), Vec::new());
         let timed_out = ReadAnswer { index: LogIndex(1), response: "too slow".into() };
-        let [late, running, queued] = [Stage::SubmittedLate, Stage::StartsBy(Instant(5)), Stage::StartsBy(Instant(5))]
-            .map(|stage| {
-                let (claim, (reply, answer)) = (Claim::default(), oneshot::channel());
-                reads.push(SubmittedRead {
-                    claim: claim.clone(),
-                    stage,
-                    expires: Instant(10),
-                    reply,
-                    timed_out: timed_out.clone(),
-                });
-                (claim, answer)
+        let [late, running, queued] = [
+            Stage::new(Instant(0), Instant(10), Duration::from_nanos(100)),
+            Stage::StartsBy(Instant(5)),
+            Stage::StartsBy(Instant(5)),
+        ]
+        .map(|stage| {
+            let (claim, (reply, answer)) = (Claim::default(), oneshot::channel());
+            reads.push(SubmittedRead {
+                claim: claim.clone(),
+                stage,
+                expires: Instant(10),
+                reply,
+                timed_out: timed_out.clone(),
             });
+            (claim, answer)
+        });
         assert!(late.0.take() && running.0.take());
         assert_eq!(reads.next_expiry(), Some(Instant(5)));
         reads.expire(Instant(5), &mut answers);

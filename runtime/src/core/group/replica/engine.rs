@@ -310,8 +310,7 @@ impl Replica {
             for (query, expires, reply) in reads.take_ready(raft, is_ready, answers) {
                 let timed_out = ReadAnswer { index: engine.applied, response: timed_out.clone() };
                 let claim = jobs.read(row, raft.group(), query);
-                let spare = expires.since(now).saturating_sub(config.proposal_timeout / 2);
-                let stage = if spare.is_zero() { Stage::SubmittedLate } else { Stage::StartsBy(now.after(spare)) };
+                let stage = Stage::new(now, expires, config.proposal_timeout);
                 engine.concurrent_reads.push(SubmittedRead { claim, stage, expires, reply, timed_out });
             }
         }
@@ -335,6 +334,8 @@ impl Replica {
             let is_ready = |index, query: &Bytes| index <= raft.applied() && !is_concurrent(query);
             for (query, expires, reply) in reads.take_ready(raft, is_ready, answers) {
                 queries.push(query);
+                // The lane keeps its reads in order, so they must also expire in order.
+                let expires = engine.reads.back().map_or(expires, |(previous, _)| expires.max(*previous));
                 engine.reads.push_back((expires, Some(reply)));
                 engine.awaited += 1;
             }
