@@ -25,5 +25,9 @@ if(RAFTYARD_TESTS)
     find_package(GTest REQUIRED)
     add_executable(tests tests/cluster.cpp tests/example.cpp tests/groups.cpp tests/power_failure.cpp tests/rocksdb.cpp)
     target_link_libraries(tests database GTest::gtest_main)
-    target_sources(tests PRIVATE tests/corruption.cpp)
+    target_sources(tests PRIVATE tests/corruption.cpp tests/damage_campaign.cpp)
+
+    # For damage.sh, which needs no other test.
+    add_executable(damage EXCLUDE_FROM_ALL tests/damage_campaign.cpp)
+    target_link_libraries(damage RocksDB::rocksdb-shared GTest::gtest_main)
 endif()

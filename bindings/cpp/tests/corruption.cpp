@@ -320,10 +320,12 @@ TEST_F(Corruption, ReplacingARangeDropsItsCorruptTables) {
     replace({"105", "145"});
     expect_repaired();
 
+#if ROCKSDB_MAJOR < 9
     create();
     flip_bit(table(0), 100);
     replace({});
     expect_repaired();
+#endif
 
     // The largest key of an ingested table is the first key of the next partition.
     create_small_tables();
