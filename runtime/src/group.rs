@@ -550,8 +550,8 @@ pub struct GroupOptions {
     /// setting. Default: None.
     pub retain_entries: Option<u64>,
     /// Whether to disable automatic compaction. If this is true, your program calls `GroupHandle::compact` to compact
-    /// the log, and thereby controls when snapshots are taken. The node still compacts the log if its disk is full.
-    /// Default: false.
+    /// the log, and thereby controls when snapshots are taken. Not even a full disk compacts the log. The node then
+    /// rejects writes until you compact the log or free space. Default: false.
     pub compact_by_hand: bool,
     /// The election priority of this node's replica, from 0 to 254. A higher value makes the replica more likely to
     /// lead.
@@ -574,8 +574,8 @@ pub struct GroupOptions {
     /// group's voters.
     ///
     /// A witness cannot send snapshots, so it retains log entries until every ordinary voter has them. While an
-    /// ordinary voter is down, the witness's log **grows until its disk is full**. Only then does the witness compact
-    /// its log. A member that needs the compacted entries must wait for a snapshot from an ordinary member.
+    /// ordinary voter is down, the witness's log **grows until its disk is full**. The witness then accepts no
+    /// entries until that voter has caught up or you free space.
     ///
     /// A witness rejects proposals and reads with `NotLeader`. If a witness is elected leader, it sends the other
     /// members the entries that they lack, and then transfers leadership.

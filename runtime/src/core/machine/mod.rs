@@ -122,8 +122,10 @@ pub(super) enum Machine {
 /// The options of a group, if it has any.
 pub(super) fn options_of(machines: &dyn StateMachineFactory, group: GroupId) -> Option<Box<GroupOptions>> {
     let options = contain(|| Ok(machines.options(group))).unwrap_or_else(|failed| {
-        tracing::error!(%group, reason = failed.reason, "the state machine factory failed to return the group's options; using the node's defaults");
-        GroupOptions::default()
+        tracing::error!(%group, reason = failed.reason, "the state machine factory failed to return the group's options; its log is not compacted automatically until the replica is restarted");
+
+        // The application may rely on its log staying complete.
+        GroupOptions { compact_by_hand: true, ..GroupOptions::default() }
     });
     (options != GroupOptions::default()).then(|| Box::new(options))
 }

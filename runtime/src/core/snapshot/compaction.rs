@@ -42,17 +42,18 @@ impl Snapshots {
         let full = wal.is_full();
         let group = &replicas[row];
         let long = group.runs() && !group.stored.is_queued() && group.is_long(&cx.config, full);
-        if long && (full || !self.is_held(cx, replicas, wal, links, row)) {
+        if long && !self.is_held(cx, replicas, wal, links, row) {
             replicas[row].stored.join_compaction_list();
             self.compactions.push_back(row);
         }
     }
 
-    /// Whether a log that is due for compaction has to wait for a peer.
+    /// Whether a log that is due for compaction has to wait for a peer. A full disk ends the wait for a snapshot
+    /// transfer, which can be repeated.
     #[cold]
     fn is_held(&mut self, cx: &Context, replicas: &ReplicaTable, wal: &Wal, links: &mut Outbox<'_>, row: Row) -> bool {
-        let Some(floor) = self.witness_floor(cx, replicas, wal, links, row) else {
-            return self.blocks_compaction(cx, replicas, row);
+        let Some(floor) = self.witness_floor(cx, replicas, links, row) else {
+            return !wal.is_full() && self.blocks_compaction(cx, replicas, row);
         };
         self.ask_for_floor(cx, replicas, links, row);
         floor <= replicas[row].stored.base()
@@ -163,10 +164,10 @@ impl Snapshots {
         let full = view.wal.is_full();
         let keeps = !full && self.blocks_compaction(view.cx, view.replicas, row);
         let replica = &view.replicas[row];
-        let retains_all = keeps || (!full && replica.is_compacted_manually());
+        let retains_all = keeps || replica.is_compacted_manually();
         let retained = if retains_all { u64::MAX } else { replica.retained(&view.cx.config, full) };
-        let floor = self.witness_floor(view.cx, view.replicas, view.wal, &view.links, row).unwrap_or(held);
-        let expired = if keeps { LogIndex(0) } else { self.expiry.discardable(view, row) };
+        let floor = self.witness_floor(view.cx, view.replicas, &view.links, row).unwrap_or(held);
+        let expired = if retains_all { LogIndex(0) } else { self.expiry.discardable(view, row) };
         let Replica { raft, stored, .. } = &mut view.replicas[row];
         if held >= expired {
             stored.forget_expired();
@@ -176,7 +177,7 @@ impl Snapshots {
         let index = LogIndex(held.0.saturating_sub(retained)).max(expired.min(held)).min(floor);
         let index = index.max(at_least).max(stored.base()).min(held.max(stored.base()));
         // The members at `index` may be known only later in the log.
-        let later = || raft.base_at(held).filter(|_| !keeps && held <= floor);
+        let later = || raft.base_at(held).filter(|_| !retains_all && held <= floor);
         let base = raft.base_at(index).or_else(later).filter(|base| base.position.index > stored.base());
         if base.is_none() && snapshot.is_none() {
             return None;

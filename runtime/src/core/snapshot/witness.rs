@@ -3,9 +3,8 @@
 //! A witness has no snapshot to give. If it is the only node left with the newest entries, a lagging voter can catch up
 //! only from the witness's log. A witness therefore compacts only up to the *floor*: the index that every voter with
 //! data has in its own log. Only the leader knows the floor, so a witness asks for it when its log is due for
-//! compaction. A full disk and an explicit `compact` override the floor.
-//!
-//! The floor affects availability only. Safety never depends on it.
+//! compaction. Only an explicit `compact` overrides the floor. A full disk does not, because the entries above the
+//! floor may be the last copy of acknowledged writes.
 
 use super::Snapshots;
 use super::receiving::send_snapshot_report;
@@ -17,7 +16,6 @@ use crate::core::transport::Links;
 use crate::core::transport::outbox::Outbox;
 use crate::wire::{SnapshotAnswer, TransferId, TransferState};
 use raftyard_raft::{GroupId, Instant, LogIndex, NodeId, Role};
-use raftyard_storage::wal::Wal;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -56,12 +54,11 @@ impl Snapshots {
         &self,
         cx: &Context,
         replicas: &ReplicaTable,
-        wal: &Wal,
         links: &Links,
         row: Row,
     ) -> Option<LogIndex> {
         let (replica, own) = (&replicas[row], cx.config.node);
-        if !replica.is_witness() || wal.is_full() {
+        if !replica.is_witness() {
             return None;
         }
         match replica.raft.leader().map(|leader| leader.node) {
@@ -139,7 +136,7 @@ impl Snapshots {
         self.floors.cursor = rows.last().filter(|_| rows.len() == SWEPT_MAX).map_or(0, |last| last + 1);
         self.floors.sweep_at = view.cx.now.after(SWEEP_INTERVAL);
         for row in rows {
-            if view.replicas[row].runs() && view.replicas[row].is_long(&view.cx.config, false) {
+            if view.replicas[row].runs() && view.replicas[row].is_long(&view.cx.config, view.wal.is_full()) {
                 self.check_log_length(view.cx, view.replicas, view.wal, &mut view.links, row);
             } else {
                 self.floors.forget(row);

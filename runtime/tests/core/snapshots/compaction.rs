@@ -4,11 +4,13 @@ use crate::harness::{
     SimCluster, SingleCore, Traffic, config, make_follower_lag, three_replicas_in, try_response, with_lagging_follower,
     write_commands,
 };
-use raftyard_raft::LogIndex;
+use bytes::Bytes;
+use raftyard_raft::{GroupId, Instant, LogIndex};
 use raftyard_runtime::CoreConfig;
 use raftyard_runtime::core::core_of;
 use raftyard_runtime::core::port::CoreId;
-use raftyard_runtime::request::CompactError;
+use raftyard_runtime::group::{Commands, GroupOptions, Responses, SnapshotSource, StateMachine, StateMachineFactory};
+use raftyard_runtime::request::{CompactError, NotProposed, ProposeError};
 use std::time::Duration;
 
 fn write(sim: &mut SingleCore, from: u32, to: u32) {
@@ -75,6 +77,66 @@ fn a_manual_compaction_completes_when_it_is_durable() {
     sim.restart();
     sim.advance(Duration::from_secs(1));
     assert_eq!((sim.applied(1).len(), sim.base_index(1)), (50, LogIndex(45)));
+}
+
+/// A state machine whose snapshots are no substitute for its entries.
+struct Blank;
+
+impl StateMachine for Blank {
+    fn apply(&mut self, _: Commands<'_>, _: &mut Responses) {}
+
+    fn snapshot(&mut self) -> Option<Box<dyn SnapshotSource>> {
+        Some(Box::new(Blank))
+    }
+}
+
+impl SnapshotSource for Blank {
+    fn next(&mut self, _: usize) -> std::io::Result<Option<Bytes>> {
+        Ok(None)
+    }
+}
+
+#[test]
+fn a_full_disk_rejects_writes_until_the_application_compacts_its_log() {
+    let machines = (|_: GroupId| Blank).with_options(|_| {
+        let mut options = GroupOptions::default();
+        options.compact_by_hand = true;
+        options
+    });
+    let mut sim = SingleCore::with_machines(config(), machines, Instant(0));
+    sim.create_group(1, 1).expect("a new group");
+    sim.settle();
+
+    let capacity = sim.disk().used() + (4 << 20);
+    sim.disk().set_capacity(capacity);
+    let rejection = (0..3_000).find_map(|_| {
+        let response = sim.propose(1, &[0; 4_000]);
+        sim.advance(Duration::from_millis(10));
+        try_response(&response)?.err()
+    });
+    sim.advance(Duration::from_secs(2));
+    assert_eq!(sim.base_index(1), LogIndex(0));
+    assert_eq!(rejection, Some(ProposeError::NotProposed(NotProposed::DiskFull)));
+
+    let applied = sim.status(1).expect("the group exists").applied_index;
+    for index in [2, applied.0] {
+        let response = sim.compact(1, index);
+        sim.advance(Duration::from_secs(2));
+        assert_eq!(response.try_recv(), Ok(Ok(())));
+        assert_eq!(sim.base_index(1), LogIndex(index));
+    }
+    write(&mut sim, 0, 1);
+}
+
+#[test]
+fn a_log_is_not_compacted_if_its_options_are_unknown() {
+    let machines = (|_: GroupId| Blank).with_options(|_| panic!("the options cannot be read"));
+    let mut sim = SingleCore::with_machines(CoreConfig { retain_entries: 10, ..config() }, machines, Instant(0));
+    sim.create_group(1, 1).expect("a new group");
+    sim.settle();
+
+    write(&mut sim, 0, 100);
+    assert_eq!(sim.base_index(1), LogIndex(0));
 }
 
 #[test]

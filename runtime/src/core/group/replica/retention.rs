@@ -201,18 +201,16 @@ impl Replica {
         Retention { bytes: own.retain_bytes.unwrap_or(bytes), entries: own.retain_entries.unwrap_or(entries) }
     }
 
-    /// Whether the log is due for compaction. On a full disk, any net gain is enough.
+    /// Whether the log is due for automatic compaction. On a full disk, any net gain is enough.
     #[inline(always)]
     pub(in crate::core) fn is_long(&self, config: &CoreConfig, full: bool) -> bool {
         let stored = &self.stored;
         let is_due = if full {
             stored.entry_bytes > stored.snapshot_bytes()
         } else {
-            (stored.has_expired || self.exceeds_retention(config))
-                && !self.is_compacted_manually()
-                && !stored.is_held_for_move
+            (stored.has_expired || self.exceeds_retention(config)) && !stored.is_held_for_move
         };
-        is_due && self.raft.applied() != stored.base && !self.is_refused(config)
+        is_due && !self.is_compacted_manually() && self.raft.applied() != stored.base && !self.is_refused(config)
     }
 
     /// Whether entries may have to be read from the disk, or the log may have to be compacted.
@@ -221,7 +219,8 @@ impl Replica {
         self.raft.may_fetch() || self.stored.queued || self.is_long(config, full)
     }
 
-    /// Whether only the application decides how far the log is compacted, unless the disk is full.
+    /// Whether only the application decides how far the log is compacted. That also holds on a full disk, because
+    /// the application's snapshots may be no substitute for the entries.
     pub(in crate::core) fn is_compacted_manually(&self) -> bool {
         self.options.as_ref().is_some_and(|options| options.compact_by_hand)
     }

@@ -2,7 +2,8 @@
 
 use super::cluster::SnapshotCluster;
 use super::{KIB, MIB, SECOND, log_length, three_voters};
-use raftyard_raft::Role;
+use raftyard_raft::{GroupId, Role};
+use raftyard_runtime::request::Request;
 
 /// Node 3 is the witness, and logs retain ten entries.
 fn with_witness(leader_version: u8) -> SnapshotCluster {
@@ -38,14 +39,23 @@ fn a_witness_compacts_its_log_when_the_voter_has_caught_up() {
 }
 
 #[test]
-fn a_witness_compacts_its_log_when_its_disk_is_full() {
+fn a_witness_with_a_full_disk_keeps_its_entries_until_the_voter_has_caught_up() {
     let mut cluster = with_witness(7);
     let disk = cluster.disk(3);
     disk.set_capacity(disk.used() + 4 * MIB as u64);
     cluster.isolate(2);
+
     // Each write needs the witness for its majority.
-    (0..300).for_each(|_| cluster.write(1, 1, 50 * KIB));
-    assert!(log_length(&cluster, 3) < 200);
+    for _ in 0..300 {
+        let data = vec![0; 50 * KIB].into();
+        let _response = cluster.request(1, |reply| Request::Propose { group: GroupId(1), data, reply });
+        cluster.advance(SECOND / 100);
+    }
+    assert!(cluster.raft(3, 1).base().position.index <= cluster.raft(2, 1).last().index);
+    assert!((50..300).contains(&log_length(&cluster, 3)));
+
+    cluster.reconnect_all();
+    cluster.advance_until(SECOND * 20, |cluster| log_length(cluster, 3) <= 30);
 }
 
 #[test]
