@@ -129,3 +129,30 @@ fn the_stack_size_applies_to_opening_and_applying() {
         assert_eq!(probe.state().count, 16);
     }
 }
+
+#[test]
+fn an_adopted_replica_whose_data_is_lost_or_older_gets_a_copy_instead_of_a_replay() {
+    for (is_store, count, index) in [(false, 0, 0), (true, 0, 0), (true, 2, 40)] {
+        let cluster = TestCluster::new(3);
+        let position = LogPosition { index: LogIndex(100), term: Term(7) };
+        let [(first, probe), (second, _), _third] = [1, 2, 3].map(|id| {
+            let probe = Probe::default();
+            probe.set(5_000, 100);
+            let node = probe.start(cluster.builder(NodeId(id)), is_store);
+            node.adopt_group(cluster.group_of_all(GROUP), position).wait().unwrap();
+            (node, probe)
+        });
+        write(&second, GROUP);
+        first.shutdown().unwrap();
+
+        probe.set(count, index);
+        let first = probe.start(cluster.builder(NodeId(1)), is_store);
+        assert!(failure(&first).contains("the log starts after 100"));
+        assert_eq!(probe.state().count, count);
+
+        // A state machine that stores no terms can continue only from a position in its log, or from nothing.
+        probe.set(0, 0);
+        wait_until("a restart", || first.group(GROUP).restart().wait().is_ok());
+        wait_until("the copy", || probe.state().count > 5_000);
+    }
+}

@@ -190,6 +190,9 @@ impl Core {
         // If the only voter's log is dropped while it adds a second voter, no other replica may have the entries that it
         // acknowledged.
         let others = raft.committed_configuration().0.voters().any(|member| member.replica != raft.replica());
+        // A replica that has failed at startup does not know which configurations are committed. It keeps its log until
+        // another member shows that it has the entries.
+        let others = others || self.lifecycle.failed_since(&self.host.replicas, row).is_some();
         // A replica that knows no members has joined, and never led.
         let can_be_repaired = others && !raft.is_alone() || raft.configuration().is_empty();
         if let Err(MachineMismatch::Behind { applied, .. }) = fits

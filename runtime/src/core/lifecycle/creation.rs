@@ -221,8 +221,11 @@ impl Lifecycle {
             let seq = log.wal.record_creation(creation.group, creation.replica, &creation.configuration);
             if creation.identity != 0 {
                 let mut change = StateChange { identity: Some(creation.identity), ..StateChange::default() };
-                if let Some(adopted) = creation.machine.holds.as_ref().filter(|_| creation.machine.lacks_term) {
-                    // After a crash, only the log can supply the term.
+
+                // After a crash, only the base shows that the group needs its adopted data, and supplies a missing term.
+                let needs_base = !creation.configuration.is_empty() || creation.machine.lacks_term;
+                let data = creation.machine.holds.as_ref().filter(|holds| holds.position.index > LogIndex(0));
+                if let Some(adopted) = data.filter(|_| needs_base) {
                     change.base = Some((adopted.position, creation.configuration.clone(), adopted.configuration_index));
                     (change.reset, change.hard_state) =
                         (true, Some(HardState { term: adopted.position.term, vote: None }));

@@ -52,12 +52,17 @@ impl Lifecycle {
             [raft.configuration(), raft.committed_configuration().0].map(|members| members.is_voter(raft.replica()));
         let is_needed = votes.contains(&true) && raft.last().index > LogIndex(0);
         // Without a failure, the core is reopening the replica because its log is not intact.
-        let failed_at =
-            self.failed.since(raft.group()).filter(|_| matches!(replicas[row].state(), ReplicaState::Failed(_)));
+        let failed_at = self.failed_since(replicas, row);
         let Some(failed_at) = failed_at.filter(|_| is_needed) else { return discard_log(replicas, log, row) };
         let timeout = cx.settings.election_timeout_max;
         let (counts_from, expires) = (failed_at.after(timeout * SILENT_TIMEOUTS), now.after(timeout * WAIT_TIMEOUTS));
         self.discards.insert(row, PendingDiscard { applied, counts_from, expires });
+    }
+
+    /// When a replica has failed, unless it runs or is only being reopened.
+    pub(in crate::core) fn failed_since(&self, replicas: &ReplicaTable, row: Row) -> Option<Instant> {
+        let replica = &replicas[row];
+        self.failed.since(replica.raft.group()).filter(|_| matches!(replica.state(), ReplicaState::Failed(_)))
     }
 
     /// Handles a message for a replica that does not run.

@@ -133,3 +133,26 @@ fn invalid_position_of_an_empty_state_machine_does_not_panic_the_core() {
     let mut sim = SingleCore::with_machines(config(), |_: GroupId| EmptyWithTerm, Instant(0));
     assert_eq!(sim.call(|reply| Request::CreateGroup { config: group_config(1, &[1]), reply }), Ok(()));
 }
+
+#[test]
+fn an_adopted_group_does_not_start_empty_if_its_data_is_lost_right_after_the_adoption() {
+    let mut sim = SingleCore::new(config());
+    let position = LogPosition { index: LogIndex(5), term: Term(1) };
+    sim.machines.enable_storage();
+    sim.machines.claim_index(5);
+
+    sim.hold_disk = true;
+    let adopted = sim.request(|reply| Request::AdoptGroup { config: Box::new(group_config(1, &[1])), position, reply });
+    let result = (0..100).find_map(|_| {
+        sim.complete_io();
+        sim.settle();
+        adopted.try_recv().ok()
+    });
+    assert_eq!(result, Some(Ok(())));
+
+    sim.machines.claim_index(0);
+    sim.restart();
+    sim.hold_disk = false;
+    let failure = sim.status(1).expect("the group exists").failure.expect("the replica lacks its data");
+    assert!(failure.reason.contains("the log starts after 5"), "{failure:?}");
+}
