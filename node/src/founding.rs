@@ -19,7 +19,8 @@ impl Node {
     ///   [`change_membership`](crate::GroupHandle::change_membership) before or after this call.
     /// - If a majority of `nodes` has never had the group, and no reply shows that it has existed, this node creates it. All `nodes` are
     ///   voters, with the replica ids 1, 2, 3 and so on in ascending order of their node ids. Only this case uses `preferred_leader`.
-    /// - If all `nodes` have removed the group, this node creates it again, with higher replica ids.
+    /// - If all `nodes` have removed the group, this node creates it again, with higher replica ids. A node that has
+    ///   already made this call, and whose empty replica waits for the removed group, becomes an initial member too.
     ///
     /// **When you add nodes, at least half of `nodes` must already have the group.** A majority of newcomers that cannot reach
     /// any member would create a second group.

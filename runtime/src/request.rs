@@ -7,7 +7,7 @@ use crate::core::CoreMessage;
 use crate::core::jobs::Done;
 use crate::core::port::CoreId;
 use crate::deadline::{CallTag, Deadline};
-use crate::founding::Presence;
+use crate::founding::{Presence, WantedGroup};
 use crate::group::{CoreStatus, GroupConfig, GroupStatus, Joining, LogEntry};
 use crate::health::CoreHealth;
 use crate::identity::{GroupIdentity, HistoryPin};
@@ -380,9 +380,9 @@ pub enum Request {
     Presence {
         /// The group.
         group: GroupId,
-        /// Whether this node is the one that wants a replica. If its replica still waits to be added to the group, that replica
-        /// then accepts the id that the leader chooses.
-        is_local: bool,
+        /// The caller's arguments, if this node is the one that wants a replica. If its replica still waits to be added
+        /// to the group, that replica then accepts the id that the group chooses.
+        wanted: Option<std::sync::Arc<WantedGroup>>,
         /// Receives the reply.
         reply: Reply<Result<Presence, Unavailable>>,
     },

@@ -1,7 +1,7 @@
 //! `Node::create_or_join_group`.
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
-use crate::support::probe::write;
+use crate::support::probe::{Probe, write};
 use raftyard::errors::{Cause, CreateOrJoinError};
 use raftyard::requests::MemberChange;
 use raftyard::testing::TestCluster;
@@ -109,6 +109,38 @@ fn a_group_is_created_again_only_if_all_nodes_have_removed_it() {
         [&one, &two].iter().for_each(|node| node.remove_group_anyway(GROUP).wait().unwrap());
         assert_eq!(host(&three, GROUP, &[1, 2, 3]), Err(CreateOrJoinError::Moved { group: GROUP, node: NodeId(2) }));
     }
+}
+
+#[test]
+fn a_group_is_created_again_although_some_nodes_call_before_the_last_removal() {
+    let cluster = TestCluster::new(3);
+    let [one, three] = open(&cluster, [1, 3]);
+    let nodes = [one, Probe::default().start(cluster.builder(NodeId(2)), false), three];
+    for node in &nodes {
+        host(node, GROUP, &[1, 2, 3]).unwrap();
+    }
+
+    for node in &nodes {
+        node.remove_group_anyway(GROUP).wait().unwrap();
+        host(node, GROUP, &[1, 2, 3]).unwrap();
+    }
+
+    for (node, replica) in nodes.iter().zip(5..) {
+        assert_eq!(catch_up(&nodes[2], node), replica);
+        assert_eq!(node.group(GROUP).status().wait().unwrap().configuration.voters().count(), 3);
+    }
+}
+
+#[test]
+fn a_waiting_newcomer_does_not_create_a_group_that_has_left_its_nodes() {
+    let [one, two, three] = open(&TestCluster::new(3), [1, 2, 3]);
+    host(&one, GROUP, &[1]).unwrap();
+    host(&two, GROUP, &[1, 2]).unwrap();
+    one.remove_group_anyway(GROUP).wait().unwrap();
+
+    assert_eq!(host(&two, GROUP, &[1, 2]), Ok(2));
+    assert!(three.create_or_join_group(GROUP, ids(&[1, 2, 3]), None).wait().is_err());
+    assert!(two.group(GROUP).status().wait().unwrap().configuration.is_empty());
 }
 
 #[test]

@@ -43,7 +43,7 @@ pub(crate) fn serve(cores: &Cores, core: CoreId, IncomingCall(received): Incomin
                 }
                 Some(Err(_)) | None => Response::ShuttingDown,
             };
-            (group, Request::Presence { group, is_local: false, reply: responder.relay(respond) })
+            (group, Request::Presence { group, wanted: None, reply: responder.relay(respond) })
         }
     };
     cores.deliver_or_refuse(group, request);

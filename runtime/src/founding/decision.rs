@@ -35,8 +35,10 @@ pub(super) fn decide(group: GroupId, this: NodeId, reports: &Reports) -> Result<
         Ok(Presence::Hosted(known)) if !known.configuration.is_empty() => Some(known),
         _ => None,
     });
+    let own_removed = reports.get(&this).and_then(last_replica);
+
     match known.max_by_key(|known| (known.index, known.leads)) {
-        Some(known) => Ok(enter(this, reports.get(&this).and_then(removed).unwrap_or_default(), known)),
+        Some(known) => Ok(enter(this, own_removed.unwrap_or_default(), known)),
         None => Ok(Decision::Found(founders(reports.keys(), check_absent(group, reports)?)?)),
     }
 }
@@ -54,11 +56,20 @@ fn enter(this: NodeId, removed: ReplicaId, known: &KnownMembers) -> Decision {
 
 /// Checks that the group is either new or deleted from all nodes. Returns the highest replica id that it has had on them.
 fn check_absent(group: GroupId, reports: &Reports) -> Result<ReplicaId, CreateOrJoinError> {
+    // The calling node has no replica, so it has removed the group. An unused replica has joined before that removal,
+    // and becomes an initial member when the new group contacts it.
+    let last_replicas: Option<Vec<ReplicaId>> = reports.values().map(last_replica).collect();
+    if let Some(highest) = last_replicas.into_iter().flatten().max() {
+        return Ok(highest);
+    }
+
     let mut silent = Vec::new();
     for (&node, report) in reports {
         match report {
             Ok(Presence::Never | Presence::Removed(_)) => {}
-            Ok(Presence::Hosted(_) | Presence::Changing) => return Err(CreateOrJoinError::NotReady { group, node }),
+            Ok(Presence::Hosted(_) | Presence::Unused(_) | Presence::Changing) => {
+                return Err(CreateOrJoinError::NotReady { group, node });
+            }
             Err(CallError::NotHandled(NotHandled::UnknownNode(_))) => {
                 return Err(CreateGroupError::UnknownNode { group, node }.into());
             }
@@ -70,16 +81,19 @@ fn check_absent(group: GroupId, reports: &Reports) -> Result<ReplicaId, CreateOr
         }
     }
     let has_majority = 2 * silent.len() < reports.len() || planted(Bug::SilenceFoundsGroup);
-    let last_removed = reports.iter().filter_map(|(&node, report)| Some((removed(report)?, node))).max();
+    let last_removed = reports.iter().filter_map(|(&node, report)| Some((last_replica(report)?, node))).max();
     match (last_removed, silent.first()) {
         (None, Some(&node)) if !has_majority => Err(CreateOrJoinError::Undecided { group, node }),
         (None, _) => Ok(ReplicaId(0)),
         (Some(_), Some(&node)) => Err(CreateOrJoinError::Undecided { group, node }),
-        (Some((highest, _)), None) if reports.values().all(|report| removed(report).is_some()) => Ok(highest),
         (Some((_, node)), None) => Err(CreateOrJoinError::Moved { group, node }),
     }
 }
 
-const fn removed(report: &Result<Presence, CallError>) -> Option<ReplicaId> {
-    if let Ok(Presence::Removed(replica)) = report { Some(*replica) } else { None }
+/// The highest id that a node has used, if the node has none of the group's state.
+const fn last_replica(report: &Result<Presence, CallError>) -> Option<ReplicaId> {
+    match report {
+        Ok(Presence::Removed(replica) | Presence::Unused(replica)) => Some(*replica),
+        _ => None,
+    }
 }

@@ -5,8 +5,10 @@
 
 mod decision;
 mod presence;
+mod wanted;
 
 pub use presence::{KnownMembers, Presence};
+pub use wanted::WantedGroup;
 
 use crate::call::{CallError, NoReply};
 use crate::cores::Cores;
@@ -77,11 +79,11 @@ pub fn create_or_join(
     reply: Reply<Result<(), CreateOrJoinError>>,
 ) {
     nodes.sort_unstable();
-    Attempt { cores, this, group, nodes, preferred_leader, reply }.unless_hosted(|attempt, own| {
-        match attempt.check(&own) {
-            Ok(()) => attempt.ask_nodes(own),
-            Err(error) => attempt.finish(Err(error)),
-        }
+    let wanted = Arc::new(WantedGroup { nodes, preferred_leader });
+
+    Attempt { cores, this, group, wanted, reply }.unless_hosted(|attempt, own| match attempt.check(&own) {
+        Ok(()) => attempt.ask_nodes(own),
+        Err(error) => attempt.finish(Err(error)),
     });
 }
 
@@ -89,8 +91,7 @@ struct Attempt {
     cores: Arc<Cores>,
     this: NodeId,
     group: GroupId,
-    nodes: Vec<NodeId>,
-    preferred_leader: Option<NodeId>,
+    wanted: Arc<WantedGroup>,
     reply: Reply<Result<(), CreateOrJoinError>>,
 }
 
@@ -98,20 +99,21 @@ impl Attempt {
     /// Succeeds if this node has a replica, and continues with `next` otherwise.
     fn unless_hosted(self, next: impl FnOnce(Attempt, Presence) + Send + 'static) {
         let (cores, group) = (Arc::clone(&self.cores), self.group);
+        let wanted = Some(Arc::clone(&self.wanted));
         let reply = on_reply(move |own| match own.unwrap_or(Err(Unavailable::Stopped)) {
-            Ok(Presence::Hosted(_)) => self.finish(Ok(())),
+            Ok(Presence::Hosted(_) | Presence::Unused(_)) => self.finish(Ok(())),
             Ok(own) => next(self, own),
             Err(reason) => self.finish(Err(reason.into())),
         });
-        cores.deliver_or_refuse(group, Request::Presence { group, is_local: true, reply });
+        cores.deliver_or_refuse(group, Request::Presence { group, wanted, reply });
     }
 
     fn check(&self, own: &Presence) -> Result<(), CreateOrJoinError> {
         let (group, node) = (self.group, self.this);
-        founders(self.nodes.iter(), ReplicaId(0))?;
+        founders(self.wanted.nodes.iter(), ReplicaId(0))?;
         match own {
             _ if group == GroupId(0) => Err(CreateGroupError::ZeroId.into()),
-            _ if !self.nodes.contains(&node) => Err(CreateGroupError::NotMember { group, node }.into()),
+            _ if !self.wanted.nodes.contains(&node) => Err(CreateGroupError::NotMember { group, node }.into()),
             Presence::Forgotten => Err(CreateGroupError::Forgetful { group }.into()),
             Presence::Changing => Err(CreateOrJoinError::NotReady { group, node }),
             _ => Ok(()),
@@ -119,7 +121,7 @@ impl Attempt {
     }
 
     fn ask_nodes(self, own: Presence) {
-        let (cores, this, group, nodes) = (Arc::clone(&self.cores), self.this, self.group, self.nodes.clone());
+        let (cores, this, group, nodes) = (Arc::clone(&self.cores), self.this, self.group, self.wanted.nodes.clone());
         let survey = Arc::new(Survey(Mutex::new(Some((self, Reports::new())))));
         survey.add(this, Ok(own));
         for node in nodes.into_iter().filter(|node| *node != this) {
@@ -134,7 +136,7 @@ impl Attempt {
 
     fn create(self, decision: Decision) {
         let (cores, node, group, preferred_leader) =
-            (Arc::clone(&self.cores), self.this, self.group, self.preferred_leader);
+            (Arc::clone(&self.cores), self.this, self.group, self.wanted.preferred_leader);
         let reply = on_reply(move |result| match result.unwrap_or(Err(CreateGroupError::Stopped)) {
             // A concurrent request may have created or removed a replica. The query also marks a new replica's id as provisional.
             Ok(()) | Err(CreateGroupError::Exists(_) | CreateGroupError::Removed { .. }) => {
@@ -166,7 +168,7 @@ impl Survey {
             matches!(&report, Ok(Presence::Hosted(known)) if known.leads && !known.configuration.is_empty());
         let complete = self.0.lock().unwrap_or_else(PoisonError::into_inner).take_if(|(attempt, reports)| {
             reports.insert(node, report);
-            is_from_leader || reports.len() == attempt.nodes.len()
+            is_from_leader || reports.len() == attempt.wanted.nodes.len()
         });
         let Some((attempt, reports)) = complete else { return };
         match decide(attempt.group, attempt.this, &reports) {

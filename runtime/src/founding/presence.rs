@@ -17,6 +17,8 @@ pub enum Presence {
     Changing,
     /// The node has a replica, which need not be running.
     Hosted(KnownMembers),
+    /// The node has joined with this provisional id, and no member has contacted that replica.
+    Unused(ReplicaId),
 }
 
 /// The latest configuration of a replica, whether or not it is committed.
@@ -32,6 +34,8 @@ pub struct KnownMembers {
 
 const FLAG_FOUNDERS: u8 = 1;
 const FLAG_LEADS: u8 = 2;
+/// Version 0.1.4 ignores this flag, and sees a replica that does not know the members yet.
+const FLAG_UNUSED: u8 = 4;
 
 impl Presence {
     pub(crate) fn encode(&self) -> Bytes {
@@ -40,6 +44,7 @@ impl Presence {
             Presence::Forgotten => (1, 0, 0),
             Presence::Removed(replica) => (2, 0, replica.0),
             Presence::Changing => (3, 0, 0),
+            Presence::Unused(replica) => (4, FLAG_UNUSED, replica.0),
             Presence::Hosted(known) => {
                 (4, u8::from(known.are_founders) * FLAG_FOUNDERS + u8::from(known.leads) * FLAG_LEADS, known.index.0)
             }
@@ -61,6 +66,7 @@ impl Presence {
             1 => Presence::Forgotten,
             2 => Presence::Removed(ReplicaId(number)),
             3 => Presence::Changing,
+            4 if flags & FLAG_UNUSED != 0 => Presence::Unused(ReplicaId(number)),
             4 => {
                 let members =
                     if members.is_empty() { Configuration::joining() } else { Configuration::decode(members).ok()? };

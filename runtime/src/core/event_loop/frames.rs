@@ -278,7 +278,7 @@ impl Core {
             return true;
         }
         if self.lifecycle.may_take_id(&self.host.cx, &self.host.replicas, &self.host.log.wal, row, message.to) {
-            self.replace(message.group, Some(row), message.to);
+            self.take_id(message.group, row, message.to, identity);
             return false;
         }
         let admitted = self.conflicts.admit(&mut self.host.identity_view(), row, (node, identity), message);

@@ -273,7 +273,7 @@ impl Core {
                     replica,
                 ) =>
             {
-                self.finish_replacement(group, row, replica, result);
+                self.finish_replacement(row, &recovered, result);
             }
             // The group was removed or replaced meanwhile.
             Some(OpenReason::Reopen(_) | OpenReason::Replace(..)) | None => drop(result),

@@ -10,11 +10,12 @@ use crate::core::log::durable::{Creation, Requester};
 use crate::core::machine::engine::EngineCell;
 use crate::core::machine::opening::{check_matches_log, open_machine_with};
 use crate::core::machine::{Machine, MachineFailed, OpenedMachine};
+use crate::identity::GroupIdentity;
 use crate::outcome::RestartError;
 use crate::request::Unknown;
 use crate::wire::ReplacementAnswer;
 use raftyard_raft::planted::{Bug, planted};
-use raftyard_raft::{Configuration, GroupId, LogIndex, NodeId, ReplicaId};
+use raftyard_raft::{Configuration, GroupId, LogIndex, LogPosition, Member, NodeId, ReplicaId};
 use raftyard_storage::wal::RecoveredGroup;
 use std::sync::Arc;
 
@@ -38,13 +39,22 @@ impl Core {
         if let Some((row, replica)) =
             self.lifecycle.next_replica(&self.host.cx, &self.host.replicas, &self.host.log.wal, answer)
         {
-            self.replace(answer.group, row, replica);
+            self.replace(answer.group, row, replica, Configuration::joining());
         }
     }
 
+    /// Creates an unused replica again, under the id by which a member of the group with `identity` has addressed it.
+    #[cold]
+    pub(super) fn take_id(&mut self, group: GroupId, row: Row, replica: ReplicaId, identity: GroupIdentity) {
+        let own = Member { replica, node: self.host.cx.config.node };
+        let members = self.lifecycle.members_for_id(row, group, own, identity);
+
+        self.replace(group, Some(row), replica, members);
+    }
+
     /// Creates a new replica that replaces the one in `row`, if there is one.
-    pub(super) fn replace(&mut self, group: GroupId, row: Option<Row>, replica: ReplicaId) {
-        let created = RecoveredGroup::created(group, replica, Arc::new(Configuration::joining()));
+    fn replace(&mut self, group: GroupId, row: Option<Row>, replica: ReplicaId, members: Configuration) {
+        let created = RecoveredGroup::created(group, replica, Arc::new(members));
         if let Some(row) = row.filter(|_| !planted(Bug::OpenedTwice)) {
             self.snapshots.drop_snapshots(&mut self.host.snapshot_view(), row);
             self.host.replicas[row].discard_machine();
@@ -66,22 +76,20 @@ impl Core {
         let opened = machine
             .map_err(|failed| failed.reason)
             .and_then(|machine| open_machine_with(machine, &created, None).map_err(|error| error.to_string()));
-        self.finish_replacement(group, row, replica, opened);
+        self.finish_replacement(row, &created, opened);
     }
 
     /// Continues a replacement with the result of opening the state machine for the replica that replaces the one in `row`. A
     /// state machine with its own durable storage has lost nothing, so the new replica continues from its state.
     pub(super) fn finish_replacement(
         &mut self,
-        group: GroupId,
         row: Option<Row>,
-        replica: ReplicaId,
+        created: &RecoveredGroup,
         opened: Result<OpenedMachine, String>,
     ) {
-        let configuration = Configuration::joining();
-        let created = RecoveredGroup::created(group, replica, Arc::new(configuration.clone()));
+        let RecoveredGroup { group, replica, .. } = *created;
         let machine = opened.and_then(|opened| {
-            check_matches_log(&opened, &created).map(|()| opened).map_err(|mismatch| mismatch.to_string())
+            check_matches_log(&opened, created).map(|()| opened).map_err(|mismatch| mismatch.to_string())
         });
         let machine = match machine {
             Ok(machine) => machine,
@@ -127,8 +135,14 @@ impl Core {
             self.snapshots.drop_snapshots(&mut self.host.snapshot_view(), row);
         }
         let (preferred, requester) = (false, Requester::Core);
-        // The new replica may continue with the state machine of the old one, so it belongs to the same history.
-        let identity = row.map_or(0, |row| self.host.replicas[row].identity().stored(false));
+        let configuration = Configuration::clone(&created.configuration);
+        let identity = if configuration.is_empty() {
+            // The new replica may continue with the state machine of the old one, so it belongs to the same history.
+            row.map_or(0, |row| self.host.replicas[row].identity().stored(false))
+        } else {
+            GroupIdentity::imported(&configuration, LogPosition::default(), 0).stored(false)
+        };
+
         let creation =
             Creation { group, replica, configuration, identity, preferred, machine, replaces: row, requester };
         self.lifecycle.enqueue_creation(creation);

@@ -134,9 +134,9 @@ impl Core {
                 let result = self.close_group(group);
                 self.host.cx.answer(Answer::CloseGroup(reply, result));
             }
-            Request::Presence { group, is_local, reply } => {
+            Request::Presence { group, wanted, reply } => {
                 let host = &mut self.host;
-                let presence = self.lifecycle.handle_presence(&mut host.replicas, &host.log.wal, group, is_local);
+                let presence = self.lifecycle.handle_presence(&mut host.replicas, &host.log.wal, group, wanted);
                 host.cx.answer(Answer::Presence(reply, host.cx.check_running().map(|()| presence)));
             }
             Request::CheckMembers { config, reply } => {

@@ -27,6 +27,7 @@ use departure::Moves;
 use failure::Failures;
 use former_members::FailedReplicas;
 use opening::Openings;
+use presence::Joins;
 use raftyard_raft::GroupId;
 use raftyard_storage::wal::{Share, Wal};
 use recreation::Recreation;
@@ -54,6 +55,7 @@ pub(super) struct Lifecycle {
     openings: Openings,
     moves: Moves,
     recreation: Recreation,
+    joins: Joins,
     /// Requests from nodes that lost their replica of a group led here, awaiting a response. Bounded by `PENDING_MAX`.
     replacements: Vec<PendingRequest>,
     /// Whether this node may have lost replicas without any record of them. If so, it rejects replicas that a caller asks it to

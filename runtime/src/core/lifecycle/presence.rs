@@ -4,32 +4,54 @@ use super::Lifecycle;
 use crate::core::context::{Context, Phase};
 use crate::core::group::ReplicaTable;
 use crate::core::ids::Row;
-use crate::founding::{KnownMembers, Presence};
+use crate::founding::{KnownMembers, Presence, WantedGroup};
 use crate::identity::GroupIdentity;
-use raftyard_raft::{Configuration, GroupId, LogIndex, LogPosition, ReplicaId};
+use raftyard_raft::{Configuration, GroupId, LogIndex, LogPosition, Member, ReplicaId};
 use raftyard_storage::wal::Wal;
+use rustc_hash::FxHashMap;
 use std::sync::Arc;
+
+/// The arguments of the calls that have left a replica with a provisional id. At most one entry per row.
+#[derive(Debug, Default)]
+pub(super) struct Joins(FxHashMap<Row, (GroupId, Arc<WantedGroup>)>);
+
+impl Joins {
+    fn get(&self, row: Row, group: GroupId) -> Option<&WantedGroup> {
+        let (joined, wanted) = self.0.get(&row)?;
+        (*joined == group).then_some(wanted)
+    }
+}
 
 impl Lifecycle {
     /// Handles a [`Request::Presence`](crate::request::Request::Presence).
     pub(in crate::core) fn handle_presence(
-        &self,
+        &mut self,
         replicas: &mut ReplicaTable,
         wal: &Wal,
         group: GroupId,
-        is_local: bool,
+        wanted: Option<Arc<WantedGroup>>,
     ) -> Presence {
         if let Some(&row) = replicas.index.get(&group) {
             let replica = &mut replicas[row];
-            if is_local {
+            if wanted.is_some() {
                 replica.mark_id_as_provisional();
             }
+
+            if replica.has_provisional_id() && replica.runs() {
+                if let Some(wanted) = wanted {
+                    self.joins.0.insert(row, (group, wanted));
+                }
+                if self.joins.get(row, group).is_some() {
+                    return Presence::Unused(replica.raft.replica());
+                }
+            }
+
             let (raft, leads) = (&replica.raft, replica.leads());
             return hosted(raft.configuration(), raft.configuration_index(), replica.identity(), leads);
         }
         match wal.describe(group) {
             _ if self.replacing.contains(&group) => Presence::Changing,
-            Some(new) if self.creating.contains(&group) && !is_local => {
+            Some(new) if self.creating.contains(&group) && wanted.is_none() => {
                 hosted(&new.configuration, new.configuration_index, GroupIdentity::from_bits(new.identity), false)
             }
             Some(_) => Presence::Changing,
@@ -57,6 +79,20 @@ impl Lifecycle {
             && !replica.is_departing()
             && replica.has_provisional_id()
             && id > replica.raft.replica()
+    }
+
+    /// The members with which a replica starts when it [takes the id](Lifecycle::may_take_id) of `own`. No entry
+    /// contains a group's first configuration, so an initial member must be created with that configuration.
+    #[cold]
+    pub(in crate::core) fn members_for_id(
+        &self,
+        row: Row,
+        group: GroupId,
+        own: Member,
+        identity: GroupIdentity,
+    ) -> Configuration {
+        let wanted = self.joins.get(row, group);
+        wanted.and_then(|wanted| wanted.initial_members(own, identity)).unwrap_or_else(Configuration::joining)
     }
 }
 
