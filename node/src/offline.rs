@@ -4,7 +4,7 @@
 //! show that, because a node drops corrupt entries without an error and expects its peers to send them again.
 
 use crate::errors::{ManifestError, WalError};
-use crate::{GroupId, LogIndex, LogPosition, NodeId, Term};
+use crate::{GroupId, LogIndex, LogPosition, NodeId, ReplicaId, Term};
 use raftyard_raft::{DiskLoss, Entry};
 use raftyard_storage::device::ReadOnlyDisk;
 use raftyard_storage::io::WalId;
@@ -43,6 +43,8 @@ pub struct StoppedNode {
 pub struct StoredReplica {
     /// The replica's group.
     pub group: GroupId,
+    /// The replica's id.
+    pub replica: ReplicaId,
     /// The last entry up to which the log is known to be intact. The term and the index are 0 if no entry is.
     pub last_intact: LogPosition,
     /// If the log has lost data, the last entry that it may have held before the loss. The term and the index are
@@ -98,9 +100,9 @@ impl StoppedNode {
                     |finding: &Finding| finding.lost.contains(&group) && !finding.limited.contains(&group);
                 replicas.push(if findings.iter().any(is_undetected) {
                     let lost_up_to = lost_up_to.into_iter().chain([last]).max_by_key(|lost| (lost.term, lost.index));
-                    StoredReplica { group, last_intact: LogPosition::default(), lost_up_to }
+                    StoredReplica { group, replica: stored.replica, last_intact: LogPosition::default(), lost_up_to }
                 } else {
-                    StoredReplica { group, last_intact: last, lost_up_to }
+                    StoredReplica { group, replica: stored.replica, last_intact: last, lost_up_to }
                 });
             }
         }

@@ -13,7 +13,7 @@ use raftyard_node::errors::PreflightError;
 use raftyard_node::files::lock_data_dir;
 use raftyard_node::label::Label;
 use raftyard_node::offline::StoppedNode;
-use raftyard_raft::{ConfigurationEntry, Entry, EntryKind, LogIndex, Term};
+use raftyard_raft::{ConfigurationEntry, Entry, EntryKind, LogIndex, ReplicaId, Term};
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -27,6 +27,8 @@ pub(crate) struct Tail {
     pub(super) last: Option<(Term, LogIndex)>,
     /// The last members that the entries list. They need not be committed.
     pub(super) members: Option<Members>,
+    /// The log's replica, if the log still shows everything that this replica has acknowledged.
+    pub(super) intact_replica: Option<ReplicaId>,
 }
 
 pub(super) type Tails = BTreeMap<GroupId, Tail>;
@@ -47,13 +49,21 @@ pub(super) fn read_tails(log_dir: &Path, loaded: &Loaded) -> Result<Tails, Recov
     let positions = loaded.table.owners().map(|hosted| (hosted.record.group(), hosted.position)).collect();
     let entries = stopped.entries_after(&positions).map_err(|error| failed(&error))?;
     let mut tails: Tails = entries.into_iter().map(|(group, entries)| (group, Tail::new(entries))).collect();
-    // If the store is an old copy, the log may have been compacted beyond its position.
-    for replica in stopped.replicas().map_err(|error| failed(&error))? {
+    let replicas = stopped.replicas().map_err(|error| failed(&error))?;
+
+    for replica in &replicas {
         let last = replica.last_intact;
-        if let Some(stored) = positions.get(&replica.group).filter(|stored| stored.index < last.index) {
-            let (skipped, last) = (last.index.0 - stored.index.0, Some((last.term, last.index)));
-            tails.entry(replica.group).or_insert(Tail { skipped, last, ..Tail::default() });
-        }
+        let Some(stored) = positions.get(&replica.group).filter(|stored| stored.index <= last.index) else { continue };
+
+        // If the store is an old copy, the log may have been compacted beyond its position.
+        let skipped = last.index.0 - stored.index.0;
+        let unconnected = Tail { skipped, last: (skipped > 0).then_some((last.term, last.index)), ..Tail::default() };
+        tails.entry(replica.group).or_insert(unconnected).intact_replica = Some(replica.replica);
+    }
+
+    // A group that was moving between cores is in two logs, and a loss in either log counts.
+    for replica in replicas.iter().filter(|replica| replica.lost_up_to.is_some()) {
+        tails.entry(replica.group).or_default().intact_replica = None;
     }
     Ok(tails)
 }
@@ -84,7 +94,7 @@ impl Tail {
         });
         let end = entries.iter().position(|entry| is_command(entry) && !keeps_range(entry));
         let skipped = entries.split_off(end.unwrap_or(entries.len())).into_iter().filter(is_command).count();
-        Tail { replayable: entries, skipped: skipped as u64, last, members }
+        Tail { replayable: entries, skipped: skipped as u64, last, members, intact_replica: None }
     }
 }
 

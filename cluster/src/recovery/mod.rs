@@ -4,18 +4,20 @@
 //! The procedure runs while all nodes are stopped:
 //!
 //! 1. On each surviving node, call [`Survivor::inspect_with_log`] with a new node id, and collect the results in one place.
-//! 2. Call [`RecoveryPlan::new`] once, and read the plan. It chooses the newest copy of every key.
+//! 2. Call [`RecoveryPlan::new`] once, and read the plan. It chooses the newest sound copy of every key.
 //! 3. On each node, call [`RecoveryPlan::apply_with_log`]. This is the only step that changes anything.
 //! 4. Start each node with its new id and an empty log directory. The cluster then replicates the partitions again.
 //!
 //! For a store whose log is gone, use [`Survivor::inspect`] and [`RecoveryPlan::apply`] instead. `docs/runbooks/partitions.md` has the whole procedure and an example.
 
+mod choice;
 mod coverage;
 mod logs;
 mod plan;
 mod survivor;
 
-pub use plan::{Condition, RecoveredRange, RecoveryPlan};
+pub use choice::Condition;
+pub use plan::{RecoveredRange, RecoveryPlan};
 pub use survivor::Survivor;
 
 use crate::codec::{decode_extended, encode_extended};
@@ -71,22 +73,44 @@ pub enum RecoveryError {
 }
 
 /// Encodes a value for another host, followed by a CRC32C of its kind and its bytes.
-fn seal(kind: &str, value: &impl Serialize, extension: &impl Serialize) -> Bytes {
-    let bytes = encode_extended(value, Some(extension));
+fn seal(kind: &str, value: &impl Serialize, extensions: (&impl Serialize, &impl Serialize)) -> Bytes {
+    let bytes = encode_extended(value, Some(extensions));
     [&bytes[..], &checksum(kind, &bytes).to_le_bytes()].concat().into()
 }
 
-/// The bytes of version 0.1.3 have no extension.
-fn unseal<T: DeserializeOwned, E: DeserializeOwned + Default>(
-    kind: &'static str,
-    bytes: &[u8],
-) -> Result<(T, E), RecoveryError> {
+/// The bytes of version 0.1.3 have no extension, and those of version 0.1.4 have only the first extension.
+fn unseal<T, First, Second>(kind: &'static str, bytes: &[u8]) -> Result<(T, First, Second), RecoveryError>
+where
+    T: DeserializeOwned,
+    First: DeserializeOwned + Default,
+    Second: DeserializeOwned + Default,
+{
     let intact = bytes.split_last_chunk().filter(|(bytes, stored)| checksum(kind, bytes).to_le_bytes() == **stored);
-    let (value, extension) =
-        intact.and_then(|(bytes, _)| decode_extended(bytes).ok()).ok_or(RecoveryError::Corrupt(kind))?;
-    Ok((value, Option::unwrap_or_default(extension)))
+    let (bytes, _) = intact.ok_or(RecoveryError::Corrupt(kind))?;
+
+    match decode_extended::<T, First>(bytes).map_err(|_| RecoveryError::Corrupt(kind))? {
+        (value, None) => Ok((value, First::default(), Second::default())),
+        (value, Some(first)) => {
+            let (_, second) = decode_extended::<(T, First), Second>(bytes).map_err(|_| RecoveryError::Corrupt(kind))?;
+            Ok((value, first, second.unwrap_or_default()))
+        }
+    }
 }
 
 fn checksum(kind: &str, bytes: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(kind.as_bytes()), bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_extensions_that_an_earlier_release_lacks_get_their_defaults() {
+        let decode = |bytes: Bytes| unseal::<u8, u8, u8>("test", &bytes).unwrap();
+
+        assert_eq!(decode(seal("test", &1_u8, (&(), &()))), (1, 0, 0));
+        assert_eq!(decode(seal("test", &1_u8, (&2_u8, &()))), (1, 2, 0));
+        assert_eq!(decode(seal("test", &1_u8, (&2_u8, &3_u8))), (1, 2, 3));
+    }
 }

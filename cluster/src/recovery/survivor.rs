@@ -5,7 +5,7 @@ use super::{RecoveryError, checksum, seal, unseal};
 use crate::codec::encode;
 use crate::identity::ClusterId;
 use crate::local::{Hosted, Loaded, load_records};
-use crate::partition::Members;
+use crate::partition::{Members, Phase};
 use crate::range::Descriptor;
 use crate::store::PartitionStore;
 use bytes::Bytes;
@@ -20,7 +20,18 @@ const KIND: &str = "description of a survivor";
 
 /// The partitions in the store of one surviving node. It contains their first and last keys, but no other data.
 #[derive(Clone, Debug)]
-pub struct Survivor(pub(super) Inventory, pub(super) Details);
+pub struct Survivor(pub(super) Inventory, pub(super) Details, pub(super) Vec<Evidence>);
+
+/// What version 0.1.5 has added for each replica of an inventory.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Evidence {
+    /// The member that this copy represents in a majority. `None` if the node's log is known to lack entries that the
+    /// member may have acknowledged.
+    pub(super) member: Option<ReplicaId>,
+    /// Whether the partition may have been the source of a merge, so that its later writes are in another log.
+    pub(super) may_be_merged: bool,
+    pub(super) is_quarantined: bool,
+}
 
 /// What version 0.1.4 has added to an inventory.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -106,6 +117,8 @@ impl Survivor {
             has_log: log_dir.is_some(),
             ends: Vec::new(),
         };
+
+        let mut evidence = Vec::new();
         for (replica, hosted) in inventory.replicas.iter_mut().zip(loaded.table.owners()) {
             let tail = tails.get(&hosted.record.group());
             let end = tail.and_then(|tail| tail.replayable.last()).map_or(hosted.position, Entry::position);
@@ -116,14 +129,22 @@ impl Survivor {
                 last: tail.and_then(|tail| tail.last).unwrap_or((end.term, end.index)),
                 members: tail.and_then(|tail| tail.members.clone()),
             });
+
+            let member = match log_dir {
+                Some(_) => tail.and_then(|tail| tail.intact_replica),
+                None => replica.id_on(inventory.old_id),
+            };
+            let may_be_merged = matches!(hosted.record.phase, Phase::Frozen(_));
+            evidence.push(Evidence { member, may_be_merged, is_quarantined: false });
         }
-        Ok((Survivor(inventory, details), tails))
+
+        Ok((Survivor(inventory, details, evidence), tails))
     }
 
     /// Encodes the description, so that you can copy it to the host that makes the plan.
     #[must_use]
     pub fn to_bytes(&self) -> Bytes {
-        seal(KIND, &self.0, &self.1)
+        seal(KIND, &self.0, (&self.1, &self.2))
     }
 
     /// Decodes the result of [`to_bytes`](Survivor::to_bytes).
@@ -131,7 +152,13 @@ impl Survivor {
     /// # Errors
     /// Returns [`RecoveryError::Corrupt`] if the bytes have changed.
     pub fn from_bytes(bytes: &[u8]) -> Result<Survivor, RecoveryError> {
-        unseal(KIND, bytes).map(|(inventory, details)| Survivor(inventory, details))
+        unseal(KIND, bytes).map(|(inventory, details, evidence)| Survivor(inventory, details, evidence))
+    }
+}
+
+impl StoredReplica {
+    pub(super) fn id_on(&self, node: NodeId) -> Option<ReplicaId> {
+        self.members.configuration.member_on(node).map(|member| member.replica)
     }
 }
 

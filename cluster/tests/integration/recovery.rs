@@ -250,3 +250,25 @@ fn a_plan_warns_if_the_log_was_compacted_beyond_an_old_copy_of_the_store() {
     let plan = RecoveryPlan::new(&config_of([2]), [survivor]).unwrap();
     assert!(plan.to_string().contains("may lose acknowledged writes"), "{plan}");
 }
+
+#[test]
+fn a_plan_lists_the_keys_that_a_skipped_merge_has_absorbed() {
+    let directory = tempfile::tempdir().unwrap();
+    let builder = raftyard_node::Node::builder(NodeId(1), directory.path()).pin(false).segment_bytes(1 << 20);
+    let store = MemoryStore::default();
+    let old = Cluster::open(builder.entry_bytes_max(64 << 10), config(1, "hp"), store.clone()).unwrap();
+    crate::identity(&old);
+    append(&old, "akz", "1");
+
+    let copy = store.copy();
+    let source = route(&old, "k");
+    old.merge(&route(&old, "a"), &source).wait().unwrap();
+    append(&old, "k", "2");
+    wait_until("the source's log is gone", || old.node().group(source.group()).status().wait().is_err());
+    old.shutdown().unwrap();
+
+    let survivor = Survivor::inspect_with_log(NodeId(2), &copy, directory.path()).unwrap();
+    let plan = RecoveryPlan::new(&config_of([2]), [survivor]).unwrap();
+    let is_complete = plan.ranges().map(|range| range.condition == Condition::Majority && range.commands_skipped == 0);
+    assert!(is_complete.eq([false, false, true]), "{plan}");
+}
