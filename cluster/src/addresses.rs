@@ -61,6 +61,11 @@ impl Addresses {
         (state.listed, state.guests) = (listed, None);
     }
 
+    /// Accepts every node again, until the next call of [`set_members`](Addresses::set_members).
+    pub(crate) fn accept_guests(&self) {
+        self.write().guests.get_or_insert_default();
+    }
+
     /// Makes a node's name take precedence over its listed address, unless `addresses` is empty.
     pub(crate) fn set_resolved(&self, node: NodeId, addresses: Vec<SocketAddr>) {
         let resolved = &mut self.write().resolved;

@@ -15,7 +15,7 @@ use crate::requests::Requests;
 use crate::router::{Membership, Router, check_split};
 use crate::service::PartitionService;
 use crate::settings::SharedSettings;
-use crate::startup::{NodeSetup, PreparedCluster};
+use crate::startup::{NodeSetup, PreparedCluster, logged_members};
 use crate::status::ClusterStatus;
 use crate::store::PartitionStore;
 use bytes::Bytes;
@@ -56,6 +56,7 @@ impl Cluster {
     /// # Errors
     /// Returns an error if a setting is invalid, if the store fails or has data that no node has written, or if the node does not start.
     /// Returns [`OpenError::Mismatch`] if the store or the log directory belongs to another cluster, or if the node is too old for it.
+    /// A node with an empty store and a used log copies its replicas, and returns that error if no other node has any.
     pub fn open(builder: NodeBuilder, config: ClusterConfig, store: impl PartitionStore) -> Result<Cluster, OpenError> {
         builder.validate().map_err(|error| OpenError::Config(error.to_string()))?;
         config.partitions.check_node(&builder).map_err(OpenError::Config)?;
@@ -71,8 +72,12 @@ impl Cluster {
         // With a resolver, the catalog's addresses need not be used.
         let listen = Some(builder.config().listen)
             .filter(|listen| setup.resolver.is_none() && listen.port() != TEST_CLUSTER_PORT);
-        let prepared = PreparedCluster::new(setup, config, store)?;
+        let mut prepared = PreparedCluster::new(setup, config, store)?;
         let node = builder.resolver(prepared.addresses.clone()).open_store(Arc::clone(&prepared.local))?;
+        if prepared.may_be_lost {
+            prepared.check_log(logged_members(&node)?)?;
+        }
+
         let mut link = None;
         let node = PartitionService::start(node, stack_bytes, |node, environment| {
             let (created, controller) = prepared.link(node, environment);

@@ -13,10 +13,12 @@ use crate::range::{Descriptor, KeyRange};
 use crate::requests::Requests;
 use crate::router::{Router, check_merge, check_split, unavailable_problem};
 use crate::service::PartitionService;
+use crate::startup::{check_lost_store, logged_members};
 use crate::store::PartitionStore;
 use bytes::Bytes;
 use raftyard_node::errors::Cause;
 use raftyard_node::{GroupConfig, GroupId, Node, NodeBuilder};
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -61,8 +63,11 @@ pub trait PartitionedNode: sealed::Sealed {
     /// Starts a node. If `store` is new and `first` has a member on this node, the node creates the first partition, which has all
     /// keys. Pass the same `first` on all of its members. Clear [`may_bootstrap`](PartitionConfig::may_bootstrap) afterwards.
     ///
+    /// If the store is empty or older than the start of the log, the node copies its replicas from the other members.
+    ///
     /// # Errors
-    /// Returns an error if a setting is invalid, if the store fails, or if the node does not start.
+    /// Returns an error if a setting is invalid, if the store fails, or if the node does not start. Returns
+    /// [`OpenError::Mismatch`] if the store has lost its records, and either still has data or was the only copy.
     fn open_partitions(
         builder: NodeBuilder,
         config: PartitionConfig,
@@ -170,20 +175,19 @@ impl PartitionedNode for Node {
             ));
         }
         let (local, _) = Local::load(builder.config().node, false, Box::new(store))?;
-        local.prepare(|transaction| {
-            if transaction.is_store_new() && config.may_bootstrap && first.configuration.member_on(local.own).is_some()
-            {
-                let descriptor =
-                    Descriptor { group: first.group, range: KeyRange::default(), generation: 1, next: None };
-                let members = first
-                    .preferred_leader
-                    .into_iter()
-                    .fold(first.configuration.clone(), |members, node| members.preferring(node));
-                transaction.create(Record::new(descriptor, Members::initial(members), config.sessions_max));
-            }
-        })?;
+        let is_store_new = local.is_store_new();
+        let may_be_lost = is_store_new && builder.label().read()?.is_used;
+        let has_unrecorded_data = may_be_lost && local.store.has_data(&KeyRange::default())?;
+        local.prepare(|_| ())?;
+
         let proposal_timeout = builder.config().proposal_timeout;
         let node = builder.open_store(Arc::clone(&local))?;
+        if may_be_lost && let Some(members) = logged_members(&node)? {
+            check_lost_store(local.own, &members, has_unrecorded_data)?;
+        } else if is_store_new && config.may_bootstrap && first.configuration.member_on(local.own).is_some() {
+            store_first_partition(&local, first, config.sessions_max)?;
+        }
+
         let start = |node, environment| {
             let router = Arc::new(Router::new(node, local, environment, config, proposal_timeout));
             (Arc::clone(&router), Controller::new(router, None).run())
@@ -294,4 +298,19 @@ fn router_without_catalog(node: &Node) -> Result<Arc<Router>, RequestError> {
         return Err(Problem::new(Cause::InvalidRequest, problem).into_failed());
     }
     Ok(router)
+}
+
+fn store_first_partition(local: &Local, first: &GroupConfig, sessions_max: u32) -> io::Result<()> {
+    let descriptor = Descriptor { group: first.group, range: KeyRange::default(), generation: 1, next: None };
+    let members = match first.preferred_leader {
+        Some(node) => first.configuration.clone().preferring(node),
+        None => first.configuration.clone(),
+    };
+
+    local.write_durably(|transaction| {
+        if transaction.is_store_new() {
+            transaction.create(Record::new(descriptor, Members::initial(members), sessions_max));
+        }
+        Ok(())
+    })
 }

@@ -1,4 +1,7 @@
 //! Checks that a node's store, log directory and settings belong together, before the node starts.
+//!
+//! A store without records is either new or lost, and only the log shows which. A lost store must never be
+//! bootstrapped, because the log would be replayed over initial partitions that lack any adopted or recovered data.
 
 use crate::addresses::Addresses;
 use crate::catalog::{CATALOG, CHARTER_FORMAT, FORMAT, Head, Versions, bootstrap};
@@ -9,17 +12,17 @@ use crate::local::{Local, Remembered, Standing};
 use crate::partition::{INITIAL_POSITION, KEY_BYTES_MAX};
 use crate::range::KeyRange;
 use crate::store::{PartitionStore, finds_data};
-use raftyard_node::NodeId;
 use raftyard_node::label::{Label, Provenance};
 use raftyard_node::service::{Affiliation, Credentials};
 use raftyard_node::settings::Resolver;
 use raftyard_node::store::Store;
+use raftyard_node::{Node, NodeId};
 use raftyard_raft::planted::{Bug, planted};
-use std::collections::BTreeMap;
-use std::fmt;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
 /// The ids under which the addresses in `join` are dialled start here. A node of another cluster rejects the identity before it
 /// checks the id.
@@ -51,17 +54,22 @@ pub struct PreparedCluster {
     pub(crate) supported: Versions,
     pub(crate) seen_head: Option<Head>,
     pub(crate) standing: Standing,
+    /// Whether the store has no records although a node has run in the log directory.
+    pub(crate) may_be_lost: bool,
+    /// If the store was lost, the nodes that the log lists as members.
+    pub(crate) former_peers: Option<BTreeSet<NodeId>>,
 }
 
 impl PreparedCluster {
-    /// Reads and checks the store. If it is new and this node is the only initial node, also bootstraps it.
+    /// Reads and checks the store. If it and the log directory are new, and this node is the only initial node,
+    /// also bootstraps it.
     pub fn new(
         setup: NodeSetup,
         mut config: ClusterConfig,
         store: impl PartitionStore,
     ) -> Result<PreparedCluster, OpenError> {
         config.validate().map_err(OpenError::Config)?;
-        let (local, Remembered { mut seen_head, mut standing, is_recovered }) =
+        let (local, Remembered { mut seen_head, standing, is_recovered }) =
             Local::load(setup.id, true, Box::new(store))?;
         let supported = match setup.is_previous_release {
             true => Versions { format: 1, application: 0 },
@@ -82,8 +90,10 @@ impl PreparedCluster {
                     .to_owned(),
             ));
         }
+
+        let log = setup.label.read()?;
         if !setup.is_previous_release {
-            let identity = check_identities(&local, &standing, setup.label.read()?, &config)?.map_or(0, ClusterId::get);
+            let identity = check_identities(&local, &standing, log, &config)?.map_or(0, ClusterId::get);
             let version_min = standing.charter.as_ref().map_or(0, |charter| charter.versions.application);
             let affiliation = local.affiliation.get_or_init(Arc::<Affiliation>::default);
             affiliation.set_credentials(Credentials { identity, version: supported.application, version_min });
@@ -94,11 +104,13 @@ impl PreparedCluster {
         if local.is_store_new() && config.adopt_data && !config.is_join_only() && !(is_initial && config.may_create()) {
             return Err(OpenError::Config("adopt_data needs a node that may create the cluster".to_owned()));
         }
+
+        let may_be_lost = local.is_store_new() && (log.is_used || log.identity.is_some()) && !setup.is_previous_release;
         local.prepare(|transaction| {
-            if transaction.is_store_new() && is_initial && config.may_create() && !asks_others {
+            if transaction.is_store_new() && is_initial && config.may_create() && !asks_others && !may_be_lost {
                 let catalog = bootstrap(&config);
                 seen_head = Some(catalog.head.clone());
-                standing = transaction.bootstrap_cluster(catalog, config.partitions.sessions_max);
+                transaction.bootstrap(catalog, config.partitions.sessions_max);
             }
         })?;
         let seen = seen_head.iter().flat_map(|head| head.nodes.values()).map(|node| &node.spec);
@@ -106,7 +118,45 @@ impl PreparedCluster {
         let has_history = seen_head.is_some() || local.identity().is_some();
         let unknown = if has_history { unknown_seeds(setup.id, &config, seen_head.as_ref()) } else { BTreeMap::new() };
         let addresses = Arc::new(Addresses::new(setup.resolver.clone(), listed, unknown, seen_head.is_some()));
-        Ok(PreparedCluster { local, config, setup, addresses, supported, seen_head, standing })
+        Ok(PreparedCluster {
+            local,
+            config,
+            setup,
+            addresses,
+            supported,
+            seen_head,
+            standing,
+            may_be_lost,
+            former_peers: None,
+        })
+    }
+
+    /// Decides whether the store was lost. Call this when the node has opened, and before the cluster starts.
+    /// `members` has the nodes of all groups in the log, and is `None` if the log has no replica.
+    pub fn check_log(&mut self, members: Option<BTreeSet<NodeId>>) -> Result<(), OpenError> {
+        if !self.may_be_lost {
+            return Ok(());
+        }
+
+        let is_labelled = self.setup.label.read()?.identity.is_some();
+        if members.is_none() && !is_labelled {
+            // The node has only waited for a cluster so far.
+            return Ok(());
+        }
+
+        let members = members.unwrap_or_default();
+        check_lost_store(self.local.own, &members, self.config.adopt_data)?;
+        self.former_peers = Some(members);
+
+        if is_labelled {
+            // The next start would reject a store that has received a snapshot and lacks this promise.
+            self.standing.promised.format = CHARTER_FORMAT;
+            self.local.write_durably(|transaction| {
+                transaction.store_standing(&self.standing);
+                Ok(())
+            })?;
+        }
+        Ok(())
     }
 
     /// The store that the node's cores must use.
@@ -126,6 +176,31 @@ impl fmt::Debug for NodeSetup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("NodeSetup").field("id", &self.id).finish_non_exhaustive()
     }
+}
+
+/// Returns the nodes of all groups in the log of a node that has just opened, or `None` if it has no replica.
+pub(crate) fn logged_members(node: &Node) -> io::Result<Option<BTreeSet<NodeId>>> {
+    let statuses = node.statuses().wait().map_err(io::Error::other)?;
+    let members = statuses.iter().flat_map(|status| status.configuration.members());
+
+    Ok((!statuses.is_empty()).then(|| members.map(|member| member.node).collect()))
+}
+
+/// Checks that a node whose store has lost its records can copy its replicas from the other `members`.
+pub(crate) fn check_lost_store(own: NodeId, members: &BTreeSet<NodeId>, has_data: bool) -> Result<(), OpenError> {
+    let remedy = if members.iter().eq([&own]) {
+        "no other node has a copy. Restore the store, or empty the log directory too and start a new cluster"
+    } else if has_data {
+        "its data has no known position in that log. Restore the store, or empty it so that the node copies its \
+         replicas from the other nodes"
+    } else {
+        tracing::warn!("the store is empty, but the log has been used; copying the replicas from the other nodes");
+        return Ok(());
+    };
+
+    Err(OpenError::Mismatch(format!(
+        "the store has none of Raftyard's records, but the log has been used, and {remedy}"
+    )))
 }
 
 /// Returns the length up to which the catalog's commands can carry split keys.

@@ -2,6 +2,7 @@
 //!
 //! A node bootstraps in two cases: enough nodes have the same [`Blueprint`] and none knows a cluster, or an existing cluster was
 //! created from this node's own blueprint and still expects its initial replicas. In any doubt, the node waits and logs why.
+//! A node whose log has been used never bootstraps.
 
 use super::calls::{Intent, Introduction, Message, PollReply};
 use super::following::is_same_address;
@@ -36,6 +37,8 @@ pub(super) struct Founding {
     adopts_data: bool,
     /// The nodes of the last call of `create` that this node has agreed to, and the time until which it rejects any other list.
     reservation: Option<(BTreeSet<NodeId>, Duration)>,
+    /// If the store was lost before this start, the nodes that the log lists as members.
+    former_peers: Option<BTreeSet<NodeId>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,8 +62,13 @@ enum Vote {
 }
 
 impl Founding {
-    pub(super) fn new(local: &Local, config: &ClusterConfig, head: Option<&Head>) -> Founding {
-        let is_new = local.is_store_new();
+    pub(super) fn new(
+        local: &Local,
+        config: &ClusterConfig,
+        head: Option<&Head>,
+        former_peers: Option<BTreeSet<NodeId>>,
+    ) -> Founding {
+        let is_new = local.is_store_new() && former_peers.is_none();
         let (may_bootstrap, adopts_data) = (is_new && config.may_create(), is_new && config.adopt_data);
         let configured = (!config.is_join_only()).then(|| Blueprint::new(config, &config.initial_nodes));
         let Some(head) = head else {
@@ -70,12 +78,16 @@ impl Founding {
                 local.routes().learn(&entry.descriptor, &entry.members);
             }
             let stage = if blueprint.is_some() || config.is_join_only() { Stage::Waiting } else { Stage::Following };
-            return Founding { stage, blueprint, may_bootstrap, adopts_data, reservation: None };
+            return Founding { stage, blueprint, may_bootstrap, adopts_data, reservation: None, former_peers };
         };
         let listed: Vec<NodeSpec> = head.nodes.values().map(|node| node.spec.clone()).collect();
         let blueprint = Some(configured.unwrap_or_else(|| Blueprint::new(config, &listed)));
         let blueprint = blueprint.filter(|blueprint| blueprint.is_origin_of(head));
-        Founding { stage: Stage::Following, blueprint, may_bootstrap, adopts_data, reservation: None }
+        Founding { stage: Stage::Following, blueprint, may_bootstrap, adopts_data, reservation: None, former_peers }
+    }
+
+    fn has_cluster(&self) -> bool {
+        self.stage != Stage::Waiting || self.former_peers.is_some()
     }
 
     pub(super) fn intent(&self) -> Intent {
@@ -97,6 +109,9 @@ impl ClusterLink {
                 (Stage::Following, _) => return,
                 (Stage::Bootstrapping, Some(blueprint)) => self.bootstrap(blueprint).await.err(),
                 (_, Some(blueprint)) => self.canvass(blueprint, &mut majority_since).await.err(),
+                (_, None) if lock(&self.founding).former_peers.is_some() => {
+                    Some("its store was lost, and no member has contacted it yet; start the other nodes".to_owned())
+                }
                 (_, None) => {
                     Some("no cluster lists it; call add_node on a member, or call create once on a new node".to_owned())
                 }
@@ -124,7 +139,7 @@ impl ClusterLink {
     pub(crate) async fn create(&self, nodes: Vec<NodeSpec>) -> Result<ClusterId, OperationError> {
         let (own, timeout) = (self.router.local.own, self.router.config.request_timeout);
         check_nodes("the new cluster", &nodes).map_err(Rejection::Invalid)?;
-        if lock(&self.founding).stage != Stage::Waiting {
+        if lock(&self.founding).has_cluster() {
             return Err(Rejection::ClusterExists(own).into());
         }
         let mut blueprint = self.blueprint_for(&nodes).map_err(Rejection::Invalid)?;
@@ -159,7 +174,9 @@ impl ClusterLink {
         let (own, config) = (self.router.local.own, &self.config);
         let Founding { stage, may_bootstrap, adopts_data, .. } = *lock(&self.founding);
         let has_address = |address| head.nodes.values().any(|node| node.spec.address == address);
-        let is_expected = config.initial_nodes.iter().any(|node| node.id != own && head.knows(node.id))
+        let was_peer = lock(&self.founding).former_peers.as_ref().is_some_and(|peers| peers.contains(&sender));
+        let is_expected = was_peer && head.knows(own)
+            || config.initial_nodes.iter().any(|node| node.id != own && head.knows(node.id))
             || config.join.iter().copied().any(has_address)
             || member.identity.is_some() && member.identity == self.router.local.identity();
         if adopts_data {
@@ -359,7 +376,7 @@ impl ClusterLink {
             // An earlier attempt may have been stored although it has failed.
             local.write_durably(|transaction| {
                 if transaction.is_store_new() {
-                    transaction.bootstrap_cluster(catalog, sessions_max);
+                    transaction.bootstrap(catalog, sessions_max);
                 }
                 Ok(())
             })

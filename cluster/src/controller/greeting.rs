@@ -99,7 +99,13 @@ impl ClusterLink {
     pub(super) async fn greet_absent_nodes(&self) {
         let (environment, interval) = (&self.router.environment, self.router.config.poll_interval);
         let (mut rounds, mut in_contact_at) = (0, environment.now());
+        let mut has_checked_log = false;
+
         loop {
+            if rounds >= PROBING_ROUNDS && !has_checked_log && self.view().catalog_leader.is_none() {
+                has_checked_log = self.accept_logged_members().await;
+            }
+
             let mut absent = self.absent_nodes();
             if rounds < PROBING_ROUNDS && !self.has_company() {
                 absent.extend(self.addresses.unknown_seeds.keys());
@@ -115,6 +121,20 @@ impl ClusterLink {
             rounds = rounds.saturating_add(1);
             environment.sleep(interval).await;
         }
+    }
+
+    /// An older copy of the store lacks the addresses of the nodes that were added since, so this node would reject
+    /// their greetings. Returns false if the log cannot be queried now.
+    async fn accept_logged_members(&self) -> bool {
+        let Ok(statuses) = self.router.node.statuses().await else { return false };
+        let mut members = statuses.iter().flat_map(|status| status.configuration.members());
+
+        let view = self.view();
+        let is_outdated = view.head.as_ref().is_some_and(|head| members.any(|member| !head.knows(member.node)));
+        if is_outdated && view.catalog_leader.is_none() {
+            self.addresses.accept_guests();
+        }
+        true
     }
 
     /// Stops or resumes serving requests, depending on whether the other nodes show that this node does not belong among them.

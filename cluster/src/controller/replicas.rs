@@ -99,6 +99,8 @@ impl Controller {
             _ if is_obsolete => return self.remove_and_watch(group, visit).await,
             (None, Some(state)) => self.adopt(group, state).await,
             (None, None) => self.join(group, &placement, visit).await,
+            // Without a catalog, the application decides about all other failures.
+            (Some(status), _) if has_failed && self.cluster.is_none() && !self.has_lost_data(status) => Work::Done,
             (Some(_), _) if has_failed => self.restart(group, visit).await,
             (Some(status), Some(_)) if !has_data => self.reopen_with_data(status).await,
             (Some(status), Some(_)) => self.lead(status, &placement, visit).await,
@@ -229,11 +231,22 @@ impl Controller {
         Work::Pending
     }
 
+    /// Whether a replica has failed to open because the store lacks the data that precedes its log.
+    fn has_lost_data(&self, status: &GroupStatus) -> bool {
+        let local = &self.router.local;
+        let was_opened = local.activities().is_known(status.group);
+        let has_failed_to_open =
+            was_opened && status.failure.as_ref().is_some_and(|failure| failure.index == LogIndex(0));
+
+        // Such a replica reports the start of its log as applied. A replayed split may have stored its data since.
+        let stored = local.hosted(status.group).filter(|_| local.activities().get(status.group).has_data);
+        let stored_index = stored.map_or(LogIndex(0), |hosted| hosted.position.index);
+
+        has_failed_to_open && stored_index < status.applied_index
+    }
+
     async fn restart(&self, group: GroupId, visit: &mut Visit) -> Work {
         let (router, now) = (&self.router, self.router.environment.now());
-        if self.cluster.is_none() {
-            return Work::Done;
-        }
         if now < visit.restart_at {
             return Work::Pending;
         }

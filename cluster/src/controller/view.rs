@@ -154,8 +154,18 @@ impl View {
 
 impl ClusterLink {
     pub(crate) fn new(router: Arc<Router>, prepared: PreparedCluster) -> ClusterLink {
-        let PreparedCluster { local, mut config, setup, addresses, supported, seen_head: head, standing } = prepared;
-        let founding = Mutex::new(Founding::new(&local, &config, head.as_ref()));
+        let PreparedCluster {
+            local,
+            mut config,
+            setup,
+            addresses,
+            supported,
+            seen_head: head,
+            standing,
+            former_peers,
+            ..
+        } = prepared;
+        let founding = Mutex::new(Founding::new(&local, &config, head.as_ref(), former_peers));
         if head.is_some() {
             // The list is no longer needed, and may be long.
             config.initial_splits = Vec::new();

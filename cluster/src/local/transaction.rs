@@ -9,7 +9,7 @@ use super::monitor::{Timer, Work};
 use super::positions::{self, Change};
 use super::records::{self, Key};
 use super::{Hosted, Local, Standing, Table};
-use crate::catalog::{CATALOG, CHARTER_FORMAT, Catalog, Head};
+use crate::catalog::{CATALOG, Catalog, Head};
 use crate::codec::encode;
 use crate::events::PartitionEvent;
 use crate::lock::lock;
@@ -278,18 +278,6 @@ impl<'a> Transaction<'a> {
 
     pub(super) fn get(&self, group: GroupId) -> Option<Hosted> {
         self.partitions.get(&group).cloned().unwrap_or_else(|| self.local.hosted(group))
-    }
-
-    /// Bootstraps a node's own store, and returns its standing. If the store was emptied and the log directory was kept, the log
-    /// replays the charter, so the store must have the promise that precedes it.
-    pub(crate) fn bootstrap_cluster(&mut self, catalog: Catalog, sessions_max: u32) -> Standing {
-        self.bootstrap(catalog, sessions_max);
-        let mut standing = Standing::default();
-        if self.local.identity().is_some() {
-            standing.promised.format = CHARTER_FORMAT;
-            self.store_standing(&standing);
-        }
-        standing
     }
 
     /// Stores this node's part of a new cluster.

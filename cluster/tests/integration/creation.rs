@@ -15,7 +15,7 @@ fn impatient(mut config: ClusterConfig) -> ClusterConfig {
     config
 }
 
-fn store_with_data() -> MemoryStore {
+pub(crate) fn store_with_data() -> MemoryStore {
     let store = MemoryStore::default();
     let mut batch = store.begin().unwrap();
     batch.apply(Request::new(&"pear".into(), &"green".into(), &KeyRange::default())).unwrap();

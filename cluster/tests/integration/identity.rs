@@ -91,21 +91,6 @@ fn a_member_with_the_setting_identity_starts_although_another_cluster_has_its_jo
 }
 
 #[test]
-fn an_emptied_store_is_refilled_from_its_log_or_its_peers() {
-    for count in [1, 3] {
-        let (network, config) = (TestCluster::new(count), config(count, "m"));
-        let (mut nodes, _) = open_all(&network, count, &config);
-        let before = identity(&nodes[0]);
-        nodes[0].propose_exactly_once("a", "x").wait().unwrap();
-        nodes.remove(0).shutdown().unwrap();
-        let store = MemoryStore::default();
-        let emptied = open(&network, 1, &config, &store);
-        wait_until("the store has the data", || store.pairs().len() == 1);
-        assert_eq!(identity(&emptied), before);
-    }
-}
-
-#[test]
 fn requests_do_not_reach_an_initial_node_with_a_foreign_store() {
     let (network, mut config) = (TestCluster::new(3), config(3, ""));
     let (_, leftover) = trial(&network, 3);

@@ -10,6 +10,7 @@ mod creation;
 mod deadlines;
 mod faulty;
 mod identity;
+mod lost_stores;
 mod nodes;
 mod observed;
 mod operations;
