@@ -194,6 +194,7 @@ pub const CLASSES: &[&str] = &[
     "stalled leader handed over",
     "all engines stalled",
     "late sync freed a full disk",
+    "manual compaction freed a full disk",
     "full leader was replaced",
     "health: retried write hangs",
     "stalled learner held back",

@@ -3,7 +3,7 @@
 use super::drill::{TIMEOUT, member, node_id};
 use super::{Drill, GROUP, NODES, SPARE, Scenario, ensure, others};
 use crate::shape::Shape;
-use raftyard_raft::{Configuration, MemberChange, Raft};
+use raftyard_raft::{Configuration, LogIndex, MemberChange, Raft};
 use raftyard_runtime::core::port::CoreId;
 use raftyard_runtime::health::GroupProblem;
 use raftyard_runtime::request::Request;
@@ -131,6 +131,7 @@ fn prepare_late_sync(shape: &mut Shape, rng: &mut Rng) {
     shape.machines.engines = rng.chance(80);
     shape.machines.durable = true;
     shape.machines.syncs_late = true;
+    shape.compacts_by_hand = rng.chance(50);
 }
 
 fn late_sync(drill: &mut Drill) -> Result<(), String> {
@@ -155,6 +156,9 @@ fn late_sync(drill: &mut Drill) -> Result<(), String> {
     })?;
 
     drill.world.nodes[0].machines.lock().sync();
+    if drill.world.shape.compacts_by_hand {
+        compact_by_hand(drill)?;
+    }
     drill.retry("the log is compacted", TIMEOUT, |drill| {
         write_large(drill, padding)?;
         Ok(drill.replica(0, GROUP).is_some_and(|raft| raft.base().position.index.0 > 0).then_some(()))
@@ -167,6 +171,26 @@ fn late_sync(drill: &mut Drill) -> Result<(), String> {
     drill.world.crash(0, true);
     drill.write(GROUP, 1)?;
     drill.check_converged(GROUP, &[0])
+}
+
+/// Checks that a full disk discards exactly the entries that the application names, although all of them are durable.
+fn compact_by_hand(drill: &mut Drill) -> Result<(), String> {
+    let applied = drill.replica(0, GROUP).ok_or("the replica has stopped")?.applied();
+
+    for index in [LogIndex(0), LogIndex(2), applied] {
+        drill.retry("the requested compaction succeeds", TIMEOUT, |drill| {
+            Ok(drill.call(0, |reply| Request::Compact { group: GROUP, index, reply })?.and_then(Result::ok))
+        })?;
+        drill.advance(OBSERVATION)?;
+
+        let base = drill.replica(0, GROUP).map(|raft| raft.base().position.index);
+        ensure(base == Some(index), || {
+            format!("the application has compacted up to {index}, but the base is {base:?}")
+        })?;
+    }
+
+    drill.world.coverage.record("manual compaction freed a full disk");
+    Ok(())
 }
 
 /// Returns whether the write was acknowledged.

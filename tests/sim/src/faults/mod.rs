@@ -38,6 +38,7 @@ impl World {
         if self.shape.cluster.is_some() && self.rng.chance(5) {
             self.fail_store_soon(node);
         }
+        self.threaten_store(node);
         match self.rng.below(1_000) {
             0..160 => {
                 let power = self.rng.chance(50);

@@ -164,6 +164,7 @@ impl SimNode {
         let options = move |group| {
             let mut options = GroupOptions::default();
             options.witness = witnesses.is_witness(node, group);
+            options.compact_by_hand = witnesses.compacts_by_hand;
             options.election_priority = witnesses.priorities.get(node.0 as usize - 1).copied().unwrap_or_default();
             options
         };

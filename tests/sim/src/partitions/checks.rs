@@ -308,10 +308,11 @@ impl World {
         let is_created = |group: &GroupId| self.replicas(*group).next().is_some();
         let newest = &self.partitions.ownership.newest;
         // Every initial node must have its initial replicas first, and a requested replacement may be about to remove a voter.
+        // An older disk of a node that has started alone would commit alone.
         let has_bootstrapped =
             (0..3).all(|node| self.partitions.ownership.ever_hosted.iter().any(|(host, _)| *host == node));
         has_bootstrapped
-            && self.partitions.shared.borrow().story != super::Story::Replacements
+            && !matches!(self.partitions.shared.borrow().story, super::Story::Replacements | super::Story::Adopted)
             && replicas.all(is_redundant)
             && newest.iter().all(|(group, partition)| partition.is_frozen || is_created(group))
     }

@@ -38,6 +38,8 @@ pub(super) enum Story {
     /// A majority has bootstrapped without the last initial node, which then starts with a foreign store. That node is a voter, and
     /// keeps the cluster from getting its identity.
     ForeignVoter,
+    /// The first node creates the cluster alone from existing data, and the operators add the other nodes.
+    Adopted,
 }
 
 /// What a node is started with. It outlives the node's disk.
@@ -84,7 +86,8 @@ impl World {
     pub(super) fn prepare_life(&mut self, seed: u64) -> Story {
         let mut rng = Rng::stream(seed, LIFE_STREAM);
         let (mut story, class) = match rng.below(100) {
-            0..30 => (Story::Plain, None),
+            0..24 => (Story::Plain, None),
+            24..30 => (Story::Adopted, None),
             30..45 => (Story::Created, None),
             45..68 => (Story::MixedReleases, Some("releases mixed")),
             68..76 => (Story::SparesListThemselves, Some("spare nodes listed themselves")),
@@ -108,13 +111,21 @@ impl World {
                 Story::SparesListThemselves if index >= INITIAL => {
                     config.initial_nodes = (1..=nodes as u64).map(NodeId).map(node_spec).collect();
                 }
+                Story::Adopted if index == 0 => {
+                    config.initial_nodes.truncate(1);
+                    config.adopt_data = true;
+                }
+                Story::Adopted => config.partitions.may_bootstrap = false,
                 Story::OddSetting if index == INITIAL - 1 => config.partitions.sessions_max += 1,
                 _ => {}
             }
             let is_previous_release = story == Story::MixedReleases && rng.chance(80);
             node.installation = Some(Installation { config, is_previous_release, is_foreign: false });
         }
-        if story != Story::SparesListThemselves && rng.chance(15) {
+        if story == Story::Adopted {
+            let data = self.make_old_data();
+            self.nodes[0].machines.lock().store.replace(data);
+        } else if story != Story::SparesListThemselves && rng.chance(15) {
             if story == Story::Plain && rng.chance(50) {
                 story = Story::ForeignVoter;
                 for node in &self.nodes[..INITIAL - 1] {
@@ -153,7 +164,8 @@ impl World {
         self.coverage.record("node with a foreign store");
     }
 
-    fn make_backup(&mut self, rng: &mut Rng) -> Vec<u8> {
+    /// Returns a store in which every key has a value from before the cluster.
+    fn make_old_data(&self) -> MemoryStore {
         let (store, all) = (MemoryStore::default(), KeyRange::default());
         let mut batch = store.begin().expect("the store is in memory");
         for key in 1..=KEYS {
@@ -161,7 +173,12 @@ impl World {
             self.partitions.shared.borrow_mut().history.preload(key, OLD_VALUE);
         }
         batch.commit(&[]).expect("the store is in memory");
-        let mut ranges = vec![all];
+        store
+    }
+
+    fn make_backup(&self, rng: &mut Rng) -> Vec<u8> {
+        let store = self.make_old_data();
+        let mut ranges = vec![KeyRange::default()];
         for key in (2..=KEYS).filter(|_| rng.chance(20)) {
             let left = ranges.last_mut().expect("the list is not empty");
             left.end = Some(vec![key].into());

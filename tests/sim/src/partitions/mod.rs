@@ -12,6 +12,7 @@ mod life;
 mod recovery;
 mod settling;
 mod store;
+mod store_loss;
 mod upkeep;
 mod workload;
 
@@ -38,6 +39,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::rc::Rc;
 use std::time::Duration;
 use store::{Call, Fault};
+use store_loss::StoreLoss;
 use workload::Shared;
 
 /// The random stream of these schedules.
@@ -73,6 +75,10 @@ pub const PARTITION_CLASSES: &[&str] = &[
     "read outlived its range",
     "partitions read on followers",
     "replica closed",
+    "store emptied",
+    "store rolled back",
+    "store lost during a storm",
+    "founder lost its adopted data",
     "started from a recovery",
     "recovery rehearsed",
     "recovery used part of a copy",
@@ -111,6 +117,7 @@ pub(crate) struct Partitions {
     shared: Rc<RefCell<Shared>>,
     ownership: Ownership,
     rehearsals: Rehearsals,
+    store_loss: Option<StoreLoss>,
     /// The nodes on which the operator has added a learner without asking the catalog.
     learner_hosts: BTreeSet<usize>,
     /// The running process of each node.
@@ -174,6 +181,7 @@ impl World {
         }
         world.partitions.seed = seed;
         let story = world.prepare_life(seed);
+        world.partitions.store_loss = StoreLoss::choose(seed, story);
         world.prepare_recoveries(seed, matches!(story, Story::Plain | Story::MixedReleases | Story::Replacements));
         world.start_nodes()
     }
@@ -192,7 +200,8 @@ impl World {
 
     /// Starts the controller and the clients of a node whose cores have just opened.
     pub(crate) fn start_cluster(&mut self, node: usize) -> Result<(), String> {
-        let Some(prepared) = self.nodes[node].prepared.take() else { return Ok(()) };
+        let Some(mut prepared) = self.nodes[node].prepared.take() else { return Ok(()) };
+        self.report_log(node, &mut prepared)?;
         let store = self.nodes[node].machines.lock().store.clone();
         store.note_started();
         self.coverage.record(if store.accepts_concurrent_batches() {

@@ -26,6 +26,9 @@ impl World {
         if self.check_lasting_fault(self.partitions.seed, &status)? {
             status = self.check_settles()?;
         }
+        if self.lose_store_after_storm(&status) {
+            status = self.check_settles()?;
+        }
         self.check_split_pause(status.partitions[0].wanted[0].0 as usize - 1)
     }
 
@@ -76,7 +79,7 @@ impl World {
         }
         let repair = async move |mut task: Task| {
             let cluster = Rc::clone(&task.cluster);
-            if task.shared.borrow().story == Story::Created {
+            if matches!(task.shared.borrow().story, Story::Created | Story::Adopted) {
                 task.set_up().await;
             }
             let status = cluster.status().await.ok()?;

@@ -123,6 +123,14 @@ impl StoreDisk {
         })))
     }
 
+    /// Replaces the contents of a stopped node's store. The label stays with the log.
+    pub(super) fn replace(&self, contents: MemoryStore) {
+        let mut versions = self.lock();
+        let label = Arc::clone(&versions.label);
+
+        *versions = Versions { label, synced: contents.copy(), current: contents, ..Versions::default() };
+    }
+
     /// Returns whether writes were lost.
     pub(crate) fn crash(&self, power: bool, rng: &mut Rng) -> bool {
         let mut versions = self.lock();

@@ -50,6 +50,13 @@ impl Task {
             }
             return !result.is_err_and(|error| error.is_retryable());
         }
+        if story == Story::Adopted {
+            for node in [2, 3].map(NodeId) {
+                if !matches!(self.cluster.add_node(node_spec(node)).await, Ok(()) | Err(OperationError::Rejected(_))) {
+                    return false;
+                }
+            }
+        }
         let Some(backup) = backup else { return true };
         // A call takes over from any earlier call, so most operators wait.
         if self.shared.borrow().restores.upgrade().is_some() && !self.rng.chance(2) {

@@ -97,6 +97,8 @@ pub(crate) struct Shape {
     pub(crate) engine_stall_timeout: Option<Duration>,
     /// A drill controls this world, so failed replicas are expected and are not restarted automatically.
     pub(crate) scripted: bool,
+    /// Whether all groups have the option `compact_by_hand`.
+    pub(crate) compacts_by_hand: bool,
     pub(crate) ledger: Ledger,
     /// If set, every node runs a `Cluster` with these settings, which manages all groups.
     pub(crate) cluster: Option<ClusterConfig>,
@@ -167,6 +169,7 @@ impl Shape {
             needs_newest_wire: false,
             engine_stall_timeout: None,
             scripted: false,
+            compacts_by_hand: false,
             ledger: Ledger::default(),
             cluster: None,
         };
