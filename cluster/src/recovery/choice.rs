@@ -106,15 +106,18 @@ fn list_candidates(survivors: &[Survivor]) -> Vec<Candidate<'_>> {
     let has_terms =
         survivors.iter().all(|Survivor(inventory, details, _)| inventory.replicas.len() == details.ends.len());
     let differing: BTreeSet<_> = survivors.iter().flat_map(|Survivor(_, details, _)| &details.differing).collect();
+    let quarantines = logged_quarantines(survivors);
 
     let mut candidates = Vec::new();
     for Survivor(inventory, details, evidence) in survivors {
         for (index, stored) in inventory.replicas.iter().enumerate() {
             let member = stored.id_on(inventory.old_id);
-            let of_earlier_release = Evidence { member, may_be_merged: true, is_quarantined: false };
-            let mut evidence = evidence.get(index).copied().unwrap_or(of_earlier_release);
+            let of_earlier_release = Evidence { member, may_be_merged: true, ..Evidence::default() };
+            let mut evidence = evidence.get(index).cloned().unwrap_or(of_earlier_release);
 
-            // The catalog may know of a difference that the replica has not stored.
+            // Another log or the catalog may know of a difference that this replica has not learned.
+            let quarantined_at = quarantines.get(&(stored.descriptor.group, inventory.old_id));
+            evidence.is_quarantined |= quarantined_at.is_some_and(|index| *index > stored.applied);
             evidence.is_quarantined |= member.is_some_and(|id| differing.contains(&(stored.descriptor.group, id)));
 
             let log = if has_terms { details.ends[index].clone() } else { LogEnd::default() };
@@ -122,6 +125,20 @@ fn list_candidates(survivors: &[Survivor]) -> Vec<Candidate<'_>> {
         }
     }
     candidates
+}
+
+/// Returns the index of the last entry in any log that quarantines a group's replica on an old node.
+fn logged_quarantines(survivors: &[Survivor]) -> BTreeMap<(GroupId, NodeId), LogIndex> {
+    let copies = survivors.iter().flat_map(|Survivor(inventory, _, evidence)| inventory.replicas.iter().zip(evidence));
+    let mut quarantines = BTreeMap::new();
+
+    for (stored, evidence) in copies {
+        for (&node, &index) in &evidence.quarantines {
+            let last = quarantines.entry((stored.descriptor.group, node)).or_insert(index);
+            *last = index.max(*last);
+        }
+    }
+    quarantines
 }
 
 /// Visits the candidates, which are sorted by rank. All copies of the same rank become voters.

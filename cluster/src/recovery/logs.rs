@@ -8,11 +8,12 @@ use super::RecoveryError;
 use crate::codec::{decode, is_stray};
 use crate::local::Loaded;
 use crate::partition::{Command, Members};
-use raftyard_node::GroupId;
+use crate::quarantine::Ruling;
 use raftyard_node::errors::PreflightError;
 use raftyard_node::files::lock_data_dir;
 use raftyard_node::label::Label;
 use raftyard_node::offline::StoppedNode;
+use raftyard_node::{GroupId, NodeId};
 use raftyard_raft::{ConfigurationEntry, Entry, EntryKind, LogIndex, ReplicaId, Term};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -29,6 +30,8 @@ pub(crate) struct Tail {
     pub(super) members: Option<Members>,
     /// The log's replica, if the log still shows everything that this replica has acknowledged.
     pub(super) intact_replica: Option<ReplicaId>,
+    /// The nodes whose replicas the entries quarantine, each with the index of the last such entry.
+    pub(super) quarantines: BTreeMap<NodeId, LogIndex>,
 }
 
 pub(super) type Tails = BTreeMap<GroupId, Tail>;
@@ -92,9 +95,17 @@ impl Tail {
             let configuration = ConfigurationEntry::decode(&entry.data).ok()?.configuration.into();
             Some(Members { configuration, index: entry.index })
         });
+
+        let mut quarantines = BTreeMap::new();
+        for entry in entries.iter().filter(|entry| is_command(entry) && !Command::is_write(&entry.data)) {
+            let Ok(Command::Judge { rulings, .. }) = decode(&entry.data) else { continue };
+            let against = rulings.iter().filter(|(_, ruling)| matches!(ruling, Ruling::Quarantine(_)));
+            quarantines.extend(against.map(|(node, _)| (*node, entry.index)));
+        }
+
         let end = entries.iter().position(|entry| is_command(entry) && !keeps_range(entry));
         let skipped = entries.split_off(end.unwrap_or(entries.len())).into_iter().filter(is_command).count();
-        Tail { replayable: entries, skipped: skipped as u64, last, members, intact_replica: None }
+        Tail { replayable: entries, skipped: skipped as u64, last, members, intact_replica: None, quarantines }
     }
 }
 
@@ -102,7 +113,17 @@ impl Tail {
 mod tests {
     use super::*;
     use crate::codec::encode;
-    use raftyard_node::NodeId;
+    use crate::quarantine::QuarantineReason;
+    use crate::range::KeyRange;
+
+    #[test]
+    fn a_quarantine_that_the_store_has_not_applied_is_found() {
+        let rulings = vec![(NodeId(1), Ruling::Trust), (NodeId(2), Ruling::Quarantine(QuarantineReason::Differs))];
+        let data = encode(&Command::Judge { range: KeyRange::default(), rulings });
+        let tail = Tail::new(vec![Entry { term: Term(1), index: LogIndex(7), kind: EntryKind::Command, data }]);
+
+        assert_eq!(tail.quarantines, [(NodeId(2), LogIndex(7))].into());
+    }
 
     #[test]
     fn a_replay_ends_before_a_split() {

@@ -7,12 +7,14 @@ use super::{RecoveryError, checksum, seal, unseal};
 use crate::catalog::{Origin, Versions, alternate_zones};
 use crate::codec::encode;
 use crate::config::ClusterConfig;
-use crate::local::{Local, Standing, load_records};
+use crate::local::{Loaded, Local, Standing, load_records};
+use crate::quarantine::QuarantineReason;
 use crate::range::KeyRange;
 use crate::store::{PartitionStore, RecordChange};
 use crate::testing::MemoryStore;
 use bytes::Bytes;
 use raftyard_node::NodeId;
+use raftyard_raft::EntryKind;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -157,10 +159,22 @@ impl RecoveryPlan {
         if load_records(store.records()?)?.owner == Some(node) {
             return self.rewrite(node, &store);
         }
-        let (Survivor(inventory, ..), tails) = Survivor::read(node, &store, Some(log_dir.as_ref()))?;
+        let (Survivor(inventory, ..), mut tails) = Survivor::read(node, &store, Some(log_dir.as_ref()))?;
         if inventory.checksum() != inspected {
             return Err(RecoveryError::StoreChanged(node));
         }
+
+        // A copy that is about to be deleted may be too damaged for its commands, so only its position advances.
+        let mut kept = Unclaimed::all();
+        for other in self.ranges().filter(|other| !other.nodes.contains(&node)) {
+            kept.claim(other.range);
+        }
+        for replica in inventory.replicas.iter().filter(|replica| kept.claim(&replica.descriptor.range).is_empty()) {
+            for entry in &mut tails.entry(replica.descriptor.group).or_default().replayable {
+                entry.kind = EntryKind::Empty;
+            }
+        }
+
         let (local, _) = Local::load_for_replay(inventory.old_id, Box::new(store))?;
         tails.iter().try_for_each(|(group, tail)| local.replay(*group, &tail.replayable))?;
         self.rewrite(node, &*local.store)
@@ -177,7 +191,7 @@ impl RecoveryPlan {
             return Err(RecoveryError::StoreChanged(node));
         }
         let mut changes: BTreeMap<Bytes, Option<Bytes>> = records.into_iter().map(|(key, _)| (key, None)).collect();
-        changes.extend(self.initial_records(node)?.into_iter().map(|(key, value)| (key, Some(value))));
+        changes.extend(self.initial_records(node, &loaded)?.into_iter().map(|(key, value)| (key, Some(value))));
         let (mut batch, mut foreign) = (store.begin()?, Unclaimed::all());
         for own in self.ranges().filter(|own| own.nodes.contains(&node) && own.condition != Condition::Lost) {
             foreign.claim(own.range);
@@ -201,9 +215,19 @@ impl RecoveryPlan {
         unseal(KIND, bytes).map(|(plan, replay, passed_over)| RecoveryPlan(plan, replay, passed_over))
     }
 
-    /// Returns the records that the node would write if it bootstrapped the new cluster with an empty store.
-    fn initial_records(&self, node: NodeId) -> io::Result<Vec<(Bytes, Bytes)>> {
+    /// Returns the records that the node would write if it bootstrapped the new cluster with an empty store, and
+    /// the marks of its quarantined copies.
+    fn initial_records(&self, node: NodeId, old: &Loaded) -> io::Result<Vec<(Bytes, Bytes)>> {
         let (local, _) = Local::load(node, true, Box::new(MemoryStore::default()))?;
+
+        // The version in an old mark means nothing in the new cluster. A dispute must not end merely because the other
+        // side of it has not survived.
+        for own in self.ranges().filter(|own| own.differs && own.nodes.contains(&node)) {
+            let mark = old.marks.of(own.range);
+            let reason = mark.reason.filter(|_| mark.is_faulty()).unwrap_or(QuarantineReason::Differs);
+            local.quarantine(own.range, reason, &mark.error);
+        }
+
         local.write(|transaction| {
             transaction.bootstrap(self.0.origin.catalog(), self.0.sessions_max);
             transaction.store_recovery(self.0.origin.checksum);

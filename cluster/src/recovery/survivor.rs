@@ -13,7 +13,7 @@ use raftyard_node::entries::{LogIndex, Term};
 use raftyard_node::{GroupId, NodeId, ReplicaId};
 use raftyard_raft::Entry;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 const KIND: &str = "description of a survivor";
@@ -23,7 +23,7 @@ const KIND: &str = "description of a survivor";
 pub struct Survivor(pub(super) Inventory, pub(super) Details, pub(super) Vec<Evidence>);
 
 /// What version 0.1.5 has added for each replica of an inventory.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Evidence {
     /// The member that this copy represents in a majority. `None` if the node's log is known to lack entries that the
     /// member may have acknowledged.
@@ -31,6 +31,8 @@ pub(super) struct Evidence {
     /// Whether the partition may have been the source of a merge, so that its later writes are in another log.
     pub(super) may_be_merged: bool,
     pub(super) is_quarantined: bool,
+    /// The nodes whose replicas this node's log quarantines after the stored position, each with the entry's index.
+    pub(super) quarantines: BTreeMap<NodeId, LogIndex>,
 }
 
 /// What version 0.1.4 has added to an inventory.
@@ -135,7 +137,10 @@ impl Survivor {
                 None => replica.id_on(inventory.old_id),
             };
             let may_be_merged = matches!(hosted.record.phase, Phase::Frozen(_));
-            evidence.push(Evidence { member, may_be_merged, is_quarantined: false });
+            let quarantines = tail.map(|tail| tail.quarantines.clone()).unwrap_or_default();
+            let is_marked = loaded.marks.of(&replica.descriptor.range).is_quarantined();
+            let is_quarantined = is_marked || quarantines.contains_key(&inventory.old_id);
+            evidence.push(Evidence { member, may_be_merged, is_quarantined, quarantines });
         }
 
         Ok((Survivor(inventory, details, evidence), tails))

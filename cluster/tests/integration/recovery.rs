@@ -1,7 +1,9 @@
 //! Building a new cluster from the stores of an old one.
 
+use crate::corruptible::corrupt;
 use crate::{config, open, open_all, open_error, replicas_on, route, settled, spec};
 use raftyard_cluster::recovery::{Condition, RecoveryError, RecoveryPlan, Survivor};
+use raftyard_cluster::simulation::stored_partitions;
 use raftyard_cluster::testing::{Journal, MemoryStore};
 use raftyard_cluster::{Cluster, ClusterConfig, PartitionStore, Rejection};
 use raftyard_node::NodeId;
@@ -271,4 +273,35 @@ fn a_plan_lists_the_keys_that_a_skipped_merge_has_absorbed() {
     let plan = RecoveryPlan::new(&config_of([2]), [survivor]).unwrap();
     let is_complete = plan.ranges().map(|range| range.condition == Condition::Majority && range.commands_skipped == 0);
     assert!(is_complete.eq([false, false, true]), "{plan}");
+}
+
+#[test]
+fn a_quarantined_copy_is_the_last_choice_and_stays_quarantined() {
+    let network = TestCluster::new(3);
+    let (nodes, stores) = open_all(&network, 2, &config(2, ""));
+    let is_marked = |store: &MemoryStore| stored_partitions(store.records().unwrap()).unwrap()[0].quarantine.is_some();
+    nodes.iter().for_each(|node| _ = crate::identity(node));
+    append(&nodes[0], "a", "1");
+    let older = stores[1].copy();
+
+    // Neither of the two copies has a majority, so the cluster replaces neither.
+    append(&nodes[0], "a", "2");
+    corrupt(&stores[0], "z");
+    nodes[0].verify(&route(&nodes[0], "a")).wait().unwrap();
+    wait_until("the mark is stored", || is_marked(&stores[0]));
+    nodes.into_iter().for_each(|node| node.shutdown().unwrap());
+
+    let both = plan(&[(3, &stores[0]), (4, &older)]).unwrap();
+    let range = both.ranges().next().unwrap();
+    assert_eq!(range.nodes, [NodeId(4)]);
+    assert!(range.commands_skipped > 0 && both.to_string().contains("uses an older copy"), "{both}");
+
+    let alone = recover(&[(3, &stores[0])]);
+    assert!(alone.to_string().contains("stays quarantined"), "{alone}");
+
+    let recovered = open(&network, 3, &config_of([3]), &stores[0]);
+    crate::identity(&recovered);
+    drop(recovered.verify(&route(&recovered, "a")).wait());
+    assert!(recovered.with_timeout(Duration::from_millis(300)).read("z", "").wait().is_err());
+    assert!(is_marked(&stores[0]));
 }

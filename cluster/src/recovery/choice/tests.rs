@@ -25,7 +25,7 @@ fn copy(node: u64, descriptor: Descriptor, applied: u64, last: u64) -> Survivor 
     Survivor(
         Inventory { new_id: NodeId(node + 10), old_id: NodeId(node), used_ids: BTreeSet::new(), replicas },
         Details { has_log: true, ends: vec![end], ..Details::default() },
-        vec![Evidence { member: Some(ReplicaId(node)), may_be_merged: false, is_quarantined: false }],
+        vec![Evidence { member: Some(ReplicaId(node)), ..Evidence::default() }],
     )
 }
 
@@ -112,4 +112,14 @@ fn a_quarantined_copy_contributes_only_the_keys_that_have_no_other_copy() {
     assert!(choices[0].differs && choices[0].range == left.range);
     assert!(choices[1].has_newer_quarantined_copy && !choices[1].differs);
     assert_eq!(choices[1].condition, Minority);
+}
+
+#[test]
+fn a_copy_is_quarantined_by_an_entry_that_only_another_log_has() {
+    for (index, chosen) in [(18, 13), (14, 12)] {
+        let mut informed = copy(3, whole(), 9, 20);
+        informed.2[0].quarantines.insert(NodeId(2), LogIndex(index));
+
+        assert_eq!(choose(&[copy(2, whole(), 15, 15), informed])[0].nodes, [NodeId(chosen)]);
+    }
 }
