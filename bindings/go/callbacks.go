@@ -76,7 +76,7 @@ func (c call) code(err error) C.raftyard_code {
 		logLine(slog.LevelWarn, "cannot close an engine, a batch or a snapshot", "error", err)
 		return C.RAFTYARD_OK
 	}
-	return C.raftyard_output_fail(c.args.output, cMessage(err))
+	return fail(c.args.output, err)
 }
 
 // reportPanic logs the result of recover in a function that has not returned.

@@ -93,6 +93,8 @@ const (
 	ErrNodeRemoved Code = C.RAFTYARD_NODE_REMOVED
 	// The error has none of the other causes.
 	ErrOther Code = C.RAFTYARD_OTHER
+	// A store has reported [ErrStoreCorrupt], or the replicas that could serve the request are quarantined.
+	ErrCorrupt Code = C.RAFTYARD_CORRUPT
 )
 
 // Error returns the code's number. The [Error] that carries a code has the description.

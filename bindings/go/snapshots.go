@@ -18,7 +18,8 @@ const chunkBytesMax = 256 << 10
 // A Source is a snapshot of your data at one moment. Later commands and restores must not affect it. Set either Reader
 // or Files. Both may return [ErrDeclined] if their data is not ready, and are then called again.
 type Source struct {
-	// Reader has the bytes of the snapshot. If it is an io.Closer, it is closed at the end.
+	// Reader has the bytes of the snapshot. If it is an io.Closer, it is closed at the end, and an error from Close fails
+	// the snapshot. Only io.EOF itself ends the snapshot, so wrap the errors of your database, which may be io.EOF too.
 	Reader io.Reader
 	// Files returns a directory whose files are the snapshot. They must not change, and may be hard links. RAFTYARD DELETES
 	// THE DIRECTORY afterwards. To create a large snapshot in parts, return more, and use distinct file names in all parts.
@@ -152,9 +153,20 @@ func (s *sourceCallee) handle(c call) error {
 		if s.Close != nil {
 			defer s.Close()
 		}
-		if closer, ok := s.Reader.(io.Closer); ok {
-			return closer.Close()
-		}
+		return s.closeReader()
+	}
+	return nil
+}
+
+func (s *sourceCallee) closeReader() error {
+	closer, ok := s.Reader.(io.Closer)
+	if !ok {
+		return nil
+	}
+
+	s.Reader = nil
+	if err := closer.Close(); !errors.Is(err, os.ErrClosed) && !errors.Is(err, ErrDeclined) {
+		return err
 	}
 	return nil
 }
@@ -171,6 +183,11 @@ func (s *sourceCallee) read(size int) ([]byte, error) {
 		filled += count
 		if err == io.EOF {
 			s.hasEnded = true
+
+			// Some iterators report a failed read only when they are closed.
+			if err := s.closeReader(); err != nil {
+				return nil, err
+			}
 		} else if err != nil && !errors.Is(err, ErrDeclined) {
 			return nil, err
 		} else if count == 0 {

@@ -66,7 +66,7 @@ func (s *store) Read(query raftyard.Request) ([]byte, error) {
 	case 4:
 		return s.scan(raftyard.Range{Start: query.Key, End: query.Range.End}, binary.BigEndian.Uint32(query.Data))
 	}
-	return nil, errors.New("a query must be empty or have four bytes")
+	return nil, fmt.Errorf("%w: it must be empty or have four bytes", raftyard.ErrStoreBadQuery)
 }
 
 func (s *store) scan(keys raftyard.Range, count uint32) (response []byte, err error) {
@@ -87,7 +87,7 @@ func get(from pebble.Reader, key []byte) (value []byte, found bool, err error) {
 	if errors.Is(err, pebble.ErrNotFound) {
 		return nil, false, nil
 	} else if err != nil {
-		return nil, false, err
+		return nil, false, classify(err)
 	}
-	return bytes.Clone(value), true, borrowed.Close()
+	return bytes.Clone(value), true, classify(borrowed.Close())
 }

@@ -13,7 +13,7 @@ import (
 func (s *store) Snapshot(keys raftyard.Range) (raftyard.Source, error) {
 	pairs, err := s.db.NewIter(bounds(dataPrefix, keys))
 	if err != nil {
-		return raftyard.Source{}, err
+		return raftyard.Source{}, classify(err)
 	}
 	pairs.First()
 	return raftyard.Source{Reader: &snapshotReader{pairs: pairs}}, nil
@@ -44,21 +44,37 @@ func (s *store) install(snapshot io.Reader, install *raftyard.Install) error {
 }
 
 type snapshotReader struct {
+	// pairs is nil once it is closed, and err is then the result of closing it.
 	pairs  *pebble.Iterator
+	err    error
 	unread bytes.Buffer
 }
 
 func (r *snapshotReader) Read(chunk []byte) (int, error) {
-	for ; r.unread.Len() < len(chunk) && r.pairs.Valid(); r.pairs.Next() {
+	for r.pairs != nil && r.unread.Len() < len(chunk) {
+		if !r.pairs.Valid() {
+			// A failed read must not look like the end of the snapshot. Checking the iterator's Error is not enough,
+			// because Pebble reports a corrupt block of a table with range deletions only when the iterator is closed.
+			r.err = r.Close()
+			break
+		}
+
 		r.unread.Write(appendPair(r.unread.AvailableBuffer(), r.pairs.Key()[1:], r.pairs.Value()))
+		r.pairs.Next()
 	}
-	// A failed read must not look like the end of the snapshot.
-	if err := r.pairs.Error(); err != nil {
-		return 0, err
+
+	if r.err != nil {
+		return 0, r.err
 	}
 	return r.unread.Read(chunk)
 }
 
 func (r *snapshotReader) Close() error {
-	return r.pairs.Close()
+	pairs := r.pairs
+	if pairs == nil {
+		return nil
+	}
+
+	r.pairs = nil
+	return classify(pairs.Close())
 }

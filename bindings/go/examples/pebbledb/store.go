@@ -50,7 +50,7 @@ func (s *store) Begin() (raftyard.WriteBatch, error) {
 
 // Sync fsyncs Pebble's log, and with it all earlier batches.
 func (s *store) Sync() error {
-	return s.db.LogData(nil, pebble.Sync)
+	return classify(s.db.LogData(nil, pebble.Sync))
 }
 
 // Measure reads the range, because Pebble's estimate omits the memtables and has no middle key.
@@ -93,13 +93,13 @@ func (s *store) Space() (capacity, available uint64, err error) {
 func (s *store) each(prefix byte, keys raftyard.Range, visit func(key, value []byte) bool) error {
 	pairs, err := s.db.NewIter(bounds(prefix, keys))
 	if err != nil {
-		return err
+		return classify(err)
 	}
 	for pairs.First(); pairs.Valid() && visit(pairs.Key()[1:], pairs.Value()); {
 		pairs.Next()
 	}
 	// This also returns the error of a failed read.
-	return pairs.Close()
+	return classify(pairs.Close())
 }
 
 type batch struct{ changes *pebble.Batch }
@@ -121,7 +121,7 @@ func (b batch) Commit(records []raftyard.Record) (err error) {
 			return err
 		}
 	}
-	return b.changes.Commit(pebble.NoSync)
+	return classify(b.changes.Commit(pebble.NoSync))
 }
 
 func (b batch) Close() error {
