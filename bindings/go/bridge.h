@@ -57,17 +57,32 @@ void bridge_fill_sink(raftyard_sink *sink, uintptr_t handle);
 typedef struct {
     uint64_t token, group;
     size_t key_size, size;
+    // The address of a raftyard_canceller, or 0 if the proposal has no limits. cgo would check every pointer of a batch.
+    uintptr_t canceller;
+    int64_t deadline_us;
     bool is_routed;
 } bridge_proposal;
 
+// Fills `limits`, and returns the reply that refers to them. Both times are on Go's clock, and a deadline of 0 is none.
+static inline raftyard_reply bridge_within(raftyard_limits *limits, raftyard_reply reply, uintptr_t canceller,
+                                           int64_t deadline_us, int64_t now_us) {
+    *limits = (raftyard_limits){.reply = reply, .canceller = (const raftyard_canceller *)canceller};
+    if (deadline_us != 0) limits->timeout_us = deadline_us > now_us ? deadline_us - now_us : -1;
+    return raftyard_within(limits);
+}
+
 static inline void bridge_propose(raftyard_node *node, raftyard_queue *queue, const bridge_proposal *proposals,
-                                  size_t count, const uint8_t *data) {
+                                  size_t count, const uint8_t *data, int64_t now_us) {
     for (const bridge_proposal *p = proposals; p < proposals + count; data += p->key_size + p->size, p++) {
+        raftyard_limits limits;
+        raftyard_reply reply = raftyard_notify(queue, p->token);
+        if (p->canceller) reply = bridge_within(&limits, reply, p->canceller, p->deadline_us, now_us);
+
         raftyard_bytes command = raftyard_bytes_of(data + p->key_size, p->size);
         if (p->is_routed) {
-            raftyard_cluster_propose(node, raftyard_bytes_of(data, p->key_size), command, raftyard_notify(queue, p->token));
+            raftyard_cluster_propose(node, raftyard_bytes_of(data, p->key_size), command, reply);
         } else {
-            raftyard_group_propose(node, p->group, command, raftyard_notify(queue, p->token));
+            raftyard_group_propose(node, p->group, command, reply);
         }
     }
 }

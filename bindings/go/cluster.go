@@ -18,6 +18,26 @@ type Route struct {
 	Leader uint64
 }
 
+// A BackupReport describes a backup that was written.
+type BackupReport struct {
+	// Bytes is the size of the data.
+	Bytes      uint64
+	Partitions int
+	// CheckedPartitions is the number of partitions whose data a second replica has confirmed.
+	CheckedPartitions int
+	// Checked reports that all partitions were checked.
+	Checked bool
+}
+
+var asBackupReport = resultsAs(func(r *C.raftyard_result) BackupReport {
+	return BackupReport{
+		Bytes:             uint64(r.number),
+		Partitions:        int(r.backup.partitions),
+		CheckedPartitions: int(r.backup.checked_partitions),
+		Checked:           bool(r.backup.is_checked),
+	}
+})
+
 var (
 	asText       = resultsAs(func(r *C.raftyard_result) string { return string(borrow(r.data)) })
 	asRoute      = resultsAs(func(r *C.raftyard_result) Route { return Route{goPartition(*r.partitions), uint64(r.node)} })
@@ -53,9 +73,9 @@ func (c *Cluster) Create(ctx context.Context, nodes []Peer) (uint64, error) {
 }
 
 // Propose applies a command at most once, in the partition that has key, and returns the response. It retries for up to
-// "request_timeout" while that is safe.
+// "request_timeout" while that is safe, and until ctx ends.
 func (c *Cluster) Propose(ctx context.Context, key, command []byte) ([]byte, error) {
-	return asData.wait(ctx, func(to receiver) error { return c.propose(to, key, command) })
+	return asData.wait(ctx, func(to receiver, l *limits) error { return c.propose(to, l, key, command) })
 }
 
 // ProposeAsync is like Propose, but returns at once. Commands that are in flight together may be applied in any order,
@@ -64,11 +84,18 @@ func (c *Cluster) Propose(ctx context.Context, key, command []byte) ([]byte, err
 // Limit the number of commands in flight. While a partition is unavailable, each stays in memory for up to
 // "request_timeout".
 func (c *Cluster) ProposeAsync(key, command []byte, done func(response []byte, err error)) error {
-	return c.propose(dataCompletion(done), key, command)
+	return c.propose(dataCompletion(done), nil, key, command)
 }
 
-func (c *Cluster) propose(to receiver, key, command []byte) error {
-	return c.outbox.add(to, C.bridge_proposal{is_routed: true}, key, command)
+// ProposeAsyncContext is like ProposeAsync, but the request ends with ctx. If ctx has already ended, it returns an error
+// and does not call done.
+func (c *Cluster) ProposeAsyncContext(ctx context.Context, key, command []byte, done func([]byte, error)) error {
+	start := func(to receiver, l *limits) error { return c.propose(to, l, key, command) }
+	return startAsync(ctx, dataCompletion(done), start)
+}
+
+func (c *Cluster) propose(to receiver, l *limits, key, command []byte) error {
+	return c.outbox.add(to, l, C.bridge_proposal{is_routed: true}, key, command)
 }
 
 // ProposeExactlyOnce is like Propose, but also retries after a leader has failed, without applying the command twice.
@@ -154,6 +181,14 @@ func (c *Cluster) ReplaceReplica(ctx context.Context, key []byte, node uint64) e
 	})
 }
 
+// TrustReplica declares that one node's quarantined replica has the correct data of the partition that has key. THE
+// OTHER COPIES ARE THEN REPLACED WITH ITS DATA. The call is rejected unless the partition's status has NoSoundCopy.
+func (c *Cluster) TrustReplica(ctx context.Context, key []byte, node uint64) error {
+	return c.await(ctx, func(n *C.raftyard_node, r C.raftyard_reply) {
+		C.raftyard_cluster_trust_replica(n, cBytes(key), u64(node), r)
+	})
+}
+
 // AddNode adds a node, which then receives its share of the partitions. Start that node with Join and an empty store,
 // before or after this call.
 func (c *Cluster) AddNode(ctx context.Context, node Peer) error {
@@ -187,7 +222,13 @@ func (c *Cluster) Command(ctx context.Context, command string) (string, error) {
 // Backup writes the whole cluster to a new file on this host while the cluster keeps serving. It returns the size of the
 // data.
 func (c *Cluster) Backup(ctx context.Context, path string) (uint64, error) {
-	return asNumber.await(ctx, &c.host, func(n *C.raftyard_node, r C.raftyard_reply) {
+	report, err := c.BackupWithReport(ctx, path)
+	return report.Bytes, err
+}
+
+// BackupWithReport is like Backup, but also reports whether a second replica has confirmed the data.
+func (c *Cluster) BackupWithReport(ctx context.Context, path string) (BackupReport, error) {
+	return asBackupReport.await(ctx, &c.host, func(n *C.raftyard_node, r C.raftyard_reply) {
 		C.raftyard_cluster_backup(n, cString(path), r)
 	}, path)
 }

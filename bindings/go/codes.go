@@ -95,6 +95,8 @@ const (
 	ErrOther Code = C.RAFTYARD_OTHER
 	// A store has reported [ErrStoreCorrupt], or the replicas that could serve the request are quarantined.
 	ErrCorrupt Code = C.RAFTYARD_CORRUPT
+	// The request is older than the ids that its partition has stored. It was not applied again, and its outcome is unknown.
+	ErrSessionExpired Code = C.RAFTYARD_SESSION_EXPIRED
 )
 
 // Error returns the code's number. The [Error] that carries a code has the description.

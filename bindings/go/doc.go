@@ -7,8 +7,12 @@
 // # Requests
 //
 // Any goroutine can use a node. A method that takes a context waits without holding a thread, until the request
-// completes, the context ends, or the node's own timeout expires. Ending the context does not withdraw a request that
-// was sent. Every error of a request is an [*Error]. The arguments are copied, and the results are yours to keep.
+// completes, the context ends, or the node's own timeout expires. Every error of a request is an [*Error]. The
+// arguments are copied, and the results are yours to keep.
+//
+// An ended context cancels its request. Once the method has returned, this node no longer sends, retries or appends the
+// command. A command that is already in a log, or was forwarded to another node, may still be applied. A forwarded
+// command carries the remaining time of its context, and the leader does not append it after that time.
 //
 // # Callbacks
 //

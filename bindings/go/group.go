@@ -142,7 +142,7 @@ func (g Group) SetOption(name, value string) error {
 
 // Propose replicates and applies a command. This node must be the leader.
 func (g Group) Propose(ctx context.Context, command []byte) (Result, error) {
-	return asResult.wait(ctx, func(to receiver) error { return g.propose(to, command) })
+	return asResult.wait(ctx, func(to receiver, l *limits) error { return g.propose(to, l, command) })
 }
 
 // ProposeAsync is like Propose, but returns at once. The commands that one goroutine proposes to a group are applied in
@@ -152,11 +152,17 @@ func (g Group) Propose(ctx context.Context, command []byte) (Result, error) {
 // goroutine that completes all of the node's requests. That function may call ProposeAsync, but must not block, wait for
 // a request or close the node.
 func (g Group) ProposeAsync(command []byte, done func(Result, error)) error {
-	return g.propose(completion(done), command)
+	return g.propose(completion(done), nil, command)
 }
 
-func (g Group) propose(to receiver, command []byte) error {
-	return g.host.outbox.add(to, C.bridge_proposal{group: g.id}, nil, command)
+// ProposeAsyncContext is like ProposeAsync, but the request ends with ctx. If ctx has already ended, it returns an error
+// and does not call done.
+func (g Group) ProposeAsyncContext(ctx context.Context, command []byte, done func(Result, error)) error {
+	return startAsync(ctx, completion(done), func(to receiver, l *limits) error { return g.propose(to, l, command) })
+}
+
+func (g Group) propose(to receiver, l *limits, command []byte) error {
+	return g.host.outbox.add(to, l, C.bridge_proposal{group: g.id}, nil, command)
 }
 
 // ProposeOn is like Propose, but forwards the command to the node target, or to the [Leader].

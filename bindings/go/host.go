@@ -188,7 +188,7 @@ func (h *host) use(function func(*C.raftyard_node) C.raftyard_code, texts ...str
 	return check(func() C.raftyard_code { return function(h.handle) }, texts...)
 }
 
-func (h *host) send(to receiver, send sender, texts []string) error {
+func (h *host) send(to receiver, l *limits, send sender, texts []string) error {
 	if err := checkStrings(texts); err != nil {
 		return err
 	}
@@ -199,7 +199,9 @@ func (h *host) send(to receiver, send sender, texts []string) error {
 	if h.handle == nil {
 		return closedError(false)
 	}
-	send(h.handle, C.raftyard_reply{queue: h.queue.handle, token: h.inFlight.add(to)})
+
+	reply := l.wrap(C.raftyard_reply{queue: h.queue.handle, token: h.inFlight.add(to)})
+	send(h.handle, reply)
 	return nil
 }
 

@@ -48,7 +48,12 @@ func (o *outbox) open(node *C.raftyard_node, queue *C.raftyard_queue, inFlight *
 	}()
 }
 
-func (o *outbox) add(to receiver, proposal C.bridge_proposal, key, command []byte) error {
+func (o *outbox) add(to receiver, l *limits, proposal C.bridge_proposal, key, command []byte) error {
+	if l != nil {
+		proposal.canceller = l.cancellerAddress()
+		proposal.deadline_us = l.deadline
+	}
+
 	o.mutex.Lock()
 	if !o.isOpen {
 		o.mutex.Unlock()
@@ -79,7 +84,7 @@ func (o *outbox) flush() {
 	if len(batch.list) > 0 {
 		o.inFlight.addAll(batch.receivers, batch.list)
 		clear(batch.receivers)
-		C.bridge_propose(o.node, o.queue, &batch.list[0], cLen(batch.list), cData(batch.data))
+		C.bridge_propose(o.node, o.queue, &batch.list[0], cLen(batch.list), cData(batch.data), clock())
 	}
 	if cap(batch.data) > 4*outboxBytesMax {
 		batch.data = nil

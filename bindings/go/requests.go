@@ -11,6 +11,9 @@ import (
 // A sender passes a request to the library. Its code needs no check, because every error arrives through the queue.
 type sender func(*C.raftyard_node, C.raftyard_reply)
 
+// A starter starts a request. Unless it returns an error, the receiver gets exactly one result.
+type starter func(receiver, *limits) error
+
 // A resultKind converts results to T, and keeps the idle waiters for that type.
 type resultKind[T any] struct {
 	convert func(*C.raftyard_result) T
@@ -33,10 +36,10 @@ var (
 
 // await sends a request that has texts among its arguments, and waits for its result.
 func (k *resultKind[T]) await(ctx context.Context, h *host, send sender, texts ...string) (T, error) {
-	return k.wait(ctx, func(to receiver) error { return h.send(to, send, texts) })
+	return k.wait(ctx, func(to receiver, l *limits) error { return h.send(to, l, send, texts) })
 }
 
-func (k *resultKind[T]) wait(ctx context.Context, start func(receiver) error) (T, error) {
+func (k *resultKind[T]) wait(ctx context.Context, start starter) (T, error) {
 	var none T
 	if err := ctx.Err(); err != nil {
 		return none, contextError(err, false)
@@ -45,19 +48,30 @@ func (k *resultKind[T]) wait(ctx context.Context, start func(receiver) error) (T
 	if w == nil {
 		w = &waiter[T]{kind: k, done: make(chan struct{}, 1)}
 	}
-	if err := start(w); err != nil {
+
+	ended := ctx.Done()
+	if ended != nil {
+		w.limits = limitsOf(ctx)
+	}
+	if err := start(w, w.limits); err != nil {
 		return none, err
 	}
-	if ended := ctx.Done(); ended == nil {
+
+	if ended == nil {
 		<-w.done
 	} else {
 		select {
 		case <-w.done:
+			w.err = w.limits.explain(ctx, w.err)
+			idleLimits.Put(w.limits)
+			w.limits = nil
 		case <-ended:
 			// The waiter cannot be reused, because its result will still arrive.
+			w.limits.cancel()
 			return none, contextError(ctx.Err(), true)
 		}
 	}
+
 	value, err := w.value, w.err
 	w.value, w.err = none, nil
 	k.waiters.Put(w)
@@ -72,10 +86,11 @@ func (k *resultKind[T]) outcome(result *C.raftyard_result, err error) (value T, 
 }
 
 type waiter[T any] struct {
-	kind  *resultKind[T]
-	value T
-	err   error
-	done  chan struct{}
+	kind   *resultKind[T]
+	value  T
+	err    error
+	done   chan struct{}
+	limits *limits
 }
 
 func (w *waiter[T]) preload() int { return len(w.done) }

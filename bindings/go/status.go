@@ -116,7 +116,34 @@ type PartitionStatus struct {
 	Merging  bool
 	// Problem describes what is wrong with the partition, or is empty.
 	Problem string
+	// Quarantined has the replicas whose data may be wrong.
+	Quarantined []QuarantinedReplica
+	// NoSoundCopy reports that the cluster cannot repair the partition until you call [Cluster.TrustReplica].
+	NoSoundCopy bool
 }
+
+// A QuarantinedReplica serves no read, snapshot, backup or response.
+type QuarantinedReplica struct {
+	Node   uint64
+	Reason QuarantineReason
+	// Error is the store's error, or is empty.
+	Error string
+}
+
+// A QuarantineReason is the evidence against a replica. Later releases may add reasons.
+type QuarantineReason uint32
+
+// The reasons for a quarantine.
+const (
+	// The checksums of the replicas disagree, and no checksum has a majority.
+	QuarantineDisputed QuarantineReason = C.RAFTYARD_QUARANTINE_DISPUTED
+	// The replica's checksum differs from that of the majority.
+	QuarantineDiffers QuarantineReason = C.RAFTYARD_QUARANTINE_DIFFERS
+	// The replica's store fails to read data that another replica can read.
+	QuarantineUnreadable QuarantineReason = C.RAFTYARD_QUARANTINE_UNREADABLE
+	// The replica's store has reported [ErrStoreCorrupt].
+	QuarantineCorrupt QuarantineReason = C.RAFTYARD_QUARANTINE_CORRUPT
+)
 
 var (
 	asStatus     = resultsAs(func(r *C.raftyard_result) GroupStatus { return goGroupStatus(*r.groups) })
@@ -163,6 +190,11 @@ func goPartitionStatus(p *C.raftyard_partition_info) PartitionStatus {
 	return PartitionStatus{
 		Partition: goPartition(p.partition), Membership: goMembership(p.membership), Leader: uint64(p.leader),
 		Bytes: uint64(p.bytes), Load: uint64(p.load), Measured: bool(p.is_measured), Merging: bool(p.is_merging),
-		Problem: C.GoString(p.problem),
+		Problem: C.GoString(p.problem), NoSoundCopy: bool(p.has_no_sound_copy),
+		Quarantined: goList(p.quarantined, p.quarantined_count, goQuarantinedReplica),
 	}
+}
+
+func goQuarantinedReplica(q *C.raftyard_quarantine_info) QuarantinedReplica {
+	return QuarantinedReplica{Node: uint64(q.node), Reason: QuarantineReason(q.reason), Error: C.GoString(q.error)}
 }

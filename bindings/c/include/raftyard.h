@@ -9,8 +9,9 @@
 //   raftyard_result_free. Pass null if you need only the code.
 // - With raftyard_notify(queue, token), it returns RAFTYARD_OK at once. Exactly one result then arrives in the queue,
 //   even if another argument is invalid. Only a host name in an argument can delay the call, which resolves it.
-// Requests have timeouts, which are options. A subscription delivers results with `has_more`, and then one result with
-// RAFTYARD_STOPPED. If the function that subscribes returns an error, the queue gets no result.
+// Requests have timeouts, which are options. raftyard_within gives either form an earlier deadline, or lets you cancel
+// it. A subscription delivers results with `has_more`, and then one result with RAFTYARD_STOPPED. If the function that
+// subscribes returns an error, the queue gets no result.
 //
 // Memory. The library copies every argument before the function returns. The arguments of a callback are valid until the
 // callback returns.
@@ -90,6 +91,18 @@
 
 // The node is removed as soon as it hosts no replica. Its id can never be used again.
 #define RAFTYARD_NODE_LEAVING 2
+
+// The checksums of the replicas disagree, and no checksum has a majority.
+#define RAFTYARD_QUARANTINE_DISPUTED 1
+
+// The replica's checksum differs from that of the majority.
+#define RAFTYARD_QUARANTINE_DIFFERS 2
+
+// The replica's store fails to read data that another replica can read.
+#define RAFTYARD_QUARANTINE_UNREADABLE 3
+
+// The replica's store has reported `RAFTYARD_STORE_CORRUPT`.
+#define RAFTYARD_QUARANTINE_CORRUPT 4
 
 // An event that only its `text` describes.
 #define RAFTYARD_EVENT_OTHER 0
@@ -197,6 +210,10 @@
 
 // A flag of both kinds of store: several batches with different groups may be written at once, one for each core.
 #define RAFTYARD_CONCURRENT_BATCHES 1
+
+// Cancels the requests that were sent with it in their `raftyard_limits`. It can serve any number of requests and
+// nodes, and any thread can use it.
+typedef struct raftyard_canceller raftyard_canceller;
 
 // A running node. Any thread can use it.
 typedef struct raftyard_node raftyard_node;
@@ -337,6 +354,15 @@ typedef struct raftyard_node_info {
     bool is_in_maintenance;
 } raftyard_node_info;
 
+// A replica that serves no read, snapshot, backup or response, because its data may be wrong. This struct can grow.
+typedef struct raftyard_quarantine_info {
+    uint64_t node;
+    // A `RAFTYARD_QUARANTINE_` constant, or 0 for any other reason.
+    uint32_t reason;
+    // The store's error, or an empty string.
+    raftyard_string error;
+} raftyard_quarantine_info;
+
 // The state of a partition. This struct can grow.
 typedef struct raftyard_partition_info {
     const struct raftyard_partition *partition;
@@ -353,6 +379,10 @@ typedef struct raftyard_partition_info {
     // Whether `bytes` and `load` are known.
     bool is_measured;
     bool is_merging;
+    // Whether the cluster cannot repair the partition until you call `raftyard_cluster_trust_replica`.
+    bool has_no_sound_copy;
+    const struct raftyard_quarantine_info *const *quarantined;
+    size_t quarantined_count;
 } raftyard_partition_info;
 
 // The state of a cluster. This struct can grow.
@@ -395,6 +425,15 @@ typedef struct raftyard_event {
     raftyard_string text;
 } raftyard_event;
 
+// Describes a backup that was written. This struct can grow.
+typedef struct raftyard_backup_info {
+    size_t partitions;
+    // The number of partitions whose data a second replica has confirmed.
+    size_t checked_partitions;
+    // Whether all partitions were checked.
+    bool is_checked;
+} raftyard_backup_info;
+
 // The result of a request, or one item of a subscription. Each function names the fields that it sets, and the other
 // fields are zero, null or empty. This struct can grow.
 typedef struct raftyard_result {
@@ -426,7 +465,28 @@ typedef struct raftyard_result {
     const struct raftyard_cluster_info *cluster;
     const struct raftyard_comparison *comparison;
     const struct raftyard_event *event;
+    const struct raftyard_backup_info *backup;
 } raftyard_result;
+
+// The last argument of every request, which selects how its result is delivered. Create it with `raftyard_wait`,
+// `raftyard_notify` or `raftyard_within`.
+typedef struct raftyard_reply {
+    const struct raftyard_queue *queue;
+    uint64_t token;
+    struct raftyard_result **result;
+    bool blocks;
+} raftyard_reply;
+
+// The argument of `raftyard_within`.
+typedef struct raftyard_limits {
+    // The result of `raftyard_wait` or `raftyard_notify`.
+    struct raftyard_reply reply;
+    // The time from the request's call to its deadline, in microseconds. With 0, only the node's own timeouts apply,
+    // which this field can never extend. A negative value fails the request without sending it.
+    int64_t timeout_us;
+    // Optional.
+    const struct raftyard_canceller *canceller;
+} raftyard_limits;
 
 // The position of a log entry. Empty storage has index 0 and term 0.
 typedef struct raftyard_position {
@@ -713,15 +773,6 @@ typedef struct raftyard_engine_callbacks {
     void (*on_fatal)(void *engine, raftyard_string reason);
 } raftyard_engine_callbacks;
 
-// The last argument of every request, which selects how its result is delivered. Create it with `raftyard_wait` or
-// `raftyard_notify`.
-typedef struct raftyard_reply {
-    const struct raftyard_queue *queue;
-    uint64_t token;
-    struct raftyard_result **result;
-    bool blocks;
-} raftyard_reply;
-
 // One change of a membership.
 typedef struct raftyard_change {
     // A `RAFTYARD_CHANGE_` constant.
@@ -766,7 +817,7 @@ typedef struct raftyard_change {
 // The request did not complete in time.
 #define RAFTYARD_TIMED_OUT 8
 
-// The operation was abandoned before it completed, because it made no progress or something else replaced it.
+// The request was cancelled, or the operation was abandoned because it made no progress or something else replaced it.
 #define RAFTYARD_INTERRUPTED 9
 
 // The other node cannot be reached, or the connection to it was lost.
@@ -865,6 +916,9 @@ typedef struct raftyard_change {
 // A store has reported corrupt data, or the replicas that could serve the request are quarantined.
 #define RAFTYARD_CORRUPT 41
 
+// The request is older than the ids that its partition has stored. It was not applied again, and its outcome is unknown.
+#define RAFTYARD_SESSION_EXPIRED 42
+
 #ifdef __cplusplus
 extern "C" {
 #endif // __cplusplus
@@ -898,6 +952,27 @@ raftyard_code raftyard_queue_poll(const struct raftyard_queue *queue,
 
 // Adds an empty result with `token`, for example to wake the thread that polls.
 raftyard_code raftyard_queue_post(const struct raftyard_queue *queue, uint64_t token);
+
+// Creates a canceller.
+raftyard_code raftyard_canceller_new(struct raftyard_canceller **canceller);
+
+// Cancels the canceller's requests. When this call returns, their node no longer sends, retries or appends them. A
+// command that is already in a log, or was forwarded to another node, may still be applied.
+//
+// Each request still gets exactly one result. Unless it has completed, that is `RAFTYARD_INTERRUPTED` with
+// `is_outcome_unknown`. Later requests with this canceller fail with the same code, and have no effect.
+raftyard_code raftyard_canceller_cancel(const struct raftyard_canceller *canceller);
+
+// Frees the handle. Its requests in flight continue.
+void raftyard_canceller_free(struct raftyard_canceller *canceller);
+
+// Gives a request a deadline, a canceller or both. Pass the result as the request's last argument. `limits` must be
+// valid until the request's function returns.
+//
+// At its deadline, a request fails with `RAFTYARD_TIMED_OUT`, and is no longer retried or appended. A command that was
+// appended earlier may still be applied, so check `is_outcome_unknown`. A forwarded command carries its remaining
+// time, and a leader that cannot complete it in that time may reject it at once with `RAFTYARD_OVERLOADED`.
+struct raftyard_reply raftyard_within(const struct raftyard_limits *limits);
 
 // Returns the release of the library, such as "1.2.3".
 const char *raftyard_version(void);
@@ -1259,6 +1334,13 @@ raftyard_code raftyard_cluster_replace_replica(const struct raftyard_node *node,
                                                uint64_t id,
                                                struct raftyard_reply reply);
 
+// Declares that the quarantined replica on the node `id` has the correct data of the partition that has `key`. THE
+// OTHER COPIES ARE THEN REPLACED WITH ITS DATA. The call is rejected unless the partition `has_no_sound_copy`.
+raftyard_code raftyard_cluster_trust_replica(const struct raftyard_node *node,
+                                             struct raftyard_bytes key,
+                                             uint64_t id,
+                                             struct raftyard_reply reply);
+
 // Adds the node that listens on `address`, which then receives its share of the partitions. Start it with the option
 // `join` and an empty store, before or after this call. `zone` may be null.
 raftyard_code raftyard_cluster_add_node(const struct raftyard_node *node,
@@ -1287,7 +1369,7 @@ raftyard_code raftyard_cluster_command(const struct raftyard_node *node,
                                        struct raftyard_reply reply);
 
 // Writes a backup of the whole cluster to a new file on this host, while the cluster keeps serving. Sets `number` to
-// the size of the data.
+// the size of the data, and `backup`.
 raftyard_code raftyard_cluster_backup(const struct raftyard_node *node,
                                       raftyard_string path,
                                       struct raftyard_reply reply);

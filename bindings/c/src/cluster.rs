@@ -8,12 +8,13 @@ use crate::node::{Node, parse};
 use crate::outcome::Outcome;
 use crate::queue::Results;
 use crate::reply::Reply;
+use crate::sender::Sender;
 use crate::settings;
 use crate::status::Comparison;
 use crate::values::{Slice, Text, id_or_zero};
 use futures_util::{FutureExt, TryFutureExt};
 use raftyard_cluster::admin::{Admin, HttpRequest};
-use raftyard_cluster::{Cluster, ClusterId, Descriptor, NodeSpec, Operation, RequestError};
+use raftyard_cluster::{Backup, Cluster, ClusterId, Descriptor, NodeSpec, Operation, RequestError};
 use raftyard_node::{Bytes, NodeId};
 
 /// The node gets its share of the replicas and the leaders.
@@ -22,6 +23,17 @@ pub const RAFTYARD_NODE_ACTIVE: u32 = 0;
 pub const RAFTYARD_NODE_DRAINED: u32 = 1;
 /// The node is removed as soon as it hosts no replica. Its id can never be used again.
 pub const RAFTYARD_NODE_LEAVING: u32 = 2;
+
+/// Describes a backup that was written. This struct can grow.
+#[derive(Debug)]
+#[repr(C)]
+pub struct BackupInfo {
+    partitions: usize,
+    /// The number of partitions whose data a second replica has confirmed.
+    checked_partitions: usize,
+    /// Whether all partitions were checked.
+    is_checked: bool,
+}
 
 /// Creates a cluster of running nodes that were started with the option `join` and with empty stores. `nodes` is
 /// written like the option `initial_nodes`. Call this once, on any of them. A repeated call fails with
@@ -38,7 +50,15 @@ pub extern "C" fn raftyard_cluster_create(node: Option<&Node>, nodes: Text, repl
 /// to `request_timeout` while that is safe. Sets `data` to the response.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_cluster_propose(node: Option<&Node>, key: Slice, command: Slice, reply: Reply) -> Code {
-    deliver_routed(node, reply, |_, cluster| Ok(cluster.propose_borrowed(key.read("key")?, command.read("command")?)))
+    deliver_routed(node, reply, |node, cluster| {
+        let key = key.read("key")?;
+        let command = command.read("command")?;
+
+        Ok(match node.timed_requests(cluster) {
+            Some(requests) => requests.propose_borrowed(key, command),
+            None => cluster.propose_borrowed(key, command),
+        })
+    })
 }
 
 /// Like `raftyard_cluster_propose`, but also retries after a leader has failed, without applying the command twice.
@@ -50,7 +70,13 @@ pub extern "C" fn raftyard_cluster_propose_exactly_once(
     reply: Reply,
 ) -> Code {
     deliver_routed(node, reply, |node, cluster| {
-        Ok(cluster.propose_exactly_once(node.copy("key", key)?, node.copy("command", command)?))
+        let key = node.copy("key", key)?;
+        let command = node.copy("command", command)?;
+
+        Ok(match node.timed_requests(cluster) {
+            Some(requests) => requests.propose_exactly_once(key, command),
+            None => cluster.propose_exactly_once(key, command),
+        })
     })
 }
 
@@ -65,14 +91,29 @@ pub extern "C" fn raftyard_cluster_propose_with_id(
     reply: Reply,
 ) -> Code {
     deliver_routed(node, reply, |node, cluster| {
-        Ok(cluster.propose_with_id(node.copy("id", id)?, node.copy("key", key)?, node.copy("command", command)?))
+        let id = node.copy("id", id)?;
+        let key = node.copy("key", key)?;
+        let command = node.copy("command", command)?;
+
+        Ok(match node.timed_requests(cluster) {
+            Some(requests) => requests.propose_with_id(id, key, command),
+            None => cluster.propose_with_id(id, key, command),
+        })
     })
 }
 
 /// Performs a linearizable read in the partition that has `key`. Sets `data` to the response.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_cluster_read(node: Option<&Node>, key: Slice, query: Slice, reply: Reply) -> Code {
-    deliver_routed(node, reply, |node, cluster| Ok(cluster.read(node.copy("key", key)?, node.copy("query", query)?)))
+    deliver_routed(node, reply, |node, cluster| {
+        let key = node.copy("key", key)?;
+        let query = node.copy("query", query)?;
+
+        Ok(match node.timed_requests(cluster) {
+            Some(requests) => requests.read(key, query),
+            None => cluster.read(key, query),
+        })
+    })
 }
 
 /// Sets `partitions` to the one partition that has `key`, and `node` to its leader or 0, as far as this node knows.
@@ -151,6 +192,13 @@ pub extern "C" fn raftyard_cluster_replace_replica(node: Option<&Node>, key: Sli
     deliver(node, reply, |cluster| Ok(cluster.replace_replica(&route(cluster, key.read("key")?)?, NodeId(id))))
 }
 
+/// Declares that the quarantined replica on the node `id` has the correct data of the partition that has `key`. THE
+/// OTHER COPIES ARE THEN REPLACED WITH ITS DATA. The call is rejected unless the partition `has_no_sound_copy`.
+#[unsafe(no_mangle)]
+pub extern "C" fn raftyard_cluster_trust_replica(node: Option<&Node>, key: Slice, id: u64, reply: Reply) -> Code {
+    deliver(node, reply, |cluster| Ok(cluster.trust_replica(&route(cluster, key.read("key")?)?, NodeId(id))))
+}
+
 /// Adds the node that listens on `address`, which then receives its share of the partitions. Start it with the option
 /// `join` and an empty store, before or after this call. `zone` may be null.
 #[unsafe(no_mangle)]
@@ -211,10 +259,10 @@ pub extern "C" fn raftyard_cluster_command(node: Option<&Node>, command: Text, r
 }
 
 /// Writes a backup of the whole cluster to a new file on this host, while the cluster keeps serving. Sets `number` to
-/// the size of the data.
+/// the size of the data, and `backup`.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_cluster_backup(node: Option<&Node>, path: Text, reply: Reply) -> Code {
-    deliver(node, reply, |cluster| Ok(cluster.backup(path.path("path")?).map_ok(|backup| backup.bytes)))
+    deliver(node, reply, |cluster| Ok(cluster.backup(path.path("path")?).map_ok(|backup| written(&backup))))
 }
 
 /// Restores a backup into a new cluster, which serves no requests meanwhile. Repeat the call if it is interrupted. Sets
@@ -238,7 +286,7 @@ where
 fn deliver_routed(
     node: Option<&Node>,
     reply: Reply,
-    send: impl FnOnce(&Node, &Cluster) -> Result<Operation<std::result::Result<Bytes, RequestError>>>,
+    send: impl FnOnce(&Sender<'_>, &Cluster) -> Result<Operation<std::result::Result<Bytes, RequestError>>>,
 ) -> Code {
     reply.deliver_results(node, |node| node.with_cluster(|cluster| send(node, cluster).map(Results::Routed)))
 }
@@ -250,4 +298,14 @@ fn route(cluster: &Cluster, key: &[u8]) -> Result<Descriptor> {
 
 fn partitions(descriptors: impl AsRef<[Descriptor]>) -> Outcome {
     Outcome::new(|fields, arena| (fields.partitions, fields.count) = arena.list(descriptors.as_ref(), Partition::new))
+}
+
+fn written(backup: &Backup) -> Outcome {
+    let info = BackupInfo {
+        partitions: backup.partitions,
+        checked_partitions: backup.checked_partitions,
+        is_checked: backup.is_checked(),
+    };
+
+    Outcome::from(backup.bytes).with(|fields, arena| fields.backup = arena.one(info))
 }

@@ -3,8 +3,17 @@
 use crate::cluster::{RAFTYARD_NODE_ACTIVE, RAFTYARD_NODE_DRAINED, RAFTYARD_NODE_LEAVING};
 use crate::membership::Membership;
 use crate::values::{Arena, Range, Text, id_or_zero};
-use raftyard_cluster::{ClusterId, Descriptor, NodeCondition, NodeState};
+use raftyard_cluster::{ClusterId, Descriptor, NodeCondition, NodeState, PartitionProblem, QuarantineReason};
 use raftyard_node::entries::LogIndex;
+
+/// The checksums of the replicas disagree, and no checksum has a majority.
+pub const RAFTYARD_QUARANTINE_DISPUTED: u32 = 1;
+/// The replica's checksum differs from that of the majority.
+pub const RAFTYARD_QUARANTINE_DIFFERS: u32 = 2;
+/// The replica's store fails to read data that another replica can read.
+pub const RAFTYARD_QUARANTINE_UNREADABLE: u32 = 3;
+/// The replica's store has reported `RAFTYARD_STORE_CORRUPT`.
+pub const RAFTYARD_QUARANTINE_CORRUPT: u32 = 4;
 
 /// One version of a partition. Its first key never changes. This struct can grow.
 #[derive(Debug)]
@@ -73,6 +82,21 @@ pub struct PartitionStatus {
     /// Whether `bytes` and `load` are known.
     is_measured: bool,
     is_merging: bool,
+    /// Whether the cluster cannot repair the partition until you call `raftyard_cluster_trust_replica`.
+    has_no_sound_copy: bool,
+    quarantined: *const *const QuarantinedReplica,
+    quarantined_count: usize,
+}
+
+/// A replica that serves no read, snapshot, backup or response, because its data may be wrong. This struct can grow.
+#[derive(Debug)]
+#[repr(C)]
+pub struct QuarantinedReplica {
+    node: u64,
+    /// A `RAFTYARD_QUARANTINE_` constant, or 0 for any other reason.
+    reason: u32,
+    /// The store's error, or an empty string.
+    error: Text,
 }
 
 impl Partition {
@@ -132,6 +156,8 @@ impl NodeStatus {
 impl PartitionStatus {
     fn new(status: &raftyard_cluster::PartitionStatus, arena: &mut Arena) -> PartitionStatus {
         let usage = status.usage.unwrap_or_default();
+        let (quarantined, quarantined_count) = arena.list(&status.quarantined, QuarantinedReplica::new);
+
         PartitionStatus {
             partition: Partition::lend(&status.descriptor, arena),
             membership: Membership::lend(&status.members, LogIndex(0), None, arena),
@@ -141,6 +167,23 @@ impl PartitionStatus {
             problem: status.problem.map(|problem| arena.text(problem.to_string())).unwrap_or_default(),
             is_measured: status.usage.is_some(),
             is_merging: status.is_merging,
+            has_no_sound_copy: status.problem == Some(PartitionProblem::NoSoundCopy),
+            quarantined,
+            quarantined_count,
         }
+    }
+}
+
+impl QuarantinedReplica {
+    fn new(replica: &raftyard_cluster::QuarantinedReplica, arena: &mut Arena) -> QuarantinedReplica {
+        let reason = match replica.reason {
+            QuarantineReason::Disputed => RAFTYARD_QUARANTINE_DISPUTED,
+            QuarantineReason::Differs => RAFTYARD_QUARANTINE_DIFFERS,
+            QuarantineReason::Unreadable => RAFTYARD_QUARANTINE_UNREADABLE,
+            QuarantineReason::Corrupt => RAFTYARD_QUARANTINE_CORRUPT,
+            _ => 0,
+        };
+
+        QuarantinedReplica { node: replica.node.0, reason, error: arena.text(&replica.error) }
     }
 }

@@ -29,7 +29,7 @@ pub const RAFTYARD_IN_PROGRESS: Code = 6;
 pub const RAFTYARD_OVERLOADED: Code = 7;
 /// The request did not complete in time.
 pub const RAFTYARD_TIMED_OUT: Code = 8;
-/// The operation was abandoned before it completed, because it made no progress or something else replaced it.
+/// The request was cancelled, or the operation was abandoned because it made no progress or something else replaced it.
 pub const RAFTYARD_INTERRUPTED: Code = 9;
 /// The other node cannot be reached, or the connection to it was lost.
 pub const RAFTYARD_UNREACHABLE: Code = 10;
@@ -95,6 +95,8 @@ pub const RAFTYARD_NODE_REMOVED: Code = 39;
 pub const RAFTYARD_OTHER: Code = 40;
 /// A store has reported corrupt data, or the replicas that could serve the request are quarantined.
 pub const RAFTYARD_CORRUPT: Code = 41;
+/// The request is older than the ids that its partition has stored. It was not applied again, and its outcome is unknown.
+pub const RAFTYARD_SESSION_EXPIRED: Code = 42;
 
 pub(crate) const fn code_of(cause: Cause) -> Code {
     match cause {
@@ -137,6 +139,7 @@ pub(crate) const fn code_of(cause: Cause) -> Code {
         Cause::CatalogUnavailable => RAFTYARD_CATALOG_UNAVAILABLE,
         Cause::NodeRemoved => RAFTYARD_NODE_REMOVED,
         Cause::Corrupt => RAFTYARD_CORRUPT,
+        Cause::SessionExpired => RAFTYARD_SESSION_EXPIRED,
         _ => RAFTYARD_OTHER,
     }
 }

@@ -21,6 +21,9 @@ pub mod outcome;
 pub mod queue;
 pub mod reply;
 
+pub mod canceller;
+pub mod limits;
+
 pub mod options;
 
 pub mod node;
@@ -39,6 +42,7 @@ pub mod status;
 pub mod storage;
 
 mod addresses;
+mod sender;
 mod settings;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

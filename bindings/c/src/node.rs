@@ -19,7 +19,7 @@ use futures_util::StreamExt;
 use raftyard_cluster::admin::Admin;
 use raftyard_cluster::{Buffers, Cluster};
 use raftyard_node::settings::NodeTls;
-use raftyard_node::{Bytes, GroupHandle, GroupId, NodeBuilder, NodeId};
+use raftyard_node::{Bytes, NodeBuilder, NodeId};
 use std::ffi::c_void;
 use std::mem::MaybeUninit;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
@@ -33,6 +33,7 @@ pub struct Node {
     /// Sends requests without a lock, also after the shutdown.
     pub(crate) requests: raftyard_node::Node,
     pub(crate) is_cluster: bool,
+    pub(crate) request_timeout: Duration,
     pub(crate) admin: Admin,
     pub(crate) calls: Arc<OpenCalls>,
     pub(crate) group_options: Arc<Mutex<GroupTable>>,
@@ -260,6 +261,7 @@ unsafe fn open<T: Callbacks>(
                 requests: started.detached(),
                 port: started.address().port(),
                 is_cluster,
+                request_timeout: options.cluster.partitions.request_timeout,
                 admin: options.admin.clone(),
                 calls: Arc::default(),
                 group_options,
@@ -301,10 +303,6 @@ impl Node {
             return Err(Error::new(RAFTYARD_UNSUPPORTED, problem));
         }
         Ok(&self.requests)
-    }
-
-    pub(crate) fn group(&self, group: u64) -> Result<GroupHandle> {
-        Ok(self.groups()?.group(GroupId(group)))
     }
 
     /// Copies an argument of a frequent request.

@@ -1,5 +1,6 @@
 //! The result of a request.
 
+use crate::cluster::BackupInfo;
 use crate::cluster_status::{ClusterStatus, Partition};
 use crate::codes::Code;
 use crate::error::Error;
@@ -44,6 +45,7 @@ pub struct Fields {
     pub(crate) cluster: *const ClusterStatus,
     pub(crate) comparison: *const Comparison,
     pub(crate) event: *const Event,
+    pub(crate) backup: *const BackupInfo,
 }
 
 /// A result and the memory to which it points. The fields come first, so that a pointer to them is a pointer to the

@@ -2,17 +2,23 @@
 
 use crate::codes::Code;
 use crate::error::{Error, Result, catch_panic, guard, required};
+use crate::limits::Limits;
 use crate::node::Node;
 use crate::outcome::{Fields, Outcome};
 use crate::queue::{Queue, Results};
+use crate::sender::Sender;
 use futures_lite::future::{block_on, or};
 use futures_util::{FutureExt, Stream, StreamExt};
 use std::future::poll_fn;
 use std::ptr;
 
-/// The last argument of every request, which selects how its result is delivered. Create it with `raftyard_wait` or
-/// `raftyard_notify`.
-#[derive(Debug)]
+/// A reply cannot grow. With this token, and with neither `queue` nor `blocks`, its `result` points to its limits. Such a
+/// reply is invalid in ABI version 1.
+const LIMITS_TOKEN: u64 = u64::from_le_bytes(*b"ry-limit");
+
+/// The last argument of every request, which selects how its result is delivered. Create it with `raftyard_wait`,
+/// `raftyard_notify` or `raftyard_within`.
+#[derive(Clone, Copy, Debug)]
 #[repr(C)]
 pub struct Reply {
     queue: *const Queue,
@@ -22,11 +28,15 @@ pub struct Reply {
 }
 
 impl Reply {
+    pub(crate) const fn within(limits: *const Limits) -> Reply {
+        Reply { queue: ptr::null(), token: LIMITS_TOKEN, result: limits.cast_mut().cast(), blocks: false }
+    }
+
     /// Runs the body of a request's entry point. `start` checks and copies the arguments.
     pub(crate) fn deliver<T: Into<Outcome>, E: Into<Error>, F>(
         self,
         node: Option<&Node>,
-        start: impl FnOnce(&Node) -> Result<F>,
+        start: impl FnOnce(&Sender<'_>) -> Result<F>,
     ) -> Code
     where
         F: Future<Output = std::result::Result<T, E>> + Send + 'static,
@@ -36,11 +46,16 @@ impl Reply {
     }
 
     /// Like `deliver`, for a request that has its own variant of `Results`.
-    pub(crate) fn deliver_results(self, node: Option<&Node>, start: impl FnOnce(&Node) -> Result<Results>) -> Code {
-        if !self.blocks && self.queue.is_null() {
-            return guard(|| required("the queue of reply", None));
+    pub(crate) fn deliver_results(
+        self,
+        node: Option<&Node>,
+        start: impl FnOnce(&Sender<'_>) -> Result<Results>,
+    ) -> Code {
+        if !self.has_receiver() {
+            return self.deliver_within_limits(node, start);
         }
-        let started = catch_panic(|| start(required("node", node)?));
+
+        let started = catch_panic(|| start(&Sender::new(required("node", node)?, None)));
         guard(|| self.send(node, started.unwrap_or_else(|error| Results::only(Err(error)))))
     }
 
@@ -51,6 +66,28 @@ impl Reply {
         get: impl FnOnce(&Node) -> Result<T>,
     ) -> Code {
         self.deliver(node, |node| Ok(std::future::ready(get(node).map(T::into))))
+    }
+
+    const fn has_receiver(&self) -> bool {
+        self.blocks || !self.queue.is_null()
+    }
+
+    #[inline(never)]
+    fn deliver_within_limits(self, node: Option<&Node>, start: impl FnOnce(&Sender<'_>) -> Result<Results>) -> Code {
+        guard(|| {
+            if self.token != LIMITS_TOKEN {
+                return required("the queue of reply", None);
+            }
+
+            // SAFETY: the caller has passed null or live limits to `raftyard_within`.
+            let limits = required("limits", unsafe { self.result.cast::<Limits>().as_ref() })?;
+            if !limits.reply.has_receiver() {
+                return Err(Error::argument("limits->reply must be raftyard_wait, or raftyard_notify with a queue"));
+            }
+
+            let started = catch_panic(|| limits.send(required("node", node)?, start));
+            limits.reply.send(node, started.unwrap_or_else(|error| Results::only(Err(error))))
+        })
     }
 
     fn send(self, node: Option<&Node>, mut results: Results) -> Result<()> {

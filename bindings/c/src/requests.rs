@@ -38,8 +38,9 @@ pub struct Entry {
 /// fail.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_group_propose(node: Option<&Node>, group: u64, command: Slice, reply: Reply) -> Code {
-    reply
-        .deliver_results(node, |node| Ok(Results::Proposal(node.group(group)?.propose(node.copy("command", command)?))))
+    reply.deliver_results(node, |node| {
+        Ok(Results::Proposal(node.timed_group(group)?.propose(node.copy("command", command)?)))
+    })
 }
 
 /// Like `raftyard_group_propose`, but forwards the command to the node `target`. With 0, the target is the leader that
@@ -53,7 +54,7 @@ pub extern "C" fn raftyard_group_propose_on(
     reply: Reply,
 ) -> Code {
     reply.deliver(node, |node| {
-        let (group, command) = (node.group(group)?, node.copy("command", command)?);
+        let (group, command) = (node.timed_group(group)?, node.copy("command", command)?);
         Ok(match node_or_none(target) {
             Some(target) => group.propose_on(target, command),
             None => group.propose_on_leader(command),
@@ -64,7 +65,7 @@ pub extern "C" fn raftyard_group_propose_on(
 /// Passes a query to the `read` callback on this node. `mode` is a `RAFTYARD_READ_` constant. Sets `data` and `index`.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_group_read(node: Option<&Node>, group: u64, mode: u32, query: Slice, reply: Reply) -> Code {
-    reply.deliver(node, |node| Ok(node.group(group)?.read(read_mode(mode)?, node.copy("query", query)?)))
+    reply.deliver(node, |node| Ok(node.timed_group(group)?.read(read_mode(mode)?, node.copy("query", query)?)))
 }
 
 /// Like `raftyard_group_read`, but forwards the query as `raftyard_group_propose_on` does.
@@ -78,7 +79,7 @@ pub extern "C" fn raftyard_group_read_on(
     reply: Reply,
 ) -> Code {
     reply.deliver(node, |node| {
-        let (group, mode, query) = (node.group(group)?, read_mode(mode)?, node.copy("query", query)?);
+        let (group, mode, query) = (node.timed_group(group)?, read_mode(mode)?, node.copy("query", query)?);
         Ok(match node_or_none(target) {
             Some(target) => group.read_on(target, mode, query),
             None => group.read_on_leader(mode, query),
@@ -90,7 +91,7 @@ pub extern "C" fn raftyard_group_read_on(
 /// on your own thread. Sets `index`.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_group_read_barrier(node: Option<&Node>, group: u64, mode: u32, reply: Reply) -> Code {
-    reply.deliver(node, |node| Ok(node.group(group)?.read_barrier(read_mode(mode)?)))
+    reply.deliver(node, |node| Ok(node.timed_group(group)?.read_barrier(read_mode(mode)?)))
 }
 
 /// Like `raftyard_group_read` on any replica, but the data may be outdated by up to `staleness_max_us` microseconds.
@@ -103,7 +104,7 @@ pub extern "C" fn raftyard_group_read_stale(
     reply: Reply,
 ) -> Code {
     reply.deliver(node, |node| {
-        Ok(node.group(group)?.read_stale(Duration::from_micros(staleness_max_us), node.copy("query", query)?))
+        Ok(node.timed_group(group)?.read_stale(Duration::from_micros(staleness_max_us), node.copy("query", query)?))
     })
 }
 

@@ -93,6 +93,7 @@ static raftyard_code sync_nothing(void *state, raftyard_output *output) { return
 
 static raftyard_code query(void *state, const raftyard_request *request, raftyard_output *output) {
     if (contains(request->data, "fail")) return raftyard_output_fail(output, "a bad sector");
+    if (contains(request->data, "typo")) return raftyard_output_fail_as(output, RAFTYARD_STORE_BAD_QUERY, "a typo");
     uint64_t values[KEYS];
     capture(state, &request->range, values);
     return raftyard_output_write(output, raftyard_bytes_of(&values[request->key.data[0]], sizeof *values));
@@ -148,8 +149,8 @@ static void release(void *state) {
     self->releases++;
 }
 
-// Starts a node of the cluster that the node `founder` creates.
-static raftyard_node *start(uint64_t id, uint64_t founder, database *state) {
+// Starts a node that waits for the node `founder` to create the cluster.
+static raftyard_node *open_node(uint64_t id, uint64_t founder, database *state) {
     const raftyard_partition_callbacks callbacks = {
         .size = sizeof callbacks, .release = release, .records = records, .begin = begin, .apply = apply,
         .clear = clear, .commit = commit, .end = free, .sync = sync_nothing, .read = query, .snapshot = snapshot,
@@ -166,6 +167,12 @@ static raftyard_node *start(uint64_t id, uint64_t founder, database *state) {
           "options of groups");
     FAILS(raftyard_group_set_option(node, 0, "witness", "true"), RAFTYARD_UNSUPPORTED, "the cluster manages");
     raftyard_options_free(options);
+    return node;
+}
+
+// Like `open_node`, but the founder also creates the cluster.
+static raftyard_node *start(uint64_t id, uint64_t founder, database *state) {
+    raftyard_node *node = open_node(id, founder, state);
     FORMAT(nodes, "%d=%s/east", (int)id, address_of(id));
     if (id == founder) OK(raftyard_cluster_create(node, nodes, keep()));
     return node;
@@ -186,6 +193,7 @@ static void a_cluster_splits_merges_grows_restarts_and_is_restored(void) {
     CHECK(last->count == 2 && contains(last->partitions[0]->range.end, "m") && !last->partitions[1]->range.has_end);
     EVENTUALLY(states[0].splits == 1 && raftyard_cluster_split(first, m, keep()) == RAFTYARD_EXISTS);
     FAILS(raftyard_cluster_read(first, a, raftyard_text("fail"), keep()), RAFTYARD_MACHINE_FAILED, "a bad sector");
+    FAILS(raftyard_cluster_read(first, a, raftyard_text("typo"), keep()), RAFTYARD_INVALID_ARGUMENT, "a typo");
     FAILS(raftyard_group_close(first, 2, keep()), RAFTYARD_UNSUPPORTED, "the cluster manages");
     FAILS(raftyard_cluster_set_option(first, "cores", "2", keep()), RAFTYARD_INVALID_OPTION, "shared setting");
     RETRY(raftyard_cluster_merge(first, a, keep()));
@@ -205,6 +213,7 @@ static void a_cluster_splits_merges_grows_restarts_and_is_restored(void) {
     CHECK(last->number == 403);
 
     RETRY(raftyard_cluster_backup(first, "backup", keep()));
+    CHECK(last->backup->is_checked && last->backup->checked_partitions == 1);
     raftyard_node *restored = start(3, 3, &states[2]);
     RETRY(raftyard_cluster_restore(restored, "backup", keep()));
     CHECK(value_of(restored, "a") == 2 && value_of(restored, "z") == 1);
@@ -237,9 +246,69 @@ static void a_shutdown_ends_a_blocking_request(void) {
     raftyard_node_free(node);
 }
 
+static void *propose_until_cancelled(void *arguments) {
+    void **handles = arguments;
+    raftyard_bytes a = raftyard_text("a");
+    raftyard_limits limits = {.reply = raftyard_wait(NULL), .canceller = handles[1]};
+
+    FAILS(raftyard_cluster_propose(handles[0], a, a, raftyard_within(&limits)), RAFTYARD_INTERRUPTED, "cancelled");
+    return NULL;
+}
+
+static void expired_and_cancelled_requests_are_never_applied(void) {
+    static database state;
+    raftyard_bytes a = raftyard_text("a");
+    raftyard_queue *queue;
+    raftyard_canceller *canceller;
+    OK(raftyard_queue_new(&queue));
+    OK(raftyard_canceller_new(&canceller));
+
+    // Requests wait until the cluster is created.
+    raftyard_node *node = open_node(1, 1, &state);
+    pthread_t thread;
+    void *handles[] = {node, canceller};
+    CHECK(pthread_create(&thread, NULL, propose_until_cancelled, handles) == 0);
+
+    raftyard_limits blocking = {.reply = keep(), .timeout_us = 20000};
+    CHECK(raftyard_cluster_propose(node, a, a, raftyard_within(&blocking)) == RAFTYARD_TIMED_OUT);
+    CHECK(!last->is_outcome_unknown);
+    blocking.reply = keep();
+    FAILS(raftyard_cluster_status(node, raftyard_within(&blocking)), RAFTYARD_TIMED_OUT, "deadline");
+
+    raftyard_limits expiring = {.reply = raftyard_notify(queue, RAFTYARD_TIMED_OUT), .timeout_us = 1};
+    raftyard_limits cancelled = {raftyard_notify(queue, RAFTYARD_INTERRUPTED), INT64_MAX, canceller};
+    OK(raftyard_cluster_propose(node, a, a, raftyard_within(&expiring)));
+    OK(raftyard_cluster_propose(node, a, a, raftyard_within(&cancelled)));
+    OK(raftyard_cluster_status(node, raftyard_within(&cancelled)));
+    OK(raftyard_canceller_cancel(canceller));
+    CHECK(pthread_join(thread, NULL) == 0);
+    raftyard_canceller_free(canceller);
+
+    // The queue is first polled when its requests could succeed. Each token is the expected code.
+    FORMAT(nodes, "1=%s", address_of(1));
+    OK(raftyard_cluster_create(node, nodes, keep()));
+    CHECK(value_of(node, "a") == 0);
+    for (int i = 0; i < 3; i++) {
+        const raftyard_result *result = next_result(queue);
+        CHECK(result->code == (raftyard_code)result->token);
+    }
+
+    raftyard_limits generous = {.reply = keep(), .timeout_us = 100000000};
+    OK(raftyard_cluster_propose(node, a, a, raftyard_within(&generous)));
+    CHECK(number_in(last->data) == 1);
+
+    generous.reply = raftyard_within(&generous);
+    FAILS(raftyard_cluster_status(node, generous.reply), RAFTYARD_INVALID_ARGUMENT, "limits->reply");
+    FAILS(raftyard_cluster_status(node, raftyard_within(NULL)), RAFTYARD_INVALID_ARGUMENT, "null");
+
+    raftyard_node_free(node);
+    raftyard_queue_free(queue);
+}
+
 int main(void) {
     OK(raftyard_staging_new("staging", &staging));
     RUN(a_cluster_splits_merges_grows_restarts_and_is_restored);
     RUN(a_shutdown_ends_a_blocking_request);
+    RUN(expired_and_cancelled_requests_are_never_applied);
     raftyard_staging_free(staging);
 }

@@ -14,6 +14,9 @@ struct KeyValueStore : rocks::Store {
         return previous;
     }
     static std::string get(const Request &query, const rocks::View &view) {
+        if (query.data == "typo") throw StoreError(StoreErrorKind::bad_query, "a typo");
+        if (query.data == "rot") throw StoreError(StoreErrorKind::corrupt, "a rotten block");
+        if (query.data == "plain") throw Error(RAFTYARD_CORRUPT, "from another cluster");
         return view.get(query.data.empty() ? query.key : query.data).value_or("");
     }
     void on_event(const PartitionEvent &event) override {
@@ -80,6 +83,18 @@ TEST_F(Clusters, AnExceptionFailsOnlyAQueryButStopsTheReplicaOfACommand) {
     }));
     cluster.propose("a", "throw", queue.then([](const Result &result) { EXPECT_FALSE(result.ok()); }));
     eventually([&] { return queue.poll(0), contains(failure, "a planted failure"); });
+}
+
+TEST_F(Clusters, OnlyAStoreErrorReportsTheKindOfAFailure) {
+    Cluster cluster = open(1);
+    EXPECT_EQ(error_of([&] { cluster.read("a", "typo"); }).code, RAFTYARD_INVALID_ARGUMENT);
+    EXPECT_EQ(error_of([&] { cluster.read("a", "plain"); }).code, RAFTYARD_MACHINE_FAILED);
+
+    auto read_rotten = [&] { cluster.read("a", "rot", RequestLimits(300ms)); };
+    eventually([&] { return error_of(read_rotten).code == RAFTYARD_CORRUPT; });
+    eventually([&] { return cluster.status()->cluster->partitions[0]->has_no_sound_copy; });
+    eventually([&] { return cluster.trust_replica("a", 1).ok(); });
+    eventually([&] { return cluster.read("a", "").ok(); });
 }
 
 TEST_F(Clusters, APartitionOfSeveralTablesReachesANewNodeAndABackup) {

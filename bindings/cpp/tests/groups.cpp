@@ -203,6 +203,33 @@ TEST_P(Groups, AnExceptionDuringASnapshotFailsTheRequest) {
     EXPECT_THROW(group.export_to(path + "2"), Error);
 }
 
+TEST_P(Groups, ARequestEndsAtItsDeadlineOrWhenItIsCancelled) {
+    Canceller canceller;
+    EXPECT_TRUE(group.propose("kept", RequestLimits(std::chrono::hours::max(), canceller)).ok());
+
+    Queue queue;
+    std::vector<raftyard_code> codes;
+    auto record = [&](const Result &result) { codes.push_back(result->code); };
+    {
+        std::lock_guard stall(registers->mutex);
+        EXPECT_EQ(error_of([&] { group.read(RAFTYARD_READ_INDEX, "", RequestLimits(5ms)); }).code, RAFTYARD_TIMED_OUT);
+
+        group.propose("kept", RequestLimits(canceller).with(queue.then(record)));
+        group.read(RAFTYARD_READ_INDEX, "", RequestLimits(5ms).with(queue.then(record)));
+        queue.poll();
+        canceller.cancel();
+        queue.poll();
+    }
+    EXPECT_EQ(codes, (std::vector<raftyard_code>{RAFTYARD_TIMED_OUT, RAFTYARD_INTERRUPTED}));
+
+    Error expired = error_of([&] { group.propose("late", RequestLimits(0s)); });
+    Error cancelled = error_of([&] { group.propose("late", RequestLimits(canceller)); });
+    EXPECT_EQ(expired.code, RAFTYARD_TIMED_OUT);
+    EXPECT_EQ(cancelled.code, RAFTYARD_INTERRUPTED);
+    EXPECT_FALSE(expired.is_outcome_unknown || cancelled.is_outcome_unknown);
+    EXPECT_EQ(group.read(RAFTYARD_READ_INDEX, "").data(), "kept");
+}
+
 using Arguments = Fixture;
 
 TEST_F(Arguments, InvalidValuesAreRejectedAndTheStorageIsReleased) {

@@ -48,6 +48,10 @@ public:
     template <class Reply = Wait> auto replace_replica(std::string_view key, uint64_t node, Reply reply = {}) const {
         return reply.send(raftyard_cluster_replace_replica, handle(), bytes(key), node);
     }
+    // THE OTHER COPIES ARE REPLACED with the data of this replica.
+    template <class Reply = Wait> auto trust_replica(std::string_view key, uint64_t node, Reply reply = {}) const {
+        return reply.send(raftyard_cluster_trust_replica, handle(), bytes(key), node);
+    }
 
     // Nodes. `nodes` is a list such as "1=10.0.0.1:7000,2=db2:7000", and `state` is a RAFTYARD_NODE_ constant.
     template <class Reply = Wait> auto create(const std::string &nodes, Reply reply = {}) const {

@@ -1,6 +1,7 @@
 // The options of a node, and the operations that all kinds of node have.
 #pragma once
 
+#include "limits.hpp"
 #include "requests.hpp"
 
 namespace raftyard {

@@ -1,5 +1,6 @@
 // The two ways to receive the result of a request. By default, a request blocks, and returns a `Result` or throws an
 // `Error`. With `queue.then(handler)` as its last argument, it returns at once, and `Queue::poll` calls the handler.
+// limits.hpp adds a deadline or a canceller to either form.
 #pragma once
 
 #include "values.hpp"
