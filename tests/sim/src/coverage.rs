@@ -137,6 +137,7 @@ pub const CLASSES: &[&str] = &[
     "read on a follower",
     "read failed",
     "client timed out",
+    "write cancelled",
     "forwarded write",
     "forwarded read",
     "forwarded to an older release",

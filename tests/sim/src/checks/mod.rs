@@ -1,5 +1,6 @@
 //! The invariants that must hold after every step and at the end of a run.
 
+pub(crate) mod deadlines;
 pub(crate) mod ledger;
 mod lost_state;
 mod progress;

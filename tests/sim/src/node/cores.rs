@@ -95,7 +95,7 @@ impl NodeCores {
     }
 
     /// Starts a core's turn, and delivers the contents of its mailbox.
-    pub(crate) fn receive(&mut self, core: usize, now: Instant) {
+    pub(crate) fn receive(&mut self, core: usize, now: Instant, mut observe: impl FnMut(&Request)) {
         self.woken.0 &= !(1 << core);
         while let Some(call) = self.cores[core].poll_call() {
             self.mailboxes.serve(id(core), call);
@@ -104,6 +104,7 @@ impl NodeCores {
             self.cores[core].handle(now, Input::Aggregate(aggregate));
         }
         while let Some(request) = self.mailboxes.mailbox(id(core)).receive() {
+            observe(&request);
             self.cores[core].handle(now, Input::Mail(request));
         }
     }

@@ -134,13 +134,15 @@ impl World {
             }
             self.install_foreign_store(
                 if story == Story::ForeignVoter { INITIAL } else { nodes } - 1,
-                config,
+                config.clone(),
                 &mut rng,
             );
         }
         let backup = (story == Story::Restored).then(|| self.make_backup(&mut rng));
         let mut shared = self.partitions.shared.borrow_mut();
-        (shared.story, shared.keeps_ids, shared.backup) = (story, keeps_ids, backup);
+        shared.story = story;
+        shared.session_timeout = config.session_timeout;
+        shared.backup = backup;
         drop(shared);
         self.log(|_| format!("the story is {story:?}"));
         story

@@ -97,6 +97,9 @@ pub const PARTITION_CLASSES: &[&str] = &[
     "setting changed",
     "replica count changed",
     "request id repeated",
+    "request id outlived",
+    "partition request cancelled",
+    "partition request expired",
     "settled during a storm",
     "store stayed failed",
     "store stayed hung",
@@ -228,6 +231,7 @@ impl World {
 
     /// Runs the tasks that are due, and checks the stores that have changed. Called after every event.
     pub(crate) fn step_partitions(&mut self) -> Result<(), String> {
+        self.partitions.shared.borrow_mut().now = self.now;
         for node in 0..self.partitions.processes.len() {
             let incarnation = self.partitions.processes[node].as_ref().map(|process| process.incarnation);
             if !incarnation.is_some_and(|incarnation| self.is_running(node, incarnation)) {
@@ -258,6 +262,8 @@ impl World {
             self.coverage.record(class);
             self.log(|_| line);
         }
+        shared.timed_writes.drain(..).for_each(|(write, now, timeout)| self.deadlines.start(write, now, timeout));
+        shared.cancelled_writes.drain(..).for_each(|write| _ = self.deadlines.cancel(&write));
         shared.learners_due.drain(..).for_each(|group| self.add_unwanted_learner(group));
         shared.descriptors.drain(..).try_for_each(|descriptor| self.partitions.ownership.expect(&descriptor))?;
         shared.settled.drain(..).try_for_each(|(node, group)| self.check_has_had(node, group))?;

@@ -4,10 +4,13 @@ use super::executor::{Clock, Executor};
 use super::history::{History, Started};
 use super::life::Story;
 use super::{KEYS, node_spec};
+use bytes::Bytes;
+use futures_lite::FutureExt;
 use raftyard_cluster::simulation::Environment;
 use raftyard_cluster::{Cluster, Descriptor, OperationError, RequestError};
+use raftyard_node::errors::Cause;
 use raftyard_node::status::{GroupStatus, RoleName};
-use raftyard_raft::{GroupId, NodeId};
+use raftyard_raft::{GroupId, Instant, NodeId};
 use raftyard_testkit::Rng;
 use std::cell::RefCell;
 use std::rc::{Rc, Weak};
@@ -31,10 +34,14 @@ pub(super) struct Shared {
     /// The partitions that are being split or merged, and should get a learner now.
     pub(super) learners_due: Vec<GroupId>,
     pub(super) story: Story,
-    /// Whether request ids are remembered for the whole schedule.
-    pub(super) keeps_ids: bool,
-    /// A write with a request id, which the next client of any node repeats.
-    to_repeat: Option<Started>,
+    /// The true time.
+    pub(super) now: Instant,
+    pub(super) session_timeout: Duration,
+    /// A write with a request id, which the next client of any node repeats until this time.
+    to_repeat: Option<(Started, Instant)>,
+    /// The new writes that have a timeout, each with the time on its node's clock.
+    pub(super) timed_writes: Vec<(Bytes, Instant, Duration)>,
+    pub(super) cancelled_writes: Vec<Bytes>,
     /// The backup to restore, until a restore has succeeded. The clients wait for that.
     pub(super) backup: Option<Vec<u8>>,
     /// It is alive while the latest restore runs.
@@ -70,32 +77,91 @@ pub(super) fn spawn(
     executor.spawn(task().run_upkeep());
 }
 
+impl Shared {
+    /// Returns the write, and the class that its success hits.
+    fn next_write_with_id(&mut self, key: u8) -> (Started, &'static str) {
+        if let Some((started, _)) = self.to_repeat.take().filter(|(_, until)| self.now < *until) {
+            return (started, "request id repeated");
+        }
+
+        // A jump of the leader's clock can end an epoch early, so the repetition must start well within `session_timeout`.
+        let started = self.history.start(key, true);
+        self.to_repeat = Some((started.clone(), self.now.after(self.session_timeout / 4)));
+        (started, "partition written")
+    }
+}
+
 impl Task {
     async fn run_client(mut self) {
         while self.pause(1_000, 80_000).await {
             let (key, is_write) = (self.any_key(), self.rng.chance(60));
-            let (keeps_ids, may_start) = (self.shared.borrow().keeps_ids, self.shared.borrow().backup.is_none());
-            if may_start && keeps_ids && is_write && self.rng.chance(20) {
+            if self.shared.borrow().backup.is_some() {
+                continue;
+            }
+
+            if is_write && self.rng.chance(15) {
                 self.write_with_id(key).await;
-            } else if may_start {
+            } else if self.rng.chance(20) {
+                self.request_impatiently(key, is_write).await;
+            } else {
                 self.request(key, is_write).await;
             }
         }
     }
 
-    /// Starts a write with a request id, or repeats that of another client, which may still be in flight.
+    /// Starts a write with a request id, or repeats that of another client, which may still be in flight. The call may last
+    /// much longer than `session_timeout`.
     async fn write_with_id(&mut self, key: u8) {
-        let repeated = self.shared.borrow_mut().to_repeat.take();
-        let started = repeated.clone().unwrap_or_else(|| self.shared.borrow_mut().history.start(key, true));
-        self.shared.borrow_mut().to_repeat = repeated.is_none().then(|| started.clone());
+        let (started, class) = self.shared.borrow_mut().next_write_with_id(key);
         let write = started.write.clone().expect("the request is a write");
-        if let Ok(value) = self.cluster.propose_with_id(write.clone(), vec![started.key], write).await {
-            self.record(
-                if repeated.is_some() { "request id repeated" } else { "partition written" },
-                format!("{started:?}"),
-            );
-            let result = self.shared.borrow_mut().history.finish(started, &value);
-            self.check(result);
+
+        match self.cluster.propose_with_id(write.clone(), vec![started.key], write).await {
+            Ok(value) => {
+                self.record(class, format!("{started:?}"));
+                let result = self.shared.borrow_mut().history.finish(started, &value);
+                self.check(result);
+            }
+            Err(error) if error.root_cause() == Cause::SessionExpired => {
+                self.record("request id outlived", format!("{started:?}"))
+            }
+            Err(_) => {}
+        }
+    }
+
+    /// Sends a request with a short timeout, and may cancel it even earlier.
+    async fn request_impatiently(&mut self, key: u8, is_write: bool) {
+        let longest = if self.rng.chance(30) { 3_000 } else { 500_000 };
+        let timeout = self.rng.micros(10, longest);
+        let patience = self.rng.micros(10, longest);
+
+        let started = self.shared.borrow_mut().history.start(key, is_write);
+        let timed = started.write.clone().map(|write| (write, Instant(0).after(self.clock.now()), timeout));
+        self.shared.borrow_mut().timed_writes.extend(timed);
+
+        let requests = self.cluster.with_timeout(timeout);
+        let operation = match started.write.clone() {
+            Some(write) if self.rng.chance(50) => requests.propose_exactly_once(vec![key], write),
+            Some(write) => requests.propose(vec![key], write),
+            None => requests.read(vec![key], ""),
+        };
+        let cancel = async {
+            self.clock.sleep(patience).await;
+            None
+        };
+
+        let line = format!("{started:?} with a timeout of {timeout:?}");
+        match async { Some(operation.await) }.or(cancel).await {
+            Some(result) => {
+                if result.as_ref().is_err_and(|error| error.root_cause() == Cause::TimedOut) {
+                    self.record("partition request expired", line);
+                }
+                self.finish(started, result);
+            }
+            None if patience > timeout => self.check(Err(format!("{line} has not ended at its deadline"))),
+            None => {
+                self.shared.borrow_mut().cancelled_writes.extend(started.write);
+                self.record("partition request cancelled", line);
+            }
         }
     }
 
@@ -107,6 +173,14 @@ impl Task {
             Some(write) => self.cluster.propose(vec![key], write).await,
             None => self.cluster.read(vec![key], "").await,
         };
+
+        self.finish(started, result)
+    }
+
+    /// Records a result in the history, and returns whether it is a success.
+    fn finish(&self, started: Started, result: Result<Bytes, RequestError>) -> bool {
+        let key = started.key;
+        let is_write = started.write.is_some();
         let line = || format!("key {key}: {:?} returns {:?}", started.write, result.as_ref().map(|value| value.len()));
         match &result {
             Ok(_) => self.record(if is_write { "partition written" } else { "partition read" }, line()),

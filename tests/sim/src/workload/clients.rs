@@ -116,6 +116,14 @@ impl Clients {
     }
 }
 
+impl Behaviour {
+    /// The timeout that the client passes with its request. Only such a request is cancelled when the client abandons it.
+    fn declared_timeout(self, request: u64) -> Option<Duration> {
+        let timeouts = [None, Some(self.timeout), None, Some(self.timeout / 50), Some(Duration::MAX)];
+        timeouts[request as usize % timeouts.len()].filter(|_| self.timeout < PROPOSAL_TIMEOUT)
+    }
+}
+
 impl PendingRequest {
     fn describe(&self) -> String {
         format!("{:?} of group {} at node {}", self.expected, self.group, self.node + 1)
@@ -152,7 +160,7 @@ impl World {
             let data = command(operation, key, padding as usize);
             let id = self.clients.history.begin(now, client as u64, register, Op::Write(operation));
             self.log(|_| format!("client {client} writes {operation} to {register} at node {}", node + 1));
-            let (node, receiver) = self.send_write(node, group, data);
+            let (node, receiver) = self.send_write(node, group, data, behaviour.declared_timeout(operation));
             PendingRequest { id, group, node, at: self.now, expected: Expected::Write { operation, receiver } }
         } else {
             // Prefer lease reads during an ambush. A partitioned leader serves nothing else, and any other request would block
@@ -166,9 +174,10 @@ impl World {
             let random_node = self.rng.index(self.nodes.len());
             let node = if mode == ReadMode::Follower { random_node } else { node };
             let query = query(key);
+            let timeout = behaviour.declared_timeout(self.clients.request_numbers[client]);
             let id = self.clients.history.begin(now, client as u64, register, Op::Read(None));
             self.log(|_| format!("client {client} reads {register} at node {} by {mode:?}", node + 1));
-            let (node, receiver) = self.send_read(node, group, mode, query);
+            let (node, receiver) = self.send_read(node, group, mode, query, timeout);
             PendingRequest { id, group, node, at: self.now, expected: Expected::Read { mode, receiver } }
         };
         self.hash_event(&[client as u64, group.0, pending.node as u64]);
@@ -189,6 +198,11 @@ impl World {
         if let Some(pending) = self.clients.pending[client].take() {
             self.coverage.record("client timed out");
             self.log(|_| format!("client {client} abandons its request to node {}", pending.node + 1));
+            if let Expected::Write { operation, .. } = pending.expected
+                && self.deadlines.cancel(&operation.to_le_bytes())
+            {
+                self.coverage.record("write cancelled");
+            }
             if matches!(pending.expected, Expected::Read { .. }) {
                 self.clients.history.rejected(self.now.0, pending.id);
             }

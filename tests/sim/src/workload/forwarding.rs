@@ -6,9 +6,11 @@ use bytes::Bytes;
 use oneshot::TryRecvError;
 use raftyard_raft::{GroupId, NodeId};
 use raftyard_runtime::call::{ForwardError, NoReply, NotHandled, Target};
+use raftyard_runtime::deadline::Deadline;
 use raftyard_runtime::request::{
     Applied, NotProposed, ProposeError, ReadAnswer, ReadError, ReadMode, Request, Unknown,
 };
+use std::time::Duration;
 
 /// The reply channel of a local or a forwarded request.
 #[derive(Debug)]
@@ -24,14 +26,22 @@ impl World {
         node: usize,
         group: GroupId,
         data: Bytes,
+        timeout: Option<Duration>,
     ) -> (usize, Receiver<Applied, ProposeError>) {
-        let Some((origin, target)) = self.choose_detour(node) else {
+        let detour = self.choose_detour(node);
+        let origin = detour.map_or(node, |(origin, _)| origin);
+        let deadline = self.deadline_after(origin, timeout);
+        if let Some(timeout) = timeout {
+            self.deadlines.start(data.slice(..size_of::<u64>()), self.nodes[origin].local(self.now), timeout);
+        }
+
+        let Some((_, target)) = detour else {
             let (reply, receiver) = oneshot::channel();
-            self.request(node, Request::Propose { group, data, reply });
+            self.request(node, Request::Propose { group, data, reply }.with_deadline(deadline));
             return (node, Receiver::Local(receiver));
         };
         let (reply, receiver) = oneshot::channel();
-        self.request(origin, Request::forward_proposal(group, target, data, reply));
+        self.request(origin, Request::forward_proposal(group, target, data, reply).with_deadline(deadline));
         (origin, Receiver::Forwarded(receiver))
     }
 
@@ -42,15 +52,25 @@ impl World {
         group: GroupId,
         mode: ReadMode,
         query: Bytes,
+        timeout: Option<Duration>,
     ) -> (usize, Receiver<ReadAnswer, ReadError>) {
-        let Some((origin, target)) = self.choose_detour(node) else {
+        let detour = self.choose_detour(node);
+        let origin = detour.map_or(node, |(origin, _)| origin);
+        let deadline = self.deadline_after(origin, timeout);
+
+        let Some((_, target)) = detour else {
             let (reply, receiver) = oneshot::channel();
-            self.request(node, Request::Read { group, mode, query, reply });
+            self.request(node, Request::Read { group, mode, query, reply }.with_deadline(deadline));
             return (node, Receiver::Local(receiver));
         };
         let (reply, receiver) = oneshot::channel();
-        self.request(origin, Request::forward_read(group, target, mode, query, reply));
+        self.request(origin, Request::forward_read(group, target, mode, query, reply).with_deadline(deadline));
         (origin, Receiver::Forwarded(receiver))
+    }
+
+    fn deadline_after(&self, node: usize, timeout: Option<Duration>) -> Deadline {
+        timeout
+            .map_or(Deadline::NONE, |timeout| Deadline::at(self.nodes[node].local(self.now).after(timeout)).or_drop())
     }
 
     /// Decides whether a request for `node` is forwarded, and if so from which node and to which target.

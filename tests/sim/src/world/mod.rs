@@ -9,6 +9,7 @@ pub(crate) use event::Event;
 
 use crate::callers::Callers;
 use crate::checks::Checks;
+use crate::checks::deadlines::Deadlines;
 use crate::coverage::Coverage;
 use crate::faults::late_snapshots::LateSnapshot;
 use crate::faults::leader_return::ReturningLeader;
@@ -42,6 +43,7 @@ pub(crate) struct World {
     pub(crate) nodes: Vec<SimNode>,
     pub(crate) net: Net,
     pub(crate) checks: Checks,
+    pub(crate) deadlines: Deadlines,
     pub(crate) clients: Clients,
     pub(crate) callers: Callers,
     pub(crate) operator: Operator,
@@ -108,6 +110,7 @@ impl World {
         let nodes = (1..=shape.node_count() as u64).map(|id| SimNode::new(NodeId(id), &shape, &mut rng)).collect();
         let mut world = World {
             clients: Clients::new(shape.clients, &mut rng),
+            deadlines: Deadlines::new(shape.cluster.is_some()),
             operator: Operator::default(),
             callers: Callers::none(),
             has_turnover: false,

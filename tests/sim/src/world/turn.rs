@@ -31,7 +31,8 @@ impl World {
 
     pub(super) fn turn(&mut self, node: usize) -> Result<(), String> {
         let local = self.nodes[node].local(self.now);
-        let SimNode { id, core, turn_due, counted, core_pause, machines, lost, .. } = &mut self.nodes[node];
+        let SimNode { id, core, turn_due, counted, core_pause, machines, lost, incarnation, .. } =
+            &mut self.nodes[node];
         *turn_due = false;
         let Some(core) = core else { return Ok(()) };
         let count = core.cores.len();
@@ -47,13 +48,16 @@ impl World {
             |position: &usize| awake.contains(*position) && *position != late && !core_pause.is_paused(*position, now);
         let yields = self.rng.chance(15);
         for position in (0..count).filter(takes_turn) {
-            core.receive(position, local);
+            let key = (node, *incarnation, position);
+            let log_ends = self.deadlines.log_ends(&core.cores[position]);
+            core.receive(position, local, |request| self.deadlines.note_request(key, local, request));
             if !yields {
                 core.cores[position].end_turn();
             } else if core.cores[position].end_turn_without_write() {
                 self.coverage.record("write deferred");
                 core.wake(position);
             }
+            self.deadlines.check(key, &core.cores[position], &log_ends)?;
             if self.shape.machines.costly {
                 machines.lock().end_turn();
             }
