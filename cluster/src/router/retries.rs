@@ -345,7 +345,7 @@ impl Attempts<'_> {
         }
 
         self.waiter = None;
-        router.environment.sleep(limit.deadline.since(router.now())).await;
+        self.backoff.pause_at_least(Duration::MAX).await;
         false
     }
 
