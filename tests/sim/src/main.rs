@@ -6,8 +6,8 @@ mod planted;
 use clap::{Args, Parser, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 use raftyard_sim::{
-    CLASSES, Coverage, PARTITION_CLASSES, Report, STORE_CLASSES, Violation, compare_shortcuts, drill_name, run,
-    run_drill, run_partitions,
+    CLASSES, CORRUPTION_CLASSES, Coverage, PARTITION_CLASSES, Report, STORE_CLASSES, Violation, compare_shortcuts,
+    drill_name, run, run_corruption, run_drill, run_partitions,
 };
 use std::ops::Range;
 use std::process::ExitCode;
@@ -99,6 +99,9 @@ struct Kind {
     /// Run the storms against a cluster that splits, merges and moves partitions.
     #[arg(long)]
     partitions: bool,
+    /// Run the storms against a cluster in which the store of one node corrupts its data.
+    #[arg(long, conflicts_with_all = ["drills", "partitions"])]
+    corruption: bool,
 }
 
 impl Kind {
@@ -107,13 +110,19 @@ impl Kind {
         let run = match self {
             Kind { drills: true, .. } => run_drill,
             Kind { partitions: true, .. } => run_partitions,
+            Kind { corruption: true, .. } => run_corruption,
             Kind { .. } => run,
         };
         if self.compare { compare_shortcuts(run, seed, tracing) } else { run(seed, tracing) }
     }
 
     fn flags(self) -> String {
-        let flags = [(self.drills, " --drills"), (self.partitions, " --partitions"), (self.compare, " --compare")];
+        let flags = [
+            (self.drills, " --drills"),
+            (self.partitions, " --partitions"),
+            (self.corruption, " --corruption"),
+            (self.compare, " --compare"),
+        ];
         flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect()
     }
 
@@ -122,6 +131,7 @@ impl Kind {
         match self {
             Kind { drills: true, .. } => Vec::new(),
             Kind { partitions: true, .. } => [PARTITION_CLASSES, STORE_CLASSES].concat(),
+            Kind { corruption: true, .. } => CORRUPTION_CLASSES.to_vec(),
             Kind { .. } => [CLASSES, STORE_CLASSES].concat(),
         }
     }
@@ -214,6 +224,7 @@ fn bugs(seeds: &Range<u64>, only: &[u32]) -> ExitCode {
         let kind = Kind {
             drills: false,
             compare: false,
+            corruption: false,
             partitions: OF_PARTITIONS.iter().any(|range| range.contains(&number)),
         };
         let campaign = campaign(kind, seeds.start..end, None, cpus(), false, &ProgressBar::hidden());
@@ -303,8 +314,12 @@ fn simulate(
     bar.finish_and_clear();
     println!("{done} schedules in {:.1} s", start.elapsed().as_secs_f64());
     let was_hit = |class: &&str| kind.required_classes().contains(class) || coverage.count(class) > 0;
-    for classes in
-        [CLASSES, PARTITION_CLASSES, STORE_CLASSES].concat().into_iter().filter(was_hit).collect::<Vec<_>>().chunks(3)
+    for classes in [CLASSES, PARTITION_CLASSES, STORE_CLASSES, CORRUPTION_CLASSES]
+        .concat()
+        .into_iter()
+        .filter(was_hit)
+        .collect::<Vec<_>>()
+        .chunks(3)
     {
         let cells: Vec<String> =
             classes.iter().map(|class| format!("{:<28}{:>11}", class, coverage.count(class))).collect();

@@ -89,7 +89,20 @@ pub fn run_drill(number: u64, tracing: bool) -> Result<Report, Violation> {
 /// Returns the first violation or panic.
 pub fn run_partitions(seed: u64, tracing: bool) -> Result<Report, Violation> {
     let mut world: Option<World> = None;
-    let outcome = catch_panics(seed, || world.insert(World::with_partitions(seed, tracing)?).run_partition_phases());
+    let outcome =
+        catch_panics(seed, || world.insert(World::with_partitions(seed, false, tracing)?).run_partition_phases());
+    conclude(seed, world, outcome)
+}
+
+/// Runs a storm against a `Cluster` in which the store of one node corrupts its data.
+///
+/// # Errors
+/// Returns the first violation or panic.
+pub fn run_corruption(seed: u64, tracing: bool) -> Result<Report, Violation> {
+    let mut world: Option<World> = None;
+    let run = || world.insert(World::with_partitions(seed, true, tracing)?).run_corruption_phases();
+
+    let outcome = catch_panics(seed, run);
     conclude(seed, world, outcome)
 }
 

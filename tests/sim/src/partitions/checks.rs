@@ -1,6 +1,7 @@
 //! The invariants of partitions, which are checked after every write to a store.
 
 use super::Partitions;
+use super::flaws::is_hidden;
 use super::store::Unchecked;
 use crate::world::World;
 use bytes::Bytes;
@@ -119,8 +120,10 @@ impl World {
         let Some(unchecked) = store.take_unchecked() else { return Ok(()) };
         let records = store.records().expect("the store is in memory");
         let (hosted, mut pairs) = (partitions_of(records.clone()), store.current().pairs());
+        pairs.retain(|key, _| !is_hidden(key));
         self.check_deletions(node, &hosted)?;
         self.record_changes(node, &hosted, unchecked);
+        self.check_flaws(node, &hosted)?;
         self.record_catalog(node, &records);
         // A node with a new disk bootstraps again, and its peers ignore it.
         let owners: Vec<_> =
@@ -142,7 +145,10 @@ impl World {
         self.partitions.ownership.check_owners()?;
         self.partitions.ownership.check_no_gaps()?;
         self.check_releases(node, &records)?;
-        self.maybe_rehearse_recovery(node)
+
+        // A rehearsal expects the newest copy of each key, which may be quarantined.
+        let has_victim = self.partitions.shared.borrow().victim.is_some();
+        if has_victim { Ok(()) } else { self.maybe_rehearse_recovery(node) }
     }
 
     /// If `node` is the first to commit a merge, checks that the target's other members have the source.
@@ -211,7 +217,12 @@ impl World {
         }
         let summary = |partition: &StoredPartition| {
             let StoredPartition { descriptor, members, owns_keys, is_frozen, is_idle, .. } = partition;
-            (descriptor.clone(), members.clone(), [*owns_keys, *is_frozen, *is_idle])
+            (
+                descriptor.clone(),
+                members.clone(),
+                [*owns_keys, *is_frozen, *is_idle],
+                (partition.quarantine, partition.is_unchecked_copy),
+            )
         };
         for (group, new) in hosted.iter().filter(|(group, new)| before.get(group).map(summary) != Some(summary(new))) {
             self.log(|_| format!("node {} stores{}: {new:?}", node + 1, if is_snapshot { " a snapshot" } else { "" }));

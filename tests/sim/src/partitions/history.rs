@@ -3,6 +3,7 @@
 //! A write appends its number to its key, and every response is the key's whole value. The final value therefore gives the order of
 //! the writes, and each response must be a prefix of it that includes everything that was seen before the request started.
 
+use super::flaws::LEAKED_RESPONSE;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,6 +41,9 @@ impl History {
     }
 
     pub(super) fn finish(&mut self, Started { key, floor, write }: Started, value: &Bytes) -> Result<(), String> {
+        if *value == LEAKED_RESPONSE {
+            return Err(format!("key {key}: a client has received a response from quarantined data"));
+        }
         if value.len() < floor + write.as_ref().map_or(0, Bytes::len) {
             return Err(format!(
                 "key {key}: a response has {} bytes, but {floor} were seen before its request",

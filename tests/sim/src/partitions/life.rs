@@ -1,5 +1,6 @@
 //! How a cluster starts, and the mistakes of its operator: foreign stores, wrong lists of nodes, differing settings and mixed releases.
 
+use super::flaws::FlawedStore;
 use super::recovery::{OLD_VALUE, OTHER_IDS, bootstrap_store, recover};
 use super::{KEYS, node_spec};
 use crate::node::SimNode;
@@ -64,7 +65,7 @@ impl SimNode {
             resolver: None,
             is_previous_release: installation.is_previous_release,
         };
-        match PreparedCluster::new(setup, installation.config.clone(), store) {
+        match PreparedCluster::new(setup, installation.config.clone(), FlawedStore(store)) {
             Err(OpenError::Mismatch(_)) if std::mem::take(&mut installation.is_previous_release) => {
                 self.prepare_cluster(rng)
             }
@@ -85,7 +86,9 @@ impl World {
     /// Chooses the story, and installs the nodes.
     pub(super) fn prepare_life(&mut self, seed: u64) -> Story {
         let mut rng = Rng::stream(seed, LIFE_STREAM);
+        let has_victim = self.partitions.shared.borrow().victim.is_some();
         let (mut story, class) = match rng.below(100) {
+            _ if has_victim => (Story::Plain, None),
             0..24 => (Story::Plain, None),
             24..30 => (Story::Adopted, None),
             30..45 => (Story::Created, None),
@@ -125,7 +128,7 @@ impl World {
         if story == Story::Adopted {
             let data = self.make_old_data();
             self.nodes[0].machines.lock().store.replace(data);
-        } else if story != Story::SparesListThemselves && rng.chance(15) {
+        } else if story != Story::SparesListThemselves && !has_victim && rng.chance(15) {
             if story == Story::Plain && rng.chance(50) {
                 story = Story::ForeignVoter;
                 for node in &self.nodes[..INITIAL - 1] {

@@ -4,7 +4,9 @@
 //! remove nodes. Each schedule also has a [story](life::Story), and some have a [lasting fault](lasting) after the storm.
 
 mod checks;
+mod corruption;
 mod executor;
+mod flaws;
 mod history;
 mod lasting;
 mod learners;
@@ -16,6 +18,7 @@ mod store_loss;
 mod upkeep;
 mod workload;
 
+pub use corruption::CORRUPTION_CLASSES;
 pub(crate) use life::Installation;
 pub(crate) use store::StoreDisk;
 
@@ -157,7 +160,8 @@ fn random_config(rng: &mut Rng, leases: bool) -> ClusterConfig {
 }
 
 impl World {
-    pub(crate) fn with_partitions(seed: u64, tracing: bool) -> Result<World, String> {
+    /// If the world `has_victim`, one of the initial nodes is chosen for [corruption].
+    pub(crate) fn with_partitions(seed: u64, has_victim: bool, tracing: bool) -> Result<World, String> {
         let mut rng = Rng::stream(seed, PARTITIONS_STREAM);
         let mut shape = Shape {
             nodes: 3,
@@ -183,9 +187,13 @@ impl World {
             world.coverage.record("partitions read on followers");
         }
         world.partitions.seed = seed;
+        world.partitions.shared.borrow_mut().victim = has_victim.then(|| world.rng.index(3));
         let story = world.prepare_life(seed);
         world.partitions.store_loss = StoreLoss::choose(seed, story);
-        world.prepare_recoveries(seed, matches!(story, Story::Plain | Story::MixedReleases | Story::Replacements));
+
+        // After a recovery, the victim might have the only copy of a partition.
+        let may_be_recovered = matches!(story, Story::Plain | Story::MixedReleases | Story::Replacements);
+        world.prepare_recoveries(seed, may_be_recovered && !has_victim);
         world.start_nodes()
     }
 

@@ -14,7 +14,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 /// The time limit for the cluster to settle.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
+pub(super) const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// A new child must have a leader sooner than this, which is just below the election timeout.
 const SPLIT_PAUSE_MAX: Duration = Duration::from_millis(280);
 
@@ -32,7 +32,7 @@ impl World {
         self.check_split_pause(status.partitions[0].wanted[0].0 as usize - 1)
     }
 
-    fn check_settles(&mut self) -> Result<ClusterStatus, String> {
+    pub(super) fn check_settles(&mut self) -> Result<ClusterStatus, String> {
         let (end, mut last) = (self.now.after(SETTLE_TIMEOUT), Err("the catalog has not responded".to_owned()));
         while last.is_err() && self.now < end {
             self.run(self.now.after(Duration::from_millis(300)))?;
@@ -71,7 +71,7 @@ impl World {
     }
 
     /// Acts as the operator: adds the spare nodes, and removes a node whose disk is lost. Returns the status.
-    fn repair_nodes(&mut self) -> Result<Option<ClusterStatus>, String> {
+    pub(super) fn repair_nodes(&mut self) -> Result<Option<ClusterStatus>, String> {
         let lost = self.nodes.iter().find(|node| node.lost).map(|node| node.id);
         let (node, spares) = (self.rng.index(self.nodes.len()), 4..=self.nodes.len() as u64);
         if Some(self.nodes[node].id) == lost || Some(self.nodes[node].id) == self.partitions.shared.borrow().leaving {

@@ -1,5 +1,6 @@
 //! The store of a simulated node. Its calls take time and can fail or panic, and a power failure loses some or all of its unsynced writes.
 
+use super::flaws::Flaws;
 use crate::machine::INJECTED_PANIC;
 use crate::node::fibers::{Point, pause};
 use bytes::Bytes;
@@ -39,6 +40,7 @@ struct Versions {
     unchecked: Option<Unchecked>,
     upcoming_fault: Option<Fault>,
     defect: Option<Defect>,
+    flaws: Flaws,
     /// The fault that has happened since the last check.
     unreported_fault: Option<Fault>,
 }
@@ -96,6 +98,20 @@ impl StoreDisk {
 
     pub(super) fn current(&self) -> MemoryStore {
         self.lock().current.clone()
+    }
+
+    pub(super) fn synced(&self) -> MemoryStore {
+        self.lock().synced.clone()
+    }
+
+    /// The states that the store has now, or may have after a power failure.
+    pub(super) fn versions(&self) -> Vec<MemoryStore> {
+        let Versions { current, synced, flushed, .. } = &*self.lock();
+        [current, synced].into_iter().chain(flushed.as_ref().map(|(flushed, _)| flushed)).cloned().collect()
+    }
+
+    pub(super) fn with_flaws<T>(&self, change: impl FnOnce(&mut Flaws) -> T) -> T {
+        change(&mut self.lock().flaws)
     }
 
     pub(super) fn label(&self) -> Label {
@@ -350,6 +366,7 @@ impl PartitionSink for Sink {
 
     fn finish(self: Box<Self>, replaced: &KeyRange, records: &[RecordChange]) -> io::Result<()> {
         let Sink { disk, sink } = *self;
+        disk.with_flaws(|flaws| flaws.convicted.retain(|key| !replaced.contains(&[*key])));
         Write::begin(&disk).commit(Kind::Snapshot, records, || sink.finish(replaced, records))
     }
 }

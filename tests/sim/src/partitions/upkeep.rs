@@ -85,6 +85,7 @@ impl Task {
         self.record("cluster backed up", format!("{backup:?}"));
         let unpacked = unpack_backup(&upload.0.lock().expect("the backup has ended"), &restored)
             .map_err(|error| error.to_string());
+        self.check_backup_for_flaws(&backup, &restored);
         let checked = reads.into_iter().try_for_each(|(key, read)| {
             self.shared.borrow_mut().history.finish(read, &restored.pairs().remove(&[key][..]).unwrap_or_default())
         });
@@ -96,7 +97,7 @@ impl Task {
         let Some(partition) = self.cluster.route(&[key]) else { return };
         let Ok(verification) = self.cluster.verify(&partition).await else { return };
         self.record("partition verified", format!("{verification:?}"));
-        self.check(
+        self.check_without_victim(
             verification.differing.first().map_or(Ok(()), |node| Err(format!("node {node} differs in {partition:?}"))),
         );
         let node = NodeId(1 + self.rng.below(4));
@@ -135,7 +136,9 @@ impl Task {
     async fn check_status(&mut self) {
         let Ok(status) = self.cluster.status().await else { return };
         let differing = status.partitions.iter().find(|partition| !partition.differing.is_empty());
-        self.check(differing.map_or(Ok(()), |partition| Err(format!("the replicas of {partition:?} differ"))));
+        self.check_without_victim(
+            differing.map_or(Ok(()), |partition| Err(format!("the replicas of {partition:?} differ"))),
+        );
         // A leader of the previous release does not tell which nodes lag.
         if status.is_settled && status.identity.is_some() {
             self.record("settled during a storm", String::new());
@@ -144,6 +147,12 @@ impl Task {
                 .iter()
                 .flat_map(|partition| partition.wanted.iter().map(|node| (*node, partition.descriptor.group())));
             self.shared.borrow_mut().settled.extend(replicas);
+        }
+    }
+
+    fn check_without_victim(&self, result: Result<(), String>) {
+        if self.shared.borrow().victim.is_none() {
+            self.check(result);
         }
     }
 

@@ -25,6 +25,8 @@ const JOINT_POLLS_MAX: usize = 600;
 pub(super) struct Shared {
     pub(super) is_over: bool,
     pub(super) history: History,
+    /// The node whose store corrupts its data.
+    pub(super) victim: Option<usize>,
     /// The only node that an operator removes during the storm.
     pub(super) leaving: Option<NodeId>,
     /// The classes that were hit, each with a line for the trace.

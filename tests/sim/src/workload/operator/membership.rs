@@ -145,7 +145,8 @@ impl World {
         // The operator does not know the groups of a `Cluster`. The replicas on a node with a new disk are ignored by their peers.
         let nodes = self.nodes.iter().filter(|node| !node.lost);
         let mut replicas = nodes.flat_map(|node| &node.core).flat_map(|cores| cores.replicas());
-        let is_redundant = self.shape.cluster.is_none() || self.are_partitions_redundant() && replicas.all(survives);
+        let is_redundant = self.shape.cluster.is_none()
+            || self.may_lose_beside_victim(lost) && self.are_partitions_redundant() && replicas.all(survives);
         all_up && is_redundant && settled && groups.iter().all(is_imported) && groups.into_iter().all(record)
     }
 }

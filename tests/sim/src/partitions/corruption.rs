@@ -1,0 +1,239 @@
+//! Schedules in which the store of one node, the *victim*, keeps corrupting its data during a storm.
+//!
+//! No detected flaw may be served or copied, and no other node may be blamed for a store's error. Afterwards, the cluster
+//! must remove every flaw. The operator decides only where the sound replicas are not an independent majority.
+
+use super::KEYS;
+use super::flaws::{Flaw, keys_in, stored_quarantine};
+use super::settling::SETTLE_TIMEOUT;
+use super::store::StoreDisk;
+use super::workload::Task;
+use crate::world::{Event, World};
+use raftyard_cluster::simulation::StoredPartition;
+use raftyard_cluster::testing::MemoryStore;
+use raftyard_cluster::{Backup, ClusterStatus, PartitionProblem, PartitionStatus, QuarantineReason};
+use raftyard_raft::{GroupId, NodeId};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The storm starts on a cluster that already works, so it can be shorter than in the other schedules.
+const STORM: Duration = Duration::from_secs(3);
+
+/// The classes that a long campaign of these schedules must hit.
+pub const CORRUPTION_CLASSES: &[&str] = &[
+    "key corrupted silently",
+    "key reported as corrupt",
+    "key became unreadable",
+    "snapshots became short",
+    "replica disputed",
+    "replica outvoted",
+    "replica found unreadable",
+    "replica found corrupt",
+    "flaw copied to a learner",
+    "flaw copied to a voter",
+    "backup checked",
+    "backup unchecked",
+    "replica trusted",
+];
+
+impl World {
+    pub(crate) fn run_corruption_phases(&mut self) -> Result<(), String> {
+        self.wait_for_identity()?;
+
+        self.start_callers();
+        self.after(Duration::ZERO, Event::Fault);
+        let end = self.now.after(STORM);
+        while self.now < end {
+            self.corrupt_victim();
+            let pause = self.rng.micros(100_000, 2_000_000);
+            self.run(end.min(self.now.after(pause)))?;
+        }
+
+        self.partitions.shared.borrow_mut().is_over = true;
+        self.end_storm()?;
+        self.may_lose_snapshot = false;
+        (0..self.nodes.len()).for_each(|node| self.disk_of(node).with_flaws(|flaws| flaws.omitted_key = None));
+
+        self.check_flaws_disappear()?;
+        self.check_settles().map(drop)
+    }
+
+    /// Whether a node may lose its log or its store. The victim's replicas cannot make up for the loss of another node.
+    pub(crate) fn may_lose_beside_victim(&self, node: usize) -> bool {
+        self.partitions.shared.borrow().victim.is_none_or(|victim| victim == node)
+    }
+
+    /// Checks the flaws and the marks in a store that has changed.
+    pub(super) fn check_flaws(
+        &mut self,
+        node: usize,
+        hosted: &BTreeMap<GroupId, StoredPartition>,
+    ) -> Result<(), String> {
+        let victim = self.partitions.shared.borrow().victim;
+        let id = self.nodes[node].id;
+        let disk = self.disk_of(node);
+        let store = disk.current();
+        let mut convicted = disk.with_flaws(|flaws| std::mem::take(&mut flaws.convicted));
+        convicted.retain(|key| Flaw::of(&store, *key).is_some());
+
+        for (group, partition) in hosted.iter().filter(|(_, partition)| partition.owns_keys) {
+            if let Some(reason) = partition.quarantine {
+                if victim.is_none() || victim != Some(node) && reason > QuarantineReason::Differs {
+                    return Err(format!("node {id} has an intact store, but its partition {group} is {reason}"));
+                }
+                self.record_once(class_of(reason));
+            }
+
+            for key in keys_in(partition.descriptor.range()).filter(|_| victim.is_some()) {
+                let Some(flaw) = Flaw::of(&store, key) else { continue };
+                if flaw == Flaw::Leaked {
+                    return Err(format!("node {id} has copied key {key} from a quarantined replica"));
+                }
+                if victim != Some(node) {
+                    self.check_flawed_copy(id, partition)?;
+                }
+
+                let is_faulty = |reason| reason > Some(QuarantineReason::Disputed);
+                if is_faulty(partition.quarantine) && is_faulty(stored_quarantine(&disk.synced(), key)) {
+                    convicted.insert(key);
+                }
+            }
+        }
+
+        disk.with_flaws(|flaws| flaws.convicted = convicted);
+        Ok(())
+    }
+
+    fn check_flawed_copy(&mut self, node: NodeId, partition: &StoredPartition) -> Result<(), String> {
+        if !partition.is_unchecked_copy && partition.quarantine.is_none() {
+            return Err(format!("node {node} trusts its flawed copy of {:?}", partition.descriptor));
+        }
+
+        let is_voter = partition.members.voters().any(|voter| voter.node == node);
+        self.record_once(if is_voter { "flaw copied to a voter" } else { "flaw copied to a learner" });
+        Ok(())
+    }
+
+    /// The commands that quarantine replicas need the format that comes with the identity.
+    fn wait_for_identity(&mut self) -> Result<(), String> {
+        let end = self.now.after(SETTLE_TIMEOUT);
+        let has_identity = |disk: StoreDisk| disk.label().read().is_ok_and(|label| label.identity.is_some());
+
+        while !(0..3).all(|node| has_identity(self.disk_of(node))) {
+            if self.now >= end {
+                return Err("the cluster has not got its identity".to_owned());
+            }
+            self.run(self.now.after(Duration::from_millis(50)))?;
+        }
+        Ok(())
+    }
+
+    fn corrupt_victim(&mut self) {
+        let victim = self.partitions.shared.borrow().victim.expect("the schedule has a victim");
+        let disk = self.disk_of(victim);
+        let key = 1 + self.rng.below(KEYS.into()) as u8;
+
+        let (class, flaw) = match self.rng.below(100) {
+            0..45 => ("key corrupted silently", Some(Flaw::Silent)),
+            45..65 => ("key reported as corrupt", Some(Flaw::Reported)),
+            65..80 => ("key became unreadable", Some(Flaw::Unreadable)),
+            _ => ("snapshots became short", None),
+        };
+        match flaw {
+            Some(flaw) => disk.versions().iter().for_each(|version| flaw.add_to(version, key)),
+            None => disk.with_flaws(|flaws| flaws.omitted_key = Some(key)),
+        }
+
+        self.coverage.record(class);
+        self.log(|_| format!("node {}: {class}: {key}", victim + 1));
+    }
+
+    fn check_flaws_disappear(&mut self) -> Result<(), String> {
+        let end = self.now.after(SETTLE_TIMEOUT);
+        let mut last: Option<ClusterStatus> = None;
+
+        while self.now < end {
+            self.run(self.now.after(Duration::from_millis(300)))?;
+            let Some(status) = self.repair_nodes()? else { continue };
+
+            let mut is_clean = status.is_settled;
+            for partition in &status.partitions {
+                is_clean &= self.look_after(partition)?;
+            }
+            if is_clean {
+                return Ok(());
+            }
+            last = Some(status);
+        }
+        Err(format!("flaws or quarantines remain after {SETTLE_TIMEOUT:?}: {last:?}"))
+    }
+
+    /// Acts as the periodic comparison and as the operator. Returns whether the partition needs neither.
+    fn look_after(&mut self, partition: &PartitionStatus) -> Result<bool, String> {
+        let descriptor = partition.descriptor.clone();
+        let Some(leader) = partition.leader.map(index_of) else { return Ok(false) };
+
+        let is_flawed = |node: NodeId| {
+            let store = self.disk_of(index_of(node)).current();
+            keys_in(descriptor.range()).any(|key| Flaw::of(&store, key).is_some())
+        };
+        let voters = || partition.members.voters().map(|voter| voter.node);
+        let is_serving = |node: &NodeId| !partition.differing.contains(node) && !partition.unavailable.contains(node);
+        if voters().filter(is_serving).any(is_flawed) {
+            self.run_task(leader, async move |task: Task| task.cluster.verify(&descriptor).await)?;
+            return Ok(false);
+        }
+
+        let stored = |node: NodeId| Some((node, self.stored_partitions(index_of(node)).remove(&descriptor.group())?));
+        let sound: Vec<_> = voters().filter(|node| !is_flawed(*node)).filter_map(stored).collect();
+        let independent = sound.iter().filter(|(_, stored)| !stored.is_unchecked_copy).count();
+        let needs_decision = partition.problem == Some(PartitionProblem::NoSoundCopy)
+            && (independent * 2 <= voters().count() || !partition.unavailable.is_empty());
+
+        let choice = sound.iter().map(|(node, _)| *node).find(|node| !partition.unavailable.contains(node));
+        if let Some(node) = choice.filter(|_| needs_decision) {
+            let trust = async move |task: Task| task.cluster.trust_replica(&descriptor, node).await;
+            if self.run_task(leader, trust)? == Some(Ok(())) {
+                self.record_once("replica trusted");
+            }
+        }
+        Ok(partition.quarantined.is_empty())
+    }
+
+    fn disk_of(&self, node: usize) -> StoreDisk {
+        self.nodes[node].machines.lock().store.clone()
+    }
+
+    /// Records a lasting state, so that its count is a number of schedules.
+    fn record_once(&mut self, class: &'static str) {
+        if self.coverage.count(class) == 0 {
+            self.coverage.record(class);
+        }
+    }
+}
+
+impl Task {
+    /// A backup may have a flaw only if that flaw was undetected, and if the backup reports that it is unchecked.
+    pub(super) fn check_backup_for_flaws(&self, backup: &Backup, restored: &MemoryStore) {
+        self.record(if backup.is_checked() { "backup checked" } else { "backup unchecked" }, String::new());
+
+        for key in 1..=KEYS {
+            if let Some(flaw) = Flaw::of(restored, key).filter(|flaw| backup.is_checked() || *flaw == Flaw::Leaked) {
+                self.check(Err(format!("key {key} has the flaw {flaw:?} in {backup:?}")));
+            }
+        }
+    }
+}
+
+const fn index_of(node: NodeId) -> usize {
+    node.0 as usize - 1
+}
+
+const fn class_of(reason: QuarantineReason) -> &'static str {
+    match reason {
+        QuarantineReason::Disputed => "replica disputed",
+        QuarantineReason::Differs => "replica outvoted",
+        QuarantineReason::Unreadable => "replica found unreadable",
+        _ => "replica found corrupt",
+    }
+}

@@ -1,0 +1,178 @@
+//! A view of a simulated store in which keys can be corrupt.
+//!
+//! A key's flaw is a hidden pair right after that key. It therefore enters checksums, travels with snapshots and backups,
+//! and disappears with its range, as wrong data would. The key keeps its true value, so that the other checks still
+//! apply. No cluster can avoid serving a flaw that it has not detected, so only a detected flaw changes a response.
+
+use super::KEYS;
+use super::store::StoreDisk;
+use bytes::Bytes;
+use raftyard_cluster::simulation::stored_partitions;
+use raftyard_cluster::testing::MemoryStore;
+use raftyard_cluster::{
+    KeyRange, PartitionSink, PartitionStore, QuarantineReason, RecordChange, Request, Size, StoreErrorKind, WriteBatch,
+};
+use raftyard_node::machine::Checksum;
+use raftyard_runtime::group::SnapshotSource;
+use std::collections::BTreeSet;
+use std::io;
+
+/// The response for a key whose flaw was detected. No client may ever receive it.
+pub(super) const LEAKED_RESPONSE: Bytes = Bytes::from_static(b"quarantined");
+const FLAW_SUFFIX: u8 = 0xff;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Flaw {
+    /// The value is wrong or missing, and the store does not notice.
+    Silent,
+    /// The store reports corruption.
+    Reported,
+    /// The store returns a plain error.
+    Unreadable,
+    /// The key was copied although its flaw had been detected.
+    Leaked,
+}
+
+/// The state of one disk, apart from its hidden pairs.
+#[derive(Debug, Default)]
+pub(super) struct Flaws {
+    /// The snapshots of this store lack this key, although its data and its checksums have it.
+    pub(super) omitted_key: Option<u8>,
+    /// The flawed keys that were durably known to be faulty. They count as detected even if the node loses its mark.
+    pub(super) convicted: BTreeSet<u8>,
+}
+
+impl Flaw {
+    pub(super) fn of(store: &MemoryStore, key: u8) -> Option<Flaw> {
+        let value = store.read(Request::new(&hidden_key(key), &Bytes::new(), &KeyRange::default()));
+        let number = *value.expect("the store is in memory").last()?;
+
+        Some([Flaw::Silent, Flaw::Reported, Flaw::Unreadable, Flaw::Leaked][usize::from(number)])
+    }
+
+    pub(super) fn add_to(self, store: &MemoryStore, key: u8) {
+        let mut batch = store.clone().into_batch();
+        let added = batch.apply(Request::new(&hidden_key(key), &vec![self as u8].into(), &KeyRange::default()));
+
+        added.and_then(|_| batch.commit(&[])).expect("the store is in memory");
+    }
+}
+
+pub(super) fn is_hidden(key: &[u8]) -> bool {
+    matches!(key, [_, FLAW_SUFFIX])
+}
+
+fn hidden_key(key: u8) -> Bytes {
+    vec![key, FLAW_SUFFIX].into()
+}
+
+pub(super) fn keys_in(range: &KeyRange) -> impl Iterator<Item = u8> {
+    (1..=KEYS).filter(|key| range.contains(&[*key]))
+}
+
+/// Why a store's records quarantine a key, if they do.
+pub(super) fn stored_quarantine(store: &MemoryStore, key: u8) -> Option<QuarantineReason> {
+    let partitions = store.records().and_then(stored_partitions).expect("the records are valid");
+    partitions.iter().find(|own| own.owns_keys && own.descriptor.range().contains(&[key]))?.quarantine
+}
+
+/// The store that a simulated `Cluster` uses.
+pub(super) struct FlawedStore(pub(super) StoreDisk);
+
+impl FlawedStore {
+    /// Fails if a key cannot be read. Otherwise returns whether the key has a flaw that was detected.
+    fn touch(&self, key: u8) -> io::Result<bool> {
+        let store = self.0.current();
+
+        match Flaw::of(&store, key) {
+            None => Ok(false),
+            Some(Flaw::Reported) => Err(StoreErrorKind::Corrupt.error("injected corruption")),
+            Some(Flaw::Unreadable) => Err(io::Error::other("injected bad sector")),
+            Some(Flaw::Silent | Flaw::Leaked) => {
+                Ok(self.0.with_flaws(|flaws| flaws.convicted.contains(&key))
+                    || stored_quarantine(&store, key).is_some())
+            }
+        }
+    }
+
+    fn respond(&self, key: &[u8], call: impl FnOnce() -> io::Result<Bytes>) -> io::Result<Bytes> {
+        let is_detected = self.touch(key[0])?;
+        call().map(|response| if is_detected { LEAKED_RESPONSE } else { response })
+    }
+}
+
+impl PartitionStore for FlawedStore {
+    fn records(&self) -> io::Result<Vec<(Bytes, Bytes)>> {
+        self.0.records()
+    }
+
+    fn begin(&self) -> io::Result<Box<dyn WriteBatch + '_>> {
+        Ok(Box::new(Batch { store: self, batch: self.0.begin()? }))
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.0.sync()
+    }
+
+    fn read(&self, query: Request<'_>) -> io::Result<Bytes> {
+        self.respond(query.key, || self.0.read(query))
+    }
+
+    fn accepts_concurrent_reads(&self) -> bool {
+        self.0.accepts_concurrent_reads()
+    }
+
+    fn accepts_concurrent_batches(&self) -> bool {
+        self.0.accepts_concurrent_batches()
+    }
+
+    fn snapshot(&self, range: &KeyRange) -> io::Result<Box<dyn SnapshotSource + Send>> {
+        let snapshot = self.0.snapshot(range)?;
+
+        let mut added = Vec::from_iter(self.0.with_flaws(|flaws| flaws.omitted_key).map(|key| (key, Flaw::Silent)));
+        for key in keys_in(range) {
+            added.extend(self.touch(key)?.then_some((key, Flaw::Leaked)));
+        }
+        if added.is_empty() {
+            return Ok(snapshot);
+        }
+
+        let copy = self.0.current().copy();
+        added.into_iter().for_each(|(key, flaw)| flaw.add_to(&copy, key));
+        copy.snapshot(range)
+    }
+
+    fn restore(&self, range: &KeyRange) -> io::Result<Box<dyn PartitionSink>> {
+        self.0.restore(range)
+    }
+
+    fn checksum(&self, range: &KeyRange) -> io::Result<Option<Checksum>> {
+        keys_in(range).try_for_each(|key| self.touch(key).map(drop))?;
+        self.0.checksum(range)
+    }
+
+    /// A split must not separate a key from its hidden pair.
+    fn measure(&self, range: &KeyRange) -> io::Result<Size> {
+        let size = self.0.measure(range)?;
+        Ok(Size { middle: size.middle.map(|middle| middle.slice(..1)), ..size })
+    }
+}
+
+struct Batch<'a> {
+    store: &'a FlawedStore,
+    batch: Box<dyn WriteBatch + 'a>,
+}
+
+impl WriteBatch for Batch<'_> {
+    fn apply(&mut self, command: Request<'_>) -> io::Result<Bytes> {
+        self.store.respond(command.key, || self.batch.apply(command))
+    }
+
+    fn clear(&mut self, range: &KeyRange) -> io::Result<()> {
+        self.batch.clear(range)
+    }
+
+    fn commit(self: Box<Self>, records: &[RecordChange]) -> io::Result<()> {
+        self.batch.commit(records)
+    }
+}
