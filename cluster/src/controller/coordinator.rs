@@ -62,7 +62,7 @@ impl ClusterLink {
             lock(&self.newcomers).remove(&sender);
         } else if wants_notes {
             contacts.remove(&sender);
-            lock(&self.newcomers).insert(sender, now);
+            lock(&self.newcomers).insert(sender, contact);
         } else {
             return (PollReply::NotLeader(None), None);
         }
@@ -86,7 +86,9 @@ impl ClusterLink {
         let supported = self.common_versions(head, |presence| presence.supported).unwrap_or_default();
         let absent = head.nodes.keys().filter(|node| !alive.contains(node));
         let problems = absent
-            .filter_map(|node| Some((*node, self.conflict_with(*node).or_else(|| self.deafness(*node))?)))
+            .filter_map(|node| {
+                Some((*node, self.conflict_with(*node).or_else(|| self.explain_newcomer(*node, charter.as_ref()))?))
+            })
             .collect();
         let contacts = lock(&self.contacts);
         let describe = |node: &NodeId| {
@@ -114,12 +116,20 @@ impl ClusterLink {
         }
     }
 
-    /// A node that has restarted on a wrong address never receives the catalog, so its polls do not count.
-    fn deafness(&self, node: NodeId) -> Option<String> {
-        let (router, polled_at) = (&self.router, *lock(&self.newcomers).get(&node)?);
-        // Each of its polls waits for a timeout, and it also tries the other nodes.
-        let is_recent = router.environment.now() < polled_at + self.router.call_timeout() * 16;
-        let address = self.addresses.get(node).filter(|_| is_recent && router.reach.is_unreachable(node))?;
+    /// Returns why the polls of a node do not count.
+    fn explain_newcomer(&self, node: NodeId, charter: Option<&Charter>) -> Option<String> {
+        let router = &self.router;
+        let newcomers = lock(&self.newcomers);
+
+        // Each of its polls may wait for a timeout, and it also tries the other nodes.
+        let is_recent = |contact: &&Contact| router.environment.now() < contact.at + router.call_timeout() * 16;
+        let presence = newcomers.get(&node).filter(is_recent)?.presence.as_ref()?;
+        if charter.is_some_and(|charter| presence.supported.format < charter.versions.format) {
+            return Some(format!("its release {} is too old for this cluster; upgrade it", presence.release));
+        }
+
+        // A node that has restarted on a wrong address never receives the catalog.
+        let address = self.addresses.get(node).filter(|_| router.reach.is_unreachable(node))?;
         Some(format!(
             "it polls, but the catalog's leader cannot connect to it at {address}; check its address and the network"
         ))

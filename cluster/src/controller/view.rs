@@ -63,8 +63,8 @@ pub(crate) struct ClusterLink {
     pub(super) unchecked_listen: Mutex<Option<SocketAddr>>,
     view: Mutex<View>,
     pub(super) contacts: Mutex<Contacts>,
-    /// When each node that has not read the catalog yet has last polled this node.
-    pub(super) newcomers: Mutex<BTreeMap<NodeId, Duration>>,
+    /// The last poll of each node that has not read the catalog yet, or has not promised its versions.
+    pub(super) newcomers: Mutex<Contacts>,
     pub(super) observations: Mutex<Observations>,
     /// The state of the failure detection and of the scheduler, while this node leads the catalog.
     pub(super) conclusions: Mutex<Option<Arc<Conclusions>>>,
