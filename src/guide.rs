@@ -1,6 +1,10 @@
 //! Compiles the code blocks of the library guide as doctests. `tests/integration/docs/links.rs` checks that no page is
 //! missing here.
 
+#[cfg(feature = "cluster")]
+#[doc = include_str!("../docs/library/corruption.md")]
+struct Corruption;
+
 #[doc = include_str!("../docs/library/engine-contract.md")]
 struct EngineContract;
 

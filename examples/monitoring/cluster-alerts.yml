@@ -12,7 +12,7 @@ groups:
           description: "The cluster cannot repair itself. Bring the missing nodes back. See docs/runbooks/partitions.md."
 
       - alert: RaftyardPartitionsUnavailable
-        expr: max by (job) (raftyard_partition_problems{problem=~"no_majority|no_leader"}) > 0
+        expr: max by (job) (raftyard_partition_problems{problem=~"no_majority|no_leader|no_sound_copy"}) > 0
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -33,7 +33,7 @@ groups:
         expr: max by (job, node) (raftyard_partition_replicas_differing) > 0
         labels: { severity: critical }
         annotations:
-          summary: "{{ $value }} replicas on node {{ $labels.node }} of {{ $labels.job }} differ from their peers."
+          summary: "{{ $value }} replicas on node {{ $labels.node }} of {{ $labels.job }} are quarantined."
           description: "Follow the section Compare replicas in docs/runbooks/partitions.md."
 
       - alert: RaftyardClusterNodeUnhealthy

@@ -1,6 +1,6 @@
 //! Runs a small number of simulator schedules. `scripts/sim.sh` runs many more.
 
-use raftyard_sim::{Coverage, Report, compare_shortcuts, run, run_drill, run_partitions};
+use raftyard_sim::{Coverage, Report, compare_shortcuts, run, run_corruption, run_drill, run_partitions};
 use std::ops::Range;
 
 /// Runs the seeds on two threads, and panics on the first violation.
@@ -70,6 +70,17 @@ fn partitions_survive_a_few_storms_deterministically() {
         assert!(coverage.count(class) > 0, "never hit: {class}");
     }
     assert_eq!(run(0), run(0));
+}
+
+/// CI runs many more of these schedules with the optimised build.
+#[test]
+fn corruption_is_contained_and_repaired_in_a_few_storms() {
+    let mut coverage = Coverage::default();
+    for seed in 0..8 {
+        coverage.add(&run_corruption(seed, false).unwrap_or_else(|violation| panic!("{violation}")).coverage);
+    }
+
+    assert!(coverage.count("replica outvoted") > 0 && coverage.count("backup checked") > 0);
 }
 
 /// In this schedule, a partition grows while one member has an older disk and the store of another member hangs.
