@@ -6,7 +6,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-previous_release=9ca85c00
+previous_release=92ac3ab3
 work=$PWD/target/upgrade
 
 if [[ -z ${RANGES_OLD:-} ]]; then

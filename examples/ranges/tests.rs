@@ -253,7 +253,7 @@ fn a_rolling_upgrade_from_the_previous_release_loses_no_write() {
             start(&mut processes, index, program);
             eventually("the node serves", || Client::connect(clients[index]).ok()?.call("scan key 1").ok());
         }
-        wait_until("the cluster's identity", || processes.dir().join("3/log/cluster-identity").exists());
+        processes.wait_for_log(2, "can no longer be downgraded");
         processes.kill(2);
         start(&mut processes, 2, &old);
         assert!(!processes.wait_for_exit(2).success(), "the previous release must not open the upgraded store");

@@ -77,6 +77,12 @@ impl ClusterLink {
                 label.write(identity.get())?;
             }
             store_standing(local, &new)?;
+            if has_promised && promised.format > lock(&durable).promised.format {
+                tracing::warn!(
+                    "all nodes support format {}, and this node can no longer be downgraded",
+                    promised.format
+                );
+            }
             *lock(&durable) = new;
             Ok(())
         };
