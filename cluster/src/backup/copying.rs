@@ -6,11 +6,11 @@
 use super::file::Writer;
 use super::{BackupError, Blocking};
 use crate::codec::{decode, encode};
-use crate::controller::{Capture, ClusterLink, Message};
-use crate::local::Digest;
+use crate::controller::{Capture, ClusterLink, Message, publish};
+use crate::local::{Digest, Fingerprint, SnapshotHasher};
 use crate::partition::{Content, Query, Reply};
 use crate::problem::Problem;
-use crate::quarantine::Mark;
+use crate::quarantine::{Mark, QuarantineReason, Ruling};
 use crate::range::KeyRange;
 use crate::router::unexpected;
 use bytes::Bytes;
@@ -20,7 +20,6 @@ use raftyard_node::errors::Cause;
 use raftyard_node::{Member, NodeId, ReadMode};
 use std::io::Write;
 use std::pin::pin;
-use xxhash_rust::xxh3::Xxh3;
 
 /// A range is copied at most this many times, if its sources keep failing.
 const ATTEMPTS_MAX: usize = 10;
@@ -128,7 +127,7 @@ impl<'a, W: Write + Send + 'static> Copier<'a, W> {
 
         // An unchecked copy would agree with its own source, so it needs the agreement of both other replicas.
         let needed = if is_independent { 1 } else { 2 };
-        let is_confirmed = |hashes: &[u64]| hashes.iter().filter(|hash| **hash == copied).count() >= needed;
+        let is_confirmed = |hashes: &[Fingerprint]| hashes.iter().filter(|hash| **hash == copied).count() >= needed;
         while !is_confirmed(&hashes)
             && let Some(hash) = checks.next().await
         {
@@ -139,7 +138,7 @@ impl<'a, W: Write + Send + 'static> Copier<'a, W> {
         if is_confirmed(&hashes) || hashes.iter().all(|hash| *hash == copied) {
             return Ok(Outcome::Copied { end, is_checked: is_confirmed(&hashes) });
         }
-        Ok(self.resolve_mismatch(capture, source, &hashes).await)
+        Ok(self.resolve_mismatch(capture, source, copied, &hashes, tried.len() == 1).await)
     }
 
     /// Takes voters from the front of the list until one can be the source. Also returns whether its data is trusted.
@@ -153,9 +152,9 @@ impl<'a, W: Write + Send + 'static> Copier<'a, W> {
         None
     }
 
-    async fn hash_on(&self, capture: &Capture<'_>, voter: Member) -> Option<u64> {
+    async fn hash_on(&self, capture: &Capture<'_>, voter: Member) -> Option<Fingerprint> {
         self.mark_on(capture, voter).await.filter(Mark::is_trusted)?;
-        if let Digest::Value(hash) = capture.digest(voter.node, false).await { Some(hash) } else { None }
+        if let Digest::Snapshot(hash) = capture.digest(voter.node, false).await { Some(hash) } else { None }
     }
 
     /// Returns the mark of a voter, if it takes its snapshot in time.
@@ -171,16 +170,32 @@ impl<'a, W: Write + Send + 'static> Copier<'a, W> {
     }
 
     /// Decides about a copy whose bytes differ from those of other replicas. The snapshots of some stores differ even if
-    /// their data is equal, so only the store's checksums can convict a replica.
-    async fn resolve_mismatch(&self, capture: &Capture<'_>, source: NodeId, hashes: &[u64]) -> Outcome {
+    /// their data is equal, so the store's checksums decide where they exist.
+    async fn resolve_mismatch(
+        &self,
+        capture: &Capture<'_>,
+        source: NodeId,
+        copied: Fingerprint,
+        hashes: &[Fingerprint],
+        is_first_attempt: bool,
+    ) -> Outcome {
         let partition = &capture.record.descriptor;
         let verification = match self.link.verify(partition).await {
             Ok(verification) => verification,
             Err(error) => return Outcome::Failed(error.to_string()),
         };
 
+        // Another order of the same data would not change the length.
         let is_outvoted = matches!(hashes, [first, second] if first == second);
-        if is_outvoted || verification.differing.contains(&source) {
+        let has_no_checksums = verification.unverified.len() == capture.record.members.nodes().len();
+        if is_outvoted && has_no_checksums && copied.bytes != hashes[0].bytes {
+            let rulings = [(source, Ruling::Quarantine(QuarantineReason::Differs))];
+            let _ = publish(&self.link.router, &partition.range, &rulings).await;
+        }
+
+        // If nothing else decides between two snapshots, the shorter one is more likely to lack data.
+        let may_be_short = is_first_attempt && matches!(hashes, [other] if other.bytes > copied.bytes);
+        if is_outvoted || may_be_short || verification.differing.contains(&source) {
             tracing::warn!(group = %partition.group, node = %source, "a backup has rejected a replica's snapshot");
             return Outcome::Failed(format!("the snapshot of node {source} differs from that of another replica"));
         }
@@ -210,9 +225,14 @@ impl<'a, W: Write + Send + 'static> Copier<'a, W> {
     }
 
     /// Writes a snapshot to the file, and returns its hash. The inner error means that the range must be copied again.
-    async fn copy(&self, node: NodeId, export: u64, range: KeyRange) -> Result<Result<u64, String>, BackupError> {
+    async fn copy(
+        &self,
+        node: NodeId,
+        export: u64,
+        range: KeyRange,
+    ) -> Result<Result<Fingerprint, String>, BackupError> {
         let router = &*self.link.router;
-        let mut hasher = Box::new(Xxh3::new());
+        let mut hasher = SnapshotHasher::default();
         self.writer.run(router, move |writer| Ok(writer.begin_range(&range)?)).await?;
 
         for number in 0.. {
@@ -225,7 +245,7 @@ impl<'a, W: Write + Send + 'static> Copier<'a, W> {
             hasher.update(&chunk);
             self.writer.run(router, move |writer| Ok(writer.write_chunk(&chunk)?)).await?;
         }
-        Ok(Ok(hasher.digest()))
+        Ok(Ok(hasher.finish()))
     }
 
     async fn fetch_chunk(&self, node: NodeId, export: u64, number: u64) -> Result<Option<Bytes>, String> {

@@ -27,8 +27,8 @@ mod view;
 mod watching;
 
 pub(crate) use calls::Message;
-pub(crate) use integrity::Capture;
 pub use integrity::Verification;
+pub(crate) use integrity::{Capture, publish};
 pub(crate) use presync::sync_and_split;
 #[cfg(test)]
 pub(crate) use requested_merges::merge_outcome;

@@ -8,7 +8,9 @@ use super::presync::sync_and_split;
 use super::scheduling::Conclusions;
 use super::watching::Observations;
 use crate::addresses::Addresses;
-use crate::catalog::{Amendment, CATALOG, CHARTER_FORMAT, Charter, Command, Entry, Head, Report, Usage, Versions};
+use crate::catalog::{
+    Amendment, CATALOG, CHARTER_FORMAT, Charter, Command, Entry, Head, NodeState, Report, Usage, Versions,
+};
 use crate::codec::encode;
 use crate::config::{ClusterConfig, FRESH_FOR};
 use crate::error::{OperationError, Rejection, RequestError};
@@ -234,6 +236,15 @@ impl ClusterLink {
     /// Whether the catalog's leader has recently found that a node does not work.
     pub(crate) fn is_troubled(&self, node: NodeId) -> bool {
         self.view().verdicts.memory.troubled.iter().any(|(troubled, _)| *troubled == node)
+    }
+
+    /// Whether a node has not worked for `down_after`, or does not work and is being removed.
+    pub(super) fn is_lost(&self, node: NodeId) -> bool {
+        let is_troubled = self.is_troubled(node);
+        let view = self.view();
+        let listed = view.head.as_ref().and_then(|head| head.nodes.get(&node));
+
+        listed.is_none_or(|listed| listed.is_down || listed.state == NodeState::Leaving && is_troubled)
     }
 
     /// Whether a node is alive, and has the same `application_version` as this node.

@@ -4,30 +4,48 @@ use super::{Local, Symptom};
 use crate::lock::lock;
 use crate::partition::{Content, Record};
 use crate::range::KeyRange;
-use crate::store::checksum_of;
 use crate::store_error::StoreErrorKind;
 use bytes::Bytes;
 use raftyard_node::machine::{Checksum, SnapshotSource};
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::sync::{Arc, Mutex};
+use xxhash_rust::xxh3::Xxh3;
 
 /// Maximum numbers of open snapshots and checksums. Another view replaces the view that was used least recently.
 const SNAPSHOTS_MAX: usize = 16;
 const CHECKSUMS_MAX: usize = 256;
 /// The number of steps of a checksum that one call of [`Captures::hash`] runs.
 const STEPS_PER_CALL: usize = 16;
+/// One step hashes this much of a snapshot.
+const STEP_BYTES: usize = 256 << 10;
 
 /// The result of hashing a replica's view.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Digest {
+    /// The checksum of the store.
     Value(u64),
+    Snapshot(Fingerprint),
     /// The store has no checksums.
     Unsupported,
     /// The store has returned this error, without naming its kind.
     Failed(String),
     /// The replica has no result for any other reason.
     Missing,
+}
+
+/// The XXH3 hash and the length of a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Fingerprint {
+    pub(crate) hash: u64,
+    pub(crate) bytes: u64,
+}
+
+/// Computes a [`Fingerprint`], whatever the snapshot's chunks are.
+#[derive(Default)]
+pub(crate) struct SnapshotHasher {
+    state: Box<Xxh3>,
+    bytes: u64,
 }
 
 #[derive(Default)]
@@ -58,6 +76,7 @@ struct Chunks {
     /// What is left of a chunk that was larger than requested.
     rest: Bytes,
     next_number: u64,
+    hasher: SnapshotHasher,
 }
 
 impl Captures {
@@ -122,21 +141,19 @@ impl Captures {
             Some(if is_explained { Digest::Missing } else { Digest::Failed(error.to_string()) })
         };
 
-        let mut checksum = match capture.view {
-            Ok(View::Checksum(Some(checksum))) => checksum,
-            Ok(View::Checksum(None)) => return Some(Digest::Unsupported),
-            Ok(View::Snapshot(chunks)) => checksum_of(chunks.source),
+        let mut view = match capture.view {
+            Ok(view) => view,
             Err(error) => return failed(error),
         };
         for _ in 0..STEPS_PER_CALL {
-            match local.catch_panic(|_| checksum.step()) {
+            match local.catch_panic(|_| view.hash_step()) {
                 Ok(None) => {}
-                Ok(Some(value)) => return Some(Digest::Value(value)),
+                Ok(digest) => return digest,
                 Err(error) => return failed(error),
             }
         }
 
-        self.keep(Capture { view: Ok(View::Checksum(Some(checksum))), ..capture });
+        self.keep(Capture { view: Ok(view), ..capture });
         None
     }
 
@@ -174,11 +191,37 @@ impl Captures {
     }
 }
 
+impl SnapshotHasher {
+    pub(crate) fn update(&mut self, chunk: &[u8]) {
+        self.state.update(chunk);
+        self.bytes += chunk.len() as u64;
+    }
+
+    pub(crate) fn finish(&self) -> Fingerprint {
+        Fingerprint { hash: self.state.digest(), bytes: self.bytes }
+    }
+}
+
+impl View {
+    /// Returns the result after the last step.
+    fn hash_step(&mut self) -> io::Result<Option<Digest>> {
+        match self {
+            View::Checksum(None) => Ok(Some(Digest::Unsupported)),
+            View::Checksum(Some(checksum)) => Ok(checksum.step()?.map(Digest::Value)),
+            View::Snapshot(Chunks { source, hasher, .. }) => {
+                let Some(chunk) = source.next(STEP_BYTES)? else { return Ok(Some(Digest::Snapshot(hasher.finish()))) };
+                hasher.update(&chunk);
+                Ok(None)
+            }
+        }
+    }
+}
+
 impl Chunks {
     fn new(mut source: Box<dyn SnapshotSource + Send>) -> Chunks {
         // The reader has none of the files.
         source.on_accepted(&[]);
-        Chunks { source, rest: Bytes::new(), next_number: 0 }
+        Chunks { source, rest: Bytes::new(), next_number: 0, hasher: SnapshotHasher::default() }
     }
 
     fn next(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {

@@ -23,6 +23,8 @@ use std::{fmt, io};
 
 /// Maximum number of partitions whose symptoms wait for an investigation. A dropped symptom recurs if its cause lasts.
 const SYMPTOMS_MAX: usize = 256;
+/// Maximum number of ranges whose earlier failure the node remembers.
+const FAILED_RANGES_MAX: usize = 1024;
 
 /// A call on which the store has failed without naming the kind of its failure.
 #[derive(Clone, Debug)]
@@ -43,6 +45,8 @@ pub(crate) struct Integrity {
     /// Whether the charter lists differing replicas, as it does if they were found before format 3.
     has_listed: AtomicBool,
     symptoms: Mutex<BTreeMap<GroupId, Symptom>>,
+    /// The first keys of some ranges on which the store has failed since the node started.
+    failed_ranges: Mutex<BTreeSet<Bytes>>,
     /// A message means that a quarantine has started or ended.
     changed: (flume::Sender<()>, flume::Receiver<()>),
 }
@@ -55,6 +59,7 @@ impl Integrity {
             has_listed: false.into(),
             marks: marks.into(),
             symptoms: Mutex::default(),
+            failed_ranges: Mutex::default(),
             changed: flume::bounded(1),
         }
     }
@@ -101,6 +106,17 @@ impl Integrity {
 
     pub(super) fn confirm_write(&self, changes: &Changes) {
         self.change(|marks| marks.confirm_write(changes));
+    }
+
+    /// Returns whether the store has failed on this range before.
+    fn note_failed_range(&self, range: &KeyRange) -> bool {
+        let mut failed = lock(&self.failed_ranges);
+        let is_repeated = !failed.insert(range.start.clone());
+
+        if failed.len() > FAILED_RANGES_MAX {
+            failed.pop_last();
+        }
+        is_repeated
     }
 
     fn change<T>(&self, change: impl FnOnce(&mut Marks) -> T) -> T {
@@ -191,6 +207,10 @@ impl Local {
 
         if let Some(reason) = new.reason.filter(|_| new.reason != old.reason) {
             tracing::error!(?partitions, %reason, error = new.error, "this node's replica is quarantined");
+        }
+        if new.has_store_failed() && !old.has_store_failed() && self.integrity.note_failed_range(range) {
+            // The disk is probably failing, so the next copy should go to another node.
+            self.monitor.reject_copies(&format_args!("a replaced replica has failed again: {}", new.error));
         }
         if old.is_quarantined() || new.is_quarantined() {
             // If the channel is full, the marks are about to be saved.

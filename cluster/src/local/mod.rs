@@ -24,7 +24,7 @@ mod table;
 mod transaction;
 
 pub(crate) use activity::Activities;
-pub(crate) use captures::Digest;
+pub(crate) use captures::{Digest, Fingerprint, SnapshotHasher};
 pub(crate) use integrity::Symptom;
 pub(crate) use records::{Loaded, load as load_records};
 pub use records::{StoredPartition, has_stored_identity, stored_catalog_members, stored_partitions};

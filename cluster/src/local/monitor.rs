@@ -135,15 +135,23 @@ impl Monitor {
 
     /// Passes on the result of a step in receiving a snapshot.
     pub(super) fn watch_snapshot<T>(&self, result: io::Result<T>) -> io::Result<T> {
-        result.inspect_err(|error| {
-            self.note_error(error);
-            let mut state = lock(&self.state);
-
-            // A store that reports a full disk need not prove it again.
-            let weight = if StoreErrorKind::of(error) == Some(StoreErrorKind::NoSpace) { FAILURES_MIN } else { 1 };
-            state.rejected_snapshots = state.rejected_snapshots.saturating_add(weight);
-            state.last_rejection = self.now();
+        result.inspect_err(|error| match StoreErrorKind::of(error) {
+            Some(StoreErrorKind::NoSpace) => self.reject_copies(error),
+            _ => self.note_rejected_snapshots(1, error),
         })
+    }
+
+    /// Asks for no new replicas for a while, without waiting for more evidence.
+    pub(super) fn reject_copies(&self, error: &dyn fmt::Display) {
+        self.note_rejected_snapshots(FAILURES_MIN, error);
+    }
+
+    fn note_rejected_snapshots(&self, count: u32, error: &dyn fmt::Display) {
+        self.note_error(error);
+
+        let mut state = lock(&self.state);
+        state.rejected_snapshots = state.rejected_snapshots.saturating_add(count);
+        state.last_rejection = self.now();
     }
 
     pub(super) fn note_installed_snapshot(&self) {

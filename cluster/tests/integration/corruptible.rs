@@ -12,9 +12,11 @@ use raftyard_node::{Bytes, NodeId};
 use raftyard_testkit::wait_until;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 /// The key that can become unreadable, and that a short snapshot lacks.
 pub(crate) const KEY: &str = "z";
+const SLOW_STEP: Duration = Duration::from_millis(300);
 
 #[derive(Clone, Default)]
 pub(crate) struct CorruptibleStore {
@@ -30,6 +32,11 @@ pub(crate) struct Faults {
     pub(crate) fails_everywhere: bool,
     pub(crate) has_short_snapshots: bool,
     pub(crate) lacks_checksums: bool,
+    /// Whether the error outlasts the deletion of the key, as on a failing disk.
+    pub(crate) is_permanent: bool,
+    pub(crate) fails_checksums: bool,
+    /// Each checksum starts with this number of steps that take [`SLOW_STEP`].
+    pub(crate) slow_checksum_steps: usize,
     pub(crate) queries: usize,
 }
 
@@ -183,8 +190,22 @@ impl PartitionStore for CorruptibleStore {
             return Ok(None);
         }
 
+        if self.faults().fails_checksums {
+            return Err(io::Error::other("checksums are not implemented"));
+        }
+
         self.check(range.contains(KEY.as_bytes()))?;
-        Ok(Some(checksum_of(self.inner.snapshot(range)?)))
+        let mut checksum = checksum_of(self.inner.snapshot(range)?);
+        let mut slow_steps = 0..self.faults().slow_checksum_steps;
+
+        Ok(Some(Checksum::in_steps(move || {
+            if slow_steps.next().is_none() {
+                return checksum.step();
+            }
+
+            std::thread::sleep(SLOW_STEP);
+            Ok(None)
+        })))
     }
 }
 
@@ -200,7 +221,8 @@ impl WriteBatch for Batch<'_> {
     }
 
     fn clear(&mut self, range: &KeyRange) -> io::Result<()> {
-        self.store.faults().error.take_if(|_| range.contains(KEY.as_bytes()));
+        let is_cured = range.contains(KEY.as_bytes()) && !self.store.faults().is_permanent;
+        self.store.faults().error.take_if(|_| is_cured);
         self.inner.clear(range)
     }
 

@@ -16,6 +16,7 @@ mod observed;
 mod operations;
 mod partitioned_node;
 mod quarantine;
+mod quarantine_limits;
 mod reads;
 mod recovery;
 mod repair;

@@ -15,12 +15,12 @@ use raftyard_node::{Bytes, GroupId, Node, NodeId};
 use raftyard_testkit::wait_until;
 use std::time::Duration;
 
-fn verify(fixture: &Fixture, id: u64) -> Vec<NodeId> {
+pub(crate) fn verify(fixture: &Fixture, id: u64) -> Vec<NodeId> {
     fixture.node(id).verify(&route(fixture.node(id), KEY)).wait().unwrap().differing
 }
 
 /// Returns the description of a new backup, and its value of the key.
-fn back_up(fixture: &Fixture) -> (Backup, Bytes) {
+pub(crate) fn back_up(fixture: &Fixture) -> (Backup, Bytes) {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("backup");
     let backup = fixture.node(1).backup(&path).wait().unwrap();
@@ -31,14 +31,14 @@ fn back_up(fixture: &Fixture) -> (Backup, Bytes) {
     (backup, restored.pairs().remove(KEY.as_bytes()).unwrap_or_default())
 }
 
-fn replace_node_3(fixture: &mut Fixture) {
+pub(crate) fn replace_node_3(fixture: &mut Fixture) {
     fixture.start(4);
     fixture.node(1).add_node(spec(4)).wait().unwrap();
     fixture.node(1).remove_node(NodeId(3)).wait().unwrap();
 }
 
 /// Requests are retried until their timeout while a partition has no sound copy.
-fn with_short_timeout(nodes: u64) -> Fixture {
+pub(crate) fn with_short_timeout(nodes: u64) -> Fixture {
     let mut config = config(nodes, "");
     config.partitions.request_timeout = Duration::from_secs(4);
     Fixture::with_config(config)

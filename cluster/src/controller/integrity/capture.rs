@@ -22,6 +22,8 @@ pub(crate) struct Capture<'a> {
     index: LogIndex,
     /// The time that the leader has needed. The other replicas may need as long.
     duration: Duration,
+    /// The time that a replica gets for a few steps of hashing. The number of steps has no limit.
+    pub(super) step_timeout: Duration,
 }
 
 impl<'a> Capture<'a> {
@@ -43,7 +45,7 @@ impl<'a> Capture<'a> {
         };
 
         let duration = router.environment.now().saturating_sub(started);
-        Ok(Capture { router, record, index, duration })
+        Ok(Capture { router, record, index, duration, step_timeout: router.config.request_timeout })
     }
 
     pub(crate) fn id(&self) -> u64 {
@@ -74,11 +76,11 @@ impl<'a> Capture<'a> {
         }
     }
 
-    /// Lets a node hash its view. Each step may take `request_timeout`, so the size of the partition has no limit.
+    /// Lets a node hash its view.
     pub(crate) async fn digest(&self, node: NodeId, is_probe: bool) -> Digest {
         loop {
             let call = IntegrityCall::Hash { capture: self.id(), is_probe };
-            match ask(self.router, node, call, self.router.config.request_timeout).await {
+            match ask(self.router, node, call, self.step_timeout).await {
                 Some(Some(digest)) => return digest,
                 Some(None) => {}
                 None => return Digest::Missing,

@@ -64,7 +64,7 @@ impl Verification {
 enum Limit {
     /// A caller waits, so the replica has this much time for all of its work.
     Total(Duration),
-    /// The replica's time to catch up doubles with each of these earlier attempts. Hashing may take any time.
+    /// The replica's times to catch up and to make progress double with each of these earlier attempts.
     AfterAttempts(u32),
 }
 
@@ -129,10 +129,15 @@ impl Auditor {
         self.status_of(group).await.filter(|status| status.role == RoleName::Leader)?;
 
         let start = router.local.hosted(group)?.record.descriptor.range.start.clone();
-        let capture = Capture::take(router, &start, Content::Checksum, router.config.request_timeout).await.ok()?;
+        let mut capture = Capture::take(router, &start, Content::Checksum, router.config.request_timeout).await.ok()?;
         if capture.record.group() != group {
             return None;
         }
+
+        capture.step_timeout = match limit {
+            Limit::Total(timeout) => timeout,
+            Limit::AfterAttempts(attempts) => router.config.request_timeout.saturating_mul(1 << attempts),
+        };
 
         let members = capture.record.members.configuration.members();
         let readings = join_all(members.iter().map(|member| read(cluster, &capture, *member, limit))).await;
@@ -186,7 +191,7 @@ async fn read(cluster: &ClusterLink, capture: &Capture<'_>, member: Member, limi
 
 /// Commits rulings in the log of each partition that has keys of `range` by now. A replica applies its ruling before it
 /// serves any later read, even if it is down at the moment.
-pub(in crate::controller) async fn publish(
+pub(crate) async fn publish(
     router: &Router,
     range: &KeyRange,
     rulings: &[(NodeId, Ruling)],

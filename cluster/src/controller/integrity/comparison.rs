@@ -172,7 +172,13 @@ impl Tally {
         let compared = voters().filter_map(Reading::checksum).count();
         let incomparable = voters().filter(|reading| reading.digest == Digest::Unsupported).count();
         let is_unanimous = compared > 0 && compared + incomparable == voters().count();
-        let is_conclusive = is_unanimous || incomparable * 2 > voters().count();
+
+        // A disputed replica is not right just because the store of its opponent has failed.
+        let marks = || readings.iter().filter(|reading| reading.is_voter).filter_map(|reading| reading.mark.as_ref());
+        let wins_by_default =
+            marks().any(Mark::has_store_failed) && marks().any(|mark| mark.reason == Some(QuarantineReason::Disputed));
+
+        let is_conclusive = is_unanimous && !wins_by_default || incomparable * 2 > voters().count();
         Tally { reference: checksums.first().copied(), is_disputed: false, is_conclusive }
     }
 

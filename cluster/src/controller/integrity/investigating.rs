@@ -15,6 +15,7 @@ use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt};
 use raftyard_node::entries::LogIndex;
 use raftyard_node::{GroupId, Member};
+use std::collections::BTreeMap;
 
 /// Maximum number of partitions that are investigated at a time.
 const INVESTIGATIONS_MAX: usize = 8;
@@ -25,6 +26,8 @@ const OTHER_ROUNDS: u32 = 3;
 /// `COMMAND_PERIOD`.
 const PERIOD: u32 = 4;
 const COMMAND_PERIOD: u32 = 24;
+/// If a query has failed in this many investigations without a result, the node tries to read the whole partition.
+const QUERIES_PER_SCAN: u32 = 8;
 
 /// The result of repeating a call on one replica.
 enum Trial {
@@ -35,10 +38,21 @@ enum Trial {
 
 pub(in crate::controller) async fn investigate_symptoms(cluster: &ClusterLink) {
     let router = &*cluster.router;
+    let mut failed_queries = BTreeMap::<GroupId, u32>::new();
 
     loop {
         router.environment.sleep(router.config.poll_interval).await;
-        let symptoms = router.local.integrity.take_symptoms();
+        let mut symptoms = router.local.integrity.take_symptoms();
+
+        // Two unreadable replicas excuse each other for a query, but not for a snapshot. The scans become ever rarer.
+        failed_queries.retain(|group, _| router.local.hosted(*group).is_some());
+        for (group, symptom) in symptoms.iter_mut().filter(|(_, symptom)| matches!(symptom, Symptom::Query(_))) {
+            let count = failed_queries.entry(*group).or_default();
+            *count = count.saturating_add(1);
+            if *count >= QUERIES_PER_SCAN && count.is_power_of_two() {
+                *symptom = Symptom::Snapshot;
+            }
+        }
 
         // Before format 3, the cluster could not replace the replica, and the mark would prevent a downgrade.
         if router.local.has_integrity_format() {
@@ -135,7 +149,7 @@ async fn try_capture(router: &Router, capture: &Capture<'_>, member: Member) -> 
     let Some(condition) = capture.wait_for(member, router.call_timeout()).await else { return Trial::NoResult };
 
     match capture.digest(member.node, true).await {
-        Digest::Value(_) if !condition.mark.is_quarantined() => Trial::Succeeded,
+        Digest::Value(_) | Digest::Snapshot(_) if !condition.mark.is_quarantined() => Trial::Succeeded,
         // The call has no input that could be at fault, so a second failing replica does not excuse this replica.
         Digest::Failed(error) if is_own => Trial::Failed(error),
         _ => Trial::NoResult,

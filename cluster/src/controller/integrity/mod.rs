@@ -14,7 +14,7 @@ mod repairing;
 pub(super) use calls::{IntegrityCall, list_quarantined};
 pub(crate) use capture::Capture;
 pub use comparing::Verification;
-pub(super) use comparing::publish;
+pub(crate) use comparing::publish;
 pub(super) use investigating::investigate_symptoms;
 pub(super) use repairing::{Report, check_discard};
 

@@ -228,7 +228,8 @@ impl Auditor {
             return true;
         }
 
-        let is_lost = |voter: Member| !is_healthy(status, voter.replica) || cluster.is_troubled(voter.node);
+        let is_lost =
+            |voter: Member| cluster.is_lost(voter.node) || is_down_for(status, voter, cluster.settings().down_after);
         self.require_comparison(status.group, |comparison| comparison.allows_exchange(&promoted, &removed, is_lost))
     }
 }
@@ -251,6 +252,10 @@ pub(in crate::controller) fn check_discard(
     } else {
         Ok(())
     }
+}
+
+fn is_down_for(status: &GroupStatus, member: Member, time: Duration) -> bool {
+    status.peers.iter().any(|peer| peer.replica == member.replica && peer.down_for >= Some(time))
 }
 
 /// The leader is not among its own peers, and counts as healthy.

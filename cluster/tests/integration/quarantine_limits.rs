@@ -1,0 +1,107 @@
+//! Quarantine and checked copies with several faults, lasting faults and slow stores.
+
+use crate::corruptible::{Fixture, KEY, corrupt, corruption, plain_error};
+use crate::quarantine::{back_up, replace_node_3, verify, with_short_timeout};
+use crate::{route, spec};
+use raftyard_cluster::QuarantineReason::{Corrupt, Disputed};
+use raftyard_node::NodeId;
+use raftyard_testkit::wait_until;
+
+#[test]
+fn a_move_completes_if_a_checksum_takes_longer_than_the_request_timeout() {
+    let mut fixture = with_short_timeout(3);
+    (1..=4).for_each(|id| fixture.store(id).faults().slow_checksum_steps = 16);
+
+    replace_node_3(&mut fixture);
+    wait_until("the old copy is deleted", || fixture.value_on(3).is_empty());
+}
+
+#[test]
+fn a_replica_on_a_failing_disk_is_replaced_on_another_node() {
+    let mut fixture = Fixture::new(3);
+    fixture.start(4);
+    fixture.node(1).add_node(spec(4)).wait().unwrap();
+
+    fixture.store(2).faults().is_permanent = true;
+    fixture.store(2).faults().error = Some(corruption);
+    assert_eq!(verify(&fixture, 1), [NodeId(2)]);
+
+    wait_until("the spare node has a copy", || fixture.value_on(4) == "x");
+}
+
+#[test]
+fn a_backup_does_not_keep_a_short_snapshot_that_the_only_other_replica_contradicts() {
+    let mut fixture = Fixture::new(3);
+    fixture.stop(3);
+    fixture.store(1).faults().has_short_snapshots = true;
+
+    let (backup, value) = back_up(&fixture);
+    assert!(!backup.is_checked() && value == "x");
+}
+
+#[test]
+fn a_replica_that_a_backup_has_outvoted_serves_no_reads() {
+    let fixture = Fixture::new(3);
+    (1..=3).for_each(|id| fixture.store(id).faults().lacks_checksums = true);
+    corrupt(&fixture.store(1).inner, KEY);
+
+    assert_eq!(back_up(&fixture).1, "x");
+    assert_eq!(fixture.node(1).read(KEY, "").wait().unwrap(), "x");
+}
+
+#[test]
+fn a_disputed_replica_does_not_win_because_the_other_store_fails() {
+    let fixture = with_short_timeout(2);
+    corrupt(&fixture.store(1).inner, KEY);
+    verify(&fixture, 1);
+    fixture.expect_quarantined(&[(1, Disputed), (2, Disputed)]);
+
+    fixture.store(2).faults().error = Some(corruption);
+    verify(&fixture, 1);
+
+    let read = fixture.node(1).read(KEY, "").wait();
+    assert!(read.is_err(), "{read:?}");
+}
+
+#[test]
+fn an_unreadable_leader_hands_over_although_a_follower_is_unreadable_too() {
+    let fixture = Fixture::new(3);
+    (1..=2).for_each(|id| fixture.store(id).faults().error = Some(plain_error));
+
+    wait_until("the sound replica leads", || {
+        assert_eq!(fixture.node(3).read(KEY, "").wait().unwrap(), "x");
+        fixture.node(3).leader_of(KEY.as_bytes()) == Some(NodeId(3))
+    });
+}
+
+#[test]
+fn a_partition_moves_although_checksums_fail_on_all_replicas() {
+    let mut fixture = Fixture::new(3);
+    (1..=4).for_each(|id| fixture.store(id).faults().fails_checksums = true);
+
+    replace_node_3(&mut fixture);
+    wait_until("the old copy is deleted", || fixture.value_on(3).is_empty());
+}
+
+#[test]
+fn a_move_keeps_a_restarting_replica_if_the_copy_agrees_only_with_its_source() {
+    let mut fixture = Fixture::new(3);
+    fixture.start(4);
+    fixture.node(1).add_node(spec(4)).wait().unwrap();
+    fixture.stop(3);
+
+    fixture.store(2).faults().error = Some(corruption);
+    verify(&fixture, 1);
+    fixture.expect_quarantined(&[(2, Corrupt)]);
+
+    corrupt(&fixture.store(1).inner, KEY);
+    fixture.node(1).drain_node(NodeId(3)).wait().unwrap();
+    wait_until("the new replica has a copy", || !fixture.value_on(4).is_empty());
+
+    // Each comparison wakes the leader, which may then take the next step of the move.
+    let group = fixture.node(1).node().group(route(fixture.node(1), KEY).group());
+    for _ in 0..50 {
+        verify(&fixture, 1);
+        assert!(group.status().wait().unwrap().configuration.member_on(NodeId(3)).is_some());
+    }
+}
