@@ -33,7 +33,9 @@ impl Attempts<'_> {
                 others.map(|other| self.router.query_replica_within(group, *other, query.clone(), limit)).collect();
 
             let mut store_error = (failure != QueryFailure::Quarantined).then_some(first);
+            let mut have_all_replied = true;
             while let Some(reply) = replies.next().await {
+                have_all_replied &= reply.is_some();
                 let Some(reply) = reply else { continue };
 
                 match reply.query_failure() {
@@ -51,6 +53,7 @@ impl Attempts<'_> {
             drop(replies);
             match store_error {
                 Some(reply) => return Ok(reply),
+                None if have_all_replied => return Err(no_sound_replica(group).into_unavailable()),
                 None => self.pause(no_sound_replica(group)).await?,
             }
         }

@@ -13,7 +13,6 @@ use raftyard_node::errors::Cause;
 use raftyard_node::testing::TestCluster;
 use raftyard_node::{Bytes, GroupId, Node, NodeId};
 use raftyard_testkit::wait_until;
-use std::time::Duration;
 
 pub(crate) fn verify(fixture: &Fixture, id: u64) -> Vec<NodeId> {
     fixture.node(id).verify(&route(fixture.node(id), KEY)).wait().unwrap().differing
@@ -35,13 +34,6 @@ pub(crate) fn replace_node_3(fixture: &mut Fixture) {
     fixture.start(4);
     fixture.node(1).add_node(spec(4)).wait().unwrap();
     fixture.node(1).remove_node(NodeId(3)).wait().unwrap();
-}
-
-/// Requests are retried until their timeout while a partition has no sound copy.
-pub(crate) fn with_short_timeout(nodes: u64) -> Fixture {
-    let mut config = config(nodes, "");
-    config.partitions.request_timeout = Duration::from_secs(4);
-    Fixture::with_config(config)
 }
 
 #[test]
@@ -100,7 +92,7 @@ fn a_query_that_fails_everywhere_fails_only_its_request() {
 
 #[test]
 fn the_last_copy_is_kept_but_serves_nothing_even_after_a_restart() {
-    let mut fixture = with_short_timeout(1);
+    let mut fixture = Fixture::new(1);
     fixture.store(1).faults().error = Some(corruption);
     assert_eq!(verify(&fixture, 1), [NodeId(1)]);
 
@@ -120,7 +112,7 @@ fn the_last_copy_is_kept_but_serves_nothing_even_after_a_restart() {
 
 #[test]
 fn a_tie_waits_for_the_operator() {
-    let fixture = with_short_timeout(2);
+    let fixture = Fixture::new(2);
     let node = fixture.node(2);
     let partition = route(node, KEY);
     assert!(node.trust_replica(&partition, NodeId(1)).wait().unwrap_err().to_string().contains("needs no decision"));
@@ -253,8 +245,7 @@ fn a_partition_does_not_shrink_to_a_corrupt_replica() {
 fn a_node_without_a_catalog_reports_its_quarantine_to_the_program() {
     let network = TestCluster::new(1);
     let store = CorruptibleStore::default();
-    let mut config = PartitionConfig::default();
-    config.request_timeout = Duration::from_secs(4);
+    let config = PartitionConfig::default();
     let first = network.group_of_all(GroupId(2));
     let node = Node::open_partitions(network.builder(NodeId(1)), config, &first, store.clone()).unwrap();
     node.propose("a", "x").wait().unwrap();

@@ -1,15 +1,18 @@
 //! Quarantine and checked copies with several faults, lasting faults and slow stores.
 
 use crate::corruptible::{Fixture, KEY, corrupt, corruption, plain_error};
-use crate::quarantine::{back_up, replace_node_3, verify, with_short_timeout};
-use crate::{route, spec};
+use crate::quarantine::{back_up, replace_node_3, verify};
+use crate::{config, route, spec};
 use raftyard_cluster::QuarantineReason::{Corrupt, Disputed};
 use raftyard_node::NodeId;
 use raftyard_testkit::wait_until;
+use std::time::Duration;
 
 #[test]
 fn a_move_completes_if_a_checksum_takes_longer_than_the_request_timeout() {
-    let mut fixture = with_short_timeout(3);
+    let mut config = config(3, "");
+    config.partitions.request_timeout = Duration::from_secs(4);
+    let mut fixture = Fixture::with_config(config);
     (1..=4).for_each(|id| fixture.store(id).faults().slow_checksum_steps = 16);
 
     replace_node_3(&mut fixture);
@@ -51,7 +54,7 @@ fn a_replica_that_a_backup_has_outvoted_serves_no_reads() {
 
 #[test]
 fn a_disputed_replica_does_not_win_because_the_other_store_fails() {
-    let fixture = with_short_timeout(2);
+    let fixture = Fixture::new(2);
     corrupt(&fixture.store(1).inner, KEY);
     verify(&fixture, 1);
     fixture.expect_quarantined(&[(1, Disputed), (2, Disputed)]);
