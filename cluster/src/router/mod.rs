@@ -11,6 +11,8 @@ mod request_ids;
 mod requests;
 mod restructuring;
 mod retries;
+#[cfg(test)]
+mod started_tests;
 mod time_limit;
 mod waiting;
 

@@ -82,14 +82,15 @@ impl Router {
         let needs_timer = limit.is_explicit || limit.deadline < now.after(self.attempt_timeout);
         let timer = needs_timer.then(|| limit.deadline.since(now));
 
+        // Released programs may start a command and never look at its result, so a rejection is never retried.
+        let is_cancellable = limit.is_explicit || !is_starting();
         let deadline = match is_command {
+            true if !is_cancellable => Deadline::at(limit.deadline),
             true => Deadline::at(limit.deadline.min(self.patience.expected_drop(limit.started, now))),
             false if needs_timer => Deadline::at(limit.deadline),
             false => return AttemptLimit::NONE,
         };
 
-        // Released programs may start a command and never look at its result.
-        let is_cancellable = limit.is_explicit || !is_starting();
         AttemptLimit { deadline: if is_cancellable { deadline.or_drop() } else { deadline }, timer }
     }
 

@@ -1,0 +1,54 @@
+//! Commands that a program starts and never polls again.
+
+use super::Router;
+use super::patience::Awaited;
+use crate::PartitionConfig;
+use crate::environment::{BoxFuture, Environment, Operation};
+use crate::local::Local;
+use crate::testing::MemoryStore;
+use raftyard_node::NodeId;
+use raftyard_node::service::Deadline;
+use raftyard_node::testing::TestCluster;
+use raftyard_raft::Instant;
+use std::sync::Arc;
+use std::time::Duration;
+
+struct StoppedClock;
+
+impl Environment for StoppedClock {
+    fn now(&self) -> Duration {
+        Duration::from_millis(100)
+    }
+
+    fn timestamp(&self) -> u64 {
+        0
+    }
+
+    fn nonce(&self) -> u64 {
+        0
+    }
+
+    fn sleep(&self, _: Duration) -> BoxFuture<()> {
+        Box::pin(std::future::pending())
+    }
+
+    fn unblock(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<()> {
+        Box::pin(async { work() })
+    }
+}
+
+#[test]
+fn a_started_command_keeps_its_deadline_after_another_command_is_dropped() {
+    let network = TestCluster::new(1);
+    let (local, _) = Local::load(NodeId(1), false, Box::new(MemoryStore::default())).unwrap();
+    let node = network.builder(NodeId(1)).open_store(Arc::clone(&local)).unwrap();
+    let router = Router::new(node, local, Arc::new(StoppedClock), PartitionConfig::default(), Duration::from_secs(5));
+
+    drop(Awaited::new(&router, Instant(0)));
+
+    let now = router.now();
+    let limit = router.limit_or_default(None, now);
+    let attempt = Operation::new(async move { router.attempt_limit(limit, now, true) }).start().wait();
+
+    assert_eq!(attempt.deadline, Deadline::at(limit.deadline));
+}
