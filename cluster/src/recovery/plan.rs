@@ -14,7 +14,6 @@ use crate::store::{PartitionStore, RecordChange};
 use crate::testing::MemoryStore;
 use bytes::Bytes;
 use raftyard_node::NodeId;
-use raftyard_raft::EntryKind;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -164,32 +163,38 @@ impl RecoveryPlan {
             return Err(RecoveryError::StoreChanged(node));
         }
 
-        // A copy that is about to be deleted may be too damaged for its commands, so only its position advances.
+        // A copy that is about to be deleted may be too damaged for its commands, so it is not replayed.
         let mut kept = Unclaimed::all();
         for other in self.ranges().filter(|other| !other.nodes.contains(&node)) {
             kept.claim(other.range);
         }
         for replica in inventory.replicas.iter().filter(|replica| kept.claim(&replica.descriptor.range).is_empty()) {
-            for entry in &mut tails.entry(replica.descriptor.group).or_default().replayable {
-                entry.kind = EntryKind::Empty;
-            }
+            tails.remove(&replica.descriptor.group);
         }
 
         let (local, _) = Local::load_for_replay(inventory.old_id, Box::new(store))?;
         tails.iter().try_for_each(|(group, tail)| local.replay(*group, &tail.replayable))?;
-        self.rewrite(node, &*local.store)
+        self.replace_contents(node, &*local.store)
     }
 
     fn rewrite(&self, node: NodeId, store: &dyn PartitionStore) -> Result<(), RecoveryError> {
         let inspected = *self.0.stores.get(&node).ok_or(RecoveryError::UnknownNode(node))?;
-        let records = store.records()?;
-        let loaded = load_records(records.clone())?;
+        let loaded = load_records(store.records()?)?;
         if (loaded.owner, loaded.recovery) == (Some(node), Some(self.0.origin.checksum)) {
             return Ok(store.sync()?);
         }
         if Inventory::new(node, &loaded).is_none_or(|inventory| inventory.checksum() != inspected) {
             return Err(RecoveryError::StoreChanged(node));
         }
+
+        self.replace_contents(node, store)
+    }
+
+    /// The caller must have checked that this is the store that was inspected.
+    fn replace_contents(&self, node: NodeId, store: &dyn PartitionStore) -> Result<(), RecoveryError> {
+        let records = store.records()?;
+        let loaded = load_records(records.clone())?;
+
         let mut changes: BTreeMap<Bytes, Option<Bytes>> = records.into_iter().map(|(key, _)| (key, None)).collect();
         changes.extend(self.initial_records(node, &loaded)?.into_iter().map(|(key, value)| (key, Some(value))));
         let (mut batch, mut foreign) = (store.begin()?, Unclaimed::all());

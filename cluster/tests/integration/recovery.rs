@@ -2,13 +2,19 @@
 
 use crate::corruptible::corrupt;
 use crate::{config, open, open_all, open_error, replicas_on, route, settled, spec};
+use bytes::Bytes;
 use raftyard_cluster::recovery::{Condition, RecoveryError, RecoveryPlan, Survivor};
 use raftyard_cluster::simulation::stored_partitions;
 use raftyard_cluster::testing::{Journal, MemoryStore};
-use raftyard_cluster::{Cluster, ClusterConfig, PartitionStore, Rejection};
+use raftyard_cluster::{
+    Cluster, ClusterConfig, KeyRange, NodeSpec, PartitionSink, PartitionStore, RecordChange, Rejection, Request, Size,
+    WriteBatch,
+};
 use raftyard_node::NodeId;
+use raftyard_node::machine::SnapshotSource;
 use raftyard_node::testing::TestCluster;
 use raftyard_testkit::wait_until;
+use std::io;
 use std::time::Duration;
 
 fn config_of(ids: impl IntoIterator<Item = u64>) -> ClusterConfig {
@@ -34,7 +40,7 @@ fn append(cluster: &Cluster, keys: &str, text: &'static str) {
     keys.chars().for_each(|key| drop(cluster.propose_exactly_once(key.to_string(), text).wait().expect("a write")));
 }
 
-fn values(cluster: &Cluster, keys: &str) -> Vec<bytes::Bytes> {
+fn values(cluster: &Cluster, keys: &str) -> Vec<Bytes> {
     keys.chars().map(|key| cluster.read(key.to_string(), "").wait().expect("a read")).collect()
 }
 
@@ -304,4 +310,92 @@ fn a_quarantined_copy_is_the_last_choice_and_stays_quarantined() {
     drop(recovered.verify(&route(&recovered, "a")).wait());
     assert!(recovered.with_timeout(Duration::from_millis(300)).read("z", "").wait().is_err());
     assert!(is_marked(&stores[0]));
+}
+
+#[test]
+fn a_copy_that_an_interrupted_plan_has_passed_over_keeps_its_writes_in_the_next_plan() {
+    let directory = tempfile::tempdir().unwrap();
+    let addresses = raftyard_testkit::free_addresses(3);
+    let mut config = config(0, "");
+    config.initial_nodes = (0..3).map(|index| NodeSpec::new(NodeId(index as u64 + 1), addresses[index])).collect();
+
+    let stores: [MemoryStore; 3] = Default::default();
+    let log = |index: usize| directory.path().join(index.to_string());
+    let has_value = |store: &MemoryStore, text: &str| store.pairs().values().any(|value| value == text);
+    let [first, second, third] = [0, 1, 2].map(|index: usize| {
+        let builder = raftyard_node::Node::builder(NodeId(index as u64 + 1), log(index)).listen(addresses[index]);
+        let builder = builder.pin(false).segment_bytes(1 << 20).entry_bytes_max(64 << 10);
+        Cluster::open(builder, config.clone(), stores[index].clone()).unwrap()
+    });
+
+    crate::identity(&first);
+    append(&first, "a", "1");
+    wait_until("node 1 has the first write", || has_value(&stores[0], "1"));
+    let crashed = stores[0].copy();
+
+    append(&first, "a", "2");
+    wait_until("node 1 has the second write", || has_value(&stores[0], "12"));
+    first.shutdown().unwrap();
+
+    append(&second, "a", "3");
+    wait_until("node 2 has the third write", || has_value(&stores[1], "123"));
+    second.shutdown().unwrap();
+    third.shutdown().unwrap();
+
+    let older = || Survivor::inspect_with_log(NodeId(4), &crashed, log(0)).unwrap();
+    let newer = Survivor::inspect_with_log(NodeId(5), &stores[1], log(1)).unwrap();
+    let interrupted = RecoveryPlan::new(&config_of([4, 5]), [older(), newer]).unwrap();
+    let error = interrupted.apply_with_log(NodeId(4), CannotClear(crashed.clone()), log(0)).unwrap_err();
+
+    // The newer survivor is lost too, so the operator makes another plan.
+    let plan = RecoveryPlan::new(&config_of([4]), [older()]).unwrap();
+    plan.apply_with_log(NodeId(4), crashed.clone(), log(0)).unwrap();
+    assert!(has_value(&crashed, "12"), "after {error}: {:?}", crashed.pairs());
+}
+
+/// A store or a batch that fails in the last write of a recovery.
+struct CannotClear<T>(T);
+
+impl PartitionStore for CannotClear<MemoryStore> {
+    fn records(&self) -> io::Result<Vec<(Bytes, Bytes)>> {
+        self.0.records()
+    }
+
+    fn begin(&self) -> io::Result<Box<dyn WriteBatch + '_>> {
+        Ok(Box::new(CannotClear(self.0.begin()?)))
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.0.sync()
+    }
+
+    fn read(&self, query: Request<'_>) -> io::Result<Bytes> {
+        self.0.read(query)
+    }
+
+    fn snapshot(&self, range: &KeyRange) -> io::Result<Box<dyn SnapshotSource + Send>> {
+        self.0.snapshot(range)
+    }
+
+    fn restore(&self, range: &KeyRange) -> io::Result<Box<dyn PartitionSink>> {
+        self.0.restore(range)
+    }
+
+    fn measure(&self, range: &KeyRange) -> io::Result<Size> {
+        self.0.measure(range)
+    }
+}
+
+impl WriteBatch for CannotClear<Box<dyn WriteBatch + '_>> {
+    fn apply(&mut self, command: Request<'_>) -> io::Result<Bytes> {
+        self.0.apply(command)
+    }
+
+    fn clear(&mut self, _: &KeyRange) -> io::Result<()> {
+        Err(io::Error::other("the range cannot be cleared"))
+    }
+
+    fn commit(self: Box<Self>, records: &[RecordChange]) -> io::Result<()> {
+        self.0.commit(records)
+    }
 }
