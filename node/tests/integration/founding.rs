@@ -144,6 +144,21 @@ fn a_waiting_newcomer_does_not_create_a_group_that_has_left_its_nodes() {
 }
 
 #[test]
+fn a_former_member_and_a_waiting_newcomer_do_not_create_a_second_group() {
+    let [one, two, three] = open(&TestCluster::new(3), [1, 2, 3]);
+    host(&one, GROUP, &[1]).unwrap();
+    host(&two, GROUP, &[1, 2]).unwrap();
+
+    // The group grows to node 3 instead of node 2, and node 1 deletes its replica.
+    let replica = host(&three, GROUP, &[1, 3]).unwrap();
+    change(&one, MemberChange::AddVoter(member(replica, 3)));
+    catch_up(&one, &three);
+    one.remove_group_anyway(GROUP).wait().unwrap();
+
+    assert!(one.create_or_join_group(GROUP, ids(&[1, 2]), None).wait().is_err());
+}
+
+#[test]
 fn invalid_arguments_are_rejected() {
     let [node] = open(&TestCluster::new(2), [1]);
     for (group, nodes) in [(0, &[1][..]), (1, &[]), (1, &[2]), (1, &[1, 1]), (1, &[0, 1])] {

@@ -79,7 +79,7 @@ pub fn create_or_join(
     reply: Reply<Result<(), CreateOrJoinError>>,
 ) {
     nodes.sort_unstable();
-    let wanted = Arc::new(WantedGroup { nodes, preferred_leader });
+    let wanted = Arc::new(WantedGroup { nodes, preferred_leader, follows_removal: false });
 
     Attempt { cores, this, group, wanted, reply }.unless_hosted(|attempt, own| match attempt.check(&own) {
         Ok(()) => attempt.ask_nodes(own),
@@ -120,7 +120,9 @@ impl Attempt {
         }
     }
 
-    fn ask_nodes(self, own: Presence) {
+    fn ask_nodes(mut self, own: Presence) {
+        Arc::make_mut(&mut self.wanted).follows_removal = matches!(own, Presence::Removed(_));
+
         let (cores, this, group, nodes) = (Arc::clone(&self.cores), self.this, self.group, self.wanted.nodes.clone());
         let survey = Arc::new(Survey(Mutex::new(Some((self, Reports::new())))));
         survey.add(this, Ok(own));

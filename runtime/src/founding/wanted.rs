@@ -5,11 +5,13 @@ use crate::identity::GroupIdentity;
 use raftyard_raft::{Configuration, LogPosition, Member, NodeId, ReplicaId};
 
 /// The group that a caller would create if it did not exist.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct WantedGroup {
     /// In ascending order.
     pub(super) nodes: Vec<NodeId>,
     pub(super) preferred_leader: Option<NodeId>,
+    /// Whether the call has found that this node had removed the group.
+    pub(crate) follows_removal: bool,
 }
 
 impl WantedGroup {

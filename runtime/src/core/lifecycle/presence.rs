@@ -38,7 +38,8 @@ impl Lifecycle {
             }
 
             if replica.has_provisional_id() && replica.runs() {
-                if let Some(wanted) = wanted {
+                // A node that has never had the group is no evidence of its deletion.
+                if let Some(wanted) = wanted.filter(|wanted| wanted.follows_removal) {
                     self.joins.0.insert(row, (group, wanted));
                 }
                 if self.joins.get(row, group).is_some() {
