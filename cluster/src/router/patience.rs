@@ -1,8 +1,10 @@
 //! Learns how long callers wait for a command before they drop it.
 //!
 //! Many programs wrap a request in their executor's timeout and pass no deadline. A leader would then keep a queue that
-//! is longer than any of them waits. After a drop, the attempts of other commands therefore get the age of the dropped
-//! command as their deadline. This never fails a more patient command: its attempt is at worst rejected and repeated,
+//! is longer than any of them waits. After a drop, the attempts of commands without an explicit timeout therefore
+//! get the age of the dropped command as their deadline.
+//!
+//! This never fails a more patient command: its attempt is at worst rejected and repeated,
 //! and beyond that age it uses its real deadline.
 
 use super::Router;

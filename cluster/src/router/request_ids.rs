@@ -7,7 +7,7 @@
 
 use super::once::ticket;
 use super::retries::Attempts;
-use super::{Payload, Router, TimeLimit, response};
+use super::{Membership, Payload, Router, TimeLimit, response};
 use crate::catalog::Charter;
 use crate::codec::encode;
 use crate::error::{Rejection, RequestError};
@@ -73,9 +73,10 @@ impl Router {
             };
             self.epochs.learn(current.group, current.epoch);
 
-            // This node may not know yet that `session_timeout` was lowered.
-            let is_outlived =
-                attempts.may_be_applied && current.group == fence.group && current.epoch > fence.epoch + EPOCHS_KEPT;
+            // `session_timeout` may have been lowered meanwhile. A gap in the epochs may also come from an outdated fence,
+            // so it counts only if this node cannot learn the current setting.
+            let has_gap = current.group == fence.group && current.epoch > fence.epoch + EPOCHS_KEPT;
+            let is_outlived = attempts.may_be_applied && has_gap && !self.is_within_current_epoch_length(limit);
             if is_outlived || self.now() >= remembered_until {
                 let details = "the request is older than the ids that the partition remembers, so it was not applied again; \
                                read the key to learn the outcome, and raise session_timeout to outlast such outages";
@@ -84,6 +85,13 @@ impl Router {
 
             fence = current;
         }
+    }
+
+    fn is_within_current_epoch_length(&self, limit: TimeLimit) -> bool {
+        let is_in_contact = *lock(&self.membership) == Membership::Member;
+        let charter = self.local.charter().filter(|_| is_in_contact);
+
+        charter.is_some_and(|charter| self.now() < limit.started.after(epoch_length(charter.settings.session_timeout)))
     }
 
     async fn wait_for_charter(&self, attempts: &mut Attempts<'_>) -> Result<Arc<Charter>, RequestError> {

@@ -229,7 +229,9 @@ impl Attempts<'_> {
                 }
                 reply if reply.query_failure() == Some(QueryFailure::Quarantined) => return Ok(reply),
                 reply => {
-                    self.waiter.take().into_iter().for_each(Waiter::leave_with_reply);
+                    if let Some(waiter) = self.waiter.take() {
+                        waiter.leave_with_reply(self.router.environment.now());
+                    }
                     return Ok(reply);
                 }
             };
@@ -324,7 +326,8 @@ impl Attempts<'_> {
             return Ok(());
         }
 
-        self.waiter = self.router.waiting.enter(self.group, self.bytes);
+        let is_overloaded = problem.cause == Cause::Overloaded;
+        self.waiter = self.router.waiting.enter(self.group, self.bytes, is_overloaded, self.router.environment.now());
         if self.waiter.is_some() {
             return Ok(());
         }

@@ -38,7 +38,7 @@ impl Environment for StoppedClock {
 }
 
 #[test]
-fn a_started_command_keeps_its_deadline_after_another_command_is_dropped() {
+fn started_and_timed_commands_keep_their_deadlines_after_another_command_is_dropped() {
     let network = TestCluster::new(1);
     let (local, _) = Local::load(NodeId(1), false, Box::new(MemoryStore::default())).unwrap();
     let node = network.builder(NodeId(1)).open_store(Arc::clone(&local)).unwrap();
@@ -47,6 +47,9 @@ fn a_started_command_keeps_its_deadline_after_another_command_is_dropped() {
     drop(Awaited::new(&router, Instant(0)));
 
     let now = router.now();
+    let explicit = router.limit_after(Duration::from_secs(30));
+    assert_eq!(router.attempt_limit(explicit, now, true).deadline, Deadline::at(explicit.deadline).or_drop());
+
     let limit = router.limit_or_default(None, now);
     let attempt = Operation::new(async move { router.attempt_limit(limit, now, true) }).start().wait();
 

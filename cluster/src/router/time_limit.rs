@@ -85,7 +85,7 @@ impl Router {
         // Released programs may start a command and never look at its result, so a rejection is never retried.
         let is_cancellable = limit.is_explicit || !is_starting();
         let deadline = match is_command {
-            true if !is_cancellable => Deadline::at(limit.deadline),
+            true if limit.is_explicit || !is_cancellable => Deadline::at(limit.deadline),
             true => Deadline::at(limit.deadline.min(self.patience.expected_drop(limit.started, now))),
             false if needs_timer => Deadline::at(limit.deadline),
             false => return AttemptLimit::NONE,

@@ -16,6 +16,9 @@ use std::time::Duration;
 /// Maximum number and total size of the requests that wait for one partition on one node.
 const REQUESTS_MAX: usize = 1 << 14;
 const BYTES_MAX: usize = 64 << 20;
+/// The limits do not apply to a partition that is only overloaded, and has replied within this time. Such a queue drains,
+/// and its callers already hold its requests in memory.
+const DRAINING_FOR: Duration = Duration::from_secs(5);
 /// The number of requests that keep trying.
 const PROBES: usize = 4;
 /// The oldest requests may be stuck in an attempt, or their callers may not poll them. One other request may therefore
@@ -35,6 +38,8 @@ struct Queue {
     sleepers: BTreeMap<u64, Waker>,
     /// The number of replies that the requests of this queue have received.
     replies: u64,
+    /// The time of the last reply, or of the first request.
+    active_at: Duration,
     next_stand_in: Duration,
 }
 
@@ -49,10 +54,13 @@ pub(super) struct Waiter<'a> {
 
 impl WaitingRequests {
     /// Adds a request of `bytes` bytes to a partition's queue. Returns `None` if the queue is full.
-    pub(super) fn enter(&self, group: GroupId, bytes: usize) -> Option<Waiter<'_>> {
+    pub(super) fn enter(&self, group: GroupId, bytes: usize, is_overloaded: bool, now: Duration) -> Option<Waiter<'_>> {
         let mut queues = lock(&self.0);
-        let queue = queues.entry(group).or_default();
-        if queue.tickets.len() >= REQUESTS_MAX || queue.bytes >= BYTES_MAX {
+        let queue = queues.entry(group).or_insert_with(|| Queue { active_at: now, ..Queue::default() });
+
+        let is_full = queue.tickets.len() >= REQUESTS_MAX || queue.bytes >= BYTES_MAX;
+        let is_draining = is_overloaded && now < queue.active_at + DRAINING_FOR;
+        if is_full && !is_draining {
             return None;
         }
 
@@ -94,9 +102,10 @@ impl Waiter<'_> {
     }
 
     /// Leaves the queue, and wakes the other requests because the partition has replied.
-    pub(super) fn leave_with_reply(self) {
+    pub(super) fn leave_with_reply(self, now: Duration) {
         let sleepers = self.with_queue(|queue| {
             queue.replies += 1;
+            queue.active_at = now;
             std::mem::take(&mut queue.sleepers)
         });
 
@@ -163,20 +172,34 @@ mod tests {
     fn a_full_queue_rejects_only_the_requests_of_its_partition() {
         for (bytes, capacity) in [(1, REQUESTS_MAX), (BYTES_MAX / 8, 8)] {
             let requests = WaitingRequests::default();
-            let mut waiters: Vec<_> = (0..=capacity).filter_map(|_| requests.enter(GroupId(2), bytes)).collect();
+            let mut waiters: Vec<_> =
+                (0..=capacity).filter_map(|_| requests.enter(GroupId(2), bytes, false, Duration::ZERO)).collect();
             assert_eq!(waiters.len(), capacity);
-            assert!(requests.enter(GroupId(3), bytes).is_some());
+            assert!(requests.enter(GroupId(3), bytes, false, Duration::ZERO).is_some());
 
             waiters.pop();
-            assert!(requests.enter(GroupId(2), bytes).is_some());
+            assert!(requests.enter(GroupId(2), bytes, false, Duration::ZERO).is_some());
         }
+    }
+
+    #[test]
+    fn a_burst_is_not_rejected_while_its_partition_replies() {
+        let requests = WaitingRequests::default();
+        let enter = |now| requests.enter(GroupId(2), BYTES_MAX, true, now);
+        let _first = enter(Duration::ZERO).unwrap();
+        let second = enter(Duration::ZERO).unwrap();
+        assert!(enter(DRAINING_FOR).is_none());
+
+        second.leave_with_reply(DRAINING_FOR);
+        assert!(enter(DRAINING_FOR).is_some());
     }
 
     #[test]
     fn only_the_oldest_requests_try_until_one_of_them_gets_a_reply() {
         let requests = WaitingRequests::default();
         let clock = OneSleep::default();
-        let mut waiters: Vec<_> = (0..100).filter_map(|_| requests.enter(GroupId(2), 1)).collect();
+        let mut waiters: Vec<_> =
+            (0..100).filter_map(|_| requests.enter(GroupId(2), 1, false, Duration::ZERO)).collect();
         let turns = |waiters: &mut [Waiter<'_>]| {
             let timeout = Duration::from_secs(1);
             waiters.iter_mut().filter_map(|waiter| waiter.wait_for_turn(&clock, timeout).now_or_never()).count()
@@ -186,7 +209,7 @@ mod tests {
         waiters.remove(0);
         assert_eq!(turns(&mut waiters), PROBES);
 
-        waiters.remove(0).leave_with_reply();
+        waiters.remove(0).leave_with_reply(Duration::ZERO);
         assert_eq!(turns(&mut waiters), 98);
         assert_eq!(turns(&mut waiters), PROBES);
     }

@@ -23,19 +23,23 @@ pub(super) struct Passage {
 pub(super) struct Transit {
     previous: Passage,
     current: Passage,
-    period_ends: Instant,
+    period_start: Passage,
 }
 
 impl Transit {
     pub(super) fn new(first: Passage) -> Transit {
-        Transit { previous: first, current: first, period_ends: first.received.after(PERIOD) }
+        Transit { previous: first, current: first, period_start: first }
     }
 
     /// Records a call, and returns its delay in nanoseconds. Each clock may drift by `drift_ppm`.
     #[inline]
     pub(super) fn note(&mut self, call: Passage, drift_ppm: u32) -> u64 {
         let delay = call.delay_after(self.current, drift_ppm);
-        if call.received >= self.period_ends {
+
+        // A period must pass on both clocks, or a backlog that arrives in parts would become the reference.
+        if call.received >= self.period_start.received.after(PERIOD)
+            && call.sent >= self.period_start.sent.after(PERIOD)
+        {
             *self = Transit { previous: self.current, ..Transit::new(call) };
         } else if delay == 0 {
             self.current = call;
@@ -78,12 +82,17 @@ mod tests {
     }
 
     #[test]
+    fn a_backlog_that_arrives_in_parts_keeps_its_delay() {
+        assert_eq!(delays([(100, 3000), (200, 4100)]), [2870, 3859]);
+    }
+
+    #[test]
     fn clock_drift_is_not_a_delay() {
         assert_eq!(delays([(990_000, 1_000_000)]), [0]);
     }
 
     #[test]
     fn a_clock_jump_is_forgotten() {
-        assert_eq!(delays([(0, 60_000), (1000, 61_000)]), [59_400, 0]);
+        assert_eq!(delays([(0, 60_000), (1000, 61_000), (2000, 62_000)]), [59_400, 59_390, 0]);
     }
 }
