@@ -198,7 +198,8 @@ mod tests {
 
             let start = rng.index(KEYS);
             let end = start + 1 + rng.index(KEYS - start);
-            let mark = rng.chance(50).then(|| Mark::quarantined(QuarantineReason::Corrupt, &step)).unwrap_or_default();
+            let mark =
+                if rng.chance(50) { Mark::quarantined(QuarantineReason::Corrupt, &step) } else { Mark::default() };
             marks.set(&range(start, end), mark.clone());
             expected[start..end].fill(mark);
 

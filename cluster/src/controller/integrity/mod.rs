@@ -33,9 +33,12 @@ const SAVE_RETRY_AFTER: u32 = 4;
 pub(crate) struct Auditor {
     router: Arc<Router>,
     state: Mutex<State>,
-    /// The comparisons that wait to start, each with the number of earlier attempts. A partition has at most one.
-    queue: (flume::Sender<(GroupId, u32)>, flume::Receiver<(GroupId, u32)>),
+    /// The comparisons that wait to start. A partition has at most one.
+    queue: (flume::Sender<Queued>, flume::Receiver<Queued>),
 }
+
+/// A partition, and the number of earlier attempts to compare it.
+type Queued = (GroupId, u32);
 
 #[derive(Default)]
 struct State {
