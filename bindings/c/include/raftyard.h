@@ -959,7 +959,7 @@ raftyard_code raftyard_canceller_new(struct raftyard_canceller **canceller);
 // Cancels the canceller's requests. When this call returns, their node no longer sends, retries or appends them. A
 // command that is already in a log, or was forwarded to another node, may still be applied.
 //
-// Each request still gets exactly one result. Unless it has completed, that is `RAFTYARD_INTERRUPTED` with
+// Each request still gets exactly one result. Unless it was delivered, that is `RAFTYARD_INTERRUPTED` with
 // `is_outcome_unknown`. Later requests with this canceller fail with the same code, and have no effect.
 raftyard_code raftyard_canceller_cancel(const struct raftyard_canceller *canceller);
 

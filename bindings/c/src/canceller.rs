@@ -48,7 +48,7 @@ pub extern "C" fn raftyard_canceller_new(canceller: Option<&mut MaybeUninit<*mut
 /// Cancels the canceller's requests. When this call returns, their node no longer sends, retries or appends them. A
 /// command that is already in a log, or was forwarded to another node, may still be applied.
 ///
-/// Each request still gets exactly one result. Unless it has completed, that is `RAFTYARD_INTERRUPTED` with
+/// Each request still gets exactly one result. Unless it was delivered, that is `RAFTYARD_INTERRUPTED` with
 /// `is_outcome_unknown`. Later requests with this canceller fail with the same code, and have no effect.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_canceller_cancel(canceller: Option<&Canceller>) -> Code {
