@@ -82,6 +82,10 @@ pub(crate) enum Amendment {
 }
 
 impl Versions {
+    pub(crate) const fn has_integrity_format(self) -> bool {
+        self.format >= INTEGRITY_FORMAT
+    }
+
     pub(crate) const fn covers(self, other: Versions) -> bool {
         self.format >= other.format && self.application >= other.application
     }
@@ -113,7 +117,7 @@ impl Charter {
     }
 
     pub(crate) const fn has_integrity_format(&self) -> bool {
-        self.versions.format >= INTEGRITY_FORMAT
+        self.versions.has_integrity_format()
     }
 
     pub(super) fn amend(

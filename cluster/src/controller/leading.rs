@@ -139,6 +139,7 @@ impl Controller {
         let is_ready =
             |source: &Arc<Record>| source.phase == Phase::Serving && source.members.nodes() == record.members.nodes();
         if let Some(source) = router.local.hosted(source).map(|source| source.record).filter(is_ready)
+            && !router.local.is_quarantined(&source)
             && moves == Work::Done
             && status.peers.iter().all(PeerStatus::is_healthy)
         {

@@ -68,6 +68,10 @@ impl Marks {
         }
     }
 
+    pub(super) const fn stores_copies(&self) -> bool {
+        self.stores_copies
+    }
+
     pub(super) fn start_storing_copies(&mut self) {
         if std::mem::replace(&mut self.stores_copies, true) {
             return;

@@ -160,6 +160,9 @@ impl Local {
             has_unsynced: AtomicBool::new(false),
             this: Weak::clone(this),
         });
+        if loaded.standing.promised.has_integrity_format() {
+            local.integrity.start_storing_copies();
+        }
         if let Some(charter) = &loaded.standing.charter {
             local.integrity.follow_charter(charter);
         }

@@ -2,11 +2,11 @@
 //!
 //! A partition's header is its record. Its data starts with the length (`u64`, little-endian) of its encoded annex and that
 //! annex, and continues with the application's snapshot. The catalog has an empty header, and its whole state takes the place of
-//! the annex.
+//! the annex. Once all nodes support format 3, the header is extended by `true`.
 
 use super::{Hosted, Local, Symptom, Table, Transaction};
 use crate::catalog::{CATALOG, Catalog, Entry, Head};
-use crate::codec::{corrupt, decode, decode_extended, encode, encode_extended};
+use crate::codec::{corrupt, decode_extended, encode_extended};
 use crate::events::PartitionEvent;
 use crate::lock::lock;
 use crate::partition::{Phase, Record};
@@ -46,7 +46,7 @@ pub(super) fn take(transaction: &mut Transaction<'_>, group: GroupId) -> io::Res
     }
 
     let annex = transaction.with_annex(group, |annex, _| annex.encode());
-    let header = encode(&record);
+    let header = encode_extended(&record, local.integrity.stores_copies().then_some(true));
     let data = Guarded::take(local, record)?;
     Ok(Some(Snapshot::new(Source::new(&annex, Some(Box::new(data)))).with_header(header)))
 }
@@ -56,9 +56,15 @@ pub(super) fn offer(local: &Arc<Local>, group: GroupId, header: &[u8]) -> io::Re
     if group == CATALOG {
         return Ok(Offer::Accept(Box::new(sink)));
     }
-    let Some(record) = decode::<Record>(header).ok().filter(|record| record.group() == group) else {
+    let decoded = decode_extended::<Record, bool>(header).ok();
+    let Some((record, stores_copies)) = decoded.filter(|(record, _)| record.group() == group) else {
         return Ok(Offer::Reject);
     };
+    if stores_copies == Some(true) {
+        // This node may not have learned the cluster's format yet.
+        local.integrity.start_storing_copies();
+    }
+
     let range = &record.descriptor.range;
     local.routes().learn_record(&record);
     // The lock comes first, because an installation moves its range from the reservations to the table.

@@ -428,6 +428,10 @@ impl<'a> Transaction<'a> {
     pub(crate) fn store_standing(&mut self, standing: &Standing) {
         self.records.insert(Key::Standing, Some(encode(standing)));
         lock(&self.local.writer.deltas).allow();
+
+        if standing.promised.has_integrity_format() {
+            self.local.integrity.start_storing_copies();
+        }
     }
 
     pub(crate) fn store_seen_head(&mut self, head: &Head) {

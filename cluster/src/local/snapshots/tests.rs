@@ -1,4 +1,5 @@
 use super::*;
+use crate::codec::encode;
 use crate::partition::{Attempt, Members};
 use crate::range::Descriptor;
 use crate::store::PartitionStore;
