@@ -114,13 +114,13 @@ fn a_replica_still_differs_after_a_split_and_a_merge() {
     let whole = route(&nodes[0], "a");
     let (left, right) = nodes[0].split(&whole, "m").wait().unwrap();
     settled(&nodes[0], "the split is listed", |status| status.partitions.len() == 2);
-    assert_eq!(differing(&nodes[0]), [[NodeId(1)], [NodeId(1)]]);
+    wait_until("node 1 has applied the split", || differing(&nodes[0]) == [[NodeId(1)], [NodeId(1)]]);
     assert_eq!(nodes[0].replace_replica(&whole, NodeId(1)).wait(), Err(Rejection::Stale(whole.group()).into()));
     assert!(nodes[0].verify(&left).wait().unwrap().is_consistent());
     assert_eq!(differing(&nodes[0]), [vec![], vec![NodeId(1)]]);
     nodes[0].merge(&left, &right).wait().unwrap();
     settled(&nodes[0], "the merge is listed", |status| status.partitions.len() == 1);
-    assert_eq!(differing(&nodes[0]), [[NodeId(1)]]);
+    wait_until("node 1 has applied the merge", || differing(&nodes[0]) == [[NodeId(1)]]);
 }
 
 #[test]
