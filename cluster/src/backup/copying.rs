@@ -100,7 +100,7 @@ impl<'a, W: Write + Send + 'static> Copier<'a, W> {
         let mut voters: Vec<Member> = capture.record.members.configuration.voters().collect();
         voters.sort_by_key(|voter| {
             let failures = tried.iter().filter(|node| **node == voter.node).count();
-            (failures, self.link.is_troubled(voter.node), Some(voter.node) != leader)
+            (failures, Some(voter.node) != leader, self.link.is_troubled(voter.node))
         });
         let Some((source, is_independent)) = self.choose_source(capture, &mut voters).await else {
             return self.copy_unchecked(start).await;
