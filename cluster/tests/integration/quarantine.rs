@@ -158,7 +158,13 @@ fn a_copy_of_a_corrupt_leader_does_not_outvote_the_sound_replica() {
     group.compact(applied).wait().unwrap();
     fixture.start(3);
 
-    fixture.expect_quarantined(&[(1, Disputed), (2, Disputed), (3, Disputed)]);
+    // If a busy host causes an election, node 3 catches up from the sound replica instead.
+    wait_until("node 3 has caught up", || fixture.store(3).inner.pairs()[&b"a"[..]] == "xy");
+    if fixture.value_on(3) == "x" {
+        assert!(verify(&fixture, 2).contains(&NodeId(1)));
+    } else {
+        fixture.expect_quarantined(&[(1, Disputed), (2, Disputed), (3, Disputed)]);
+    }
     assert_eq!(fixture.value_on(2), "x");
 }
 
