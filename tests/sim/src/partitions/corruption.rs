@@ -11,7 +11,7 @@ use super::workload::Task;
 use crate::world::{Event, World};
 use raftyard_cluster::simulation::StoredPartition;
 use raftyard_cluster::testing::MemoryStore;
-use raftyard_cluster::{Backup, ClusterStatus, PartitionProblem, PartitionStatus, QuarantineReason};
+use raftyard_cluster::{Backup, ClusterStatus, PartitionProblem, PartitionStatus, PartitionStore, QuarantineReason};
 use raftyard_raft::{GroupId, NodeId};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -139,8 +139,13 @@ impl World {
             65..80 => ("key became unreadable", Some(Flaw::Unreadable)),
             _ => ("snapshots became short", None),
         };
+
+        // An emptied store has nothing to corrupt.
+        let has_records = |version: &MemoryStore| version.records().is_ok_and(|records| !records.is_empty());
         match flaw {
-            Some(flaw) => disk.versions().iter().for_each(|version| flaw.add_to(version, key)),
+            Some(flaw) => {
+                disk.versions().into_iter().filter(has_records).for_each(|version| flaw.add_to(&version, key))
+            }
             None => disk.with_flaws(|flaws| flaws.omitted_key = Some(key)),
         }
 
