@@ -12,9 +12,21 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use raftyard_node::errors::Cause;
 use raftyard_node::{GroupId, NodeId, ReadMode};
 
+/// What the other voters have made of a query that one replica could not serve.
+enum SecondOpinion {
+    Served(Reply),
+    /// The key belongs to another partition by now.
+    Moved,
+    /// No voter has served the query. `store_error` is the reply of a voter whose store has failed.
+    Failed {
+        store_error: Option<Reply>,
+        have_all_replied: bool,
+    },
+}
+
 impl Attempts<'_> {
     /// Sends a query until a replica that is not quarantined has replied. If its store has failed for a reason that may
-    /// be local, each other voter gets one attempt.
+    /// be local, each other voter runs the query once.
     pub(crate) async fn query(&mut self, key: &[u8], mode: ReadMode, query: &Bytes) -> Result<Reply, RequestError> {
         self.needs_leader = mode != ReadMode::Follower;
 
@@ -26,58 +38,81 @@ impl Attempts<'_> {
                 Some(failure) => failure,
             };
 
-            let limit = self.attempt_limit(false)?;
-            let voters = self.router.local.routes().locate_group(group).map(|to| to.nodes).unwrap_or_default();
-            let others = voters.iter().filter(|other| **other != node && self.router.is_confirmed(**other));
-            let mut replies: FuturesUnordered<_> =
-                others.map(|other| self.router.query_replica_within(group, *other, query.clone(), limit)).collect();
-
-            let mut store_error = (failure != QueryFailure::Quarantined).then_some(first);
-            let mut have_all_replied = true;
-            while let Some(reply) = replies.next().await {
-                have_all_replied &= reply.is_some();
-                let Some(reply) = reply else { continue };
-
-                match reply.query_failure() {
-                    Some(QueryFailure::Quarantined) => {}
-                    Some(_) => _ = store_error.get_or_insert(reply),
-                    None => {
-                        if failure == QueryFailure::Unexplained && matches!(reply, Reply::Response(_)) {
-                            self.router.report_suspicion(group, node, query);
-                        }
-                        return Ok(reply);
+            let problem = match self.ask_other_voters(group, node, query).await {
+                SecondOpinion::Served(reply) => {
+                    if failure == QueryFailure::Unexplained && matches!(reply, Reply::Response(_)) {
+                        self.router.report_suspicion(group, node, query);
                     }
+                    return Ok(reply);
                 }
-            }
-
-            drop(replies);
-            match store_error {
-                Some(reply) => return Ok(reply),
-                None if have_all_replied => return Err(no_sound_replica(group).into_unavailable()),
-                None => self.pause(no_sound_replica(group)).await?,
-            }
+                SecondOpinion::Moved => {
+                    Problem::new(Cause::PartitionChanging, "the partition is being split or merged")
+                }
+                SecondOpinion::Failed { .. } if failure != QueryFailure::Quarantined => return Ok(first),
+                SecondOpinion::Failed { store_error: Some(reply), .. } => return Ok(reply),
+                SecondOpinion::Failed { have_all_replied: true, .. } => {
+                    return Err(no_sound_replica(group).into_unavailable());
+                }
+                SecondOpinion::Failed { .. } => no_sound_replica(group),
+            };
+            self.pause(problem).await?;
         }
     }
+
+    async fn ask_other_voters(&self, group: GroupId, failed: NodeId, query: &Bytes) -> SecondOpinion {
+        let voters = self.router.local.routes().locate_group(group).map(|to| to.nodes).unwrap_or_default();
+        let others = voters.iter().filter(|other| **other != failed && self.router.is_confirmed(**other));
+        let mut replies: FuturesUnordered<_> = others.map(|other| self.ask_voter(group, *other, query)).collect();
+
+        let mut store_error = None;
+        let mut have_all_replied = true;
+        while let Some(reply) = replies.next().await {
+            have_all_replied &= reply.is_some();
+            let Some(reply) = reply else { continue };
+
+            match reply.query_failure() {
+                Some(QueryFailure::Quarantined) => {}
+                Some(_) => _ = store_error.get_or_insert(reply),
+                None if matches!(reply, Reply::Elsewhere(_)) => return SecondOpinion::Moved,
+                None => return SecondOpinion::Served(reply),
+            }
+        }
+
+        SecondOpinion::Failed { store_error, have_all_replied }
+    }
+
+    /// Repeats a rejected attempt for a short time. A faulty leader hands over, which interrupts the reads of what may
+    /// be the only sound replica.
+    async fn ask_voter(&self, group: GroupId, node: NodeId, query: &Bytes) -> Option<Reply> {
+        let router = self.router;
+        let mut backoff = router.backoff(router.call_timeout().min(self.backoff.remaining()));
+
+        while !router.reach.is_unreachable(node) {
+            let limit = self.attempt_limit(false).ok()?;
+
+            match router.attempt_read(group, node, ReadMode::Follower, query.clone(), limit).await {
+                Ok(reply) => return decode_reply(&reply).ok(),
+                Err(miss) if is_passing(miss.problem.cause) && backoff.pause().await => {}
+                Err(_) => break,
+            }
+        }
+        None
+    }
+}
+
+/// Whether a replica that has failed with this cause has not run the query, and may soon be able to.
+const fn is_passing(cause: Cause) -> bool {
+    matches!(cause, Cause::NotLeader | Cause::NotReady | Cause::LeaderChanged | Cause::Overloaded)
 }
 
 impl Router {
     /// Makes one linearizable attempt at one replica. Returns `None` if that replica does not serve the key now.
     pub(crate) async fn query_replica(&self, group: GroupId, node: NodeId, query: Bytes) -> Option<Reply> {
-        self.query_replica_within(group, node, query, AttemptLimit::NONE).await
-    }
-
-    async fn query_replica_within(
-        &self,
-        group: GroupId,
-        node: NodeId,
-        query: Bytes,
-        limit: AttemptLimit,
-    ) -> Option<Reply> {
         if self.reach.is_unreachable(node) {
             return None;
         }
 
-        let reply = self.attempt_read(group, node, ReadMode::Follower, query, limit).await.ok()?;
+        let reply = self.attempt_read(group, node, ReadMode::Follower, query, AttemptLimit::NONE).await.ok()?;
         decode_reply(&reply).ok().filter(|reply| !matches!(reply, Reply::Elsewhere(_)))
     }
 

@@ -72,10 +72,7 @@ fn an_unreadable_leader_hands_over_although_a_follower_is_unreadable_too() {
     (1..=2).for_each(|id| fixture.store(id).faults().error = Some(plain_error));
 
     wait_until("the sound replica leads", || {
-        // The only sound replica gets one attempt, which can fail while the leader changes.
-        let Ok(value) = fixture.node(3).read(KEY, "").wait() else { return false };
-        assert_eq!(value, "x");
-
+        assert_eq!(fixture.node(3).read(KEY, "").wait().unwrap(), "x");
         fixture.node(3).leader_of(KEY.as_bytes()) == Some(NodeId(3))
     });
 }
