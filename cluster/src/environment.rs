@@ -1,8 +1,9 @@
 //! Time and threads. All other code reaches them through [`Environment`], so that the simulator can run it deterministically.
 
-use futures_lite::future::block_on;
+use futures_lite::future::{block_on, or};
 use raftyard_node::Pending;
 use raftyard_node::service::clock;
+use raftyard_node::settings::NodeConfig;
 use std::cell::Cell;
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
@@ -140,6 +141,23 @@ impl<T> Operation<T> {
         // The operation has awaited replies from the node, which marks this thread as an executor's. Dropping a node on such a thread
         // does not wait for it to stop. A blocking wait removes the mark.
         Pending::ready(result).wait()
+    }
+
+    /// Blocks this thread like [`wait`](Operation::wait), but for at most `timeout`. Use this to limit a backup or
+    /// another long operation. For a command or a query, prefer [`Requests`](crate::Requests), whose deadline also
+    /// reaches the leader.
+    ///
+    /// # Errors
+    /// If the timeout expires, returns the operation. Wait again to continue it, or drop it to cancel it.
+    pub fn wait_timeout(mut self, timeout: Duration) -> Result<T, Operation<T>> {
+        let completed = async { Some((&mut self).await) };
+        let expired = async {
+            futures_timer::Delay::new(timeout.min(NodeConfig::DURATION_MAX)).await;
+            None
+        };
+
+        let result = block_on(or(completed, expired));
+        Pending::ready(result).wait().ok_or(self)
     }
 }
 

@@ -125,3 +125,17 @@ fn the_results_of_a_group_resolve_at_their_deadline() {
     pair.unblock();
     assert!(patient.wait().is_ok());
 }
+
+#[test]
+fn an_operation_continues_after_a_wait_that_has_timed_out() {
+    let pair = Pair::new();
+    let node = &pair.nodes[0];
+    pair.block();
+
+    let split = node.split(&node.route(b"").unwrap(), "m", GroupId(3));
+    let split = split.wait_timeout(SHORT).unwrap_err();
+
+    pair.unblock();
+    let (_, child) = split.wait_timeout(Duration::MAX).unwrap().unwrap();
+    assert_eq!(child.group(), GroupId(3));
+}
