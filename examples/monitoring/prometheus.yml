@@ -1,4 +1,4 @@
-# Scrapes the three local nodes from the quick start in docs/serve.md.
+# Scrapes the three local nodes from the quick start in docs/server/README.md.
 # Run with: prometheus --config.file examples/monitoring/prometheus.yml
 global: { scrape_interval: 15s, evaluation_interval: 15s }
 rule_files: [alerts.yml]

@@ -1,4 +1,4 @@
-//! Checks the tables in docs/server-configuration.md against the settings that the server accepts.
+//! Checks the tables in docs/server/configuration.md against the settings that the server accepts.
 
 use super::Options;
 use super::keys::{KEYS, Key};
@@ -7,7 +7,7 @@ use raftyard_node::NodeId;
 use raftyard_node::settings::NodeConfig;
 
 /// The page is outside this package, so the tests read it at run time.
-const REFERENCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/server-configuration.md");
+const REFERENCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/server/configuration.md");
 
 /// One setting's row in the reference.
 struct Row {
@@ -57,7 +57,7 @@ fn every_setting_has_exactly_one_row() {
     let rows = rows();
     for key in &KEYS {
         let count = rows.iter().filter(|row| row.key.flag == key.flag).count();
-        assert_eq!(count, 1, "rows for --{} in docs/server-configuration.md", key.flag);
+        assert_eq!(count, 1, "rows for --{} in docs/server/configuration.md", key.flag);
     }
     for row in &rows {
         assert!(["Restart", "SIGHUP", "Never"].contains(&row.change), "--{}: {}", row.key.flag, row.change);
