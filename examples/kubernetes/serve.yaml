@@ -1,6 +1,6 @@
 # Runs three `raftyard serve` nodes that discover each other through the beacon. Each node derives its id from its pod's name.
 # You must build the image and install examples/deploy/seccomp.json on every host. See docs/server/deployment.md.
-# This example has no password and no TLS. Read docs/security.md before you use it on a shared network.
+# This example has no password and no TLS. Read docs/server/security.md before you use it on a shared network.
 apiVersion: v1
 kind: Service
 metadata: { name: raftyard }
