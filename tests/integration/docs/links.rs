@@ -166,3 +166,64 @@ fn every_code_block_in_the_library_guide_is_compiled() {
         assert!(!page.lines().any(|line| line.starts_with("```") && line.contains("ignore")), "{name} ignores a block");
     }
 }
+
+/// The pages that released messages, alerts, deployment files, help texts and API documentation name, each with a
+/// heading that their reader needs. Those texts stay in use, so a page that moves belongs in [`RELEASED_LINKS`].
+const RELEASED_HEADINGS: &[(&str, &str)] = &[
+    ("docs/beacon.md", "settings"),
+    ("docs/configuration.md", "clusterconfig"),
+    ("docs/configuration.md", "nodeconfig"),
+    ("docs/library/c.md", "raftyard-from-c"),
+    ("docs/library/cpp.md", "raftyard-from-c"),
+    ("docs/library/engine-contract.md", "the-storage-contract"),
+    ("docs/library/go.md", "raftyard-from-go"),
+    ("docs/library/monitoring.md", "monitoring-and-recovery"),
+    ("docs/library/partitions.md", "build-a-partitioned-database"),
+    ("docs/library/stores.md", "stores-and-state-machines"),
+    ("docs/library/tutorial.md", "tutorial-a-partitioned-database"),
+    ("docs/migrating-from-tiglabs.md", "migrating-from-tiglabsraft"),
+    ("docs/operations.md", "moving-a-log"),
+    ("docs/performance.md", "performance"),
+    ("docs/runbooks/partitions.md", "a-node-is-unhealthy"),
+    ("docs/runbooks/partitions.md", "compare-replicas"),
+    ("docs/runbooks/partitions.md", "recover-from-the-loss-of-a-majority"),
+    ("docs/security.md", "certificates"),
+    ("docs/security.md", "in-a-program"),
+];
+
+/// The released paths whose content is on another page, each with the link that leads there.
+const RELEASED_LINKS: &[(&str, &str)] = &[
+    ("docs/deployment.md", "server/deployment.md#docker"),
+    ("docs/deployment.md", "server/deployment.md#kubernetes"),
+    ("docs/deployment.md", "server/deployment.md#systemd"),
+    ("docs/runbooks/corrupt-log.md", "../server/runbooks/corrupt-log.md"),
+    ("docs/runbooks/full-disk.md", "../server/runbooks/full-disk.md"),
+    ("docs/runbooks/lost-disk.md", "../server/runbooks/lost-disk.md"),
+    ("docs/runbooks/lost-majority.md", "../server/runbooks/lost-majority.md"),
+    ("docs/runbooks/out-of-memory.md", "../server/runbooks/out-of-memory.md"),
+    ("docs/runbooks/overload.md", "../server/runbooks/overload.md"),
+    ("docs/runbooks/resharding.md", "../server/runbooks/resharding.md"),
+    ("docs/runbooks/rotate-credentials.md", "../server/runbooks/rotate-credentials.md"),
+    ("docs/runbooks/unhealthy-node.md", "../server/runbooks/unhealthy-node.md"),
+    ("docs/security.md", "server/security.md"),
+    ("docs/serve.md", "server/README.md#quick-start"),
+    ("docs/serve.md", "server/deployment.md#kubernetes"),
+    ("docs/server-configuration.md", "server/configuration.md"),
+];
+
+#[test]
+fn paths_that_releases_name_lead_to_their_content() {
+    for (path, anchor) in RELEASED_HEADINGS {
+        let page = read(&root().join(path));
+
+        assert!(anchors(&page).contains(*anchor), "a release names {path}, so it must keep the heading #{anchor}");
+    }
+
+    // `links_and_paths_in_all_pages_resolve` checks that the targets exist.
+    for (path, target) in RELEASED_LINKS {
+        let page = read(&root().join(path));
+        let mut links = prose(&page).flat_map(|(_, line)| link_targets(line));
+
+        assert!(links.any(|link| link == *target), "a release names {path}, so it must link to {target}");
+    }
+}
