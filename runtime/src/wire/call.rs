@@ -108,6 +108,28 @@ pub(crate) fn read_cancellation(body: &[u8]) -> Option<(CallId, GroupId)> {
     Some((CallId { boot, number }, GroupId(group)))
 }
 
+/// Two readings of the sender's clock, against which the receiver measures the delay of later calls.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ClockSample {
+    /// When the connection was dialled.
+    pub(crate) dialled: Instant,
+    pub(crate) sent: Instant,
+}
+
+impl ClockSample {
+    pub(crate) const BYTES: usize = 48;
+
+    /// Returns the body of a frame. As with a cancellation, releases before 0.1.5 see a repeated call.
+    pub(crate) fn encode(self) -> [[u8; 8]; Self::BYTES / 8] {
+        [0, 0, 1, 0, self.dialled.0, self.sent.0].map(u64::to_le_bytes)
+    }
+
+    pub(crate) fn read(body: &[u8]) -> Option<ClockSample> {
+        let [_, 0, 1, _, dialled, sent] = numbers(body).ok()? else { return None };
+        Some(ClockSample { dialled: Instant(dialled), sent: Instant(sent) })
+    }
+}
+
 /// Decodes the body of a call's frame.
 pub(crate) fn read_call(body: &[u8]) -> Result<(CallId, Operation), FrameError> {
     let [boot, number, code, group] = numbers(body)?;

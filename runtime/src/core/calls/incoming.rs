@@ -7,7 +7,7 @@ use crate::core::context::Context;
 use crate::core::ids::LinkId;
 use crate::deadline::CallTag;
 use crate::request::Limit;
-use crate::wire::call::CallTimes;
+use crate::wire::call::{CallTimes, ClockSample};
 use bytes::Bytes;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, Instant};
@@ -53,6 +53,14 @@ impl Incoming {
         let delay = transit.note(passage, cx.settings.clock_drift_max_ppm);
 
         Some(Instant(cx.now.0.saturating_add(remaining_nanos.saturating_sub(delay))))
+    }
+
+    /// The first sample may be delayed together with the first call, so the connection's setup is the first reference.
+    pub(super) fn note_clock_sample(&mut self, cx: &Context, link: LinkId, accepted: Instant, sample: ClockSample) {
+        let setup = Passage { sent: sample.dialled, received: accepted };
+        let transit = self.links.entry(link).or_default().transit.get_or_insert_with(|| Transit::new(setup));
+
+        transit.note(Passage { sent: sample.sent, received: cx.now }, cx.settings.clock_drift_max_ppm);
     }
 
     pub(super) fn forget_link(&mut self, link: LinkId) {

@@ -18,8 +18,8 @@ use crate::core::transport::accepted::RemoteCore;
 use crate::core::transport::outbox::Outbox;
 use crate::request::Unavailable;
 use crate::wire::call::{
-    CALL_BATCH_VERSION, batch_of, encode_cancellation, read_call, read_call_times, read_cancellation, read_reply,
-    take_batched,
+    CALL_BATCH_VERSION, ClockSample, batch_of, encode_cancellation, read_call, read_call_times, read_cancellation,
+    read_reply, take_batched,
 };
 use crate::wire::{Frame, FrameError, FrameKind};
 use bytes::Bytes;
@@ -97,6 +97,12 @@ impl Calls {
 
         if let Some((id, group)) = read_cancellation(frame.body) {
             self.incoming.cancel(view.cx, group, id.tag(remote.from.node, remote.core));
+            return Ok(());
+        }
+
+        if let Some(sample) = ClockSample::read(frame.body) {
+            let accepted = view.links.accepted_at(link).unwrap_or(view.cx.now);
+            self.incoming.note_clock_sample(view.cx, link, accepted, sample);
             return Ok(());
         }
 

@@ -377,6 +377,14 @@ fn a_release_that_reads_only_four_fields_ignores_a_cancellation() {
 }
 
 #[test]
+fn a_release_that_reads_only_four_fields_ignores_a_clock_sample() {
+    let mut fixture = Fixture::connected(|_| ());
+    let body = ClockSample { dialled: Instant(1), sent: Instant(2) }.encode();
+    fixture.receive(PEER, FrameKind::Call, &[], &body[..4]);
+    assert!(fixture.calls.poll_call().is_none());
+}
+
+#[test]
 fn a_call_is_not_sent_after_its_caller_has_given_up() {
     let mut fixture = Fixture::new(|_| ());
     let soon = Deadline::at(fixture.host.cx.now.after(Duration::from_millis(1)));

@@ -2,7 +2,7 @@
 //!
 //! A call can wait in a socket for as long as its receiver is paused or the network drops packets. The clocks of two
 //! nodes cannot be compared, but their progress can, so the delay is measured relative to the fastest recent call. The
-//! first call on a connection has no such reference, and counts as not delayed.
+//! connection's setup and the sender's clock samples count as calls, so a new or idle connection has a reference too.
 
 use raftyard_raft::Instant;
 use std::time::Duration;

@@ -54,6 +54,7 @@ impl Core {
     /// entries to the replicas on that core.
     fn handle_dial_established(&mut self, now: Instant, link: LinkId, node: NodeId) {
         self.host.links.handle_dial_established(now, link);
+        self.host.links.start_clock_samples(now, link);
         self.leadership.retry_campaigns();
         if self.host.links.purpose(link) != Some(Purpose::Messages) {
             // Large calls may have waited for this connection.

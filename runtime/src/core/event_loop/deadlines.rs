@@ -50,6 +50,7 @@ impl Core {
             }
             self.host.flush_heartbeats();
             self.host.links.adapt_windows();
+            self.host.links.send_clock_samples(now);
             self.lifecycle.request_replacements(&self.host.cx, &self.host.replicas, &mut self.host.links.outbox(), now);
             self.lifecycle.query_membership_of_failed(
                 &self.host.cx,

@@ -88,6 +88,10 @@ impl Links {
         known.count() < 6 * usize::from(cores) + 4
     }
 
+    pub(in crate::core) fn accepted_at(&self, link: LinkId) -> Option<Instant> {
+        self.accepted.get(&link).map(|accepted| accepted.accepted_at)
+    }
+
     pub(in crate::core) fn accepted_state(&self, link: LinkId) -> Option<Accepted> {
         self.accepted.get(&link).map(|accepted| accepted.state)
     }

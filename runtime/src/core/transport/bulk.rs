@@ -11,7 +11,8 @@ use super::sending::put_frame;
 use super::{BACKOFF_MIN, DialState, Links, OutLink, Traffic};
 use crate::core::ids::{CoreId, LinkId, Row};
 use crate::identity::GroupIdentity;
-use crate::wire::{BULK_VERSION, FrameKind, RECEIPT_KIND, Receipt};
+use crate::wire::call::ClockSample;
+use crate::wire::{BULK_VERSION, FrameKind, HEADER_BYTES, RECEIPT_KIND, Receipt};
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Channel, GroupId, Message, NodeId, Offer, Pace, ReplicaId};
 
@@ -271,7 +272,8 @@ impl Links {
         match out.traffic {
             // An older release sends no receipts, so only the bytes in this core's buffers can be counted.
             Traffic::Messages if out.version < BULK_VERSION => out.window.note_delivered(out.sent_bytes),
-            Traffic::Bulk => {
+            // The kernel accepts a clock sample even if the network drops all packets, so a sample is no progress.
+            Traffic::Bulk if out.sending_bytes != (HEADER_BYTES + ClockSample::BYTES) as u64 => {
                 let (place, bytes) = ((out.node, out.core, Traffic::Messages), out.sending_bytes);
                 if let Some(&index) = self.out_by_place.get(&place) {
                     self.out[index].window.note_bulk_sent(bytes);

@@ -2,17 +2,20 @@
 //! [bulk connection](super::bulk).
 
 use super::sending::put_frame;
-use super::{Links, OutLink};
-use crate::core::ids::CoreId;
-use crate::wire::call::{BATCHED_BYTES_MAX, CALL_BATCH_KIND, CALL_BATCH_VERSION, push_batched};
-use crate::wire::{Frame, FrameKind};
-use raftyard_raft::NodeId;
+use super::{Links, OutLink, Traffic};
+use crate::core::ids::{CoreId, LinkId};
+use crate::wire::call::{BATCHED_BYTES_MAX, CALL_BATCH_KIND, CALL_BATCH_VERSION, ClockSample, push_batched};
+use crate::wire::{BULK_VERSION, Frame, FrameKind};
 use raftyard_raft::planted::{Bug, planted};
+use raftyard_raft::{Instant, NodeId};
+use std::time::Duration;
 
 /// Calls may exceed the window by its own size, so appends cannot displace them. A call may take one in this many of the free bytes.
 const CALL_SHARE: usize = 4;
 /// A batch is finished when it has this size. Appends do not count it against the window or the send buffer until then.
 const BATCH_BYTES: usize = 8 << 10;
+/// With the default allowance for clock drift, a receiver overlooks at most 200 ms of a delay after this time.
+const CLOCK_SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Links {
     /// Puts a call or a reply into a send buffer. Returns false if there is no connection or no space, in which case the caller
@@ -47,6 +50,34 @@ impl Links {
         let is_sent = self.put_in_order(bulk, kind, data, body);
         self.out[bulk].call_bytes += if is_sent { bytes } else { 0 };
         is_sent
+    }
+
+    /// Sends the first clock sample over a new connection, if that connection can carry calls.
+    pub(in crate::core) fn start_clock_samples(&mut self, now: Instant, link: LinkId) {
+        let Some(&index) = self.out_by_link.get(&link) else { return };
+        let out = &self.out[index];
+
+        if matches!(out.traffic, Traffic::Messages | Traffic::Bulk) && out.version >= BULK_VERSION {
+            self.put_clock_sample(now, index);
+        }
+    }
+
+    /// Sends the clock samples that are due. Runs with each heartbeat.
+    pub(in crate::core) fn send_clock_samples(&mut self, now: Instant) {
+        for index in 0..self.out.len() {
+            if self.out[index].next_clock_sample <= now {
+                self.put_clock_sample(now, index);
+            }
+        }
+    }
+
+    fn put_clock_sample(&mut self, now: Instant, index: usize) {
+        let out = &mut self.out[index];
+        out.next_clock_sample = now.after(CLOCK_SAMPLE_INTERVAL);
+        out.finish_call_batch();
+
+        let sample = ClockSample { dialled: out.dialled_at, sent: now };
+        self.put_in_order(index, FrameKind::Call, &[], sample.encode().as_flattened());
     }
 
     fn put_in_batch(&mut self, index: usize, frame: Frame<'_>) -> bool {

@@ -112,6 +112,8 @@ impl Links {
             decoder: Decoder::default(),
             writer: BatchWriter::sharing(self.shared_bytes_min),
             version: 0,
+            dialled_at: Instant(0),
+            next_clock_sample: Instant::NEVER,
             boot: 0,
             layout: MessageLayout::Plain,
             buffer: Vec::new(),
@@ -134,6 +136,8 @@ impl Links {
         let out = &mut self.out[index];
         (out.link, out.version, out.layout) = (link, 0, MessageLayout::Plain);
         out.state = DialState::Handshaking { until: now.after(HANDSHAKE_TIMEOUT) };
+        out.dialled_at = now;
+        out.next_clock_sample = Instant::NEVER;
         (out.spare, out.sent_bytes) = (Some(Vec::new()), 0);
         out.window.restart();
         self.out_by_link.insert(link, index);

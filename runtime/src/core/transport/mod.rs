@@ -104,6 +104,9 @@ struct OutLink {
     writer: BatchWriter,
     /// The wire version that both ends of this connection support, or 0 before the handshake.
     version: u8,
+    dialled_at: Instant,
+    /// When the next clock sample is due, or never if the connection carries none.
+    next_clock_sample: Instant,
     /// The boot id in the peer's last welcome.
     boot: u64,
     layout: MessageLayout,
@@ -176,6 +179,7 @@ struct InLink {
     purpose: Purpose,
     decoder: Decoder,
     received: Received,
+    accepted_at: Instant,
 }
 
 /// All connections of a core.
@@ -328,7 +332,8 @@ impl Links {
             let state = Accepted::Silent { until: now.after(HANDSHAKE_TIMEOUT) };
             let purpose = Purpose::Messages;
             let received = Received { bytes: 0, at: now };
-            let accepted = InLink { state, core: CoreId(0), purpose, decoder: Decoder::default(), received };
+            let accepted =
+                InLink { state, core: CoreId(0), purpose, decoder: Decoder::default(), received, accepted_at: now };
             self.accepted.insert(link, accepted);
             return;
         }

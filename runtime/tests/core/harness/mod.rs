@@ -18,6 +18,7 @@ mod recorder;
 mod requests;
 mod scenarios;
 mod scripted_peer;
+mod serving;
 mod single_core;
 mod spec;
 mod two_cores;
@@ -34,6 +35,7 @@ pub(crate) use scenarios::{
     three_replicas_on, with_lagging_follower, write_commands,
 };
 pub(crate) use scripted_peer::{DialResponse, ScriptedLeader};
+pub(crate) use serving::ServingCluster;
 pub(crate) use single_core::SingleCore;
 pub(crate) use spec::{CoreSetup, Spec, config, set_timing};
 pub(crate) use two_cores::TwoCores;

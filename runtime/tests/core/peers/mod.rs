@@ -1,4 +1,5 @@
 //! The connections to other nodes, and the checks of their identity.
 
 mod data_directories;
+mod delayed_calls;
 mod handshake;
