@@ -3,6 +3,7 @@
 
 use super::ids::{CoreId, Row};
 use super::machine::checksum::Progress;
+use super::machine::claim::Claim;
 use super::machine::engine::{EngineCell, EngineWork};
 use super::machine::store::apply_together;
 use super::machine::{MachineFailed, OpenedMachine, contain};
@@ -17,7 +18,6 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Maximum number of unused [`EngineWork`] values that a core keeps.
 const SPARE_MAX: usize = 2048;
@@ -182,21 +182,6 @@ pub(super) enum Outcome {
     Woken,
 }
 
-/// Identifies a concurrent read. The read's job takes the claim to start the read, or the core takes it to cancel the read.
-#[derive(Clone, Default)]
-pub(super) struct Claim(Arc<AtomicBool>);
-
-impl Claim {
-    /// Returns false if the claim was already taken.
-    pub(super) fn take(&self) -> bool {
-        !self.0.swap(true, Ordering::Relaxed)
-    }
-
-    pub(super) fn is(&self, other: &Claim) -> bool {
-        Arc::ptr_eq(&self.0, &other.0)
-    }
-}
-
 /// The jobs that the driver has yet to take from a core, and the number of unfinished jobs.
 #[derive(Clone)]
 pub(super) struct Jobs(Rc<RefCell<Queue>>);
@@ -278,20 +263,19 @@ impl Jobs {
     }
 
     /// Submits a [concurrent read](ConcurrentReads) to the store.
-    pub(super) fn read(&self, row: Row, group: GroupId, query: Bytes) -> Claim {
-        let (store, claim, mut queue) = (self.store(), Claim::default(), self.0.borrow_mut());
+    pub(super) fn read(&self, row: Row, group: GroupId, query: Bytes, claim: Claim) {
+        let store = self.store();
+        let mut queue = self.0.borrow_mut();
         queue.reads.0 += 1;
         // Each read gets a lane that is very unlikely to be in use. If the lane is in use, the read only waits longer.
         let lane = Lane(GroupId(!(u64::from(queue.core.0) << 48) ^ queue.reads.0));
         drop(queue);
-        let own = claim.clone();
         let read = move || {
             let response =
-                store.filter(|_| own.take()).and_then(|shared| contain(|| shared.store.read(group, &query)).ok());
-            Done::of(Outcome::Read { row, claim: own, response })
+                store.filter(|_| claim.start()).and_then(|shared| contain(|| shared.store.read(group, &query)).ok());
+            Done::of(Outcome::Read { row, claim, response })
         };
         self.push(lane, Work::Read(Box::new(read)));
-        claim
     }
 
     /// The number of concurrent reads whose results have not arrived, including those that have timed out.

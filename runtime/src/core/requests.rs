@@ -33,7 +33,7 @@ impl Requests<'_> {
     pub(super) fn handle_read(
         &mut self,
         now: Instant,
-        deadline: Instant,
+        deadline: Option<Instant>,
         group: GroupId,
         mode: ReadMode,
         query: Option<Bytes>,
@@ -46,7 +46,7 @@ impl Requests<'_> {
     pub(super) fn handle_stale_read(
         &mut self,
         now: Instant,
-        deadline: Instant,
+        deadline: Option<Instant>,
         group: GroupId,
         staleness_max: Duration,
         query: Bytes,
@@ -61,7 +61,7 @@ impl Requests<'_> {
     fn handle_read_with(
         &mut self,
         now: Instant,
-        deadline: Instant,
+        deadline: Option<Instant>,
         group: GroupId,
         query: Option<Bytes>,
         reply: ReadReply,
@@ -77,7 +77,7 @@ impl Requests<'_> {
         };
         self.replicas.update(self.cx, self.links, row, |replica, cx| match begin(replica) {
             Ok(wait) => {
-                replica.reads.push(wait, query, cx.proposal_deadline(now).min(deadline), reply);
+                replica.reads.push(wait, query, cx.proposal_deadline(now), deadline, reply);
                 true
             }
             Err(error) => {

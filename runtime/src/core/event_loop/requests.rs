@@ -82,7 +82,7 @@ impl Core {
             | Request::Entries { .. }
             | Request::Follow { .. }
             | Request::FirstIndex { .. }
-            | Request::LastPosition { .. } => self.handle_read_request(now, Instant::NEVER, request),
+            | Request::LastPosition { .. } => self.handle_read_request(now, None, request),
             Request::ChangeMembership { .. }
             | Request::ChangeMembershipIf { .. }
             | Request::ForceMembership { .. }
@@ -115,7 +115,7 @@ impl Core {
 
         match request {
             Request::Read { .. } | Request::ReadBarrier { .. } | Request::ReadStale { .. } => {
-                self.handle_read_request(now, deadline.at, request)
+                self.handle_read_request(now, Some(deadline.at), request)
             }
             request => self.handle_request(now, request),
         }
@@ -178,7 +178,7 @@ impl Core {
     }
 
     /// Handles a request that reads a group's state or its log.
-    fn handle_read_request(&mut self, now: Instant, deadline: Instant, request: Request) {
+    fn handle_read_request(&mut self, now: Instant, deadline: Option<Instant>, request: Request) {
         match request {
             Request::Read { group, mode, query, reply } => {
                 self.host.requests().handle_read(now, deadline, group, mode, Some(query), reply)

@@ -254,7 +254,13 @@ mod tests {
         let row = host.lead_group(1, &[1, 2], &[]);
         host.append_proposal(Instant(u64::MAX), row, Bytes::from_static(b"x"), oneshot::channel().0);
         host.update(row, |held, _| {
-            held.reads.push(Wait::Applied(LogIndex(9)), Some(Bytes::new()), Instant(u64::MAX), oneshot::channel().0);
+            held.reads.push(
+                Wait::Applied(LogIndex(9)),
+                Some(Bytes::new()),
+                Instant(u64::MAX),
+                None,
+                oneshot::channel().0,
+            );
         });
         row
     }

@@ -27,7 +27,17 @@ struct WaitingRead {
     /// `None` for a barrier, which involves no call to the state machine.
     query: Option<Bytes>,
     expires: Instant,
+    has_deadline: bool,
     reply: ReadReply,
+}
+
+/// A read that an engine can serve now.
+pub(super) struct ReadyRead {
+    pub(super) query: Bytes,
+    pub(super) expires: Instant,
+    /// Whether the caller may give up before the read times out.
+    pub(super) has_deadline: bool,
+    pub(super) reply: ReadReply,
 }
 
 /// The reads of a group, in the order in which they expire.
@@ -67,9 +77,17 @@ impl Reads {
         self.waiting.first().map(|read| read.expires)
     }
 
-    pub(in crate::core) fn push(&mut self, wait: Wait, query: Option<Bytes>, expires: Instant, reply: ReadReply) {
+    pub(in crate::core) fn push(
+        &mut self,
+        wait: Wait,
+        query: Option<Bytes>,
+        times_out: Instant,
+        deadline: Option<Instant>,
+        reply: ReadReply,
+    ) {
+        let expires = deadline.map_or(times_out, |deadline| deadline.min(times_out));
         let position = self.waiting.iter().rposition(|read| read.expires <= expires).map_or(0, |earlier| earlier + 1);
-        self.waiting.insert(position, WaitingRead { wait, query, expires, reply });
+        self.waiting.insert(position, WaitingRead { wait, query, expires, has_deadline: deadline.is_some(), reply });
     }
 
     pub(super) fn queries(&self) -> impl Iterator<Item = &Bytes> {
@@ -137,23 +155,30 @@ impl Reads {
         }
     }
 
-    /// Removes and returns the reads that an engine can serve now, each as its query, deadline and reply. `is_ready` decides that
-    /// from a confirmed read's index and query. Fails the reads that can no longer be confirmed.
+    /// Removes and returns the reads that an engine can serve now. `is_ready` decides that from a confirmed read's
+    /// index and query. Fails the reads that can no longer be confirmed, and the ready reads past their deadline.
     pub(super) fn take_ready(
         &mut self,
+        now: Instant,
         raft: &Raft,
         is_ready: impl Fn(LogIndex, &Bytes) -> bool,
         answers: &mut impl Extend<Answer>,
-    ) -> Vec<(Bytes, Instant, ReadReply)> {
+    ) -> Vec<ReadyRead> {
         let ended = self.waiting.extract_if(.., |read| match state(raft, &mut read.wait) {
             ReadState::Waiting => false,
             ReadState::Ready(index) => read.query.as_ref().is_some_and(|query| is_ready(index, query)),
             ReadState::Lost => true,
         });
         let mut ready = Vec::new();
-        for WaitingRead { wait, query, expires, reply } in ended {
+        for WaitingRead { wait, query, expires, has_deadline, reply } in ended {
             match wait {
-                Wait::Applied(_) => ready.push((query.unwrap_or_default(), expires, reply)),
+                // A busy core handles its timers late.
+                Wait::Applied(_) if has_deadline && expires <= now => {
+                    answers.extend([Answer::Read(reply, Err(ReadError::TimedOut))]);
+                }
+                Wait::Applied(_) => {
+                    ready.push(ReadyRead { query: query.unwrap_or_default(), expires, has_deadline, reply });
+                }
                 Wait::Ticket(_) => answers.extend([Answer::Read(reply, Err(ReadError::LeaderChanged))]),
             }
         }
@@ -205,7 +230,7 @@ mod tests {
 
     fn wait(reads: &mut Reads, wait: Wait, expires: u64) -> Waits {
         let (reply, answer) = oneshot::channel();
-        reads.push(wait, Some(Bytes::new()), Instant(expires), reply);
+        reads.push(wait, Some(Bytes::new()), Instant(expires), None, reply);
         answer
     }
 

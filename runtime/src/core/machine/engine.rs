@@ -1,5 +1,6 @@
 //! The cell that holds an engine, and the input and result of a job that applies entries to the engine.
 
+use super::claim::Claim;
 use super::feed::feed;
 use super::{Contained, MachineFailed, contain};
 use crate::engine::Engine;
@@ -99,6 +100,8 @@ pub(in crate::core) struct OtherWork {
     pub(in crate::core) leader: Option<(Option<NodeId>, Term)>,
     /// The job replaces each query with its response.
     pub(in crate::core) queries: Vec<Bytes>,
+    /// Like `queries`, for reads with a deadline. A query that the job skips becomes `None`.
+    pub(in crate::core) claimed_queries: Vec<(Claim, Option<Bytes>)>,
     pub(in crate::core) makes_snapshot: bool,
     pub(in crate::core) snapshot: Option<Contained<dyn SnapshotSource + Send>>,
 }
@@ -170,6 +173,10 @@ impl EngineWork {
             if let Some(other) = other {
                 for query in &mut other.queries {
                     *query = engine.read(query)?;
+                }
+                for (claim, query) in &mut other.claimed_queries {
+                    let wanted = query.take().filter(|_| claim.start());
+                    *query = wanted.map(|query| engine.read(&query)).transpose()?;
                 }
                 if other.makes_snapshot {
                     other.snapshot = engine.snapshot()?.map(Contained::new);

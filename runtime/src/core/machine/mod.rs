@@ -2,6 +2,7 @@
 //! folder knows nothing about replicas or about the rest of the core.
 
 pub(super) mod checksum;
+pub(super) mod claim;
 pub(super) mod engine;
 pub(super) mod envelope;
 pub(crate) mod feed;

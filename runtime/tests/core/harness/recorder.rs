@@ -46,6 +46,7 @@ struct State {
     locks_files: bool,
     has_panicked_once: bool,
     panics_on_drop: bool,
+    queries: Vec<Bytes>,
     leader_changes: Vec<(GroupId, Option<NodeId>, Term)>,
     on_open_calls: Vec<(usize, LogIndex, Term)>,
     open_machines: BTreeMap<GroupId, usize>,
@@ -104,6 +105,11 @@ impl Recorder {
 
     pub(crate) fn open_count(&self) -> usize {
         self.state().open_machines.values().sum()
+    }
+
+    /// Returns the queries that the engines have run.
+    pub(crate) fn queries(&self) -> Vec<Bytes> {
+        self.state().queries.clone()
     }
 
     /// Returns the number of state machines that were dropped outside a job, which blocks the core.
@@ -232,6 +238,11 @@ impl StateMachine for Machine {
 }
 
 impl Engine for Machine {
+    fn read(&mut self, query: &Bytes) -> io::Result<Bytes> {
+        self.recorder.state().queries.push(query.clone());
+        Ok(Bytes::new())
+    }
+
     fn durable(&self) -> io::Result<Option<Base>> {
         Ok(StateMachine::durable(self))
     }

@@ -98,6 +98,10 @@ impl SingleCore {
         self.restart();
     }
 
+    pub(crate) fn now(&self) -> Instant {
+        self.cluster.now
+    }
+
     pub(crate) fn core(&self) -> &Core {
         &self.cluster.cores[&CORE]
     }

@@ -1,13 +1,14 @@
 //! The reads of one group that its store serves [outside of the group's lane](crate::store::ConcurrentReads).
+//! Reads in the lane are also kept here if they have a deadline, because they are cancelled in the same way.
 //!
 //! A read is removed from here when its replica stops. The late result of a read that has seen deleted data therefore finds no caller.
 
 use crate::core::group::reads::ReadReply;
-use crate::core::jobs::Claim;
+use crate::core::machine::claim::Claim;
 use crate::request::{Answer, ReadAnswer, ReadError, Unavailable};
 use bytes::Bytes;
-use raftyard_raft::Instant;
 use raftyard_raft::planted::{Bug, planted};
+use raftyard_raft::{Instant, LogIndex};
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -19,7 +20,8 @@ pub(super) struct SubmittedRead {
     pub(super) claim: Claim,
     pub(super) stage: Stage,
     pub(super) expires: Instant,
-    pub(super) reply: ReadReply,
+    /// `None` if the claim holds the reply channel.
+    pub(super) reply: Option<ReadReply>,
     /// The index that was applied when the read was submitted, and the response if the store takes too long.
     pub(super) timed_out: ReadAnswer,
 }
@@ -35,6 +37,8 @@ pub(super) enum Stage {
     /// for its confirmation or its entries.
     StartsLateBy(Instant),
     StartedLate,
+    /// The read is in its group's lane, and may start until it expires.
+    InLane,
 }
 
 impl Stage {
@@ -51,6 +55,11 @@ impl Stage {
 }
 
 impl SubmittedRead {
+    fn answer(self, result: impl FnOnce(ReadAnswer) -> Result<ReadAnswer, ReadError>) -> Option<Answer> {
+        let reply = self.reply.or_else(|| self.claim.take_reply())?;
+        Some(Answer::Read(reply, result(self.timed_out)))
+    }
+
     const fn deadline(&self) -> Instant {
         if let Stage::StartsBy(at) | Stage::StartsLateBy(at) = self.stage { at } else { self.expires }
     }
@@ -65,16 +74,30 @@ impl SubmittedReads {
         self.0.insert(self.0.partition_point(|other| other.deadline() <= read.deadline()), read);
     }
 
+    /// Adds a read that the lane runs when it has applied `index`. Returns the claim for the read's job.
+    pub(super) fn push_in_lane(&mut self, index: LogIndex, expires: Instant, reply: ReadReply) -> Claim {
+        let claim = Claim::with_reply(reply);
+        let timed_out = ReadAnswer { index, response: Bytes::new() };
+
+        self.push(SubmittedRead { claim: claim.clone(), stage: Stage::InLane, expires, reply: None, timed_out });
+        claim
+    }
+
     pub(super) fn next_expiry(&self) -> Option<Instant> {
         self.0.front().map(SubmittedRead::deadline)
     }
 
     /// Responds to a read, unless it has expired or failed meanwhile.
     pub(super) fn complete(&mut self, claim: &Claim, response: Option<Bytes>, answers: &mut impl Extend<Answer>) {
+        if claim.has_replied() {
+            // This saves a search of all reads for each expired read.
+            return;
+        }
+
         let position = self.0.iter().position(|read| read.claim.is(claim) || planted(Bug::ReadResultsInOrder));
         let Some(read) = position.and_then(|position| self.0.remove(position)) else { return };
-        let result = response.map(|response| ReadAnswer { response, ..read.timed_out }).ok_or(ReadError::LeaderChanged);
-        answers.extend([Answer::Read(read.reply, result)]);
+        let response = response.ok_or(ReadError::LeaderChanged);
+        answers.extend(read.answer(|submitted| Ok(ReadAnswer { response: response?, ..submitted })));
     }
 
     /// Responds to the reads that have timed out, and cancels those that have not started.
@@ -84,8 +107,8 @@ impl SubmittedReads {
             match read.stage {
                 Stage::StartsBy(_) if has_started => self.push(SubmittedRead { stage: Stage::StartedInTime, ..read }),
                 Stage::StartsLateBy(_) if has_started => self.push(SubmittedRead { stage: Stage::StartedLate, ..read }),
-                Stage::StartedInTime => answers.extend([Answer::Read(read.reply, Ok(read.timed_out))]),
-                _ => answers.extend([Answer::Read(read.reply, Err(ReadError::TimedOut))]),
+                Stage::StartedInTime => answers.extend(read.answer(Ok)),
+                _ => answers.extend(read.answer(|_| Err(ReadError::TimedOut))),
             }
         }
     }
@@ -93,7 +116,7 @@ impl SubmittedReads {
     pub(super) fn fail_pending(&mut self, why: Unavailable, answers: &mut impl Extend<Answer>) {
         for read in self.0.drain(..) {
             read.claim.take();
-            answers.extend([Answer::Read(read.reply, Err(why.into()))]);
+            answers.extend(read.answer(|_| Err(why.into())));
         }
     }
 }
@@ -101,7 +124,6 @@ impl SubmittedReads {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use raftyard_raft::LogIndex;
 
     #[test]
     fn only_a_read_that_has_started_in_time_is_blamed_for_its_timeout() {
@@ -118,7 +140,7 @@ mod tests {
                 claim: claim.clone(),
                 stage,
                 expires: Instant(10),
-                reply,
+                reply: Some(reply),
                 timed_out: timed_out.clone(),
             });
             (claim, answer)

@@ -10,9 +10,10 @@ use super::apply::complete;
 use super::concurrent_reads::{Stage, SubmittedRead, SubmittedReads};
 use super::proposals::Completed;
 use crate::core::config::CoreConfig;
-use crate::core::group::reads::ReadReply;
+use crate::core::group::reads::{ReadReply, ReadyRead};
 use crate::core::ids::{CoreId, Row};
-use crate::core::jobs::{Claim, Jobs, Lane, Outcome};
+use crate::core::jobs::{Jobs, Lane, Outcome};
+use crate::core::machine::claim::Claim;
 use crate::core::machine::engine::{EngineCell, EngineWork, OtherWork};
 use crate::core::machine::{Contained, MachineFailed, contain};
 use crate::core::throughput::{Tick, duration_of};
@@ -59,11 +60,13 @@ pub(in crate::core) struct HostedEngine {
     quiesced: Option<Instant>,
     /// The leader and term of which the engine was last notified.
     leader: (Option<NodeId>, Term),
-    /// Submitted reads with their deadlines, oldest first. The reply is `None` if the caller already has a response.
+    /// The reads in the lane that have no deadline, with their timeouts, oldest first. The reply is `None` if the
+    /// caller already has a response.
     reads: VecDeque<(Instant, Option<ReadReply>)>,
     /// The number of entries in `reads` whose callers are still waiting.
     awaited: usize,
-    concurrent_reads: SubmittedReads,
+    /// The concurrent reads, and the reads in the lane that have a deadline.
+    claimed_reads: SubmittedReads,
     snapshot: EngineSnapshot,
     /// How long the engine took to produce its last snapshot.
     snapshot_took: Duration,
@@ -106,7 +109,7 @@ impl HostedEngine {
             leader: (None, Term(0)),
             reads: VecDeque::new(),
             awaited: 0,
-            concurrent_reads: SubmittedReads::default(),
+            claimed_reads: SubmittedReads::default(),
             snapshot: EngineSnapshot::Unwanted,
             snapshot_took: Duration::ZERO,
             takeover: None,
@@ -128,7 +131,7 @@ impl HostedEngine {
 
     /// Whether no result is outstanding that only this core could handle.
     pub(in crate::core) fn may_leave_core(&self) -> bool {
-        self.is_idle() && self.concurrent_reads.len() == 0
+        self.is_idle() && self.claimed_reads.len() == 0
     }
 
     #[inline(always)]
@@ -162,7 +165,7 @@ impl HostedEngine {
     }
 
     pub(super) fn reads(&self) -> usize {
-        if self.is_quiet { 0 } else { self.awaited + self.concurrent_reads.len() }
+        if self.is_quiet { 0 } else { self.awaited + self.claimed_reads.len() }
     }
 
     pub(in crate::core::group) fn next_expiry(&self) -> Option<Instant> {
@@ -170,12 +173,12 @@ impl HostedEngine {
             return None;
         }
         let in_lane = self.reads.iter().find(|(_, reply)| reply.is_some()).map(|(expires, _)| *expires);
-        in_lane.into_iter().chain(self.concurrent_reads.next_expiry()).min()
+        in_lane.into_iter().chain(self.claimed_reads.next_expiry()).min()
     }
 
     /// Fails the reads that have timed out. The engine may still be executing them.
     pub(in crate::core::group) fn expire(&mut self, now: Instant, answers: &mut impl Extend<Answer>) {
-        self.concurrent_reads.expire(now, answers);
+        self.claimed_reads.expire(now, answers);
         let late = self.reads.iter_mut().take_while(|(expires, _)| *expires <= now);
         for reply in late.filter_map(|(_, reply)| reply.take()) {
             self.awaited -= 1;
@@ -184,7 +187,7 @@ impl HostedEngine {
     }
 
     pub(super) fn fail_pending(&mut self, why: Unavailable, answers: &mut impl Extend<Answer>) {
-        self.concurrent_reads.fail_pending(why, answers);
+        self.claimed_reads.fail_pending(why, answers);
         let waiting = self.reads.iter_mut().filter_map(|(_, reply)| reply.take());
         answers.extend(waiting.map(|reply| Answer::Read(reply, Err(why.into()))));
         self.awaited = 0;
@@ -307,11 +310,14 @@ impl Replica {
             let is_ready = |index, query: &Bytes| {
                 (index <= engine.applied || planted(Bug::ReadBeforeEntriesApplied)) && is_concurrent(query)
             };
-            for (query, expires, reply) in reads.take_ready(raft, is_ready, answers) {
+            for ReadyRead { query, expires, has_deadline, reply } in reads.take_ready(now, raft, is_ready, answers) {
                 let timed_out = ReadAnswer { index: engine.applied, response: timed_out.clone() };
-                let claim = jobs.read(row, raft.group(), query);
+                let (claim, reply) =
+                    if has_deadline { (Claim::with_reply(reply), None) } else { (Claim::default(), Some(reply)) };
+                jobs.read(row, raft.group(), query, claim.clone());
+
                 let stage = Stage::new(now, expires, config.proposal_timeout);
-                engine.concurrent_reads.push(SubmittedRead { claim, stage, expires, reply, timed_out });
+                engine.claimed_reads.push(SubmittedRead { claim, stage, expires, reply, timed_out });
             }
         }
         if !engine.takes_job() || engine.quiesced.is_some() {
@@ -330,9 +336,16 @@ impl Replica {
             work
         });
         let mut queries = Vec::new();
+        let mut claimed_queries = Vec::new();
         if reads.len() > 0 {
             let is_ready = |index, query: &Bytes| index <= raft.applied() && !is_concurrent(query);
-            for (query, expires, reply) in reads.take_ready(raft, is_ready, answers) {
+            for ReadyRead { query, expires, has_deadline, reply } in reads.take_ready(now, raft, is_ready, answers) {
+                if has_deadline {
+                    let claim = engine.claimed_reads.push_in_lane(raft.applied(), expires, reply);
+                    claimed_queries.push((claim, Some(query)));
+                    continue;
+                }
+
                 queries.push(query);
                 // The lane keeps its reads in order, so they must also expire in order.
                 let expires = engine.reads.back().map_or(expires, |(previous, _)| expires.max(*previous));
@@ -352,14 +365,15 @@ impl Replica {
         if leader.is_some() && raft.role() == Role::Leader {
             engine.takeover = Some((engine.jobs_given() + 1, now));
         }
-        let has_other_work = makes_snapshot || !queries.is_empty() || (entries.is_none() && (asks || leader.is_some()));
+        let has_queries = !queries.is_empty() || !claimed_queries.is_empty();
+        let has_other_work = makes_snapshot || has_queries || (entries.is_none() && (asks || leader.is_some()));
         // The entries get a separate job, so that their results do not wait for a slow read or snapshot.
         if let Some(work) = entries {
             let other = (asks || leader.is_some()).then(|| OtherWork { leader: leader.take(), ..OtherWork::default() });
             self.submit(now, row, jobs, work, other);
         }
         if has_other_work {
-            let other = OtherWork { leader, queries, makes_snapshot, ..OtherWork::default() };
+            let other = OtherWork { leader, queries, claimed_queries, makes_snapshot, ..OtherWork::default() };
             self.submit(now, row, jobs, jobs.new_work(), Some(other));
         }
     }
@@ -413,7 +427,7 @@ impl Replica {
             && engine.takeover.is_none()
             && engine.quiesced.is_none()
             && engine.reads.is_empty()
-            && engine.concurrent_reads.len() == 0
+            && engine.claimed_reads.len() == 0
             && matches!(engine.snapshot, EngineSnapshot::Unwanted)
             && !engine.asks
             && !engine.needs_sync;
@@ -473,7 +487,7 @@ impl Replica {
         answers: &mut impl Extend<Answer>,
     ) {
         if let Some(engine) = &mut self.engine {
-            engine.concurrent_reads.complete(claim, response, answers);
+            engine.claimed_reads.complete(claim, response, answers);
         }
     }
 }
@@ -490,6 +504,9 @@ impl HostedEngine {
                 self.awaited -= 1;
                 answers.extend([Answer::Read(reply, Ok(ReadAnswer { index: self.applied, response }))]);
             }
+        }
+        for (claim, response) in other.claimed_queries.drain(..) {
+            self.claimed_reads.complete(&claim, response, answers);
         }
         if other.makes_snapshot
             && let EngineSnapshot::Begun(began, base) = std::mem::replace(&mut self.snapshot, EngineSnapshot::Unwanted)
