@@ -2,6 +2,11 @@
 //!
 //! The node asks the group's nodes what they know of the group, and then sends an ordinary request to create or to join it. Each
 //! step runs on the thread that delivers the previous reply, so the operation proceeds although the caller does not poll it.
+//!
+//! The ids of a group that is created again depend on which nodes have joined its last replicas, so all nodes that
+//! create it must see the same joins. A node that has removed the group therefore confirms its decision with a second
+//! survey, and a joining node reports [`Presence::Changing`] from that survey onwards. If a creator's second survey
+//! misses a join, the joining node's second survey starts after the creator's first, and finds no old replica to join.
 
 mod decision;
 mod presence;
@@ -79,12 +84,9 @@ pub fn create_or_join(
     reply: Reply<Result<(), CreateOrJoinError>>,
 ) {
     nodes.sort_unstable();
-    let wanted = Arc::new(WantedGroup { nodes, preferred_leader, follows_removal: false });
+    let wanted = Arc::new(WantedGroup { nodes, preferred_leader, follows_removal: false, is_rejoining: false });
 
-    Attempt { cores, this, group, wanted, reply }.unless_hosted(|attempt, own| match attempt.check(&own) {
-        Ok(()) => attempt.ask_nodes(own),
-        Err(error) => attempt.finish(Err(error)),
-    });
+    Attempt { cores, this, group, wanted, is_confirming: false, reply }.survey();
 }
 
 struct Attempt {
@@ -92,10 +94,19 @@ struct Attempt {
     this: NodeId,
     group: GroupId,
     wanted: Arc<WantedGroup>,
+    /// Whether the second survey has started.
+    is_confirming: bool,
     reply: Reply<Result<(), CreateOrJoinError>>,
 }
 
 impl Attempt {
+    fn survey(self) {
+        self.unless_hosted(|attempt, own| match attempt.check(&own) {
+            Ok(()) => attempt.ask_nodes(own),
+            Err(error) => attempt.finish(Err(error)),
+        });
+    }
+
     /// Succeeds if this node has a replica, and continues with `next` otherwise.
     fn unless_hosted(self, next: impl FnOnce(Attempt, Presence) + Send + 'static) {
         let (cores, group) = (Arc::clone(&self.cores), self.group);
@@ -121,7 +132,10 @@ impl Attempt {
     }
 
     fn ask_nodes(mut self, own: Presence) {
-        Arc::make_mut(&mut self.wanted).follows_removal = matches!(own, Presence::Removed(_));
+        // During the second survey, `make_mut` would detach the core's weak reference.
+        if !self.is_confirming {
+            Arc::make_mut(&mut self.wanted).follows_removal = matches!(own, Presence::Removed(_));
+        }
 
         let (cores, this, group, nodes) = (Arc::clone(&self.cores), self.this, self.group, self.wanted.nodes.clone());
         let survey = Arc::new(Survey(Mutex::new(Some((self, Reports::new())))));
@@ -133,6 +147,23 @@ impl Attempt {
                 survey.add(node, result.unwrap_or(Err(NoReply::Stopped.into())).and_then(decode));
             });
             cores.deliver_or_refuse(group, Request::ask_presence(group, node, REPORT_TIMEOUT, reply));
+        }
+    }
+
+    fn confirm(mut self, decision: Decision) {
+        let joins = matches!(decision, Decision::Join(_));
+
+        if !self.wanted.follows_removal || matches!(decision, Decision::Follow(_)) {
+            self.create(decision);
+        } else if !self.is_confirming {
+            self.is_confirming = true;
+            Arc::make_mut(&mut self.wanted).is_rejoining = joins;
+            self.survey();
+        } else if joins == self.wanted.is_rejoining {
+            self.create(decision);
+        } else {
+            let error = CreateOrJoinError::NotReady { group: self.group, node: self.this };
+            self.finish(Err(error));
         }
     }
 
@@ -156,6 +187,8 @@ impl Attempt {
     }
 
     fn finish(self, result: Result<(), CreateOrJoinError>) {
+        // The caller's next request must not find this call in progress.
+        drop(self.wanted);
         drop(self.reply.send(result));
     }
 }
@@ -174,7 +207,7 @@ impl Survey {
         });
         let Some((attempt, reports)) = complete else { return };
         match decide(attempt.group, attempt.this, &reports) {
-            Ok(decision) => attempt.create(decision),
+            Ok(decision) => attempt.confirm(decision),
             Err(error) => attempt.finish(Err(error)),
         }
     }

@@ -12,6 +12,8 @@ pub struct WantedGroup {
     pub(super) preferred_leader: Option<NodeId>,
     /// Whether the call has found that this node had removed the group.
     pub(crate) follows_removal: bool,
+    /// Whether the call is about to join the group again. The node reports a changing replica until the call ends.
+    pub(crate) is_rejoining: bool,
 }
 
 impl WantedGroup {

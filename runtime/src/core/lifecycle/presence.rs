@@ -9,15 +9,28 @@ use crate::identity::GroupIdentity;
 use raftyard_raft::{Configuration, GroupId, LogIndex, LogPosition, Member, ReplicaId};
 use raftyard_storage::wal::Wal;
 use rustc_hash::FxHashMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
-/// The arguments of the calls that have left a replica with a provisional id. At most one entry per row.
 #[derive(Debug, Default)]
-pub(super) struct Joins(FxHashMap<Row, (GroupId, Arc<WantedGroup>)>);
+pub(super) struct Joins {
+    /// The arguments of the calls that have left a replica with a provisional id. At most one entry per row.
+    completed: FxHashMap<Row, (GroupId, WantedGroup)>,
+    /// The calls that are about to join a removed group again. A reference expires when its call ends.
+    announced: Vec<(GroupId, Weak<WantedGroup>)>,
+}
 
 impl Joins {
+    fn announce(&mut self, group: GroupId, call: &Arc<WantedGroup>) {
+        self.announced.retain(|(_, call)| call.strong_count() > 0);
+        self.announced.push((group, Arc::downgrade(call)));
+    }
+
+    fn is_announced(&self, group: GroupId) -> bool {
+        self.announced.iter().any(|(joined, call)| *joined == group && call.strong_count() > 0)
+    }
+
     fn get(&self, row: Row, group: GroupId) -> Option<&WantedGroup> {
-        let (joined, wanted) = self.0.get(&row)?;
+        let (joined, wanted) = self.completed.get(&row)?;
         (*joined == group).then_some(wanted)
     }
 }
@@ -40,7 +53,7 @@ impl Lifecycle {
             if replica.has_provisional_id() && replica.runs() {
                 // A node that has never had the group is no evidence of its deletion.
                 if let Some(wanted) = wanted.filter(|wanted| wanted.follows_removal) {
-                    self.joins.0.insert(row, (group, wanted));
+                    self.joins.completed.insert(row, (group, WantedGroup::clone(&wanted)));
                 }
                 if self.joins.get(row, group).is_some() {
                     return Presence::Unused(replica.raft.replica());
@@ -50,6 +63,13 @@ impl Lifecycle {
             let (raft, leads) = (&replica.raft, replica.leads());
             return hosted(raft.configuration(), raft.configuration_index(), replica.identity(), leads);
         }
+
+        if let Some(call) = wanted.as_ref().filter(|wanted| wanted.is_rejoining) {
+            self.joins.announce(group, call);
+        } else if self.joins.is_announced(group) {
+            return Presence::Changing;
+        }
+
         match wal.describe(group) {
             _ if self.replacing.contains(&group) => Presence::Changing,
             Some(new) if self.creating.contains(&group) && wanted.is_none() => {

@@ -2,6 +2,7 @@
 
 mod creation;
 pub(crate) mod data_loss;
+mod founding;
 mod identity;
 pub(crate) mod removal;
 pub(crate) mod replacement;
