@@ -178,12 +178,13 @@ impl fmt::Debug for NodeSetup {
     }
 }
 
-/// Returns the nodes of all groups in the log of a node that has just opened, or `None` if it has no replica.
+/// Returns the nodes of all groups in the log of a node that has just opened, or `None` if it has never had a replica.
 pub(crate) fn logged_members(node: &Node) -> io::Result<Option<BTreeSet<NodeId>>> {
     let statuses = node.statuses().wait().map_err(io::Error::other)?;
     let members = statuses.iter().flat_map(|status| status.configuration.members());
 
-    Ok((!statuses.is_empty()).then(|| members.map(|member| member.node).collect()))
+    let is_used = !statuses.is_empty() || node.has_removals().wait().map_err(io::Error::other)?.contains(&true);
+    Ok(is_used.then(|| members.map(|member| member.node).collect()))
 }
 
 /// Checks that a node whose store has lost its records can copy its replicas from the other `members`.

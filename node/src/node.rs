@@ -442,6 +442,12 @@ impl Node {
         Statuses::query(self.mailboxes(), |reply| Request::Load { reply })
     }
 
+    /// Returns for each core whether its log records the removal of a replica. This is not part of the supported API.
+    #[doc(hidden)]
+    pub fn has_removals(&self) -> Statuses<bool> {
+        Statuses::query(self.mailboxes(), |reply| Request::HasRemovals { reply })
+    }
+
     /// Limits the snapshot bandwidth of this node, to leave network and disk capacity for reads and writes.
     ///
     /// The limit applies separately to sending and to receiving. Imported snapshot files count toward the receiving

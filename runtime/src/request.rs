@@ -376,6 +376,11 @@ pub enum Request {
         /// Receives the reply.
         reply: Reply<Result<ApplyStatus, Unavailable>>,
     },
+    /// Report whether the core's log records the removal of a replica. The reply has one item.
+    HasRemovals {
+        /// Receives the result.
+        reply: Reply<Result<Vec<bool>, Unavailable>>,
+    },
     /// Report what this node knows of a group, for [`create_or_join`](crate::founding::create_or_join).
     Presence {
         /// The group.
@@ -540,6 +545,8 @@ pub enum Answer {
     Presence(Reply<Result<Presence, Unavailable>>, Result<Presence, Unavailable>),
     /// The reply to [`Request::Locate`].
     Locate(Reply<Result<GroupLocation, Unavailable>>, Result<GroupLocation, Unavailable>),
+    /// The reply to [`Request::HasRemovals`].
+    HasRemovals(Reply<Result<Vec<bool>, Unavailable>>, Result<Vec<bool>, Unavailable>),
     /// The reply to [`Request::Load`].
     Load(LoadReply, Result<Vec<CoreStatus>, Unavailable>),
     /// The reply to [`Request::Health`].
@@ -582,6 +589,7 @@ impl Answer {
             Answer::Presence(reply, result) => drop(reply.send(result)),
             Answer::Locate(reply, result) => drop(reply.send(result)),
             Answer::Load(reply, result) => drop(reply.send(result)),
+            Answer::HasRemovals(reply, result) => drop(reply.send(result)),
             Answer::Health(reply, result) => drop(reply.send(result)),
             Answer::StatusQuery(reply, result) => drop(reply.send(result)),
             Answer::Shutdown(reply) => drop(reply.send(())),

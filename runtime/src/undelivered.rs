@@ -48,6 +48,7 @@ impl Request {
             Request::CreateGroups { .. }
             | Request::CheckMembers { .. }
             | Request::Load { .. }
+            | Request::HasRemovals { .. }
             | Request::Health { .. }
             | Request::StatusQuery { .. }
             | Request::Core(_)
@@ -107,6 +108,7 @@ impl Request {
             Request::Presence { reply, .. } => Answer::Presence(reply, Err(why)),
             Request::Locate { reply, .. } => Answer::Locate(reply, Err(why)),
             Request::Load { reply } => Answer::Load(reply, Err(why)),
+            Request::HasRemovals { reply } => Answer::HasRemovals(reply, Err(why)),
             Request::Health { reply } => Answer::Health(reply, Err(why)),
             Request::StatusQuery { reply, .. } | Request::StatusQueryOf { reply, .. } => {
                 Answer::StatusQuery(reply, Err(why))

@@ -5,7 +5,7 @@ use crate::{config, identity, join_config, open, open_all, open_error, replicas_
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{Cluster, NodeSpec, PartitionConfig, PartitionStore, PartitionedNode, Rejection};
 use raftyard_node::testing::TestCluster;
-use raftyard_node::{GroupId, Node, NodeId};
+use raftyard_node::{Commands, GroupId, Node, NodeId, Responses, StateMachine};
 use raftyard_testkit::wait_until;
 
 #[test]
@@ -113,6 +113,31 @@ fn a_node_without_a_catalog_copies_its_replicas_into_an_emptied_or_older_store()
         node = start(1, &replacement);
         wait_until("the copy", || has_value(&replacement) && node.local_partitions().len() == 2);
     }
+}
+
+#[test]
+fn a_log_whose_replicas_were_all_removed_is_not_bootstrapped_again() {
+    struct Empty;
+
+    impl StateMachine for Empty {
+        fn apply(&mut self, _: Commands<'_>, _: &mut Responses) {}
+    }
+
+    let network = TestCluster::new(1);
+    let first = network.group_of_all(GroupId(2));
+    let builder = || network.builder(NodeId(1));
+
+    let node = builder().open(|_| Empty).unwrap();
+    node.create_group(first.clone()).wait().unwrap();
+    node.remove_group_anyway(first.group).wait().unwrap();
+    node.shutdown().unwrap();
+
+    let node = Node::open_partitions(builder(), PartitionConfig::default(), &first, MemoryStore::default()).unwrap();
+    assert_eq!(node.route(b""), None);
+    node.shutdown().unwrap();
+
+    let node = open(&network, 1, &join_config(&[1]), &MemoryStore::default());
+    assert_eq!(node.create([spec(1)]).wait(), Err(Rejection::ClusterExists(NodeId(1)).into()));
 }
 
 /// Only real nodes reject the nodes that they cannot resolve.

@@ -100,6 +100,7 @@ impl Core {
             | Request::ApplyStatus { .. }
             | Request::Locate { .. }
             | Request::Load { .. }
+            | Request::HasRemovals { .. }
             | Request::Health { .. }
             | Request::StatusQuery { .. }
             | Request::StatusQueryOf { .. } => self.handle_status_request(request),
@@ -297,6 +298,10 @@ impl Core {
             Request::Load { reply } => {
                 let status = vec![self.core_status()];
                 self.host.cx.answer(Answer::Load(reply, Ok(status)));
+            }
+            Request::HasRemovals { reply } => {
+                let has_removals = self.host.log.wal.removed().next().is_some();
+                self.host.cx.answer(Answer::HasRemovals(reply, Ok(vec![has_removals])));
             }
             Request::Health { reply } => {
                 let load = self.core_status();
