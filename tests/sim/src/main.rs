@@ -275,6 +275,9 @@ fn campaign(
             match kind.run(seed, false) {
                 Ok(report) => own.add(&report.coverage),
                 Err(violation) => {
+                    if continues {
+                        bar.suspend(|| eprintln!("seed {seed} has a violation"));
+                    }
                     stop.store(!continues, Ordering::Relaxed);
                     all.lock().expect("no thread panics while it holds the lock").found.push(violation);
                 }

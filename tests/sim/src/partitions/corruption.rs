@@ -2,22 +2,27 @@
 //!
 //! No detected flaw may be served or copied, and no other node may be blamed for a store's error. Afterwards, the cluster
 //! must remove every flaw. The operator decides only where the sound replicas are not an independent majority.
+//!
+//! One case is beyond detection: all sound voters lag behind the victim's log, and catch up from its snapshots before
+//! any comparison is possible. Such a flaw is *accepted*, and counts as the correct data from then on.
 
 use super::KEYS;
 use super::flaws::{Flaw, keys_in, stored_quarantine};
 use super::settling::SETTLE_TIMEOUT;
 use super::store::StoreDisk;
-use super::workload::Task;
+use super::workload::{Shared, Task};
 use crate::world::{Event, World};
 use raftyard_cluster::simulation::StoredPartition;
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{Backup, ClusterStatus, PartitionProblem, PartitionStatus, PartitionStore, QuarantineReason};
-use raftyard_raft::{GroupId, NodeId};
+use raftyard_raft::{Configuration, GroupId, NodeId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The storm starts on a cluster that already works, so it can be shorter than in the other schedules.
 const STORM: Duration = Duration::from_secs(3);
+/// The other seeds have a small cluster. They get as many flaws and faults, and need a fraction of the time.
+pub(super) const SEEDS_PER_LARGE_CLUSTER: u64 = 16;
 
 /// The classes that a long campaign of these schedules must hit.
 pub const CORRUPTION_CLASSES: &[&str] = &[
@@ -31,6 +36,7 @@ pub const CORRUPTION_CLASSES: &[&str] = &[
     "replica found corrupt",
     "flaw copied to a learner",
     "flaw copied to a voter",
+    "flaw replaced all sound voters",
     "backup checked",
     "backup unchecked",
     "replica trusted",
@@ -55,7 +61,11 @@ impl World {
         (0..self.nodes.len()).for_each(|node| self.disk_of(node).with_flaws(|flaws| flaws.omitted_key = None));
 
         self.check_flaws_disappear()?;
-        self.check_settles().map(drop)
+        let status = self.check_settles()?;
+        if self.lose_store_after_storm(&status) {
+            self.check_settles()?;
+        }
+        Ok(())
     }
 
     /// Whether a node may lose its log or its store. The victim's replicas cannot make up for the loss of another node.
@@ -74,7 +84,8 @@ impl World {
         let disk = self.disk_of(node);
         let store = disk.current();
         let mut convicted = disk.with_flaws(|flaws| std::mem::take(&mut flaws.convicted));
-        convicted.retain(|key| Flaw::of(&store, *key).is_some());
+        convicted.retain(|key| self.partitions.shared.borrow().flaw_of(&store, *key).is_some());
+        disk.with_flaws(|flaws| flaws.copied_as_voter.retain(|key, _| Flaw::of(&store, *key).is_some()));
 
         for (group, partition) in hosted.iter().filter(|(_, partition)| partition.owns_keys) {
             if let Some(reason) = partition.quarantine {
@@ -85,12 +96,13 @@ impl World {
             }
 
             for key in keys_in(partition.descriptor.range()).filter(|_| victim.is_some()) {
-                let Some(flaw) = Flaw::of(&store, key) else { continue };
+                let Some(flaw) = self.partitions.shared.borrow().flaw_of(&store, key) else { continue };
                 if flaw == Flaw::Leaked {
                     return Err(format!("node {id} has copied key {key} from a quarantined replica"));
                 }
                 if victim != Some(node) {
-                    self.check_flawed_copy(id, partition)?;
+                    self.check_flawed_copy(id, partition, key)?;
+                    self.accept_flaw_if_undetectable(&partition.members, key, &[]);
                 }
 
                 let is_faulty = |reason| reason > Some(QuarantineReason::Disputed);
@@ -104,14 +116,39 @@ impl World {
         Ok(())
     }
 
-    fn check_flawed_copy(&mut self, node: NodeId, partition: &StoredPartition) -> Result<(), String> {
+    fn check_flawed_copy(&mut self, node: NodeId, partition: &StoredPartition, key: u8) -> Result<(), String> {
         if !partition.is_unchecked_copy && partition.quarantine.is_none() {
             return Err(format!("node {node} trusts its flawed copy of {:?}", partition.descriptor));
         }
 
         let is_voter = partition.members.voters().any(|voter| voter.node == node);
         self.record_once(if is_voter { "flaw copied to a voter" } else { "flaw copied to a learner" });
+        self.disk_of(index_of(node)).with_flaws(|flaws| _ = flaws.copied_as_voter.entry(key).or_insert(is_voter));
+
         Ok(())
+    }
+
+    /// Accepts a flaw that a voter has received while catching up, if each other voter has the flaw too or is out of
+    /// reach. Moves alone never justify that.
+    fn accept_flaw_if_undetectable(&mut self, members: &Configuration, key: u8, out_of_reach: &[NodeId]) {
+        let voters = members.voters().filter(|voter| !out_of_reach.contains(&voter.node));
+        let disks: Vec<StoreDisk> = voters.map(|voter| self.disk_of(index_of(voter.node))).collect();
+
+        let is_flawed = |disk: &StoreDisk| Flaw::of(&disk.current(), key).is_some();
+        let has_caught_up = |disk: &StoreDisk| disk.with_flaws(|flaws| flaws.copied_as_voter.get(&key) == Some(&true));
+        if disks.iter().all(is_flawed) && disks.iter().any(has_caught_up) {
+            self.record_once("flaw replaced all sound voters");
+            self.log(|_| format!("the flaw of key {key} is accepted"));
+            self.partitions.shared.borrow_mut().accepted_flaws.insert(key);
+        }
+    }
+
+    /// The nodes whose replicas can only catch up through a snapshot.
+    fn nodes_behind_log(&self, group: GroupId) -> Vec<NodeId> {
+        let Some((_, leader)) = self.leader(group) else { return Vec::new() };
+        let behind = self.replicas(group).filter(|(_, raft)| raft.commit() < leader.base().position.index);
+
+        behind.map(|(node, _)| self.nodes[node].id).collect()
     }
 
     /// The commands that quarantine replicas need the format that comes with the identity.
@@ -151,6 +188,7 @@ impl World {
 
         self.coverage.record(class);
         self.log(|_| format!("node {}: {class}: {key}", victim + 1));
+        self.threaten_store(victim);
     }
 
     fn check_flaws_disappear(&mut self) -> Result<(), String> {
@@ -178,9 +216,14 @@ impl World {
         let descriptor = partition.descriptor.clone();
         let Some(leader) = partition.leader.map(index_of) else { return Ok(false) };
 
+        let out_of_reach = self.nodes_behind_log(descriptor.group());
+        for key in keys_in(descriptor.range()) {
+            self.accept_flaw_if_undetectable(&partition.members, key, &out_of_reach);
+        }
+
         let is_flawed = |node: NodeId| {
             let store = self.disk_of(index_of(node)).current();
-            keys_in(descriptor.range()).any(|key| Flaw::of(&store, key).is_some())
+            keys_in(descriptor.range()).any(|key| self.partitions.shared.borrow().flaw_of(&store, key).is_some())
         };
         let voters = || partition.members.voters().map(|voter| voter.node);
         let is_serving = |node: &NodeId| !partition.differing.contains(node) && !partition.unavailable.contains(node);
@@ -217,13 +260,21 @@ impl World {
     }
 }
 
+impl Shared {
+    /// Returns a key's flaw, unless that flaw was accepted.
+    fn flaw_of(&self, store: &MemoryStore, key: u8) -> Option<Flaw> {
+        Flaw::of(store, key).filter(|flaw| *flaw != Flaw::Silent || !self.accepted_flaws.contains(&key))
+    }
+}
+
 impl Task {
     /// A backup may have a flaw only if that flaw was undetected, and if the backup reports that it is unchecked.
     pub(super) fn check_backup_for_flaws(&self, backup: &Backup, restored: &MemoryStore) {
         self.record(if backup.is_checked() { "backup checked" } else { "backup unchecked" }, String::new());
 
         for key in 1..=KEYS {
-            if let Some(flaw) = Flaw::of(restored, key).filter(|flaw| backup.is_checked() || *flaw == Flaw::Leaked) {
+            let flaw = self.shared.borrow().flaw_of(restored, key);
+            if let Some(flaw) = flaw.filter(|flaw| backup.is_checked() || *flaw == Flaw::Leaked) {
                 self.check(Err(format!("key {key} has the flaw {flaw:?} in {backup:?}")));
             }
         }

@@ -14,7 +14,7 @@ use raftyard_cluster::{
 };
 use raftyard_node::machine::Checksum;
 use raftyard_runtime::group::SnapshotSource;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 /// The response for a key whose flaw was detected. No client may ever receive it.
@@ -40,6 +40,8 @@ pub(super) struct Flaws {
     pub(super) omitted_key: Option<u8>,
     /// The flawed keys that were durably known to be faulty. They count as detected even if the node loses its mark.
     pub(super) convicted: BTreeSet<u8>,
+    /// For each flaw that has come from another node, whether this node was already a voter then.
+    pub(super) copied_as_voter: BTreeMap<u8, bool>,
 }
 
 impl Flaw {

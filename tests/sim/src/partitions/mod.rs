@@ -181,6 +181,10 @@ impl World {
         shape.choose_stall_timeout(&mut features);
         shape.choose_log_limits(&mut features);
         shape.choose_overlaps(&mut rng);
+        if has_victim && !seed.is_multiple_of(corruption::SEEDS_PER_LARGE_CLUSTER) {
+            shape.make_small();
+        }
+
         let mut world = World::stopped(shape, rng, tracing);
         world.callers = Callers::choose_faults(features);
         if world.shape.cluster.as_ref().is_some_and(|config| config.partitions.read_mode == ReadMode::Follower) {
@@ -230,7 +234,7 @@ impl World {
         let cluster = Rc::new(cluster);
         executor.spawn(controller);
         if !self.nodes[node].is_foreign() {
-            workload::spawn(&mut executor, &cluster, &self.partitions.shared, self.nodes.len(), &mut self.rng);
+            workload::spawn(&mut executor, &cluster, &self.partitions.shared, &self.shape, &mut self.rng);
         }
         self.partitions.processes.resize_with(self.nodes.len(), || None);
         self.partitions.processes[node] = Some(Process { incarnation: *incarnation, cluster, executor });

@@ -4,6 +4,7 @@ use super::executor::{Clock, Executor};
 use super::history::{History, Started};
 use super::life::Story;
 use super::{KEYS, node_spec};
+use crate::shape::Shape;
 use bytes::Bytes;
 use futures_lite::FutureExt;
 use raftyard_cluster::simulation::Environment;
@@ -13,11 +14,11 @@ use raftyard_node::status::{GroupStatus, RoleName};
 use raftyard_raft::{GroupId, Instant, NodeId};
 use raftyard_testkit::Rng;
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
-const CLIENTS_PER_NODE: usize = 2;
 const JOINT_POLLS_MAX: usize = 600;
 
 /// The state that the tasks of all nodes share with the world.
@@ -27,6 +28,8 @@ pub(super) struct Shared {
     pub(super) history: History,
     /// The node whose store corrupts its data.
     pub(super) victim: Option<usize>,
+    /// The keys whose silent flaw is beyond detection.
+    pub(super) accepted_flaws: BTreeSet<u8>,
     /// The only node that an operator removes during the storm.
     pub(super) leaving: Option<NodeId>,
     /// The classes that were hit, each with a line for the trace.
@@ -64,7 +67,7 @@ pub(super) fn spawn(
     executor: &mut Executor,
     cluster: &Rc<Cluster>,
     shared: &Rc<RefCell<Shared>>,
-    nodes: usize,
+    shape: &Shape,
     rng: &mut Rng,
 ) {
     let clock = executor.environment();
@@ -74,8 +77,12 @@ pub(super) fn spawn(
         clock: Arc::clone(&clock),
         rng: Rng::new(rng.next_u64()),
     };
-    (0..CLIENTS_PER_NODE).for_each(|_| executor.spawn(task().run_client()));
-    executor.spawn(task().run_operator(nodes as u64));
+
+    let clients = if shape.is_small { 1 } else { 2 };
+    let operator_pause_max_micros = if shape.is_small { 1_500_000 } else { 500_000 };
+
+    (0..clients).for_each(|_| executor.spawn(task().run_client()));
+    executor.spawn(task().run_operator(shape.node_count() as u64, operator_pause_max_micros));
     executor.spawn(task().run_upkeep());
 }
 
@@ -198,8 +205,8 @@ impl Task {
         result.is_ok()
     }
 
-    async fn run_operator(mut self, nodes: u64) {
-        while self.pause(20_000, 500_000).await {
+    async fn run_operator(mut self, nodes: u64, pause_max_micros: u64) {
+        while self.pause(20_000, pause_max_micros).await {
             let (key, node) = (self.any_key(), NodeId(1 + self.rng.below(nodes)));
             let (left, right) = (self.cluster.route(&[key - 1]), self.cluster.route(&[key]));
             // The descriptors may become outdated meanwhile.

@@ -102,6 +102,8 @@ pub(crate) struct Shape {
     pub(crate) ledger: Ledger,
     /// If set, every node runs a `Cluster` with these settings, which manages all groups.
     pub(crate) cluster: Option<ClusterConfig>,
+    /// Whether that cluster has fewer heartbeats, clients and operations. See [`Shape::make_small`].
+    pub(crate) is_small: bool,
 }
 
 /// Maximum number of cores per node.
@@ -172,11 +174,25 @@ impl Shape {
             compacts_by_hand: false,
             ledger: Ledger::default(),
             cluster: None,
+            is_small: false,
         };
         shape.machines.engines = rng.chance(40);
         shape.discoverable = rng.chance(40).then(|| Arc::new(AtomicU64::new(u64::MAX)));
         shape.witness = (!is_single_node && rng.chance(25)).then(|| NodeId(1 + rng.below(shape.node_count() as u64)));
         shape
+    }
+
+    /// Reduces a `Cluster` to four nodes with one core each, and to a few partitions that only the operators split.
+    pub(crate) fn make_small(&mut self) {
+        self.is_small = true;
+        self.spares = 1;
+        self.options.cores = 1;
+        self.stresses_restarts = false;
+
+        let config = self.cluster.as_mut().expect("the nodes run a cluster");
+        config.initial_splits.truncate(1);
+        config.split_bytes = 1 << 20;
+        config.split_load = 20_000;
     }
 
     pub(crate) fn node_count(&self) -> usize {
@@ -236,7 +252,7 @@ impl Shape {
             peers: if self.discoverable.is_some() { Vec::new() } else { others.collect() },
             directory,
             raft: self.settings(),
-            heartbeat_interval: Duration::from_millis(50),
+            heartbeat_interval: Duration::from_millis(if self.is_small { 100 } else { 50 }),
             proposal_timeout: PROPOSAL_TIMEOUT,
             entry_bytes_max: options.entry_bytes_max,
             log_bytes_max: self.log_bytes_max.unwrap_or(defaults.log_bytes_max),
