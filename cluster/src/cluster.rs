@@ -106,7 +106,7 @@ impl Cluster {
     /// a lower version can no longer start or connect. It is zero until this node has learned it.
     #[must_use]
     pub fn application_version(&self) -> u64 {
-        self.link.router.local.charter().map_or(0, |charter| charter.versions.application)
+        self.link.router.local.manifest().map_or(0, |manifest| manifest.versions.application)
     }
 
     /// Returns the underlying node, for its health, its events and the status of its replicas.
@@ -401,7 +401,7 @@ impl Cluster {
     ) -> Operation<Result<(), OperationError>> {
         let link = Arc::clone(&self.link);
         Operation::new(async move {
-            let old = link.current_charter().await?.settings;
+            let old = link.current_manifest().await?.settings;
             let mut new = old;
             change(&mut new);
             link.config.check_shared(&new).map_err(Rejection::Invalid)?;
@@ -422,7 +422,13 @@ impl Cluster {
             link.wait_for_verdicts().await;
             let survey = link.survey().await;
             link.with_current_view(|view, head| {
-                ClusterStatus::new(view, head, link.router.local.charter().as_deref(), link.settings(), survey.as_ref())
+                ClusterStatus::new(
+                    view,
+                    head,
+                    link.router.local.manifest().as_deref(),
+                    link.settings(),
+                    survey.as_ref(),
+                )
             })
             .await
         })
@@ -469,7 +475,7 @@ impl Cluster {
     pub(crate) fn amend(&self, amendment: Amendment) -> Operation<Result<(), OperationError>> {
         let link = Arc::clone(&self.link);
         Operation::new(async move {
-            link.current_charter().await?;
+            link.current_manifest().await?;
             link.amend(amendment).await
         })
     }

@@ -1,4 +1,4 @@
-//! The operator's decisions that steer the scheduler. They are part of the catalog's charter.
+//! The operator's decisions that steer the scheduler. They are part of the catalog's manifest.
 
 use raftyard_node::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};

@@ -4,11 +4,11 @@
 //! bootstrapped, because the log would be replayed over initial partitions that lack any adopted or recovered data.
 
 use crate::addresses::Addresses;
-use crate::catalog::{CATALOG, CHARTER_FORMAT, FORMAT, Head, Versions, bootstrap};
+use crate::catalog::{CATALOG, FORMAT, Head, MANIFEST_FORMAT, Versions, bootstrap};
 use crate::config::ClusterConfig;
 use crate::error::OpenError;
 use crate::identity::ClusterId;
-use crate::local::{Local, Remembered, Standing};
+use crate::local::{Local, NodeMetadata, Remembered};
 use crate::partition::{INITIAL_POSITION, KEY_BYTES_MAX};
 use crate::range::KeyRange;
 use crate::store::{PartitionStore, finds_data};
@@ -53,7 +53,7 @@ pub struct PreparedCluster {
     pub(crate) addresses: Arc<Addresses>,
     pub(crate) supported: Versions,
     pub(crate) seen_head: Option<Head>,
-    pub(crate) standing: Standing,
+    pub(crate) metadata: NodeMetadata,
     /// Whether the store has no records although a node has run in the log directory.
     pub(crate) may_be_lost: bool,
     /// If the store was lost, the nodes that the log lists as members.
@@ -69,13 +69,13 @@ impl PreparedCluster {
         store: impl PartitionStore,
     ) -> Result<PreparedCluster, OpenError> {
         config.validate().map_err(OpenError::Config)?;
-        let (local, Remembered { mut seen_head, standing, is_recovered }) =
+        let (local, Remembered { mut seen_head, metadata, is_recovered }) =
             Local::load(setup.id, true, Box::new(store))?;
         let supported = match setup.is_previous_release {
             true => Versions { format: 1, application: 0 },
             false => Versions { format: FORMAT, application: config.application_version },
         };
-        check_versions(supported, standing.promised)?;
+        check_versions(supported, metadata.promised)?;
         if local.is_store_new() {
             let (store, all) = (&*local.store, KeyRange::default());
             if !config.adopt_data && store.has_data(&all)? {
@@ -84,7 +84,7 @@ impl PreparedCluster {
             // All nodes may share their settings, although only one of them has data.
             config.adopt_data = config.adopt_data && finds_data(store, &all)?;
         }
-        if is_recovered && config.identity.is_some() && standing.promised.format < CHARTER_FORMAT {
+        if is_recovered && config.identity.is_some() && metadata.promised.format < MANIFEST_FORMAT {
             return Err(OpenError::Mismatch(
                 "the store was recovered, and its new cluster has no identity yet; remove the setting identity"
                     .to_owned(),
@@ -93,8 +93,8 @@ impl PreparedCluster {
 
         let log = setup.label.read()?;
         if !setup.is_previous_release {
-            let identity = check_identities(&local, &standing, log, &config)?.map_or(0, ClusterId::get);
-            let version_min = standing.charter.as_ref().map_or(0, |charter| charter.versions.application);
+            let identity = check_identities(&local, &metadata, log, &config)?.map_or(0, ClusterId::get);
+            let version_min = metadata.manifest.as_ref().map_or(0, |manifest| manifest.versions.application);
             let affiliation = local.affiliation.get_or_init(Arc::<Affiliation>::default);
             affiliation.set_credentials(Credentials { identity, version: supported.application, version_min });
         }
@@ -125,7 +125,7 @@ impl PreparedCluster {
             addresses,
             supported,
             seen_head,
-            standing,
+            metadata,
             may_be_lost,
             former_peers: None,
         })
@@ -150,9 +150,9 @@ impl PreparedCluster {
 
         if is_labelled {
             // The next start would reject a store that has received a snapshot and lacks this promise.
-            self.standing.promised.format = CHARTER_FORMAT;
+            self.metadata.promised.format = MANIFEST_FORMAT;
             self.local.write_durably(|transaction| {
-                transaction.store_standing(&self.standing);
+                transaction.store_metadata(&self.metadata);
                 Ok(())
             })?;
         }
@@ -227,11 +227,11 @@ fn check_versions(supported: Versions, promised: Versions) -> Result<(), OpenErr
 /// Returns the identity on which the store, the log directory and the settings agree, if any of them has one.
 fn check_identities(
     local: &Local,
-    standing: &Standing,
+    metadata: &NodeMetadata,
     log: Provenance,
     config: &ClusterConfig,
 ) -> Result<Option<ClusterId>, OpenError> {
-    let stored = standing.identity().or(local.catalog().as_ref().and_then(|catalog| catalog.identity()));
+    let stored = metadata.identity().or(local.catalog().as_ref().and_then(|catalog| catalog.identity()));
     let logged = log.identity.and_then(ClusterId::new);
     if planted(Bug::ForeignStoreAccepted) {
         return Ok(None);
@@ -240,14 +240,14 @@ fn check_identities(
         identity.map_or("a cluster without an identity".to_owned(), |identity| format!("cluster {identity}"))
     };
     let is_initial = |position| position == INITIAL_POSITION;
-    let has_run = standing.charter.is_some()
+    let has_run = metadata.manifest.is_some()
         || !local.table().values().all(|hosted| is_initial(hosted.position))
         || local.state_of(CATALOG).is_some_and(|(position, _)| !is_initial(position));
-    // A node promises the charter's format first, then labels its log directory, and then stores the charter.
+    // A node promises the manifest's format first, then labels its log directory, and then stores the manifest.
     let is_foreign = match (stored, logged) {
         (Some(stored), Some(logged)) => stored != logged,
-        (_, None) => standing.charter.is_some(),
-        (None, Some(_)) => !local.is_store_new() && standing.promised.format < CHARTER_FORMAT,
+        (_, None) => metadata.manifest.is_some(),
+        (None, Some(_)) => !local.is_store_new() && metadata.promised.format < MANIFEST_FORMAT,
     };
     let problem = if has_run && !log.is_used {
         format!(

@@ -137,7 +137,7 @@ pub(crate) async fn write_file(link: &ClusterLink, path: PathBuf) -> Result<Back
 /// Copies the keys from left to right. Each snapshot starts where the previous one ended, so splits and merges leave no gap.
 pub(crate) async fn write(link: &ClusterLink, output: impl Write + Send + 'static) -> Result<Backup, BackupError> {
     let router = &*link.router;
-    router.expected_charter().await;
+    router.expected_manifest().await;
     let header = Header { id: router.environment.nonce(), identity: router.local.identity() };
     let writer = Blocking::new(Writer::new(output, header));
 
@@ -148,7 +148,7 @@ pub(crate) async fn write(link: &ClusterLink, output: impl Write + Send + 'stati
     }
 
     // A version that was raised during the backup may have changed the data. The catalog need not be available, though.
-    let version = router.local.charter().map_or(0, |charter| charter.versions.application);
+    let version = router.local.manifest().map_or(0, |manifest| manifest.versions.application);
     let backup = writer.run(router, move |writer| Ok(writer.finish(version)?)).await?;
 
     if !backup.is_checked() {

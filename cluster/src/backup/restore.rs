@@ -1,11 +1,11 @@
 //! Restores a backup through the logs of the partitions, so that it works with any placement and survives any failure.
 //!
 //! The cluster is split like the backup, because a store can install a snapshot only into the same range. Each snapshot then travels in
-//! chunks, which the replicas stage until the last command installs them. The charter keeps requests away meanwhile.
+//! chunks, which the replicas stage until the last command installs them. The manifest keeps requests away meanwhile.
 
 use super::file::Reader;
 use super::{Backup, BackupError, Blocking};
-use crate::catalog::{Amendment, Charter, Claim, Restore};
+use crate::catalog::{Amendment, Claim, Manifest, Restore};
 use crate::codec::encode;
 use crate::controller::ClusterLink;
 use crate::error::{OperationError, Rejection};
@@ -30,9 +30,9 @@ pub(crate) async fn restore<R: Read + Seek + Send + 'static>(
     let router = &*link.router;
     let mut reader = router.unblock(move |_| Ok(Reader::open(open()?))).await??;
     let (id, backup, ranges) = (reader.id, reader.backup.clone(), std::mem::take(&mut reader.ranges));
-    // A cluster that has just been created may not have its charter yet.
-    let charter = retry(router, || async { Ok(link.current_charter().await?) }).await?;
-    let claim = begin(link, &charter, id, &backup).await?;
+    // A cluster that has just been created may not have its manifest yet.
+    let manifest = retry(router, || async { Ok(link.current_manifest().await?) }).await?;
+    let claim = begin(link, &manifest, id, &backup).await?;
     // The nodes stop serving when they learn of the restore.
     router.environment.sleep(router.config.poll_interval * ANNOUNCEMENT_POLLS).await;
     // Splitting first lets the placement spread the partitions while they are still empty.
@@ -52,23 +52,23 @@ pub(crate) async fn restore<R: Read + Seek + Send + 'static>(
 }
 
 /// Checks that the cluster can take the backup, and marks it as restoring.
-async fn begin(link: &ClusterLink, charter: &Charter, id: u64, backup: &Backup) -> Result<Claim, OperationError> {
-    if charter.versions.application < backup.application_version {
-        let (needed, found) = (backup.application_version, charter.versions.application);
+async fn begin(link: &ClusterLink, manifest: &Manifest, id: u64, backup: &Backup) -> Result<Claim, OperationError> {
+    if manifest.versions.application < backup.application_version {
+        let (needed, found) = (backup.application_version, manifest.versions.application);
         let problem = format!(
             "the backup needs application_version {needed}, but the cluster has version {found}; upgrade its nodes"
         );
         return Err(Rejection::Invalid(problem).into());
     }
-    if charter.restore == Restore::Done(id) {
+    if manifest.restore == Restore::Done(id) {
         return Err(Rejection::AlreadyRestored.into());
     }
-    let mut next = Some(Bytes::new()).filter(|_| charter.restore == Restore::Never);
+    let mut next = Some(Bytes::new()).filter(|_| manifest.restore == Restore::Never);
     while let Some(key) = next {
         let (partition, has_data) = inspect(&link.router, &key).await?;
         next = if has_data { return Err(Rejection::NotEmpty.into()) } else { partition.range.end };
     }
-    let round = if let Restore::InProgress(known) = charter.restore { known.round + 1 } else { 0 };
+    let round = if let Restore::InProgress(known) = manifest.restore { known.round + 1 } else { 0 };
     let claim = Claim { backup: id, round, nonce: link.router.environment.nonce() };
     link.amend(Amendment::BeginRestore(claim)).await?;
     Ok(claim)
@@ -77,7 +77,7 @@ async fn begin(link: &ClusterLink, charter: &Charter, id: u64, backup: &Backup) 
 async fn expect_state(link: &ClusterLink, expected: Restore) -> Result<(), OperationError> {
     let problem =
         || Rejection::Invalid("another call has taken over the restore of this backup; wait for that call".to_owned());
-    if link.current_charter().await?.restore == expected { Ok(()) } else { Err(problem().into()) }
+    if link.current_manifest().await?.restore == expected { Ok(()) } else { Err(problem().into()) }
 }
 
 /// Repeats a step, which is harmless, after the errors that a changing cluster causes.

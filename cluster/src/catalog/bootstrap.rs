@@ -25,9 +25,9 @@ pub(crate) struct Origin {
     pub(crate) partitions: Vec<(KeyRange, Vec<NodeId>)>,
 }
 
-/// A short description of the cluster that a node's settings create. Nodes compare their blueprints before they bootstrap.
+/// A short description of the cluster that a node's settings create. Nodes compare their plans before they bootstrap.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Blueprint {
+pub(crate) struct BootstrapPlan {
     /// See [`Origin::ring`].
     pub(crate) ring: Vec<NodeSpec>,
     replicas: usize,
@@ -38,18 +38,18 @@ pub(crate) struct Blueprint {
 
 /// Places the groups round-robin. The placement review improves on this once the cluster runs.
 pub(crate) fn bootstrap(config: &ClusterConfig) -> Catalog {
-    Blueprint::new(config, &config.initial_nodes).catalog(&config.initial_splits)
+    BootstrapPlan::new(config, &config.initial_nodes).catalog(&config.initial_splits)
 }
 
-impl Blueprint {
-    pub(crate) fn new(config: &ClusterConfig, nodes: &[NodeSpec]) -> Blueprint {
+impl BootstrapPlan {
+    pub(crate) fn new(config: &ClusterConfig, nodes: &[NodeSpec]) -> BootstrapPlan {
         let (ring, replicas, sessions_max) = (alternate_zones(nodes), config.replicas, config.partitions.sessions_max);
         let checksum = crc32c::crc32c(&encode(&(&ring, &config.initial_splits, replicas, sessions_max)));
-        Blueprint { ring, replicas, sessions_max, checksum }
+        BootstrapPlan { ring, replicas, sessions_max, checksum }
     }
 
     pub(crate) fn catalog(&self, splits: &[Bytes]) -> Catalog {
-        let Blueprint { ring, replicas, checksum, .. } = self.clone();
+        let BootstrapPlan { ring, replicas, checksum, .. } = self.clone();
         let partition = |(index, start): (usize, &Bytes)| {
             (KeyRange { start: start.clone(), end: splits.get(index).cloned() }, round_robin(&ring, index, replicas))
         };
@@ -65,8 +65,8 @@ impl Blueprint {
         head.descends_from(&self.catalog(&[]).head)
     }
 
-    /// Describes the first setting in which the blueprints of two nodes differ.
-    pub(crate) fn difference(&self, own: NodeId, other: &Blueprint, node: NodeId) -> Option<String> {
+    /// Describes the first setting in which the plans of two nodes differ.
+    pub(crate) fn difference(&self, own: NodeId, other: &BootstrapPlan, node: NodeId) -> Option<String> {
         let values = |name: &str, here: usize, there: usize| {
             (here != there).then(|| format!("{name} is {here} on node {own} and {there} on node {node}"))
         };
@@ -149,17 +149,17 @@ mod tests {
     }
 
     #[test]
-    fn a_head_descends_only_from_the_blueprint_that_has_created_it() {
+    fn a_head_descends_only_from_the_plan_that_has_created_it() {
         let node = |id: u16| NodeSpec::new(NodeId(id.into()), ([127, 0, 0, 1], id).into());
         let config = ClusterConfig::new([1, 2, 3].map(node));
-        let (blueprint, mut head) = (Blueprint::new(&config, &config.initial_nodes), bootstrap(&config).head);
+        let (plan, mut head) = (BootstrapPlan::new(&config, &config.initial_nodes), bootstrap(&config).head);
         head.nodes.insert(NodeId(4), NodeRecord::new(node(4)));
         head.members.index.0 = 1_000_000;
-        assert!(blueprint.is_origin_of(&head));
-        assert!(!Blueprint::new(&config, &[node(4)]).is_origin_of(&head));
-        assert!(!Blueprint::new(&config, &[1, 2, 3, 4].map(node)).is_origin_of(&head));
+        assert!(plan.is_origin_of(&head));
+        assert!(!BootstrapPlan::new(&config, &[node(4)]).is_origin_of(&head));
+        assert!(!BootstrapPlan::new(&config, &[1, 2, 3, 4].map(node)).is_origin_of(&head));
         assert!(
-            !Blueprint::new(&ClusterConfig { replicas: 2, ..config.clone() }, &config.initial_nodes)
+            !BootstrapPlan::new(&ClusterConfig { replicas: 2, ..config.clone() }, &config.initial_nodes)
                 .is_origin_of(&head)
         );
     }

@@ -4,11 +4,11 @@
 //! decides where partitions should be, and which of them should be merged.
 
 mod bootstrap;
-mod charter;
+mod manifest;
 mod nodes;
 
-pub(crate) use bootstrap::{Blueprint, Origin, alternate_zones, bootstrap, round_robin};
-pub(crate) use charter::{Amendment, CHARTER_FORMAT, Charter, Claim, FORMAT, Restore, Versions};
+pub(crate) use bootstrap::{BootstrapPlan, Origin, alternate_zones, bootstrap, round_robin};
+pub(crate) use manifest::{Amendment, Claim, FORMAT, MANIFEST_FORMAT, Manifest, Restore, Versions};
 pub use nodes::NodeState;
 pub(crate) use nodes::{NodeChange, NodeRecord};
 
@@ -95,9 +95,9 @@ pub(crate) enum Command {
     Node(NodeChange),
     /// The placement has been reviewed for the change at this version.
     Reviewed(u64),
-    /// These nodes have promised to support the charter. It has no effect if the cluster has other nodes too.
-    Establish(Box<Charter>, BTreeSet<NodeId>),
-    /// Another encoded command, with the identity of its sender's cluster. A catalog with a charter accepts no other commands.
+    /// These nodes have promised to support the manifest. It has no effect if the cluster has other nodes too.
+    Establish(Box<Manifest>, BTreeSet<NodeId>),
+    /// Another encoded command, with the identity of its sender's cluster. A catalog with a manifest accepts no other commands.
     Signed(ClusterId, Bytes),
     Amend(Box<Amendment>),
     /// Withdraws the request that the first partition absorb the second one. An attempt that has started may still commit.
@@ -113,7 +113,7 @@ pub(crate) struct Catalog {
     pub(crate) position: LogPosition,
     pub(crate) head: Head,
     pub(crate) entries: RangeMap<Entry>,
-    pub(crate) charter: Option<Charter>,
+    pub(crate) manifest: Option<Manifest>,
     /// A node that has read this version knows all partitions. It is not stored.
     pub(crate) last_listed: u64,
     by_version: BTreeMap<u64, GroupId>,
@@ -167,17 +167,17 @@ impl Catalog {
             last_listed: head.version,
             head,
             entries: RangeMap::restore(entries),
-            charter: None,
+            manifest: None,
             by_version,
         }
     }
 
-    pub(crate) fn with_charter(self, charter: Option<Charter>) -> Catalog {
-        Catalog { charter, ..self }
+    pub(crate) fn with_manifest(self, manifest: Option<Manifest>) -> Catalog {
+        Catalog { manifest, ..self }
     }
 
     pub(crate) fn identity(&self) -> Option<ClusterId> {
-        self.charter.as_ref().map(|charter| charter.identity)
+        self.manifest.as_ref().map(|manifest| manifest.identity)
     }
 
     /// Applies a command, and adds the groups whose entries have changed to `changed`. Returns the catalog's version, or the
@@ -197,7 +197,7 @@ impl Catalog {
                 self.head.change_nodes(change, &self.entries)?;
                 self.head.version += 1;
                 self.head.unreviewed = Some(self.head.version);
-                if let Some(Charter { controls, .. }) = &mut self.charter {
+                if let Some(Manifest { controls, .. }) = &mut self.manifest {
                     controls.maintenance.retain(|node| self.head.nodes.contains_key(node));
                     controls.names.retain(|node, _| self.head.nodes.contains_key(node));
                 }
@@ -206,14 +206,14 @@ impl Catalog {
                 self.head.unreviewed.take_if(|unreviewed| *unreviewed == version);
                 self.head.version += 1;
             }
-            Command::Establish(charter, nodes) => {
-                if self.charter.is_none() && (self.head.has_only(&nodes) || planted(Bug::UpgradeSkipsDownNode)) {
-                    self.charter = Some(*charter);
+            Command::Establish(manifest, nodes) => {
+                if self.manifest.is_none() && (self.head.has_only(&nodes) || planted(Bug::UpgradeSkipsDownNode)) {
+                    self.manifest = Some(*manifest);
                     self.head.version += 1;
                 }
             }
             Command::Amend(amendment) => {
-                self.charter.as_mut().ok_or(Rejection::UpgradeIncomplete)?.amend(
+                self.manifest.as_mut().ok_or(Rejection::UpgradeIncomplete)?.amend(
                     *amendment,
                     &self.head,
                     &self.entries,
@@ -228,14 +228,14 @@ impl Catalog {
                 }
             }
             Command::SetAddress(node, address, name) => {
-                let names = &mut self.charter.as_mut().ok_or(Rejection::UpgradeIncomplete)?.controls.names;
+                let names = &mut self.manifest.as_mut().ok_or(Rejection::UpgradeIncomplete)?.controls.names;
                 self.head.set_address(node, address)?;
                 names.remove(&node);
                 names.extend(name.map(|name| (node, name)));
                 self.head.version += 1;
             }
             Command::Resolved(node, address, name) => {
-                if self.charter.as_ref().is_some_and(|charter| charter.controls.names.get(&node) == Some(&name)) {
+                if self.manifest.as_ref().is_some_and(|manifest| manifest.controls.names.get(&node) == Some(&name)) {
                     self.head.set_address(node, address)?;
                     self.head.version += 1;
                 }
@@ -290,8 +290,8 @@ impl Catalog {
     }
 
     fn report(&mut self, Report { descriptor, members, usage }: Report, changed: &mut BTreeSet<GroupId>) {
-        // Without a charter, a replica of the catalog may run a release that accepts every report.
-        if self.charter.is_some() && !self.can_trace(&descriptor, &members) {
+        // Without a manifest, a replica of the catalog may run a release that accepts every report.
+        if self.manifest.is_some() && !self.can_trace(&descriptor, &members) {
             return;
         }
         let Some(known) = self.entries.get(descriptor.group).cloned() else {
@@ -322,8 +322,8 @@ impl Catalog {
     }
 
     fn inherit_differences(&mut self, previous: &Entry, group: GroupId) {
-        if let Some((charter, heir)) = self.charter.as_mut().zip(self.entries.get(group)) {
-            charter.inherit_differences(previous, group, &heir.members.configuration);
+        if let Some((manifest, heir)) = self.manifest.as_mut().zip(self.entries.get(group)) {
+            manifest.inherit_differences(previous, group, &heir.members.configuration);
         }
     }
 

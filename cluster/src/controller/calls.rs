@@ -3,7 +3,7 @@
 use super::coordinator::Contact;
 use super::integrity::IntegrityCall;
 use super::{Controller, presync};
-use crate::catalog::{Blueprint, Charter, Entry, Head, Versions};
+use crate::catalog::{BootstrapPlan, Entry, Head, Manifest, Versions};
 use crate::codec::{decode_extended, encode, encode_extended};
 use crate::identity::ClusterId;
 use crate::partition::Attempt;
@@ -64,13 +64,13 @@ pub(crate) struct Introduction {
     pub(super) identity: Option<ClusterId>,
     /// `None` unless the node has bootstrapped or joined a cluster.
     pub(super) head: Option<Head>,
-    pub(super) blueprint: Option<Blueprint>,
+    pub(super) plan: Option<BootstrapPlan>,
     pub(super) intent: Intent,
     /// In a reply, why the node does not join the sender.
     pub(super) objection: Option<String>,
 }
 
-/// What a node wants to do with its blueprint.
+/// What a node wants to do with its plan.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Intent {
     #[default]
@@ -99,7 +99,7 @@ pub(super) struct Presence {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Notes {
     /// It is sent together with the head.
-    pub(super) charter: Option<Arc<Charter>>,
+    pub(super) manifest: Option<Arc<Manifest>>,
     /// The versions that the node should promise.
     pub(super) promise: Versions,
     /// The nodes that are alive, unless they run version 0.1.3.

@@ -2,7 +2,7 @@
 
 use super::calls::{Changes, NodeNotes, Notes, PollReply, Presence};
 use super::view::ClusterLink;
-use crate::catalog::{CATALOG, Catalog, Charter};
+use crate::catalog::{CATALOG, Catalog, Manifest};
 use crate::config::FRESH_FOR;
 use crate::lock::lock;
 use crate::settings::SharedSettings;
@@ -31,11 +31,13 @@ pub(super) struct Contact {
 impl Contact {
     /// Whether the node counts as alive, so that it may be given replicas. A node of another cluster rejects the catalog, and so never
     /// finishes reading it.
-    fn counts_for(&self, charter: Option<&Charter>) -> bool {
-        self.presence.as_ref().map_or(charter.is_none(), |presence| {
+    fn counts_for(&self, manifest: Option<&Manifest>) -> bool {
+        self.presence.as_ref().map_or(manifest.is_none(), |presence| {
             presence.has_read
-                && presence.identity.is_none_or(|identity| charter.is_some_and(|charter| charter.identity == identity))
-                && charter.is_none_or(|charter| presence.promised.covers(charter.versions))
+                && presence
+                    .identity
+                    .is_none_or(|identity| manifest.is_some_and(|manifest| manifest.identity == identity))
+                && manifest.is_none_or(|manifest| presence.promised.covers(manifest.versions))
         })
     }
 }
@@ -57,7 +59,7 @@ impl ClusterLink {
         let Some(catalog) = &*router.local.catalog() else { return (PollReply::NotLeader(None), None) };
         let wants_notes = contact.presence.is_some() && self.has_greetings();
         let mut contacts = lock(&self.contacts);
-        if contact.counts_for(catalog.charter.as_ref()) || !self.has_greetings() {
+        if contact.counts_for(catalog.manifest.as_ref()) || !self.has_greetings() {
             contacts.insert(sender, contact);
             lock(&self.newcomers).remove(&sender);
         } else if wants_notes {
@@ -82,26 +84,26 @@ impl ClusterLink {
     }
 
     fn notes(&self, catalog: &Catalog, alive: &[NodeId], has_changed: bool) -> Notes {
-        let Catalog { head, charter, .. } = catalog;
+        let Catalog { head, manifest, .. } = catalog;
         let supported = self.common_versions(head, |presence| presence.supported).unwrap_or_default();
         let absent = head.nodes.keys().filter(|node| !alive.contains(node));
         let problems = absent
             .filter_map(|node| {
-                Some((*node, self.conflict_with(*node).or_else(|| self.explain_newcomer(*node, charter.as_ref()))?))
+                Some((*node, self.conflict_with(*node).or_else(|| self.explain_newcomer(*node, manifest.as_ref()))?))
             })
             .collect();
         let contacts = lock(&self.contacts);
         let describe = |node: &NodeId| {
             let Presence { release, supported, settings, .. } = contacts.get(node)?.presence.as_ref()?;
-            let differing_settings = charter.as_ref().map_or(0, |charter| charter.settings.differences(*settings));
+            let differing_settings = manifest.as_ref().map_or(0, |manifest| manifest.settings.differences(*settings));
             Some((
                 *node,
                 NodeNotes { release: release.clone(), application_version: supported.application, differing_settings },
             ))
         };
         Notes {
-            charter: charter.as_ref().filter(|_| has_changed).cloned().map(Arc::new),
-            promise: charter.as_ref().map_or(supported, |charter| charter.versions.highest(supported)),
+            manifest: manifest.as_ref().filter(|_| has_changed).cloned().map(Arc::new),
+            promise: manifest.as_ref().map_or(supported, |manifest| manifest.versions.highest(supported)),
             nodes: alive.iter().filter_map(describe).collect(),
             lagging: contacts
                 .iter()
@@ -117,14 +119,14 @@ impl ClusterLink {
     }
 
     /// Returns why the polls of a node do not count.
-    fn explain_newcomer(&self, node: NodeId, charter: Option<&Charter>) -> Option<String> {
+    fn explain_newcomer(&self, node: NodeId, manifest: Option<&Manifest>) -> Option<String> {
         let router = &self.router;
         let newcomers = lock(&self.newcomers);
 
         // Each of its polls may wait for a timeout, and it also tries the other nodes.
         let is_recent = |contact: &&Contact| router.environment.now() < contact.at + router.call_timeout() * 16;
         let presence = newcomers.get(&node).filter(is_recent)?.presence.as_ref()?;
-        if charter.is_some_and(|charter| presence.supported.format < charter.versions.format) {
+        if manifest.is_some_and(|manifest| presence.supported.format < manifest.versions.format) {
             return Some(format!("its release {} is too old for this cluster; upgrade it", presence.release));
         }
 

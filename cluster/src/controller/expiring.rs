@@ -23,7 +23,7 @@ impl ClusterLink {
         let (router, mut first_seen) = (&self.router, BTreeMap::<(GroupId, u64), Duration>::new());
         loop {
             router.environment.sleep(PAUSE_MAX.min(self.settings().session_timeout / CHECKS_PER_TIMEOUT)).await;
-            let Some(charter) = router.local.charter() else { continue };
+            let Some(manifest) = router.local.manifest() else { continue };
             let Ok(mut epochs) = router.unblock(Local::session_epochs).await else { continue };
             epochs.retain(|(group, _)| router.local.activities().get(*group).leads);
             let now = router.environment.now();
@@ -31,9 +31,9 @@ impl ClusterLink {
                 epochs.into_iter().map(|epoch| (epoch, first_seen.get(&epoch).copied().unwrap_or(now))).collect();
 
             // An `Expire` keeps only one epoch, which must then be as long as all epochs that an `EndEpoch` keeps.
-            let has_fences = charter.versions.format >= FENCES_FORMAT;
+            let has_fences = manifest.versions.format >= FENCES_FORMAT;
             let length =
-                epoch_length(charter.settings.session_timeout) * if has_fences { 1 } else { EPOCHS_KEPT as u32 };
+                epoch_length(manifest.settings.session_timeout) * if has_fences { 1 } else { EPOCHS_KEPT as u32 };
 
             let due = first_seen.iter().filter(|(_, since)| now - **since >= length);
             let expire = |(group, epoch)| async move {

@@ -38,7 +38,7 @@ impl ClusterLink {
             let mut pause = config.poll_interval;
             match reply.ok().and_then(|reply| decode_extended::<_, Notes>(&reply).ok()) {
                 Some((PollReply::Changes(changes), notes)) if self.is_foreign(target, &changes, notes.as_ref()) => {
-                    let theirs = notes.and_then(|notes| notes.charter).map(|charter| charter.identity);
+                    let theirs = notes.and_then(|notes| notes.manifest).map(|manifest| manifest.identity);
                     self.warn_once(&different_clusters(local.own, local.identity(), target, theirs));
                     turn += 1;
                 }
@@ -47,13 +47,13 @@ impl ClusterLink {
                     self.router.confirm(changes.alive.iter().copied().chain(leader));
                     local.routes().set_leader(CATALOG, leader);
                     if notes.as_ref().is_none_or(|notes| notes.nodes.len() < changes.alive.len()) {
-                        // A node runs the previous release, so no charter is coming.
-                        *lock(&self.router.charter_expected_until) = Duration::ZERO;
+                        // A node runs the previous release, so no manifest is coming.
+                        *lock(&self.router.manifest_expected_until) = Duration::ZERO;
                     }
                     self.view().has_scheduler = notes.is_some();
                     // A leader of the previous release would never withdraw the verdicts of its predecessor.
                     let notes = notes.unwrap_or(Notes { verdicts: Some(Verdicts::default()), ..Notes::default() });
-                    let has_news = self.keep_standing(&notes).await || self.view().complete_at.is_none();
+                    let has_news = self.keep_metadata(&notes).await || self.view().complete_at.is_none();
                     if let Some(head) =
                         changes.head.as_ref().filter(|head| self.apply_head(head, &mut applied, &mut departing))
                     {
@@ -98,11 +98,11 @@ impl ClusterLink {
     /// Whether the changes come from another cluster. That cluster has other groups with the same ids, so its catalog could make this
     /// node delete its data, and this node's reports could make its nodes delete theirs.
     fn is_foreign(&self, sender: NodeId, changes: &Changes, notes: Option<&Notes>) -> bool {
-        let charter = notes.and_then(|notes| notes.charter.as_ref());
+        let manifest = notes.and_then(|notes| notes.manifest.as_ref());
         match self.router.local.identity() {
             _ if planted(Bug::ForeignStoreAccepted) => false,
-            // The charter is sent together with the head.
-            Some(own) if changes.head.is_some() => charter.is_none_or(|charter| charter.identity != own),
+            // The manifest is sent together with the head.
+            Some(own) if changes.head.is_some() => manifest.is_none_or(|manifest| manifest.identity != own),
             _ if changes.head.is_none() && !self.router.is_confirmed(sender) => true,
             _ if changes.head.as_ref().is_some_and(|head| !self.is_expected(head)) => true,
             _ => !self.view().can_follow(sender, changes.head.as_ref()),

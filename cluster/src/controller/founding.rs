@@ -1,14 +1,14 @@
 //! Decides whether a node with an empty store bootstraps a cluster or joins one.
 //!
-//! A node bootstraps in two cases: enough nodes have the same [`Blueprint`] and none knows a cluster, or an existing cluster was
-//! created from this node's own blueprint and still expects its initial replicas. In any doubt, the node waits and logs why.
+//! A node bootstraps in two cases: enough nodes have the same [`BootstrapPlan`] and none knows a cluster, or an existing cluster was
+//! created from this node's own plan and still expects its initial replicas. In any doubt, the node waits and logs why.
 //! A node whose log has been used never bootstraps.
 
 use super::calls::{Intent, Introduction, Message, PollReply};
 use super::following::is_same_address;
 use super::greeting::describe;
 use super::view::ClusterLink;
-use crate::catalog::{Blueprint, Command, Head, NodeChange};
+use crate::catalog::{BootstrapPlan, Command, Head, NodeChange};
 use crate::codec::{decode, encode};
 use crate::config::FRESH_FOR;
 use crate::config::{ClusterConfig, NodeSpec, check_nodes};
@@ -29,8 +29,8 @@ use std::time::Duration;
 #[derive(Debug)]
 pub(super) struct Founding {
     stage: Stage,
-    /// The blueprint that this node proposes while it waits, and afterwards the blueprint of its cluster, if it knows that.
-    pub(super) blueprint: Option<Blueprint>,
+    /// The plan that this node proposes while it waits, and afterwards the plan of its cluster, if it knows that.
+    pub(super) plan: Option<BootstrapPlan>,
     /// Whether the store was new at the start, and the settings allow a bootstrap.
     may_bootstrap: bool,
     /// Whether the store was new at the start, and its data must become that of a new cluster.
@@ -44,13 +44,13 @@ pub(super) struct Founding {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     Waiting,
-    /// The node has decided to bootstrap its blueprint.
+    /// The node has decided to bootstrap its plan.
     Bootstrapping,
     /// The node follows a catalog.
     Following,
 }
 
-/// A listed node's reaction to a proposed blueprint.
+/// A listed node's reaction to a proposed plan.
 enum Vote {
     Agrees,
     /// The node runs an earlier release, which has bootstrapped without asking and has no leader yet.
@@ -70,20 +70,20 @@ impl Founding {
     ) -> Founding {
         let is_new = local.is_store_new() && former_peers.is_none();
         let (may_bootstrap, adopts_data) = (is_new && config.may_create(), is_new && config.adopt_data);
-        let configured = (!config.is_join_only()).then(|| Blueprint::new(config, &config.initial_nodes));
+        let configured = (!config.is_join_only()).then(|| BootstrapPlan::new(config, &config.initial_nodes));
         let Some(head) = head else {
-            let blueprint = configured.filter(|blueprint| may_bootstrap && blueprint.lists(local.own));
+            let plan = configured.filter(|plan| may_bootstrap && plan.lists(local.own));
             // Requests can be routed before the bootstrap has finished.
-            for entry in blueprint.iter().flat_map(|own| own.catalog(&config.initial_splits).entries.into_values()) {
+            for entry in plan.iter().flat_map(|own| own.catalog(&config.initial_splits).entries.into_values()) {
                 local.routes().learn(&entry.descriptor, &entry.members);
             }
-            let stage = if blueprint.is_some() || config.is_join_only() { Stage::Waiting } else { Stage::Following };
-            return Founding { stage, blueprint, may_bootstrap, adopts_data, reservation: None, former_peers };
+            let stage = if plan.is_some() || config.is_join_only() { Stage::Waiting } else { Stage::Following };
+            return Founding { stage, plan, may_bootstrap, adopts_data, reservation: None, former_peers };
         };
         let listed: Vec<NodeSpec> = head.nodes.values().map(|node| node.spec.clone()).collect();
-        let blueprint = Some(configured.unwrap_or_else(|| Blueprint::new(config, &listed)));
-        let blueprint = blueprint.filter(|blueprint| blueprint.is_origin_of(head));
-        Founding { stage: Stage::Following, blueprint, may_bootstrap, adopts_data, reservation: None, former_peers }
+        let plan = Some(configured.unwrap_or_else(|| BootstrapPlan::new(config, &listed)));
+        let plan = plan.filter(|plan| plan.is_origin_of(head));
+        Founding { stage: Stage::Following, plan, may_bootstrap, adopts_data, reservation: None, former_peers }
     }
 
     fn has_cluster(&self) -> bool {
@@ -91,7 +91,7 @@ impl Founding {
     }
 
     pub(super) fn intent(&self) -> Intent {
-        if self.stage != Stage::Following && self.blueprint.is_some() { Intent::Bootstrap } else { Intent::None }
+        if self.stage != Stage::Following && self.plan.is_some() { Intent::Bootstrap } else { Intent::None }
     }
 }
 
@@ -101,14 +101,14 @@ impl ClusterLink {
         let (environment, interval) = (&self.router.environment, self.router.config.poll_interval);
         let (started, mut majority_since) = (environment.now(), None);
         loop {
-            let (stage, blueprint) = {
+            let (stage, plan) = {
                 let founding = lock(&self.founding);
-                (founding.stage, founding.blueprint.clone())
+                (founding.stage, founding.plan.clone())
             };
-            let obstacle = match (stage, blueprint) {
+            let obstacle = match (stage, plan) {
                 (Stage::Following, _) => return,
-                (Stage::Bootstrapping, Some(blueprint)) => self.bootstrap(blueprint).await.err(),
-                (_, Some(blueprint)) => self.canvass(blueprint, &mut majority_since).await.err(),
+                (Stage::Bootstrapping, Some(plan)) => self.bootstrap(plan).await.err(),
+                (_, Some(plan)) => self.canvass(plan, &mut majority_since).await.err(),
                 (_, None) if lock(&self.founding).former_peers.is_some() => {
                     Some("its store was lost, and no member has contacted it yet; start the other nodes".to_owned())
                 }
@@ -142,18 +142,18 @@ impl ClusterLink {
         if lock(&self.founding).has_cluster() {
             return Err(Rejection::ClusterExists(own).into());
         }
-        let mut blueprint = self.blueprint_for(&nodes).map_err(Rejection::Invalid)?;
-        self.wait_for_agreement(&blueprint).await?;
+        let mut plan = self.plan_for(&nodes).map_err(Rejection::Invalid)?;
+        self.wait_for_agreement(&plan).await?;
         let (adopter, others): (Vec<_>, Vec<_>) = nodes.into_iter().partition(|node| node.id == own);
         let adopts_data = lock(&self.founding).adopts_data;
         if adopts_data {
             // Only this node has the data, so the other nodes must receive it like any node that is added.
-            blueprint = Blueprint::new(&self.config, &adopter);
+            plan = BootstrapPlan::new(&self.config, &adopter);
         }
-        if !self.decide(Stage::Bootstrapping, Some(blueprint)) {
+        if !self.decide(Stage::Bootstrapping, Some(plan)) {
             return Err(Rejection::ClusterExists(own).into());
         }
-        let identity = self.wait_for(timeout, |_| self.router.local.charter().map(|charter| charter.identity)).await;
+        let identity = self.wait_for(timeout, |_| self.router.local.manifest().map(|manifest| manifest.identity)).await;
         let identity = identity.ok_or(OperationError::InProgress)?;
         for node in others.into_iter().filter(|_| adopts_data) {
             self.command(&Command::Node(NodeChange::Add(node)), timeout).await?;
@@ -161,12 +161,12 @@ impl ClusterLink {
         Ok(identity)
     }
 
-    /// Returns the blueprint with which this node would take part in a requested cluster.
-    pub(super) fn answer_request(&self, nodes: &[NodeSpec]) -> Result<Blueprint, String> {
+    /// Returns the plan with which this node would take part in a requested cluster.
+    pub(super) fn answer_request(&self, nodes: &[NodeSpec]) -> Result<BootstrapPlan, String> {
         if lock(&self.founding).adopts_data {
             return Err(self.advice_for_adoption());
         }
-        self.blueprint_for(nodes)
+        self.plan_for(nodes)
     }
 
     /// Reacts to the greeting of a member, while this node has not seen a catalog. Returns why the node stays out.
@@ -189,18 +189,16 @@ impl ClusterLink {
         }
         // A cluster gets its identity only after all initial nodes have joined it.
         if stage == Stage::Waiting && may_bootstrap && member.identity.is_none() {
-            let theirs = member.blueprint.as_ref().filter(|theirs| theirs.lists(own));
+            let theirs = member.plan.as_ref().filter(|theirs| theirs.lists(own));
             let nodes =
                 if config.is_join_only() { theirs.map(|theirs| &theirs.ring) } else { Some(&config.initial_nodes) };
-            let blueprint = nodes.map(|nodes| Blueprint::new(config, nodes));
-            if blueprint.as_ref().is_some_and(|blueprint| blueprint.is_origin_of(head)) {
-                self.decide(Stage::Bootstrapping, blueprint);
+            let plan = nodes.map(|nodes| BootstrapPlan::new(config, nodes));
+            if plan.as_ref().is_some_and(|plan| plan.is_origin_of(head)) {
+                self.decide(Stage::Bootstrapping, plan);
                 return Ok(());
             }
             // Some partitions may depend on this node's initial replicas, so it must not join without them.
-            if let Some(difference) =
-                blueprint.zip(theirs).and_then(|(ours, theirs)| ours.difference(own, theirs, sender))
-            {
+            if let Some(difference) = plan.zip(theirs).and_then(|(ours, theirs)| ours.difference(own, theirs, sender)) {
                 let text = format!("{difference}; restart node {own} with the settings that have created the cluster");
                 self.router.note_membership(Membership::Refused(text.clone()));
                 return Err(text);
@@ -217,7 +215,7 @@ impl ClusterLink {
         format!("node {} has data to adopt, so it joins no other node; call create on that node", self.router.local.own)
     }
 
-    fn blueprint_for(&self, nodes: &[NodeSpec]) -> Result<Blueprint, String> {
+    fn plan_for(&self, nodes: &[NodeSpec]) -> Result<BootstrapPlan, String> {
         let own = self.router.local.own;
         let unlisted = self.config.join.iter().find(|address| nodes.iter().all(|node| node.address != **address));
         if let Some(rejection) = self.reused_id_rejection() {
@@ -234,7 +232,7 @@ impl ClusterLink {
                 "node {own} has {address} in its setting join, so the new cluster must include the node at that address"
             ))
         } else {
-            self.reserve(nodes).map(|()| Blueprint::new(&self.config, nodes))
+            self.reserve(nodes).map(|()| BootstrapPlan::new(&self.config, nodes))
         }
     }
 
@@ -254,29 +252,28 @@ impl ClusterLink {
     }
 
     /// Returns false if the node has already decided.
-    fn decide(&self, stage: Stage, blueprint: Option<Blueprint>) -> bool {
+    fn decide(&self, stage: Stage, plan: Option<BootstrapPlan>) -> bool {
         let mut founding = lock(&self.founding);
         let is_undecided = founding.stage == Stage::Waiting;
         if is_undecided {
-            if founding.blueprint != blueprint {
+            if founding.plan != plan {
                 // These routes describe partitions that will never exist.
                 *self.router.local.routes() = Routes::default();
             }
-            (founding.stage, founding.blueprint) = (stage, blueprint);
+            (founding.stage, founding.plan) = (stage, plan);
         }
         self.router.request_refresh();
         is_undecided
     }
 
-    async fn wait_for_agreement(&self, blueprint: &Blueprint) -> Result<(), OperationError> {
+    async fn wait_for_agreement(&self, plan: &BootstrapPlan) -> Result<(), OperationError> {
         let (own, mut backoff) = (self.router.local.own, self.router.backoff(self.router.config.request_timeout));
-        let request =
-            Introduction { blueprint: Some(blueprint.clone()), intent: Intent::Create, ..self.introduction() };
-        let others: Vec<&NodeSpec> = blueprint.ring.iter().filter(|node| node.id != own).collect();
+        let request = Introduction { plan: Some(plan.clone()), intent: Intent::Create, ..self.introduction() };
+        let others: Vec<&NodeSpec> = plan.ring.iter().filter(|node| node.id != own).collect();
         others.iter().for_each(|node| self.addresses.add_guest(node.id, node.address));
         loop {
             // All nodes must agree in the same round, because an earlier reservation may have expired.
-            self.reserve(&blueprint.ring).map_err(Rejection::Invalid)?;
+            self.reserve(&plan.ring).map_err(Rejection::Invalid)?;
             let replies = join_all(others.iter().map(|node| self.call_with(node.id, &request))).await;
             let mut obstacle = None;
             for (node, reply) in others.iter().zip(replies) {
@@ -284,7 +281,7 @@ impl ClusterLink {
                     Ok(Introduction { head: Some(_), .. }) => return Err(Rejection::ClusterExists(node.id).into()),
                     Ok(Introduction { objection: Some(text), .. }) => return Err(Rejection::Invalid(text).into()),
                     Ok(reply) => {
-                        let difference = reply.blueprint.and_then(|theirs| blueprint.difference(own, &theirs, node.id));
+                        let difference = reply.plan.and_then(|theirs| plan.difference(own, &theirs, node.id));
                         difference
                             .map_or(Ok(()), |text| Err(Rejection::Invalid(format!("{text}; use the same settings"))))?;
                     }
@@ -293,7 +290,7 @@ impl ClusterLink {
             }
             let Some(obstacle) = obstacle else { return Ok(()) };
             if !backoff.pause_at_least(self.router.config.poll_interval / 4).await {
-                let listed = blueprint.ring.iter().find(|node| node.id == own).map(|node| node.address);
+                let listed = plan.ring.iter().find(|node| node.id == own).map(|node| node.address);
                 let listen = *lock(&self.unchecked_listen);
                 let cause = match listen.zip(listed).filter(|(listen, listed)| !is_same_address(*listen, *listed)) {
                     Some((listen, listed)) => format!(
@@ -307,18 +304,18 @@ impl ClusterLink {
     }
 
     /// Asks the other initial nodes, and decides to bootstrap if all of them agree, or if a majority has agreed for a while.
-    async fn canvass(&self, blueprint: Blueprint, majority_since: &mut Option<Duration>) -> Result<(), String> {
-        let others = blueprint.ring.iter().map(|node| node.id).filter(|node| *node != self.router.local.own);
-        let votes = join_all(others.map(|node| self.ask(node, &blueprint))).await;
+    async fn canvass(&self, plan: BootstrapPlan, majority_since: &mut Option<Duration>) -> Result<(), String> {
+        let others = plan.ring.iter().map(|node| node.id).filter(|node| *node != self.router.local.own);
+        let votes = join_all(others.map(|node| self.ask(node, &plan))).await;
         let count = |is_counted: fn(&Vote) -> bool| votes.iter().filter(|vote| is_counted(vote)).count();
         let agreeing = 1 + count(|vote| matches!(vote, Vote::Agrees | Vote::Presumed));
-        let has_majority = agreeing > blueprint.ring.len() / 2 && count(|vote| matches!(vote, Vote::Vetoes(_))) == 0;
+        let has_majority = agreeing > plan.ring.len() / 2 && count(|vote| matches!(vote, Vote::Vetoes(_))) == 0;
         let now = self.router.environment.now();
         *majority_since = has_majority.then(|| majority_since.unwrap_or(now));
         // The remaining nodes get time to show that a cluster exists.
         let is_due = majority_since.is_some_and(|since| now - since >= self.router.config.poll_interval * FRESH_FOR);
         if is_due || count(|vote| matches!(vote, Vote::Agrees)) == votes.len() {
-            self.decide(Stage::Bootstrapping, Some(blueprint));
+            self.decide(Stage::Bootstrapping, Some(plan));
             return Ok(());
         }
         let reason = |vote: Vote| match vote {
@@ -333,18 +330,18 @@ impl ClusterLink {
             .map_or("it waits for the other nodes".to_owned(), |(_, reason)| reason))
     }
 
-    async fn ask(&self, node: NodeId, blueprint: &Blueprint) -> Vote {
+    async fn ask(&self, node: NodeId, plan: &BootstrapPlan) -> Vote {
         let own = self.router.local.own;
         match self.greet(node).await {
             Ok(Introduction { head: Some(_), .. }) => Vote::Vetoes(format!("node {node} already belongs to a cluster")),
             Ok(other) if other.identity != self.router.local.identity() => {
                 Vote::Vetoes(format!("the log directories of nodes {own} and {node} do not come from the same cluster"))
             }
-            Ok(Introduction { blueprint: Some(theirs), intent: Intent::Bootstrap, .. }) => {
-                blueprint.difference(own, &theirs, node).map_or(Vote::Agrees, Vote::Abstains)
+            Ok(Introduction { plan: Some(theirs), intent: Intent::Bootstrap, .. }) => {
+                plan.difference(own, &theirs, node).map_or(Vote::Agrees, Vote::Abstains)
             }
             Ok(_) => Vote::Abstains(format!("node {node} is not configured to create a cluster")),
-            Err(CallError::NoReply(NoReply::Dropped(_))) => self.ask_previous_release(node, blueprint).await,
+            Err(CallError::NoReply(NoReply::Dropped(_))) => self.ask_previous_release(node, plan).await,
             Err(error) => match self.conflicts().remove(&node) {
                 Some(conflict) => Vote::Vetoes(describe(own, node, conflict, self.router.local.identity())),
                 None => Vote::Abstains(error.to_string()),
@@ -353,12 +350,12 @@ impl ClusterLink {
     }
 
     /// Version 0.1.3 drops greetings, but responds to polls.
-    async fn ask_previous_release(&self, node: NodeId, blueprint: &Blueprint) -> Vote {
+    async fn ask_previous_release(&self, node: NodeId, plan: &BootstrapPlan) -> Vote {
         let poll = encode(&Message::Poll { version: 0, cores: self.router.node.cores(), replicas_missing: 1 });
         let reply = self.router.node.call_within(self.router.call_timeout(), node, poll).await;
         match reply.ok().and_then(|reply| decode(&reply).ok()) {
             Some(PollReply::NotLeader(None)) => return Vote::Presumed,
-            Some(PollReply::NotLeader(Some((leader, _)))) if !blueprint.lists(leader) => {
+            Some(PollReply::NotLeader(Some((leader, _)))) if !plan.lists(leader) => {
                 _ = self.decide(Stage::Following, None)
             }
             Some(PollReply::Changes(changes)) => {
@@ -369,8 +366,8 @@ impl ClusterLink {
         Vote::Vetoes(format!("node {node} already belongs to a cluster"))
     }
 
-    async fn bootstrap(&self, blueprint: Blueprint) -> Result<(), String> {
-        let (catalog, sessions_max) = (blueprint.catalog(&self.config.initial_splits), self.router.config.sessions_max);
+    async fn bootstrap(&self, plan: BootstrapPlan) -> Result<(), String> {
+        let (catalog, sessions_max) = (plan.catalog(&self.config.initial_splits), self.router.config.sessions_max);
         let head = catalog.head.clone();
         let store = move |local: &Local| {
             // An earlier attempt may have been stored although it has failed.
@@ -382,13 +379,13 @@ impl ClusterLink {
             })
         };
         self.router.unblock(store).await.map_err(|error| format!("cannot bootstrap the store: {error}"))?;
-        tracing::info!(nodes = blueprint.ring.len(), "bootstrapped a new cluster");
-        self.addresses.set_members(blueprint.ring.iter().map(|node| (node.id, node.address)).collect());
+        tracing::info!(nodes = plan.ring.len(), "bootstrapped a new cluster");
+        self.addresses.set_members(plan.ring.iter().map(|node| (node.id, node.address)).collect());
         self.view().head = Some(head);
-        self.router.expect_charter();
+        self.router.expect_manifest();
         lock(&self.founding).stage = Stage::Following;
         // The other initial nodes bootstrap as soon as they learn of this.
-        self.greet_all(blueprint.ring.iter().map(|node| node.id).collect()).await;
+        self.greet_all(plan.ring.iter().map(|node| node.id).collect()).await;
         Ok(())
     }
 }

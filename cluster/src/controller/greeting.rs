@@ -21,22 +21,22 @@ impl ClusterLink {
     pub(super) fn introduction(&self) -> Introduction {
         let head = self.view().head.clone();
         let founding = lock(&self.founding);
-        let (blueprint, intent) = (founding.blueprint.clone(), founding.intent());
-        Introduction { identity: self.router.local.identity(), head, blueprint, intent, objection: None }
+        let (plan, intent) = (founding.plan.clone(), founding.intent());
+        Introduction { identity: self.router.local.identity(), head, plan, intent, objection: None }
     }
 
     pub(super) fn serve_greeting(&self, sender: NodeId, other: &Introduction) -> Introduction {
         let listed = other.head.iter().flat_map(|head| head.nodes.values()).map(|node| &node.spec);
-        let mut specs = listed.chain(other.blueprint.iter().flat_map(|blueprint| &blueprint.ring));
+        let mut specs = listed.chain(other.plan.iter().flat_map(|plan| &plan.ring));
         specs
             .find(|spec| spec.id == sender)
             .into_iter()
             .for_each(|spec| self.addresses.add_guest(sender, spec.address));
         let objection = self.meet(sender, other).err();
         let own = Introduction { objection, ..self.introduction() };
-        match (&other.blueprint, other.intent) {
+        match (&other.plan, other.intent) {
             (Some(requested), Intent::Create) if own.head.is_none() => match self.answer_request(&requested.ring) {
-                Ok(blueprint) => Introduction { blueprint: Some(blueprint), ..own },
+                Ok(plan) => Introduction { plan: Some(plan), ..own },
                 Err(objection) => Introduction { objection: Some(objection), ..own },
             },
             (_, Intent::Bootstrap) if own.intent == Intent::Bootstrap && self.view().guests.insert(sender) => {

@@ -30,7 +30,7 @@ impl ClusterLink {
         if address.port() == 0 || address.ip().is_unspecified() {
             return Err(invalid(&"other nodes cannot connect to it").into());
         }
-        self.current_charter().await?;
+        self.current_manifest().await?;
         self.command_and_wait(&Command::SetAddress(node, address, name)).await
     }
 
@@ -39,7 +39,7 @@ impl ClusterLink {
         let (router, interval) = (&self.router, self.router.config.poll_interval);
         let mut resolved = BTreeMap::<NodeId, (String, Duration)>::new();
         loop {
-            let names = router.local.charter().map(|charter| charter.controls.names.clone()).unwrap_or_default();
+            let names = router.local.manifest().map(|manifest| manifest.controls.names.clone()).unwrap_or_default();
             for (node, _) in resolved.extract_if(.., |node, (name, _)| names.get(node) != Some(name)) {
                 self.addresses.set_resolved(node, Vec::new());
             }

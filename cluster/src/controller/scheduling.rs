@@ -2,7 +2,7 @@
 //! scheduler does not delay the detection of a failure.
 
 use super::view::{ClusterLink, take_message};
-use crate::catalog::{CATALOG, Charter, Command, Head, NodeChange};
+use crate::catalog::{CATALOG, Command, Head, Manifest, NodeChange};
 use crate::config::FRESH_FOR;
 use crate::health::{Evidence, Judge, Judgement, Poll};
 use crate::lock::lock;
@@ -18,9 +18,9 @@ use std::time::Duration;
 pub(super) struct Conclusions {
     /// When this period of leadership has started.
     since: Duration,
-    /// The catalog's head and charter on which the judgement is based.
+    /// The catalog's head and manifest on which the judgement is based.
     head: Head,
-    charter: Option<Charter>,
+    manifest: Option<Manifest>,
     pub(super) judgement: Judgement,
 }
 
@@ -42,8 +42,8 @@ impl ClusterLink {
         loop {
             router.environment.sleep(interval).await;
             let now = router.environment.now();
-            let catalog = router.local.catalog().as_ref().map(|own| (own.head.clone(), own.charter.clone()));
-            let Some((head, charter)) = catalog.filter(|_| self.leads_catalog()) else {
+            let catalog = router.local.catalog().as_ref().map(|own| (own.head.clone(), own.manifest.clone()));
+            let Some((head, manifest)) = catalog.filter(|_| self.leads_catalog()) else {
                 (tenure, *lock(&self.conclusions), *lock(&self.overview)) = (None, None, None);
                 continue;
             };
@@ -62,7 +62,7 @@ impl ClusterLink {
                 .collect();
             // Another node with a shorter poll interval may have chosen the setting.
             let down_after = self.settings().down_after.max(interval * FRESH_FOR);
-            let controls = charter.as_ref().map(|charter| charter.controls.clone()).unwrap_or_default();
+            let controls = manifest.as_ref().map(|manifest| manifest.controls.clone()).unwrap_or_default();
             let handover = lock(&self.overview).as_ref().map(|overview| overview.handover.clone());
             let judgement = judge.judge(Evidence {
                 head: &head,
@@ -86,7 +86,7 @@ impl ClusterLink {
                 }
                 commands.push(Command::Node(NodeChange::SetDown(node, is_down)));
             }
-            *lock(&self.conclusions) = Some(Arc::new(Conclusions { since: *since, head, charter, judgement }));
+            *lock(&self.conclusions) = Some(Arc::new(Conclusions { since: *since, head, manifest, judgement }));
             join_all(commands.into_iter().map(|command| self.submit(command))).await;
         }
     }
@@ -125,17 +125,17 @@ impl ClusterLink {
         }
     }
 
-    fn facts(&self, Conclusions { head, charter, judgement, .. }: &Conclusions) -> Facts {
+    fn facts(&self, Conclusions { head, manifest, judgement, .. }: &Conclusions) -> Facts {
         let policy = Policy {
-            settings: charter.as_ref().map_or_else(|| self.config.shared(), |charter| charter.settings),
+            settings: manifest.as_ref().map_or_else(|| self.config.shared(), |manifest| manifest.settings),
             replicas: head.replicas,
             poll_interval: self.router.config.poll_interval,
             policy_interval: self.config.policy_interval,
-            is_paused: charter.as_ref().is_some_and(|charter| charter.controls.is_balancing_paused),
+            is_paused: manifest.as_ref().is_some_and(|manifest| manifest.controls.is_balancing_paused),
             is_outage: judgement.is_outage,
-            is_restoring: charter.as_ref().is_some_and(Charter::is_restoring),
-            has_charter: charter.is_some(),
-            kept: charter.as_ref().map(|charter| charter.controls.kept.clone()).unwrap_or_default(),
+            is_restoring: manifest.as_ref().is_some_and(Manifest::is_restoring),
+            has_manifest: manifest.is_some(),
+            kept: manifest.as_ref().map(|manifest| manifest.controls.kept.clone()).unwrap_or_default(),
         };
         Facts::new(judgement.hosts.clone(), policy)
     }

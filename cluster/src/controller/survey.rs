@@ -49,7 +49,7 @@ impl ClusterLink {
 
     /// Returns `None` while a node may run a release that does not know these calls.
     pub(crate) async fn survey(&self) -> Option<Survey> {
-        self.router.local.charter()?;
+        self.router.local.manifest()?;
         let nodes = self.view().alive.clone();
         let led = join_all(nodes.clone().into_iter().map(|node| self.ask_for_led(node)));
         let (led, briefing, quarantined) = join3(led, self.ask_for_briefing(), self.ask_for_quarantined(&nodes)).await;

@@ -49,7 +49,7 @@ impl ClusterLink {
     pub(crate) async fn trust_replica(&self, partition: &Descriptor, node: NodeId) -> Result<(), OperationError> {
         let group = partition.group;
         let rejected = |problem: String| Err(Rejection::Invalid(problem).into());
-        self.router.expected_charter().await;
+        self.router.expected_manifest().await;
         if !self.router.local.has_integrity_format() {
             return rejected("trusting a replica needs version 0.1.5 on all nodes; complete the upgrade".to_owned());
         }
@@ -76,7 +76,7 @@ impl ClusterLink {
 
     /// Compares the replicas, and quarantines those that differ. Returns `None` unless this node leads the partition.
     pub(super) async fn compare(&self, group: GroupId, timeout: Duration) -> Option<Result<Verification, Rejection>> {
-        self.router.expected_charter().await;
+        self.router.expected_manifest().await;
 
         match self.router.local.has_integrity_format() {
             true => self.auditor.verify(self, group, timeout).await.map(Ok),
@@ -84,16 +84,17 @@ impl ClusterLink {
         }
     }
 
-    /// Compares the replicas while a node may run version 0.1.4, which learns the result only from the charter.
+    /// Compares the replicas while a node may run version 0.1.4, which learns the result only from the manifest.
     async fn compare_in_format_2(&self, group: GroupId, timeout: Duration) -> Option<Result<Verification, Rejection>> {
         let report = self.router.node.group(group).verify(timeout).await.ok()?;
         let verified: Vec<_> = report.replicas.iter().filter(|replica| replica.checksum().is_some()).collect();
-        let charter = match self.router.local.charter() {
-            // The cluster may have its first charter before this node has learned of it, and the result would then be lost.
-            None if report.differing().next().is_some() => self.current_charter().await.ok(),
+        let manifest = match self.router.local.manifest() {
+            // The cluster may have its first manifest before this node has learned of it, and the result would then be lost.
+            None if report.differing().next().is_some() => self.current_manifest().await.ok(),
             known => known,
         };
-        let is_marked = |replica| charter.as_ref().is_some_and(|charter| charter.differing.contains(&(group, replica)));
+        let is_marked =
+            |replica| manifest.as_ref().is_some_and(|manifest| manifest.differing.contains(&(group, replica)));
         let mut differing: Vec<NodeId> = report.differing().map(|replica| replica.node).collect();
         let marked: Vec<NodeId> = verified.iter().filter(|it| is_marked(it.replica)).map(|it| it.node).collect();
         if differing.len() * 2 >= verified.len() && !marked.is_empty() {
@@ -104,7 +105,7 @@ impl ClusterLink {
         }
         let results: Vec<_> =
             verified.iter().map(|replica| (replica.replica, differing.contains(&replica.node))).collect();
-        let is_news = charter.is_some() && results.iter().any(|(replica, differs)| is_marked(*replica) != *differs);
+        let is_news = manifest.is_some() && results.iter().any(|(replica, differs)| is_marked(*replica) != *differs);
         // A single checksum shows nothing.
         if is_news
             && results.len() > 1

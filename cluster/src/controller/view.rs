@@ -9,12 +9,12 @@ use super::scheduling::Conclusions;
 use super::watching::Observations;
 use crate::addresses::Addresses;
 use crate::catalog::{
-    Amendment, CATALOG, CHARTER_FORMAT, Charter, Command, Entry, Head, NodeState, Report, Usage, Versions,
+    Amendment, CATALOG, Command, Entry, Head, MANIFEST_FORMAT, Manifest, NodeState, Report, Usage, Versions,
 };
 use crate::codec::encode;
 use crate::config::{ClusterConfig, FRESH_FOR};
 use crate::error::{OperationError, Rejection, RequestError};
-use crate::local::{Local, Standing};
+use crate::local::{Local, NodeMetadata};
 use crate::lock::lock;
 use crate::partition::{Members, Record};
 use crate::problem::Problem;
@@ -57,7 +57,7 @@ pub(crate) struct ClusterLink {
     pub(super) label: Label,
     pub(super) supported: Versions,
     /// What the store has durably.
-    pub(super) standing: Arc<Mutex<Standing>>,
+    pub(super) metadata: Arc<Mutex<NodeMetadata>>,
     pub(super) founding: Mutex<Founding>,
     /// Why other nodes and this node cannot be in one cluster, according to their last greetings.
     pub(super) objections: Mutex<BTreeMap<NodeId, String>>,
@@ -163,7 +163,7 @@ impl ClusterLink {
             addresses,
             supported,
             seen_head: head,
-            standing,
+            metadata,
             former_peers,
             ..
         } = prepared;
@@ -174,8 +174,8 @@ impl ClusterLink {
         }
         local.monitor.start(Arc::clone(&router.environment), config.slow_after);
         router.reach.set_peers(addresses.nodes().into_iter().filter(|node| *node != local.own).collect());
-        if supported.format >= CHARTER_FORMAT {
-            router.expect_charter();
+        if supported.format >= MANIFEST_FORMAT {
+            router.expect_manifest();
         }
         if head.as_ref().is_some_and(|head| head.removed.contains(&router.local.own)) {
             *lock(&router.membership) = Membership::Removed;
@@ -189,7 +189,7 @@ impl ClusterLink {
             addresses,
             label: setup.label,
             supported,
-            standing: Arc::new(Mutex::new(standing)),
+            metadata: Arc::new(Mutex::new(metadata)),
             founding,
             objections: Mutex::default(),
             unchecked_listen: Mutex::default(),
@@ -212,7 +212,7 @@ impl ClusterLink {
 
     /// This is false only on a simulated node of the previous release.
     pub(super) const fn has_greetings(&self) -> bool {
-        self.supported.format >= CHARTER_FORMAT
+        self.supported.format >= MANIFEST_FORMAT
     }
 
     pub(super) fn placement(&self, group: GroupId) -> Placement {
@@ -256,7 +256,7 @@ impl ClusterLink {
     pub(crate) async fn command(&self, command: &Command, timeout: Duration) -> Result<u64, OperationError> {
         let mut attempts = self.router.attempts(timeout, true);
         loop {
-            let identity = self.router.local.charter().map(|charter| charter.identity);
+            let identity = self.router.local.manifest().map(|manifest| manifest.identity);
             let encoded = command.encode(identity);
             // If the catalog has moved to other nodes, the polls find its leader.
             let nodes: Option<Arc<[NodeId]>> =
@@ -284,10 +284,10 @@ impl ClusterLink {
         }
     }
 
-    /// Changes the charter, and waits until this node has seen the change.
+    /// Changes the manifest, and waits until this node has seen the change.
     pub(crate) async fn amend(&self, amendment: Amendment) -> Result<(), OperationError> {
-        // Without a charter, an earlier release might receive the command.
-        self.router.local.charter().ok_or(Rejection::UpgradeIncomplete)?;
+        // Without a manifest, an earlier release might receive the command.
+        self.router.local.manifest().ok_or(Rejection::UpgradeIncomplete)?;
         self.command_and_wait(&Command::Amend(Box::new(amendment))).await
     }
 
@@ -327,9 +327,9 @@ impl ClusterLink {
         found.filter(|_| router.permanent_failure().is_none()).ok_or_else(|| router.unavailable_or_failed(problem()))
     }
 
-    pub(crate) async fn current_charter(&self) -> Result<Arc<Charter>, OperationError> {
+    pub(crate) async fn current_manifest(&self) -> Result<Arc<Manifest>, OperationError> {
         self.with_current_view(|_, _| ()).await?;
-        Ok(self.router.expected_charter().await.ok_or(Rejection::UpgradeIncomplete)?)
+        Ok(self.router.expected_manifest().await.ok_or(Rejection::UpgradeIncomplete)?)
     }
 
     /// Waits until `check` returns a value for this node's copy. Returns `None` early if the node stops or is removed.

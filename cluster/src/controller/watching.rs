@@ -175,7 +175,7 @@ impl ClusterLink {
             };
             let should_drain = is_unwanted
                 || self.auditor.needs_draining()
-                || router.local.charter().is_some_and(|charter| charter.controls.maintenance.contains(&own))
+                || router.local.manifest().is_some_and(|manifest| manifest.controls.maintenance.contains(&own))
                 || !self.storage_condition().0.is_working();
             if std::mem::replace(&mut is_draining, should_drain) != should_drain {
                 router.node.set_draining(should_drain);

@@ -69,7 +69,7 @@ fn apply_together(local: &Local, batch: &mut [GroupBatch<'_>]) -> io::Result<()>
     if has_only_writes {
         let uses_sessions =
             |part: &&GroupBatch<'_>| !part.commands().all(|own| Command::decode_plain_write(own.data).is_some());
-        transaction.claim_annexes(batch.iter().filter(uses_sessions).map(GroupBatch::group));
+        transaction.claim_aux_states(batch.iter().filter(uses_sessions).map(GroupBatch::group));
         // No part can change another part's record, so one visit to the table is enough.
         let all = local.table().get_many(batch.iter().map(GroupBatch::group));
         for (part, hosted) in batch.iter_mut().zip(all) {
@@ -250,11 +250,12 @@ impl Applying<'_, '_> {
     ) -> io::Result<Reply> {
         let Some((client, stamp)) = session else { return self.write_if_new(key, data, Verdict::New, position) };
         let (group, &Record { horizon, sessions_max, .. }) = (self.hosted.record.group(), &*self.hosted.record);
-        let verdict = self.transaction.with_annex(group, |annex, _| annex.legacy.check(client, stamp, horizon));
+        let verdict =
+            self.transaction.with_aux_state(group, |aux_state, _| aux_state.legacy.check(client, stamp, horizon));
         let (is_new, reply) = (verdict == Verdict::New, self.write_if_new(key, data, verdict, position)?);
         if let (true, Reply::Response(response)) = (is_new, &reply) {
             let session = vec![(client, LastCommand { stamp, response: response.clone() })];
-            self.transaction.with_annex(group, |annex, records| annex.add_legacy(group, session, records));
+            self.transaction.with_aux_state(group, |aux_state, records| aux_state.add_legacy(group, session, records));
             self.limit_legacy_sessions(sessions_max);
         }
         Ok(reply)
@@ -270,9 +271,9 @@ impl Applying<'_, '_> {
     ) -> io::Result<Reply> {
         let group = self.hosted.record.group();
         let generation = self.hosted.record.descriptor.generation;
-        let verdict = self.transaction.with_annex(group, |annex, _| {
-            let current = Fence { group, generation, epoch: annex.sessions.horizons().epoch };
-            match annex.sessions.check(ticket) {
+        let verdict = self.transaction.with_aux_state(group, |aux_state, _| {
+            let current = Fence { group, generation, epoch: aux_state.sessions.horizons().epoch };
+            match aux_state.sessions.check(ticket) {
                 Verdict::New | Verdict::Full if fence.is_some_and(|fence| fence != current) => Verdict::Fenced(current),
                 verdict => verdict,
             }
@@ -280,8 +281,9 @@ impl Applying<'_, '_> {
 
         let (is_new, reply) = (verdict == Verdict::New, self.write_if_new(key, data, verdict, position)?);
         if let (true, Reply::Response(response)) = (is_new, &reply) {
-            self.transaction
-                .with_annex(group, |annex, _| annex.sessions.record(ticket, key, response.clone(), position.index));
+            self.transaction.with_aux_state(group, |aux_state, _| {
+                aux_state.sessions.record(ticket, key, response.clone(), position.index)
+            });
         }
         Ok(reply)
     }
@@ -314,7 +316,7 @@ impl Applying<'_, '_> {
     /// A frozen source must not change, because the replicas of its target absorb it at different positions of its log.
     fn expire(&mut self, epoch: u64, kept: u64) -> Reply {
         let (group, is_serving) = (self.hosted.record.group(), self.hosted.record.is_serving());
-        if is_serving && self.transaction.with_annex(group, |annex, _| annex.sessions.expire(epoch, kept)) {
+        if is_serving && self.transaction.with_aux_state(group, |aux_state, _| aux_state.sessions.expire(epoch, kept)) {
             self.limit_legacy_sessions(0);
         }
         Reply::Record(Arc::clone(&self.hosted.record))
@@ -322,8 +324,9 @@ impl Applying<'_, '_> {
 
     fn limit_legacy_sessions(&mut self, sessions_max: u32) {
         let (group, record) = (self.hosted.record.group(), &mut self.hosted.record);
-        if let Some(stamp) =
-            self.transaction.with_annex(group, |annex, records| annex.evict_legacy(group, sessions_max, records))
+        if let Some(stamp) = self
+            .transaction
+            .with_aux_state(group, |aux_state, records| aux_state.evict_legacy(group, sessions_max, records))
         {
             Arc::make_mut(record).horizon = record.horizon.max(stamp);
             self.has_new_record = true;
@@ -380,9 +383,9 @@ impl Applying<'_, '_> {
             Command::EndMerge(attempt) if phase == Phase::Aborting(attempt) => Ok(record.with_phase(Phase::Serving)),
             Command::CommitMerge(_) | Command::AbortMerge(_) | Command::EndMerge(_) => Err(Rejection::Stale(group)),
             Command::Stage { generation, attempt, number, chunk } => record.check_idle(generation).and_then(|()| {
-                let is_staged = self
-                    .transaction
-                    .with_annex(group, |annex, records| annex.stage(group, (attempt, number), chunk, records));
+                let is_staged = self.transaction.with_aux_state(group, |aux_state, records| {
+                    aux_state.stage(group, (attempt, number), chunk, records)
+                });
                 if is_staged { Ok(Record::clone(&record)) } else { Err(Rejection::Stale(group)) }
             }),
             Command::Import { generation, attempt, chunks } => match record.check_idle(generation) {
@@ -413,10 +416,10 @@ impl Applying<'_, '_> {
 
     fn import(&mut self, attempt: u64, chunks: u32, position: LogPosition) -> io::Result<Reply> {
         let group = self.hosted.record.group();
-        if self.transaction.with_annex(group, |annex, _| annex.staged_of(attempt)) != chunks {
+        if self.transaction.with_aux_state(group, |aux_state, _| aux_state.staged_of(attempt)) != chunks {
             return Ok(Reply::Rejected(Rejection::Stale(group)));
         }
-        let staged = self.transaction.with_annex(group, |annex, records| annex.take_staged(group, records));
+        let staged = self.transaction.with_aux_state(group, |aux_state, records| aux_state.take_staged(group, records));
         let range = self.hosted.record.descriptor.range.clone();
         let mut sink = self.transaction.local.store.restore(&range)?;
         // An empty snapshot has no chunks, so the staged chunks may be those of another attempt.
@@ -435,8 +438,9 @@ impl Applying<'_, '_> {
     fn create_child(&mut self, child: Record) -> io::Result<()> {
         let (parent, group, local) = (self.hosted.record.group(), child.group(), self.transaction.local);
         let range = &child.descriptor.range;
-        let (legacy, sessions) =
-            self.transaction.with_annex(parent, |annex, _| (annex.legacy.to_vec(), annex.sessions.split_off(range)));
+        let (legacy, sessions) = self
+            .transaction
+            .with_aux_state(parent, |aux_state, _| (aux_state.legacy.to_vec(), aux_state.sessions.split_off(range)));
         // A new member of the parent may replay a split that happened before it was added.
         let is_member = child.members.configuration.member_on(local.own).is_some();
         if self.transaction.get(group).is_some() || !is_member {
@@ -448,9 +452,9 @@ impl Applying<'_, '_> {
             };
         }
         if !planted(Bug::SessionsNotCopied) {
-            self.transaction.with_annex(group, |annex, records| {
-                annex.add_legacy(group, legacy, records);
-                annex.sessions = sessions;
+            self.transaction.with_aux_state(group, |aux_state, records| {
+                aux_state.add_legacy(group, legacy, records);
+                aux_state.sessions = sessions;
             });
         }
         local.routes().set_leader(group, child.members.configuration.preferred_leader());

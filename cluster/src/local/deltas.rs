@@ -10,7 +10,7 @@
 //! Deltas belong to format 2, so a store gets them only when no earlier release can open it.
 
 use super::Table;
-use super::annex::Changes;
+use super::aux_state::Changes;
 use super::positions::{BLOCK_GROUPS, Change, block_of, offset_of};
 use super::records::Key;
 use crate::codec::{corrupt, decode, encode};

@@ -4,9 +4,9 @@
 //! stores it. A mark is removed only after its data was deleted or replaced, so a crash cannot leave bad data unmarked.
 
 use super::Local;
-use super::annex::Changes;
+use super::aux_state::Changes;
 use super::marks::Marks;
-use crate::catalog::Charter;
+use crate::catalog::Manifest;
 use crate::lock::lock;
 use crate::partition::Record;
 use crate::quarantine::{Mark, QuarantineReason, QuarantinedReplica};
@@ -42,7 +42,7 @@ pub(crate) struct Integrity {
     /// These flags spare the requests and the writes of a healthy node the lock.
     has_quarantine: AtomicBool,
     has_unsaved: AtomicBool,
-    /// Whether the charter lists differing replicas, as it does if they were found before format 3.
+    /// Whether the manifest lists differing replicas, as it does if they were found before format 3.
     has_listed: AtomicBool,
     symptoms: Mutex<BTreeMap<GroupId, Symptom>>,
     /// The first keys of some ranges on which the store has failed since the node started.
@@ -86,9 +86,9 @@ impl Integrity {
         std::mem::take(&mut lock(&self.symptoms))
     }
 
-    pub(super) fn follow_charter(&self, charter: &Charter) {
-        self.has_listed.store(!charter.differing.is_empty(), Ordering::SeqCst);
-        if charter.has_integrity_format() {
+    pub(super) fn follow_manifest(&self, manifest: &Manifest) {
+        self.has_listed.store(!manifest.differing.is_empty(), Ordering::SeqCst);
+        if manifest.has_integrity_format() {
             self.start_storing_copies();
         }
     }

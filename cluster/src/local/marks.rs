@@ -2,7 +2,7 @@
 //!
 //! A mark belongs to a range of keys, and not to a group. Splits and merges move no data, so they cannot lose a mark.
 
-use super::annex::Changes;
+use super::aux_state::Changes;
 use super::records::Key;
 use crate::codec::{decode, encode};
 use crate::quarantine::Mark;

@@ -5,20 +5,20 @@
 //! [`Transaction`], which keeps these two invariants atomically.
 
 mod activity;
-mod annex;
 mod apply;
+mod aux_state;
 mod captures;
 mod children;
 mod deltas;
 mod integrity;
 mod marks;
+mod metadata;
 mod monitor;
 mod positions;
 mod reads;
 mod records;
 mod samples;
 mod snapshots;
-mod standing;
 mod syncs;
 mod table;
 mod transaction;
@@ -26,14 +26,14 @@ mod transaction;
 pub(crate) use activity::Activities;
 pub(crate) use captures::{Digest, Fingerprint, SnapshotHasher};
 pub(crate) use integrity::Symptom;
+pub(crate) use metadata::NodeMetadata;
 pub(crate) use records::{Loaded, load as load_records};
 pub use records::{StoredPartition, has_stored_identity, stored_catalog_members, stored_partitions};
 pub(crate) use samples::Samples;
-pub(crate) use standing::Standing;
 pub(crate) use table::{Hosted, Table};
 pub(crate) use transaction::Transaction;
 
-use crate::catalog::{CATALOG, Catalog, Charter, Head};
+use crate::catalog::{CATALOG, Catalog, Head, Manifest};
 use crate::codec::encode;
 use crate::error::Rejection;
 use crate::events::PartitionEvent;
@@ -75,13 +75,13 @@ pub(crate) struct Local {
     reservations: Mutex<Reservations>,
     activities: Mutex<Activities>,
     routes: Mutex<Routes>,
-    /// The newest charter that this node has seen. The cluster has committed it, but the store may not have it yet.
-    charter: Mutex<Option<Arc<Charter>>>,
+    /// The newest manifest that this node has seen. The cluster has committed it, but the store may not have it yet.
+    manifest: Mutex<Option<Arc<Manifest>>>,
     /// The credentials for the handshakes. Only a `Cluster` has them.
     pub(crate) affiliation: OnceLock<Arc<Affiliation>>,
     pub(crate) captures: Captures,
     pub(crate) integrity: Integrity,
-    /// Whether the charter shows a restore in progress. Every request checks this.
+    /// Whether the manifest shows a restore in progress. Every request checks this.
     is_restoring: AtomicBool,
     pub(crate) monitor: Monitor,
     pub(crate) sampler: Sampler,
@@ -94,7 +94,7 @@ pub(crate) struct Local {
 pub(crate) struct Remembered {
     /// The catalog's head as this node has last seen it.
     pub(crate) seen_head: Option<Head>,
-    pub(crate) standing: Standing,
+    pub(crate) metadata: NodeMetadata,
     pub(crate) is_recovered: bool,
 }
 
@@ -137,7 +137,7 @@ impl Local {
         let local = Arc::new_cyclic(|this| Local {
             own,
             writer: Writer::new(
-                loaded.annexes,
+                loaded.aux_states,
                 loaded.deltas,
                 loaded.owner.is_some(),
                 store.accepts_concurrent_batches(),
@@ -149,26 +149,26 @@ impl Local {
             reservations: Mutex::default(),
             activities: Mutex::default(),
             routes: Mutex::new(routes),
-            charter: Mutex::new(loaded.standing.charter.clone()),
+            manifest: Mutex::new(loaded.metadata.manifest.clone()),
             affiliation: OnceLock::new(),
             captures: Captures::default(),
             integrity: Integrity::new(loaded.marks),
-            is_restoring: AtomicBool::new(loaded.standing.charter.as_deref().is_some_and(Charter::is_restoring)),
+            is_restoring: AtomicBool::new(loaded.metadata.manifest.as_deref().is_some_and(Manifest::is_restoring)),
             monitor: Monitor::default(),
             sampler: Sampler::default(),
             syncs: Syncs::default(),
             has_unsynced: AtomicBool::new(false),
             this: Weak::clone(this),
         });
-        if loaded.standing.promised.has_integrity_format() {
+        if loaded.metadata.promised.has_integrity_format() {
             local.integrity.start_storing_copies();
         }
-        if let Some(charter) = &loaded.standing.charter {
-            local.integrity.follow_charter(charter);
+        if let Some(manifest) = &loaded.metadata.manifest {
+            local.integrity.follow_manifest(manifest);
         }
 
         let is_recovered = loaded.recovery.is_some();
-        Ok((local, Remembered { seen_head: loaded.seen_head, standing: loaded.standing, is_recovered }))
+        Ok((local, Remembered { seen_head: loaded.seen_head, metadata: loaded.metadata, is_recovered }))
     }
 
     pub(crate) fn table(&self) -> MutexGuard<'_, Table> {
@@ -187,23 +187,23 @@ impl Local {
         lock(&self.routes)
     }
 
-    pub(crate) fn charter(&self) -> Option<Arc<Charter>> {
-        lock(&self.charter).clone()
+    pub(crate) fn manifest(&self) -> Option<Arc<Manifest>> {
+        lock(&self.manifest).clone()
     }
 
-    /// Adopts a charter from the catalog, and rejects the nodes that it excludes from now on.
-    pub(crate) fn set_charter(&self, charter: Arc<Charter>) {
+    /// Adopts a manifest from the catalog, and rejects the nodes that it excludes from now on.
+    pub(crate) fn set_manifest(&self, manifest: Arc<Manifest>) {
         if let Some(affiliation) = self.affiliation.get() {
-            let (identity, version_min) = (charter.identity.get(), charter.versions.application);
+            let (identity, version_min) = (manifest.identity.get(), manifest.versions.application);
             affiliation.set_credentials(Credentials { identity, version_min, ..affiliation.credentials() });
         }
-        self.is_restoring.store(charter.is_restoring(), Ordering::Relaxed);
-        self.integrity.follow_charter(&charter);
-        let old = lock(&self.charter).replace(Arc::clone(&charter));
+        self.is_restoring.store(manifest.is_restoring(), Ordering::Relaxed);
+        self.integrity.follow_manifest(&manifest);
+        let old = lock(&self.manifest).replace(Arc::clone(&manifest));
 
         // The marked replicas may now have something to report.
-        if old.is_none_or(|old| old.versions != charter.versions || old.differing != charter.differing) {
-            let listed = charter.differing.iter().map(|(group, _)| *group);
+        if old.is_none_or(|old| old.versions != manifest.versions || old.differing != manifest.differing) {
+            let listed = manifest.differing.iter().map(|(group, _)| *group);
             for group in listed.chain(self.marked_partitions()) {
                 self.activities().wake(group);
             }
@@ -212,14 +212,14 @@ impl Local {
 
     /// Whether all nodes understand the commands that compare and quarantine replicas.
     pub(crate) fn has_integrity_format(&self) -> bool {
-        lock(&self.charter).as_deref().is_some_and(Charter::has_integrity_format)
+        lock(&self.manifest).as_deref().is_some_and(Manifest::has_integrity_format)
     }
 
     pub(crate) fn is_restoring(&self) -> bool {
         self.is_restoring.load(Ordering::Relaxed)
     }
 
-    /// The identity from the charter, the log directory or the settings.
+    /// The identity from the manifest, the log directory or the settings.
     pub(crate) fn identity(&self) -> Option<ClusterId> {
         ClusterId::new(self.affiliation.get()?.credentials().identity)
     }
@@ -288,9 +288,11 @@ impl Local {
     /// Returns the partitions that have sessions, each with its current epoch.
     pub(crate) fn session_epochs(&self) -> io::Result<Vec<(GroupId, u64)>> {
         self.write(|transaction| {
-            let annexes = transaction.annexes();
-            let used = annexes.iter().filter(|(_, annex)| !annex.sessions.is_empty() || !annex.legacy.is_empty());
-            Ok(used.map(|(group, annex)| (*group, annex.sessions.horizons().epoch)).collect())
+            let aux_states = transaction.aux_states();
+            let used = aux_states
+                .iter()
+                .filter(|(_, aux_state)| !aux_state.sessions.is_empty() || !aux_state.legacy.is_empty());
+            Ok(used.map(|(group, aux_state)| (*group, aux_state.sessions.horizons().epoch)).collect())
         })
     }
 
@@ -312,7 +314,7 @@ impl Local {
 
     /// The nodes whose replica has differed in a comparison before format 3.
     pub(crate) fn differing_nodes(&self, group: GroupId, members: &Configuration) -> Vec<NodeId> {
-        self.charter().map(|charter| charter.differing_nodes(group, members)).unwrap_or_default()
+        self.manifest().map(|manifest| manifest.differing_nodes(group, members)).unwrap_or_default()
     }
 }
 

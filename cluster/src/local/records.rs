@@ -1,10 +1,10 @@
 //! The keys of the records in the application's store, and reading the records at startup.
 
-use super::annex::Annex;
+use super::aux_state::AuxState;
 use super::deltas::Deltas;
 use super::marks::Marks;
 use super::positions::StoredPositions;
-use super::{Hosted, Standing, Table};
+use super::{Hosted, NodeMetadata, Table};
 use crate::catalog::{CATALOG, Catalog, Head};
 use crate::codec::{decode, encode};
 use crate::partition::{ClientId, Phase, Record, SessionId};
@@ -39,10 +39,10 @@ pub(crate) enum Key {
     Recovery,
     /// The positions of a block of partitions, as `positions.rs` describes.
     Positions(u64),
-    /// `Standing`. It is the first record of format 2, so it keeps earlier releases from opening the store.
-    Standing,
-    /// `Charter`, if this node has a replica of the catalog.
-    Charter,
+    /// `NodeMetadata`. It is the first record of format 2, so it keeps earlier releases from opening the store.
+    NodeMetadata,
+    /// `Manifest`, if this node has a replica of the catalog.
+    Manifest,
     /// `Session`.
     Session(GroupId, SessionId),
     /// `Horizons`, unless they have their default value.
@@ -62,55 +62,55 @@ pub(crate) struct Loaded {
     pub(crate) owner: Option<NodeId>,
     pub(crate) table: Table,
     pub(crate) marks: Marks,
-    pub(super) annexes: BTreeMap<GroupId, Annex>,
+    pub(super) aux_states: BTreeMap<GroupId, AuxState>,
     pub(super) deltas: Deltas,
     pub(crate) catalog: Option<Catalog>,
     pub(crate) seen_head: Option<Head>,
     pub(crate) recovery: Option<u32>,
-    pub(crate) standing: Standing,
+    pub(crate) metadata: NodeMetadata,
     pub(super) is_replayed: bool,
 }
 
 impl Loaded {
-    fn annex(&mut self, group: GroupId) -> &mut Annex {
-        self.annexes.entry(group).or_default()
+    fn aux_state(&mut self, group: GroupId) -> &mut AuxState {
+        self.aux_states.entry(group).or_default()
     }
 }
 
 pub(crate) fn load(records: Vec<(Bytes, Bytes)>) -> io::Result<Loaded> {
     let (mut loaded, mut positions) = (Loaded::default(), StoredPositions::default());
-    let (mut partitions, mut head, mut entries, mut charter) = (Vec::new(), None, Vec::new(), None);
+    let (mut partitions, mut head, mut entries, mut manifest) = (Vec::new(), None, Vec::new(), None);
     for (key, value) in records {
         match decode(&key)? {
             Key::Owner => loaded.owner = Some(decode(&value)?),
             Key::Partition(_) => partitions.push(decode::<(Arc<Record>, bool)>(&value)?),
             Key::Position(group) => positions.read_position(group, &value)?,
             Key::Positions(block) => positions.read_block(block, &value)?,
-            Key::LegacySession(group, client) => _ = loaded.annex(group).legacy.insert(client, decode(&value)?),
-            Key::Session(group, id) => loaded.annex(group).sessions.insert(id, decode(&value)?),
-            Key::Horizons(group) => loaded.annex(group).sessions.set_horizons(decode(&value)?),
-            Key::Staged(group, number) => _ = loaded.annex(group).staged.insert(number, decode(&value)?),
+            Key::LegacySession(group, client) => _ = loaded.aux_state(group).legacy.insert(client, decode(&value)?),
+            Key::Session(group, id) => loaded.aux_state(group).sessions.insert(id, decode(&value)?),
+            Key::Horizons(group) => loaded.aux_state(group).sessions.set_horizons(decode(&value)?),
+            Key::Staged(group, number) => _ = loaded.aux_state(group).staged.insert(number, decode(&value)?),
             Key::CatalogHead => head = Some(decode(&value)?),
             Key::CatalogEntry(_) => entries.push(decode(&value)?),
             Key::SeenHead => loaded.seen_head = Some(decode(&value)?),
             Key::Replayed => loaded.is_replayed = true,
-            Key::Standing => {
-                loaded.standing = decode(&value)?;
+            Key::NodeMetadata => {
+                loaded.metadata = decode(&value)?;
                 loaded.deltas.allow();
             }
             Key::Delta(number) => positions.add_delta(loaded.deltas.read(number, &value)?),
             Key::Mark(id) => loaded.marks.read_record(id, &value)?,
-            Key::Charter => charter = Some(decode(&value)?),
+            Key::Manifest => manifest = Some(decode(&value)?),
             Key::Recovery => loaded.recovery = Some(decode(&value)?),
         }
     }
-    loaded.annexes.values_mut().for_each(|annex| drop(annex.sessions.take_changes()));
+    loaded.aux_states.values_mut().for_each(|aux_state| drop(aux_state.sessions.take_changes()));
     for (record, is_detached) in partitions {
         let group = record.group();
         loaded.table.set(group, Some(Hosted { record, position: positions.get(group)?, is_detached }));
     }
     if let Some(head) = head {
-        loaded.catalog = Some(Catalog::new(positions.get(CATALOG)?, head, entries).with_charter(charter));
+        loaded.catalog = Some(Catalog::new(positions.get(CATALOG)?, head, entries).with_manifest(manifest));
     }
 
     // A crash may have followed the deletion of marked data.
@@ -155,8 +155,8 @@ pub fn stored_catalog_members(records: &[(Bytes, Bytes)]) -> io::Result<Option<A
 /// Returns whether a node's replica of the catalog has an identity.
 #[must_use]
 pub fn has_stored_identity(records: &[(Bytes, Bytes)]) -> bool {
-    let charter_key = encode(&Key::Charter);
-    records.iter().any(|(key, _)| *key == charter_key)
+    let manifest_key = encode(&Key::Manifest);
+    records.iter().any(|(key, _)| *key == manifest_key)
 }
 
 /// Decodes the partitions in a node's records.

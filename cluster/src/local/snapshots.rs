@@ -1,8 +1,9 @@
 //! The snapshots of partitions and of the catalog.
 //!
-//! A partition's header is its record. Its data starts with the length (`u64`, little-endian) of its encoded annex and that
-//! annex, and continues with the application's snapshot. The catalog has an empty header, and its whole state takes the place of
-//! the annex. Once all nodes support format 3, the header is extended by `true`.
+//! A partition's header is its record. Its data starts with the length (`u64`, little-endian) of its encoded auxiliary
+//! state and that state, and continues with the application's snapshot. The catalog has an empty header, and its whole
+//! state takes the place of the auxiliary state.
+//! Once all nodes support format 3, the header is extended by `true`.
 
 use super::{Hosted, Local, Symptom, Table, Transaction};
 use crate::catalog::{CATALOG, Catalog, Entry, Head};
@@ -33,7 +34,7 @@ pub(super) fn take(transaction: &mut Transaction<'_>, group: GroupId) -> io::Res
     let local = transaction.local;
     if group == CATALOG {
         let state = local.catalog().as_ref().map(|catalog| {
-            encode_extended(&(&catalog.head, catalog.entries.values().collect::<Vec<_>>()), catalog.charter.as_ref())
+            encode_extended(&(&catalog.head, catalog.entries.values().collect::<Vec<_>>()), catalog.manifest.as_ref())
         });
         return Ok(state.map(|state| Snapshot::new(Source::new(&state, None))));
     }
@@ -45,10 +46,10 @@ pub(super) fn take(transaction: &mut Transaction<'_>, group: GroupId) -> io::Res
         return Ok(None);
     }
 
-    let annex = transaction.with_annex(group, |annex, _| annex.encode());
+    let aux_state = transaction.with_aux_state(group, |aux_state, _| aux_state.encode());
     let header = encode_extended(&record, local.integrity.stores_copies().then_some(true));
     let data = Guarded::take(local, record)?;
-    Ok(Some(Snapshot::new(Source::new(&annex, Some(Box::new(data)))).with_header(header)))
+    Ok(Some(Snapshot::new(Source::new(&aux_state, Some(Box::new(data)))).with_header(header)))
 }
 
 pub(super) fn offer(local: &Arc<Local>, group: GroupId, header: &[u8]) -> io::Result<Offer> {
@@ -217,8 +218,8 @@ impl StoreSink for Sink {
         self.local.write(|transaction| match partition {
             Some((record, data)) => install(transaction, record, prefix, data, base),
             None => {
-                let ((head, entries), charter): ((Head, Vec<Entry>), _) = decode_extended(prefix)?;
-                transaction.replace_catalog(Some(Catalog::new(base.position, head, entries).with_charter(charter)));
+                let ((head, entries), manifest): ((Head, Vec<Entry>), _) = decode_extended(prefix)?;
+                transaction.replace_catalog(Some(Catalog::new(base.position, head, entries).with_manifest(manifest)));
                 transaction.local.activities().note_opened(CATALOG, true);
                 Ok(())
             }
@@ -235,7 +236,7 @@ impl Drop for Sink {
 fn install(
     transaction: &mut Transaction<'_>,
     record: Record,
-    annex: &[u8],
+    aux_state: &[u8],
     data: Box<dyn PartitionSink>,
     base: &Base,
 ) -> io::Result<()> {
@@ -267,7 +268,7 @@ fn install(
             transaction.mark_merged(source, &record.descriptor, base.position);
         }
     }
-    transaction.with_annex(group, |own, records| own.install(group, annex, records))?;
+    transaction.with_aux_state(group, |own, records| own.install(group, aux_state, records))?;
     transaction.notify(PartitionEvent::Replaced { partition: record.descriptor.clone(), position: base.position });
 
     // Only a `Cluster` compares its copies. The old data keeps its own mark until the write has succeeded.

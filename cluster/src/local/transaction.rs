@@ -3,12 +3,12 @@
 //! A transaction normally excludes all others. If the store accepts concurrent batches, the transactions that only apply the application's
 //! commands run concurrently. Each of those changes only its own partitions' data, sessions and positions.
 
-use super::annex::{Annex, Changes};
+use super::aux_state::{AuxState, Changes};
 use super::deltas::Deltas;
 use super::monitor::{Timer, Work};
 use super::positions::{self, Change};
 use super::records::{self, Key};
-use super::{Hosted, Local, Standing, Table};
+use super::{Hosted, Local, NodeMetadata, Table};
 use crate::catalog::{CATALOG, Catalog, Head};
 use crate::codec::encode;
 use crate::events::PartitionEvent;
@@ -30,7 +30,7 @@ pub(super) struct Writer {
     /// Held for a whole transaction. It is locked before any of the mutexes.
     gate: RwLock<()>,
     accepts_concurrent_batches: bool,
-    annexes: Mutex<BTreeMap<GroupId, Annex>>,
+    aux_states: Mutex<BTreeMap<GroupId, AuxState>>,
     /// It is locked after the table.
     deltas: Mutex<Deltas>,
     /// Whether the store has been written to.
@@ -41,7 +41,7 @@ pub(super) struct Writer {
 
 impl Writer {
     pub(super) fn new(
-        annexes: BTreeMap<GroupId, Annex>,
+        aux_states: BTreeMap<GroupId, AuxState>,
         deltas: Deltas,
         has_owner: bool,
         accepts_concurrent_batches: bool,
@@ -50,7 +50,7 @@ impl Writer {
         Writer {
             gate,
             accepts_concurrent_batches,
-            annexes: annexes.into(),
+            aux_states: aux_states.into(),
             deltas: deltas.into(),
             has_owner: has_owner.into(),
             is_dirty,
@@ -75,7 +75,7 @@ impl Writer {
     }
 
     pub(super) fn session_epoch(&self, group: GroupId) -> Option<u64> {
-        self.annexes.try_lock().ok()?.get(&group).map(|annex| annex.sessions.horizons().epoch)
+        self.aux_states.try_lock().ok()?.get(&group).map(|aux_state| aux_state.sessions.horizons().epoch)
     }
 }
 
@@ -91,8 +91,8 @@ pub(crate) struct Transaction<'a> {
     /// The new positions of other partitions, which this transaction does not use again before it commits.
     positions: Vec<Change>,
     records: Changes,
-    /// The annexes that this transaction has taken out of the shared map until it ends.
-    claimed: BTreeMap<GroupId, Annex>,
+    /// The auxiliary states that this transaction has taken out of the shared map until it ends.
+    claimed: BTreeMap<GroupId, AuxState>,
     /// The events that follow the next commit.
     events: Vec<PartitionEvent>,
     /// The ranges whose data the next commit deletes.
@@ -105,7 +105,7 @@ pub(crate) struct Transaction<'a> {
 impl Drop for Transaction<'_> {
     fn drop(&mut self) {
         if !self.claimed.is_empty() {
-            self.annexes().extend(std::mem::take(&mut self.claimed));
+            self.aux_states().extend(std::mem::take(&mut self.claimed));
         }
         if self.timer.would_fail {
             self.local.writer.invalidate();
@@ -120,7 +120,7 @@ impl<'a> Transaction<'a> {
         let timer = local.monitor.time(work);
         if writer.is_dirty.load(Ordering::Relaxed) {
             let loaded = records::load(local.store.records()?)?;
-            *lock(&writer.annexes) = loaded.annexes;
+            *lock(&writer.aux_states) = loaded.aux_states;
             *lock(&writer.deltas) = loaded.deltas;
             local.integrity.absorb(loaded.marks);
             writer.has_owner.store(loaded.owner.is_some(), Ordering::Relaxed);
@@ -336,8 +336,8 @@ impl<'a> Transaction<'a> {
             if record.phase != Phase::Merged {
                 self.notify(PartitionEvent::Removed { partition: record.descriptor.clone() });
             }
-            let annex = self.annexes().remove(&group);
-            annex.into_iter().for_each(|mut annex| annex.clear(group, &mut self.records));
+            let aux_state = self.aux_states().remove(&group);
+            aux_state.into_iter().for_each(|mut aux_state| aux_state.clear(group, &mut self.records));
             self.records.insert(Key::Partition(group), None);
             self.partitions.insert(group, None);
         }
@@ -345,44 +345,48 @@ impl<'a> Transaction<'a> {
         Ok(())
     }
 
-    /// Takes the annexes of a concurrent batch under one lock, so that its commands share no lock with other batches. The batch
-    /// holds the lanes of these partitions, and every other user of their annexes waits for it.
-    pub(super) fn claim_annexes(&mut self, groups: impl Iterator<Item = GroupId>) {
+    /// Takes the auxiliary states of a concurrent batch under one lock, so that its commands share no lock with other
+    /// batches. The batch holds the lanes of these partitions, and every other user of those states waits for it.
+    pub(super) fn claim_aux_states(&mut self, groups: impl Iterator<Item = GroupId>) {
         if matches!(self.access, Access::Concurrent { .. }) {
             let groups: Vec<GroupId> = groups.collect();
-            let mut annexes = self.annexes();
-            self.claimed.extend(groups.into_iter().map(|group| (group, annexes.remove(&group).unwrap_or_default())));
+            let mut aux_states = self.aux_states();
+            self.claimed.extend(groups.into_iter().map(|group| (group, aux_states.remove(&group).unwrap_or_default())));
         }
     }
 
-    /// Gives access to a partition's annex, and stores the changes of its sessions.
-    pub(super) fn with_annex<T>(&mut self, group: GroupId, change: impl FnOnce(&mut Annex, &mut Changes) -> T) -> T {
-        let mut annexes;
-        let annex = match self.claimed.get_mut(&group) {
-            Some(annex) => annex,
+    /// Gives access to a partition's auxiliary state, and stores the changes of its sessions.
+    pub(super) fn with_aux_state<T>(
+        &mut self,
+        group: GroupId,
+        change: impl FnOnce(&mut AuxState, &mut Changes) -> T,
+    ) -> T {
+        let mut aux_states;
+        let aux_state = match self.claimed.get_mut(&group) {
+            Some(aux_state) => aux_state,
             None => {
-                annexes = lock(&self.local.writer.annexes);
-                annexes.entry(group).or_default()
+                aux_states = lock(&self.local.writer.aux_states);
+                aux_states.entry(group).or_default()
             }
         };
-        let result = change(annex, &mut self.records);
-        annex.store_sessions(group, &mut self.records);
+        let result = change(aux_state, &mut self.records);
+        aux_state.store_sessions(group, &mut self.records);
         result
     }
 
-    pub(super) fn annexes(&self) -> MutexGuard<'a, BTreeMap<GroupId, Annex>> {
-        lock(&self.local.writer.annexes)
+    pub(super) fn aux_states(&self) -> MutexGuard<'a, BTreeMap<GroupId, AuxState>> {
+        lock(&self.local.writer.aux_states)
     }
 
     /// Adds the sessions of a merge's source to its target.
     pub(super) fn merge_sessions(&mut self, target: GroupId, source: GroupId, index: LogIndex) {
-        let absorbed = self.annexes().remove(&source).unwrap_or_default();
-        self.with_annex(target, |annex, records| {
-            annex.add_legacy(target, absorbed.legacy.to_vec(), records);
-            annex.sessions.absorb(&absorbed.sessions, index);
+        let absorbed = self.aux_states().remove(&source).unwrap_or_default();
+        self.with_aux_state(target, |aux_state, records| {
+            aux_state.add_legacy(target, absorbed.legacy.to_vec(), records);
+            aux_state.sessions.absorb(&absorbed.sessions, index);
         });
         // The source's records are deleted with the source.
-        self.annexes().insert(source, absorbed);
+        self.aux_states().insert(source, absorbed);
     }
 
     pub(crate) fn replace_catalog(&mut self, new: Option<Catalog>) {
@@ -391,7 +395,7 @@ impl<'a> Transaction<'a> {
         self.records.extend(old.map(|entry| (Key::CatalogEntry(entry.descriptor.group), None)));
         self.records.extend([(Key::CatalogHead, None), (Key::Position(CATALOG), None)]);
         // Even the deletion of a record of format 2 must not reach a store that an earlier release may open.
-        self.records.extend(catalog.as_ref().and_then(Catalog::identity).map(|_| (Key::Charter, None)));
+        self.records.extend(catalog.as_ref().and_then(Catalog::identity).map(|_| (Key::Manifest, None)));
         *catalog = new;
         if let Some(new) = &*catalog {
             self.store_catalog(new, new.entries.values().map(|entry| entry.descriptor.group));
@@ -405,7 +409,7 @@ impl<'a> Transaction<'a> {
         let position: LogPosition = catalog.position;
         self.records.insert(Key::Position(CATALOG), Some(positions::encode_position(position)));
         self.records.insert(Key::CatalogHead, Some(encode(&catalog.head)));
-        self.records.extend(catalog.charter.as_ref().map(|charter| (Key::Charter, Some(encode(charter)))));
+        self.records.extend(catalog.manifest.as_ref().map(|manifest| (Key::Manifest, Some(encode(manifest)))));
         let entries =
             changed.into_iter().map(|group| (Key::CatalogEntry(group), catalog.entries.get(group).map(encode)));
         self.records.extend(entries);
@@ -425,11 +429,11 @@ impl<'a> Transaction<'a> {
         self.records.insert(Key::Replayed, Some(encode(&())));
     }
 
-    pub(crate) fn store_standing(&mut self, standing: &Standing) {
-        self.records.insert(Key::Standing, Some(encode(standing)));
+    pub(crate) fn store_metadata(&mut self, metadata: &NodeMetadata) {
+        self.records.insert(Key::NodeMetadata, Some(encode(metadata)));
         lock(&self.local.writer.deltas).allow();
 
-        if standing.promised.has_integrity_format() {
+        if metadata.promised.has_integrity_format() {
             self.local.integrity.start_storing_copies();
         }
     }

@@ -100,7 +100,7 @@ pub(crate) enum Command {
     Unfreeze(Attempt),
     /// The source can no longer be frozen for this attempt.
     EndMerge(Attempt),
-    /// A command of the application that is applied at most once. This and all later variants need a charter.
+    /// A command of the application that is applied at most once. This and all later variants need a manifest.
     WriteOnce {
         key: Bytes,
         data: Bytes,

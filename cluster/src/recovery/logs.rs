@@ -45,7 +45,7 @@ pub(super) fn read_tails(log_dir: &Path, loaded: &Loaded) -> Result<Tails, Recov
         return Err(failed(&"the directory is in use, so its node is running; stop the node first"));
     }
     let logged = Label::Directory(log_dir.to_owned()).read().map_err(|error| failed(&error))?.identity;
-    let stored = loaded.standing.identity().map(|identity| identity.get());
+    let stored = loaded.metadata.identity().map(|identity| identity.get());
     if loaded.owner != Some(stopped.node()) || stored.is_some() && stored != logged {
         return Err(failed(&"the directory belongs to another node or cluster than the store"));
     }

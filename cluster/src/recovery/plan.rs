@@ -7,7 +7,7 @@ use super::{RecoveryError, checksum, seal, unseal};
 use crate::catalog::{Origin, Versions, alternate_zones};
 use crate::codec::encode;
 use crate::config::ClusterConfig;
-use crate::local::{Loaded, Local, Standing, load_records};
+use crate::local::{Loaded, Local, NodeMetadata, load_records};
 use crate::quarantine::QuarantineReason;
 use crate::range::KeyRange;
 use crate::store::{PartitionStore, RecordChange};
@@ -238,7 +238,7 @@ impl RecoveryPlan {
             transaction.store_recovery(self.0.origin.checksum);
             if self.1.application_version > 0 {
                 let promised = Versions { application: self.1.application_version, ..Versions::default() };
-                transaction.store_standing(&Standing { promised, charter: None });
+                transaction.store_metadata(&NodeMetadata { promised, manifest: None });
             }
             Ok(())
         })?;

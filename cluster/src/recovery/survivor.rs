@@ -113,9 +113,9 @@ impl Survivor {
         let mut inventory = Inventory::new(new_id, &loaded).ok_or(RecoveryError::EmptyStore)?;
         let tails = log_dir.map(|log_dir| read_tails(log_dir, &loaded)).transpose()?.unwrap_or_default();
         let mut details = Details {
-            identity: loaded.standing.identity(),
-            application_version: loaded.standing.promised.application,
-            differing: loaded.standing.charter.as_ref().map(|charter| charter.differing.clone()).unwrap_or_default(),
+            identity: loaded.metadata.identity(),
+            application_version: loaded.metadata.promised.application,
+            differing: loaded.metadata.manifest.as_ref().map(|manifest| manifest.differing.clone()).unwrap_or_default(),
             has_log: log_dir.is_some(),
             ends: Vec::new(),
         };

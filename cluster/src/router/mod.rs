@@ -22,7 +22,7 @@ pub(crate) use restructuring::{check_merge, check_split, uncertain};
 pub(crate) use time_limit::TimeLimit;
 
 use crate::buffers::Buffers;
-use crate::catalog::Charter;
+use crate::catalog::Manifest;
 use crate::codec::decode;
 use crate::config::{FRESH_FOR, PartitionConfig};
 use crate::environment::{Backoff, Environment};
@@ -58,7 +58,7 @@ pub(crate) struct Router {
     /// A message makes the node poll the catalog now.
     pub(crate) refresh: (flume::Sender<()>, flume::Receiver<()>),
     pub(crate) membership: Mutex<Membership>,
-    pub(crate) charter_expected_until: Mutex<Duration>,
+    pub(crate) manifest_expected_until: Mutex<Duration>,
     /// The nodes that are known to belong to this node's cluster. The set matters only until the cluster has an identity.
     confirmed: Mutex<BTreeSet<NodeId>>,
     clients: Clients,
@@ -99,7 +99,7 @@ impl Router {
         let nonce = environment.nonce();
         let clients = Clients::new(nonce);
         local.captures.start_ids_after(nonce);
-        let (refresh, membership, charter_expected_until) = (flume::bounded(1), Mutex::default(), Mutex::default());
+        let (refresh, membership, manifest_expected_until) = (flume::bounded(1), Mutex::default(), Mutex::default());
         let (confirmed, buffers, reach) = Default::default();
         Router {
             node,
@@ -108,7 +108,7 @@ impl Router {
             config,
             refresh,
             membership,
-            charter_expected_until,
+            manifest_expected_until,
             confirmed,
             clients,
             buffers,
@@ -193,17 +193,17 @@ impl Router {
         }
     }
 
-    /// Notes that the cluster will probably get its charter within a few polls.
-    pub(crate) fn expect_charter(&self) {
-        *lock(&self.charter_expected_until) = self.environment.now() + self.config.poll_interval * FRESH_FOR;
+    /// Notes that the cluster will probably get its manifest within a few polls.
+    pub(crate) fn expect_manifest(&self) {
+        *lock(&self.manifest_expected_until) = self.environment.now() + self.config.poll_interval * FRESH_FOR;
     }
 
-    /// Returns the charter. If the cluster is about to get one, waits for that.
-    pub(crate) async fn expected_charter(&self) -> Option<Arc<Charter>> {
+    /// Returns the manifest. If the cluster is about to get one, waits for that.
+    pub(crate) async fn expected_manifest(&self) -> Option<Arc<Manifest>> {
         loop {
-            let charter = self.local.charter();
-            if charter.is_some() || self.environment.now() >= *lock(&self.charter_expected_until) {
-                return charter;
+            let manifest = self.local.manifest();
+            if manifest.is_some() || self.environment.now() >= *lock(&self.manifest_expected_until) {
+                return manifest;
             }
             self.environment.sleep(self.config.poll_interval / 25).await;
         }

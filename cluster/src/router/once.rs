@@ -49,7 +49,7 @@ impl Router {
             None
         };
         // All attempts must have the same format, because each format has its own sessions.
-        let settings = self.expected_charter().or(half_time).await.map(|charter| charter.settings);
+        let settings = self.expected_manifest().or(half_time).await.map(|manifest| manifest.settings);
 
         let mut client = self.clients.take();
         // A legacy session stays on both sides of a split, so it still rejects the client's earlier commands.

@@ -81,7 +81,7 @@ impl Reach {
 impl Router {
     /// Whether all nodes understand the messages that pass through a peer.
     pub(crate) fn may_relay(&self) -> bool {
-        self.local.charter().is_some() && !planted(Bug::NoDetour)
+        self.local.manifest().is_some() && !planted(Bug::NoDetour)
     }
 }
 

@@ -8,7 +8,7 @@
 use super::once::ticket;
 use super::retries::Attempts;
 use super::{Membership, Payload, Router, TimeLimit, response};
-use crate::catalog::Charter;
+use crate::catalog::Manifest;
 use crate::codec::encode;
 use crate::error::{Rejection, RequestError};
 use crate::lock::lock;
@@ -51,14 +51,14 @@ impl Router {
         limit: TimeLimit,
     ) -> Result<Bytes, RequestError> {
         let mut attempts = self.request_attempts(limit, data.len(), true);
-        let charter = self.wait_for_charter(&mut attempts).await?;
+        let manifest = self.wait_for_manifest(&mut attempts).await?;
 
         // An id belongs to its key, so its meaning does not depend on where the partitions are split.
         let id = xxh3_128(&encode(&(id, &key))).to_le_bytes();
-        let ticket = ticket(id, None, &charter.settings);
-        let remembered_until = limit.started.after(epoch_length(charter.settings.session_timeout));
+        let ticket = ticket(id, None, &manifest.settings);
+        let remembered_until = limit.started.after(epoch_length(manifest.settings.session_timeout));
 
-        if charter.versions.format < FENCES_FORMAT {
+        if manifest.versions.format < FENCES_FORMAT {
             // Until all nodes are upgraded, only the deadline keeps an attempt from outliving its id.
             attempts.end_by(remembered_until);
             return response(self.send_named(&mut attempts, &key, &data, ticket, None).await?);
@@ -89,15 +89,16 @@ impl Router {
 
     fn is_within_current_epoch_length(&self, limit: TimeLimit) -> bool {
         let is_in_contact = *lock(&self.membership) == Membership::Member;
-        let charter = self.local.charter().filter(|_| is_in_contact);
+        let manifest = self.local.manifest().filter(|_| is_in_contact);
 
-        charter.is_some_and(|charter| self.now() < limit.started.after(epoch_length(charter.settings.session_timeout)))
+        manifest
+            .is_some_and(|manifest| self.now() < limit.started.after(epoch_length(manifest.settings.session_timeout)))
     }
 
-    async fn wait_for_charter(&self, attempts: &mut Attempts<'_>) -> Result<Arc<Charter>, RequestError> {
+    async fn wait_for_manifest(&self, attempts: &mut Attempts<'_>) -> Result<Arc<Manifest>, RequestError> {
         loop {
-            if let Some(charter) = self.local.charter() {
-                return Ok(charter);
+            if let Some(manifest) = self.local.manifest() {
+                return Ok(manifest);
             }
             if let Some(problem) = self.permanent_failure() {
                 return Err(problem.into_failed());

@@ -45,7 +45,7 @@ pub(crate) struct Policy {
     pub(crate) is_outage: bool,
     pub(crate) is_restoring: bool,
     /// Whether all replicas of the catalog understand the commands of format 2.
-    pub(crate) has_charter: bool,
+    pub(crate) has_manifest: bool,
     pub(crate) kept: Boundaries,
 }
 

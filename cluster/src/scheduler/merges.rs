@@ -115,7 +115,7 @@ impl Merges {
             let aborts = source.descriptor.generation - merge.source_generation;
             let has_failed =
                 aborts >= ABORTS_MAX || situation.now >= merge.deadline || is_blocked(target, source, situation);
-            if has_failed && situation.facts.policy.has_charter {
+            if has_failed && situation.facts.policy.has_manifest {
                 commands.push(Command::CancelMerge(*group, source.descriptor.group));
                 board.back_off(*group, OperationReason::Merge);
             }

@@ -2,7 +2,7 @@
 
 use super::{Facts, Host, Policy, Scheduler, number_zones};
 use crate::catalog::{
-    CATALOG, Catalog, Charter, Command, NodeChange, NodeRecord, Origin, Report, Usage, Versions, alternate_zones,
+    CATALOG, Catalog, Command, Manifest, NodeChange, NodeRecord, Origin, Report, Usage, Versions, alternate_zones,
     round_robin,
 };
 use crate::config::{ClusterConfig, NodeSpec};
@@ -54,7 +54,7 @@ impl Model {
         let partitions = (0..partitions).map(partition).collect();
         let (replicas, removed) = (config.replicas, BTreeSet::new());
         let origin = Origin { ring: ring.clone(), removed, replicas, checksum: 0, generation: 1, partitions };
-        let charter = ClusterId::new(1).map(|identity| Charter::new(identity, Versions::default(), config.shared()));
+        let manifest = ClusterId::new(1).map(|identity| Manifest::new(identity, Versions::default(), config.shared()));
         let policy = Policy {
             settings: config.shared(),
             replicas,
@@ -63,11 +63,11 @@ impl Model {
             is_paused: false,
             is_outage: false,
             is_restoring: false,
-            has_charter: true,
+            has_manifest: true,
             kept: Default::default(),
         };
         let mut model = Model {
-            catalog: origin.catalog().with_charter(charter),
+            catalog: origin.catalog().with_manifest(manifest),
             scheduler: Scheduler::new(Facts::new(Vec::new(), policy.clone()), &Handover::default(), Duration::ZERO),
             hosts: (1..=nodes).map(|id| (NodeId(id), Host::new(NodeId(id), None))).collect(),
             policy,

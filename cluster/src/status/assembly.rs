@@ -1,7 +1,7 @@
 //! Combines this node's copy of the catalog with the replies of the other nodes.
 
 use super::{ClusterStatus, NodeStatus, PartitionProblem, PartitionStatus};
-use crate::catalog::{CATALOG, Charter, Entry, Head, NodeRecord};
+use crate::catalog::{CATALOG, Entry, Head, Manifest, NodeRecord};
 use crate::controller::{Survey, View};
 use crate::quarantine::{QuarantineReason, QuarantinedReplica};
 use crate::scheduler::OperationStatus;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 struct Sources<'a> {
     view: &'a View,
     head: &'a Head,
-    charter: Option<&'a Charter>,
+    manifest: Option<&'a Manifest>,
     /// `None` until the cluster has an identity.
     survey: Option<&'a Survey>,
     operations: BTreeMap<GroupId, &'a OperationStatus>,
@@ -26,7 +26,7 @@ impl ClusterStatus {
     pub(crate) fn new(
         view: &View,
         head: &Head,
-        charter: Option<&Charter>,
+        manifest: Option<&Manifest>,
         settings: SharedSettings,
         survey: Option<&Survey>,
     ) -> ClusterStatus {
@@ -35,7 +35,7 @@ impl ClusterStatus {
         let listed = overview.iter().flat_map(|overview| &overview.operations);
         let operations = listed.clone().map(|operation| (operation.group, operation)).collect();
         let copies = head.replicas.min(head.nodes.keys().filter(|node| head.is_staying(**node)).count());
-        let sources = Sources { view, head, charter, survey, operations, copies };
+        let sources = Sources { view, head, manifest, survey, operations, copies };
         let partitions: Vec<PartitionStatus> = view.entries.values().map(|entry| sources.partition(entry)).collect();
         let catalog =
             (Arc::clone(&head.members.configuration), sources.unavailable(CATALOG, &head.members.configuration));
@@ -46,7 +46,7 @@ impl ClusterStatus {
                 && sources.is_placed(&own.members, &own.wanted)
         };
         let is_settled = head.unreviewed.is_none()
-            && (charter.is_none() || overview.is_some_and(|overview| overview.is_settled))
+            && (manifest.is_none() || overview.is_some_and(|overview| overview.is_settled))
             && view.entries.is_complete()
             && catalog.1.is_empty()
             && sources.is_placed(&catalog.0, &head.wanted)
@@ -56,13 +56,13 @@ impl ClusterStatus {
             nodes: head.nodes.values().map(|node| sources.node(node)).collect(),
             partitions,
             is_settled,
-            identity: charter.map(|charter| charter.identity),
+            identity: manifest.map(|manifest| manifest.identity),
             settings,
-            application_version: charter.map_or(0, |charter| charter.versions.application),
-            is_restoring: charter.is_some_and(Charter::is_restoring),
+            application_version: manifest.map_or(0, |manifest| manifest.versions.application),
+            is_restoring: manifest.is_some_and(Manifest::is_restoring),
             operations: listed.cloned().collect(),
             operation_counts: overview.map(|overview| overview.counts.clone()).unwrap_or_default(),
-            is_balancing_paused: charter.is_some_and(|charter| charter.controls.is_balancing_paused),
+            is_balancing_paused: manifest.is_some_and(|manifest| manifest.controls.is_balancing_paused),
             is_waiting_for_nodes: briefing.is_some_and(|briefing| briefing.is_outage),
             catalog,
             has_diagnoses: briefing.is_some(),
@@ -73,7 +73,7 @@ impl ClusterStatus {
 impl Sources<'_> {
     fn node(&self, node: &NodeRecord) -> NodeStatus {
         let (view, id) = (self.view, node.spec.id);
-        let (notes, controls) = (view.notes.nodes.get(&id), self.charter.map(|charter| &charter.controls));
+        let (notes, controls) = (view.notes.nodes.get(&id), self.manifest.map(|manifest| &manifest.controls));
         let diagnosis = self.survey.and_then(|survey| survey.briefing.as_ref()?.diagnoses.get(&id));
         NodeStatus {
             spec: node.spec.clone(),
@@ -128,12 +128,12 @@ impl Sources<'_> {
             unavailable,
             problem: problems.into_iter().find_map(|(applies, problem)| applies.then_some(problem)),
             operation: self.operations.get(&group).map(|operation| OperationStatus::clone(operation)),
-            is_kept: self.charter.is_some_and(|charter| charter.controls.kept.contains(group)),
+            is_kept: self.manifest.is_some_and(|manifest| manifest.controls.kept.contains(group)),
         }
     }
 
     fn quarantined(&self, group: GroupId, members: &Configuration) -> Vec<QuarantinedReplica> {
-        let listed = self.charter.map(|charter| charter.differing_nodes(group, members)).unwrap_or_default();
+        let listed = self.manifest.map(|manifest| manifest.differing_nodes(group, members)).unwrap_or_default();
         let find = |node: NodeId| {
             let reported = self.survey.and_then(|survey| survey.quarantined.get(&(group, node))).cloned();
             let differs = QuarantinedReplica { node, reason: QuarantineReason::Differs, error: String::new() };

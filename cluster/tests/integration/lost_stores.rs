@@ -9,7 +9,7 @@ use raftyard_node::{GroupId, Node, NodeId};
 use raftyard_testkit::wait_until;
 
 #[test]
-fn the_founding_node_copies_its_adopted_data_back_from_the_nodes_that_it_has_added() {
+fn the_bootstrapping_node_copies_its_adopted_data_back_from_the_nodes_that_it_has_added() {
     let network = TestCluster::new(3);
     let mut founding = config(1, "");
     founding.adopt_data = true;

@@ -217,11 +217,11 @@ pub(crate) async fn publish(
     Ok(())
 }
 
-/// Removes the replicas that have received a ruling from the list that the charter had before format 3.
+/// Removes the replicas that have received a ruling from the list that the manifest had before format 3.
 async fn clear_listed(cluster: &ClusterLink, group: GroupId, comparison: &Comparison) {
-    let Some(charter) = cluster.router.local.charter() else { return };
+    let Some(manifest) = cluster.router.local.manifest() else { return };
     let judged = comparison.marks().map(|(member, _)| member.replica);
-    let listed = judged.filter(|replica| charter.differing.contains(&(group, *replica)));
+    let listed = judged.filter(|replica| manifest.differing.contains(&(group, *replica)));
     let cleared: Vec<_> = listed.map(|replica| (replica, false)).collect();
 
     if !cleared.is_empty() {

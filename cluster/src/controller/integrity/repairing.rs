@@ -176,13 +176,13 @@ impl Auditor {
     ) -> Option<Step> {
         let router = &*self.router;
         let group = status.group;
-        let charter = router.local.charter().filter(|charter| charter.has_integrity_format())?;
+        let manifest = router.local.manifest().filter(|manifest| manifest.has_integrity_format())?;
 
         // A replica keeps its vote for as long as its node could not take a new copy.
         let is_learner = |member: &Member| status.configuration.is_learner(member.replica);
         let is_replaceable = |member: &Member| {
             cluster.view().alive.contains(&member.node)
-                && !charter.controls.maintenance.contains(&member.node)
+                && !manifest.controls.maintenance.contains(&member.node)
                 && check_discard(status, member.replica, wanted).is_ok()
         };
         let faulty: Vec<Member> = self.with_case(group, |case| case.faulty().collect());

@@ -1,5 +1,5 @@
 use super::*;
-use crate::local::{Hosted, Local, Standing, Transaction, load_records};
+use crate::local::{Hosted, Local, NodeMetadata, Transaction, load_records};
 use crate::partition::{Members, Record};
 use crate::range::{Descriptor, KeyRange};
 use crate::store::PartitionStore;
@@ -27,7 +27,7 @@ impl Partitions {
     /// Gives the store format 2.
     fn upgrade(&self) {
         let promise = |transaction: &mut Transaction<'_>| {
-            transaction.store_standing(&Standing::default());
+            transaction.store_metadata(&NodeMetadata::default());
             Ok(())
         };
         self.local.write(promise).unwrap();

@@ -43,7 +43,7 @@ fn is_deferred(local: &Local, record: &Record) -> bool {
 
 /// Installs a snapshot without data.
 fn install_empty(local: &Local, record: &Record) {
-    let sessions = crate::local::annex::Annex::default().encode();
+    let sessions = crate::local::aux_state::AuxState::default().encode();
     let mut source = Source::new(&sessions, Some(MemoryStore::default().snapshot(&record.descriptor.range).unwrap()));
     let Offer::Accept(mut sink) = local.offer(record.group(), &encode(record)).unwrap() else {
         panic!("the snapshot was not accepted");

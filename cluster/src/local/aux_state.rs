@@ -17,13 +17,13 @@ type Extension = (Horizons, Vec<(SessionId, Session)>, Staged);
 type Staged = BTreeMap<u32, (u64, Bytes)>;
 
 #[derive(Debug, Default)]
-pub(super) struct Annex {
+pub(super) struct AuxState {
     pub(super) legacy: LegacySessions,
     pub(super) sessions: Sessions,
     pub(super) staged: Staged,
 }
 
-impl Annex {
+impl AuxState {
     /// Adds the changes of `sessions` to `records`.
     pub(super) fn store_sessions(&mut self, group: GroupId, records: &mut Changes) {
         let (horizons, sessions) = self.sessions.take_changes();

@@ -1,6 +1,6 @@
 //! The part of the catalog that format 2 has added: the cluster's identity, its versions and its shared settings.
 //!
-//! A catalog starts without a charter. Its leader establishes the charter when every node has promised to support it, so a new cluster
+//! A catalog starts without a manifest. Its leader establishes the manifest when every node has promised to support it, so a new cluster
 //! and an upgraded cluster take the same steps.
 
 use super::{Entry, Head};
@@ -16,8 +16,8 @@ use std::collections::BTreeSet;
 /// The newest format of commands and records that this release supports. Version 0.1.3 supports format 1, and
 /// version 0.1.4 supports format 2.
 pub(crate) const FORMAT: u32 = 3;
-/// The format that has added the charter.
-pub(crate) const CHARTER_FORMAT: u32 = 2;
+/// The format that has added the manifest.
+pub(crate) const MANIFEST_FORMAT: u32 = 2;
 /// The format that has added the commands that compare and quarantine replicas.
 const INTEGRITY_FORMAT: u32 = 3;
 /// Maximum number of differing replicas that the catalog lists.
@@ -31,7 +31,7 @@ pub(crate) struct Versions {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Charter {
+pub(crate) struct Manifest {
     pub(crate) identity: ClusterId,
     /// Every node supports these versions. They never decrease.
     pub(crate) versions: Versions,
@@ -62,7 +62,7 @@ pub(crate) struct Claim {
     pub(crate) nonce: u64,
 }
 
-/// A change to the charter.
+/// A change to the manifest.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Amendment {
     /// These nodes have promised to support the versions. It has no effect if the cluster has other nodes too.
@@ -99,9 +99,9 @@ impl Versions {
     }
 }
 
-impl Charter {
-    pub(crate) fn new(identity: ClusterId, versions: Versions, settings: SharedSettings) -> Charter {
-        Charter {
+impl Manifest {
+    pub(crate) fn new(identity: ClusterId, versions: Versions, settings: SharedSettings) -> Manifest {
+        Manifest {
             identity,
             versions,
             settings,
