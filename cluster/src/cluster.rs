@@ -8,7 +8,6 @@ use crate::controls::Boundaries;
 use crate::environment::{BoxFuture, Environment, Operation};
 use crate::error::{OpenError, OperationError, Rejection, RequestError};
 use crate::identity::ClusterId;
-use crate::lock::lock;
 use crate::partitioned_node::PartitionedNode;
 use crate::range::Descriptor;
 use crate::requests::Requests;
@@ -106,7 +105,7 @@ impl Cluster {
     /// a lower version can no longer start or connect. It is zero until this node has learned it.
     #[must_use]
     pub fn application_version(&self) -> u64 {
-        self.link.router.local.manifest().map_or(0, |manifest| manifest.versions.application)
+        self.link.router.local().manifest().map_or(0, |manifest| manifest.versions.application)
     }
 
     /// Returns the underlying node, for its health, its events and the status of its replicas.
@@ -177,7 +176,7 @@ impl Cluster {
     /// If it has only sent follower reads, it may return another voter.
     #[must_use]
     pub fn leader_of(&self, key: &[u8]) -> Option<NodeId> {
-        self.link.router.local.routes().leader_of(key).map(|(_, leader)| leader)
+        self.link.router.local().routes().leader_of(key).map(|(_, leader)| leader)
     }
 
     /// Returns the partitions whose data is on this node, in the order of their keys.
@@ -197,7 +196,7 @@ impl Cluster {
     ) -> Operation<Result<(Descriptor, Descriptor), OperationError>> {
         let (link, partition, key) = (Arc::clone(&self.link), partition.clone(), key.into());
         Operation::new(async move {
-            check_split(&link.router.local, &partition, &key)?;
+            check_split(link.router.local(), &partition, &key)?;
             let is_merging = |view: &View| {
                 view.entries.get(partition.group).is_some_and(|entry| Catalog::is_merging(&view.entries, entry))
             };
@@ -425,7 +424,7 @@ impl Cluster {
                 ClusterStatus::new(
                     view,
                     head,
-                    link.router.local.manifest().as_deref(),
+                    link.router.local().manifest().as_deref(),
                     link.settings(),
                     survey.as_ref(),
                 )
@@ -453,10 +452,10 @@ impl Cluster {
     /// Gives the other nodes a moment to show that this node must not start. The same checks continue in the background.
     fn check_with_peers(self) -> Result<Cluster, OpenError> {
         let (link, started) = (&self.link, Instant::now());
-        let candidacy_timeout = PROBE_TIMEOUT.min(link.router.config.poll_interval);
+        let candidacy_timeout = PROBE_TIMEOUT.min(link.router.poll_interval());
         loop {
             link.check_own_part();
-            let membership = lock(&link.router.membership).clone();
+            let membership = link.router.membership();
             if let Membership::Refused(reason) = membership {
                 // The mismatch is the error that the caller needs.
                 let _ = self.shutdown();
@@ -482,9 +481,9 @@ impl Cluster {
 
     fn change_nodes(&self, change: NodeChange) -> Operation<Result<(), OperationError>> {
         let link = Arc::clone(&self.link);
-        Operation::new(async move {
-            link.command(&Command::Node(change), link.router.config.request_timeout).await.map(drop)
-        })
+        Operation::new(
+            async move { link.command(&Command::Node(change), link.router.request_timeout()).await.map(drop) },
+        )
     }
 }
 

@@ -177,14 +177,14 @@ impl PartitionedNode for Node {
         let (local, _) = Local::load(builder.config().node, false, Box::new(store))?;
         let is_store_new = local.is_store_new();
         let may_be_lost = is_store_new && builder.label().read()?.is_used;
-        let has_unrecorded_data = may_be_lost && local.store.has_data(&KeyRange::default())?;
+        let has_unrecorded_data = may_be_lost && local.store().has_data(&KeyRange::default())?;
         local.prepare(|_| ())?;
 
         let proposal_timeout = builder.config().proposal_timeout;
         let node = builder.open_store(Arc::clone(&local))?;
         if may_be_lost && let Some(members) = logged_members(&node)? {
-            check_lost_store(local.own, &members, has_unrecorded_data)?;
-        } else if is_store_new && config.may_bootstrap && first.configuration.member_on(local.own).is_some() {
+            check_lost_store(local.node_id(), &members, has_unrecorded_data)?;
+        } else if is_store_new && config.may_bootstrap && first.configuration.member_on(local.node_id()).is_some() {
             store_first_partition(&local, first, config.sessions_max)?;
         }
 
@@ -225,16 +225,16 @@ impl PartitionedNode for Node {
     }
 
     fn route(&self, key: &[u8]) -> Option<Descriptor> {
-        router(self).ok()?.local.routes().descriptor_of(key).cloned()
+        router(self).ok()?.local().routes().descriptor_of(key).cloned()
     }
 
     fn local_partitions(&self) -> Vec<Descriptor> {
         let Ok(router) = router(self) else { return Vec::new() };
-        router.local.table().owners().map(|hosted| hosted.record.descriptor.clone()).collect()
+        router.local().table().owners().map(|hosted| hosted.record.descriptor.clone()).collect()
     }
 
     fn quarantined_partitions(&self) -> Vec<(Descriptor, QuarantinedReplica)> {
-        router(self).map(|router| router.local.quarantined_partitions()).unwrap_or_default()
+        router(self).map(|router| router.local().quarantined_partitions()).unwrap_or_default()
     }
 
     fn end_quarantine(&self, partition: &Descriptor) -> Operation<Result<(), RequestError>> {
@@ -243,7 +243,7 @@ impl PartitionedNode for Node {
 
         Operation::new(async move {
             let router = router?;
-            router.local.end_quarantine(&range);
+            router.local().end_quarantine(&range);
 
             let stored = router.unblock(Local::sync_with_marks).await;
             stored.map_err(|error| Problem::new(Cause::MachineFailed, error).into_unknown())
@@ -259,9 +259,9 @@ impl PartitionedNode for Node {
         let (router, partition, key) = (router_without_catalog(self), partition.clone(), key.into());
         Operation::new(async move {
             let router = router?;
-            check_split(&router.local, &partition, &key)?;
-            let is_known = router.local.routes().descriptor(child).is_some();
-            let location = router.node.group(child).locate().await.map_err(|error| match error.is_retryable() {
+            check_split(router.local(), &partition, &key)?;
+            let is_known = router.local().routes().descriptor(child).is_some();
+            let location = router.node().group(child).locate().await.map_err(|error| match error.is_retryable() {
                 true => unavailable_problem(error).into_unavailable(),
                 false => unavailable_problem(error).into_failed(),
             })?;
@@ -276,7 +276,7 @@ impl PartitionedNode for Node {
         let (router, left, right) = (router_without_catalog(self), left.clone(), right.clone());
         Operation::new(async move {
             let router = router?;
-            check_merge(&router.local, &left, &right)?;
+            check_merge(router.local(), &left, &right)?;
             router.merge(&left, &right).await
         })
     }
@@ -292,7 +292,7 @@ fn router(node: &Node) -> Result<Arc<Router>, RequestError> {
 /// A catalog allocates the ids of children, and moves partitions together for a merge. A caller must not bypass it.
 fn router_without_catalog(node: &Node) -> Result<Arc<Router>, RequestError> {
     let router = router(node)?;
-    if router.local.has_catalog {
+    if router.local().has_catalog() {
         let problem =
             "this node belongs to a Cluster; call Cluster::split, Cluster::merge or Cluster::trust_replica instead";
         return Err(Problem::new(Cause::InvalidRequest, problem).into_failed());

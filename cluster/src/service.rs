@@ -2,7 +2,6 @@
 
 use crate::environment::{BoxFuture, Environment, Host};
 use crate::local::Local;
-use crate::lock::lock;
 use crate::router::{Membership, Router};
 use futures_lite::FutureExt;
 use raftyard_node::Node;
@@ -31,7 +30,7 @@ impl PartitionService {
         let stopping = Arc::clone(&router);
         let thread = std::thread::Builder::new().name("raftyard-cluster".to_owned()).spawn(move || {
             futures_lite::future::block_on(async { stopped.recv_async().await.unwrap_or_default() }.or(controller));
-            *lock(&stopping.membership) = Membership::Stopped;
+            stopping.end_membership(Membership::Stopped);
             drop((stopping, in_use));
             let _ = released.recv();
         })?;
@@ -50,7 +49,7 @@ impl Service for PartitionService {
     }
 
     fn close(self: Box<Self>) {
-        let local = Arc::clone(&self.router.local);
+        let local = Arc::clone(self.router.local());
         drop(self);
         // A restart would replay the unsynced writes from the log, but a recovery reads only the store.
         if let Err(error) = local.catch_panic(Local::sync_with_marks) {

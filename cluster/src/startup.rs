@@ -13,7 +13,7 @@ use crate::partition::{INITIAL_POSITION, KEY_BYTES_MAX};
 use crate::range::KeyRange;
 use crate::store::{PartitionStore, finds_data};
 use raftyard_node::label::{Label, Provenance};
-use raftyard_node::service::{Affiliation, Credentials};
+use raftyard_node::service::Credentials;
 use raftyard_node::settings::Resolver;
 use raftyard_node::store::Store;
 use raftyard_node::{Node, NodeId};
@@ -77,7 +77,7 @@ impl PreparedCluster {
         };
         check_versions(supported, metadata.promised)?;
         if local.is_store_new() {
-            let (store, all) = (&*local.store, KeyRange::default());
+            let (store, all) = (local.store(), KeyRange::default());
             if !config.adopt_data && store.has_data(&all)? {
                 return Err(OpenError::UnexpectedData);
             }
@@ -95,8 +95,7 @@ impl PreparedCluster {
         if !setup.is_previous_release {
             let identity = check_identities(&local, &metadata, log, &config)?.map_or(0, ClusterId::get);
             let version_min = metadata.manifest.as_ref().map_or(0, |manifest| manifest.versions.application);
-            let affiliation = local.affiliation.get_or_init(Arc::<Affiliation>::default);
-            affiliation.set_credentials(Credentials { identity, version: supported.application, version_min });
+            local.set_credentials(Credentials { identity, version: supported.application, version_min });
         }
         let is_initial = config.initial_nodes.iter().any(|node| node.id == setup.id);
         let asks_others =
@@ -145,7 +144,7 @@ impl PreparedCluster {
         }
 
         let members = members.unwrap_or_default();
-        check_lost_store(self.local.own, &members, self.config.adopt_data)?;
+        check_lost_store(self.local.node_id(), &members, self.config.adopt_data)?;
         self.former_peers = Some(members);
 
         if is_labelled {
@@ -168,7 +167,7 @@ impl PreparedCluster {
 
 impl fmt::Debug for PreparedCluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PreparedCluster").field("node", &self.local.own).finish_non_exhaustive()
+        f.debug_struct("PreparedCluster").field("node", &self.local.node_id()).finish_non_exhaustive()
     }
 }
 

@@ -136,7 +136,7 @@ impl Command {
 }
 
 fn find_partition(cluster: &Cluster, group: GroupId) -> Option<Descriptor> {
-    cluster.link.router.local.routes().descriptor(group).cloned()
+    cluster.link.router.local().routes().descriptor(group).cloned()
 }
 
 fn no_partition(group: GroupId) -> Operation<HttpResponse> {
@@ -152,7 +152,7 @@ fn inspect(
     // A large cluster may need the whole `request_timeout`, but a node without a catalog can explain that sooner.
     let explanation = async move {
         loop {
-            router.environment.sleep(STATUS_TIMEOUT).await;
+            router.sleep(STATUS_TIMEOUT).await;
             if let Some(advice) = router.advice() {
                 return HttpResponse::text(503, advice);
             }

@@ -77,11 +77,11 @@ impl<'a, W: Write + Send + 'static> Copier<'a, W> {
 
     async fn capture(&mut self, start: &Bytes) -> Option<Capture<'a>> {
         let router = &*self.link.router;
-        if self.is_log_full || router.local.is_restoring() || !router.local.has_integrity_format() {
+        if self.is_log_full || router.local().is_restoring() || !router.local().has_integrity_format() {
             return None;
         }
 
-        let timeout = router.config.request_timeout / TIMEOUT_DIVISOR;
+        let timeout = router.request_timeout() / TIMEOUT_DIVISOR;
         let result = Capture::take(router, start, Content::Snapshot, timeout).await;
         result.inspect_err(|error| self.is_log_full = error.root_cause() == Cause::DiskFull).ok()
     }
@@ -95,7 +95,7 @@ impl<'a, W: Write + Send + 'static> Copier<'a, W> {
     ) -> Result<Outcome, BackupError> {
         let router = &*self.link.router;
         let partition = &capture.record.descriptor;
-        let leader = router.local.routes().locate_group(partition.group).and_then(|to| to.leader);
+        let leader = router.local().routes().locate_group(partition.group).and_then(|to| to.leader);
 
         let mut voters: Vec<Member> = capture.record.members.configuration.voters().collect();
         voters.sort_by_key(|voter| {
@@ -162,7 +162,7 @@ impl<'a, W: Write + Send + 'static> Copier<'a, W> {
         let router = &*self.link.router;
         let patience = match self.link.is_troubled(voter.node) {
             true => router.call_timeout(),
-            false => router.config.request_timeout / TIMEOUT_DIVISOR,
+            false => router.request_timeout() / TIMEOUT_DIVISOR,
         };
 
         let condition = capture.wait_for(voter, patience).await?;
@@ -210,7 +210,7 @@ impl<'a, W: Write + Send + 'static> Copier<'a, W> {
         let router = &*self.link.router;
         let query = encode(&Query::Export { start: start.clone() });
 
-        match router.attempts(router.config.request_timeout, true).query(start, ReadMode::Index, &query).await? {
+        match router.attempts(router.request_timeout(), true).query(start, ReadMode::Index, &query).await? {
             Reply::Export { node, export, range } => {
                 let end = range.end.clone();
                 let copied = self.copy(node, export, range).await?;
@@ -252,7 +252,7 @@ impl<'a, W: Write + Send + 'static> Copier<'a, W> {
         let router = &*self.link.router;
         let call = encode(&Message::Chunk { export, number, bytes_max: self.link.message_bytes });
 
-        let reply = router.call(router.config.request_timeout, node, call).await.map_err(|error| error.to_string())?;
+        let reply = router.call(router.request_timeout(), node, call).await.map_err(|error| error.to_string())?;
         decode(&reply).map_err(|error| error.to_string())?
     }
 }

@@ -115,7 +115,7 @@ fn name_path(path: &Path, error: &io::Error) -> io::Error {
 
 pub(crate) async fn write_file(link: &ClusterLink, path: PathBuf) -> Result<Backup, BackupError> {
     let mut partial = path.clone().into_os_string();
-    partial.push(format!(".{:016x}.partial", link.router.environment.nonce()));
+    partial.push(format!(".{:016x}.partial", link.router.environment().nonce()));
     let partial = Arc::new(PartialFile(partial.into()));
     let (target, created) = (path.clone(), Arc::clone(&partial));
     let create = move |_: &_| match target.symlink_metadata() {
@@ -138,7 +138,7 @@ pub(crate) async fn write_file(link: &ClusterLink, path: PathBuf) -> Result<Back
 pub(crate) async fn write(link: &ClusterLink, output: impl Write + Send + 'static) -> Result<Backup, BackupError> {
     let router = &*link.router;
     router.expected_manifest().await;
-    let header = Header { id: router.environment.nonce(), identity: router.local.identity() };
+    let header = Header { id: router.environment().nonce(), identity: router.local().identity() };
     let writer = Blocking::new(Writer::new(output, header));
 
     let mut copier = Copier::new(link, &writer);
@@ -148,7 +148,7 @@ pub(crate) async fn write(link: &ClusterLink, output: impl Write + Send + 'stati
     }
 
     // A version that was raised during the backup may have changed the data. The catalog need not be available, though.
-    let version = router.local.manifest().map_or(0, |manifest| manifest.versions.application);
+    let version = router.local().manifest().map_or(0, |manifest| manifest.versions.application);
     let backup = writer.run(router, move |writer| Ok(writer.finish(version)?)).await?;
 
     if !backup.is_checked() {

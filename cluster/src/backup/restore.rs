@@ -34,7 +34,7 @@ pub(crate) async fn restore<R: Read + Seek + Send + 'static>(
     let manifest = retry(router, || async { Ok(link.current_manifest().await?) }).await?;
     let claim = begin(link, &manifest, id, &backup).await?;
     // The nodes stop serving when they learn of the restore.
-    router.environment.sleep(router.config.poll_interval * ANNOUNCEMENT_POLLS).await;
+    router.sleep(router.poll_interval() * ANNOUNCEMENT_POLLS).await;
     // Splitting first lets the placement spread the partitions while they are still empty.
     for (range, _) in &ranges {
         retry(router, || align(link, range)).await?;
@@ -47,7 +47,7 @@ pub(crate) async fn restore<R: Read + Seek + Send + 'static>(
     }
     link.amend(Amendment::EndRestore(claim)).await?;
     expect_state(link, Restore::Done(id)).await?;
-    router.environment.sleep(router.config.poll_interval * ANNOUNCEMENT_POLLS).await;
+    router.sleep(router.poll_interval() * ANNOUNCEMENT_POLLS).await;
     Ok(backup)
 }
 
@@ -69,7 +69,7 @@ async fn begin(link: &ClusterLink, manifest: &Manifest, id: u64, backup: &Backup
         next = if has_data { return Err(Rejection::NotEmpty.into()) } else { partition.range.end };
     }
     let round = if let Restore::InProgress(known) = manifest.restore { known.round + 1 } else { 0 };
-    let claim = Claim { backup: id, round, nonce: link.router.environment.nonce() };
+    let claim = Claim { backup: id, round, nonce: link.router.environment().nonce() };
     link.amend(Amendment::BeginRestore(claim)).await?;
     Ok(claim)
 }
@@ -93,7 +93,7 @@ async fn retry<T, F: Future<Output = Result<T, BackupError>>>(
             )) => {}
             result => return result,
         }
-        router.environment.sleep(router.config.poll_interval).await;
+        router.sleep(router.poll_interval()).await;
     }
     step().await
 }
@@ -128,13 +128,13 @@ async fn import<R: Read + Seek + Send + 'static>(
     // A call that takes over after this check imports the range again before any client writes. That raises the generation, so this
     // call cannot overwrite a client's write.
     expect_state(link, Restore::InProgress(claim)).await?;
-    let (attempt, mut number) = (router.environment.nonce(), 0);
+    let (attempt, mut number) = (router.environment().nonce(), 0);
     reader.run(router, move |reader| Ok(reader.seek(offset)?)).await?;
     while let Some(mut rest) = reader.run(router, Reader::read_chunk).await? {
         while !rest.is_empty() {
             let chunk = rest.split_to(rest.len().min(link.message_bytes));
             router
-                .step(group, &Command::Stage { generation, attempt, number, chunk }, router.config.request_timeout)
+                .step(group, &Command::Stage { generation, attempt, number, chunk }, router.request_timeout())
                 .await?;
             number += 1;
         }
@@ -147,17 +147,17 @@ async fn import<R: Read + Seek + Send + 'static>(
         return Err(OperationError::from(Rejection::Invalid(problem)).into());
     }
     expects_empty.store(false, Ordering::Relaxed);
-    router.step(group, &Command::Import { generation, attempt, chunks: number }, router.config.request_timeout).await?;
+    router.step(group, &Command::Import { generation, attempt, chunks: number }, router.request_timeout()).await?;
     Ok(())
 }
 
 /// Returns the partition that has `key`, and whether it has data.
 async fn inspect(router: &Router, key: &Bytes) -> Result<(Descriptor, bool), OperationError> {
     let (query, mut attempts) =
-        (encode(&Query::Inspect { key: key.clone() }), router.attempts(router.config.request_timeout, true));
+        (encode(&Query::Inspect { key: key.clone() }), router.attempts(router.request_timeout(), true));
     match attempts.send_to_key(key, || Payload::Read(ReadMode::Index, query.clone())).await? {
         Reply::Inspected(record, has_data) => {
-            router.local.routes().learn_record(&record);
+            router.local().routes().learn_record(&record);
             Ok((record.descriptor.clone(), has_data))
         }
         Reply::Rejected(rejection) => Err(rejection.into()),

@@ -151,7 +151,8 @@ pub(super) struct Changes {
 
 impl Controller {
     pub(super) async fn serve_calls(&self) {
-        let calls = stream::unfold(self.router.node.calls(), |calls| async move { Some((calls.next().await?, calls)) });
+        let calls =
+            stream::unfold(self.router.node().calls(), |calls| async move { Some((calls.next().await?, calls)) });
         let ((syncs, waiting), (relays, relayed)) = (flume::bounded(presync::WAITING_MAX), flume::bounded(RELAYS_MAX));
         let relayed = stream::unfold(relayed, |relayed: flume::Receiver<_>| async move {
             Some((relayed.recv_async().await.ok()?, relayed))
@@ -196,7 +197,7 @@ impl Controller {
                 call.reply(encode(&self.confirm(attempt, confirmation).await))
             }
             (Message::Poll { version, cores, replicas_missing }, Some(cluster)) => {
-                let contact = Contact { at: self.router.environment.now(), version, cores, replicas_missing, presence };
+                let contact = Contact { at: self.router.now(), version, cores, replicas_missing, presence };
                 let (reply, notes) = cluster.serve_poll(sender, contact).await;
                 call.reply(encode_extended(&reply, notes));
             }
@@ -217,7 +218,7 @@ impl Controller {
             (Message::Chunk { export, number, bytes_max }, Some(cluster)) => {
                 let bytes_max = bytes_max.clamp(1, cluster.message_bytes);
                 let chunk =
-                    self.router.unblock(move |local| local.captures.read(local, export, number, bytes_max)).await;
+                    self.router.unblock(move |local| local.captures().read(local, export, number, bytes_max)).await;
                 call.reply(encode(&chunk.map_err(|error| error.to_string())));
             }
             (Message::Led { after }, Some(cluster)) => {

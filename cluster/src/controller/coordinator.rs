@@ -46,17 +46,17 @@ impl ClusterLink {
     pub(super) async fn serve_poll(&self, sender: NodeId, contact: Contact) -> (PollReply, Option<Notes>) {
         let (router, now, version) = (&self.router, contact.at, contact.version);
         // Nodes delete replicas because of this reply, so it must never be older than an earlier one.
-        if let Err(error) = router.node.group(CATALOG).read_barrier(ReadMode::Index).await {
+        if let Err(error) = router.node().group(CATALOG).read_barrier(ReadMode::Index).await {
             let known = router
-                .local
+                .local()
                 .routes()
                 .destination(CATALOG, [].into())
                 .leader
-                .filter(|leader| *leader != router.local.own);
+                .filter(|leader| *leader != router.node_id());
             let leader = error.leader().or(known).and_then(|leader| Some((leader, self.addresses.get(leader)?)));
             return (PollReply::NotLeader(leader), None);
         }
-        let Some(catalog) = &*router.local.catalog() else { return (PollReply::NotLeader(None), None) };
+        let Some(catalog) = &*router.local().catalog() else { return (PollReply::NotLeader(None), None) };
         let wants_notes = contact.presence.is_some() && self.has_greetings();
         let mut contacts = lock(&self.contacts);
         if contact.counts_for(catalog.manifest.as_ref()) || !self.has_greetings() {
@@ -80,7 +80,7 @@ impl ClusterLink {
     }
 
     pub(super) fn is_recent(&self, contact: &Contact, now: Duration) -> bool {
-        now.saturating_sub(contact.at) <= self.router.config.poll_interval * FRESH_FOR
+        now.saturating_sub(contact.at) <= self.router.poll_interval() * FRESH_FOR
     }
 
     fn notes(&self, catalog: &Catalog, alive: &[NodeId], has_changed: bool) -> Notes {
@@ -124,14 +124,14 @@ impl ClusterLink {
         let newcomers = lock(&self.newcomers);
 
         // Each of its polls may wait for a timeout, and it also tries the other nodes.
-        let is_recent = |contact: &&Contact| router.environment.now() < contact.at + router.call_timeout() * 16;
+        let is_recent = |contact: &&Contact| router.now() < contact.at + router.call_timeout() * 16;
         let presence = newcomers.get(&node).filter(is_recent)?.presence.as_ref()?;
         if manifest.is_some_and(|manifest| presence.supported.format < manifest.versions.format) {
             return Some(format!("its release {} is too old for this cluster; upgrade it", presence.release));
         }
 
         // A node that has restarted on a wrong address never receives the catalog.
-        let address = self.addresses.get(node).filter(|_| router.reach.is_unreachable(node))?;
+        let address = self.addresses.get(node).filter(|_| router.reach().is_unreachable(node))?;
         Some(format!(
             "it polls, but the catalog's leader cannot connect to it at {address}; check its address and the network"
         ))
@@ -151,10 +151,10 @@ impl ClusterLink {
     /// A snapshot keeps the store from freeing old data, so it must not outlive a backup that has failed.
     async fn close_abandoned_captures(&self) {
         loop {
-            self.router.environment.sleep(self.router.config.request_timeout).await;
-            if !self.router.local.captures.is_empty() {
+            self.router.sleep(self.router.request_timeout()).await;
+            if !self.router.local().captures().is_empty() {
                 let close = |local: &crate::local::Local| {
-                    local.captures.close_abandoned();
+                    local.captures().close_abandoned();
                     Ok(())
                 };
                 let _ = self.router.unblock(close).await;
@@ -163,13 +163,13 @@ impl ClusterLink {
     }
 
     async fn measure_load(&self) {
-        let environment = &self.router.environment;
+        let environment = self.router.environment();
         loop {
             let start = environment.now();
             environment.sleep(self.config.policy_interval).await;
             let length = environment.now().saturating_sub(start).max(self.config.policy_interval);
             let SharedSettings { split_bytes, split_load, merge_after, .. } = self.settings();
-            let mut activities = self.router.local.activities();
+            let mut activities = self.router.local().activities();
             activities.sweep(
                 self.config
                     .policy_interval

@@ -22,11 +22,11 @@ impl ClusterLink {
     pub(super) async fn expire_sessions(&self) {
         let (router, mut first_seen) = (&self.router, BTreeMap::<(GroupId, u64), Duration>::new());
         loop {
-            router.environment.sleep(PAUSE_MAX.min(self.settings().session_timeout / CHECKS_PER_TIMEOUT)).await;
-            let Some(manifest) = router.local.manifest() else { continue };
+            router.sleep(PAUSE_MAX.min(self.settings().session_timeout / CHECKS_PER_TIMEOUT)).await;
+            let Some(manifest) = router.local().manifest() else { continue };
             let Ok(mut epochs) = router.unblock(Local::session_epochs).await else { continue };
-            epochs.retain(|(group, _)| router.local.activities().get(*group).leads);
-            let now = router.environment.now();
+            epochs.retain(|(group, _)| router.local().activities().get(*group).leads);
+            let now = router.now();
             first_seen =
                 epochs.into_iter().map(|epoch| (epoch, first_seen.get(&epoch).copied().unwrap_or(now))).collect();
 
@@ -38,7 +38,7 @@ impl ClusterLink {
             let due = first_seen.iter().filter(|(_, since)| now - **since >= length);
             let expire = |(group, epoch)| async move {
                 let command = if has_fences { Command::EndEpoch { epoch } } else { Command::Expire { epoch } };
-                let _ = router.step(group, &command, router.config.poll_interval).await;
+                let _ = router.step(group, &command, router.poll_interval()).await;
             };
             stream::iter(due.map(|(epoch, _)| *epoch).collect::<Vec<_>>())
                 .for_each_concurrent(CONCURRENCY, expire)

@@ -6,9 +6,8 @@ use super::view::ClusterLink;
 use crate::catalog::{CATALOG, Entry, Head};
 use crate::codec::{decode_extended, encode_extended};
 use crate::lock::lock;
-use crate::router::{Membership, Router};
+use crate::router::Membership;
 use crate::vitals::Verdicts;
-use futures_lite::FutureExt;
 use raftyard_node::{GroupId, NodeId};
 use raftyard_raft::planted::{Bug, planted};
 use std::collections::BTreeSet;
@@ -16,14 +15,14 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// Requests that miss their partition cause at most this many additional polls per interval.
-const REFRESHES_MAX: u32 = 25;
-
 impl ClusterLink {
     /// Polls the catalog's leader for changes, until this node has seen its own removal.
     pub(super) async fn follow_catalog(&self) {
         self.enter().await;
-        let Router { node, local, environment, config, .. } = &*self.router;
+        let node = self.router.node();
+        let local = self.router.local();
+        let environment = self.router.environment();
+        let config = self.router.config();
         let (mut leader, mut turn, mut applied, mut departing) = (None, 0, None, BTreeSet::new());
         let unstored = Arc::new(Mutex::new(None));
         loop {
@@ -39,7 +38,7 @@ impl ClusterLink {
             match reply.ok().and_then(|reply| decode_extended::<_, Notes>(&reply).ok()) {
                 Some((PollReply::Changes(changes), notes)) if self.is_foreign(target, &changes, notes.as_ref()) => {
                     let theirs = notes.and_then(|notes| notes.manifest).map(|manifest| manifest.identity);
-                    self.warn_once(&different_clusters(local.own, local.identity(), target, theirs));
+                    self.warn_once(&different_clusters(local.node_id(), local.identity(), target, theirs));
                     turn += 1;
                 }
                 Some((PollReply::Changes(changes), notes)) => {
@@ -48,7 +47,7 @@ impl ClusterLink {
                     local.routes().set_leader(CATALOG, leader);
                     if notes.as_ref().is_none_or(|notes| notes.nodes.len() < changes.alive.len()) {
                         // A node runs the previous release, so no manifest is coming.
-                        *lock(&self.router.manifest_expected_until) = Duration::ZERO;
+                        self.router.stop_expecting_manifest();
                     }
                     self.view().has_scheduler = notes.is_some();
                     // A leader of the previous release would never withdraw the verdicts of its predecessor.
@@ -66,7 +65,7 @@ impl ClusterLink {
                     if !self.apply_changes(*changes, notes, sent_at) {
                         continue;
                     }
-                    if *lock(&self.router.membership) == Membership::Removed {
+                    if self.router.membership() == Membership::Removed {
                         return tracing::warn!(
                             "{}",
                             self.router.permanent_failure().map(|problem| problem.details).unwrap_or_default()
@@ -84,22 +83,15 @@ impl ClusterLink {
                 None => (turn, pause) = (turn + 1, pause / 2),
             }
             self.router.note_membership(if self.is_current() { Membership::Member } else { Membership::OutOfContact });
-            self.pause_between_polls(pause).await;
+            self.router.pause_between_polls(pause).await;
         }
-    }
-
-    /// Pauses, but continues early if a refresh is requested.
-    pub(super) async fn pause_between_polls(&self, pause: Duration) {
-        let Router { environment, refresh, .. } = &*self.router;
-        environment.sleep(pause / REFRESHES_MAX).await;
-        environment.sleep(pause).or(async { refresh.1.recv_async().await.unwrap_or_default() }).await;
     }
 
     /// Whether the changes come from another cluster. That cluster has other groups with the same ids, so its catalog could make this
     /// node delete its data, and this node's reports could make its nodes delete theirs.
     fn is_foreign(&self, sender: NodeId, changes: &Changes, notes: Option<&Notes>) -> bool {
         let manifest = notes.and_then(|notes| notes.manifest.as_ref());
-        match self.router.local.identity() {
+        match self.router.local().identity() {
             _ if planted(Bug::ForeignStoreAccepted) => false,
             // The manifest is sent together with the head.
             Some(own) if changes.head.is_some() => manifest.is_none_or(|manifest| manifest.identity != own),
@@ -112,7 +104,7 @@ impl ClusterLink {
     /// Whether a catalog can be the first one that this node accepts. One node in the settings may have a foreign store, so the catalog
     /// must know this node, or most of the other nodes in the settings.
     fn is_expected(&self, head: &Head) -> bool {
-        let own = self.router.local.own;
+        let own = self.router.node_id();
         let others = self.config.initial_nodes.iter().map(|node| node.id).filter(|node| *node != own);
         let (known, unknown): (Vec<NodeId>, Vec<NodeId>) = others.partition(|node| head.knows(*node));
         self.view().head.is_some() || head.knows(own) || unknown.is_empty() || known.len() > unknown.len()
@@ -123,7 +115,7 @@ impl ClusterLink {
         while let Some(node) = departing.iter().copied().find(|node| !alive.contains(node)) {
             departing.remove(&node);
             self.addresses.remove(node);
-            self.router.node.retire_node(node);
+            self.router.node().retire_node(node);
         }
     }
 
@@ -135,7 +127,7 @@ impl ClusterLink {
 
     /// A difference is not an error, because address translation may forward one address to the other.
     fn check_address(&self) {
-        let node = self.router.local.own;
+        let node = self.router.node_id();
         if let Some(listed) = self.addresses.get(node)
             && let Some(listen) = lock(&self.unchecked_listen).take()
             && !is_same_address(listen, listed)
@@ -164,7 +156,7 @@ impl ClusterLink {
         {
             return false;
         }
-        let node = &self.router.node;
+        let node = self.router.node();
         let is_new = |id: &&NodeId| applied.as_ref().is_none_or(|old| !old.removed.contains(id));
         departing.extend(head.removed.iter().filter(is_new).filter(|id| **id != node.id()));
         let listed = head.nodes.values().map(|node| (node.spec.id, node.spec.address));
@@ -172,9 +164,9 @@ impl ClusterLink {
         self.addresses.set_members(addresses);
         self.check_address();
         if head.removed.contains(&node.id()) {
-            *lock(&self.router.membership) = Membership::Removed;
+            self.router.end_membership(Membership::Removed);
         }
-        self.router.reach.set_peers(head.nodes.keys().copied().filter(|id| *id != node.id()).collect());
+        self.router.reach().set_peers(head.nodes.keys().copied().filter(|id| *id != node.id()).collect());
         *applied = Some(head.clone());
         true
     }
@@ -200,13 +192,13 @@ impl ClusterLink {
     fn doubt_nodes(&self, alive: &[NodeId], notes: &Notes) {
         let suspected = notes.verdicts.iter().flat_map(|verdicts| &verdicts.suspected);
         let view = self.view();
-        self.router.reach.doubt(suspected.chain(view.alive.iter().filter(|node| !alive.contains(node))).copied());
+        self.router.reach().doubt(suspected.chain(view.alive.iter().filter(|node| !alive.contains(node))).copied());
     }
 
     /// Returns whether the copy is complete.
     fn apply_changes(&self, changes: Changes, mut notes: Notes, sent_at: Duration) -> bool {
         let Changes { head, entries, version, alive, replicas_missing } = changes;
-        let (local, mut view, mut affected) = (&self.router.local, self.view(), BTreeSet::new());
+        let (local, mut view, mut affected) = (self.router.local(), self.view(), BTreeSet::new());
         let is_complete = head.as_ref().is_none_or(|head| head.version <= version);
         if let Some(head) = head {
             if view.head.as_ref().is_none_or(|old| (&old.members, &old.wanted) != (&head.members, &head.wanted)) {
@@ -218,7 +210,7 @@ impl ClusterLink {
             local.routes().learn(&entry.descriptor, &entry.members);
             // A group that is stored here may have been merged away, although this copy has never listed it.
             affected.extend(local.table().overlapping(&entry.descriptor.range));
-            let is_relevant = |entry: &Entry| entry.members.configuration.member_on(local.own).is_some();
+            let is_relevant = |entry: &Entry| entry.members.configuration.member_on(local.node_id()).is_some();
             let group = entry.descriptor.group;
             affected.extend((is_relevant(&entry) || local.activities().is_known(group)).then_some(group));
             let replaced = view.entries.insert(entry).into_iter().flatten().map(|old| old.descriptor.group);
@@ -230,14 +222,14 @@ impl ClusterLink {
         if is_complete && view.complete_at.replace(sent_at).is_none() {
             // The visits before the first complete poll have seen no placement.
             let listed =
-                view.entries.values().filter(|entry| entry.members.configuration.member_on(local.own).is_some());
+                view.entries.values().filter(|entry| entry.members.configuration.member_on(local.node_id()).is_some());
             affected.extend(listed.map(|entry| entry.descriptor.group).chain([CATALOG]));
             affected.extend(local.activities().groups());
         }
         // The next poll must count these replicas, even if they have not been visited by then.
         let is_new_voter = |group: &&GroupId| {
             let members = view.entries.get(**group).map(|entry| &entry.members.configuration);
-            members.is_some_and(|members| members.voters().any(|voter| voter.node == local.own))
+            members.is_some_and(|members| members.voters().any(|voter| voter.node == local.node_id()))
                 && !local.activities().get(**group).has_data
         };
         let absent: Vec<GroupId> = affected.iter().filter(is_new_voter).copied().collect();

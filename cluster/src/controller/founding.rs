@@ -72,7 +72,7 @@ impl Founding {
         let (may_bootstrap, adopts_data) = (is_new && config.may_create(), is_new && config.adopt_data);
         let configured = (!config.is_join_only()).then(|| BootstrapPlan::new(config, &config.initial_nodes));
         let Some(head) = head else {
-            let plan = configured.filter(|plan| may_bootstrap && plan.lists(local.own));
+            let plan = configured.filter(|plan| may_bootstrap && plan.lists(local.node_id()));
             // Requests can be routed before the bootstrap has finished.
             for entry in plan.iter().flat_map(|own| own.catalog(&config.initial_splits).entries.into_values()) {
                 local.routes().learn(&entry.descriptor, &entry.members);
@@ -98,7 +98,7 @@ impl Founding {
 impl ClusterLink {
     /// Returns when this node has bootstrapped a cluster, or knows nodes that it can ask for the catalog.
     pub(super) async fn enter(&self) {
-        let (environment, interval) = (&self.router.environment, self.router.config.poll_interval);
+        let (environment, interval) = (self.router.environment(), self.router.poll_interval());
         let (started, mut majority_since) = (environment.now(), None);
         loop {
             let (stage, plan) = {
@@ -121,12 +121,12 @@ impl ClusterLink {
                 .reused_id_rejection()
                 .or_else(|| lock(&self.objections).values().next().cloned())
                 .unwrap_or(obstacle);
-            let text = format!("node {} has not entered a cluster: {obstacle}", self.router.local.own);
+            let text = format!("node {} has not entered a cluster: {obstacle}", self.router.node_id());
             if environment.now().saturating_sub(started) >= interval * FRESH_FOR {
                 self.warn_once(&text);
             }
             self.router.note_membership(Membership::Waiting(text));
-            self.pause_between_polls(interval).await;
+            self.router.pause_between_polls(interval).await;
         }
     }
 
@@ -137,7 +137,7 @@ impl ClusterLink {
 
     /// Creates a cluster of nodes that only join.
     pub(crate) async fn create(&self, nodes: Vec<NodeSpec>) -> Result<ClusterId, OperationError> {
-        let (own, timeout) = (self.router.local.own, self.router.config.request_timeout);
+        let (own, timeout) = (self.router.node_id(), self.router.request_timeout());
         check_nodes("the new cluster", &nodes).map_err(Rejection::Invalid)?;
         if lock(&self.founding).has_cluster() {
             return Err(Rejection::ClusterExists(own).into());
@@ -153,7 +153,8 @@ impl ClusterLink {
         if !self.decide(Stage::Bootstrapping, Some(plan)) {
             return Err(Rejection::ClusterExists(own).into());
         }
-        let identity = self.wait_for(timeout, |_| self.router.local.manifest().map(|manifest| manifest.identity)).await;
+        let identity =
+            self.wait_for(timeout, |_| self.router.local().manifest().map(|manifest| manifest.identity)).await;
         let identity = identity.ok_or(OperationError::InProgress)?;
         for node in others.into_iter().filter(|_| adopts_data) {
             self.command(&Command::Node(NodeChange::Add(node)), timeout).await?;
@@ -171,14 +172,14 @@ impl ClusterLink {
 
     /// Reacts to the greeting of a member, while this node has not seen a catalog. Returns why the node stays out.
     pub(super) fn consider(&self, sender: NodeId, head: &Head, member: &Introduction) -> Result<(), String> {
-        let (own, config) = (self.router.local.own, &self.config);
+        let (own, config) = (self.router.node_id(), &self.config);
         let Founding { stage, may_bootstrap, adopts_data, .. } = *lock(&self.founding);
         let has_address = |address| head.nodes.values().any(|node| node.spec.address == address);
         let was_peer = lock(&self.founding).former_peers.as_ref().is_some_and(|peers| peers.contains(&sender));
         let is_expected = was_peer && head.knows(own)
             || config.initial_nodes.iter().any(|node| node.id != own && head.knows(node.id))
             || config.join.iter().copied().any(has_address)
-            || member.identity.is_some() && member.identity == self.router.local.identity();
+            || member.identity.is_some() && member.identity == self.router.local().identity();
         if adopts_data {
             return Err(self.advice_for_adoption());
         } else if !is_expected {
@@ -212,11 +213,11 @@ impl ClusterLink {
     }
 
     fn advice_for_adoption(&self) -> String {
-        format!("node {} has data to adopt, so it joins no other node; call create on that node", self.router.local.own)
+        format!("node {} has data to adopt, so it joins no other node; call create on that node", self.router.node_id())
     }
 
     fn plan_for(&self, nodes: &[NodeSpec]) -> Result<BootstrapPlan, String> {
-        let own = self.router.local.own;
+        let own = self.router.node_id();
         let unlisted = self.config.join.iter().find(|address| nodes.iter().all(|node| node.address != **address));
         if let Some(rejection) = self.reused_id_rejection() {
             Err(rejection)
@@ -238,11 +239,11 @@ impl ClusterLink {
 
     /// Keeps two calls of `create` with different lists from both counting on this node. A waiting call renews its reservations.
     fn reserve(&self, nodes: &[NodeSpec]) -> Result<(), String> {
-        let (ids, now) = (nodes.iter().map(|node| node.id).collect(), self.router.environment.now());
+        let (ids, now) = (nodes.iter().map(|node| node.id).collect(), self.router.now());
         let mut founding = lock(&self.founding);
         let has_decided = founding.stage != Stage::Waiting;
         if founding.reservation.as_ref().is_some_and(|(other, until)| *other != ids && (has_decided || now < *until)) {
-            let own = self.router.local.own;
+            let own = self.router.node_id();
             return Err(format!(
                 "node {own} takes part in a call of create with other nodes; wait until that call has ended"
             ));
@@ -258,7 +259,7 @@ impl ClusterLink {
         if is_undecided {
             if founding.plan != plan {
                 // These routes describe partitions that will never exist.
-                *self.router.local.routes() = Routes::default();
+                *self.router.local().routes() = Routes::default();
             }
             (founding.stage, founding.plan) = (stage, plan);
         }
@@ -267,7 +268,7 @@ impl ClusterLink {
     }
 
     async fn wait_for_agreement(&self, plan: &BootstrapPlan) -> Result<(), OperationError> {
-        let (own, mut backoff) = (self.router.local.own, self.router.backoff(self.router.config.request_timeout));
+        let (own, mut backoff) = (self.router.node_id(), self.router.backoff(self.router.request_timeout()));
         let request = Introduction { plan: Some(plan.clone()), intent: Intent::Create, ..self.introduction() };
         let others: Vec<&NodeSpec> = plan.ring.iter().filter(|node| node.id != own).collect();
         others.iter().for_each(|node| self.addresses.add_guest(node.id, node.address));
@@ -289,7 +290,7 @@ impl ClusterLink {
                 }
             }
             let Some(obstacle) = obstacle else { return Ok(()) };
-            if !backoff.pause_at_least(self.router.config.poll_interval / 4).await {
+            if !backoff.pause_at_least(self.router.poll_interval() / 4).await {
                 let listed = plan.ring.iter().find(|node| node.id == own).map(|node| node.address);
                 let listen = *lock(&self.unchecked_listen);
                 let cause = match listen.zip(listed).filter(|(listen, listed)| !is_same_address(*listen, *listed)) {
@@ -305,15 +306,15 @@ impl ClusterLink {
 
     /// Asks the other initial nodes, and decides to bootstrap if all of them agree, or if a majority has agreed for a while.
     async fn canvass(&self, plan: BootstrapPlan, majority_since: &mut Option<Duration>) -> Result<(), String> {
-        let others = plan.ring.iter().map(|node| node.id).filter(|node| *node != self.router.local.own);
+        let others = plan.ring.iter().map(|node| node.id).filter(|node| *node != self.router.node_id());
         let votes = join_all(others.map(|node| self.ask(node, &plan))).await;
         let count = |is_counted: fn(&Vote) -> bool| votes.iter().filter(|vote| is_counted(vote)).count();
         let agreeing = 1 + count(|vote| matches!(vote, Vote::Agrees | Vote::Presumed));
         let has_majority = agreeing > plan.ring.len() / 2 && count(|vote| matches!(vote, Vote::Vetoes(_))) == 0;
-        let now = self.router.environment.now();
+        let now = self.router.now();
         *majority_since = has_majority.then(|| majority_since.unwrap_or(now));
         // The remaining nodes get time to show that a cluster exists.
-        let is_due = majority_since.is_some_and(|since| now - since >= self.router.config.poll_interval * FRESH_FOR);
+        let is_due = majority_since.is_some_and(|since| now - since >= self.router.poll_interval() * FRESH_FOR);
         if is_due || count(|vote| matches!(vote, Vote::Agrees)) == votes.len() {
             self.decide(Stage::Bootstrapping, Some(plan));
             return Ok(());
@@ -331,10 +332,10 @@ impl ClusterLink {
     }
 
     async fn ask(&self, node: NodeId, plan: &BootstrapPlan) -> Vote {
-        let own = self.router.local.own;
+        let own = self.router.node_id();
         match self.greet(node).await {
             Ok(Introduction { head: Some(_), .. }) => Vote::Vetoes(format!("node {node} already belongs to a cluster")),
-            Ok(other) if other.identity != self.router.local.identity() => {
+            Ok(other) if other.identity != self.router.local().identity() => {
                 Vote::Vetoes(format!("the log directories of nodes {own} and {node} do not come from the same cluster"))
             }
             Ok(Introduction { plan: Some(theirs), intent: Intent::Bootstrap, .. }) => {
@@ -343,7 +344,7 @@ impl ClusterLink {
             Ok(_) => Vote::Abstains(format!("node {node} is not configured to create a cluster")),
             Err(CallError::NoReply(NoReply::Dropped(_))) => self.ask_previous_release(node, plan).await,
             Err(error) => match self.conflicts().remove(&node) {
-                Some(conflict) => Vote::Vetoes(describe(own, node, conflict, self.router.local.identity())),
+                Some(conflict) => Vote::Vetoes(describe(own, node, conflict, self.router.local().identity())),
                 None => Vote::Abstains(error.to_string()),
             },
         }
@@ -351,8 +352,8 @@ impl ClusterLink {
 
     /// Version 0.1.3 drops greetings, but responds to polls.
     async fn ask_previous_release(&self, node: NodeId, plan: &BootstrapPlan) -> Vote {
-        let poll = encode(&Message::Poll { version: 0, cores: self.router.node.cores(), replicas_missing: 1 });
-        let reply = self.router.node.call_within(self.router.call_timeout(), node, poll).await;
+        let poll = encode(&Message::Poll { version: 0, cores: self.router.node().cores(), replicas_missing: 1 });
+        let reply = self.router.node().call_within(self.router.call_timeout(), node, poll).await;
         match reply.ok().and_then(|reply| decode(&reply).ok()) {
             Some(PollReply::NotLeader(None)) => return Vote::Presumed,
             Some(PollReply::NotLeader(Some((leader, _)))) if !plan.lists(leader) => {
@@ -367,7 +368,7 @@ impl ClusterLink {
     }
 
     async fn bootstrap(&self, plan: BootstrapPlan) -> Result<(), String> {
-        let (catalog, sessions_max) = (plan.catalog(&self.config.initial_splits), self.router.config.sessions_max);
+        let (catalog, sessions_max) = (plan.catalog(&self.config.initial_splits), self.router.config().sessions_max);
         let head = catalog.head.clone();
         let store = move |local: &Local| {
             // An earlier attempt may have been stored although it has failed.

@@ -22,7 +22,7 @@ impl ClusterLink {
         let head = self.view().head.clone();
         let founding = lock(&self.founding);
         let (plan, intent) = (founding.plan.clone(), founding.intent());
-        Introduction { identity: self.router.local.identity(), head, plan, intent, objection: None }
+        Introduction { identity: self.router.local().identity(), head, plan, intent, objection: None }
     }
 
     pub(super) fn serve_greeting(&self, sender: NodeId, other: &Introduction) -> Introduction {
@@ -60,23 +60,25 @@ impl ClusterLink {
     }
 
     pub(super) async fn greet_all(&self, mut nodes: Vec<NodeId>) {
-        nodes.retain(|node| *node != self.router.local.own);
+        nodes.retain(|node| *node != self.router.node_id());
         join_all(nodes.into_iter().map(|node| self.greet(node))).await;
     }
 
     pub(super) async fn call_with(&self, node: NodeId, own: &Introduction) -> Result<Introduction, CallError> {
         let greeting = encode(&Message::Greeting(Box::new(own.clone())));
-        let reply = self.router.node.call_within(self.router.config.poll_interval * 2, node, greeting).await?;
+        let reply = self.router.node().call_within(self.router.poll_interval() * 2, node, greeting).await?;
         decode(&reply).map_err(|_| CallError::NoReply(NoReply::Dropped(node)))
     }
 
     /// Reacts to another node's introduction. Returns why the two nodes cannot be in one cluster.
     pub(super) fn meet(&self, node: NodeId, other: &Introduction) -> Result<(), String> {
-        let (known, own) = (self.view().head.clone(), self.router.local.own);
+        let (known, own) = (self.view().head.clone(), self.router.node_id());
         let result = match (known, &other.head) {
             (_, None) => Ok(()),
             (None, Some(head)) => self.consider(node, head, other),
-            (Some(known), Some(head)) if other.identity.is_some() && other.identity == self.router.local.identity() => {
+            (Some(known), Some(head))
+                if other.identity.is_some() && other.identity == self.router.local().identity() =>
+            {
                 // The other nodes may have changed their addresses while this node was down.
                 let newer = head.nodes.values().filter(|_| head.version > known.version);
                 self.addresses.extend(newer.map(|node| (node.spec.id, node.spec.address)));
@@ -86,7 +88,7 @@ impl ClusterLink {
                 self.router.confirm([node]);
                 Ok(())
             }
-            (Some(_), Some(_)) => Err(different_clusters(own, self.router.local.identity(), node, other.identity)),
+            (Some(_), Some(_)) => Err(different_clusters(own, self.router.local().identity(), node, other.identity)),
         };
         match &result {
             Ok(()) => lock(&self.objections).remove(&node),
@@ -97,7 +99,7 @@ impl ClusterLink {
 
     /// Greets the nodes that may not know where the catalog is, and checks this node's own part in the cluster.
     pub(super) async fn greet_absent_nodes(&self) {
-        let (environment, interval) = (&self.router.environment, self.router.config.poll_interval);
+        let (environment, interval) = (self.router.environment(), self.router.poll_interval());
         let (mut rounds, mut in_contact_at) = (0, environment.now());
         let mut has_checked_log = false;
 
@@ -112,7 +114,7 @@ impl ClusterLink {
             }
             self.greet_all(absent).await;
             self.check_own_part();
-            if *lock(&self.router.membership) != Membership::OutOfContact {
+            if self.router.membership() != Membership::OutOfContact {
                 in_contact_at = environment.now();
             } else if environment.now() - in_contact_at >= interval * FRESH_FOR * 4 {
                 let conflict = self.addresses.nodes().into_iter().find_map(|node| self.conflict_with(node));
@@ -126,7 +128,7 @@ impl ClusterLink {
     /// An older copy of the store lacks the addresses of the nodes that were added since, so this node would reject
     /// their greetings. Returns false if the log cannot be queried now.
     async fn accept_logged_members(&self) -> bool {
-        let Ok(statuses) = self.router.node.statuses().await else { return false };
+        let Ok(statuses) = self.router.node().statuses().await else { return false };
         let mut members = statuses.iter().flat_map(|status| status.configuration.members());
 
         let view = self.view();
@@ -151,12 +153,12 @@ impl ClusterLink {
 
     /// Whether another node of this node's cluster is alive.
     pub(crate) fn has_company(&self) -> bool {
-        self.view().alive.iter().any(|node| *node != self.router.local.own)
+        self.view().alive.iter().any(|node| *node != self.router.node_id())
     }
 
     /// Describes why a node and this node reject each other, if they do.
     pub(super) fn conflict_with(&self, node: NodeId) -> Option<String> {
-        let (own, identity) = (self.router.local.own, self.router.local.identity());
+        let (own, identity) = (self.router.node_id(), self.router.local().identity());
         let conflict = self.conflicts().remove(&node).map(|conflict| describe(own, node, conflict, identity));
         conflict.or_else(|| lock(&self.objections).get(&node).cloned())
     }
@@ -170,7 +172,7 @@ impl ClusterLink {
     }
 
     pub(super) fn conflicts(&self) -> BTreeMap<NodeId, Conflict> {
-        self.router.local.affiliation.get().map(|affiliation| affiliation.conflicts()).unwrap_or_default()
+        self.router.local().conflicts()
     }
 
     /// Logs a warning, unless it is the same as the previous one.
@@ -183,9 +185,9 @@ impl ClusterLink {
     /// The catalog's leader greets the nodes that do not poll. While there is no leader, the nodes that may become one do that, and
     /// so does a node that has just bootstrapped.
     fn absent_nodes(&self) -> Vec<NodeId> {
-        let leads = self.router.local.activities().get(CATALOG).leads;
+        let leads = self.router.local().activities().get(CATALOG).leads;
         let (is_current, view) = (self.is_current(), self.view());
-        let may_lead = |head: &Head| head.wanted.contains(&self.router.local.own) || head.unreviewed == Some(0);
+        let may_lead = |head: &Head| head.wanted.contains(&self.router.node_id()) || head.unreviewed == Some(0);
         let head = view.head.iter().filter(|head| if is_current { leads } else { may_lead(head) });
         let listed = head.flat_map(|head| head.nodes.keys().copied());
         listed.filter(|node| !is_current || !view.alive.contains(node)).collect()

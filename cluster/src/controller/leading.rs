@@ -20,7 +20,7 @@ impl Controller {
         if status.role != RoleName::Leader {
             return Work::Done;
         }
-        let record = self.router.local.hosted(group).map(|hosted| hosted.record);
+        let record = self.router.local().hosted(group).map(|hosted| hosted.record);
         match record.as_ref().map(|record| record.phase) {
             Some(Phase::Merging(_) | Phase::Aborting(_)) if planted(Bug::MergeNotResumed) && status.term.0 > 3 => {
                 return Work::Done;
@@ -37,7 +37,7 @@ impl Controller {
         if let Some(step) = self.auditor.hand_over(status).await {
             return self.perform(status, step).await;
         }
-        if record.as_ref().is_some_and(|record| self.router.local.is_quarantined(record)) {
+        if record.as_ref().is_some_and(|record| self.router.local().is_quarantined(record)) {
             // This replica can neither send a copy nor choose a split key.
             return Work::Pending;
         }
@@ -73,7 +73,7 @@ impl Controller {
             return self.perform(status, step).await;
         }
 
-        let differing = self.router.local.differing_nodes(status.group, configuration);
+        let differing = self.router.local().differing_nodes(status.group, configuration);
         let mut wanted = wanted.to_vec();
         self.auditor.sort_leaders(status.group, &mut wanted);
         wanted.sort_by_key(|node| differing.contains(node));
@@ -101,7 +101,7 @@ impl Controller {
 
     /// Takes a step. The next visit checks its result.
     async fn perform(&self, status: &GroupStatus, step: Step) -> Work {
-        let handle = self.router.node.group(status.group);
+        let handle = self.router.node().group(status.group);
         let changes = match step {
             Step::Transfer(to) => {
                 let _ = handle.transfer_leadership(to).await;
@@ -138,14 +138,14 @@ impl Controller {
         let Some(source) = absorbs.filter(|_| work == Work::Done) else { return work };
         let is_ready =
             |source: &Arc<Record>| source.phase == Phase::Serving && source.members.nodes() == record.members.nodes();
-        if let Some(source) = router.local.hosted(source).map(|source| source.record).filter(is_ready)
-            && !router.local.is_quarantined(&source)
+        if let Some(source) = router.local().hosted(source).map(|source| source.record).filter(is_ready)
+            && !router.local().is_quarantined(&source)
             && moves == Work::Done
             && status.peers.iter().all(PeerStatus::is_healthy)
         {
             let (generation, source_generation) = (record.descriptor.generation, source.descriptor.generation);
             let begin = Command::BeginMerge { generation, source: source.group(), source_generation };
-            let _ = router.step(group, &begin, router.config.merge_timeout).await;
+            let _ = router.step(group, &begin, router.config().merge_timeout).await;
         }
         Work::Pending
     }

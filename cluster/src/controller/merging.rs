@@ -13,8 +13,8 @@ use std::time::Duration;
 impl Controller {
     /// Freezes the source and commits the merge. Aborts it if a replica does not respond in time.
     pub(super) async fn complete_merge(&self, attempt: Attempt) -> Work {
-        let (router, timeout) = (&self.router, self.router.config.merge_timeout);
-        let Some(target) = router.local.hosted(attempt.target) else { return Work::Done };
+        let (router, timeout) = (&self.router, self.router.config().merge_timeout);
+        let Some(target) = router.local().hosted(attempt.target) else { return Work::Done };
         let nodes: Vec<NodeId> = target.record.members.nodes().into_iter().collect();
         let [prepared, frozen] =
             [Confirmation::Prepared, Confirmation::Frozen].map(|stage| Message::Confirm(attempt, stage));
@@ -25,7 +25,7 @@ impl Controller {
         is_ready =
             is_ready && (planted(Bug::FreezeNotConfirmed) || self.confirm_all(&nodes, &frozen, attempt.source).await);
         let command = if is_ready { Command::CommitMerge(attempt) } else { Command::AbortMerge(attempt) };
-        if planted(Bug::UnfreezeOnTimeout) && is_ready && router.environment.now().as_millis().is_multiple_of(4) {
+        if planted(Bug::UnfreezeOnTimeout) && is_ready && router.now().as_millis().is_multiple_of(4) {
             self.release_source(attempt).await;
         }
         let result = router.step(attempt.target, &command, timeout).await;
@@ -35,7 +35,7 @@ impl Controller {
 
     /// Unfreezes the source of an aborted merge. The target starts nothing else until the source has acknowledged this.
     pub(super) async fn release_source(&self, attempt: Attempt) {
-        let (router, timeout) = (&self.router, self.router.config.merge_timeout);
+        let (router, timeout) = (&self.router, self.router.config().merge_timeout);
         if router.step(attempt.source, &Command::Unfreeze(attempt), timeout).await.is_ok() {
             let _ = router.step(attempt.target, &Command::EndMerge(attempt), timeout).await;
         }
@@ -44,7 +44,7 @@ impl Controller {
     /// Repeats a call until every node has replied with `true`. A node may first have to apply the latest entry of `group`.
     async fn confirm_all(&self, nodes: &[NodeId], message: &Message, group: GroupId) -> bool {
         let confirm = async |node: &NodeId| {
-            let (message, mut backoff) = (encode(message), self.router.backoff(self.router.config.merge_timeout));
+            let (message, mut backoff) = (encode(message), self.router.backoff(self.router.config().merge_timeout));
             loop {
                 let reply =
                     self.router.call(backoff.remaining().max(Duration::from_millis(1)), *node, message.clone()).await;
@@ -64,7 +64,7 @@ impl Controller {
     /// Whether this node has reached a stage of a merge. After it has confirmed `Frozen`, it keeps the source's data for as long as
     /// its replica of the target may commit the merge, even across a power failure.
     pub(super) async fn confirm(&self, attempt: Attempt, confirmation: Confirmation) -> bool {
-        let local = &self.router.local;
+        let local = self.router.local();
         let phase = |group| local.hosted(group).filter(|hosted| !hosted.is_detached).map(|hosted| hosted.record.phase);
         match confirmation {
             Confirmation::Prepared => {

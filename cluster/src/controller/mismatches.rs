@@ -17,7 +17,7 @@ impl Controller {
     /// the catalog shows the result.
     pub(super) async fn report_mismatch(&self, group: GroupId, members: &Members, mismatch: Mismatch) {
         let (router, message) = (&self.router, encode(&Message::Mismatch(group, mismatch)));
-        let send = |voter: Member| router.call(router.config.poll_interval, voter.node, message.clone());
+        let send = |voter: Member| router.call(router.poll_interval(), voter.node, message.clone());
         join_all(members.configuration.voters().filter(|voter| router.is_confirmed(voter.node)).map(send)).await;
     }
 
@@ -30,7 +30,7 @@ impl Controller {
         {
             return;
         }
-        let handle = self.router.node.group(group);
+        let handle = self.router.node().group(group);
         let Ok(status) = handle.status().await else { return };
         let (configuration, index) = (&status.configuration, status.configuration_index);
         if status.role == RoleName::Leader

@@ -106,7 +106,7 @@ impl Controller {
     }
 
     async fn visit_groups(&self) {
-        let (environment, interval) = (&self.router.environment, self.router.config.poll_interval);
+        let (environment, interval) = (self.router.environment(), self.router.poll_interval());
         let (mut schedule, mut visits, mut timer) =
             (Schedule::default(), FuturesUnordered::new(), None::<BoxFuture<()>>);
         let step = |context: &mut Context<'_>| {
@@ -120,7 +120,7 @@ impl Controller {
                 schedule.retry();
                 context.waker().wake_by_ref();
             }
-            let mut woken = self.router.local.activities().take_woken(context.waker());
+            let mut woken = self.router.local().activities().take_woken(context.waker());
             while let Some(group) = woken.pop_first() {
                 schedule.note_change(group);
             }
@@ -138,7 +138,10 @@ impl Controller {
 
     /// Wakes all groups at startup, and later those that fail. Also notices deposed leaders, of which a hung or failed store is not notified.
     async fn watch_events(&self) {
-        let Router { node, local, environment, config, .. } = &*self.router;
+        let node = self.router.node();
+        let local = self.router.local();
+        let environment = self.router.environment();
+        let config = self.router.config();
         let (mut events, mut may_have_missed) = (node.events(), true);
         let stored: Vec<GroupId> = local.table().values().map(|hosted| hosted.record.group()).collect();
         stored.into_iter().chain([CATALOG]).for_each(|group| local.activities().wake(group));
@@ -154,7 +157,7 @@ impl Controller {
                     activities.wake(group);
                 }
                 Some(Event::LeaderChanged { group, leader, .. }) => {
-                    local.activities().note_role(group, leader == Some(local.own))
+                    local.activities().note_role(group, leader == Some(local.node_id()))
                 }
                 Some(Event::Missed { .. }) => may_have_missed = true,
                 Some(_) => {}
@@ -165,7 +168,8 @@ impl Controller {
 
     /// Returns `None` if the node cannot query its groups now.
     async fn make_up_for_missed_events(&self) -> Option<()> {
-        let Router { node, local, .. } = &*self.router;
+        let node = self.router.node();
+        let local = self.router.local();
         let statuses = node.unhealthy_groups().await.ok()?;
         let mut activities = local.activities();
         activities.forget_roles();
@@ -181,6 +185,6 @@ impl Controller {
     }
 
     fn waited(&self, visit: &Visit) -> Duration {
-        self.router.environment.now().saturating_sub(visit.since)
+        self.router.now().saturating_sub(visit.since)
     }
 }

@@ -36,27 +36,27 @@ impl ClusterLink {
 
     /// A failed lookup keeps the earlier addresses.
     pub(super) async fn resolve_names(&self) {
-        let (router, interval) = (&self.router, self.router.config.poll_interval);
+        let (router, interval) = (&self.router, self.router.poll_interval());
         let mut resolved = BTreeMap::<NodeId, (String, Duration)>::new();
         loop {
-            let names = router.local.manifest().map(|manifest| manifest.controls.names.clone()).unwrap_or_default();
+            let names = router.local().manifest().map(|manifest| manifest.controls.names.clone()).unwrap_or_default();
             for (node, _) in resolved.extract_if(.., |node, (name, _)| names.get(node) != Some(name)) {
                 self.addresses.set_resolved(node, Vec::new());
             }
             for (node, name) in names {
                 let pause =
-                    interval * if router.reach.is_unreachable(node) { RETRY_INTERVALS } else { LOOKUP_INTERVALS };
-                if resolved.get(&node).is_none_or(|(_, at)| router.environment.now() >= *at + pause) {
+                    interval * if router.reach().is_unreachable(node) { RETRY_INTERVALS } else { LOOKUP_INTERVALS };
+                if resolved.get(&node).is_none_or(|(_, at)| router.now() >= *at + pause) {
                     match self.look_up(name.clone()).await {
                         Ok(addresses) => self.use_addresses(node, &name, addresses).await,
                         Err(error) => {
                             self.warn_once(&format!("cannot resolve {name}, the address of node {node}: {error}"))
                         }
                     }
-                    resolved.insert(node, (name, router.environment.now()));
+                    resolved.insert(node, (name, router.now()));
                 }
             }
-            router.environment.sleep(interval * RETRY_INTERVALS).await;
+            router.sleep(interval * RETRY_INTERVALS).await;
         }
     }
 
@@ -64,7 +64,7 @@ impl ClusterLink {
         let is_outdated = self.addresses.get(node).is_some_and(|listed| !addresses.contains(&listed));
         let command = Command::Resolved(node, addresses[0], name.to_owned());
         self.addresses.set_resolved(node, addresses);
-        if is_outdated && self.router.local.activities().get(CATALOG).leads {
+        if is_outdated && self.router.local().activities().get(CATALOG).leads {
             // The next lookup repeats a command that fails.
             let _ = self.command(&command, self.router.call_timeout()).await;
         }

@@ -26,7 +26,7 @@ pub(crate) async fn sync_and_split(
     key: &Bytes,
     child: GroupId,
 ) -> Result<(Descriptor, Descriptor), OperationError> {
-    let deadline = router.backoff(router.config.request_timeout);
+    let deadline = router.backoff(router.request_timeout());
     sync_members(router, parent.group).await?;
     router.split(parent, key, child, deadline.remaining()).await
 }
@@ -35,8 +35,8 @@ pub(crate) async fn sync_and_split(
 ///
 /// A node that has lost log records cannot create the child's replica, so it does not count. If the child then has no majority, this fails.
 async fn sync_members(router: &Router, parent: GroupId) -> Result<(), RequestError> {
-    let Some(members) = router.local.routes().locate_group(parent) else { return Ok(()) };
-    let timeout = router.config.merge_timeout.min(router.config.request_timeout / 2);
+    let Some(members) = router.local().routes().locate_group(parent) else { return Ok(()) };
+    let timeout = router.config().merge_timeout.min(router.request_timeout() / 2);
     let sync = |&node: &NodeId| {
         let reply = router.call(timeout, node, encode(&Message::Sync));
         async move { (node, reply.await.ok().and_then(|reply| decode_extended::<bool, bool>(&reply).ok())) }
@@ -63,11 +63,11 @@ async fn sync_members(router: &Router, parent: GroupId) -> Result<(), RequestErr
 /// Serves all waiting calls with one fsync. The calls are dropped if the fsync fails, or if the store could not apply a split. A store
 /// may still complete its fsyncs while its writes fail or hang.
 pub(super) async fn serve(router: &Router, waiting: flume::Receiver<Call>) {
-    let reply = encode_extended(&true, router.node.has_lost_records().then_some(true));
+    let reply = encode_extended(&true, router.node().has_lost_records().then_some(true));
     while let Ok(first) = waiting.recv_async().await {
         let calls: Vec<Call> = waiting.drain().chain([first]).collect();
         match router.unblock(Store::sync).await {
-            Ok(()) if !router.local.monitor.completes_writes_within(router.config.merge_timeout / 2) => {}
+            Ok(()) if !router.local().monitor().completes_writes_within(router.config().merge_timeout / 2) => {}
             Ok(()) => calls.into_iter().for_each(|call| call.reply(reply.clone())),
             Err(error) => tracing::debug!(%error, "cannot sync the store before a split or a merge"),
         }
@@ -76,15 +76,15 @@ pub(super) async fn serve(router: &Router, waiting: flume::Receiver<Call>) {
 
 /// Bounds how far a snapshot of the filesystem lags behind the store. An idle store is not synced.
 pub(super) async fn sync_at_intervals(router: &Router) {
-    let (environment, mut pause) = (&router.environment, router.config.sync_interval);
+    let (environment, mut pause) = (router.environment(), router.config().sync_interval);
     loop {
         environment.sleep(pause).await;
         let started = environment.now();
-        if router.local.has_unsynced()
+        if router.local().has_unsynced()
             && let Err(error) = router.unblock(Store::sync).await
         {
             return tracing::warn!(%error, "cannot sync the store");
         }
-        pause = router.config.sync_interval.saturating_sub(environment.now().saturating_sub(started));
+        pause = router.config().sync_interval.saturating_sub(environment.now().saturating_sub(started));
     }
 }

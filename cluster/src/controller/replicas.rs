@@ -28,7 +28,7 @@ impl Controller {
         visit.is_filling = false;
         let work = self.take_step(group, visit).await;
         // A replica that fails again soon after its restart must keep its backoff.
-        let may_fail_again = visit.restarts > 0 && self.router.environment.now() < visit.restart_at;
+        let may_fail_again = visit.restarts > 0 && self.router.now() < visit.restart_at;
         if let Some(cluster) = &self.cluster {
             let keeps_failing =
                 may_fail_again && visit.restarts > 1 && self.waited(visit) >= cluster.settings().down_after;
@@ -47,7 +47,7 @@ impl Controller {
     }
 
     async fn take_step(&self, group: GroupId, visit: &mut Visit) -> Work {
-        let (node, local) = (&self.router.node, &self.router.local);
+        let (node, local) = (self.router.node(), self.router.local());
         let hosted = local.hosted(group);
         if hosted.as_ref().is_some_and(|hosted| hosted.is_detached || hosted.record.phase == Phase::Merged) {
             self.note_missing(group, false);
@@ -59,14 +59,14 @@ impl Controller {
             Err(_) => return Work::Pending,
         };
         let state = local.state_of(group);
-        let stored_replica = state.as_ref().and_then(|(_, members)| members.configuration.member_on(local.own));
+        let stored_replica = state.as_ref().and_then(|(_, members)| members.configuration.member_on(local.node_id()));
         let replica = status.as_ref().map(|status| status.replica).or(stored_replica.map(|member| member.replica));
         let placement = self.cluster.as_ref().map_or(Placement::Unknown, |cluster| cluster.placement(group));
         let has_data = local.activities().get(group).has_data;
         // This comes before the step, because a restart can wait for several election timeouts.
         let has_failed = status.as_ref().is_some_and(|status| status.role == RoleName::Failed);
         let is_listed = status.as_ref().is_some_and(|status| placement.lists(status.replica));
-        let is_absent = (!is_listed || !has_data) && self.is_routed(group) && placement.has_voter_on(local.own);
+        let is_absent = (!is_listed || !has_data) && self.is_routed(group) && placement.has_voter_on(local.node_id());
         self.note_missing(group, has_failed || is_absent);
         let standing = match &placement {
             _ if hosted.is_some_and(|hosted| local.routes().is_merged_away(&hosted.record.descriptor)) => {
@@ -74,12 +74,12 @@ impl Controller {
             }
             Placement::Listed { members, wanted } => {
                 let replica = replica.or(state.as_ref().map(|_| ReplicaId(0)));
-                let listing = Listing::new(local.own, &members.configuration, wanted);
+                let listing = Listing::new(local.node_id(), &members.configuration, wanted);
                 replica.map_or(Standing::Expected, |replica| listing.standing(replica))
             }
             // An empty replica has no range, so nothing proves that its group was merged away.
             Placement::Unlisted if state.is_none() && status.is_some() => {
-                let is_due = self.waited(visit) >= self.router.config.poll_interval * UNLISTED_AFTER;
+                let is_due = self.waited(visit) >= self.router.poll_interval() * UNLISTED_AFTER;
                 if !is_due || !self.cluster.as_ref().is_some_and(|cluster| cluster.is_current()) {
                     return Work::Pending;
                 }
@@ -139,9 +139,9 @@ impl Controller {
             // The log has lost this replica. The node replaces it when the group's leader contacts it.
             return Work::Pending;
         }
-        let (node, local) = (&self.router.node, &self.router.local);
+        let (node, local) = (self.router.node(), self.router.local());
         let is_preferred =
-            members.configuration.preferred_leader() == Some(local.own) && !planted(Bug::ChildWaitsForTimeout);
+            members.configuration.preferred_leader() == Some(local.node_id()) && !planted(Bug::ChildWaitsForTimeout);
         let led_parent = local.activities().get(group).parent.filter(|_| is_preferred);
         led_parent.into_iter().for_each(|parent| self.announce_commit(parent));
         let config =
@@ -165,7 +165,7 @@ impl Controller {
 
     /// The preferred leader campaigns when it is created, but the other members may not have applied the split by then.
     async fn campaign(&self, parent: GroupId, child: GroupId) {
-        let (handle, mut backoff) = (self.router.node.group(child), self.router.backoff(CAMPAIGN_TIMEOUT));
+        let (handle, mut backoff) = (self.router.node().group(child), self.router.backoff(CAMPAIGN_TIMEOUT));
         while backoff.pause().await {
             match handle.status().await.map(|status| (status.role, status.term <= INITIAL_POSITION.term)) {
                 // A repeated campaign may have replaced an election that had just started, so a pre-vote can be in a later term.
@@ -181,26 +181,26 @@ impl Controller {
 
     /// Followers learn of a commit with the next message, which may be two heartbeat intervals away. A barrier sends one now.
     fn announce_commit(&self, group: GroupId) {
-        drop(self.router.node.group(group).read_barrier(ReadMode::Index));
+        drop(self.router.node().group(group).read_barrier(ReadMode::Index));
     }
 
     /// Creates an empty replica if the catalog lists this node as a member.
     async fn join(&self, group: GroupId, placement: &Placement, visit: &Visit) -> Work {
-        let local = &self.router.local;
+        let local = self.router.local();
         let member = match placement {
-            Placement::Listed { members, .. } => members.configuration.member_on(local.own).zip(Some(members)),
+            Placement::Listed { members, .. } => members.configuration.member_on(local.node_id()).zip(Some(members)),
             Placement::Unlisted | Placement::Unknown => None,
         };
         let Some((member, members)) = member else {
             // The node may be creating a replacement. It opens the store before the replica exists, and reports nothing afterwards.
-            let may_be_created = local.activities().is_known(group)
-                && self.waited(visit) < self.router.config.poll_interval * UNLISTED_AFTER;
+            let may_be_created =
+                local.activities().is_known(group) && self.waited(visit) < self.router.poll_interval() * UNLISTED_AFTER;
             return if may_be_created { Work::Pending } else { Work::Done };
         };
         let range = local.routes().descriptor(group).map(|descriptor| descriptor.range.clone());
         let may_split_here = range.is_some_and(|range| local.table().overlapping(&range).next().is_some());
-        if !may_split_here || self.waited(visit) >= self.router.config.poll_interval * JOIN_AFTER {
-            let result = self.router.node.join_group(group, member.replica).await;
+        if !may_split_here || self.waited(visit) >= self.router.poll_interval() * JOIN_AFTER {
+            let result = self.router.node().join_group(group, member.replica).await;
             tracing::debug!(%group, replica = %member.replica, ?result, "joining a group");
             if matches!(result, Err(CreateGroupError::Removed { .. })) && self.is_routed(group) {
                 self.report_mismatch(group, members, Mismatch::Removed(member.replica)).await;
@@ -211,7 +211,7 @@ impl Controller {
 
     /// The catalog still lists the source of a merge for a moment after this node has removed it, but the routes do not.
     fn is_routed(&self, group: GroupId) -> bool {
-        group == CATALOG || self.router.local.routes().descriptor(group).is_some()
+        group == CATALOG || self.router.local().routes().descriptor(group).is_some()
     }
 
     /// Handles a replica that has joined, and whose data has then arrived through the parent's split. Reopening it keeps its term
@@ -225,15 +225,15 @@ impl Controller {
 
     /// Makes a running replica read its position from the store again.
     async fn reopen(&self, group: GroupId) -> Work {
-        if self.router.node.close_group(group).await.is_ok() {
-            let _ = self.router.node.group(group).restart().await;
+        if self.router.node().close_group(group).await.is_ok() {
+            let _ = self.router.node().group(group).restart().await;
         }
         Work::Pending
     }
 
     /// Whether a replica has failed to open because the store lacks the data that precedes its log.
     fn has_lost_data(&self, status: &GroupStatus) -> bool {
-        let local = &self.router.local;
+        let local = self.router.local();
         let was_opened = local.activities().is_known(status.group);
         let has_failed_to_open =
             was_opened && status.failure.as_ref().is_some_and(|failure| failure.index == LogIndex(0));
@@ -246,40 +246,40 @@ impl Controller {
     }
 
     async fn restart(&self, group: GroupId, visit: &mut Visit) -> Work {
-        let (router, now) = (&self.router, self.router.environment.now());
+        let (router, now) = (&self.router, self.router.now());
         if now < visit.restart_at {
             return Work::Pending;
         }
-        visit.restart_at = now + router.config.poll_interval * (2 << visit.restarts.min(RESTART_BACKOFF_MAX));
+        visit.restart_at = now + router.poll_interval() * (2 << visit.restarts.min(RESTART_BACKOFF_MAX));
         visit.restarts += 1;
-        let lacks_source = router.local.activities().get(group).lacks_source;
+        let lacks_source = router.local().activities().get(group).lacks_source;
         if lacks_source && self.has_been_overtaken(group) {
             // Without its data, the replica discards its log and receives a snapshot from after the merge.
             self.forget(group).await;
         }
-        let result = router.node.group(group).restart().await;
+        let result = router.node().group(group).restart().await;
         tracing::info!(%group, ?result, "restarting a failed replica");
         Work::Pending
     }
 
     /// Whether another replica of a partition has a newer range than this node's replica.
     fn has_been_overtaken(&self, group: GroupId) -> bool {
-        let Some(hosted) = self.router.local.hosted(group) else { return false };
+        let Some(hosted) = self.router.local().hosted(group) else { return false };
         let own = &hosted.record.descriptor;
-        self.router.local.routes().descriptor(group).is_some_and(|known| known.generation > own.generation)
+        self.router.local().routes().descriptor(group).is_some_and(|known| known.generation > own.generation)
     }
 
     /// A replacement may open just after the removal, so the wait for it starts again then.
     async fn remove_and_watch(&self, group: GroupId, visit: &mut Visit) -> Work {
         let work = self.remove(group).await;
-        visit.since = self.router.environment.now();
+        visit.since = self.router.now();
         work
     }
 
     /// Removes a replica and its data, as soon as no merge can need them.
     async fn remove(&self, group: GroupId) -> Work {
-        if !self.router.local.table().is_pinned(group) {
-            match self.router.node.remove_group_anyway(group).await {
+        if !self.router.local().table().is_pinned(group) {
+            match self.router.node().remove_group_anyway(group).await {
                 Ok(()) | Err(RemoveError::Unavailable(Unavailable::NoSuchGroup)) => self.forget(group).await,
                 Err(error) => tracing::debug!(%group, %error, "cannot remove a replica yet"),
             }
@@ -289,7 +289,7 @@ impl Controller {
     }
 
     async fn forget(&self, group: GroupId) {
-        if self.router.local.state_of(group).is_some()
+        if self.router.local().state_of(group).is_some()
             && let Err(error) = self.router.unblock(move |local| local.forget(group)).await
         {
             let what = if group == CATALOG { "the catalog" } else { "a partition" };

@@ -10,7 +10,7 @@ use raftyard_node::errors::Cause;
 
 impl ClusterLink {
     pub(crate) async fn merge(&self, left: &Descriptor, right: &Descriptor) -> Result<Descriptor, OperationError> {
-        let (local, timeout) = (&self.router.local, self.router.config.request_timeout);
+        let (local, timeout) = (self.router.local(), self.router.request_timeout());
         check_merge(local, left, right)?;
         // The catalog learns of a split a moment after its caller does.
         let is_listed = |view: &View, descriptor: &Descriptor| {

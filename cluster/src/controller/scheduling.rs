@@ -30,19 +30,19 @@ impl ClusterLink {
     }
 
     fn leads_catalog(&self) -> bool {
-        self.router.local.activities().get(CATALOG).leads && self.is_current()
+        self.router.local().activities().get(CATALOG).leads && self.is_current()
     }
 
     async fn core_leads_catalog(&self) -> bool {
-        self.router.node.group(CATALOG).status().await.is_ok_and(|status| status.role == RoleName::Leader)
+        self.router.node().group(CATALOG).status().await.is_ok_and(|status| status.role == RoleName::Leader)
     }
 
     async fn detect_failures(&self) {
-        let (router, interval, mut tenure) = (&self.router, self.router.config.poll_interval, None);
+        let (router, interval, mut tenure) = (&self.router, self.router.poll_interval(), None);
         loop {
-            router.environment.sleep(interval).await;
-            let now = router.environment.now();
-            let catalog = router.local.catalog().as_ref().map(|own| (own.head.clone(), own.manifest.clone()));
+            router.sleep(interval).await;
+            let now = router.now();
+            let catalog = router.local().catalog().as_ref().map(|own| (own.head.clone(), own.manifest.clone()));
             let Some((head, manifest)) = catalog.filter(|_| self.leads_catalog()) else {
                 (tenure, *lock(&self.conclusions), *lock(&self.overview)) = (None, None, None);
                 continue;
@@ -94,7 +94,7 @@ impl ClusterLink {
     async fn schedule(&self) {
         let (router, mut tenure) = (&self.router, None::<(Duration, Box<Scheduler>)>);
         loop {
-            router.environment.sleep(router.config.poll_interval).await;
+            router.sleep(router.poll_interval()).await;
             let conclusions = lock(&self.conclusions).clone().filter(|own| own.judgement.is_complete);
             let earlier = tenure.take();
             let Some(conclusions) = conclusions.filter(|_| self.leads_catalog()) else {
@@ -109,7 +109,7 @@ impl ClusterLink {
                 }
                 continue;
             };
-            let (since, facts, now) = (conclusions.since, self.facts(&conclusions), router.environment.now());
+            let (since, facts, now) = (conclusions.since, self.facts(&conclusions), router.now());
             let round = router.unblock(move |local| {
                 let scheduler = earlier.filter(|(own, _)| *own == since).map(|(_, scheduler)| scheduler);
                 let handover = &conclusions.judgement.verdicts.memory.handover;
@@ -129,7 +129,7 @@ impl ClusterLink {
         let policy = Policy {
             settings: manifest.as_ref().map_or_else(|| self.config.shared(), |manifest| manifest.settings),
             replicas: head.replicas,
-            poll_interval: self.router.config.poll_interval,
+            poll_interval: self.router.poll_interval(),
             policy_interval: self.config.policy_interval,
             is_paused: manifest.as_ref().is_some_and(|manifest| manifest.controls.is_balancing_paused),
             is_outage: judgement.is_outage,
@@ -155,6 +155,6 @@ impl ClusterLink {
 
     /// A command from a node that has lost the leadership would undo the decisions of the new leader.
     async fn submit(&self, command: Command) -> bool {
-        self.leads_catalog() && self.command(&command, self.router.config.poll_interval).await.is_ok()
+        self.leads_catalog() && self.command(&command, self.router.poll_interval()).await.is_ok()
     }
 }

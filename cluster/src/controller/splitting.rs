@@ -19,25 +19,25 @@ impl ClusterLink {
     /// `usage` is what the catalog has. A partition that outgrows a merge is split, which cancels the merge.
     pub(super) async fn measure_and_split(&self, record: &Record, usage: Option<Usage>, is_merging: bool) -> Work {
         let (router, group, settings) = (&self.router, record.group(), self.settings());
-        let activity = router.local.activities().get(group);
+        let activity = router.local().activities().get(group);
         let is_oversized = usage.is_some_and(|usage| usage.bytes > settings.split_bytes);
         if usage.is_some() && !activity.needs_measuring && (!is_oversized || is_merging) {
             // An earlier leader may have reported a load that has ended since.
             if usage.is_some_and(|usage| self.differ(usage, Usage { load: activity.load, ..usage })) {
-                router.local.activities().note_outdated_report(group);
+                router.local().activities().note_outdated_report(group);
             }
             return Work::Done;
         }
-        router.local.activities().note_measured(group);
-        let samples = router.local.sampler.restart(group, activity.load > settings.split_load);
+        router.local().activities().note_measured(group);
+        let samples = router.local().sampler().restart(group, activity.load > settings.split_load);
         let (range, key_bytes_max) = (record.descriptor.range.clone(), self.key_bytes_max);
         let measure = move |local: &Local| measure(local, &range, &settings, samples, key_bytes_max);
         let (bytes, key) = match router.unblock(measure).await {
             Ok(measured) => measured,
             Err(error) => {
                 tracing::warn!(%group, %error, "cannot measure a partition");
-                router.local.note_store_error(&record.descriptor, &error, None);
-                router.local.activities().note_outdated_report(group);
+                router.local().note_store_error(&record.descriptor, &error, None);
+                router.local().activities().note_outdated_report(group);
                 return Work::Done;
             }
         };
@@ -46,14 +46,14 @@ impl ClusterLink {
             self.report(record, Some(measured));
         }
         let may_split = !is_merging || activity.needs_measuring;
-        let Some(key) = key.filter(|key| may_split && check_split(&router.local, &record.descriptor, key).is_ok())
+        let Some(key) = key.filter(|key| may_split && check_split(router.local(), &record.descriptor, key).is_ok())
         else {
             return Work::Done;
         };
         let result = self.split(&record.descriptor, &key).await;
         let error = result.as_ref().err().map(tracing::field::display);
         tracing::info!(%group, bytes, load = measured.load, is_done = result.is_ok(), error, "splitting a partition");
-        router.local.activities().note_split_attempt(group, result.is_ok());
+        router.local().activities().note_split_attempt(group, result.is_ok());
         Work::Pending
     }
 }
@@ -69,12 +69,12 @@ fn measure(
     // The empty write waits for a batch whose commands were counted, but are not visible yet.
     local.write(|_| Ok(()))?;
     let shorten = |key: Bytes| key.slice(..key.len().min(key_bytes_max));
-    let size = local.store.measure(range)?;
+    let size = local.store().measure(range)?;
     let (bytes, middle) = (size.bytes, size.middle.map(shorten));
     match samples.filter(Samples::can_be_divided) {
         _ if bytes > settings.split_bytes => Ok((bytes, middle)),
         Some(samples) => {
-            let middle_of = |part: &KeyRange| Ok(local.store.measure(part)?.middle.map(shorten));
+            let middle_of = |part: &KeyRange| Ok(local.store().measure(part)?.middle.map(shorten));
             Ok((bytes, divide_load(range.clone(), middle, &samples, middle_of)?))
         }
         None => Ok((bytes, None)),

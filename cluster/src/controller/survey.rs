@@ -43,13 +43,13 @@ impl ClusterLink {
     pub(crate) async fn wait_for_verdicts(&self) {
         let all_poll =
             |view: &View| view.head.iter().flat_map(|head| head.nodes.keys()).all(|id| view.alive.contains(id));
-        let timeout = VERDICTS_WAIT_MAX.min(self.router.config.poll_interval * FRESH_FOR);
+        let timeout = VERDICTS_WAIT_MAX.min(self.router.poll_interval() * FRESH_FOR);
         self.wait_for(timeout, |view| (view.is_judged || all_poll(view)).then_some(())).await;
     }
 
     /// Returns `None` while a node may run a release that does not know these calls.
     pub(crate) async fn survey(&self) -> Option<Survey> {
-        self.router.local.manifest()?;
+        self.router.local().manifest()?;
         let nodes = self.view().alive.clone();
         let led = join_all(nodes.clone().into_iter().map(|node| self.ask_for_led(node)));
         let (led, briefing, quarantined) = join3(led, self.ask_for_briefing(), self.ask_for_quarantined(&nodes)).await;
@@ -98,12 +98,12 @@ impl ClusterLink {
 
     /// Returns `None` if the node cannot query its groups now.
     pub(super) async fn serve_led(&self, after: GroupId) -> Option<Page> {
-        let unhealthy = self.router.node.unhealthy_groups().await.ok()?;
+        let unhealthy = self.router.node().unhealthy_groups().await.ok()?;
         let behind = unhealthy.into_iter().map(|status| {
             (status.group, status.peers.iter().filter(|peer| !peer.is_healthy()).map(|peer| peer.node).collect())
         });
         let mut behind: BTreeMap<GroupId, Vec<NodeId>> = behind.collect();
-        let mut led = self.router.local.activities().led().into_iter().filter(|group| *group > after).peekable();
+        let mut led = self.router.local().activities().led().into_iter().filter(|group| *group > after).peekable();
         let page = take_message(self.message_bytes, || {
             led.next().map(|group| (group, behind.remove(&group).unwrap_or_default()))
         });

@@ -18,7 +18,7 @@ use std::sync::Arc;
 impl ClusterLink {
     /// The settings that are in effect.
     pub(crate) fn settings(&self) -> SharedSettings {
-        self.router.local.manifest().map_or_else(|| self.config.shared(), |manifest| manifest.settings)
+        self.router.local().manifest().map_or_else(|| self.config.shared(), |manifest| manifest.settings)
     }
 
     /// Returns `None` on a node that imitates the previous release.
@@ -26,7 +26,7 @@ impl ClusterLink {
         let has_read = self.view().complete_at.is_some();
         let vitals = self.vitals();
         (self.supported.format >= MANIFEST_FORMAT).then(|| Presence {
-            identity: self.router.local.identity(),
+            identity: self.router.local().identity(),
             release: env!("CARGO_PKG_VERSION").to_owned(),
             supported: self.supported,
             promised: lock(&self.metadata).promised,
@@ -38,7 +38,7 @@ impl ClusterLink {
 
     /// Adopts and stores the manifest and the promise in a poll's reply. Returns whether the node has stored a new promise.
     pub(super) async fn keep_metadata(&self, notes: &Notes) -> bool {
-        let (local, stored) = (&self.router.local, lock(&self.metadata).clone());
+        let (local, stored) = (self.router.local(), lock(&self.metadata).clone());
         if let Some(manifest) = notes.manifest.clone() {
             let differences = manifest.settings.differences(self.config.shared());
             if std::mem::replace(&mut self.view().differing_settings, differences) != differences && differences != 0 {
@@ -94,7 +94,7 @@ impl ClusterLink {
 
     /// The lowest of a kind of versions among all nodes, if each of them has reported its versions recently.
     pub(super) fn common_versions(&self, head: &Head, kind: fn(&Presence) -> Versions) -> Option<Versions> {
-        let (contacts, now) = (lock(&self.contacts), self.router.environment.now());
+        let (contacts, now) = (lock(&self.contacts), self.router.now());
         let recent = |node| contacts.get(node).filter(|contact| self.is_recent(contact, now));
         let counted =
             head.nodes.keys().map(recent).filter(|contact| contact.is_some() || !planted(Bug::UpgradeSkipsDownNode));
@@ -105,12 +105,12 @@ impl ClusterLink {
     /// The leader's next change to the manifest.
     pub(super) fn next_amendment(&self) -> Option<Command> {
         let (head, manifest) =
-            self.router.local.catalog().as_ref().map(|own| (own.head.clone(), own.manifest.clone()))?;
+            self.router.local().catalog().as_ref().map(|own| (own.head.clone(), own.manifest.clone()))?;
         let promised = self.common_versions(&head, |presence| presence.promised);
         let (promised, nodes) =
             (promised.filter(|promised| promised.format >= MANIFEST_FORMAT), head.nodes.keys().copied().collect());
         let Some(manifest) = manifest else {
-            let identity = ClusterId::new(promised.map(|_| self.router.environment.nonce())?)?;
+            let identity = ClusterId::new(promised.map(|_| self.router.environment().nonce())?)?;
             return Some(Command::Establish(Box::new(Manifest::new(identity, promised?, self.config.shared())), nodes));
         };
         if let Some(promised) = promised.filter(|promised| !manifest.versions.covers(*promised)) {

@@ -27,12 +27,12 @@ const PARTITION_BYTES_MIN: u64 = 256 << 10;
 
 impl ClusterLink {
     pub(crate) async fn verify(&self, partition: &Descriptor) -> Result<Verification, OperationError> {
-        self.ask_leader(partition, &Message::Verify(partition.group, self.router.config.request_timeout)).await
+        self.ask_leader(partition, &Message::Verify(partition.group, self.router.request_timeout())).await
     }
 
     pub(crate) async fn replace_replica(&self, partition: &Descriptor, node: NodeId) -> Result<(), OperationError> {
         let group = partition.group;
-        let record = self.router.describe(group, self.router.config.request_timeout).await?;
+        let record = self.router.describe(group, self.router.request_timeout()).await?;
         if record.descriptor.range != partition.range {
             return Err(Rejection::Stale(group).into());
         }
@@ -42,7 +42,7 @@ impl ClusterLink {
         // The status would otherwise still be settled.
         let is_listed = |entry: &Entry| entry.members.configuration.node_of(replica).is_some();
         let is_gone = |view: &View| (!view.entries.get(group).is_some_and(is_listed)).then_some(());
-        self.wait_for(self.router.config.request_timeout, is_gone).await.ok_or(OperationError::InProgress)
+        self.wait_for(self.router.request_timeout(), is_gone).await.ok_or(OperationError::InProgress)
     }
 
     /// Ends the quarantine of one voter, and marks all other members as differing from it.
@@ -50,11 +50,11 @@ impl ClusterLink {
         let group = partition.group;
         let rejected = |problem: String| Err(Rejection::Invalid(problem).into());
         self.router.expected_manifest().await;
-        if !self.router.local.has_integrity_format() {
+        if !self.router.local().has_integrity_format() {
             return rejected("trusting a replica needs version 0.1.5 on all nodes; complete the upgrade".to_owned());
         }
 
-        let record = self.router.describe(group, self.router.config.request_timeout).await?;
+        let record = self.router.describe(group, self.router.request_timeout()).await?;
         if record.descriptor.range != partition.range {
             return Err(Rejection::Stale(group).into());
         }
@@ -78,7 +78,7 @@ impl ClusterLink {
     pub(super) async fn compare(&self, group: GroupId, timeout: Duration) -> Option<Result<Verification, Rejection>> {
         self.router.expected_manifest().await;
 
-        match self.router.local.has_integrity_format() {
+        match self.router.local().has_integrity_format() {
             true => self.auditor.verify(self, group, timeout).await.map(Ok),
             false => self.compare_in_format_2(group, timeout).await,
         }
@@ -86,9 +86,9 @@ impl ClusterLink {
 
     /// Compares the replicas while a node may run version 0.1.4, which learns the result only from the manifest.
     async fn compare_in_format_2(&self, group: GroupId, timeout: Duration) -> Option<Result<Verification, Rejection>> {
-        let report = self.router.node.group(group).verify(timeout).await.ok()?;
+        let report = self.router.node().group(group).verify(timeout).await.ok()?;
         let verified: Vec<_> = report.replicas.iter().filter(|replica| replica.checksum().is_some()).collect();
-        let manifest = match self.router.local.manifest() {
+        let manifest = match self.router.local().manifest() {
             // The cluster may have its first manifest before this node has learned of it, and the result would then be lost.
             None if report.differing().next().is_some() => self.current_manifest().await.ok(),
             known => known,
@@ -119,7 +119,7 @@ impl ClusterLink {
     /// Removes a member. Its node is still wanted, so the leader then adds a new replica there. Returns `None` unless this node leads
     /// the partition and can change its members.
     pub(super) async fn discard(&self, group: GroupId, replica: ReplicaId) -> Option<Result<(), Rejection>> {
-        let handle = self.router.node.group(group);
+        let handle = self.router.node().group(group);
         let status = handle.status().await.ok().filter(|status| status.role == RoleName::Leader)?;
         if status.configuration.node_of(replica).is_none() {
             return (status.configuration_index <= status.commit_index).then_some(Ok(()));
@@ -142,7 +142,7 @@ impl ClusterLink {
 
     /// Compares the partitions that this node leads, one at a time, once per `verify_interval`.
     pub(super) async fn verify_in_background(&self) {
-        let environment = &self.router.environment;
+        let environment = self.router.environment();
         let (mut round_started, mut pause_max) = (environment.now(), FIRST_PAUSE_MAX);
         loop {
             let interval = self.settings().verify_interval;
@@ -153,7 +153,7 @@ impl ClusterLink {
                 continue;
             }
             (round_started, pause_max) = (environment.now(), Duration::MAX);
-            let led = self.router.local.activities().led();
+            let led = self.router.local().activities().led();
             for group in led.into_iter().filter(|group| *group != CATALOG && !self.settings().verify_interval.is_zero())
             {
                 self.compare(group, BACKGROUND_TIMEOUT).await;
@@ -171,13 +171,13 @@ impl ClusterLink {
         partition: &Descriptor,
         message: &Message,
     ) -> Result<T, OperationError> {
-        let (router, timeout, group) = (&self.router, self.router.config.request_timeout, partition.group);
+        let (router, timeout, group) = (&self.router, self.router.request_timeout(), partition.group);
         let mut backoff = router.backoff(timeout);
         loop {
-            if router.local.routes().is_merged_away(partition) {
+            if router.local().routes().is_merged_away(partition) {
                 return Err(Rejection::Stale(group).into());
             }
-            let destination = router.local.routes().locate_group(group);
+            let destination = router.local().routes().locate_group(group);
             let nodes: Vec<NodeId> =
                 destination.iter().flat_map(|to| to.leader.iter().chain(&*to.nodes)).copied().collect();
             for node in nodes.into_iter().filter(|node| router.is_confirmed(*node)) {

@@ -172,13 +172,13 @@ impl ClusterLink {
             // The list is no longer needed, and may be long.
             config.initial_splits = Vec::new();
         }
-        local.monitor.start(Arc::clone(&router.environment), config.slow_after);
-        router.reach.set_peers(addresses.nodes().into_iter().filter(|node| *node != local.own).collect());
+        local.monitor().start(Arc::clone(router.environment()), config.slow_after);
+        router.reach().set_peers(addresses.nodes().into_iter().filter(|node| *node != local.node_id()).collect());
         if supported.format >= MANIFEST_FORMAT {
             router.expect_manifest();
         }
-        if head.as_ref().is_some_and(|head| head.removed.contains(&router.local.own)) {
-            *lock(&router.membership) = Membership::Removed;
+        if head.as_ref().is_some_and(|head| head.removed.contains(&router.node_id())) {
+            router.end_membership(Membership::Removed);
         }
         ClusterLink {
             auditor: Arc::new(Auditor::new(Arc::clone(&router))),
@@ -229,8 +229,8 @@ impl ClusterLink {
 
     /// Whether the copy is recent enough to move replicas by. An old copy would undo the moves of an earlier leader.
     pub(super) fn is_current(&self) -> bool {
-        let age = self.view().complete_at.map(|at| self.router.environment.now().saturating_sub(at));
-        age.is_some_and(|age| age <= self.router.config.poll_interval * FRESH_FOR)
+        let age = self.view().complete_at.map(|at| self.router.now().saturating_sub(at));
+        age.is_some_and(|age| age <= self.router.poll_interval() * FRESH_FOR)
     }
 
     /// Whether the catalog's leader has recently found that a node does not work.
@@ -256,7 +256,7 @@ impl ClusterLink {
     pub(crate) async fn command(&self, command: &Command, timeout: Duration) -> Result<u64, OperationError> {
         let mut attempts = self.router.attempts(timeout, true);
         loop {
-            let identity = self.router.local.manifest().map(|manifest| manifest.identity);
+            let identity = self.router.local().manifest().map(|manifest| manifest.identity);
             let encoded = command.encode(identity);
             // If the catalog has moved to other nodes, the polls find its leader.
             let nodes: Option<Arc<[NodeId]>> =
@@ -287,12 +287,12 @@ impl ClusterLink {
     /// Changes the manifest, and waits until this node has seen the change.
     pub(crate) async fn amend(&self, amendment: Amendment) -> Result<(), OperationError> {
         // Without a manifest, an earlier release might receive the command.
-        self.router.local.manifest().ok_or(Rejection::UpgradeIncomplete)?;
+        self.router.local().manifest().ok_or(Rejection::UpgradeIncomplete)?;
         self.command_and_wait(&Command::Amend(Box::new(amendment))).await
     }
 
     pub(super) async fn command_and_wait(&self, command: &Command) -> Result<(), OperationError> {
-        let timeout = self.router.config.request_timeout;
+        let timeout = self.router.request_timeout();
         let version = self.command(command, timeout).await?;
         self.wait_for(timeout, |view| (view.version >= version).then_some(())).await;
         Ok(())
@@ -312,7 +312,7 @@ impl ClusterLink {
         }
         let written = async { Some(self.router.unblock(move |local| (write(local), in_flight).0).await) };
         let timeout = async {
-            self.router.environment.sleep(self.router.call_timeout()).await;
+            self.router.sleep(self.router.call_timeout()).await;
             None
         };
         written.or(timeout).await
@@ -320,9 +320,9 @@ impl ClusterLink {
 
     /// Calls `read` with a copy that includes every change that the catalog has completed before this call.
     pub(crate) async fn with_current_view<T>(&self, read: impl Fn(&View, &Head) -> T) -> Result<T, RequestError> {
-        let (router, asked_at) = (&self.router, self.router.environment.now());
+        let (router, asked_at) = (&self.router, self.router.now());
         let check = |view: &View| Some(read(view, view.head.as_ref().filter(|_| view.complete_at > Some(asked_at))?));
-        let found = self.wait_for(router.config.request_timeout, check).await;
+        let found = self.wait_for(router.request_timeout(), check).await;
         let problem = || Problem::new(Cause::CatalogUnavailable, router.advice().as_deref().unwrap_or(OUT_OF_CONTACT));
         found.filter(|_| router.permanent_failure().is_none()).ok_or_else(|| router.unavailable_or_failed(problem()))
     }
@@ -361,7 +361,7 @@ impl ClusterLink {
             Some(id) => id,
             None => {
                 let allocated =
-                    self.command(&Command::Allocate(IDS_PER_ALLOCATION), self.router.config.request_timeout).await;
+                    self.command(&Command::Allocate(IDS_PER_ALLOCATION), self.router.request_timeout()).await;
                 let first = allocated.map_err(|error| {
                     let details = format!("the catalog has not allocated an id: {error}");
                     self.router.unavailable_or_failed(Problem::new(Cause::CatalogUnavailable, details))
@@ -375,14 +375,14 @@ impl ClusterLink {
 
     /// Reports a local partition that is newer than its entry. Returns whether the catalog is known to be up to date.
     pub(super) fn report_if_newer(&self, group: GroupId, waited: Duration) -> bool {
-        let Some(hosted) = self.router.local.hosted(group) else { return true };
+        let Some(hosted) = self.router.local().hosted(group) else { return true };
         let version = (hosted.record.descriptor.generation, hosted.record.members.index);
         let view = self.view();
         let (is_known, has_read) =
             (view.entries.get(group).is_some_and(|entry| entry.version() >= version), view.complete_at.is_some());
         drop(view);
-        let is_due = self.router.local.activities().get(group).leads
-            || waited >= self.router.config.poll_interval * FOLLOWERS_REPORT_AFTER;
+        let is_due = self.router.local().activities().get(group).leads
+            || waited >= self.router.poll_interval() * FOLLOWERS_REPORT_AFTER;
         if !is_known && has_read && is_due {
             self.report(&hosted.record, None);
         }
@@ -413,7 +413,7 @@ impl ClusterLink {
     pub(super) async fn send_reports(&self) {
         while self.has_reports.1.recv_async().await.is_ok() {
             // After a split, the catalog's writes then usually follow the child's election instead of delaying it.
-            self.router.environment.sleep(self.router.config.poll_interval / REPORT_DELAY_DIVISOR).await;
+            self.router.sleep(self.router.poll_interval() / REPORT_DELAY_DIVISOR).await;
             loop {
                 let batch =
                     take_message(self.message_bytes, || lock(&self.reports).pop_first().map(|(_, report)| report));
@@ -427,7 +427,7 @@ impl ClusterLink {
 
     /// A report that can never fit into the catalog's log is dropped, so that it does not hold up the others.
     async fn send_report_batch(&self, batch: Vec<Report>) {
-        let (interval, mut batches) = (self.router.config.poll_interval, vec![batch]);
+        let (interval, mut batches) = (self.router.poll_interval(), vec![batch]);
         while let Some(mut batch) = batches.pop() {
             match self.command(&Command::Report(batch.clone()), interval * FRESH_FOR).await {
                 Ok(_) => {}
@@ -447,7 +447,7 @@ impl ClusterLink {
                             .and_modify(|newer| newer.inherit_usage(&report))
                             .or_insert(report);
                     }
-                    self.router.environment.sleep(interval).await;
+                    self.router.sleep(interval).await;
                 }
             }
         }

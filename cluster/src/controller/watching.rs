@@ -39,14 +39,14 @@ pub(super) struct Observations {
 
 /// Pings the nodes that this node doubts or cannot reach.
 pub(super) async fn ping_doubted_nodes(router: &Router) {
-    let interval = router.config.poll_interval;
+    let interval = router.poll_interval();
     loop {
-        router.environment.sleep(interval).await;
+        router.sleep(interval).await;
         let ping = async |node: NodeId| {
-            let result = router.node.call_within(interval * FRESH_FOR / 2, node, encode(&Message::Ping)).await;
-            router.reach.note_ping(node, &result);
+            let result = router.node().call_within(interval * FRESH_FOR / 2, node, encode(&Message::Ping)).await;
+            router.reach().note_ping(node, &result);
         };
-        join_all(router.reach.take_due().into_iter().filter(|node| *node != router.local.own).map(ping)).await;
+        join_all(router.reach().take_due().into_iter().filter(|node| *node != router.node_id()).map(ping)).await;
     }
 }
 
@@ -59,14 +59,14 @@ impl ClusterLink {
         let (storage, error) = self.storage_condition();
         let Observations { space, followers, behind, unresponsive, .. } = &*lock(&self.observations);
         let (view, router) = (self.view(), &self.router);
-        let age = view.complete_at.map_or(Duration::MAX, |at| router.environment.now().saturating_sub(at));
-        let is_recent = age < router.config.poll_interval * VERDICTS_KEPT_FOR;
+        let age = view.complete_at.map_or(Duration::MAX, |at| router.now().saturating_sub(at));
+        let is_recent = age < router.poll_interval() * VERDICTS_KEPT_FOR;
         Vitals {
             storage,
             error,
             space: *space,
             followers: *followers,
-            unreachable: router.reach.unreachable(),
+            unreachable: router.reach().unreachable(),
             behind: behind.clone(),
             unresponsive: unresponsive.clone(),
             broken: view.broken.iter().copied().take(BROKEN_MAX).collect(),
@@ -77,23 +77,23 @@ impl ClusterLink {
     fn storage_condition(&self) -> (NodeCondition, String) {
         match lock(&self.observations).log_error.clone() {
             Some(error) => (NodeCondition::Failing, error),
-            None => self.router.local.monitor.condition(self.router.config.poll_interval),
+            None => self.router.local().monitor().condition(self.router.poll_interval()),
         }
     }
 
     async fn watch_groups(&self) {
         let (router, mut groups, mut broken_for) = (&self.router, 0, 0);
         loop {
-            let pause = router.config.poll_interval * HEALTH_INTERVALS + HEALTH_PAUSE_PER_GROUP * groups;
-            router.environment.sleep(pause).await;
-            let Ok(Health { groups: counts, peers, cores, .. }) = router.node.health().await else { continue };
-            let works = router.local.monitor.condition(router.config.poll_interval).0.is_working();
+            let pause = router.poll_interval() * HEALTH_INTERVALS + HEALTH_PAUSE_PER_GROUP * groups;
+            router.sleep(pause).await;
+            let Ok(Health { groups: counts, peers, cores, .. }) = router.node().health().await else { continue };
+            let works = router.local().monitor().condition(router.poll_interval()).0.is_working();
             broken_for = if works { 0 } else { broken_for + 1 };
             if broken_for > 1 && counts.led > 0 {
                 self.hand_over_remaining_leaders(broken_for).await;
             }
             router
-                .reach
+                .reach()
                 .doubt(peers.iter().filter(|peer| !peer.connected || peer.replicas_down > 0).map(|peer| peer.node));
             let is_partly_down = peers.iter().any(|peer| peer.replicas_down > 0 && self.is_running(peer.node));
             let unresponsive = if is_partly_down { self.unresponsive_voters().await } else { Vec::new() };
@@ -113,7 +113,7 @@ impl ClusterLink {
     /// work, because this node could not replace its own replica. Each `round` tries the next voter.
     async fn hand_over_remaining_leaders(&self, round: usize) {
         let troubled: Vec<NodeId> = self.view().verdicts.memory.troubled.iter().map(|(node, _)| *node).collect();
-        let statuses = self.router.node.statuses().await.unwrap_or_default();
+        let statuses = self.router.node().statuses().await.unwrap_or_default();
         let handovers = statuses.iter().filter(|status| status.role == RoleName::Leader).filter_map(|status| {
             let successors = status.peers.iter().filter(|peer| {
                 peer.is_healthy() && status.configuration.is_voter(peer.replica) && !troubled.contains(&peer.node)
@@ -121,18 +121,18 @@ impl ClusterLink {
             Some((status.group, successors.clone().nth(round.checked_rem(successors.count())?)?.node))
         });
         for (group, successor) in handovers.take(HANDOVERS_MAX) {
-            drop(self.router.node.group(group).transfer_leadership(successor));
+            drop(self.router.node().group(group).transfer_leadership(successor));
         }
     }
 
     /// Whether a node replies to this node, or at least polls the catalog.
     fn is_running(&self, node: NodeId) -> bool {
-        !self.router.reach.is_unreachable(node) || self.view().alive.contains(&node)
+        !self.router.reach().is_unreachable(node) || self.view().alive.contains(&node)
     }
 
     async fn unresponsive_voters(&self) -> Vec<(NodeId, GroupId)> {
         let (down_after, mut found) = (self.settings().down_after, Vec::new());
-        for status in self.router.node.unhealthy_groups().await.unwrap_or_default() {
+        for status in self.router.node().unhealthy_groups().await.unwrap_or_default() {
             let silent = status.peers.iter().filter(|peer| peer.down_for >= Some(down_after));
             let voters =
                 silent.filter(|peer| status.configuration.is_voter(peer.replica) && self.is_running(peer.node));
@@ -147,24 +147,24 @@ impl ClusterLink {
     async fn watch_store(&self) {
         let (router, mut measure_at) = (&self.router, Duration::ZERO);
         loop {
-            if router.environment.now() >= measure_at {
-                measure_at = router.environment.now() + self.config.policy_interval;
-                if let Ok(space) = router.unblock(|local| local.store.space()).await {
+            if router.now() >= measure_at {
+                measure_at = router.now() + self.config.policy_interval;
+                if let Ok(space) = router.unblock(|local| local.store().space()).await {
                     lock(&self.observations).space = space.filter(|space| space.capacity > 0);
                 }
             }
-            if router.local.monitor.needs_probe(self.settings().down_after / PROBES_PER_DOWN_AFTER)
+            if router.local().monitor().needs_probe(self.settings().down_after / PROBES_PER_DOWN_AFTER)
                 && self.view().head.is_some()
             {
                 let _ = router.unblock(Local::probe).await;
             }
-            router.environment.sleep(router.config.poll_interval * 2).await;
+            router.sleep(router.poll_interval() * 2).await;
         }
     }
 
     /// The node changes its flag only when its own reasons change, so it does not keep overwriting the application's choice.
     async fn watch_leadership(&self) {
-        let (router, own, mut is_draining) = (&self.router, self.router.local.own, false);
+        let (router, own, mut is_draining) = (&self.router, self.router.node_id(), false);
         loop {
             let is_unwanted = {
                 let view = self.view();
@@ -175,13 +175,13 @@ impl ClusterLink {
             };
             let should_drain = is_unwanted
                 || self.auditor.needs_draining()
-                || router.local.manifest().is_some_and(|manifest| manifest.controls.maintenance.contains(&own))
+                || router.local().manifest().is_some_and(|manifest| manifest.controls.maintenance.contains(&own))
                 || !self.storage_condition().0.is_working();
             if std::mem::replace(&mut is_draining, should_drain) != should_drain {
-                router.node.set_draining(should_drain);
+                router.node().set_draining(should_drain);
                 self.auditor.note_draining(should_drain);
             }
-            router.environment.sleep(router.config.poll_interval).await;
+            router.sleep(router.poll_interval()).await;
         }
     }
 }

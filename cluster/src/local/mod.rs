@@ -48,12 +48,13 @@ use integrity::Integrity;
 use monitor::{Monitor, Work};
 use raftyard_node::entries::{LogIndex, LogPosition};
 use raftyard_node::machine::Checksum;
-use raftyard_node::service::{Affiliation, ConcurrentReads, Credentials};
+use raftyard_node::service::{Affiliation, ConcurrentReads, Conflict, Credentials};
 use raftyard_node::store::{GroupBatch, Offer, Snapshot, Store};
 use raftyard_node::{Configuration, GroupId, NodeId};
 use raftyard_raft::Entry;
 use samples::Sampler;
 use snapshots::Reservations;
+use std::collections::BTreeMap;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -65,10 +66,10 @@ use transaction::Writer;
 const REPLAY_BATCH: usize = 256;
 
 pub(crate) struct Local {
-    pub(crate) own: NodeId,
-    pub(crate) store: Box<dyn PartitionStore>,
+    own: NodeId,
+    store: Box<dyn PartitionStore>,
     /// Whether the routes eventually include every partition.
-    pub(crate) has_catalog: bool,
+    has_catalog: bool,
     writer: Writer,
     table: Mutex<Table>,
     catalog: Mutex<Option<Catalog>>,
@@ -78,13 +79,13 @@ pub(crate) struct Local {
     /// The newest manifest that this node has seen. The cluster has committed it, but the store may not have it yet.
     manifest: Mutex<Option<Arc<Manifest>>>,
     /// The credentials for the handshakes. Only a `Cluster` has them.
-    pub(crate) affiliation: OnceLock<Arc<Affiliation>>,
-    pub(crate) captures: Captures,
-    pub(crate) integrity: Integrity,
+    affiliation: OnceLock<Arc<Affiliation>>,
+    captures: Captures,
+    integrity: Integrity,
     /// Whether the manifest shows a restore in progress. Every request checks this.
     is_restoring: AtomicBool,
-    pub(crate) monitor: Monitor,
-    pub(crate) sampler: Sampler,
+    monitor: Monitor,
+    sampler: Sampler,
     syncs: Syncs,
     /// Whether a write has completed since the last fsync started.
     has_unsynced: AtomicBool,
@@ -171,6 +172,34 @@ impl Local {
         Ok((local, Remembered { seen_head: loaded.seen_head, metadata: loaded.metadata, is_recovered }))
     }
 
+    pub(crate) const fn node_id(&self) -> NodeId {
+        self.own
+    }
+
+    pub(crate) fn store(&self) -> &dyn PartitionStore {
+        &*self.store
+    }
+
+    pub(crate) const fn has_catalog(&self) -> bool {
+        self.has_catalog
+    }
+
+    pub(crate) const fn captures(&self) -> &Captures {
+        &self.captures
+    }
+
+    pub(crate) const fn integrity(&self) -> &Integrity {
+        &self.integrity
+    }
+
+    pub(crate) const fn monitor(&self) -> &Monitor {
+        &self.monitor
+    }
+
+    pub(crate) const fn sampler(&self) -> &Sampler {
+        &self.sampler
+    }
+
     pub(crate) fn table(&self) -> MutexGuard<'_, Table> {
         lock(&self.table)
     }
@@ -222,6 +251,16 @@ impl Local {
     /// The identity from the manifest, the log directory or the settings.
     pub(crate) fn identity(&self) -> Option<ClusterId> {
         ClusterId::new(self.affiliation.get()?.credentials().identity)
+    }
+
+    /// Sets the credentials for the handshakes. Call this before the node starts.
+    pub(crate) fn set_credentials(&self, credentials: Credentials) {
+        self.affiliation.get_or_init(Arc::default).set_credentials(credentials);
+    }
+
+    /// The peers whose handshakes with this node have failed.
+    pub(crate) fn conflicts(&self) -> BTreeMap<NodeId, Conflict> {
+        self.affiliation.get().map(|affiliation| affiliation.conflicts()).unwrap_or_default()
     }
 
     pub(crate) fn is_store_new(&self) -> bool {

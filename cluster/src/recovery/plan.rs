@@ -174,7 +174,7 @@ impl RecoveryPlan {
 
         let (local, _) = Local::load_for_replay(inventory.old_id, Box::new(store))?;
         tails.iter().try_for_each(|(group, tail)| local.replay(*group, &tail.replayable))?;
-        self.replace_contents(node, &*local.store)
+        self.replace_contents(node, local.store())
     }
 
     fn rewrite(&self, node: NodeId, store: &dyn PartitionStore) -> Result<(), RecoveryError> {
@@ -242,7 +242,7 @@ impl RecoveryPlan {
             }
             Ok(())
         })?;
-        local.store.records()
+        local.store().records()
     }
 }
 

@@ -56,7 +56,7 @@ impl Router {
         limit: AttemptLimit,
     ) -> impl Future<Output = Result<Bytes, Miss>> {
         let handle = self.node.group(group).until(limit.deadline);
-        let sent = if node == self.local.own {
+        let sent = if node == self.local.node_id() {
             Either::Left(handle.propose(command).map_err(move |error| ForwardError::Failed { node, error }))
         } else {
             Either::Right(handle.propose_on(node, command))
@@ -75,7 +75,7 @@ impl Router {
         limit: AttemptLimit,
     ) -> impl Future<Output = Result<Bytes, Miss>> {
         let handle = self.node.group(group).until(limit.deadline);
-        let sent = if node == self.local.own {
+        let sent = if node == self.local.node_id() {
             Either::Left(handle.read(mode, query).map_err(move |error| ForwardError::Failed { node, error }))
         } else {
             Either::Right(handle.read_on(node, mode, query))
@@ -107,7 +107,7 @@ impl Router {
             },
             ForwardError::NotHandled(_) => MissKind::Temporary,
         };
-        let is_from_peer = matches!(error, ForwardError::Failed { node, .. } if node != self.local.own);
+        let is_from_peer = matches!(error, ForwardError::Failed { node, .. } if node != self.local.node_id());
         let problem =
             Problem::new(request_cause(error.root_cause(), is_from_peer), error).with_retry_after(error.retry_after());
         Miss { kind, problem, leader: error.leader() }
@@ -123,7 +123,7 @@ impl Router {
             }
         };
         let kind = if is_permanent { MissKind::Permanent } else { MissKind::Temporary };
-        let is_from_peer = matches!(error, ForwardError::Failed { node, .. } if node != self.local.own);
+        let is_from_peer = matches!(error, ForwardError::Failed { node, .. } if node != self.local.node_id());
         let cause = request_cause(error.root_cause(), is_from_peer);
         // A query has no effect, so its outcome is never unknown.
         let problem = match error {

@@ -25,7 +25,7 @@ use crate::buffers::Buffers;
 use crate::catalog::Manifest;
 use crate::codec::decode;
 use crate::config::{FRESH_FOR, PartitionConfig};
-use crate::environment::{Backoff, Environment};
+use crate::environment::{Backoff, BoxFuture, Environment};
 use crate::error::RequestError;
 use crate::local::Local;
 use crate::lock::lock;
@@ -33,6 +33,7 @@ use crate::partition::Reply;
 use crate::problem::Problem;
 use bytes::Bytes;
 use clients::Clients;
+use futures_lite::future::or;
 use patience::Patience;
 use raftyard_node::errors::Cause;
 use raftyard_node::{Node, NodeId};
@@ -49,21 +50,24 @@ use waiting::WaitingRequests;
 pub(crate) const OUT_OF_CONTACT: &str = "this node cannot reach the catalog's leader. Try another node, and check in its status that this \
                                          node has been added and has not been removed";
 
+/// Requests that miss their partition cause at most this many additional polls per interval.
+const REFRESHES_MAX: u32 = 25;
+
 /// A node's means to reach groups. The public handles and the controller share it.
 pub(crate) struct Router {
-    pub(crate) node: Node,
-    pub(crate) local: Arc<Local>,
-    pub(crate) environment: Arc<dyn Environment>,
-    pub(crate) config: PartitionConfig,
+    node: Node,
+    local: Arc<Local>,
+    environment: Arc<dyn Environment>,
+    config: PartitionConfig,
     /// A message makes the node poll the catalog now.
-    pub(crate) refresh: (flume::Sender<()>, flume::Receiver<()>),
-    pub(crate) membership: Mutex<Membership>,
-    pub(crate) manifest_expected_until: Mutex<Duration>,
+    refresh: (flume::Sender<()>, flume::Receiver<()>),
+    membership: Mutex<Membership>,
+    manifest_expected_until: Mutex<Duration>,
     /// The nodes that are known to belong to this node's cluster. The set matters only until the cluster has an identity.
     confirmed: Mutex<BTreeSet<NodeId>>,
     clients: Clients,
     buffers: Buffers,
-    pub(crate) reach: Reach,
+    reach: Reach,
     /// The longest time that an attempt takes. A detour waits this long for the peer's own attempt, which takes up to 1.25
     /// times `proposal_timeout`.
     attempt_timeout: Duration,
@@ -98,21 +102,20 @@ impl Router {
     ) -> Router {
         let nonce = environment.nonce();
         let clients = Clients::new(nonce);
-        local.captures.start_ids_after(nonce);
-        let (refresh, membership, manifest_expected_until) = (flume::bounded(1), Mutex::default(), Mutex::default());
-        let (confirmed, buffers, reach) = Default::default();
+        local.captures().start_ids_after(nonce);
+
         Router {
             node,
             local,
             environment,
             config,
-            refresh,
-            membership,
-            manifest_expected_until,
-            confirmed,
+            refresh: flume::bounded(1),
+            membership: Mutex::default(),
+            manifest_expected_until: Mutex::default(),
+            confirmed: Mutex::default(),
             clients,
-            buffers,
-            reach,
+            buffers: Buffers::default(),
+            reach: Reach::default(),
             attempt_timeout: proposal_timeout * 3 / 2,
             patience: Patience::default(),
             waiting: WaitingRequests::default(),
@@ -120,11 +123,51 @@ impl Router {
         }
     }
 
+    pub(crate) const fn node(&self) -> &Node {
+        &self.node
+    }
+
+    pub(crate) fn node_id(&self) -> NodeId {
+        self.local.node_id()
+    }
+
+    pub(crate) const fn local(&self) -> &Arc<Local> {
+        &self.local
+    }
+
+    pub(crate) const fn environment(&self) -> &Arc<dyn Environment> {
+        &self.environment
+    }
+
+    pub(crate) const fn reach(&self) -> &Reach {
+        &self.reach
+    }
+
+    pub(crate) const fn config(&self) -> &PartitionConfig {
+        &self.config
+    }
+
+    pub(crate) const fn poll_interval(&self) -> Duration {
+        self.config.poll_interval
+    }
+
+    pub(crate) const fn request_timeout(&self) -> Duration {
+        self.config.request_timeout
+    }
+
+    pub(crate) fn now(&self) -> Duration {
+        self.environment.now()
+    }
+
+    pub(crate) fn sleep(&self, duration: Duration) -> BoxFuture<()> {
+        self.environment.sleep(duration)
+    }
+
     /// Whether requests may be sent to a voter. An initial node is a voter even if it has never started, so it may run a foreign store
     /// whose groups have the same ids. A cluster gets its identity only when all of its nodes have accepted its catalog.
     pub(crate) fn is_confirmed(&self, node: NodeId) -> bool {
-        node == self.local.own
-            || !self.local.has_catalog
+        node == self.local.node_id()
+            || !self.local.has_catalog()
             || self.local.identity().is_some()
             || lock(&self.confirmed).contains(&node)
     }
@@ -148,9 +191,26 @@ impl Router {
         let _ = self.refresh.0.try_send(());
     }
 
+    /// Pauses, but continues early if a refresh is requested.
+    pub(crate) async fn pause_between_polls(&self, pause: Duration) {
+        self.sleep(pause / REFRESHES_MAX).await;
+
+        let requested = async { self.refresh.1.recv_async().await.unwrap_or_default() };
+        or(self.sleep(pause), requested).await;
+    }
+
+    pub(crate) fn membership(&self) -> Membership {
+        lock(&self.membership).clone()
+    }
+
+    /// Records that the node was removed or has stopped, whatever its state was.
+    pub(crate) fn end_membership(&self, last: Membership) {
+        *lock(&self.membership) = last;
+    }
+
     /// Returns the reason why no request can succeed, if this node has stopped or knows that it was removed.
     pub(crate) fn permanent_failure(&self) -> Option<Problem> {
-        let own = self.local.own;
+        let own = self.local.node_id();
         match &*lock(&self.membership) {
             Membership::Member | Membership::OutOfContact | Membership::Waiting(_) => None,
             Membership::Refused(reason) => Some(Problem::new(Cause::WrongData, reason)),
@@ -196,6 +256,10 @@ impl Router {
     /// Notes that the cluster will probably get its manifest within a few polls.
     pub(crate) fn expect_manifest(&self) {
         *lock(&self.manifest_expected_until) = self.environment.now() + self.config.poll_interval * FRESH_FOR;
+    }
+
+    pub(crate) fn stop_expecting_manifest(&self) {
+        *lock(&self.manifest_expected_until) = Duration::ZERO;
     }
 
     /// Returns the manifest. If the cluster is about to get one, waits for that.

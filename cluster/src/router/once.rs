@@ -24,12 +24,12 @@ impl Router {
         limit: Option<TimeLimit>,
     ) -> Operation<Result<Bytes, RequestError>> {
         Operation::new(async move {
-            let limit = self.limit_or_default(limit, self.now());
+            let limit = self.limit_or_default(limit, self.instant());
             let awaited = Awaited::new(&self, limit.started);
 
             let result = match id {
                 None => self.send_exactly_once(key, data, limit).await,
-                Some(id) if self.local.has_catalog => self.send_with_id(&id, key, data, limit).await,
+                Some(id) if self.local.has_catalog() => self.send_with_id(&id, key, data, limit).await,
                 Some(_) => Err(Problem::new(Cause::InvalidRequest, "request ids need a Cluster").into_failed()),
             };
 
@@ -45,7 +45,7 @@ impl Router {
         limit: TimeLimit,
     ) -> Result<Bytes, RequestError> {
         let half_time = async {
-            self.environment.sleep(limit.deadline.since(self.now()) / 2).await;
+            self.environment.sleep(limit.deadline.since(self.instant()) / 2).await;
             None
         };
         // All attempts must have the same format, because each format has its own sessions.
@@ -62,7 +62,7 @@ impl Router {
             let (key, data) = (key.clone(), data.clone());
             let command = encode(&match &settings {
                 Some(settings) => {
-                    let ticket = ticket(client.session_id(), Some((self.local.own, stamp)), settings);
+                    let ticket = ticket(client.session_id(), Some((self.local.node_id(), stamp)), settings);
                     Command::WriteOnce { key: key.clone(), data, ticket }
                 }
                 None => Command::Write { key: key.clone(), data, session: Some((client.id, stamp)) },

@@ -62,7 +62,7 @@ impl<'a> Awaited<'a> {
 
 impl Drop for Awaited<'_> {
     fn drop(&mut self) {
-        self.router.patience.note_drop(self.started, self.router.now());
+        self.router.patience.note_drop(self.started, self.router.instant());
     }
 }
 

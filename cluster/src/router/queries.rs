@@ -121,7 +121,7 @@ impl Router {
         let handle = self.node.group(group);
         let report = encode(&Query::Suspect(query.clone()));
 
-        if node == self.local.own {
+        if node == self.local.node_id() {
             drop(handle.read(ReadMode::Follower, report));
         } else {
             drop(handle.read_on(node, ReadMode::Follower, report));

@@ -79,7 +79,7 @@ impl Router {
         let (node, mode) = (known.unwrap_or(leader), mode.map(|mode| MODES.get(usize::from(mode)).copied()));
         let result = match mode {
             _ if self.reach.is_unreachable(node) => {
-                let details = format!("node {} cannot reach node {node} either", self.local.own);
+                let details = format!("node {} cannot reach node {node} either", self.local.node_id());
                 return decline_request(node, &details);
             }
             Some(mode) => self.attempt_read(group, node, mode.unwrap_or(ReadMode::Index), data, limit).await,

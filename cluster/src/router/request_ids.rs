@@ -65,7 +65,7 @@ impl Router {
         }
 
         // The clock is read after the fence, so a pause of this thread cannot make a late fence look early.
-        let mut fence = self.known_fence(&key).filter(|_| self.now() < remembered_until).unwrap_or_default();
+        let mut fence = self.known_fence(&key).filter(|_| self.instant() < remembered_until).unwrap_or_default();
         loop {
             let current = match self.send_named(&mut attempts, &key, &data, ticket, Some(fence)).await? {
                 Reply::Fenced(current) => current,
@@ -77,7 +77,7 @@ impl Router {
             // so it counts only if this node cannot learn the current setting.
             let has_gap = current.group == fence.group && current.epoch > fence.epoch + EPOCHS_KEPT;
             let is_outlived = attempts.may_be_applied && has_gap && !self.is_within_current_epoch_length(limit);
-            if is_outlived || self.now() >= remembered_until {
+            if is_outlived || self.instant() >= remembered_until {
                 let details = "the request is older than the ids that the partition remembers, so it was not applied again; \
                                read the key to learn the outcome, and raise session_timeout to outlast such outages";
                 return Err(Problem::new(Cause::SessionExpired, details).into_unknown());
@@ -91,8 +91,9 @@ impl Router {
         let is_in_contact = *lock(&self.membership) == Membership::Member;
         let manifest = self.local.manifest().filter(|_| is_in_contact);
 
-        manifest
-            .is_some_and(|manifest| self.now() < limit.started.after(epoch_length(manifest.settings.session_timeout)))
+        manifest.is_some_and(|manifest| {
+            self.instant() < limit.started.after(epoch_length(manifest.settings.session_timeout))
+        })
     }
 
     async fn wait_for_manifest(&self, attempts: &mut Attempts<'_>) -> Result<Arc<Manifest>, RequestError> {

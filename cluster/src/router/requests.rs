@@ -45,7 +45,7 @@ impl Router {
         limit: Option<TimeLimit>,
     ) -> impl Future<Output = Result<Bytes, RequestError>> {
         async move {
-            let now = self.now();
+            let now = self.instant();
             let limit = self.limit_or_default(limit, now);
             let awaited = mode.is_none().then(|| Awaited::new(&self, limit.started));
 

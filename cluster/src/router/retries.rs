@@ -78,7 +78,7 @@ impl Router {
 
     /// The attempts of a command or a query of the application, which has `bytes` bytes.
     pub(super) fn request_attempts(&self, limit: TimeLimit, bytes: usize, is_repeatable: bool) -> Attempts<'_> {
-        Attempts { limit: Some(limit), bytes, ..self.attempts(limit.deadline.since(self.now()), is_repeatable) }
+        Attempts { limit: Some(limit), bytes, ..self.attempts(limit.deadline.since(self.instant()), is_repeatable) }
     }
 }
 
@@ -87,7 +87,7 @@ impl Attempts<'_> {
     pub(super) fn end_by(&mut self, deadline: Instant) {
         if let Some(limit) = self.limit.as_mut().filter(|limit| deadline < limit.deadline) {
             limit.deadline = deadline;
-            self.backoff = self.router.backoff(deadline.since(self.router.now()));
+            self.backoff = self.router.backoff(deadline.since(self.router.instant()));
         }
     }
 
@@ -190,7 +190,7 @@ impl Attempts<'_> {
     /// Returns the limit of an attempt that starts now, or fails if the deadline has passed.
     pub(super) fn attempt_limit(&self, is_command: bool) -> Result<AttemptLimit, RequestError> {
         let Some(limit) = self.limit else { return Ok(AttemptLimit::NONE) };
-        let now = self.router.now();
+        let now = self.router.instant();
         if now >= limit.deadline {
             return Err(self.give_up(Problem::new(Cause::TimedOut, "the request's deadline has passed")));
         }
@@ -279,9 +279,9 @@ impl Attempts<'_> {
 
     /// Returns the node to try. If that node is unreachable, also returns the peer through which the attempt goes.
     fn choose_node(&self, to: &Destination) -> Option<(NodeId, Option<NodeId>)> {
-        let (router, own) = (self.router, to.nodes.iter().position(|node| *node == self.router.local.own));
+        let (router, own) = (self.router, to.nodes.iter().position(|node| *node == self.router.local.node_id()));
         if own.is_some() && !self.needs_leader && self.turn == 0 && router.local.activities().get(to.group).has_data {
-            return Some((router.local.own, None));
+            return Some((router.local.node_id(), None));
         }
         let in_turn = to.nodes.iter().copied().cycle().skip((own.unwrap_or(0) + self.turn) % to.nodes.len().max(1));
         let voters = in_turn.take(to.nodes.len()).filter(|node| router.is_confirmed(*node));
@@ -292,7 +292,7 @@ impl Attempts<'_> {
             Some((node, None))
         } else if router.may_relay() {
             // Another voter knows whether the leader has changed.
-            let voter = reachable.clone().find(|voter| *voter != router.local.own);
+            let voter = reachable.clone().find(|voter| *voter != router.local.node_id());
             Some((node, voter.or_else(|| router.reach.choose_peer(node))))
         } else {
             Some((reachable.clone().next().unwrap_or(node), None))
@@ -342,8 +342,8 @@ impl Attempts<'_> {
         let router = self.router;
         let Some((waiter, limit)) = self.waiter.as_mut().zip(self.limit) else { return true };
 
-        waiter.wait_for_turn(&*router.environment, limit.last_retry().since(router.now())).await;
-        if router.now() < limit.last_retry() {
+        waiter.wait_for_turn(&*router.environment, limit.last_retry().since(router.instant())).await;
+        if router.instant() < limit.last_retry() {
             return true;
         }
 

@@ -46,7 +46,7 @@ fn started_and_timed_commands_keep_their_deadlines_after_another_command_is_drop
 
     drop(Awaited::new(&router, Instant(0)));
 
-    let now = router.now();
+    let now = router.instant();
     let explicit = router.limit_after(Duration::from_secs(30));
     assert_eq!(router.attempt_limit(explicit, now, true).deadline, Deadline::at(explicit.deadline).or_drop());
 

@@ -55,13 +55,13 @@ impl AttemptLimit {
 impl Router {
     /// The time on the clock of the node's cores.
     #[inline]
-    pub(super) fn now(&self) -> Instant {
+    pub(super) fn instant(&self) -> Instant {
         Instant(0).after(self.environment.now())
     }
 
     /// Starts the time of a request whose caller has chosen a timeout.
     pub(crate) fn limit_after(&self, timeout: Duration) -> TimeLimit {
-        let started = self.now();
+        let started = self.instant();
         TimeLimit { started, deadline: started.after(timeout.min(NodeConfig::DURATION_MAX)), is_explicit: true }
     }
 
@@ -117,7 +117,7 @@ impl Router {
     #[cold]
     fn timed_out(&self, node: NodeId, kind: MissKind) -> Miss {
         // If all callers have short timeouts, no other error reveals a node that drops packets.
-        self.reach.doubt((node != self.local.own).then_some(node));
+        self.reach.doubt((node != self.local.node_id()).then_some(node));
 
         let details = format_args!("node {node} did not respond before the request's deadline");
         Miss { kind, problem: Problem::new(Cause::TimedOut, details), leader: None }

@@ -97,7 +97,7 @@ impl Auditor {
                 encode(&status.and_then(|status| self.condition(&status)))
             }
             IntegrityCall::Report(group, condition) => {
-                let local = &self.router.local;
+                let local = self.router.local();
                 let leads = local.activities().get(group).leads;
                 if leads && self.with_case(group, |case| case.note(sender, &condition)) {
                     local.activities().wake(group);
@@ -105,12 +105,13 @@ impl Auditor {
                 encode(&())
             }
             IntegrityCall::Hash { capture, is_probe } => {
-                let digest = self.router.unblock(move |local| Ok(local.captures.hash(local, capture, is_probe))).await;
+                let digest =
+                    self.router.unblock(move |local| Ok(local.captures().hash(local, capture, is_probe))).await;
                 encode(&digest.unwrap_or(Some(Digest::Missing)))
             }
             IntegrityCall::Close(capture) => {
                 let close = move |local: &Local| {
-                    local.captures.close(capture);
+                    local.captures().close(capture);
                     Ok(())
                 };
                 let _ = self.router.unblock(close).await;
@@ -125,7 +126,7 @@ impl Auditor {
         let router = &*self.router;
         let read = async |voter: Member| {
             router.query_replica(partition.group(), voter.node, encode(&Query::Describe)).await?;
-            let condition = inspect(router, partition.group(), voter, router.config.request_timeout).await?;
+            let condition = inspect(router, partition.group(), voter, router.request_timeout()).await?;
             Some((voter.node, condition.mark))
         };
 
@@ -137,7 +138,7 @@ impl Auditor {
         let mut backoff = self.router.backoff(self.router.call_timeout());
 
         loop {
-            match self.router.node.group(group).status().await {
+            match self.router.node().group(group).status().await {
                 Err(Unavailable::Overloaded(_)) if backoff.pause().await => {}
                 result => return result.ok(),
             }
@@ -145,8 +146,8 @@ impl Auditor {
     }
 
     pub(super) fn condition(&self, status: &GroupStatus) -> Option<Condition> {
-        let hosted = self.router.local.hosted(status.group)?;
-        let mark = self.router.local.mark_of(&hosted.record);
+        let hosted = self.router.local().hosted(status.group)?;
+        let mark = self.router.local().mark_of(&hosted.record);
         let state = self.state();
 
         Some(Condition {
@@ -160,15 +161,15 @@ impl Auditor {
     }
 
     fn list(&self, after: Option<(GroupId, NodeId)>, bytes_max: usize) -> Page {
-        let local = &self.router.local;
+        let local = self.router.local();
         let mut known = BTreeMap::new();
 
         for (group, case) in &self.state().cases {
-            let peers = case.quarantined().filter(|replica| replica.node != local.own);
+            let peers = case.quarantined().filter(|replica| replica.node != local.node_id());
             known.extend(peers.map(|replica| ((*group, replica.node), replica)));
         }
         for (partition, own) in local.quarantined_partitions() {
-            known.insert((partition.group, local.own), own);
+            known.insert((partition.group, local.node_id()), own);
         }
 
         let mut rows = known.into_iter().filter(|(key, _)| Some(*key) > after);

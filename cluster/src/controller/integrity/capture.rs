@@ -34,7 +34,7 @@ impl<'a> Capture<'a> {
         content: Content,
         timeout: Duration,
     ) -> Result<Capture<'a>, RequestError> {
-        let started = router.environment.now();
+        let started = router.now();
         let command = encode(&Command::Capture { start: start.clone(), content });
 
         let mut attempts = router.attempts(timeout, true);
@@ -44,8 +44,8 @@ impl<'a> Capture<'a> {
             other => return Err(unexpected(&other)),
         };
 
-        let duration = router.environment.now().saturating_sub(started);
-        Ok(Capture { router, record, index, duration, step_timeout: router.config.request_timeout })
+        let duration = router.now().saturating_sub(started);
+        Ok(Capture { router, record, index, duration, step_timeout: router.request_timeout() })
     }
 
     pub(crate) fn id(&self) -> u64 {
@@ -95,7 +95,7 @@ impl Drop for Capture<'_> {
         let call = encode(&Message::Integrity(IntegrityCall::Close(self.id())));
 
         for node in self.record.members.nodes() {
-            drop(self.router.node.call_within(self.router.call_timeout(), node, call.clone()));
+            drop(self.router.node().call_within(self.router.call_timeout(), node, call.clone()));
         }
     }
 }
@@ -106,5 +106,5 @@ pub(super) async fn catch_up(router: &Router, partition: &Record, node: NodeId, 
     let query = encode(&Query::Describe);
     let read = async { drop(router.query_replica(partition.group(), node, query).await) };
 
-    read.or(router.environment.sleep(timeout)).await;
+    read.or(router.sleep(timeout)).await;
 }

@@ -80,7 +80,7 @@ impl Auditor {
 
         // In a tie, earlier releases have listed only the followers, and a program may act on the first node.
         let mut verification = Verification::of(&comparison);
-        verification.differing.sort_by_key(|node| *node == self.router.local.own);
+        verification.differing.sort_by_key(|node| *node == self.router.node_id());
 
         self.note_comparison(group, Some(comparison));
         Some(verification)
@@ -99,7 +99,7 @@ impl Auditor {
 
     /// Returns whether a recent comparison meets a requirement. Otherwise, it requests another comparison.
     pub(super) fn require_comparison(&self, group: GroupId, is_enough: impl FnOnce(&Comparison) -> bool) -> bool {
-        let now = self.router.environment.now();
+        let now = self.router.now();
         let is_met = self.with_case(group, |case| case.recent_comparison(now).is_some_and(is_enough));
 
         if !is_met {
@@ -109,7 +109,7 @@ impl Auditor {
     }
 
     pub(super) fn request_comparison(&self, group: GroupId) {
-        let now = self.router.environment.now();
+        let now = self.router.now();
         let Some(attempts) = self.with_case(group, |case| case.next_attempt(now)) else { return };
 
         if self.state().comparing.insert(group) {
@@ -118,25 +118,25 @@ impl Auditor {
     }
 
     fn note_comparison(&self, group: GroupId, comparison: Option<Comparison>) {
-        let now = self.router.environment.now();
+        let now = self.router.now();
 
-        self.with_case(group, |case| case.note_comparison(comparison, now, self.router.config.poll_interval));
-        self.router.local.activities().wake(group);
+        self.with_case(group, |case| case.note_comparison(comparison, now, self.router.poll_interval()));
+        self.router.local().activities().wake(group);
     }
 
     async fn compare(&self, cluster: &ClusterLink, group: GroupId, limit: Limit) -> Option<Comparison> {
         let router = &*self.router;
         self.status_of(group).await.filter(|status| status.role == RoleName::Leader)?;
 
-        let start = router.local.hosted(group)?.record.descriptor.range.start.clone();
-        let mut capture = Capture::take(router, &start, Content::Checksum, router.config.request_timeout).await.ok()?;
+        let start = router.local().hosted(group)?.record.descriptor.range.start.clone();
+        let mut capture = Capture::take(router, &start, Content::Checksum, router.request_timeout()).await.ok()?;
         if capture.record.group() != group {
             return None;
         }
 
         capture.step_timeout = match limit {
             Limit::Total(timeout) => timeout,
-            Limit::AfterAttempts(attempts) => router.config.request_timeout.saturating_mul(1 << attempts),
+            Limit::AfterAttempts(attempts) => router.request_timeout().saturating_mul(1 << attempts),
         };
 
         let members = capture.record.members.configuration.members();
@@ -163,7 +163,7 @@ async fn read(cluster: &ClusterLink, capture: &Capture<'_>, member: Member, limi
     let intervals = if cluster.is_troubled(member.node) { 1 } else { PATIENCE };
     let patience = match limit {
         Limit::Total(timeout) => timeout,
-        Limit::AfterAttempts(attempts) => router.config.poll_interval * (intervals << attempts),
+        Limit::AfterAttempts(attempts) => router.poll_interval() * (intervals << attempts),
     };
 
     let work = async {
@@ -182,7 +182,7 @@ async fn read(cluster: &ClusterLink, capture: &Capture<'_>, member: Member, limi
         reading.digest = digest;
     };
     match limit {
-        Limit::Total(timeout) => work.or(router.environment.sleep(timeout)).await,
+        Limit::Total(timeout) => work.or(router.sleep(timeout)).await,
         Limit::AfterAttempts(_) => work.await,
     }
 
@@ -202,7 +202,7 @@ pub(crate) async fn publish(
         let rest = KeyRange { start: start.clone(), end: range.end.clone() };
         let command = encode(&Command::Judge { range: rest, rulings: rulings.to_vec() });
 
-        let mut attempts = router.attempts(router.config.request_timeout, true);
+        let mut attempts = router.attempts(router.request_timeout(), true);
         attempts.is_urgent = true;
         let record = match attempts.send_to_key(&start, || Payload::Propose(command.clone())).await? {
             Reply::Record(record) => record,
@@ -210,7 +210,7 @@ pub(crate) async fn publish(
         };
 
         // A status that follows should show the result.
-        let timeout = router.config.poll_interval * PATIENCE;
+        let timeout = router.poll_interval() * PATIENCE;
         join_all(rulings.iter().map(|(node, _)| catch_up(router, &record, *node, timeout))).await;
         next = record.descriptor.range.end.clone();
     }
@@ -219,7 +219,7 @@ pub(crate) async fn publish(
 
 /// Removes the replicas that have received a ruling from the list that the manifest had before format 3.
 async fn clear_listed(cluster: &ClusterLink, group: GroupId, comparison: &Comparison) {
-    let Some(manifest) = cluster.router.local.manifest() else { return };
+    let Some(manifest) = cluster.router.local().manifest() else { return };
     let judged = comparison.marks().map(|(member, _)| member.replica);
     let listed = judged.filter(|replica| manifest.differing.contains(&(group, *replica)));
     let cleared: Vec<_> = listed.map(|replica| (replica, false)).collect();

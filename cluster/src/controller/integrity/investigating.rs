@@ -41,11 +41,11 @@ pub(in crate::controller) async fn investigate_symptoms(cluster: &ClusterLink) {
     let mut failed_queries = BTreeMap::<GroupId, u32>::new();
 
     loop {
-        router.environment.sleep(router.config.poll_interval).await;
-        let mut symptoms = router.local.integrity.take_symptoms();
+        router.sleep(router.poll_interval()).await;
+        let mut symptoms = router.local().integrity().take_symptoms();
 
         // Two unreadable replicas excuse each other for a query, but not for a snapshot. The scans become ever rarer.
-        failed_queries.retain(|group, _| router.local.hosted(*group).is_some());
+        failed_queries.retain(|group, _| router.local().hosted(*group).is_some());
         for (group, symptom) in symptoms.iter_mut().filter(|(_, symptom)| matches!(symptom, Symptom::Query(_))) {
             let count = failed_queries.entry(*group).or_default();
             *count = count.saturating_add(1);
@@ -55,7 +55,7 @@ pub(in crate::controller) async fn investigate_symptoms(cluster: &ClusterLink) {
         }
 
         // Before format 3, the cluster could not replace the replica, and the mark would prevent a downgrade.
-        if router.local.has_integrity_format() {
+        if router.local().has_integrity_format() {
             let run = |(group, symptom)| async move { investigate(cluster, group, &symptom).await };
             stream::iter(symptoms).for_each_concurrent(INVESTIGATIONS_MAX, run).await;
         }
@@ -71,14 +71,14 @@ async fn investigate(cluster: &ClusterLink, group: GroupId, symptom: &Symptom) {
     };
 
     for round in 1..=rounds {
-        router.environment.sleep(router.config.poll_interval * period / rounds).await;
+        router.sleep(router.poll_interval() * period / rounds).await;
 
-        let hosted = router.local.hosted(group).filter(|hosted| !router.local.mark_of(&hosted.record).is_faulty());
+        let hosted = router.local().hosted(group).filter(|hosted| !router.local().mark_of(&hosted.record).is_faulty());
         let Some(hosted) = hosted else { return };
         let Some(error) = run_round(cluster, &hosted.record, symptom).await else { return };
 
         if round == rounds {
-            router.local.quarantine(&hosted.record.descriptor.range, QuarantineReason::Unreadable, &error);
+            router.local().quarantine(&hosted.record.descriptor.range, QuarantineReason::Unreadable, &error);
         }
     }
 }
@@ -87,7 +87,7 @@ async fn investigate(cluster: &ClusterLink, group: GroupId, symptom: &Symptom) {
 async fn run_round(cluster: &ClusterLink, record: &Record, symptom: &Symptom) -> Option<String> {
     let router = &*cluster.router;
     let members = &record.members.configuration;
-    let own = members.member_on(router.local.own)?;
+    let own = members.member_on(router.node_id())?;
 
     // Another version of the application may understand other requests.
     let peers = members.voters().filter(|peer| *peer != own && cluster.runs_same_application(peer.node)).collect();
@@ -105,7 +105,7 @@ async fn run_round(cluster: &ClusterLink, record: &Record, symptom: &Symptom) ->
     };
 
     let start = &record.descriptor.range.start;
-    let capture = Capture::take(router, start, content, router.config.request_timeout).await.ok()?;
+    let capture = Capture::take(router, start, content, router.request_timeout()).await.ok()?;
     if capture.record.descriptor.range != record.descriptor.range {
         return None;
     }
@@ -145,7 +145,7 @@ async fn try_command(router: &Router, group: GroupId, member: Member, index: Log
 }
 
 async fn try_capture(router: &Router, capture: &Capture<'_>, member: Member) -> Trial {
-    let is_own = member.node == router.local.own;
+    let is_own = member.node == router.node_id();
     let Some(condition) = capture.wait_for(member, router.call_timeout()).await else { return Trial::NoResult };
 
     match capture.digest(member.node, true).await {

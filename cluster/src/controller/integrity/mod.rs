@@ -61,18 +61,18 @@ impl Auditor {
     /// Makes each change of a quarantine durable, even if the store gets no other writes.
     pub(super) async fn save_marks(&self) {
         loop {
-            self.router.local.integrity.changed().await;
+            self.router.local().integrity().changed().await;
 
             while let Err(error) = self.router.unblock(Local::sync_with_marks).await {
                 tracing::debug!(%error, "cannot store a quarantine yet");
-                self.router.environment.sleep(self.router.config.poll_interval * SAVE_RETRY_AFTER).await;
+                self.router.sleep(self.router.poll_interval() * SAVE_RETRY_AFTER).await;
             }
         }
     }
 
     /// Drops the state of a partition that needs no more visits.
     pub(super) fn forget(&self, group: GroupId) {
-        let leads = self.router.local.activities().get(group).leads;
+        let leads = self.router.local().activities().get(group).leads;
         let mut state = self.state();
         state.failed_copies.remove(&group);
 

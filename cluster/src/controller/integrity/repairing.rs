@@ -39,26 +39,26 @@ impl Auditor {
         let Some(condition) = self.condition(status) else { return Work::Done };
         let awaits_check = condition.mark.is_unchecked_copy
             && status.configuration.is_voter(status.replica)
-            && router.local.has_integrity_format();
+            && router.local().has_integrity_format();
         let is_doubtful = awaits_check || condition.mark.is_quarantined() || condition.failed_copies > 0;
         if !is_doubtful && last.take().is_none() {
             return Work::Done;
         }
 
-        let now = router.environment.now();
+        let now = router.now();
         let leader = status.leader.filter(|_| condition.is_running);
         let reason = condition.mark.reason;
         if last.is_some_and(|last| last.leader == leader && last.reason == reason && now < last.repeat_at) {
             return Work::Pending;
         }
 
-        let repeat_at = now + router.config.poll_interval * REPORT_AGAIN_AFTER;
+        let repeat_at = now + router.poll_interval() * REPORT_AGAIN_AFTER;
         *last = is_doubtful.then_some(Report { leader, reason, repeat_at });
 
         let voters = status.configuration.voters().map(|voter| voter.node);
         let receivers = voters.filter(|node| leader.is_none_or(|leader| leader == *node) && router.is_confirmed(*node));
         let call = IntegrityCall::Report(status.group, condition);
-        join_all(receivers.map(|node| ask::<()>(router, node, call.clone(), router.config.poll_interval))).await;
+        join_all(receivers.map(|node| ask::<()>(router, node, call.clone(), router.poll_interval()))).await;
         Work::Pending
     }
 
@@ -74,13 +74,13 @@ impl Auditor {
 
     /// Updates a leader's knowledge at the start of its visit, and compares the replicas if one of them is undecided.
     pub(in crate::controller) fn review(&self, status: &GroupStatus) -> Work {
-        let local = &self.router.local;
+        let local = self.router.local();
         let Some(own) = self.condition(status) else { return Work::Done };
         let members = status.configuration.members().iter().map(|member| member.replica);
         let available: Vec<ReplicaId> = members.filter(|replica| is_healthy(status, *replica)).collect();
 
         let (has_quarantined, has_undecided) = self.with_case(status.group, |case| {
-            case.note(local.own, &own);
+            case.note(local.node_id(), &own);
             case.note_members(&status.configuration, &available);
             (case.quarantined().next().is_some(), case.has_undecided_voter(&status.configuration))
         });
@@ -100,9 +100,9 @@ impl Auditor {
     /// Returns the next step that moves the leadership away, if this replica is quarantined or its copies have failed,
     /// and if another voter is better.
     pub(in crate::controller) async fn hand_over(&self, status: &GroupStatus) -> Option<Step> {
-        let local = &self.router.local;
+        let local = self.router.local();
         let group = status.group;
-        let own_rank = self.with_case(group, |case| case.rank(local.own));
+        let own_rank = self.with_case(group, |case| case.rank(local.node_id()));
         if own_rank == Rank::default() {
             return None;
         }
@@ -131,7 +131,7 @@ impl Auditor {
     /// Whether this node must drain too. A draining leader would otherwise return the leadership to a quarantined
     /// replica on this node.
     pub(in crate::controller) fn needs_draining(&self) -> bool {
-        let local = &self.router.local;
+        let local = self.router.local();
         let groups = &mut self.state().led_by_draining;
 
         groups.retain(|group| local.hosted(*group).is_some_and(|hosted| local.is_quarantined(&hosted.record)));
@@ -150,12 +150,12 @@ impl Auditor {
         is_excluded: fn(&Mark) -> bool,
     ) -> Vec<(Member, bool)> {
         let router = &*self.router;
-        let listed = router.local.differing_nodes(status.group, &status.configuration);
+        let listed = router.local().differing_nodes(status.group, &status.configuration);
 
         let check = async |voter: Member| {
             let Some(condition) = inspect(router, status.group, voter, router.call_timeout()).await else {
                 // Version 0.1.4 does not reply.
-                let may_be_sound = !router.local.has_integrity_format() && !listed.contains(&voter.node);
+                let may_be_sound = !router.local().has_integrity_format() && !listed.contains(&voter.node);
                 return may_be_sound.then_some((voter, false));
             };
 
@@ -176,7 +176,7 @@ impl Auditor {
     ) -> Option<Step> {
         let router = &*self.router;
         let group = status.group;
-        let manifest = router.local.manifest().filter(|manifest| manifest.has_integrity_format())?;
+        let manifest = router.local().manifest().filter(|manifest| manifest.has_integrity_format())?;
 
         // A replica keeps its vote for as long as its node could not take a new copy.
         let is_learner = |member: &Member| status.configuration.is_learner(member.replica);
@@ -188,9 +188,9 @@ impl Auditor {
         let faulty: Vec<Member> = self.with_case(group, |case| case.faulty().collect());
         let next = faulty.iter().copied().find(is_learner).or_else(|| faulty.into_iter().find(is_replaceable));
 
-        let now = router.environment.now();
+        let now = router.now();
         let replica = next.map(|member| member.replica);
-        let is_due = self.with_case(group, |case| case.is_replacement_due(replica, now, router.config.poll_interval));
+        let is_due = self.with_case(group, |case| case.is_replacement_due(replica, now, router.poll_interval()));
         let member = next.filter(|_| is_due)?;
 
         if is_learner(&member) {
@@ -206,7 +206,7 @@ impl Auditor {
 
     /// Whether a step may be taken. A step that promotes a learner or removes a voter needs a recent comparison.
     pub(in crate::controller) fn allows(&self, cluster: &ClusterLink, status: &GroupStatus, step: &Step) -> bool {
-        let local = &self.router.local;
+        let local = self.router.local();
         let changes = match step {
             Step::Add(_) => return true,
             Step::Transfer(node) => return !self.with_case(status.group, |case| case.rank(*node).is_quarantined),
