@@ -13,7 +13,12 @@ use std::path::Path;
 /// highest. Parts of the same layer must not import each other. `lib.rs` is above all layers, so a part must import an
 /// item from the module that defines it, and not through a re-export in `lib.rs`.
 pub fn assert_layered(package: &str, layers: &[&[&str]]) {
-    let violations = violations(&read_sources(package, "crate"), layers);
+    assert_module_layered(package, "crate", layers);
+}
+
+/// Like [`assert_layered`], but for the parts of the module `root`, which is a path such as `crate::core`.
+pub fn assert_module_layered(package: &str, root: &'static str, layers: &[&[&str]]) {
+    let violations = violations(&read_sources(package, root), layers);
     assert!(violations.is_empty(), "the modules do not match their layers:\n{}", violations.join("\n"));
 }
 
