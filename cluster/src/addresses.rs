@@ -23,6 +23,8 @@ struct State {
     resolved: BTreeMap<NodeId, Vec<SocketAddr>>,
     /// The nodes that have contacted this node, until it knows the members of its cluster. Until then, it accepts every node.
     guests: Option<Map>,
+    /// The address at which this node listens, until it has been compared with its listed address.
+    unchecked_listen: Option<SocketAddr>,
 }
 
 impl Addresses {
@@ -35,7 +37,12 @@ impl Addresses {
         Addresses {
             preferred,
             unknown_seeds,
-            state: RwLock::new(State { listed, resolved: BTreeMap::new(), guests: (!is_member).then(Map::new) }),
+            state: RwLock::new(State {
+                listed,
+                resolved: BTreeMap::new(),
+                guests: (!is_member).then(Map::new),
+                unchecked_listen: None,
+            }),
         }
     }
 
@@ -77,6 +84,30 @@ impl Addresses {
         self.write().guests.iter_mut().for_each(|guests| _ = guests.insert(node, address));
     }
 
+    /// Notes where this node listens. A new node can check that only when it has read the catalog.
+    pub(crate) fn set_listen(&self, own: NodeId, listen: SocketAddr) {
+        self.write().unchecked_listen = Some(listen);
+        self.check_listen(own);
+    }
+
+    pub(crate) fn unchecked_listen(&self) -> Option<SocketAddr> {
+        self.read().unchecked_listen
+    }
+
+    /// Warns once if the other nodes have another address for this node. That is not an error, because address
+    /// translation may forward one address to the other.
+    pub(crate) fn check_listen(&self, own: NodeId) {
+        let Some(listed) = self.get(own) else { return };
+        let Some(listen) = self.write().unchecked_listen.take() else { return };
+
+        if !is_same_address(listen, listed) {
+            tracing::warn!(
+                "node {own} listens on {listen}, but the other nodes connect to it at {listed}. Unless that address \
+                 is forwarded, restart the node on {listed}. To change the address, call set_node_address"
+            );
+        }
+    }
+
     fn read(&self) -> RwLockReadGuard<'_, State> {
         self.state.read().unwrap_or_else(PoisonError::into_inner)
     }
@@ -108,4 +139,9 @@ impl Resolver for Addresses {
             maps.find_map(|map| map.address(node, core)).into_iter().collect()
         })
     }
+}
+
+/// Whether a connection to `listed` reaches `listen` without address translation.
+pub(crate) fn is_same_address(listen: SocketAddr, listed: SocketAddr) -> bool {
+    listen.port() == listed.port() && (listen.ip() == listed.ip() || listen.ip().is_unspecified())
 }

@@ -1,11 +1,12 @@
 //! A node of a cluster that places, routes, splits and merges its partitions automatically.
 
 use crate::backup::{self, Backup, BackupError};
-use crate::catalog::{Amendment, Catalog, Command, NodeChange, NodeState};
+use crate::catalog::{Amendment, Catalog, Command, Head, NodeChange, NodeState};
 use crate::config::{ClusterConfig, NodeSpec};
-use crate::controller::{ClusterLink, Controller, Verification, View};
+use crate::controller::{self, Handles, Verification, View};
 use crate::controls::Boundaries;
-use crate::environment::{BoxFuture, Environment, Operation};
+use crate::environment::BoxFuture;
+use crate::environment::{Environment, Operation};
 use crate::error::{OpenError, OperationError, Rejection, RequestError};
 use crate::identity::ClusterId;
 use crate::partitioned_node::PartitionedNode;
@@ -39,7 +40,8 @@ const TEST_CLUSTER_PORT: u16 = 1;
 /// The cluster owns all groups of its node, and uses [`Node::calls`] for its own messages. Do not create groups or receive calls on
 /// that node.
 pub struct Cluster {
-    pub(crate) link: Arc<ClusterLink>,
+    pub(crate) router: Arc<Router>,
+    parts: Handles,
     pub(crate) node: Node,
 }
 
@@ -77,14 +79,20 @@ impl Cluster {
             prepared.check_log(logged_members(&node)?)?;
         }
 
-        let mut link = None;
+        let addresses = Arc::clone(&prepared.addresses);
+        let mut created = None;
         let node = PartitionService::start(node, stack_bytes, |node, environment| {
-            let (created, controller) = prepared.link(node, environment);
-            (Arc::clone(&link.insert(created).router), controller)
+            let router = prepared.router(node, environment);
+            let (parts, work) = controller::for_cluster(&router, prepared);
+            created = Some((Arc::clone(&router), parts));
+            (router, work)
         })?;
-        let link = link.expect("the controller was created");
-        listen.into_iter().for_each(|listen| link.expect_address(listen));
-        Cluster { link, node }.check_with_peers()
+        let (router, parts) = created.expect("the controller was created");
+
+        if let Some(listen) = listen {
+            addresses.set_listen(router.node_id(), listen);
+        }
+        Cluster { router, parts, node }.check_with_peers()
     }
 
     /// Creates a new cluster of `nodes`, and returns its identity. Call this once, on any of those nodes. All of them must be running
@@ -96,8 +104,10 @@ impl Cluster {
     /// With [`adopt_data`](ClusterConfig::adopt_data), an interrupted call may leave a cluster of only this node. Complete it with
     /// [`add_node`](Cluster::add_node).
     pub fn create(&self, nodes: impl IntoIterator<Item = NodeSpec>) -> Operation<Result<ClusterId, OperationError>> {
-        let (link, nodes) = (Arc::clone(&self.link), nodes.into_iter().collect());
-        Operation::new(async move { link.create(nodes).await })
+        let bootstrap = Arc::clone(&self.parts.bootstrap);
+        let nodes = nodes.into_iter().collect();
+
+        Operation::new(async move { bootstrap.create(nodes).await })
     }
 
     /// Returns the highest [`application_version`](ClusterConfig::application_version) that every node supports, including the nodes
@@ -105,7 +115,7 @@ impl Cluster {
     /// a lower version can no longer start or connect. It is zero until this node has learned it.
     #[must_use]
     pub fn application_version(&self) -> u64 {
-        self.link.router.local().manifest().map_or(0, |manifest| manifest.versions.application)
+        self.router.local().manifest().map_or(0, |manifest| manifest.versions.application)
     }
 
     /// Returns the underlying node, for its health, its events and the status of its replicas.
@@ -117,7 +127,7 @@ impl Cluster {
     /// Returns a handle whose commands and queries have this timeout instead of `request_timeout`.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Requests {
-        Requests::new(Ok(Arc::clone(&self.link.router)), timeout)
+        Requests::new(Ok(Arc::clone(&self.router)), timeout)
     }
 
     /// Applies a command at most once. See [`PartitionedNode::propose`].
@@ -128,7 +138,7 @@ impl Cluster {
     /// Saves the C library a copy of each command. This is not part of the supported API.
     #[doc(hidden)]
     pub fn propose_borrowed(&self, key: &[u8], command: &[u8]) -> Operation<Result<Bytes, RequestError>> {
-        Arc::clone(&self.link.router).write(key, command, None)
+        Arc::clone(&self.router).write(key, command, None)
     }
 
     /// Applies a command exactly once, even if its leader fails. See [`PartitionedNode::propose_exactly_once`].
@@ -137,7 +147,7 @@ impl Cluster {
         key: impl Into<Bytes>,
         command: impl Into<Bytes>,
     ) -> Operation<Result<Bytes, RequestError>> {
-        Arc::clone(&self.link.router).write_once(None, key.into(), command.into(), None)
+        Arc::clone(&self.router).write_once(None, key.into(), command.into(), None)
     }
 
     /// Applies a command once, however often it is proposed with the same `id` and `key` through any node. A repetition returns the
@@ -155,12 +165,12 @@ impl Cluster {
         key: impl Into<Bytes>,
         command: impl Into<Bytes>,
     ) -> Operation<Result<Bytes, RequestError>> {
-        Arc::clone(&self.link.router).write_once(Some(id.into()), key.into(), command.into(), None)
+        Arc::clone(&self.router).write_once(Some(id.into()), key.into(), command.into(), None)
     }
 
     /// Performs a linearizable read. See [`PartitionedNode::read`].
     pub fn read(&self, key: impl Into<Bytes>, query: impl Into<Bytes>) -> Operation<Result<Bytes, RequestError>> {
-        Arc::clone(&self.link.router).read(&key.into(), &query.into(), None)
+        Arc::clone(&self.router).read(&key.into(), &query.into(), None)
     }
 
     /// Returns the partition that has `key`, as far as this node knows. See [`PartitionedNode::route`].
@@ -176,7 +186,7 @@ impl Cluster {
     /// If it has only sent follower reads, it may return another voter.
     #[must_use]
     pub fn leader_of(&self, key: &[u8]) -> Option<NodeId> {
-        self.link.router.local().routes().leader_of(key).map(|(_, leader)| leader)
+        self.router.local().routes().leader_of(key).map(|(_, leader)| leader)
     }
 
     /// Returns the partitions whose data is on this node, in the order of their keys.
@@ -194,16 +204,20 @@ impl Cluster {
         partition: &Descriptor,
         key: impl Into<Bytes>,
     ) -> Operation<Result<(Descriptor, Descriptor), OperationError>> {
-        let (link, partition, key) = (Arc::clone(&self.link), partition.clone(), key.into());
+        let catalog = Arc::clone(&self.parts.catalog);
+        let splitter = Arc::clone(&self.parts.splitter);
+        let partition = partition.clone();
+        let key = key.into();
+
         Operation::new(async move {
-            check_split(link.router.local(), &partition, &key)?;
+            check_split(catalog.router().local(), &partition, &key)?;
             let is_merging = |view: &View| {
                 view.entries.get(partition.group).is_some_and(|entry| Catalog::is_merging(&view.entries, entry))
             };
-            if is_merging(&link.view()) {
+            if is_merging(&catalog.view()) {
                 return Err(Rejection::Conflict(partition.group).into());
             }
-            link.split(&partition, &key).await
+            splitter.split(&partition, &key).await
         })
     }
 
@@ -220,8 +234,11 @@ impl Cluster {
     /// Returns [`OperationError::InProgress`] if the merge takes longer than `request_timeout`, or if this node stops meanwhile.
     /// Returns [`RequestError::Unknown`] if the cluster has given up the merge after three aborted attempts.
     pub fn merge(&self, left: &Descriptor, right: &Descriptor) -> Operation<Result<Descriptor, OperationError>> {
-        let (link, left, right) = (Arc::clone(&self.link), left.clone(), right.clone());
-        Operation::new(async move { link.merge(&left, &right).await })
+        let catalog = Arc::clone(&self.parts.catalog);
+        let left = left.clone();
+        let right = right.clone();
+
+        Operation::new(async move { controller::request_merge(&catalog, &left, &right).await })
     }
 
     /// Compares the [checksums](PartitionStore::checksum) of a partition's replicas at one log position. The partition keeps serving. A
@@ -231,8 +248,10 @@ impl Cluster {
     /// # Errors
     /// Returns an error if the partition was merged away, or has no leader within `request_timeout`.
     pub fn verify(&self, partition: &Descriptor) -> Operation<Result<Verification, OperationError>> {
-        let (link, partition) = (Arc::clone(&self.link), partition.clone());
-        Operation::new(async move { link.verify(&partition).await })
+        let router = Arc::clone(&self.router);
+        let partition = partition.clone();
+
+        Operation::new(async move { controller::verify(&router, &partition).await })
     }
 
     /// Discards a partition's replica on `node`. The cluster then copies the partition to that node again, and the partition has one
@@ -242,8 +261,10 @@ impl Cluster {
     /// Returns a [`Rejection`] if the partition's range has changed, if the node has no such replica, if the partition already lacks a
     /// replica, or if the other replicas are not a healthy majority or are all known to be faulty.
     pub fn replace_replica(&self, partition: &Descriptor, node: NodeId) -> Operation<Result<(), OperationError>> {
-        let (link, partition) = (Arc::clone(&self.link), partition.clone());
-        Operation::new(async move { link.replace_replica(&partition, node).await })
+        let verifier = Arc::clone(&self.parts.verifier);
+        let partition = partition.clone();
+
+        Operation::new(async move { verifier.replace_replica(&partition, node).await })
     }
 
     /// Decides that the replica on `node` has the right data, for a partition that has
@@ -254,10 +275,10 @@ impl Cluster {
     /// Returns a [`Rejection`] if the partition's range has changed, if the node has no running voter of the partition,
     /// or if a running voter is not quarantined.
     pub fn trust_replica(&self, partition: &Descriptor, node: NodeId) -> Operation<Result<(), OperationError>> {
-        let link = Arc::clone(&self.link);
+        let verifier = Arc::clone(&self.parts.verifier);
         let partition = partition.clone();
 
-        Operation::new(async move { link.trust_replica(&partition, node).await })
+        Operation::new(async move { verifier.trust_replica(&partition, node).await })
     }
 
     /// Writes a backup of the whole cluster to a new file on this host. The cluster keeps serving. The backup contains every write that
@@ -268,8 +289,10 @@ impl Cluster {
     /// # Errors
     /// Returns an error if the file exists or cannot be written, or if a partition has no leader within `request_timeout`.
     pub fn backup(&self, path: impl Into<PathBuf>) -> Operation<Result<Backup, BackupError>> {
-        let (link, path) = (Arc::clone(&self.link), path.into());
-        Operation::new(async move { backup::write_file(&link, path).await })
+        let catalog = Arc::clone(&self.parts.catalog);
+        let path = path.into();
+
+        Operation::new(async move { backup::write_file(&catalog, path).await })
     }
 
     /// Restores a backup into this cluster, which must be new but may have any number of nodes. Its store must accept the snapshots of
@@ -280,8 +303,11 @@ impl Cluster {
     /// Returns an error if the backup is incomplete or corrupt, if the cluster has data or a lower `application_version` than the
     /// backup, or if a partition is unavailable. Returns [`Rejection::AlreadyRestored`] if an earlier call has completed the restore.
     pub fn restore(&self, path: impl Into<PathBuf>) -> Operation<Result<Backup, BackupError>> {
-        let (link, path) = (Arc::clone(&self.link), path.into());
-        Operation::new(async move { backup::restore(&link, move || backup::open_file(&path)).await })
+        let catalog = Arc::clone(&self.parts.catalog);
+        let splitter = Arc::clone(&self.parts.splitter);
+        let path = path.into();
+
+        Operation::new(async move { backup::restore(&catalog, &splitter, move || backup::open_file(&path)).await })
     }
 
     /// Writes a backup like [`backup`](Cluster::backup), but to any writer, such as an upload. The writer may block. Afterwards,
@@ -290,8 +316,8 @@ impl Cluster {
     /// # Errors
     /// See `backup`. After an error, the data that was written is recognised as incomplete.
     pub fn backup_to(&self, writer: impl Write + Send + 'static) -> Operation<Result<Backup, BackupError>> {
-        let link = Arc::clone(&self.link);
-        Operation::new(async move { backup::write(&link, writer).await })
+        let catalog = Arc::clone(&self.parts.catalog);
+        Operation::new(async move { backup::write(&catalog, writer).await })
     }
 
     /// Restores a backup like [`restore`](Cluster::restore), but from any reader. The backup must start at the reader's offset 0.
@@ -299,8 +325,10 @@ impl Cluster {
     /// # Errors
     /// See `restore`.
     pub fn restore_from(&self, reader: impl Read + Seek + Send + 'static) -> Operation<Result<Backup, BackupError>> {
-        let link = Arc::clone(&self.link);
-        Operation::new(async move { backup::restore(&link, || Ok(reader)).await })
+        let catalog = Arc::clone(&self.parts.catalog);
+        let splitter = Arc::clone(&self.parts.splitter);
+
+        Operation::new(async move { backup::restore(&catalog, &splitter, || Ok(reader)).await })
     }
 
     /// Adds a node, which then receives its share of the partitions. Start it before or after this call, with an empty directory and
@@ -377,8 +405,10 @@ impl Cluster {
     /// Returns a [`Rejection`] if the address is invalid, cannot be resolved on this node or belongs to another node, or if the cluster
     /// has no identity yet.
     pub fn set_node_address(&self, node: NodeId, address: impl Into<String>) -> Operation<Result<(), OperationError>> {
-        let (link, address) = (Arc::clone(&self.link), address.into());
-        Operation::new(async move { link.set_address(node, &address).await })
+        let catalog = Arc::clone(&self.parts.catalog);
+        let address = address.into();
+
+        Operation::new(async move { controller::set_address(&catalog, node, &address).await })
     }
 
     /// Changes the number of replicas of each partition. A cluster with fewer nodes keeps one replica on each node.
@@ -398,13 +428,15 @@ impl Cluster {
         &self,
         change: impl FnOnce(&mut SharedSettings) + Send + 'static,
     ) -> Operation<Result<(), OperationError>> {
-        let link = Arc::clone(&self.link);
+        let config = Arc::clone(&self.parts.config);
+        let catalog = Arc::clone(&self.parts.catalog);
+
         Operation::new(async move {
-            let old = link.current_manifest().await?.settings;
+            let old = catalog.current_manifest().await?.settings;
             let mut new = old;
             change(&mut new);
-            link.config.check_shared(&new).map_err(Rejection::Invalid)?;
-            link.amend(Amendment::Set(old.change_to(new))).await
+            config.check_shared(&new).map_err(Rejection::Invalid)?;
+            catalog.amend(Amendment::Set(old.change_to(new))).await
         })
     }
 
@@ -414,22 +446,17 @@ impl Cluster {
     /// # Errors
     /// Returns an error if this node cannot reach the catalog's leader within `request_timeout`, or if it has stopped or was removed.
     pub fn status(&self) -> Operation<Result<ClusterStatus, RequestError>> {
-        let link = Arc::clone(&self.link);
+        let catalog = Arc::clone(&self.parts.catalog);
         Operation::new(async move {
             // The first poll shows which nodes are alive, and the second one includes the changes that the survey has seen.
-            link.with_current_view(|_, _| ()).await?;
-            link.wait_for_verdicts().await;
-            let survey = link.survey().await;
-            link.with_current_view(|view, head| {
-                ClusterStatus::new(
-                    view,
-                    head,
-                    link.router.local().manifest().as_deref(),
-                    link.settings(),
-                    survey.as_ref(),
-                )
-            })
-            .await
+            catalog.with_current_view(|_, _| ()).await?;
+            let survey = controller::take_survey(&catalog).await;
+
+            let assemble = |view: &View, head: &Head| {
+                let manifest = catalog.router().local().manifest();
+                ClusterStatus::new(view, head, manifest.as_deref(), catalog.settings(), survey.as_ref())
+            };
+            catalog.with_current_view(assemble).await
         })
     }
 
@@ -445,26 +472,27 @@ impl Cluster {
     /// Returns the errors of [`Node::shutdown`]. The sync counts towards `engine_close_timeout`. A failed sync is only logged, because
     /// the node's log still has the writes.
     pub fn shutdown(self) -> Result<(), CoreLost> {
-        drop(self.link);
+        drop(self.parts);
+        drop(self.router);
         self.node.shutdown()
     }
 
     /// Gives the other nodes a moment to show that this node must not start. The same checks continue in the background.
     fn check_with_peers(self) -> Result<Cluster, OpenError> {
-        let (link, started) = (&self.link, Instant::now());
-        let candidacy_timeout = PROBE_TIMEOUT.min(link.router.poll_interval());
+        let started = Instant::now();
+        let candidacy_timeout = PROBE_TIMEOUT.min(self.router.poll_interval());
+
         loop {
-            link.check_own_part();
-            let membership = link.router.membership();
-            if let Membership::Refused(reason) = membership {
+            self.parts.discovery.check_membership();
+            if let Membership::Refused(reason) = self.router.membership() {
                 // The mismatch is the error that the caller needs.
                 let _ = self.shutdown();
                 return Err(OpenError::Mismatch(reason));
             }
-            let is_suspect = !link.addresses.unknown_seeds.is_empty() && !link.has_company();
-            if !(is_suspect && started.elapsed() < PROBE_TIMEOUT
-                || link.is_candidate() && started.elapsed() < candidacy_timeout)
-            {
+
+            let is_probing = !self.parts.discovery.doubted_seeds().is_empty() && started.elapsed() < PROBE_TIMEOUT;
+            let is_voting = self.parts.bootstrap.is_candidate() && started.elapsed() < candidacy_timeout;
+            if !is_probing && !is_voting {
                 return Ok(self);
             }
             std::thread::sleep(Duration::from_millis(2));
@@ -472,18 +500,18 @@ impl Cluster {
     }
 
     pub(crate) fn amend(&self, amendment: Amendment) -> Operation<Result<(), OperationError>> {
-        let link = Arc::clone(&self.link);
+        let catalog = Arc::clone(&self.parts.catalog);
         Operation::new(async move {
-            link.current_manifest().await?;
-            link.amend(amendment).await
+            catalog.current_manifest().await?;
+            catalog.amend(amendment).await
         })
     }
 
     fn change_nodes(&self, change: NodeChange) -> Operation<Result<(), OperationError>> {
-        let link = Arc::clone(&self.link);
-        Operation::new(
-            async move { link.command(&Command::Node(change), link.router.request_timeout()).await.map(drop) },
-        )
+        let catalog = Arc::clone(&self.parts.catalog);
+        Operation::new(async move {
+            catalog.command(&Command::Node(change), catalog.router().request_timeout()).await.map(drop)
+        })
     }
 }
 
@@ -491,21 +519,16 @@ impl PreparedCluster {
     /// Returns the cluster, and the future of its background work.
     #[must_use]
     pub fn start(self, node: Node, environment: Arc<dyn Environment>) -> (Cluster, BoxFuture<()>) {
-        let (link, controller) = self.link(node.detached(), environment);
-        let node = node.with_service(PartitionService::without_thread(Arc::clone(&link.router)));
-        (Cluster { link, node }, controller)
+        let router = self.router(node.detached(), environment);
+        let (parts, work) = controller::for_cluster(&router, self);
+
+        let node = node.with_service(PartitionService::without_thread(Arc::clone(&router)));
+        (Cluster { router, parts, node }, work)
     }
 
-    fn link(self, node: Node, environment: Arc<dyn Environment>) -> (Arc<ClusterLink>, BoxFuture<()>) {
-        let router = Arc::new(Router::new(
-            node,
-            Arc::clone(&self.local),
-            environment,
-            self.config.partitions.clone(),
-            self.setup.proposal_timeout,
-        ));
-        let link = Arc::new(ClusterLink::new(Arc::clone(&router), self));
-        (Arc::clone(&link), Controller::new(router, Some(link)).run())
+    fn router(&self, node: Node, environment: Arc<dyn Environment>) -> Arc<Router> {
+        let config = self.config.partitions.clone();
+        Arc::new(Router::new(node, Arc::clone(&self.local), environment, config, self.setup.proposal_timeout))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::catalog::CATALOG;
 use crate::config::PartitionConfig;
-use crate::controller::{Controller, sync_and_split};
+use crate::controller::{self, sync_and_split};
 use crate::environment::Operation;
 use crate::error::{OpenError, OperationError, Rejection, RequestError};
 use crate::local::Local;
@@ -190,7 +190,7 @@ impl PartitionedNode for Node {
 
         let start = |node, environment| {
             let router = Arc::new(Router::new(node, local, environment, config, proposal_timeout));
-            (Arc::clone(&router), Controller::new(router, None).run())
+            (Arc::clone(&router), controller::for_partitioned_node(&router))
         };
         Ok(PartitionService::start(node, stack_bytes, start)?)
     }

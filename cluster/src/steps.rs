@@ -9,7 +9,7 @@
 use raftyard_node::entries::LogIndex;
 use raftyard_node::requests::MemberChange;
 use raftyard_node::status::GroupStatus;
-use raftyard_node::{Member, NodeId};
+use raftyard_node::{Configuration, Member, NodeId, ReplicaId};
 
 /// An action of a group's leader.
 #[derive(Debug, PartialEq, Eq)]
@@ -95,7 +95,8 @@ impl Group<'_> {
         if self.status.configuration.voters().filter(|voter| self.is_ready(voter)).count() * 2 <= self.voters() {
             return None;
         }
-        let down: Vec<Member> = surplus.iter().copied().filter(|voter| !self.is_healthy(voter)).collect();
+        let down: Vec<Member> =
+            surplus.iter().copied().filter(|voter| !is_healthy(self.status, voter.replica)).collect();
         let (voters, pairs) = (self.voters(), ready.len().min(down.len()));
         if pairs > 0 {
             return exchange(&ready[..pairs], &down[..pairs]);
@@ -133,11 +134,6 @@ impl Group<'_> {
         self.wanted.contains(&member.node)
     }
 
-    /// The leader is not among its own peers, and counts as healthy.
-    fn is_healthy(&self, member: &Member) -> bool {
-        self.status.peers.iter().all(|peer| peer.replica != member.replica || peer.is_healthy())
-    }
-
     /// Returns whether the group may depend on a member for its majority.
     fn is_ready(&self, member: &Member) -> bool {
         // A voter may lag, but a voter that has acknowledged nothing may not have a replica at all.
@@ -145,8 +141,19 @@ impl Group<'_> {
         let needed = if is_voter { LogIndex(1) } else { self.committed.max(self.status.configuration_index) };
         let has_log = member.replica == self.status.replica
             || self.status.peers.iter().any(|peer| peer.replica == member.replica && peer.match_index >= needed);
-        has_log && self.is_healthy(member) && self.agreeing.contains(&member.node)
+        has_log && is_healthy(self.status, member.replica) && self.agreeing.contains(&member.node)
     }
+}
+
+/// Whether a group has a voter on each of these nodes, and no other member.
+pub(crate) fn has_only_voters_on(members: &Configuration, nodes: &[NodeId]) -> bool {
+    members.members().len() == nodes.len()
+        && members.voters().filter(|voter| nodes.contains(&voter.node)).count() == nodes.len()
+}
+
+/// Whether a leader sees a member as healthy. The leader is not among its own peers, and counts as healthy.
+pub(crate) fn is_healthy(status: &GroupStatus, replica: ReplicaId) -> bool {
+    status.peers.iter().all(|peer| peer.replica != replica || peer.is_healthy())
 }
 
 fn remove(member: Member) -> MemberChange {
@@ -163,9 +170,9 @@ fn exchange(promoted: &[Member], removed: &[Member]) -> Option<Step> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use raftyard_node::GroupId;
     use raftyard_node::entries::Term;
     use raftyard_node::status::{PeerStatus, RoleName};
-    use raftyard_node::{Configuration, GroupId, ReplicaId};
 
     type Id = u64;
 

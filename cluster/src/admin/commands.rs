@@ -136,7 +136,7 @@ impl Command {
 }
 
 fn find_partition(cluster: &Cluster, group: GroupId) -> Option<Descriptor> {
-    cluster.link.router.local().routes().descriptor(group).cloned()
+    cluster.router.local().routes().descriptor(group).cloned()
 }
 
 fn no_partition(group: GroupId) -> Operation<HttpResponse> {
@@ -148,7 +148,7 @@ fn inspect(
     cluster: &Cluster,
     describe: impl FnOnce(&ClusterStatus) -> HttpResponse + Send + 'static,
 ) -> Operation<HttpResponse> {
-    let (status, router) = (cluster.status(), Arc::clone(&cluster.link.router));
+    let (status, router) = (cluster.status(), Arc::clone(&cluster.router));
     // A large cluster may need the whole `request_timeout`, but a node without a catalog can explain that sooner.
     let explanation = async move {
         loop {

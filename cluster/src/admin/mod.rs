@@ -156,7 +156,7 @@ impl Admin {
 
 fn show(cluster: &Cluster, path: String) -> Operation<HttpResponse> {
     let (id, health, status) = (cluster.node().id(), cluster.node().health(), cluster.status());
-    let timeout = cluster.link.router.sleep(STATUS_TIMEOUT);
+    let timeout = cluster.router.sleep(STATUS_TIMEOUT);
     Operation::new(async move {
         let health = match health.await {
             Ok(health) => health,

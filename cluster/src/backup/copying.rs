@@ -6,7 +6,7 @@
 use super::file::Writer;
 use super::{BackupError, Blocking};
 use crate::codec::{decode, encode};
-use crate::controller::{Capture, ClusterLink, Message, publish};
+use crate::controller::{Capture, CatalogClient, Message, publish, verify};
 use crate::local::{Digest, Fingerprint, SnapshotHasher};
 use crate::partition::{Content, Query, Reply};
 use crate::problem::Problem;
@@ -29,7 +29,7 @@ const CHECKERS_MAX: usize = 2;
 const TIMEOUT_DIVISOR: u32 = 4;
 
 pub(super) struct Copier<'a, W> {
-    link: &'a ClusterLink,
+    catalog: &'a CatalogClient,
     writer: &'a Blocking<Writer<W>>,
     /// A capture needs space in the log. A backup must work without that space too, and is then unchecked.
     is_log_full: bool,
@@ -46,13 +46,13 @@ enum Outcome {
 }
 
 impl<'a, W: Write + Send + 'static> Copier<'a, W> {
-    pub(super) const fn new(link: &'a ClusterLink, writer: &'a Blocking<Writer<W>>) -> Copier<'a, W> {
-        Copier { link, writer, is_log_full: false }
+    pub(super) const fn new(catalog: &'a CatalogClient, writer: &'a Blocking<Writer<W>>) -> Copier<'a, W> {
+        Copier { catalog, writer, is_log_full: false }
     }
 
     /// Copies the keys from `start` to the end of their partition, and returns that end.
     pub(super) async fn copy_partition(&mut self, start: &Bytes) -> Result<Option<Bytes>, BackupError> {
-        let router = &*self.link.router;
+        let router = self.catalog.router();
         let mut tried = Vec::new();
         let mut last_failure = String::new();
 
@@ -76,7 +76,7 @@ impl<'a, W: Write + Send + 'static> Copier<'a, W> {
     }
 
     async fn capture(&mut self, start: &Bytes) -> Option<Capture<'a>> {
-        let router = &*self.link.router;
+        let router = self.catalog.router();
         if self.is_log_full || router.local().is_restoring() || !router.local().has_integrity_format() {
             return None;
         }
@@ -93,14 +93,14 @@ impl<'a, W: Write + Send + 'static> Copier<'a, W> {
         start: &Bytes,
         tried: &mut Vec<NodeId>,
     ) -> Result<Outcome, BackupError> {
-        let router = &*self.link.router;
+        let router = self.catalog.router();
         let partition = &capture.record.descriptor;
         let leader = router.local().routes().locate_group(partition.group).and_then(|to| to.leader);
 
         let mut voters: Vec<Member> = capture.record.members.configuration.voters().collect();
         voters.sort_by_key(|voter| {
             let failures = tried.iter().filter(|node| **node == voter.node).count();
-            (failures, Some(voter.node) != leader, self.link.is_troubled(voter.node))
+            (failures, Some(voter.node) != leader, self.catalog.view().is_troubled(voter.node))
         });
         let Some((source, is_independent)) = self.choose_source(capture, &mut voters).await else {
             return self.copy_unchecked(start).await;
@@ -159,8 +159,8 @@ impl<'a, W: Write + Send + 'static> Copier<'a, W> {
 
     /// Returns the mark of a voter, if it takes its snapshot in time.
     async fn mark_on(&self, capture: &Capture<'_>, voter: Member) -> Option<Mark> {
-        let router = &*self.link.router;
-        let patience = match self.link.is_troubled(voter.node) {
+        let router = self.catalog.router();
+        let patience = match self.catalog.view().is_troubled(voter.node) {
             true => router.call_timeout(),
             false => router.request_timeout() / TIMEOUT_DIVISOR,
         };
@@ -180,7 +180,7 @@ impl<'a, W: Write + Send + 'static> Copier<'a, W> {
         is_first_attempt: bool,
     ) -> Outcome {
         let partition = &capture.record.descriptor;
-        let verification = match self.link.verify(partition).await {
+        let verification = match verify(self.catalog.router(), partition).await {
             Ok(verification) => verification,
             Err(error) => return Outcome::Failed(error.to_string()),
         };
@@ -190,7 +190,7 @@ impl<'a, W: Write + Send + 'static> Copier<'a, W> {
         let has_no_checksums = verification.unverified.len() == capture.record.members.nodes().len();
         if is_outvoted && has_no_checksums && copied.bytes != hashes[0].bytes {
             let rulings = [(source, Ruling::Quarantine(QuarantineReason::Differs))];
-            let _ = publish(&self.link.router, &partition.range, &rulings).await;
+            let _ = publish(self.catalog.router(), &partition.range, &rulings).await;
         }
 
         // If nothing else decides between two snapshots, the shorter one is more likely to lack data.
@@ -207,7 +207,7 @@ impl<'a, W: Write + Send + 'static> Copier<'a, W> {
 
     /// Copies a snapshot that one replica takes after a linearizable read.
     async fn copy_unchecked(&self, start: &Bytes) -> Result<Outcome, BackupError> {
-        let router = &*self.link.router;
+        let router = self.catalog.router();
         let query = encode(&Query::Export { start: start.clone() });
 
         match router.attempts(router.request_timeout(), true).query(start, ReadMode::Index, &query).await? {
@@ -231,7 +231,7 @@ impl<'a, W: Write + Send + 'static> Copier<'a, W> {
         export: u64,
         range: KeyRange,
     ) -> Result<Result<Fingerprint, String>, BackupError> {
-        let router = &*self.link.router;
+        let router = self.catalog.router();
         let mut hasher = SnapshotHasher::default();
         self.writer.run(router, move |writer| Ok(writer.begin_range(&range)?)).await?;
 
@@ -249,8 +249,8 @@ impl<'a, W: Write + Send + 'static> Copier<'a, W> {
     }
 
     async fn fetch_chunk(&self, node: NodeId, export: u64, number: u64) -> Result<Option<Bytes>, String> {
-        let router = &*self.link.router;
-        let call = encode(&Message::Chunk { export, number, bytes_max: self.link.message_bytes });
+        let router = self.catalog.router();
+        let call = encode(&Message::Chunk { export, number, bytes_max: self.catalog.message_bytes() });
 
         let reply = router.call(router.request_timeout(), node, call).await.map_err(|error| error.to_string())?;
         decode(&reply).map_err(|error| error.to_string())?

@@ -10,7 +10,7 @@ pub(crate) mod simulation;
 
 pub(crate) use restore::restore;
 
-use crate::controller::ClusterLink;
+use crate::controller::CatalogClient;
 use crate::error::{OperationError, RequestError};
 use crate::identity::ClusterId;
 use crate::lock::lock;
@@ -113,9 +113,9 @@ fn name_path(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
-pub(crate) async fn write_file(link: &ClusterLink, path: PathBuf) -> Result<Backup, BackupError> {
+pub(crate) async fn write_file(catalog: &CatalogClient, path: PathBuf) -> Result<Backup, BackupError> {
     let mut partial = path.clone().into_os_string();
-    partial.push(format!(".{:016x}.partial", link.router.environment().nonce()));
+    partial.push(format!(".{:016x}.partial", catalog.router().environment().nonce()));
     let partial = Arc::new(PartialFile(partial.into()));
     let (target, created) = (path.clone(), Arc::clone(&partial));
     let create = move |_: &_| match target.symlink_metadata() {
@@ -126,22 +126,22 @@ pub(crate) async fn write_file(link: &ClusterLink, path: PathBuf) -> Result<Back
             private_file().write(true).create_new(true).open(&created.0).map_err(|error| name_path(&target, &error))
         }
     };
-    let file = link.router.unblock(create).await?;
-    let backup = write(link, file.try_clone()?).await?;
+    let file = catalog.router().unblock(create).await?;
+    let backup = write(catalog, file.try_clone()?).await?;
     let publish =
         move |_: &_| file.sync_all().and_then(|()| fs::rename(&partial.0, &path)).and_then(|()| sync_parent(&path));
-    link.router.unblock(publish).await?;
+    catalog.router().unblock(publish).await?;
     Ok(backup)
 }
 
 /// Copies the keys from left to right. Each snapshot starts where the previous one ended, so splits and merges leave no gap.
-pub(crate) async fn write(link: &ClusterLink, output: impl Write + Send + 'static) -> Result<Backup, BackupError> {
-    let router = &*link.router;
+pub(crate) async fn write(catalog: &CatalogClient, output: impl Write + Send + 'static) -> Result<Backup, BackupError> {
+    let router = catalog.router();
     router.expected_manifest().await;
     let header = Header { id: router.environment().nonce(), identity: router.local().identity() };
     let writer = Blocking::new(Writer::new(output, header));
 
-    let mut copier = Copier::new(link, &writer);
+    let mut copier = Copier::new(catalog, &writer);
     let mut next = Some(Bytes::new());
     while let Some(start) = next {
         next = copier.copy_partition(&start).await?;

@@ -7,7 +7,7 @@ use super::file::Reader;
 use super::{Backup, BackupError, Blocking};
 use crate::catalog::{Amendment, Claim, Manifest, Restore};
 use crate::codec::encode;
-use crate::controller::ClusterLink;
+use crate::controller::{CatalogClient, Splitter, request_merge};
 use crate::error::{OperationError, Rejection};
 use crate::partition::{Command, Query, Reply};
 use crate::range::{Descriptor, KeyRange};
@@ -15,7 +15,6 @@ use crate::router::{Payload, Router, unexpected};
 use bytes::Bytes;
 use raftyard_node::ReadMode;
 use std::io::{Read, Seek};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A range is imported at most this many times, if splits, merges or failures keep interrupting it.
@@ -24,35 +23,41 @@ const ATTEMPTS_MAX: usize = 20;
 const ANNOUNCEMENT_POLLS: u32 = 2;
 
 pub(crate) async fn restore<R: Read + Seek + Send + 'static>(
-    link: &Arc<ClusterLink>,
+    catalog: &CatalogClient,
+    splitter: &Splitter,
     open: impl FnOnce() -> std::io::Result<R> + Send + 'static,
 ) -> Result<Backup, BackupError> {
-    let router = &*link.router;
+    let router = catalog.router();
     let mut reader = router.unblock(move |_| Ok(Reader::open(open()?))).await??;
     let (id, backup, ranges) = (reader.id, reader.backup.clone(), std::mem::take(&mut reader.ranges));
     // A cluster that has just been created may not have its manifest yet.
-    let manifest = retry(router, || async { Ok(link.current_manifest().await?) }).await?;
-    let claim = begin(link, &manifest, id, &backup).await?;
+    let manifest = retry(router, || async { Ok(catalog.current_manifest().await?) }).await?;
+    let claim = begin(catalog, &manifest, id, &backup).await?;
     // The nodes stop serving when they learn of the restore.
     router.sleep(router.poll_interval() * ANNOUNCEMENT_POLLS).await;
     // Splitting first lets the placement spread the partitions while they are still empty.
     for (range, _) in &ranges {
-        retry(router, || align(link, range)).await?;
+        retry(router, || align(catalog, splitter, range)).await?;
     }
     let reader = Blocking::new(reader);
     for (done, (range, offset)) in ranges.iter().enumerate() {
         let expects_empty = AtomicBool::new(claim.round == 0);
-        retry(router, || import(link, claim, &reader, (range, *offset), &expects_empty)).await?;
+        retry(router, || import(catalog, splitter, claim, &reader, (range, *offset), &expects_empty)).await?;
         tracing::info!("restored partition {} of {}", done + 1, ranges.len());
     }
-    link.amend(Amendment::EndRestore(claim)).await?;
-    expect_state(link, Restore::Done(id)).await?;
+    catalog.amend(Amendment::EndRestore(claim)).await?;
+    expect_state(catalog, Restore::Done(id)).await?;
     router.sleep(router.poll_interval() * ANNOUNCEMENT_POLLS).await;
     Ok(backup)
 }
 
 /// Checks that the cluster can take the backup, and marks it as restoring.
-async fn begin(link: &ClusterLink, manifest: &Manifest, id: u64, backup: &Backup) -> Result<Claim, OperationError> {
+async fn begin(
+    catalog: &CatalogClient,
+    manifest: &Manifest,
+    id: u64,
+    backup: &Backup,
+) -> Result<Claim, OperationError> {
     if manifest.versions.application < backup.application_version {
         let (needed, found) = (backup.application_version, manifest.versions.application);
         let problem = format!(
@@ -65,19 +70,19 @@ async fn begin(link: &ClusterLink, manifest: &Manifest, id: u64, backup: &Backup
     }
     let mut next = Some(Bytes::new()).filter(|_| manifest.restore == Restore::Never);
     while let Some(key) = next {
-        let (partition, has_data) = inspect(&link.router, &key).await?;
+        let (partition, has_data) = inspect(catalog.router(), &key).await?;
         next = if has_data { return Err(Rejection::NotEmpty.into()) } else { partition.range.end };
     }
     let round = if let Restore::InProgress(known) = manifest.restore { known.round + 1 } else { 0 };
-    let claim = Claim { backup: id, round, nonce: link.router.environment().nonce() };
-    link.amend(Amendment::BeginRestore(claim)).await?;
+    let claim = Claim { backup: id, round, nonce: catalog.router().environment().nonce() };
+    catalog.amend(Amendment::BeginRestore(claim)).await?;
     Ok(claim)
 }
 
-async fn expect_state(link: &ClusterLink, expected: Restore) -> Result<(), OperationError> {
+async fn expect_state(catalog: &CatalogClient, expected: Restore) -> Result<(), OperationError> {
     let problem =
         || Rejection::Invalid("another call has taken over the restore of this backup; wait for that call".to_owned());
-    if link.current_manifest().await?.restore == expected { Ok(()) } else { Err(problem().into()) }
+    if catalog.current_manifest().await?.restore == expected { Ok(()) } else { Err(problem().into()) }
 }
 
 /// Repeats a step, which is harmless, after the errors that a changing cluster causes.
@@ -99,40 +104,41 @@ async fn retry<T, F: Future<Output = Result<T, BackupError>>>(
 }
 
 /// Splits and merges partitions until one of them has exactly `range`.
-async fn align(link: &Arc<ClusterLink>, range: &KeyRange) -> Result<Descriptor, BackupError> {
+async fn align(catalog: &CatalogClient, splitter: &Splitter, range: &KeyRange) -> Result<Descriptor, BackupError> {
     loop {
-        let partition = inspect(&link.router, &range.start).await?.0;
+        let partition = inspect(catalog.router(), &range.start).await?.0;
         let too_early = partition.range.end.as_ref().filter(|end| range.contains(end));
         if partition.range == *range {
             return Ok(partition);
         } else if partition.range.start != range.start {
-            link.split(&partition, &range.start).await?;
+            splitter.split(&partition, &range.start).await?;
         } else if let Some(end) = too_early {
-            link.merge(&partition, &inspect(&link.router, end).await?.0).await?;
+            request_merge(catalog, &partition, &inspect(catalog.router(), end).await?.0).await?;
         } else if let Some(end) = &range.end {
-            link.split(&partition, end).await?;
+            splitter.split(&partition, end).await?;
         }
     }
 }
 
 /// `expects_empty` is true until an import of this range may have been applied.
 async fn import<R: Read + Seek + Send + 'static>(
-    link: &Arc<ClusterLink>,
+    catalog: &CatalogClient,
+    splitter: &Splitter,
     claim: Claim,
     reader: &Blocking<Reader<R>>,
     (range, offset): (&KeyRange, u64),
     expects_empty: &AtomicBool,
 ) -> Result<(), BackupError> {
-    let router = &*link.router;
-    let Descriptor { group, generation, .. } = align(link, range).await?;
+    let router = catalog.router();
+    let Descriptor { group, generation, .. } = align(catalog, splitter, range).await?;
     // A call that takes over after this check imports the range again before any client writes. That raises the generation, so this
     // call cannot overwrite a client's write.
-    expect_state(link, Restore::InProgress(claim)).await?;
+    expect_state(catalog, Restore::InProgress(claim)).await?;
     let (attempt, mut number) = (router.environment().nonce(), 0);
     reader.run(router, move |reader| Ok(reader.seek(offset)?)).await?;
     while let Some(mut rest) = reader.run(router, Reader::read_chunk).await? {
         while !rest.is_empty() {
-            let chunk = rest.split_to(rest.len().min(link.message_bytes));
+            let chunk = rest.split_to(rest.len().min(catalog.message_bytes()));
             router
                 .step(group, &Command::Stage { generation, attempt, number, chunk }, router.request_timeout())
                 .await?;

@@ -1,7 +1,7 @@
 //! The part of the catalog that format 2 has added: the cluster's identity, its versions and its shared settings.
 //!
-//! A catalog starts without a manifest. Its leader establishes the manifest when every node has promised to support it, so a new cluster
-//! and an upgraded cluster take the same steps.
+//! A catalog starts without a manifest. Its leader establishes the manifest when every node has promised to support it,
+//! so a new cluster and an upgraded cluster take the same steps.
 
 use super::{Entry, Head};
 use crate::controls::{Boundaries, Controls, RUNS_MAX};
@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 pub(crate) const FORMAT: u32 = 3;
 /// The format that has added the manifest.
 pub(crate) const MANIFEST_FORMAT: u32 = 2;
-/// The format that has added the commands that compare and quarantine replicas.
+/// The format that has added the commands that compare and quarantine replicas, and the fences of request ids.
 const INTEGRITY_FORMAT: u32 = 3;
 /// Maximum number of differing replicas that the catalog lists.
 const DIFFERING_MAX: usize = 256;
@@ -118,6 +118,11 @@ impl Manifest {
 
     pub(crate) const fn has_integrity_format(&self) -> bool {
         self.versions.has_integrity_format()
+    }
+
+    /// Whether all nodes know the commands `WriteFenced` and `EndEpoch`.
+    pub(crate) const fn has_fences(&self) -> bool {
+        self.has_integrity_format()
     }
 
     pub(super) fn amend(

@@ -97,7 +97,8 @@ pub(crate) enum Command {
     Reviewed(u64),
     /// These nodes have promised to support the manifest. It has no effect if the cluster has other nodes too.
     Establish(Box<Manifest>, BTreeSet<NodeId>),
-    /// Another encoded command, with the identity of its sender's cluster. A catalog with a manifest accepts no other commands.
+    /// Another encoded command, with the identity of its sender's cluster. A catalog with a manifest accepts no other
+    /// commands.
     Signed(ClusterId, Bytes),
     Amend(Box<Amendment>),
     /// Withdraws the request that the first partition absorb the second one. An attempt that has started may still commit.

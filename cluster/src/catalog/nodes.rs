@@ -56,6 +56,10 @@ impl Head {
         self.nodes.get(&node).is_some_and(|node| node.state != NodeState::Leaving)
     }
 
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = (NodeId, SocketAddr)> {
+        self.nodes.values().map(|node| (node.spec.id, node.spec.address))
+    }
+
     /// Whether a node is or was part of the cluster.
     pub(crate) fn knows(&self, node: NodeId) -> bool {
         self.nodes.contains_key(&node) || self.removed.contains(&node)

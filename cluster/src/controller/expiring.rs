@@ -1,11 +1,12 @@
-//! Expires the sessions of the partitions that this node leads.
+//! Expires the sessions of the partitions that this node leads, and abandoned captures.
 //!
-//! A partition's time is a count of *epochs*. The leader ends an epoch when it has seen that epoch for its length on its own
-//! monotonic clock, so a new leader can only lengthen an epoch. A partition without sessions gets no commands.
+//! A partition's time is a count of *epochs*. The leader ends an epoch when it has seen that epoch for its length on
+//! its own monotonic clock, so a new leader can only lengthen an epoch. A partition without sessions gets no commands.
 
-use super::view::ClusterLink;
+use super::client::CatalogClient;
+use super::compat;
 use crate::local::Local;
-use crate::partition::{Command, EPOCHS_KEPT, FENCES_FORMAT, epoch_length};
+use crate::router::Router;
 use futures_util::stream::{self, StreamExt};
 use raftyard_node::GroupId;
 use std::collections::BTreeMap;
@@ -18,31 +19,41 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// Maximum number of commands in flight.
 const CONCURRENCY: usize = 64;
 
-impl ClusterLink {
-    pub(super) async fn expire_sessions(&self) {
-        let (router, mut first_seen) = (&self.router, BTreeMap::<(GroupId, u64), Duration>::new());
-        loop {
-            router.sleep(PAUSE_MAX.min(self.settings().session_timeout / CHECKS_PER_TIMEOUT)).await;
-            let Some(manifest) = router.local().manifest() else { continue };
-            let Ok(mut epochs) = router.unblock(Local::session_epochs).await else { continue };
-            epochs.retain(|(group, _)| router.local().activities().get(*group).leads);
-            let now = router.now();
-            first_seen =
-                epochs.into_iter().map(|epoch| (epoch, first_seen.get(&epoch).copied().unwrap_or(now))).collect();
+pub(super) async fn expire_sessions(catalog: &CatalogClient) {
+    let router = catalog.router();
+    let mut first_seen = BTreeMap::<(GroupId, u64), Duration>::new();
 
-            // An `Expire` keeps only one epoch, which must then be as long as all epochs that an `EndEpoch` keeps.
-            let has_fences = manifest.versions.format >= FENCES_FORMAT;
-            let length =
-                epoch_length(manifest.settings.session_timeout) * if has_fences { 1 } else { EPOCHS_KEPT as u32 };
+    loop {
+        router.sleep(PAUSE_MAX.min(catalog.settings().session_timeout / CHECKS_PER_TIMEOUT)).await;
 
-            let due = first_seen.iter().filter(|(_, since)| now - **since >= length);
-            let expire = |(group, epoch)| async move {
-                let command = if has_fences { Command::EndEpoch { epoch } } else { Command::Expire { epoch } };
-                let _ = router.step(group, &command, router.poll_interval()).await;
+        let Some(manifest) = router.local().manifest() else { continue };
+        let Ok(mut epochs) = router.unblock(Local::session_epochs).await else { continue };
+        epochs.retain(|(group, _)| router.local().activities().get(*group).leads);
+
+        let now = router.now();
+        let length = compat::session_epoch_length(&manifest);
+        first_seen = epochs.into_iter().map(|epoch| (epoch, first_seen.get(&epoch).copied().unwrap_or(now))).collect();
+        let due: Vec<_> = first_seen.iter().filter(|(_, since)| now - **since >= length).map(|(key, _)| *key).collect();
+
+        let manifest = &*manifest;
+        let expire = |(group, epoch)| async move {
+            let _ = router.step(group, &compat::end_epoch(manifest, epoch), router.poll_interval()).await;
+        };
+        stream::iter(due).for_each_concurrent(CONCURRENCY, expire).await;
+    }
+}
+
+/// A snapshot keeps the store from freeing old data, so it must not outlive a backup that has failed.
+pub(super) async fn close_abandoned_captures(router: &Router) {
+    loop {
+        router.sleep(router.request_timeout()).await;
+
+        if !router.local().captures().is_empty() {
+            let close = |local: &Local| {
+                local.captures().close_abandoned();
+                Ok(())
             };
-            stream::iter(due.map(|(epoch, _)| *epoch).collect::<Vec<_>>())
-                .for_each_concurrent(CONCURRENCY, expire)
-                .await;
+            let _ = router.unblock(close).await;
         }
     }
 }

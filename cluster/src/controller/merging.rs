@@ -1,87 +1,94 @@
 //! Drives a merge from the target's leader. The target's log decides the outcome, so a new leader simply starts over.
 
-use super::calls::{Confirmation, Message};
-use super::{Controller, Work};
+use super::messages::{Confirmation, Message};
+use super::work::Work;
 use crate::codec::{decode, encode};
+use crate::local::Local;
 use crate::partition::{Attempt, Command, Phase};
+use crate::router::Router;
 use futures_util::future::join_all;
 use raftyard_node::store::Store;
 use raftyard_node::{GroupId, NodeId};
 use raftyard_raft::planted::{Bug, planted};
 use std::time::Duration;
 
-impl Controller {
-    /// Freezes the source and commits the merge. Aborts it if a replica does not respond in time.
-    pub(super) async fn complete_merge(&self, attempt: Attempt) -> Work {
-        let (router, timeout) = (&self.router, self.router.config().merge_timeout);
-        let Some(target) = router.local().hosted(attempt.target) else { return Work::Done };
-        let nodes: Vec<NodeId> = target.record.members.nodes().into_iter().collect();
-        let [prepared, frozen] =
-            [Confirmation::Prepared, Confirmation::Frozen].map(|stage| Message::Confirm(attempt, stage));
-        // The first two rounds find a slow replica, and do most of the work of its fsync, while the source still serves.
-        let mut is_ready = self.confirm_all(&nodes, &prepared, attempt.target).await;
-        is_ready = is_ready && self.confirm_all(&nodes, &Message::Sync, attempt.target).await;
-        is_ready = is_ready && router.step(attempt.source, &Command::Freeze(attempt), timeout).await.is_ok();
-        is_ready =
-            is_ready && (planted(Bug::FreezeNotConfirmed) || self.confirm_all(&nodes, &frozen, attempt.source).await);
-        let command = if is_ready { Command::CommitMerge(attempt) } else { Command::AbortMerge(attempt) };
-        if planted(Bug::UnfreezeOnTimeout) && is_ready && router.now().as_millis().is_multiple_of(4) {
-            self.release_source(attempt).await;
+/// Freezes the source and commits the merge. Aborts it if a replica does not respond in time.
+pub(super) async fn complete_merge(router: &Router, attempt: Attempt) -> Work {
+    let timeout = router.config().merge_timeout;
+    let Some(target) = router.local().hosted(attempt.target) else { return Work::Done };
+    let nodes: Vec<NodeId> = target.record.members.nodes().into_iter().collect();
+    let prepared = Message::Confirm(attempt, Confirmation::Prepared);
+    let frozen = Message::Confirm(attempt, Confirmation::Frozen);
+
+    // The first two rounds find a slow replica, and do most of the work of its fsync, while the source still serves.
+    let mut is_ready = confirm_all(router, &nodes, &prepared, attempt.target).await;
+    is_ready = is_ready && confirm_all(router, &nodes, &Message::Sync, attempt.target).await;
+    is_ready = is_ready && router.step(attempt.source, &Command::Freeze(attempt), timeout).await.is_ok();
+    is_ready =
+        is_ready && (planted(Bug::FreezeNotConfirmed) || confirm_all(router, &nodes, &frozen, attempt.source).await);
+
+    let command = if is_ready { Command::CommitMerge(attempt) } else { Command::AbortMerge(attempt) };
+    if planted(Bug::UnfreezeOnTimeout) && is_ready && router.now().as_millis().is_multiple_of(4) {
+        release_source(router, attempt).await;
+    }
+
+    let result = router.step(attempt.target, &command, timeout).await;
+    let Attempt { target, source, .. } = attempt;
+    tracing::info!(%target, %source, commits = is_ready, is_done = result.is_ok(), "ending a merge");
+    Work::Pending
+}
+
+/// Unfreezes the source of an aborted merge. The target starts nothing else until the source has acknowledged this.
+pub(super) async fn release_source(router: &Router, attempt: Attempt) {
+    let timeout = router.config().merge_timeout;
+    if router.step(attempt.source, &Command::Unfreeze(attempt), timeout).await.is_ok() {
+        let _ = router.step(attempt.target, &Command::EndMerge(attempt), timeout).await;
+    }
+}
+
+/// Repeats a call until every node has replied with `true`. A node may first have to apply the latest entry of `group`.
+async fn confirm_all(router: &Router, nodes: &[NodeId], message: &Message, group: GroupId) -> bool {
+    let confirm = async |node: &NodeId| {
+        let message = encode(message);
+        let mut backoff = router.backoff(router.config().merge_timeout);
+
+        loop {
+            let reply = router.call(backoff.remaining().max(Duration::from_millis(1)), *node, message.clone()).await;
+            if reply.is_ok_and(|reply| decode(&reply).unwrap_or(false)) && router.is_confirmed(*node) {
+                return true;
+            }
+
+            // Followers learn of a commit with their leader's next message, and a linearizable read sends one now.
+            let _ = router.describe(group, backoff.remaining()).await;
+            if !backoff.pause().await {
+                return false;
+            }
         }
-        let result = router.step(attempt.target, &command, timeout).await;
-        tracing::info!(target = %attempt.target, source = %attempt.source, commits = is_ready, is_done = result.is_ok(), "ending a merge");
-        Work::Pending
-    }
+    };
 
-    /// Unfreezes the source of an aborted merge. The target starts nothing else until the source has acknowledged this.
-    pub(super) async fn release_source(&self, attempt: Attempt) {
-        let (router, timeout) = (&self.router, self.router.config().merge_timeout);
-        if router.step(attempt.source, &Command::Unfreeze(attempt), timeout).await.is_ok() {
-            let _ = router.step(attempt.target, &Command::EndMerge(attempt), timeout).await;
+    join_all(nodes.iter().map(confirm)).await.into_iter().all(|is_confirmed| is_confirmed)
+}
+
+/// Whether this node has reached a stage of a merge. After it has confirmed `Frozen`, it keeps the source's data for as
+/// long as its replica of the target may commit the merge, even across a power failure.
+pub(super) async fn confirm(router: &Router, attempt: Attempt, confirmation: Confirmation) -> bool {
+    let local = router.local();
+    let phase = |group| local.hosted(group).filter(|hosted| !hosted.is_detached).map(|hosted| hosted.record.phase);
+
+    match confirmation {
+        Confirmation::Prepared => {
+            phase(attempt.target) == Some(Phase::Merging(attempt)) && phase(attempt.source).is_some()
         }
-    }
+        Confirmation::Frozen => {
+            // The transaction waits for a deletion that has checked the pin before it existed.
+            let is_pinned = move |local: &Local| {
+                let is_frozen =
+                    || local.hosted(attempt.source).is_some_and(|source| source.record.phase == Phase::Frozen(attempt));
+                let is_pinned = local.write(|_| Ok(is_frozen() && local.table().is_pinned(attempt.source)))?;
+                if is_pinned { local.sync().map(|()| true) } else { Ok(false) }
+            };
 
-    /// Repeats a call until every node has replied with `true`. A node may first have to apply the latest entry of `group`.
-    async fn confirm_all(&self, nodes: &[NodeId], message: &Message, group: GroupId) -> bool {
-        let confirm = async |node: &NodeId| {
-            let (message, mut backoff) = (encode(message), self.router.backoff(self.router.config().merge_timeout));
-            loop {
-                let reply =
-                    self.router.call(backoff.remaining().max(Duration::from_millis(1)), *node, message.clone()).await;
-                if reply.is_ok_and(|reply| decode(&reply).unwrap_or(false)) && self.router.is_confirmed(*node) {
-                    return true;
-                }
-                // Followers learn of a commit with their leader's next message, and a linearizable read sends one now.
-                let _ = self.router.describe(group, backoff.remaining()).await;
-                if !backoff.pause().await {
-                    return false;
-                }
-            }
-        };
-        join_all(nodes.iter().map(confirm)).await.into_iter().all(|is_confirmed| is_confirmed)
-    }
-
-    /// Whether this node has reached a stage of a merge. After it has confirmed `Frozen`, it keeps the source's data for as long as
-    /// its replica of the target may commit the merge, even across a power failure.
-    pub(super) async fn confirm(&self, attempt: Attempt, confirmation: Confirmation) -> bool {
-        let local = self.router.local();
-        let phase = |group| local.hosted(group).filter(|hosted| !hosted.is_detached).map(|hosted| hosted.record.phase);
-        match confirmation {
-            Confirmation::Prepared => {
-                phase(attempt.target) == Some(Phase::Merging(attempt)) && phase(attempt.source).is_some()
-            }
-            Confirmation::Frozen => {
-                // The transaction waits for a deletion that has checked the pin before it existed.
-                let is_pinned = move |local: &crate::local::Local| {
-                    let is_frozen = || {
-                        local.hosted(attempt.source).is_some_and(|source| source.record.phase == Phase::Frozen(attempt))
-                    };
-                    let is_pinned = local.write(|_| Ok(is_frozen() && local.table().is_pinned(attempt.source)))?;
-                    if is_pinned { local.sync().map(|()| true) } else { Ok(false) }
-                };
-                phase(attempt.source) == Some(Phase::Frozen(attempt))
-                    && self.router.unblock(is_pinned).await.unwrap_or(false)
-            }
+            phase(attempt.source) == Some(Phase::Frozen(attempt)) && router.unblock(is_pinned).await.unwrap_or(false)
         }
     }
 }

@@ -1,45 +1,44 @@
 //! Resolves the cases in which a node and a group disagree about the node's replica, and neither would act alone.
 //!
-//! The node only reports what its own log shows. The group's leader compares that with its configuration and changes the members,
-//! and the usual rules for creating and removing replicas then apply. This module never deletes anything.
+//! The node only reports what its own log shows. The group's leader compares that with its configuration and changes
+//! the members, and the usual rules for creating and removing replicas then apply. This module never deletes anything.
 
-use super::Controller;
-use super::calls::Message;
+use super::client::CatalogClient;
+use super::messages::Message;
 use crate::codec::encode;
 use crate::partition::Members;
 use crate::reconcile::Mismatch;
+use crate::router::Router;
 use futures_util::future::join_all;
 use raftyard_node::status::RoleName;
 use raftyard_node::{GroupId, Member, NodeId};
 
-impl Controller {
-    /// Sends a mismatch to all confirmed voters, because a node that is not a member does not know the leader. The caller repeats this until
-    /// the catalog shows the result.
-    pub(super) async fn report_mismatch(&self, group: GroupId, members: &Members, mismatch: Mismatch) {
-        let (router, message) = (&self.router, encode(&Message::Mismatch(group, mismatch)));
-        let send = |voter: Member| router.call(router.poll_interval(), voter.node, message.clone());
-        join_all(members.configuration.voters().filter(|voter| router.is_confirmed(voter.node)).map(send)).await;
+/// Sends a mismatch to all confirmed voters, because a node that is not a member does not know the leader. The caller
+/// repeats this until the catalog shows the result.
+pub(super) async fn report(router: &Router, group: GroupId, members: &Members, mismatch: Mismatch) {
+    let message = encode(&Message::Mismatch(group, mismatch));
+    let send = |voter: Member| router.call(router.poll_interval(), voter.node, message.clone());
+
+    join_all(members.configuration.voters().filter(|voter| router.is_confirmed(voter.node)).map(send)).await;
+}
+
+pub(super) async fn resolve(catalog: &CatalogClient, group: GroupId, sender: NodeId, mismatch: Mismatch) {
+    // A node of another cluster would become a learner, and would receive this cluster's data.
+    if !catalog.view().knows(sender) {
+        return;
     }
 
-    pub(super) async fn handle_mismatch(&self, group: GroupId, sender: NodeId, mismatch: Mismatch) {
-        // A node of another cluster would become a learner, and would receive this cluster's data.
-        if !self
-            .cluster
-            .as_ref()
-            .is_some_and(|cluster| cluster.view().head.as_ref().is_some_and(|head| head.knows(sender)))
-        {
-            return;
-        }
-        let handle = self.router.node().group(group);
-        let Ok(status) = handle.status().await else { return };
-        let (configuration, index) = (&status.configuration, status.configuration_index);
-        if status.role == RoleName::Leader
-            && !configuration.is_joint()
-            && index <= status.commit_index
-            && let Some(change) = mismatch.resolution(sender, configuration)
-        {
-            let result = handle.change_membership_if(index, vec![change], "").await;
-            tracing::info!(%group, node = %sender, ?mismatch, ?result, "changing the members to match a node's replica");
-        }
+    let handle = catalog.router().node().group(group);
+    let Ok(status) = handle.status().await else { return };
+    let configuration = &status.configuration;
+    let index = status.configuration_index;
+
+    if status.role == RoleName::Leader
+        && !configuration.is_joint()
+        && index <= status.commit_index
+        && let Some(change) = mismatch.resolution(sender, configuration)
+    {
+        let result = handle.change_membership_if(index, vec![change], "").await;
+        tracing::info!(%group, node = %sender, ?mismatch, ?result, "changing the members to match a node's replica");
     }
 }

@@ -1,190 +1,176 @@
-//! The background work of a node. The controller looks at a group only when something about it has changed, and again while work
-//! is pending, so idle partitions cost nothing.
+//! The background work of a node. This file only connects the parts, and each part keeps its state private.
+//! `docs/internals/partitions.md` has a diagram, and `layering.rs` lists which part may use which.
 //!
-//! It stores nothing. Each step follows from the replicated state and is safe to repeat, so any node may fail at any point.
+//! All tasks run in one future. No task stores its progress: each step follows from the replicated state and is safe
+//! to repeat, so any node may fail at any point.
 
+mod bootstrap;
 mod calls;
-mod coordinator;
+mod client;
+mod compat;
+mod conflicts;
+mod discovery;
 mod expiring;
-mod following;
-mod founding;
-mod greeting;
+mod faults;
+#[cfg(test)]
+mod fixtures;
+mod follower;
+mod groups;
 mod integrity;
-mod leading;
+mod leader;
 mod merging;
+mod messages;
 mod mismatches;
 mod naming;
 mod presync;
-mod replicas;
+mod reporter;
 mod requested_merges;
-mod schedule;
-mod scheduling;
-mod splitting;
+mod splitter;
 mod survey;
-mod upgrading;
-mod verifying;
+mod verifier;
 mod view;
-mod watching;
+mod warnings;
+mod watchdog;
+mod work;
 
-pub(crate) use calls::Message;
+pub(crate) use client::CatalogClient;
 pub use integrity::Verification;
 pub(crate) use integrity::{Capture, publish};
+pub(crate) use messages::Message;
+pub(crate) use naming::set_address;
 pub(crate) use presync::sync_and_split;
 #[cfg(test)]
 pub(crate) use requested_merges::merge_outcome;
-pub(crate) use survey::Survey;
-pub(crate) use view::{ClusterLink, View};
+pub(crate) use requested_merges::request_merge;
+pub(crate) use splitter::Splitter;
+pub(crate) use survey::{Survey, take_survey};
+pub(crate) use verifier::verify;
+pub(crate) use view::View;
 
-use crate::catalog::CATALOG;
+use crate::config::ClusterConfig;
 use crate::environment::BoxFuture;
-use crate::router::Router;
-use futures_util::future::{FutureExt, join, join3, join4};
-use futures_util::stream::{FuturesUnordered, StreamExt};
-use integrity::{Auditor, Report, investigate_symptoms};
-use raftyard_node::GroupId;
-use raftyard_node::entries::LogIndex;
-use raftyard_node::status::{Event, RoleName};
-use schedule::Schedule;
-use std::future::poll_fn;
+use crate::router::{Membership, Router};
+use crate::startup::{PreparedCluster, key_bytes_max};
+use bootstrap::{Bootstrap, History};
+use calls::{CallServer, ClusterCalls};
+use compat::FillLimit;
+use conflicts::Conflicts;
+use discovery::Discovery;
+use faults::ReplicaFaults;
+use follower::{CatalogFollower, MetadataWriter};
+use futures_util::future::{join, join3, join4, join5};
+use groups::{GroupLeader, Placing, Replicas, Reporting};
+use integrity::{Auditor, investigate_symptoms};
+use leader::{CatalogLeader, PollServer};
+use reporter::Reporter;
 use std::sync::Arc;
-use std::task::{Context, Poll};
-use std::time::Duration;
+use verifier::Verifier;
+use warnings::Warnings;
+use watchdog::Watchdog;
 
-pub(crate) struct Controller {
-    router: Arc<Router>,
-    /// `None` on a node without a catalog.
-    cluster: Option<Arc<ClusterLink>>,
-    auditor: Arc<Auditor>,
+/// The parts that the methods of `Cluster` call. No part receives this struct.
+pub(crate) struct Handles {
+    pub(crate) config: Arc<ClusterConfig>,
+    pub(crate) catalog: Arc<CatalogClient>,
+    pub(crate) bootstrap: Arc<Bootstrap>,
+    pub(crate) discovery: Arc<Discovery>,
+    pub(crate) splitter: Arc<Splitter>,
+    pub(crate) verifier: Arc<Verifier>,
 }
 
-/// What the controller remembers about a group between two visits, while work is pending.
-#[derive(Clone, Copy, Debug, Default)]
-struct Visit {
-    /// When the work started.
-    since: Duration,
-    /// The commit index at the previous visit.
-    committed: Option<LogIndex>,
-    /// Whether a learner is catching up, so that the group counts towards the limit on moves.
-    is_filling: bool,
-    /// The number of restarts of a failed replica, and the earliest time of the next one.
-    restarts: u32,
-    restart_at: Duration,
-    /// What a doubtful replica has last reported to its leader.
-    reported: Option<Report>,
+/// Returns the background work of a node without a catalog. The future runs until it is dropped.
+pub(crate) fn for_partitioned_node(router: &Arc<Router>) -> BoxFuture<()> {
+    let auditor = Arc::new(Auditor::new(Arc::clone(router)));
+    let replicas = Replicas::new(router, &auditor, GroupLeader::new(router, &auditor, None), None);
+    let calls = CallServer::new(router, &auditor, None);
+
+    Box::pin(run_partitions(Arc::clone(router), auditor, replicas, calls))
 }
 
-/// Whether a group needs another visit even if nothing changes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Work {
-    Done,
-    Pending,
-}
+/// Returns the parts of a cluster's node, and its background work. The future runs until it is dropped.
+pub(crate) fn for_cluster(router: &Arc<Router>, prepared: PreparedCluster) -> (Handles, BoxFuture<()>) {
+    prepare_router(router, &prepared);
+    let PreparedCluster { local, config, setup, addresses, supported, seen_head, metadata, former_peers, .. } =
+        prepared;
+    let policy_interval = config.policy_interval;
+    let initial_nodes = config.initial_nodes.iter().map(|node| node.id).collect();
 
-impl Controller {
-    pub(crate) fn new(router: Arc<Router>, cluster: Option<Arc<ClusterLink>>) -> Controller {
-        let auditor = match &cluster {
-            Some(cluster) => Arc::clone(&cluster.auditor),
-            None => Arc::new(Auditor::new(Arc::clone(&router))),
+    // Several parts share these.
+    let catalog =
+        Arc::new(CatalogClient::new(router, seen_head.clone(), config.shared(), supported, setup.entry_bytes_max));
+    let auditor = Arc::new(Auditor::new(Arc::clone(router)));
+    let conflicts = Arc::new(Conflicts::new(&local));
+    let faults = Arc::new(ReplicaFaults::default());
+    let fills = Arc::new(FillLimit::default());
+    let warnings = Arc::new(Warnings::default());
+
+    // These parts enter the cluster, and follow or lead its catalog.
+    let history = History { is_store_new: local.is_store_new(), head: seen_head.as_ref(), former_peers };
+    let bootstrap = Arc::new(Bootstrap::new(&catalog, &addresses, &conflicts, config, history));
+    let discovery = Arc::new(Discovery::new(&catalog, &bootstrap, &addresses, &conflicts, &warnings));
+    let watchdog = Watchdog::new(&catalog, &auditor, &faults, policy_interval);
+    let writer = MetadataWriter::new(router, setup.label, metadata);
+    let mut follower = CatalogFollower::new(&catalog, &addresses, &faults, &fills, &warnings, writer, initial_nodes);
+    let polls = PollServer::new(&catalog, &addresses, &conflicts);
+    let leader = Arc::new(CatalogLeader::new(&catalog, polls, policy_interval));
+
+    // These parts look after the node's replicas.
+    let reporter = Arc::new(Reporter::new(&catalog));
+    let splitter = Arc::new(Splitter::new(&catalog, &reporter, key_bytes_max(setup.entry_bytes_max)));
+    let verifier = Arc::new(Verifier::new(&catalog, &auditor));
+    let group_leader = GroupLeader::new(router, &auditor, Some(Placing::new(&catalog, &splitter, &fills)));
+    let replicas = Replicas::new(router, &auditor, group_leader, Some(Reporting::new(&catalog, &reporter, &faults)));
+
+    let calls = CallServer::new(router, &auditor, Some(ClusterCalls::new(&catalog, &bootstrap, &leader, &verifier)));
+    let handles = Handles {
+        config: Arc::clone(bootstrap.config()),
+        catalog: Arc::clone(&catalog),
+        bootstrap: Arc::clone(&bootstrap),
+        discovery: Arc::clone(&discovery),
+        splitter: Arc::clone(&splitter),
+        verifier: Arc::clone(&verifier),
+    };
+
+    let router = Arc::clone(router);
+    let work = async move {
+        let partitions = run_partitions(Arc::clone(&router), Arc::clone(&auditor), replicas, calls);
+        let following = async {
+            bootstrap.run(&warnings).await;
+            follower.run(&watchdog).await;
+        };
+        let measuring = join(splitter.measure_load(policy_interval), watchdog.run());
+        let upkeep = async {
+            if !compat::imitates_format_1(supported) {
+                let names = naming::resolve_names(&catalog, &addresses, &warnings);
+                let expiry = join(expiring::expire_sessions(&catalog), expiring::close_abandoned_captures(&router));
+                join4(discovery.run(), names, verifier.run(), expiry).await;
+            }
         };
 
-        Controller { router, cluster, auditor }
-    }
+        let cluster = join5(following, reporter.run(&warnings), measuring, leader.run(), upkeep);
+        join4(partitions, cluster, auditor.run_comparisons(&catalog), investigate_symptoms(&catalog)).await;
+    };
+    (handles, Box::pin(work))
+}
 
-    /// Returns the future that does all the work. It runs until it is dropped.
-    pub(crate) fn run(self) -> BoxFuture<()> {
-        Box::pin(async move {
-            let cluster = async {
-                if let Some(cluster) = &self.cluster {
-                    let catalog = join3(cluster.follow_catalog(), cluster.send_reports(), cluster.coordinate());
-                    join3(catalog, self.auditor.run_comparisons(cluster), investigate_symptoms(cluster)).await;
-                }
-            };
-            let groups = join3(self.visit_groups(), self.watch_events(), self.serve_calls());
-            let timers = join(presync::sync_at_intervals(&self.router), watching::ping_doubted_nodes(&self.router));
-            join4(groups, timers, self.auditor.save_marks(), cluster).await;
-        })
-    }
+/// Gives the router what the node knows before its first poll.
+fn prepare_router(router: &Router, prepared: &PreparedCluster) {
+    let own = router.node_id();
+    router.local().monitor().start(Arc::clone(router.environment()), prepared.config.slow_after);
+    router.reach().set_peers(prepared.addresses.nodes().into_iter().filter(|node| *node != own).collect());
 
-    async fn visit_groups(&self) {
-        let (environment, interval) = (self.router.environment(), self.router.poll_interval());
-        let (mut schedule, mut visits, mut timer) =
-            (Schedule::default(), FuturesUnordered::new(), None::<BoxFuture<()>>);
-        let step = |context: &mut Context<'_>| {
-            while let Poll::Ready(Some((group, visit))) = visits.poll_next_unpin(context) {
-                schedule.finish(group, visit);
-            }
-            if schedule.has_pending()
-                && timer.get_or_insert_with(|| environment.sleep(interval)).poll_unpin(context).is_ready()
-            {
-                timer = None;
-                schedule.retry();
-                context.waker().wake_by_ref();
-            }
-            let mut woken = self.router.local().activities().take_woken(context.waker());
-            while let Some(group) = woken.pop_first() {
-                schedule.note_change(group);
-            }
-            while let Some((group, visit)) = schedule.start() {
-                let mut visit = visit.unwrap_or_else(|| Visit { since: environment.now(), ..Visit::default() });
-                visits.push(
-                    async move { (group, (self.visit(group, &mut visit).await == Work::Pending).then_some(visit)) },
-                );
-                context.waker().wake_by_ref();
-            }
-            Poll::<()>::Pending
-        };
-        poll_fn(step).await;
+    if !compat::imitates_format_1(prepared.supported) {
+        router.expect_manifest();
     }
+    if prepared.seen_head.as_ref().is_some_and(|head| head.removed.contains(&own)) {
+        router.end_membership(Membership::Removed);
+    }
+}
 
-    /// Wakes all groups at startup, and later those that fail. Also notices deposed leaders, of which a hung or failed store is not notified.
-    async fn watch_events(&self) {
-        let node = self.router.node();
-        let local = self.router.local();
-        let environment = self.router.environment();
-        let config = self.router.config();
-        let (mut events, mut may_have_missed) = (node.events(), true);
-        let stored: Vec<GroupId> = local.table().values().map(|hosted| hosted.record.group()).collect();
-        stored.into_iter().chain([CATALOG]).for_each(|group| local.activities().wake(group));
-        loop {
-            while may_have_missed {
-                may_have_missed = self.make_up_for_missed_events().await.is_none();
-                environment.sleep(config.poll_interval).await;
-            }
-            match events.next().await {
-                Some(Event::GroupFailed { group, .. } | Event::GroupRemoved { group, .. }) => {
-                    let mut activities = local.activities();
-                    activities.note_role(group, false);
-                    activities.wake(group);
-                }
-                Some(Event::LeaderChanged { group, leader, .. }) => {
-                    local.activities().note_role(group, leader == Some(local.node_id()))
-                }
-                Some(Event::Missed { .. }) => may_have_missed = true,
-                Some(_) => {}
-                None => return,
-            }
-        }
-    }
+/// Runs the tasks that a node needs with or without a catalog.
+async fn run_partitions(router: Arc<Router>, auditor: Arc<Auditor>, replicas: Replicas, calls: CallServer) {
+    let groups = join3(groups::visit_groups(&router, &replicas), groups::watch_events(&router), calls.run());
+    let timers = join(presync::sync_at_intervals(&router), watchdog::ping_doubted_nodes(&router));
 
-    /// Returns `None` if the node cannot query its groups now.
-    async fn make_up_for_missed_events(&self) -> Option<()> {
-        let node = self.router.node();
-        let local = self.router.local();
-        let statuses = node.unhealthy_groups().await.ok()?;
-        let mut activities = local.activities();
-        activities.forget_roles();
-        for status in statuses {
-            if status.failure.is_some() {
-                activities.wake(status.group);
-            }
-            if status.role != RoleName::Leader && activities.get(status.group).leads {
-                activities.note_role(status.group, false);
-            }
-        }
-        Some(())
-    }
-
-    fn waited(&self, visit: &Visit) -> Duration {
-        self.router.now().saturating_sub(visit.since)
-    }
+    join3(groups, timers, auditor.save_marks()).await;
 }

@@ -3,7 +3,7 @@
 //! Both operations fsync each store while writers wait, and that fsync could have to write hundreds of megabytes. An earlier fsync
 //! writes them while the partition still serves.
 
-use super::calls::Message;
+use super::messages::Message;
 use crate::codec::{decode_extended, encode, encode_extended};
 use crate::error::{OperationError, RequestError};
 use crate::problem::Problem;
@@ -42,17 +42,22 @@ async fn sync_members(router: &Router, parent: GroupId) -> Result<(), RequestErr
         async move { (node, reply.await.ok().and_then(|reply| decode_extended::<bool, bool>(&reply).ok())) }
     };
     let mut syncs: FuturesUnordered<_> = members.nodes.iter().map(sync).collect();
-    let (mut awaited_leader, mut synced, mut unable) = (members.leader, 0, None);
+
+    let mut awaited_leader = members.leader;
+    let mut synced = 0;
+    let mut unable = None;
     while let Some((node, reply)) = syncs.next().await {
         match reply {
             Some((_, Some(true))) => unable = Some(node),
             reply => synced += usize::from(reply.is_some()),
         }
+
         awaited_leader.take_if(|leader| *leader == node);
         if awaited_leader.is_none() && synced > members.nodes.len() / 2 {
             return Ok(());
         }
     }
+
     let Some(node) = unable.filter(|_| synced <= members.nodes.len() / 2) else { return Ok(()) };
     let details = format!(
         "node {node} has lost log records, so a new partition would have no majority; bring the other members back, or replace node {node}"
@@ -64,6 +69,7 @@ async fn sync_members(router: &Router, parent: GroupId) -> Result<(), RequestErr
 /// may still complete its fsyncs while its writes fail or hang.
 pub(super) async fn serve(router: &Router, waiting: flume::Receiver<Call>) {
     let reply = encode_extended(&true, router.node().has_lost_records().then_some(true));
+
     while let Ok(first) = waiting.recv_async().await {
         let calls: Vec<Call> = waiting.drain().chain([first]).collect();
         match router.unblock(Store::sync).await {
@@ -76,15 +82,17 @@ pub(super) async fn serve(router: &Router, waiting: flume::Receiver<Call>) {
 
 /// Bounds how far a snapshot of the filesystem lags behind the store. An idle store is not synced.
 pub(super) async fn sync_at_intervals(router: &Router) {
-    let (environment, mut pause) = (router.environment(), router.config().sync_interval);
+    let mut pause = router.config().sync_interval;
+
     loop {
-        environment.sleep(pause).await;
-        let started = environment.now();
+        router.sleep(pause).await;
+
+        let started = router.now();
         if router.local().has_unsynced()
             && let Err(error) = router.unblock(Store::sync).await
         {
             return tracing::warn!(%error, "cannot sync the store");
         }
-        pause = router.config().sync_interval.saturating_sub(environment.now().saturating_sub(started));
+        pause = router.config().sync_interval.saturating_sub(router.now().saturating_sub(started));
     }
 }

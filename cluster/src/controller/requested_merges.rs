@@ -1,6 +1,7 @@
 //! Asks the catalog for a merge, and waits for its outcome.
 
-use super::view::{ClusterLink, View};
+use super::client::CatalogClient;
+use super::view::View;
 use crate::catalog::Command;
 use crate::error::{OperationError, Rejection};
 use crate::problem::Problem;
@@ -8,24 +9,29 @@ use crate::range::Descriptor;
 use crate::router::check_merge;
 use raftyard_node::errors::Cause;
 
-impl ClusterLink {
-    pub(crate) async fn merge(&self, left: &Descriptor, right: &Descriptor) -> Result<Descriptor, OperationError> {
-        let (local, timeout) = (self.router.local(), self.router.request_timeout());
-        check_merge(local, left, right)?;
-        // The catalog learns of a split a moment after its caller does.
-        let is_listed = |view: &View, descriptor: &Descriptor| {
-            let entry = view.entries.get(descriptor.group);
-            entry.is_some_and(|entry| entry.descriptor.generation >= descriptor.generation)
-                || view.entries.supersedes(descriptor)
-        };
-        let listed =
-            self.wait_for(timeout, |view| (is_listed(view, left) && is_listed(view, right)).then_some(())).await;
-        let problem = || Problem::new(Cause::PartitionChanging, "the catalog does not list both partitions");
-        listed.ok_or_else(|| self.router.unavailable_or_failed(problem()))?;
-        let version = self.command(&Command::Merge(left.clone(), right.clone()), timeout).await?;
-        let outcome = |view: &View| merge_outcome(view, left, right, version);
-        self.wait_for(timeout, outcome).await.unwrap_or(Err(OperationError::InProgress))
-    }
+pub(crate) async fn request_merge(
+    catalog: &CatalogClient,
+    left: &Descriptor,
+    right: &Descriptor,
+) -> Result<Descriptor, OperationError> {
+    let router = catalog.router();
+    let timeout = router.request_timeout();
+    check_merge(router.local(), left, right)?;
+
+    // The catalog learns of a split a moment after its caller does.
+    let is_listed = |view: &View, descriptor: &Descriptor| {
+        let entry = view.entries.get(descriptor.group);
+        entry.is_some_and(|entry| entry.descriptor.generation >= descriptor.generation)
+            || view.entries.supersedes(descriptor)
+    };
+    let listed =
+        catalog.wait_for(timeout, |view| (is_listed(view, left) && is_listed(view, right)).then_some(())).await;
+    let problem = || Problem::new(Cause::PartitionChanging, "the catalog does not list both partitions");
+    listed.ok_or_else(|| router.unavailable_or_failed(problem()))?;
+
+    let version = catalog.command(&Command::Merge(left.clone(), right.clone()), timeout).await?;
+    let outcome = |view: &View| merge_outcome(view, left, right, version);
+    catalog.wait_for(timeout, outcome).await.unwrap_or(Err(OperationError::InProgress))
 }
 
 /// The result of a merge that the catalog has accepted at `version`, or `None` if the view does not show it yet.
@@ -41,7 +47,8 @@ pub(crate) fn merge_outcome(
     if view.version < version || is_partial || target.is_some_and(|target| target.absorbs == Some(right.group)) {
         return None;
     }
-    let (merged, cancelled) = (left.merge(right), Err(Rejection::Conflict(right.group).into()));
+
+    let merged = left.merge(right);
     match (view.entries.get(right.group), target.map(|target| &target.descriptor)) {
         (None, None) => Some(Ok(merged)),
         (None, Some(target)) if *target == merged || target.generation > merged.generation => Some(Ok(target.clone())),
@@ -51,6 +58,6 @@ pub(crate) fn merge_outcome(
             view.entries.is_complete().then(|| Err(Problem::new(Cause::TimedOut, details).into_unknown().into()))
         }
         // A split has cancelled the merge, unless the partition that took the source's keys is not listed yet.
-        _ => view.entries.is_complete().then_some(cancelled),
+        _ => view.entries.is_complete().then(|| Err(Rejection::Conflict(right.group).into())),
     }
 }

@@ -6,9 +6,7 @@ mod sessions;
 
 pub(crate) use legacy_sessions::{ClientId, LastCommand, LegacySessions};
 pub(crate) use query_failure::QueryFailure;
-pub(crate) use sessions::{
-    EPOCHS_KEPT, FENCES_FORMAT, Fence, Horizons, Session, SessionId, Sessions, Ticket, Verdict, epoch_length,
-};
+pub(crate) use sessions::{EPOCHS_KEPT, Fence, Horizons, Session, SessionId, Sessions, Ticket, Verdict, epoch_length};
 
 use crate::buffers::Buffers;
 use crate::codec::{FIRST_VARIANT, NONE, first_field, length_of, starts_with_variant};

@@ -20,8 +20,6 @@ use std::time::Duration;
 /// The bytes that a session counts in addition to its key and its response. Replicas must agree on this number.
 const OVERHEAD_BYTES: u64 = 64;
 
-/// The first format that has the commands `WriteFenced` and `EndEpoch`.
-pub(crate) const FENCES_FORMAT: u32 = 3;
 /// A session stays for this many epochs after its own: two for `session_timeout`, and one for a call that starts at the
 /// end of that time. Replicas must agree on this number.
 pub(crate) const EPOCHS_KEPT: u64 = 3;

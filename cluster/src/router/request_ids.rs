@@ -12,7 +12,7 @@ use crate::catalog::Manifest;
 use crate::codec::encode;
 use crate::error::{Rejection, RequestError};
 use crate::lock::lock;
-use crate::partition::{Command, EPOCHS_KEPT, FENCES_FORMAT, Fence, Reply, Ticket, epoch_length};
+use crate::partition::{Command, EPOCHS_KEPT, Fence, Reply, Ticket, epoch_length};
 use crate::problem::Problem;
 use bytes::Bytes;
 use raftyard_node::GroupId;
@@ -58,7 +58,7 @@ impl Router {
         let ticket = ticket(id, None, &manifest.settings);
         let remembered_until = limit.started.after(epoch_length(manifest.settings.session_timeout));
 
-        if manifest.versions.format < FENCES_FORMAT {
+        if !manifest.has_fences() {
             // Until all nodes are upgraded, only the deadline keeps an attempt from outliving its id.
             attempts.end_by(remembered_until);
             return response(self.send_named(&mut attempts, &key, &data, ticket, None).await?);

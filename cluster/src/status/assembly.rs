@@ -6,6 +6,7 @@ use crate::controller::{Survey, View};
 use crate::quarantine::{QuarantineReason, QuarantinedReplica};
 use crate::scheduler::OperationStatus;
 use crate::settings::SharedSettings;
+use crate::steps::has_only_voters_on;
 use crate::vitals::NodeCondition;
 use raftyard_node::{Configuration, GroupId, NodeId};
 use std::collections::BTreeMap;
@@ -156,9 +157,7 @@ impl Sources<'_> {
     fn is_placed(&self, members: &Configuration, wanted: &[NodeId]) -> bool {
         let View { replicas_missing, notes, .. } = self.view;
         let has_data = |node: &NodeId| !replicas_missing.contains_key(node) && !notes.lagging.contains(node);
-        let voters = members.voters().filter(|voter| wanted.contains(&voter.node)).count();
-        voters == wanted.len()
-            && members.members().len() == voters
-            && wanted.iter().all(|node| self.head.is_staying(*node) && has_data(node))
+
+        has_only_voters_on(members, wanted) && wanted.iter().all(|node| self.head.is_staying(*node) && has_data(node))
     }
 }

@@ -2,53 +2,22 @@
 
 use super::Auditor;
 use crate::codec::{decode, encode};
-use crate::controller::Message;
-use crate::controller::view::take_message;
+use crate::controller::messages::{Condition, IntegrityCall, Message, take_message};
 use crate::local::{Digest, Local};
 use crate::partition::{Query, Record};
 use crate::quarantine::{Mark, QuarantinedReplica};
 use crate::router::Router;
 use bytes::Bytes;
 use futures_util::future::join_all;
-use raftyard_node::entries::LogIndex;
 use raftyard_node::errors::{Cause, Unavailable};
 use raftyard_node::status::{GroupStatus, RoleName};
-use raftyard_node::{GroupId, Member, NodeId, ReplicaId};
+use raftyard_node::{GroupId, Member, NodeId};
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum IntegrityCall {
-    /// The reply is an `Option<Condition>`, which is `None` if the node has no data of the partition.
-    Inspect(GroupId),
-    /// Notifies a partition's leader of a replica that needs its attention. The reply is empty.
-    Report(GroupId, Condition),
-    /// Continues to hash a capture. The reply is an `Option<Digest>`, which is `None` until the hash is complete.
-    Hash { capture: u64, is_probe: bool },
-    /// Closes a capture. The reply is empty.
-    Close(u64),
-    /// Asks for the quarantined replicas that a node knows of. The reply is a [`Page`].
-    List { after: Option<(GroupId, NodeId)>, bytes_max: usize },
-}
-
 /// Some quarantined replicas, in the order of their groups and nodes. An empty page is the last one.
 type Page = Vec<(GroupId, QuarantinedReplica)>;
-
-/// What a replica reports about itself.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Condition {
-    pub(super) replica: ReplicaId,
-    pub(crate) mark: Mark,
-    /// The position of the store.
-    pub(super) applied: LogIndex,
-    pub(super) is_running: bool,
-    /// Whether the node hands over its leaders.
-    pub(super) is_draining: bool,
-    /// The number of this replica's snapshots that have resulted in a faulty learner during the current move.
-    pub(super) failed_copies: u32,
-}
 
 /// Makes a call, and repeats it only while a node is overloaded.
 pub(super) async fn ask<T: DeserializeOwned>(

@@ -1,8 +1,8 @@
 //! Makes all replicas of a partition take a view of their data at one log index, and reads those views from any node.
 
-use super::calls::{Condition, IntegrityCall, ask, inspect};
+use super::calls::{ask, inspect};
 use crate::codec::encode;
-use crate::controller::Message;
+use crate::controller::messages::{Condition, IntegrityCall, Message};
 use crate::error::RequestError;
 use crate::local::Digest;
 use crate::partition::{Command, Content, Query, Record, Reply, capture_id};

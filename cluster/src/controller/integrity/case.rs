@@ -1,8 +1,8 @@
 //! What a leader knows about the doubtful replicas of its partition, and when it compares them. This module performs
 //! no I/O. Nothing here is stored, because the replicas report to each new leader.
 
-use super::calls::Condition;
 use super::comparison::Comparison;
+use crate::controller::messages::Condition;
 use crate::quarantine::{Mark, QuarantinedReplica};
 use raftyard_node::{Configuration, Member, NodeId, ReplicaId};
 use std::collections::BTreeMap;

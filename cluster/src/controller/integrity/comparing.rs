@@ -6,7 +6,7 @@ use super::capture::{Capture, catch_up};
 use super::comparison::{Comparison, Finding, Reading};
 use crate::catalog::Amendment;
 use crate::codec::encode;
-use crate::controller::view::ClusterLink;
+use crate::controller::client::CatalogClient;
 use crate::error::RequestError;
 use crate::local::Digest;
 use crate::partition::{Command, Content, Reply};
@@ -72,11 +72,11 @@ impl Auditor {
     /// Compares a partition now. Returns `None` if this node does not lead it, or cannot commit the result.
     pub(in crate::controller) async fn verify(
         &self,
-        cluster: &ClusterLink,
+        catalog: &CatalogClient,
         group: GroupId,
         timeout: Duration,
     ) -> Option<Verification> {
-        let comparison = self.compare(cluster, group, Limit::Total(timeout)).await?;
+        let comparison = self.compare(catalog, group, Limit::Total(timeout)).await?;
 
         // In a tie, earlier releases have listed only the followers, and a program may act on the first node.
         let mut verification = Verification::of(&comparison);
@@ -87,9 +87,9 @@ impl Auditor {
     }
 
     /// Runs the queued comparisons. A comparison can take minutes, so the partition's visit must not wait for it.
-    pub(in crate::controller) async fn run_comparisons(&self, cluster: &ClusterLink) {
+    pub(in crate::controller) async fn run_comparisons(&self, catalog: &CatalogClient) {
         let run = |(group, attempts)| async move {
-            let comparison = self.compare(cluster, group, Limit::AfterAttempts(attempts)).await;
+            let comparison = self.compare(catalog, group, Limit::AfterAttempts(attempts)).await;
             self.state().comparing.remove(&group);
             self.note_comparison(group, comparison);
         };
@@ -124,7 +124,7 @@ impl Auditor {
         self.router.local().activities().wake(group);
     }
 
-    async fn compare(&self, cluster: &ClusterLink, group: GroupId, limit: Limit) -> Option<Comparison> {
+    async fn compare(&self, catalog: &CatalogClient, group: GroupId, limit: Limit) -> Option<Comparison> {
         let router = &*self.router;
         self.status_of(group).await.filter(|status| status.role == RoleName::Leader)?;
 
@@ -140,7 +140,7 @@ impl Auditor {
         };
 
         let members = capture.record.members.configuration.members();
-        let readings = join_all(members.iter().map(|member| read(cluster, &capture, *member, limit))).await;
+        let readings = join_all(members.iter().map(|member| read(catalog, &capture, *member, limit))).await;
         let comparison = Comparison::new(capture.version(), readings);
 
         let differing = Verification::of(&comparison).differing;
@@ -149,18 +149,18 @@ impl Auditor {
         }
 
         publish(router, &capture.record.descriptor.range, &comparison.rulings()).await.ok()?;
-        clear_listed(cluster, group, &comparison).await;
+        clear_listed(catalog, group, &comparison).await;
         Some(comparison)
     }
 }
 
-async fn read(cluster: &ClusterLink, capture: &Capture<'_>, member: Member, limit: Limit) -> Reading {
-    let router = &*cluster.router;
+async fn read(catalog: &CatalogClient, capture: &Capture<'_>, member: Member, limit: Limit) -> Reading {
+    let router = catalog.router();
     let is_voter = capture.record.members.possible_leaders().contains(&member.node);
     let mut reading = Reading { member, is_voter, mark: None, digest: Digest::Missing };
 
     // The repair of a failed node's partitions must not wait long for that node each time.
-    let intervals = if cluster.is_troubled(member.node) { 1 } else { PATIENCE };
+    let intervals = if catalog.view().is_troubled(member.node) { 1 } else { PATIENCE };
     let patience = match limit {
         Limit::Total(timeout) => timeout,
         Limit::AfterAttempts(attempts) => router.poll_interval() * (intervals << attempts),
@@ -218,14 +218,14 @@ pub(crate) async fn publish(
 }
 
 /// Removes the replicas that have received a ruling from the list that the manifest had before format 3.
-async fn clear_listed(cluster: &ClusterLink, group: GroupId, comparison: &Comparison) {
-    let Some(manifest) = cluster.router.local().manifest() else { return };
+async fn clear_listed(catalog: &CatalogClient, group: GroupId, comparison: &Comparison) {
+    let Some(manifest) = catalog.router().local().manifest() else { return };
     let judged = comparison.marks().map(|(member, _)| member.replica);
     let listed = judged.filter(|replica| manifest.differing.contains(&(group, *replica)));
     let cleared: Vec<_> = listed.map(|replica| (replica, false)).collect();
 
     if !cleared.is_empty() {
         // After a failure, the replica stays disputed, which causes another comparison.
-        let _ = cluster.amend(Amendment::Compared(group, cleared)).await;
+        let _ = catalog.amend(Amendment::Compared(group, cleared)).await;
     }
 }

@@ -5,7 +5,7 @@
 
 use super::calls::inspect;
 use super::capture::Capture;
-use crate::controller::view::ClusterLink;
+use crate::controller::client::CatalogClient;
 use crate::local::{Digest, Symptom};
 use crate::partition::{Content, QueryFailure, Record, Reply};
 use crate::quarantine::QuarantineReason;
@@ -36,8 +36,8 @@ enum Trial {
     NoResult,
 }
 
-pub(in crate::controller) async fn investigate_symptoms(cluster: &ClusterLink) {
-    let router = &*cluster.router;
+pub(in crate::controller) async fn investigate_symptoms(catalog: &CatalogClient) {
+    let router = catalog.router();
     let mut failed_queries = BTreeMap::<GroupId, u32>::new();
 
     loop {
@@ -56,14 +56,14 @@ pub(in crate::controller) async fn investigate_symptoms(cluster: &ClusterLink) {
 
         // Before format 3, the cluster could not replace the replica, and the mark would prevent a downgrade.
         if router.local().has_integrity_format() {
-            let run = |(group, symptom)| async move { investigate(cluster, group, &symptom).await };
+            let run = |(group, symptom)| async move { investigate(catalog, group, &symptom).await };
             stream::iter(symptoms).for_each_concurrent(INVESTIGATIONS_MAX, run).await;
         }
     }
 }
 
-async fn investigate(cluster: &ClusterLink, group: GroupId, symptom: &Symptom) {
-    let router = &*cluster.router;
+async fn investigate(catalog: &CatalogClient, group: GroupId, symptom: &Symptom) {
+    let router = catalog.router();
     let (rounds, period) = match symptom {
         Symptom::Query(_) => (QUERY_ROUNDS, PERIOD),
         Symptom::Snapshot | Symptom::Checksum => (OTHER_ROUNDS, PERIOD),
@@ -75,7 +75,7 @@ async fn investigate(cluster: &ClusterLink, group: GroupId, symptom: &Symptom) {
 
         let hosted = router.local().hosted(group).filter(|hosted| !router.local().mark_of(&hosted.record).is_faulty());
         let Some(hosted) = hosted else { return };
-        let Some(error) = run_round(cluster, &hosted.record, symptom).await else { return };
+        let Some(error) = run_round(catalog, &hosted.record, symptom).await else { return };
 
         if round == rounds {
             router.local().quarantine(&hosted.record.descriptor.range, QuarantineReason::Unreadable, &error);
@@ -84,13 +84,13 @@ async fn investigate(cluster: &ClusterLink, group: GroupId, symptom: &Symptom) {
 }
 
 /// Returns the local error if only this node's replica fails.
-async fn run_round(cluster: &ClusterLink, record: &Record, symptom: &Symptom) -> Option<String> {
-    let router = &*cluster.router;
+async fn run_round(catalog: &CatalogClient, record: &Record, symptom: &Symptom) -> Option<String> {
+    let router = catalog.router();
     let members = &record.members.configuration;
     let own = members.member_on(router.node_id())?;
 
     // Another version of the application may understand other requests.
-    let peers = members.voters().filter(|peer| *peer != own && cluster.runs_same_application(peer.node)).collect();
+    let peers = members.voters().filter(|peer| *peer != own && catalog.runs_same_application(peer.node)).collect();
 
     let content = match symptom {
         Symptom::Query(query) => {

@@ -11,7 +11,7 @@ mod comparison;
 mod investigating;
 mod repairing;
 
-pub(super) use calls::{IntegrityCall, list_quarantined};
+pub(super) use calls::list_quarantined;
 pub(crate) use capture::Capture;
 pub use comparing::Verification;
 pub(crate) use comparing::publish;

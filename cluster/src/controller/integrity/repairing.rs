@@ -2,12 +2,13 @@
 //! a sound leader removes faulty members. The usual moves then add new replicas, which are checked here too.
 
 use super::Auditor;
-use super::calls::{IntegrityCall, ask, inspect};
+use super::calls::{ask, inspect};
 use super::case::Rank;
-use crate::controller::Work;
-use crate::controller::view::ClusterLink;
+use crate::controller::client::CatalogClient;
+use crate::controller::messages::IntegrityCall;
+use crate::controller::work::Work;
 use crate::quarantine::{Mark, QuarantineReason};
-use crate::steps::Step;
+use crate::steps::{Step, is_healthy};
 use futures_util::future::join_all;
 use raftyard_node::requests::MemberChange;
 use raftyard_node::status::{GroupStatus, RoleName};
@@ -170,7 +171,7 @@ impl Auditor {
     /// Returns the step that removes a faulty member, if that is due and safe. Its node stays wanted.
     pub(in crate::controller) fn discard_faulty(
         &self,
-        cluster: &ClusterLink,
+        catalog: &CatalogClient,
         status: &GroupStatus,
         wanted: &[NodeId],
     ) -> Option<Step> {
@@ -181,7 +182,7 @@ impl Auditor {
         // A replica keeps its vote for as long as its node could not take a new copy.
         let is_learner = |member: &Member| status.configuration.is_learner(member.replica);
         let is_replaceable = |member: &Member| {
-            cluster.view().alive.contains(&member.node)
+            catalog.view().alive.contains(&member.node)
                 && !manifest.controls.maintenance.contains(&member.node)
                 && check_discard(status, member.replica, wanted).is_ok()
         };
@@ -205,7 +206,7 @@ impl Auditor {
     }
 
     /// Whether a step may be taken. A step that promotes a learner or removes a voter needs a recent comparison.
-    pub(in crate::controller) fn allows(&self, cluster: &ClusterLink, status: &GroupStatus, step: &Step) -> bool {
+    pub(in crate::controller) fn allows(&self, catalog: &CatalogClient, status: &GroupStatus, step: &Step) -> bool {
         let local = self.router.local();
         let changes = match step {
             Step::Add(_) => return true,
@@ -228,8 +229,9 @@ impl Auditor {
             return true;
         }
 
-        let is_lost =
-            |voter: Member| cluster.is_lost(voter.node) || is_down_for(status, voter, cluster.settings().down_after);
+        let is_lost = |voter: Member| {
+            catalog.view().is_lost(voter.node) || is_down_for(status, voter, catalog.settings().down_after)
+        };
         self.require_comparison(status.group, |comparison| comparison.allows_exchange(&promoted, &removed, is_lost))
     }
 }
@@ -256,9 +258,4 @@ pub(in crate::controller) fn check_discard(
 
 fn is_down_for(status: &GroupStatus, member: Member, time: Duration) -> bool {
     status.peers.iter().any(|peer| peer.replica == member.replica && peer.down_for >= Some(time))
-}
-
-/// The leader is not among its own peers, and counts as healthy.
-fn is_healthy(status: &GroupStatus, replica: ReplicaId) -> bool {
-    status.peers.iter().all(|peer| peer.replica != replica || peer.is_healthy())
 }

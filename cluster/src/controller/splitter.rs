@@ -1,36 +1,121 @@
 //! Measures a partition on its leader, and splits it if it is too large or too busy.
 
-use super::Work;
-use super::view::ClusterLink;
-use crate::catalog::Usage;
+use super::client::CatalogClient;
+use super::presync::sync_and_split;
+use super::reporter::{Reporter, is_worth_reporting};
+use super::work::Work;
+use crate::catalog::{Command, Usage};
+use crate::error::{OperationError, Rejection};
 use crate::local::{Local, Samples};
+use crate::lock::lock;
 use crate::partition::Record;
-use crate::range::KeyRange;
+use crate::problem::Problem;
+use crate::range::{Descriptor, KeyRange};
 use crate::router::check_split;
 use crate::settings::SharedSettings;
 use bytes::Bytes;
+use raftyard_node::GroupId;
+use raftyard_node::errors::Cause;
 use std::cmp::Ordering;
 use std::io;
+use std::ops::Range;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 /// Maximum number of times that the search for a key halves the data.
 const BISECTIONS_MAX: usize = 24;
+/// The number of group ids that a node reserves at a time, so that most splits do not wait for the catalog.
+const IDS_PER_ALLOCATION: u32 = 64;
+/// A sweep over the sizes of all partitions takes at least this many policy intervals.
+const SWEEP_WINDOWS_MIN: u32 = 16;
 
-impl ClusterLink {
+pub(crate) struct Splitter {
+    catalog: Arc<CatalogClient>,
+    reporter: Arc<Reporter>,
+    /// Maximum length of a split key. The four bounds of a merge must fit into one entry of the catalog's log.
+    key_bytes_max: usize,
+    reserved_ids: Mutex<Range<u64>>,
+}
+
+impl Splitter {
+    pub(super) fn new(catalog: &Arc<CatalogClient>, reporter: &Arc<Reporter>, key_bytes_max: usize) -> Splitter {
+        Splitter {
+            catalog: Arc::clone(catalog),
+            reporter: Arc::clone(reporter),
+            key_bytes_max,
+            reserved_ids: Mutex::default(),
+        }
+    }
+
+    /// Splits a partition under a new id.
+    pub(crate) async fn split(
+        &self,
+        parent: &Descriptor,
+        key: &Bytes,
+    ) -> Result<(Descriptor, Descriptor), OperationError> {
+        if key.len() > self.key_bytes_max {
+            return Err(Rejection::KeyTooLong(self.key_bytes_max).into());
+        }
+
+        let child = self.allocate_id().await?;
+        sync_and_split(self.catalog.router(), parent, key, child).await
+    }
+
+    async fn allocate_id(&self) -> Result<GroupId, OperationError> {
+        if let Some(id) = lock(&self.reserved_ids).next() {
+            return Ok(GroupId(id));
+        }
+
+        let router = self.catalog.router();
+        let allocated = self.catalog.command(&Command::Allocate(IDS_PER_ALLOCATION), router.request_timeout()).await;
+        let first = allocated.map_err(|error| {
+            let details = format!("the catalog has not allocated an id: {error}");
+            router.unavailable_or_failed(Problem::new(Cause::CatalogUnavailable, details))
+        })?;
+
+        *lock(&self.reserved_ids) = first + 1..first + u64::from(IDS_PER_ALLOCATION);
+        Ok(GroupId(first))
+    }
+
+    /// Computes the load of the partitions once per `interval`, and wakes those that need to be measured.
+    pub(super) async fn measure_load(&self, interval: Duration) {
+        let router = self.catalog.router();
+
+        loop {
+            let start = router.now();
+            router.sleep(interval).await;
+            let length = router.now().saturating_sub(start).max(interval);
+
+            let SharedSettings { split_bytes, split_load, merge_after, .. } = self.catalog.settings();
+            let sweep_length = merge_after.max(interval * SWEEP_WINDOWS_MIN);
+
+            let mut activities = router.local().activities();
+            activities.sweep(interval.div_duration_f64(sweep_length));
+            activities.end_window(length, (split_bytes / 16).max(1), (split_load / 16).max(1));
+        }
+    }
+
     /// `usage` is what the catalog has. A partition that outgrows a merge is split, which cancels the merge.
     pub(super) async fn measure_and_split(&self, record: &Record, usage: Option<Usage>, is_merging: bool) -> Work {
-        let (router, group, settings) = (&self.router, record.group(), self.settings());
+        let router = self.catalog.router();
+        let group = record.group();
+        let settings = self.catalog.settings();
         let activity = router.local().activities().get(group);
+
         let is_oversized = usage.is_some_and(|usage| usage.bytes > settings.split_bytes);
         if usage.is_some() && !activity.needs_measuring && (!is_oversized || is_merging) {
             // An earlier leader may have reported a load that has ended since.
-            if usage.is_some_and(|usage| self.differ(usage, Usage { load: activity.load, ..usage })) {
+            if usage.is_some_and(|usage| is_worth_reporting(&settings, usage, Usage { load: activity.load, ..usage })) {
                 router.local().activities().note_outdated_report(group);
             }
             return Work::Done;
         }
+
         router.local().activities().note_measured(group);
         let samples = router.local().sampler().restart(group, activity.load > settings.split_load);
-        let (range, key_bytes_max) = (record.descriptor.range.clone(), self.key_bytes_max);
+        let range = record.descriptor.range.clone();
+        let key_bytes_max = self.key_bytes_max;
+
         let measure = move |local: &Local| measure(local, &range, &settings, samples, key_bytes_max);
         let (bytes, key) = match router.unblock(measure).await {
             Ok(measured) => measured,
@@ -41,15 +126,18 @@ impl ClusterLink {
                 return Work::Done;
             }
         };
+
         let measured = Usage { bytes, load: activity.load };
-        if usage.is_none_or(|usage| self.differ(usage, measured)) {
-            self.report(record, Some(measured));
+        if usage.is_none_or(|usage| is_worth_reporting(&self.catalog.settings(), usage, measured)) {
+            self.reporter.report(record, Some(measured));
         }
+
         let may_split = !is_merging || activity.needs_measuring;
         let Some(key) = key.filter(|key| may_split && check_split(router.local(), &record.descriptor, key).is_ok())
         else {
             return Work::Done;
         };
+
         let result = self.split(&record.descriptor, &key).await;
         let error = result.as_ref().err().map(tracing::field::display);
         tracing::info!(%group, bytes, load = measured.load, is_done = result.is_ok(), error, "splitting a partition");
@@ -68,9 +156,12 @@ fn measure(
 ) -> io::Result<(u64, Option<Bytes>)> {
     // The empty write waits for a batch whose commands were counted, but are not visible yet.
     local.write(|_| Ok(()))?;
+
     let shorten = |key: Bytes| key.slice(..key.len().min(key_bytes_max));
     let size = local.store().measure(range)?;
-    let (bytes, middle) = (size.bytes, size.middle.map(shorten));
+    let bytes = size.bytes;
+    let middle = size.middle.map(shorten);
+
     match samples.filter(Samples::can_be_divided) {
         _ if bytes > settings.split_bytes => Ok((bytes, middle)),
         Some(samples) => {
@@ -83,8 +174,8 @@ fn measure(
 
 /// Returns the key that divides the sampled requests best, if it divides them well enough.
 ///
-/// A sampled key could separate keys that belong together. The search therefore considers only keys that the store itself has named as
-/// the middle of a part of the range, and continues in the part that has more requests.
+/// A sampled key could separate keys that belong together. The search therefore considers only keys that the store
+/// itself has named as the middle of a part of the range, and continues in the part that has more requests.
 fn divide_load(
     mut range: KeyRange,
     mut middle: Option<Bytes>,
@@ -103,5 +194,6 @@ fn divide_load(
         }
         middle = middle_of(&range)?;
     }
+
     Ok(keys.into_iter().filter(|key| samples.is_divided_by(key)).min_by_key(|key| samples.compare_parts(key).1))
 }

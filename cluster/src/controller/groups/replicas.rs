@@ -1,19 +1,29 @@
 //! Creates, restarts and removes this node's replicas.
 
-use super::leading::has_only_voters_on;
-use super::view::Placement;
-use super::{Controller, Visit, Work};
+use super::Visit;
+use super::leading::GroupLeader;
 use crate::catalog::CATALOG;
+use crate::controller::client::CatalogClient;
+use crate::controller::faults::ReplicaFaults;
+use crate::controller::integrity::Auditor;
+use crate::controller::mismatches;
+use crate::controller::reporter::Reporter;
+use crate::controller::view::Placement;
+use crate::controller::work::Work;
 use crate::partition::{INITIAL_POSITION, Members, Phase};
 use crate::reconcile::{Listing, Mismatch, Standing};
+use crate::router::Router;
+use crate::steps::has_only_voters_on;
 use raftyard_node::entries::{LogIndex, LogPosition};
 use raftyard_node::errors::{CreateGroupError, RemoveError, Unavailable};
 use raftyard_node::status::{GroupStatus, RoleName};
 use raftyard_node::{Configuration, GroupConfig, GroupId, ReadMode, ReplicaId};
 use raftyard_raft::planted::{Bug, planted};
+use std::sync::Arc;
 use std::time::Duration;
 
-/// The number of poll intervals for which a node waits to apply a split itself, before it joins the child with an empty replica.
+/// The number of poll intervals for which a node waits to apply a split itself, before it joins the child with an empty
+/// replica.
 const JOIN_AFTER: u32 = 8;
 /// The number of poll intervals after which an empty replica is removed if the catalog does not list its group.
 const UNLISTED_AFTER: u32 = 40;
@@ -22,24 +32,55 @@ const CAMPAIGN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two restarts doubles at most this many times.
 const RESTART_BACKOFF_MAX: u32 = 6;
 
-impl Controller {
+pub(in crate::controller) struct Replicas {
+    router: Arc<Router>,
+    auditor: Arc<Auditor>,
+    leader: GroupLeader,
+    /// `None` on a node without a catalog.
+    cluster: Option<Reporting>,
+}
+
+/// What a node needs to compare its replicas with the catalog, and to report the differences.
+pub(in crate::controller) struct Reporting {
+    catalog: Arc<CatalogClient>,
+    reporter: Arc<Reporter>,
+    faults: Arc<ReplicaFaults>,
+}
+
+impl Reporting {
+    pub(in crate::controller) fn new(
+        catalog: &Arc<CatalogClient>,
+        reporter: &Arc<Reporter>,
+        faults: &Arc<ReplicaFaults>,
+    ) -> Reporting {
+        Reporting { catalog: Arc::clone(catalog), reporter: Arc::clone(reporter), faults: Arc::clone(faults) }
+    }
+}
+
+impl Replicas {
+    pub(in crate::controller) fn new(
+        router: &Arc<Router>,
+        auditor: &Arc<Auditor>,
+        leader: GroupLeader,
+        cluster: Option<Reporting>,
+    ) -> Replicas {
+        Replicas { router: Arc::clone(router), auditor: Arc::clone(auditor), leader, cluster }
+    }
+
     /// Takes the next step for one group.
     pub(super) async fn visit(&self, group: GroupId, visit: &mut Visit) -> Work {
         visit.is_filling = false;
         let work = self.take_step(group, visit).await;
+        self.leader.end_visit(group, visit);
+
         // A replica that fails again soon after its restart must keep its backoff.
         let may_fail_again = visit.restarts > 0 && self.router.now() < visit.restart_at;
         if let Some(cluster) = &self.cluster {
             let keeps_failing =
-                may_fail_again && visit.restarts > 1 && self.waited(visit) >= cluster.settings().down_after;
-            let mut view = cluster.view();
-            if !visit.is_filling {
-                view.filling.remove(&group);
-            }
-            // A restart takes a moment, during which the replica stays broken.
-            let is_broken = keeps_failing || view.broken.contains(&group) && view.missing.contains(&group);
-            _ = if is_broken { view.broken.insert(group) } else { view.broken.remove(&group) };
+                may_fail_again && visit.restarts > 1 && self.waited(visit) >= cluster.catalog.settings().down_after;
+            cluster.faults.note_visit(group, keeps_failing);
         }
+
         if work == Work::Done {
             self.auditor.forget(group);
         }
@@ -47,27 +88,34 @@ impl Controller {
     }
 
     async fn take_step(&self, group: GroupId, visit: &mut Visit) -> Work {
-        let (node, local) = (self.router.node(), self.router.local());
+        let node = self.router.node();
+        let local = self.router.local();
+
         let hosted = local.hosted(group);
         if hosted.as_ref().is_some_and(|hosted| hosted.is_detached || hosted.record.phase == Phase::Merged) {
             self.note_missing(group, false);
             return self.remove_and_watch(group, visit).await;
         }
+
         let status = match node.group(group).status().await {
             Ok(status) => Some(status),
             Err(Unavailable::NoSuchGroup) => None,
             Err(_) => return Work::Pending,
         };
+
         let state = local.state_of(group);
         let stored_replica = state.as_ref().and_then(|(_, members)| members.configuration.member_on(local.node_id()));
         let replica = status.as_ref().map(|status| status.replica).or(stored_replica.map(|member| member.replica));
-        let placement = self.cluster.as_ref().map_or(Placement::Unknown, |cluster| cluster.placement(group));
+        let placement =
+            self.cluster.as_ref().map_or(Placement::Unknown, |cluster| cluster.catalog.view().placement(group));
         let has_data = local.activities().get(group).has_data;
+
         // This comes before the step, because a restart can wait for several election timeouts.
         let has_failed = status.as_ref().is_some_and(|status| status.role == RoleName::Failed);
         let is_listed = status.as_ref().is_some_and(|status| placement.lists(status.replica));
         let is_absent = (!is_listed || !has_data) && self.is_routed(group) && placement.has_voter_on(local.node_id());
         self.note_missing(group, has_failed || is_absent);
+
         let standing = match &placement {
             _ if hosted.is_some_and(|hosted| local.routes().is_merged_away(&hosted.record.descriptor)) => {
                 Standing::Obsolete
@@ -80,13 +128,14 @@ impl Controller {
             // An empty replica has no range, so nothing proves that its group was merged away.
             Placement::Unlisted if state.is_none() && status.is_some() => {
                 let is_due = self.waited(visit) >= self.router.poll_interval() * UNLISTED_AFTER;
-                if !is_due || !self.cluster.as_ref().is_some_and(|cluster| cluster.is_current()) {
+                if !is_due || !self.cluster.as_ref().is_some_and(|cluster| cluster.catalog.is_current()) {
                     return Work::Pending;
                 }
                 Standing::Obsolete
             }
             Placement::Unlisted | Placement::Unknown => Standing::Expected,
         };
+
         if let (Some(status), Placement::Listed { wanted, .. }) = (&status, &placement)
             && has_only_voters_on(&status.configuration, wanted)
         {
@@ -103,17 +152,18 @@ impl Controller {
             (Some(status), _) if has_failed && self.cluster.is_none() && !self.has_lost_data(status) => Work::Done,
             (Some(_), _) if has_failed => self.restart(group, visit).await,
             (Some(status), Some(_)) if !has_data => self.reopen_with_data(status).await,
-            (Some(status), Some(_)) => self.lead(status, &placement, visit).await,
+            (Some(status), Some(_)) => self.leader.lead(status, &placement, visit).await,
             // A replacement has opened with the data of its predecessor, just before that data was deleted.
             (Some(status), None) if status.applied_index > LogIndex(0) => self.reopen(group).await,
             // The replica waits for a snapshot.
             (Some(_), None) => Work::Done,
         };
+
         // The partition must be in the catalog even if it has no leader, because other members may have to join it.
         let is_reported =
-            self.cluster.as_ref().is_none_or(|cluster| cluster.report_if_newer(group, self.waited(visit)));
+            self.cluster.as_ref().is_none_or(|cluster| cluster.reporter.report_if_newer(group, self.waited(visit)));
         if let (Standing::NotAdded, Some(status), Placement::Listed { members, .. }) = (standing, &status, &placement) {
-            self.report_mismatch(group, members, Mismatch::NotAdded(status.replica)).await;
+            mismatches::report(&self.router, group, members, Mismatch::NotAdded(status.replica)).await;
             return Work::Pending;
         }
 
@@ -125,12 +175,13 @@ impl Controller {
     }
 
     fn note_missing(&self, group: GroupId, is_missing: bool) {
-        let Some(cluster) = &self.cluster else { return };
-        if is_missing {
-            cluster.view().missing.insert(group);
-        } else {
-            cluster.view().missing.remove(&group);
+        if let Some(cluster) = &self.cluster {
+            cluster.faults.set_missing(group, is_missing);
         }
+    }
+
+    fn waited(&self, visit: &Visit) -> Duration {
+        self.router.now().saturating_sub(visit.since)
     }
 
     /// Creates an initial replica over the data that a split or the bootstrap has stored.
@@ -139,11 +190,17 @@ impl Controller {
             // The log has lost this replica. The node replaces it when the group's leader contacts it.
             return Work::Pending;
         }
-        let (node, local) = (self.router.node(), self.router.local());
+
+        let node = self.router.node();
+        let local = self.router.local();
+
         let is_preferred =
             members.configuration.preferred_leader() == Some(local.node_id()) && !planted(Bug::ChildWaitsForTimeout);
         let led_parent = local.activities().get(group).parent.filter(|_| is_preferred);
-        led_parent.into_iter().for_each(|parent| self.announce_commit(parent));
+        if let Some(parent) = led_parent {
+            self.announce_commit(parent);
+        }
+
         let config =
             GroupConfig { group, configuration: Configuration::clone(&members.configuration), preferred_leader: None };
         match node.adopt_group(config, position).await {
@@ -154,10 +211,12 @@ impl Controller {
                 return Work::Pending;
             }
         }
+
         local.activities().note_adopted(group);
         if let Some(parent) = led_parent {
             self.campaign(parent, group).await;
-            // A follower learns of a commit only after it has acknowledged the entry, so the slowest follower may not know yet.
+            // A follower learns of a commit only after it has acknowledged the entry, so the slowest follower may not
+            // know yet.
             self.announce_commit(parent);
         }
         Work::Pending
@@ -165,10 +224,13 @@ impl Controller {
 
     /// The preferred leader campaigns when it is created, but the other members may not have applied the split by then.
     async fn campaign(&self, parent: GroupId, child: GroupId) {
-        let (handle, mut backoff) = (self.router.node().group(child), self.router.backoff(CAMPAIGN_TIMEOUT));
+        let handle = self.router.node().group(child);
+        let mut backoff = self.router.backoff(CAMPAIGN_TIMEOUT);
+
         while backoff.pause().await {
             match handle.status().await.map(|status| (status.role, status.term <= INITIAL_POSITION.term)) {
-                // A repeated campaign may have replaced an election that had just started, so a pre-vote can be in a later term.
+                // A repeated campaign may have replaced an election that had just started, so a pre-vote can be in a
+                // later term.
                 Ok((RoleName::PreCandidate, _) | (RoleName::Follower, true)) => {
                     self.announce_commit(parent);
                     let _ = handle.campaign().await;
@@ -179,7 +241,8 @@ impl Controller {
         }
     }
 
-    /// Followers learn of a commit with the next message, which may be two heartbeat intervals away. A barrier sends one now.
+    /// Followers learn of a commit with the next message, which may be two heartbeat intervals away. A barrier sends
+    /// one now.
     fn announce_commit(&self, group: GroupId) {
         drop(self.router.node().group(group).read_barrier(ReadMode::Index));
     }
@@ -192,30 +255,33 @@ impl Controller {
             Placement::Unlisted | Placement::Unknown => None,
         };
         let Some((member, members)) = member else {
-            // The node may be creating a replacement. It opens the store before the replica exists, and reports nothing afterwards.
+            // The node may be creating a replacement. It opens the store before the replica exists, and reports nothing
+            // afterwards.
             let may_be_created =
                 local.activities().is_known(group) && self.waited(visit) < self.router.poll_interval() * UNLISTED_AFTER;
             return if may_be_created { Work::Pending } else { Work::Done };
         };
+
         let range = local.routes().descriptor(group).map(|descriptor| descriptor.range.clone());
         let may_split_here = range.is_some_and(|range| local.table().overlapping(&range).next().is_some());
         if !may_split_here || self.waited(visit) >= self.router.poll_interval() * JOIN_AFTER {
             let result = self.router.node().join_group(group, member.replica).await;
             tracing::debug!(%group, replica = %member.replica, ?result, "joining a group");
             if matches!(result, Err(CreateGroupError::Removed { .. })) && self.is_routed(group) {
-                self.report_mismatch(group, members, Mismatch::Removed(member.replica)).await;
+                mismatches::report(&self.router, group, members, Mismatch::Removed(member.replica)).await;
             }
         }
         Work::Pending
     }
 
-    /// The catalog still lists the source of a merge for a moment after this node has removed it, but the routes do not.
+    /// The catalog still lists the source of a merge for a moment after this node has removed it, but the routes do
+    /// not.
     fn is_routed(&self, group: GroupId) -> bool {
         group == CATALOG || self.router.local().routes().descriptor(group).is_some()
     }
 
-    /// Handles a replica that has joined, and whose data has then arrived through the parent's split. Reopening it keeps its term
-    /// and its vote.
+    /// Handles a replica that has joined, and whose data has then arrived through the parent's split. Reopening it
+    /// keeps its term and its vote.
     async fn reopen_with_data(&self, status: &GroupStatus) -> Work {
         if planted(Bug::JoinedChildRecreated) {
             return self.remove(status.group).await;
@@ -246,17 +312,21 @@ impl Controller {
     }
 
     async fn restart(&self, group: GroupId, visit: &mut Visit) -> Work {
-        let (router, now) = (&self.router, self.router.now());
+        let router = &self.router;
+        let now = router.now();
         if now < visit.restart_at {
             return Work::Pending;
         }
+
         visit.restart_at = now + router.poll_interval() * (2 << visit.restarts.min(RESTART_BACKOFF_MAX));
         visit.restarts += 1;
+
         let lacks_source = router.local().activities().get(group).lacks_source;
         if lacks_source && self.has_been_overtaken(group) {
             // Without its data, the replica discards its log and receives a snapshot from after the merge.
             self.forget(group).await;
         }
+
         let result = router.node().group(group).restart().await;
         tracing::info!(%group, ?result, "restarting a failed replica");
         Work::Pending
@@ -284,6 +354,7 @@ impl Controller {
                 Err(error) => tracing::debug!(%group, %error, "cannot remove a replica yet"),
             }
         }
+
         // The next visit checks the result. The node may also have been added to the group again.
         Work::Pending
     }

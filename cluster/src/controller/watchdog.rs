@@ -1,8 +1,10 @@
-//! Collects this node's evidence about its own health and that of its peers, and hands over its leaders when it should not lead.
+//! Collects this node's evidence about its own health and that of its peers, and hands over its leaders when it should
+//! not lead.
 
-use super::calls::Message;
-use super::view::ClusterLink;
-use crate::catalog::{Head, NodeState};
+use super::client::CatalogClient;
+use super::faults::ReplicaFaults;
+use super::integrity::Auditor;
+use super::messages::Message;
 use crate::codec::encode;
 use crate::config::FRESH_FOR;
 use crate::local::Local;
@@ -13,9 +15,11 @@ use futures_util::future::{join_all, join3};
 use raftyard_node::health::Health;
 use raftyard_node::status::RoleName;
 use raftyard_node::{GroupId, NodeId};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// The number of poll intervals between two queries of the node's health. A query visits every group, so each group adds a pause.
+/// The number of poll intervals between two queries of the node's health. A query visits every group, so each group
+/// adds a pause.
 const HEALTH_INTERVALS: u32 = 4;
 const HEALTH_PAUSE_PER_GROUP: Duration = Duration::from_micros(200);
 /// Maximum number of broken replicas that one poll names.
@@ -27,9 +31,18 @@ const VERDICTS_KEPT_FOR: u32 = 80;
 /// An idle store gets this many writes per `down_after`, so that its failure is noticed.
 const PROBES_PER_DOWN_AFTER: u32 = 4;
 
+pub(super) struct Watchdog {
+    catalog: Arc<CatalogClient>,
+    auditor: Arc<Auditor>,
+    faults: Arc<ReplicaFaults>,
+    /// The time between two measurements of the store's space.
+    space_interval: Duration,
+    observations: Mutex<Observations>,
+}
+
 /// What the last queries have found.
 #[derive(Debug, Default)]
-pub(super) struct Observations {
+struct Observations {
     space: Option<Space>,
     followers: u64,
     behind: Vec<(NodeId, u64)>,
@@ -40,8 +53,10 @@ pub(super) struct Observations {
 /// Pings the nodes that this node doubts or cannot reach.
 pub(super) async fn ping_doubted_nodes(router: &Router) {
     let interval = router.poll_interval();
+
     loop {
         router.sleep(interval).await;
+
         let ping = async |node: NodeId| {
             let result = router.node().call_within(interval * FRESH_FOR / 2, node, encode(&Message::Ping)).await;
             router.reach().note_ping(node, &result);
@@ -50,17 +65,36 @@ pub(super) async fn ping_doubted_nodes(router: &Router) {
     }
 }
 
-impl ClusterLink {
-    pub(super) async fn watch_health(&self) {
+impl Watchdog {
+    pub(super) fn new(
+        catalog: &Arc<CatalogClient>,
+        auditor: &Arc<Auditor>,
+        faults: &Arc<ReplicaFaults>,
+        space_interval: Duration,
+    ) -> Watchdog {
+        Watchdog {
+            catalog: Arc::clone(catalog),
+            auditor: Arc::clone(auditor),
+            faults: Arc::clone(faults),
+            space_interval,
+            observations: Mutex::default(),
+        }
+    }
+
+    pub(super) async fn run(&self) {
         join3(self.watch_groups(), self.watch_store(), self.watch_leadership()).await;
     }
 
+    /// The evidence that each poll carries.
     pub(super) fn vitals(&self) -> Vitals {
+        let router = self.catalog.router();
         let (storage, error) = self.storage_condition();
         let Observations { space, followers, behind, unresponsive, .. } = &*lock(&self.observations);
-        let (view, router) = (self.view(), &self.router);
+
+        let view = self.catalog.view();
         let age = view.complete_at.map_or(Duration::MAX, |at| router.now().saturating_sub(at));
         let is_recent = age < router.poll_interval() * VERDICTS_KEPT_FOR;
+
         Vitals {
             storage,
             error,
@@ -69,35 +103,43 @@ impl ClusterLink {
             unreachable: router.reach().unreachable(),
             behind: behind.clone(),
             unresponsive: unresponsive.clone(),
-            broken: view.broken.iter().copied().take(BROKEN_MAX).collect(),
+            broken: self.faults.broken(BROKEN_MAX),
             remembered: if is_recent { view.verdicts.memory.clone() } else { Memory::default() },
         }
     }
 
     fn storage_condition(&self) -> (NodeCondition, String) {
+        let router = self.catalog.router();
+
         match lock(&self.observations).log_error.clone() {
             Some(error) => (NodeCondition::Failing, error),
-            None => self.router.local().monitor().condition(self.router.poll_interval()),
+            None => router.local().monitor().condition(router.poll_interval()),
         }
     }
 
     async fn watch_groups(&self) {
-        let (router, mut groups, mut broken_for) = (&self.router, 0, 0);
+        let router = self.catalog.router();
+        let mut groups = 0;
+        let mut broken_for = 0;
+
         loop {
             let pause = router.poll_interval() * HEALTH_INTERVALS + HEALTH_PAUSE_PER_GROUP * groups;
             router.sleep(pause).await;
             let Ok(Health { groups: counts, peers, cores, .. }) = router.node().health().await else { continue };
+
             let works = router.local().monitor().condition(router.poll_interval()).0.is_working();
             broken_for = if works { 0 } else { broken_for + 1 };
             if broken_for > 1 && counts.led > 0 {
                 self.hand_over_remaining_leaders(broken_for).await;
             }
-            router
-                .reach()
-                .doubt(peers.iter().filter(|peer| !peer.connected || peer.replicas_down > 0).map(|peer| peer.node));
+
+            let doubted = peers.iter().filter(|peer| !peer.connected || peer.replicas_down > 0);
+            router.reach().doubt(doubted.map(|peer| peer.node));
+
             let is_partly_down = peers.iter().any(|peer| peer.replicas_down > 0 && self.is_running(peer.node));
             let unresponsive = if is_partly_down { self.unresponsive_voters().await } else { Vec::new() };
             let behind = peers.iter().map(|peer| (peer.node, peer.replicas_down + peer.replicas_stalled));
+
             let mut observations = lock(&self.observations);
             observations.unresponsive = unresponsive;
             observations.followers = counts.followed + counts.leaderless + counts.failed;
@@ -109,78 +151,90 @@ impl ClusterLink {
         }
     }
 
-    /// Draining does not move a leader to another draining node. Such a node is still the better leader if this node's store does not
-    /// work, because this node could not replace its own replica. Each `round` tries the next voter.
+    /// Draining does not move a leader to another draining node. Such a node is still the better leader if this node's
+    /// store does not work, because this node could not replace its own replica. Each `round` tries the next voter.
     async fn hand_over_remaining_leaders(&self, round: usize) {
-        let troubled: Vec<NodeId> = self.view().verdicts.memory.troubled.iter().map(|(node, _)| *node).collect();
-        let statuses = self.router.node().statuses().await.unwrap_or_default();
+        let troubled: Vec<NodeId> =
+            self.catalog.view().verdicts.memory.troubled.iter().map(|(node, _)| *node).collect();
+        let statuses = self.catalog.router().node().statuses().await.unwrap_or_default();
+
         let handovers = statuses.iter().filter(|status| status.role == RoleName::Leader).filter_map(|status| {
-            let successors = status.peers.iter().filter(|peer| {
+            let mut successors = status.peers.iter().filter(|peer| {
                 peer.is_healthy() && status.configuration.is_voter(peer.replica) && !troubled.contains(&peer.node)
             });
-            Some((status.group, successors.clone().nth(round.checked_rem(successors.count())?)?.node))
+            let turn = round.checked_rem(successors.clone().count())?;
+            Some((status.group, successors.nth(turn)?.node))
         });
+
         for (group, successor) in handovers.take(HANDOVERS_MAX) {
-            drop(self.router.node().group(group).transfer_leadership(successor));
+            drop(self.catalog.router().node().group(group).transfer_leadership(successor));
         }
     }
 
     /// Whether a node replies to this node, or at least polls the catalog.
     fn is_running(&self, node: NodeId) -> bool {
-        !self.router.reach().is_unreachable(node) || self.view().alive.contains(&node)
+        !self.catalog.router().reach().is_unreachable(node) || self.catalog.view().alive.contains(&node)
     }
 
     async fn unresponsive_voters(&self) -> Vec<(NodeId, GroupId)> {
-        let (down_after, mut found) = (self.settings().down_after, Vec::new());
-        for status in self.router.node().unhealthy_groups().await.unwrap_or_default() {
+        let down_after = self.catalog.settings().down_after;
+        let mut found = Vec::new();
+
+        for status in self.catalog.router().node().unhealthy_groups().await.unwrap_or_default() {
             let silent = status.peers.iter().filter(|peer| peer.down_for >= Some(down_after));
             let voters =
                 silent.filter(|peer| status.configuration.is_voter(peer.replica) && self.is_running(peer.node));
             found.extend(voters.map(|peer| (peer.node, status.group)));
         }
+
         found.sort_unstable();
         found.truncate(BROKEN_MAX);
         found
     }
 
-    /// Measures the store's space, and writes to a store that is idle or failing. Its condition would otherwise never change.
+    /// Measures the store's space, and writes to a store that is idle or failing. Its condition would otherwise never
+    /// change.
     async fn watch_store(&self) {
-        let (router, mut measure_at) = (&self.router, Duration::ZERO);
+        let router = self.catalog.router();
+        let mut measure_at = Duration::ZERO;
+
         loop {
             if router.now() >= measure_at {
-                measure_at = router.now() + self.config.policy_interval;
+                measure_at = router.now() + self.space_interval;
                 if let Ok(space) = router.unblock(|local| local.store().space()).await {
                     lock(&self.observations).space = space.filter(|space| space.capacity > 0);
                 }
             }
-            if router.local().monitor().needs_probe(self.settings().down_after / PROBES_PER_DOWN_AFTER)
-                && self.view().head.is_some()
+
+            if router.local().monitor().needs_probe(self.catalog.settings().down_after / PROBES_PER_DOWN_AFTER)
+                && self.catalog.view().head.is_some()
             {
                 let _ = router.unblock(Local::probe).await;
             }
+
             router.sleep(router.poll_interval() * 2).await;
         }
     }
 
-    /// The node changes its flag only when its own reasons change, so it does not keep overwriting the application's choice.
+    /// The node changes its flag only when its own reasons change, so it does not keep overwriting the application's
+    /// choice.
     async fn watch_leadership(&self) {
-        let (router, own, mut is_draining) = (&self.router, self.router.node_id(), false);
+        let router = self.catalog.router();
+        let own = router.node_id();
+        let mut is_draining = false;
+
         loop {
-            let is_unwanted = {
-                let view = self.view();
-                let is_inactive = |head: &Head| {
-                    head.nodes.get(&own).is_none_or(|node| node.state != NodeState::Active || node.is_down)
-                };
-                view.head.as_ref().is_some_and(is_inactive) || view.verdicts.slow.contains(&own)
-            };
+            let is_unwanted = self.catalog.view().should_drain(own);
             let should_drain = is_unwanted
                 || self.auditor.needs_draining()
                 || router.local().manifest().is_some_and(|manifest| manifest.controls.maintenance.contains(&own))
                 || !self.storage_condition().0.is_working();
+
             if std::mem::replace(&mut is_draining, should_drain) != should_drain {
                 router.node().set_draining(should_drain);
                 self.auditor.note_draining(should_drain);
             }
+
             router.sleep(router.poll_interval()).await;
         }
     }

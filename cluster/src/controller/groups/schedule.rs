@@ -12,7 +12,8 @@ const RETRIES_MAX: usize = 1024;
 /// The groups that are being visited, or wait for a visit.
 #[derive(Default)]
 pub(super) struct Schedule {
-    /// Groups that have changed. The highest id goes first, because the child of a split has a new id and writers wait for it.
+    /// Groups that have changed. The highest id goes first, because the child of a split has a new id and writers wait
+    /// for it.
     changed: BTreeSet<GroupId>,
     /// Groups that have changed during their current visit.
     changed_again: BTreeSet<GroupId>,
@@ -20,8 +21,8 @@ pub(super) struct Schedule {
     pending: BTreeMap<GroupId, Visit>,
     /// The pending groups whose turn has come. They are visited after the groups that have changed.
     due: VecDeque<GroupId>,
-    /// The pending group that was retried last. The next round starts with it, so that every group is first at some time. With a
-    /// fixed order, a full mailbox would reject the requests of the same groups in every round.
+    /// The pending group that was retried last. The next round starts with it, so that every group is first at some
+    /// time. With a fixed order, a full mailbox would reject the requests of the same groups in every round.
     cursor: GroupId,
 }
 
@@ -62,7 +63,8 @@ impl Schedule {
     /// Starts a round of retries, unless groups of the last round are still waiting.
     pub(super) fn retry(&mut self) {
         if self.due.is_empty() {
-            let (after, before) = (self.pending.range(self.cursor..), self.pending.range(..self.cursor));
+            let after = self.pending.range(self.cursor..);
+            let before = self.pending.range(..self.cursor);
             self.due.extend(after.chain(before).map(|(group, _)| *group).take(RETRIES_MAX));
             self.cursor = self.due.back().copied().unwrap_or(self.cursor);
         }

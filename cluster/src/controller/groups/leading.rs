@@ -1,33 +1,71 @@
 //! The work of a group's leader: moving the group to its nodes, and splitting or merging it.
 
-use super::view::{ClusterLink, Placement};
-use super::{Controller, Visit, Work};
+use super::Visit;
 use crate::catalog::Catalog;
+use crate::controller::client::CatalogClient;
+use crate::controller::compat::FillLimit;
+use crate::controller::integrity::Auditor;
+use crate::controller::merging;
+use crate::controller::splitter::Splitter;
+use crate::controller::view::Placement;
+use crate::controller::work::Work;
 use crate::partition::{Command, Phase, Record};
-use crate::steps::{Group, Step};
+use crate::router::Router;
+use crate::steps::{Group, Step, has_only_voters_on};
 use raftyard_node::requests::MemberChange;
 use raftyard_node::status::{GroupStatus, PeerStatus, RoleName};
-use raftyard_node::{Configuration, Member, NodeId, ReplicaId};
+use raftyard_node::{GroupId, Member, NodeId, ReplicaId};
 use raftyard_raft::planted::{Bug, planted};
 use std::sync::Arc;
 
-/// Maximum number of groups for which a node fills new replicas at a time, if the catalog's leader has no scheduler.
-const FILLS_MAX: usize = 8;
+pub(in crate::controller) struct GroupLeader {
+    router: Arc<Router>,
+    auditor: Arc<Auditor>,
+    /// `None` on a node without a catalog, where the application moves and splits the partitions.
+    cluster: Option<Placing>,
+}
 
-impl Controller {
+/// What a leader needs to move and split its group as the catalog specifies.
+pub(in crate::controller) struct Placing {
+    catalog: Arc<CatalogClient>,
+    splitter: Arc<Splitter>,
+    fills: Arc<FillLimit>,
+}
+
+impl Placing {
+    pub(in crate::controller) fn new(
+        catalog: &Arc<CatalogClient>,
+        splitter: &Arc<Splitter>,
+        fills: &Arc<FillLimit>,
+    ) -> Placing {
+        Placing { catalog: Arc::clone(catalog), splitter: Arc::clone(splitter), fills: Arc::clone(fills) }
+    }
+}
+
+impl GroupLeader {
+    pub(in crate::controller) fn new(
+        router: &Arc<Router>,
+        auditor: &Arc<Auditor>,
+        cluster: Option<Placing>,
+    ) -> GroupLeader {
+        GroupLeader { router: Arc::clone(router), auditor: Arc::clone(auditor), cluster }
+    }
+
+    /// Takes the next step, if this node leads the group.
     pub(super) async fn lead(&self, status: &GroupStatus, placement: &Placement, visit: &mut Visit) -> Work {
-        let (group, cluster) = (status.group, self.cluster.as_ref());
+        let group = status.group;
         if status.role != RoleName::Leader {
             return Work::Done;
         }
+
         let record = self.router.local().hosted(group).map(|hosted| hosted.record);
         match record.as_ref().map(|record| record.phase) {
             Some(Phase::Merging(_) | Phase::Aborting(_)) if planted(Bug::MergeNotResumed) && status.term.0 > 3 => {
                 return Work::Done;
             }
-            Some(Phase::Merging(attempt)) => return self.complete_merge(attempt).await,
+            Some(Phase::Merging(attempt)) => return merging::complete_merge(&self.router, attempt).await,
             // The source may be unreachable for a long time, and meanwhile this group may need repairs.
-            Some(Phase::Aborting(attempt)) => self.release_source(attempt).await,
+            Some(Phase::Aborting(attempt)) => merging::release_source(&self.router, attempt).await,
             Some(Phase::Frozen(_) | Phase::Merged) => return Work::Done,
             Some(Phase::Serving) | None => {}
         }
@@ -42,9 +80,9 @@ impl Controller {
             return Work::Pending;
         }
 
-        let work = match (cluster, placement) {
+        let work = match (&self.cluster, placement) {
             (None, _) => Work::Done,
-            (Some(cluster), Placement::Listed { wanted, .. }) if cluster.is_current() => {
+            (Some(cluster), Placement::Listed { wanted, .. }) if cluster.catalog.is_current() => {
                 // A merge waits too, because it would combine the faulty replicas of both partitions.
                 let moves = self.move_replicas(cluster, status, wanted, visit).await.max(doubts);
                 match record.filter(|_| !is_aborting) {
@@ -57,19 +95,28 @@ impl Controller {
         if is_aborting { Work::Pending } else { work }
     }
 
+    /// Call this after every visit, because this node may have lost the leadership during a move.
+    pub(super) fn end_visit(&self, group: GroupId, visit: &Visit) {
+        if let Some(cluster) = &self.cluster
+            && !visit.is_filling
+        {
+            cluster.fills.release(group);
+        }
+    }
+
     /// Takes one step towards the wanted nodes.
     async fn move_replicas(
         &self,
-        cluster: &ClusterLink,
+        cluster: &Placing,
         status: &GroupStatus,
         wanted: &[NodeId],
         visit: &mut Visit,
     ) -> Work {
-        let (configuration, index) = (&status.configuration, status.configuration_index);
-        if configuration.is_joint() || index > status.commit_index {
+        let configuration = &status.configuration;
+        if configuration.is_joint() || status.configuration_index > status.commit_index {
             return Work::Pending;
         }
-        if let Some(step) = self.auditor.discard_faulty(cluster, status, wanted) {
+        if let Some(step) = self.auditor.discard_faulty(&cluster.catalog, status, wanted) {
             return self.perform(status, step).await;
         }
 
@@ -79,21 +126,15 @@ impl Controller {
         wanted.sort_by_key(|node| differing.contains(node));
 
         let committed = visit.committed.replace(status.commit_index).unwrap_or(status.commit_index);
-        let step = {
-            let mut view = cluster.view();
-            let alive = view.alive.clone();
-            let group = Group { status, wanted: &wanted, agreeing: &alive, committed, may_share: true };
-            let step = group.next_step(view.has_scheduler || view.filling.len() < FILLS_MAX);
-            visit.is_filling =
-                !view.has_scheduler && (group.has_learner_catching_up() || matches!(step, Some(Step::Add(_))));
-            view.filling.extend(visit.is_filling.then_some(status.group));
-            step
-        };
+        let alive = cluster.catalog.view().alive.clone();
+        let group = Group { status, wanted: &wanted, agreeing: &alive, committed, may_share: true };
+        let step = group.next_step(cluster.fills.may_add_learner());
+        visit.is_filling = cluster.fills.note_step(&group, step.as_ref());
 
         let has_arrived =
             has_only_voters_on(configuration, &wanted) && status.preferred_leader == wanted.first().copied();
         match step {
-            Some(step) if self.auditor.allows(cluster, status, &step) => self.perform(status, step).await,
+            Some(step) if self.auditor.allows(&cluster.catalog, status, &step) => self.perform(status, step).await,
             None if has_arrived => Work::Done,
             _ => Work::Pending,
         }
@@ -120,22 +161,20 @@ impl Controller {
     }
 
     /// Splits the partition if it is too large or too busy, and otherwise starts a requested merge.
-    async fn apply_policy(
-        &self,
-        cluster: &ClusterLink,
-        status: &GroupStatus,
-        record: Arc<Record>,
-        moves: Work,
-    ) -> Work {
-        let (router, group) = (&self.router, record.group());
+    async fn apply_policy(&self, cluster: &Placing, status: &GroupStatus, record: Arc<Record>, moves: Work) -> Work {
+        let router = &self.router;
+        let group = record.group();
+
         let listed = {
-            let view = cluster.view();
+            let view = cluster.catalog.view();
             let entry = view.entries.get(group).filter(|entry| entry.descriptor.range == record.descriptor.range);
             entry.map(|entry| (entry.usage, entry.absorbs, Catalog::is_merging(&view.entries, entry)))
         };
         let Some((usage, absorbs, is_merging)) = listed else { return Work::Pending };
-        let work = cluster.measure_and_split(&record, usage, is_merging).await;
+
+        let work = cluster.splitter.measure_and_split(&record, usage, is_merging).await;
         let Some(source) = absorbs.filter(|_| work == Work::Done) else { return work };
+
         let is_ready =
             |source: &Arc<Record>| source.phase == Phase::Serving && source.members.nodes() == record.members.nodes();
         if let Some(source) = router.local().hosted(source).map(|source| source.record).filter(is_ready)
@@ -143,16 +182,11 @@ impl Controller {
             && moves == Work::Done
             && status.peers.iter().all(PeerStatus::is_healthy)
         {
-            let (generation, source_generation) = (record.descriptor.generation, source.descriptor.generation);
+            let generation = record.descriptor.generation;
+            let source_generation = source.descriptor.generation;
             let begin = Command::BeginMerge { generation, source: source.group(), source_generation };
             let _ = router.step(group, &begin, router.config().merge_timeout).await;
         }
         Work::Pending
     }
-}
-
-/// Whether a group has a voter on each of these nodes, and no other member.
-pub(super) fn has_only_voters_on(members: &Configuration, nodes: &[NodeId]) -> bool {
-    members.members().len() == nodes.len()
-        && members.voters().filter(|voter| nodes.contains(&voter.node)).count() == nodes.len()
 }

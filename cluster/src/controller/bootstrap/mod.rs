@@ -1,0 +1,414 @@
+//! Brings a node into a cluster, by exchanging greetings until the node can bootstrap or join.
+//!
+//! A node bootstraps in two cases: enough nodes have the same [`BootstrapPlan`] and none knows a cluster, or an
+//! existing cluster was created from this node's own plan and still expects its initial replicas. In any doubt, the
+//! node waits and logs why. A node whose log has been used never bootstraps.
+
+mod state;
+mod votes;
+
+pub(super) use state::History;
+
+use super::client::CatalogClient;
+use super::compat::{self, Format1Node};
+use super::conflicts::{Conflicts, different_clusters};
+use super::messages::{Intent, Introduction, Message};
+use super::warnings::Warnings;
+use crate::addresses::{Addresses, is_same_address};
+use crate::catalog::{BootstrapPlan, Command, Head, NodeChange};
+use crate::codec::{decode, encode};
+use crate::config::{ClusterConfig, FRESH_FOR, NodeSpec, check_nodes};
+use crate::error::{OperationError, Rejection};
+use crate::identity::ClusterId;
+use crate::local::Local;
+use crate::lock::lock;
+use crate::problem::Problem;
+use crate::router::Membership;
+use crate::routes::Routes;
+use futures_util::future::join_all;
+use raftyard_node::NodeId;
+use raftyard_node::errors::{CallError, Cause, NoReply};
+use state::{Reaction, Stage, State};
+use std::sync::{Arc, Mutex};
+use votes::{Tally, Vote};
+
+/// The number of call timeouts for which a node is reserved for a `create`. A waiting call renews its reservations.
+const RESERVED_FOR: u32 = 4;
+
+pub(crate) struct Bootstrap {
+    catalog: Arc<CatalogClient>,
+    addresses: Arc<Addresses>,
+    conflicts: Arc<Conflicts>,
+    config: Arc<ClusterConfig>,
+    state: Mutex<State>,
+}
+
+impl Bootstrap {
+    pub(super) fn new(
+        catalog: &Arc<CatalogClient>,
+        addresses: &Arc<Addresses>,
+        conflicts: &Arc<Conflicts>,
+        config: ClusterConfig,
+        history: History<'_>,
+    ) -> Bootstrap {
+        let local = catalog.router().local();
+        let state = State::new(local.node_id(), Arc::new(config), history);
+        let config = Arc::clone(state.config());
+
+        // Requests can be routed before the bootstrap has finished.
+        if let Some(plan) = state.plan().filter(|_| state.stage() == Stage::Waiting) {
+            for entry in plan.catalog(&config.initial_splits).entries.into_values() {
+                local.routes().learn(&entry.descriptor, &entry.members);
+            }
+        }
+
+        Bootstrap {
+            catalog: Arc::clone(catalog),
+            addresses: Arc::clone(addresses),
+            conflicts: Arc::clone(conflicts),
+            config,
+            state: Mutex::new(state),
+        }
+    }
+
+    pub(super) const fn config(&self) -> &Arc<ClusterConfig> {
+        &self.config
+    }
+
+    /// Whether this node still has to decide whether it bootstraps with the other initial nodes.
+    pub(crate) fn is_candidate(&self) -> bool {
+        lock(&self.state).intent() == Intent::Bootstrap
+    }
+
+    /// Returns when this node has bootstrapped a cluster, or knows nodes that it can ask for the catalog.
+    pub(super) async fn run(&self, warnings: &Warnings) {
+        let router = self.catalog.router();
+        let started = router.now();
+        let grace_period = router.poll_interval() * FRESH_FOR;
+        let mut tally = Tally::new(grace_period);
+
+        loop {
+            let (stage, plan) = self.progress();
+            let result = match (stage, plan) {
+                (Stage::Following, _) => return,
+                (Stage::Bootstrapping, Some(plan)) => self.bootstrap(plan).await,
+                (Stage::Waiting, Some(plan)) => self.collect_votes(plan, &mut tally).await,
+                (_, None) => Err(lock(&self.state).reason_to_wait().to_owned()),
+            };
+
+            // A greeting may have brought the decision meanwhile.
+            let Some(obstacle) = result.err().filter(|_| lock(&self.state).stage() == stage) else { continue };
+
+            let conflict = self.conflicts.reused_id_rejection().or_else(|| self.conflicts.first_objection());
+            let text = format!("node {} has not entered a cluster: {}", router.node_id(), conflict.unwrap_or(obstacle));
+            if router.now().saturating_sub(started) >= grace_period {
+                warnings.log(&text);
+            }
+
+            router.note_membership(Membership::Waiting(text));
+            router.pause_between_polls(router.poll_interval()).await;
+        }
+    }
+
+    /// Creates a cluster of nodes that only join.
+    pub(crate) async fn create(&self, nodes: Vec<NodeSpec>) -> Result<ClusterId, OperationError> {
+        let router = self.catalog.router();
+        let own = router.node_id();
+        let timeout = router.request_timeout();
+
+        check_nodes("the new cluster", &nodes).map_err(Rejection::Invalid)?;
+        if lock(&self.state).has_cluster() {
+            return Err(Rejection::ClusterExists(own).into());
+        }
+
+        let mut plan = self.plan_for(&nodes).map_err(Rejection::Invalid)?;
+        self.wait_for_agreement(&plan).await?;
+
+        let mut added_later = Vec::new();
+        if lock(&self.state).adopts_data() {
+            // Only this node has the data, so the other nodes must receive it like any node that is added.
+            let (adopter, others): (Vec<_>, Vec<_>) = nodes.into_iter().partition(|node| node.id == own);
+            plan = BootstrapPlan::new(&self.config, &adopter);
+            added_later = others;
+        }
+        if !self.decide(Some(plan)) {
+            return Err(Rejection::ClusterExists(own).into());
+        }
+
+        let manifest = self.catalog.wait_for(timeout, |_| router.local().manifest()).await;
+        let identity = manifest.ok_or(OperationError::InProgress)?.identity;
+
+        for node in added_later {
+            self.catalog.command(&Command::Node(NodeChange::Add(node)), timeout).await?;
+        }
+        Ok(identity)
+    }
+
+    /// Reacts to a greeting, and returns the reply.
+    pub(super) fn handle_greeting(&self, sender: NodeId, other: &Introduction) -> Introduction {
+        let listed = other.head.iter().flat_map(|head| head.nodes.values()).map(|node| &node.spec);
+        let planned = other.plan.iter().flat_map(|plan| &plan.ring);
+        if let Some(spec) = listed.chain(planned).find(|spec| spec.id == sender) {
+            self.addresses.add_guest(sender, spec.address);
+        }
+
+        let objection = self.handle_introduction(sender, other).err();
+        let mut reply = Introduction { objection, ..self.introduction() };
+
+        match (&other.plan, other.intent) {
+            (Some(requested), Intent::Create) if reply.head.is_none() => {
+                let may_join = lock(&self.state).check_may_join();
+                match may_join.and_then(|()| self.plan_for(&requested.ring)) {
+                    Ok(plan) => reply.plan = Some(plan),
+                    Err(objection) => reply.objection = Some(objection),
+                }
+            }
+            (_, Intent::Bootstrap) if reply.intent == Intent::Bootstrap && lock(&self.state).note_candidate(sender) => {
+                // This node can now count the sender too.
+                self.catalog.router().request_refresh();
+            }
+            _ => {}
+        }
+        reply
+    }
+
+    /// Exchanges introductions with these nodes, and reacts to their replies.
+    pub(super) async fn greet_all(&self, mut nodes: Vec<NodeId>) {
+        nodes.retain(|node| *node != self.catalog.router().node_id());
+        join_all(nodes.into_iter().map(|node| self.greet(node))).await;
+    }
+
+    async fn greet(&self, node: NodeId) -> Result<Introduction, CallError> {
+        let reply = self.send_greeting(node, &self.introduction()).await?;
+
+        if self.handle_introduction(node, &reply).is_ok() && reply.objection.is_some() {
+            self.conflicts.set_objection(node, reply.objection.clone());
+        }
+        Ok(reply)
+    }
+
+    async fn send_greeting(&self, node: NodeId, own: &Introduction) -> Result<Introduction, CallError> {
+        let router = self.catalog.router();
+        let greeting = encode(&Message::Greeting(Box::new(own.clone())));
+
+        let reply = router.node().call_within(router.poll_interval() * 2, node, greeting).await?;
+        decode(&reply).map_err(|_| CallError::NoReply(NoReply::Dropped(node)))
+    }
+
+    fn introduction(&self) -> Introduction {
+        let identity = self.catalog.router().local().identity();
+        let head = self.catalog.view().head.clone();
+
+        let state = lock(&self.state);
+        Introduction { identity, head, plan: state.plan().cloned(), intent: state.intent(), objection: None }
+    }
+
+    /// Reacts to another node's introduction. Returns why the two nodes cannot be in one cluster.
+    fn handle_introduction(&self, node: NodeId, other: &Introduction) -> Result<(), String> {
+        let router = self.catalog.router();
+        let identity = router.local().identity();
+        let known = self.catalog.view().head.clone();
+
+        let result = match (known, &other.head) {
+            (_, None) => Ok(()),
+            (None, Some(head)) => self.enter_cluster(node, head, other),
+            (Some(known), Some(head)) if identity.is_some() && other.identity == identity => {
+                // The other nodes may have changed their addresses while this node was down.
+                if head.version > known.version {
+                    self.addresses.extend(head.addresses());
+                }
+                Ok(())
+            }
+            (Some(known), Some(head)) if known.descends_from(head) || head.descends_from(&known) => {
+                router.confirm([node]);
+                Ok(())
+            }
+            (Some(_), Some(_)) => Err(different_clusters(router.node_id(), identity, node, other.identity)),
+        };
+
+        self.conflicts.set_objection(node, result.clone().err());
+        result
+    }
+
+    /// Enters the cluster of a member, while this node has not seen a catalog. Returns why the node stays out.
+    fn enter_cluster(&self, sender: NodeId, head: &Head, member: &Introduction) -> Result<(), String> {
+        let router = self.catalog.router();
+        let reaction = lock(&self.state).react(sender, head, member, router.local().identity());
+
+        match reaction {
+            Reaction::Bootstrap(plan) => {
+                self.decide(Some(plan));
+            }
+            Reaction::Join => {
+                if self.catalog.handle_introduction(head) {
+                    self.addresses.extend(head.addresses());
+                    self.decide(None);
+                }
+            }
+            Reaction::Object(reason) => return Err(reason),
+            Reaction::Refuse(reason) => {
+                router.note_membership(Membership::Refused(reason.clone()));
+                return Err(reason);
+            }
+        }
+        Ok(())
+    }
+
+    fn progress(&self) -> (Stage, Option<BootstrapPlan>) {
+        let state = lock(&self.state);
+        (state.stage(), state.plan().cloned())
+    }
+
+    /// Calls [`State::decide`], and wakes [`run`](Bootstrap::run).
+    fn decide(&self, plan: Option<BootstrapPlan>) -> bool {
+        let router = self.catalog.router();
+        let mut state = lock(&self.state);
+
+        let is_other_plan = state.plan() != plan.as_ref();
+        let is_accepted = state.decide(plan);
+        if is_accepted && is_other_plan {
+            // These routes describe partitions that will never exist.
+            *router.local().routes() = Routes::default();
+        }
+
+        router.request_refresh();
+        is_accepted
+    }
+
+    /// Reserves this node for a call of `create`, and returns the plan with which it would take part.
+    fn plan_for(&self, nodes: &[NodeSpec]) -> Result<BootstrapPlan, String> {
+        if let Some(rejection) = self.conflicts.reused_id_rejection() {
+            return Err(rejection);
+        }
+
+        lock(&self.state).check_create(nodes)?;
+        self.reserve(nodes)?;
+        Ok(BootstrapPlan::new(&self.config, nodes))
+    }
+
+    fn reserve(&self, nodes: &[NodeSpec]) -> Result<(), String> {
+        let router = self.catalog.router();
+        lock(&self.state).reserve(nodes, router.now(), router.call_timeout() * RESERVED_FOR)
+    }
+
+    /// Waits until all other nodes have agreed to a call of `create`.
+    async fn wait_for_agreement(&self, plan: &BootstrapPlan) -> Result<(), OperationError> {
+        let router = self.catalog.router();
+        let own = router.node_id();
+        let mut backoff = router.backoff(router.request_timeout());
+
+        let request = Introduction { plan: Some(plan.clone()), intent: Intent::Create, ..self.introduction() };
+        let others: Vec<&NodeSpec> = plan.ring.iter().filter(|node| node.id != own).collect();
+        for node in &others {
+            self.addresses.add_guest(node.id, node.address);
+        }
+
+        loop {
+            // All nodes must agree in the same round, because an earlier reservation may have expired.
+            self.reserve(&plan.ring).map_err(Rejection::Invalid)?;
+            let replies = join_all(others.iter().map(|node| self.send_greeting(node.id, &request))).await;
+
+            let mut obstacle = None;
+            for (node, reply) in others.iter().zip(replies) {
+                match reply {
+                    Ok(reply) => check_agreement(own, plan, node.id, reply)?,
+                    Err(error) => obstacle = Some(self.conflicts.explain(node.id).unwrap_or_else(|| error.to_string())),
+                }
+            }
+
+            let Some(obstacle) = obstacle else { return Ok(()) };
+            if !backoff.pause_at_least(router.poll_interval() / 4).await {
+                let details = self.explain_timeout(plan, &obstacle);
+                return Err(router.unavailable_or_failed(Problem::new(Cause::Unreachable, details)).into());
+            }
+        }
+    }
+
+    fn explain_timeout(&self, plan: &BootstrapPlan, obstacle: &str) -> String {
+        let own = self.catalog.router().node_id();
+        let listed = plan.ring.iter().find(|node| node.id == own).map(|node| node.address);
+
+        match self.addresses.unchecked_listen().zip(listed) {
+            Some((listen, listed)) if !is_same_address(listen, listed) => format!(
+                "node {own} listens on {listen}, but the list has {listed} for it, and {obstacle}; correct the list"
+            ),
+            _ => format!("every node must run before create: {obstacle}"),
+        }
+    }
+
+    /// Asks the other initial nodes, and decides to bootstrap if enough of them agree.
+    async fn collect_votes(&self, plan: BootstrapPlan, tally: &mut Tally) -> Result<(), String> {
+        let router = self.catalog.router();
+        let others = plan.ring.iter().map(|node| node.id).filter(|node| *node != router.node_id());
+        let votes = join_all(others.map(|node| self.request_vote(node, &plan))).await;
+
+        tally.count(votes, router.now())?;
+        self.decide(Some(plan));
+        Ok(())
+    }
+
+    async fn request_vote(&self, node: NodeId, plan: &BootstrapPlan) -> Vote {
+        let router = self.catalog.router();
+
+        match self.greet(node).await {
+            Ok(reply) => Vote::of_reply(node, &reply, router.node_id(), plan, router.local().identity()),
+            Err(CallError::NoReply(NoReply::Dropped(_))) => {
+                match compat::probe_format_1(router, node, plan).await {
+                    Format1Node::Leaderless => return Vote::Presumed,
+                    Format1Node::InGrownCluster => _ = self.decide(None),
+                    Format1Node::Leader(introduction) => _ = self.handle_introduction(node, &introduction),
+                    Format1Node::Unknown => {}
+                }
+                Vote::of_member(node)
+            }
+            Err(error) => match self.conflicts.explain_handshake(node) {
+                Some(conflict) => Vote::Vetoes(conflict),
+                None => Vote::Abstains(error.to_string()),
+            },
+        }
+    }
+
+    /// Writes the first catalog and this node's initial partitions to the store.
+    async fn bootstrap(&self, plan: BootstrapPlan) -> Result<(), String> {
+        let router = self.catalog.router();
+        let sessions_max = router.config().sessions_max;
+        let catalog = plan.catalog(&self.config.initial_splits);
+        let head = catalog.head.clone();
+
+        let store = move |local: &Local| {
+            local.write_durably(|transaction| {
+                // An earlier attempt may have been stored although it has failed.
+                if transaction.is_store_new() {
+                    transaction.bootstrap(catalog, sessions_max);
+                }
+                Ok(())
+            })
+        };
+        router.unblock(store).await.map_err(|error| format!("cannot bootstrap the store: {error}"))?;
+        tracing::info!(nodes = plan.ring.len(), "bootstrapped a new cluster");
+
+        self.addresses.set_members(head.addresses().collect());
+        self.catalog.handle_bootstrap(head);
+        router.expect_manifest();
+        lock(&self.state).finish_bootstrap();
+
+        // The other initial nodes bootstrap as soon as they learn of this.
+        self.greet_all(plan.ring.iter().map(|node| node.id).collect()).await;
+        Ok(())
+    }
+}
+
+/// Checks a node's reply to a call of `create`.
+fn check_agreement(own: NodeId, plan: &BootstrapPlan, node: NodeId, reply: Introduction) -> Result<(), Rejection> {
+    if reply.head.is_some() {
+        return Err(Rejection::ClusterExists(node));
+    }
+    if let Some(objection) = reply.objection {
+        return Err(Rejection::Invalid(objection));
+    }
+
+    match reply.plan.and_then(|theirs| plan.difference(own, &theirs, node)) {
+        Some(difference) => Err(Rejection::Invalid(format!("{difference}; use the same settings"))),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,343 @@
+//! Decides whether a node bootstraps a cluster, joins one or stays out. This module performs no I/O.
+
+use crate::catalog::{BootstrapPlan, Head};
+use crate::config::{ClusterConfig, NodeSpec};
+use crate::controller::messages::{Intent, Introduction};
+use crate::identity::ClusterId;
+use raftyard_node::NodeId;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// What a node has found on its disk at startup.
+pub(crate) struct History<'a> {
+    pub(crate) is_store_new: bool,
+    /// The catalog's head as the node has last seen it.
+    pub(crate) head: Option<&'a Head>,
+    /// If the store was lost, the nodes that the log lists as members.
+    pub(crate) former_peers: Option<BTreeSet<NodeId>>,
+}
+
+/// How far a node has come in entering its cluster.
+pub(super) struct State {
+    own: NodeId,
+    config: Arc<ClusterConfig>,
+    stage: Stage,
+    /// The plan that this node proposes while it waits, and afterwards the plan of its cluster, if it knows that.
+    plan: Option<BootstrapPlan>,
+    /// Whether the store was new at startup, and the settings allow a bootstrap.
+    may_bootstrap: bool,
+    /// Whether the store was new at startup, and its data must become that of a new cluster.
+    adopts_data: bool,
+    /// The nodes of the last `create` that this node has agreed to, and until when it rejects any other list.
+    reservation: Option<(BTreeSet<NodeId>, Duration)>,
+    former_peers: Option<BTreeSet<NodeId>>,
+    /// The other initial nodes that have greeted this node.
+    candidates: BTreeSet<NodeId>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stage {
+    Waiting,
+    /// The node has decided to bootstrap its plan.
+    Bootstrapping,
+    /// The node follows a catalog.
+    Following,
+}
+
+/// What a node that has not seen a catalog does about the greeting of a member.
+#[derive(Debug)]
+pub(super) enum Reaction {
+    /// The cluster was created from this node's own plan, and expects its initial replicas.
+    Bootstrap(BootstrapPlan),
+    Join,
+    /// The node keeps waiting for another cluster, for this reason.
+    Object(String),
+    /// The node needs a restart with other settings, for this reason.
+    Refuse(String),
+}
+
+impl State {
+    pub(super) fn new(own: NodeId, config: Arc<ClusterConfig>, history: History<'_>) -> State {
+        let is_new = history.is_store_new && history.former_peers.is_none();
+        let may_bootstrap = is_new && config.may_create();
+        let adopts_data = is_new && config.adopt_data;
+
+        let configured = (!config.is_join_only()).then(|| BootstrapPlan::new(&config, &config.initial_nodes));
+        let plan = match history.head {
+            None => configured.filter(|plan| may_bootstrap && plan.lists(own)),
+            Some(head) => {
+                let listed: Vec<NodeSpec> = head.nodes.values().map(|node| node.spec.clone()).collect();
+                let plan = configured.unwrap_or_else(|| BootstrapPlan::new(&config, &listed));
+                plan.is_origin_of(head).then_some(plan)
+            }
+        };
+        let waits = history.head.is_none() && (plan.is_some() || config.is_join_only());
+
+        // A member no longer needs the list of splits, which may be long.
+        let config = match history.head {
+            Some(_) => Arc::new(ClusterConfig { initial_splits: Vec::new(), ..Arc::unwrap_or_clone(config) }),
+            None => config,
+        };
+
+        State {
+            own,
+            config,
+            stage: if waits { Stage::Waiting } else { Stage::Following },
+            plan,
+            may_bootstrap,
+            adopts_data,
+            reservation: None,
+            former_peers: history.former_peers,
+            candidates: BTreeSet::new(),
+        }
+    }
+
+    pub(super) const fn config(&self) -> &Arc<ClusterConfig> {
+        &self.config
+    }
+
+    pub(super) const fn stage(&self) -> Stage {
+        self.stage
+    }
+
+    pub(super) const fn plan(&self) -> Option<&BootstrapPlan> {
+        self.plan.as_ref()
+    }
+
+    pub(super) fn has_cluster(&self) -> bool {
+        self.stage != Stage::Waiting || self.former_peers.is_some()
+    }
+
+    pub(super) fn intent(&self) -> Intent {
+        if self.stage != Stage::Following && self.plan.is_some() { Intent::Bootstrap } else { Intent::None }
+    }
+
+    /// Why a node without a plan is still waiting.
+    pub(super) const fn reason_to_wait(&self) -> &'static str {
+        match self.former_peers {
+            Some(_) => "its store was lost, and no member has contacted it yet; start the other nodes",
+            None => "no cluster lists it; call add_node on a member, or call create once on a new node",
+        }
+    }
+
+    pub(super) const fn adopts_data(&self) -> bool {
+        self.adopts_data
+    }
+
+    /// Checks that this node may take part in a cluster that another node creates.
+    pub(super) fn check_may_join(&self) -> Result<(), String> {
+        let own = self.own;
+        if self.adopts_data {
+            return Err(format!("node {own} has data to adopt, so it joins no other node; call create on that node"));
+        }
+        Ok(())
+    }
+
+    /// Returns whether this is the first greeting of another initial node.
+    pub(super) fn note_candidate(&mut self, node: NodeId) -> bool {
+        self.candidates.insert(node)
+    }
+
+    /// Decides to bootstrap `plan`, or to join if there is no plan. Returns false if the node has already decided.
+    pub(super) fn decide(&mut self, plan: Option<BootstrapPlan>) -> bool {
+        if self.stage != Stage::Waiting {
+            return false;
+        }
+
+        self.stage = if plan.is_some() { Stage::Bootstrapping } else { Stage::Following };
+        self.plan = plan;
+        true
+    }
+
+    pub(super) const fn finish_bootstrap(&mut self) {
+        self.stage = Stage::Following;
+    }
+
+    /// `head` is that of the sender's catalog, and `identity` is that of this node.
+    pub(super) fn react(
+        &self,
+        sender: NodeId,
+        head: &Head,
+        member: &Introduction,
+        identity: Option<ClusterId>,
+    ) -> Reaction {
+        let own = self.own;
+        if let Err(objection) = self.check_may_join() {
+            return Reaction::Object(objection);
+        }
+
+        let has_same_identity = identity.is_some() && member.identity == identity;
+        if !has_same_identity && !self.expects(sender, head) {
+            return Reaction::Object(format!(
+                "the cluster of node {sender} has none of the nodes that the settings of node {own} name; correct \
+                 join or initial_nodes, or set identity"
+            ));
+        }
+
+        // A cluster gets its identity only after all initial nodes have joined it.
+        if self.stage != Stage::Waiting || !self.may_bootstrap || member.identity.is_some() {
+            return Reaction::Join;
+        }
+
+        let theirs = member.plan.as_ref().filter(|theirs| theirs.lists(own));
+        let nodes = match theirs {
+            _ if !self.config.is_join_only() => &self.config.initial_nodes,
+            Some(theirs) => &theirs.ring,
+            None => return Reaction::Join,
+        };
+        let ours = BootstrapPlan::new(&self.config, nodes);
+        if ours.is_origin_of(head) {
+            return Reaction::Bootstrap(ours);
+        }
+
+        // Some partitions may depend on this node's initial replicas, so it must not join without them.
+        match theirs.and_then(|theirs| ours.difference(own, theirs, sender)) {
+            Some(difference) => Reaction::Refuse(format!(
+                "{difference}; restart node {own} with the settings that have created the cluster"
+            )),
+            None => Reaction::Join,
+        }
+    }
+
+    /// Whether this node's log or settings name a node of the sender's cluster.
+    fn expects(&self, sender: NodeId, head: &Head) -> bool {
+        let was_peer = self.former_peers.as_ref().is_some_and(|peers| peers.contains(&sender));
+        let has_address = |address| head.nodes.values().any(|node| node.spec.address == address);
+
+        was_peer && head.knows(self.own)
+            || self.config.initial_nodes.iter().any(|node| node.id != self.own && head.knows(node.id))
+            || self.config.join.iter().copied().any(has_address)
+    }
+
+    /// Checks that this node's settings allow a call of `create` with these nodes.
+    pub(super) fn check_create(&self, nodes: &[NodeSpec]) -> Result<(), String> {
+        let own = self.own;
+        if !self.config.is_join_only() || !self.may_bootstrap {
+            return Err(format!(
+                "node {own} takes no part in create; start it with ClusterConfig::join, may_bootstrap, and no identity"
+            ));
+        }
+        if nodes.iter().all(|node| node.id != own) {
+            return Err(format!("the new cluster must include node {own}, on which create is called"));
+        }
+
+        // An unlisted node may belong to a cluster, and cannot be asked without its id.
+        match self.config.join.iter().find(|address| nodes.iter().all(|node| node.address != **address)) {
+            Some(address) => Err(format!(
+                "node {own} has {address} in its setting join, so the new cluster must include the node at that address"
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Keeps two calls of `create` with different lists from both counting on this node.
+    pub(super) fn reserve(&mut self, nodes: &[NodeSpec], now: Duration, length: Duration) -> Result<(), String> {
+        let own = self.own;
+        let ids = nodes.iter().map(|node| node.id).collect();
+
+        if let Some((other, until)) = &self.reservation
+            && *other != ids
+            && (self.stage != Stage::Waiting || now < *until)
+        {
+            return Err(format!(
+                "node {own} takes part in a call of create with other nodes; wait until that call has ended"
+            ));
+        }
+
+        self.reservation = Some((ids, now + length));
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::controller::fixtures::{config, head, ids, specs};
+
+    fn joining(nodes: &[u16]) -> ClusterConfig {
+        ClusterConfig::join(specs(nodes).iter().map(|node| node.address))
+    }
+
+    fn empty(own: u64, config: ClusterConfig) -> State {
+        State::new(NodeId(own), Arc::new(config), History { is_store_new: true, head: None, former_peers: None })
+    }
+
+    fn lost(own: u64, config: ClusterConfig) -> State {
+        let former_peers = Some(ids(&[1, 2, 3]).into_iter().collect());
+        State::new(NodeId(own), Arc::new(config), History { is_store_new: true, head: None, former_peers })
+    }
+
+    #[test]
+    fn only_an_initial_node_with_a_new_disk_proposes_a_bootstrap() {
+        let cases = [
+            ("initial node", empty(1, config(&[1, 2, 3])), Stage::Waiting, Intent::Bootstrap),
+            ("added node", empty(4, config(&[1, 2, 3])), Stage::Following, Intent::None),
+            ("only addresses", empty(4, joining(&[1])), Stage::Waiting, Intent::None),
+            ("lost store", lost(1, config(&[1, 2, 3])), Stage::Following, Intent::None),
+        ];
+
+        for (name, state, stage, intent) in cases {
+            assert_eq!((state.stage(), state.intent()), (stage, intent), "{name}");
+        }
+    }
+
+    #[test]
+    fn the_reaction_to_a_member_depends_on_the_settings_and_the_disk() {
+        let cluster = config(&[1, 2, 3]);
+        let plan = Some(BootstrapPlan::new(&cluster, &cluster.initial_nodes));
+        let cases = [
+            ("initial node", empty(2, cluster.clone()), 0, "Bootstrap"),
+            ("listed by create", empty(2, joining(&[1])), 0, "Bootstrap"),
+            ("the cluster has an identity", empty(2, cluster.clone()), 7, "Join"),
+            ("added node", empty(4, joining(&[1])), 0, "Join"),
+            ("lost store", lost(2, joining(&[2])), 0, "Join"),
+            ("other settings", empty(2, ClusterConfig { replicas: 2, ..cluster }), 0, "Refuse"),
+            ("other addresses", empty(4, joining(&[9])), 7, "Object"),
+            ("data to adopt", empty(2, ClusterConfig { adopt_data: true, ..joining(&[1]) }), 0, "Object"),
+        ];
+
+        for (name, state, identity, expected) in cases {
+            let member = Introduction { identity: ClusterId::new(identity), plan: plan.clone(), ..Default::default() };
+            let reaction = state.react(NodeId(1), &head(&[1, 2, 3]), &member, None);
+            assert!(format!("{reaction:?}").starts_with(expected), "{name}: {reaction:?}");
+        }
+    }
+
+    #[test]
+    fn create_needs_a_new_node_and_all_of_its_addresses() {
+        let cases = [
+            ("valid", empty(1, joining(&[2])), true),
+            ("not listed", empty(3, joining(&[2])), false),
+            ("an address is not listed", empty(1, joining(&[2, 3])), false),
+            ("initial node", empty(1, config(&[1, 2])), false),
+            ("lost store", lost(1, joining(&[2])), false),
+        ];
+
+        for (name, state, is_valid) in cases {
+            assert_eq!(state.check_create(&specs(&[1, 2])).is_ok(), is_valid, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_reservation_excludes_other_lists_and_expires_only_before_the_decision() {
+        let length = Duration::from_secs(4);
+        let cases = [
+            ("renewal", [1, 2], 3, false, true),
+            ("other list", [1, 3], 3, false, false),
+            ("expired", [1, 3], 4, false, true),
+            ("decided", [1, 3], 4, true, false),
+        ];
+
+        for (name, nodes, seconds, has_decided, is_granted) in cases {
+            let mut state = empty(1, joining(&[1]));
+            state.reserve(&specs(&[1, 2]), Duration::ZERO, length).unwrap();
+            if has_decided {
+                state.decide(None);
+            }
+
+            let result = state.reserve(&specs(&nodes), Duration::from_secs(seconds), length);
+            assert_eq!(result.is_ok(), is_granted, "{name}");
+        }
+    }
+}

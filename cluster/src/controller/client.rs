@@ -1,0 +1,265 @@
+//! Owns this node's copy of the catalog, and proposes commands to the catalog.
+//!
+//! Other parts can only read the copy. Its lock comes before the locks of `Local`, so do not ask for the copy while
+//! you hold the routes, the table or the activities.
+
+use super::messages::{Changes, Notes};
+use super::view::View;
+use crate::catalog::{Amendment, CATALOG, Command, Entry, Head, Manifest, Versions};
+use crate::config::FRESH_FOR;
+use crate::error::{OperationError, Rejection, RequestError};
+use crate::local::Local;
+use crate::lock::lock;
+use crate::problem::Problem;
+use crate::router::{OUT_OF_CONTACT, Payload, Router, decode_reply, uncertain};
+use crate::settings::SharedSettings;
+use raftyard_node::errors::Cause;
+use raftyard_node::{GroupId, NodeId};
+use std::collections::BTreeSet;
+use std::ops::Deref;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+const MESSAGE_BYTES_MAX: usize = 256 << 10;
+
+pub(crate) struct CatalogClient {
+    router: Arc<Router>,
+    configured: SharedSettings,
+    supported: Versions,
+    message_bytes: usize,
+    view: Mutex<View>,
+}
+
+/// What the reply to a poll means for this node's replicas.
+pub(super) struct Update {
+    /// Whether the leader has no further changes.
+    pub(super) is_complete: bool,
+    /// The groups that need a visit.
+    pub(super) affected: BTreeSet<GroupId>,
+    /// The affected groups that have a voter on this node, but no data yet.
+    pub(super) absent: Vec<GroupId>,
+}
+
+impl CatalogClient {
+    pub(super) fn new(
+        router: &Arc<Router>,
+        head: Option<Head>,
+        configured: SharedSettings,
+        supported: Versions,
+        entry_bytes_max: usize,
+    ) -> CatalogClient {
+        CatalogClient {
+            router: Arc::clone(router),
+            configured,
+            supported,
+            message_bytes: (entry_bytes_max / 4).min(MESSAGE_BYTES_MAX),
+            view: Mutex::new(View { head, ..View::default() }),
+        }
+    }
+
+    pub(crate) fn router(&self) -> &Router {
+        &self.router
+    }
+
+    /// The size at which a list of entries is continued in another message.
+    pub(crate) const fn message_bytes(&self) -> usize {
+        self.message_bytes
+    }
+
+    /// The versions that this node supports.
+    pub(super) const fn supported(&self) -> Versions {
+        self.supported
+    }
+
+    /// The settings with which this node was started.
+    pub(super) const fn configured(&self) -> SharedSettings {
+        self.configured
+    }
+
+    /// The settings that are in effect.
+    pub(crate) fn settings(&self) -> SharedSettings {
+        self.router.local().manifest().map_or(self.configured, |manifest| manifest.settings)
+    }
+
+    /// Locks the copy for reading.
+    pub(crate) fn view(&self) -> impl Deref<Target = View> {
+        lock(&self.view)
+    }
+
+    /// Whether the copy is recent enough to move replicas by. An old copy would undo the moves of an earlier leader.
+    pub(super) fn is_current(&self) -> bool {
+        let age = self.view().complete_at.map(|at| self.router.now().saturating_sub(at));
+        age.is_some_and(|age| age <= self.router.poll_interval() * FRESH_FOR)
+    }
+
+    /// Whether a node is alive, and has the same `application_version` as this node.
+    pub(super) fn runs_same_application(&self, node: NodeId) -> bool {
+        self.view().notes.nodes.get(&node).is_some_and(|notes| notes.application_version == self.supported.application)
+    }
+
+    /// Waits until `check` returns a value for the copy. Returns `None` early if the node stops or is removed.
+    pub(super) async fn wait_for<T>(&self, timeout: Duration, mut check: impl FnMut(&View) -> Option<T>) -> Option<T> {
+        let mut backoff = self.router.backoff(timeout);
+
+        loop {
+            let found = check(&self.view());
+            if found.is_some() || self.router.permanent_failure().is_some() {
+                return found;
+            }
+
+            self.router.request_refresh();
+            if !backoff.pause().await {
+                return None;
+            }
+        }
+    }
+
+    /// Calls `read` with a copy that includes every change that the catalog has completed before this call.
+    pub(crate) async fn with_current_view<T>(&self, read: impl Fn(&View, &Head) -> T) -> Result<T, RequestError> {
+        let router = self.router();
+        let asked_at = router.now();
+
+        let check = |view: &View| {
+            let head = view.head.as_ref().filter(|_| view.complete_at > Some(asked_at))?;
+            Some(read(view, head))
+        };
+        let found = self.wait_for(router.request_timeout(), check).await;
+
+        let problem = || Problem::new(Cause::CatalogUnavailable, router.advice().as_deref().unwrap_or(OUT_OF_CONTACT));
+        found.filter(|_| router.permanent_failure().is_none()).ok_or_else(|| router.unavailable_or_failed(problem()))
+    }
+
+    pub(crate) async fn current_manifest(&self) -> Result<Arc<Manifest>, OperationError> {
+        self.with_current_view(|_, _| ()).await?;
+        Ok(self.router.expected_manifest().await.ok_or(Rejection::UpgradeIncomplete)?)
+    }
+
+    /// Proposes a command to the catalog, and returns its result.
+    pub(crate) async fn command(&self, command: &Command, timeout: Duration) -> Result<u64, OperationError> {
+        let mut attempts = self.router.attempts(timeout, true);
+
+        loop {
+            let identity = self.router.local().manifest().map(|manifest| manifest.identity);
+            let encoded = command.encode(identity);
+
+            // If the catalog has moved to other nodes, the polls find its leader.
+            let nodes: Option<Arc<[NodeId]>> =
+                self.view().head.as_ref().map(|head| head.members.possible_leaders().into_iter().collect());
+            let Some(nodes) = nodes else {
+                let details = "this node has not read the catalog yet";
+                attempts.pause(Problem::new(Cause::CatalogUnavailable, details)).await?;
+                continue;
+            };
+
+            let sent = attempts.send(
+                |routes| Some(routes.destination(CATALOG, Arc::clone(&nodes))),
+                |_| Payload::Propose(encoded.clone()),
+            );
+            let result: Result<u64, Rejection> = decode_reply(&sent.await?)?;
+            self.router.request_refresh();
+
+            match result {
+                Err(Rejection::OtherCluster) if identity.is_none() => {
+                    let details = "this node has not learned the cluster's identity yet";
+                    attempts.pause(Problem::new(Cause::CatalogUnavailable, details)).await?;
+                }
+                Err(rejection) if attempts.may_be_applied => return Err(uncertain(&rejection)),
+                result => return Ok(result?),
+            }
+        }
+    }
+
+    /// Proposes a command, and waits until the copy shows its effect.
+    pub(super) async fn command_and_wait(&self, command: &Command) -> Result<(), OperationError> {
+        let timeout = self.router.request_timeout();
+        let version = self.command(command, timeout).await?;
+
+        self.wait_for(timeout, |view| (view.version >= version).then_some(())).await;
+        Ok(())
+    }
+
+    /// Changes the manifest, and waits until this node has seen the change.
+    pub(crate) async fn amend(&self, amendment: Amendment) -> Result<(), OperationError> {
+        // Without a manifest, an earlier release might receive the command.
+        self.router.local().manifest().ok_or(Rejection::UpgradeIncomplete)?;
+        self.command_and_wait(&Command::Amend(Box::new(amendment))).await
+    }
+
+    /// Starts the copy with the head that this node has bootstrapped.
+    pub(super) fn handle_bootstrap(&self, head: Head) {
+        lock(&self.view).head = Some(head);
+    }
+
+    /// See [`View::introduce`].
+    pub(super) fn handle_introduction(&self, head: &Head) -> bool {
+        lock(&self.view).introduce(self.router.node_id(), head)
+    }
+
+    /// Applies the reply to a poll. The routes change under the same lock, so they are never older than the copy.
+    pub(super) fn handle_changes(
+        &self,
+        leader: NodeId,
+        changes: Changes,
+        mut notes: Notes,
+        sent_at: Duration,
+    ) -> Update {
+        let Changes { head, entries, version, alive, replicas_missing } = changes;
+        let is_complete = head.as_ref().is_none_or(|head| head.version <= version);
+        let local = self.router.local();
+        let mut view = lock(&self.view);
+        let mut affected = BTreeSet::new();
+
+        if let Some(head) = head {
+            if view.head.as_ref().is_none_or(|old| old.members != head.members || old.wanted != head.wanted) {
+                affected.insert(CATALOG);
+            }
+            view.head = Some(head);
+        }
+        for entry in entries {
+            insert_entry(&mut view, local, entry, &mut affected);
+        }
+
+        view.catalog_leader = Some(leader);
+        view.is_judged = notes.verdicts.is_some();
+        if let Some(verdicts) = notes.verdicts.take() {
+            view.verdicts = verdicts;
+        }
+        view.version = version;
+        view.alive = alive;
+        view.replicas_missing = replicas_missing;
+        view.notes = notes;
+
+        if is_complete && view.complete_at.replace(sent_at).is_none() {
+            // The visits before the first complete poll have seen no placement.
+            let listed = view.entries.values().filter(|entry| has_member_on(entry, local.node_id()));
+            affected.extend(listed.map(|entry| entry.descriptor.group).chain([CATALOG]));
+            affected.extend(local.activities().groups());
+        }
+
+        let is_voter = |entry: &Entry| entry.members.configuration.voters().any(|voter| voter.node == local.node_id());
+        let is_absent = |group: &GroupId| {
+            view.entries.get(*group).is_some_and(is_voter) && !local.activities().get(*group).has_data
+        };
+        let absent = affected.iter().copied().filter(is_absent).collect();
+
+        Update { is_complete, affected, absent }
+    }
+}
+
+fn insert_entry(view: &mut View, local: &Local, entry: Entry, affected: &mut BTreeSet<GroupId>) {
+    let group = entry.descriptor.group;
+    local.routes().learn(&entry.descriptor, &entry.members);
+
+    // A group that is stored here may have been merged away, although this copy has never listed it.
+    affected.extend(local.table().overlapping(&entry.descriptor.range));
+    if has_member_on(&entry, local.node_id()) || local.activities().is_known(group) {
+        affected.insert(group);
+    }
+
+    let replaced = view.entries.insert(entry).into_iter().flatten().map(|old| old.descriptor.group);
+    affected.extend(replaced.filter(|old| local.activities().is_known(*old)));
+}
+
+fn has_member_on(entry: &Entry, node: NodeId) -> bool {
+    entry.members.configuration.member_on(node).is_some()
+}

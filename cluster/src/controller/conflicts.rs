@@ -1,0 +1,106 @@
+//! Knows why other nodes and this node cannot be in one cluster, and explains that to the operator.
+//!
+//! There are two sources. The transport records each rejected handshake, and a greeting can end in an *objection*.
+
+use crate::identity::ClusterId;
+use crate::local::Local;
+use crate::lock::lock;
+use raftyard_node::NodeId;
+use raftyard_node::service::{Conflict, Refusal};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+/// Objections travel as text, and nodes of all releases recognise a foreign cluster by these words.
+const DIFFERENT_CLUSTERS: &str =
+    "check the addresses, or empty the store and the log directory of the node that is misplaced";
+
+pub(super) struct Conflicts {
+    local: Arc<Local>,
+    /// The objection in the last greeting with each node.
+    objections: Mutex<BTreeMap<NodeId, String>>,
+}
+
+impl Conflicts {
+    pub(super) fn new(local: &Arc<Local>) -> Conflicts {
+        Conflicts { local: Arc::clone(local), objections: Mutex::default() }
+    }
+
+    pub(super) fn set_objection(&self, node: NodeId, objection: Option<String>) {
+        let mut objections = lock(&self.objections);
+        match objection {
+            Some(objection) => objections.insert(node, objection),
+            None => objections.remove(&node),
+        };
+    }
+
+    pub(super) fn first_objection(&self) -> Option<String> {
+        lock(&self.objections).values().next().cloned()
+    }
+
+    /// The nodes whose last greeting has shown that they belong to another cluster.
+    pub(super) fn foreign_by_greeting(&self) -> Vec<NodeId> {
+        let objections = lock(&self.objections);
+        objections.iter().filter(|(_, text)| text.contains(DIFFERENT_CLUSTERS)).map(|(node, _)| *node).collect()
+    }
+
+    /// Describes why a node and this node reject each other, if they do.
+    pub(super) fn explain(&self, node: NodeId) -> Option<String> {
+        self.explain_handshake(node).or_else(|| lock(&self.objections).get(&node).cloned())
+    }
+
+    pub(super) fn explain_handshake(&self, node: NodeId) -> Option<String> {
+        let conflict = self.local.conflicts().remove(&node)?;
+        Some(describe(self.local.node_id(), node, conflict, self.local.identity()))
+    }
+
+    /// Returns the reason if a peer rejects this node's id as removed, or as used with another log directory.
+    pub(super) fn reused_id_rejection(&self) -> Option<String> {
+        let is_reused = |(_, conflict): &(NodeId, Conflict)| {
+            matches!(conflict, Conflict::RejectedByPeer(Refusal::Store | Refusal::Retired))
+        };
+
+        let (node, _) = self.local.conflicts().into_iter().find(is_reused)?;
+        self.explain(node)
+    }
+}
+
+pub(super) fn different_clusters(
+    own: NodeId,
+    ours: Option<ClusterId>,
+    node: NodeId,
+    theirs: Option<ClusterId>,
+) -> String {
+    let name = |identity: Option<ClusterId>, unnamed: &str| {
+        identity.map_or(unnamed.to_owned(), |identity| format!("cluster {identity}"))
+    };
+    let ours = name(ours, "one cluster");
+    let theirs = name(theirs, "another cluster");
+
+    format!("node {own} belongs to {ours}, but node {node} belongs to {theirs}; {DIFFERENT_CLUSTERS}")
+}
+
+fn describe(own: NodeId, node: NodeId, conflict: Conflict, identity: Option<ClusterId>) -> String {
+    match conflict {
+        Conflict::Identity(other) => different_clusters(own, identity, node, ClusterId::new(other)),
+        Conflict::RejectedByPeer(Refusal::Cluster(other)) if identity.is_some() => {
+            different_clusters(own, identity, node, ClusterId::new(other))
+        }
+        Conflict::OlderRelease => {
+            format!("node {node} runs a release of Raftyard that the cluster has left behind; upgrade that node")
+        }
+        Conflict::PeerVersion(version) => {
+            format!(
+                "node {node} has application_version {version}, which the cluster has left behind; upgrade that node"
+            )
+        }
+        Conflict::OwnVersion(version) => {
+            format!("the cluster of node {node} requires application_version {version}; upgrade node {own}")
+        }
+        Conflict::RejectedByPeer(Refusal::Format) => format!(
+            "node {node} rejects node {own}, because one of them has a release or an application_version that the other node's \
+             cluster has left behind; upgrade the older node"
+        ),
+        Conflict::RejectedByPeer(refusal) => format!("node {node} rejects node {own}: {refusal}"),
+        Conflict::RejectedHere(refusal) => format!("node {own} rejects node {node}: {refusal}"),
+    }
+}

@@ -1,0 +1,216 @@
+//! Greets the nodes that do not poll the catalog, and stops this node if its peers show that it is misplaced.
+
+use super::bootstrap::Bootstrap;
+use super::client::CatalogClient;
+use super::conflicts::Conflicts;
+use super::view::View;
+use super::warnings::Warnings;
+use crate::addresses::Addresses;
+use crate::catalog::CATALOG;
+use crate::config::FRESH_FOR;
+use crate::router::{Membership, OUT_OF_CONTACT};
+use raftyard_node::NodeId;
+use raftyard_node::service::{Conflict, Refusal};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// For this many rounds after its start, a node greets the nodes in its settings that its stored cluster does not know.
+const PROBING_ROUNDS: u32 = 8;
+/// The number of poll intervals without contact to the catalog after which a node logs a warning.
+const WARN_AFTER: u32 = FRESH_FOR * 4;
+
+pub(crate) struct Discovery {
+    catalog: Arc<CatalogClient>,
+    bootstrap: Arc<Bootstrap>,
+    addresses: Arc<Addresses>,
+    conflicts: Arc<Conflicts>,
+    warnings: Arc<Warnings>,
+}
+
+impl Discovery {
+    pub(super) fn new(
+        catalog: &Arc<CatalogClient>,
+        bootstrap: &Arc<Bootstrap>,
+        addresses: &Arc<Addresses>,
+        conflicts: &Arc<Conflicts>,
+        warnings: &Arc<Warnings>,
+    ) -> Discovery {
+        Discovery {
+            catalog: Arc::clone(catalog),
+            bootstrap: Arc::clone(bootstrap),
+            addresses: Arc::clone(addresses),
+            conflicts: Arc::clone(conflicts),
+            warnings: Arc::clone(warnings),
+        }
+    }
+
+    pub(super) async fn run(&self) {
+        let router = self.catalog.router();
+        let mut rounds = 0;
+        let mut in_contact_at = router.now();
+        let mut has_checked_log = false;
+
+        loop {
+            let is_probing = rounds < PROBING_ROUNDS;
+            if !is_probing && !has_checked_log && self.catalog.view().catalog_leader.is_none() {
+                has_checked_log = self.accept_logged_members().await;
+            }
+
+            let leads = router.local().activities().get(CATALOG).leads;
+            let is_current = self.catalog.is_current();
+            let mut nodes = nodes_to_greet(&self.catalog.view(), router.node_id(), is_current, leads);
+            if is_probing {
+                nodes.extend(self.doubted_seeds());
+            }
+            self.bootstrap.greet_all(nodes).await;
+            self.check_membership();
+
+            if router.membership() != Membership::OutOfContact {
+                in_contact_at = router.now();
+            } else if router.now() - in_contact_at >= router.poll_interval() * WARN_AFTER {
+                let conflict = self.addresses.nodes().into_iter().find_map(|node| self.conflicts.explain(node));
+                self.warnings.log(conflict.as_deref().unwrap_or(OUT_OF_CONTACT));
+            }
+
+            rounds = rounds.saturating_add(1);
+            router.sleep(router.poll_interval()).await;
+        }
+    }
+
+    /// Stops or resumes serving requests, depending on whether the other nodes show that this node is misplaced.
+    pub(crate) fn check_membership(&self) {
+        let router = self.catalog.router();
+
+        if let Some(reason) = self.reason_to_stay_out() {
+            self.warnings.log(&reason);
+            router.note_membership(Membership::Refused(reason));
+        } else if !self.bootstrap.is_candidate() && self.catalog.view().head.is_some() {
+            router.withdraw_refusal();
+        }
+    }
+
+    /// The nodes in the settings that the stored cluster does not know, unless another node of that cluster is alive.
+    pub(crate) fn doubted_seeds(&self) -> Vec<NodeId> {
+        if self.catalog.view().has_live_peer(self.catalog.router().node_id()) {
+            return Vec::new();
+        }
+        self.addresses.unknown_seeds.keys().copied().collect()
+    }
+
+    /// An older copy of the store lacks the addresses of the nodes that were added since, so this node would reject
+    /// their greetings. Returns false if the log cannot be queried now.
+    async fn accept_logged_members(&self) -> bool {
+        let Ok(statuses) = self.catalog.router().node().statuses().await else { return false };
+        let mut members = statuses.iter().flat_map(|status| status.configuration.members());
+
+        let view = self.catalog.view();
+        let is_outdated = view.head.as_ref().is_some_and(|head| members.any(|member| !head.knows(member.node)));
+        if is_outdated && view.catalog_leader.is_none() {
+            self.addresses.accept_guests();
+        }
+        true
+    }
+
+    fn reason_to_stay_out(&self) -> Option<String> {
+        let handshakes = self.catalog.router().local().conflicts();
+        let foreign = self.conflicts.foreign_by_greeting();
+        let seeds = self.doubted_seeds();
+        let node = excluding_peer(&self.catalog.view(), &handshakes, &foreign, &seeds)?;
+
+        // A seed's id may be a placeholder, so the operator needs its address.
+        let mut text = self.conflicts.explain(node)?;
+        if let Some(address) = self.addresses.unknown_seeds.get(&node) {
+            text = text.replace(&format!("node {node} "), &format!("the node at {address} "));
+            if self.catalog.view().head.is_some() {
+                text.push_str(". If only that address is outdated, replace it or set identity");
+            }
+        }
+        Some(text)
+    }
+}
+
+/// The catalog's leader greets the nodes that do not poll. While there is no leader, the nodes that may become the
+/// leader greet all nodes, and so does a node that has just bootstrapped.
+fn nodes_to_greet(view: &View, own: NodeId, is_current: bool, leads: bool) -> Vec<NodeId> {
+    let Some(head) = &view.head else { return Vec::new() };
+    let listed = head.nodes.keys().copied();
+    let may_lead = head.wanted.contains(&own) || head.unreviewed == Some(0);
+
+    match is_current {
+        true if leads => listed.filter(|node| !view.alive.contains(node)).collect(),
+        false if may_lead => listed.collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// Returns a peer whose conflict shows that this node must not serve. One foreign node never stops a member, because
+/// a wrong address could then stop a healthy cluster.
+fn excluding_peer(
+    view: &View,
+    handshakes: &BTreeMap<NodeId, Conflict>,
+    foreign_by_greeting: &[NodeId],
+    doubted_seeds: &[NodeId],
+) -> Option<NodeId> {
+    let head = view.head.as_ref();
+    for (node, conflict) in handshakes {
+        if matches!(conflict, Conflict::OwnVersion(_)) && head.is_none_or(|head| head.nodes.contains_key(node)) {
+            return Some(*node);
+        }
+    }
+
+    let is_foreign = |node: &NodeId| match handshakes.get(node) {
+        Some(conflict) => matches!(conflict, Conflict::Identity(_) | Conflict::RejectedByPeer(Refusal::Cluster(_))),
+        None => head.is_some() && foreign_by_greeting.contains(node),
+    };
+
+    // Nodes that were only added do not count. They could otherwise stop a small cluster, which could not remove them.
+    let voters: Vec<NodeId> =
+        head.iter().flat_map(|head| head.members.configuration.voters()).map(|voter| voter.node).collect();
+    let completes_majority = voters.iter().copied().filter(is_foreign).nth(voters.len() / 2);
+
+    completes_majority.or_else(|| doubted_seeds.iter().copied().find(is_foreign))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::catalog::Head;
+    use crate::controller::fixtures::{head, ids};
+
+    /// Nodes 1 to 3 are the catalog's voters, and node 5 does not poll.
+    fn view() -> View {
+        let head = Head { unreviewed: None, ..head(&[1, 2, 3, 4, 5]) };
+        View { head: Some(head), alive: ids(&[1, 2, 3, 4]), ..View::default() }
+    }
+
+    #[test]
+    fn only_the_leader_or_its_possible_successors_greet() {
+        let cases = [
+            ("leader", 1, true, true, ids(&[5])),
+            ("follower", 2, true, false, ids(&[])),
+            ("voter without a leader", 2, false, false, ids(&[1, 2, 3, 4, 5])),
+            ("other node without a leader", 4, false, false, ids(&[])),
+        ];
+
+        for (name, own, is_current, leads, expected) in cases {
+            assert_eq!(nodes_to_greet(&view(), NodeId(own), is_current, leads), expected, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_foreign_minority_does_not_stop_a_member() {
+        let cases = [
+            ("one voter", 2, Conflict::Identity(7), ids(&[]), false),
+            ("a voter and two other nodes", 2, Conflict::Identity(7), ids(&[4, 5]), false),
+            ("two voters", 2, Conflict::Identity(7), ids(&[3]), true),
+            ("a doubted seed", 9, Conflict::Identity(7), ids(&[]), true),
+            ("a member needs a newer version", 5, Conflict::OwnVersion(2), ids(&[]), true),
+            ("a stranger needs a newer version", 8, Conflict::OwnVersion(2), ids(&[]), false),
+        ];
+
+        for (name, node, conflict, foreign, stops) in cases {
+            let handshakes = BTreeMap::from([(NodeId(node), conflict)]);
+            assert_eq!(excluding_peer(&view(), &handshakes, &foreign, &ids(&[9])).is_some(), stops, "{name}");
+        }
+    }
+}

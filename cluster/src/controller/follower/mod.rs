@@ -1,0 +1,275 @@
+//! Polls the catalog's leader, and passes its changes on to the rest of the node. Every node does this, including the
+//! leader itself and the nodes without a replica of the catalog. A poll is also the node's heartbeat.
+
+mod peers;
+mod polling;
+mod writer;
+
+pub(super) use writer::MetadataWriter;
+
+use super::client::CatalogClient;
+use super::compat::{self, FillLimit};
+use super::conflicts::different_clusters;
+use super::faults::ReplicaFaults;
+use super::messages::{Changes, Message, Notes, PollReply, Presence};
+use super::warnings::Warnings;
+use super::watchdog::Watchdog;
+use crate::addresses::Addresses;
+use crate::catalog::{CATALOG, Head, Manifest};
+use crate::codec::{decode_extended, encode_extended};
+use crate::router::Membership;
+use crate::settings::SharedSettings;
+use bytes::Bytes;
+use peers::Peers;
+use polling::{LeaderSearch, Outcome, OwnCluster, Sender};
+use raftyard_node::NodeId;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(super) struct CatalogFollower {
+    catalog: Arc<CatalogClient>,
+    addresses: Arc<Addresses>,
+    faults: Arc<ReplicaFaults>,
+    fills: Arc<FillLimit>,
+    warnings: Arc<Warnings>,
+    writer: MetadataWriter,
+    initial_nodes: Vec<NodeId>,
+    peers: Peers,
+    /// The settings that this node has warned about.
+    differing_settings: u32,
+}
+
+impl CatalogFollower {
+    pub(super) fn new(
+        catalog: &Arc<CatalogClient>,
+        addresses: &Arc<Addresses>,
+        faults: &Arc<ReplicaFaults>,
+        fills: &Arc<FillLimit>,
+        warnings: &Arc<Warnings>,
+        writer: MetadataWriter,
+        initial_nodes: Vec<NodeId>,
+    ) -> CatalogFollower {
+        CatalogFollower {
+            catalog: Arc::clone(catalog),
+            addresses: Arc::clone(addresses),
+            faults: Arc::clone(faults),
+            fills: Arc::clone(fills),
+            warnings: Arc::clone(warnings),
+            writer,
+            initial_nodes,
+            peers: Peers::default(),
+            differing_settings: 0,
+        }
+    }
+
+    /// Polls until this node has seen its own removal.
+    pub(super) async fn run(&mut self, watchdog: &Watchdog) {
+        let catalog = Arc::clone(&self.catalog);
+        let router = catalog.router();
+        let mut search = LeaderSearch::default();
+
+        loop {
+            let target = search.next_target(catalog.view().head.as_ref(), self.addresses.nodes());
+            let outcome = self.poll(target, watchdog).await;
+            if matches!(outcome, Outcome::Complete(_)) && router.membership() == Membership::Removed {
+                break;
+            }
+
+            if let Some(pause) = search.handle_outcome(outcome, router.poll_interval()) {
+                router.note_membership(if catalog.is_current() {
+                    Membership::Member
+                } else {
+                    Membership::OutOfContact
+                });
+                router.pause_between_polls(pause).await;
+            }
+        }
+
+        tracing::warn!("{}", router.permanent_failure().map(|problem| problem.details).unwrap_or_default());
+    }
+
+    async fn poll(&mut self, target: NodeId, watchdog: &Watchdog) -> Outcome {
+        let router = self.catalog.router();
+        let sent_at = router.now();
+        let poll = self.encode_poll(target, watchdog);
+        let reply = router.call(router.call_timeout(), target, poll).await;
+
+        match reply.ok().and_then(|reply| decode_extended::<_, Notes>(&reply).ok()) {
+            Some((PollReply::Changes(changes), notes)) => match self.check_sender(target, &changes, notes.as_ref()) {
+                Ok(()) => self.handle_changes(target, *changes, notes, sent_at).await,
+                Err(conflict) => {
+                    self.warnings.log(&conflict);
+                    Outcome::Foreign
+                }
+            },
+            Some((PollReply::NotLeader(hint), _)) => {
+                // The sender may follow another cluster's catalog, whose leader has the id of a node of this cluster.
+                let unknown = hint.filter(|(leader, _)| !self.catalog.view().knows(*leader));
+                self.addresses.extend(unknown);
+                Outcome::NotLeader(hint.map(|(leader, _)| leader))
+            }
+            None => Outcome::NoReply,
+        }
+    }
+
+    fn encode_poll(&self, target: NodeId, watchdog: &Watchdog) -> Bytes {
+        let router = self.catalog.router();
+        let supported = self.catalog.supported();
+        let has_read = self.catalog.view().complete_at.is_some();
+
+        // An older version makes this cluster's catalog send its head, which confirms the node.
+        let version = self.catalog.view().version;
+        let version = if router.is_confirmed(target) { version } else { version.saturating_sub(1) };
+
+        let poll =
+            Message::Poll { version, cores: router.node().cores(), replicas_missing: self.faults.missing_count() };
+        let presence = Presence {
+            identity: router.local().identity(),
+            release: env!("CARGO_PKG_VERSION").to_owned(),
+            supported,
+            promised: self.writer.promised(),
+            settings: self.catalog.configured(),
+            has_read,
+            vitals: watchdog.vitals(),
+        };
+        encode_extended(&poll, (!compat::imitates_format_1(supported)).then_some(presence))
+    }
+
+    /// Checks that the changes come from this node's cluster.
+    fn check_sender(&self, node: NodeId, changes: &Changes, notes: Option<&Notes>) -> Result<(), String> {
+        let router = self.catalog.router();
+        let ours = router.local().identity();
+        let theirs = notes.and_then(|notes| notes.manifest.as_ref()).map(|manifest| manifest.identity);
+        let sender =
+            Sender { node, is_confirmed: router.is_confirmed(node), head: changes.head.as_ref(), identity: theirs };
+
+        let view = self.catalog.view();
+        let own =
+            OwnCluster { node: router.node_id(), identity: ours, initial_nodes: &self.initial_nodes, view: &view };
+        if own.is_foreign(&sender) { Err(different_clusters(own.node, ours, node, theirs)) } else { Ok(()) }
+    }
+
+    async fn handle_changes(
+        &mut self,
+        leader: NodeId,
+        changes: Changes,
+        notes: Option<Notes>,
+        sent_at: Duration,
+    ) -> Outcome {
+        let catalog = Arc::clone(&self.catalog);
+        let router = catalog.router();
+
+        router.confirm(changes.alive.iter().copied().chain([leader]));
+        router.local().routes().set_leader(CATALOG, Some(leader));
+        let notes = compat::handle_notes(router, &self.fills, &changes.alive, notes);
+
+        let has_new_promise = self.follow_versions(&notes).await;
+        let is_first_read = catalog.view().complete_at.is_none();
+        self.follow_nodes(&changes, &notes).await;
+
+        // The next poll must count the absent replicas, even if they have not been visited by then.
+        let update = catalog.handle_changes(leader, changes, notes, sent_at);
+        for group in update.absent {
+            self.faults.set_missing(group, true);
+        }
+        for group in update.affected {
+            router.local().activities().wake(group);
+        }
+        if !update.is_complete {
+            return Outcome::Partial(leader);
+        }
+
+        // The leader waits for both facts before it counts this node as alive.
+        if (has_new_promise || is_first_read) && router.membership() != Membership::Removed {
+            router.request_refresh();
+        }
+        Outcome::Complete(leader)
+    }
+
+    /// Adopts and stores the manifest and the requested promise. Returns whether the node has stored a new promise.
+    async fn follow_versions(&mut self, notes: &Notes) -> bool {
+        let promised = self.writer.promised();
+        if let Some(manifest) = &notes.manifest {
+            self.warn_of_ignored_settings(manifest.settings);
+            self.adopt_manifest(Arc::clone(manifest));
+        }
+
+        let promise = notes.promise.lowest(self.catalog.supported());
+        if let Err(error) = self.writer.store_promise(promise).await {
+            self.warnings.log(&format!("cannot store the cluster's identity and versions: {error}"));
+        }
+        self.writer.promised() != promised
+    }
+
+    fn warn_of_ignored_settings(&mut self, settings: SharedSettings) {
+        let differences = settings.differences(self.catalog.configured());
+        let previous = std::mem::replace(&mut self.differing_settings, differences);
+
+        if differences != previous && differences != 0 {
+            let names = SharedSettings::names(differences).join(", ");
+            tracing::warn!(
+                ?settings,
+                "this node ignores its own values of {names}, because the cluster has other values; call \
+                 change_settings, or restart all nodes with the new values"
+            );
+        }
+    }
+
+    fn adopt_manifest(&self, manifest: Arc<Manifest>) {
+        let local = self.catalog.router().local();
+        let has_differing_changed = local.manifest().is_some_and(|known| known.differing != manifest.differing);
+        let has_new_settings = manifest.settings != self.catalog.settings();
+        local.set_manifest(manifest);
+
+        if has_new_settings {
+            local.activities().note_new_limits();
+        }
+        if has_new_settings || has_differing_changed {
+            local.activities().wake_leaders();
+        }
+    }
+
+    /// Passes the changes of the nodes to the transport and to the store.
+    async fn follow_nodes(&mut self, changes: &Changes, notes: &Notes) {
+        let router = self.catalog.router();
+
+        if let Some(head) = &changes.head
+            && self.peers.handle_head(router.node_id(), head)
+        {
+            self.update_transport(head);
+            self.writer.queue_head(head.clone());
+        }
+        if let Err(error) = self.writer.store_head().await {
+            tracing::debug!(%error, "cannot store the addresses of the nodes");
+        }
+
+        self.doubt_nodes(&changes.alive, notes);
+        for node in self.peers.take_banned(&changes.alive) {
+            self.addresses.remove(node);
+            router.node().retire_node(node);
+        }
+    }
+
+    fn update_transport(&self, head: &Head) {
+        let router = self.catalog.router();
+        let own = router.node_id();
+
+        let departing = self.peers.departing().filter_map(|node| Some((node, self.addresses.get(node)?)));
+        self.addresses.set_members(departing.chain(head.addresses()).collect());
+        self.addresses.check_listen(own);
+
+        if head.removed.contains(&own) {
+            router.end_membership(Membership::Removed);
+        }
+        router.reach().set_peers(head.nodes.keys().copied().filter(|node| *node != own).collect());
+    }
+
+    /// Checks the nodes that other nodes cannot reach, and those that have just stopped polling.
+    fn doubt_nodes(&self, alive: &[NodeId], notes: &Notes) {
+        let view = self.catalog.view();
+        let suspected = notes.verdicts.iter().flat_map(|verdicts| &verdicts.suspected);
+        let silent = view.alive.iter().filter(|node| !alive.contains(node));
+
+        self.catalog.router().reach().doubt(suspected.chain(silent).copied());
+    }
+}

@@ -1,0 +1,138 @@
+//! Serves the polls of all nodes, and remembers the last poll of each node.
+
+use super::contacts::{Contact, Contacts};
+use crate::addresses::Addresses;
+use crate::catalog::{CATALOG, Catalog, Command, Manifest};
+use crate::config::FRESH_FOR;
+use crate::controller::client::CatalogClient;
+use crate::controller::compat;
+use crate::controller::conflicts::Conflicts;
+use crate::controller::messages::{Changes, Notes, PollReply};
+use crate::health::Poll;
+use crate::identity::ClusterId;
+use crate::lock::lock;
+use raftyard_node::{NodeId, ReadMode};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+/// The number of call timeouts for which a newcomer's poll counts as recent. Each of its polls may wait for a timeout,
+/// and it also tries the other nodes.
+const NEWCOMER_FRESH_FOR: u32 = 16;
+
+pub(crate) struct PollServer {
+    catalog: Arc<CatalogClient>,
+    addresses: Arc<Addresses>,
+    conflicts: Arc<Conflicts>,
+    /// This lock comes after that of the catalog's replica.
+    contacts: Mutex<Contacts>,
+}
+
+impl PollServer {
+    pub(in crate::controller) fn new(
+        catalog: &Arc<CatalogClient>,
+        addresses: &Arc<Addresses>,
+        conflicts: &Arc<Conflicts>,
+    ) -> PollServer {
+        PollServer {
+            catalog: Arc::clone(catalog),
+            addresses: Arc::clone(addresses),
+            conflicts: Arc::clone(conflicts),
+            contacts: Mutex::new(Contacts::new(catalog.router().poll_interval() * FRESH_FOR)),
+        }
+    }
+
+    /// Returns the reply and its notes, which still lack the verdicts.
+    pub(super) async fn serve(&self, sender: NodeId, contact: Contact) -> (PollReply, Option<Notes>) {
+        let router = self.catalog.router();
+        let Contact { at, version, .. } = contact;
+
+        // Nodes delete replicas because of this reply, so it must never be older than an earlier one.
+        if let Err(error) = router.node().group(CATALOG).read_barrier(ReadMode::Index).await {
+            return (self.redirect(error.leader()), None);
+        }
+        let Some(replica) = &*router.local().catalog() else { return (PollReply::NotLeader(None), None) };
+
+        let is_format_1 = compat::imitates_format_1(self.catalog.supported());
+        let wants_notes = contact.presence.is_some() && !is_format_1;
+        let mut contacts = lock(&self.contacts);
+        if contact.is_from_member(replica.manifest.as_ref()) || is_format_1 {
+            contacts.note_member(sender, contact);
+        } else if wants_notes {
+            contacts.note_newcomer(sender, contact);
+        } else {
+            return (PollReply::NotLeader(None), None);
+        }
+
+        let alive = contacts.alive(at);
+        let replicas_missing = contacts.replicas_missing(&alive);
+        let head = (replica.head.version != version).then(|| replica.head.clone());
+        let notes = wants_notes.then(|| self.notes(&contacts, replica, &alive, head.is_some()));
+        let (entries, version) = replica.changes_after(version, self.catalog.message_bytes());
+
+        (PollReply::Changes(Box::new(Changes { head, entries, version, alive, replicas_missing })), notes)
+    }
+
+    pub(super) fn last_polls(&self) -> BTreeMap<NodeId, Poll> {
+        lock(&self.contacts).polls()
+    }
+
+    /// The command that establishes or changes the manifest, if the polls call for one.
+    pub(super) fn next_manifest_command(&self) -> Option<Command> {
+        let router = self.catalog.router();
+        let Some(Catalog { head, manifest, .. }) = &*router.local().catalog() else { return None };
+        let contacts = lock(&self.contacts);
+
+        let command = match manifest {
+            Some(manifest) => Command::Amend(Box::new(contacts.next_amendment(head, manifest, router.now())?)),
+            None => {
+                let versions = contacts.common_promise(head, router.now())?;
+                let identity = ClusterId::new(router.environment().nonce())?;
+                let manifest = Manifest::new(identity, versions, self.catalog.configured());
+                Command::Establish(Box::new(manifest), head.nodes.keys().copied().collect())
+            }
+        };
+        (!compat::imitates_format_1(self.catalog.supported())).then_some(command)
+    }
+
+    fn redirect(&self, hint: Option<NodeId>) -> PollReply {
+        let router = self.catalog.router();
+        let routed = router.local().routes().destination(CATALOG, [].into()).leader;
+        let leader = hint.or(routed.filter(|leader| *leader != router.node_id()));
+
+        PollReply::NotLeader(leader.and_then(|leader| Some((leader, self.addresses.get(leader)?))))
+    }
+
+    fn notes(&self, contacts: &Contacts, replica: &Catalog, alive: &[NodeId], has_changed: bool) -> Notes {
+        let manifest = replica.manifest.as_ref();
+        let absent = replica.head.nodes.keys().filter(|node| !alive.contains(node));
+        let explain = |node| {
+            self.conflicts.explain(node).or_else(|| self.explain_newcomer(node, contacts.newcomer(node)?, manifest))
+        };
+
+        Notes {
+            manifest: manifest.filter(|_| has_changed).cloned().map(Arc::new),
+            promise: contacts.requested_promise(&replica.head, manifest, self.catalog.router().now()),
+            nodes: alive.iter().filter_map(|node| Some((*node, contacts.describe(*node, manifest)?))).collect(),
+            lagging: contacts.lagging(replica.last_listed),
+            problems: absent.filter_map(|node| Some((*node, explain(*node)?))).collect(),
+            verdicts: None,
+        }
+    }
+
+    /// Returns why the polls of a node do not count.
+    fn explain_newcomer(&self, node: NodeId, contact: &Contact, manifest: Option<&Manifest>) -> Option<String> {
+        let router = self.catalog.router();
+        let is_recent = router.now() < contact.at + router.call_timeout() * NEWCOMER_FRESH_FOR;
+        let presence = contact.presence.as_ref().filter(|_| is_recent)?;
+
+        if manifest.is_some_and(|manifest| presence.supported.format < manifest.versions.format) {
+            return Some(format!("its release {} is too old for this cluster; upgrade it", presence.release));
+        }
+
+        // A node that has restarted on a wrong address never receives the catalog.
+        let address = self.addresses.get(node).filter(|_| router.reach().is_unreachable(node))?;
+        Some(format!(
+            "it polls, but the catalog's leader cannot connect to it at {address}; check its address and the network"
+        ))
+    }
+}

@@ -1,0 +1,193 @@
+//! The calls between the controllers of two nodes. The order of all fields and variants is part of the wire format.
+
+use crate::catalog::{BootstrapPlan, Entry, Head, Manifest, Versions};
+use crate::codec::encode;
+use crate::health::Diagnosis;
+use crate::identity::ClusterId;
+use crate::partition::Attempt;
+use crate::quarantine::Mark;
+use crate::reconcile::Mismatch;
+use crate::scheduler::Overview;
+use crate::settings::SharedSettings;
+use crate::vitals::{Verdicts, Vitals};
+use raftyard_node::entries::LogIndex;
+use raftyard_node::{GroupId, NodeId, ReplicaId};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Message {
+    /// The reply is a `bool`.
+    Confirm(Attempt, Confirmation),
+    /// Asks the catalog's leader for the changes after `version`, and shows that the sender is alive. The reply is a
+    /// [`PollReply`]. Since format 2, the call is extended by a [`Presence`], and the reply by [`Notes`].
+    Poll { version: u64, cores: u16, replicas_missing: usize },
+    /// Asks the leader of a group to resolve a mismatch with the sender. The reply is empty.
+    Mismatch(GroupId, Mismatch),
+    /// Asks a node to fsync its store. The reply is `true`, and the call is dropped if the fsync fails. A node that has
+    /// lost log records extends the reply by `true`.
+    Sync,
+    /// The reply is the receiver's [`Introduction`].
+    Greeting(Box<Introduction>),
+    /// Asks a partition's leader to compare its replicas within a timeout. The reply is `None` from any other node, and
+    /// otherwise a result with a `Verification`.
+    Verify(GroupId, Duration),
+    /// Asks a partition's leader to remove a member. The reply is like that of `Verify`, but has no value.
+    Discard(GroupId, ReplicaId),
+    /// Reads a snapshot that `Query::Export` or `Command::Capture` has opened. The reply is a `Result<Option<Bytes>,
+    /// String>`.
+    Chunk { export: u64, number: u64, bytes_max: usize },
+    /// The reply is empty.
+    Ping,
+    /// Asks for the groups that a node leads, after this id. `survey.rs` has the reply.
+    Led { after: GroupId },
+    /// Asks the catalog's leader for the health of the nodes and for its operations. The reply is an
+    /// `Option<Briefing>`.
+    Brief,
+    /// Version 0.1.4 drops these calls.
+    Integrity(IntegrityCall),
+}
+
+/// What a node knows about its cluster.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Introduction {
+    pub(super) identity: Option<ClusterId>,
+    /// `None` unless the node has bootstrapped or joined a cluster.
+    pub(super) head: Option<Head>,
+    pub(super) plan: Option<BootstrapPlan>,
+    pub(super) intent: Intent,
+    /// In a reply, why the node does not join the sender.
+    pub(super) objection: Option<String>,
+}
+
+/// What a node wants to do with its plan.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Intent {
+    #[default]
+    None,
+    /// The node is one of the `initial_nodes`.
+    Bootstrap,
+    /// The operator has called `create`.
+    Create,
+}
+
+/// What a node tells the catalog's leader about itself.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Presence {
+    pub(super) identity: Option<ClusterId>,
+    pub(super) release: String,
+    pub(super) supported: Versions,
+    pub(super) promised: Versions,
+    /// The values with which the node was started.
+    pub(super) settings: SharedSettings,
+    /// Whether the node has accepted the whole catalog as that of its cluster, and so knows which replicas it lacks.
+    pub(super) has_read: bool,
+    pub(super) vitals: Vitals,
+}
+
+/// What the catalog's leader adds to its changes.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Notes {
+    /// It is sent together with the head.
+    pub(super) manifest: Option<Arc<Manifest>>,
+    /// The versions that the node should promise.
+    pub(super) promise: Versions,
+    /// The nodes that are alive, unless they run version 0.1.3.
+    pub(crate) nodes: BTreeMap<NodeId, NodeNotes>,
+    /// The nodes that may not have counted their missing replicas of the newest partitions.
+    pub(crate) lagging: BTreeSet<NodeId>,
+    /// Why nodes that are not alive cannot take part.
+    pub(crate) problems: BTreeMap<NodeId, String>,
+    /// `None` while a new leader has not judged all nodes.
+    pub(super) verdicts: Option<Verdicts>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct NodeNotes {
+    pub(crate) release: String,
+    pub(crate) application_version: u64,
+    /// See [`SharedSettings::differences`].
+    pub(crate) differing_settings: u32,
+}
+
+/// A stage of a merge that every member of the target must reach.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) enum Confirmation {
+    /// The node has applied the start of the merge, and has the source.
+    Prepared,
+    /// The node has also applied the freeze, and has fsynced both.
+    Frozen,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum PollReply {
+    Changes(Box<Changes>),
+    /// The leader may have been added after the sender has last seen the nodes, so its address is included.
+    NotLeader(Option<(NodeId, SocketAddr)>),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Changes {
+    /// `None` if nothing has changed.
+    pub(super) head: Option<Head>,
+    pub(super) entries: Vec<Entry>,
+    /// The version up to which `entries` is complete. If it is below the head's version, more changes follow.
+    pub(super) version: u64,
+    /// The nodes that have polled recently.
+    pub(super) alive: Vec<NodeId>,
+    /// The number of missing replicas, for each of these nodes that has any.
+    pub(super) replicas_missing: BTreeMap<NodeId, usize>,
+}
+
+/// What the catalog's leader adds to the status.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Briefing {
+    pub(crate) diagnoses: BTreeMap<NodeId, Diagnosis>,
+    pub(crate) is_outage: bool,
+    pub(crate) overview: Overview,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum IntegrityCall {
+    /// The reply is an `Option<Condition>`, which is `None` if the node has no data of the partition.
+    Inspect(GroupId),
+    /// Notifies a partition's leader of a replica that needs its attention. The reply is empty.
+    Report(GroupId, Condition),
+    /// Continues to hash a capture. The reply is an `Option<Digest>`, which is `None` until the hash is complete.
+    Hash { capture: u64, is_probe: bool },
+    /// Closes a capture. The reply is empty.
+    Close(u64),
+    /// Asks for the quarantined replicas that a node knows of. The reply is a page of them.
+    List { after: Option<(GroupId, NodeId)>, bytes_max: usize },
+}
+
+/// What a replica reports about itself.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Condition {
+    pub(super) replica: ReplicaId,
+    pub(crate) mark: Mark,
+    /// The position of the store.
+    pub(super) applied: LogIndex,
+    pub(super) is_running: bool,
+    /// Whether the node hands over its leaders.
+    pub(super) is_draining: bool,
+    /// The number of this replica's snapshots that have resulted in a faulty learner during the current move.
+    pub(super) failed_copies: u32,
+}
+
+/// Takes items until they fill a message.
+pub(super) fn take_message<T: Serialize>(bytes_max: usize, mut next: impl FnMut() -> Option<T>) -> Vec<T> {
+    let mut items = Vec::new();
+    let mut bytes = 0;
+
+    while bytes < bytes_max
+        && let Some(item) = next()
+    {
+        bytes += encode(&item).len();
+        items.push(item);
+    }
+    items
+}

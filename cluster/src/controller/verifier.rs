@@ -1,0 +1,204 @@
+//! The operator's requests to compare, replace and trust replicas, and the periodic comparison.
+
+use super::client::CatalogClient;
+use super::compat;
+use super::integrity::{Auditor, Verification, check_discard, publish};
+use super::messages::Message;
+use super::view::{Placement, View};
+use crate::catalog::{CATALOG, Entry};
+use crate::codec::{decode, encode};
+use crate::error::{OperationError, Rejection};
+use crate::partition::Record;
+use crate::problem::Problem;
+use crate::quarantine::{Mark, QuarantineReason, Ruling};
+use crate::range::Descriptor;
+use crate::router::Router;
+use raftyard_node::errors::Cause;
+use raftyard_node::requests::MemberChange;
+use raftyard_node::status::RoleName;
+use raftyard_node::{GroupId, NodeId, ReplicaId};
+use serde::de::DeserializeOwned;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The first comparison starts at most this long after the node, so that frequent restarts do not prevent it.
+const FIRST_PAUSE_MAX: Duration = Duration::from_secs(3600);
+/// How often a node checks whether a comparison is due.
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
+/// The time that the replicas get for a comparison in the background.
+const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(600);
+/// A partition counts as at least this large, which limits the number of comparisons per second.
+const PARTITION_BYTES_MIN: u64 = 256 << 10;
+
+pub(crate) struct Verifier {
+    catalog: Arc<CatalogClient>,
+    auditor: Arc<Auditor>,
+}
+
+impl Verifier {
+    pub(super) fn new(catalog: &Arc<CatalogClient>, auditor: &Arc<Auditor>) -> Verifier {
+        Verifier { catalog: Arc::clone(catalog), auditor: Arc::clone(auditor) }
+    }
+
+    pub(crate) async fn replace_replica(&self, partition: &Descriptor, node: NodeId) -> Result<(), OperationError> {
+        let router = self.catalog.router();
+        let group = partition.group;
+        let record = current_record(router, partition).await?;
+
+        let absent = || Rejection::Invalid(format!("partition {group} has no replica on node {node}"));
+        let replica = record.members.configuration.member_on(node).ok_or_else(absent)?.replica;
+        ask_leader::<()>(router, partition, &Message::Discard(group, replica)).await?;
+
+        // The status would otherwise still be settled.
+        let is_listed = |entry: &Entry| entry.members.configuration.node_of(replica).is_some();
+        let is_gone = |view: &View| (!view.entries.get(group).is_some_and(is_listed)).then_some(());
+        self.catalog.wait_for(router.request_timeout(), is_gone).await.ok_or(OperationError::InProgress)
+    }
+
+    /// Ends the quarantine of one voter, and marks all other members as differing from it.
+    pub(crate) async fn trust_replica(&self, partition: &Descriptor, node: NodeId) -> Result<(), OperationError> {
+        let router = self.catalog.router();
+        let group = partition.group;
+        let rejected = |problem: String| Err(Rejection::Invalid(problem).into());
+        router.expected_manifest().await;
+        if !router.local().has_integrity_format() {
+            return rejected("trusting a replica needs version 0.1.5 on all nodes; complete the upgrade".to_owned());
+        }
+
+        let record = current_record(router, partition).await?;
+
+        let marks = self.auditor.marks_of_voters(&record).await;
+        if let Some((sound, _)) = marks.iter().find(|(_, mark)| !mark.is_quarantined()) {
+            return rejected(format!("partition {group} has a sound replica on node {sound}, so it needs no decision"));
+        }
+        if !marks.contains_key(&node) {
+            return rejected(format!(
+                "partition {group} has no running voter on node {node}; see the cluster's status"
+            ));
+        }
+
+        let ruling = |other| if other == node { Ruling::Trust } else { Ruling::Quarantine(QuarantineReason::Differs) };
+        let rulings: Vec<_> = record.members.nodes().into_iter().map(|other| (other, ruling(other))).collect();
+        Ok(publish(router, &partition.range, &rulings).await?)
+    }
+
+    /// Compares the replicas, and quarantines those that differ. Returns `None` unless this node leads the partition.
+    pub(super) async fn compare(&self, group: GroupId, timeout: Duration) -> Option<Result<Verification, Rejection>> {
+        let router = self.catalog.router();
+        router.expected_manifest().await;
+
+        match router.local().has_integrity_format() {
+            true => self.auditor.verify(&self.catalog, group, timeout).await.map(Ok),
+            false => compat::compare_in_format_2(&self.catalog, group, timeout).await.map(Ok),
+        }
+    }
+
+    /// Removes a member. Its node is still wanted, so the leader then adds a new replica there. Returns `None` unless
+    /// this node leads the partition and can change its members.
+    pub(super) async fn discard(&self, group: GroupId, replica: ReplicaId) -> Option<Result<(), Rejection>> {
+        let handle = self.catalog.router().node().group(group);
+        let status = handle.status().await.ok().filter(|status| status.role == RoleName::Leader)?;
+        if status.configuration.node_of(replica).is_none() {
+            return (status.configuration_index <= status.commit_index).then_some(Ok(()));
+        }
+
+        let placement = self.catalog.view().placement(group);
+        let wanted = if let Placement::Listed { wanted, .. } = placement { wanted } else { Vec::new() };
+        if let Err(problem) = check_discard(&status, replica, &wanted) {
+            return Some(Err(Rejection::Invalid(problem)));
+        }
+
+        let sound = self.auditor.voters_except(&status, Mark::is_faulty).await;
+        if sound.iter().all(|(voter, _)| voter.replica == replica) {
+            let problem =
+                format!("partition {group} has no other sound replica; if all are quarantined, trust one of them");
+            return Some(Err(Rejection::Invalid(problem)));
+        }
+
+        let changes = vec![MemberChange::Remove(replica)];
+        handle.change_membership_if(status.configuration_index, changes, "").await.ok().map(|_| Ok(()))
+    }
+
+    /// Compares the partitions that this node leads, one at a time, once per `verify_interval`.
+    pub(super) async fn run(&self) {
+        let router = self.catalog.router();
+        let mut round_started = router.now();
+        let mut pause_max = FIRST_PAUSE_MAX;
+
+        loop {
+            let interval = self.catalog.settings().verify_interval;
+            let pause = if interval.is_zero() { CHECK_INTERVAL_MAX } else { interval.min(CHECK_INTERVAL_MAX) };
+            router.sleep(pause).await;
+
+            if !interval.is_zero() && router.now() - round_started >= interval.min(pause_max) {
+                round_started = router.now();
+                pause_max = Duration::MAX;
+                self.compare_led_partitions().await;
+            }
+        }
+    }
+
+    async fn compare_led_partitions(&self) {
+        let router = self.catalog.router();
+        let led = router.local().activities().led();
+
+        for group in led {
+            if group == CATALOG || self.catalog.settings().verify_interval.is_zero() {
+                continue;
+            }
+            self.compare(group, BACKGROUND_TIMEOUT).await;
+
+            let usage = self.catalog.view().entries.get(group).and_then(|entry| entry.usage).unwrap_or_default();
+            let bytes = usage.bytes.max(PARTITION_BYTES_MIN);
+            let seconds = bytes as f64 / self.catalog.settings().verify_bytes_per_second as f64;
+            router.sleep(Duration::from_secs_f64(seconds.min(FIRST_PAUSE_MAX.as_secs_f64()))).await;
+        }
+    }
+}
+
+/// Asks a partition's leader to compare the replicas.
+pub(crate) async fn verify(router: &Router, partition: &Descriptor) -> Result<Verification, OperationError> {
+    ask_leader(router, partition, &Message::Verify(partition.group, router.request_timeout())).await
+}
+
+/// Reads a partition's record, and checks that its range is still the one that the operator has named.
+async fn current_record(router: &Router, partition: &Descriptor) -> Result<Arc<Record>, OperationError> {
+    let record = router.describe(partition.group, router.request_timeout()).await?;
+    if record.descriptor.range != partition.range {
+        return Err(Rejection::Stale(partition.group).into());
+    }
+    Ok(record)
+}
+
+/// Calls the members of a partition until its leader has replied.
+async fn ask_leader<T: DeserializeOwned>(
+    router: &Router,
+    partition: &Descriptor,
+    message: &Message,
+) -> Result<T, OperationError> {
+    let group = partition.group;
+    let timeout = router.request_timeout();
+    let mut backoff = router.backoff(timeout);
+
+    loop {
+        if router.local().routes().is_merged_away(partition) {
+            return Err(Rejection::Stale(group).into());
+        }
+
+        let destination = router.local().routes().locate_group(group);
+        let nodes: Vec<NodeId> =
+            destination.iter().flat_map(|to| to.leader.iter().chain(&*to.nodes)).copied().collect();
+        for node in nodes.into_iter().filter(|node| router.is_confirmed(*node)) {
+            // The leader may need one timeout for its work, and another one to record the result.
+            let reply = router.call(timeout * 2, node, encode(message)).await;
+            if let Some(result) = reply.ok().and_then(|reply| decode::<Option<Result<T, Rejection>>>(&reply).ok()?) {
+                return Ok(result?);
+            }
+        }
+
+        if router.permanent_failure().is_some() || !backoff.pause().await {
+            let cause = format!("partition {group} has no leader that runs version 0.1.4 or later");
+            return Err(router.unavailable_or_failed(Problem::new(Cause::NoLeader, cause)).into());
+        }
+    }
+}
