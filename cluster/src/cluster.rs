@@ -5,6 +5,7 @@ use crate::catalog::{Amendment, Catalog, Command, Head, NodeChange, NodeState};
 use crate::config::{ClusterConfig, NodeSpec};
 use crate::controller::{self, Handles, Verification, View};
 use crate::controls::Boundaries;
+#[cfg(feature = "simulation")]
 use crate::environment::BoxFuture;
 use crate::environment::{Environment, Operation};
 use crate::error::{OpenError, OperationError, Rejection, RequestError};
@@ -68,6 +69,7 @@ impl Cluster {
             proposal_timeout: builder.config().proposal_timeout,
             label: builder.label(),
             resolver: builder.options().resolver.clone(),
+            #[cfg(feature = "simulation")]
             is_previous_release: false,
         };
         // With a resolver, the catalog's addresses need not be used.
@@ -517,6 +519,7 @@ impl Cluster {
 
 impl PreparedCluster {
     /// Returns the cluster, and the future of its background work.
+    #[cfg(feature = "simulation")]
     #[must_use]
     pub fn start(self, node: Node, environment: Arc<dyn Environment>) -> (Cluster, BoxFuture<()>) {
         let router = self.router(node.detached(), environment);

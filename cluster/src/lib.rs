@@ -47,6 +47,7 @@ mod codec;
 mod config;
 mod controller;
 mod controls;
+#[cfg_attr(not(feature = "simulation"), allow(unreachable_pub))]
 mod environment;
 mod error;
 mod events;
@@ -68,6 +69,7 @@ mod routes;
 mod scheduler;
 mod service;
 mod settings;
+#[cfg_attr(not(feature = "simulation"), allow(unreachable_pub))]
 mod startup;
 mod status;
 mod store;
@@ -97,11 +99,14 @@ pub use store_error::StoreErrorKind;
 pub use vitals::{NodeCondition, Space};
 
 /// The parts that the simulator needs to run a cluster without threads. They are not part of the supported API.
+#[cfg(feature = "simulation")]
 #[doc(hidden)]
 pub mod simulation {
     pub use crate::backup::simulation::{pack_backup, unpack_backup};
     pub use crate::environment::{BoxFuture, Environment};
-    pub use crate::local::{StoredPartition, has_stored_identity, stored_catalog_members, stored_partitions};
+    pub use crate::local::simulation::{
+        StoredPartition, has_stored_identity, stored_catalog_members, stored_partitions,
+    };
     pub use crate::scheduler::model::Model;
     pub use crate::startup::{NodeSetup, PreparedCluster};
 }

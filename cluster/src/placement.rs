@@ -1,6 +1,6 @@
-//! Spreads groups over zones first, and then evenly over nodes and their cores, while moving few replicas. This module performs no
-//! I/O. It plans a whole placement at once, for the key-value server or your own placement service. A [`Cluster`](crate::Cluster)
-//! has a scheduler instead, which plans one operation at a time.
+//! Spreads groups over zones first, and then evenly over nodes and their cores, while moving few replicas. This module
+//! performs no I/O. It plans a whole placement at once, for the key-value server or your own placement service. A
+//! [`Cluster`](crate::Cluster) has a scheduler instead, which plans one operation at a time.
 
 use raftyard_node::cores::default_core_of;
 use raftyard_node::{GroupId, NodeId};

@@ -38,6 +38,7 @@ impl PartitionService {
     }
 
     /// The service of a node whose controller the caller runs.
+    #[cfg(feature = "simulation")]
     pub(crate) const fn without_thread(router: Arc<Router>) -> PartitionService {
         PartitionService { router, running: None, thread: None }
     }

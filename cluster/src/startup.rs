@@ -15,6 +15,7 @@ use crate::store::{PartitionStore, finds_data};
 use raftyard_node::label::{Label, Provenance};
 use raftyard_node::service::Credentials;
 use raftyard_node::settings::Resolver;
+#[cfg(feature = "simulation")]
 use raftyard_node::store::Store;
 use raftyard_node::{Node, NodeId};
 use raftyard_raft::planted::{Bug, planted};
@@ -42,7 +43,20 @@ pub struct NodeSetup {
     /// The application's resolver.
     pub resolver: Option<Arc<dyn Resolver>>,
     /// Whether the node behaves like version 0.1.3, which lets the simulator mix releases.
+    #[cfg(feature = "simulation")]
     pub is_previous_release: bool,
+}
+
+impl NodeSetup {
+    #[cfg(feature = "simulation")]
+    const fn imitates_format_1(&self) -> bool {
+        self.is_previous_release
+    }
+
+    #[cfg(not(feature = "simulation"))]
+    const fn imitates_format_1(&self) -> bool {
+        false
+    }
 }
 
 /// A cluster's store, before its node has started.
@@ -71,7 +85,7 @@ impl PreparedCluster {
         config.validate().map_err(OpenError::Config)?;
         let (local, Remembered { mut seen_head, metadata, is_recovered }) =
             Local::load(setup.id, true, Box::new(store))?;
-        let supported = match setup.is_previous_release {
+        let supported = match setup.imitates_format_1() {
             true => Versions { format: 1, application: 0 },
             false => Versions { format: FORMAT, application: config.application_version },
         };
@@ -92,19 +106,19 @@ impl PreparedCluster {
         }
 
         let log = setup.label.read()?;
-        if !setup.is_previous_release {
+        if !setup.imitates_format_1() {
             let identity = check_identities(&local, &metadata, log, &config)?.map_or(0, ClusterId::get);
             let version_min = metadata.manifest.as_ref().map_or(0, |manifest| manifest.versions.application);
             local.set_credentials(Credentials { identity, version: supported.application, version_min });
         }
         let is_initial = config.initial_nodes.iter().any(|node| node.id == setup.id);
         let asks_others =
-            config.initial_nodes.len() > 1 && !setup.is_previous_release && !planted(Bug::BootstrapWithoutAsking);
+            config.initial_nodes.len() > 1 && !setup.imitates_format_1() && !planted(Bug::BootstrapWithoutAsking);
         if local.is_store_new() && config.adopt_data && !config.is_join_only() && !(is_initial && config.may_create()) {
             return Err(OpenError::Config("adopt_data needs a node that may create the cluster".to_owned()));
         }
 
-        let may_be_lost = local.is_store_new() && (log.is_used || log.identity.is_some()) && !setup.is_previous_release;
+        let may_be_lost = local.is_store_new() && (log.is_used || log.identity.is_some()) && !setup.imitates_format_1();
         local.prepare(|transaction| {
             if transaction.is_store_new() && is_initial && config.may_create() && !asks_others && !may_be_lost {
                 let catalog = bootstrap(&config);
@@ -159,6 +173,7 @@ impl PreparedCluster {
     }
 
     /// The store that the node's cores must use.
+    #[cfg(feature = "simulation")]
     #[must_use]
     pub fn store(&self) -> Arc<dyn Store> {
         Arc::clone(&self.local) as Arc<dyn Store>

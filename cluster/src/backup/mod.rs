@@ -6,6 +6,7 @@
 mod copying;
 mod file;
 mod restore;
+#[cfg(feature = "simulation")]
 pub(crate) mod simulation;
 
 pub(crate) use restore::restore;

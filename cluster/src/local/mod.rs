@@ -18,6 +18,8 @@ mod positions;
 mod reads;
 mod records;
 mod samples;
+#[cfg(feature = "simulation")]
+pub(crate) mod simulation;
 mod snapshots;
 mod syncs;
 mod table;
@@ -28,7 +30,6 @@ pub(crate) use captures::{Digest, Fingerprint, SnapshotHasher};
 pub(crate) use integrity::Symptom;
 pub(crate) use metadata::NodeMetadata;
 pub(crate) use records::{Loaded, load as load_records};
-pub use records::{StoredPartition, has_stored_identity, stored_catalog_members, stored_partitions};
 pub(crate) use samples::Samples;
 pub(crate) use table::{Hosted, Table};
 pub(crate) use transaction::Transaction;

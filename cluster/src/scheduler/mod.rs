@@ -1,8 +1,9 @@
 //! Decides which operations the cluster performs, and in which order. This module performs no I/O, and runs on the catalog's leader.
 //!
-//! An operation changes a group's wanted nodes in the catalog, and the group's leader then takes the steps. The scheduler stores
-//! nothing else, so a new leader of the catalog resumes the copies that have started, and plans everything else from the members.
-//! A round takes time in proportion to what has changed, and not to the number of partitions.
+//! An operation changes a group's wanted nodes in the catalog, and the group's leader then takes the steps. The
+//! scheduler stores nothing else, so a new leader of the catalog resumes the copies that have started, and plans
+//! everything else from the members. A round takes time in proportion to what has changed, and not to the number of
+//! partitions.
 
 mod balance;
 mod board;
@@ -10,6 +11,7 @@ mod facts;
 mod inventory;
 mod leaders;
 mod merges;
+#[cfg(feature = "simulation")]
 pub(crate) mod model;
 mod needs;
 mod operations;

@@ -1,0 +1,68 @@
+//! Decodes a node's records, for the simulator's checks.
+
+use super::Hosted;
+use super::records::{Key, load};
+use crate::catalog::Head;
+use crate::codec::{decode, encode};
+use crate::partition::Phase;
+use crate::quarantine::QuarantineReason;
+use crate::range::Descriptor;
+use bytes::Bytes;
+use raftyard_node::entries::LogPosition;
+use raftyard_node::{Configuration, GroupId};
+use std::io;
+use std::sync::Arc;
+
+/// A partition as the simulator sees it in a node's records.
+#[derive(Clone, Debug)]
+pub struct StoredPartition {
+    /// The descriptor.
+    pub descriptor: Descriptor,
+    /// The right neighbour.
+    pub next: Option<GroupId>,
+    /// The members.
+    pub members: Arc<Configuration>,
+    /// The position of the data.
+    pub position: LogPosition,
+    /// Whether the partition has not been absorbed on this node.
+    pub owns_keys: bool,
+    /// Whether it is a frozen source.
+    pub is_frozen: bool,
+    /// Whether it takes no part in a merge.
+    pub is_idle: bool,
+    /// Why the data is quarantined, if it is.
+    pub quarantine: Option<QuarantineReason>,
+    /// Whether the data has come from a snapshot, and has not passed a comparison.
+    pub is_unchecked_copy: bool,
+}
+
+/// Returns the members of the catalog, if a node's records contain a replica of it.
+pub fn stored_catalog_members(records: &[(Bytes, Bytes)]) -> io::Result<Option<Arc<Configuration>>> {
+    let head_key = encode(&Key::CatalogHead);
+    let head = records.iter().find(|(key, _)| *key == head_key).map(|(_, value)| decode::<Head>(value));
+    Ok(head.transpose()?.map(|head| head.members.configuration))
+}
+
+/// Returns whether a node's replica of the catalog has an identity.
+#[must_use]
+pub fn has_stored_identity(records: &[(Bytes, Bytes)]) -> bool {
+    let manifest_key = encode(&Key::Manifest);
+    records.iter().any(|(key, _)| *key == manifest_key)
+}
+
+/// Decodes the partitions in a node's records.
+pub fn stored_partitions(records: Vec<(Bytes, Bytes)>) -> io::Result<Vec<StoredPartition>> {
+    let loaded = load(records)?;
+    let describe = |Hosted { record, position, .. }: &Hosted| StoredPartition {
+        descriptor: record.descriptor.clone(),
+        next: record.descriptor.next,
+        members: Arc::clone(&record.members.configuration),
+        position: *position,
+        owns_keys: record.phase != Phase::Merged,
+        is_frozen: matches!(record.phase, Phase::Frozen(_)),
+        is_idle: record.phase == Phase::Serving,
+        quarantine: loaded.marks.of(&record.descriptor.range).reason,
+        is_unchecked_copy: loaded.marks.of(&record.descriptor.range).is_unchecked_copy,
+    };
+    Ok(loaded.table.values().map(describe).collect())
+}
