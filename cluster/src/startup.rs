@@ -4,17 +4,18 @@
 //! bootstrapped, because the log would be replayed over initial partitions that lack any adopted or recovered data.
 
 use crate::addresses::Addresses;
-use crate::catalog::{CATALOG, CHARTER_FORMAT, FORMAT, Head, Versions, bootstrap};
+use crate::catalog::{CATALOG, FORMAT, Head, MANIFEST_FORMAT, Versions, bootstrap};
 use crate::config::ClusterConfig;
 use crate::error::OpenError;
 use crate::identity::ClusterId;
-use crate::local::{Local, Remembered, Standing};
+use crate::local::{Local, NodeMetadata, Remembered};
 use crate::partition::{INITIAL_POSITION, KEY_BYTES_MAX};
 use crate::range::KeyRange;
 use crate::store::{PartitionStore, finds_data};
 use raftyard_node::label::{Label, Provenance};
-use raftyard_node::service::{Affiliation, Credentials};
+use raftyard_node::service::Credentials;
 use raftyard_node::settings::Resolver;
+#[cfg(feature = "simulation")]
 use raftyard_node::store::Store;
 use raftyard_node::{Node, NodeId};
 use raftyard_raft::planted::{Bug, planted};
@@ -42,7 +43,20 @@ pub struct NodeSetup {
     /// The application's resolver.
     pub resolver: Option<Arc<dyn Resolver>>,
     /// Whether the node behaves like version 0.1.3, which lets the simulator mix releases.
+    #[cfg(feature = "simulation")]
     pub is_previous_release: bool,
+}
+
+impl NodeSetup {
+    #[cfg(feature = "simulation")]
+    const fn imitates_format_1(&self) -> bool {
+        self.is_previous_release
+    }
+
+    #[cfg(not(feature = "simulation"))]
+    const fn imitates_format_1(&self) -> bool {
+        false
+    }
 }
 
 /// A cluster's store, before its node has started.
@@ -53,7 +67,7 @@ pub struct PreparedCluster {
     pub(crate) addresses: Arc<Addresses>,
     pub(crate) supported: Versions,
     pub(crate) seen_head: Option<Head>,
-    pub(crate) standing: Standing,
+    pub(crate) metadata: NodeMetadata,
     /// Whether the store has no records although a node has run in the log directory.
     pub(crate) may_be_lost: bool,
     /// If the store was lost, the nodes that the log lists as members.
@@ -69,22 +83,22 @@ impl PreparedCluster {
         store: impl PartitionStore,
     ) -> Result<PreparedCluster, OpenError> {
         config.validate().map_err(OpenError::Config)?;
-        let (local, Remembered { mut seen_head, standing, is_recovered }) =
+        let (local, Remembered { mut seen_head, metadata, is_recovered }) =
             Local::load(setup.id, true, Box::new(store))?;
-        let supported = match setup.is_previous_release {
+        let supported = match setup.imitates_format_1() {
             true => Versions { format: 1, application: 0 },
             false => Versions { format: FORMAT, application: config.application_version },
         };
-        check_versions(supported, standing.promised)?;
+        check_versions(supported, metadata.promised)?;
         if local.is_store_new() {
-            let (store, all) = (&*local.store, KeyRange::default());
+            let (store, all) = (local.store(), KeyRange::default());
             if !config.adopt_data && store.has_data(&all)? {
                 return Err(OpenError::UnexpectedData);
             }
             // All nodes may share their settings, although only one of them has data.
             config.adopt_data = config.adopt_data && finds_data(store, &all)?;
         }
-        if is_recovered && config.identity.is_some() && standing.promised.format < CHARTER_FORMAT {
+        if is_recovered && config.identity.is_some() && metadata.promised.format < MANIFEST_FORMAT {
             return Err(OpenError::Mismatch(
                 "the store was recovered, and its new cluster has no identity yet; remove the setting identity"
                     .to_owned(),
@@ -92,20 +106,19 @@ impl PreparedCluster {
         }
 
         let log = setup.label.read()?;
-        if !setup.is_previous_release {
-            let identity = check_identities(&local, &standing, log, &config)?.map_or(0, ClusterId::get);
-            let version_min = standing.charter.as_ref().map_or(0, |charter| charter.versions.application);
-            let affiliation = local.affiliation.get_or_init(Arc::<Affiliation>::default);
-            affiliation.set_credentials(Credentials { identity, version: supported.application, version_min });
+        if !setup.imitates_format_1() {
+            let identity = check_identities(&local, &metadata, log, &config)?.map_or(0, ClusterId::get);
+            let version_min = metadata.manifest.as_ref().map_or(0, |manifest| manifest.versions.application);
+            local.set_credentials(Credentials { identity, version: supported.application, version_min });
         }
         let is_initial = config.initial_nodes.iter().any(|node| node.id == setup.id);
         let asks_others =
-            config.initial_nodes.len() > 1 && !setup.is_previous_release && !planted(Bug::BootstrapWithoutAsking);
+            config.initial_nodes.len() > 1 && !setup.imitates_format_1() && !planted(Bug::BootstrapWithoutAsking);
         if local.is_store_new() && config.adopt_data && !config.is_join_only() && !(is_initial && config.may_create()) {
             return Err(OpenError::Config("adopt_data needs a node that may create the cluster".to_owned()));
         }
 
-        let may_be_lost = local.is_store_new() && (log.is_used || log.identity.is_some()) && !setup.is_previous_release;
+        let may_be_lost = local.is_store_new() && (log.is_used || log.identity.is_some()) && !setup.imitates_format_1();
         local.prepare(|transaction| {
             if transaction.is_store_new() && is_initial && config.may_create() && !asks_others && !may_be_lost {
                 let catalog = bootstrap(&config);
@@ -125,7 +138,7 @@ impl PreparedCluster {
             addresses,
             supported,
             seen_head,
-            standing,
+            metadata,
             may_be_lost,
             former_peers: None,
         })
@@ -145,14 +158,14 @@ impl PreparedCluster {
         }
 
         let members = members.unwrap_or_default();
-        check_lost_store(self.local.own, &members, self.config.adopt_data)?;
+        check_lost_store(self.local.node_id(), &members, self.config.adopt_data)?;
         self.former_peers = Some(members);
 
         if is_labelled {
             // The next start would reject a store that has received a snapshot and lacks this promise.
-            self.standing.promised.format = CHARTER_FORMAT;
+            self.metadata.promised.format = MANIFEST_FORMAT;
             self.local.write_durably(|transaction| {
-                transaction.store_standing(&self.standing);
+                transaction.store_metadata(&self.metadata);
                 Ok(())
             })?;
         }
@@ -160,6 +173,7 @@ impl PreparedCluster {
     }
 
     /// The store that the node's cores must use.
+    #[cfg(feature = "simulation")]
     #[must_use]
     pub fn store(&self) -> Arc<dyn Store> {
         Arc::clone(&self.local) as Arc<dyn Store>
@@ -168,7 +182,7 @@ impl PreparedCluster {
 
 impl fmt::Debug for PreparedCluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PreparedCluster").field("node", &self.local.own).finish_non_exhaustive()
+        f.debug_struct("PreparedCluster").field("node", &self.local.node_id()).finish_non_exhaustive()
     }
 }
 
@@ -228,11 +242,11 @@ fn check_versions(supported: Versions, promised: Versions) -> Result<(), OpenErr
 /// Returns the identity on which the store, the log directory and the settings agree, if any of them has one.
 fn check_identities(
     local: &Local,
-    standing: &Standing,
+    metadata: &NodeMetadata,
     log: Provenance,
     config: &ClusterConfig,
 ) -> Result<Option<ClusterId>, OpenError> {
-    let stored = standing.identity().or(local.catalog().as_ref().and_then(|catalog| catalog.identity()));
+    let stored = metadata.identity().or(local.catalog().as_ref().and_then(|catalog| catalog.identity()));
     let logged = log.identity.and_then(ClusterId::new);
     if planted(Bug::ForeignStoreAccepted) {
         return Ok(None);
@@ -241,14 +255,14 @@ fn check_identities(
         identity.map_or("a cluster without an identity".to_owned(), |identity| format!("cluster {identity}"))
     };
     let is_initial = |position| position == INITIAL_POSITION;
-    let has_run = standing.charter.is_some()
+    let has_run = metadata.manifest.is_some()
         || !local.table().values().all(|hosted| is_initial(hosted.position))
         || local.state_of(CATALOG).is_some_and(|(position, _)| !is_initial(position));
-    // A node promises the charter's format first, then labels its log directory, and then stores the charter.
+    // A node promises the manifest's format first, then labels its log directory, and then stores the manifest.
     let is_foreign = match (stored, logged) {
         (Some(stored), Some(logged)) => stored != logged,
-        (_, None) => standing.charter.is_some(),
-        (None, Some(_)) => !local.is_store_new() && standing.promised.format < CHARTER_FORMAT,
+        (_, None) => metadata.manifest.is_some(),
+        (None, Some(_)) => !local.is_store_new() && metadata.promised.format < MANIFEST_FORMAT,
     };
     let problem = if has_run && !log.is_used {
         format!(

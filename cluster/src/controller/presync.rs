@@ -3,7 +3,7 @@
 //! Both operations fsync each store while writers wait, and that fsync could have to write hundreds of megabytes. An earlier fsync
 //! writes them while the partition still serves.
 
-use super::calls::Message;
+use super::messages::Message;
 use crate::codec::{decode_extended, encode, encode_extended};
 use crate::error::{OperationError, RequestError};
 use crate::problem::Problem;
@@ -26,7 +26,7 @@ pub(crate) async fn sync_and_split(
     key: &Bytes,
     child: GroupId,
 ) -> Result<(Descriptor, Descriptor), OperationError> {
-    let deadline = router.backoff(router.config.request_timeout);
+    let deadline = router.backoff(router.request_timeout());
     sync_members(router, parent.group).await?;
     router.split(parent, key, child, deadline.remaining()).await
 }
@@ -35,24 +35,29 @@ pub(crate) async fn sync_and_split(
 ///
 /// A node that has lost log records cannot create the child's replica, so it does not count. If the child then has no majority, this fails.
 async fn sync_members(router: &Router, parent: GroupId) -> Result<(), RequestError> {
-    let Some(members) = router.local.routes().locate_group(parent) else { return Ok(()) };
-    let timeout = router.config.merge_timeout.min(router.config.request_timeout / 2);
+    let Some(members) = router.local().routes().locate_group(parent) else { return Ok(()) };
+    let timeout = router.config().merge_timeout.min(router.request_timeout() / 2);
     let sync = |&node: &NodeId| {
         let reply = router.call(timeout, node, encode(&Message::Sync));
         async move { (node, reply.await.ok().and_then(|reply| decode_extended::<bool, bool>(&reply).ok())) }
     };
     let mut syncs: FuturesUnordered<_> = members.nodes.iter().map(sync).collect();
-    let (mut awaited_leader, mut synced, mut unable) = (members.leader, 0, None);
+
+    let mut awaited_leader = members.leader;
+    let mut synced = 0;
+    let mut unable = None;
     while let Some((node, reply)) = syncs.next().await {
         match reply {
             Some((_, Some(true))) => unable = Some(node),
             reply => synced += usize::from(reply.is_some()),
         }
+
         awaited_leader.take_if(|leader| *leader == node);
         if awaited_leader.is_none() && synced > members.nodes.len() / 2 {
             return Ok(());
         }
     }
+
     let Some(node) = unable.filter(|_| synced <= members.nodes.len() / 2) else { return Ok(()) };
     let details = format!(
         "node {node} has lost log records, so a new partition would have no majority; bring the other members back, or replace node {node}"
@@ -63,11 +68,12 @@ async fn sync_members(router: &Router, parent: GroupId) -> Result<(), RequestErr
 /// Serves all waiting calls with one fsync. The calls are dropped if the fsync fails, or if the store could not apply a split. A store
 /// may still complete its fsyncs while its writes fail or hang.
 pub(super) async fn serve(router: &Router, waiting: flume::Receiver<Call>) {
-    let reply = encode_extended(&true, router.node.has_lost_records().then_some(true));
+    let reply = encode_extended(&true, router.node().has_lost_records().then_some(true));
+
     while let Ok(first) = waiting.recv_async().await {
         let calls: Vec<Call> = waiting.drain().chain([first]).collect();
         match router.unblock(Store::sync).await {
-            Ok(()) if !router.local.monitor.completes_writes_within(router.config.merge_timeout / 2) => {}
+            Ok(()) if !router.local().monitor().completes_writes_within(router.config().merge_timeout / 2) => {}
             Ok(()) => calls.into_iter().for_each(|call| call.reply(reply.clone())),
             Err(error) => tracing::debug!(%error, "cannot sync the store before a split or a merge"),
         }
@@ -76,15 +82,17 @@ pub(super) async fn serve(router: &Router, waiting: flume::Receiver<Call>) {
 
 /// Bounds how far a snapshot of the filesystem lags behind the store. An idle store is not synced.
 pub(super) async fn sync_at_intervals(router: &Router) {
-    let (environment, mut pause) = (&router.environment, router.config.sync_interval);
+    let mut pause = router.config().sync_interval;
+
     loop {
-        environment.sleep(pause).await;
-        let started = environment.now();
-        if router.local.has_unsynced()
+        router.sleep(pause).await;
+
+        let started = router.now();
+        if router.local().has_unsynced()
             && let Err(error) = router.unblock(Store::sync).await
         {
             return tracing::warn!(%error, "cannot sync the store");
         }
-        pause = router.config.sync_interval.saturating_sub(environment.now().saturating_sub(started));
+        pause = router.config().sync_interval.saturating_sub(router.now().saturating_sub(started));
     }
 }

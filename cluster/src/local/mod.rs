@@ -5,20 +5,22 @@
 //! [`Transaction`], which keeps these two invariants atomically.
 
 mod activity;
-mod annex;
 mod apply;
+mod aux_state;
 mod captures;
 mod children;
 mod deltas;
 mod integrity;
 mod marks;
+mod metadata;
 mod monitor;
 mod positions;
 mod reads;
 mod records;
 mod samples;
+#[cfg(feature = "simulation")]
+pub(crate) mod simulation;
 mod snapshots;
-mod standing;
 mod syncs;
 mod table;
 mod transaction;
@@ -26,14 +28,13 @@ mod transaction;
 pub(crate) use activity::Activities;
 pub(crate) use captures::{Digest, Fingerprint, SnapshotHasher};
 pub(crate) use integrity::Symptom;
+pub(crate) use metadata::NodeMetadata;
 pub(crate) use records::{Loaded, load as load_records};
-pub use records::{StoredPartition, has_stored_identity, stored_catalog_members, stored_partitions};
 pub(crate) use samples::Samples;
-pub(crate) use standing::Standing;
 pub(crate) use table::{Hosted, Table};
 pub(crate) use transaction::Transaction;
 
-use crate::catalog::{CATALOG, Catalog, Charter, Head};
+use crate::catalog::{CATALOG, Catalog, Head, Manifest};
 use crate::codec::encode;
 use crate::error::Rejection;
 use crate::events::PartitionEvent;
@@ -48,12 +49,13 @@ use integrity::Integrity;
 use monitor::{Monitor, Work};
 use raftyard_node::entries::{LogIndex, LogPosition};
 use raftyard_node::machine::Checksum;
-use raftyard_node::service::{Affiliation, ConcurrentReads, Credentials};
+use raftyard_node::service::{Affiliation, ConcurrentReads, Conflict, Credentials};
 use raftyard_node::store::{GroupBatch, Offer, Snapshot, Store};
 use raftyard_node::{Configuration, GroupId, NodeId};
 use raftyard_raft::Entry;
 use samples::Sampler;
 use snapshots::Reservations;
+use std::collections::BTreeMap;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -65,26 +67,26 @@ use transaction::Writer;
 const REPLAY_BATCH: usize = 256;
 
 pub(crate) struct Local {
-    pub(crate) own: NodeId,
-    pub(crate) store: Box<dyn PartitionStore>,
+    own: NodeId,
+    store: Box<dyn PartitionStore>,
     /// Whether the routes eventually include every partition.
-    pub(crate) has_catalog: bool,
+    has_catalog: bool,
     writer: Writer,
     table: Mutex<Table>,
     catalog: Mutex<Option<Catalog>>,
     reservations: Mutex<Reservations>,
     activities: Mutex<Activities>,
     routes: Mutex<Routes>,
-    /// The newest charter that this node has seen. The cluster has committed it, but the store may not have it yet.
-    charter: Mutex<Option<Arc<Charter>>>,
+    /// The newest manifest that this node has seen. The cluster has committed it, but the store may not have it yet.
+    manifest: Mutex<Option<Arc<Manifest>>>,
     /// The credentials for the handshakes. Only a `Cluster` has them.
-    pub(crate) affiliation: OnceLock<Arc<Affiliation>>,
-    pub(crate) captures: Captures,
-    pub(crate) integrity: Integrity,
-    /// Whether the charter shows a restore in progress. Every request checks this.
+    affiliation: OnceLock<Arc<Affiliation>>,
+    captures: Captures,
+    integrity: Integrity,
+    /// Whether the manifest shows a restore in progress. Every request checks this.
     is_restoring: AtomicBool,
-    pub(crate) monitor: Monitor,
-    pub(crate) sampler: Sampler,
+    monitor: Monitor,
+    sampler: Sampler,
     syncs: Syncs,
     /// Whether a write has completed since the last fsync started.
     has_unsynced: AtomicBool,
@@ -94,7 +96,7 @@ pub(crate) struct Local {
 pub(crate) struct Remembered {
     /// The catalog's head as this node has last seen it.
     pub(crate) seen_head: Option<Head>,
-    pub(crate) standing: Standing,
+    pub(crate) metadata: NodeMetadata,
     pub(crate) is_recovered: bool,
 }
 
@@ -137,7 +139,7 @@ impl Local {
         let local = Arc::new_cyclic(|this| Local {
             own,
             writer: Writer::new(
-                loaded.annexes,
+                loaded.aux_states,
                 loaded.deltas,
                 loaded.owner.is_some(),
                 store.accepts_concurrent_batches(),
@@ -149,26 +151,54 @@ impl Local {
             reservations: Mutex::default(),
             activities: Mutex::default(),
             routes: Mutex::new(routes),
-            charter: Mutex::new(loaded.standing.charter.clone()),
+            manifest: Mutex::new(loaded.metadata.manifest.clone()),
             affiliation: OnceLock::new(),
             captures: Captures::default(),
             integrity: Integrity::new(loaded.marks),
-            is_restoring: AtomicBool::new(loaded.standing.charter.as_deref().is_some_and(Charter::is_restoring)),
+            is_restoring: AtomicBool::new(loaded.metadata.manifest.as_deref().is_some_and(Manifest::is_restoring)),
             monitor: Monitor::default(),
             sampler: Sampler::default(),
             syncs: Syncs::default(),
             has_unsynced: AtomicBool::new(false),
             this: Weak::clone(this),
         });
-        if loaded.standing.promised.has_integrity_format() {
+        if loaded.metadata.promised.has_integrity_format() {
             local.integrity.start_storing_copies();
         }
-        if let Some(charter) = &loaded.standing.charter {
-            local.integrity.follow_charter(charter);
+        if let Some(manifest) = &loaded.metadata.manifest {
+            local.integrity.follow_manifest(manifest);
         }
 
         let is_recovered = loaded.recovery.is_some();
-        Ok((local, Remembered { seen_head: loaded.seen_head, standing: loaded.standing, is_recovered }))
+        Ok((local, Remembered { seen_head: loaded.seen_head, metadata: loaded.metadata, is_recovered }))
+    }
+
+    pub(crate) const fn node_id(&self) -> NodeId {
+        self.own
+    }
+
+    pub(crate) fn store(&self) -> &dyn PartitionStore {
+        &*self.store
+    }
+
+    pub(crate) const fn has_catalog(&self) -> bool {
+        self.has_catalog
+    }
+
+    pub(crate) const fn captures(&self) -> &Captures {
+        &self.captures
+    }
+
+    pub(crate) const fn integrity(&self) -> &Integrity {
+        &self.integrity
+    }
+
+    pub(crate) const fn monitor(&self) -> &Monitor {
+        &self.monitor
+    }
+
+    pub(crate) const fn sampler(&self) -> &Sampler {
+        &self.sampler
     }
 
     pub(crate) fn table(&self) -> MutexGuard<'_, Table> {
@@ -187,23 +217,23 @@ impl Local {
         lock(&self.routes)
     }
 
-    pub(crate) fn charter(&self) -> Option<Arc<Charter>> {
-        lock(&self.charter).clone()
+    pub(crate) fn manifest(&self) -> Option<Arc<Manifest>> {
+        lock(&self.manifest).clone()
     }
 
-    /// Adopts a charter from the catalog, and rejects the nodes that it excludes from now on.
-    pub(crate) fn set_charter(&self, charter: Arc<Charter>) {
+    /// Adopts a manifest from the catalog, and rejects the nodes that it excludes from now on.
+    pub(crate) fn set_manifest(&self, manifest: Arc<Manifest>) {
         if let Some(affiliation) = self.affiliation.get() {
-            let (identity, version_min) = (charter.identity.get(), charter.versions.application);
+            let (identity, version_min) = (manifest.identity.get(), manifest.versions.application);
             affiliation.set_credentials(Credentials { identity, version_min, ..affiliation.credentials() });
         }
-        self.is_restoring.store(charter.is_restoring(), Ordering::Relaxed);
-        self.integrity.follow_charter(&charter);
-        let old = lock(&self.charter).replace(Arc::clone(&charter));
+        self.is_restoring.store(manifest.is_restoring(), Ordering::Relaxed);
+        self.integrity.follow_manifest(&manifest);
+        let old = lock(&self.manifest).replace(Arc::clone(&manifest));
 
         // The marked replicas may now have something to report.
-        if old.is_none_or(|old| old.versions != charter.versions || old.differing != charter.differing) {
-            let listed = charter.differing.iter().map(|(group, _)| *group);
+        if old.is_none_or(|old| old.versions != manifest.versions || old.differing != manifest.differing) {
+            let listed = manifest.differing.iter().map(|(group, _)| *group);
             for group in listed.chain(self.marked_partitions()) {
                 self.activities().wake(group);
             }
@@ -212,16 +242,26 @@ impl Local {
 
     /// Whether all nodes understand the commands that compare and quarantine replicas.
     pub(crate) fn has_integrity_format(&self) -> bool {
-        lock(&self.charter).as_deref().is_some_and(Charter::has_integrity_format)
+        lock(&self.manifest).as_deref().is_some_and(Manifest::has_integrity_format)
     }
 
     pub(crate) fn is_restoring(&self) -> bool {
         self.is_restoring.load(Ordering::Relaxed)
     }
 
-    /// The identity from the charter, the log directory or the settings.
+    /// The identity from the manifest, the log directory or the settings.
     pub(crate) fn identity(&self) -> Option<ClusterId> {
         ClusterId::new(self.affiliation.get()?.credentials().identity)
+    }
+
+    /// Sets the credentials for the handshakes. Call this before the node starts.
+    pub(crate) fn set_credentials(&self, credentials: Credentials) {
+        self.affiliation.get_or_init(Arc::default).set_credentials(credentials);
+    }
+
+    /// The peers whose handshakes with this node have failed.
+    pub(crate) fn conflicts(&self) -> BTreeMap<NodeId, Conflict> {
+        self.affiliation.get().map(|affiliation| affiliation.conflicts()).unwrap_or_default()
     }
 
     pub(crate) fn is_store_new(&self) -> bool {
@@ -288,9 +328,11 @@ impl Local {
     /// Returns the partitions that have sessions, each with its current epoch.
     pub(crate) fn session_epochs(&self) -> io::Result<Vec<(GroupId, u64)>> {
         self.write(|transaction| {
-            let annexes = transaction.annexes();
-            let used = annexes.iter().filter(|(_, annex)| !annex.sessions.is_empty() || !annex.legacy.is_empty());
-            Ok(used.map(|(group, annex)| (*group, annex.sessions.horizons().epoch)).collect())
+            let aux_states = transaction.aux_states();
+            let used = aux_states
+                .iter()
+                .filter(|(_, aux_state)| !aux_state.sessions.is_empty() || !aux_state.legacy.is_empty());
+            Ok(used.map(|(group, aux_state)| (*group, aux_state.sessions.horizons().epoch)).collect())
         })
     }
 
@@ -312,7 +354,7 @@ impl Local {
 
     /// The nodes whose replica has differed in a comparison before format 3.
     pub(crate) fn differing_nodes(&self, group: GroupId, members: &Configuration) -> Vec<NodeId> {
-        self.charter().map(|charter| charter.differing_nodes(group, members)).unwrap_or_default()
+        self.manifest().map(|manifest| manifest.differing_nodes(group, members)).unwrap_or_default()
     }
 }
 

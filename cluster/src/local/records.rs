@@ -1,18 +1,16 @@
 //! The keys of the records in the application's store, and reading the records at startup.
 
-use super::annex::Annex;
+use super::aux_state::AuxState;
 use super::deltas::Deltas;
 use super::marks::Marks;
 use super::positions::StoredPositions;
-use super::{Hosted, Standing, Table};
+use super::{Hosted, NodeMetadata, Table};
 use crate::catalog::{CATALOG, Catalog, Head};
-use crate::codec::{decode, encode};
-use crate::partition::{ClientId, Phase, Record, SessionId};
-use crate::quarantine::{Mark, QuarantineReason};
-use crate::range::Descriptor;
+use crate::codec::decode;
+use crate::partition::{ClientId, Record, SessionId};
+use crate::quarantine::Mark;
 use bytes::Bytes;
-use raftyard_node::entries::LogPosition;
-use raftyard_node::{Configuration, GroupId, NodeId};
+use raftyard_node::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io;
@@ -39,10 +37,10 @@ pub(crate) enum Key {
     Recovery,
     /// The positions of a block of partitions, as `positions.rs` describes.
     Positions(u64),
-    /// `Standing`. It is the first record of format 2, so it keeps earlier releases from opening the store.
-    Standing,
-    /// `Charter`, if this node has a replica of the catalog.
-    Charter,
+    /// `NodeMetadata`. It is the first record of format 2, so it keeps earlier releases from opening the store.
+    NodeMetadata,
+    /// `Manifest`, if this node has a replica of the catalog.
+    Manifest,
     /// `Session`.
     Session(GroupId, SessionId),
     /// `Horizons`, unless they have their default value.
@@ -62,55 +60,55 @@ pub(crate) struct Loaded {
     pub(crate) owner: Option<NodeId>,
     pub(crate) table: Table,
     pub(crate) marks: Marks,
-    pub(super) annexes: BTreeMap<GroupId, Annex>,
+    pub(super) aux_states: BTreeMap<GroupId, AuxState>,
     pub(super) deltas: Deltas,
     pub(crate) catalog: Option<Catalog>,
     pub(crate) seen_head: Option<Head>,
     pub(crate) recovery: Option<u32>,
-    pub(crate) standing: Standing,
+    pub(crate) metadata: NodeMetadata,
     pub(super) is_replayed: bool,
 }
 
 impl Loaded {
-    fn annex(&mut self, group: GroupId) -> &mut Annex {
-        self.annexes.entry(group).or_default()
+    fn aux_state(&mut self, group: GroupId) -> &mut AuxState {
+        self.aux_states.entry(group).or_default()
     }
 }
 
 pub(crate) fn load(records: Vec<(Bytes, Bytes)>) -> io::Result<Loaded> {
     let (mut loaded, mut positions) = (Loaded::default(), StoredPositions::default());
-    let (mut partitions, mut head, mut entries, mut charter) = (Vec::new(), None, Vec::new(), None);
+    let (mut partitions, mut head, mut entries, mut manifest) = (Vec::new(), None, Vec::new(), None);
     for (key, value) in records {
         match decode(&key)? {
             Key::Owner => loaded.owner = Some(decode(&value)?),
             Key::Partition(_) => partitions.push(decode::<(Arc<Record>, bool)>(&value)?),
             Key::Position(group) => positions.read_position(group, &value)?,
             Key::Positions(block) => positions.read_block(block, &value)?,
-            Key::LegacySession(group, client) => _ = loaded.annex(group).legacy.insert(client, decode(&value)?),
-            Key::Session(group, id) => loaded.annex(group).sessions.insert(id, decode(&value)?),
-            Key::Horizons(group) => loaded.annex(group).sessions.set_horizons(decode(&value)?),
-            Key::Staged(group, number) => _ = loaded.annex(group).staged.insert(number, decode(&value)?),
+            Key::LegacySession(group, client) => _ = loaded.aux_state(group).legacy.insert(client, decode(&value)?),
+            Key::Session(group, id) => loaded.aux_state(group).sessions.insert(id, decode(&value)?),
+            Key::Horizons(group) => loaded.aux_state(group).sessions.set_horizons(decode(&value)?),
+            Key::Staged(group, number) => _ = loaded.aux_state(group).staged.insert(number, decode(&value)?),
             Key::CatalogHead => head = Some(decode(&value)?),
             Key::CatalogEntry(_) => entries.push(decode(&value)?),
             Key::SeenHead => loaded.seen_head = Some(decode(&value)?),
             Key::Replayed => loaded.is_replayed = true,
-            Key::Standing => {
-                loaded.standing = decode(&value)?;
+            Key::NodeMetadata => {
+                loaded.metadata = decode(&value)?;
                 loaded.deltas.allow();
             }
             Key::Delta(number) => positions.add_delta(loaded.deltas.read(number, &value)?),
             Key::Mark(id) => loaded.marks.read_record(id, &value)?,
-            Key::Charter => charter = Some(decode(&value)?),
+            Key::Manifest => manifest = Some(decode(&value)?),
             Key::Recovery => loaded.recovery = Some(decode(&value)?),
         }
     }
-    loaded.annexes.values_mut().for_each(|annex| drop(annex.sessions.take_changes()));
+    loaded.aux_states.values_mut().for_each(|aux_state| drop(aux_state.sessions.take_changes()));
     for (record, is_detached) in partitions {
         let group = record.group();
         loaded.table.set(group, Some(Hosted { record, position: positions.get(group)?, is_detached }));
     }
     if let Some(head) = head {
-        loaded.catalog = Some(Catalog::new(positions.get(CATALOG)?, head, entries).with_charter(charter));
+        loaded.catalog = Some(Catalog::new(positions.get(CATALOG)?, head, entries).with_manifest(manifest));
     }
 
     // A crash may have followed the deletion of marked data.
@@ -120,58 +118,4 @@ pub(crate) fn load(records: Vec<(Bytes, Bytes)>) -> io::Result<Loaded> {
         }
     }
     Ok(loaded)
-}
-
-/// A partition as the simulator sees it in a node's records.
-#[derive(Clone, Debug)]
-pub struct StoredPartition {
-    /// The descriptor.
-    pub descriptor: Descriptor,
-    /// The right neighbour.
-    pub next: Option<GroupId>,
-    /// The members.
-    pub members: Arc<Configuration>,
-    /// The position of the data.
-    pub position: LogPosition,
-    /// Whether the partition has not been absorbed on this node.
-    pub owns_keys: bool,
-    /// Whether it is a frozen source.
-    pub is_frozen: bool,
-    /// Whether it takes no part in a merge.
-    pub is_idle: bool,
-    /// Why the data is quarantined, if it is.
-    pub quarantine: Option<QuarantineReason>,
-    /// Whether the data has come from a snapshot, and has not passed a comparison.
-    pub is_unchecked_copy: bool,
-}
-
-/// Returns the members of the catalog, if a node's records contain a replica of it.
-pub fn stored_catalog_members(records: &[(Bytes, Bytes)]) -> io::Result<Option<Arc<Configuration>>> {
-    let head_key = encode(&Key::CatalogHead);
-    let head = records.iter().find(|(key, _)| *key == head_key).map(|(_, value)| decode::<Head>(value));
-    Ok(head.transpose()?.map(|head| head.members.configuration))
-}
-
-/// Returns whether a node's replica of the catalog has an identity.
-#[must_use]
-pub fn has_stored_identity(records: &[(Bytes, Bytes)]) -> bool {
-    let charter_key = encode(&Key::Charter);
-    records.iter().any(|(key, _)| *key == charter_key)
-}
-
-/// Decodes the partitions in a node's records.
-pub fn stored_partitions(records: Vec<(Bytes, Bytes)>) -> io::Result<Vec<StoredPartition>> {
-    let loaded = load(records)?;
-    let describe = |Hosted { record, position, .. }: &Hosted| StoredPartition {
-        descriptor: record.descriptor.clone(),
-        next: record.descriptor.next,
-        members: Arc::clone(&record.members.configuration),
-        position: *position,
-        owns_keys: record.phase != Phase::Merged,
-        is_frozen: matches!(record.phase, Phase::Frozen(_)),
-        is_idle: record.phase == Phase::Serving,
-        quarantine: loaded.marks.of(&record.descriptor.range).reason,
-        is_unchecked_copy: loaded.marks.of(&record.descriptor.range).is_unchecked_copy,
-    };
-    Ok(loaded.table.values().map(describe).collect())
 }

@@ -8,11 +8,11 @@
 use super::once::ticket;
 use super::retries::Attempts;
 use super::{Membership, Payload, Router, TimeLimit, response};
-use crate::catalog::Charter;
+use crate::catalog::Manifest;
 use crate::codec::encode;
 use crate::error::{Rejection, RequestError};
 use crate::lock::lock;
-use crate::partition::{Command, EPOCHS_KEPT, FENCES_FORMAT, Fence, Reply, Ticket, epoch_length};
+use crate::partition::{Command, EPOCHS_KEPT, Fence, Reply, Ticket, epoch_length};
 use crate::problem::Problem;
 use bytes::Bytes;
 use raftyard_node::GroupId;
@@ -51,21 +51,21 @@ impl Router {
         limit: TimeLimit,
     ) -> Result<Bytes, RequestError> {
         let mut attempts = self.request_attempts(limit, data.len(), true);
-        let charter = self.wait_for_charter(&mut attempts).await?;
+        let manifest = self.wait_for_manifest(&mut attempts).await?;
 
         // An id belongs to its key, so its meaning does not depend on where the partitions are split.
         let id = xxh3_128(&encode(&(id, &key))).to_le_bytes();
-        let ticket = ticket(id, None, &charter.settings);
-        let remembered_until = limit.started.after(epoch_length(charter.settings.session_timeout));
+        let ticket = ticket(id, None, &manifest.settings);
+        let remembered_until = limit.started.after(epoch_length(manifest.settings.session_timeout));
 
-        if charter.versions.format < FENCES_FORMAT {
+        if !manifest.has_fences() {
             // Until all nodes are upgraded, only the deadline keeps an attempt from outliving its id.
             attempts.end_by(remembered_until);
             return response(self.send_named(&mut attempts, &key, &data, ticket, None).await?);
         }
 
         // The clock is read after the fence, so a pause of this thread cannot make a late fence look early.
-        let mut fence = self.known_fence(&key).filter(|_| self.now() < remembered_until).unwrap_or_default();
+        let mut fence = self.known_fence(&key).filter(|_| self.instant() < remembered_until).unwrap_or_default();
         loop {
             let current = match self.send_named(&mut attempts, &key, &data, ticket, Some(fence)).await? {
                 Reply::Fenced(current) => current,
@@ -77,7 +77,7 @@ impl Router {
             // so it counts only if this node cannot learn the current setting.
             let has_gap = current.group == fence.group && current.epoch > fence.epoch + EPOCHS_KEPT;
             let is_outlived = attempts.may_be_applied && has_gap && !self.is_within_current_epoch_length(limit);
-            if is_outlived || self.now() >= remembered_until {
+            if is_outlived || self.instant() >= remembered_until {
                 let details = "the request is older than the ids that the partition remembers, so it was not applied again; \
                                read the key to learn the outcome, and raise session_timeout to outlast such outages";
                 return Err(Problem::new(Cause::SessionExpired, details).into_unknown());
@@ -89,15 +89,17 @@ impl Router {
 
     fn is_within_current_epoch_length(&self, limit: TimeLimit) -> bool {
         let is_in_contact = *lock(&self.membership) == Membership::Member;
-        let charter = self.local.charter().filter(|_| is_in_contact);
+        let manifest = self.local.manifest().filter(|_| is_in_contact);
 
-        charter.is_some_and(|charter| self.now() < limit.started.after(epoch_length(charter.settings.session_timeout)))
+        manifest.is_some_and(|manifest| {
+            self.instant() < limit.started.after(epoch_length(manifest.settings.session_timeout))
+        })
     }
 
-    async fn wait_for_charter(&self, attempts: &mut Attempts<'_>) -> Result<Arc<Charter>, RequestError> {
+    async fn wait_for_manifest(&self, attempts: &mut Attempts<'_>) -> Result<Arc<Manifest>, RequestError> {
         loop {
-            if let Some(charter) = self.local.charter() {
-                return Ok(charter);
+            if let Some(manifest) = self.local.manifest() {
+                return Ok(manifest);
             }
             if let Some(problem) = self.permanent_failure() {
                 return Err(problem.into_failed());

@@ -2,53 +2,22 @@
 
 use super::Auditor;
 use crate::codec::{decode, encode};
-use crate::controller::Message;
-use crate::controller::view::take_message;
+use crate::controller::messages::{Condition, IntegrityCall, Message, take_message};
 use crate::local::{Digest, Local};
 use crate::partition::{Query, Record};
 use crate::quarantine::{Mark, QuarantinedReplica};
 use crate::router::Router;
 use bytes::Bytes;
 use futures_util::future::join_all;
-use raftyard_node::entries::LogIndex;
 use raftyard_node::errors::{Cause, Unavailable};
 use raftyard_node::status::{GroupStatus, RoleName};
-use raftyard_node::{GroupId, Member, NodeId, ReplicaId};
+use raftyard_node::{GroupId, Member, NodeId};
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum IntegrityCall {
-    /// The reply is an `Option<Condition>`, which is `None` if the node has no data of the partition.
-    Inspect(GroupId),
-    /// Notifies a partition's leader of a replica that needs its attention. The reply is empty.
-    Report(GroupId, Condition),
-    /// Continues to hash a capture. The reply is an `Option<Digest>`, which is `None` until the hash is complete.
-    Hash { capture: u64, is_probe: bool },
-    /// Closes a capture. The reply is empty.
-    Close(u64),
-    /// Asks for the quarantined replicas that a node knows of. The reply is a [`Page`].
-    List { after: Option<(GroupId, NodeId)>, bytes_max: usize },
-}
-
 /// Some quarantined replicas, in the order of their groups and nodes. An empty page is the last one.
 type Page = Vec<(GroupId, QuarantinedReplica)>;
-
-/// What a replica reports about itself.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Condition {
-    pub(super) replica: ReplicaId,
-    pub(crate) mark: Mark,
-    /// The position of the store.
-    pub(super) applied: LogIndex,
-    pub(super) is_running: bool,
-    /// Whether the node hands over its leaders.
-    pub(super) is_draining: bool,
-    /// The number of this replica's snapshots that have resulted in a faulty learner during the current move.
-    pub(super) failed_copies: u32,
-}
 
 /// Makes a call, and repeats it only while a node is overloaded.
 pub(super) async fn ask<T: DeserializeOwned>(
@@ -97,7 +66,7 @@ impl Auditor {
                 encode(&status.and_then(|status| self.condition(&status)))
             }
             IntegrityCall::Report(group, condition) => {
-                let local = &self.router.local;
+                let local = self.router.local();
                 let leads = local.activities().get(group).leads;
                 if leads && self.with_case(group, |case| case.note(sender, &condition)) {
                     local.activities().wake(group);
@@ -105,12 +74,13 @@ impl Auditor {
                 encode(&())
             }
             IntegrityCall::Hash { capture, is_probe } => {
-                let digest = self.router.unblock(move |local| Ok(local.captures.hash(local, capture, is_probe))).await;
+                let digest =
+                    self.router.unblock(move |local| Ok(local.captures().hash(local, capture, is_probe))).await;
                 encode(&digest.unwrap_or(Some(Digest::Missing)))
             }
             IntegrityCall::Close(capture) => {
                 let close = move |local: &Local| {
-                    local.captures.close(capture);
+                    local.captures().close(capture);
                     Ok(())
                 };
                 let _ = self.router.unblock(close).await;
@@ -125,7 +95,7 @@ impl Auditor {
         let router = &*self.router;
         let read = async |voter: Member| {
             router.query_replica(partition.group(), voter.node, encode(&Query::Describe)).await?;
-            let condition = inspect(router, partition.group(), voter, router.config.request_timeout).await?;
+            let condition = inspect(router, partition.group(), voter, router.request_timeout()).await?;
             Some((voter.node, condition.mark))
         };
 
@@ -137,7 +107,7 @@ impl Auditor {
         let mut backoff = self.router.backoff(self.router.call_timeout());
 
         loop {
-            match self.router.node.group(group).status().await {
+            match self.router.node().group(group).status().await {
                 Err(Unavailable::Overloaded(_)) if backoff.pause().await => {}
                 result => return result.ok(),
             }
@@ -145,8 +115,8 @@ impl Auditor {
     }
 
     pub(super) fn condition(&self, status: &GroupStatus) -> Option<Condition> {
-        let hosted = self.router.local.hosted(status.group)?;
-        let mark = self.router.local.mark_of(&hosted.record);
+        let hosted = self.router.local().hosted(status.group)?;
+        let mark = self.router.local().mark_of(&hosted.record);
         let state = self.state();
 
         Some(Condition {
@@ -160,15 +130,15 @@ impl Auditor {
     }
 
     fn list(&self, after: Option<(GroupId, NodeId)>, bytes_max: usize) -> Page {
-        let local = &self.router.local;
+        let local = self.router.local();
         let mut known = BTreeMap::new();
 
         for (group, case) in &self.state().cases {
-            let peers = case.quarantined().filter(|replica| replica.node != local.own);
+            let peers = case.quarantined().filter(|replica| replica.node != local.node_id());
             known.extend(peers.map(|replica| ((*group, replica.node), replica)));
         }
         for (partition, own) in local.quarantined_partitions() {
-            known.insert((partition.group, local.own), own);
+            known.insert((partition.group, local.node_id()), own);
         }
 
         let mut rows = known.into_iter().filter(|(key, _)| Some(*key) > after);

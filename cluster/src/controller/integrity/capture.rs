@@ -1,8 +1,8 @@
 //! Makes all replicas of a partition take a view of their data at one log index, and reads those views from any node.
 
-use super::calls::{Condition, IntegrityCall, ask, inspect};
+use super::calls::{ask, inspect};
 use crate::codec::encode;
-use crate::controller::Message;
+use crate::controller::messages::{Condition, IntegrityCall, Message};
 use crate::error::RequestError;
 use crate::local::Digest;
 use crate::partition::{Command, Content, Query, Record, Reply, capture_id};
@@ -34,7 +34,7 @@ impl<'a> Capture<'a> {
         content: Content,
         timeout: Duration,
     ) -> Result<Capture<'a>, RequestError> {
-        let started = router.environment.now();
+        let started = router.now();
         let command = encode(&Command::Capture { start: start.clone(), content });
 
         let mut attempts = router.attempts(timeout, true);
@@ -44,8 +44,8 @@ impl<'a> Capture<'a> {
             other => return Err(unexpected(&other)),
         };
 
-        let duration = router.environment.now().saturating_sub(started);
-        Ok(Capture { router, record, index, duration, step_timeout: router.config.request_timeout })
+        let duration = router.now().saturating_sub(started);
+        Ok(Capture { router, record, index, duration, step_timeout: router.request_timeout() })
     }
 
     pub(crate) fn id(&self) -> u64 {
@@ -95,7 +95,7 @@ impl Drop for Capture<'_> {
         let call = encode(&Message::Integrity(IntegrityCall::Close(self.id())));
 
         for node in self.record.members.nodes() {
-            drop(self.router.node.call_within(self.router.call_timeout(), node, call.clone()));
+            drop(self.router.node().call_within(self.router.call_timeout(), node, call.clone()));
         }
     }
 }
@@ -106,5 +106,5 @@ pub(super) async fn catch_up(router: &Router, partition: &Record, node: NodeId, 
     let query = encode(&Query::Describe);
     let read = async { drop(router.query_replica(partition.group(), node, query).await) };
 
-    read.or(router.environment.sleep(timeout)).await;
+    read.or(router.sleep(timeout)).await;
 }

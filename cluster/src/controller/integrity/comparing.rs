@@ -6,7 +6,7 @@ use super::capture::{Capture, catch_up};
 use super::comparison::{Comparison, Finding, Reading};
 use crate::catalog::Amendment;
 use crate::codec::encode;
-use crate::controller::view::ClusterLink;
+use crate::controller::client::CatalogClient;
 use crate::error::RequestError;
 use crate::local::Digest;
 use crate::partition::{Command, Content, Reply};
@@ -72,24 +72,24 @@ impl Auditor {
     /// Compares a partition now. Returns `None` if this node does not lead it, or cannot commit the result.
     pub(in crate::controller) async fn verify(
         &self,
-        cluster: &ClusterLink,
+        catalog: &CatalogClient,
         group: GroupId,
         timeout: Duration,
     ) -> Option<Verification> {
-        let comparison = self.compare(cluster, group, Limit::Total(timeout)).await?;
+        let comparison = self.compare(catalog, group, Limit::Total(timeout)).await?;
 
         // In a tie, earlier releases have listed only the followers, and a program may act on the first node.
         let mut verification = Verification::of(&comparison);
-        verification.differing.sort_by_key(|node| *node == self.router.local.own);
+        verification.differing.sort_by_key(|node| *node == self.router.node_id());
 
         self.note_comparison(group, Some(comparison));
         Some(verification)
     }
 
     /// Runs the queued comparisons. A comparison can take minutes, so the partition's visit must not wait for it.
-    pub(in crate::controller) async fn run_comparisons(&self, cluster: &ClusterLink) {
+    pub(in crate::controller) async fn run_comparisons(&self, catalog: &CatalogClient) {
         let run = |(group, attempts)| async move {
-            let comparison = self.compare(cluster, group, Limit::AfterAttempts(attempts)).await;
+            let comparison = self.compare(catalog, group, Limit::AfterAttempts(attempts)).await;
             self.state().comparing.remove(&group);
             self.note_comparison(group, comparison);
         };
@@ -99,7 +99,7 @@ impl Auditor {
 
     /// Returns whether a recent comparison meets a requirement. Otherwise, it requests another comparison.
     pub(super) fn require_comparison(&self, group: GroupId, is_enough: impl FnOnce(&Comparison) -> bool) -> bool {
-        let now = self.router.environment.now();
+        let now = self.router.now();
         let is_met = self.with_case(group, |case| case.recent_comparison(now).is_some_and(is_enough));
 
         if !is_met {
@@ -109,7 +109,7 @@ impl Auditor {
     }
 
     pub(super) fn request_comparison(&self, group: GroupId) {
-        let now = self.router.environment.now();
+        let now = self.router.now();
         let Some(attempts) = self.with_case(group, |case| case.next_attempt(now)) else { return };
 
         if self.state().comparing.insert(group) {
@@ -118,29 +118,29 @@ impl Auditor {
     }
 
     fn note_comparison(&self, group: GroupId, comparison: Option<Comparison>) {
-        let now = self.router.environment.now();
+        let now = self.router.now();
 
-        self.with_case(group, |case| case.note_comparison(comparison, now, self.router.config.poll_interval));
-        self.router.local.activities().wake(group);
+        self.with_case(group, |case| case.note_comparison(comparison, now, self.router.poll_interval()));
+        self.router.local().activities().wake(group);
     }
 
-    async fn compare(&self, cluster: &ClusterLink, group: GroupId, limit: Limit) -> Option<Comparison> {
+    async fn compare(&self, catalog: &CatalogClient, group: GroupId, limit: Limit) -> Option<Comparison> {
         let router = &*self.router;
         self.status_of(group).await.filter(|status| status.role == RoleName::Leader)?;
 
-        let start = router.local.hosted(group)?.record.descriptor.range.start.clone();
-        let mut capture = Capture::take(router, &start, Content::Checksum, router.config.request_timeout).await.ok()?;
+        let start = router.local().hosted(group)?.record.descriptor.range.start.clone();
+        let mut capture = Capture::take(router, &start, Content::Checksum, router.request_timeout()).await.ok()?;
         if capture.record.group() != group {
             return None;
         }
 
         capture.step_timeout = match limit {
             Limit::Total(timeout) => timeout,
-            Limit::AfterAttempts(attempts) => router.config.request_timeout.saturating_mul(1 << attempts),
+            Limit::AfterAttempts(attempts) => router.request_timeout().saturating_mul(1 << attempts),
         };
 
         let members = capture.record.members.configuration.members();
-        let readings = join_all(members.iter().map(|member| read(cluster, &capture, *member, limit))).await;
+        let readings = join_all(members.iter().map(|member| read(catalog, &capture, *member, limit))).await;
         let comparison = Comparison::new(capture.version(), readings);
 
         let differing = Verification::of(&comparison).differing;
@@ -149,21 +149,21 @@ impl Auditor {
         }
 
         publish(router, &capture.record.descriptor.range, &comparison.rulings()).await.ok()?;
-        clear_listed(cluster, group, &comparison).await;
+        clear_listed(catalog, group, &comparison).await;
         Some(comparison)
     }
 }
 
-async fn read(cluster: &ClusterLink, capture: &Capture<'_>, member: Member, limit: Limit) -> Reading {
-    let router = &*cluster.router;
+async fn read(catalog: &CatalogClient, capture: &Capture<'_>, member: Member, limit: Limit) -> Reading {
+    let router = catalog.router();
     let is_voter = capture.record.members.possible_leaders().contains(&member.node);
     let mut reading = Reading { member, is_voter, mark: None, digest: Digest::Missing };
 
     // The repair of a failed node's partitions must not wait long for that node each time.
-    let intervals = if cluster.is_troubled(member.node) { 1 } else { PATIENCE };
+    let intervals = if catalog.view().is_troubled(member.node) { 1 } else { PATIENCE };
     let patience = match limit {
         Limit::Total(timeout) => timeout,
-        Limit::AfterAttempts(attempts) => router.config.poll_interval * (intervals << attempts),
+        Limit::AfterAttempts(attempts) => router.poll_interval() * (intervals << attempts),
     };
 
     let work = async {
@@ -182,7 +182,7 @@ async fn read(cluster: &ClusterLink, capture: &Capture<'_>, member: Member, limi
         reading.digest = digest;
     };
     match limit {
-        Limit::Total(timeout) => work.or(router.environment.sleep(timeout)).await,
+        Limit::Total(timeout) => work.or(router.sleep(timeout)).await,
         Limit::AfterAttempts(_) => work.await,
     }
 
@@ -202,7 +202,7 @@ pub(crate) async fn publish(
         let rest = KeyRange { start: start.clone(), end: range.end.clone() };
         let command = encode(&Command::Judge { range: rest, rulings: rulings.to_vec() });
 
-        let mut attempts = router.attempts(router.config.request_timeout, true);
+        let mut attempts = router.attempts(router.request_timeout(), true);
         attempts.is_urgent = true;
         let record = match attempts.send_to_key(&start, || Payload::Propose(command.clone())).await? {
             Reply::Record(record) => record,
@@ -210,22 +210,22 @@ pub(crate) async fn publish(
         };
 
         // A status that follows should show the result.
-        let timeout = router.config.poll_interval * PATIENCE;
+        let timeout = router.poll_interval() * PATIENCE;
         join_all(rulings.iter().map(|(node, _)| catch_up(router, &record, *node, timeout))).await;
         next = record.descriptor.range.end.clone();
     }
     Ok(())
 }
 
-/// Removes the replicas that have received a ruling from the list that the charter had before format 3.
-async fn clear_listed(cluster: &ClusterLink, group: GroupId, comparison: &Comparison) {
-    let Some(charter) = cluster.router.local.charter() else { return };
+/// Removes the replicas that have received a ruling from the list that the manifest had before format 3.
+async fn clear_listed(catalog: &CatalogClient, group: GroupId, comparison: &Comparison) {
+    let Some(manifest) = catalog.router().local().manifest() else { return };
     let judged = comparison.marks().map(|(member, _)| member.replica);
-    let listed = judged.filter(|replica| charter.differing.contains(&(group, *replica)));
+    let listed = judged.filter(|replica| manifest.differing.contains(&(group, *replica)));
     let cleared: Vec<_> = listed.map(|replica| (replica, false)).collect();
 
     if !cleared.is_empty() {
         // After a failure, the replica stays disputed, which causes another comparison.
-        let _ = cluster.amend(Amendment::Compared(group, cleared)).await;
+        let _ = catalog.amend(Amendment::Compared(group, cleared)).await;
     }
 }
