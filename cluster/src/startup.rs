@@ -145,7 +145,7 @@ impl PreparedCluster {
     }
 
     /// Decides whether the store was lost. Call this when the node has opened, and before the cluster starts.
-    /// `members` has the nodes of all groups in the log, and is `None` if the log has no replica.
+    /// `members` has the nodes of all groups in the log, and is `None` if the log has never had a replica.
     pub fn check_log(&mut self, members: Option<BTreeSet<NodeId>>) -> Result<(), OpenError> {
         if !self.may_be_lost {
             return Ok(());

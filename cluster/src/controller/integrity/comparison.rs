@@ -179,6 +179,11 @@ impl Tally {
             marks().any(Mark::has_store_failed) && marks().any(|mark| mark.reason == Some(QuarantineReason::Disputed));
 
         let is_conclusive = is_unanimous && !wins_by_default || incomparable * 2 > voters().count();
+        if is_unanimous && !is_conclusive {
+            // No voter is left to decide. A voter that has missed the dispute has the same data, so it must not serve.
+            return Tally { reference: None, is_disputed: true, is_conclusive };
+        }
+
         Tally { reference: checksums.first().copied(), is_disputed: false, is_conclusive }
     }
 
