@@ -37,6 +37,7 @@ pub(crate) struct Faults {
     pub(crate) fails_checksums: bool,
     /// Each checksum starts with this number of steps that take [`SLOW_STEP`].
     pub(crate) slow_checksum_steps: usize,
+    pub(crate) slow_checksums_started: usize,
     pub(crate) queries: usize,
 }
 
@@ -197,12 +198,12 @@ impl PartitionStore for CorruptibleStore {
         self.check(range.contains(KEY.as_bytes()))?;
         let mut checksum = checksum_of(self.inner.snapshot(range)?);
         let mut slow_steps = 0..self.faults().slow_checksum_steps;
+        let store = self.clone();
 
         Ok(Some(Checksum::in_steps(move || {
-            if slow_steps.next().is_none() {
-                return checksum.step();
-            }
+            let Some(step) = slow_steps.next() else { return checksum.step() };
 
+            store.faults().slow_checksums_started += usize::from(step == 0);
             std::thread::sleep(SLOW_STEP);
             Ok(None)
         })))

@@ -108,3 +108,21 @@ fn a_move_keeps_a_restarting_replica_if_the_copy_agrees_only_with_its_source() {
         assert!(group.status().wait().unwrap().configuration.member_on(NodeId(3)).is_some());
     }
 }
+
+#[test]
+fn a_comparison_in_flight_does_not_undo_the_decision_of_the_operator() {
+    let fixture = Fixture::new(2);
+    let node = fixture.node(1);
+    let partition = route(node, KEY);
+    corrupt(&fixture.store(2).inner, KEY);
+    verify(&fixture, 1);
+
+    fixture.store(1).faults().slow_checksum_steps = 6;
+    let verification = node.verify(&partition).start();
+    wait_until("a comparison has started", || fixture.store(1).faults().slow_checksums_started > 0);
+    fixture.store(1).faults().slow_checksum_steps = 0;
+
+    node.trust_replica(&partition, NodeId(1)).wait().unwrap();
+    verification.wait().unwrap();
+    fixture.expect_repaired(&[1, 2], "x");
+}
