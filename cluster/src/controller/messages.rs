@@ -6,6 +6,7 @@ use crate::health::Diagnosis;
 use crate::identity::ClusterId;
 use crate::partition::Attempt;
 use crate::quarantine::Mark;
+use crate::range::{Descriptor, KeyRange};
 use crate::reconcile::Mismatch;
 use crate::scheduler::Overview;
 use crate::settings::SharedSettings;
@@ -162,6 +163,10 @@ pub(crate) enum IntegrityCall {
     Close(u64),
     /// Asks for the quarantined replicas that a node knows of. The reply is a page of them.
     List { after: Option<(GroupId, NodeId)>, bytes_max: usize },
+    /// Asks a leader that can commit nothing to end the quarantine of the voter on a node. The reply is whether it has.
+    Unblock(Descriptor, NodeId),
+    /// Ends the receiver's quarantine of a range. The reply is empty.
+    EndQuarantine(KeyRange),
 }
 
 /// What a replica reports about itself.

@@ -43,7 +43,7 @@ impl Verifier {
     pub(crate) async fn replace_replica(&self, partition: &Descriptor, node: NodeId) -> Result<(), OperationError> {
         let router = self.catalog.router();
         let group = partition.group;
-        let record = current_record(router, partition).await?;
+        let record = current_record(router, partition, router.request_timeout()).await?;
 
         let absent = || Rejection::Invalid(format!("partition {group} has no replica on node {node}"));
         let replica = record.members.configuration.member_on(node).ok_or_else(absent)?.replica;
@@ -58,28 +58,45 @@ impl Verifier {
     /// Ends the quarantine of one voter, and marks all other members as differing from it.
     pub(crate) async fn trust_replica(&self, partition: &Descriptor, node: NodeId) -> Result<(), OperationError> {
         let router = self.catalog.router();
-        let group = partition.group;
-        let rejected = |problem: String| Err(Rejection::Invalid(problem).into());
         router.expected_manifest().await;
         if !router.local().has_integrity_format() {
-            return rejected("trusting a replica needs version 0.1.5 on all nodes; complete the upgrade".to_owned());
+            let problem = "trusting a replica needs version 0.1.5 on all nodes; complete the upgrade";
+            return Err(Rejection::Invalid(problem.to_owned()).into());
         }
 
-        let record = current_record(router, partition).await?;
+        // The leader of a blocked partition resigns from time to time, so a single attempt might not find it.
+        let mut backoff = router.backoff(router.request_timeout());
+        let mut was_blocked = false;
+        let record = loop {
+            was_blocked = was_blocked || self.auditor.unblock(partition, node).await;
 
-        let marks = self.auditor.marks_of_voters(&record).await;
-        if let Some((sound, _)) = marks.iter().find(|(_, mark)| !mark.is_quarantined()) {
-            return rejected(format!("partition {group} has a sound replica on node {sound}, so it needs no decision"));
-        }
-        if !marks.contains_key(&node) {
-            return rejected(format!(
-                "partition {group} has no running voter on node {node}; see the cluster's status"
-            ));
+            match current_record(router, partition, router.call_timeout()).await {
+                Err(OperationError::Request(error)) if error.is_retryable() && backoff.pause().await => {}
+                Err(OperationError::Request(_)) if was_blocked => return Err(OperationError::InProgress),
+                result => break result?,
+            }
+        };
+        if !was_blocked {
+            self.check_decision(&record, node).await.map_err(Rejection::Invalid)?;
         }
 
         let ruling = |other| if other == node { Ruling::Trust } else { Ruling::Quarantine(QuarantineReason::Differs) };
         let rulings: Vec<_> = record.members.nodes().into_iter().map(|other| (other, ruling(other))).collect();
         Ok(publish(router, &partition.range, &rulings).await?)
+    }
+
+    /// Checks that a partition needs a decision, and that the voter on `chosen` could serve.
+    async fn check_decision(&self, partition: &Record, chosen: NodeId) -> Result<(), String> {
+        let group = partition.group();
+        let marks = self.auditor.marks_of_voters(partition).await;
+
+        if let Some((sound, _)) = marks.iter().find(|(_, mark)| !mark.is_quarantined()) {
+            return Err(format!("partition {group} has a sound replica on node {sound}, so it needs no decision"));
+        }
+        if !marks.contains_key(&chosen) {
+            return Err(format!("partition {group} has no running voter on node {chosen}; see the cluster's status"));
+        }
+        Ok(())
     }
 
     /// Compares the replicas, and quarantines those that differ. Returns `None` unless this node leads the partition.
@@ -162,8 +179,12 @@ pub(crate) async fn verify(router: &Router, partition: &Descriptor) -> Result<Ve
 }
 
 /// Reads a partition's record, and checks that its range is still the one that the operator has named.
-async fn current_record(router: &Router, partition: &Descriptor) -> Result<Arc<Record>, OperationError> {
-    let record = router.describe(partition.group, router.request_timeout()).await?;
+async fn current_record(
+    router: &Router,
+    partition: &Descriptor,
+    timeout: Duration,
+) -> Result<Arc<Record>, OperationError> {
+    let record = router.describe(partition.group, timeout).await?;
     if record.descriptor.range != partition.range {
         return Err(Rejection::Stale(partition.group).into());
     }

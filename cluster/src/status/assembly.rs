@@ -110,8 +110,13 @@ impl Sources<'_> {
         let has_sound_copy =
             members.voters().any(|voter| !differing.contains(&voter.node) && !unavailable.contains(&voter.node));
 
+        // The lagging voters may only be waiting for a snapshot that no quarantined replica sends.
+        let running = members.voters().filter(|voter| self.condition(voter.node).is_working()).count();
+        let is_blocked =
+            !has_sound_copy && leader.is_some_and(|node| differing.contains(&node)) && running * 2 > voters;
+
         let problems = [
-            (working * 2 <= voters, PartitionProblem::NoMajority),
+            (working * 2 <= voters && !is_blocked, PartitionProblem::NoMajority),
             (leader.is_none() && self.survey.is_some(), PartitionProblem::NoLeader),
             (!has_sound_copy, PartitionProblem::NoSoundCopy),
             (!differing.is_empty(), PartitionProblem::Differs),

@@ -3,6 +3,7 @@
 use crate::corruptible::{Fixture, KEY, corrupt, corruption, plain_error};
 use crate::quarantine::{back_up, replace_node_3, verify};
 use crate::{config, route, spec};
+use raftyard_cluster::PartitionProblem;
 use raftyard_cluster::QuarantineReason::{Corrupt, Disputed};
 use raftyard_node::NodeId;
 use raftyard_testkit::wait_until;
@@ -125,4 +126,31 @@ fn a_comparison_in_flight_does_not_undo_the_decision_of_the_operator() {
     node.trust_replica(&partition, NodeId(1)).wait().unwrap();
     verification.wait().unwrap();
     fixture.expect_repaired(&[1, 2], "x");
+}
+
+#[test]
+fn the_operator_can_decide_although_the_majority_waits_for_a_snapshot() {
+    let mut fixture = Fixture::new(3);
+    let partition = route(fixture.node(1), KEY);
+    fixture.stop(3);
+    corrupt(&fixture.store(2).inner, KEY);
+    verify(&fixture, 1);
+    fixture.expect_quarantined(&[(1, Disputed), (2, Disputed)]);
+
+    let group = fixture.node(1).node().group(partition.group());
+    let applied = group.status().wait().unwrap().applied_index;
+    wait_until("the log is compacted", || group.compact(applied).wait().is_ok());
+    fixture.stop(2);
+    fixture.start(3);
+
+    wait_until("the status asks for a decision", || {
+        let partition = fixture.node(1).status().wait().unwrap().partitions.remove(0);
+        partition.unavailable.len() == 2 && partition.problem == Some(PartitionProblem::NoSoundCopy)
+    });
+
+    fixture.node(3).trust_replica(&partition, NodeId(1)).wait().unwrap();
+    assert_eq!(fixture.node(3).propose_exactly_once(KEY, "y").wait().unwrap(), "xy");
+
+    fixture.start(2);
+    fixture.expect_repaired(&[1, 2, 3], "xy");
 }

@@ -87,6 +87,13 @@ impl Auditor {
                 encode(&())
             }
             IntegrityCall::List { after, bytes_max } => encode(&self.list(after, bytes_max)),
+            IntegrityCall::Unblock(partition, node) => {
+                encode(&self.unblock_as_leader(&partition, node).await.is_some())
+            }
+            IntegrityCall::EndQuarantine(range) => {
+                self.router.local().end_quarantine(&range);
+                encode(&())
+            }
         }
     }
 

@@ -10,6 +10,7 @@ mod comparing;
 mod comparison;
 mod investigating;
 mod repairing;
+mod unblocking;
 
 pub(super) use calls::list_quarantined;
 pub(crate) use capture::Capture;

@@ -4,6 +4,7 @@
 use super::Auditor;
 use super::calls::{ask, inspect};
 use super::case::Rank;
+use super::unblocking::waits_for_snapshot;
 use crate::controller::client::CatalogClient;
 use crate::controller::messages::IntegrityCall;
 use crate::controller::work::Work;
@@ -122,8 +123,8 @@ impl Auditor {
             self.state().led_by_draining.insert(group);
         }
 
-        // The library would return the leadership to the preferred leader.
-        Some(match is_preferred(&successor) {
+        // The library would return the leadership to the preferred leader, but a change of that leader needs a majority.
+        Some(match is_preferred(&successor) || waits_for_snapshot(status) {
             true => Step::Transfer(successor.node),
             false => Step::Change(vec![MemberChange::PreferLeader(successor.replica)]),
         })

@@ -1,0 +1,53 @@
+//! Delivers the operator's decision to a partition that cannot commit it.
+//!
+//! A partition is *blocked* if it has no majority until a voter gets a snapshot, and if all voters that could send that
+//! snapshot are quarantined. The leader then ends the chosen voter's quarantine directly, without the log.
+
+use super::Auditor;
+use super::calls::{ask, inspect};
+use crate::controller::messages::IntegrityCall;
+use crate::range::Descriptor;
+use crate::steps::is_healthy;
+use futures_util::future::join_all;
+use raftyard_node::status::{GroupStatus, RoleName};
+use raftyard_node::{Member, NodeId};
+
+impl Auditor {
+    /// Ends the quarantine of the voter on `chosen` if the partition is blocked, and returns whether it was.
+    pub(in crate::controller) async fn unblock(&self, partition: &Descriptor, chosen: NodeId) -> bool {
+        let router = &*self.router;
+        let voters = router.local().routes().locate_group(partition.group).map(|to| to.nodes).unwrap_or_default();
+
+        let call = IntegrityCall::Unblock(partition.clone(), chosen);
+        let replies = voters.iter().map(|voter| ask(router, *voter, call.clone(), router.call_timeout() * 3));
+        join_all(replies).await.contains(&Some(true))
+    }
+
+    /// Returns `None` unless this node leads the blocked partition, and has ended the quarantine.
+    pub(super) async fn unblock_as_leader(&self, partition: &Descriptor, chosen: NodeId) -> Option<()> {
+        let router = &*self.router;
+        let group = partition.group;
+        router.local().hosted(group).filter(|hosted| hosted.record.descriptor.range == partition.range)?;
+
+        let status = self.status_of(group).await.filter(waits_for_snapshot)?;
+        let current: Vec<Member> =
+            status.configuration.voters().filter(|voter| is_healthy(&status, voter.replica)).collect();
+        current.iter().find(|voter| voter.node == chosen)?;
+
+        let conditions = current.iter().map(|voter| inspect(router, group, *voter, router.call_timeout()));
+        for condition in join_all(conditions).await {
+            condition.filter(|condition| condition.mark.is_quarantined())?;
+        }
+
+        ask(router, chosen, IntegrityCall::EndQuarantine(partition.range.clone()), router.call_timeout()).await
+    }
+}
+
+/// Whether this replica leads, and has no majority until a voter gets a snapshot.
+pub(super) fn waits_for_snapshot(status: &GroupStatus) -> bool {
+    let members = &status.configuration;
+    let healthy = members.voters().filter(|voter| is_healthy(status, voter.replica)).count();
+    let has_pending = status.peers.iter().any(|peer| peer.pending && members.is_voter(peer.replica));
+
+    status.role == RoleName::Leader && has_pending && healthy * 2 <= members.voters().count()
+}
