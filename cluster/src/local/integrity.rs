@@ -18,7 +18,7 @@ use raftyard_node::entries::LogIndex;
 use raftyard_node::store::Store;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fmt, io};
 
 /// Maximum number of partitions whose symptoms wait for an investigation. A dropped symptom recurs if its cause lasts.
@@ -44,8 +44,6 @@ pub(crate) struct Integrity {
     has_unsaved: AtomicBool,
     /// Whether the manifest lists differing replicas, as it does if they were found before format 3.
     has_listed: AtomicBool,
-    /// The number of the operator's decisions that this node has seen.
-    decisions: AtomicU64,
     symptoms: Mutex<BTreeMap<GroupId, Symptom>>,
     /// The first keys of some ranges on which the store has failed since the node started.
     failed_ranges: Mutex<BTreeSet<Bytes>>,
@@ -59,7 +57,6 @@ impl Integrity {
             has_quarantine: marks.has_quarantine().into(),
             has_unsaved: marks.has_unsaved().into(),
             has_listed: false.into(),
-            decisions: 0.into(),
             marks: marks.into(),
             symptoms: Mutex::default(),
             failed_ranges: Mutex::default(),
@@ -76,14 +73,6 @@ impl Integrity {
     /// Waits until a quarantine has started or ended, so that the marks should be fsynced.
     pub(crate) async fn changed(&self) {
         self.changed.1.recv_async().await.unwrap_or_default();
-    }
-
-    pub(crate) fn decisions(&self) -> u64 {
-        self.decisions.load(Ordering::SeqCst)
-    }
-
-    pub(super) fn note_decision(&self) {
-        self.decisions.fetch_add(1, Ordering::SeqCst);
     }
 
     pub(crate) fn note_symptom(&self, group: GroupId, symptom: Symptom) {
@@ -199,7 +188,6 @@ impl Local {
 
     /// Removes the mark of a range, because the program has decided that its data is sound.
     pub(crate) fn end_quarantine(&self, range: &KeyRange) {
-        self.integrity.note_decision();
         self.update_mark(range, |_| Mark::default());
     }
 

@@ -118,6 +118,10 @@ fn a_comparison_in_flight_does_not_undo_the_decision_of_the_operator() {
     corrupt(&fixture.store(2).inner, KEY);
     verify(&fixture, 1);
 
+    // After this failure, only the operator can release node 1.
+    fixture.store(2).faults().error = Some(corruption);
+    verify(&fixture, 1);
+
     fixture.store(1).faults().slow_checksum_steps = 6;
     let verification = node.verify(&partition).start();
     wait_until("a comparison has started", || fixture.store(1).faults().slow_checksums_started > 0);

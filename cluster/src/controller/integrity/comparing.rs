@@ -128,7 +128,6 @@ impl Auditor {
         let router = &*self.router;
         self.status_of(group).await.filter(|status| status.role == RoleName::Leader)?;
 
-        let decisions = router.local().integrity().decisions();
         let start = router.local().hosted(group)?.record.descriptor.range.start.clone();
         let mut capture = Capture::take(router, &start, Content::Checksum, router.request_timeout()).await.ok()?;
         if capture.record.group() != group {
@@ -140,22 +139,17 @@ impl Auditor {
             Limit::AfterAttempts(attempts) => router.request_timeout().saturating_mul(1 << attempts),
         };
 
+        let listed = router.local().differing_nodes(group, &capture.record.members.configuration);
         let members = capture.record.members.configuration.members();
         let readings = join_all(members.iter().map(|member| read(catalog, &capture, *member, limit))).await;
         let comparison = Comparison::new(capture.version(), readings);
-
-        // The marks may be older than the operator's decision, and the rulings would then undo that decision.
-        let rulings = comparison.rulings();
-        if !rulings.is_empty() && router.local().integrity().decisions() != decisions {
-            return None;
-        }
 
         let differing = Verification::of(&comparison).differing;
         if !differing.is_empty() {
             tracing::error!(%group, ?differing, "a partition has quarantined replicas; see the cluster's status");
         }
 
-        publish(router, &capture.record.descriptor.range, &rulings).await.ok()?;
+        publish(router, &capture.record.descriptor.range, &comparison.rulings(&listed)).await.ok()?;
         clear_listed(catalog, group, &comparison).await;
         Some(comparison)
     }

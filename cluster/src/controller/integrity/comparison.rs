@@ -59,9 +59,19 @@ impl Comparison {
         &self.findings
     }
 
-    /// The changes to the members' marks.
-    pub(super) fn rulings(&self) -> Vec<(NodeId, Ruling)> {
-        let rule = |(reading, finding): &(Reading, Finding)| Some((reading.member.node, self.rule(reading, *finding)?));
+    /// The changes to the members' marks. The `listed` nodes are disputed only because the manifest lists them.
+    pub(super) fn rulings(&self, listed: &[NodeId]) -> Vec<(NodeId, Ruling)> {
+        let rule = |(reading, finding): &(Reading, Finding)| {
+            let node = reading.member.node;
+            let ruling = self.rule(reading, *finding)?;
+
+            // The operator may have decided the dispute since this reading, and a repeated ruling would undo that.
+            let is_repeated = ruling == Ruling::Quarantine(QuarantineReason::Disputed)
+                && reading.mark.as_ref().is_some_and(Mark::is_quarantined)
+                && !listed.contains(&node);
+            (!is_repeated).then_some((node, ruling))
+        };
+
         self.findings.iter().filter_map(rule).collect()
     }
 

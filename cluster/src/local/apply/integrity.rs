@@ -40,10 +40,6 @@ impl Applying<'_, '_> {
             return Reply::Elsewhere(Arc::clone(record));
         }
 
-        if rulings.iter().any(|(_, ruling)| *ruling == Ruling::Trust) {
-            local.integrity.note_decision();
-        }
-
         let end = range.end.iter().chain(&record.descriptor.range.end).min().cloned();
         let own_part = KeyRange { start: range.start.clone(), end };
         let now = DataVersion { generation: record.descriptor.generation, index };

@@ -87,3 +87,12 @@ fn a_partition_does_not_shrink_to_its_faulty_replicas() {
     assert!(compare("1 1 1").allows_exchange(&[], &[ReplicaId(3)], |_| false));
     assert!(!compare("1 2 1").allows_exchange(&[], &[ReplicaId(3)], |_| false));
 }
+
+#[test]
+fn a_dispute_is_ruled_only_for_the_replicas_that_have_not_stored_it() {
+    let disputed = Ruling::Quarantine(QuarantineReason::Disputed);
+
+    assert_eq!(compare("1? -c").rulings(&[]), []);
+    assert_eq!(compare("1? 2").rulings(&[]), [(NodeId(2), disputed)]);
+    assert_eq!(compare("1? 2?").rulings(&[NodeId(1)]), [(NodeId(1), disputed)]);
+}
