@@ -275,8 +275,8 @@ impl Cluster {
     ///
     /// # Errors
     /// Returns a [`Rejection`] if the partition's range has changed, if the node has no running voter of the partition,
-    /// or if a running voter is not quarantined. Returns [`OperationError::InProgress`] if the other voters first need
-    /// a snapshot that takes longer than `request_timeout`.
+    /// or if another running voter is sound. Returns [`RequestError::Unknown`] if the other voters first need a
+    /// snapshot that takes longer than `request_timeout`. Repeat the call in that case.
     pub fn trust_replica(&self, partition: &Descriptor, node: NodeId) -> Operation<Result<(), OperationError>> {
         let verifier = Arc::clone(&self.parts.verifier);
         let partition = partition.clone();

@@ -1,7 +1,7 @@
 //! The values that describe how far a replica's data can be trusted.
 
-use raftyard_node::NodeId;
 use raftyard_node::entries::LogIndex;
+use raftyard_node::{Configuration, NodeId};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -61,6 +61,14 @@ pub(crate) enum Ruling {
     Release(DataVersion),
     /// The operator has chosen this replica, whatever its mark is.
     Trust,
+}
+
+impl Ruling {
+    /// The operator's decision that all other members differ from the member on `chosen`.
+    pub(crate) fn in_favour_of(chosen: NodeId, members: &Configuration) -> Vec<(NodeId, Ruling)> {
+        let rule = |node| if node == chosen { Ruling::Trust } else { Ruling::Quarantine(QuarantineReason::Differs) };
+        members.members().iter().map(|member| (member.node, rule(member.node))).collect()
+    }
 }
 
 impl Mark {

@@ -10,7 +10,7 @@ use crate::codec::{decode, encode};
 use crate::error::{OperationError, Rejection};
 use crate::partition::Record;
 use crate::problem::Problem;
-use crate::quarantine::{Mark, QuarantineReason, Ruling};
+use crate::quarantine::{Mark, Ruling};
 use crate::range::Descriptor;
 use crate::router::Router;
 use raftyard_node::errors::Cause;
@@ -72,7 +72,10 @@ impl Verifier {
 
             match current_record(router, partition, router.call_timeout()).await {
                 Err(OperationError::Request(error)) if error.is_retryable() && backoff.pause().await => {}
-                Err(OperationError::Request(_)) if was_blocked => return Err(OperationError::InProgress),
+                Err(OperationError::Request(_)) if was_blocked => {
+                    let details = "the other voters are still receiving the trusted data; repeat the request";
+                    return Err(Problem::new(Cause::TimedOut, details).into_unknown().into());
+                }
                 result => break result?,
             }
         };
@@ -80,8 +83,7 @@ impl Verifier {
             self.check_decision(&record, node).await.map_err(Rejection::Invalid)?;
         }
 
-        let ruling = |other| if other == node { Ruling::Trust } else { Ruling::Quarantine(QuarantineReason::Differs) };
-        let rulings: Vec<_> = record.members.nodes().into_iter().map(|other| (other, ruling(other))).collect();
+        let rulings = Ruling::in_favour_of(node, &record.members.configuration);
         Ok(publish(router, &partition.range, &rulings).await?)
     }
 
@@ -90,7 +92,13 @@ impl Verifier {
         let group = partition.group();
         let marks = self.auditor.marks_of_voters(partition).await;
 
-        if let Some((sound, _)) = marks.iter().find(|(_, mark)| !mark.is_quarantined()) {
+        // An earlier call may have ended the quarantine without committing its decision.
+        let may_be_repeated = marks.iter().all(|(node, mark)| match *node == chosen {
+            true => !mark.is_quarantined(),
+            false => !mark.is_trusted(),
+        });
+
+        if let Some((sound, _)) = marks.iter().find(|(_, mark)| !mark.is_quarantined() && !may_be_repeated) {
             return Err(format!("partition {group} has a sound replica on node {sound}, so it needs no decision"));
         }
         if !marks.contains_key(&chosen) {

@@ -31,6 +31,7 @@ pub(crate) struct Faults {
     /// Whether the calls that read other keys fail too.
     pub(crate) fails_everywhere: bool,
     pub(crate) has_short_snapshots: bool,
+    pub(crate) stalls_restores: bool,
     pub(crate) lacks_checksums: bool,
     /// Whether the error outlasts the deletion of the key, as on a failing disk.
     pub(crate) is_permanent: bool,
@@ -179,6 +180,7 @@ impl PartitionStore for CorruptibleStore {
     }
 
     fn restore(&self, range: &KeyRange) -> io::Result<Box<dyn PartitionSink>> {
+        wait_until("the stall has ended", || !self.faults().stalls_restores);
         self.inner.restore(range)
     }
 

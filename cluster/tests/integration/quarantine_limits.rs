@@ -3,8 +3,9 @@
 use crate::corruptible::{Fixture, KEY, corrupt, corruption, plain_error};
 use crate::quarantine::{back_up, replace_node_3, verify};
 use crate::{config, route, spec};
-use raftyard_cluster::PartitionProblem;
+use futures_lite::future::{block_on, poll_once};
 use raftyard_cluster::QuarantineReason::{Corrupt, Disputed};
+use raftyard_cluster::{Descriptor, PartitionProblem, PartitionedNode};
 use raftyard_node::NodeId;
 use raftyard_testkit::wait_until;
 use std::time::Duration;
@@ -132,8 +133,8 @@ fn a_comparison_in_flight_does_not_undo_the_decision_of_the_operator() {
     fixture.expect_repaired(&[1, 2], "x");
 }
 
-#[test]
-fn the_operator_can_decide_although_the_majority_waits_for_a_snapshot() {
+/// Node 1 is disputed, its opponent has stopped, and node 3 needs a snapshot.
+fn blocked_partition() -> (Fixture, Descriptor) {
     let mut fixture = Fixture::new(3);
     let partition = route(fixture.node(1), KEY);
     fixture.stop(3);
@@ -151,10 +152,35 @@ fn the_operator_can_decide_although_the_majority_waits_for_a_snapshot() {
         let partition = fixture.node(1).status().wait().unwrap().partitions.remove(0);
         partition.unavailable.len() == 2 && partition.problem == Some(PartitionProblem::NoSoundCopy)
     });
+    (fixture, partition)
+}
+
+#[test]
+fn the_operator_can_decide_although_the_majority_waits_for_a_snapshot() {
+    let (mut fixture, partition) = blocked_partition();
 
     fixture.node(3).trust_replica(&partition, NodeId(1)).wait().unwrap();
     assert_eq!(fixture.node(3).propose_exactly_once(KEY, "y").wait().unwrap(), "xy");
 
+    fixture.start(2);
+    fixture.expect_repaired(&[1, 2, 3], "xy");
+}
+
+#[test]
+fn a_decision_outlasts_a_caller_that_gives_up_during_the_snapshot() {
+    let (mut fixture, partition) = blocked_partition();
+    let node = fixture.node(1);
+    fixture.store(3).faults().stalls_restores = true;
+
+    let mut decision = node.trust_replica(&partition, NodeId(1));
+    wait_until("the quarantine has ended", || {
+        assert!(block_on(poll_once(&mut decision)).is_none());
+        node.node().quarantined_partitions().is_empty()
+    });
+    drop(decision);
+
+    fixture.store(3).faults().stalls_restores = false;
+    assert_eq!(node.propose_exactly_once(KEY, "y").wait().unwrap(), "xy");
     fixture.start(2);
     fixture.expect_repaired(&[1, 2, 3], "xy");
 }

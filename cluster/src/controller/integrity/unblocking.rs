@@ -5,7 +5,10 @@
 
 use super::Auditor;
 use super::calls::{ask, inspect};
+use crate::codec::encode;
 use crate::controller::messages::IntegrityCall;
+use crate::partition::Command;
+use crate::quarantine::Ruling;
 use crate::range::Descriptor;
 use crate::steps::is_healthy;
 use futures_util::future::join_all;
@@ -38,6 +41,10 @@ impl Auditor {
         for condition in join_all(conditions).await {
             condition.filter(|condition| condition.mark.is_quarantined())?;
         }
+
+        // This entry commits when the snapshot has arrived, even if the operator has stopped waiting by then.
+        let rulings = Ruling::in_favour_of(chosen, &status.configuration);
+        drop(router.node().group(group).propose(encode(&Command::Judge { range: partition.range.clone(), rulings })));
 
         ask(router, chosen, IntegrityCall::EndQuarantine(partition.range.clone()), router.call_timeout()).await
     }
