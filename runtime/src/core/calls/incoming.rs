@@ -60,7 +60,7 @@ impl Incoming {
         let setup = Passage { sent: sample.dialled, received: accepted };
         let transit = self.links.entry(link).or_default().transit.get_or_insert_with(|| Transit::new(setup));
 
-        transit.note(Passage { sent: sample.sent, received: cx.now }, cx.settings.clock_drift_max_ppm);
+        transit.note_sample(Passage { sent: sample.sent, received: cx.now }, cx.settings.clock_drift_max_ppm);
     }
 
     pub(super) fn forget_link(&mut self, link: LinkId) {

@@ -24,11 +24,22 @@ pub(super) struct Transit {
     previous: Passage,
     current: Passage,
     period_start: Passage,
+    has_skipped_sample: bool,
 }
 
 impl Transit {
     pub(super) fn new(first: Passage) -> Transit {
-        Transit { previous: first, current: first, period_start: first }
+        Transit { previous: first, current: first, period_start: first, has_skipped_sample: false }
+    }
+
+    /// Records a clock sample. A delayed sample would become the only reference of an idle connection, so it is
+    /// skipped. A second such sample in a row is recorded, because a clock may have jumped.
+    pub(super) fn note_sample(&mut self, sample: Passage, drift_ppm: u32) {
+        self.has_skipped_sample = !self.has_skipped_sample && sample.delay_after(self.current, drift_ppm) > 0;
+
+        if !self.has_skipped_sample {
+            self.note(sample, drift_ppm);
+        }
     }
 
     /// Records a call, and returns its delay in nanoseconds. Each clock may drift by `drift_ppm`.

@@ -71,3 +71,17 @@ fn a_command_that_follows_a_long_idle_time_is_not_appended_after_its_deadline() 
         assert!(!is_appended(&mut cluster, connection, LONG_DELAY));
     }
 }
+
+#[test]
+fn a_delayed_sample_does_not_hide_the_delay_of_a_command() {
+    let mut cluster = cluster();
+    assert!(is_appended(&mut cluster, Purpose::Messages, SHORT_DELAY));
+    cluster.sim.advance(Duration::from_secs(9));
+
+    cluster.sim.network.saturated = Some((CALLER, LEADER, Purpose::Messages));
+    cluster.sim.advance(Duration::from_secs(2));
+    cluster.sim.end_saturation();
+    cluster.sim.advance(Duration::from_secs(2));
+
+    assert!(!is_appended(&mut cluster, Purpose::Messages, LONG_DELAY));
+}
