@@ -121,9 +121,26 @@ impl SubmittedReads {
     }
 }
 
+/// A blocked job shares its claim, and would keep the caller waiting after the core has stopped.
+impl Drop for SubmittedReads {
+    fn drop(&mut self) {
+        self.0.iter().for_each(|read| drop(read.claim.take_reply()));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_job_does_not_keep_the_caller_of_a_stopped_core_waiting() {
+        let mut reads = SubmittedReads::default();
+        let (reply, answer) = oneshot::channel();
+        let _job = reads.push_in_lane(LogIndex(1), Instant(10), reply);
+
+        drop(reads);
+        assert_eq!(answer.try_recv(), Err(oneshot::TryRecvError::Disconnected));
+    }
 
     #[test]
     fn only_a_read_that_has_started_in_time_is_blamed_for_its_timeout() {
