@@ -49,6 +49,7 @@ mod mailbox;
 mod member;
 mod operator;
 mod peers;
+#[path = "../../tests/planted/beacon.rs"]
 mod planted;
 mod protocol;
 mod renewal;
