@@ -7,22 +7,33 @@
 #   75, 81, 86, 90, 95                                the tests of a log or a data directory
 #   181                                               the tests of one node's partitions
 # Usage: scripts/bugs.sh [NUMBER,..] [A..B]    (default: all, each within seeds 0..2000; about ten minutes on two cores)
+#        scripts/bugs.sh beacon                (only the beacon's bugs, which have no numbers)
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-# The bugs exist only in this separate build.
+# The bugs exist only in a copy of the sources, to which the patches in tests/planted are applied.
+python3 scripts/plant.py copy
+export CARGO_TARGET_DIR="$PWD/target/planted"
+cd target/planted/tree
+
 export RUSTFLAGS="${RUSTFLAGS:-} --cfg raftyard_planted"
 export CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 CARGO_PROFILE_RELEASE_DEBUG=false
 
+if [[ "${1:-beacon}" == beacon ]]; then
+    cargo test -p raftyard-beacon --locked --lib -- --nocapture planted_bugs 2>&1 |
+        grep -E "is found|is not found|^test |^error" >&2
+    [[ -z "${1:-}" ]] || exit 0
+fi
+
 simulated="$(tr ',' '\n' <<<"${1:-}" | grep -vxE '2|29|30|31|60|64|71|75|81|86|90|95|12[0-6]|14[0-9]|15[0-4]|157|158|181' | paste -sd, || true)"
 if [[ "$simulated" != "${1:-}" || -z "${1:-}" ]]; then
-    cargo test -p raftyard-raft --release --locked --target-dir target/planted --test integration -- --nocapture \
+    cargo test -p raftyard-raft --release --locked --test integration -- --nocapture \
         --test-threads 1 planted_ 2>&1 | grep -E "is found|is not found|^test |^error" >&2
-    cargo test -p raftyard-runtime --no-default-features --release --locked --target-dir target/planted --test core -- \
+    cargo test -p raftyard-runtime --no-default-features --release --locked --test core -- \
         --nocapture --test-threads 1 planted_bugs_of_cores_are_found 2>&1 | grep -E "is found|is not found|^test |^error" >&2
-    cargo test -p raftyard-storage --release --locked --target-dir target/planted --lib --test integration -- \
+    cargo test -p raftyard-storage --release --locked --lib --test integration -- \
         --test-threads 1 planted fsync_separated_from_its_write_is 2>&1 | grep -E "^test |^error" >&2
-    cargo test -p raftyard-cluster --release --locked --target-dir target/planted --lib -- planted_bugs 2>&1 |
+    cargo test -p raftyard-cluster --release --locked --lib -- planted_bugs 2>&1 |
         grep -E "is not found|^test |^error" >&2
 fi
 if [[ -z "$simulated" && -n "${1:-}" ]]; then
@@ -32,6 +43,5 @@ only=()
 if [[ -n "$simulated" ]]; then
     only=(--only "$simulated")
 fi
-mkdir -p target/planted
-cargo run -p raftyard-sim --release --locked --target-dir target/planted -- bugs --seeds "${2:-0..2000}" "${only[@]}" |
-    tee target/planted/bugs.md
+cargo run -p raftyard-sim --release --locked -- bugs --seeds "${2:-0..2000}" "${only[@]}" |
+    tee "$CARGO_TARGET_DIR/bugs.md"

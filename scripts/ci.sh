@@ -39,6 +39,7 @@ run_independent_checks() {
     step bash scripts/lint.sh
     # The simulator must find these planted bugs, and must pass without them. One build serves both runs.
     step bash scripts/bugs.sh 1,3,4,5,170,171,180,184,188,192,221,223,250,251,252,253 0..2000
+    step bash scripts/bugs.sh beacon
     step bash scripts/instructions.sh
     # These runs overlap with the tests, which run real clusters. They must use only the CPU time that the tests leave idle.
     step nice -n 19 target/planted/release/raftyard-sim sim --seeds 0..1000
@@ -68,6 +69,7 @@ check_other_builds() {
 }
 
 step cargo fmt --all --check
+step python3 scripts/plant.py check
 # The check for advisories is not included, because it downloads a database. Run it with `cargo deny check advisories`.
 if command -v cargo-deny >/dev/null; then
     step cargo deny --locked check licenses bans sources

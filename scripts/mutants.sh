@@ -2,8 +2,8 @@
 # Runs cargo-mutants on a random sample of the mutants in the code for heartbeats, restarts and moves. A mutant that is
 # reported as MISSED needs a test, unless it cannot change behaviour or its line can be deleted.
 #
-# The same seed draws the same sample from the same sources with the same version of cargo-mutants. Lines with a planted
-# bug are left out, because an ordinary build never takes their other branch. cargo-mutants itself skips test code.
+# The same seed draws the same sample from the same sources with the same version of cargo-mutants.
+# cargo-mutants itself skips test code.
 # cargo-mutants 27.1 does not apply name filters to mutants that delete a struct field, so it adds all of those to the
 # sample.
 #
@@ -29,13 +29,10 @@ scope=(
 )
 mutants=$(cargo mutants "${scope[@]}" --list --line-col=true --colors never)
 
-# A mutant's name starts with FILE:LINE:COLUMN. Sorting by a hash of the seed and the name shuffles the names.
+# Sorting by a hash of the seed and the name shuffles the names.
 sample=$(
     while IFS= read -r name; do
-        IFS=: read -r file line _ <<<"$name"
-        if [[ "$(sed -n "${line}p" "$file")" != *"planted("* ]]; then
-            echo "$(sha256sum <<<"$seed $name" | cut -c1-16) $name"
-        fi
+        echo "$(sha256sum <<<"$seed $name" | cut -c1-16) $name"
     done <<<"$mutants" | LC_ALL=C sort | sed -n "1,${size}p" | cut -d' ' -f2-
 )
 

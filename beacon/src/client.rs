@@ -7,7 +7,6 @@ use super::mailbox::ReplaceError;
 use super::member::{Address, AddressError};
 use super::operator::WATCH_MAX;
 use super::peers::endpoint;
-use super::planted::{Bug, is_planted};
 use super::tls::{Tls, TlsError};
 use super::wire::operator::operator_client::OperatorClient;
 use super::wire::operator::publish_reply::Outcome;
@@ -137,9 +136,6 @@ impl Failure {
     /// Returns whether the call definitely had no effect: it was never sent, or it was rejected before it was processed.
     pub(super) fn had_no_effect(&self) -> bool {
         let Failure::Status(status) = self else { return false };
-        if is_planted(Bug::BrokenIsRefused) {
-            return true;
-        }
         let refused = [Code::Unimplemented, Code::InvalidArgument, Code::OutOfRange, Code::Unauthenticated];
         refused.contains(&status.code()) || causes_of(status).any(|cause| cause.is::<ConnectError>())
     }

@@ -2,7 +2,6 @@
 //! slowly.
 
 use super::configuration::{Configuration, Stamp};
-use super::planted::{Bug, is_planted};
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -35,11 +34,7 @@ impl History {
     pub(super) fn next(&self, seen: Stamp) -> Option<Configuration> {
         let kept = self.lock();
         let newer = |configuration: &&Configuration| configuration.stamp > seen;
-        if seen == Stamp::default() || is_planted(Bug::WatchSkips) {
-            kept.back().filter(newer).cloned()
-        } else {
-            kept.iter().find(newer).cloned()
-        }
+        if seen == Stamp::default() { kept.back().filter(newer).cloned() } else { kept.iter().find(newer).cloned() }
     }
 
     /// Returns the bytes of a configuration, if it is still retained.

@@ -49,8 +49,6 @@ mod mailbox;
 mod member;
 mod operator;
 mod peers;
-#[path = "../../tests/planted/beacon.rs"]
-mod planted;
 mod protocol;
 mod renewal;
 mod service;

@@ -18,7 +18,6 @@ use raftyard_node::settings::Resolver;
 #[cfg(feature = "simulation")]
 use raftyard_node::store::Store;
 use raftyard_node::{Node, NodeId};
-use raftyard_raft::planted::{Bug, planted};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -112,8 +111,7 @@ impl PreparedCluster {
             local.set_credentials(Credentials { identity, version: supported.application, version_min });
         }
         let is_initial = config.initial_nodes.iter().any(|node| node.id == setup.id);
-        let asks_others =
-            config.initial_nodes.len() > 1 && !setup.imitates_format_1() && !planted(Bug::BootstrapWithoutAsking);
+        let asks_others = config.initial_nodes.len() > 1 && !setup.imitates_format_1();
         if local.is_store_new() && config.adopt_data && !config.is_join_only() && !(is_initial && config.may_create()) {
             return Err(OpenError::Config("adopt_data needs a node that may create the cluster".to_owned()));
         }
@@ -248,9 +246,6 @@ fn check_identities(
 ) -> Result<Option<ClusterId>, OpenError> {
     let stored = metadata.identity().or(local.catalog().as_ref().and_then(|catalog| catalog.identity()));
     let logged = log.identity.and_then(ClusterId::new);
-    if planted(Bug::ForeignStoreAccepted) {
-        return Ok(None);
-    }
     let name = |identity: Option<ClusterId>| {
         identity.map_or("a cluster without an identity".to_owned(), |identity| format!("cluster {identity}"))
     };

@@ -6,7 +6,6 @@
 
 use crate::flags::Flag;
 use crate::leader::Leadership;
-use crate::planted::{Bug, planted};
 use crate::progress::Progress;
 use crate::raft::{Raft, State};
 use crate::types::{Instant, ReplicaId, Term};
@@ -78,8 +77,7 @@ impl Raft {
         let promised = self.agreed_round(Progress::promised);
         // A round's timestamp may be later than its real send time. The lease must count from the real send time.
         let latest = Instant(now.0.saturating_add(u64::from(leadership.round_lead_nanos)));
-        let runs = planted(Bug::LeaseWithoutEnd) && promised > Instant(0);
-        self.is_alone() || runs || (promised > Instant(0) && latest < promised.after(self.settings.lease()))
+        self.is_alone() || (promised > Instant(0) && latest < promised.after(self.settings.lease()))
     }
 
     /// Runs the leader's periodic check. The leader steps down if no majority has acknowledged a heartbeat within an election
@@ -128,7 +126,7 @@ impl Raft {
             ) << member_index;
         }
         let quorum = |mask| self.configuration.is_quorum(mask);
-        !quorum(able) && quorum(able | catching_up) && !planted(Bug::HelpNotAwaited)
+        !quorum(able) && quorum(able | catching_up)
     }
 
     /// Moves the leader's deadline forward to the deadline of a pending leadership transfer, if that is earlier.

@@ -3,7 +3,6 @@
 //!
 //! A *member index* is a position in the sorted list of members. Sets of members are bit masks by member index.
 
-use crate::planted::{Bug, planted};
 use crate::types::{Member, NodeId, ReplicaId};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -385,7 +384,7 @@ impl Configuration {
             |member: &&Member| self.member_index(member.replica).is_none() && self.member_on(member.node).is_some();
         let absent = |replica| joint.members.iter().filter(replaces).any(|member| member.replica == replica);
         let voter = joint.members.iter().filter(replaces).find(|member| joint.is_voter(member.replica));
-        match voter.filter(|_| joint.is_joint() && !planted(Bug::PlaceNotFree)) {
+        match voter.filter(|_| joint.is_joint()) {
             Some(member) if !joint.has_quorum(|replica| !absent(replica)) => {
                 Err(ConfigurationError::NodeTwice(member.node))
             }
@@ -435,7 +434,7 @@ impl Configuration {
     #[must_use]
     pub fn is_quorum(&self, mask: u32) -> bool {
         let is_majority = |half: u32| (mask & half).count_ones() > half.count_ones() / 2;
-        is_majority(self.voters) && (self.outgoing == 0 || is_majority(self.outgoing) || planted(Bug::HalfOfJoint))
+        is_majority(self.voters) && (self.outgoing == 0 || is_majority(self.outgoing))
     }
 
     /// Returns the highest value that a majority has reached, in both sets if the configuration is joint. `of` returns the value
@@ -465,7 +464,7 @@ impl Configuration {
         };
         match (self.voters, self.outgoing) {
             (0, _) => T::default(),
-            (voters, outgoing) if outgoing == 0 || planted(Bug::HalfOfJoint) => half(voters),
+            (voters, 0) => half(voters),
             (voters, outgoing) => half(voters).min(half(outgoing)),
         }
     }

@@ -9,7 +9,6 @@ use crate::flags::Flag;
 use crate::leader::Leadership;
 use crate::limit::DiskLoss;
 use crate::output::QueuedReply;
-use crate::planted::{Bug, planted};
 use crate::raft::{Ballot, Following, NO_REPLICA, Raft, State};
 use crate::types::{Entry, EntryKind, Instant, LogIndex, LogPosition, Member, ReplicaId, Term};
 use alloc::boxed::Box;
@@ -71,10 +70,6 @@ impl Raft {
         }
         if self.is_forced() {
             // An operator has forced this replica to be a candidate. It waits only for its own vote to become durable.
-            return Ok(());
-        }
-        if planted(Bug::Disturbance) {
-            self.become_candidate(now, false);
             return Ok(());
         }
         self.forget_leader();
@@ -171,7 +166,7 @@ impl Raft {
     /// After a long time without a leader, it therefore sends a pre-vote request that claims an empty log. The voters reject the
     /// request, and add a `NotMember` notice if they do not know the replica.
     pub(crate) fn query_membership(&mut self) {
-        if self.may_campaign() || planted(Bug::LearnerNotTold) {
+        if self.may_campaign() {
             return;
         }
         self.forget_leader();
@@ -402,8 +397,7 @@ impl Raft {
 
     /// Returns whether a log that ends at `last` contains every entry that this replica may have helped to commit.
     fn is_up_to_date(&self, last: LogPosition) -> bool {
-        let newer = last.at_least_as_new_as(self.log.last()) && self.meets_bound(last);
-        newer || planted(Bug::VoteForAnyLog)
+        last.at_least_as_new_as(self.log.last()) && self.meets_bound(last)
     }
 
     /// Returns whether this replica should lead instead of the candidate, because it has an equal log and a higher priority.

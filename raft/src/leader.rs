@@ -7,7 +7,6 @@ use crate::configuration::{Configuration, median};
 use crate::fetch::{self, Purpose};
 use crate::log::{Log, prefix};
 use crate::pacing::{Channel, Offer, Pace};
-use crate::planted::{Bug, planted};
 use crate::progress::{Mode, Progress};
 use crate::raft::{Raft, Rare, State};
 use crate::settings::Settings;
@@ -250,7 +249,7 @@ impl Raft {
     #[inline(always)]
     pub(crate) fn advance_commit(&mut self) {
         let State::Leader(leadership) = &self.state else { return };
-        let durable = if planted(Bug::OwnMatchEarly) { self.log.last_index() } else { self.log.durable() };
+        let durable = self.log.durable();
         let held = match &*leadership.peers {
             // The order of three voters does not matter, so their member indexes need not be looked up.
             [first, second] if self.own_index.is_some() && self.configuration.has_three_voters() => {

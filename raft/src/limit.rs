@@ -71,7 +71,6 @@
 //! Any election needs a majority without this replica. That majority intersects every majority that committed an entry, and the
 //! intersection contains a replica other than this one.
 
-use crate::planted::{Bug, planted};
 use crate::raft::Raft;
 use crate::types::{Instant, LogIndex, LogPosition};
 
@@ -111,7 +110,7 @@ impl Raft {
     /// Returns whether a log that ends at `last` is at least as up to date as the log that this replica lost.
     pub(crate) fn meets_bound(&self, last: LogPosition) -> bool {
         match self.limit() {
-            DiskLoss::Bound(bound) => last.at_least_as_new_as(bound) || planted(Bug::BoundIgnored),
+            DiskLoss::Bound(bound) => last.at_least_as_new_as(bound),
             // A replica with amnesia drops vote requests before they get here.
             DiskLoss::None | DiskLoss::Amnesia => true,
         }

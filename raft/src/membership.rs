@@ -10,7 +10,6 @@ use crate::configuration::{Configuration, ConfigurationError, MemberChange};
 use crate::election::CampaignError;
 use crate::flags::Flag;
 use crate::limit::DiskLoss;
-use crate::planted::{Bug, planted};
 use crate::raft::{Ballot, NO_REPLICA, Raft, State, leader_hint, own_index_in};
 use crate::types::{Entry, EntryKind, Instant, LogIndex, LogPosition, Member, ReplicaId, Term};
 use alloc::sync::Arc;
@@ -96,11 +95,10 @@ impl Raft {
         if let Some(to) = self.transferee() {
             return Err(ChangeError::Transferring { to });
         }
-        let early = planted(Bug::ChangeTooEarly) && !self.configuration.is_joint();
-        if !early && (self.configuration_index > self.commit || self.configuration.is_joint()) {
+        if self.configuration_index > self.commit || self.configuration.is_joint() {
             return Err(ChangeError::Pending { index: self.configuration_index });
         }
-        if !early && !self.knows_commit() {
+        if !self.knows_commit() {
             return Err(ChangeError::NoCommitYet);
         }
         Ok(())
@@ -196,7 +194,7 @@ impl Raft {
 
     /// Reverts the configurations at and after `first`, where the log was truncated.
     pub(crate) fn revert(&mut self, first: LogIndex) {
-        while self.configuration_index >= first && !planted(Bug::ConfigurationKept) {
+        while self.configuration_index >= first {
             let former = self.rare().former.pop();
             let (index, configuration) = former.expect("the configuration at the base is always known");
             self.set_configuration(index, configuration);

@@ -1,36 +1,18 @@
-//! The switch for planted bugs: deliberate faults that the tests must find, to show that they would notice a real one.
-//! This module is not part of the supported API.
+//! The names of the planted bugs: deliberate faults that the tests must find, to show that they would notice a real
+//! one. This module is not part of the supported API, but releases have exported it.
 //!
-//! Code calls [`planted`] at the line that a bug disables. In an ordinary build the function returns the constant `false`, so
-//! the bugs compile to nothing. With `--cfg raftyard_planted`, `plant` enables one bug at a time.
+//! The bugs and their switch are patches in `tests/planted`, which `scripts/bugs.sh` applies to a copy of the sources.
 
 mod deprecated;
 
 pub use deprecated::*;
 
-/// Returns whether a bug is enabled.
-#[cfg(not(raftyard_planted))]
+/// Returns whether a bug is enabled, which is possible only in the patched copy.
 #[inline]
 #[must_use]
 pub const fn planted(_: Bug) -> bool {
     false
 }
-
-/// Returns whether a bug is enabled.
-#[cfg(raftyard_planted)]
-#[must_use]
-pub fn planted(bug: Bug) -> bool {
-    PLANTED.load(core::sync::atomic::Ordering::Relaxed) == bug as u32
-}
-
-/// Enables one bug for the whole process. `None` disables all bugs.
-#[cfg(raftyard_planted)]
-pub fn plant(bug: Option<Bug>) {
-    PLANTED.store(bug.map_or(0, |bug| bug as u32), core::sync::atomic::Ordering::Relaxed);
-}
-
-#[cfg(raftyard_planted)]
-static PLANTED: core::sync::atomic::AtomicU32 = core::sync::atomic::AtomicU32::new(0);
 
 /// A planted bug. Its number identifies it on the command line, and `tests/sim/src/planted.rs` describes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

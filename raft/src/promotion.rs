@@ -6,7 +6,6 @@
 //! new voter has caught up.
 
 use crate::configuration::MemberChange;
-use crate::planted::{Bug, planted};
 use crate::raft::{Raft, State};
 use crate::types::{LogIndex, ReplicaId};
 use bytes::Bytes;
@@ -49,7 +48,7 @@ impl Raft {
         let may_change = !self.configuration.is_joint() && self.transferee().is_none();
         let has_caught_up =
             self.peer(replica).is_some_and(|peer| peer.matched >= promotion_target && !peer.is_promotion_held());
-        if has_caught_up && may_change && (settled || planted(Bug::RaisedTooEarly)) {
+        if has_caught_up && may_change && settled {
             let raised = self.configuration.changed(&[MemberChange::Promote(replica)]);
             let raised = raised.expect("a learner of this configuration can be promoted");
             self.append_configuration(raised, Bytes::new(), false);

@@ -13,7 +13,6 @@ use crate::limit::DiskLoss;
 use crate::log::Log;
 use crate::message::{Body, Message, Sender};
 use crate::output::{QueuedReply, Receipt};
-use crate::planted::{Bug, planted};
 use crate::random::Random;
 use crate::reads::{PendingRead, ReadRequests};
 use crate::restore::{RestoreError, Restored};
@@ -244,11 +243,7 @@ impl Raft {
             applied,
             deadline: Instant::NEVER,
             // A promise that was made before the restart still binds the replica.
-            promise: if promised_for.is_zero() || planted(Bug::PromiseForgotten) {
-                Instant(0)
-            } else {
-                now.after(promised_for)
-            },
+            promise: if promised_for.is_zero() { Instant(0) } else { now.after(promised_for) },
             random: Random::new(seed),
             rare: None,
             priority: 0,
@@ -299,10 +294,7 @@ impl Raft {
     /// Returns an error, and changes nothing, if no correct replica of this group could have sent the message to this replica.
     pub fn handle_message(&mut self, now: Instant, from: Sender, message: Message<'_>) -> Result<(), MessageError> {
         if self.limit() == DiskLoss::Amnesia {
-            let asks = matches!(message.body, Body::PreVote { .. } | Body::Vote { .. });
-            if !(asks && planted(Bug::AmnesiaVotes)) {
-                return Ok(());
-            }
+            return Ok(());
         }
         self.check(from, &message)?;
         let peer = Member { replica: message.from, node: from.node };
@@ -316,19 +308,9 @@ impl Raft {
             Body::PreVoteAnswer { granted: true } => self.handle_pre_vote_granted(now, peer, message.term),
             Body::NotMember { index } if peer.replica == self.leader => self.handle_removal(index),
             Body::NotMember { index } => self.handle_not_member(index),
-            Body::HeartbeatAnswer { sent, .. } if planted(Bug::OldTermCounts) && message.term < self.term => {
-                self.handle_heartbeat_answer(peer.replica, sent, from.keeps_promises);
-            }
-            Body::AppendAccepted { matched } if planted(Bug::OldTermCounts) && message.term < self.term => {
-                self.handle_append_accepted(now, peer.replica, matched.min(self.log.last_index()));
-            }
-            Body::VoteAnswer { granted: true } if planted(Bug::OldTermCounts) && message.term < self.term => {
-                self.count_vote(peer.replica);
-            }
             _ if message.term < self.term => self.reply_to_stale(peer, &message.body),
             // Do not even adopt the term, because that alone would depose the leader (Raft thesis, section 4.2.3).
-            Body::Vote { transfer: false, .. }
-                if message.term > self.term && self.supports_leader(now) && !planted(Bug::Disturbance) => {}
+            Body::Vote { transfer: false, .. } if message.term > self.term && self.supports_leader(now) => {}
             _ => {
                 // A higher term turns every role into a follower (Raft paper, section 5.1).
                 if message.term > self.term {

@@ -6,7 +6,6 @@
 //! the ticket identifies the heartbeat round that must be acknowledged.
 
 use crate::output::QueuedReply;
-use crate::planted::{Bug, planted};
 use crate::raft::{NO_REPLICA, Raft, State, leader_hint};
 use crate::types::{Instant, LogIndex, Member, Term};
 
@@ -120,9 +119,7 @@ impl Raft {
         }
         match ticket.wants {
             Wants::Round { round, index } => match self.state {
-                State::Leader(_) if self.confirmed() >= round || planted(Bug::ReadWithoutQuorum) => {
-                    ReadState::Ready(index)
-                }
+                State::Leader(_) if self.confirmed() >= round => ReadState::Ready(index),
                 State::Leader(_) => ReadState::Waiting,
                 _ => ReadState::Lost,
             },
@@ -228,8 +225,8 @@ impl Raft {
         // The read can join a round that is still entirely unsent, because that round leaves after the request. However, the
         // round's timestamp must not be older than the request. Otherwise, a coalesced heartbeat that was sent between the two
         // could confirm the read.
-        let joins = leadership.round_unsent && (leadership.round >= now || planted(Bug::ReadJoinsEarlier));
-        if !joins && !planted(Bug::ReadByOldRound) {
+        let joins = leadership.round_unsent && leadership.round >= now;
+        if !joins {
             leadership.start_round(now);
         }
         Ok((leadership.round, commit))

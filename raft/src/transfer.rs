@@ -7,7 +7,6 @@
 //! that leases rely on. If the transfer then fails, a leader that uses leases starts a new term (see `authority`).
 
 use crate::message::{Body, Durability, Outgoing};
-use crate::planted::{Bug, planted};
 use crate::progress::Mode;
 use crate::raft::{Raft, State, leader_hint};
 use crate::types::{Instant, Member, ReplicaId};
@@ -121,7 +120,7 @@ impl Raft {
         }
         peer.set_timeout_now(true);
         if let State::Leader(leadership) = &mut self.state {
-            leadership.lease_ended = !planted(Bug::LeaseInTransfer);
+            leadership.lease_ended = true;
         }
         let election_ends = now.after(self.settings.election_timeout_min);
         if let Some(transfer) = &mut self.rare().transfer {
@@ -139,9 +138,6 @@ impl Raft {
             self.free_rare_if_empty();
             if let Some(peer) = self.peer(transfer.to) {
                 peer.set_timeout_now(false);
-            }
-            if let State::Leader(leadership) = &mut self.state {
-                leadership.lease_ended &= !planted(Bug::LeaseAfterTransfer);
             }
         }
         given_up

@@ -10,7 +10,6 @@
 use crate::io::{Directory, Disk, FilePath, IoError, IoOp, IoOutput, WalId};
 use crate::manifest::{Manifest, ManifestError};
 use crate::wal::{Places, Recovered, RecoveredGroup, Settled, Wal, WalConfig, WalError, copy, copy_bytes, read};
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Configuration, ConfigurationEntry, GroupId, NodeId};
 use std::collections::BTreeSet;
 
@@ -81,10 +80,6 @@ pub fn redistribute(disk: &mut dyn Disk, manifest: &Manifest, plan: &Plan<'_>) -
     let mut manifest = manifest.clone();
     let mut logs = open(disk, &mut manifest, plan)?;
     check_space(disk, &logs, plan)?;
-    if planted(Bug::CopiedEarly) {
-        let wals = logs.iter().map(|(wal, _)| wal.config().wal).collect();
-        Manifest { wals, unsettled: true, ..manifest.clone() }.replace_copied(disk)?;
-    }
     if let Err(error) = copy_all(disk, &mut logs, plan) {
         // The copies are not authoritative. Remove the new logs to free their space again.
         let _ = clear_unlisted(disk, &Manifest { unsettled: false, ..manifest });
@@ -227,7 +222,7 @@ fn copy_all(disk: &mut dyn Disk, logs: &mut Logs, plan: &Plan<'_>) -> Result<(),
     for (wal, _) in logs.iter_mut() {
         wal.raise_promise(disk, promise)?;
         let here = wal.config().wal;
-        let home = |group: GroupId| (plan.home)(group) == here && !planted(Bug::RemovalsLeftBehind);
+        let home = |group: GroupId| (plan.home)(group) == here;
         for (group, replica) in removed.iter().filter(|(group, _)| home(*group)) {
             wal.inherit_tombstone(disk, *group, *replica)?;
         }

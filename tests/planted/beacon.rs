@@ -1,5 +1,4 @@
-//! Planted bugs that the simulator must find, which shows that it tests the corresponding rules. Each bug disables one rule.
-//! Only a test can enable a bug. In all other builds, [`is_planted`] is `false` and the checks are compiled out.
+//! The bugs that the beacon's simulation must find, and their switch. `beacon.patch` adds this module to the beacon.
 
 /// A planted bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,12 +14,12 @@ pub(super) enum Bug {
 }
 
 #[cfg(not(test))]
-pub(super) const fn is_planted(_: Bug) -> bool {
+pub(super) const fn planted(_: Bug) -> bool {
     false
 }
 
 #[cfg(test)]
-pub(super) fn is_planted(bug: Bug) -> bool {
+pub(super) fn planted(bug: Bug) -> bool {
     PLANTED.get() == Some(bug)
 }
 

@@ -4,7 +4,6 @@ use super::election::number;
 use super::{Protocol, Rejection, State};
 use crate::config::BeaconConfig;
 use crate::configuration::{Configuration, Stamp, Term, Version};
-use crate::planted::{Bug, is_planted};
 use crate::wire::raft::{HBeat, HBeatReturn};
 use std::time::Duration;
 
@@ -49,11 +48,7 @@ impl Protocol {
         // Accept any size that a leader can publish. The local `configuration_bytes_max` limits only this member's
         // publications.
         let bytes = beat.config.len();
-        let max = if is_planted(Bug::LimitForAll) {
-            self.settings.configuration_bytes_max
-        } else {
-            BeaconConfig::CONFIGURATION_BYTES_MAX
-        };
+        let max = BeaconConfig::CONFIGURATION_BYTES_MAX;
         if bytes > max {
             self.reject(Rejection::Malformed, leader.as_str());
             return Err(HeartbeatError::TooLarge { bytes, max });

@@ -4,7 +4,6 @@
 use super::{Output, Protocol, Rejection, State};
 use crate::configuration::{Configuration, Stamp, Version};
 use crate::member::MemberId;
-use crate::planted::{Bug, is_planted};
 use crate::wire::raft::{HBeat, HBeatReturn};
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
@@ -185,9 +184,7 @@ impl Protocol {
         let last = self.durable.configuration.stamp;
         while let Some(WaitingPublish { id, replaces, bytes, give_up_at }) = leading.waiting.pop_front() {
             let refused = match last.version.next() {
-                _ if replaces.is_some_and(|replaces| replaces != last) && !is_planted(Bug::ReplacesAnything) => {
-                    NotPublished::Outdated(last)
-                }
+                _ if replaces.is_some_and(|replaces| replaces != last) => NotPublished::Outdated(last),
                 None => NotPublished::Exhausted,
                 Some(version) => {
                     let stamp = Stamp { version, ..last };

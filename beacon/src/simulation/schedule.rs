@@ -3,10 +3,8 @@
 use super::seeds;
 use super::world::{World, id, publication};
 use crate::member::MemberId;
-use crate::planted::{Bug, plant};
 use crate::protocol::Role;
 use std::collections::BTreeSet;
-use std::panic::catch_unwind;
 use std::time::Duration;
 
 const FAULT_PERIOD: Duration = Duration::from_secs(40);
@@ -38,17 +36,6 @@ fn cluster_is_safe_under_random_faults_and_converges_afterwards() {
         coverage.leaders > 0 && coverage.confirmed > 0 && coverage.deaths_in_save > 0 && coverage.wiped > 0,
         "{coverage:?}"
     );
-}
-
-#[test]
-fn planted_bugs_are_found() {
-    for bug in [Bug::ReplacesAnything, Bug::WatchSkips, Bug::LimitForAll, Bug::BrokenIsRefused] {
-        plant(Some(bug));
-        let is_found = |seed: &u64| catch_unwind(|| run_schedule(*seed, &mut Coverage::default())).is_err();
-        let found = seeds().find(is_found);
-        plant(None);
-        println!("{bug:?} is found by seed {}", found.unwrap_or_else(|| panic!("{bug:?} is not found")));
-    }
 }
 
 fn run_schedule(seed: u64, coverage: &mut Coverage) {

@@ -21,7 +21,6 @@ use crate::range_map::{RangeMap, Versioned};
 use bytes::Bytes;
 use raftyard_node::entries::{LogIndex, LogPosition};
 use raftyard_node::{GroupId, NodeId};
-use raftyard_raft::planted::{Bug, planted};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -208,7 +207,7 @@ impl Catalog {
                 self.head.version += 1;
             }
             Command::Establish(manifest, nodes) => {
-                if self.manifest.is_none() && (self.head.has_only(&nodes) || planted(Bug::UpgradeSkipsDownNode)) {
+                if self.manifest.is_none() && self.head.has_only(&nodes) {
                     self.manifest = Some(*manifest);
                     self.head.version += 1;
                 }

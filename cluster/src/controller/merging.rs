@@ -9,7 +9,6 @@ use crate::router::Router;
 use futures_util::future::join_all;
 use raftyard_node::store::Store;
 use raftyard_node::{GroupId, NodeId};
-use raftyard_raft::planted::{Bug, planted};
 use std::time::Duration;
 
 /// Freezes the source and commits the merge. Aborts it if a replica does not respond in time.
@@ -24,14 +23,9 @@ pub(super) async fn complete_merge(router: &Router, attempt: Attempt) -> Work {
     let mut is_ready = confirm_all(router, &nodes, &prepared, attempt.target).await;
     is_ready = is_ready && confirm_all(router, &nodes, &Message::Sync, attempt.target).await;
     is_ready = is_ready && router.step(attempt.source, &Command::Freeze(attempt), timeout).await.is_ok();
-    is_ready =
-        is_ready && (planted(Bug::FreezeNotConfirmed) || confirm_all(router, &nodes, &frozen, attempt.source).await);
+    is_ready = is_ready && confirm_all(router, &nodes, &frozen, attempt.source).await;
 
     let command = if is_ready { Command::CommitMerge(attempt) } else { Command::AbortMerge(attempt) };
-    if planted(Bug::UnfreezeOnTimeout) && is_ready && router.now().as_millis().is_multiple_of(4) {
-        release_source(router, attempt).await;
-    }
-
     let result = router.step(attempt.target, &command, timeout).await;
     let Attempt { target, source, .. } = attempt;
     tracing::info!(%target, %source, commits = is_ready, is_done = result.is_ok(), "ending a merge");

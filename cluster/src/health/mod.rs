@@ -6,7 +6,6 @@ use crate::controls::Controls;
 use crate::scheduler::{Host, number_zones};
 use crate::vitals::{EPOCH, Handover, Memory, NodeCondition, Space, Verdicts, Vitals};
 use raftyard_node::{GroupId, NodeId};
-use raftyard_raft::planted::{Bug, planted};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -244,7 +243,6 @@ impl Judge {
             format!("these nodes cannot connect to it: {}; check its address and the network", cut.join(", "));
         let lags = self.complaints.get(&Complaint::Lag(node)).is_some_and(|since| counts(*since));
         let (condition, problem) = match vitals.storage {
-            _ if planted(Bug::PollProvesHealth) => (NodeCondition::Healthy, String::new()),
             NodeCondition::Failing => (vitals.storage, format!("its storage fails: {}", vitals.error)),
             NodeCondition::Hung => (vitals.storage, "a call to its store does not return".to_owned()),
             _ if cut.len() * 2 > fresh.len() - 1 => (NodeCondition::Unreachable, cut_problem),

@@ -17,7 +17,6 @@ use bytes::Bytes;
 use raftyard_node::GroupId;
 use raftyard_node::entries::LogPosition;
 use raftyard_node::store::GroupBatch;
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Entry, EntryKind};
 use std::collections::BTreeSet;
 use std::hint::black_box;
@@ -297,7 +296,7 @@ impl Applying<'_, '_> {
         position: LogPosition,
     ) -> io::Result<Reply> {
         let (record, range) = (&self.hosted.record, &self.hosted.record.descriptor.range);
-        if !record.is_serving() || !range.contains(key) && !planted(Bug::WriteRangeNotChecked) {
+        if !record.is_serving() || !range.contains(key) {
             return Ok(Reply::Elsewhere(Arc::clone(record)));
         }
         self.transaction.local.sampler.note_request(record.group(), key);
@@ -445,18 +444,12 @@ impl Applying<'_, '_> {
         let is_member = child.members.configuration.member_on(local.own).is_some();
         if self.transaction.get(group).is_some() || !is_member {
             self.transaction.notify(PartitionEvent::Removed { partition: child.descriptor.clone() });
-            return if planted(Bug::ForeignChildKept) {
-                Ok(())
-            } else {
-                self.transaction.clear(&child.descriptor.range)
-            };
+            return self.transaction.clear(&child.descriptor.range);
         }
-        if !planted(Bug::SessionsNotCopied) {
-            self.transaction.with_aux_state(group, |aux_state, records| {
-                aux_state.add_legacy(group, legacy, records);
-                aux_state.sessions = sessions;
-            });
-        }
+        self.transaction.with_aux_state(group, |aux_state, records| {
+            aux_state.add_legacy(group, legacy, records);
+            aux_state.sessions = sessions;
+        });
         local.routes().set_leader(group, child.members.configuration.preferred_leader());
         local.activities().note_split(parent, group);
         self.transaction.create(child);

@@ -16,7 +16,6 @@ use super::records::Key;
 use crate::codec::{corrupt, decode, encode};
 use raftyard_node::GroupId;
 use raftyard_node::entries::{LogIndex, Term};
-use raftyard_raft::planted::{Bug, planted};
 use rustc_hash::FxHashMap;
 use std::io;
 
@@ -87,7 +86,7 @@ impl Deltas {
         changes: &mut Vec<Change>,
         records: &mut Changes,
     ) {
-        if has_decrease && !planted(Bug::OldDeltaKept) {
+        if has_decrease {
             records.extend((0..std::mem::take(&mut self.stored)).map(|number| (Key::Delta(number), None)));
         }
         let groups = self.pending.drain().flat_map(|(block, bits)| {
@@ -97,10 +96,8 @@ impl Deltas {
         let unchanged = groups.filter(|group| changes.binary_search_by_key(group, |(changed, _)| *changed).is_err());
         let added: Vec<Change> =
             unchanged.filter_map(|group| Some((group, Some(table.get(group)?.position)))).collect();
-        if !planted(Bug::DeltaOverwritten) {
-            changes.extend(added);
-            changes.sort_unstable_by_key(|(group, _)| *group);
-        }
+        changes.extend(added);
+        changes.sort_unstable_by_key(|(group, _)| *group);
         (self.next, self.pending_count) = (0, 0);
     }
 

@@ -15,7 +15,6 @@ use crate::store_error::StoreErrorKind;
 use bytes::Bytes;
 use raftyard_node::GroupId;
 use raftyard_node::service::ConcurrentReads;
-use raftyard_raft::planted::{Bug, planted};
 use std::io;
 use std::sync::Arc;
 
@@ -43,7 +42,7 @@ pub(super) fn read(local: &Local, group: GroupId, query: &[u8]) -> io::Result<Re
         }
     };
     let range = &record.descriptor.range;
-    if !record.is_serving() || !range.contains(key) && !planted(Bug::RangeNotChecked) {
+    if !record.is_serving() || !range.contains(key) {
         return Ok(Reply::Elsewhere(record));
     }
     if local.is_quarantined(&record) {
@@ -81,7 +80,7 @@ fn run_query(local: &Local, Hosted { record, position, .. }: &Hosted, key: &Byte
         local.note_store_error(&record.descriptor, error, None);
     }
 
-    if !local.table().still_serves(&record.descriptor) && !planted(Bug::ReadNotRevalidated) {
+    if !local.table().still_serves(&record.descriptor) {
         return Reply::Elsewhere(Arc::clone(record));
     }
     if local.is_quarantined(record) {

@@ -18,7 +18,6 @@ use bytes::Bytes;
 use raftyard_node::GroupId;
 use raftyard_node::machine::{Base, SnapshotSource};
 use raftyard_node::store::{Offer, Snapshot, StoreSink};
-use raftyard_raft::planted::{Bug, planted};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -94,7 +93,7 @@ fn can_install(local: &Local, record: &Record) -> bool {
     let is_free = table
         .overlapping(&record.descriptor.range)
         .all(|other| other == record.group() || sources.contains(&Some(other)));
-    !is_absorbed && (is_free || planted(Bug::OverlapAccepted))
+    !is_absorbed && is_free
 }
 
 /// Whether the keys after a snapshot's range may be deleted. They belong to the children of splits that the snapshot skips.
@@ -254,11 +253,11 @@ fn install(
     }
     // The keys that this replica has owned beyond the snapshot belong to children that it never created.
     let mut replaced = record.descriptor.range.clone();
-    if let Some(own) = own.filter(|_| !planted(Bug::SkippedSplitKeepsData)) {
+    if let Some(own) = own {
         extend(&mut replaced, &own.record.descriptor.range);
     }
     let sources = absorbed_sources(&transaction.local.table(), &record);
-    for source in sources.into_iter().flatten().filter(|_| !planted(Bug::SnapshotKeepsSource)) {
+    for source in sources.into_iter().flatten() {
         let Some(source) = transaction.get(source).filter(|source| source.record.phase != Phase::Merged) else {
             continue;
         };

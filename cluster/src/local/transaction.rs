@@ -19,7 +19,6 @@ use crate::range::{Descriptor, KeyRange};
 use crate::store::{RecordChange, WriteBatch};
 use raftyard_node::GroupId;
 use raftyard_node::entries::{LogIndex, LogPosition};
-use raftyard_raft::planted::{Bug, planted};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -240,10 +239,9 @@ impl<'a> Transaction<'a> {
         let advanced = self.positions.len();
         self.positions.extend(self.partitions.iter().map(|(group, hosted)| (*group, position_of(hosted))));
         let (writer, mut table) = (&self.local.writer, self.local.table());
-        self.partitions
-            .iter()
-            .filter(|_| !planted(Bug::ChangeNotAnnounced))
-            .for_each(|(group, hosted)| table.prepare(*group, hosted.as_ref()));
+        for (group, hosted) in &self.partitions {
+            table.prepare(*group, hosted.as_ref());
+        }
         let is_exclusive = matches!(self.access, Access::Exclusive { .. });
         let has_decrease = self.positions[advanced..].iter().any(|change| positions::decreases(&table, change));
         let mut deltas = lock(&writer.deltas);
@@ -330,10 +328,8 @@ impl<'a> Transaction<'a> {
         if group == CATALOG {
             self.replace_catalog(None);
         } else if let Some(Hosted { record, .. }) = self.get(group) {
-            if record.phase != Phase::Merged || planted(Bug::SourceNotPinned) {
-                self.clear(&record.descriptor.range)?;
-            }
             if record.phase != Phase::Merged {
+                self.clear(&record.descriptor.range)?;
                 self.notify(PartitionEvent::Removed { partition: record.descriptor.clone() });
             }
             let aux_state = self.aux_states().remove(&group);

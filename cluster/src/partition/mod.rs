@@ -16,7 +16,6 @@ use crate::range::{Descriptor, KeyRange};
 use bytes::{Buf, Bytes};
 use raftyard_node::entries::{LogIndex, LogPosition, Term};
 use raftyard_node::{Configuration, GroupId, NodeId};
-use raftyard_raft::planted::{Bug, planted};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -300,8 +299,7 @@ impl Record {
     pub(crate) fn is_serving(&self) -> bool {
         match self.phase {
             Phase::Serving | Phase::Merging(_) | Phase::Aborting(_) => true,
-            Phase::Frozen(_) => planted(Bug::FrozenServes),
-            Phase::Merged => false,
+            Phase::Frozen(_) | Phase::Merged => false,
         }
     }
 
@@ -328,8 +326,7 @@ impl Record {
         if child == self.group() || Some(child) == self.descriptor.next {
             return Err(Rejection::GroupExists(child));
         }
-        let (left, mut right) = self.descriptor.split(key, child);
-        right.next.take_if(|_| planted(Bug::NeighbourForgotten));
+        let (left, right) = self.descriptor.split(key, child);
         let members = Members::initial(Configuration::clone(&self.members.configuration).preferring(leader));
         let child = Record { horizon: self.horizon, ..Record::new(right, members, self.sessions_max) };
         Ok([Record { descriptor: left, ..self.clone() }, child])
@@ -382,18 +379,16 @@ impl Record {
     /// A new member has not confirmed that it has the frozen source, so a membership change aborts a merge.
     pub(crate) fn with_members(&self, members: Members) -> Record {
         let phase = match self.phase {
-            Phase::Merging(attempt) if !planted(Bug::MergeAcrossChange) => Phase::Aborting(attempt),
+            Phase::Merging(attempt) => Phase::Aborting(attempt),
             phase => phase,
         };
         Record { members, phase, ..self.clone() }
     }
 
     pub(crate) fn check_idle(&self, generation: u64) -> Result<(), Rejection> {
-        if self.descriptor.generation != generation && !planted(Bug::GenerationIgnored) {
+        if self.descriptor.generation != generation {
             Err(Rejection::Stale(self.group()))
-        } else if self.phase != Phase::Serving
-            || self.members.configuration.is_joint() && !planted(Bug::SplitWhileJoint)
-        {
+        } else if self.phase != Phase::Serving || self.members.configuration.is_joint() {
             Err(Rejection::Conflict(self.group()))
         } else {
             Ok(())

@@ -8,7 +8,6 @@ use crate::catalog::round_robin;
 use crate::config::{NodeSpec, REPLICAS_MAX};
 use crate::partition::Members;
 use crate::range::KeyRange;
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, LogIndex, NodeId, Term};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
@@ -64,8 +63,7 @@ impl Candidate<'_> {
     /// Orders all copies of a key, because a key's partition gets a higher generation whenever the key changes its
     /// group.
     fn version(&self) -> (u64, (Term, LogIndex)) {
-        let generation = if planted(Bug::RecoveryIgnoresGeneration) { 0 } else { self.stored.descriptor.generation };
-        (generation, self.position())
+        (self.stored.descriptor.generation, self.position())
     }
 
     /// Any sound copy comes before a quarantined copy, and a newer copy comes before an older copy.

@@ -8,7 +8,6 @@ use crate::lock::lock;
 use bytes::Bytes;
 use raftyard_node::NodeId;
 use raftyard_node::errors::{CallError, NoReply, NotHandled};
-use raftyard_raft::planted::{Bug, planted};
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -81,7 +80,7 @@ impl Reach {
 impl Router {
     /// Whether all nodes understand the messages that pass through a peer.
     pub(crate) fn may_relay(&self) -> bool {
-        self.local.manifest().is_some() && !planted(Bug::NoDetour)
+        self.local.manifest().is_some()
     }
 }
 

@@ -6,7 +6,6 @@ use super::jobs::Job;
 use crate::event::Event;
 use crate::request::{Answer, Request, Unavailable};
 use crate::wire::HeartbeatPart;
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, Instant, NodeId, Sender};
 use raftyard_storage::incarnations::LogMark;
 use raftyard_storage::io::{IoId, IoOp, IoResult};
@@ -90,7 +89,7 @@ impl Input<'_> {
     /// arrival time, which may be later than `now`: the driver may have read the clock before it looked for them.
     pub(super) fn arrival_time(&self, now: Instant) -> Instant {
         match self {
-            Input::Aggregate(Aggregate::Heard { at, .. }) if !planted(Bug::HeardBeforeItCame) => now.max(*at),
+            Input::Aggregate(Aggregate::Heard { at, .. }) => now.max(*at),
             _ => now,
         }
     }

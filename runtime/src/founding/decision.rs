@@ -4,7 +4,6 @@ use super::{CreateOrJoinError, KnownMembers, Presence};
 use crate::call::{CallError, NotHandled};
 use crate::cause::Cause;
 use crate::request::CreateGroupError;
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Configuration, ConfigurationError, GroupId, Member, NodeId, ReplicaId};
 use std::collections::BTreeMap;
 
@@ -80,7 +79,7 @@ fn check_absent(group: GroupId, reports: &Reports) -> Result<ReplicaId, CreateOr
             Ok(Presence::Forgotten) | Err(_) => silent.push(node),
         }
     }
-    let has_majority = 2 * silent.len() < reports.len() || planted(Bug::SilenceFoundsGroup);
+    let has_majority = 2 * silent.len() < reports.len();
     let last_removed = reports.iter().filter_map(|(&node, report)| Some((last_replica(report)?, node))).max();
     match (last_removed, silent.first()) {
         (None, Some(&node)) if !has_majority => Err(CreateOrJoinError::Undecided { group, node }),

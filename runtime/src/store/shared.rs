@@ -7,7 +7,6 @@ use crate::core::machine::contain;
 use crate::engine::{Engine, EngineFactory, EngineSink};
 use crate::group::{Commands, Responses, SnapshotSource};
 use bytes::Bytes;
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Base, Configuration, EntryKind, GroupId, LogIndex, LogPosition, NodeId, Term};
 use rustc_hash::FxHashMap;
 use std::io;
@@ -98,7 +97,7 @@ impl SharedStore {
     /// Applies the entries of several groups. A membership change ends a group's part of a batch, so the entries after it go into
     /// another batch.
     pub(crate) fn apply(&self, remaining: &mut [GroupBatch<'_>]) {
-        let _applying = self.applying.as_ref().filter(|_| !planted(Bug::SerialBatchesOverlap)).map(lock);
+        let _applying = self.applying.as_ref().map(lock);
         while remaining.iter().any(|rest| !rest.entries.is_empty()) {
             let mut batch = Vec::with_capacity(remaining.len());
             for rest in &mut *remaining {
@@ -127,11 +126,6 @@ impl SharedStore {
         self.store.apply(batch)?;
         let positions = batch.iter().filter(|part| part.result.is_ok()).map(|part| (part.group, part.position()));
         let mut progress = lock(&self.progress);
-        if planted(Bug::UnsyncedCompacted) {
-            progress.durable.extend(positions);
-            self.durable_version.fetch_add(1, Ordering::Release);
-            return Ok(());
-        }
         progress.applied.extend(positions);
         if progress.applied.len() >= APPLIED_MAX {
             progress.unsynced();
@@ -173,15 +167,12 @@ impl SharedStore {
         if std::mem::replace(&mut progress.is_clean, true) && progress.writes == 0 {
             return Ok(());
         }
-        let mut covered = std::mem::take(progress.unsynced());
+        let covered = std::mem::take(progress.unsynced());
         drop(progress);
         *failure = Some("the store panicked".to_owned());
         let result = self.store.sync();
         *failure = result.as_ref().err().map(io::Error::to_string);
         result?;
-        if planted(Bug::SyncCoversLaterBatch) {
-            covered.extend(lock(&self.progress).unsynced().drain());
-        }
         lock(&self.progress).durable.extend(covered);
         self.durable_version.fetch_add(1, Ordering::Release);
         Ok(())
@@ -218,9 +209,7 @@ impl EngineFactory for StoreEngines {
             if let Some((members, index)) = shared.store.members(group)? {
                 (base.configuration, base.configuration_index) = (Arc::new(members), index);
             }
-            if !planted(Bug::ChildBeforeSync) {
-                shared.sync()?;
-            }
+            shared.sync()?;
         } else if lock(&shared.progress).durable.contains_key(&group) {
             // The group has lost its data while it was closed. A later sync must not report its old position as durable.
             shared.sync()?;

@@ -188,12 +188,5 @@ pub(super) mod tests {
     fn fsync_separated_from_its_write_is_repeated() {
         let taken = [None, Some(1), Some(2), Some(3), Some(4)];
         assert_eq!(taken.map(entries_of_two_writes), [4, 5, 4, 5, 4]);
-        #[cfg(raftyard_planted)]
-        {
-            use raftyard_raft::planted::{Bug, plant};
-            plant(Some(Bug::PartedSyncCounts));
-            assert_eq!(entries_of_two_writes(Some(1)), 4, "the planted bug skips the second fsync");
-            plant(None);
-        }
     }
 }

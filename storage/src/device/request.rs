@@ -6,7 +6,6 @@ use crate::aligned::AlignedBuf;
 use crate::io::{BLOCK_BYTES, IoError, WriteMode};
 use io_uring::squeue::{self, Flags};
 use io_uring::{opcode, types};
-use raftyard_raft::planted::{Bug, planted};
 use std::ffi::CString;
 use std::fs::File;
 use std::os::fd::{FromRawFd, IntoRawFd, OwnedFd, RawFd};
@@ -318,7 +317,7 @@ impl Request {
             self.fsync_separated = false;
             return Err(self);
         }
-        if self.fsync_separated && !planted(Bug::PartedSyncCounts) {
+        if self.fsync_separated {
             return Err(self);
         }
         let outcome = outcome(self.step, self.main).map_err(|errno| IoError { operation, errno });

@@ -7,7 +7,6 @@ use super::segment::ChecksumSeed;
 use super::{BatchSeq, FORMAT_VERSION};
 use crate::io::{BLOCK_BYTES, SegmentNumber};
 use crc32c::crc32c_append;
-use raftyard_raft::planted::{Bug, planted};
 use std::ops::Range;
 
 /// The magic number at the start of a batch.
@@ -137,8 +136,7 @@ pub fn claimed_bytes(block: &[u8], seed: ChecksumSeed, offset: u64) -> Option<u6
 pub fn decode(batch: &[u8], seed: ChecksumSeed, offset: u64) -> Result<Batch<'_>, BatchFault> {
     let at = seed.at(offset);
     let (version, flags, header) = raw(batch, at).ok_or(BatchFault::Invalid)?;
-    let is_valid = header.checksum == checksum_around(at, batch, CHECKSUM_AT) || planted(Bug::TornTaken);
-    let is_valid = is_valid && !(planted(Bug::WholeCut) && batch.len() > BLOCK_BYTES);
+    let is_valid = header.checksum == checksum_around(at, batch, CHECKSUM_AT);
     if header.padded_bytes() != batch.len() as u64 || !is_valid {
         return Err(BatchFault::Invalid);
     }

@@ -18,7 +18,6 @@ use crate::wal::batch::{ActiveBatch, Recorder, Space};
 use crate::wal::config::WalConfig;
 use crate::wal::index::{Away, Index, Row};
 use raftyard_raft::GroupId;
-use raftyard_raft::planted::{Bug, planted};
 
 /// The size of the checkpoint id that precedes a part's items.
 const PART_HEAD_BYTES: usize = 8;
@@ -111,7 +110,7 @@ impl Checkpoints {
 
     /// Suspends checkpoints if `held` is true, and resumes them otherwise.
     pub(super) fn hold(&mut self, held: bool) {
-        self.held = held && !planted(Bug::LossForgotten);
+        self.held = held;
     }
 
     /// Abandons the checkpoint in progress, because the disk has no space for its next part.
@@ -142,9 +141,7 @@ impl Checkpoints {
     }
 
     pub(super) fn handle_stable(&mut self, stable: BatchSeq) {
-        let early = planted(Bug::CheckpointNamedEarly);
-        let done =
-            |in_progress: &mut InProgress| matches!(in_progress.stage, Stage::Written(last) if last <= stable || early);
+        let done = |in_progress: &mut InProgress| matches!(in_progress.stage, Stage::Written(last) if last <= stable);
         if let Some(made) = self.in_progress.take_if(done) {
             self.size = made.bytes;
             self.complete = [made.begin, self.complete[0]];
@@ -213,8 +210,7 @@ impl InProgress {
         let mut last = false;
         // The last part must not start with the remainder of a split item, and it needs the location of the first part.
         if items.is_empty() && self.stage == Stage::Last {
-            let ends =
-                |begin: &BatchPlace| begin.sequence <= conditions.stable.next() || planted(Bug::CheckpointEndsEarly);
+            let ends = |begin: &BatchPlace| begin.sequence <= conditions.stable.next();
             let begin = self.begin.filter(ends)?;
             last_items(recorder.index(), begin, previous, &mut items);
             self.did_not_fit = !recorder.batch().is_empty() && items.len() > bytes_max;
@@ -254,8 +250,7 @@ impl InProgress {
                 Stage::Groups(_) => self.stage = Stage::Removed(GroupId(0)),
                 Stage::Removed(after) => {
                     let after = (std::ops::Bound::Excluded(after), std::ops::Bound::Unbounded);
-                    let next = index.removed.range(after).next();
-                    match next.filter(|_| !planted(Bug::TombstoneDropped)) {
+                    match index.removed.range(after).next() {
                         Some((&group, &replica)) => {
                             Item::Removed { group, replica }.write(items);
                             self.stage = Stage::Removed(group);

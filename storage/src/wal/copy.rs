@@ -9,7 +9,6 @@ use crate::wal::index::Run;
 use crate::wal::load::{Loaded, load_runs};
 use crate::wal::log::Wal;
 use raftyard_raft::GroupId;
-use raftyard_raft::planted::{Bug, planted};
 use std::collections::BTreeSet;
 
 /// The approximate number of bytes of entries that are held in memory at once. A larger group is copied in several
@@ -39,9 +38,7 @@ pub fn move_groups(
         to.ensure_space(disk)?;
         to.record_moved_in(*group, *replica);
     }
-    if !planted(Bug::MovedOutEarly) {
-        to.flush(disk)?;
-    }
+    to.flush(disk)?;
     for (group, replica) in here {
         from.ensure_space(disk)?;
         from.record_moved_out(group, replica, to.epoch(group), to.config().wal);
@@ -67,7 +64,7 @@ pub(crate) fn copy(disk: &mut dyn Disk, from: &Wal, to: &mut Wal, groups: &BTree
         }
     }
     copy_entries(disk, from, to, runs)?;
-    if planted(Bug::MovedOutEarly) { Ok(()) } else { to.flush(disk) }
+    to.flush(disk)
 }
 
 /// Records everything of a group except its entries.

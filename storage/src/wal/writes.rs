@@ -21,7 +21,6 @@ use crate::io::{BLOCK_BYTES, FileId, IoOp, SegmentNumber, WriteMode};
 use crate::wal::config::WalConfig;
 use crate::wal::operations::{Operations, Purpose};
 use crate::wal::segments::Extent;
-use raftyard_raft::planted::{Bug, planted};
 use std::collections::VecDeque;
 
 /// A batch that is not stable yet.
@@ -117,7 +116,6 @@ impl Writes {
     ) {
         let Extent { file, start: starts, needs_fsync, .. } = extent;
         let mode = if needs_fsync { WriteMode::LinkedSync } else { config.mode };
-        let mode = if planted(Bug::NoSync) { WriteMode::Volatile } else { mode };
         let bytes = buffer.len();
         self.submitted_bytes += bytes as u64;
         buffer.resize(bytes + usize::try_from(extent.zero_bytes).expect("a chunk of zeroes fits in memory"));

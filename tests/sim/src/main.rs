@@ -61,7 +61,7 @@ enum Command {
     },
     /// Enable each planted bug in turn, and check that the simulator finds it.
     ///
-    /// This requires a build with planted bugs: RUSTFLAGS="--cfg raftyard_planted" cargo run --target-dir target/planted ...
+    /// This requires the build that scripts/bugs.sh makes.
     Bugs {
         /// The range of seeds to search for each bug, A..B.
         #[arg(long, value_parser = seeds, default_value = "0..2000")]
@@ -187,10 +187,7 @@ fn plant_by_number(number: Option<u32>) {
 
 #[cfg(not(raftyard_planted))]
 fn bugs(_: &Range<u64>, _: &[u32]) -> ExitCode {
-    eprintln!(
-        "this build has no planted bugs; build it with: RUSTFLAGS=\"--cfg raftyard_planted\" cargo run -p raftyard-sim \
-         --release --target-dir target/planted -- bugs"
-    );
+    eprintln!("this build has no planted bugs; run scripts/bugs.sh");
     ExitCode::from(2)
 }
 

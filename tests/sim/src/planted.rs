@@ -1,5 +1,5 @@
-//! The registry of planted bugs: what each bug breaks, and whether the simulator or a test must find it. The switch that
-//! enables a bug is in `raft/src/planted.rs`.
+//! The registry of planted bugs: what each bug breaks, and whether the simulator or a test must find it. The bugs
+//! themselves are patches in `tests/planted`.
 
 use raftyard_raft::planted::Bug;
 
@@ -27,8 +27,7 @@ macro_rules! found_by_tests {
 }
 
 found_by_tests! {
-    "cluster/src/local/apply/tests.rs": ForeignChildKept;
-    "cluster/src/local/positions/tests.rs": OldDeltaKept DeltaOverwritten;
+    "tests/planted/unit_tests.patch": ForeignChildKept PartedSyncCounts OldDeltaKept DeltaOverwritten;
     "raft/tests/integration/random_schedules/mod.rs": BoundIgnored AmnesiaVotes RaisedTooEarly;
     "raft/tests/integration/leases.rs": ReadByOldRound ReadJoinsEarlier LeaseAfterTransfer;
     "runtime/tests/core/planted.rs": AgreementFromBefore FirstCoreNotTold AgreedWithOtherCores HeardBeforeItCame
@@ -46,7 +45,6 @@ found_by_tests! {
     "storage/tests/integration/crashes.rs": RelocatedAppended SourceFreedEarly CheckpointNotAwaited NoSync NoDirectorySync
         EarlierFileReused;
     "storage/tests/integration/corruption/mod.rs": EchoIgnored TornTaken WholeCut;
-    "storage/src/device/queue.rs": PartedSyncCounts;
 }
 
 macro_rules! registry {

@@ -4,7 +4,6 @@ use crate::catalog::Head;
 use crate::controller::view::View;
 use crate::identity::ClusterId;
 use raftyard_node::NodeId;
-use raftyard_raft::planted::{Bug, planted};
 use std::time::Duration;
 
 /// Stays with the catalog's leader while it replies, and otherwise tries all nodes in turn.
@@ -82,10 +81,6 @@ impl OwnCluster<'_> {
     /// Whether a reply comes from another cluster. That cluster has other groups with the same ids, so its catalog
     /// could make this node delete its data, and this node's reports could make its nodes delete theirs.
     pub(super) fn is_foreign(&self, sender: &Sender<'_>) -> bool {
-        if planted(Bug::ForeignStoreAccepted) {
-            return false;
-        }
-
         match sender.head {
             Some(_) if self.identity.is_some() => sender.identity != self.identity,
             Some(head) if self.view.head.is_none() && !self.can_be_first(head) => true,

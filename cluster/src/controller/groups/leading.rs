@@ -15,7 +15,6 @@ use crate::steps::{Group, Step, has_only_voters_on};
 use raftyard_node::requests::MemberChange;
 use raftyard_node::status::{GroupStatus, PeerStatus, RoleName};
 use raftyard_node::{GroupId, Member, NodeId, ReplicaId};
-use raftyard_raft::planted::{Bug, planted};
 use std::sync::Arc;
 
 pub(in crate::controller) struct GroupLeader {
@@ -60,9 +59,6 @@ impl GroupLeader {
 
         let record = self.router.local().hosted(group).map(|hosted| hosted.record);
         match record.as_ref().map(|record| record.phase) {
-            Some(Phase::Merging(_) | Phase::Aborting(_)) if planted(Bug::MergeNotResumed) && status.term.0 > 3 => {
-                return Work::Done;
-            }
             Some(Phase::Merging(attempt)) => return merging::complete_merge(&self.router, attempt).await,
             // The source may be unreachable for a long time, and meanwhile this group may need repairs.
             Some(Phase::Aborting(attempt)) => merging::release_source(&self.router, attempt).await,

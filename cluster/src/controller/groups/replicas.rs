@@ -18,7 +18,6 @@ use raftyard_node::entries::{LogIndex, LogPosition};
 use raftyard_node::errors::{CreateGroupError, RemoveError, Unavailable};
 use raftyard_node::status::{GroupStatus, RoleName};
 use raftyard_node::{Configuration, GroupConfig, GroupId, ReadMode, ReplicaId};
-use raftyard_raft::planted::{Bug, planted};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -194,8 +193,7 @@ impl Replicas {
         let node = self.router.node();
         let local = self.router.local();
 
-        let is_preferred =
-            members.configuration.preferred_leader() == Some(local.node_id()) && !planted(Bug::ChildWaitsForTimeout);
+        let is_preferred = members.configuration.preferred_leader() == Some(local.node_id());
         let led_parent = local.activities().get(group).parent.filter(|_| is_preferred);
         if let Some(parent) = led_parent {
             self.announce_commit(parent);
@@ -283,9 +281,6 @@ impl Replicas {
     /// Handles a replica that has joined, and whose data has then arrived through the parent's split. Reopening it
     /// keeps its term and its vote.
     async fn reopen_with_data(&self, status: &GroupStatus) -> Work {
-        if planted(Bug::JoinedChildRecreated) {
-            return self.remove(status.group).await;
-        }
         if status.last_index == LogIndex(0) { self.reopen(status.group).await } else { Work::Pending }
     }
 

@@ -10,7 +10,6 @@ use crate::controller::messages::{NodeNotes, Presence};
 use crate::health::Poll;
 use crate::vitals::Vitals;
 use raftyard_node::NodeId;
-use raftyard_raft::planted::{Bug, planted};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -131,9 +130,7 @@ impl Contacts {
     /// The lowest of a kind of versions among all nodes, if each of them has reported its versions recently.
     fn common_versions(&self, head: &Head, now: Duration, kind: fn(&Presence) -> Versions) -> Option<Versions> {
         let contacts = head.nodes.keys().map(|node| self.recent(*node, now));
-        let counted = contacts.filter(|contact| contact.is_some() || !planted(Bug::UpgradeSkipsDownNode));
-
-        let versions = counted.map(|contact| contact?.presence.as_ref().map(kind));
+        let versions = contacts.map(|contact| contact?.presence.as_ref().map(kind));
         versions.reduce(|left, right| Some(left?.lowest(right?)))?
     }
 

@@ -111,13 +111,3 @@ fn a_reopened_node_routes_by_the_last_merge_of_its_predecessor() {
     raftyard_node::store::Store::open(&*new, LEFT).unwrap();
     assert_eq!(new.routes().locate_key(b"z").unwrap().group, LEFT);
 }
-
-/// The simulator adds only learners, and their first snapshot follows every earlier split.
-#[test]
-#[cfg(raftyard_planted)]
-fn planted_bugs_are_found() {
-    raftyard_raft::planted::plant(Some(Bug::ForeignChildKept));
-    let result = std::panic::catch_unwind(a_node_outside_the_child_deletes_its_half_when_it_replays_a_split);
-    raftyard_raft::planted::plant(None);
-    assert!(result.is_err(), "ForeignChildKept is not found");
-}

@@ -143,15 +143,3 @@ fn a_concurrent_write_stores_only_the_positions_of_its_own_partitions() {
     store(&partitions.local.table(), &changes, false, &mut records);
     assert!(records.keys().eq(&changes.map(|(group, _)| Key::Position(group))));
 }
-
-#[test]
-#[cfg(raftyard_planted)]
-fn planted_bugs_are_found() {
-    use raftyard_raft::planted::{Bug, plant};
-    for bug in [Bug::OldDeltaKept, Bug::DeltaOverwritten] {
-        plant(Some(bug));
-        let result = std::panic::catch_unwind(a_restart_finds_the_last_position_of_every_partition);
-        plant(None);
-        assert!(result.is_err(), "{bug:?} is not found");
-    }
-}

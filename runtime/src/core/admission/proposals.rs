@@ -7,7 +7,6 @@ use crate::core::throughput::units_of;
 use crate::core::transport::Links;
 use crate::request::{Answer, Applied, Limit, NotProposed, ProposeError, Reply};
 use bytes::Bytes;
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Instant, LogPosition};
 
 /// The reply channel of a proposal.
@@ -16,7 +15,7 @@ pub(in crate::core) type ProposeReply = Reply<Result<Applied, ProposeError>>;
 /// Proposes a command. A witness rejects it, because it has no state machine that could produce a response.
 #[inline(always)]
 fn propose(replica: &mut SyncedReplica<'_>, data: Bytes) -> Result<LogPosition, raftyard_raft::ProposeError> {
-    if replica.is_witness() && !planted(Bug::WitnessAnswers) {
+    if replica.is_witness() {
         return Err(raftyard_raft::ProposeError::NotLeader { leader: replica.other_leader() });
     }
     replica.raft_mut().propose(data)

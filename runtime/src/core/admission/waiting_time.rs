@@ -19,7 +19,6 @@ use crate::core::ids::Row;
 use crate::core::throughput::{Speed, Tick, duration_of, ticks_of, units_of};
 use crate::pace::retry_after;
 use crate::request::{Answer, Limit, NotProposed, Overload, ProposeError};
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, Instant, Role};
 
 /// While a core is not known to be slow, the first proposals of its groups may have this many units (4 MiB).
@@ -47,9 +46,7 @@ pub(super) struct WaitingTime {
 #[inline(always)]
 pub(super) fn exceeded_window(cx: &Context, replicas: &ReplicaTable, row: Row, units: u32) -> Option<Window> {
     let (replica, now) = (&replicas[row], Tick::of(cx.now));
-    if planted(Bug::WaitingTimeIgnored) {
-        None
-    } else if !fits_group(cx, replicas, replica, now, units) {
+    if !fits_group(cx, replicas, replica, now, units) {
         Some(Window::Group)
     } else if replicas.first_proposals.units < cx.throughput.window()
         || fits_busy_core(cx, replicas, replica, now, units)

@@ -9,7 +9,6 @@ use crate::deadline::CallTag;
 use crate::request::Limit;
 use crate::wire::call::{CallTimes, ClockSample};
 use bytes::Bytes;
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, Instant};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -42,7 +41,7 @@ impl Incoming {
         times: Option<CallTimes>,
     ) -> Option<Instant> {
         let arrivals = self.links.entry(link).or_default();
-        if id.number <= arrivals.highest_number && !planted(Bug::CallServedTwice) {
+        if id.number <= arrivals.highest_number {
             return None;
         }
         arrivals.highest_number = id.number;

@@ -17,7 +17,6 @@ use crate::request::{Answer, Limit};
 use crate::wire::FrameKind;
 use crate::wire::call::{CallTimes, encode_timed_call, version_of};
 use bytes::Bytes;
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, Instant, NodeId};
 use rustc_hash::FxHashMap;
 use std::collections::hash_map::Entry;
@@ -290,9 +289,6 @@ fn queue_full(cx: &Context, node: NodeId) -> NotHandled {
 }
 
 fn connection_lost(node: NodeId) -> CallError {
-    if planted(Bug::LostCallNotHandled) {
-        return NotHandled::Unreachable(node).into();
-    }
     NoReply::ConnectionLost(node).into()
 }
 

@@ -7,7 +7,6 @@ use crate::call::{CallId, Response, Ticket};
 use crate::core::ids::CoreId;
 use crate::wire::FrameKind;
 use crate::wire::call::{CALLS_VERSION, encode_reply};
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Instant, NodeId};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -60,7 +59,7 @@ impl Replies {
         let waiting_bytes = self.0.get(&to).map_or(0, |queue| queue.bytes);
         if waiting_bytes + reply.response.data().len() > view.cx.config.send_buffer_bytes_max {
             reply.response = Response::Discarded;
-            if planted(Bug::ReplyDropped) || reply.try_send(view, to, true) {
+            if reply.try_send(view, to, true) {
                 return;
             }
         }
@@ -81,7 +80,7 @@ impl Replies {
                     queue.bytes -= std::mem::replace(&mut reply.response, Response::Discarded).data().len();
                 }
                 // If the caller's connection has closed, the caller has already failed its call.
-                let is_dropped = is_expired && (!view.links.receives_from(to.0, to.1) || planted(Bug::ReplyDropped));
+                let is_dropped = is_expired && !view.links.receives_from(to.0, to.1);
                 if !is_dropped && !reply.try_send(view, to, true) {
                     break;
                 }

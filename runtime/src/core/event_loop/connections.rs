@@ -10,7 +10,6 @@ use crate::core::transport::peers::announce_peer;
 use crate::core::transport::{Accepted, DialState};
 use crate::event::Event;
 use crate::wire::{FrameError, FrameKind, Hello, Introduction, Purpose, Refusal, Welcome};
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Instant, NodeId, Sender};
 use std::time::Duration;
 
@@ -146,8 +145,7 @@ impl Core {
         {
             peer.boot = hello.boot;
             // Replies to the calls of the new run would be lost on these connections. Closing them also ends the pairings with that run.
-            let stale = self.host.links.to_other_runs(hello.node, hello.boot);
-            for stale in stale.into_iter().filter(|_| !planted(Bug::AgreedWithOtherCores)) {
+            for stale in self.host.links.to_other_runs(hello.node, hello.boot) {
                 self.disconnect(now, stale, false);
             }
         }
@@ -215,10 +213,7 @@ impl Core {
     }
 
     pub(super) fn retire(&mut self, now: Instant, node: NodeId) {
-        if node == self.host.cx.config.node
-            || !self.host.links.retired.insert(node)
-            || planted(Bug::RetiredStaysConnected)
-        {
+        if node == self.host.cx.config.node || !self.host.links.retired.insert(node) {
             return;
         }
         for link in self.host.links.with(node) {

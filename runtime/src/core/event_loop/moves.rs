@@ -12,7 +12,6 @@ use crate::core::operations::engines::resume_engine;
 use crate::core::port::Output;
 use crate::outcome::MoveError;
 use crate::request::{Answer, Unknown};
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Configuration, GroupId, ReplicaId};
 use raftyard_storage::wal::RecoveredGroup;
 use std::sync::Arc;
@@ -67,7 +66,7 @@ impl Core {
     /// results.
     fn stop_to_move(&mut self, group: GroupId) {
         let row = self.lifecycle.departing(group);
-        let installed = self.host.replicas[row].stored.is_reset_due() && !planted(Bug::InstalledOvertaken);
+        let installed = self.host.replicas[row].stored.is_reset_due();
         let (now, stall_timeout) = (self.host.cx.now, self.host.cx.stall_timeout());
         if installed || self.snapshots.is_busy_with(row) {
             resume_engine(&mut self.host.cx, &mut self.host.replicas, &self.host.links, row);

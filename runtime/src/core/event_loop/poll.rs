@@ -11,7 +11,6 @@ use crate::core::log::durable::{HeldMessage, Waiting};
 use crate::core::operations::events::report_changes;
 use crate::core::operations::removal::report_former_member;
 use crate::core::transport::bulk::Paused;
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Body, Durability, Entry, NodeId, Outgoing, Persist, ReplicaId, Term};
 use raftyard_storage::wal::{Share, StateChange};
 use std::time::Duration;
@@ -351,7 +350,7 @@ impl Core {
         let mut need_snapshot: Vec<(NodeId, ReplicaId, Term)> = Vec::new();
         let replica = &mut self.host.replicas[row];
         let (identity, last_batch, raft) = (replica.identity(), replica.stored.last_batch(), &mut replica.raft);
-        let held_until = (last_batch > stable && !planted(Bug::AnswerBeforeDurable)).then_some(last_batch);
+        let held_until = (last_batch > stable).then_some(last_batch);
         let (group, links) = (raft.group(), &mut self.host.links);
         while let Some((outgoing, channel)) = raft.poll_message_paced(|offer| links.pace(row, group, offer)) {
             let Outgoing { message, node, durability } = outgoing;

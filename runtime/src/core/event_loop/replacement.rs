@@ -14,7 +14,6 @@ use crate::identity::GroupIdentity;
 use crate::outcome::RestartError;
 use crate::request::Unknown;
 use crate::wire::ReplacementAnswer;
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Configuration, GroupId, LogIndex, LogPosition, Member, NodeId, ReplicaId};
 use raftyard_storage::wal::RecoveredGroup;
 use std::sync::Arc;
@@ -55,7 +54,7 @@ impl Core {
     /// Creates a new replica that replaces the one in `row`, if there is one.
     fn replace(&mut self, group: GroupId, row: Option<Row>, replica: ReplicaId, members: Configuration) {
         let created = RecoveredGroup::created(group, replica, Arc::new(members));
-        if let Some(row) = row.filter(|_| !planted(Bug::OpenedTwice)) {
+        if let Some(row) = row {
             self.snapshots.drop_snapshots(&mut self.host.snapshot_view(), row);
             self.host.replicas[row].discard_machine();
         }

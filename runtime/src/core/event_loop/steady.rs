@@ -18,7 +18,6 @@ use crate::core::log::durable::{HeldAcceptance, HeldMessage, Waiting};
 use crate::core::transport::Links;
 use crate::core::transport::accepted::RemoteCore;
 use crate::wire::CompactMessage;
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Entry, Instant};
 
 impl Core {
@@ -214,9 +213,7 @@ fn record_and_send(
         }
         recorded.note(row, batch);
         let receipt = raft.hand_out_entries();
-        if !planted(Bug::AnswerBeforeDurable)
-            && let Some((node, message)) = raft.poll_acceptance()
-        {
+        if let Some((node, message)) = raft.poll_acceptance() {
             match HeldAcceptance::new(receipt, node, &message) {
                 Some(held) => log.durable.push(batch, Waiting::Acceptance(row, held)),
                 None => {

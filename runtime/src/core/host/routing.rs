@@ -5,7 +5,6 @@ use super::Host;
 use crate::core::ids::CoreId;
 use crate::core::transport::accepted::RemoteCore;
 use crate::wire::Redirect;
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, NodeId};
 
 impl Host {
@@ -33,7 +32,7 @@ impl Host {
     /// agreements with the old cores are void. The pairings end first, while the old mapping of groups to cores is still known.
     pub(in crate::core) fn learn_cores(&mut self, node: NodeId, cores: u16) {
         let known = self.links.cores_of(node);
-        if known.is_some_and(|known| known != cores) && !planted(Bug::AgreedWithOtherCores) {
+        if known.is_some_and(|known| known != cores) {
             self.liveness().end_pairings_with(node);
         }
         self.links.set_cores(node, cores);
@@ -50,7 +49,7 @@ impl Host {
             self.learn_core_of(node, cores, group, core);
         }
         let Some(row) = row else { return };
-        if !self.links.may_follow_up(node, group) && !planted(Bug::ToAndFro) {
+        if !self.links.may_follow_up(node, group) {
             return;
         }
         self.replicas.update(&mut self.cx, &self.links, row, |hosted, _| {

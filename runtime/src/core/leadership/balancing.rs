@@ -18,7 +18,6 @@ use crate::core::placement::preferred_leaders;
 use crate::core::transport::Links;
 use crate::group::PeerStatus;
 use crate::wire::DrainLevel;
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, Instant, Member, NodeId, Raft, Role};
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -128,7 +127,7 @@ fn can_hand_over(cx: &Context, replicas: &Replicas, links: &Links, row: Row, to:
     }
     // The node may be healthy while its replica of this group is stopped.
     let answers = |peer: &PeerStatus| peer.replica == to.replica && peer.down_for.is_none();
-    if !replicas.peers_of(cx, links, row).iter().any(answers) && !planted(Bug::HandedToFailed) {
+    if !replicas.peers_of(cx, links, row).iter().any(answers) {
         return false;
     }
     let member_index = raft.configuration().member_index(to.replica).map_or(0, |member_index| 1 << member_index);

@@ -19,7 +19,6 @@ use crate::core::placement::preferred_leaders;
 use crate::core::transport::outbox::Outbox;
 use crate::group::PeerStatus;
 use crate::wire::{CoreHeartbeat, DrainLevel, FrameKind};
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Body, GroupId, Instant, Member, Message, NodeId, ReplicaId, Role, Term};
 use raftyard_storage::wal::Wal;
 use rustc_hash::FxHashMap;
@@ -63,7 +62,7 @@ impl Draining {
             self.replaceable.clear();
         }
         self.failed.retain(|_, until| cx.now < *until);
-        if leads && (before != self.drain_level || !planted(Bug::DrainedOnce)) {
+        if leads {
             self.next.get_or_insert(0);
         }
     }
@@ -184,7 +183,7 @@ impl Draining {
         if (known.0, known.1) != (group, term) {
             *known = (group, term, now);
         }
-        now.since(known.2) >= view.cx.settings.election_timeout_max && !planted(Bug::FullLeaderStays)
+        now.since(known.2) >= view.cx.settings.election_timeout_max
     }
 
     /// The voter that should take over a group that is led here. Voters are ranked by lowest reluctance, then by the state of
@@ -253,6 +252,6 @@ impl Draining {
         if *term != raft.term() {
             (*term, *since) = (raft.term(), now);
         }
-        now.since(*since) < cx.settings.election_timeout_max * ABSTAIN_FOR || planted(Bug::DrainingNeverLeads)
+        now.since(*since) < cx.settings.election_timeout_max * ABSTAIN_FOR
     }
 }

@@ -6,7 +6,6 @@ use crate::core::context::Context;
 use crate::core::ids::Row;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::transport::Links;
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Peer, ReplicaId};
 use std::cmp::Reverse;
 
@@ -18,7 +17,7 @@ pub(in crate::core) fn hand_over_as_witness(cx: &mut Context, replicas: &mut Rep
         return;
     }
     // Until the leader has committed an entry in its term, it does not know which peers have the newest entries.
-    if raft.entry_term(raft.commit()) != Some(raft.term()) || planted(Bug::WitnessStays) {
+    if raft.entry_term(raft.commit()) != Some(raft.term()) {
         return;
     }
     let able = raft.peers().filter(|peer| {

@@ -15,7 +15,6 @@ use crate::core::log::Log;
 use crate::core::log::durable::Waiting;
 use crate::core::transport::Links;
 use crate::request::{Limit, Unavailable};
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Entry, GroupId};
 use raftyard_storage::io::WalId;
 use raftyard_storage::wal::{RecoveredGroup, StateChange, Wal};
@@ -155,9 +154,7 @@ impl Lifecycle {
             }
             NextRecord::Entries(entries, end) if !arrival.state_recorded => {
                 arrival.state_recorded = true;
-                let whole = StateChange::full(&arrival.known);
-                let hard_state = whole.hard_state.filter(|_| !planted(Bug::VoteLeftBehind));
-                let change = StateChange { hard_state, ..whole };
+                let change = StateChange::full(&arrival.known);
                 arrival.todo = NextRecord::Entries(entries, end);
                 log.wal.record_state(group, replica, change);
             }
@@ -173,16 +170,12 @@ impl Lifecycle {
             }
             NextRecord::Entries(_, Some(FinalState { hard_state, limit, commit: None })) => {
                 arrival.todo = NextRecord::MoveIn;
-                let (hard_state, limit) = (Some(hard_state).filter(|_| !planted(Bug::VoteLeftBehind)), Some(limit));
-                log.wal.record_state(group, replica, StateChange { hard_state, limit, ..StateChange::default() });
+                let change = StateChange { hard_state: Some(hard_state), limit: Some(limit), ..StateChange::default() };
+                log.wal.record_state(group, replica, change);
             }
             NextRecord::MoveIn => {
                 let seq = log.wal.record_moved_in(group, replica);
-                if planted(Bug::MovedOutEarly) {
-                    self.moved_in(cx, &log.wal, id);
-                } else {
-                    log.durable.push(seq, Waiting::MovedIn(id));
-                }
+                log.durable.push(seq, Waiting::MovedIn(id));
             }
             NextRecord::Abandon => self.abandon_arrival(&mut log.wal, group),
         }

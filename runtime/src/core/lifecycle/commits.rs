@@ -10,7 +10,6 @@ use crate::core::ids::Row;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::log::Log;
 use crate::core::transport::Links;
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Base, GroupId, LogIndex, LogPosition, ReplicaId};
 use raftyard_storage::wal::{BatchSeq, Wal};
 use std::collections::BTreeMap;
@@ -45,7 +44,7 @@ impl CommitRecords {
     #[cold]
     pub(in crate::core) fn delays_apply(&mut self, replicas: &ReplicaTable, wal: &Wal, row: Row) -> bool {
         let raft = &replicas[row].raft;
-        if raft.configuration_index() <= raft.applied() || is_full(wal) || planted(Bug::ChangeBeforeCommitRecord) {
+        if raft.configuration_index() <= raft.applied() || is_full(wal) {
             return false;
         }
         let base = raft.base_at(raft.commit().min(raft.durable()));

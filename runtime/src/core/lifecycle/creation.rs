@@ -25,7 +25,6 @@ use crate::group::{GroupConfig, Joining};
 use crate::identity::GroupIdentity;
 use crate::outcome::RemoveError;
 use crate::request::{Answer, BulkCreationReply, CreateGroupError, NotCreated, Reply, Unavailable};
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{
     Base, Configuration, ConfigurationEntry, DiskLoss, EntryKind, GroupId, HardState, Instant, LogIndex, LogPosition,
     Member, NodeId, Paged, Raft, ReplicaId, RestoreError, Restored, Term,
@@ -306,9 +305,7 @@ impl Lifecycle {
         let unknown = unknown.map(|member| CreateGroupError::UnknownNode { group, node: member.node });
         match configuration.is_joint() {
             true => Err(CreateGroupError::Joint),
-            false if self.may_have_lost_replicas && !planted(Bug::ReplicaIdAgain) => {
-                Err(CreateGroupError::Forgetful { group })
-            }
+            false if self.may_have_lost_replicas => Err(CreateGroupError::Forgetful { group }),
             false => unknown.map_or(Ok(()), Err),
         }
     }
@@ -378,9 +375,7 @@ impl Lifecycle {
     fn check_joining(&self, group: GroupId, replica: ReplicaId) -> Result<(), CreateGroupError> {
         match replica {
             ReplicaId(0) => Err(CreateGroupError::ZeroReplica),
-            _ if self.may_have_lost_replicas && !planted(Bug::ReplicaIdAgain) => {
-                Err(CreateGroupError::Forgetful { group })
-            }
+            _ if self.may_have_lost_replicas => Err(CreateGroupError::Forgetful { group }),
             _ => Ok(()),
         }
     }
@@ -465,7 +460,7 @@ pub(in crate::core) fn check_removable(
     let member =
         member || pending_member(cx, replicas, row) == Some(replica) && !raft.committed_configuration().0.is_empty();
     // A replica that missed its removal learns of it when it campaigns.
-    let member = member && (!raft.is_removed() || planted(Bug::RemovedStays));
+    let member = member && !raft.is_removed();
     if member && !anyway { Err(RemoveError::Member { group, replica }) } else { Ok(row) }
 }
 
@@ -504,10 +499,7 @@ pub(in crate::core) fn restore_replica(
         entries: Vec::new(),
         applied: LogIndex(0),
         machine: holds,
-        limit: match group.limit {
-            DiskLoss::Amnesia if planted(Bug::ReplicaIdAgain) => DiskLoss::None,
-            limit => limit,
-        },
+        limit: group.limit,
         promised_for,
     };
     // Each replica has a separate seed for its election timeouts.

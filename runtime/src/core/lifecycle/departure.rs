@@ -31,7 +31,6 @@ use crate::core::placement::core_of;
 use crate::core::port::Output;
 use crate::core::transport::Links;
 use crate::request::{Answer, Limit, MoveError, Request, Unavailable, Unknown};
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Entry, GroupId, Instant, LogIndex, LogPosition};
 use raftyard_storage::io::WalId;
 use raftyard_storage::wal::{FetchError, FetchId, FetchedData, Wal};
@@ -237,7 +236,7 @@ impl Lifecycle {
     /// Times out requests that have waited too long for a paused group. A stalled disk can delay a move indefinitely.
     pub(in crate::core) fn expire_moves(&mut self, cx: &mut Context, replicas: &mut ReplicaTable, now: Instant) {
         let Moves { departures, arrivals, .. } = &mut self.moves;
-        if departures.is_empty() && arrivals.is_empty() || planted(Bug::MoveAwaited) {
+        if departures.is_empty() && arrivals.is_empty() {
             return;
         }
         let waits = departures.values_mut().map(|departure| &mut departure.requests);
@@ -339,9 +338,6 @@ impl Lifecycle {
                 hosted.reach_move_step(MoveStep::Leaving);
                 let replica = hosted.raft.replica();
                 let seq = view.log.wal.record_moved_out(group, replica, epoch, WalId(to.0));
-                if planted(Bug::AnsweredBeforeOut) {
-                    return self.moved_out(view.replicas, group);
-                }
                 view.log.durable.push(seq, Waiting::MovedOut(group));
             }
             _ => {}
@@ -355,7 +351,7 @@ impl Lifecycle {
         let departure = self.moves.departures.get_mut(&group).expect("the group is departing");
         let (id, row, to) = (departure.id, departure.row, departure.to);
         let same = (departure.base, departure.snapshot) == (known.base, known.snapshot);
-        if departure.attempts == 0 || !(same || planted(Bug::CopyNotRenewed)) {
+        if departure.attempts == 0 || !same {
             departure.attempts += 1;
             if departure.attempts > ATTEMPTS_MAX {
                 return self.abort_move(view.cx, view.replicas, view.links, group, MoveError::Restless);
@@ -376,7 +372,7 @@ impl Lifecycle {
             self.moves.reading.insert(read, id);
             return;
         }
-        if !view.log.wal.holds(group, departure.copied) && !planted(Bug::ReplacedCopied) {
+        if !view.log.wal.holds(group, departure.copied) {
             // A new leader overwrote entries that were already copied. Copying again overwrites them at the destination too.
             departure.copied = known.base;
         }

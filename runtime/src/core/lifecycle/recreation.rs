@@ -33,7 +33,6 @@ use crate::core::transport::Links;
 use crate::core::transport::outbox::Outbox;
 use crate::request::Request;
 use crate::wire::{FrameKind, ReplacementAnswer, ReplacementRequest};
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{DiskLoss, GroupId, Instant, NodeId, ReplicaId};
 use raftyard_storage::wal::Wal;
 use rustc_hash::FxHashMap;
@@ -88,8 +87,7 @@ impl Lifecycle {
         let row = replicas.index.get(&group).copied();
         // The lost replica may have been new, so that its group never knew its id.
         let here = row.map(|row| &replicas[row].raft).filter(|raft| raft.limit() == DiskLoss::Amnesia);
-        let here = here.filter(|_| !planted(Bug::SameReplacement)).map(|raft| raft.replica());
-        let highest = highest.max(here.unwrap_or_default());
+        let highest = highest.max(here.map(|raft| raft.replica()).unwrap_or_default());
         if highest.0 == u64::MAX {
             return None;
         }

@@ -10,7 +10,6 @@
 use super::Liveness;
 use crate::core::ids::Row;
 use crate::wire::CoalescedGroup;
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Configuration, DiskLoss, Instant, Member, NodeId, Role};
 
 /// What a leader's followers are missing, from least to most.
@@ -137,7 +136,7 @@ impl Liveness<'_> {
         self.heartbeats.pairings[pairing_index].used = true;
         let (raft, coalescing) = (&self.replicas[row].raft, self.replicas[row].coalescing());
         let (group, replica, term, before) = (raft.group(), raft.replica(), coalescing.term, coalescing.pairing);
-        if coalescing.follows && before != pairing_index && !planted(Bug::FirstCoreNotTold) {
+        if coalescing.follows && before != pairing_index {
             self.heartbeats.send_revocation(self.cx, before, group, replica, term);
         }
         self.replicas[row].follow_pairing(pairing_index, number);
@@ -204,13 +203,11 @@ impl Liveness<'_> {
         self.heartbeats.apply_heartbeats(self.cx, self.replicas, &self.links, row);
         let coalescing = self.replicas[row].coalescing();
         let ends = coalescing.follows && self.heartbeats.pairings[coalescing.pairing].node == node;
-        if ends && only.is_none_or(|only| only == coalescing.pairing) && !planted(Bug::VoterUnwatched) {
+        if ends && only.is_none_or(|only| only == coalescing.pairing) {
             self.replicas[row].stop_following_pairing();
             self.replicas.schedule(row);
         }
-        if !planted(Bug::SessionKept) {
-            self.forget_followers(row, node, only);
-        }
+        self.forget_followers(row, node, only);
         // A core may host a hundred thousand groups, and most have no output now. Polling them all would delay its heartbeats.
         let replica = &self.replicas[row];
         if replica.raft.role() != role || replica.has_output() {

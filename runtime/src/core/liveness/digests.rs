@@ -14,7 +14,6 @@ use super::heartbeats::HeartbeatPairing;
 use super::witnesses::WITNESSED_MAX;
 use crate::core::ids::Row;
 use crate::wire::{Bucket, CoalescedGroup, CoreHeartbeat, FrameKind};
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, Instant, LogIndex, Raft, ReplicaId, Role};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
@@ -252,15 +251,6 @@ impl Liveness<'_> {
                     pairing_index,
                     &CoalescedGroup { group, replica, term, number: bucket.number, last },
                 );
-                if planted(Bug::DigestAcknowledges) {
-                    let keeps_promises = self.heartbeats.pairings[pairing_index].keeps_promises;
-                    self.replicas[row].raft.unlock(self.heartbeats.key).handle_heartbeat_acked(
-                        replica,
-                        now,
-                        keeps_promises,
-                    );
-                    self.heartbeats.mark_dirty(self.cx, self.replicas, &self.links, row);
-                }
                 self.cx.counters.groups_returned += 1;
             }
         }

@@ -19,7 +19,6 @@ use crate::request::Unknown;
 use crate::wire::{
     Bucket, CoalescedGroup, CoreHeartbeat, DrainLevel, Frame, FrameKind, HeartbeatPart, NOTICES_VERSION, NoticeHead,
 };
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, Instant, Member, NodeId, Role, Sender, Settings};
 use std::time::Duration;
 
@@ -144,7 +143,7 @@ impl HeartbeatPairing {
     /// The peer core's reason for avoiding leadership, if it reported one recently.
     pub(in crate::core) fn drain_level(&self, now: Instant) -> DrainLevel {
         let (drain_level, until) = self.drain_level;
-        if now < until && !planted(Bug::HandedToDraining) { drain_level } else { DrainLevel::Willing }
+        if now < until { drain_level } else { DrainLevel::Willing }
     }
 
     /// Whether the peer core has recently reported that it is in contact with `node`, and that `node` can write.

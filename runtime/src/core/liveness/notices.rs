@@ -11,7 +11,6 @@ use crate::core::transport::accepted::RemoteCore;
 use crate::core::transport::error::LinkError;
 use crate::wire::{CommitNotice, EncodedNotice, Frame, FrameKind, NoticeHead};
 use raftyard_raft::Instant;
-use raftyard_raft::planted::{Bug, planted};
 
 /// Maximum number of notices that a peer has not confirmed. Further groups send coalescing requests instead.
 const UNCONFIRMED_MAX: usize = 1 << 16;
@@ -75,7 +74,7 @@ impl Liveness<'_> {
     /// whether this replica leads and all of its followers are informed now.
     pub(super) fn announce_commit(&mut self, row: Row) -> bool {
         let replica = &mut self.replicas[row];
-        let caught_up = if planted(Bug::NoticeBeforeCommit) { u32::MAX } else { replica.raft.caught_up() };
+        let caught_up = replica.raft.caught_up();
         if caught_up == 0 || !replica.is_coalescing_valid() {
             return false;
         }

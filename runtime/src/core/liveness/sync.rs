@@ -9,7 +9,6 @@ use crate::core::group::replica::coalescing::HeartbeatListing;
 use crate::core::ids::Row;
 use crate::core::transport::Links;
 use crate::wire::CoalescedGroup;
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, Instant, LogIndex, Member, NodeId, ReplicaId, Role, Term};
 
 impl Heartbeats {
@@ -33,7 +32,7 @@ impl Heartbeats {
             for member in members_at(members, coalescing.agreed) {
                 let Some(pairing_index) = self.pairing_for_group(links, member.node, raft.group()) else { continue };
                 let pairing = &self.pairings[pairing_index];
-                if pairing.acked > coalescing.since || planted(Bug::AnswerBeforeCover) {
+                if pairing.acked > coalescing.since {
                     raft.handle_heartbeat_acked(member.replica, pairing.acked, pairing.keeps_promises);
                 }
             }

@@ -7,7 +7,6 @@ use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::group::replica::Replica;
 use crate::core::ids::Row;
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{DiskLoss, Entry, Fetch, GroupId, Instant, LogIndex, Raft, ReplicaId, Role};
 use raftyard_storage::wal::{BatchSeq, FetchId, RecoveredGroup};
 use rustc_hash::FxHashMap;
@@ -178,7 +177,7 @@ impl Log {
         let (has_engine, raft) = (replicas[row].has_engine(), &mut replicas[row].raft);
         // Committed entries that a slow engine has not consumed can be evicted too. They are read back when the engine is ready.
         let (now, commit) = (cx.now, if has_engine { raft.applied() } else { raft.commit() });
-        if raft.last().index == raft.applied() || planted(Bug::UncommittedStay) {
+        if raft.last().index == raft.applied() {
             self.evicting.stuck.remove(&row);
             return;
         }

@@ -3,7 +3,6 @@
 use crate::core::context::Context;
 use crate::health::{DiskHealth, WriteLatency};
 use raftyard_raft::Instant;
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_storage::io::IoId;
 use raftyard_storage::wal::{BatchSeq, Wal};
 use std::collections::VecDeque;
@@ -38,7 +37,7 @@ impl Meter {
     pub(in crate::core) fn note_turn(&mut self, wal: &Wal, now: Instant) {
         // Time spent waiting for disk space does not count as write latency.
         if wal.awaits_room() {
-            let oldest = wal.oldest_change_in_flight().filter(|_| !planted(Bug::HangReportedAsFull));
+            let oldest = wal.oldest_change_in_flight();
             self.retry = oldest.map(|id| self.retry.filter(|(known, _)| *known == id).unwrap_or((id, now)));
             return self.pending.clear();
         }

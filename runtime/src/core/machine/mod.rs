@@ -17,7 +17,6 @@ use crate::group::{
     Commands, GroupOptions, Responses, SnapshotSink, SnapshotSource, StateMachine, StateMachineFactory,
 };
 use engine::EngineCell;
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Base, GroupId, LogIndex, LogPosition, Term};
 use std::io;
 use std::ops::{Deref, DerefMut};
@@ -90,9 +89,6 @@ macro_rules! disposed_off_core {
 disposed_off_core!(dyn Engine, dyn EngineSink, dyn SnapshotSource + Send, Checksum);
 
 fn drop_contained<T: ?Sized>(object: Box<T>) {
-    if planted(Bug::EndNotContained) {
-        return drop(object);
-    }
     let ended = contain(|| {
         drop(object);
         Ok(())

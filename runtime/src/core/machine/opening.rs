@@ -3,7 +3,6 @@
 use super::envelope::{is_empty_envelope, open_envelope, read_members};
 use super::position::{applied_term, contradiction};
 use super::{Machine, MachineFailed, OpenedMachine};
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Base, ConfigurationEntry, DiskLoss, LogIndex, LogPosition, Term};
 use raftyard_storage::wal::RecoveredGroup;
 use std::sync::Arc;
@@ -73,13 +72,12 @@ fn complete_machine(
             let saved = group.snapshot.zip(snapshot).and_then(|((position, _), bytes)| read_members(position, bytes));
             // If the node crashed during an installation, the state machine is ahead of its log, and only this snapshot has the
             // members at that position.
-            let saved = saved.filter(|saved| saved.position == holds.position && !planted(Bug::MembersOfOldLog));
+            let saved = saved.filter(|saved| saved.position == holds.position);
             (holds.configuration, holds.configuration_index) = match saved {
                 Some(saved) => (saved.configuration, saved.configuration_index),
                 None => {
                     let ahead = holds.position.index > group.last.index;
-                    members_lost =
-                        ahead && matches!(group.limit, DiskLoss::Bound(_)) && !planted(Bug::MembersForgotten);
+                    members_lost = ahead && matches!(group.limit, DiskLoss::Bound(_));
                     members_at(group, holds.position.index)
                 }
             };

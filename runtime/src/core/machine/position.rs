@@ -4,13 +4,12 @@
 //! installation of a snapshot, but it would lose acknowledged entries if the position were merely wrong. The log distinguishes the
 //! two cases, because it records a snapshot's position durably before the installation starts.
 
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Base, DiskLoss, LogIndex, LogPosition, Term};
 use raftyard_storage::wal::RecoveredGroup;
 
 /// The term of the entry that a state machine has applied at `index`, if the log proves it.
 pub(super) fn applied_term(group: &RecoveredGroup, index: LogIndex) -> Option<Term> {
-    let snapshot = group.snapshot.map(|(position, _)| position).filter(|_| !planted(Bug::SnapshotTermIgnored));
+    let snapshot = group.snapshot.map(|(position, _)| position);
     if let Some(committed) = snapshot.into_iter().chain([group.base]).find(|position| position.index == index) {
         return Some(committed.term);
     }
@@ -22,7 +21,7 @@ pub(super) fn applied_term(group: &RecoveredGroup, index: LogIndex) -> Option<Te
 /// The entry of the log that rules out the reported position, if there is one.
 pub(super) fn contradiction(group: &RecoveredGroup, reported: &Base) -> Option<LogPosition> {
     let LogPosition { index, term } = reported.position;
-    if may_be_unrecorded_snapshot(group, reported) || planted(Bug::GuessedTermTrusted) {
+    if may_be_unrecorded_snapshot(group, reported) {
         return None;
     }
     match applied_term(group, index) {

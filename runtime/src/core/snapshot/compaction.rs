@@ -19,7 +19,6 @@ use crate::core::log::durable::{CompactReply, Waiting};
 use crate::core::snapshot::views::{CompactionView, SnapshotView};
 use crate::core::transport::outbox::Outbox;
 use crate::request::{Answer, CompactError, Limit, Unavailable};
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, LogIndex, LogPosition};
 use raftyard_storage::wal::{BatchSeq, Share, StateChange, Wal};
 
@@ -140,8 +139,6 @@ impl Snapshots {
                     && !group.exceeds_retention(&view.cx.config);
                 if (full && saved > group.stored.base()) || (!full && covers_expired) {
                     self.compact_entries(view, row, saved, None, LogIndex(0));
-                } else if planted(Bug::CompactedUnsaved) {
-                    self.compact_entries(view, row, applied, None, LogIndex(0));
                 } else {
                     return self.begin_saving(&mut view.narrow(), row, None);
                 }

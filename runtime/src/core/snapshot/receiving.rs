@@ -41,7 +41,6 @@ use crate::core::transport::outbox::Outbox;
 use crate::event::Event;
 use crate::wire::{SnapshotAnswer, SnapshotBegin, TransferId, TransferState};
 use bytes::Bytes;
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, Instant, LogIndex, LogPosition, NodeId, Raft, Sender};
 use raftyard_storage::wal::BatchSeq;
 use raftyard_storage::wal::Wal;
@@ -260,9 +259,6 @@ impl Snapshots {
         node: NodeId,
         core: Option<CoreId>,
     ) {
-        if planted(Bug::AnsweredOnce) {
-            return;
-        }
         self.receiving.reservations.resend_reports(links, node);
         for index in 0..self.receiving.incoming.len() {
             let incoming = &self.receiving.incoming[index];

@@ -14,7 +14,6 @@ use crate::core::snapshot::views::{CompactionView, SnapshotView};
 use crate::group::SnapshotSource;
 use crate::request::{Answer, CompactError, Unavailable};
 use bytes::Bytes;
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, Instant, LogIndex, LogPosition, ReplicaId};
 use raftyard_storage::wal::{Share, Wal};
 
@@ -212,9 +211,6 @@ fn record_chunks(cx: &Context, wal: &mut Wal, saving: &mut Saving, budget: &mut 
         wal.record_chunk(saving.group, saving.replica, saving.position, saving.offset, &chunk);
         (saving.offset, saving.progress_at) = (saving.offset + chunk.len() as u64, cx.now);
         *budget = budget.saturating_sub(chunk.len());
-        if planted(Bug::SnapshotNamedEarly) {
-            return Ok(true);
-        }
     }
     saving.progress_at = cx.now;
     Ok(false)

@@ -34,7 +34,6 @@ use crate::wire::{SnapshotAnswer, SnapshotBegin, SnapshotEnd, TransferState};
 use bytes::Bytes;
 use frames::abort_transfer;
 use holding::CatchingUp;
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Instant, NodeId, ReplicaId, Role, Term};
 use raftyard_storage::wal::Wal;
 use requests::BerthRequest;
@@ -394,15 +393,8 @@ impl Snapshots {
         cx.report(Event::SnapshotSent { group, to: receiver.node });
         self.sending.failures.remove(&(receiver.row, receiver.to));
         // The peer may lose the snapshot before it is durable, and the peer's Raft reply may be lost.
-        if !planted(Bug::SnapshotForgotten) {
-            let catching_up =
-                Some(CatchingUp { index: out.begin.base.position.index, bytes: out.sent, behind: u64::MAX });
-            self.sending.due.push(ScheduledRetry {
-                receiver,
-                at: cx.now.after(cx.config.snapshot_timeout),
-                catching_up,
-            });
-        }
+        let catching_up = Some(CatchingUp { index: out.begin.base.position.index, bytes: out.sent, behind: u64::MAX });
+        self.sending.due.push(ScheduledRetry { receiver, at: cx.now.after(cx.config.snapshot_timeout), catching_up });
     }
 
     /// Handles a failed transfer. After a backoff, the protocol requests another snapshot if the peer still needs one.
@@ -418,7 +410,7 @@ impl Snapshots {
         let backoff_max =
             if blocks_commits(replicas, receiver) { backoff_max.min(BUSY_BACKOFF_MAX) } else { backoff_max };
         let times = self.sending.failures.entry((receiver.row, receiver.to)).or_default();
-        let backoff = if planted(Bug::OfferedAtOnce) { 0 } else { backoff_max.min(*times) };
+        let backoff = backoff_max.min(*times);
         // Failures with a short pause, such as those of a busy peer, must not lengthen the pause after one of another kind.
         *times += u32::from(*times < backoff_max);
         self.sending.due.push(ScheduledRetry {

@@ -13,7 +13,6 @@ use crate::core::ids::{CoreId, LinkId, Row};
 use crate::identity::GroupIdentity;
 use crate::wire::call::ClockSample;
 use crate::wire::{BULK_VERSION, FrameKind, HEADER_BYTES, RECEIPT_KIND, Receipt};
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Channel, GroupId, Message, NodeId, Offer, Pace, ReplicaId};
 
 /// A group without appends in flight may take one in this many of the window's free bytes. As the window fills, ever smaller appends
@@ -122,7 +121,7 @@ impl Links {
         };
         let fits = offer.in_flight_on != Some(Channel::Bulk)
             && self.out[index].fits_window_for(group, offer.bytes, offer.in_flight_bytes);
-        if fits || planted(Bug::SmallMessagesQueued) {
+        if fits {
             self.out[index].note_append(group, offer.bytes);
             return Pace::Send(Channel::Express);
         }

@@ -6,7 +6,6 @@ use super::{Links, OutLink, Traffic};
 use crate::core::ids::{CoreId, LinkId};
 use crate::wire::call::{BATCHED_BYTES_MAX, CALL_BATCH_KIND, CALL_BATCH_VERSION, ClockSample, push_batched};
 use crate::wire::{BULK_VERSION, Frame, FrameKind};
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Instant, NodeId};
 use std::time::Duration;
 
@@ -40,7 +39,7 @@ impl Links {
         }
         // The numbers of the calls on a connection must increase.
         self.out[index].finish_call_batch();
-        if is_small || planted(Bug::SmallMessagesQueued) {
+        if is_small {
             return self.put_in_order(index, kind, data, body);
         }
         self.dial_bulk(index);

@@ -12,7 +12,6 @@ use crate::core::log::durable::Waiting;
 use crate::core::port::Output;
 use crate::wire::{FrameKind, Hello, Refusal, finish_frame, start_frame};
 use raftyard_raft::NodeId;
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_storage::incarnations::Lineage;
 use raftyard_storage::wal::{BatchSeq, StoreId, Wal, WalConfig};
 
@@ -93,7 +92,7 @@ impl Links {
         link: LinkId,
     ) -> PeerCheck {
         let Some(peer) = self.peers.get(&node) else { return PeerCheck::Foreign };
-        if peer.store.is_some_and(|(known, _)| known != store) && !planted(Bug::StoreNotCompared) {
+        if peer.store.is_some_and(|(known, _)| known != store) {
             return PeerCheck::Foreign;
         }
         if let Some(seen) = self.outdated(node, start) {
@@ -106,7 +105,7 @@ impl Links {
             None => Some(stored),
         });
         let is_durable = recorded.is_some_and(|seq| seq <= log.wal.last_stable());
-        let is_provisional = !is_durable && log.is_out_of_space_for(0) && !planted(Bug::FullLeaderStays);
+        let is_provisional = !is_durable && log.is_out_of_space_for(0);
         if is_provisional {
             self.accept_provisionally(node, store, start.map(|lineage| lineage.start));
         }

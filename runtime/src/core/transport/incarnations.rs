@@ -39,7 +39,6 @@ use crate::core::port::Output;
 use crate::request::Request;
 use crate::wire::Introduction;
 use raftyard_raft::NodeId;
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_storage::incarnations::{Incarnation, Lineage, LogMark};
 use raftyard_storage::wal::{BatchSeq, StoreId, Wal};
 
@@ -62,7 +61,7 @@ impl Links {
         let found = LogMark { start: introduction.start, batch: introduction.opened_at };
         let lineage = introduction.of(boot);
         let is_behind = |peer: &Peer| peer.store.is_some_and(|(known, _)| known == store) && found.lacks(peer.mark);
-        if self.peers.get(&node).is_some_and(is_behind) && !planted(Bug::LiveCopyBelieved) {
+        if self.peers.get(&node).is_some_and(is_behind) {
             return PeerCheck::Outdated(self.outdated(node, lineage).unwrap_or(found.start));
         }
         let identity = self.identify(cx, log, node, store, lineage, link);
@@ -81,11 +80,7 @@ impl Links {
     pub(super) fn outdated(&self, node: NodeId, lineage: Option<Lineage>) -> Option<u64> {
         let (seen, _) = self.peers.get(&node)?.start?;
         let lineage = lineage?;
-        // A node with an empty directory also lacks the recorded incarnation, so both planted bugs must disable this check. The
-        // store id alone detects only a node whose starts have no numbers.
-        let believed = planted(Bug::OldCopyBelieved) || planted(Bug::StoreNotCompared);
-        let older = lineage.lacks(seen) && !believed;
-        older.then_some(seen.number.max(lineage.start.number))
+        lineage.lacks(seen).then_some(seen.number.max(lineage.start.number))
     }
 
     /// Records a node's incarnation unless it is already recorded. Returns the batch that holds the record, or `None` if the

@@ -5,7 +5,6 @@
 //! node restarts, the retired node could return with an empty disk and vote a second time in a group that still contains it.
 
 use raftyard_raft::NodeId;
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_storage::wal::{StoreId, Wal};
 use std::collections::BTreeSet;
 
@@ -30,7 +29,7 @@ impl Retired {
     /// Returns false if the node was already retired.
     pub(in crate::core) fn insert(&mut self, node: NodeId) -> bool {
         let is_new = self.nodes.insert(node);
-        if is_new && !planted(Bug::RetirementForgotten) {
+        if is_new {
             self.unrecorded.push(node);
         }
         is_new

@@ -13,7 +13,6 @@ use crate::format::{BatchSeq, StoreId};
 use crate::io::WalId;
 use crate::wal::config::WalConfig;
 use crate::wal::index::{Away, GroupHint, Index, Location, Row};
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Configuration, Entries, GroupId, HardState, LogIndex, LogPosition, NodeId, ReplicaId};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -229,7 +228,7 @@ impl<'a> Recorder<'a> {
     pub(crate) fn record_arrival(&mut self, group: GroupId, replica: ReplicaId, epoch: u32, from: WalId) -> BatchSeq {
         let before = self.index.away.get(&group).map_or(0, |away| away.epoch);
         let before = before.max(self.index.epoch(group));
-        let epoch = if planted(Bug::EpochRepeated) { 1 } else { epoch.max(before) + 1 };
+        let epoch = epoch.max(before) + 1;
         self.record_move(Move { group, replica, epoch, other: from, step: MoveStep::Arrival });
         let row = self.index.arrive(group, replica, epoch, from);
         self.touch(row);

@@ -8,7 +8,6 @@ use super::{ActiveBatch, Share, padded};
 use crate::format::record::{ENTRY_OVERHEAD_BYTES, RECORD_OVERHEAD_BYTES_MAX};
 use crate::io::BLOCK_BYTES;
 use crate::wal::config::WalConfig;
-use raftyard_raft::planted::{Bug, planted};
 
 /// The space in the last segment that checkpoints and rewritten records leave free for votes.
 const VOTES_BYTES: usize = 32 << 10;
@@ -58,9 +57,6 @@ impl Space<'_> {
     /// record may still exceed that length, in which case the log prepares a longer segment.
     #[cold]
     fn bytes_beyond_limit(&self, batch: &ActiveBatch, share: Option<Share>) -> usize {
-        if planted(Bug::MaintenanceStarved) {
-            return 0;
-        }
         let in_segment = self.config.batch_bytes_hard_max().saturating_sub(batch.len() + RECORD_OVERHEAD_BYTES_MAX);
         batch.share_bytes_left(share, self.config).min(in_segment)
     }

@@ -3,7 +3,6 @@
 
 use crate::io::IoError;
 use crate::wal::reader::is_medium_error;
-use raftyard_raft::planted::{Bug, planted};
 use rustc_hash::FxHashMap;
 
 /// A location is lost after this many failed reads. A core waits about 100 ms between attempts, so the disk may be
@@ -46,6 +45,6 @@ impl ReadErrors {
         if fetch > failures.upto {
             (failures.count, failures.upto) = (failures.count + 1, newest);
         }
-        failures.count >= READ_ERRORS_MAX || planted(Bug::RefusedIsLost)
+        failures.count >= READ_ERRORS_MAX
     }
 }

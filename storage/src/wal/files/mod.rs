@@ -11,7 +11,6 @@ use crate::wal::config::WalConfig;
 use crate::wal::operations::{Operations, Purpose};
 pub(crate) use pipeline::Pipeline;
 pub(crate) use preparation::Preparation;
-use raftyard_raft::planted::{Bug, planted};
 use reading::Awaiting;
 pub(crate) use reading::{ReadFor, Span, lacks_descriptors};
 use rustc_hash::FxHashMap;
@@ -183,8 +182,8 @@ impl Files {
         let free_max = config.reserve_segments + config.spare_segments.max(2);
         let used = self.bytes + self.free.len() as u64 * config.segment_bytes;
         let is_wanted = self.free.len() < free_max || used < bytes_wanted + config.segment_bytes;
-        let is_own = SegmentNumber(u64::from(segment)) >= self.own_from || planted(Bug::EarlierFileReused);
-        if is_wanted && is_own && file.bytes == config.segment_bytes && !planted(Bug::SourceFreedEarly) {
+        let is_own = SegmentNumber(u64::from(segment)) >= self.own_from;
+        if is_wanted && is_own && file.bytes == config.segment_bytes {
             self.add_free(path);
         } else {
             io.issue(Purpose::Discard, IoOp::Remove(path));

@@ -18,7 +18,6 @@
 use crate::aligned::AlignedBuf;
 use crate::format::segment::{BATCHES_OFFSET, SegmentHeader};
 use crate::io::{BLOCK_BYTES, Directory, FileId, FileName, FilePath, IoOp, IoOutput, SegmentNumber, WalId, WriteMode};
-use raftyard_raft::planted::{Bug, planted};
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 
@@ -181,7 +180,6 @@ impl Preparation {
             (PreparationStep::Sync { file }, _) if self.header.is_none() => PreparationStep::Ready { file },
             (PreparationStep::Sync { file }, _) => PreparationStep::WriteHeader { file },
             (PreparationStep::WriteHeader { file }, _) => PreparationStep::Rename { file },
-            (PreparationStep::Rename { file }, _) if planted(Bug::NoDirectorySync) => PreparationStep::Ready { file },
             (PreparationStep::Rename { file }, _) => PreparationStep::SyncDirectory { file },
             (PreparationStep::SyncDirectory { file }, _) => PreparationStep::Ready { file },
             (PreparationStep::Close { .. }, _) => PreparationStep::Remove,

@@ -24,7 +24,6 @@ use crate::wal::checkpoint::Checkpoints;
 use crate::wal::config::WalConfig;
 use crate::wal::files::{Files, Span};
 use crate::wal::index::Index;
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, LogIndex};
 use relocation::Relocation;
 use rewrite::{Rewrite, Step};
@@ -211,7 +210,7 @@ impl GarbageCollection {
         }
         let is_later =
             |place: Option<BatchPlace>| place.is_some_and(|place| place.segment > SegmentNumber(u64::from(oldest)));
-        if !(checkpoints.complete().into_iter().all(is_later) || planted(Bug::CheckpointNotAwaited)) {
+        if !checkpoints.complete().into_iter().all(is_later) {
             // The segment can be freed after one or two more checkpoints.
             let is_worthwhile = in_round || (too_long && checkpoints.is_worthwhile(space.config.segment_bytes / 2));
             return Err(if is_worthwhile { Next::Checkpoint } else { Next::Wait });
@@ -259,7 +258,7 @@ impl GarbageCollection {
     pub(super) fn advance_first_segment(&mut self, files: &Files, active: BatchSeq, stable: BatchSeq) -> Option<u32> {
         let mut first = None;
         while let Some((segment, after)) = self.rewritten.front().copied()
-            && (after <= stable || planted(Bug::SourceFreedEarly))
+            && after <= stable
             && self.lost.is_empty()
             && let Some(next) = files.after(segment)
         {
@@ -273,8 +272,7 @@ impl GarbageCollection {
     /// Returns the next segment whose file may be freed now.
     pub(super) fn poll_garbage(&mut self, files: &Files, stable: BatchSeq) -> Option<u32> {
         let may_free = |(segment, named): &mut (u32, BatchSeq)| {
-            (named.next() <= stable || planted(Bug::SourceFreedEarly) || planted(Bug::FreedUnsaid))
-                && files.get(*segment).is_none_or(|file| file.reads == 0)
+            named.next() <= stable && files.get(*segment).is_none_or(|file| file.reads == 0)
         };
         self.retired.pop_front_if(may_free).map(|(segment, _)| segment)
     }

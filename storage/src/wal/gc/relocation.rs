@@ -12,7 +12,6 @@ use crate::format::segment::BATCHES_OFFSET;
 use crate::wal::batch::{Recorder, Space, padded};
 use crate::wal::index::{Location, Row, Run};
 use raftyard_raft::LogIndex;
-use raftyard_raft::planted::{Bug, planted};
 
 /// The maximum length of a record that is produced by merging.
 const MERGED_BYTES_MAX: usize = 64 << 10;
@@ -116,7 +115,7 @@ impl<'a, 'r> Relocation<'a, 'r> {
         let tracked = self.recorder.index().at(row);
         let snapshots = tracked.snapshot().into_iter().chain(tracked.incoming());
         let counts = snapshots.flat_map(|snapshot| &snapshot.chunks).any(|(_, known)| *known == location);
-        if !counts || planted(Bug::PiecesLeftBehind) {
+        if !counts {
             return true;
         }
         if !self.may_relocate(CHUNK_OVERHEAD_BYTES + chunk.data.len()) {

@@ -13,7 +13,6 @@ use crate::wal::config::WalConfig;
 use crate::wal::files::Span;
 use crate::wal::index::{Location, Run};
 use crate::wal::reader::is_medium_error;
-use raftyard_raft::planted::{Bug, planted};
 
 /// The number of bytes of a segment that are held in memory. A larger window allows more records to be merged. A batch
 /// that exceeds the window is held in full. The window is read in chunks, because one large read would delay the next
@@ -260,7 +259,7 @@ impl Rewrite {
             return;
         }
         self.read_errors += u32::from(is_medium_error(&error));
-        if self.read_errors < READ_ERRORS_MAX && !planted(Bug::RefusedIsLost) {
+        if self.read_errors < READ_ERRORS_MAX {
             self.failed_at = Some(stable);
             return;
         }

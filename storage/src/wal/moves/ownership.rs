@@ -15,7 +15,6 @@ use crate::format::{BatchSeq, StoreId};
 use crate::incarnations::Incarnation;
 use crate::io::WalId;
 use crate::wal::index::{Away, Index, MovedGroup, Whereabouts};
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, NodeId, ReplicaId};
 use rustc_hash::FxHashMap;
 use std::borrow::Cow;
@@ -158,8 +157,7 @@ impl Evidence {
     }
 
     fn outcome(self, group: GroupId, logs: &[Places]) -> Option<Outcome> {
-        let removed = self.removed.filter(|_| !planted(Bug::RemovalForgotten));
-        let is_live = |placement: &Placement| removed.is_none_or(|removed| removed < placement.replica);
+        let is_live = |placement: &Placement| self.removed.is_none_or(|removed| removed < placement.replica);
         if let Some(placement) = self.holder.map(|(placement, _)| placement).filter(is_live) {
             return Some(Outcome::At(placement));
         }
@@ -174,7 +172,7 @@ impl Evidence {
         };
         let lost = self.moved_to.into_iter().filter(|placement| is_live(placement) && forgot(placement));
         let lost = lost.max_by_key(|placement| (placement.replica, placement.epoch, placement.wal));
-        lost.map(Outcome::Lost).or(removed.map(Outcome::Removed))
+        lost.map(Outcome::Lost).or(self.removed.map(Outcome::Removed))
     }
 }
 
@@ -237,7 +235,7 @@ impl Settled {
                     let out = Known { group, replica, epoch, at: At::Away(wal) };
                     let departed = &departures[departures.partition_point(|(known, _)| *known < out)..];
                     let mut sources = departed.iter().take_while(|(known, _)| *known == out).map(|(_, source)| *source);
-                    if sources.any(|source| from.is_none_or(|from| from == source)) || planted(Bug::CopyCounts) {
+                    if sources.any(|source| from.is_none_or(|from| from == source)) {
                         evidence.hold(Placement { replica, epoch, wal }, is_reliable);
                     } else if let Some(from) = from {
                         evidence.moved_to.push(Placement { replica, epoch: epoch.saturating_sub(1), wal: from });

@@ -6,7 +6,6 @@ use crate::format::StoreId;
 use crate::incarnations::Incarnation;
 use crate::io::WalId;
 use crate::wal::index::{Away, Index, RecoveredGroup};
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, NodeId, ReplicaId};
 
 /// A record that a log must add.
@@ -78,7 +77,6 @@ impl Reconciliation<'_> {
                 Some(Outcome::Removed(removed)) => removed < replica,
                 Some(Outcome::Lost(_)) | None => true,
             };
-            let is_here = is_here || planted(Bug::BothReplicas);
             corrections.extend((!is_here).then(|| self.remove_copy(group, Placement { replica, epoch: 1, wal })));
             is_here
         });
@@ -105,7 +103,7 @@ impl Reconciliation<'_> {
                     // The record also clears the pointer, so it is needed even if this log knows of the removal.
                     Some(away) if away.replica <= highest => Some(Correction::Tombstone(group, highest)),
                     away => {
-                        let is_home = home(group) == self.wal && !planted(Bug::RemovalsLeftBehind);
+                        let is_home = home(group) == self.wal;
                         tombstone(index, group, highest).filter(|_| removed || is_home && away.is_none())
                     }
                 },
@@ -151,7 +149,7 @@ impl Reconciliation<'_> {
 /// `peers`.
 pub(crate) fn inherit_peers(settled: &Settled, peers: &mut Vec<(NodeId, StoreId)>) -> Vec<Correction> {
     let mut corrections = Vec::new();
-    for (node, store) in settled.peers().filter(|_| !planted(Bug::PeersLeftBehind)) {
+    for (node, store) in settled.peers() {
         let known = peers.iter_mut().find(|(known, _)| *known == node);
         match known {
             Some((_, known)) if !Incarnation::is_later(node, store, *known) => continue,

@@ -10,7 +10,6 @@ use crate::format::checkpoint::{Item, Part};
 use crate::format::record::{RecordFault, decode_one};
 use crate::wal::index::{Away, Location};
 use raftyard_raft::GroupId;
-use raftyard_raft::planted::{Bug, planted};
 
 /// The checkpoint whose parts are being read.
 #[derive(Debug)]
@@ -89,7 +88,7 @@ impl Replay {
         mut between: Vec<(GroupId, Between, Vec<u8>)>,
     ) -> Result<(), RecordFault> {
         let whose = item.group();
-        between.retain(|(group, ..)| Some(*group) == whose && !planted(Bug::AmidCutUndone));
+        between.retain(|(group, ..)| Some(*group) == whose);
         if let Some(group) = whose.filter(|_| !between.is_empty()) {
             // The records have already been applied once. Discard their effects, so that they can be reapplied on top
             // of the item.

@@ -20,7 +20,6 @@ use crate::format::record::{
 };
 use crate::format::segment::BatchPlace;
 use crate::wal::index::{Away, Index, Location, Row, limited};
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{DiskLoss, GroupId, LogIndex, LogPosition, ReplicaId};
 use std::sync::Arc;
 
@@ -109,7 +108,7 @@ impl Replay {
             // The process restarted here, so a checkpoint that was in progress will never be completed.
             self.parts = None;
         }
-        if at.version > 1 && !planted(Bug::EchoIgnored) {
+        if at.version > 1 {
             self.echoes(batch.echo, sequence)?;
         }
         let records_at = at.offset + batch.records_at as u64;
@@ -332,9 +331,6 @@ impl Replay {
     }
 
     fn relocated(&mut self, sequence: BatchSeq, location: Location, record: &GroupRecord<'_>) {
-        if planted(Bug::RelocatedAppended) {
-            return self.group(sequence, location, record);
-        }
         let row = self.row_of(record.group, record.replica, sequence);
         self.compare(row, record.last);
         self.group_head(row, record);

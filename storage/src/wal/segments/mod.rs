@@ -18,7 +18,6 @@ use crate::wal::error::{WalFailure, is_out_of_space};
 use crate::wal::files::{Files, Handle, Pipeline, Preparation, path, short};
 use crate::wal::operations::{Operations, Purpose};
 pub(super) use active::ActiveSegment;
-use raftyard_raft::planted::{Bug, planted};
 use zeroing::Zeroing;
 
 /// A new segment is normally at most this many times as long as the active segment. The first segment after startup is
@@ -139,7 +138,7 @@ impl Segments {
         self.pipeline.set_awaited(true);
         let Some((header, file)) = self.pipeline.ready() else { return false };
         let (number, segment_bytes) = (short(header.number), header.segment_bytes);
-        if BATCHES_OFFSET + log.batch_bytes > segment_bytes && !planted(Bug::SegmentTooShort) {
+        if BATCHES_OFFSET + log.batch_bytes > segment_bytes {
             // The segment can be removed, because it has no batch and no other segment refers to it.
             io.issue(Purpose::Discard, IoOp::Close(file));
             io.issue(Purpose::Discard, IoOp::Remove(path(config.wal, number)));

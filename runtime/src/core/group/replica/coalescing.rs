@@ -3,7 +3,6 @@
 
 use super::Replica;
 use crate::core::group::protocol::Protocol;
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Configuration, DiskLoss, Instant, LogIndex, NodeId, Role, Term};
 use std::sync::Arc;
 
@@ -91,9 +90,7 @@ impl Replica {
         if coalescing.asked == 0 {
             coalescing.members = Some(Arc::clone(raft.configuration()));
             // If the group was on this core before, an agreement from that time may still be in flight.
-            if !planted(Bug::AgreementFromBefore) {
-                coalescing.after = coalescing.after.max(number.saturating_sub(1));
-            }
+            coalescing.after = coalescing.after.max(number.saturating_sub(1));
         }
         (coalescing.term, coalescing.asked) = (raft.term(), coalescing.asked | 1 << index);
     }
@@ -192,7 +189,7 @@ impl Replica {
 
     /// The coalesced followers that know this leader's whole log to be committed, as bits by member index.
     pub(in crate::core) fn commit_known(&self) -> u32 {
-        let current = self.coalescing.last == self.raft.last().index || planted(Bug::LastAppendForgotten);
+        let current = self.coalescing.last == self.raft.last().index;
         if current { self.coalescing.agreed & self.coalescing.commit_known } else { 0 }
     }
 

@@ -7,7 +7,6 @@ use crate::core::group::reads::ReadReply;
 use crate::core::machine::claim::Claim;
 use crate::request::{Answer, ReadAnswer, ReadError, Unavailable};
 use bytes::Bytes;
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Instant, LogIndex};
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -94,7 +93,7 @@ impl SubmittedReads {
             return;
         }
 
-        let position = self.0.iter().position(|read| read.claim.is(claim) || planted(Bug::ReadResultsInOrder));
+        let position = self.0.iter().position(|read| read.claim.is(claim));
         let Some(read) = position.and_then(|position| self.0.remove(position)) else { return };
         let response = response.ok_or(ReadError::LeaderChanged);
         answers.extend(read.answer(|submitted| Ok(ReadAnswer { response: response?, ..submitted })));

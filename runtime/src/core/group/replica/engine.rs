@@ -21,7 +21,6 @@ use crate::group::SnapshotSource;
 use crate::request::{Answer, ReadAnswer, ReadError, Unavailable};
 use crate::store::ConcurrentReads;
 use bytes::Bytes;
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Base, Instant, LogIndex, NodeId, Role, Term};
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -307,9 +306,7 @@ impl Replica {
             reads.pass_barriers(raft, engine.applied, answers);
         }
         if let Some(ConcurrentReads { timed_out, .. }) = concurrent.as_ref().filter(|_| engine.quiesced.is_none()) {
-            let is_ready = |index, query: &Bytes| {
-                (index <= engine.applied || planted(Bug::ReadBeforeEntriesApplied)) && is_concurrent(query)
-            };
+            let is_ready = |index, query: &Bytes| index <= engine.applied && is_concurrent(query);
             for ReadyRead { query, expires, has_deadline, reply } in reads.take_ready(now, raft, is_ready, answers) {
                 let timed_out = ReadAnswer { index: engine.applied, response: timed_out.clone() };
                 let (claim, reply) =

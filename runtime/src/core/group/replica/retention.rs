@@ -2,7 +2,6 @@
 
 use super::Replica;
 use crate::core::config::CoreConfig;
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{LogIndex, LogPosition};
 use raftyard_storage::wal::BatchSeq;
 
@@ -245,7 +244,7 @@ impl Replica {
             return false;
         }
         let since = self.raft.applied().0.saturating_sub(self.stored.refused_at.0);
-        since < self.retained(config, false).max(1) || planted(Bug::NoneForEver)
+        since < self.retained(config, false).max(1)
     }
 
     /// How many entries are kept for lagging peers.

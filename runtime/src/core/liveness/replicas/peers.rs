@@ -8,7 +8,6 @@ use crate::core::transport::Links;
 use crate::group::PeerStatus;
 use crate::wire::DrainLevel;
 use raftyard_raft::NodeId;
-use raftyard_raft::planted::{Bug, planted};
 use std::collections::BTreeSet;
 
 impl Replicas {
@@ -77,7 +76,7 @@ impl Replicas {
         let pairing =
             |peer: &PeerStatus| self.pairing_for(links, peer.node, row).filter(|pairing| is_heard(cx, pairing));
         let mut peers = self.peers_of(cx, links, row);
-        let reporters: Vec<_> = peers.iter().filter_map(pairing).filter(|_| !planted(Bug::FullLeaderStays)).collect();
+        let reporters: Vec<_> = peers.iter().filter_map(pairing).collect();
         let is_in_contact = |node| self.pairings().iter().any(|pairing| pairing.node == node && is_heard(cx, pairing));
         peers.retain(|peer| match pairing(peer) {
             Some(pairing) => peer.down_for.is_none() && pairing.drain_level(cx.now) < DrainLevel::DiskFull,

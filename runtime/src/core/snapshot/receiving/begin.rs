@@ -12,7 +12,6 @@ use crate::core::snapshot::saving::end_saving;
 use crate::core::snapshot::streams::Sink;
 use crate::core::snapshot::views::SnapshotView;
 use crate::wire::{SnapshotBegin, TransferState};
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{DiskLoss, Instant, LogIndex, Sender};
 use raftyard_storage::wal::Wal;
 use std::collections::VecDeque;
@@ -115,7 +114,7 @@ impl Snapshots {
             // The other members finished their imports first. After its own import, this replica needs no snapshot.
             return Err(TransferState::Busy);
         }
-        let late = newest > Some(begin.term) && !imported && !planted(Bug::LateSnapshotHeard);
+        let late = newest > Some(begin.term) && !imported;
         if !late {
             self.end_receiving_of(view, row);
         }

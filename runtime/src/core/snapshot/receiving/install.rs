@@ -11,7 +11,6 @@ use crate::core::snapshot::streams::Sink;
 use crate::core::snapshot::views::SnapshotView;
 use crate::core::transport::outbox::Outbox;
 use crate::wire::{SnapshotAnswer, TransferState};
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Base, Instant};
 use raftyard_storage::wal::{StateChange, Wal};
 
@@ -45,8 +44,7 @@ impl Snapshots {
         let (before, applied) = (view.replicas[row].raft.base().position, view.replicas[row].raft.applied());
         notify_protocol(view.cx, view.replicas, &view.links, view.cx.now, sender, row, &begin);
         let group = &mut view.replicas[row];
-        let taken = before != position && group.raft.base().position == position;
-        let installs = taken || planted(Bug::SnapshotUnasked);
+        let installs = before != position && group.raft.base().position == position;
         if installs {
             let recorded = group.stored.snapshot().filter(|(known, _)| *known == position);
             let snapshot = log.map(|log| (position, log.recorded)).or(recorded);

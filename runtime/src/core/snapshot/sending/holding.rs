@@ -9,7 +9,6 @@ use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::ids::Row;
 use crate::core::snapshot::Snapshots;
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Instant, LogIndex, ReplicaId};
 
 /// Each snapshot that the log outruns doubles the hold of the next one, at most this many times.
@@ -47,7 +46,7 @@ impl Snapshots {
         });
         let fits = |allowance| replica.stored.entry_bytes() <= replica.held_bytes_max(&cx.config, allowance);
         let allowance = allowances.max().or_else(|| self.prepares_snapshot(cx, replicas, row).then_some(0));
-        allowance.is_some_and(fits) && !planted(Bug::CutUnderSnapshot)
+        allowance.is_some_and(fits)
     }
 
     /// Whether a peer waits for a snapshot that the engine is taking or has just taken. A slow engine applies its

@@ -21,7 +21,6 @@ use crate::core::transport::Links;
 use crate::core::transport::outbox::Outbox;
 use crate::group::SnapshotSource;
 use crate::wire::{SnapshotBegin, TransferId};
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Base, Instant};
 use std::sync::Arc;
 
@@ -213,9 +212,7 @@ impl Snapshots {
             Ok(Snapshot::None) => {
                 tracing::warn!(%group, replica = %receiver.to, "a peer needs a snapshot, but the state machine returned none");
                 request.withdraw(&mut view.links);
-                if !planted(Bug::NoneForEver) {
-                    self.fail_sending(view.cx, view.replicas, receiver, view.cx.now, BACKOFF_MAX);
-                }
+                self.fail_sending(view.cx, view.replicas, receiver, view.cx.now, BACKOFF_MAX);
                 return true;
             }
             Err(failed) => {

@@ -11,7 +11,6 @@ use crate::core::ids::Row;
 use crate::core::snapshot::Snapshots;
 use crate::core::snapshot::views::SnapshotView;
 use crate::core::transport::outbox::Outbox;
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{NodeId, Raft, ReplicaId, Term};
 use std::ops::Bound;
 
@@ -78,8 +77,7 @@ impl Snapshots {
         free_berths: usize,
     ) -> bool {
         let group = &replicas[receiver.row];
-        if matches!(group.state(), ReplicaState::Moving(_) | ReplicaState::Stranded(_)) && !planted(Bug::WaitForgotten)
-        {
+        if matches!(group.state(), ReplicaState::Moving(_) | ReplicaState::Stranded(_)) {
             // The group is paused for a move to another core. It stays here if the move is abandoned.
             return false;
         }
