@@ -14,7 +14,9 @@ use super::workload::{Shared, Task};
 use crate::world::{Event, World};
 use raftyard_cluster::simulation::StoredPartition;
 use raftyard_cluster::testing::MemoryStore;
-use raftyard_cluster::{Backup, ClusterStatus, PartitionProblem, PartitionStatus, PartitionStore, QuarantineReason};
+use raftyard_cluster::{
+    Backup, ClusterStatus, Descriptor, PartitionProblem, PartitionStatus, PartitionStore, QuarantineReason,
+};
 use raftyard_raft::{Configuration, GroupId, NodeId};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -143,12 +145,22 @@ impl World {
         }
     }
 
-    /// The nodes whose replicas can only catch up through a snapshot.
-    fn nodes_behind_log(&self, group: GroupId) -> Vec<NodeId> {
+    /// The nodes that cannot supply a partition's correct data: those that can only catch up through a snapshot, and
+    /// the victim if it has lost its disk or has any flaw in the partition.
+    fn nodes_out_of_reach(&self, partition: &Descriptor) -> Vec<NodeId> {
+        let group = partition.group();
         let Some((_, leader)) = self.leader(group) else { return Vec::new() };
         let behind = self.replicas(group).filter(|(_, raft)| raft.commit() < leader.base().position.index);
 
-        behind.map(|(node, _)| self.nodes[node].id).collect()
+        let victim = self.partitions.shared.borrow().victim;
+        let victim = victim.filter(|victim| self.nodes[*victim].lost || self.has_flaw_in(*victim, partition));
+
+        behind.map(|(node, _)| node).chain(victim).map(|node| self.nodes[node].id).collect()
+    }
+
+    fn has_flaw_in(&self, node: usize, partition: &Descriptor) -> bool {
+        let store = self.disk_of(node).current();
+        keys_in(partition.range()).any(|key| self.partitions.shared.borrow().flaw_of(&store, key).is_some())
     }
 
     /// The commands that quarantine replicas need the format that comes with the identity.
@@ -216,15 +228,12 @@ impl World {
         let descriptor = partition.descriptor.clone();
         let Some(leader) = partition.leader.map(index_of) else { return Ok(false) };
 
-        let out_of_reach = self.nodes_behind_log(descriptor.group());
+        let out_of_reach = self.nodes_out_of_reach(&descriptor);
         for key in keys_in(descriptor.range()) {
             self.accept_flaw_if_undetectable(&partition.members, key, &out_of_reach);
         }
 
-        let is_flawed = |node: NodeId| {
-            let store = self.disk_of(index_of(node)).current();
-            keys_in(descriptor.range()).any(|key| self.partitions.shared.borrow().flaw_of(&store, key).is_some())
-        };
+        let is_flawed = |node: NodeId| self.has_flaw_in(index_of(node), &descriptor);
         let voters = || partition.members.voters().map(|voter| voter.node);
         let is_serving = |node: &NodeId| !partition.differing.contains(node) && !partition.unavailable.contains(node);
         if voters().filter(is_serving).any(is_flawed) {
