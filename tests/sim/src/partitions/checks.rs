@@ -122,8 +122,9 @@ impl World {
         let (hosted, mut pairs) = (partitions_of(records.clone()), store.current().pairs());
         pairs.retain(|key, _| !is_hidden(key));
         self.check_deletions(node, &hosted)?;
+        let is_snapshot = unchecked.is_snapshot;
         self.record_changes(node, &hosted, unchecked);
-        self.check_flaws(node, &hosted)?;
+        self.check_flaws(node, &hosted, is_snapshot)?;
         self.record_catalog(node, &records);
         // A node with a new disk bootstraps again, and its peers ignore it.
         let owners: Vec<_> =

@@ -17,7 +17,7 @@ use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{
     Backup, ClusterStatus, Descriptor, PartitionProblem, PartitionStatus, PartitionStore, QuarantineReason,
 };
-use raftyard_raft::{Configuration, GroupId, NodeId};
+use raftyard_raft::{Configuration, GroupId, NodeId, Raft};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -80,6 +80,7 @@ impl World {
         &mut self,
         node: usize,
         hosted: &BTreeMap<GroupId, StoredPartition>,
+        is_snapshot: bool,
     ) -> Result<(), String> {
         let victim = self.partitions.shared.borrow().victim;
         let id = self.nodes[node].id;
@@ -87,6 +88,7 @@ impl World {
         let store = disk.current();
         let mut convicted = disk.with_flaws(|flaws| std::mem::take(&mut flaws.convicted));
         convicted.retain(|key| self.partitions.shared.borrow().flaw_of(&store, *key).is_some());
+        disk.with_flaws(|flaws| flaws.unnoticed.retain(|key| Flaw::of(&store, *key).is_some()));
         disk.with_flaws(|flaws| flaws.copied_as_voter.retain(|key, _| Flaw::of(&store, *key).is_some()));
 
         for (group, partition) in hosted.iter().filter(|(_, partition)| partition.owns_keys) {
@@ -108,7 +110,10 @@ impl World {
                 }
 
                 let is_faulty = |reason| reason > Some(QuarantineReason::Disputed);
-                if is_faulty(partition.quarantine) && is_faulty(stored_quarantine(&disk.synced(), key)) {
+                if is_snapshot && partition.is_unchecked_copy {
+                    // The flaw has returned from a replica in which it is still undetected.
+                    convicted.remove(&key);
+                } else if is_faulty(partition.quarantine) && is_faulty(stored_quarantine(&disk.synced(), key)) {
                     convicted.insert(key);
                 }
             }
@@ -141,7 +146,7 @@ impl World {
         if disks.iter().all(is_flawed) && disks.iter().any(has_caught_up) {
             self.record_once("flaw replaced all sound voters");
             self.log(|_| format!("the flaw of key {key} is accepted"));
-            self.partitions.shared.borrow_mut().accepted_flaws.insert(key);
+            self.partitions.shared.borrow_mut().history.accept_flaw(key);
         }
     }
 
@@ -150,7 +155,9 @@ impl World {
     fn nodes_out_of_reach(&self, partition: &Descriptor) -> Vec<NodeId> {
         let group = partition.group();
         let Some((_, leader)) = self.leader(group) else { return Vec::new() };
-        let behind = self.replicas(group).filter(|(_, raft)| raft.commit() < leader.base().position.index);
+        let base = leader.base().position;
+        let is_behind = |raft: &Raft| raft.commit() < base.index && raft.entry_term(base.index) != Some(base.term);
+        let behind = self.replicas(group).filter(|(_, raft)| is_behind(raft));
 
         let victim = self.partitions.shared.borrow().victim;
         let victim = victim.filter(|victim| self.nodes[*victim].lost || self.has_flaw_in(*victim, partition));
@@ -188,6 +195,12 @@ impl World {
             65..80 => ("key became unreadable", Some(Flaw::Unreadable)),
             _ => ("snapshots became short", None),
         };
+
+        let is_releasable = |reason| reason <= QuarantineReason::Differs;
+        let is_new = flaw.is_some() && Flaw::of(&disk.current(), key).is_none();
+        if is_new && stored_quarantine(&disk.current(), key).is_some_and(is_releasable) {
+            disk.with_flaws(|flaws| flaws.unnoticed.insert(key));
+        }
 
         // An emptied store has nothing to corrupt.
         let has_records = |version: &MemoryStore| version.records().is_ok_and(|records| !records.is_empty());
@@ -243,9 +256,14 @@ impl World {
 
         let stored = |node: NodeId| Some((node, self.stored_partitions(index_of(node)).remove(&descriptor.group())?));
         let sound: Vec<_> = voters().filter(|node| !is_flawed(*node)).filter_map(stored).collect();
-        let independent = sound.iter().filter(|(_, stored)| !stored.is_unchecked_copy).count();
+
+        // After a split, a replica may be quarantined for a failure in the other half.
+        let has_failed = |stored: &StoredPartition| stored.quarantine > Some(QuarantineReason::Differs);
+        let independent = sound.iter().filter(|(_, stored)| !stored.is_unchecked_copy && !has_failed(stored)).count();
+        let is_accepted = |key| self.partitions.shared.borrow().history.is_flaw_accepted(key);
+        let has_no_majority = independent * 2 <= voters().count() || keys_in(descriptor.range()).any(is_accepted);
         let needs_decision = partition.problem == Some(PartitionProblem::NoSoundCopy)
-            && (independent * 2 <= voters().count() || !partition.unavailable.is_empty());
+            && (has_no_majority || !partition.unavailable.is_empty());
 
         let choice = sound.iter().map(|(node, _)| *node).find(|node| !partition.unavailable.contains(node));
         if let Some(node) = choice.filter(|_| needs_decision) {
@@ -272,7 +290,7 @@ impl World {
 impl Shared {
     /// Returns a key's flaw, unless that flaw was accepted.
     fn flaw_of(&self, store: &MemoryStore, key: u8) -> Option<Flaw> {
-        Flaw::of(store, key).filter(|flaw| *flaw != Flaw::Silent || !self.accepted_flaws.contains(&key))
+        Flaw::of(store, key).filter(|flaw| *flaw != Flaw::Silent || !self.history.is_flaw_accepted(key))
     }
 }
 

@@ -40,6 +40,8 @@ pub(super) struct Flaws {
     pub(super) omitted_key: Option<u8>,
     /// The flawed keys that were durably known to be faulty. They count as detected even if the node loses its mark.
     pub(super) convicted: BTreeSet<u8>,
+    /// The keys that became flawed during a quarantine for another key. A comparison from before may still end it.
+    pub(super) unnoticed: BTreeSet<u8>,
     /// For each flaw that has come from another node, whether this node was already a voter then.
     pub(super) copied_as_voter: BTreeMap<u8, bool>,
 }
@@ -90,6 +92,7 @@ impl FlawedStore {
             None => Ok(false),
             Some(Flaw::Reported) => Err(StoreErrorKind::Corrupt.error("injected corruption")),
             Some(Flaw::Unreadable) => Err(io::Error::other("injected bad sector")),
+            Some(Flaw::Silent) if self.0.with_flaws(|flaws| flaws.unnoticed.contains(&key)) => Ok(false),
             Some(Flaw::Silent | Flaw::Leaked) => {
                 Ok(self.0.with_flaws(|flaws| flaws.convicted.contains(&key))
                     || stored_quarantine(&store, key).is_some())

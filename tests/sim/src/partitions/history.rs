@@ -17,6 +17,8 @@ pub(super) struct History {
     seen: BTreeMap<u8, Bytes>,
     /// The writes that must never be applied.
     rejected: BTreeSet<Bytes>,
+    /// The keys whose silent flaw counts as correct, because no sound copy is left.
+    accepted_flaws: BTreeSet<u8>,
 }
 
 /// A request in flight.
@@ -34,6 +36,14 @@ impl History {
         self.seen.insert(key, value);
     }
 
+    pub(super) fn accept_flaw(&mut self, key: u8) {
+        self.accepted_flaws.insert(key);
+    }
+
+    pub(super) fn is_flaw_accepted(&self, key: u8) -> bool {
+        self.accepted_flaws.contains(&key)
+    }
+
     pub(super) fn start(&mut self, key: u8, is_write: bool) -> Started {
         self.writes += u16::from(is_write);
         let write = is_write.then(|| Bytes::copy_from_slice(&self.writes.to_le_bytes()));
@@ -41,6 +51,10 @@ impl History {
     }
 
     pub(super) fn finish(&mut self, Started { key, floor, write }: Started, value: &Bytes) -> Result<(), String> {
+        if *value == LEAKED_RESPONSE && write.is_some() && self.is_flaw_accepted(key) {
+            // A session has kept this response until the operator has trusted its replica.
+            return Ok(());
+        }
         if *value == LEAKED_RESPONSE {
             return Err(format!("key {key}: a client has received a response from quarantined data"));
         }

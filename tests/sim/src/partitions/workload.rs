@@ -14,7 +14,6 @@ use raftyard_node::status::{GroupStatus, RoleName};
 use raftyard_raft::{GroupId, Instant, NodeId};
 use raftyard_testkit::Rng;
 use std::cell::RefCell;
-use std::collections::BTreeSet;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,8 +27,6 @@ pub(super) struct Shared {
     pub(super) history: History,
     /// The node whose store corrupts its data.
     pub(super) victim: Option<usize>,
-    /// The keys whose silent flaw is beyond detection.
-    pub(super) accepted_flaws: BTreeSet<u8>,
     /// The only node that an operator removes during the storm.
     pub(super) leaving: Option<NodeId>,
     /// The classes that were hit, each with a line for the trace.
