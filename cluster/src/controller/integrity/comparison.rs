@@ -67,7 +67,7 @@ impl Comparison {
 
             // The operator may have decided the dispute since this reading, and a repeated ruling would undo that.
             let is_repeated = ruling == Ruling::Quarantine(QuarantineReason::Disputed)
-                && reading.mark.as_ref().is_some_and(Mark::is_quarantined)
+                && reading.is_quarantined()
                 && !listed.contains(&node);
             (!is_repeated).then_some((node, ruling))
         };
@@ -152,6 +152,10 @@ impl Reading {
         if let Digest::Value(value) = self.digest { Some(value) } else { None }
     }
 
+    fn is_quarantined(&self) -> bool {
+        self.mark.as_ref().is_some_and(Mark::is_quarantined)
+    }
+
     fn may_be_sound_voter(&self) -> bool {
         self.is_voter && !self.mark.as_ref().is_some_and(Mark::is_faulty)
     }
@@ -189,8 +193,9 @@ impl Tally {
             marks().any(Mark::has_store_failed) && marks().any(|mark| mark.reason == Some(QuarantineReason::Disputed));
 
         let is_conclusive = is_unanimous && !wins_by_default || incomparable * 2 > voters().count();
-        if is_unanimous && !is_conclusive {
-            // No voter is left to decide. A voter that has missed the dispute has the same data, so it must not serve.
+        let shares_dispute = voters().any(|reading| reading.checksum().is_some() && reading.is_quarantined());
+        if shares_dispute && !is_conclusive {
+            // A voter that has missed the dispute has the same data as a disputed voter, so it must not serve either.
             return Tally { reference: None, is_disputed: true, is_conclusive };
         }
 

@@ -37,6 +37,7 @@ fn only_a_majority_of_independent_copies_decides() {
         ("the absence of the opponent ends no dispute", "1? - -", "disputed"),
         ("the failure of the opponent ends no dispute", "1? -c", "disputed corrupt"),
         ("a copy shares the dispute of its source", "1? -c 1u", "disputed corrupt disputed"),
+        ("a copy shares it while the opponent is absent", "1? - 1u", "disputed disputed"),
         ("a second independent voter ends that dispute", "1? -c 1", "ok corrupt ok"),
         ("a differing replica has no say", "2d 2 1", "differs disputed disputed"),
         ("a copy does not confirm its source", "2 2u 1", "disputed disputed disputed"),
