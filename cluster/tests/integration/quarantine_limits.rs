@@ -4,7 +4,7 @@ use crate::corruptible::{Fixture, KEY, corrupt, corruption, plain_error};
 use crate::quarantine::{back_up, replace_node_3, verify};
 use crate::{config, route, spec};
 use futures_lite::future::{block_on, poll_once};
-use raftyard_cluster::QuarantineReason::{Corrupt, Disputed};
+use raftyard_cluster::QuarantineReason::{Corrupt, Disputed, Unreadable};
 use raftyard_cluster::{Descriptor, PartitionProblem, PartitionedNode};
 use raftyard_node::NodeId;
 use raftyard_testkit::wait_until;
@@ -183,4 +183,16 @@ fn a_decision_outlasts_a_caller_that_gives_up_during_the_snapshot() {
     assert_eq!(node.propose_exactly_once(KEY, "y").wait().unwrap(), "xy");
     fixture.start(2);
     fixture.expect_repaired(&[1, 2, 3], "xy");
+}
+
+#[test]
+fn an_unreadable_replica_is_found_although_the_other_voters_are_disputed() {
+    let mut fixture = Fixture::new(3);
+    fixture.stop(3);
+    corrupt(&fixture.store(2).inner, KEY);
+    verify(&fixture, 1);
+
+    fixture.store(3).faults().error = Some(plain_error);
+    fixture.start(3);
+    fixture.expect_quarantined(&[(1, Disputed), (2, Disputed), (3, Unreadable)]);
 }

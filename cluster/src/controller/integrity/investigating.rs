@@ -1,7 +1,8 @@
 //! Finds out whether a failure that the store has not explained is the fault of this node's replica.
 //!
 //! The node repeats the call here and on the other voters. It quarantines its replica only if the call fails here in
-//! every round, succeeds on a sound voter, and fails on none. A bad query or a passing error therefore changes nothing.
+//! every round, succeeds on a voter that is not known to be faulty, and fails on none. A bad query or a passing error
+//! therefore changes nothing.
 
 use super::calls::inspect;
 use super::capture::Capture;
@@ -139,7 +140,7 @@ async fn try_query(router: &Router, group: GroupId, member: Member, query: &Byte
 async fn try_command(router: &Router, group: GroupId, member: Member, index: LogIndex, error: &str) -> Trial {
     match inspect(router, group, member, router.call_timeout()).await {
         Some(condition) if condition.applied < index && !condition.is_running => Trial::Failed(error.to_owned()),
-        Some(condition) if condition.applied >= index && !condition.mark.is_quarantined() => Trial::Succeeded,
+        Some(condition) if condition.applied >= index && !condition.mark.is_faulty() => Trial::Succeeded,
         _ => Trial::NoResult,
     }
 }
@@ -149,7 +150,7 @@ async fn try_capture(router: &Router, capture: &Capture<'_>, member: Member) -> 
     let Some(condition) = capture.wait_for(member, router.call_timeout()).await else { return Trial::NoResult };
 
     match capture.digest(member.node, true).await {
-        Digest::Value(_) | Digest::Snapshot(_) if !condition.mark.is_quarantined() => Trial::Succeeded,
+        Digest::Value(_) | Digest::Snapshot(_) if !condition.mark.is_faulty() => Trial::Succeeded,
         // The call has no input that could be at fault, so a second failing replica does not excuse this replica.
         Digest::Failed(error) if is_own => Trial::Failed(error),
         _ => Trial::NoResult,
