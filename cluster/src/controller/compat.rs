@@ -10,6 +10,7 @@ use super::integrity::Verification;
 use super::messages::{Introduction, Message, Notes, PollReply};
 use crate::catalog::{Amendment, BootstrapPlan, MANIFEST_FORMAT, Manifest, Versions};
 use crate::codec::{decode, encode};
+use crate::error::OperationError;
 use crate::lock::lock;
 use crate::partition::{Command, EPOCHS_KEPT, epoch_length};
 use crate::router::Router;
@@ -153,4 +154,16 @@ pub(super) async fn compare_in_format_2(
     }
 
     Some(Verification { differing, unverified: report.unverified().map(|replica| replica.node).collect() })
+}
+
+/// Removes a node's replica from the differing replicas that the manifest has listed before format 3.
+pub(super) async fn unlist(catalog: &CatalogClient, group: GroupId, node: NodeId) -> Result<(), OperationError> {
+    let member = catalog.view().entries.get(group).and_then(|entry| entry.members.configuration.member_on(node));
+
+    match member.zip(catalog.router().local().manifest()) {
+        Some((member, manifest)) if manifest.differing.contains(&(group, member.replica)) => {
+            catalog.amend(Amendment::Compared(group, vec![(member.replica, false)])).await
+        }
+        _ => Ok(()),
+    }
 }

@@ -69,6 +69,9 @@ impl Verifier {
         let mut was_blocked = false;
         let record = loop {
             was_blocked = was_blocked || self.auditor.unblock(partition, node).await;
+            if was_blocked {
+                compat::unlist(&self.catalog, partition.group, node).await?;
+            }
 
             match current_record(router, partition, router.call_timeout()).await {
                 Err(OperationError::Request(error)) if error.is_retryable() && backoff.pause().await => {}

@@ -142,8 +142,8 @@ impl Sources<'_> {
         let listed = self.manifest.map(|manifest| manifest.differing_nodes(group, members)).unwrap_or_default();
         let find = |node: NodeId| {
             let reported = self.survey.and_then(|survey| survey.quarantined.get(&(group, node))).cloned();
-            let differs = QuarantinedReplica { node, reason: QuarantineReason::Differs, error: String::new() };
-            reported.or(listed.contains(&node).then_some(differs))
+            let disputed = QuarantinedReplica { node, reason: QuarantineReason::Disputed, error: String::new() };
+            reported.or(listed.contains(&node).then_some(disputed))
         };
 
         members.members().iter().filter_map(|member| find(member.node)).collect()
