@@ -120,15 +120,38 @@ fn a_group_is_created_again_although_some_nodes_call_before_the_last_removal() {
         host(node, GROUP, &[1, 2, 3]).unwrap();
     }
 
-    for node in &nodes {
+    // A leader of the old group would accept the new replicas as members, so that group must lose its quorum first.
+    let [early @ .., last] = &nodes;
+    catch_up(last, last);
+    for node in early {
         node.remove_group_anyway(GROUP).wait().unwrap();
-        host(node, GROUP, &[1, 2, 3]).unwrap();
     }
+    wait_until("the loss of the quorum", || last.group(GROUP).status().wait().unwrap().leader.is_none());
+
+    for node in early {
+        assert_eq!(host(node, GROUP, &[1, 2, 3]), Ok(4));
+    }
+
+    last.remove_group_anyway(GROUP).wait().unwrap();
+    host(last, GROUP, &[1, 2, 3]).unwrap();
 
     for (node, replica) in nodes.iter().zip(5..) {
         assert_eq!(catch_up(&nodes[2], node), replica);
         assert_eq!(node.group(GROUP).status().wait().unwrap().configuration.voters().count(), 3);
     }
+}
+
+#[test]
+fn a_node_that_calls_after_its_removal_rejoins_a_group_that_still_has_a_quorum() {
+    let nodes = open(&TestCluster::new(3), [1, 2, 3]);
+    for node in &nodes {
+        host(node, GROUP, &[1, 2, 3]).unwrap();
+    }
+
+    nodes[0].remove_group_anyway(GROUP).wait().unwrap();
+    host(&nodes[0], GROUP, &[1, 2, 3]).unwrap();
+
+    assert_eq!(catch_up(&nodes[2], &nodes[0]), 4);
 }
 
 #[test]
