@@ -24,6 +24,8 @@ if ! mkdir -p "$root"/{include,lib/pkgconfig,lib/cmake/raftyard} 2>/dev/null || 
     echo "cannot write to $root; pass another prefix, such as ~/.local" >&2
     exit 1
 fi
+# A library that is built once and installed is worth the longer build with LTO.
+export CARGO_PROFILE_RELEASE_LTO=${CARGO_PROFILE_RELEASE_LTO:-thin}
 archive=${RAFTYARD_ARCHIVE:-$(
     cargo build --release --locked --manifest-path "$bindings/c/Cargo.toml" --message-format json-render-diagnostics |
         grep -o '[^"]*/libraftyard_c\.a'

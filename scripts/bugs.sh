@@ -17,7 +17,6 @@ export CARGO_TARGET_DIR="$PWD/target/planted"
 cd target/planted/tree
 
 export RUSTFLAGS="${RUSTFLAGS:-} --cfg raftyard_planted"
-export CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 CARGO_PROFILE_RELEASE_DEBUG=false
 
 if [[ "${1:-beacon}" == beacon ]]; then
     cargo test -p raftyard-beacon --locked --lib -- --nocapture planted_bugs 2>&1 |

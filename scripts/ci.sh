@@ -6,9 +6,8 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-# Everything is built once and run once, so incremental builds, debug info and LTO would cost more time than they save.
+# Everything is built once and run once, so incremental builds and debug info would cost more time than they save.
 export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false CARGO_PROFILE_TEST_DEBUG=false
-export CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 CARGO_PROFILE_RELEASE_DEBUG=false
 
 step() {
     local began=$SECONDS
@@ -54,6 +53,8 @@ check_other_builds() {
     step cargo check -p raftyard-runtime --no-default-features --locked
     # The beacon without the command line.
     step cargo check -p raftyard --lib --no-default-features --features beacon --locked
+    # The command line alone.
+    step cargo check -p raftyard --bin raftyard --no-default-features --features cli --locked
     # The command line and the beacon, without the server.
     step cargo check -p raftyard --bin raftyard --no-default-features --features beacon,cli --locked
     # TLS without the server.
@@ -88,8 +89,8 @@ trap 'kill -- "-$independent_checks" 2>/dev/null || true' EXIT
 
 step cargo clippy --workspace --all-targets --features raftyard-benches/rival,raftyard-benches/criterion --locked -- -D warnings
 RUSTDOCFLAGS="-D warnings" step cargo doc --workspace --no-deps --locked
-# Only the command line, as in the README's quick start.
-step cargo check -p raftyard --bin raftyard --no-default-features --features cli --locked
+# Only the benchmark, as in the README's quick start.
+step cargo check -p raftyard --bin raftyard --no-default-features --features bench --locked
 # The library as another program links it, without the command line's and the beacon's crates.
 step cargo check -p raftyard --lib --no-default-features --locked
 [[ ${1:-} != --all-builds ]] || check_other_builds

@@ -23,9 +23,7 @@ if ! command -v valgrind >/dev/null; then
     exit 2
 fi
 
-# With several codegen units, unrelated changes would affect inlining.
-CARGO_INCREMENTAL=0 CARGO_PROFILE_RELEASE_LTO=thin CARGO_PROFILE_RELEASE_CODEGEN_UNITS=1 CARGO_PROFILE_RELEASE_DEBUG=false \
-    cargo build --release --locked -p raftyard-benches --no-default-features --bin turns --target-dir target/instructions
+cargo build --release --locked -p raftyard-benches --no-default-features --bin turns --target-dir target/instructions
 
 failed=0
 printf '%-11s%-12s%8s%12s%12s%10s\n' path "" groups committed counted change

@@ -105,6 +105,7 @@
 //! | `executor` | Async tasks and engines on the cores' threads, using glommio. |
 //! | `beacon` | The gRPC-based configuration service. |
 //! | `cli`, `serve` | The `raftyard` binary and its key-value server. |
+//! | `bench` | A binary with only `raftyard bench`, and without its benchmarks of `Cluster`. |
 //!
 //! The default features include the server. A program that only needs the library should set
 //! `default-features = false`.

@@ -6,7 +6,7 @@ programs=$(realpath -m "${1:?usage: bindings/bench/build.sh DIRECTORY}")
 cd "$(dirname "$0")/../.."
 
 release=${CARGO_TARGET_DIR:-target}/release
-cargo build --release --locked -p raftyard-c --lib --example bench-rust
+CARGO_PROFILE_RELEASE_LTO=thin cargo build --release --locked -p raftyard-c --lib --example bench-rust
 RAFTYARD_ARCHIVE=$release/libraftyard_c.a bindings/install.sh "$programs/prefix"
 export PKG_CONFIG_PATH=$programs/prefix/lib/pkgconfig CMAKE_PREFIX_PATH=$programs/prefix
 

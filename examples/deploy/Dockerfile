@@ -4,7 +4,7 @@
 FROM rust:1-bookworm AS build
 WORKDIR /source
 COPY . .
-RUN cargo build --release --locked --bin raftyard
+RUN CARGO_PROFILE_RELEASE_LTO=thin cargo build --release --locked --bin raftyard
 
 FROM debian:bookworm-slim
 RUN install -d -o 10001 -g 10001 /data

@@ -9,8 +9,9 @@ mod manual;
 use clap::CommandFactory;
 use clap::{Parser, Subcommand};
 use raftyard_bench::BenchCommand;
-#[cfg(feature = "beacon")]
+#[cfg(all(feature = "beacon", feature = "cli"))]
 use raftyard_ctl::beacon;
+#[cfg(feature = "cli")]
 use raftyard_ctl::wal::{self, Wal};
 #[cfg(feature = "serve")]
 use raftyard_server::{CertsArgs, OperatorCommand, PartitionsArgs, ServeArgs, StatusArgs};
@@ -34,7 +35,7 @@ enum Command {
     /// Benchmark an in-process cluster or running nodes, verify the replies, and print the results.
     Bench(Box<BenchCommand>),
     /// Run or query a beacon: a small cluster that agrees on a leader and on one configuration.
-    #[cfg(feature = "beacon")]
+    #[cfg(all(feature = "beacon", feature = "cli"))]
     Beacon(beacon::BeaconArgs),
     /// Run a node of a replicated key-value store that speaks the Redis Cluster protocol.
     #[cfg(feature = "serve")]
@@ -52,6 +53,7 @@ enum Command {
     #[cfg(feature = "serve")]
     Certs(CertsArgs),
     /// Inspect and verify write-ahead logs, and measure disks.
+    #[cfg(feature = "cli")]
     #[command(subcommand)]
     Wal(Wal),
     /// Print a shell completion script.
@@ -101,7 +103,7 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 fn dispatch(command: Command) -> (&'static str, Result<(), CommandError>) {
     match command {
         Command::Bench(args) => ("bench", raftyard_bench::run(*args)),
-        #[cfg(feature = "beacon")]
+        #[cfg(all(feature = "beacon", feature = "cli"))]
         Command::Beacon(args) => ("beacon", beacon::run(args)),
         #[cfg(feature = "serve")]
         Command::Serve(args) => ("serve", raftyard_server::serve(&args)),
@@ -121,6 +123,7 @@ fn dispatch(command: Command) -> (&'static str, Result<(), CommandError>) {
         Command::Man { directory } => {
             ("man", manual::man(Cli::command(), directory.as_deref()).map_err(CommandError::failed))
         }
+        #[cfg(feature = "cli")]
         Command::Wal(command) => (command.name(), wal::run(&command)),
     }
 }
@@ -161,7 +164,7 @@ fn start_log(command: &Command) -> LogWriter {
     writer
 }
 
-#[cfg(test)]
+#[cfg(all(test, feature = "cli"))]
 mod tests {
     use super::*;
 
@@ -196,9 +199,9 @@ mod tests {
             (&["bench", "report"], "<JSON>"),
             (&["bench", "--wrong"], "--wrong"),
             (&["bunch"], "bunch"),
-            #[cfg(feature = "beacon")]
+            #[cfg(all(feature = "beacon", feature = "cli"))]
             (&["beacon", "publish"], "<FILE>"),
-            #[cfg(feature = "beacon")]
+            #[cfg(all(feature = "beacon", feature = "cli"))]
             (&["beacon", "status", "--uri", "x"], "--uri"),
             (&["wal", "prove"], "prove"),
             (&["wal", "probe", "--seconds", "1"], "--seconds"),

@@ -165,6 +165,7 @@ impl Folded {
     }
 
     /// The index of the last folded operation.
+    #[cfg(feature = "cluster")]
     pub(super) fn last_index(&self) -> LogIndex {
         LogIndex(self.last)
     }

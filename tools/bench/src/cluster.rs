@@ -4,10 +4,14 @@ use super::cpus::NodeCpus;
 use super::data_dir::DataDir;
 use super::ledger::Ledger;
 use super::options::{BenchArgs, DurabilityArg, PathArg, ReadModeArg};
+#[cfg(feature = "cluster")]
 use super::partitions::{self, RecordingPartitions};
 use super::ports;
 use super::storage::{RecordingEngine, RecordingStore};
+#[cfg(feature = "cluster")]
 use raftyard_cluster::{ClusterStatus, OpenError};
+#[cfg(not(feature = "cluster"))]
+use raftyard_node::errors::OpenError;
 use raftyard_node::errors::{CoreLost, CreateGroupError};
 use raftyard_node::settings::{Durability, NodeConfig, NodeOptions};
 use raftyard_node::status::{GroupStatus, Trace};
@@ -16,7 +20,6 @@ use raftyard_terminal::interrupt::Interrupt;
 use raftyard_terminal::progress::Progress;
 use rustc_hash::FxHashMap;
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -29,6 +32,7 @@ const ELECTION_WAIT_MAX: Duration = Duration::from_secs(60);
 /// The polling interval while groups have no leader or replicas are lagging.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The polling interval while a `Cluster` starts. Each poll lists all partitions.
+#[cfg(feature = "cluster")]
 const STATUS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The nodes, and a handle to every replica.
@@ -41,6 +45,7 @@ pub(super) struct Cluster {
 
 enum Host {
     Groups(Node),
+    #[cfg(feature = "cluster")]
     Partitions(raftyard_cluster::Cluster),
 }
 
@@ -48,6 +53,7 @@ impl Host {
     fn node(&self) -> &Node {
         match self {
             Host::Groups(node) => node,
+            #[cfg(feature = "cluster")]
             Host::Partitions(cluster) => cluster.node(),
         }
     }
@@ -55,6 +61,7 @@ impl Host {
     fn shutdown(self) -> Result<(), CoreLost> {
         match self {
             Host::Groups(node) => node.shutdown(),
+            #[cfg(feature = "cluster")]
             Host::Partitions(cluster) => cluster.shutdown(),
         }
     }
@@ -104,6 +111,7 @@ pub(crate) enum ClusterError {
         groups: u32,
     },
     /// A `Cluster` did not place and measure its partitions in time.
+    #[cfg(feature = "cluster")]
     #[error("the partitions did not settle, and have made no progress for {} s; lower --groups", ELECTION_WAIT_MAX.as_secs())]
     Unsettled,
     /// A core stopped unexpectedly.
@@ -162,7 +170,7 @@ impl Cluster {
             };
             let cpus = pin.then(|| NodeCpus::of(args, nodes.len()));
             nodes.push(
-                open_node(config, cpus, options.clone(), args, &addresses, Arc::clone(ledger))
+                open_node(config, cpus, options.clone(), args, Arc::clone(ledger))
                     .map_err(|source| ClusterError::Open { node, source })?,
             );
         }
@@ -264,6 +272,7 @@ impl Cluster {
     }
 
     /// Waits until every partition is in place and has been measured by its leader.
+    #[cfg(feature = "cluster")]
     pub(super) fn wait_for_partitions(
         &self,
         progress: &mut Progress,
@@ -295,6 +304,7 @@ impl Cluster {
     }
 
     /// Returns the `Cluster` of a node, whose index is zero-based.
+    #[cfg(feature = "cluster")]
     pub(super) fn partitions(&self, node: u16) -> &raftyard_cluster::Cluster {
         match &self.nodes[usize::from(node)] {
             Host::Partitions(cluster) => cluster,
@@ -329,7 +339,7 @@ impl Cluster {
     /// The statuses may be from different moments. That is safe because proposals have stopped, so any entry that could
     /// still be applied is already in one of these logs.
     fn have_applied_all(&self, statuses: &[Vec<GroupStatus>]) -> bool {
-        let catalogs = usize::from(matches!(self.nodes.first(), Some(Host::Partitions(_))));
+        let catalogs = usize::from(!matches!(self.nodes.first(), Some(Host::Groups(_))));
         let mut ends = FxHashMap::default();
         statuses.iter().all(|replicas| replicas.len() == self.groups as usize + catalogs)
             && statuses.iter().flatten().all(|replica| {
@@ -356,7 +366,6 @@ fn open_node(
     cpus: Option<NodeCpus>,
     options: NodeOptions,
     args: &BenchArgs,
-    addresses: &BTreeMap<NodeId, SocketAddr>,
     ledger: Arc<Ledger>,
 ) -> Result<Host, OpenError> {
     let node = config.node;
@@ -367,10 +376,14 @@ fn open_node(
             PathArg::Machine => builder.open(move |group| ledger.machine(node, group)),
             PathArg::Engine => builder.open_engines(move |group| Ok(RecordingEngine(ledger.machine(node, group)))),
             PathArg::Store => builder.open_store(Arc::new(RecordingStore { ledger, node })),
+            #[cfg(feature = "cluster")]
             PathArg::Cluster | PathArg::Forwarded => {
-                let (config, store) = (partitions::config(args, addresses), RecordingPartitions::new(ledger, node));
+                let config = partitions::config(args, builder.config());
+                let store = RecordingPartitions::new(ledger, node);
                 return raftyard_cluster::Cluster::open(builder, config, store).map(Host::Partitions);
             }
+            #[cfg(not(feature = "cluster"))]
+            PathArg::Cluster | PathArg::Forwarded => unreachable!("this build rejects the paths with partitions"),
         };
         Ok(Host::Groups(opened?))
     };
@@ -383,6 +396,7 @@ mod tests {
     use raftyard_node::errors::ProposeError;
     use raftyard_node::machine::StateMachineFactory;
     use raftyard_node::{Commands, Responses, StateMachine};
+    use std::net::SocketAddr;
     use std::sync::Barrier;
 
     const SERVES: GroupId = GroupId(1);

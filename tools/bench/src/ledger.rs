@@ -77,6 +77,7 @@ impl Ledger {
     }
 
     /// Records the commands of a partition.
+    #[cfg(feature = "cluster")]
     pub(super) fn apply<'a>(
         &self,
         node: NodeId,
@@ -87,6 +88,7 @@ impl Ledger {
     }
 
     /// Returns the index of the last command that a replica has applied.
+    #[cfg(feature = "cluster")]
     pub(super) fn last_index(&self, node: NodeId, group: GroupId) -> LogIndex {
         let record = self.record(self.position(node, group));
         record.sequence.operations.last().map_or(record.folded.last_index(), |operation| operation.index)

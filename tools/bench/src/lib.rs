@@ -21,6 +21,7 @@ mod local;
 mod long_run;
 mod options;
 mod paced_baseline;
+#[cfg(feature = "cluster")]
 mod partitions;
 mod ports;
 #[cfg(test)]

@@ -1,15 +1,19 @@
 //! The in-process cluster as a backend of the load. It checks that no read is stale.
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, ClusterError};
 use super::load::{Answer, Backend, Retry};
 use super::options::BenchArgs;
+#[cfg(feature = "cluster")]
 use super::partitions::{Routes, index_of};
 use super::slots::Slots;
+#[cfg(feature = "cluster")]
 use raftyard_cluster::{Operation, RequestError};
 use raftyard_node::entries::LogIndex;
 use raftyard_node::errors::{Limit, NotProposed, ProposeError, ReadError, Unknown};
 use raftyard_node::requests::{Propose, Read};
 use raftyard_node::{Bytes, GroupId, ReadMode};
+use raftyard_terminal::interrupt::Interrupt;
+use raftyard_terminal::progress::Progress;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -17,7 +21,10 @@ use std::time::Duration;
 /// Sends requests through the handles of the groups, or through a `Cluster`. Only the thread that created it may use it.
 pub(super) struct Local<'a> {
     cluster: &'a Cluster,
+    #[cfg(feature = "cluster")]
+    path: super::options::PathArg,
     /// Present only if the groups are partitions.
+    #[cfg(feature = "cluster")]
     routes: Option<Routes>,
     nodes: u16,
     slots: Slots<Request>,
@@ -29,6 +36,7 @@ pub(super) struct Local<'a> {
 enum Request {
     Write(Propose),
     Read(Read),
+    #[cfg(feature = "cluster")]
     Routed(Operation<Result<Bytes, RequestError>>),
 }
 
@@ -42,10 +50,34 @@ struct ReadCheck {
 }
 
 impl Local<'_> {
-    pub(super) fn new<'a>(args: &BenchArgs, cluster: &'a Cluster, routes: Option<Routes>) -> Local<'a> {
+    pub(super) fn new<'a>(args: &BenchArgs, cluster: &'a Cluster) -> Local<'a> {
         let slots = args.concurrency as usize;
         let check = (args.reads > 0).then(|| ReadCheck::new(args.groups as usize, slots));
-        Local { cluster, routes, nodes: args.nodes, slots: Slots::new(slots), read_mode: args.read_mode.into(), check }
+
+        Local {
+            cluster,
+            #[cfg(feature = "cluster")]
+            path: args.path,
+            #[cfg(feature = "cluster")]
+            routes: None,
+            nodes: args.nodes,
+            slots: Slots::new(slots),
+            read_mode: args.read_mode.into(),
+            check,
+        }
+    }
+
+    /// Waits until all groups exist and can serve, and returns the zero-based node of each leader.
+    pub(super) fn prepare(&mut self, progress: &mut Progress, interrupt: &Interrupt) -> Result<Vec<u16>, ClusterError> {
+        #[cfg(feature = "cluster")]
+        if self.path.has_partitions() {
+            let status = self.cluster.wait_for_partitions(progress, interrupt)?;
+            let routes = self.routes.insert(Routes::new(self.path, &status));
+            return Ok(routes.leaders());
+        }
+
+        self.cluster.create_groups(progress, interrupt)?;
+        self.cluster.wait_for_leaders(progress, interrupt)
     }
 
     /// None in a load without reads.
@@ -64,17 +96,21 @@ impl Backend for Local<'_> {
             check.start(slot, group as usize);
         }
         let reader = |leader: u16| (leader + u16::from(self.read_mode == ReadMode::Follower)) % self.nodes;
-        let request = match (&mut self.routes, value) {
-            (None, Some(value)) => Request::Write(self.cluster.handle(node, group).propose(value)),
-            (None, None) => Request::Read(self.cluster.handle(reader(node), group).read(self.read_mode, Bytes::new())),
-            (Some(routes), value) => {
-                let (key, node) = routes.next(group, |node, key| self.cluster.partitions(node).leader_of(key));
-                Request::Routed(match value {
-                    Some(value) => self.cluster.partitions(node).propose(key, value),
-                    None if routes.forwards() => self.cluster.partitions(node).read(key, Bytes::new()),
-                    None => self.cluster.partitions(reader(node)).read(key, Bytes::new()),
-                })
-            }
+
+        #[cfg(feature = "cluster")]
+        if let Some(routes) = &mut self.routes {
+            let (key, node) = routes.next(group, |node, key| self.cluster.partitions(node).leader_of(key));
+            let operation = match value {
+                Some(value) => self.cluster.partitions(node).propose(key, value),
+                None if routes.forwards() => self.cluster.partitions(node).read(key, Bytes::new()),
+                None => self.cluster.partitions(reader(node)).read(key, Bytes::new()),
+            };
+            return self.slots.put(slot, Request::Routed(operation));
+        }
+
+        let request = match value {
+            Some(value) => Request::Write(self.cluster.handle(node, group).propose(value)),
+            None => Request::Read(self.cluster.handle(reader(node), group).read(self.read_mode, Bytes::new())),
         };
         self.slots.put(slot, request);
     }
@@ -94,7 +130,12 @@ impl Backend for Local<'_> {
     }
 
     fn group_id(&self, group: u32) -> GroupId {
-        self.routes.as_ref().map_or(GroupId(u64::from(group) + 1), |routes| routes.group(group))
+        #[cfg(feature = "cluster")]
+        if let Some(routes) = &self.routes {
+            return routes.group(group);
+        }
+
+        GroupId(u64::from(group) + 1)
     }
 }
 
@@ -127,6 +168,7 @@ impl Future for Request {
             Request::Read(read) => {
                 Pin::new(read).poll(context).map(|result| result.map_or_else(read_refused, |it| Answer::Done(it.index)))
             }
+            #[cfg(feature = "cluster")]
             Request::Routed(operation) => Pin::new(operation).poll(context).map(|result| match result {
                 Ok(response) => Answer::Done(index_of(&response)),
                 Err(RequestError::Unavailable(_)) => Answer::Refused("unavailable", Retry::Later),

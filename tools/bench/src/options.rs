@@ -339,6 +339,8 @@ impl BenchArgs {
             Some("--zipf-exponent has no effect with --popularity uniform; remove one of them")
         } else if self.read_mode == ReadModeArg::Follower && self.nodes == 1 {
             Some("--read-mode follower needs a follower; raise --nodes")
+        } else if self.path.has_partitions() && !cfg!(feature = "cluster") {
+            Some("this --path needs Cluster, which this build lacks; build with --features cli")
         } else if self.path == PathArg::Forwarded && self.nodes == 1 {
             Some("--path forwarded needs another node to forward to; raise --nodes, or use --path cluster")
         } else if self.path.has_partitions()

@@ -11,11 +11,10 @@ use raftyard_cluster::{
 };
 use raftyard_node::entries::{LogIndex, LogPosition};
 use raftyard_node::machine::{SnapshotSink, SnapshotSource};
+use raftyard_node::settings::NodeConfig;
 use raftyard_node::{Bytes, GroupId, NodeId};
 use rustc_hash::FxHashMap;
-use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The client asks for a partition's leader before one request in this many.
@@ -24,7 +23,10 @@ const REQUESTS_PER_LOOKUP: u32 = 64;
 const SPLIT_LOAD: u64 = 1 << 40;
 
 /// Returns the settings of a cluster in which every node has a replica of every partition.
-pub(super) fn config(args: &BenchArgs, addresses: &BTreeMap<NodeId, SocketAddr>) -> ClusterConfig {
+pub(super) fn config(args: &BenchArgs, own: &NodeConfig) -> ClusterConfig {
+    let mut addresses = own.peers.clone();
+    addresses.insert(own.node, own.listen);
+
     let mut config = ClusterConfig::new(addresses.iter().map(|(node, address)| NodeSpec::new(*node, *address)));
     config.initial_splits = (1..args.groups).map(key_of).collect();
     config.replicas = args.nodes.into();

@@ -13,7 +13,6 @@ use super::load::{Backend, Client, History, Measurement, Plan};
 use super::local::Local;
 use super::long_run::{LongRun, Monitor};
 use super::paced_baseline::{PacedBaseline, PacedMeter};
-use super::partitions::Routes;
 use super::report::{Config, Report, Verified};
 use super::sweep::{Step, Sweep};
 use super::target::{Target, TargetError, Topology};
@@ -80,17 +79,13 @@ impl Run<'_> {
         let trace = NonZeroU32::new(args.stages).map(Trace::new);
         // Open the cluster first, because a node reports unmet host requirements in one clear line.
         let cluster = Cluster::open(args, self.config.pinned, self.data, &ledger, trace.as_ref(), self.interrupt)?;
+        let mut backend = Local::new(args, &cluster);
+
         let without_groups = resident_bytes();
-        let (leaders, routes) = if args.path.has_partitions() {
-            let routes = Routes::new(args.path, &cluster.wait_for_partitions(self.progress, self.interrupt)?);
-            (routes.leaders(), Some(routes))
-        } else {
-            cluster.create_groups(self.progress, self.interrupt)?;
-            (cluster.wait_for_leaders(self.progress, self.interrupt)?, None)
-        };
+        let leaders = backend.prepare(self.progress, self.interrupt)?;
         let growth = resident_bytes().saturating_sub(without_groups);
 
-        let mut client = Client::new(args, Local::new(args, &cluster, routes), leaders, trace);
+        let mut client = Client::new(args, backend, leaders, trace);
         if let Some(settled) = settled {
             client.history = History::bounded(args.groups, settled);
         }
