@@ -168,7 +168,7 @@ fn exchange(promoted: &[Member], removed: &[Member]) -> Option<Step> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
     use raftyard_node::GroupId;
     use raftyard_node::entries::Term;
@@ -181,7 +181,7 @@ mod tests {
     }
 
     /// A group that node 1 leads. All members have the whole log.
-    fn status(voters: &[Id], learners: &[Id], down: Id) -> GroupStatus {
+    pub(crate) fn status(voters: &[Id], learners: &[Id], down: Id) -> GroupStatus {
         let configuration = Configuration::with_learners(members(voters), members(learners)).expect("distinct");
         let index = LogIndex(1);
         let peer = |&Member { replica, node }: &Member| PeerStatus {
