@@ -44,6 +44,7 @@ const PURE_MODULES: &[&str] = &[
     "bootstrap::votes",
     "follower::peers",
     "follower::polling",
+    "groups::action",
     "groups::schedule",
     "leader::contacts",
     "view",

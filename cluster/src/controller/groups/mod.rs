@@ -1,6 +1,7 @@
 //! Visits this node's groups, and takes the next step for each of them. A group is visited only when something about it
 //! has changed, and again while work is pending, so idle partitions cost nothing.
 
+mod action;
 mod leading;
 mod replicas;
 mod schedule;

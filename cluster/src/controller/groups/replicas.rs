@@ -1,6 +1,7 @@
 //! Creates, restarts and removes this node's replicas.
 
 use super::Visit;
+use super::action::{Action, next_action};
 use super::leading::GroupLeader;
 use crate::catalog::CATALOG;
 use crate::controller::client::CatalogClient;
@@ -141,21 +142,21 @@ impl Replicas {
             self.auditor.note_arrival(group);
         }
 
-        let is_obsolete = standing == Standing::Obsolete;
-        let work = match (&status, state) {
-            _ if is_obsolete && !local.may_remove(group) => return Work::Pending,
-            _ if is_obsolete => return self.remove_and_watch(group, visit).await,
-            (None, Some(state)) => self.adopt(group, state).await,
-            (None, None) => self.join(group, &placement, visit).await,
-            // Without a catalog, the application decides about all other failures.
-            (Some(status), _) if has_failed && self.cluster.is_none() && !self.has_lost_data(status) => Work::Done,
-            (Some(_), _) if has_failed => self.restart(group, visit).await,
-            (Some(status), Some(_)) if !has_data => self.reopen_with_data(status).await,
-            (Some(status), Some(_)) => self.leader.lead(status, &placement, visit).await,
-            // A replacement has opened with the data of its predecessor, just before that data was deleted.
-            (Some(status), None) if status.applied_index > LogIndex(0) => self.reopen(group).await,
-            // The replica waits for a snapshot.
-            (Some(_), None) => Work::Done,
+        if standing == Standing::Obsolete {
+            return if local.may_remove(group) { self.remove_and_watch(group, visit).await } else { Work::Pending };
+        }
+
+        // Without a catalog, the application decides about all other failures.
+        let may_restart = |status: &GroupStatus| self.cluster.is_some() || self.has_lost_data(status);
+
+        let work = match next_action(status.as_ref(), state, has_data) {
+            Action::Adopt(state) => self.adopt(group, state).await,
+            Action::Join => self.join(group, &placement, visit).await,
+            Action::Restart(status) if may_restart(status) => self.restart(group, visit).await,
+            Action::ReopenWithData(status) => self.reopen_with_data(status).await,
+            Action::ReopenEmpty => self.reopen(group).await,
+            Action::Serve(status) => self.leader.lead(status, &placement, visit).await,
+            Action::Restart(_) | Action::AwaitSnapshot => Work::Done,
         };
 
         // The partition must be in the catalog even if it has no leader, because other members may have to join it.
