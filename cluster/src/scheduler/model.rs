@@ -27,6 +27,8 @@ pub struct Model {
     pub(super) now: Duration,
     /// The nodes whose copies never complete, although they look healthy.
     pub(super) stuck: BTreeSet<NodeId>,
+    /// If this is false, a merge stays pending even after its replicas have moved.
+    pub(super) completes_merges: bool,
     /// The groups that are not on their wanted nodes.
     moving: BTreeSet<GroupId>,
     /// The group and the target of each copy, in the order of their completion.
@@ -73,6 +75,7 @@ impl Model {
             policy,
             now: Duration::ZERO,
             stuck: BTreeSet::new(),
+            completes_merges: true,
             moving: BTreeSet::new(),
             copies: Vec::new(),
             copied_bytes: 0,
@@ -190,7 +193,7 @@ impl Model {
         };
         self.copied_bytes += entry.usage.unwrap_or_default().bytes * added.len() as u64;
         self.apply(Command::Report(vec![Report { descriptor: entry.descriptor, members, usage: None }]));
-        entry.absorbs.is_none_or(|source| self.merge(group, source))
+        entry.absorbs.is_none_or(|source| !self.completes_merges || self.merge(group, source))
     }
 
     fn merge(&mut self, target: GroupId, source: GroupId) -> bool {

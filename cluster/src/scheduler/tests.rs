@@ -359,6 +359,41 @@ fn random_changes_end_in_a_stable_placement_with_all_copies() {
     }
 }
 
+/// Requests the merge of an empty partition with a source that has this usage. The merge stays pending, and the
+/// placement must not change after the first review.
+fn assert_stable_during_merge(mut model: Model, bytes: u64, load: u64) {
+    let [target, source] = [2, 3].map(|id| model.catalog.entries.get(GroupId(id)).unwrap().descriptor.clone());
+    model.completes_merges = false;
+    model.apply(Command::Merge(target, source));
+    model.report(GroupId(3), bytes, load);
+    model.round();
+
+    let placement =
+        |model: &Model| model.catalog.entries.values().map(|entry| entry.wanted.clone()).collect::<Vec<_>>();
+    let reviewed = placement(&model);
+    let until = model.now + model.policy.policy_interval * 4;
+
+    while model.now < until {
+        model.round();
+        assert_eq!(placement(&model), reviewed, "at {:?}", model.now);
+    }
+    assert_eq!(model.catalog.entries.get(GroupId(2)).unwrap().absorbs, Some(GroupId(3)));
+}
+
+#[test]
+fn replicas_do_not_oscillate_while_a_merge_is_requested() {
+    let model = Model::new(4, 0, 2, || 0);
+    let bytes = model.policy.settings.split_bytes / 2;
+    assert_stable_during_merge(model, bytes, 0);
+}
+
+#[test]
+fn leaders_do_not_oscillate_while_a_merge_is_requested() {
+    let mut model = Model::new(3, 0, 2, || 0);
+    model.policy.settings.split_load = 1000;
+    assert_stable_during_merge(model, 0, 500);
+}
+
 #[test]
 fn the_source_of_a_stuck_merge_is_repaired() {
     let mut model = Model::new(7, 0, 5, || 100 * MIB);
