@@ -1,6 +1,8 @@
 //! A store whose data a test can corrupt, and a cluster of such stores.
 
-use crate::{config, identity, settled};
+use crate::config;
+use crate::simulated::{Driver, Simulation, WaitOn};
+use futures_lite::future::block_on;
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{
     Cluster, ClusterConfig, KeyRange, PartitionSink, PartitionStore, QuarantineReason, RecordChange, Request, Size,
@@ -8,8 +10,8 @@ use raftyard_cluster::{
 };
 use raftyard_node::machine::{Checksum, SnapshotSource};
 use raftyard_node::testing::TestCluster;
-use raftyard_node::{Bytes, NodeId};
-use raftyard_testkit::wait_until;
+use raftyard_node::{Bytes, NodeId, Pending};
+use raftyard_testkit::{eventually, wait_until};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -59,32 +61,45 @@ pub(crate) fn corrupt(store: &MemoryStore, key: &'static str) {
 
 /// A settled cluster in which the keys "a" and [`KEY`] have the value "x". Node 1 leads the first partition.
 pub(crate) struct Fixture {
-    network: TestCluster,
+    host: Host,
     config: ClusterConfig,
     nodes: Vec<Option<Cluster>>,
     stores: Vec<CorruptibleStore>,
 }
 
+enum Host {
+    Simulated(Simulation),
+    Threads(TestCluster),
+}
+
 impl Fixture {
-    pub(crate) fn new(nodes: u64) -> Fixture {
-        Fixture::with_config(config(nodes, ""))
+    pub(crate) fn simulated(nodes: u64) -> Fixture {
+        Fixture::simulated_with(config(nodes, ""))
     }
 
-    pub(crate) fn with_config(config: ClusterConfig) -> Fixture {
+    pub(crate) fn simulated_with(config: ClusterConfig) -> Fixture {
+        Fixture::on(Host::Simulated(Simulation::default()), config)
+    }
+
+    /// Stores that sleep or hang need real threads.
+    pub(crate) fn threaded(config: ClusterConfig) -> Fixture {
+        Fixture::on(Host::Threads(TestCluster::new(4)), config)
+    }
+
+    fn on(host: Host, config: ClusterConfig) -> Fixture {
         let initial = config.initial_nodes.len();
-        let network = TestCluster::new(4);
         let stores = (0..4).map(|_| CorruptibleStore::default()).collect();
-        let mut fixture = Fixture { network, config, nodes: (0..4).map(|_| None).collect(), stores };
+        let mut fixture = Fixture { host, config, nodes: (0..4).map(|_| None).collect(), stores };
 
         (1..=initial as u64).for_each(|id| fixture.start(id));
-        fixture.nodes.iter().flatten().for_each(|node| _ = identity(node));
-        fixture.node(1).pause_balancing(true).wait().unwrap();
+        fixture.nodes.iter().flatten().for_each(|node| _ = fixture.settled(node, "an identity", |_| true));
+        fixture.node(1).pause_balancing(true).wait_on(&fixture).unwrap();
         for key in ["a", KEY] {
-            fixture.node(1).propose_exactly_once(key, "x").wait().unwrap();
+            fixture.node(1).propose_exactly_once(key, "x").wait_on(&fixture).unwrap();
         }
 
-        wait_until("all stores have the data", || (1..=initial as u64).all(|id| fixture.value_on(id) == "x"));
-        settled(fixture.node(1), "node 1 leads", |status| status.partitions[0].leader == Some(NodeId(1)));
+        fixture.wait_until("all stores have the data", || (1..=initial as u64).all(|id| fixture.value_on(id) == "x"));
+        fixture.settled(fixture.node(1), "node 1 leads", |status| status.partitions[0].leader == Some(NodeId(1)));
         fixture
     }
 
@@ -97,17 +112,27 @@ impl Fixture {
     }
 
     pub(crate) fn start(&mut self, id: u64) {
-        let node = Cluster::open(self.network.builder(NodeId(id)), self.config.clone(), self.store(id).clone());
-        self.nodes[id as usize - 1] = Some(node.unwrap());
+        let store = self.store(id);
+        let node = match &self.host {
+            Host::Simulated(simulation) => simulation.open(id, &self.config, store),
+            Host::Threads(network) => {
+                Cluster::open(network.builder(NodeId(id)), self.config.clone(), store.clone()).unwrap()
+            }
+        };
+        self.nodes[id as usize - 1] = Some(node);
     }
 
     pub(crate) fn stop(&mut self, id: u64) {
-        self.nodes[id as usize - 1].take().unwrap().shutdown().unwrap();
+        let node = self.nodes[id as usize - 1].take().unwrap();
+        match &self.host {
+            Host::Simulated(simulation) => simulation.kill(id),
+            Host::Threads(_) => node.shutdown().unwrap(),
+        }
     }
 
     /// Keeps the cluster from replacing a node's replicas.
     pub(crate) fn hold_replacements(&self, id: u64) {
-        self.node(id).set_maintenance(NodeId(id), true).wait().unwrap();
+        self.node(id).set_maintenance(NodeId(id), true).wait_on(self).unwrap();
     }
 
     pub(crate) fn value_on(&self, id: u64) -> Bytes {
@@ -119,8 +144,8 @@ impl Fixture {
     pub(crate) fn expect_quarantined(&self, expected: &[(u64, QuarantineReason)]) {
         let node = self.nodes.iter().flatten().next().unwrap();
 
-        wait_until(&format!("the quarantined replicas are {expected:?}"), || {
-            let partition = node.status().wait().ok().and_then(|mut status| status.partitions.pop());
+        self.wait_until(&format!("the quarantined replicas are {expected:?}"), || {
+            let partition = node.status().wait_on(self).ok().and_then(|mut status| status.partitions.pop());
             partition.is_some_and(|partition| {
                 partition.quarantined.iter().map(|own| (own.node.0, own.reason)).eq(expected.iter().copied())
             })
@@ -131,13 +156,30 @@ impl Fixture {
     #[track_caller]
     pub(crate) fn expect_repaired(&self, voters: &[u64], value: &str) {
         let is_intact = |id: &u64| self.value_on(*id) == value && self.store(*id).faults().error.is_none();
-        wait_until("the stores are repaired", || voters.iter().all(is_intact));
+        self.wait_until("the stores are repaired", || voters.iter().all(is_intact));
 
-        settled(self.node(voters[0]), "the voters are sound", |status| {
+        self.settled(self.node(voters[0]), "the voters are sound", |status| {
             let partition = status.partitions.last().unwrap();
             let is_wanted = |id: &u64| partition.wanted.contains(&NodeId(*id));
             partition.quarantined.is_empty() && voters.iter().all(is_wanted)
         });
+    }
+}
+
+impl Driver for Fixture {
+    fn finish<F: Future>(&self, future: F) -> F::Output {
+        match &self.host {
+            Host::Simulated(simulation) => simulation.finish(future),
+            // After a blocking wait, dropping a node on this thread waits for the node to stop.
+            Host::Threads(_) => Pending::ready(block_on(future)).wait(),
+        }
+    }
+
+    fn eventually<T>(&self, description: &str, poll: impl FnMut() -> Option<T>) -> T {
+        match &self.host {
+            Host::Simulated(simulation) => simulation.eventually(description, poll),
+            Host::Threads(_) => eventually(description, poll),
+        }
     }
 }
 

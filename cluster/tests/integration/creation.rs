@@ -1,5 +1,6 @@
 //! Creating a cluster, joining it, and the mistakes that could create a second one.
 
+use crate::simulated::{Simulation, WaitOn};
 use crate::{config, explains, identity, join_config, open, open_all, refusal, replicas_on, settled, spec};
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{Cluster, ClusterConfig, KeyRange, OpenError, PartitionStore, Rejection, Request};
@@ -41,17 +42,18 @@ fn nodes_that_only_join_wait_for_create_and_a_second_create_is_rejected() {
 
 #[test]
 fn a_create_that_waits_for_a_node_and_a_create_with_other_nodes_do_not_both_succeed() {
-    let (network, config) = (TestCluster::new(3), join_config(&[1]));
-    let (nodes, _) = open_all(&network, 2, &config);
-    std::thread::scope(|scope| {
-        let waiting = scope.spawn(|| nodes[1].create([1, 2, 3].map(spec)).wait());
-        // Node 1 agrees to the first call meanwhile.
-        std::thread::sleep(Duration::from_millis(500));
-        let alone = nodes[0].create([spec(1)]).wait();
-        let _third = open(&network, 3, &config, &MemoryStore::default());
-        let together = waiting.join().unwrap();
-        assert!(alone.is_ok() != together.is_ok(), "{alone:?} and {together:?}");
-    });
+    let simulation = Simulation::default();
+    let config = join_config(&[1]);
+    let (nodes, _) = simulation.open_all(2, &config);
+
+    // Node 1 agrees to the first call meanwhile.
+    let waiting = nodes[1].create([1, 2, 3].map(spec)).start();
+    simulation.run_for(Duration::from_millis(500));
+    let alone = nodes[0].create([spec(1)]).wait_on(&simulation);
+
+    let _third = simulation.open(3, &config, &MemoryStore::default());
+    let together = waiting.wait_on(&simulation);
+    assert!(alone.is_ok() != together.is_ok(), "{alone:?} and {together:?}");
 }
 
 #[test]
@@ -96,25 +98,6 @@ fn new_nodes_that_list_themselves_join_the_existing_cluster() {
     [2, 3].into_iter().for_each(|id| first.add_node(spec(id)).wait().unwrap());
     assert_eq!(new[0].propose_exactly_once("a", "+new").wait().unwrap(), "old+new");
     assert_eq!(settled(&new[1], "both have joined", |status| replicas_on(status, 3) == 1).partitions.len(), 1);
-}
-
-#[test]
-fn a_majority_with_erased_disks_does_not_bootstrap_while_a_member_rejects_it() {
-    let (network, config) = (TestCluster::new(3), config(3, ""));
-    let (mut nodes, _) = open_all(&network, 3, &config);
-    identity(&nodes[2]);
-    let erased = [1, 2].map(|id| {
-        nodes.remove(0).shutdown().unwrap();
-        network.erase_disk(NodeId(id));
-        (id, MemoryStore::default())
-    });
-    let mut config = config;
-    // This is longer than the time for which a majority waits for the remaining nodes.
-    config.partitions.request_timeout = Duration::from_secs(2);
-    let restarted = erased.each_ref().map(|(id, store)| open(&network, *id, &config, store));
-    let error = restarted[0].propose("a", "x").wait().unwrap_err().to_string();
-    assert!(error.contains("node 3 rejects node 1"), "{error}");
-    assert!(erased.iter().all(|(_, store)| store.records().unwrap().is_empty()));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Clusters of in-memory nodes with real threads. The simulator tests the same code under faults.
+//! Clusters of in-memory nodes with real threads or on a simulated clock. The simulator adds random faults.
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 #[cfg(feature = "metrics")]
@@ -23,6 +23,7 @@ mod repair;
 mod replicas;
 mod sessions;
 mod settings;
+mod simulated;
 mod slow_stores;
 mod upgrades;
 mod verification;
@@ -31,10 +32,11 @@ mod workloads;
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{Cluster, ClusterConfig, ClusterId, ClusterStatus, Descriptor, NodeSpec, OpenError};
 use raftyard_node::NodeId;
+use raftyard_node::errors::Cause;
 use raftyard_node::testing::TestCluster;
 use raftyard_testkit::{eventually, wait_until};
 use std::net::{Ipv4Addr, SocketAddr};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 fn spec(id: u64) -> NodeSpec {
     NodeSpec::new(NodeId(id), SocketAddr::from((Ipv4Addr::LOCALHOST, 7000 + id as u16)))
@@ -63,11 +65,21 @@ fn open_error(network: &TestCluster, id: u64, config: &ClusterConfig, store: &Me
         .to_string()
 }
 
-/// Returns the error of a start that only another node can prevent. A node waits at most a second for that node's reply, so the start
-/// is repeated.
+/// Returns why a node is refused that only another node can show to be misplaced. The start must fail, unless it has
+/// waited a whole second for the other node. In that case, the running node must stop serving.
 #[track_caller]
-fn refusal(start: impl Fn() -> Result<Cluster, OpenError>) -> String {
-    eventually("a refused start", || start().map(|node| node.shutdown().unwrap()).err()).to_string()
+fn refusal(start: impl FnOnce() -> Result<Cluster, OpenError>) -> String {
+    let started = Instant::now();
+    let node = match start() {
+        Ok(node) => node,
+        Err(error) => return error.to_string(),
+    };
+    assert!(started.elapsed() >= Duration::from_secs(1), "the node has not waited for the other nodes");
+
+    let error =
+        eventually("a refusal", || node.status().wait().err().filter(|error| error.root_cause() == Cause::WrongData));
+    node.shutdown().unwrap();
+    error.to_string()
 }
 
 /// Waits until this node has stored the cluster's identity, and returns that identity.

@@ -1,5 +1,6 @@
 //! Starting, adding, draining, removing and losing nodes.
 
+use crate::simulated::{Driver, Simulation, WaitOn};
 use crate::{config, open, open_all, replicas_on, route, settled, spec};
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{Cluster, ClusterConfig, ClusterStatus, NodeSpec, NodeState, Rejection, RequestError};
@@ -54,7 +55,7 @@ fn a_node_that_was_removed_while_it_was_down_names_that_possibility() {
     nodes.remove(3).shutdown().unwrap();
     nodes[0].remove_node(NodeId(4)).wait().unwrap();
     settled(&nodes[0], "node 4 is removed", |status| status.nodes.len() == 3);
-    // The other nodes ban node 4 a moment later. The cut has the same effect at once.
+    // Node 4 reaches no node that could report the removal.
     network.cut_off(NodeId(4), true);
     config.partitions.request_timeout = Duration::from_millis(200);
     let removed = open(&network, 4, &config, &stores[3]);
@@ -153,17 +154,18 @@ fn draining_a_leaving_node_does_not_cancel_its_removal() {
 
 #[test]
 fn partitions_serve_while_the_catalog_has_no_leader() {
-    let (network, mut config) = (TestCluster::new(5), config(5, "cfjmq"));
+    let simulation = Simulation::default();
+    let mut config = config(5, "cfjmq");
     (config.replicas, config.partitions.request_timeout) = (1, Duration::from_secs(3));
-    let (nodes, _) = open_all(&network, 5, &config);
-    let status = settled(&nodes[3], "the cluster has started", |_| true);
+    let (nodes, _) = simulation.open_all(5, &config);
+    let status = simulation.settled(&nodes[3], "the cluster has started", |_| true);
     // These nodes host the catalog.
-    (1..=3).for_each(|id| network.cut_off(NodeId(id), true));
-    assert!(nodes[3].status().wait().is_err_and(|error| error.is_retryable()));
+    (1..=3).for_each(|id| simulation.cut_off(id, true));
+    assert!(nodes[3].status().wait_on(&simulation).is_err_and(|error| error.is_retryable()));
     for host in [NodeId(4), NodeId(5)] {
         let partition = status.partitions.iter().find(|partition| partition.wanted == [host]).unwrap();
         let key = &partition.descriptor.range().start;
-        assert_eq!(nodes[3].propose_exactly_once(key.clone(), "served").wait().unwrap(), "served");
-        assert_eq!(nodes[3].read(key.clone(), "").wait().unwrap(), "served");
+        assert_eq!(nodes[3].propose_exactly_once(key.clone(), "served").wait_on(&simulation).unwrap(), "served");
+        assert_eq!(nodes[3].read(key.clone(), "").wait_on(&simulation).unwrap(), "served");
     }
 }

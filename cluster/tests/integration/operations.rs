@@ -1,6 +1,7 @@
 //! Splits and merges, on request and by policy.
 
 use crate::observed::ObservedStore;
+use crate::simulated::{Driver, Simulation, WaitOn};
 use crate::{config, open_all, route, settled};
 use raftyard_cluster::testing::{Journal, MemoryStore};
 use raftyard_cluster::{Cluster, OperationError, Rejection, RequestError};
@@ -37,22 +38,33 @@ fn bad_requests_get_a_typed_error_and_change_nothing() {
 
 #[test]
 fn a_merge_waits_for_a_node_that_is_down_and_conflicts_with_other_operations() {
-    let (network, mut config) = (TestCluster::new(3), config(3, "hp"));
+    let simulation = Simulation::default();
+    let mut config = config(3, "hp");
     config.partitions.request_timeout = Duration::from_secs(3);
-    let (nodes, stores) = open_all(&network, 3, &config);
-    wait_until("a write", || nodes[0].propose("k", "").wait().is_ok());
+    let (nodes, stores) = simulation.open_all(3, &config);
+    simulation.wait_until("a write", || nodes[0].propose("k", "").wait_on(&simulation).is_ok());
     let [first, second, third] = ["a", "h", "p"].map(|key| route(&nodes[0], key));
-    network.cut_off(NodeId(3), true);
-    wait_until("the merge is requested", || nodes[0].merge(&first, &second).wait() == Err(OperationError::InProgress));
-    wait_until("node 1 has seen the request", || {
-        nodes[0].status().wait().is_ok_and(|status| status.partitions[0].is_merging)
+    simulation.cut_off(3, true);
+    simulation.wait_until("the merge is requested", || {
+        nodes[0].merge(&first, &second).wait_on(&simulation) == Err(OperationError::InProgress)
     });
-    assert_eq!(nodes[0].split(&route(&nodes[0], "h"), "k").wait(), Err(Rejection::Conflict(second.group()).into()));
-    assert_eq!(nodes[0].merge(&route(&nodes[0], "h"), &third).wait(), Err(Rejection::Conflict(second.group()).into()));
-    assert_eq!(nodes[1].propose_exactly_once("k", "served").wait().unwrap(), "served");
-    network.cut_off(NodeId(3), false);
-    settled(&nodes[0], "the merge has completed", |status| status.partitions.len() == 2);
-    wait_until("all nodes have absorbed the source", || nodes.iter().all(|node| node.local_partitions().len() == 2));
+    simulation.wait_until("node 1 has seen the request", || {
+        nodes[0].status().wait_on(&simulation).is_ok_and(|status| status.partitions[0].is_merging)
+    });
+    assert_eq!(
+        nodes[0].split(&route(&nodes[0], "h"), "k").wait_on(&simulation),
+        Err(Rejection::Conflict(second.group()).into())
+    );
+    assert_eq!(
+        nodes[0].merge(&route(&nodes[0], "h"), &third).wait_on(&simulation),
+        Err(Rejection::Conflict(second.group()).into())
+    );
+    assert_eq!(nodes[1].propose_exactly_once("k", "served").wait_on(&simulation).unwrap(), "served");
+    simulation.cut_off(3, false);
+    simulation.settled(&nodes[0], "the merge has completed", |status| status.partitions.len() == 2);
+    simulation.wait_until("all nodes have absorbed the source", || {
+        nodes.iter().all(|node| node.local_partitions().len() == 2)
+    });
     assert!(stores.iter().all(|store| store.pairs()[&b"k"[..]] == "served"));
 }
 

@@ -1,13 +1,13 @@
 //! The responses that partitions remember for exactly-once commands.
 
+use crate::simulated::{Driver, Simulation, WaitOn};
 use crate::{config, identity, open, open_all, route};
 use futures_util::future::join_all;
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{PartitionStore, RequestError};
-use raftyard_node::NodeId;
 use raftyard_node::errors::Cause;
 use raftyard_node::testing::TestCluster;
-use raftyard_testkit::{eventually, wait_until};
+use raftyard_testkit::wait_until;
 use std::time::Duration;
 
 fn record_bytes(store: &MemoryStore) -> usize {
@@ -48,38 +48,41 @@ fn sessions_are_bounded_in_bytes_are_not_multiplied_by_splits_and_expire() {
 
 #[test]
 fn request_ids_are_never_evicted_early_and_a_raised_limit_takes_effect() {
+    let simulation = Simulation::default();
     let mut config = config(1, "");
     (config.session_bytes_max, config.partitions.request_timeout) = (100, Duration::from_secs(2));
-    let cluster = open(&TestCluster::new(1), 1, &config, &MemoryStore::default());
-    identity(&cluster);
-    let first = cluster.propose_with_id("1", "a", vec![7; 100]).wait().unwrap();
-    let error = cluster.propose_with_id("2", "b", "y").wait().unwrap_err();
+    let cluster = simulation.open(1, &config, &MemoryStore::default());
+    simulation.settled(&cluster, "an identity", |_| true);
+    let first = cluster.propose_with_id("1", "a", vec![7; 100]).wait_on(&simulation).unwrap();
+    let error = cluster.propose_with_id("2", "b", "y").wait_on(&simulation).unwrap_err();
     assert!(error.is_retryable() && error.to_string().contains("raise session_bytes_max"), "{error}");
-    assert_eq!(cluster.propose_with_id("1", "a", "another command").wait().unwrap(), first);
-    cluster.change_settings(|settings| settings.session_bytes_max = 1000).wait().unwrap();
-    assert_eq!(cluster.propose_with_id("2", "b", "y").wait().unwrap(), "y");
+    assert_eq!(cluster.propose_with_id("1", "a", "another command").wait_on(&simulation).unwrap(), first);
+    cluster.change_settings(|settings| settings.session_bytes_max = 1000).wait_on(&simulation).unwrap();
+    assert_eq!(cluster.propose_with_id("2", "b", "y").wait_on(&simulation).unwrap(), "y");
 }
 
 #[test]
 fn a_call_that_is_delayed_until_its_id_is_forgotten_is_not_applied_again() {
-    let network = TestCluster::new(3);
+    let simulation = Simulation::default();
     let mut config = config(3, "");
     config.session_timeout = Duration::from_millis(500);
-    let (nodes, stores) = open_all(&network, 3, &config);
-    nodes.iter().for_each(|node| _ = identity(node));
+    let (nodes, stores) = simulation.open_all(3, &config);
+    nodes.iter().for_each(|node| _ = simulation.settled(node, "an identity", |_| true));
 
     let command = vec![7; 20_000];
-    network.cut_off(NodeId(3), true);
+    simulation.cut_off(3, true);
     let delayed = nodes[2].with_timeout(Duration::MAX).propose_with_id("id", "key", command.clone()).start();
 
-    let first = eventually("an applied command", || {
-        drop(nodes[0].propose_with_id("id", "key", command.clone()).wait());
-        nodes[0].read("key", "").wait().ok().filter(|value| !value.is_empty())
+    let first = simulation.eventually("an applied command", || {
+        drop(nodes[0].propose_with_id("id", "key", command.clone()).wait_on(&simulation));
+        nodes[0].read("key", "").wait_on(&simulation).ok().filter(|value| !value.is_empty())
     });
-    wait_until("the id is forgotten", || !stores[0].pairs().is_empty() && record_bytes(&stores[0]) < command.len());
+    simulation.wait_until("the id is forgotten", || {
+        !stores[0].pairs().is_empty() && record_bytes(&stores[0]) < command.len()
+    });
 
-    network.cut_off(NodeId(3), false);
-    let error = delayed.wait().map(|value| value.len()).unwrap_err();
+    simulation.cut_off(3, false);
+    let error = delayed.wait_on(&simulation).map(|value| value.len()).unwrap_err();
     assert!(matches!(error, RequestError::Unknown(_)) && error.root_cause() == Cause::SessionExpired, "{error}");
-    assert_eq!(nodes[0].read("key", "").wait().unwrap().len(), first.len());
+    assert_eq!(nodes[0].read("key", "").wait_on(&simulation).unwrap().len(), first.len());
 }

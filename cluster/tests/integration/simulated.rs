@@ -1,0 +1,411 @@
+//! Nodes that run on the test's thread, with a simulated clock. Time passes only while the test waits, so the host's
+//! speed cannot change a result.
+//!
+//! Nothing may block. Use [`WaitOn::wait_on`] instead of `wait`, and stores that neither sleep nor hang.
+
+use futures_util::FutureExt;
+use raftyard_cluster::simulation::{BoxFuture, Environment, NodeSetup, PreparedCluster};
+use raftyard_cluster::testing::MemoryStore;
+use raftyard_cluster::{Cluster, ClusterConfig, ClusterStatus, PartitionStore};
+use raftyard_node::label::{Label, Provenance};
+use raftyard_node::{Node, NodeId};
+use raftyard_raft::Instant;
+use raftyard_runtime::core::jobs::{Done, Job};
+use raftyard_runtime::core::port::{CoreId, Input, LinkId, Output};
+use raftyard_runtime::cores::Cores;
+use raftyard_runtime::engine::ApplyThreads;
+use raftyard_runtime::mailbox::Mailbox;
+use raftyard_runtime::{Core, CoreConfig};
+use raftyard_storage::io::WalId;
+use raftyard_storage::sim::SimDisk;
+use raftyard_storage::wal::{StoreId, Wal, WalConfig};
+use raftyard_testkit::Rng;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Wake, Waker};
+use std::time::Duration;
+
+/// Each node has one turn in this time.
+const STEP: Duration = Duration::from_millis(1);
+const TIMEOUT: Duration = Duration::from_secs(120);
+const NODES_MAX: u64 = 5;
+const CORE: CoreId = CoreId(0);
+const ENTRY_BYTES_MAX: usize = 64 << 10;
+const SEGMENT_BYTES: u64 = 1 << 20;
+const MAILBOX_MAX: usize = 8192;
+
+/// Runs a test's nodes while the test waits.
+pub(crate) trait Driver {
+    fn finish<F: Future>(&self, future: F) -> F::Output;
+
+    #[track_caller]
+    fn eventually<T>(&self, description: &str, poll: impl FnMut() -> Option<T>) -> T;
+
+    #[track_caller]
+    fn wait_until(&self, description: &str, mut condition: impl FnMut() -> bool) {
+        self.eventually(description, || condition().then_some(()));
+    }
+
+    /// Waits until the cluster is settled and has an identity, and its status meets a condition.
+    #[track_caller]
+    fn settled(&self, node: &Cluster, description: &str, holds: impl Fn(&ClusterStatus) -> bool) -> ClusterStatus {
+        let is_ready = |status: &ClusterStatus| status.is_settled && status.identity.is_some() && holds(status);
+        self.eventually(description, || self.finish(node.status()).ok().filter(is_ready))
+    }
+}
+
+pub(crate) trait WaitOn: Future + Sized {
+    fn wait_on(self, driver: &impl Driver) -> Self::Output {
+        driver.finish(self)
+    }
+}
+
+impl<F: Future> WaitOn for F {}
+
+/// The nodes have the timeouts and limits of a `TestCluster`.
+#[derive(Default)]
+pub(crate) struct Simulation {
+    clock: Arc<Clock>,
+    processes: RefCell<BTreeMap<u64, Process>>,
+    /// The disks of the nodes that have stopped.
+    disks: RefCell<BTreeMap<u64, Disk>>,
+    network: RefCell<Network>,
+}
+
+impl Simulation {
+    pub(crate) fn open(&self, id: u64, config: &ClusterConfig, store: &(impl PartitionStore + Clone)) -> Cluster {
+        let boot = self.clock.nonce();
+        let mut disk = self.disks.borrow_mut().remove(&id).unwrap_or_else(|| Disk::new(boot));
+
+        let setup = NodeSetup {
+            id: NodeId(id),
+            entry_bytes_max: ENTRY_BYTES_MAX,
+            proposal_timeout: CoreConfig::default().proposal_timeout,
+            label: Label::Memory(Arc::clone(&disk.label)),
+            resolver: None,
+            is_previous_release: false,
+        };
+        let prepared = PreparedCluster::new(setup, config.clone(), store.clone()).unwrap();
+        let core = disk.open_core(id, boot, &prepared, self.clock.instant());
+
+        let mailboxes = Arc::new(Cores::new(vec![Arc::new(Mailbox::new(MAILBOX_MAX, usize::MAX, || ()))]));
+        let node = Node::from_mailboxes(NodeId(id), Arc::clone(&mailboxes));
+        let (cluster, controller) = prepared.start(node, self.clock.clone());
+
+        let process = Process {
+            id,
+            core,
+            disk,
+            mailboxes,
+            results: VecDeque::new(),
+            controller,
+            is_woken: Arc::new(Flag(true.into())),
+            stalled_until: Instant(0),
+        };
+        assert!(self.processes.borrow_mut().insert(id, process).is_none(), "node {id} is already running");
+        self.network.borrow_mut().inboxes.insert(id, Vec::new());
+        cluster
+    }
+
+    pub(crate) fn open_all(&self, nodes: u64, config: &ClusterConfig) -> (Vec<Cluster>, Vec<MemoryStore>) {
+        let stores: Vec<_> = (0..nodes).map(|_| MemoryStore::default()).collect();
+        let nodes = (1..).zip(&stores).map(|(id, store)| self.open(id, config, store)).collect();
+        (nodes, stores)
+    }
+
+    pub(crate) fn kill(&self, id: u64) {
+        let process = self.processes.borrow_mut().remove(&id).expect("the node runs");
+        self.disks.borrow_mut().insert(id, process.disk);
+
+        let mut network = self.network.borrow_mut();
+        network.disconnect(id);
+        network.inboxes.remove(&id);
+    }
+
+    pub(crate) fn erase_disk(&self, id: u64) {
+        self.disks.borrow_mut().remove(&id).expect("the node has stopped");
+    }
+
+    pub(crate) fn cut_off(&self, id: u64, is_cut_off: bool) {
+        let mut network = self.network.borrow_mut();
+        if is_cut_off {
+            network.cut_off.insert(id);
+            network.disconnect(id);
+        } else {
+            network.cut_off.remove(&id);
+        }
+    }
+
+    /// Suspends a node, starting now. Its connections stay open.
+    pub(crate) fn stall(&self, id: u64, duration: Duration) {
+        self.processes.borrow_mut().get_mut(&id).unwrap().stalled_until = self.clock.instant().after(duration);
+    }
+
+    /// Lets time pass in which nothing runs.
+    pub(crate) fn stall_host(&self, duration: Duration) {
+        self.clock.advance(duration);
+    }
+
+    pub(crate) fn run_for(&self, duration: Duration) {
+        self.finish(self.clock.sleep(duration));
+    }
+
+    /// Waits for a future, and calls `event` after `delay`. The call also happens if the future has resolved by then.
+    pub(crate) fn interrupt<F: Future>(&self, future: F, delay: Duration, event: impl FnOnce()) -> F::Output {
+        let event = self.clock.sleep(delay).map(|()| event());
+        self.finish(futures_util::future::join(future, event)).0
+    }
+
+    fn step(&self) {
+        self.clock.advance(STEP);
+        let now = self.clock.instant();
+        let mut network = self.network.borrow_mut();
+
+        for process in self.processes.borrow_mut().values_mut().filter(|process| now >= process.stalled_until) {
+            process.poll_controller();
+            process.handle_inputs(now, &mut network);
+            process.execute_outputs(&mut network);
+        }
+    }
+}
+
+impl Driver for Simulation {
+    fn finish<F: Future>(&self, future: F) -> F::Output {
+        let mut future = pin!(future);
+        self.eventually("a result", || future.as_mut().now_or_never())
+    }
+
+    fn eventually<T>(&self, description: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+        let deadline = self.clock.now() + TIMEOUT;
+
+        loop {
+            if let Some(value) = poll() {
+                return value;
+            }
+            assert!(self.clock.now() < deadline, "timed out while waiting for: {description}");
+            self.step();
+        }
+    }
+}
+
+struct Disk {
+    files: SimDisk,
+    id: StoreId,
+    label: Arc<Mutex<Provenance>>,
+}
+
+impl Disk {
+    fn new(id: u64) -> Disk {
+        Disk { files: SimDisk::new(), id: StoreId(id.into()), label: Arc::default() }
+    }
+
+    fn open_core(&mut self, id: u64, boot: u64, prepared: &PreparedCluster, now: Instant) -> Core {
+        let wal_config = WalConfig {
+            initialised: std::mem::replace(&mut self.label.lock().unwrap().is_used, true),
+            segment_bytes: SEGMENT_BYTES,
+            entry_bytes_max: ENTRY_BYTES_MAX,
+            batch_bytes_max: ENTRY_BYTES_MAX,
+            batch_groups_max: WalConfig::batch_groups_max_in(SEGMENT_BYTES),
+            zero_chunk_bytes: SEGMENT_BYTES,
+            ..WalConfig::new(WalId(0))
+        };
+        let (wal, recovered) = Wal::open(&mut self.files, wal_config, boot).unwrap();
+
+        let mut config = CoreConfig {
+            node: NodeId(id),
+            store: self.id,
+            boot,
+            peers: (1..=NODES_MAX).filter(|peer| *peer != id).map(NodeId).collect(),
+            heartbeat_interval: Duration::from_millis(40),
+            entry_bytes_max: ENTRY_BYTES_MAX,
+            ..CoreConfig::default()
+        };
+        config.raft.election_timeout_min = Duration::from_millis(200);
+        config.raft.election_timeout_max = Duration::from_millis(400);
+
+        let machines = Arc::new(ApplyThreads::with_store(0, prepared.store()));
+        let mut load = |wal: &Wal, group| wal.load_snapshot(&mut self.files, group);
+        Core::open(config, wal, recovered, machines, &mut load, now, boot).unwrap()
+    }
+}
+
+/// A running node.
+struct Process {
+    id: u64,
+    core: Core,
+    disk: Disk,
+    mailboxes: Arc<Cores>,
+    results: VecDeque<Done>,
+    controller: BoxFuture<()>,
+    is_woken: Arc<Flag>,
+    stalled_until: Instant,
+}
+
+impl Process {
+    fn poll_controller(&mut self) {
+        if self.is_woken.0.swap(false, Ordering::Relaxed) {
+            let waker = Waker::from(Arc::clone(&self.is_woken));
+            assert!(self.controller.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
+        }
+    }
+
+    fn handle_inputs(&mut self, now: Instant, network: &mut Network) {
+        for delivery in network.inboxes.get_mut(&self.id).unwrap().drain(..) {
+            match delivery {
+                Delivery::Input(input) => self.core.handle(now, *input),
+                Delivery::Bytes(link, bytes) => self.core.handle(now, Input::Bytes { link, bytes: &bytes }),
+            }
+        }
+        if !self.results.is_empty() {
+            self.core.handle_results(now, &mut self.results);
+        }
+
+        while let Some(call) = self.core.poll_call() {
+            self.mailboxes.serve(CORE, call);
+        }
+        while let Some(request) = self.mailboxes.mailbox(CORE).receive() {
+            self.core.handle(now, Input::Mail(request));
+        }
+
+        if self.core.next_deadline().is_some_and(|deadline| deadline <= now) {
+            self.core.handle(now, Input::Deadline);
+        }
+        self.core.end_turn();
+    }
+
+    fn execute_outputs(&mut self, network: &mut Network) {
+        while let Some(output) = self.core.poll_output() {
+            match output {
+                Output::Io { id, op } => {
+                    self.disk.files.submit(id, op);
+                    network.notify(self.id, Input::IoDone { id, result: self.disk.files.complete(id) });
+                }
+                Output::Dial { link, node, .. } => network.dial(self.id, link, node.0),
+                Output::Send { link, buffer } => network.send(self.id, link, buffer),
+                Output::Close(link) => network.close(self.id, link),
+                Output::Aggregate { aggregate, .. } => network.notify(self.id, Input::Aggregate(aggregate)),
+                Output::ToCore { mail, .. } => network.notify(self.id, Input::Mail(mail)),
+                Output::Job(job) if job.batch_bytes().is_some() => self.results.extend(Job::run_batch(vec![job])),
+                Output::Job(job) => self.results.push_back(job.run()),
+                Output::Answer(response) => response.deliver(),
+                Output::Event(event) => self.mailboxes.events().publish(event),
+                Output::Placed(_) | Output::Notice(_) => {}
+            }
+        }
+    }
+}
+
+#[derive(Default)]
+struct Network {
+    /// The input for the next turn of each running node.
+    inboxes: BTreeMap<u64, Vec<Delivery>>,
+    /// The other end of each connection.
+    ends: BTreeMap<(u64, LinkId), (u64, LinkId)>,
+    cut_off: BTreeSet<u64>,
+    accepted: u64,
+}
+
+enum Delivery {
+    Input(Box<Input<'static>>),
+    Bytes(LinkId, Vec<u8>),
+}
+
+impl Network {
+    fn notify(&mut self, node: u64, input: Input<'static>) {
+        self.inboxes.get_mut(&node).unwrap().push(Delivery::Input(Box::new(input)));
+    }
+
+    fn dial(&mut self, node: u64, link: LinkId, peer: u64) {
+        if !self.inboxes.contains_key(&peer) || self.cut_off.contains(&node) || self.cut_off.contains(&peer) {
+            return self.notify(node, Input::LinkDown(link));
+        }
+
+        self.accepted += 1;
+        let accepted = LinkId::accepted(self.accepted);
+        self.ends.insert((node, link), (peer, accepted));
+        self.ends.insert((peer, accepted), (node, link));
+
+        self.notify(node, Input::LinkUp(link));
+        self.notify(peer, Input::LinkUp(accepted));
+    }
+
+    fn send(&mut self, node: u64, link: LinkId, buffer: Vec<u8>) {
+        let Some(&(peer, remote)) = self.ends.get(&(node, link)) else { return };
+
+        self.inboxes.get_mut(&peer).unwrap().push(Delivery::Bytes(remote, buffer.clone()));
+        self.notify(node, Input::Sent { link, buffer });
+    }
+
+    fn close(&mut self, node: u64, link: LinkId) {
+        let Some((peer, remote)) = self.ends.remove(&(node, link)) else { return };
+        self.ends.remove(&(peer, remote));
+
+        self.notify(node, Input::LinkDown(link));
+        self.notify(peer, Input::LinkDown(remote));
+    }
+
+    fn disconnect(&mut self, node: u64) {
+        let ends: Vec<_> = self.ends.keys().copied().filter(|(owner, _)| *owner == node).collect();
+        for (_, link) in ends {
+            self.close(node, link);
+        }
+    }
+}
+
+struct Flag(AtomicBool);
+
+impl Wake for Flag {
+    fn wake(self: Arc<Self>) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+#[derive(Default)]
+struct Clock {
+    now_nanos: AtomicU64,
+    nonces: AtomicU64,
+    /// Dropping a sender ends its sleep.
+    sleeping: Mutex<BTreeMap<Duration, Vec<flume::Sender<()>>>>,
+}
+
+impl Clock {
+    fn instant(&self) -> Instant {
+        Instant(self.now_nanos.load(Ordering::Relaxed))
+    }
+
+    fn advance(&self, duration: Duration) {
+        self.now_nanos.store(self.instant().after(duration).0, Ordering::Relaxed);
+
+        let mut sleeping = self.sleeping.lock().unwrap();
+        while sleeping.first_key_value().is_some_and(|(until, _)| *until <= self.now()) {
+            sleeping.pop_first();
+        }
+    }
+}
+
+impl Environment for Clock {
+    fn now(&self) -> Duration {
+        Duration::from_nanos(self.instant().0)
+    }
+
+    fn timestamp(&self) -> u64 {
+        self.now().as_micros() as u64
+    }
+
+    fn nonce(&self) -> u64 {
+        Rng::new(self.nonces.fetch_add(1, Ordering::Relaxed)).next_u64()
+    }
+
+    fn sleep(&self, duration: Duration) -> BoxFuture<()> {
+        let (sender, receiver) = flume::bounded(0);
+        self.sleeping.lock().unwrap().entry(self.now() + duration).or_default().push(sender);
+        Box::pin(async move { receiver.recv_async().await.unwrap_or_default() })
+    }
+
+    fn unblock(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<()> {
+        Box::pin(self.sleep(STEP).map(|()| work()))
+    }
+}
