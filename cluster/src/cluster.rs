@@ -3,7 +3,7 @@
 use crate::backup::{self, Backup, BackupError};
 use crate::catalog::{Amendment, Catalog, Command, Head, NodeChange, NodeState};
 use crate::config::{ClusterConfig, NodeSpec};
-use crate::controller::{self, Handles, Verification, View};
+use crate::controller::{self, Handles, Survey, Verification, View};
 use crate::controls::Boundaries;
 #[cfg(feature = "simulation")]
 use crate::environment::BoxFuture;
@@ -451,15 +451,11 @@ impl Cluster {
     pub fn status(&self) -> Operation<Result<ClusterStatus, RequestError>> {
         let catalog = Arc::clone(&self.parts.catalog);
         Operation::new(async move {
-            // The first poll shows which nodes are alive, and the second one includes the changes that the survey has seen.
-            catalog.with_current_view(|_, _| ()).await?;
-            let survey = controller::take_survey(&catalog).await;
-
-            let assemble = |view: &View, head: &Head| {
+            let assemble = |view: &View, head: &Head, survey: Option<&Survey>| {
                 let manifest = catalog.router().local().manifest();
-                ClusterStatus::new(view, head, manifest.as_deref(), catalog.settings(), survey.as_ref())
+                ClusterStatus::new(view, head, manifest.as_deref(), catalog.settings(), survey)
             };
-            catalog.with_current_view(assemble).await
+            controller::with_survey(&catalog, assemble).await
         })
     }
 

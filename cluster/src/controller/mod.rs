@@ -43,7 +43,7 @@ pub(crate) use presync::sync_and_split;
 pub(crate) use requested_merges::merge_outcome;
 pub(crate) use requested_merges::request_merge;
 pub(crate) use splitter::Splitter;
-pub(crate) use survey::{Survey, take_survey};
+pub(crate) use survey::{Survey, with_survey};
 pub(crate) use verifier::verify;
 pub(crate) use view::View;
 

@@ -5,8 +5,10 @@ use super::client::CatalogClient;
 use super::integrity::list_quarantined;
 use super::messages::{Briefing, Message, take_message};
 use super::view::View;
+use crate::catalog::Head;
 use crate::codec::{decode, encode};
 use crate::config::FRESH_FOR;
+use crate::error::RequestError;
 use crate::quarantine::QuarantinedReplica;
 use crate::router::Router;
 use futures_util::future::{join_all, join3};
@@ -16,6 +18,8 @@ use std::time::Duration;
 
 /// The page and the metrics must get the status in time even if a node is really silent.
 const VERDICTS_WAIT_MAX: Duration = Duration::from_secs(2);
+/// Maximum number of surveys for one status, so that nodes that come and go cannot delay it indefinitely.
+const SURVEYS_MAX: u32 = 3;
 
 /// The replies of all nodes.
 #[derive(Debug, Default)]
@@ -30,16 +34,37 @@ pub(crate) struct Survey {
 /// Some of the groups that a node leads, in ascending order, and whether more follow.
 type Page = (Vec<(GroupId, Vec<NodeId>)>, bool);
 
+/// Calls `read` with a survey, and with a copy of the catalog that includes the changes that the survey has seen.
+pub(crate) async fn with_survey<T>(
+    catalog: &CatalogClient,
+    read: impl Fn(&View, &Head, Option<&Survey>) -> T,
+) -> Result<T, RequestError> {
+    catalog.with_current_view(|_, _| ()).await?;
+    let mut surveys = 0;
+
+    loop {
+        wait_for_verdicts(catalog).await;
+        let alive = catalog.view().alive.clone();
+        let survey = take_survey(catalog, &alive).await;
+        surveys += 1;
+
+        // After an election or a stall during the survey, the leader lists only the first nodes that have polled it.
+        let read_if_unchanged = |view: &View, head: &Head| {
+            (view.alive == alive || surveys == SURVEYS_MAX).then(|| read(view, head, survey.as_ref()))
+        };
+        if let Some(result) = catalog.with_current_view(read_if_unchanged).await? {
+            return Ok(result);
+        }
+    }
+}
+
 /// Returns `None` while a node may run a release that does not know these calls.
-pub(crate) async fn take_survey(catalog: &CatalogClient) -> Option<Survey> {
+async fn take_survey(catalog: &CatalogClient, nodes: &[NodeId]) -> Option<Survey> {
     let router = catalog.router();
-    wait_for_verdicts(catalog).await;
     router.local().manifest()?;
 
-    let nodes = catalog.view().alive.clone();
-    let led = join_all(nodes.clone().into_iter().map(|node| ask_for_led(router, node)));
-    let (led, briefing, quarantined) =
-        join3(led, ask_for_briefing(catalog), ask_for_quarantined(catalog, &nodes)).await;
+    let led = join_all(nodes.iter().copied().map(|node| ask_for_led(router, node)));
+    let (led, briefing, quarantined) = join3(led, ask_for_briefing(catalog), ask_for_quarantined(catalog, nodes)).await;
 
     let rows = nodes.iter().zip(led).flat_map(|(node, led)| led.into_iter().map(move |row| (*node, row)));
     let mut rows: Vec<_> = rows.collect();

@@ -25,6 +25,7 @@ mod sessions;
 mod settings;
 mod simulated;
 mod slow_stores;
+mod stalls;
 mod upgrades;
 mod verification;
 mod workloads;

@@ -1,0 +1,47 @@
+//! A stall of a node or of the whole host delays a result, but does not change it.
+
+use crate::config;
+use crate::simulated::{Driver, Simulation, WaitOn};
+use raftyard_cluster::{Cluster, NodeCondition, PartitionStore, Rejection};
+use raftyard_node::errors::Cause;
+use raftyard_node::{GroupId, NodeId};
+use std::time::Duration;
+
+const STALL: Duration = Duration::from_secs(2);
+
+/// Returns a settled cluster whose catalog is led by node 1.
+fn start(count: u64) -> (Simulation, Vec<Cluster>) {
+    let simulation = Simulation::default();
+    let (nodes, _) = simulation.open_all(count, &config(count, "hp"));
+    for node in &nodes {
+        simulation.settled(node, "the cluster has started", |_| true);
+    }
+
+    let catalog = nodes[0].node().group(GroupId(1));
+    simulation.wait_until("node 1 leads", || catalog.status().wait_on(&simulation).unwrap().leader == Some(NodeId(1)));
+    (simulation, nodes)
+}
+
+#[test]
+fn the_status_reports_no_working_node_as_silent_after_an_election() {
+    for delay in (0..30).step_by(3).map(Duration::from_millis) {
+        let (simulation, nodes) = start(4);
+        let status = simulation.interrupt(nodes[1].status(), delay, || simulation.stall(1, STALL)).unwrap();
+
+        for node in &status.nodes[1..] {
+            assert_eq!(node.condition, NodeCondition::Healthy, "node {} after {delay:?}", node.spec.id);
+        }
+    }
+}
+
+#[test]
+fn the_status_reports_no_node_as_silent_after_a_stall_of_the_host() {
+    for delay in (0..30).step_by(3).map(Duration::from_millis) {
+        let (simulation, nodes) = start(4);
+        let status = simulation.interrupt(nodes[0].status(), delay, || simulation.stall_host(STALL)).unwrap();
+
+        for node in &status.nodes {
+            assert_eq!(node.condition, NodeCondition::Healthy, "node {} after {delay:?}", node.spec.id);
+        }
+    }
+}
