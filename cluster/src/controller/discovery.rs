@@ -1,4 +1,4 @@
-//! Greets the nodes that do not poll the catalog, and stops this node if its peers show that it is misplaced.
+//! Greets the nodes that do not poll the catalog, and stops this node if its peers show that it is misplaced or removed.
 
 use super::bootstrap::Bootstrap;
 use super::client::CatalogClient;
@@ -6,7 +6,7 @@ use super::conflicts::Conflicts;
 use super::view::View;
 use super::warnings::Warnings;
 use crate::addresses::Addresses;
-use crate::catalog::CATALOG;
+use crate::catalog::{CATALOG, Head};
 use crate::config::FRESH_FOR;
 use crate::router::{Membership, OUT_OF_CONTACT};
 use raftyard_node::NodeId;
@@ -64,6 +64,7 @@ impl Discovery {
             }
             self.bootstrap.greet_all(nodes).await;
             self.check_membership();
+            self.check_bans();
 
             if router.membership() != Membership::OutOfContact {
                 in_contact_at = router.now();
@@ -95,6 +96,22 @@ impl Discovery {
             return Vec::new();
         }
         self.addresses.unknown_seeds.keys().copied().collect()
+    }
+
+    /// A node that was down or stalled during its removal can no longer poll, so only the bans show that removal.
+    fn check_bans(&self) {
+        let router = self.catalog.router();
+        if router.membership() != Membership::OutOfContact {
+            return;
+        }
+
+        let handshakes = router.local().conflicts();
+        let is_removed =
+            self.catalog.view().head.as_ref().is_some_and(|head| is_banned(head, router.node_id(), &handshakes));
+        if is_removed {
+            router.note_membership(Membership::Removed);
+            self.warnings.log(&router.permanent_failure().map(|problem| problem.details).unwrap_or_default());
+        }
     }
 
     /// An older copy of the store lacks the addresses of the nodes that were added since, so this node would reject
@@ -171,10 +188,20 @@ fn excluding_peer(
     completes_majority.or_else(|| doubted_seeds.iter().copied().find(is_foreign))
 }
 
+/// Whether the catalog's voters have banned the node `own`. A ban does not name its cluster and may come from a wrong
+/// address, so a single ban counts only if the node knows that it is leaving.
+fn is_banned(head: &Head, own: NodeId, handshakes: &BTreeMap<NodeId, Conflict>) -> bool {
+    let has_banned = |node| matches!(handshakes.get(&node), Some(Conflict::RejectedByPeer(Refusal::Retired)));
+    let voters = || head.members.configuration.voters();
+    let bans = voters().filter(|voter| has_banned(voter.node)).count();
+
+    if head.is_staying(own) { bans > 1 && bans > voters().count() / 2 } else { bans > 0 }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::Head;
+    use crate::catalog::NodeState;
     use crate::controller::fixtures::{head, ids};
 
     /// Nodes 1 to 3 are the catalog's voters, and node 5 does not poll.
@@ -194,6 +221,25 @@ mod tests {
 
         for (name, own, is_current, leads, expected) in cases {
             assert_eq!(nodes_to_greet(&view(), NodeId(own), is_current, leads), expected, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_single_ban_stops_only_a_leaving_node() {
+        let cases = [
+            ("one voter", NodeState::Active, ids(&[1]), false),
+            ("a voter and another node", NodeState::Active, ids(&[1, 4]), false),
+            ("two voters", NodeState::Active, ids(&[1, 2]), true),
+            ("leaving", NodeState::Leaving, ids(&[]), false),
+            ("leaving and banned", NodeState::Leaving, ids(&[1]), true),
+        ];
+
+        for (name, state, banning, expected) in cases {
+            let mut head = head(&[1, 2, 3, 4, 5]);
+            head.nodes.get_mut(&NodeId(5)).unwrap().state = state;
+
+            let bans = banning.into_iter().map(|node| (node, Conflict::RejectedByPeer(Refusal::Retired))).collect();
+            assert_eq!(is_banned(&head, NodeId(5), &bans), expected, "{name}");
         }
     }
 

@@ -81,7 +81,7 @@ pub(crate) struct Router {
 pub(crate) enum Membership {
     #[default]
     Member,
-    /// The node cannot reach the catalog. A node that was removed while it was down never learns more than this.
+    /// The node cannot reach the catalog. It may have been removed while it was down.
     OutOfContact,
     /// The node has not entered a cluster yet. The text has the reason.
     Waiting(String),

@@ -45,3 +45,17 @@ fn the_status_reports_no_node_as_silent_after_a_stall_of_the_host() {
         }
     }
 }
+
+#[test]
+fn a_node_that_is_banned_during_a_stall_learns_of_its_removal() {
+    let (simulation, nodes) = start(4);
+    nodes[0].drain_node(NodeId(4)).wait_on(&simulation).unwrap();
+    simulation.wait_until("node 4 is drained", || nodes[3].local_partitions().is_empty());
+
+    simulation.stall(4, STALL);
+    nodes[0].remove_node(NodeId(4)).wait_on(&simulation).unwrap();
+    simulation.run_for(STALL);
+
+    let error = nodes[3].read("a", "").wait_on(&simulation).unwrap_err();
+    assert_eq!(error.root_cause(), Cause::NodeRemoved, "{error}");
+}
