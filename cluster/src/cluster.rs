@@ -508,9 +508,7 @@ impl Cluster {
 
     fn change_nodes(&self, change: NodeChange) -> Operation<Result<(), OperationError>> {
         let catalog = Arc::clone(&self.parts.catalog);
-        Operation::new(async move {
-            catalog.command(&Command::Node(change), catalog.router().request_timeout()).await.map(drop)
-        })
+        Operation::new(async move { catalog.checked_command(&Command::Node(change)).await.map(drop) })
     }
 }
 

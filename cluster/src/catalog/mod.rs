@@ -141,6 +141,24 @@ impl Command {
     pub(crate) fn encode(&self, identity: Option<ClusterId>) -> Bytes {
         identity.map_or_else(|| encode(self), |identity| encode(&Command::Signed(identity, encode(self))))
     }
+
+    /// Returns the rejection that an operator's command would get from a catalog with these contents.
+    pub(crate) fn dry_run(
+        &self,
+        head: &Head,
+        entries: &RangeMap<Entry>,
+        manifest: Option<&Manifest>,
+    ) -> Result<(), Rejection> {
+        match (self, manifest) {
+            (Command::Node(change), _) => head.clone().change_nodes(change.clone(), entries),
+            (Command::Merge(left, right), _) => Catalog::check_merge(entries, left, right).map(drop),
+            (Command::Amend(amendment), Some(manifest)) => {
+                manifest.clone().amend(Amendment::clone(amendment), head, entries)
+            }
+            (Command::SetAddress(node, address, _), Some(_)) => head.clone().set_address(*node, *address),
+            _ => Ok(()),
+        }
+    }
 }
 
 impl Report {
@@ -347,25 +365,38 @@ impl Catalog {
         right: &Descriptor,
         changed: &mut BTreeSet<GroupId>,
     ) -> Result<(), Rejection> {
-        if self.entries.get(left.group).is_some_and(|target| target.absorbs == Some(right.group)) {
-            return Ok(());
+        let Some(target) = Catalog::check_merge(&self.entries, left, right)? else { return Ok(()) };
+        self.put_with_source(Entry { absorbs: Some(right.group), ..target }, changed);
+        Ok(())
+    }
+
+    /// Returns the entry of the merge's target, or `None` if the merge has already been requested.
+    fn check_merge(
+        entries: &RangeMap<Entry>,
+        left: &Descriptor,
+        right: &Descriptor,
+    ) -> Result<Option<Entry>, Rejection> {
+        if entries.get(left.group).is_some_and(|target| target.absorbs == Some(right.group)) {
+            return Ok(None);
         }
-        let check = |descriptor: &Descriptor| match self.entries.get(descriptor.group) {
+
+        let check = |descriptor: &Descriptor| match entries.get(descriptor.group) {
             Some(entry) if entry.descriptor != *descriptor => Err(Rejection::Stale(descriptor.group)),
-            Some(entry) if Catalog::is_merging(&self.entries, entry) => Err(Rejection::Conflict(descriptor.group)),
+            Some(entry) if Catalog::is_merging(entries, entry) => Err(Rejection::Conflict(descriptor.group)),
             Some(entry) => Ok(entry.clone()),
             None => Err(Rejection::Stale(descriptor.group)),
         };
-        let (target, _) = (check(left)?, check(right)?);
+        let target = check(left)?;
+        check(right)?;
+
         if left.next != Some(right.group) {
             return Err(Rejection::NotAdjacent);
         }
-        if self.entries.before(&right.range.start) != Some(&target) {
+        if entries.before(&right.range.start) != Some(&target) {
             // The catalog knows a child of the left partition, but not yet the split that has created it.
             return Err(Rejection::Stale(left.group));
         }
-        self.put_with_source(Entry { absorbs: Some(right.group), ..target }, changed);
-        Ok(())
+        Ok(Some(target))
     }
 
     /// Stores an entry, and moves the partition that it should absorb to the same nodes.

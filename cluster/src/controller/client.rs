@@ -169,10 +169,30 @@ impl CatalogClient {
         }
     }
 
+    /// Proposes a command, unless a read shows that the catalog rejects it. A read is safe to repeat after an election,
+    /// whereas a proposal without a reply makes every later rejection uncertain.
+    pub(crate) async fn checked_command(&self, command: &Command) -> Result<u64, OperationError> {
+        // Only a command that is likely to be rejected waits for a poll.
+        let is_doubtful = self.dry_run(command, &self.view()).is_err();
+        if is_doubtful {
+            self.with_current_view(|view, _| self.dry_run(command, view)).await??;
+        }
+
+        self.command(command, self.router.request_timeout()).await
+    }
+
+    fn dry_run(&self, command: &Command, view: &View) -> Result<(), Rejection> {
+        // After a partial poll, the entries are older than the head.
+        let is_partial = |head: &Head| view.complete_at.is_some() && head.version > view.version;
+        let Some(head) = view.head.as_ref().filter(|head| !is_partial(head)) else { return Ok(()) };
+
+        command.dry_run(head, &view.entries, self.router.local().manifest().as_deref())
+    }
+
     /// Proposes a command, and waits until the copy shows its effect.
     pub(super) async fn command_and_wait(&self, command: &Command) -> Result<(), OperationError> {
         let timeout = self.router.request_timeout();
-        let version = self.command(command, timeout).await?;
+        let version = self.checked_command(command).await?;
 
         self.wait_for(timeout, |view| (view.version >= version).then_some(())).await;
         Ok(())

@@ -29,7 +29,7 @@ pub(crate) async fn request_merge(
     let problem = || Problem::new(Cause::PartitionChanging, "the catalog does not list both partitions");
     listed.ok_or_else(|| router.unavailable_or_failed(problem()))?;
 
-    let version = catalog.command(&Command::Merge(left.clone(), right.clone()), timeout).await?;
+    let version = catalog.checked_command(&Command::Merge(left.clone(), right.clone())).await?;
     let outcome = |view: &View| merge_outcome(view, left, right, version);
     catalog.wait_for(timeout, outcome).await.unwrap_or(Err(OperationError::InProgress))
 }

@@ -59,3 +59,21 @@ fn a_node_that_is_banned_during_a_stall_learns_of_its_removal() {
     let error = nodes[3].read("a", "").wait_on(&simulation).unwrap_err();
     assert_eq!(error.root_cause(), Cause::NodeRemoved, "{error}");
 }
+
+#[test]
+fn a_rejection_stays_exact_if_the_leader_of_the_catalog_fails() {
+    let (simulation, nodes) = start(3);
+    simulation.stall(1, STALL);
+
+    let result = simulation.interrupt(nodes[1].remove_node(NodeId(3)), STALL / 2, || simulation.kill(1));
+    assert_eq!(result, Err(Rejection::TooFewNodes { nodes: 2, replicas: 3 }.into()));
+}
+
+#[test]
+fn an_outdated_copy_of_the_catalog_rejects_no_command() {
+    let (simulation, nodes) = start(3);
+    simulation.stall(2, STALL);
+    nodes[0].set_replicas(2).wait_on(&simulation).unwrap();
+
+    assert_eq!(nodes[1].remove_node(NodeId(3)).wait_on(&simulation), Ok(()));
+}
