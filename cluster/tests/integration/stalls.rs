@@ -77,3 +77,25 @@ fn an_outdated_copy_of_the_catalog_rejects_no_command() {
 
     assert_eq!(nodes[1].remove_node(NodeId(3)).wait_on(&simulation), Ok(()));
 }
+
+#[test]
+fn a_majority_with_erased_disks_does_not_bootstrap_while_a_member_rejects_it() {
+    for stall in [Duration::ZERO, STALL] {
+        let (simulation, _nodes) = start(3);
+        for id in [1, 2] {
+            simulation.kill(id);
+            simulation.erase_disk(id);
+        }
+
+        // The host stalls after the erased nodes have found each other, and before the member has rejected them.
+        let head_start = Duration::from_millis(350);
+        simulation.stall(3, head_start + stall + Duration::from_millis(50));
+        let (erased, stores) = simulation.open_all(2, &config(3, "hp"));
+        simulation.run_for(head_start);
+        simulation.stall_host(stall);
+
+        let error = erased[0].with_timeout(STALL).propose("a", "x").wait_on(&simulation).unwrap_err().to_string();
+        assert!(error.contains("node 3 rejects node 1"), "{error}");
+        assert!(stores.iter().all(|store| store.records().unwrap().is_empty()));
+    }
+}

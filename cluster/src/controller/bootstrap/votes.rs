@@ -6,6 +6,9 @@ use crate::identity::ClusterId;
 use raftyard_node::NodeId;
 use std::time::Duration;
 
+/// A grace period has at least this many rounds, so that a stall cannot use it up while no node is asked.
+const GRACE_ROUNDS_MIN: u32 = 4;
+
 /// An initial node's reaction to a proposed plan.
 #[derive(Clone)]
 pub(super) enum Vote {
@@ -22,7 +25,10 @@ pub(super) enum Vote {
 pub(super) struct Tally {
     /// How long a majority waits, so that the remaining nodes can show that a cluster exists.
     grace_period: Duration,
-    majority_since: Option<Duration>,
+    /// The time of the previous round, if it had a majority.
+    majority_at: Option<Duration>,
+    /// The part of the grace period that has passed.
+    waited: Duration,
 }
 
 impl Vote {
@@ -53,7 +59,7 @@ impl Vote {
 
 impl Tally {
     pub(super) const fn new(grace_period: Duration) -> Tally {
-        Tally { grace_period, majority_since: None }
+        Tally { grace_period, majority_at: None, waited: Duration::ZERO }
     }
 
     /// Takes one vote from each other initial node. Succeeds if all of them agree, or if a majority has agreed for the
@@ -74,8 +80,13 @@ impl Tally {
         }
 
         let has_majority = agreeing > nodes / 2 && vetoes.is_empty();
-        self.majority_since = has_majority.then(|| self.majority_since.unwrap_or(now));
-        if is_unanimous || self.majority_since.is_some_and(|since| now - since >= self.grace_period) {
+        self.waited = match self.majority_at.filter(|_| has_majority) {
+            Some(previous) => self.waited + (now - previous).min(self.grace_period / GRACE_ROUNDS_MIN),
+            None => Duration::ZERO,
+        };
+        self.majority_at = has_majority.then_some(now);
+
+        if is_unanimous || has_majority && self.waited >= self.grace_period {
             return Ok(());
         }
 
@@ -105,19 +116,20 @@ mod tests {
 
         for (name, votes, obstacles) in cases {
             let mut tally = Tally::new(GRACE);
-            for (now, obstacle) in [Duration::ZERO, GRACE].into_iter().zip(obstacles) {
-                assert_eq!(tally.count(votes.clone(), now).err().as_deref(), obstacle, "{name}");
+            for round in 0..=8 {
+                let obstacle = obstacles[usize::from(round == 8)];
+                assert_eq!(tally.count(votes.clone(), GRACE / 8 * round).err().as_deref(), obstacle, "{name}");
             }
         }
     }
 
     #[test]
-    fn a_lost_majority_restarts_the_grace_period() {
+    fn a_lost_majority_restarts_the_grace_period_and_stalls_do_not_use_it_up() {
         let mut tally = Tally::new(GRACE);
-        let rounds = [(Presumed, false), (Vote::of_member(NodeId(2)), false), (Presumed, false), (Presumed, true)];
 
-        for (round, (vote, is_due)) in (0..).zip(rounds) {
-            assert_eq!(tally.count(vec![vote], GRACE * round).is_ok(), is_due, "round {round}");
+        for round in 0..=8 {
+            let vote = if round == 3 { Vote::of_member(NodeId(2)) } else { Presumed };
+            assert_eq!(tally.count(vec![vote], GRACE * round).is_ok(), round == 8, "round {round}");
         }
     }
 }
