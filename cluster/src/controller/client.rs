@@ -129,9 +129,27 @@ impl CatalogClient {
         found.filter(|_| router.permanent_failure().is_none()).ok_or_else(|| router.unavailable_or_failed(problem()))
     }
 
+    /// Returns the manifest. If the cluster has none yet, waits for it unless a node prevents it.
     pub(crate) async fn current_manifest(&self) -> Result<Arc<Manifest>, OperationError> {
+        let router = self.router();
         self.with_current_view(|_, _| ()).await?;
-        Ok(self.router.expected_manifest().await.ok_or(Rejection::UpgradeIncomplete)?)
+        if let Some(manifest) = router.expected_manifest().await {
+            return Ok(manifest);
+        }
+
+        let asked_at = router.now();
+        let check = |view: &View| match router.local().manifest() {
+            Some(manifest) => Some(Ok(manifest)),
+            None if view.complete_at > Some(asked_at) && view.has_node_without_release() => {
+                Some(Err(Rejection::UpgradeIncomplete.into()))
+            }
+            None => None,
+        };
+
+        self.wait_for(router.request_timeout(), check).await.unwrap_or_else(|| {
+            let details = "the nodes have not stored the cluster's identity yet; try again, and check their logs";
+            Err(router.unavailable_or_failed(Problem::new(Cause::CatalogUnavailable, details)).into())
+        })
     }
 
     /// Proposes a command to the catalog, and returns its result.

@@ -99,3 +99,14 @@ fn a_majority_with_erased_disks_does_not_bootstrap_while_a_member_rejects_it() {
         assert!(stores.iter().all(|store| store.records().unwrap().is_empty()));
     }
 }
+
+#[test]
+fn a_new_cluster_that_starts_slowly_does_not_ask_for_an_upgrade() {
+    for delay in (0..400).step_by(40).map(Duration::from_millis) {
+        let simulation = Simulation::default();
+        let (nodes, _) = simulation.open_all(3, &config(3, ""));
+
+        let result = simulation.interrupt(nodes[1].pause_balancing(true), delay, || simulation.stall_host(STALL));
+        assert_eq!(result, Ok(()), "after {delay:?}");
+    }
+}
