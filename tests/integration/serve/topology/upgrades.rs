@@ -2,7 +2,7 @@
 
 use crate::serve::harness::Cluster;
 use raftyard_testkit::wait_until;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 const RECORD: &str = "raftyard-1/cluster.json";
 
@@ -20,13 +20,38 @@ impl Cluster {
         record["topology"]["nodes"]["1"]["level"] = level.into();
         // The epochs in the log must not replace this one.
         record["topology"]["epoch"] = 100.into();
-        let json = record.to_string();
-        let text = format!("{json}\n{}\n", crc32c::crc32c(json.as_bytes()));
-        std::fs::write(cluster.dir().join(RECORD), text).expect("written");
-        cluster.start_node(0);
-        cluster.wait_until_serving();
+        cluster.start_with_record(&record);
         wait_until("the node has recorded its new level", || cluster.record()["topology"]["epoch"] != 100);
         cluster
+    }
+
+    /// Restarts the node in the first epoch of a resharding to two groups, as if that resharding had passed its checks.
+    fn restart_with_accepted_resharding(&mut self) {
+        self.kill(0);
+        let mut record = self.record();
+
+        let topology = &mut record["topology"];
+        topology["epoch"] = 200.into();
+        topology["initial"] = json!([]);
+        topology["creating"] = json!([[1], [1]]);
+        topology["placement"] = json!([[1], [1], [1], [1]]);
+        topology["resharded"] = json!({
+            "current": { "groups": 1, "generation": 0 },
+            "next": { "groups": 2, "generation": 1 },
+            "generation_max": 1,
+            "topology_group": (1_u64 << 32) + 2,
+        });
+
+        self.start_with_record(&record);
+    }
+
+    fn start_with_record(&mut self, record: &Value) {
+        let json = record.to_string();
+        let text = format!("{json}\n{}\n", crc32c::crc32c(json.as_bytes()));
+        std::fs::write(self.dir().join(RECORD), text).expect("written");
+
+        self.start_node(0);
+        self.wait_until_serving();
     }
 
     fn record(&self) -> Value {
@@ -37,12 +62,7 @@ impl Cluster {
 
 #[test]
 fn a_large_slot_stays_available_and_moves_when_the_upgrade_is_finalised() {
-    assert!((0..3).any(|_| check_slot_that_grows_during_a_resharding()), "the resharding never waited at the slot");
-}
-
-/// Returns false if the slot has moved before it grew, which can happen on a busy host.
-fn check_slot_that_grows_during_a_resharding() -> bool {
-    let cluster = Cluster::upgraded_from(5);
+    let mut cluster = Cluster::upgraded_from(5);
     let mut client = cluster.connect(0);
     (0..9).for_each(|key| assert_eq!(client.request(&format!("SETRANGE {{k}}{key} 3999999 x")), ":4000000"));
     for first in (0..9000).step_by(1000) {
@@ -58,14 +78,14 @@ fn check_slot_that_grows_during_a_resharding() -> bool {
         assert!(names_cause(cluster.cluster_command(0, &format!("reshard --groups 2 --ignore disk_slow {flag}"), 1)));
     }
 
-    // The slot grows after the check, while the new groups are created and the lower slots move.
+    // The slot grows after the check, and before any slot moves.
     assert_eq!(client.request("DEL {k}8"), ":1");
-    cluster.start_resharding(2);
+    cluster.cluster_command(0, "reshard --groups 2 --ignore disk_slow --dry-run", 0);
     assert_eq!(client.request("SETRANGE {k}8 3999999 x"), ":4000000");
-    let status = || cluster.run(&format!("cluster status --target {}", cluster.addresses[0])).stdout;
-    if !cluster.wait_for_moved_slots(0, slot) || !String::from_utf8_lossy(&status()).contains(&format!("{slot} of ")) {
-        return false;
-    }
+    cluster.restart_with_accepted_resharding();
+
+    assert!(cluster.wait_for_moved_slots(0, slot));
+    let mut client = cluster.connect(0);
     assert_eq!([client.request("SET {k}late v"), cluster.record()["format"].to_string()], ["+OK", "2"]);
     assert!(cluster.cluster_command(0, "status", 3).contains(&format!("{slot} of 16384")));
     assert!(names_cause(cluster.cluster_command(0, "status --ignore resharding", 3)));
@@ -74,7 +94,15 @@ fn check_slot_that_grows_during_a_resharding() -> bool {
     cluster.cluster_command(0, "finalise", 0);
     cluster.cluster_command(0, "reshard --groups 2", 0);
     assert_eq!(client.request_all(&["DBSIZE", "STRLEN {k}8", "HKEYS k"]), [":11", ":4000000", &fields]);
-    true
+}
+
+#[test]
+fn a_resharding_of_small_slots_does_not_finalise_the_upgrade() {
+    let cluster = Cluster::upgraded_from(5);
+    cluster.start_resharding(2);
+
+    wait_until("two groups", || cluster.record()["topology"]["resharded"]["current"]["groups"] == 2);
+    assert_eq!(cluster.record()["format"], 2);
 }
 
 #[test]
