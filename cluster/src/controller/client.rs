@@ -12,6 +12,7 @@ use crate::local::Local;
 use crate::lock::lock;
 use crate::problem::Problem;
 use crate::router::{OUT_OF_CONTACT, Payload, Router, decode_reply, uncertain};
+use crate::routes::Routes;
 use crate::settings::SharedSettings;
 use raftyard_node::errors::Cause;
 use raftyard_node::{GroupId, NodeId};
@@ -169,11 +170,9 @@ impl CatalogClient {
                 continue;
             };
 
-            let sent = attempts.send(
-                |routes| Some(routes.destination(CATALOG, Arc::clone(&nodes))),
-                |_| Payload::Propose(encoded.clone()),
-            );
-            let result: Result<u64, Rejection> = decode_reply(&sent.await?)?;
+            let locate = |routes: &Routes| Some(routes.destination(CATALOG, Arc::clone(&nodes)));
+            let reply = attempts.send(&locate, &|_| Payload::Propose(encoded.clone())).await?;
+            let result: Result<u64, Rejection> = decode_reply(&reply)?;
             self.router.request_refresh();
 
             match result {

@@ -20,6 +20,10 @@ use std::time::Duration;
 /// The requests whose partition this node does not know share the queue of this id, which no group has.
 const UNKNOWN_GROUP: GroupId = GroupId(0);
 
+// These are trait objects, because each generic caller would compile its own copy of the large retry loop.
+type Locate<'a> = &'a (dyn Fn(&Routes) -> Option<Destination> + Sync);
+type MakePayload<'a> = &'a (dyn Fn(NodeId) -> Payload + Sync);
+
 /// The attempts of one request.
 pub(crate) struct Attempts<'a> {
     pub(super) router: &'a Router,
@@ -92,16 +96,12 @@ impl Attempts<'_> {
     }
 
     /// Sends a request until a leader responds.
-    pub(crate) async fn send(
-        &mut self,
-        locate: impl Fn(&Routes) -> Option<Destination>,
-        payload: impl Fn(NodeId) -> Payload,
-    ) -> Result<Bytes, RequestError> {
+    pub(crate) async fn send(&mut self, locate: Locate<'_>, payload: MakePayload<'_>) -> Result<Bytes, RequestError> {
         let (router, mut was_redirected, mut last_problem) = (self.router, false, None::<Problem>);
         loop {
             let Attempted { group, hint, node, election, result } = match self.unhandled.take() {
                 Some(attempted) => *attempted,
-                None => self.attempt(&locate, &payload).await?,
+                None => self.attempt(locate, payload).await?,
             };
             self.group = group;
             let mut miss = match result {
@@ -149,11 +149,7 @@ impl Attempts<'_> {
     }
 
     /// Waits until this node knows where to send the request, and then makes one attempt.
-    async fn attempt(
-        &mut self,
-        locate: impl Fn(&Routes) -> Option<Destination>,
-        payload: impl Fn(NodeId) -> Payload,
-    ) -> Result<Attempted, RequestError> {
+    async fn attempt(&mut self, locate: Locate<'_>, payload: MakePayload<'_>) -> Result<Attempted, RequestError> {
         let router = self.router;
         loop {
             if let Some(problem) = router.permanent_failure() {
@@ -202,7 +198,7 @@ impl Attempts<'_> {
     pub(crate) async fn send_request(
         &mut self,
         key: &[u8],
-        payload: impl Fn() -> Payload,
+        payload: impl Fn() -> Payload + Sync,
     ) -> Result<Reply, RequestError> {
         while self.unhandled.is_none() && self.router.local.is_restoring() && self.router.permanent_failure().is_none()
         {
@@ -216,11 +212,11 @@ impl Attempts<'_> {
     pub(crate) async fn send_to_key(
         &mut self,
         key: &[u8],
-        payload: impl Fn() -> Payload,
+        payload: impl Fn() -> Payload + Sync,
     ) -> Result<Reply, RequestError> {
         let mut last = None;
         loop {
-            let response = self.send(|routes| routes.locate_key(key), |_| payload()).await?;
+            let response = self.send(&|routes| routes.locate_key(key), &|_| payload()).await?;
             let record = match decode_reply(&response)? {
                 Reply::Elsewhere(record) => record,
                 Reply::Withheld(group) => {
@@ -263,10 +259,10 @@ impl Attempts<'_> {
     pub(super) async fn send_to_group(
         &mut self,
         group: GroupId,
-        payload: impl Fn(NodeId) -> Payload,
+        payload: impl Fn(NodeId) -> Payload + Sync,
     ) -> Result<Arc<Record>, OperationError> {
         self.is_urgent = true;
-        let response = self.send(|routes| routes.locate_group(group), payload).await?;
+        let response = self.send(&|routes| routes.locate_group(group), &payload).await?;
         match decode_reply(&response)? {
             Reply::Record(record) => {
                 self.router.local.routes().learn_record(&record);

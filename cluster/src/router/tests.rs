@@ -5,7 +5,6 @@ use futures_lite::FutureExt;
 use raftyard_node::GroupId;
 use raftyard_node::store::Store;
 use raftyard_node::testing::TestCluster;
-use std::cell::Cell;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// A clock on which only the first sleep ends.
@@ -48,9 +47,10 @@ fn a_request_continues_at_once_if_an_election_ends_during_a_retry() {
     );
     local.on_leader_change(group, None);
     // The node has no replica of the group, so every attempt fails.
-    let (sent, (destinations, tried)) = (Cell::new(0), flume::unbounded());
+    let sent = AtomicU32::new(0);
+    let (destinations, tried) = flume::unbounded();
     let payload = |node| {
-        if sent.replace(sent.get() + 1) == 1 {
+        if sent.fetch_add(1, Ordering::Relaxed) == 1 {
             local.on_leader_change(group, Some(leader));
         }
         destinations.send(node).unwrap();
@@ -58,7 +58,7 @@ fn a_request_continues_at_once_if_an_election_ends_during_a_retry() {
     };
     let mut attempts = router.attempts(Duration::from_secs(1), true);
     let send = async {
-        let result = attempts.send(|routes| Some(routes.destination(group, [own].into())), payload).await;
+        let result = attempts.send(&|routes| Some(routes.destination(group, [own].into())), &payload).await;
         panic!("the request has ended with {result:?}");
     };
     let three_attempts = async {
