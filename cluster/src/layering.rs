@@ -27,12 +27,13 @@ const LAYERS: &[&[&str]] = &[
 /// The parts of the controller, from the lowest layer to the highest. Only `controller/mod.rs` sees all of them.
 const CONTROLLER_LAYERS: &[&[&str]] = &[
     // Values, and small records that several parts share.
-    &["conflicts", "faults", "messages", "warnings", "work"],
+    &["conflicts", "faults", "messages", "verification", "warnings", "work"],
     &["merging", "presync", "view"],
     // The access to the catalog, and the parts that need little else.
     &["client"],
+    &["compat"],
     &["integrity", "mismatches", "naming", "reporter", "requested_merges"],
-    &["compat", "splitter", "survey", "watchdog"],
+    &["splitter", "survey", "watchdog"],
     // The main tasks, which do not know each other.
     &["bootstrap", "expiring", "follower", "groups", "leader", "verifier"],
     &["calls", "discovery"],

@@ -6,8 +6,8 @@
 //! | 2 | 0.1.4 | Quarantines, and the fences of request ids |
 
 use super::client::CatalogClient;
-use super::integrity::Verification;
 use super::messages::{Introduction, Message, Notes, PollReply};
+use super::verification::Verification;
 use crate::catalog::{Amendment, BootstrapPlan, MANIFEST_FORMAT, Manifest, Versions};
 use crate::codec::{decode, encode};
 use crate::error::OperationError;
@@ -16,7 +16,7 @@ use crate::partition::{Command, EPOCHS_KEPT, epoch_length};
 use crate::router::Router;
 use crate::steps::{Group, Step};
 use crate::vitals::Verdicts;
-use raftyard_node::{GroupId, NodeId};
+use raftyard_node::{GroupId, NodeId, ReplicaId};
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -156,14 +156,19 @@ pub(super) async fn compare_in_format_2(
     Some(Verification { differing, unverified: report.unverified().map(|replica| replica.node).collect() })
 }
 
-/// Removes a node's replica from the differing replicas that the manifest has listed before format 3.
-pub(super) async fn unlist(catalog: &CatalogClient, group: GroupId, node: NodeId) -> Result<(), OperationError> {
-    let member = catalog.view().entries.get(group).and_then(|entry| entry.members.configuration.member_on(node));
+/// Removes replicas from the differing replicas that the manifest has listed before format 3.
+pub(super) async fn unlist(
+    catalog: &CatalogClient,
+    group: GroupId,
+    replicas: &[ReplicaId],
+) -> Result<(), OperationError> {
+    let Some(manifest) = catalog.router().local().manifest() else { return Ok(()) };
 
-    match member.zip(catalog.router().local().manifest()) {
-        Some((member, manifest)) if manifest.differing.contains(&(group, member.replica)) => {
-            catalog.amend(Amendment::Compared(group, vec![(member.replica, false)])).await
-        }
-        _ => Ok(()),
+    let listed = replicas.iter().filter(|replica| manifest.differing.contains(&(group, **replica)));
+    let cleared: Vec<_> = listed.map(|replica| (*replica, false)).collect();
+    if cleared.is_empty() {
+        return Ok(());
     }
+
+    catalog.amend(Amendment::Compared(group, cleared)).await
 }

@@ -27,6 +27,7 @@ mod reporter;
 mod requested_merges;
 mod splitter;
 mod survey;
+mod verification;
 mod verifier;
 mod view;
 mod warnings;
@@ -34,7 +35,6 @@ mod watchdog;
 mod work;
 
 pub(crate) use client::CatalogClient;
-pub use integrity::Verification;
 pub(crate) use integrity::{Capture, publish};
 pub(crate) use messages::Message;
 pub(crate) use naming::set_address;
@@ -44,6 +44,7 @@ pub(crate) use requested_merges::merge_outcome;
 pub(crate) use requested_merges::request_merge;
 pub(crate) use splitter::Splitter;
 pub(crate) use survey::{Survey, with_survey};
+pub use verification::Verification;
 pub(crate) use verifier::verify;
 pub(crate) use view::View;
 

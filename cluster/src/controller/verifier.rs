@@ -2,8 +2,9 @@
 
 use super::client::CatalogClient;
 use super::compat;
-use super::integrity::{Auditor, Verification, check_discard, publish};
+use super::integrity::{Auditor, check_discard, publish};
 use super::messages::Message;
+use super::verification::Verification;
 use super::view::{Placement, View};
 use crate::catalog::{CATALOG, Entry};
 use crate::codec::{decode, encode};
@@ -69,8 +70,8 @@ impl Verifier {
         let mut was_blocked = false;
         let record = loop {
             was_blocked = was_blocked || self.auditor.unblock(partition, node).await;
-            if was_blocked {
-                compat::unlist(&self.catalog, partition.group, node).await?;
+            if was_blocked && let Some(replica) = self.listed_replica(partition.group, node) {
+                compat::unlist(&self.catalog, partition.group, &[replica]).await?;
             }
 
             match current_record(router, partition, router.call_timeout()).await {
@@ -88,6 +89,13 @@ impl Verifier {
 
         let rulings = Ruling::in_favour_of(node, &record.members.configuration);
         Ok(publish(router, &partition.range, &rulings).await?)
+    }
+
+    /// The replica that this node's copy of the catalog lists on `node`.
+    fn listed_replica(&self, group: GroupId, node: NodeId) -> Option<ReplicaId> {
+        let view = self.catalog.view();
+        let member = view.entries.get(group)?.members.configuration.member_on(node)?;
+        Some(member.replica)
     }
 
     /// Checks that a partition needs a decision, and that the voter on `chosen` could serve.

@@ -4,9 +4,10 @@ use super::Auditor;
 use super::calls::inspect;
 use super::capture::{Capture, catch_up};
 use super::comparison::{Comparison, Finding, Reading};
-use crate::catalog::Amendment;
 use crate::codec::encode;
 use crate::controller::client::CatalogClient;
+use crate::controller::compat;
+use crate::controller::verification::Verification;
 use crate::error::RequestError;
 use crate::local::Digest;
 use crate::partition::{Command, Content, Reply};
@@ -18,7 +19,6 @@ use futures_util::future::join_all;
 use futures_util::stream::StreamExt;
 use raftyard_node::status::RoleName;
 use raftyard_node::{GroupId, Member, NodeId};
-use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// Maximum number of comparisons that a node runs at a time for moves and repairs.
@@ -26,37 +26,17 @@ const COMPARISONS_MAX: usize = 8;
 /// The number of poll intervals for which the first of those comparisons waits for a replica to catch up.
 const PATIENCE: u32 = 8;
 
-/// The result of comparing the replicas of a partition at one log position.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Verification {
-    /// The nodes whose replicas are quarantined after the comparison. If the checksums disagree and none has a majority,
-    /// these are all voters that have reported one. The [status](crate::PartitionStatus::quarantined) has the reasons.
-    pub differing: Vec<NodeId>,
-    /// The other nodes that have reported no checksum, because they are down or slow, or because their store has no
-    /// checksums.
-    pub unverified: Vec<NodeId>,
-}
+fn summarise(comparison: &Comparison) -> Verification {
+    let mut verification = Verification { differing: Vec::new(), unverified: Vec::new() };
 
-impl Verification {
-    /// Returns whether all replicas have reported the same checksum.
-    #[must_use]
-    pub const fn is_consistent(&self) -> bool {
-        self.differing.is_empty() && self.unverified.is_empty()
-    }
-
-    fn of(comparison: &Comparison) -> Verification {
-        let mut verification = Verification { differing: Vec::new(), unverified: Vec::new() };
-
-        for (reading, finding) in comparison.findings() {
-            match finding {
-                Finding::Quarantined(_) => verification.differing.push(reading.member.node),
-                Finding::Agrees if reading.checksum().is_some() => {}
-                Finding::Agrees | Finding::Unknown => verification.unverified.push(reading.member.node),
-            }
+    for (reading, finding) in comparison.findings() {
+        match finding {
+            Finding::Quarantined(_) => verification.differing.push(reading.member.node),
+            Finding::Agrees if reading.checksum().is_some() => {}
+            Finding::Agrees | Finding::Unknown => verification.unverified.push(reading.member.node),
         }
-        verification
     }
+    verification
 }
 
 /// How long a comparison waits for a replica.
@@ -79,7 +59,7 @@ impl Auditor {
         let comparison = self.compare(catalog, group, Limit::Total(timeout)).await?;
 
         // In a tie, earlier releases have listed only the followers, and a program may act on the first node.
-        let mut verification = Verification::of(&comparison);
+        let mut verification = summarise(&comparison);
         verification.differing.sort_by_key(|node| *node == self.router.node_id());
 
         self.note_comparison(group, Some(comparison));
@@ -144,13 +124,17 @@ impl Auditor {
         let readings = join_all(members.iter().map(|member| read(catalog, &capture, *member, limit))).await;
         let comparison = Comparison::new(capture.version(), readings);
 
-        let differing = Verification::of(&comparison).differing;
+        let differing = summarise(&comparison).differing;
         if !differing.is_empty() {
             tracing::error!(%group, ?differing, "a partition has quarantined replicas; see the cluster's status");
         }
 
         publish(router, &capture.record.descriptor.range, &comparison.rulings(&listed)).await.ok()?;
-        clear_listed(catalog, group, &comparison).await;
+
+        // After a failure, a listed replica stays disputed, which causes another comparison.
+        let judged: Vec<_> = comparison.marks().map(|(member, _)| member.replica).collect();
+        let _ = compat::unlist(catalog, group, &judged).await;
+
         Some(comparison)
     }
 }
@@ -216,17 +200,4 @@ pub(crate) async fn publish(
         next = record.descriptor.range.end.clone();
     }
     Ok(())
-}
-
-/// Removes the replicas that have received a ruling from the list that the manifest had before format 3.
-async fn clear_listed(catalog: &CatalogClient, group: GroupId, comparison: &Comparison) {
-    let Some(manifest) = catalog.router().local().manifest() else { return };
-    let judged = comparison.marks().map(|(member, _)| member.replica);
-    let listed = judged.filter(|replica| manifest.differing.contains(&(group, *replica)));
-    let cleared: Vec<_> = listed.map(|replica| (replica, false)).collect();
-
-    if !cleared.is_empty() {
-        // After a failure, the replica stays disputed, which causes another comparison.
-        let _ = catalog.amend(Amendment::Compared(group, cleared)).await;
-    }
 }

@@ -14,7 +14,6 @@ mod unblocking;
 
 pub(super) use calls::list_quarantined;
 pub(crate) use capture::Capture;
-pub use comparing::Verification;
 pub(crate) use comparing::publish;
 pub(super) use investigating::investigate_symptoms;
 pub(super) use repairing::{Report, check_discard};

@@ -123,7 +123,7 @@ impl Auditor {
             self.state().led_by_draining.insert(group);
         }
 
-        // The library would return the leadership to the preferred leader, but a change of that leader needs a majority.
+        // The library would return the leadership to the preferred leader, but changing that leader needs a majority.
         Some(match is_preferred(&successor) || waits_for_snapshot(status) {
             true => Step::Transfer(successor.node),
             false => Step::Change(vec![MemberChange::PreferLeader(successor.replica)]),
