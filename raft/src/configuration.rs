@@ -264,6 +264,7 @@ impl Configuration {
     }
 
     /// Returns whether `replica` is a learner that will be promoted automatically once it has caught up.
+    #[inline]
     #[must_use]
     pub fn is_promoting(&self, replica: ReplicaId) -> bool {
         self.member_index(replica).is_some_and(|member_index| self.promoting & (1 << member_index) != 0)

@@ -364,6 +364,7 @@ impl Raft {
         self.configuration.member_index(replica).map_or(0, |member_index| 1 << member_index)
     }
 
+    #[inline]
     pub(crate) fn own_bit(&self) -> u32 {
         self.own_index.map_or(0, |member_index| 1 << member_index)
     }

@@ -69,6 +69,7 @@ impl Log {
     }
 
     /// The end of the entries in memory. The next entry usually goes there.
+    #[inline]
     pub(crate) fn end_of_entries(&self) -> &[Entry] {
         let (left, right) = self.entries.as_slices();
         let last = if right.is_empty() { left } else { right };
@@ -76,6 +77,7 @@ impl Log {
     }
 
     /// The start of the buffer for entries, if one is allocated. The next entry goes there if none is in memory.
+    #[inline]
     pub(crate) fn empty_buffer(&self) -> Option<&[Entry; 0]> {
         self.entries.as_slices().0.first_chunk().filter(|_| self.entries.capacity() > 0)
     }
@@ -372,6 +374,7 @@ impl Log {
         true
     }
 
+    #[inline]
     fn set_handed(&mut self, index: LogIndex) {
         self.in_flight = u32::try_from(index.0 - self.durable.0).expect("fewer than 2^32 entries fit in memory");
     }

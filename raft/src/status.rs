@@ -129,6 +129,7 @@ impl Raft {
     }
 
     /// Returns the log's last position, which may not be durable yet.
+    #[inline]
     #[must_use]
     pub fn last(&self) -> LogPosition {
         self.log.last()

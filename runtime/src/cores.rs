@@ -113,6 +113,7 @@ impl Cores {
     }
 
     /// The mailbox of the core that hosts a group.
+    #[inline]
     #[must_use]
     pub fn mailbox_of(&self, group: GroupId) -> &Mailbox {
         &self.mailboxes[usize::from(self.core_of(group).0)]

@@ -716,6 +716,7 @@ pub struct Responses {
 
 impl Responses {
     /// Adds the response to the next command.
+    #[inline]
     pub fn push(&mut self, response: Bytes) {
         self.responses.push(response);
     }

@@ -78,6 +78,7 @@ pub struct CompletedCall {
 
 impl Request {
     /// A request to propose a command on another node.
+    #[inline]
     #[must_use]
     pub fn forward_proposal(group: GroupId, target: Target, data: Bytes, reply: Reply<ForwardedProposal>) -> Request {
         let caller = Caller { target, reply: CallerReply::Propose(reply) };

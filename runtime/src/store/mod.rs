@@ -208,6 +208,7 @@ impl<'a> GroupBatch<'a> {
 
     /// Returns the membership change that follows the commands, if there is one. Its index is that of
     /// [`position`](GroupBatch::position).
+    #[inline]
     #[must_use]
     pub fn membership(&self) -> Option<ConfigurationEntry> {
         configuration_of(self.entries.last()?)

@@ -279,6 +279,7 @@ impl Core {
     }
 
     /// Returns the next output. The driver must start outputs in the order in which they are returned.
+    #[inline]
     pub fn poll_output(&mut self) -> Option<Output> {
         if self.host.cx.outputs.is_empty() {
             // This returns to the start of the buffer. After a burst, the queue would otherwise cycle through uncached memory.
@@ -290,6 +291,7 @@ impl Core {
 
     /// Returns the next call that this core has received. At the start of each turn, the driver must pass all of them to
     /// [`Cores::serve`](crate::cores::Cores::serve).
+    #[inline]
     pub fn poll_call(&mut self) -> Option<IncomingCall> {
         self.calls.poll_call()
     }

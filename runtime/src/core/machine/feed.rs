@@ -64,6 +64,7 @@ pub(in crate::core) fn feed(
     Ok(())
 }
 
+#[inline]
 pub(crate) fn configuration_of(entry: &Entry) -> Option<ConfigurationEntry> {
     let held = (entry.kind == EntryKind::Configuration).then(|| ConfigurationEntry::decode(&entry.data));
     held.map(|held| held.expect("the protocol takes no entry that it can't read"))

@@ -168,6 +168,7 @@ impl<'a> Batch<'a> {
 
     /// Like [`read`](Batch::read), but leaves the entries of an append in [`entries`](Batch::entries), from where the
     /// caller can move their data.
+    #[inline]
     pub(crate) fn read_without_entries(&mut self) -> Result<Option<Message<'static>>, FrameError> {
         self.entries.clear();
         match self.heads.split_off_first().map(|bytes| (<Head>::read(bytes), Head::<true>::read(bytes))) {
