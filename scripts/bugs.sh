@@ -19,7 +19,7 @@ cd target/planted/tree
 export RUSTFLAGS="${RUSTFLAGS:-} --cfg raftyard_planted"
 
 if [[ "${1:-beacon}" == beacon ]]; then
-    cargo test -p raftyard-beacon --locked --lib -- --nocapture planted_bugs 2>&1 |
+    cargo test -p raftyard-beacon --profile dev --locked --lib -- --nocapture planted_bugs 2>&1 |
         grep -E "is found|is not found|^test |^error" >&2
     [[ -z "${1:-}" ]] || exit 0
 fi
