@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs all CI checks: formatting, lints, tests, documentation, and the main feature combinations. With --all-builds, it also
-# checks the other feature combinations and the other platforms.
+# checks the other feature combinations, the other platforms and the beacon's planted bugs.
 # A check that needs a missing tool is skipped with a message. If CI is set, the script fails instead.
 # Usage: scripts/ci.sh [--all-builds]
 set -euo pipefail
@@ -38,9 +38,8 @@ run_independent_checks() {
     step bash scripts/lint.sh
     # The simulator must find these planted bugs, and must pass without them. One build serves both runs.
     step bash scripts/bugs.sh 1,3,4,5,170,171,180,184,188,192,221,223,250,251,252,253 0..2000
-    step bash scripts/bugs.sh beacon
-    step bash scripts/instructions.sh
     # These runs overlap with the tests, which run real clusters. They must use only the CPU time that the tests leave idle.
+    step nice -n 19 bash scripts/instructions.sh
     step nice -n 19 target/planted/release/raftyard-sim sim --seeds 0..1000
     step nice -n 19 target/planted/release/raftyard-sim sim --partitions --seeds 0..100
     step nice -n 19 target/planted/release/raftyard-sim sim --corruption --seeds 0..60
@@ -49,6 +48,7 @@ run_independent_checks() {
 
 # Each of these builds compiles the workspace again, which does not fit into the time that CI has on two cores.
 check_other_builds() {
+    step bash scripts/bugs.sh beacon
     # The synchronous core, without the executor that drives it.
     step cargo check -p raftyard-runtime --no-default-features --locked
     # The beacon without the command line.
