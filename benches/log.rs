@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use raftyard_raft::{Configuration, Entry, EntryKind, GroupId, LogIndex, LogPosition, Member, NodeId, ReplicaId, Term};
-use raftyard_storage::device::UringDisk;
+use raftyard_storage::device::{IoDriver, UringDisk};
 use raftyard_storage::io::IoOp;
 use raftyard_storage::wal::{BatchSeq, Recovered, StateChange, Wal, WalConfig};
 use rustix::event::{EventfdFlags, eventfd};
@@ -40,7 +40,7 @@ impl Log {
     /// # Errors
     /// Returns the error of the operating system or the log.
     pub fn open(dir: &Path, config: WalConfig, notifier: bool) -> Result<(Log, Recovered), Failure> {
-        let mut disk = UringDisk::open(dir.to_owned(), RING_ENTRIES)?;
+        let mut disk = UringDisk::open_with(dir.to_owned(), RING_ENTRIES, IoDriver::for_this_host())?;
         let (wal, recovered) = Wal::open(&mut disk, config, 1)?;
         let notifier = notifier.then(|| eventfd(0, EventfdFlags::CLOEXEC)).transpose()?;
         if let Some(notifier) = &notifier {

@@ -13,7 +13,7 @@ import (
 type Config struct {
 	// ID must be above 0, and unique in the cluster.
 	ID uint64
-	// Dir is created for the node's log. Its filesystem must support direct I/O.
+	// Dir is created for the node's log. It must be on a disk, unless a test sets the option "durability" to "none".
 	Dir string
 	// Listen is the address for other nodes, such as "10.0.0.1:7000" or ":7000". Each further core uses the next port.
 	Listen string

@@ -1,5 +1,5 @@
 # Build from the root of the repository: docker build -f examples/deploy/Dockerfile -t raftyard .
-# Run the container with the seccomp.json in this directory, because the default profile blocks io_uring.
+# The default seccomp profile blocks io_uring. For full speed, run the container with the seccomp.json in this directory.
 # See docs/server/deployment.md.
 FROM rust:1-bookworm AS build
 WORKDIR /source

@@ -26,7 +26,7 @@ impl Drop for Process {
 }
 
 pub(crate) fn run() -> Result<(), Box<dyn Error>> {
-    // The system's temporary directory is often in memory, where the log cannot use direct I/O.
+    // The system's temporary directory is often in memory, where a log would not be durable.
     let root = tempfile::Builder::new().prefix("ranges-demo-").tempdir_in(".")?;
     let (addresses, _reservations) = reserve_addresses(8)?;
     let (peers, clients) = addresses.split_at(4);

@@ -47,9 +47,8 @@ pub struct NodeConfig {
     pub cluster: u64,
     /// This node's id, which must be unique in the cluster. You must set it, because the default, 0, is invalid.
     pub node: NodeId,
-    /// The directory for the node's write-ahead logs. The node creates it if it is missing. Its filesystem must support
-    /// direct I/O and must not be an in-memory filesystem such as tmpfs. You must set it, because the default is an
-    /// empty path.
+    /// The directory for the node's write-ahead logs. The node creates it if it is missing. Its filesystem must not be
+    /// an in-memory filesystem such as tmpfs. You must set it, because the default is an empty path.
     pub data_dir: PathBuf,
     /// The address at which core 0 listens for other nodes. Core `n` listens on this address's port number plus `n`.
     /// Port 0 lets the operating system choose a port, and is allowed only with one core and no peers.
@@ -168,7 +167,8 @@ pub enum Durability {
     #[default]
     Sync,
     /// An acknowledged command may exist only in volatile memory. A node that loses power can lose commands that it has
-    /// acknowledged, and replicas may then diverge. Use this only for benchmarks.
+    /// acknowledged, and replicas may then diverge. Use this only for benchmarks and tests. Such a node also accepts
+    /// a data directory in memory, such as on tmpfs.
     None,
 }
 

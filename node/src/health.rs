@@ -6,6 +6,7 @@ pub use raftyard_runtime::health::{
     ApplyHealth, CoreHealth, DiskHealth, GroupCounts, GroupProblem, PeerHealth, UnhealthyGroup, WriteLatency,
 };
 
+use crate::settings::IoDriver;
 use crate::{Node, Statuses, Unavailable};
 use raftyard_runtime::request::Request;
 use std::future::Future;
@@ -27,12 +28,17 @@ pub struct Health {
     pub apply: ApplyHealth,
     /// The health of each core, ordered by core number.
     pub cores: Vec<CoreHealth>,
+    /// The node's I/O driver, or `None` if the node runs in memory.
+    pub io_driver: Option<IoDriver>,
 }
 
 /// The result of [`Node::health`]. Await it on any executor, or call [`wait`](HealthQuery::wait).
 #[must_use = "await this, or call `wait`, to get the result"]
 #[derive(Debug)]
-pub struct HealthQuery(Statuses<CoreHealth>);
+pub struct HealthQuery {
+    cores: Statuses<CoreHealth>,
+    io_driver: Option<IoDriver>,
+}
 
 impl Node {
     /// Returns the health of this node's groups, peers and disks.
@@ -52,7 +58,8 @@ impl Node {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn health(&self) -> HealthQuery {
-        HealthQuery(Statuses::query(self.mailboxes(), |reply| Request::Health { reply }))
+        let cores = Statuses::query(self.mailboxes(), |reply| Request::Health { reply });
+        HealthQuery { cores, io_driver: self.io_driver() }
     }
 }
 
@@ -62,7 +69,7 @@ impl HealthQuery {
     /// # Errors
     /// Returns an error if a core has stopped or is overloaded.
     pub fn wait(self) -> Result<Health, Unavailable> {
-        self.0.wait().map(summarize)
+        self.cores.wait().map(|cores| summarize(cores, self.io_driver))
     }
 }
 
@@ -70,12 +77,12 @@ impl Future for HealthQuery {
     type Output = Result<Health, Unavailable>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(&mut self.0).poll(context).map_ok(summarize)
+        Pin::new(&mut self.cores).poll(context).map_ok(|cores| summarize(cores, self.io_driver))
     }
 }
 
-fn summarize(cores: Vec<CoreHealth>) -> Health {
-    let mut health = Health { cores, ..Health::default() };
+fn summarize(cores: Vec<CoreHealth>, io_driver: Option<IoDriver>) -> Health {
+    let mut health = Health { cores, io_driver, ..Health::default() };
     health.cores.sort_by_key(|core| core.load.core);
     for core in &health.cores {
         health.groups += core.groups;

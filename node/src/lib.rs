@@ -33,6 +33,7 @@ mod delivery;
 mod forwarding;
 mod founding;
 mod group;
+mod io_driver;
 mod log_reader;
 mod node;
 mod options;

@@ -10,6 +10,7 @@ use crate::pending::Pending;
 use crate::preflight::DataDirLock;
 use crate::requests::{CloseGroup, CreateGroup, MoveGroup, RemoveGroup};
 use crate::service::Service;
+use crate::settings::IoDriver;
 use crate::shutdown::{self, StoppingNode};
 use crate::startup::{self, OpenError, Started};
 use crate::statuses::Statuses;
@@ -68,6 +69,7 @@ pub struct Node {
     close_timeout: Option<Duration>,
     /// Whether the node has ever lost log records.
     forgetful: bool,
+    io_driver: Option<IoDriver>,
     pub(crate) service: Option<Box<dyn Service>>,
 }
 
@@ -78,7 +80,7 @@ impl Node {
     /// Returns a builder that configures and starts a node.
     ///
     /// `node` must be unique in the cluster, and must not be 0. `data_dir` is the directory for the node's write-ahead
-    /// logs, which the node creates if it is missing. Its filesystem must support direct I/O, and must not be an
+    /// logs, which the node creates if it is missing. Its filesystem must not be an
     /// in-memory filesystem such as tmpfs.
     ///
     /// # Examples
@@ -128,13 +130,31 @@ impl Node {
         machines: Arc<dyn StateMachineFactory>,
     ) -> Result<Node, OpenError> {
         let close_timeout = machines.apply_threads().map(|_| options.engine_close_timeout);
-        let Started { cores, router, lock, forgetful } = startup::start(config, options, machines)?;
-        Ok(Node { cores, router, node: config.node, lock: Some(lock), close_timeout, forgetful, service: None })
+        let Started { cores, router, lock, forgetful, io_driver } = startup::start(config, options, machines)?;
+        Ok(Node {
+            cores,
+            router,
+            node: config.node,
+            lock: Some(lock),
+            close_timeout,
+            forgetful,
+            io_driver: Some(io_driver),
+            service: None,
+        })
     }
 
     /// Creates an in-memory node for tests.
     pub(crate) fn in_memory(node: NodeId, core: CoreRunning, router: Arc<Cores>) -> Node {
-        Node { cores: vec![core], router, node, lock: None, close_timeout: None, forgetful: false, service: None }
+        Node {
+            cores: vec![core],
+            router,
+            node,
+            lock: None,
+            close_timeout: None,
+            forgetful: false,
+            io_driver: None,
+            service: None,
+        }
     }
 
     /// Returns a node that sends requests to `router` but owns no threads, so dropping it stops nothing. It has no address. The
@@ -142,14 +162,25 @@ impl Node {
     #[doc(hidden)]
     #[must_use]
     pub fn from_mailboxes(node: NodeId, router: Arc<Cores>) -> Node {
-        Node { cores: Vec::new(), router, node, lock: None, close_timeout: None, forgetful: false, service: None }
+        Node {
+            cores: Vec::new(),
+            router,
+            node,
+            lock: None,
+            close_timeout: None,
+            forgetful: false,
+            io_driver: None,
+            service: None,
+        }
     }
 
     /// Returns a node that sends requests to this node, as [`from_mailboxes`](Node::from_mailboxes) does.
     #[doc(hidden)]
     #[must_use]
     pub fn detached(&self) -> Node {
-        Node::from_mailboxes(self.node, Arc::clone(&self.router)).with_lost_records(self.forgetful)
+        let mut detached = Node::from_mailboxes(self.node, Arc::clone(&self.router));
+        detached.io_driver = self.io_driver;
+        detached.with_lost_records(self.forgetful)
     }
 
     /// Sets the result of [`has_lost_records`](Node::has_lost_records) for a node that owns no threads.
@@ -180,6 +211,12 @@ impl Node {
     #[must_use]
     pub fn cores(&self) -> u16 {
         self.router.count()
+    }
+
+    /// Returns the I/O driver that the node uses, or `None` if the node runs in memory.
+    #[must_use]
+    pub fn io_driver(&self) -> Option<IoDriver> {
+        self.io_driver
     }
 
     /// Returns whether this node's disk has ever lost log records. Creating or joining a group on such a node fails with

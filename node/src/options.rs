@@ -6,6 +6,7 @@ use crate::{ConfigError, NodeConfig, PreflightError, Resolver, StartError, Trace
 use raftyard_raft::Settings;
 use raftyard_runtime::core::{CoreConfig, Permits};
 use raftyard_runtime::driver::CoreOptions;
+use raftyard_storage::device::IoDriver;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -111,6 +112,10 @@ pub struct NodeOptions {
     /// [`NodeConfig::heartbeat_interval`], a core that has peers may therefore never sleep. Zero disables polling.
     /// Default: 0 ns.
     pub busy_poll: Duration,
+    /// How the cores perform their I/O. `Auto` uses the driver in the environment variable `RAFTYARD_IO_DRIVER`. If that
+    /// is not set, it prefers io_uring, and logs a warning if it has to fall back. With `IoUring`, the node fails to
+    /// start instead. `Epoll` becomes `EpollBuffered` on a filesystem without direct I/O. Default: Auto.
+    pub io_driver: IoDriver,
     /// Directories for the write-ahead logs, usually one per drive. The log of core `n` is created in the directory at
     /// index `n % wal_dirs.len()`. Each directory must exist, and must not contain the logs of another node. The data
     /// directory keeps a link to each log, so existing logs stay where they are when this list changes. If the list is
@@ -144,6 +149,7 @@ impl Default for NodeOptions {
             replay_on_open: false,
             start_closed: false,
             busy_poll: Duration::ZERO,
+            io_driver: IoDriver::Auto,
             wal_dirs: Vec::new(),
             trace: None,
             #[cfg(feature = "tls")]
@@ -224,6 +230,7 @@ impl NodeOptions {
         options.engine_stall_timeout = self.engine_stall_timeout;
         options.engine_open_timeout = Some(self.engine_open_timeout);
         options.busy_poll = self.busy_poll;
+        options.io_driver = self.io_driver;
         options.trace.clone_from(&self.trace);
         #[cfg(feature = "tls")]
         options.tls.clone_from(&self.tls);
@@ -276,6 +283,7 @@ impl fmt::Debug for NodeOptions {
             .field("replay_on_open", &self.replay_on_open)
             .field("start_closed", &self.start_closed)
             .field("busy_poll", &self.busy_poll)
+            .field("io_driver", &self.io_driver)
             .field("wal_dirs", &self.wal_dirs)
             .finish_non_exhaustive()
     }

@@ -1,6 +1,7 @@
 //! Checks the requirements of a node before it starts. An unmet requirement is then reported in a single line, instead
 //! of as a panic in the executor or an obscure error from the log.
 
+use crate::config::Durability;
 use crate::files::create_dir_durably;
 use crate::wal_dirs;
 use raftyard_runtime::cause::{Cause, io_cause};
@@ -22,7 +23,7 @@ pub enum PreflightError {
     Uring(#[from] ProbeError),
     /// The limit for locked memory is too low.
     #[error(
-        "all processes of this user together may lock at most {limit} bytes of memory (ulimit -l), and this node needs \
+        "all processes of this user together may lock at most {limit} bytes of memory (ulimit -l), and io_uring needs \
          {needed}; raise the limit (LimitMEMLOCK in a systemd unit)"
     )]
     Memlock {
@@ -64,14 +65,15 @@ pub enum PreflightError {
         error: io::Error,
     },
     /// The data directory is on an in-memory filesystem.
-    #[error("data_dir = {}: the directory is in memory ({filesystem}), so its data would not be durable; use a disk", path.display())]
+    #[error("data_dir = {}: the directory is in memory ({filesystem}), so its data would not be durable; use a disk, \
+         or set durability = none for a node in a test", path.display())]
     InMemory {
         /// The directory.
         path: PathBuf,
         /// The filesystem.
         filesystem: &'static str,
     },
-    /// The filesystem does not support direct I/O.
+    /// The filesystem does not support direct I/O, and the node requires io_uring or the host has large memory pages.
     #[error("data_dir = {}: the filesystem does not support direct I/O (O_DIRECT); use ext4 or xfs", path.display())]
     NoDirectIo {
         /// The directory.
@@ -109,10 +111,6 @@ const DESCRIPTORS: u64 = 128;
 /// Maximum number of file descriptors that a core uses for its connections, rings and segments.
 const DESCRIPTORS_PER_CORE: u64 = 512;
 
-/// Kernels on which `io_uring_enter` is known to deadlock (axboe/liburing#1289, NixOS/nixpkgs#353709). A vendor may
-/// have patched its kernel, so a match is only a warning.
-const HANGING_KERNELS: [&str; 4] = ["6.1.115", "6.6.57", "6.6.58", "6.6.59"];
-
 const LOCK_FILE: &str = "lock";
 
 /// A lock on the data directory. It is released when this is dropped, and also when the process crashes.
@@ -144,24 +142,16 @@ impl Drop for DataDirLock {
     }
 }
 
-/// Checks the limits that the kernel sets for this process.
-pub(crate) fn check_system(cores: u16) -> Result<(), PreflightError> {
-    raise_memlock_limit(cores)?;
-    raise_descriptor_limit(cores)?;
-    let read = |name| std::fs::read_to_string(format!("/proc/sys/kernel/{name}")).unwrap_or_default();
-    if let Some(version) = hanging_kernel(&format!("{} {}", read("osrelease"), read("version"))) {
-        tracing::warn!(
-            target: LOG_TARGET,
-            "Linux {version} has a bug that can permanently hang processes that use io_uring: update the kernel"
-        );
-    }
-    Ok(probe()?)
-}
+/// Checks that the kernel and the limits of this process allow the use of io_uring.
+pub(crate) fn check_io_uring(cores: u16) -> Result<(), PreflightError> {
+    let has_locked_memory = raise_memlock_limit(cores);
 
-/// Looks for one of [`HANGING_KERNELS`] in the output of `uname -rv`. Debian has the upstream version only in the
-/// second part.
-fn hanging_kernel(uname: &str) -> Option<&str> {
-    uname.split(|c: char| c != '.' && !c.is_ascii_digit()).find(|version| HANGING_KERNELS.contains(version))
+    // If io_uring is blocked, raising the limit would not help.
+    match probe() {
+        Err(error @ ProbeError::Memlock(_)) => has_locked_memory.and(Err(error.into())),
+        Err(error) => Err(error.into()),
+        Ok(()) => has_locked_memory,
+    }
 }
 
 /// Raises the limit for locked memory to the hard limit, because the rings of the user's other processes also count
@@ -185,7 +175,7 @@ pub(crate) fn descriptors_needed(cores: u16) -> u64 {
 
 /// Raises the limit for open files to the maximum that the node needs. Otherwise a flood of connections could leave no
 /// descriptor for the log's next segment.
-fn raise_descriptor_limit(cores: u16) -> Result<(), PreflightError> {
+pub(crate) fn raise_descriptor_limit(cores: u16) -> Result<(), PreflightError> {
     let needed = descriptors_needed(cores);
     let limit = getrlimit(Resource::Nofile);
     if limit.current.is_none_or(|current| current >= needed) {
@@ -206,14 +196,40 @@ pub(crate) fn cpus(cores: u16) -> Result<Vec<usize>, PreflightError> {
 }
 
 /// Creates the data directory if it is missing, checks that it is suitable for a log, and locks it for this process.
-pub(crate) fn prepare_data_dir(path: &Path) -> Result<DataDirLock, PreflightError> {
-    let lock = lock_data_dir(path)?;
-    let checked = |path: &Path| device::check_log_directory(path).map_err(|error| directory_error(path, error));
-    checked(path)?;
+/// Returns the lock, and the paths of the data directory and its logs.
+pub(crate) fn prepare_data_dir(
+    path: &Path,
+    durability: Durability,
+) -> Result<(DataDirLock, Vec<PathBuf>), PreflightError> {
+    let failed = |error| PreflightError::DataDir { path: path.to_owned(), error };
+    let lock = match durability {
+        Durability::Sync => lock_data_dir(path)?,
+        Durability::None => {
+            create_dir_durably(path).map_err(failed)?;
+            lock(path)?
+        }
+    };
+
     // Each log may be on a separate disk, through a mount or a symbolic link.
-    let logs = wal_dirs::logs(path).map_err(|error| PreflightError::DataDir { path: path.to_owned(), error })?;
-    logs.values().try_for_each(|log| checked(log))?;
-    Ok(lock)
+    let mut directories = vec![path.to_owned()];
+    directories.extend(wal_dirs::logs(path).map_err(failed)?.into_values());
+
+    for directory in &directories {
+        check_log_directory(directory, durability).map_err(|error| directory_error(directory, error))?;
+    }
+    Ok((lock, directories))
+}
+
+/// Checks that a directory can hold a log with some driver. A node that promises no durability may keep it in memory.
+pub(crate) fn check_log_directory(path: &Path, durability: Durability) -> Result<(), DirectoryError> {
+    if durability == Durability::Sync {
+        device::check_durable(path)?;
+    }
+
+    match device::check_direct_io(path) {
+        Err(DirectoryError::NoDirectIo) => Ok(()),
+        result => result,
+    }
 }
 
 fn directory_error(path: &Path, error: DirectoryError) -> PreflightError {
@@ -236,8 +252,13 @@ fn directory_error(path: &Path, error: DirectoryError) -> PreflightError {
 pub fn lock_data_dir(path: &Path) -> Result<DataDirLock, PreflightError> {
     let failed = |error: io::Error| PreflightError::DataDir { path: path.to_owned(), error };
     create_dir_durably(path).map_err(failed)?;
+
+    // A node without durability may be using a directory in memory, and the caller must learn of that. An unsuitable
+    // directory gets no new lock file, though.
+    let existing = path.join(LOCK_FILE).exists().then(|| lock(path)).transpose()?;
     device::check_durable(path).map_err(|error| directory_error(path, error))?;
-    let lock = lock(path)?;
+    let lock = existing.map_or_else(|| lock(path), Ok)?;
+
     if let Some(doubt) = device::durability_warning(path) {
         tracing::warn!(target: LOG_TARGET, "data_dir = {}: {doubt}", path.display());
     }
@@ -258,7 +279,7 @@ fn lock(path: &Path) -> Result<DataDirLock, PreflightError> {
 
 #[cfg(test)]
 mod tests {
-    use super::{create_dir_durably, hanging_kernel, lock_data_dir};
+    use super::{create_dir_durably, lock_data_dir};
 
     #[test]
     fn lock_is_released_even_if_a_child_process_still_has_its_descriptor() {
@@ -268,13 +289,6 @@ mod tests {
         assert!(lock_data_dir(directory.path()).is_err());
         drop(lock);
         lock_data_dir(directory.path()).expect("the lock was released");
-    }
-
-    #[test]
-    fn a_hanging_kernel_is_recognised_in_a_vendor_version_string() {
-        assert_eq!(hanging_kernel("6.6.58-gentoo #1 SMP"), Some("6.6.58"));
-        assert_eq!(hanging_kernel("6.1.0-27-amd64 #1 SMP Debian 6.1.115-1"), Some("6.1.115"));
-        assert_eq!(hanging_kernel("6.6.5 16.6.57 6.6.60"), None);
     }
 
     #[test]

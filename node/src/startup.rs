@@ -1,6 +1,7 @@
 //! The startup of a node: it checks the host and the data directory, and then opens and starts the cores.
 
 use crate::config::{ConfigError, NodeConfig};
+use crate::io_driver::Selection;
 use crate::options::NodeOptions;
 use crate::preflight::{self, DataDirLock, PreflightError};
 use crate::shutdown;
@@ -12,7 +13,7 @@ use raftyard_runtime::core::{CoreConfig, Directory, core_of};
 use raftyard_runtime::cores::Cores;
 use raftyard_runtime::driver::{self, CoreRunning, CoreStart, CoreStarting, StartError, address_of_core};
 use raftyard_runtime::group::StateMachineFactory;
-use raftyard_storage::device::UringDisk;
+use raftyard_storage::device::{IoDriver, UringDisk};
 use raftyard_storage::incarnations::{Incarnations, StartsError};
 use raftyard_storage::io::WalId;
 use raftyard_storage::manifest::{ClusterId, Manifest, ManifestError};
@@ -120,6 +121,7 @@ pub(crate) struct Started {
     pub(crate) lock: DataDirLock,
     /// Whether the node has ever lost log records.
     pub(crate) forgetful: bool,
+    pub(crate) io_driver: IoDriver,
 }
 
 /// Starts a node. The caller must have validated the settings.
@@ -133,23 +135,32 @@ pub(crate) fn start(
     // Check the CPUs before the limit for locked memory. Too many cores also exceed that limit, but the number of cores
     // is the setting that the user must change.
     let cpus = if config.pin { Some(preflight::cpus(config.cores)?) } else { None };
-    preflight::check_system(config.cores)?;
-    let mut lock = preflight::prepare_data_dir(&config.data_dir)?;
+    preflight::raise_descriptor_limit(config.cores)?;
+    let selection = Selection::for_host(options.io_driver, needs_executor(&*machines), config.cores)?;
+
+    let (mut lock, mut directories) = preflight::prepare_data_dir(&config.data_dir, config.durability)?;
     let wal_dirs = WalDirs::check(&config.data_dir, &options.wal_dirs)?;
+    directories.extend_from_slice(&options.wal_dirs);
+
+    let selection = selection.for_directories(&directories)?;
+    let options = &NodeOptions { io_driver: selection.driver, ..options.clone() };
+
     let path = config.data_dir.clone();
-    let mut disk = UringDisk::open(path.clone(), MANIFEST_RING_ENTRIES)
+    let mut disk = UringDisk::open_with(path.clone(), MANIFEST_RING_ENTRIES, options.io_driver)
         .map_err(|error| OpenError::Disk { path: path.clone(), error })?;
     let found = Manifest::load(&mut disk).map_err(|error| OpenError::Manifest { path: path.clone(), error })?;
     found.as_ref().map_or(Ok(()), |manifest| check_manifest(manifest, config))?;
     wal_dirs.lock_dirs(&mut lock)?;
-    wal_dirs.create(config.cores, found.as_ref().map_or(&[], |manifest| &manifest.wals), random()? as u64)?;
+    let listed = found.as_ref().map_or(&[][..], |manifest| &manifest.wals);
+    wal_dirs.create(config.cores, config.durability, listed, random()? as u64)?;
     wal_dirs.lock(&mut lock)?;
     wal_dirs.stamp()?;
-    let found = found.map(|manifest| redistribute_if_needed(&mut disk, manifest, config)).transpose()?;
+    let found =
+        found.map(|manifest| redistribute_if_needed(&mut disk, manifest, config, options.io_driver)).transpose()?;
     wal_dirs.remove_unused(config.cores)?;
     let starts = Incarnations::load(&mut disk).map_err(|error| OpenError::Starts { path: path.clone(), error })?;
     let found = match found {
-        Some(manifest) if starts.outdated => Some(discard_replicas(&manifest, config)?),
+        Some(manifest) if starts.outdated => Some(discard_replicas(&manifest, config, options.io_driver)?),
         found => found,
     };
     let start = record_startup(&mut disk, starts, &path)?;
@@ -187,11 +198,27 @@ pub(crate) fn start(
         }
     }
     let (cores, router) = serve_cores(starting, forgetful)?;
+
+    // A single core may have fallen back, because it could not create its ring.
+    let mut drivers = cores.iter().filter_map(|core| core.io_driver);
+    let io_driver = drivers.find(|driver| *driver != IoDriver::IoUring).unwrap_or(IoDriver::IoUring);
+
+    selection.log_fallback();
     tracing::info!(
         target: LOG_TARGET,
-        node = %config.node, address = %cores[0].address, cores = cores.len(), "the node is serving"
+        node = %config.node, address = %cores[0].address, cores = cores.len(), %io_driver, "the node is serving"
     );
-    Ok(Started { cores, router, lock, forgetful })
+    Ok(Started { cores, router, lock, forgetful, io_driver })
+}
+
+#[cfg(feature = "executor")]
+fn needs_executor(machines: &dyn StateMachineFactory) -> bool {
+    machines.apply_threads().is_some_and(|threads| threads.are_on_cores())
+}
+
+#[cfg(not(feature = "executor"))]
+fn needs_executor(_: &dyn StateMachineFactory) -> bool {
+    false
 }
 
 /// The manifest is read and written with one operation at a time.
@@ -213,6 +240,7 @@ fn redistribute_if_needed(
     disk: &mut UringDisk,
     manifest: Manifest,
     config: &NodeConfig,
+    io_driver: IoDriver,
 ) -> Result<Manifest, OpenError> {
     let (path, cores) = (config.data_dir.clone(), config.cores);
     let failed = |error| OpenError::Redistribute { path: path.clone(), cores, error };
@@ -226,7 +254,7 @@ fn redistribute_if_needed(
         cores,
         "the number of cores has changed; redistributing the groups, which may take a while"
     );
-    with_logs(config, |disk, plan| redistribute(disk, &manifest, plan))
+    with_logs(config, io_driver, |disk, plan| redistribute(disk, &manifest, plan))
 }
 
 /// Gives this startup a random name, and appends the name to the record of earlier startups.
@@ -237,24 +265,25 @@ fn record_startup(disk: &mut UringDisk, starts: Incarnations, path: &Path) -> Re
 }
 
 /// Discards the replicas of a data directory that is an older copy.
-fn discard_replicas(manifest: &Manifest, config: &NodeConfig) -> Result<Manifest, OpenError> {
+fn discard_replicas(manifest: &Manifest, config: &NodeConfig, io_driver: IoDriver) -> Result<Manifest, OpenError> {
     tracing::warn!(
         target: LOG_TARGET,
         data_dir = %config.data_dir.display(),
         "the data directory is an older copy of this node's data; the node discards its replicas and receives their \
          data again from the other nodes"
     );
-    with_logs(config, |disk, plan| forget(disk, manifest, plan))
+    with_logs(config, io_driver, |disk, plan| forget(disk, manifest, plan))
 }
 
 /// Changes the logs of a node while none of its cores is running.
 fn with_logs(
     config: &NodeConfig,
+    io_driver: IoDriver,
     change: impl FnOnce(&mut UringDisk, &Plan<'_>) -> Result<Manifest, RedistributeError>,
 ) -> Result<Manifest, OpenError> {
     let (path, cores) = (config.data_dir.clone(), config.cores);
     // Use a separate device, so that dropping it closes all files that are opened here.
-    let disk = UringDisk::open(path.clone(), MANIFEST_RING_ENTRIES);
+    let disk = UringDisk::open_with(path.clone(), MANIFEST_RING_ENTRIES, io_driver);
     let mut disk = disk.map_err(|error| OpenError::Disk { path: path.clone(), error })?;
     let plan = Plan {
         logs: cores,

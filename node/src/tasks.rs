@@ -3,11 +3,15 @@
 use crate::{Node, Pending};
 use raftyard_runtime::core::port::CoreId;
 use raftyard_runtime::request::{Request, Task};
+use raftyard_storage::device::ALLOW_IO_URING;
 use std::future::Future;
 
-/// A task did not complete, because it panicked or its core stopped first.
+/// A task did not complete, because it panicked, its core stopped first, or the node does not use io_uring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the task did not complete: it panicked, or its core stopped first")]
+#[error(
+    "the task did not complete: it panicked, its core stopped first, or the node does not use io_uring (set io_driver \
+     = io_uring; {ALLOW_IO_URING})"
+)]
 pub struct TaskLost;
 
 impl Node {
@@ -22,6 +26,9 @@ impl Node {
     ///
     /// The core's groups make no progress while the task runs, so the task must never block, and must not compute for
     /// long without yielding.
+    ///
+    /// glommio needs io_uring. On a node that has fallen back to epoll, every task fails with [`TaskLost`]. Set
+    /// [`io_driver`](crate::NodeBuilder::io_driver) to `IoUring` to get an error at startup instead.
     ///
     /// # Shutdown and panics in tasks
     /// When the node shuts down, its groups reject new requests. Tasks then have one second to finish before they are

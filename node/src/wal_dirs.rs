@@ -8,8 +8,9 @@
 //! leave an empty directory without a link, which is ignored, but never a dangling link. This module never moves or
 //! deletes the files of a log.
 
+use crate::config::Durability;
 use crate::files::{create_dir_durably, sync_parent};
-use crate::preflight::{DataDirLock, PreflightError};
+use crate::preflight::{self, DataDirLock, PreflightError};
 use crate::wal_stamps;
 use raftyard_runtime::cause::{Cause, io_error};
 use raftyard_storage::device;
@@ -63,19 +64,25 @@ impl<'a> WalDirs<'a> {
         if self.dirs.is_empty() || !logs(self.data_dir).map_err(failed)?.is_empty() {
             return Ok(());
         }
-        self.dirs.iter().try_for_each(|dir| self.check_suitable(dir))
+        self.dirs.iter().try_for_each(|dir| self.check_suitable(dir, Durability::Sync))
     }
 
     /// Creates the directories and links of the logs below `cores` that are not `listed` in the manifest. Existing logs
     /// stay where they are.
-    pub(crate) fn create(&self, cores: u16, listed: &[WalId], token: u64) -> Result<(), PreflightError> {
+    pub(crate) fn create(
+        &self,
+        cores: u16,
+        durability: Durability,
+        listed: &[WalId],
+        token: u64,
+    ) -> Result<(), PreflightError> {
         for (wal, dir) in (0..cores).map(WalId).zip(self.dirs.iter().cycle()) {
             let link = self.data_dir.join(Directory::Wal(wal).to_string());
             // An empty directory remains when the number of cores is lowered. `remove_dir` fails for anything else.
             let is_new = !listed.contains(&wal)
                 && fs::remove_dir(&link).map_or_else(|error| error.kind() == ErrorKind::NotFound, |()| true);
             if is_new {
-                self.check_suitable(dir)?;
+                self.check_suitable(dir, durability)?;
                 let target = dir.join(format!("log-{}-{token:016x}", wal.0));
                 make_link(&link, &target).map_err(|error| self.error(dir, error.kind(), error))?;
             } else if fs::canonicalize(link.join("..")).ok() != fs::canonicalize(dir).ok() {
@@ -185,8 +192,8 @@ impl<'a> WalDirs<'a> {
         Ok(logs(self.data_dir).map_err(failed)?.into_iter().filter_map(with_target).collect())
     }
 
-    fn check_suitable(&self, dir: &Path) -> Result<(), PreflightError> {
-        device::check_log_directory(dir).map_err(|error| self.error(dir, ErrorKind::Unsupported, error))
+    fn check_suitable(&self, dir: &Path, durability: Durability) -> Result<(), PreflightError> {
+        preflight::check_log_directory(dir, durability).map_err(|error| self.error(dir, ErrorKind::Unsupported, error))
     }
 
     /// Like [`error`](Self::error), for a directory that is accessible but must not be used.

@@ -441,9 +441,10 @@ impl ApplyThreads {
         ApplyThreads { cores: Some(Arc::default()), ..ApplyThreads::new(0, engines) }
     }
 
-    /// Whether the engines run on their groups' cores, and may await there.
+    /// Returns whether the engines run [on their groups' cores](Self::on_cores), which requires io_uring.
     #[cfg(feature = "executor")]
-    pub(crate) fn are_on_cores(&self) -> bool {
+    #[must_use]
+    pub fn are_on_cores(&self) -> bool {
         self.cores.is_some()
     }
 

@@ -23,7 +23,7 @@ use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 use keys::{KEYS, Key};
 use raftyard_beacon::{Address, MemberId, TlsFiles, variable_text};
 use raftyard_node::NodeId;
-use raftyard_node::settings::NodeConfig;
+use raftyard_node::settings::{IoDriver, NodeConfig};
 use raftyard_terminal::beacon_file::FileError;
 use raftyard_terminal::toml_file::{self, TomlFileError, to_setting_text};
 use raftyard_terminal::{password, value};
@@ -80,6 +80,7 @@ pub(super) struct Options {
     pub(super) limits: Limits,
     pub(super) node: NodeConfig,
     pub(super) busy_poll: Duration,
+    pub(super) io_driver: IoDriver,
     pub(super) wal_index_bytes_max: Option<u64>,
     pub(super) wal_dirs: Vec<PathBuf>,
     /// Settings that are valid but probably unintended.
@@ -395,6 +396,7 @@ impl Default for Options {
             // Pinning is off by default, because several nodes on one host would all use the same first CPUs.
             node: NodeConfig { pin: false, ..NodeConfig::default() },
             busy_poll: Duration::ZERO,
+            io_driver: IoDriver::Auto,
             wal_index_bytes_max: None,
             wal_dirs: Vec::new(),
         }

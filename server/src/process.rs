@@ -68,6 +68,11 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), ServeError> {
 /// Checks the log directories before the node asks for admission. Otherwise the cluster could add a member that cannot
 /// start.
 fn check_wal_dirs(options: &Options) -> Result<(), OpenError> {
+    // The early check is for durable nodes, and would reject a test's directories in memory.
+    if options.node.durability == raftyard_node::settings::Durability::None {
+        return Ok(());
+    }
+
     let mut node_options = NodeOptions::default();
     node_options.wal_dirs.clone_from(&options.wal_dirs);
     Ok(node_options.check_wal_dirs(&options.node.data_dir)?)

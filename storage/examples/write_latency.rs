@@ -2,7 +2,7 @@
 //! node. Run it with `cargo run --release -p raftyard-storage --example write_latency -- DIRECTORY`.
 
 use raftyard_raft::NodeId;
-use raftyard_storage::device::{UringDisk, probe};
+use raftyard_storage::device::{IoDriver, UringDisk};
 use raftyard_storage::io::{WalId, WriteMode};
 use raftyard_storage::wal::{StoreId, Wal, WalConfig};
 use std::error::Error;
@@ -13,7 +13,6 @@ const ROUNDS: usize = 5_000;
 
 fn main() -> Result<(), Box<dyn Error>> {
     let parent = PathBuf::from(std::env::args().nth(1).ok_or("usage: write_latency DIRECTORY")?);
-    probe()?;
     let modes = [("write with RWF_DSYNC", WriteMode::Dsync), ("write, linked fdatasync", WriteMode::LinkedSync)];
     for (place, (name, mode)) in modes.into_iter().enumerate() {
         let root = parent.join(format!("write-latency-{}-{place}", std::process::id()));
@@ -30,7 +29,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 
 /// Returns the latencies in microseconds of [`ROUNDS`] one-block batches, with one write in flight.
 fn measure(root: PathBuf, mode: WriteMode) -> Result<Vec<u128>, Box<dyn Error>> {
-    let mut disk = UringDisk::open(root, 32)?;
+    let mut disk = UringDisk::open_with(root, 32, IoDriver::for_this_host())?;
     let config = WalConfig { mode, ..WalConfig::new(WalId(0)) };
     let (mut wal, _) = Wal::open(&mut disk, config, 1)?;
     let mut micros = Vec::with_capacity(ROUNDS);

@@ -47,4 +47,6 @@ pub mod wal;
 pub use addresses::{free_address, free_addresses, free_port_ranges, is_port_free};
 pub use rng::Rng;
 pub use skip::skip;
+#[cfg(feature = "io_uring")]
+pub use skip::{has_io_uring, skip_without_io_uring};
 pub use wait::{TIMEOUT, eventually, holds_within, poll_within, wait_until};

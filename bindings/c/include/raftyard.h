@@ -979,7 +979,7 @@ const char *raftyard_version(void);
 
 // Creates the default options of a node, which are durable. Pass `RAFTYARD_ABI_VERSION` as `abi_version`, so that a
 // library that is older than your header returns an error. `id` must be above 0, and unique in the cluster. The node
-// creates `data_dir` for its log, on a filesystem that must support direct I/O.
+// creates `data_dir` for its log, which must be on a disk.
 raftyard_code raftyard_options_new(uint32_t abi_version,
                                    uint64_t id,
                                    raftyard_string data_dir,

@@ -48,7 +48,7 @@ pub extern "C" fn raftyard_version() -> *const c_char {
 
 /// Creates the default options of a node, which are durable. Pass `RAFTYARD_ABI_VERSION` as `abi_version`, so that a
 /// library that is older than your header returns an error. `id` must be above 0, and unique in the cluster. The node
-/// creates `data_dir` for its log, on a filesystem that must support direct I/O.
+/// creates `data_dir` for its log, which must be on a disk.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_options_new(
     abi_version: u32,

@@ -6,7 +6,7 @@ use crate::error::{Error, Result};
 use crate::options::Options;
 use raftyard_cluster::admin::Admin;
 use raftyard_cluster::{ClusterConfig, NodeSpec, SharedSettings};
-use raftyard_node::settings::{Durability, GroupOptions, TlsMode, WriteMode};
+use raftyard_node::settings::{Durability, GroupOptions, IoDriver, TlsMode, WriteMode};
 use raftyard_node::{NodeBuilder, NodeId, ReadMode};
 use raftyard_terminal::value::{self, Unit};
 use std::net::SocketAddr;
@@ -67,6 +67,7 @@ setters!(fn set_node {
     optional(duration) => engine_stall_timeout;
     listen_address => listen;
     thread_count => apply_threads;
+    io_driver => io_driver;
     list(|path| Ok(path.to_owned())) => wal_dirs;
     choice([("sync", Durability::Sync), ("none", Durability::None)]) => durability;
     choice([("adaptive", WriteMode::Adaptive), ("dsync", WriteMode::Dsync), ("linked_sync", WriteMode::LinkedSync)]) => write_mode;
@@ -183,6 +184,10 @@ fn boolean(text: &str) -> Parsed<bool> {
 
 fn thread_count(text: &str) -> Parsed<usize> {
     Unit::Count.parse_in(text, &(1..=4096)).map_err(|allowed| allowed + "; callbacks cannot run on a core")
+}
+
+fn io_driver(text: &str) -> Parsed<IoDriver> {
+    text.parse().map_err(|_| IoDriver::NAMES.to_owned())
 }
 
 fn tls_mode(text: &str) -> Parsed<Option<TlsMode>> {

@@ -48,7 +48,7 @@ void wait_for_partitions(const raftyard::Cluster &host, size_t count) {
 } // namespace
 
 void run_demo() {
-    // The system's temporary directory is often in memory, where the log cannot use direct I/O.
+    // The system's temporary directory is often in memory, where a log would not be durable.
     LocalNodes local(".");
     std::vector<raftyard::Cluster> nodes;
     auto start = [&](uint64_t id) {

@@ -3,7 +3,7 @@
 use super::NodeBuilder;
 #[cfg(feature = "tls")]
 use crate::settings::NodeTls;
-use crate::settings::{Durability, GroupOptions, NodeConfig, Resolver, WriteMode};
+use crate::settings::{Durability, GroupOptions, IoDriver, NodeConfig, Resolver, WriteMode};
 use crate::status::Trace;
 use crate::{GroupId, NodeId};
 use raftyard_storage::wal::WalConfig;
@@ -99,6 +99,9 @@ impl NodeBuilder {
 
         /// Sets how long a core keeps polling after its last input, before it sleeps. Default: 0 ns.
         busy_poll: Duration,
+
+        /// Requires io_uring or epoll, instead of choosing automatically. Default: Auto.
+        io_driver: IoDriver,
     }
 
     /// Sets the number of threads on which [`open_engines`](NodeBuilder::open_engines) runs the engines. All cores share

@@ -96,6 +96,9 @@ pub fn core_families(health: &Health) -> Vec<Family> {
         "Time that an engine or a store takes to apply a batch, including the wait for a thread.",
         |core| histogram(&core.apply_latency),
     );
+
+    let driver = health.io_driver.map(|driver| (vec![("driver", driver.to_string())], Gauge(1)));
+    families.push(Family::new("io_driver", "Always 1. The label names the node's I/O driver.", driver));
     families
 }
 

@@ -37,6 +37,9 @@ impl fmt::Display for Page<'_> {
         let (state, class) = if has_problem { ("needs attention", "bad") } else { ("healthy", "") };
         writeln!(f, "{HEAD}\n<title>Node {node}: {state} - Raftyard</title>")?;
         writeln!(f, r#"<h1>Raftyard node {node}: <span class="{class}">{state}</span></h1>"#)?;
+        if let Some(driver) = health.io_driver {
+            writeln!(f, "<p>I/O driver: {driver}</p>")?;
+        }
         let unhealthy = health.unhealthy.iter().map(|found| [found.group.to_string(), found.problem.to_string()]);
         table(f, "Groups that need attention", ["Group", "Problem"], unhealthy)?;
         let groups = health.cores.iter().map(|CoreHealth { load, groups, .. }| {

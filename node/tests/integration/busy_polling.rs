@@ -45,6 +45,10 @@ fn a_core_serves_and_stops_with_any_polling_period() {
 #[test]
 #[cfg(feature = "executor")]
 fn a_core_runs_tasks_with_any_polling_period() {
+    if raftyard_testkit::skip_without_io_uring() {
+        return;
+    }
+
     let run_task = |node: &Node| {
         let task = node.spawn_on(raftyard::CoreId(0), || raftyard::glommio::timer::sleep(Duration::from_millis(1)));
         task.wait().expect("the task finishes");

@@ -24,6 +24,7 @@ mod group_failures;
 mod group_identity;
 mod groups;
 mod health;
+mod io_drivers;
 mod leadership;
 mod limits;
 mod log_reads;

@@ -4,6 +4,7 @@ use raftyard::glommio::io::DmaFile;
 use raftyard::glommio::timer::sleep;
 use raftyard::{Bytes, Commands, CoreId, GroupId, NodeConfig, ReadMode, Responses, StateMachine, TaskLost};
 use raftyard_testkit::cluster::{Cluster, group_config};
+use raftyard_testkit::skip_without_io_uring;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -43,6 +44,10 @@ fn start() -> (Cluster, [GroupId; 2]) {
 
 #[test]
 fn tasks_run_on_the_requested_core_and_can_use_groups() {
+    if skip_without_io_uring() {
+        return;
+    }
+
     let (mut cluster, groups) = start();
     let node = cluster.take(1);
     let path = cluster.dir().join("application-file");
@@ -72,6 +77,10 @@ fn tasks_run_on_the_requested_core_and_can_use_groups() {
 
 #[test]
 fn panicking_or_endless_task_affects_neither_groups_nor_shutdown() {
+    if skip_without_io_uring() {
+        return;
+    }
+
     let (mut cluster, [group, _]) = start();
     let node = cluster.take(1);
     let (sent, received) = std::sync::mpsc::channel();
@@ -100,6 +109,10 @@ fn panicking_or_endless_task_affects_neither_groups_nor_shutdown() {
 
 #[test]
 fn a_task_reaches_its_own_groups_while_other_threads_keep_the_mailbox_full() {
+    if skip_without_io_uring() {
+        return;
+    }
+
     let (mut cluster, [group, _]) = start();
     let node = cluster.take(1);
     // Requests other than proposals and reads may use a reserve of a quarter.
@@ -123,6 +136,10 @@ fn a_task_reaches_its_own_groups_while_other_threads_keep_the_mailbox_full() {
 
 #[test]
 fn pending_tasks_are_dropped_on_shutdown_and_reported_as_lost() {
+    if skip_without_io_uring() {
+        return;
+    }
+
     let cluster = single_node();
     let node = cluster.open(1).expect("the node starts");
     let mut events = node.events();
@@ -139,6 +156,10 @@ fn pending_tasks_are_dropped_on_shutdown_and_reported_as_lost() {
 /// a second.
 #[test]
 fn first_task_on_an_idle_core_starts_without_waiting_for_a_timer() {
+    if skip_without_io_uring() {
+        return;
+    }
+
     let starts_promptly = |_| {
         let long = Duration::from_secs(5);
         let cluster = single_node().with_config(|config| {
@@ -156,6 +177,10 @@ fn first_task_on_an_idle_core_starts_without_waiting_for_a_timer() {
 
 #[test]
 fn a_loop_over_calls_on_a_core_ends_with_the_node() {
+    if skip_without_io_uring() {
+        return;
+    }
+
     let (cluster, _) = start();
     let calls = cluster.node(1).calls();
     let task = cluster.node(1).spawn_on(CoreId(0), move || async move { while calls.next().await.is_some() {} });

@@ -7,11 +7,12 @@ mod probe;
 mod raw;
 
 pub use probe::{Samples, Via, alone, contended};
+pub use raw::create_file;
 
 use super::notifier::Notifier;
 use super::ring::{Event, Ring};
 use raftyard_storage::aligned::AlignedBuf;
-use raftyard_storage::device::UringDisk;
+use raftyard_storage::device::{DirectoryError, IoDriver, UringDisk, check_direct_io};
 use raftyard_storage::io::{
     BLOCK_BYTES, Directory, Disk, FileName, FilePath, IoError, IoId, IoOp, IoOutput, SegmentNumber, WriteMode,
 };
@@ -58,7 +59,7 @@ pub enum FloorError {
 /// Returns an error if a system call or the disk failed, or if a measuring thread panicked.
 pub fn durable_write(dir: &Path, samples: usize) -> Result<Vec<Duration>, FloorError> {
     collect(samples, |should_continue| {
-        on_thread("raftyard-floor", || durable_writes(dir.to_owned(), 0, should_continue))
+        on_thread("raftyard-floor", || durable_writes(dir.to_owned(), IoDriver::for_this_host(), 0, should_continue))
     })
 }
 
@@ -94,11 +95,19 @@ fn over_loopback(via: Via, should_continue: Rounds<'_>) -> Result<(), FloorError
     far.set_nodelay(true)?;
     let cpus = core_affinity::get_core_ids().unwrap_or_default();
     let (first, last) = (cpus.first().copied(), cpus.last().copied());
-    let echo = if via == Via::Runtime { echo } else { raw::echo };
-    let round_trips = if via == Via::Runtime { round_trips } else { raw::round_trips };
-    let echo =
-        std::thread::Builder::new().name("raftyard-echo".to_owned()).spawn(move || pinned(last, || echo(far)))?;
-    let measured = on_thread("raftyard-rtt", move || pinned(first, || round_trips(near, should_continue)));
+
+    let driver = via.driver();
+    let echo = move || match driver {
+        Some(driver) => echo(far, driver),
+        None => raw::echo(far),
+    };
+    let round_trips = move || match driver {
+        Some(driver) => round_trips(near, driver, should_continue),
+        None => raw::round_trips(near, should_continue),
+    };
+
+    let echo = std::thread::Builder::new().name("raftyard-echo".to_owned()).spawn(move || pinned(last, echo))?;
+    let measured = on_thread("raftyard-rtt", move || pinned(first, round_trips));
     echo.join().map_err(|_| FloorError::Panicked)??;
     measured
 }
@@ -121,8 +130,13 @@ fn pinned<T>(cpu: Option<core_affinity::CoreId>, task: impl FnOnce() -> T) -> T 
     task()
 }
 
-fn durable_writes(root: PathBuf, writer: u16, should_continue: Rounds<'_>) -> Result<(), FloorError> {
-    let mut disk = UringDisk::open(root, 8)?;
+fn lacks_direct_io(dir: &Path) -> bool {
+    matches!(check_direct_io(dir), Err(DirectoryError::NoDirectIo))
+}
+
+fn durable_writes(root: PathBuf, driver: IoDriver, writer: u16, should_continue: Rounds<'_>) -> Result<(), FloorError> {
+    let driver = if lacks_direct_io(&root) { IoDriver::EpollBuffered } else { driver };
+    let mut disk = UringDisk::open_with(root, 8, driver)?;
     let path = FilePath { directory: Directory::Root, name: FileName::Spare(SegmentNumber(writer.into())) };
     let IoOutput::File { file, .. } = disk.execute(IoOp::Create(path))? else { unreachable!("a file was created") };
     disk.execute(IoOp::Zero { file, offset: 0, len: FILE_BYTES })?;
@@ -130,7 +144,7 @@ fn durable_writes(root: PathBuf, writer: u16, should_continue: Rounds<'_>) -> Re
     disk.execute(IoOp::SyncDirectory(Directory::Root))?;
 
     let notifier = Notifier::new()?;
-    let mut ring = Ring::new(notifier.as_fd(), Some(disk))?;
+    let mut ring = Ring::new(notifier.as_fd(), disk)?;
     let mut buffer = AlignedBuf::zeroed(BLOCK_BYTES);
     for round in 0.. {
         let offset = (round * BLOCK_BYTES) as u64 % FILE_BYTES;
@@ -164,9 +178,9 @@ fn execute(ring: &mut Ring, op: IoOp) -> Result<IoOutput, FloorError> {
 }
 
 /// Echoes every message until the other side closes the connection.
-fn echo(socket: TcpStream) -> Result<(), FloorError> {
+fn echo(socket: TcpStream, driver: IoDriver) -> Result<(), FloorError> {
     let notifier = Notifier::new()?;
-    let mut ring = Ring::new(notifier.as_fd(), None)?;
+    let mut ring = Ring::without_disk(notifier.as_fd(), driver)?;
     let index = ring.open(socket.into())?;
     loop {
         ring.wait(WAIT_MAX)?;
@@ -186,9 +200,9 @@ fn echo(socket: TcpStream) -> Result<(), FloorError> {
     }
 }
 
-fn round_trips(socket: TcpStream, should_continue: Rounds<'_>) -> Result<(), FloorError> {
+fn round_trips(socket: TcpStream, driver: IoDriver, should_continue: Rounds<'_>) -> Result<(), FloorError> {
     let notifier = Notifier::new()?;
-    let mut ring = Ring::new(notifier.as_fd(), None)?;
+    let mut ring = Ring::without_disk(notifier.as_fd(), driver)?;
     let index = ring.open(socket.into())?;
     let mut message = vec![7; MESSAGE_BYTES];
     loop {

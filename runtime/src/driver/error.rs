@@ -57,8 +57,8 @@ pub enum StartError {
     /// The eventfd that wakes the core can't be created.
     #[error("can't create an eventfd: {0}")]
     Bell(io::Error),
-    /// An io_uring instance cannot be created, either for the write-ahead log or for the core's event loop.
-    #[error("can't set up io_uring: {0}")]
+    /// The I/O driver cannot be set up, either for the write-ahead log or for the core's event loop.
+    #[error("can't set up the I/O driver: {0}")]
     Ring(io::Error),
     /// The executor for engines that run on cores cannot be created.
     #[error("can't set up the executor: {0}")]
@@ -83,7 +83,8 @@ impl StartError {
             Self::Listen { error, .. } if error.kind() == io::ErrorKind::AddrInUse => Cause::InUse,
             Self::Bind { error, .. } if is_certificate(error) => Cause::Certificate,
             Self::Bind { .. } | Self::Listen { .. } | Self::Pin { .. } => Cause::Host,
-            Self::Thread(_) | Self::Bell(_) | Self::Ring(_) | Self::Executor(_) => Cause::Host,
+            Self::Thread(_) | Self::Bell(_) | Self::Executor(_) => Cause::Host,
+            Self::Ring(error) => io_cause(error, Cause::Host),
             Self::Wal(WalError::Config(_)) => Cause::InvalidSettings,
             Self::Wal(WalError::Failed(_)) => Cause::WalFailed,
             Self::Wal(_) => Cause::Storage,
@@ -156,14 +157,14 @@ pub enum CoreLost {
         /// The core that received the peer's report.
         core: CoreId,
     },
-    /// The kernel no longer accepts io_uring operations for the core's log or connections, or the executor for the core's engines
+    /// The kernel no longer accepts operations for the core's log or connections, or the executor for the core's engines
     /// cannot be created.
     ///
     /// A shutdown also returns this variant if it times out while waiting for an engine. In that case, the cause is
     /// [`Cause::EngineTimedOut`], and the kind of `error` is [`TimedOut`](io::ErrorKind::TimedOut).
     #[error("core {} {}: {error}", core.0, match io_cause(error, Cause::Host) {
         Cause::EngineTimedOut => "has not stopped",
-        _ => "has stopped because io_uring or its executor failed",
+        _ => "has stopped because its I/O driver or its executor failed",
     })]
     Ring {
         /// The core.

@@ -1,8 +1,7 @@
 //! The memory into which a connection receives: its buffer, and possibly a large frame that the core has lent.
 
 use crate::wire::PartialFrame;
-use io_uring::types::Fd;
-use io_uring::{opcode, squeue};
+use raftyard_storage::device::SocketCall;
 
 /// The rest of a frame is received directly into that frame if it has at least this size.
 pub(super) const DIRECT_BYTES_MIN: usize = 32 << 10;
@@ -35,18 +34,18 @@ struct IoVector {
 
 impl Incoming {
     /// Returns the operation that receives the next bytes.
-    pub(super) fn receive(&mut self, socket: Fd) -> squeue::Entry {
+    pub(super) fn receive(&mut self) -> SocketCall {
         if self.buffer.is_empty() {
             self.buffer = vec![0; BUFFER_BYTES].into_boxed_slice();
         }
         let Some(frame) = &mut self.frame else {
-            return opcode::Recv::new(socket, self.buffer.as_mut_ptr(), BUFFER_BYTES as u32).build();
+            return SocketCall::Receive(&raw mut *self.buffer);
         };
         let missing = frame.missing();
         let offered = BUFFER_BYTES.saturating_sub(missing).max(PREVIEW_BYTES);
         let rest = &mut frame.bytes.spare_capacity_mut()[..missing];
         *self.vectors = [IoVector::of(rest), IoVector::of(&mut self.buffer[..offered])];
-        opcode::Readv::new(socket, self.vectors.as_ptr().cast(), 2).build()
+        SocketCall::ReceiveVectored(self.vectors.as_ptr().cast())
     }
 
     /// Records that the receive has completed.
@@ -88,6 +87,7 @@ mod tests {
     use super::super::ring::{Event, Ring};
     use super::*;
     use crate::wire::{Decoder, Frame, FrameBuffer, FrameError, FrameKind, finish_frame, start_frame};
+    use raftyard_storage::device::IoDriver;
     use std::io::Write;
     use std::os::fd::AsFd;
     use std::time::Duration;
@@ -102,7 +102,7 @@ mod tests {
             finish_frame(&mut stream, start, FrameKind::Messages, &[1]);
         }
         let notifier = Notifier::new().expect("an eventfd");
-        let mut ring = Ring::new(notifier.as_fd(), None).expect("a ring");
+        let mut ring = Ring::without_disk(notifier.as_fd(), IoDriver::for_this_host()).expect("a ring");
         let (own, mut other) = std::os::unix::net::UnixStream::pair().expect("sockets");
         ring.open(own.into()).expect("the ring works");
         let (total, sender) = (stream.len(), std::thread::spawn(move || other.write_all(&stream)));

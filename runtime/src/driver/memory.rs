@@ -174,7 +174,7 @@ impl Network {
             std::thread::Builder::new().name(format!("raftyard-{node}-memory")).spawn(|| opening_thread.serve(run));
         let thread = thread.expect("cannot start the core's thread");
         let (mailbox, cores) = opened.recv().expect("the core reports its result before it exits")?;
-        Ok((CoreRunning { mailbox, address: SocketAddr::from(([0, 0, 0, 0], 0)), thread }, cores))
+        Ok((CoreRunning { mailbox, address: SocketAddr::from(([0, 0, 0, 0], 0)), io_driver: None, thread }, cores))
     }
 
     /// Partitions a node from all other nodes in both directions, or heals the partition.

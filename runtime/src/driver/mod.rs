@@ -46,6 +46,7 @@ use crate::off_core::OpeningThread;
 use crate::trace::Trace;
 use opening::Opening;
 use raftyard_raft::NodeId;
+use raftyard_storage::device::IoDriver;
 use raftyard_storage::wal::{Places, Settled, WalConfig};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -129,6 +130,8 @@ pub struct CoreOptions {
     pub engine_open_timeout: Option<Duration>,
     /// How long the core keeps polling after its last input before it sleeps. Zero disables busy-polling.
     pub busy_poll: Duration,
+    /// The core's I/O driver. `Auto` falls back only if the core cannot create its ring.
+    pub io_driver: IoDriver,
     /// The certificates for connections with other nodes.
     #[cfg(feature = "tls")]
     pub tls: Option<tls::NodeTls>,
@@ -170,6 +173,8 @@ pub struct CoreRunning {
     pub mailbox: Arc<Mailbox>,
     /// The address at which the core listens.
     pub address: SocketAddr,
+    /// The driver that the core uses, or `None` if the core runs in memory.
+    pub io_driver: Option<IoDriver>,
     thread: JoinHandle<Result<(), CoreLost>>,
 }
 
@@ -197,6 +202,7 @@ enum StartupCommand {
 struct Ready {
     mailbox: Arc<Mailbox>,
     address: SocketAddr,
+    io_driver: IoDriver,
 }
 
 /// Opens a core on a dedicated thread. The core does not serve yet. Some data, such as the manifest of a new node, must be
@@ -296,8 +302,8 @@ impl CoreStarting {
         // If the thread has exited, it has reported the reason or panicked.
         let _ = self.go.send(StartupCommand::Serve { may_have_lost_replicas, cores: Arc::clone(cores) });
         loop {
-            if let Stage::Serves(Ready { mailbox, address }) = self.report()? {
-                return Ok(CoreRunning { mailbox, address, thread: self.thread });
+            if let Stage::Serves(Ready { mailbox, address, io_driver }) = self.report()? {
+                return Ok(CoreRunning { mailbox, address, io_driver: Some(io_driver), thread: self.thread });
             }
         }
     }

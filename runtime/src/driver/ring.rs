@@ -1,18 +1,18 @@
 //! The io_uring ring that a core sleeps on, with a read on its wake-up eventfd, a poll on its listening socket, and a
 //! receive on each connection. The log's device uses the same ring, so a single system call submits sends and disk
 //! operations, and sleeps until any operation completes. This file owns the memory of all operations except the disk's.
+//!
+//! With the epoll driver, the device emulates the ring, and this file works unchanged.
 
 use super::incoming::Incoming;
 use super::outgoing::Outgoing;
 use super::socket;
-use io_uring::types::Fd;
 #[cfg(feature = "executor")]
 use io_uring::types::Timespec;
-use io_uring::{opcode, squeue};
-use raftyard_storage::device::{SharedRing, UringDisk};
+use raftyard_storage::device::{IoDriver, SharedRing, SocketCall, UringDisk};
 use raftyard_storage::io::{IoId, IoOp, IoResult};
 use std::io;
-use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::path::Path;
 use std::time::Duration;
 
@@ -91,10 +91,18 @@ pub(super) struct Ring {
 }
 
 impl Ring {
-    /// Creates a ring that wakes when `bell` is signalled, and that executes the operations of `disk`. Only the thread
-    /// that creates it may use it.
-    pub(super) fn new(notifier: BorrowedFd<'_>, disk: Option<UringDisk>) -> io::Result<Ring> {
-        let ring = disk.map_or_else(SharedRing::without_disk, SharedRing::new)?;
+    /// Creates a ring that wakes when `notifier` is signalled, and that executes the operations of `disk`. Only the
+    /// thread that creates it may use it.
+    pub(super) fn new(notifier: BorrowedFd<'_>, disk: UringDisk) -> io::Result<Ring> {
+        Ring::on(SharedRing::new(disk)?, notifier)
+    }
+
+    /// Creates a ring for connections only.
+    pub(super) fn without_disk(notifier: BorrowedFd<'_>, driver: IoDriver) -> io::Result<Ring> {
+        Ring::on(SharedRing::without_disk_with(driver)?, notifier)
+    }
+
+    fn on(ring: SharedRing, notifier: BorrowedFd<'_>) -> io::Result<Ring> {
         let notifier = notifier.try_clone_to_owned()?;
         let mut ring = Ring {
             ring,
@@ -154,7 +162,7 @@ impl Ring {
         let index = ConnectionIndex(u32::try_from(index).expect("a process has fewer than 2^32 descriptors"));
         if let Err(error) = begin(self, index) {
             // No operation of this connection is in flight.
-            self.connections[index.0 as usize] = None;
+            self.free(index);
             return Err(error);
         }
         Ok(index)
@@ -246,6 +254,11 @@ impl Ring {
         self.ring.root()
     }
 
+    /// The driver that is in use.
+    pub(super) fn driver(&self) -> IoDriver {
+        self.ring.driver()
+    }
+
     /// Closes a connection or aborts a connection attempt. [`Event::Ended`] follows once the row is free.
     pub(super) fn close(&mut self, index: ConnectionIndex) {
         if let Some(connection) = self.connection(index) {
@@ -272,7 +285,7 @@ impl Ring {
         self.notifies
     }
 
-    /// Whether an operation has completed. This makes no system call.
+    /// Whether an operation has completed. With io_uring, this makes no system call.
     pub(super) fn has_completions(&mut self) -> bool {
         self.ring.has_completions()
     }
@@ -292,7 +305,12 @@ impl Ring {
         let wake_by = std::time::Instant::now() + timeout;
         if self.alarm.is_none_or(|alarm| alarm > wake_by) {
             *self.alarm_after = Timespec::from(timeout);
-            self.push(opcode::Timeout::new(&raw const *self.alarm_after).build().user_data(ALARM))?;
+            let entry = io_uring::opcode::Timeout::new(&raw const *self.alarm_after).build().user_data(ALARM);
+
+            #[expect(unsafe_code)]
+            // SAFETY: this ring owns the duration, and the kernel copies it in the flush below.
+            unsafe { self.ring.push(&entry) }?;
+            self.in_flight += 1;
             self.alarm = Some(wake_by);
         }
         self.flush()?;
@@ -397,8 +415,14 @@ impl Ring {
         let done =
             |connection: &mut Connection| connection.closed && !connection.receiving && connection.sending.is_none();
         if self.connection(index).is_some_and(done) {
-            self.connections[index.0 as usize] = None;
+            self.free(index);
             each(Event::Ended(index));
+        }
+    }
+
+    fn free(&mut self, index: ConnectionIndex) {
+        if let Some(connection) = self.connections[index.0 as usize].take() {
+            self.ring.release(connection.socket.as_raw_fd());
         }
     }
 
@@ -407,50 +431,50 @@ impl Ring {
     }
 
     fn read_notifier(&mut self) -> io::Result<()> {
-        let entry = opcode::Read::new(Fd(self.notifier.as_raw_fd()), self.counter.as_mut_ptr(), 8).build();
-        self.push(entry.user_data(NOTIFIER))
+        let call = SocketCall::Signalled(&raw mut *self.counter);
+        self.push(self.notifier.as_raw_fd(), call, NOTIFIER)
     }
 
     /// Polls the listener for the next connection. The poll completes immediately if a connection is already pending.
     pub(super) fn poll_listener(&mut self) -> io::Result<()> {
         let Some(listener) = &self.listener else { return Ok(()) };
-        let entry = opcode::PollAdd::new(Fd(listener.as_raw_fd()), POLLIN).build();
-        self.push(entry.user_data(LISTENER))
+        self.push(listener.as_raw_fd(), SocketCall::Readable, LISTENER)
     }
 
     /// Polls a connecting socket for writability, which signals that the attempt has succeeded or failed.
     fn poll_connection(&mut self, index: ConnectionIndex) -> io::Result<()> {
         let Some(connection) = self.connection(index) else { return Ok(()) };
         connection.connecting = true;
-        let entry = opcode::PollAdd::new(Fd(connection.socket.as_raw_fd()), POLLOUT).build();
-        self.push(entry.user_data(CONNECT | u64::from(index.0)))
+        let fd = connection.socket.as_raw_fd();
+        self.push(fd, SocketCall::Writable, CONNECT | u64::from(index.0))
     }
 
     fn receive(&mut self, index: ConnectionIndex) -> io::Result<()> {
         let Some(connection) = self.connection(index) else { return Ok(()) };
         connection.receiving = true;
-        let entry = connection.incoming.receive(Fd(connection.socket.as_raw_fd()));
-        self.push(entry.user_data(RECEIVE | u64::from(index.0)))
+        let fd = connection.socket.as_raw_fd();
+        let call = connection.incoming.receive();
+        self.push(fd, call, RECEIVE | u64::from(index.0))
     }
 
     fn send_rest(&mut self, index: ConnectionIndex) -> io::Result<()> {
         let connection = self.connection(index).expect("a send is in flight");
         let rest = connection.sending.as_ref().expect("a send is in flight").next_slice();
-        let len = u32::try_from(rest.len()).unwrap_or(u32::MAX);
-        let fd = Fd(connection.socket.as_raw_fd());
-        let entry = opcode::Send::new(fd, rest.as_ptr(), len).flags(MSG_NOSIGNAL).build();
-        self.push(entry.user_data(SEND | u64::from(index.0)))
+        let call = SocketCall::Send(rest);
+        let fd = connection.socket.as_raw_fd();
+        self.push(fd, call, SEND | u64::from(index.0))
     }
 
     #[expect(unsafe_code)]
-    fn push(&mut self, entry: squeue::Entry) -> io::Result<()> {
-        // SAFETY: every entry points into heap memory that this ring owns and keeps until it has seen the entry's
-        // completion. That memory is the eventfd's eight-byte buffer, the alarm's duration, an `Incoming` or an
-        // `Outgoing`. An `Incoming` is owned by its connection, and is changed only between two receives. A
+    #[inline]
+    fn push(&mut self, fd: RawFd, call: SocketCall, user_data: u64) -> io::Result<()> {
+        // SAFETY: every call points into heap memory that this ring owns and keeps until it has seen the call's
+        // completion. That memory is the eventfd's eight-byte buffer, an `Incoming` or an `Outgoing`.
+        // An `Incoming` is owned by its connection, and is changed only between two receives. A
         // connection owns its `Outgoing` while the send is in flight. A connection's row is freed only when none of
         // its operations is in flight, and `drop` either waits for all operations or leaks their buffers. The ring owns
-        // the descriptors in the same way. No entry is linked.
-        unsafe { self.ring.push(&entry) }?;
+        // the descriptors in the same way.
+        unsafe { self.ring.push_call(fd, call, user_data) }?;
         self.in_flight += 1;
         Ok(())
     }
@@ -475,7 +499,9 @@ impl Ring {
 
     /// Closes all connections and stops listening. No more events are reported.
     pub(super) fn end(&mut self) {
-        self.listener = None;
+        if let Some(listener) = self.listener.take() {
+            self.ring.release(listener.as_raw_fd());
+        }
         for index in 0..self.connections.len() {
             self.close(ConnectionIndex(index as u32));
         }
@@ -499,10 +525,6 @@ impl Drop for Ring {
 fn index_of(user_data: u64) -> ConnectionIndex {
     ConnectionIndex((user_data & u64::from(u32::MAX)) as u32)
 }
-
-const POLLIN: u32 = 1;
-const POLLOUT: u32 = 4;
-const MSG_NOSIGNAL: i32 = 0x4000;
 
 /// Error numbers of Linux.
 mod errno {
@@ -536,9 +558,13 @@ mod tests {
     #[test]
     #[cfg(feature = "executor")]
     fn switching_to_eventfd_notifications_keeps_connections_and_signals_promptly() {
+        if raftyard_testkit::skip_without_io_uring() {
+            return;
+        }
+
         let notifier = Notifier::new().expect("an eventfd");
         let notified = rustix::event::eventfd(0, rustix::event::EventfdFlags::NONBLOCK).expect("an eventfd");
-        let mut ring = Ring::new(notifier.as_fd(), None).expect("a ring");
+        let mut ring = Ring::without_disk(notifier.as_fd(), IoDriver::for_this_host()).expect("a ring");
         let (own, other) = std::os::unix::net::UnixStream::pair().expect("sockets");
         ring.open(own.into()).expect("the ring works");
         ring.notify(notified.as_fd()).expect("the ring works");
@@ -556,7 +582,7 @@ mod tests {
     #[test]
     fn a_queued_send_returns_its_buffer_only_when_all_of_it_was_sent() {
         let notifier = Notifier::new().expect("an eventfd");
-        let mut ring = Ring::new(notifier.as_fd(), None).expect("a ring");
+        let mut ring = Ring::without_disk(notifier.as_fd(), IoDriver::for_this_host()).expect("a ring");
         let (own, mut other) = std::os::unix::net::UnixStream::pair().expect("sockets");
         let index = ring.open(own.into()).expect("the ring works");
         let send = |ring: &mut Ring, buffer: Vec<u8>| {
@@ -604,7 +630,7 @@ mod tests {
             (buffer, writer.take_shared().unwrap_or_default())
         };
         let notifier = Notifier::new().expect("an eventfd");
-        let mut ring = Ring::new(notifier.as_fd(), None).expect("a ring");
+        let mut ring = Ring::without_disk(notifier.as_fd(), IoDriver::for_this_host()).expect("a ring");
         // The last case has more slices than one system call accepts.
         for sizes in [vec![200], [700_000, 30, 100, 0].repeat(4), [100, 7].repeat(1500)] {
             let (own, mut other) = std::os::unix::net::UnixStream::pair().expect("sockets");
@@ -633,7 +659,7 @@ mod tests {
     #[test]
     fn the_completion_of_an_earlier_send_ends_the_next_sleep() {
         let notifier = Notifier::new().expect("an eventfd");
-        let mut ring = Ring::new(notifier.as_fd(), None).expect("a ring");
+        let mut ring = Ring::without_disk(notifier.as_fd(), IoDriver::for_this_host()).expect("a ring");
         let [(earlier, _first_peer), (later, _second_peer)] = [1, 2].map(|byte| {
             let (own, peer) = std::os::unix::net::UnixStream::pair().expect("sockets");
             let index = ring.open(own.into()).expect("the ring works");
@@ -649,10 +675,55 @@ mod tests {
         assert!(reported);
     }
 
+    /// The bytes and the end of the stream arrive before the first wait, so epoll reports only one event. Each
+    /// connection also tends to reuse the descriptor of the previous one.
+    #[test]
+    fn the_end_of_a_stream_is_reported_after_its_last_bytes() {
+        let notifier = Notifier::new().expect("an eventfd");
+        let mut ring = Ring::without_disk(notifier.as_fd(), IoDriver::Epoll).expect("a ring");
+
+        for len in [0, 1, 128 << 10, 130 << 10] {
+            let (own, mut other) = std::os::unix::net::UnixStream::pair().expect("sockets");
+            io::Write::write_all(&mut other, &vec![7; len]).expect("the bytes fit into the socket's buffer");
+            other.shutdown(std::net::Shutdown::Write).expect("the socket is connected");
+            ring.open(own.into()).expect("the ring works");
+
+            let mut received = 0;
+            let mut has_ended = false;
+            for _ in 0..5 {
+                ring.wait(Duration::ZERO).expect("the ring works");
+                let handle = |event: Event<'_>| match event {
+                    Event::Received(_, incoming) => received += incoming.bytes().len(),
+                    Event::Ended(_) => has_ended = true,
+                    event => panic!("{event:?}"),
+                };
+                ring.events(handle).expect("the ring works");
+            }
+            assert_eq!((received, has_ended), (len, true));
+        }
+    }
+
+    #[test]
+    fn every_signal_of_the_notifier_is_reported_once() {
+        let notifier = Notifier::new().expect("an eventfd");
+        let mut ring = Ring::without_disk(notifier.as_fd(), IoDriver::Epoll).expect("a ring");
+
+        for signals in [false, true, true, false, true] {
+            if signals {
+                notifier.ring();
+            }
+            ring.wait(Duration::from_micros(100)).expect("the ring works");
+
+            let mut is_notified = false;
+            ring.events(|event| is_notified = matches!(event, Event::Notified)).expect("the ring works");
+            assert_eq!(is_notified, signals);
+        }
+    }
+
     #[test]
     fn a_connection_attempt_succeeds_fails_or_is_aborted() {
         let notifier = Notifier::new().expect("an eventfd");
-        let mut ring = Ring::new(notifier.as_fd(), None).expect("a ring");
+        let mut ring = Ring::without_disk(notifier.as_fd(), IoDriver::for_this_host()).expect("a ring");
         let nowhere = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let listener = TcpListener::from(socket::bind(nowhere).expect("a free port"));
         let address = listener.local_addr().expect("bound");

@@ -17,7 +17,7 @@ use crate::group::StateMachineFactory;
 use crate::request::{Answer, Request, Task, Unavailable};
 use glommio::io::BufferedFile;
 use glommio::{LocalExecutor, LocalExecutorBuilder, Placement};
-use raftyard_storage::device::explain_ring_error;
+use raftyard_storage::device::{ALLOW_IO_URING, IoDriver, explain_ring_error};
 use rustc_hash::FxHashMap;
 use rustix::event::{EventfdFlags, eventfd};
 use std::cell::{Cell, RefCell};
@@ -120,6 +120,10 @@ fn executor(name: &str) -> io::Result<LocalExecutor> {
         .map_err(|error| explain_ring_error(error.into()))
 }
 
+fn needs_io_uring(driver: IoDriver) -> io::Error {
+    io::Error::other(format!("tasks need io_driver = io_uring, but this core uses {driver}; {ALLOW_IO_URING}"))
+}
+
 /// The executor of a core that runs engines.
 pub(super) struct CoreEngineExecutor {
     executor: LocalExecutor,
@@ -169,6 +173,7 @@ impl Driver {
     pub(super) fn run_with_executor(&mut self) {
         let (made, hosting) = match self.engines.take() {
             Some(CoreEngineExecutor { executor, hosting }) => (Ok(executor), Some(hosting)),
+            None if self.ring.driver() != IoDriver::IoUring => (Err(needs_io_uring(self.ring.driver())), None),
             None => (executor(&name_of(self.id)), None),
         };
         let has_engines = hosting.is_some();

@@ -20,7 +20,7 @@ use crate::engine::ApplyThreads;
 use crate::group::StateMachineFactory;
 use crate::mailbox::Mailbox;
 use crate::request::Answer;
-use raftyard_storage::device::UringDisk;
+use raftyard_storage::device::{IoDriver, UringDisk};
 use raftyard_storage::io::WalId;
 use raftyard_storage::wal::{Recovered, Settled, Wal};
 use socket2::Socket;
@@ -60,7 +60,7 @@ pub(super) fn run(
     #[cfg(feature = "tls")]
     let tls = options.tls.clone().map(|certificates| Box::new(Tls::new(certificates, start.config.cluster)));
     // The caller may have abandoned the startup. Sending a report then fails, here or below, and the thread exits.
-    let opened = read(start).and_then(|read| {
+    let opened = read(start, options.io_driver).and_then(|read| {
         let reported = report.send(Ok(Stage::Read(read.wal.places())));
         match reported.is_ok().then(|| go.recv()) {
             Some(Ok(StartupCommand::Settled(settled))) => read.open(&settled, opening).map(Some),
@@ -136,12 +136,13 @@ fn pin(core: crate::core::port::CoreId, cpu: Option<usize>) -> Result<(), StartE
     }
 }
 
-fn read(start: CoreStart) -> Result<Read, StartError> {
+fn read(start: CoreStart, io_driver: IoDriver) -> Result<Read, StartError> {
+    // Open the device first, so that its disk threads are not confined to this core's CPU.
+    let mut disk = UringDisk::open_with(start.data_dir.clone(), RING_ENTRIES, io_driver).map_err(StartError::Ring)?;
     pin(start.config.core, start.pin)?;
     let address = start.listen;
     let socket = socket::bind_with_retry(address, PORT_PATIENCE).map_err(|error| StartError::listen(address, error))?;
     let notifier = Notifier::new().map_err(StartError::Bell)?;
-    let mut disk = UringDisk::open(start.data_dir.clone(), RING_ENTRIES).map_err(StartError::Ring)?;
     let (wal, recovered) = Wal::open(&mut disk, start.wal.clone(), start.seed).map_err(StartError::Wal)?;
     Ok(Read { wal, recovered, disk, socket, notifier, start })
 }
@@ -179,7 +180,7 @@ impl Read {
             core.forget();
         }
         // Until now the device was used synchronously. From now on it shares the core's ring.
-        let ring = Ring::new(notifier.as_fd(), Some(disk)).map_err(StartError::Ring)?;
+        let ring = Ring::new(notifier.as_fd(), disk).map_err(StartError::Ring)?;
         let mailbox = Arc::new(Mailbox::new(start.mailbox_max, start.mailbox_bytes_max, notifier.waker()));
         let CoreStart { resolver, machines, connect_timeout, .. } = start;
         let start = Parts {
@@ -256,7 +257,7 @@ fn serve(
         lost: None,
     };
     driver.share_large_entries();
-    drop(report.send(Ok(Stage::Serves(Ready { mailbox, address }))));
+    drop(report.send(Ok(Stage::Serves(Ready { mailbox, address, io_driver: driver.ring.driver() }))));
     // After a panic the core's state may be inconsistent, so the core must not serve further requests.
     if catch_unwind(AssertUnwindSafe(|| driver.run())).is_err() {
         driver.lose(CoreLost::Panicked { core: driver.id });

@@ -10,7 +10,7 @@ use crate::core::port::{Input, Notice, Output};
 use crate::mailbox::Mailbox;
 use crate::request::{Answer, Request};
 use raftyard_raft::Instant;
-use raftyard_storage::device::UringDisk;
+use raftyard_storage::device::{IoDriver, UringDisk};
 use raftyard_storage::incarnations::Incarnations;
 use raftyard_storage::io::IoOp;
 use std::collections::VecDeque;
@@ -235,7 +235,7 @@ impl Driver {
                 Output::Notice(notice) => {
                     log_notice(&notice, self.ring.data_dir());
                     if let Notice::Outdated { core, met } = notice {
-                        mark_directory_outdated(self.ring.data_dir(), met);
+                        mark_directory_outdated(self.ring.data_dir(), self.ring.driver(), met);
                         self.lose(CoreLost::Outdated { core });
                     }
                 }
@@ -390,10 +390,10 @@ enum After {
 
 /// Records that the data directory is an older copy. This blocks the thread, which is harmless because its core is
 /// stopping.
-fn mark_directory_outdated(data_dir: &Path, met: u64) {
+fn mark_directory_outdated(data_dir: &Path, io_driver: IoDriver, met: u64) {
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
     let _alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
-    let disk = UringDisk::open(data_dir.to_owned(), 1).map_err(|error| error.to_string());
+    let disk = UringDisk::open_with(data_dir.to_owned(), 1, io_driver).map_err(|error| error.to_string());
     let outdated =
         disk.and_then(|mut disk| Incarnations::mark_outdated(&mut disk, met).map_err(|error| error.to_string()));
     if let Err(error) = outdated {

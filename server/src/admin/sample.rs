@@ -63,6 +63,7 @@ impl Samples {
         Status {
             node: own.0,
             version: VERSION.to_owned(),
+            io_driver: now.health.io_driver.map(|driver| driver.to_string()),
             uptime_seconds: now.uptime.as_secs(),
             nodes,
             groups: groups(now.health.groups),

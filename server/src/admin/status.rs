@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 pub(super) struct Status {
     pub(super) node: u64,
     pub(super) version: String,
+    /// `None` until the cores have reported their health.
+    pub(super) io_driver: Option<String>,
     pub(super) uptime_seconds: u64,
     pub(super) phase: Phase,
     pub(super) waiting_for: Option<String>,

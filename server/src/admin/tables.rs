@@ -84,6 +84,7 @@ pub(super) fn facts(status: &Status) -> Vec<String> {
         count(groups, "group"),
         count(status.connections, "client"),
     ];
+    facts.extend(status.io_driver.as_ref().map(|driver| format!("I/O driver {}", printable(driver))));
     if let Some(resharding) = &status.resharding {
         let [moved, all] = [resharding.moved_slots, SLOTS].map(|slots| thousands(slots.into()));
         facts

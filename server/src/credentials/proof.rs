@@ -36,7 +36,7 @@ pub(crate) struct Challenge {
 /// Returns a random value for one login.
 pub(crate) fn nonce() -> String {
     let mut bytes = [0; NONCE_BYTES];
-    SystemRandom::new().fill(&mut bytes).expect("getrandom works on every kernel that has io_uring");
+    SystemRandom::new().fill(&mut bytes).expect("getrandom works on every supported kernel");
     hex(&bytes)
 }
 

@@ -156,6 +156,7 @@ impl Membership {
         further.wal_index_bytes_max = options.wal_index_bytes_max;
         further.resolver = Some(Arc::clone(&self.resolver) as _);
         further.busy_poll = options.busy_poll;
+        further.io_driver = options.io_driver;
         further.wal_dirs.clone_from(&options.wal_dirs);
         (config, further)
     }

@@ -7,7 +7,7 @@ use super::values::{
 use super::{AdminPort, Options, REQUEST_BYTES_MAX};
 use crate::address::client_address;
 use crate::slots::{SLOTS, Slots};
-use raftyard_node::settings::{Durability, NodeConfig};
+use raftyard_node::settings::{Durability, IoDriver, NodeConfig};
 use raftyard_node::{Configuration, NodeId};
 use raftyard_terminal::value::{Unit, entries};
 use std::time::Duration;
@@ -56,7 +56,7 @@ const fn key(
     Key { flag, value, help, set }
 }
 
-pub(super) const KEYS: [Key; 50] = [
+pub(super) const KEYS: [Key; 51] = [
     key("node", "N", "This node's id [default: 1 for a single node; the next unused id for a joining node]", |o, v| {
         o.id = Some(NodeId(number(v, 1, u64::MAX)?));
         Ok(())
@@ -297,6 +297,16 @@ pub(super) const KEYS: [Key; 50] = [
          if every core has a dedicated CPU [default: 0]",
         |o, v| {
             o.busy_poll = Duration::from_micros(Unit::Microseconds.parse_in(v, &(0..=1_000_000))?);
+            Ok(())
+        },
+    ),
+    key(
+        "io-driver",
+        "DRIVER",
+        "How the cores perform I/O: io_uring, epoll or epoll_buffered. With auto, a node prefers io_uring and falls \
+         back where that is unavailable [default: auto]",
+        |o, v| {
+            o.io_driver = v.parse().map_err(|_| IoDriver::NAMES)?;
             Ok(())
         },
     ),

@@ -14,6 +14,7 @@ use futures_lite::FutureExt;
 use futures_timer::Delay;
 use raftyard_node::Node;
 use raftyard_node::cores::CoreId;
+use raftyard_node::settings::IoDriver;
 use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepidle};
 use socket2::{Domain, Socket, Type};
 use std::convert::Infallible;
@@ -80,6 +81,12 @@ impl Port {
     /// Makes the port's core accept and serve connections from now on.
     fn attach(self: &Arc<Port>, node: &Node) {
         let Some(id) = self.core else { return };
+
+        // A core's tasks need io_uring. Without it, the shared client thread keeps serving the port.
+        if node.io_driver() != Some(IoDriver::IoUring) {
+            return;
+        }
+
         let (port, (sender, attached)) = (Arc::clone(self), mpsc::channel(1));
         self.on_core.send_replace(Some(sender));
         drop(node.spawn_on(CoreId(id), move || core::serve(port, attached)));

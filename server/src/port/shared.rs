@@ -1,5 +1,5 @@
 //! Serves a port on the shared client thread. This is used for the node's port, and for the port of a core that is not
-//! running.
+//! running or does not use io_uring.
 
 use super::Port;
 use futures_lite::FutureExt;

@@ -89,7 +89,15 @@ pub fn check_durable(directory: &Path) -> Result<(), DirectoryError> {
 /// because the existing data can still be served.
 pub fn check_log_directory(directory: &Path) -> Result<(), DirectoryError> {
     check_durable(directory)?;
-    let Some(file) = open_unnamed(directory, libc::O_DIRECT)? else { return Ok(()) };
+    check_direct_io(directory)
+}
+
+/// Checks that one block can be written to a directory with direct I/O, whether or not the directory is durable.
+///
+/// # Errors
+/// The same as for [`check_log_directory`].
+pub fn check_direct_io(directory: &Path) -> Result<(), DirectoryError> {
+    let Some(file) = open_unnamed(directory, libc::O_DIRECT)? else { return check_existing_file(directory) };
     let write = |bytes| file.write_all_at(&AlignedBuf::zeroed(bytes), 0);
     match write(BLOCK_BYTES) {
         Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {}
@@ -98,6 +106,17 @@ pub fn check_log_directory(directory: &Path) -> Result<(), DirectoryError> {
     }
     let bytes = LARGE_BLOCKS.into_iter().find(|bytes| write(*bytes).is_ok());
     Err(bytes.map_or(DirectoryError::NoDirectIo, |bytes| DirectoryError::LargeBlocks { bytes }))
+}
+
+/// Checks for direct I/O on a disk that is too full for a new file.
+fn check_existing_file(directory: &Path) -> Result<(), DirectoryError> {
+    let mut paths = std::fs::read_dir(directory)?.flatten().map(|entry| entry.path());
+    let Some(path) = paths.find(|path| path.is_file()) else { return Ok(()) };
+
+    match OpenOptions::new().read(true).custom_flags(libc::O_DIRECT).open(path) {
+        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => Err(DirectoryError::NoDirectIo),
+        _ => Ok(()),
+    }
 }
 
 /// Returns a warning if fsynced data in the directory might still be lost. This covers only risks that do not justify

@@ -1,4 +1,5 @@
-//! The real disk: one io_uring instance, and files below one directory that are opened for direct I/O.
+//! The real disk: one io_uring instance, and files below one directory that are opened for direct I/O. Where
+//! io_uring is unavailable, another [`IoDriver`] takes the place of the ring.
 //!
 //! The device owns the ring, the open files, and every buffer and path that is in flight. The kernel uses them until
 //! the operation completes, so the device keeps them alive until then, even when it is dropped. The device never
@@ -12,7 +13,10 @@
 //! startup does either.
 
 mod adaptive;
+mod backend;
 mod directory;
+mod driver;
+mod epoll;
 mod filesystem;
 mod fixed;
 mod names;
@@ -22,22 +26,27 @@ mod raw;
 mod readonly;
 mod request;
 mod shared;
+mod syscall;
 
 #[doc(hidden)]
 #[allow(deprecated, reason = "a released name")]
 pub use crate::deprecated::doubt;
-pub use directory::{DirectoryError, check_durable, check_log_directory, durability_warning};
-pub use probe::{ProbeError, explain_ring_error, probe};
+pub use directory::{DirectoryError, check_direct_io, check_durable, check_log_directory, durability_warning};
+pub use driver::{IoDriver, ParseIoDriverError};
+pub use epoll::write_durably;
+pub use probe::{ALLOW_IO_URING, ProbeError, deadlocking_kernel, explain_ring_error, probe};
 pub use raw::{RAW_DEPTH_MAX, RawFile, RawFileError, RawWrites};
 pub use readonly::ReadOnlyDisk;
 pub use shared::SharedRing;
+pub use syscall::SocketCall;
 
 use crate::io::{Directory, Disk, FileId, FilePath, IoError, IoId, IoOp, IoOutput, IoResult, WriteMode};
 use adaptive::Adaptive;
-use fixed::FixedBuffers;
-use io_uring::{IoUring, cqueue};
-use queue::{EntryNumber, Queue};
+use backend::Backend;
+use io_uring::IoUring;
+use queue::EntryNumber;
 use request::{Request, RequestStep};
+use rustix::thread::CpuSet;
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{DirBuilder, File};
 use std::io;
@@ -53,7 +62,11 @@ const ENTRIES_PER_OPERATION: usize = 2;
 /// A device for the files below one directory of a real filesystem.
 pub struct UringDisk {
     /// Invariant: the memory and files that the ring uses outlive its operations. See `Drop`.
-    queue: Queue,
+    backend: Backend,
+    /// The driver that the caller has asked for.
+    requested: IoDriver,
+    /// The CPUs for disk threads, which are those of the thread that has opened the device.
+    cpus: Option<CpuSet>,
     /// The requests in flight, indexed by the number in their completions' user data.
     requests: Vec<Option<Request>>,
     free: Vec<usize>,
@@ -73,7 +86,6 @@ pub struct UringDisk {
     next_file: u32,
     eventfd: Option<File>,
     adaptive: Adaptive,
-    fixed: FixedBuffers,
 }
 
 /// The recipient of an operation's result.
@@ -91,16 +103,38 @@ impl UringDisk {
     /// Fails if the directory does not exist, if io_uring is blocked, or if the locked memory limit is too low. See
     /// [`probe`].
     pub fn open(root: PathBuf, entries: u32) -> io::Result<UringDisk> {
-        // Use no setup flags. With an eventfd and a low queue depth, a plain ring needs the fewest system calls.
-        let ring = IoUring::new(entries.max(8)).map_err(explain_ring_error)?;
-        let in_flight_max = ring.params().sq_entries() as usize / ENTRIES_PER_OPERATION;
-        Ok(UringDisk::with_ring(ring, in_flight_max, Directories::open(root)?))
+        UringDisk::open_with(root, entries, IoDriver::IoUring)
     }
 
-    fn with_ring(ring: IoUring, in_flight_max: usize, directories: Directories) -> UringDisk {
-        let fixed = FixedBuffers::new(&ring);
+    /// Like [`open`](Self::open), with any driver. [`IoDriver::Auto`] falls back only if a ring cannot be created, so
+    /// use [`IoDriver::for_this_host`] to check the kernel too. Open the device before you pin this thread, because
+    /// disk threads use the CPUs that this thread has now.
+    ///
+    /// # Errors
+    /// Fails if the directory does not exist, or if the driver cannot be set up.
+    pub fn open_with(root: PathBuf, entries: u32, driver: IoDriver) -> io::Result<UringDisk> {
+        let entries = entries.max(8);
+        let cpus = rustix::thread::sched_getaffinity(None).ok();
+
+        // Use no setup flags. With an eventfd and a low queue depth, a plain ring needs the fewest system calls.
+        let (backend, _) = Backend::new(driver, cpus, || IoUring::new(entries).map_err(explain_ring_error))?;
+
+        // The kernel rounds the size of a ring up in the same way.
+        let in_flight_max = (entries as usize).next_power_of_two() / ENTRIES_PER_OPERATION;
+        Ok(UringDisk::with_backend(backend, driver, cpus, in_flight_max, Directories::open(root)?))
+    }
+
+    fn with_backend(
+        backend: Backend,
+        requested: IoDriver,
+        cpus: Option<CpuSet>,
+        in_flight_max: usize,
+        directories: Directories,
+    ) -> UringDisk {
         UringDisk {
-            queue: Queue::new(ring),
+            backend,
+            requested,
+            cpus,
             requests: Vec::new(),
             free: Vec::new(),
             in_flight: 0,
@@ -116,7 +150,16 @@ impl UringDisk {
             next_file: 0,
             eventfd: None,
             adaptive: Adaptive::new(Instant::now()),
-            fixed,
+        }
+    }
+
+    /// Returns the driver that is in use, which is never [`IoDriver::Auto`].
+    #[must_use]
+    pub fn driver(&self) -> IoDriver {
+        match (self.requested, &self.backend) {
+            (IoDriver::Auto, Backend::Uring { .. }) => IoDriver::IoUring,
+            (IoDriver::Auto, Backend::Epoll(_)) => IoDriver::Epoll,
+            (driver, _) => driver,
         }
     }
 
@@ -132,7 +175,7 @@ impl UringDisk {
     /// Returns the error from the operating system.
     pub fn register_eventfd(&mut self, eventfd: BorrowedFd<'_>) -> io::Result<()> {
         let own: OwnedFd = eventfd.try_clone_to_owned()?;
-        self.queue.ring.submitter().register_eventfd(own.as_raw_fd())?;
+        self.backend.register_eventfd(eventfd)?;
         self.eventfd = Some(File::from(own));
         Ok(())
     }
@@ -147,7 +190,7 @@ impl UringDisk {
     /// # Errors
     /// Returns the error from the operating system. The operations stay queued and can be flushed again.
     pub fn flush(&mut self) -> io::Result<()> {
-        self.enter(0)
+        self.enter(false)
     }
 
     /// Flushes and then sleeps until an operation completes, in one system call. Returns immediately if no operation is
@@ -156,8 +199,7 @@ impl UringDisk {
     /// # Errors
     /// The same as for [`UringDisk::flush`].
     pub fn wait(&mut self) -> io::Result<()> {
-        let want = usize::from(self.in_flight > 0 && self.ready.is_empty());
-        self.enter(want)
+        self.enter(self.in_flight > 0 && self.ready.is_empty())
     }
 
     /// Calls `each` for every completed operation, in completion order.
@@ -216,17 +258,17 @@ impl UringDisk {
     }
 
     /// Pushes the next step of a request to the ring.
-    fn push(&mut self, row: usize, mut request: Request) {
-        let entries = request.entries(row as u64);
-        // The request owns the memory that its SQEs point to, so store it before the kernel can see them.
+    fn push(&mut self, row: usize, request: Request) {
+        // The request owns the memory that its calls point to, so store it before the backend can see them.
         let request = self.requests[row].insert(request);
-        for entry in entries.into_iter().flatten() {
-            // SAFETY: the buffer and the names that the SQE points to are on the heap and are owned by the request in
-            // `requests`. The request is removed only after its last completion has been reaped, and `Drop` waits for
-            // all completions. The descriptor stays open for as long, because `files` and `directories` outlive the
-            // requests in flight and `begin` defers a close until they have completed.
-            request.pushed(unsafe { self.queue.push(&entry) });
-        }
+        let step = request.next_step(row as u64);
+
+        // SAFETY: the buffer and the names that the calls point to are on the heap and are owned by the request in
+        // `requests`. The request is removed only after its last completion has been reaped, and `Drop` waits for
+        // all completions. The descriptor stays open for as long, because `files` and `directories` outlive the
+        // requests in flight and `begin` defers a close until they have completed.
+        let last = unsafe { self.backend.push(step, request.is_urgent()) };
+        request.pushed(last);
     }
 
     fn request(&mut self, owner: Owner, op: IoOp) -> Result<Request, IoResult> {
@@ -257,8 +299,8 @@ impl UringDisk {
             IoOp::Close(file) => RequestStep::close(self.files.remove(&file).ok_or_else(bad_file)?),
             IoOp::Write { file, offset, mut buffer, mode } => {
                 let fd = self.fd(file)?;
-                let mode = if mode == WriteMode::Adaptive { self.adaptive.choose(Instant::now()) } else { mode };
-                let row = self.fixed.row(&mut self.queue, &mut buffer);
+                let mode = self.effective_mode(mode);
+                let row = self.backend.buffer_row(&mut buffer);
                 RequestStep::write(fd, offset, buffer, mode, row)
             }
             IoOp::Read { file, offset, buffer } => RequestStep::read(self.fd(file)?, offset, buffer),
@@ -274,6 +316,17 @@ impl UringDisk {
         Ok(Ok(Request::new(owner, operation, step)))
     }
 
+    fn effective_mode(&mut self, mode: WriteMode) -> WriteMode {
+        match mode {
+            WriteMode::Volatile => mode,
+            // A buffered write usually fails only in its fsync. That error must not be taken for an error of the
+            // write, which may be retried.
+            _ if self.requested == IoDriver::EpollBuffered => WriteMode::LinkedSync,
+            WriteMode::Adaptive => self.adaptive.choose(Instant::now()),
+            WriteMode::Dsync | WriteMode::LinkedSync => mode,
+        }
+    }
+
     fn rename(&mut self, from: FilePath, to: FilePath) -> io::Result<RequestStep> {
         let from_fd = self.directories.fd(from.directory)?;
         let to_fd = self.directories.fd(to.directory)?;
@@ -284,22 +337,18 @@ impl UringDisk {
         self.files.get(&file).map(AsRawFd::as_raw_fd).ok_or_else(bad_file)
     }
 
-    /// Submits the queued SQEs and waits until `want` completions are available.
-    fn enter(&mut self, want: usize) -> io::Result<()> {
-        if want == 0 && self.queue.ring.submission().is_empty() {
-            return Ok(());
-        }
+    /// Submits the queued calls. If `waits` is set, it then sleeps until a completion is available.
+    fn enter(&mut self, waits: bool) -> io::Result<()> {
         let requests = &mut self.requests;
-        self.queue.enter(want, |first_left| note_partial_submission(requests, first_left))
+        self.backend.enter(waits, |first_left| note_partial_submission(requests, first_left))
     }
 
     fn reap(&mut self) {
-        loop {
-            let Some(entry) = self.queue.ring.completion().next() else { break };
-            if entry.user_data() & SharedRing::CALLER == 0 {
-                self.complete(&entry);
+        while let Some((user_data, result)) = self.backend.poll_completion() {
+            if user_data & SharedRing::CALLER == 0 {
+                self.complete(user_data, result);
             } else {
-                self.foreign.push((entry.user_data(), entry.result()));
+                self.foreign.push((user_data, result));
             }
         }
         while self.in_flight < self.in_flight_max
@@ -309,11 +358,11 @@ impl UringDisk {
         }
     }
 
-    fn complete(&mut self, entry: &cqueue::Entry) {
-        let (row, part) = request::row_and_part(entry.user_data());
+    fn complete(&mut self, user_data: u64, result: i32) {
+        let (row, part) = request::row_and_part(user_data);
         let stored = self.requests.get_mut(row).expect("the kernel returns the user data unchanged");
         let mut request = stored.take().expect("a completion belongs to a request in flight");
-        if !request.handle(part, entry.result()) {
+        if !request.handle(part, result) {
             *stored = Some(request);
             return;
         }
@@ -379,7 +428,7 @@ impl Disk for UringDisk {
             if let Some(result) = self.blocking.take() {
                 return result;
             }
-            if let Err(error) = self.enter(1) {
+            if let Err(error) = self.enter(true) {
                 let errno = error.raw_os_error().unwrap_or(libc::EIO);
                 return Err(IoError { operation, errno });
             }
@@ -400,8 +449,8 @@ impl Drop for UringDisk {
     fn drop(&mut self) {
         self.backlog.clear();
         while self.in_flight > 0 {
-            if let Err(error) = self.enter(1) {
-                tracing::error!(%error, "cannot drain io_uring; leaking the buffers that are still in flight");
+            if let Err(error) = self.enter(true) {
+                tracing::error!(%error, "cannot wait for the disk; leaking the buffers that are still in flight");
                 // The kernel may still write to these buffers, so leaking them is the only safe option.
                 std::mem::forget(std::mem::take(&mut self.requests));
                 return;

@@ -3,14 +3,18 @@
 use io_uring::{IoUring, opcode};
 use std::io;
 
+/// How to allow io_uring where it is blocked, for error messages.
+pub const ALLOW_IO_URING: &str = "in Docker or Podman, pass `--security-opt seccomp=PROFILE` with a profile that allows \
+    io_uring, such as Raftyard's examples/deploy/seccomp.json; on a host, run `sysctl kernel.io_uring_disabled=0`";
+
+/// Kernels on which `io_uring_enter` is known to deadlock (axboe/liburing#1289, NixOS/nixpkgs#353709).
+const DEADLOCKING_KERNELS: [&str; 4] = ["6.1.115", "6.6.57", "6.6.58", "6.6.59"];
+
 /// The reason why io_uring cannot be used on this host.
 #[derive(Debug, thiserror::Error)]
 pub enum ProbeError {
     /// The kernel, a sysctl or a sandbox blocks io_uring.
-    #[error(
-        "io_uring is blocked here ({0}); run `sysctl kernel.io_uring_disabled=0`, or allow io_uring in the \
-         container's seccomp profile"
-    )]
+    #[error("io_uring is blocked here ({0}); {ALLOW_IO_URING}")]
     Blocked(io::Error),
     /// The locked memory limit is too low.
     #[error("io_uring cannot lock enough memory ({0}): all processes of this user share one locked memory limit, \
@@ -39,6 +43,9 @@ pub fn probe() -> Result<(), ProbeError> {
         Some(libc::EINVAL) => ProbeError::TooOld { operation: "deferred task work" },
         _ => classify(error),
     })?;
+    // A seccomp filter may allow the creation of a ring, but not its use.
+    ring.submit().map_err(classify)?;
+
     let mut known = io_uring::Probe::new();
     ring.submitter().register_probe(&mut known).map_err(classify)?;
     let needed = [
@@ -57,6 +64,19 @@ pub fn probe() -> Result<(), ProbeError> {
         Some((_, operation)) => Err(ProbeError::TooOld { operation }),
         None => Ok(()),
     }
+}
+
+/// Returns the version of the running kernel, if its io_uring is known to deadlock. A vendor may have patched the bug.
+#[must_use]
+pub fn deadlocking_kernel() -> Option<&'static str> {
+    let uname = rustix::system::uname();
+    deadlocking_version(&format!("{} {}", uname.release().to_string_lossy(), uname.version().to_string_lossy()))
+}
+
+/// Searches the output of `uname -rv`. Debian has the upstream version only in the second part.
+fn deadlocking_version(uname: &str) -> Option<&'static str> {
+    let versions = || uname.split(|c: char| c != '.' && !c.is_ascii_digit());
+    DEADLOCKING_KERNELS.into_iter().find(|known| versions().any(|version| version == *known))
 }
 
 /// Adds the locked memory limit to an error from setting up a ring, if that limit is the likely cause. The limit cannot be
@@ -86,6 +106,13 @@ fn classify(error: io::Error) -> ProbeError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_deadlocking_kernel_is_recognised_in_a_vendor_version_string() {
+        assert_eq!(deadlocking_version("6.6.58-gentoo #1 SMP"), Some("6.6.58"));
+        assert_eq!(deadlocking_version("6.1.0-27-amd64 #1 SMP Debian 6.1.115-1"), Some("6.1.115"));
+        assert_eq!(deadlocking_version("6.6.5 16.6.57 6.6.60"), None);
+    }
 
     #[test]
     fn out_of_memory_error_names_the_locked_memory_limit() {

@@ -151,6 +151,7 @@ pub(super) mod tests {
     use crate::aligned::AlignedBuf;
     use crate::device::UringDisk;
     use crate::io::{BLOCK_BYTES, Directory, Disk, FileId, FileName, FilePath, IoId, IoOp, IoOutput, WriteMode};
+    use raftyard_testkit::skip_without_io_uring;
 
     /// Opens a disk in a temporary directory, and creates an empty file on it.
     pub(in crate::device) fn disk_with_file() -> (UringDisk, FileId, tempfile::TempDir) {
@@ -168,24 +169,28 @@ pub(super) mod tests {
     /// SQEs in the first submission.
     fn entries_of_two_writes(taken: Option<u32>) -> u64 {
         let (mut disk, file, _dir) = disk_with_file();
-        let before = disk.queue.next.0;
+        let before = disk.backend.queue().next.0;
         for block in 0..2 {
             let buffer = AlignedBuf::zeroed(BLOCK_BYTES);
             let (offset, mode) = (block * BLOCK_BYTES as u64, WriteMode::LinkedSync);
             disk.submit(IoId(block), IoOp::Write { file, offset, buffer, mode });
         }
-        disk.queue.taken_max = taken;
+        disk.backend.queue().taken_max = taken;
         let mut written = 0;
         while written < 2 {
             disk.wait().unwrap();
             disk.completions(|_, result| written += u32::from(result.is_ok())).unwrap();
         }
-        disk.queue.next.0 - before
+        disk.backend.queue().next.0 - before
     }
 
     /// If a write and its fsync end up in different submissions, the fsync may complete before the write does.
     #[test]
     fn fsync_separated_from_its_write_is_repeated() {
+        if skip_without_io_uring() {
+            return;
+        }
+
         let taken = [None, Some(1), Some(2), Some(3), Some(4)];
         assert_eq!(taken.map(entries_of_two_writes), [4, 5, 4, 5, 4]);
     }

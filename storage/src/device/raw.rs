@@ -297,9 +297,14 @@ impl InFlight {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use raftyard_testkit::skip_without_io_uring;
 
     #[test]
     fn every_write_mode_writes_to_the_file() {
+        if skip_without_io_uring() {
+            return;
+        }
+
         // The test binary's directory is on a real filesystem, whereas the temporary directory is often in memory.
         let program = std::env::current_exe().unwrap();
         let dir = tempfile::tempdir_in(program.parent().unwrap()).unwrap();
@@ -331,6 +336,10 @@ mod tests {
 
     #[test]
     fn write_gets_a_second_fsync_after_a_partial_submission() {
+        if skip_without_io_uring() {
+            return;
+        }
+
         let program = std::env::current_exe().unwrap();
         let file = RawFile::create(program.parent().unwrap(), 1 << 20).unwrap();
         for (taken, syncs) in [(1, 2), (2, 1)] {
@@ -354,6 +363,10 @@ mod tests {
 
     #[test]
     fn failed_write_returns_an_error() {
+        if skip_without_io_uring() {
+            return;
+        }
+
         let path = std::env::current_exe().unwrap();
         let file = OpenOptions::new().read(true).custom_flags(libc::O_DIRECT).open(path).unwrap();
         let file = RawFile { file, bytes: 1 << 20 };

@@ -1,11 +1,10 @@
-//! One operation in flight: its SQEs, the memory that it keeps alive, and the interpretation of its completions.
+//! One operation in flight: its system calls, the memory that it keeps alive, and the interpretation of its completions.
 
 use super::Owner;
 use super::queue::EntryNumber;
+use super::syscall::{DiskCall, Submission};
 use crate::aligned::AlignedBuf;
 use crate::io::{BLOCK_BYTES, IoError, WriteMode};
-use io_uring::squeue::{self, Flags};
-use io_uring::{opcode, types};
 use std::ffi::CString;
 use std::fs::File;
 use std::os::fd::{FromRawFd, IntoRawFd, OwnedFd, RawFd};
@@ -138,6 +137,39 @@ impl RequestStep {
     pub(super) fn remove(directory: RawFd, name: CString) -> RequestStep {
         RequestStep::Remove { directory, name }
     }
+
+    /// Returns the call that continues the operation.
+    fn call(&mut self) -> DiskCall {
+        match *self {
+            RequestStep::Open { directory, ref name, create } => {
+                let create = if create { libc::O_CREAT | libc::O_EXCL } else { 0 };
+                let flags = libc::O_RDWR | libc::O_DIRECT | libc::O_CLOEXEC | create;
+                DiskCall::Open { directory, name: name.as_ptr(), flags }
+            }
+            RequestStep::Close { fd } => DiskCall::Close { fd },
+            RequestStep::Write { fd, offset, ref buffer, done, mode, ref mut row, .. } => DiskCall::Write {
+                fd,
+                offset: offset + done as u64,
+                bytes: &buffer[done..],
+                is_durable: matches!(mode, WriteMode::Dsync | WriteMode::Adaptive),
+                row: row.take(),
+            },
+            RequestStep::Read { fd, offset, ref mut buffer, done } => {
+                DiskCall::Read { fd, offset: offset + done as u64, bytes: &mut buffer[done..] }
+            }
+            RequestStep::Zero { fd, offset, gap, .. } if gap > 0 => {
+                DiskCall::Allocate { fd, offset: offset - gap, len: gap }
+            }
+            RequestStep::Zero { fd, offset, left, .. } => {
+                DiskCall::Write { fd, offset, bytes: &ZEROES[..zero_chunk_len(left)], is_durable: false, row: None }
+            }
+            RequestStep::Sync { fd, data_only } => DiskCall::Sync { fd, data_only },
+            RequestStep::Rename { from_directory, ref from, to_directory, ref to } => {
+                DiskCall::Rename { from_directory, from: from.as_ptr(), to_directory, to: to.as_ptr() }
+            }
+            RequestStep::Remove { directory, ref name } => DiskCall::Remove { directory, name: name.as_ptr() },
+        }
+    }
 }
 
 /// Returns the length of the next chunk when `left` bytes remain to be zero-filled.
@@ -165,59 +197,28 @@ impl Request {
         }
     }
 
-    /// Returns the SQEs for the next step.
-    pub(super) fn entries(&mut self, row: u64) -> [Option<squeue::Entry>; 2] {
-        if let (true, RequestStep::Write { fd, .. }) = (self.fsync_separated, &self.step) {
-            (self.fsync_separated, self.parts_left) = (false, 1);
-            return [Some(sync_entry(*fd, true).user_data(row | PART_SYNC)), None];
-        }
-        (self.main, self.sync) = (0, 0);
-        if let RequestStep::Write { fd, offset, buffer, done, mode, row: fixed, .. } = &mut self.step {
-            let (mode, at) = (*mode, *offset + *done as u64);
-            let write = write_entry(*fd, at, &buffer[*done..], mode, fixed.take()).user_data(row);
-            if mode != WriteMode::LinkedSync {
-                self.parts_left = 1;
-                return [Some(write), None];
-            }
-            // A linked fsync starts when the write has completed, and is cancelled if the write fails or is short.
-            let sync = sync_entry(*fd, true).user_data(row | PART_SYNC);
-            self.parts_left = 2;
-            return [Some(write.flags(Flags::IO_LINK)), Some(sync)];
-        }
-        let entry = match &mut self.step {
-            RequestStep::Open { directory, name, create } => {
-                let create = if *create { libc::O_CREAT | libc::O_EXCL } else { 0 };
-                let flags = libc::O_RDWR | libc::O_DIRECT | libc::O_CLOEXEC | create;
-                opcode::OpenAt::new(types::Fd(*directory), name.as_ptr()).flags(flags).mode(0o600).build()
-            }
-            RequestStep::Close { fd } => opcode::Close::new(types::Fd(*fd)).build(),
-            RequestStep::Write { .. } => unreachable!("writes are handled above"),
-            RequestStep::Read { fd, offset, buffer, done } => {
-                let (at, rest) = (*offset + *done as u64, &mut buffer[*done..]);
-                opcode::Read::new(types::Fd(*fd), rest.as_mut_ptr(), io_len(rest.len())).offset(at).build()
-            }
-            RequestStep::Zero { fd, offset, gap, .. } if *gap > 0 => {
-                opcode::Fallocate::new(types::Fd(*fd), *gap).offset(*offset - *gap).build()
-            }
-            RequestStep::Zero { fd, offset, left, .. } => {
-                opcode::Write::new(types::Fd(*fd), ZEROES.as_ptr(), io_len(zero_chunk_len(*left)))
-                    .offset(*offset)
-                    .build()
-            }
-            RequestStep::Sync { fd, data_only } => sync_entry(*fd, *data_only),
-            RequestStep::Rename { from_directory, from, to_directory, to } => {
-                let (from_fd, to_fd) = (types::Fd(*from_directory), types::Fd(*to_directory));
-                opcode::RenameAt::new(from_fd, from.as_ptr(), to_fd, to.as_ptr()).build()
-            }
-            RequestStep::Remove { directory, name } => {
-                opcode::UnlinkAt::new(types::Fd(*directory), name.as_ptr()).build()
-            }
-        };
+    /// Returns the system calls of the next step.
+    pub(super) fn next_step(&mut self, row: u64) -> Submission {
         self.parts_left = 1;
-        [Some(entry.user_data(row)), None]
+        if let (true, &RequestStep::Write { fd, .. }) = (self.fsync_separated, &self.step) {
+            self.fsync_separated = false;
+            let call = DiskCall::Sync { fd, data_only: true };
+            return Submission { call, user_data: row | PART_SYNC, linked: None };
+        }
+
+        self.main = 0;
+        self.sync = 0;
+
+        let mut linked = None;
+        if let RequestStep::Write { fd, mode: WriteMode::LinkedSync, .. } = self.step {
+            self.parts_left = 2;
+            linked = Some((DiskCall::Sync { fd, data_only: true }, row | PART_SYNC));
+        }
+
+        Submission { call: self.step.call(), user_data: row, linked }
     }
 
-    /// Notes that one of the request's SQEs was pushed.
+    /// Notes the last SQE that was pushed for the request.
     pub(super) fn pushed(&mut self, entry: EntryNumber) {
         self.last = entry;
     }
@@ -253,6 +254,11 @@ impl Request {
             RequestStep::Write { mode, began, .. } => Some((*mode, *began)),
             _ => None,
         }
+    }
+
+    /// Returns whether a commit may be waiting for the request. A batch can also wait for the fsync of its segment.
+    pub(super) fn is_urgent(&self) -> bool {
+        matches!(self.step, RequestStep::Write { .. } | RequestStep::Sync { data_only: true, .. })
     }
 
     /// Returns the number of bytes that the current step should write.
@@ -389,24 +395,6 @@ fn outcome(step: RequestStep, result: i32) -> Result<Outcome, i32> {
     }
 }
 
-fn write_entry(fd: RawFd, offset: u64, buffer: &[u8], mode: WriteMode, row: Option<u16>) -> squeue::Entry {
-    let flags = if matches!(mode, WriteMode::Dsync | WriteMode::Adaptive) { libc::RWF_DSYNC } else { 0 };
-    let (fd, start, len) = (types::Fd(fd), buffer.as_ptr(), io_len(buffer.len()));
-    match row {
-        Some(row) => opcode::WriteFixed::new(fd, start, len, row).offset(offset).rw_flags(flags).build(),
-        None => opcode::Write::new(fd, start, len).offset(offset).rw_flags(flags).build(),
-    }
-}
-
-fn sync_entry(fd: RawFd, data_only: bool) -> squeue::Entry {
-    let flags = if data_only { types::FsyncFlags::DATASYNC } else { types::FsyncFlags::empty() };
-    opcode::Fsync::new(types::Fd(fd)).flags(flags).build()
-}
-
-fn io_len(len: usize) -> u32 {
-    u32::try_from(len).expect("a buffer is smaller than 4 GiB")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -422,7 +410,7 @@ mod tests {
     fn ends(step: RequestStep, parts: &[(i32, i32)]) -> Result<i32, u64> {
         let mut request = Request::new(OWNER, "write", step);
         for (row, (main, sync)) in parts.iter().enumerate() {
-            let linked = request.entries(0).into_iter().flatten().count() == 2;
+            let linked = request.next_step(0).linked.is_some();
             let mut last = request.handle(false, *main);
             if linked {
                 last = request.handle(true, *sync);

@@ -2,7 +2,7 @@
 
 use raftyard_raft::GroupId;
 use raftyard_storage::aligned::AlignedBuf;
-use raftyard_storage::device::{UringDisk, probe};
+use raftyard_storage::device::{IoDriver, UringDisk, probe};
 use raftyard_storage::io::{
     BLOCK_BYTES, Directory, Disk, FileName, FilePath, IoId, IoOp, IoOutput, IoResult, SegmentNumber, WalId, WriteMode,
 };
@@ -21,7 +21,7 @@ fn directory() -> tempfile::TempDir {
 }
 
 fn device(directory: &tempfile::TempDir) -> UringDisk {
-    UringDisk::open(directory.path().to_owned(), 16).unwrap()
+    UringDisk::open_with(directory.path().to_owned(), 16, IoDriver::for_this_host()).unwrap()
 }
 
 fn file(output: IoOutput) -> raftyard_storage::io::FileId {
@@ -33,7 +33,10 @@ fn file(output: IoOutput) -> raftyard_storage::io::FileId {
 
 #[test]
 fn io_uring_probe_succeeds() {
-    probe().unwrap();
+    // The check for io_uring uses the probe. It fails this test in CI if the probe rejects a suitable host.
+    if !raftyard_testkit::skip_without_io_uring() {
+        probe().unwrap();
+    }
 }
 
 #[test]

@@ -135,7 +135,8 @@ fn each_core_serves_its_own_port() {
     let wanted = [cores.clone(), cluster.addresses.iter().map(|address| address.port()).collect()];
     wait_until("cores are masters, and nodes replicas", || roles(&cluster) == wanted);
     let info = send_to((ranges[0].ip(), ranges[0].port() + 1), "INFO server\n");
-    assert!(info.contains("thread:raftyard-1-1\r"), "{info}");
+    let thread = if raftyard_testkit::has_io_uring() { "raftyard-1-1" } else { "clients" };
+    assert!(info.contains(&format!("thread:{thread}\r")), "{info}");
     let mut client = cluster.client();
     (0..100).for_each(|key| client.set(key, key).expect("written"));
     wait_until("each key is counted once", || redis::cmd("DBSIZE").query(&mut client) == Ok(100));

@@ -3,10 +3,14 @@
 use crate::program::raftyard;
 use crate::serve::harness::{compile_preload_library, send_to};
 use raftyard_testkit::processes::ProcessCluster;
-use raftyard_testkit::{free_addresses, wait_until};
+use raftyard_testkit::{free_addresses, skip_without_io_uring, wait_until};
 
 #[test]
 fn a_core_that_is_descheduled_while_its_executor_starts_serves_clients() {
+    if skip_without_io_uring() {
+        return;
+    }
+
     let mut nodes = ProcessCluster::new();
     let library = nodes.dir().join("delay_submission.so");
     compile_preload_library("delay_submission.c", &[], &library);

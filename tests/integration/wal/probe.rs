@@ -2,6 +2,7 @@
 
 use crate::program::{interrupt, raftyard};
 use crate::scratch_dir;
+use raftyard_testkit::skip_without_io_uring;
 use serde_json::Value;
 use std::path::Path;
 use std::process::Output;
@@ -16,6 +17,10 @@ fn is_empty(directory: &Path) -> bool {
 
 #[test]
 fn probe_measures_every_combination_and_recommends_settings() {
+    if skip_without_io_uring() {
+        return;
+    }
+
     let scratch = scratch_dir();
     let output = run(scratch.path(), &["--seconds", "2", "--json"]);
     let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
@@ -40,6 +45,10 @@ fn probe_measures_every_combination_and_recommends_settings() {
 
 #[test]
 fn the_table_names_the_settings() {
+    if skip_without_io_uring() {
+        return;
+    }
+
     let scratch = scratch_dir();
     let output = run(scratch.path(), &["--seconds", "2", "--dir", "."]);
     let stdout = String::from_utf8_lossy(&output.stdout);
@@ -51,6 +60,10 @@ fn the_table_names_the_settings() {
 
 #[test]
 fn invalid_arguments_print_one_line_and_modify_no_files() {
+    if skip_without_io_uring() {
+        return;
+    }
+
     let scratch = scratch_dir();
     std::fs::write(scratch.path().join("file"), b"data").expect("write");
     for (flags, expected, code) in [
@@ -78,6 +91,10 @@ fn invalid_arguments_print_one_line_and_modify_no_files() {
 
 #[test]
 fn an_interrupted_run_leaves_no_files() {
+    if skip_without_io_uring() {
+        return;
+    }
+
     let scratch = scratch_dir();
     // Wait until the probe has opened and unlinked its file.
     let output = interrupt(&mut raftyard(&scratch, "wal probe --seconds 3600"), |pid| {

@@ -63,6 +63,8 @@ pub(super) struct Quantiles {
 /// Measures the baseline at several moments, and pools their samples.
 pub(super) struct BaselineMeter {
     directory: PathBuf,
+    /// Selects the I/O code that the nodes use.
+    own: Via,
     writers: u16,
     /// The duration of each of the eight measurements that are taken at a time.
     time: Duration,
@@ -72,9 +74,9 @@ pub(super) struct BaselineMeter {
 
 impl BaselineMeter {
     /// Creates a meter for a load that lasts `duration`. A short run gets short baseline measurements.
-    pub(super) fn new(directory: PathBuf, writers: u16, duration: Duration) -> BaselineMeter {
+    pub(super) fn new(directory: PathBuf, own: Via, writers: u16, duration: Duration) -> BaselineMeter {
         let time = (duration / 64).clamp(Duration::from_millis(10), Duration::from_millis(250));
-        BaselineMeter { directory, writers, time, pooled: Default::default(), usage: Usage::default() }
+        BaselineMeter { directory, own, writers, time, pooled: Default::default(), usage: Usage::default() }
     }
 
     /// Call this only while no load is running. A baseline that the load has inflated would make every ratio look
@@ -83,7 +85,7 @@ impl BaselineMeter {
         wait_until_idle();
         let started_at = Usage::now();
         let mut samples = <[Samples; 4]>::default();
-        let ways = [(Via::Runtime, false), (Via::SystemCalls, false), (Via::Runtime, true), (Via::SystemCalls, true)];
+        let ways = [(self.own, false), (Via::SystemCalls, false), (self.own, true), (Via::SystemCalls, true)];
         for ((samples, pooled), (via, contended)) in samples.iter_mut().zip(&mut self.pooled).zip(ways) {
             BenchError::check(interrupt)?;
             *samples = match contended {

@@ -143,6 +143,7 @@ impl Cluster {
         options.trace = trace.cloned();
         options.retain_bytes_per_core = args.retain_bytes_per_core();
         options.busy_poll = Duration::from_micros(args.busy_poll_us.into());
+        options.io_driver = args.io_driver;
         #[cfg(feature = "tls")]
         if args.tls {
             options.tls = Some(raftyard_server::ephemeral_node_tls(args.seed)?);

@@ -4,7 +4,7 @@ use super::baseline::TOLERANCE_PERCENT;
 use clap::builder::ArgPredicate::IsPresent;
 use clap::{Args, FromArgMatches, Subcommand, ValueEnum};
 use raftyard_node::ReadMode;
-use raftyard_node::settings::NodeConfig;
+use raftyard_node::settings::{IoDriver, NodeConfig};
 use raftyard_terminal::value::{self, Unit};
 use serde::{Deserialize, Serialize};
 use std::fmt::Display;
@@ -160,6 +160,12 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "US", default_value_t = 0, value_parser = Unit::Microseconds.flag(0..=1_000_000_u32), conflicts_with = "target")]
     #[serde(default)]
     pub(super) busy_poll_us: u32,
+
+    /// How the cores perform I/O: io_uring, epoll or epoll_buffered. With auto, they prefer io_uring and fall back where
+    /// that is unavailable
+    #[arg(long, value_name = "DRIVER", default_value_t, conflicts_with = "target")]
+    #[serde(skip)]
+    pub(super) io_driver: IoDriver,
 
     /// Use TLS between the in-process nodes, with temporary certificates
     #[cfg_attr(feature = "tls", arg(long, conflicts_with = "target"))]

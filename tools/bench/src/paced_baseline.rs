@@ -13,14 +13,14 @@ use super::load::Schedule;
 use super::options::{Arrivals, BenchArgs};
 use super::random::Random;
 use raftyard_storage::aligned::AlignedBuf;
+use raftyard_storage::device::write_durably;
 use raftyard_storage::io::BLOCK_BYTES;
-use rustix::fs::OFlags;
-use rustix::io::{ReadWriteFlags, pwritev2};
 use serde::{Deserialize, Serialize};
 use std::fs::File;
-use std::io::{self, IoSlice};
+use std::io;
 use std::num::NonZeroU64;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::fd::AsFd;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -151,8 +151,7 @@ impl PacedMeter {
 
 /// Creates a file whose blocks have all been written, so that later writes change no metadata.
 fn prepare(path: &Path) -> io::Result<File> {
-    let flags = OFlags::DIRECT.bits().cast_signed();
-    let file = File::options().write(true).create_new(true).custom_flags(flags).open(path)?;
+    let file = raftyard_node::baseline::create_file(path)?;
     file.write_all_at(&AlignedBuf::zeroed(FILE_BYTES), 0)?;
     file.sync_all()?;
     Ok(file)
@@ -165,7 +164,7 @@ fn block_writer(file: &File) -> impl FnMut() -> io::Result<()> {
         block.fill((count % 251) as u8 + 1);
         let offset = (count * BLOCK_BYTES % FILE_BYTES) as u64;
         count += 1;
-        Ok(pwritev2(file, &[IoSlice::new(&block)], offset, ReadWriteFlags::DSYNC).map(drop)?)
+        write_durably(file.as_fd(), &block, offset).map(drop)
     }
 }
 

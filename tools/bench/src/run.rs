@@ -17,7 +17,8 @@ use super::report::{Config, Report, Verified};
 use super::sweep::{Step, Sweep};
 use super::target::{Target, TargetError, Topology};
 use super::verify;
-use raftyard_node::floor::FloorError;
+use raftyard_node::floor::{FloorError, Via};
+use raftyard_node::settings::IoDriver;
 use raftyard_node::status::Trace;
 use raftyard_terminal::interrupt::Interrupt;
 use raftyard_terminal::memory::resident_bytes;
@@ -60,6 +61,7 @@ pub(super) struct Measured {
 struct Probe<'a> {
     disk: DiskMeter<'a>,
     ledger: &'a Ledger,
+    io_driver: Option<IoDriver>,
 }
 
 /// A finished run and its report.
@@ -90,7 +92,10 @@ impl Run<'_> {
             client.history = History::bounded(args.groups, settled);
         }
         let disk = DiskMeter::new(cluster.nodes(), (1..=args.nodes).map(|node| self.data.of_node(node.into())));
-        let measured = self.measure(&mut client, Some(Probe { disk, ledger: &ledger }))?;
+        // If locked memory is scarce, only some nodes may have fallen back.
+        let drivers = cluster.nodes().filter_map(|node| node.io_driver());
+        let io_driver = drivers.min_by_key(|driver| *driver == IoDriver::IoUring);
+        let measured = self.measure(&mut client, Some(Probe { disk, ledger: &ledger, io_driver }))?;
         let (mut history, stale_reads) = (client.history, client.backend.stale_reads());
 
         self.progress.phase("verifying", 1);
@@ -139,7 +144,10 @@ impl Run<'_> {
     ) -> Result<Measured, BenchError> {
         let args = &self.config.args;
         let directory = self.data.make_for_baseline()?;
-        let environment = environment::describe(&directory);
+        let io_driver = probe.as_ref().and_then(|probe| probe.io_driver);
+        let mut environment = environment::describe(&directory);
+        environment.extend(io_driver.map(|driver| ("io_driver".to_owned(), driver.to_string())));
+
         // By default the kernel may wake the client 50 us late. If this call fails, the delay counts as latency.
         let _ = rustix::thread::set_current_timer_slack(NonZeroU64::new(1));
         let sweep = args.sweep.as_ref().map(|rates| Sweep::run(rates, |rate| self.step(client, rate))).transpose()?;
@@ -148,7 +156,13 @@ impl Run<'_> {
 
         let paced = rate.map(|rate| PacedMeter::new(&directory, args, self.config.pinned, rate));
         let mut paced = paced.transpose().map_err(FloorError::from)?.flatten();
-        let mut meter = BaselineMeter::new(directory, args.nodes, args.duration);
+        let own = match io_driver {
+            // The nodes' rings may have used up the locked memory, which must not fail the run.
+            Some(IoDriver::IoUring) => Via::Driver(IoDriver::Auto),
+            Some(driver) => Via::Driver(driver),
+            None => Via::Runtime,
+        };
+        let mut meter = BaselineMeter::new(directory, own, args.nodes, args.duration);
         let mut floor = |run: &mut Self| {
             run.progress.phase("measuring the baseline", 1);
             let probes = meter.measure(run.interrupt)?;
@@ -180,7 +194,7 @@ impl Run<'_> {
         probe: Option<&mut Probe<'_>>,
         into: &mut Measured,
     ) -> Result<(), BenchError> {
-        let Some(Probe { disk, ledger }) = probe else { return self.load(phase, client, plan, &mut into.load) };
+        let Some(Probe { disk, ledger, .. }) = probe else { return self.load(phase, client, plan, &mut into.load) };
         // Discard the writes of the baseline and the sweep.
         disk.take();
         let written = into.written.get_or_insert_default();

@@ -38,7 +38,7 @@ func main() {
 
 func run(ctx context.Context, arguments []string) error {
 	if len(arguments) == 0 {
-		// The system's temporary directory is often in memory, where the log cannot use direct I/O.
+		// The system's temporary directory is often in memory, where a log would not be durable.
 		return runDemo(ctx, ".", os.Stdout)
 	}
 	if arguments[0] != "node" {

@@ -51,7 +51,7 @@ type Config struct {
 	TransportConfig
 	// NodeID is required, and must be unique in the cluster.
 	NodeID uint64
-	// DataDir stores the log of all rafts, and must support direct I/O. Default: $RAFTYARD_DATA_DIR/node-NODEID.
+	// DataDir stores the log of all rafts, and must be on a disk. Default: $RAFTYARD_DATA_DIR/node-NODEID.
 	DataDir string
 	// AdoptLogs lets CreateRaft continue from the log files of tiglabs/raft. RAFTYARD_ADOPT_LOGS=1 also sets it.
 	AdoptLogs bool

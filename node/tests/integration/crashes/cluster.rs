@@ -4,6 +4,7 @@ use super::connection::Connection;
 use super::node::{self, GroupView, Settings};
 use super::relay::Relays;
 use super::{new_processes, spawn_node_process};
+use raftyard::settings::IoDriver;
 use raftyard::{GroupId, NodeId};
 use raftyard_bench::verify::AppliedSequence;
 use raftyard_testkit::processes::ProcessCluster;
@@ -28,12 +29,15 @@ pub(crate) struct Layout {
     pub(crate) election_timeout: Duration,
     /// Whether the nodes connect to each other through relays that can be blocked.
     pub(crate) relayed: bool,
+    /// The nodes start with different drivers from this list, and take the next one at each restart. If the list is
+    /// empty, they use the driver of this process.
+    pub(crate) drivers: &'static [IoDriver],
 }
 
 impl Default for Layout {
     fn default() -> Layout {
         // A short timeout keeps the rounds fast. Correctness does not depend on it.
-        Layout { cores: 1, election_timeout: Duration::from_millis(200), relayed: false }
+        Layout { cores: 1, election_timeout: Duration::from_millis(200), relayed: false, drivers: &[] }
     }
 }
 
@@ -44,6 +48,9 @@ pub(crate) struct NodeProcesses {
     processes: ProcessCluster,
     /// The node indexes of each group's members, starting with group 1.
     members: Vec<Vec<usize>>,
+    drivers: &'static [IoDriver],
+    /// How often each node has been started.
+    starts: [usize; NODES],
 }
 
 impl NodeProcesses {
@@ -69,7 +76,14 @@ impl NodeProcesses {
                 settings[from].listen[to] = *relay;
             }
         }
-        let mut cluster = NodeProcesses { settings, relays: Arc::new(relays), processes, members: Vec::new() };
+        let mut cluster = NodeProcesses {
+            settings,
+            relays: Arc::new(relays),
+            processes,
+            members: Vec::new(),
+            drivers: layout.drivers,
+            starts: [0; NODES],
+        };
         cluster.start_nodes(&ALL);
         cluster
     }
@@ -90,7 +104,14 @@ impl NodeProcesses {
 
     /// Starts a stopped node. It may still be recovering when this returns.
     pub(crate) fn spawn_node(&mut self, index: usize) {
-        spawn_node_process(&mut self.processes, index, node::ENVIRONMENT, &self.settings[index].to_environment());
+        let settings = self.settings[index].to_environment();
+        let mut variables = vec![(node::ENVIRONMENT, settings.as_str())];
+
+        let driver = self.drivers.iter().cycle().nth(index + self.starts[index]);
+        variables.extend(driver.map(|driver| (IoDriver::VARIABLE, driver.name())));
+        self.starts[index] += 1;
+
+        spawn_node_process(&mut self.processes, index, &variables);
     }
 
     /// Removes the directories of all nodes. The nodes must be stopped.

@@ -5,6 +5,7 @@ use super::cluster::{ALL, CORES_MAX, Layout, NodeProcesses};
 use super::connection::Connection;
 use super::load::{History, Load};
 use super::node;
+use raftyard::settings::IoDriver;
 use raftyard::{GroupId, NodeId};
 use raftyard_bench::verify::{self, AppliedSequence, GroupReplicas, Outcome};
 use raftyard_testkit::Rng;
@@ -64,12 +65,12 @@ struct Campaign {
 
 /// Runs the campaign and panics at the first violation. Each new set of directories uses the next seed, starting at `seed`.
 /// Passing that seed as the first one repeats its rounds, as closely as real processes allow.
-pub(crate) fn run(rounds: u32, seed: u32) {
+pub(crate) fn run(rounds: u32, seed: u32, drivers: &'static [IoDriver]) {
     let started = Instant::now();
     let mut counts = Counts::default();
     for (first, seed) in (1..=rounds).step_by(ROUNDS_PER_DIRECTORY as usize).zip(seed..) {
         println!("new directories, seed {seed}");
-        let mut campaign = Campaign::new(seed, counts);
+        let mut campaign = Campaign::new(seed, counts, drivers);
         for (round, victims) in (first..=rounds).zip(VICTIMS.into_iter().cycle()).take(ROUNDS_PER_DIRECTORY as usize) {
             let started = Instant::now();
             campaign.kill_under_load(victims);
@@ -86,9 +87,9 @@ pub(crate) fn run(rounds: u32, seed: u32) {
 }
 
 impl Campaign {
-    fn new(seed: u32, counts: Counts) -> Campaign {
+    fn new(seed: u32, counts: Counts, drivers: &'static [IoDriver]) -> Campaign {
         let started = Instant::now();
-        let cluster = NodeProcesses::start_with(Layout { cores: CORES, ..Layout::default() }, |_| {});
+        let cluster = NodeProcesses::start_with(Layout { cores: CORES, drivers, ..Layout::default() }, |_| {});
         let startup_time = started.elapsed();
         let history = History::new(GROUPS + SINGLE_REPLICA_GROUPS * ALL.len() as u64, cluster.control());
         let rng = Rng::new(seed.into());

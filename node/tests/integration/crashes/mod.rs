@@ -19,6 +19,7 @@ mod steady_load;
 mod transient_faults;
 
 use crate::support::process::{heavy_load_lock, test_command};
+use raftyard::settings::IoDriver;
 use raftyard_testkit::cluster::guard_spawn;
 use raftyard_testkit::processes::ProcessCluster;
 use std::time::Duration;
@@ -41,7 +42,15 @@ fn node_process() {
 #[test]
 fn nothing_acknowledged_is_lost_when_processes_are_killed() {
     let _lock = heavy_load_lock();
-    kill_campaign::run(number_from_env("RAFTYARD_KILL_ROUNDS", ROUNDS), number_from_env("RAFTYARD_KILL_SEED", 1));
+    kill_campaign::run(number_from_env("RAFTYARD_KILL_ROUNDS", ROUNDS), number_from_env("RAFTYARD_KILL_SEED", 1), &[]);
+}
+
+/// Seven rounds kill every subset of the nodes.
+#[test]
+fn nothing_acknowledged_is_lost_when_drivers_are_mixed_and_swapped() {
+    let _lock = heavy_load_lock();
+    let drivers = &[IoDriver::Auto, IoDriver::Epoll, IoDriver::EpollBuffered];
+    kill_campaign::run(number_from_env("RAFTYARD_KILL_ROUNDS", 7), number_from_env("RAFTYARD_KILL_SEED", 1), drivers);
 }
 
 #[test]
@@ -90,9 +99,9 @@ fn new_processes() -> ProcessCluster {
     ProcessCluster::new_in(env!("CARGO_TARGET_TMPDIR"))
 }
 
-/// Re-executes this binary as a node, and passes its settings in an environment variable.
-fn spawn_node_process(processes: &mut ProcessCluster, index: usize, variable: &str, settings: &str) {
+/// Re-executes this binary as a node, and passes its settings in environment variables.
+fn spawn_node_process(processes: &mut ProcessCluster, index: usize, variables: &[(&str, &str)]) {
     let mut command = test_command("crashes::node_process");
-    command.env(variable, settings);
+    command.envs(variables.iter().copied());
     guard_spawn(|| processes.spawn(index, command));
 }

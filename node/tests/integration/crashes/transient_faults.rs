@@ -14,7 +14,7 @@ const OBSERVER: usize = 2;
 
 /// Blocks links to or from the first of three nodes, in one direction at a time.
 pub(crate) fn block_links(groups: u64, observation: Duration) {
-    let layout = Layout { cores: 2, election_timeout: Duration::from_millis(500), relayed: true };
+    let layout = Layout { cores: 2, election_timeout: Duration::from_millis(500), relayed: true, drivers: &[] };
     let cluster = NodeProcesses::start_with(layout, |_| {});
     let relays = cluster.relays();
     let mut injector = FaultInjector::start(cluster, layout, groups, observation);
@@ -47,7 +47,7 @@ impl Disk {
 
 /// Stalls the disk of one core of the first of three nodes.
 pub(crate) fn stall_disk(disk: &Disk, cores: u16, core: u16, rounds: u32, groups: u64, observation: Duration) {
-    let layout = Layout { cores, election_timeout: Duration::from_millis(500), relayed: false };
+    let layout = Layout { cores, election_timeout: Duration::from_millis(500), relayed: false, drivers: &[] };
     let log = format!("node-1/wal-{core}");
     let link = |root: &Path| {
         let link = root.join(&log);

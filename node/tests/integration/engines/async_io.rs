@@ -7,6 +7,7 @@ use raftyard::{
     Responses, RoleName, Term, block_on,
 };
 use raftyard_testkit::cluster::{Cluster, group_config, temp_dir};
+use raftyard_testkit::skip_without_io_uring;
 use send_wrapper::SendWrapper;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -113,6 +114,10 @@ fn read(node: &Node, group: GroupId) -> Bytes {
 
 #[test]
 fn awaiting_engine_does_not_block_other_groups_and_stays_on_its_thread() {
+    if skip_without_io_uring() {
+        return;
+    }
+
     let (directory, gate) = (temp_dir(), Gate::default());
     let cluster = single_node(directory.path(), &gate);
     let node = cluster.open(1).expect("the node starts");
@@ -146,6 +151,10 @@ fn awaiting_engine_does_not_block_other_groups_and_stays_on_its_thread() {
 
 #[test]
 fn panic_in_an_awaiting_engine_stops_only_its_group() {
+    if skip_without_io_uring() {
+        return;
+    }
+
     let (directory, gate) = (temp_dir(), Gate::default());
     let cluster = single_node(directory.path(), &gate);
     let node = cluster.open(1).expect("the node starts");
@@ -178,6 +187,10 @@ impl Engine for Busy {
 
 #[test]
 fn busy_engine_does_not_starve_awaiting_tasks() {
+    if skip_without_io_uring() {
+        return;
+    }
+
     let handle = Arc::new(Mutex::new(None));
     let shared = Arc::clone(&handle);
     let open = move |_| Ok(Busy(Arc::clone(&shared)));
@@ -194,6 +207,10 @@ fn busy_engine_does_not_starve_awaiting_tasks() {
 
 #[test]
 fn engine_that_awaits_forever_is_closed_on_shutdown() {
+    if skip_without_io_uring() {
+        return;
+    }
+
     let (directory, gate) = (temp_dir(), Gate::default());
     let cluster = single_node(directory.path(), &gate);
     let node = cluster.open(1).expect("the node starts");

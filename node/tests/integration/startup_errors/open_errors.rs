@@ -37,6 +37,21 @@ fn directory_of_another_node_or_cluster_is_rejected() {
 }
 
 #[test]
+fn a_node_without_durability_runs_on_tmpfs_and_locks_its_directory() {
+    if !dev_shm_is_tmpfs() {
+        return skip("/dev/shm is not a tmpfs");
+    }
+
+    let dir = tempfile::tempdir_in("/dev/shm").unwrap();
+    let durability = raftyard::settings::Durability::None;
+    let node = open(NodeConfig { durability, ..config(dir.path()) }).unwrap();
+    assert!(matches!(raftyard::files::lock_data_dir(dir.path()), Err(PreflightError::InUse { .. })));
+
+    node.shutdown().unwrap();
+    assert!(matches!(open(config(dir.path())), Err(OpenError::Preflight(PreflightError::InMemory { .. }))));
+}
+
+#[test]
 fn directory_on_tmpfs_is_rejected() {
     // This test never writes to the directory, because the node rejects it before creating the lock file.
     let shm = Path::new("/dev/shm");

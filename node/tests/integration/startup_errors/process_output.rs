@@ -61,7 +61,8 @@ fn start(config: &NodeConfig) -> Result<(), String> {
 pub(super) fn outcome(output: &Output) -> Result<(), String> {
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     if output.status.success() {
-        assert_eq!(stderr, "", "the node started, but printed a warning");
+        let is_expected = |line: &str| line.contains("falling back to the epoll I/O driver");
+        assert!(stderr.lines().all(is_expected), "the node started, but printed a warning: {stderr}");
         assert!(String::from_utf8_lossy(&output.stdout).contains(" 1 passed;"), "the entry point did not run");
         return Ok(());
     }

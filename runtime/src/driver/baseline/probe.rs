@@ -1,6 +1,7 @@
 //! Measures the disk and network baselines for a given duration, on an idle host or with concurrent writers.
 
-use super::{FloorError, WARM_UP, durable_writes, over_loopback, raw};
+use super::{FloorError, Rounds, WARM_UP, durable_writes, over_loopback, raw};
+use raftyard_storage::device::IoDriver;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::sync::mpsc;
@@ -17,6 +18,19 @@ pub enum Via {
     Runtime,
     /// Uses blocking calls: `pwritev2` with `RWF_DSYNC` on an `O_DIRECT` file, `send` and `recv`.
     SystemCalls,
+    /// Like `Runtime`, with the given I/O driver.
+    Driver(IoDriver),
+}
+
+impl Via {
+    /// Returns `None` for blocking system calls.
+    pub(super) fn driver(self) -> Option<IoDriver> {
+        match self {
+            Via::Runtime => Some(IoDriver::for_this_host()),
+            Via::SystemCalls => None,
+            Via::Driver(driver) => Some(driver),
+        }
+    }
 }
 
 /// The duration of each measured operation.
@@ -65,7 +79,11 @@ fn beside_writers<T>(
     then: impl FnOnce() -> T,
 ) -> Result<(Vec<Duration>, T), FloorError> {
     let (writing, stop) = (AtomicU16::new(0), AtomicBool::new(false));
-    let write = if via == Via::Runtime { durable_writes } else { raw::durable_writes };
+    let driver = via.driver();
+    let write = |root, writer, should_continue: Rounds<'_>| match driver {
+        Some(driver) => durable_writes(root, driver, writer, should_continue),
+        None => raw::durable_writes(root, writer, should_continue),
+    };
     let run = |writer, done: mpsc::Sender<Vec<Duration>>| {
         let _stop = StopOnDrop(&stop);
         let (mut sampler, mut done, mut first) = (Sampler::new(time), Some(done), true);

@@ -1,22 +1,31 @@
 //! Measures the hardware baseline with blocking system calls and none of a core's code. Any program can reach this
 //! baseline.
 
-use super::{FILE_BYTES, FloorError, MESSAGE_BYTES, Rounds};
+use super::{FILE_BYTES, FloorError, MESSAGE_BYTES, Rounds, lacks_direct_io};
 use raftyard_storage::aligned::AlignedBuf;
+use raftyard_storage::device::write_durably;
 use raftyard_storage::io::BLOCK_BYTES;
 use rustix::fs::OFlags;
-use rustix::io::{ReadWriteFlags, pwritev2};
 use std::fs::File;
-use std::io::{self, IoSlice, Read, Write};
+use std::io::{self, Read, Write};
 use std::net::TcpStream;
+use std::os::fd::AsFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
+
+/// Creates a file for measuring durable writes. Like a log, it uses direct I/O if the filesystem supports that.
+///
+/// # Errors
+/// Fails if the file exists or cannot be created.
+pub fn create_file(path: &Path) -> io::Result<File> {
+    let flags = if path.parent().is_some_and(lacks_direct_io) { OFlags::empty() } else { OFlags::DIRECT };
+    File::options().write(true).create_new(true).custom_flags(flags.bits().cast_signed()).open(path)
+}
 
 pub(super) fn durable_writes(root: PathBuf, writer: u16, should_continue: Rounds<'_>) -> Result<(), FloorError> {
     let path = root.join(format!("raw-{writer}"));
-    let flags = OFlags::DIRECT.bits().cast_signed();
-    let file = File::options().write(true).create_new(true).custom_flags(flags).open(&path)?;
+    let file = create_file(&path)?;
     file.write_all_at(&AlignedBuf::zeroed(FILE_BYTES as usize), 0)?;
     file.sync_all()?;
     File::open(root)?.sync_all()?;
@@ -25,7 +34,7 @@ pub(super) fn durable_writes(root: PathBuf, writer: u16, should_continue: Rounds
         buffer.fill((round % 251) as u8);
         let begin = Instant::now();
         let offset = round * BLOCK_BYTES as u64 % FILE_BYTES;
-        pwritev2(&file, &[IoSlice::new(&buffer)], offset, ReadWriteFlags::DSYNC).map_err(io::Error::from)?;
+        write_durably(file.as_fd(), &buffer, offset)?;
         if !should_continue(begin.elapsed()) {
             break;
         }

@@ -18,6 +18,7 @@ fn untrusted_text_is_escaped() {
     let text = || "<u>\x1b[2J".to_owned();
     let status = Status {
         version: text(),
+        io_driver: Some(text()),
         nodes: vec![NodeRow { address: text(), zone: text(), version: text(), ..NodeRow::default() }],
         problems: vec![Problem { message: text(), ..Problem::default() }],
         ..Status::default()

@@ -2,7 +2,7 @@
 
 use crate::serve::harness::{SingleNode, exchange, send_to};
 use raftyard_testkit::processes::Signal;
-use raftyard_testkit::{TIMEOUT, free_address, wait_until};
+use raftyard_testkit::{TIMEOUT, free_address, skip_without_io_uring, wait_until};
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::thread::sleep;
@@ -70,6 +70,10 @@ fn a_client_that_reads_slowly_is_not_disconnected() {
 
 #[test]
 fn clients_of_a_core_never_wake_the_shared_thread() {
+    if skip_without_io_uring() {
+        return;
+    }
+
     let (node, [shared, core]) = start(&[]);
     let sleeps = || -> u64 {
         let threads = std::fs::read_dir(format!("/proc/{}/task", node.pid())).expect("the process is running");

@@ -320,7 +320,7 @@ impl Churn {
         let listen = self.listen.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(",");
         let directory = self.directory(position);
         let settings = format!("{};{};{};{listen}", self.nodes[position], directory.display(), self.control[position]);
-        spawn_node_process(&mut self.processes, position, node::ENVIRONMENT, &settings);
+        spawn_node_process(&mut self.processes, position, &[(node::ENVIRONMENT, &settings)]);
     }
 
     fn wait_until_serving(&self, position: usize) {
