@@ -120,6 +120,11 @@ fi
 # Run the core's tests again, with engines instead of state machines that run on the core. Selecting the whole workspace
 # reuses the build above.
 RAFTYARD_TEST_ENGINES=1 step cargo test --workspace --locked --test core -- --skip driver::
+# Run the tests of the device and the transport and the kill campaign again, on the other I/O drivers.
+step python3 scripts/restricted.py cargo test --workspace --locked --test integration -- device:: transport:: \
+    busy_polling::a_core_serves crashes::nothing_acknowledged_is_lost_when_processes --skip io_uring_probe
+RAFTYARD_IO_DRIVER=epoll step cargo test --workspace --locked --lib -- driver::ring:: driver::incoming:: --skip eventfd
+RAFTYARD_IO_DRIVER=epoll_buffered step cargo test --workspace --locked --test integration -- device:: --skip io_uring_probe
 # Test the beacon against Python members, using the binary that the tests built.
 step bash scripts/beacon.sh python target/debug/raftyard
 step bash bindings/test.sh
