@@ -14,6 +14,8 @@ PATHS = {
     "cluster": "`Cluster`, sent to the leader's node",
     "forwarded": "`Cluster`, all sent to one node",
 }
+DRIVERS = ["io_uring", "epoll", "epoll_buffered"]
+DRIVER_LOADS = [1, 64, 1024]
 GROUP_COUNTS = [1000, 10_000, 100_000]
 CLOSED_LOOPS = [f"--path {path} --concurrency 1" for path in PATHS if path != "engine"]
 OPEN_LOOPS = ["--path store --rate 500 --nodes 1", "--path store --rate 5000"]
@@ -57,6 +59,24 @@ def path_table(results: Results) -> str:
 
     headings = ["Path", "Writes per second", "CPU per write (µs)", "Relative CPU", "p50 (ms)", "p99 (ms)"]
     return table(headings, map(row, PATHS))
+
+
+def driver_steps() -> list[Step]:
+    return [
+        _step(f"{driver} {load}", f"--path store --concurrency {load} --io-driver {driver}")
+        for load in DRIVER_LOADS
+        for driver in DRIVERS
+    ]
+
+
+def driver_table(results: Results) -> str:
+    def row(load: int, driver: str) -> list[str]:
+        case = f"{driver} {load}"
+        ratios = (results.ratio(case, f"io_uring {load}", figure) for figure in ("rate", "p50_us", "cpu_us"))
+        return [f"`{driver}`", f"{load:,}", with_spread(results, case, "rate"), *map(number, ratios)]
+
+    headings = ["Driver", "In flight", "Writes per second", "Relative throughput", "Relative p50", "Relative CPU"]
+    return table(headings, (row(load, driver) for load in DRIVER_LOADS for driver in DRIVERS))
 
 
 def latency_steps() -> list[Step]:

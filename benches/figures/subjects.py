@@ -30,6 +30,7 @@ class Subject:
 # Each name is also that of a region in PAGE.
 SUBJECTS = {
     "paths": Subject(bench.path_steps, bench.path_table),
+    "drivers": Subject(bench.driver_steps, bench.driver_table),
     "rivals": Subject(comparison.steps, comparison.full_table),
     "bindings": Subject(bindings.steps, bindings.full_table),
     "groups": Subject(bench.group_steps, bench.group_table),
