@@ -1,6 +1,6 @@
 //! The `raftyard` program. [`cli`] dispatches each command to the crate that implements it.
 
-#![forbid(unsafe_code)]
+#![deny(unsafe_code)]
 
 mod cli;
 
@@ -12,5 +12,17 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    #[cfg(target_env = "gnu")]
+    share_one_malloc_arena();
+
     cli::run(std::env::args_os())
+}
+
+/// glibc would reserve 64 MiB of address space for each thread, although only glibc itself uses that allocator. Under
+/// `ulimit -v`, threads that start on demand would take the memory that the server has already promised to its keys.
+#[cfg(target_env = "gnu")]
+#[expect(unsafe_code)]
+fn share_one_malloc_arena() {
+    // SAFETY: the call takes no pointer, and no other thread is running yet.
+    unsafe { libc::mallopt(libc::M_ARENA_MAX, 1) };
 }

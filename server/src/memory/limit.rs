@@ -68,7 +68,7 @@ pub(super) fn available() -> Option<u64> {
         .min()
 }
 
-/// The address space that cannot hold data. Most of it is the 64 MiB that glibc reserves for each thread.
+/// The address space that cannot hold data, such as code and reserved ranges.
 fn unusable_bytes(read: &impl Fn(&Path) -> Option<String>) -> Option<u64> {
     let status = read(Path::new("/proc/self/status"))?;
     field_bytes(&status, "VmSize:")?.checked_sub(field_bytes(&status, "VmData:")?)
