@@ -144,7 +144,7 @@ fn run() -> Result<(), BoxError> {
     let mut nodes = Vec::new();
     for (&node, &listen) in &peers {
         let data_dir = format!("{DIRECTORY}/log-{node}");
-        let builder = Node::builder(node, data_dir).listen(listen).peers(peers.clone()).pin(false);
+        let builder = Node::builder(node, data_dir).listen(listen).peers(peers.clone());
         let open_engine = move |group| try_io(|| Counters::open(&format!("{DIRECTORY}/{node}-{group}.redb")));
         let node = builder.apply_threads(2).open_engines(open_engine)?;
         match node.create_group(GroupConfig { group, configuration: members.clone(), preferred_leader: None }).wait() {

@@ -61,7 +61,8 @@ pub struct NodeConfig {
     /// change this number, the next startup redistributes the groups among the cores. During that startup, the node
     /// copies the log of each group that moves to another core. Default: 1.
     pub cores: u16,
-    /// Whether to pin each core's thread to a separate CPU. Turn this off if several nodes share a host. Default: true.
+    /// Whether to pin each core's thread to a separate CPU. The cores take the first CPUs on which the opening thread
+    /// may run, so turn this on only if the node has a dedicated host or CPU set. Default: false.
     pub pin: bool,
     /// Whether commands are fsynced before they are acknowledged. Default: Sync.
     pub durability: Durability,
@@ -267,7 +268,7 @@ impl Default for NodeConfig {
             listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
             peers: BTreeMap::new(),
             cores: 1,
-            pin: true,
+            pin: false,
             durability: Durability::Sync,
             write_mode: WriteMode::Adaptive,
             wal_depth: wal.depth,

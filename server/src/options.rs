@@ -393,8 +393,7 @@ impl Default for Options {
                 in_flight_bytes_max: 256 << 20,
                 client_timeout: Duration::from_secs(30),
             },
-            // Pinning is off by default, because several nodes on one host would all use the same first CPUs.
-            node: NodeConfig { pin: false, ..NodeConfig::default() },
+            node: NodeConfig::default(),
             busy_poll: Duration::ZERO,
             io_driver: IoDriver::Auto,
             wal_index_bytes_max: None,

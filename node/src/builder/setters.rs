@@ -89,8 +89,8 @@ impl NodeBuilder {
         /// Sets the number of cores. A core is a thread with its own write-ahead log. Default: 1.
         cores: u16,
 
-        /// Sets whether each core is pinned to a separate CPU. Turn this off if several nodes share a host.
-        /// Default: true.
+        /// Sets whether each core is pinned to a separate CPU. Turn this on only if the node has a dedicated host or
+        /// CPU set. Default: false.
         pin: bool,
     }
 
