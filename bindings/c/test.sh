@@ -56,7 +56,7 @@ grep -q raftyard_group_propose nulls.c
 # shellcheck disable=SC2016
 sed -n '/^```c$/,/^```$/{/^```/!p}' "$here/../../docs/library/c.md" >page.c
 
-for source in nulls.c "$here"/tests/{groups,cluster,mistakes,threads}.c "$here/../bench/bench.c"; do
+for source in nulls.c "$here"/tests/{groups,cluster,exits,mistakes,threads}.c "$here/../bench/bench.c"; do
     build raftyard "$source"
 done
 PKG_CONFIG_PATH="$work/a prefix/lib/pkgconfig" build raftyard page.c
@@ -66,6 +66,7 @@ run nodes
 run groups
 run groups store
 run cluster
+run exits
 run mistakes
 run threads
 diff <(setarch -R ./page && setarch -R ./page || echo failed) <(printf 'the counter is %s\n' 1 2)

@@ -1,9 +1,7 @@
 //! Time and threads. All other code reaches them through [`Environment`], so that the simulator can run it deterministically.
 
-use futures_lite::future::{block_on, or};
 use raftyard_node::Pending;
-use raftyard_node::service::clock;
-use raftyard_node::settings::NodeConfig;
+use raftyard_node::service::{block_on, block_until, clock};
 use std::cell::Cell;
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
@@ -150,13 +148,7 @@ impl<T> Operation<T> {
     /// # Errors
     /// If the timeout expires, returns the operation. Wait again to continue it, or drop it to cancel it.
     pub fn wait_timeout(mut self, timeout: Duration) -> Result<T, Operation<T>> {
-        let completed = async { Some((&mut self).await) };
-        let expired = async {
-            futures_timer::Delay::new(timeout.min(NodeConfig::DURATION_MAX)).await;
-            None
-        };
-
-        let result = block_on(or(completed, expired));
+        let result = block_until(&mut self, std::time::Instant::now().checked_add(timeout));
         Pending::ready(result).wait().ok_or(self)
     }
 }

@@ -26,6 +26,7 @@ pub mod status;
 pub mod store;
 pub mod testing;
 
+mod blocking;
 mod builder;
 mod config;
 mod create_groups;

@@ -1,6 +1,7 @@
 //! The pending reply to a request that was sent to a core. It is a future for any executor, and a thread can also block
 //! on it.
 
+use crate::blocking::{block_on, block_until};
 use crate::shutdown::{record_await, record_blocking_wait};
 use futures_timer::Delay;
 use oneshot::RecvTimeoutError;
@@ -77,7 +78,7 @@ impl<T> Pending<T> {
             State::Ready(result) => return result,
             State::Timed(timed) => return timed.wait(),
             State::Sent(receiver) => receiver.recv(),
-            State::Polled(mut receiver) => block_on_polled(&mut receiver, None).expect("there is no deadline"),
+            State::Polled(receiver) => block_on(receiver),
             State::Done => panic!("{ALREADY_TAKEN}"),
         };
         received.unwrap_or_else(|_| (self.lost)())
@@ -108,7 +109,7 @@ impl<T> Pending<T> {
                 Err(RecvTimeoutError::Timeout) => return Err(Pending { state: State::Sent(receiver), lost }),
                 received => received.ok(),
             },
-            State::Polled(mut receiver) => match block_on_polled(&mut receiver, Instant::now().checked_add(timeout)) {
+            State::Polled(mut receiver) => match block_until(&mut receiver, Instant::now().checked_add(timeout)) {
                 None => return Err(Pending { state: State::Polled(receiver), lost }),
                 Some(received) => received.ok(),
             },
@@ -143,29 +144,6 @@ impl<T> Timed<T> {
 
         *state = State::Timed(self);
         Poll::Pending
-    }
-}
-
-/// Polls a future to completion with a waker that unparks this thread. This is needed because a channel that was polled
-/// has registered a waker, and no longer supports a blocking receive. Returns `None` if the deadline passes first.
-pub(crate) fn block_on_polled<F: Future + Unpin>(future: &mut F, deadline: Option<Instant>) -> Option<F::Output> {
-    struct Unpark(std::thread::Thread);
-    impl std::task::Wake for Unpark {
-        fn wake(self: std::sync::Arc<Self>) {
-            self.0.unpark();
-        }
-    }
-    let waker = std::sync::Arc::new(Unpark(std::thread::current())).into();
-    let mut context = Context::from_waker(&waker);
-    loop {
-        if let Poll::Ready(received) = Pin::new(&mut *future).poll(&mut context) {
-            return Some(received);
-        }
-        match deadline.map(|deadline| deadline.saturating_duration_since(Instant::now())) {
-            Some(Duration::ZERO) => return None,
-            Some(remaining) => std::thread::park_timeout(remaining),
-            None => std::thread::park(),
-        }
     }
 }
 

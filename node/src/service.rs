@@ -4,6 +4,7 @@ use crate::Node;
 use std::any::Any;
 use std::fmt::Debug;
 
+pub use crate::blocking::{block_on, block_until};
 pub use raftyard_runtime::affiliation::{Affiliation, Conflict, Credentials};
 pub use raftyard_runtime::cause::{io_cause, io_error};
 pub use raftyard_runtime::deadline::Deadline;

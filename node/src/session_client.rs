@@ -1,7 +1,7 @@
 //! A client that proposes the commands of a session and retries them safely.
 
+use crate::blocking::block_on;
 use crate::errors::{Cause, ForwardError, Limit, NoReply, NotHandled, Overload};
-use crate::pending::block_on_polled;
 use crate::shutdown::record_blocking_wait;
 use crate::time_limit::core_deadline;
 use crate::{
@@ -412,7 +412,7 @@ impl SessionPropose<'_> {
     /// # Errors
     /// The [`SessionProposeError`] states whether the command may have been applied.
     pub fn wait(mut self) -> Result<Applied, SessionProposeError> {
-        let outcome = block_on_polled(&mut self, None).expect("a wait without a time limit returns a result");
+        let outcome = block_on(&mut self);
         record_blocking_wait();
         outcome
     }

@@ -1,12 +1,12 @@
 //! Converts the errors and the panics of the Rust library to codes and messages.
 
 use crate::codes::*;
+use crate::last_error;
 use crate::values::c_string;
 use raftyard_cluster::{OperationError, Rejection, RequestError};
 use raftyard_node::NodeId;
 use raftyard_node::errors::*;
-use std::cell::RefCell;
-use std::ffi::{CString, c_char};
+use std::ffi::c_char;
 use std::fmt::Display;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -24,22 +24,17 @@ pub(crate) struct Error {
     pub(crate) retry_after: Option<Duration>,
 }
 
-thread_local! {
-    static LAST_ERROR: RefCell<CString> = RefCell::default();
-}
-
 /// Returns the message of the last function that has failed on this thread. The text is valid until another function
 /// fails on it.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_last_error() -> *const c_char {
-    LAST_ERROR.try_with(|text| text.borrow().as_ptr()).unwrap_or(c"".as_ptr())
+    last_error::get()
 }
 
 /// Runs the body of an entry point.
 pub(crate) fn guard(body: impl FnOnce() -> Result<()>) -> Code {
     let Err(error) = catch_panic(body) else { return RAFTYARD_OK };
-    // The variable is already destroyed if a C++ destructor calls the library while its thread exits.
-    let _ = LAST_ERROR.try_with(|text| text.replace(c_string(&error.message)));
+    last_error::set(&c_string(&error.message));
     error.code
 }
 

@@ -42,6 +42,7 @@ pub mod status;
 pub mod storage;
 
 mod addresses;
+mod last_error;
 mod sender;
 mod settings;
 

@@ -7,8 +7,9 @@ use crate::node::Node;
 use crate::outcome::{Fields, Outcome};
 use crate::queue::{Queue, Results};
 use crate::sender::Sender;
-use futures_lite::future::{block_on, or};
+use futures_lite::future::or;
 use futures_util::{FutureExt, Stream, StreamExt};
+use raftyard_node::service::block_on;
 use std::future::poll_fn;
 use std::ptr;
 

@@ -5,6 +5,12 @@ use rustix::event::{EventfdFlags, eventfd};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
+#[cfg(feature = "executor")]
+thread_local! {
+    /// The id of this thread, if it runs a core. Unlike `std::thread::current`, this also works while a thread exits.
+    static CORE_THREAD: std::cell::Cell<Option<std::thread::ThreadId>> = const { std::cell::Cell::new(None) };
+}
+
 /// An eventfd.
 #[derive(Debug)]
 pub(super) struct Notifier(OwnedFd);
@@ -19,9 +25,11 @@ impl Notifier {
     pub(super) fn waker(self) -> impl Fn() + Send + Sync + 'static {
         #[cfg(feature = "executor")]
         let thread = std::thread::current().id();
+        #[cfg(feature = "executor")]
+        CORE_THREAD.set(Some(thread));
         move || {
             #[cfg(feature = "executor")]
-            if std::thread::current().id() == thread && super::tasks::wake_here() {
+            if CORE_THREAD.get() == Some(thread) && super::tasks::wake_here() {
                 return;
             }
             self.ring();

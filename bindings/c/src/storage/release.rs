@@ -2,8 +2,9 @@
 //! even under a queue's lock.
 
 use super::{State, notify};
+use raftyard_node::service::block_until;
 use std::ffi::c_void;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 pub(super) type ReleaseCallback = Option<unsafe extern "C" fn(*mut c_void)>;
 
@@ -38,7 +39,8 @@ impl InUse {
 impl Releaser {
     /// Returns false if the storage is still in use after `timeout`.
     pub(crate) fn release_within(&self, timeout: Duration) -> bool {
-        !matches!(self.0.recv_timeout(timeout), Err(flume::RecvTimeoutError::Timeout))
+        // The channel's blocking methods panic on a thread that is exiting.
+        block_until(&mut self.0.recv_async(), Instant::now().checked_add(timeout)).is_some()
     }
 }
 
