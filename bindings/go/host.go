@@ -9,6 +9,7 @@ import (
 	"io"
 	"net/http"
 	"sync"
+	"time"
 )
 
 // Maximum size of the body of an HTTP request, which is an operator's command.
@@ -80,10 +81,25 @@ func (h *host) Close() error {
 	return h.closeError
 }
 
+// CloseGracefully hands this node's leaders to other nodes, waits for that for at most timeout, and then calls Close.
+// Use it when your process is asked to terminate, so that writers on other nodes need not wait for elections.
+//
+// The node keeps serving during the handover, and does not wait for a group that no other voter can lead. If the timeout
+// expires, the node only logs a warning.
+func (h *host) CloseGracefully(timeout time.Duration) error {
+	// The request fails only if the timeout expires or the node is already closed.
+	_ = h.await(context.Background(), func(n *C.raftyard_node, r C.raftyard_reply) {
+		C.raftyard_node_hand_over(n, cMicroseconds(max(timeout, 0)), r)
+	})
+
+	return h.Close()
+}
+
 // Port returns the port on which the node's first core listens.
 func (h *host) Port() int { return h.port }
 
-// SetDraining starts or stops handing this node's leaderships to other voters. Drain a node before you close it.
+// SetDraining starts or stops handing this node's leaderships to other voters. Close waits up to five seconds
+// for that. CloseGracefully does both with your own timeout.
 func (h *host) SetDraining(draining bool) error {
 	return h.use(func(n *C.raftyard_node) C.raftyard_code { return C.raftyard_node_set_draining(n, C.bool(draining)) })
 }

@@ -476,6 +476,15 @@ impl Cluster {
         self.node.shutdown()
     }
 
+    /// Hands this node's leaders to other nodes, waits for that for at most `timeout`, and then stops the node. Writers
+    /// on other nodes then need not wait for elections. See [`Node::shutdown_gracefully`].
+    ///
+    /// # Errors
+    /// Returns the errors of [`shutdown`](Cluster::shutdown). An expired timeout is only logged.
+    pub fn shutdown_gracefully(self, timeout: Duration) -> Result<(), CoreLost> {
+        self.into_node().shutdown_gracefully(timeout)
+    }
+
     /// Gives the other nodes a moment to show that this node must not start. The same checks continue in the background.
     fn check_with_peers(self) -> Result<Cluster, OpenError> {
         let started = Instant::now();

@@ -34,6 +34,7 @@ mod delivery;
 mod forwarding;
 mod founding;
 mod group;
+mod handover;
 mod io_driver;
 mod log_reader;
 mod node;

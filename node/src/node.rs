@@ -5,6 +5,7 @@ use crate::config::NodeConfig;
 use crate::create_groups::CreateGroups;
 use crate::delivery::send_request;
 use crate::group::GroupHandle;
+use crate::handover::Handover;
 use crate::options::NodeOptions;
 use crate::pending::Pending;
 use crate::preflight::DataDirLock;
@@ -33,7 +34,7 @@ const LOG_TARGET: &str = "raftyard::node";
 ///
 /// # Shutdown
 /// Call [`shutdown`](Node::shutdown), or await [`begin_shutdown`](Node::begin_shutdown), if you need to know when the
-/// node has stopped.
+/// node has stopped. [`shutdown_gracefully`](Node::shutdown_gracefully) first hands the node's leaders to other nodes.
 ///
 /// Dropping a node also shuts it down, and normally blocks until the shutdown is complete. On an async executor's
 /// thread, the shutdown runs in the background instead, and the next node that this process opens waits for it.
@@ -498,8 +499,8 @@ impl Node {
         self.notify_cores(|| Request::LimitSnapshots { bytes_per_second });
     }
 
-    /// Starts or stops draining. A draining node transfers all its leaderships to other voters. Drain a node before you
-    /// stop or remove it.
+    /// Starts or stops draining. A draining node transfers all its leaderships to other voters. Its shutdown waits up
+    /// to five seconds for that. [`shutdown_gracefully`](Node::shutdown_gracefully) does both with your own timeout.
     ///
     /// This method returns immediately. To follow the progress, watch [`CoreStatus::leads`] in [`load`](Node::load).
     /// While a group's leadership is being transferred, its proposals wait. After the transfer, those proposals fail
@@ -511,6 +512,7 @@ impl Node {
     ///
     /// Even without this call, a core transfers its leaderships when its disk is full.
     pub fn set_draining(&self, draining: bool) {
+        self.router.set_handover_due(draining);
         self.notify_cores(|| Request::Drain { draining });
     }
 
@@ -527,7 +529,7 @@ impl Node {
         self.notify_cores(|| Request::Retire { node });
     }
 
-    fn notify_cores(&self, build_request: impl Fn() -> Request) {
+    pub(crate) fn notify_cores(&self, build_request: impl Fn() -> Request) {
         for mailbox in self.mailboxes() {
             // A core that has stopped does not need the notification.
             drop(mailbox.post(build_request()));
@@ -573,7 +575,7 @@ impl Node {
     /// Shuts the node down, and blocks until all cores have stopped.
     ///
     /// The node rejects new proposals and completes the proposals in flight. A proposal that does not complete in time
-    /// fails with `Unknown`.
+    /// fails with `Unknown`. A [draining](Node::set_draining) node first gets five seconds to hand over its leaders.
     ///
     /// An engine that runs on the thread pool finishes its current call. An engine that runs on a core gets ten seconds
     /// to finish. If the engine is still waiting for a future after those ten seconds, Raftyard cancels the call by
@@ -612,17 +614,26 @@ impl Node {
         Pending::sent(receiver, || Err(CoreLost::ThreadPanicked))
     }
 
-    /// Asks all cores to stop before waiting for any core, so that they shut down in parallel.
     fn stop_cores(&mut self) -> StoppingNode {
-        self.service.iter_mut().for_each(|service| service.stop());
-        self.cores.iter().for_each(CoreRunning::shut_down);
-        StoppingNode {
+        let handover = if self.cores.is_empty() { None } else { self.due_handover() };
+        self.stop_after(handover)
+    }
+
+    /// Without a handover, the cores are asked to stop at once.
+    pub(crate) fn stop_after(&mut self, handover: Option<Handover>) -> StoppingNode {
+        let mut stopping = StoppingNode {
+            handover,
             cores: std::mem::take(&mut self.cores),
             router: Arc::clone(&self.router),
             service: self.service.take(),
             _lock: self.lock.take(),
             timeout: self.close_timeout,
+        };
+
+        if stopping.handover.is_none() {
+            stopping.request_stop();
         }
+        stopping
     }
 }
 

@@ -14,6 +14,7 @@ use crate::status::GroupStatus;
 use bytes::Bytes;
 
 pub use crate::create_groups::CreateGroups;
+pub use crate::handover::Handover;
 pub use crate::node::Shutdown;
 pub use crate::propose_within::ProposeWithin;
 pub use crate::statuses::Statuses;

@@ -1,6 +1,7 @@
 //! The shutdown of a node. A node that is dropped on a thread that must not block shuts down on a separate thread. The next
 //! node of this process waits for that thread, because it may need the same directory, ports and engines.
 
+use crate::handover::Handover;
 use crate::preflight::DataDirLock;
 use crate::service::Service;
 use raftyard_runtime::cause::{Cause, io_error};
@@ -15,8 +16,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-/// A node whose cores were asked to stop. Dropping it waits for them.
+/// A node that is shutting down. Dropping it waits for the cores.
 pub(crate) struct StoppingNode {
+    /// While this is set, the cores have not been asked to stop.
+    pub(crate) handover: Option<Handover>,
     pub(crate) cores: Vec<CoreRunning>,
     pub(crate) router: Arc<Cores>,
     pub(crate) service: Option<Box<dyn Service>>,
@@ -27,8 +30,19 @@ pub(crate) struct StoppingNode {
 }
 
 impl StoppingNode {
+    /// Asks all cores to stop before waiting for any core, so that they shut down in parallel.
+    pub(crate) fn request_stop(&mut self) {
+        self.service.iter_mut().for_each(|service| service.stop());
+        self.cores.iter().for_each(CoreRunning::shut_down);
+    }
+
     /// Blocks until the node has stopped and its directory is free, or until the timeout expires.
     pub(crate) fn wait(mut self) -> Result<(), CoreLost> {
+        if let Some(handover) = self.handover.take() {
+            handover.wait();
+            self.request_stop();
+        }
+
         let current = Arc::new(AtomicU16::new(0));
         let Some(timeout) = self.timeout else { return self.join(&current) };
         let ((sender, receiver), router, shared) = (mpsc::channel(), Arc::clone(&self.router), Arc::clone(&current));

@@ -206,6 +206,7 @@ impl TestCluster {
     /// ```
     pub fn lose_power(&self, mut node: Node) {
         node.abort_service();
+        node.router().set_handover_due(false);
         self.simulation.network.lose_power(node.id());
         drop(node.shutdown());
     }

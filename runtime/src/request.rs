@@ -381,6 +381,11 @@ pub enum Request {
         /// Receives the result.
         reply: Reply<Result<Vec<bool>, Unavailable>>,
     },
+    /// Report whether a draining core should keep running, because stopping it now would cause avoidable elections.
+    IsHandingOver {
+        /// Receives the result.
+        reply: Reply<bool>,
+    },
     /// Report what this node knows of a group, for [`create_or_join`](crate::founding::create_or_join).
     Presence {
         /// The group.
@@ -547,6 +552,8 @@ pub enum Answer {
     Locate(Reply<Result<GroupLocation, Unavailable>>, Result<GroupLocation, Unavailable>),
     /// The reply to [`Request::HasRemovals`].
     HasRemovals(Reply<Result<Vec<bool>, Unavailable>>, Result<Vec<bool>, Unavailable>),
+    /// The reply to [`Request::IsHandingOver`].
+    IsHandingOver(Reply<bool>, bool),
     /// The reply to [`Request::Load`].
     Load(LoadReply, Result<Vec<CoreStatus>, Unavailable>),
     /// The reply to [`Request::Health`].
@@ -589,6 +596,7 @@ impl Answer {
             Answer::Presence(reply, result) => drop(reply.send(result)),
             Answer::Locate(reply, result) => drop(reply.send(result)),
             Answer::Load(reply, result) => drop(reply.send(result)),
+            Answer::IsHandingOver(reply, result) => drop(reply.send(result)),
             Answer::HasRemovals(reply, result) => drop(reply.send(result)),
             Answer::Health(reply, result) => drop(reply.send(result)),
             Answer::StatusQuery(reply, result) => drop(reply.send(result)),

@@ -49,6 +49,7 @@ impl Request {
             | Request::CheckMembers { .. }
             | Request::Load { .. }
             | Request::HasRemovals { .. }
+            | Request::IsHandingOver { .. }
             | Request::Health { .. }
             | Request::StatusQuery { .. }
             | Request::Core(_)
@@ -108,6 +109,7 @@ impl Request {
             Request::Presence { reply, .. } => Answer::Presence(reply, Err(why)),
             Request::Locate { reply, .. } => Answer::Locate(reply, Err(why)),
             Request::Load { reply } => Answer::Load(reply, Err(why)),
+            Request::IsHandingOver { reply } => Answer::IsHandingOver(reply, false),
             Request::HasRemovals { reply } => Answer::HasRemovals(reply, Err(why)),
             Request::Health { reply } => Answer::Health(reply, Err(why)),
             Request::StatusQuery { reply, .. } | Request::StatusQueryOf { reply, .. } => {

@@ -1055,6 +1055,17 @@ raftyard_code raftyard_open_engines(const struct raftyard_options *options,
 // the process.
 raftyard_code raftyard_node_shutdown(const struct raftyard_node *node);
 
+// Calls `raftyard_node_hand_over`, waits for it, and then calls `raftyard_node_shutdown`. Use this when your process is
+// asked to terminate, but not in the signal handler itself. If the timeout expires, the node only logs a warning.
+raftyard_code raftyard_node_shutdown_gracefully(const struct raftyard_node *node, uint64_t timeout_us);
+
+// Starts draining, and completes when other nodes lead this node's groups. It does not wait for a group that no other
+// voter can lead, and fails with `RAFTYARD_TIMED_OUT` after `timeout_us`, where 0 means no wait. The node keeps
+// serving and draining, and a later shutdown does not wait again.
+raftyard_code raftyard_node_hand_over(const struct raftyard_node *node,
+                                      uint64_t timeout_us,
+                                      struct raftyard_reply reply);
+
 // Shuts the node down if it is running, and frees the handle. No other thread may be using the handle, except for
 // callbacks.
 void raftyard_node_free(struct raftyard_node *node);
@@ -1077,7 +1088,8 @@ raftyard_code raftyard_node_subscribe_missing_peers(const struct raftyard_node *
 // start.
 raftyard_code raftyard_node_retire_peer(const struct raftyard_node *node, uint64_t peer);
 
-// Starts or stops handing all of this node's leaderships to other voters. Drain a node before you shut it down.
+// Starts or stops handing all of this node's leaderships to other voters. The shutdown of a draining node waits up
+// to five seconds for that.
 raftyard_code raftyard_node_set_draining(const struct raftyard_node *node, bool is_draining);
 
 // Limits the bandwidth of the snapshots that this node sends, and separately of those that it receives. The limit

@@ -2,12 +2,12 @@
 
 use crate::addresses::{Addresses, resolve};
 use crate::calls::OpenCalls;
-use crate::codes::{Code, RAFTYARD_ENGINE_TIMED_OUT, RAFTYARD_UNSUPPORTED};
+use crate::codes::{Code, RAFTYARD_ENGINE_TIMED_OUT, RAFTYARD_TIMED_OUT, RAFTYARD_UNSUPPORTED};
 use crate::error::{Error, Result, guard, required};
 use crate::options::{GroupTable, Options};
 use crate::outcome::Outcome;
 use crate::queue::{Queue, complete_requests};
-use crate::reply::subscribe;
+use crate::reply::{Reply, subscribe};
 use crate::storage::engine::{EngineCallbacks, Engines};
 use crate::storage::partitions::{ForeignPartitions, PartitionCallbacks};
 use crate::storage::release::{self, Releaser};
@@ -18,6 +18,7 @@ use crate::{lock, logging};
 use futures_util::StreamExt;
 use raftyard_cluster::admin::Admin;
 use raftyard_cluster::{Buffers, Cluster};
+use raftyard_node::requests::Handover;
 use raftyard_node::settings::NodeTls;
 use raftyard_node::{Bytes, NodeBuilder, NodeId};
 use std::ffi::c_void;
@@ -123,6 +124,34 @@ pub extern "C" fn raftyard_node_shutdown(node: Option<&Node>) -> Code {
     guard(|| required("node", node)?.shut_down())
 }
 
+/// Calls `raftyard_node_hand_over`, waits for it, and then calls `raftyard_node_shutdown`. Use this when your process is
+/// asked to terminate, but not in the signal handler itself. If the timeout expires, the node only logs a warning.
+#[unsafe(no_mangle)]
+pub extern "C" fn raftyard_node_shutdown_gracefully(node: Option<&Node>, timeout_us: u64) -> Code {
+    guard(|| {
+        let node = required("node", node)?;
+        if let Ok(handover) = node.hand_over(timeout_us) {
+            handover.wait();
+        }
+
+        node.shut_down()
+    })
+}
+
+/// Starts draining, and completes when other nodes lead this node's groups. It does not wait for a group that no other
+/// voter can lead, and fails with `RAFTYARD_TIMED_OUT` after `timeout_us`, where 0 means no wait. The node keeps
+/// serving and draining, and a later shutdown does not wait again.
+#[unsafe(no_mangle)]
+pub extern "C" fn raftyard_node_hand_over(node: Option<&Node>, timeout_us: u64, reply: Reply) -> Code {
+    let timed_out =
+        || Error::new(RAFTYARD_TIMED_OUT, "the leadership transfers did not finish in time").retryable_if(true);
+
+    reply.deliver(node, |node| {
+        let handover = node.hand_over(timeout_us)?;
+        Ok(async move { handover.await.then_some(()).ok_or_else(timed_out) })
+    })
+}
+
 /// Shuts the node down if it is running, and frees the handle. No other thread may be using the handle, except for
 /// callbacks.
 #[unsafe(no_mangle)]
@@ -178,7 +207,8 @@ pub extern "C" fn raftyard_node_retire_peer(node: Option<&Node>, peer: u64) -> C
     guard(|| required("node", node)?.groups().map(|node| node.retire_node(NodeId(peer))))
 }
 
-/// Starts or stops handing all of this node's leaderships to other voters. Drain a node before you shut it down.
+/// Starts or stops handing all of this node's leaderships to other voters. The shutdown of a draining node waits up
+/// to five seconds for that.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_node_set_draining(node: Option<&Node>, is_draining: bool) -> Code {
     guard(|| required("node", node).map(|node| node.requests.set_draining(is_draining)))
@@ -335,10 +365,19 @@ impl Node {
         read(self.running.read().unwrap_or_else(PoisonError::into_inner).as_ref().ok_or_else(Error::stopped)?)
     }
 
+    fn hand_over(&self, timeout_us: u64) -> Result<Handover> {
+        self.if_running(|| self.requests.hand_over(Duration::from_micros(timeout_us)))
+    }
+
     fn shut_down(&self) -> Result<()> {
         let stop = || {
-            let (started, running) =
-                (Instant::now(), self.running.write().unwrap_or_else(PoisonError::into_inner).take());
+            // The node still serves during the handover, whose time does not count towards `engine_close_timeout`.
+            if let Some(handover) = self.requests.due_handover() {
+                handover.wait();
+            }
+
+            let started = Instant::now();
+            let running = self.running.write().unwrap_or_else(PoisonError::into_inner).take();
             let stopped = running.map_or(Ok(()), |running| match running {
                 Running::Groups(node) => node.shutdown(),
                 Running::Cluster(cluster) => cluster.shutdown(),

@@ -13,7 +13,7 @@ static void run_node(void) {
     CHECK(number_in(last->data) == before + 1);
     FAILS(raftyard_node_limit_snapshots(node, 0), RAFTYARD_INVALID_ARGUMENT, "bytes_per_second");
 
-    OK(raftyard_node_shutdown(node));
+    OK(raftyard_node_shutdown_gracefully(node, UINT64_MAX));
     raftyard_node_free(node);
 }
 

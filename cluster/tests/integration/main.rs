@@ -9,6 +9,7 @@ mod corruptible;
 mod creation;
 mod deadlines;
 mod faulty;
+mod handover;
 mod identity;
 mod lost_stores;
 mod nodes;

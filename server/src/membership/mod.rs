@@ -184,16 +184,6 @@ impl Membership {
         self.all_upgraded.load(Ordering::Relaxed)
     }
 
-    /// The members that have reported that they are shutting down.
-    pub(super) fn shutting_down(&self) -> Vec<NodeId> {
-        let cluster_state = self.cluster_state();
-        cluster_state
-            .serving()
-            .filter(|report| report.phase == Phase::Leaving)
-            .map(|report| NodeId(report.node))
-            .collect()
-    }
-
     /// Whether this node has been removed from the cluster.
     pub(super) fn is_removed(&self) -> bool {
         self.topology().is_some_and(|topology| topology.removed.contains(&self.own().0))

@@ -134,7 +134,6 @@ public:
         then.subscribe(raftyard_node_subscribe_missing_peers, handle());
     }
     void retire_peer(uint64_t peer) const { detail::check(raftyard_node_retire_peer(handle(), peer)); }
-    void set_draining(bool is_draining) const { detail::check(raftyard_node_set_draining(handle(), is_draining)); }
 
     // Messages between your programs on different nodes.
     template <class Reply = Wait>

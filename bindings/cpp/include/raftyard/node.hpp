@@ -46,6 +46,14 @@ class BasicNode {
 public:
     // Unlike the destructor, this reports a failure, and other threads may still be using the node.
     void shutdown() const { detail::check(raftyard_node_shutdown(handle())); }
+    // Hands this node's leaders to other nodes, waits for that for at most `timeout`, and then shuts the node down.
+    void shutdown_gracefully(std::chrono::microseconds timeout) const {
+        detail::check(raftyard_node_shutdown_gracefully(handle(), detail::microseconds(timeout)));
+    }
+    template <class Reply = Wait> auto hand_over(std::chrono::microseconds timeout, Reply reply = {}) const {
+        return reply.send(raftyard_node_hand_over, handle(), detail::microseconds(timeout));
+    }
+    void set_draining(bool is_draining) const { detail::check(raftyard_node_set_draining(handle(), is_draining)); }
     uint16_t port() const { return raftyard_node_port(handle()); }
     void limit_snapshots(uint64_t bytes_per_second) const {
         detail::check(raftyard_node_limit_snapshots(handle(), bytes_per_second));

@@ -101,6 +101,7 @@ impl Core {
             | Request::Locate { .. }
             | Request::Load { .. }
             | Request::HasRemovals { .. }
+            | Request::IsHandingOver { .. }
             | Request::Health { .. }
             | Request::StatusQuery { .. }
             | Request::StatusQueryOf { .. } => self.handle_status_request(request),
@@ -302,6 +303,10 @@ impl Core {
             Request::HasRemovals { reply } => {
                 let has_removals = self.host.log.wal.removed().next().is_some();
                 self.host.cx.answer(Answer::HasRemovals(reply, Ok(vec![has_removals])));
+            }
+            Request::IsHandingOver { reply } => {
+                let is_handing_over = self.leadership.draining.is_handing_over(&self.host.handover_view());
+                self.host.cx.answer(Answer::IsHandingOver(reply, is_handing_over));
             }
             Request::Health { reply } => {
                 let load = self.core_status();

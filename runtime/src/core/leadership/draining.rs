@@ -22,6 +22,7 @@ use crate::wire::{CoreHeartbeat, DrainLevel, FrameKind};
 use raftyard_raft::{Body, GroupId, Instant, Member, Message, NodeId, ReplicaId, Role, Term};
 use raftyard_storage::wal::Wal;
 use rustc_hash::FxHashMap;
+use std::collections::BTreeSet;
 
 /// Maximum number of concurrent transfers.
 const TRANSFERS_MAX: usize = 256;
@@ -41,6 +42,8 @@ pub(in crate::core) struct Draining {
     next: Option<Row>,
     /// Bounded by `TRANSFERS_MAX`.
     transfers: Vec<(Row, GroupId, NodeId)>,
+    /// When a leader last stepped down for its successor.
+    handed_over_at: Option<Instant>,
     /// Members that did not take over, and when they may be asked again.
     failed: FxHashMap<(GroupId, NodeId), Instant>,
     /// For each follower that has lost its leader: the term, and when it started to abstain.
@@ -90,6 +93,39 @@ impl Draining {
         self.next.is_some() || !self.transfers.is_empty()
     }
 
+    /// Whether stopping this core now would cause an election that waiting can avoid. Groups that have no majority
+    /// without this node do not count, and neither do groups whose other voters are all draining.
+    pub(in crate::core) fn is_handing_over(&self, view: &HandoverView<'_>) -> bool {
+        if view.cx.phase != Phase::Running {
+            return false;
+        }
+
+        let connected: BTreeSet<NodeId> = view.links.up().into_iter().map(|(node, _)| node).collect();
+        let has_handed_over_within = |period| self.handed_over_at.is_some_and(|at| view.cx.now.since(at) < period);
+
+        // Requests keep arriving until the other nodes know the new leaders. Closing their connections would make the
+        // outcomes of those requests unknown.
+        let is_redirecting = has_handed_over_within(view.cx.config.heartbeat_interval);
+        if is_redirecting || self.transfers.iter().any(|(_, _, to)| connected.contains(to)) {
+            return true;
+        }
+
+        // A leader steps down before its successor is elected, and the successor may need this node's vote.
+        let awaits_elections = has_handed_over_within(view.cx.settings.election_timeout_max);
+
+        view.replicas.rows().any(|row| {
+            let replica = &view.replicas[row];
+            if replica.leads() {
+                return can_pass_on(view, row);
+            }
+
+            let members = replica.raft.configuration();
+            let is_connected =
+                |id| connected.iter().filter_map(|node| members.member_on(*node)).any(|member| member.replica == id);
+            awaits_elections && replica.runs() && replica.raft.leader().is_none() && members.has_quorum(is_connected)
+        })
+    }
+
     /// Continues the pass. Returns the groups for which a transfer was started.
     pub(in crate::core) fn hand_over(&mut self, view: &mut HandoverView<'_>) -> Vec<GroupId> {
         self.end_transfers(view.cx, view.replicas);
@@ -135,7 +171,10 @@ impl Draining {
                     cx.counters.handovers_failed += 1;
                     self.failed.insert((group, to), retry_at);
                 }
-                _ => cx.counters.leaders_handed_over += 1,
+                _ => {
+                    cx.counters.leaders_handed_over += 1;
+                    self.handed_over_at = Some(cx.now);
+                }
             }
             false
         });
@@ -254,4 +293,26 @@ impl Draining {
         }
         now.since(*since) < cx.settings.election_timeout_max * ABSTAIN_FOR
     }
+}
+
+/// Whether a group that is led here has a majority without this node, and a voter that can take over. That voter may
+/// first have to catch up, or to exchange heartbeats with this core.
+fn can_pass_on(view: &HandoverView<'_>, row: Row) -> bool {
+    let hosted = &view.replicas[row];
+    let members = hosted.raft.configuration();
+    let drain_level = |peer: &PeerStatus| {
+        let pairing = view.replicas.pairing_for(view.links, peer.node, row);
+        pairing.map_or(DrainLevel::Willing, |pairing| pairing.drain_level(view.cx.now))
+    };
+
+    let mut peers = view.replicas.peers_of(view.cx, view.links, row);
+    peers.retain(|peer| peer.is_healthy() && drain_level(peer) < DrainLevel::DiskFull);
+
+    let can_lead = |peer: &PeerStatus| {
+        drain_level(peer) == DrainLevel::Willing
+            && members.keeps_vote(peer.replica)
+            && !hosted.knows_as_witness(peer.replica)
+            && view.replicas.lagging.state(row, peer.replica) != ApplyState::Stalled
+    };
+    peers.iter().any(can_lead) && members.has_quorum(|id| peers.iter().any(|peer| peer.replica == id))
 }
