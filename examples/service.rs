@@ -16,12 +16,14 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 /// How long a request is retried. This leaves time for an election if a majority of the nodes is running.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
 const REQUEST_BYTES_MAX: u64 = 16 << 10;
 
 #[derive(Default)]
@@ -118,6 +120,7 @@ async fn run() -> Result<(), Box<dyn std::error::Error>> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port + id.0 as u16)).await?;
     let mut requests = JoinSet::new();
     let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
+    let mut terminated = signal(SignalKind::terminate())?;
     loop {
         tokio::select! {
             accepted = listener.accept() => {
@@ -125,11 +128,16 @@ async fn run() -> Result<(), Box<dyn std::error::Error>> {
             }
             Some(_) = requests.join_next() => {}
             _ = &mut interrupted => break,
+            _ = terminated.recv() => break,
         }
     }
-    // Finish the requests in flight, and then stop the node. Unlike `shutdown`, `begin_shutdown` does not block.
+
+    // Finish the requests in flight.
     drop(listener);
     let _ = timeout(RETRY_TIMEOUT, async { while requests.join_next().await.is_some() {} }).await;
+
+    // Spare the other nodes an election. Unlike `shutdown_gracefully`, these two calls do not block.
+    node.hand_over(HANDOVER_TIMEOUT).await;
     node.begin_shutdown().await?;
     Ok(())
 }

@@ -1,21 +1,20 @@
 //! Serves Raftyard's admin handler over HTTP. The handler provides the status page, the metrics and all commands for operators.
 
+use crate::shared::SharedCluster;
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use hyper::{Request, Response, header, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use raftyard_cluster::Cluster;
 use raftyard_cluster::admin::{Admin, BODY_BYTES_MAX, HttpRequest};
 use std::io;
 use std::net::TcpListener;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// The pause after a failed `accept`, for example when the process has run out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Serves until the process exits.
-pub fn serve(listener: TcpListener, admin: &Admin, cluster: &Arc<Cluster>) -> io::Result<()> {
+pub fn serve(listener: TcpListener, admin: &Admin, cluster: &SharedCluster) -> io::Result<()> {
     listener.set_nonblocking(true)?;
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         let listener = tokio::net::TcpListener::from_std(listener)?;
@@ -24,8 +23,9 @@ pub fn serve(listener: TcpListener, admin: &Admin, cluster: &Arc<Cluster>) -> io
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             };
-            let (admin, cluster) = (admin.clone(), Arc::clone(cluster));
-            let service = service_fn(move |request| respond(admin.clone(), Arc::clone(&cluster), request));
+            let admin = admin.clone();
+            let cluster = cluster.clone();
+            let service = service_fn(move |request| respond(admin.clone(), cluster.clone(), request));
             let mut server = hyper::server::conn::http1::Builder::new();
             tokio::spawn(server.timer(TokioTimer::new()).serve_connection(TokioIo::new(socket), service));
         }
@@ -34,7 +34,7 @@ pub fn serve(listener: TcpListener, admin: &Admin, cluster: &Arc<Cluster>) -> io
 
 async fn respond(
     admin: Admin,
-    cluster: Arc<Cluster>,
+    cluster: SharedCluster,
     request: Request<Incoming>,
 ) -> hyper::http::Result<Response<String>> {
     let (head, body) = request.into_parts();
@@ -42,6 +42,11 @@ async fn respond(
         let text = format!("a command can have at most {BODY_BYTES_MAX} bytes\n");
         return Response::builder().status(413).header(header::CONTENT_TYPE, "text/plain").body(text);
     };
+    let cluster = match cluster.get() {
+        Ok(cluster) => cluster,
+        Err(reason) => return Response::builder().status(503).body(format!("{reason}\n")),
+    };
+
     let authorization = head.headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
     let request = HttpRequest::new(head.method.as_str(), head.uri.path(), &body);
     let response = admin.respond(&cluster, request.with_authorization(authorization.unwrap_or_default())).await;

@@ -11,6 +11,7 @@ use raftyard_cluster::{
 use raftyard_node::machine::SnapshotSource;
 use raftyard_node::{Bytes, Node, NodeId};
 use raftyard_ranges_example::protocol::{self, Client};
+use raftyard_ranges_example::shared::SharedCluster;
 use raftyard_ranges_example::store::Lsm;
 use raftyard_testkit::processes::ProcessCluster;
 use raftyard_testkit::{Rng, free_addresses};
@@ -210,7 +211,7 @@ fn run_node() {
     let store =
         FaultyLsm { lsm: Lsm::open(format!("{id}/data").as_ref()).unwrap(), file: format!("fault-{id}").into() };
     let cluster = Cluster::open(builder.segment_bytes(16 << 20).resolver(Arc::new(relays)), config, store).unwrap();
-    protocol::serve_all(&cluster, &TcpListener::bind(addresses[1]).unwrap());
+    protocol::serve_all(&SharedCluster::new(cluster), &TcpListener::bind(addresses[1]).unwrap());
 }
 
 /// A store that has the fault that a file names.

@@ -4,6 +4,7 @@
 pub mod admin;
 pub mod ports;
 pub mod protocol;
+pub mod shared;
 pub mod store;
 mod write_back;
 

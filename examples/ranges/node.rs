@@ -6,12 +6,12 @@ use clap::{Args, Parser, Subcommand};
 use raftyard_cluster::admin::Admin;
 use raftyard_cluster::{Cluster, ClusterConfig, NodeSpec};
 use raftyard_node::{Node, NodeId};
-use raftyard_ranges_example::{admin, protocol, store::Lsm};
+use raftyard_ranges_example::{admin, protocol, shared::SharedCluster, store::Lsm};
+use signal_hook::{consts::SIGTERM, iterator::Signals};
 use std::error::Error;
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::Arc;
 use std::time::Duration;
 
 #[derive(Parser)]
@@ -102,14 +102,19 @@ fn run_node(arguments: NodeArguments) -> Result<(), Box<dyn Error>> {
         .map_or(Ok(Admin::read_only()), |token| Admin::with_token(&token))?;
     // Several nodes may share this host, so they do not pin their threads.
     let builder = Node::builder(NodeId(id), dir.join("log")).listen(listen).pin(false).segment_bytes(16 << 20);
-    let cluster = Arc::new(Cluster::open(builder, config, Lsm::open(&dir.join("data"))?)?);
+    let cluster = SharedCluster::new(Cluster::open(builder, config, Lsm::open(&dir.join("data"))?)?);
     if let Some(operators) = operators {
-        let cluster = Arc::clone(&cluster);
+        let cluster = cluster.clone();
         std::thread::spawn(move || {
             admin::serve(operators, &handler, &cluster).inspect_err(|error| eprintln!("error: {error}"))
         });
     }
+
+    let mut signals = Signals::new([SIGTERM])?;
     println!("node {id} serves clients on {clients}");
-    protocol::serve_all(&cluster, &listener);
-    Ok(())
+    let served = cluster.clone();
+    std::thread::spawn(move || protocol::serve_all(&served, &listener));
+
+    signals.forever().next();
+    cluster.shut_down()
 }

@@ -14,6 +14,7 @@
 //!
 //! Spaces and tabs separate the words. A value is the rest of the line without the spaces around it, and may be empty.
 
+use crate::shared::SharedCluster;
 use crate::store::{KEY_BYTES_MAX, command, decode_pairs};
 use raftyard_cluster::{Cluster, Descriptor, NodeSpec, NodeStatus, OperationError, RequestError};
 use raftyard_node::{Bytes, NodeId};
@@ -26,7 +27,7 @@ const USAGE: &str = "the requests are: put KEY VALUE, append KEY VALUE, delete K
                      create NODE ADDRESS .., add NODE ADDRESS, remove NODE, status";
 
 /// Serves each client on its own thread, until the process exits.
-pub fn serve_all(cluster: &Cluster, listener: &TcpListener) {
+pub fn serve_all(cluster: &SharedCluster, listener: &TcpListener) {
     std::thread::scope(|scope| {
         for stream in listener.incoming().flatten() {
             scope.spawn(move || serve(cluster, &stream));
@@ -35,11 +36,11 @@ pub fn serve_all(cluster: &Cluster, listener: &TcpListener) {
 }
 
 /// Serves one connection until the client closes it.
-pub fn serve(cluster: &Cluster, mut stream: &TcpStream) -> io::Result<()> {
+pub fn serve(cluster: &SharedCluster, mut stream: &TcpStream) -> io::Result<()> {
     let (mut reader, mut line) = (BufReader::new(stream), Vec::new());
     while reader.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line)? > 0 {
         let result = if line.ends_with(b"\n") {
-            str::from_utf8(&line).map_err(Into::into).and_then(|line| execute(cluster, line.trim_ascii()))
+            str::from_utf8(&line).map_err(Into::into).and_then(|line| execute(&*cluster.get()?, line.trim_ascii()))
         } else {
             // The line is too long, or the client has closed the connection in the middle of it.
             reader.skip_until(b'\n')?;

@@ -2,6 +2,7 @@
 #include "example.hpp"
 
 #include <algorithm>
+#include <csignal>
 #include <iostream>
 #include <map>
 #include <sstream>
@@ -22,6 +23,8 @@ Usage: rocks-ranges node --id ID --dir DIRECTORY --listen ADDRESS --clients ADDR
   --split-bytes BYTES  The size at which a partition is split (default: 67108864)
   --exit-with-parent   Exit when standard input is closed
 )";
+
+constexpr std::chrono::seconds HANDOVER_TIMEOUT{5};
 
 using Flags = std::map<std::string, std::string>;
 
@@ -74,7 +77,30 @@ std::string with_ids(const std::string &addresses) {
     }
 }
 
+// Call this before any thread starts, so that all threads inherit the mask.
+sigset_t block_sigterm() {
+    sigset_t signals;
+    sigemptyset(&signals);
+    sigaddset(&signals, SIGTERM);
+    pthread_sigmask(SIG_BLOCK, &signals, nullptr);
+    return signals;
+}
+
+// Exits without running destructors, because the clients' threads still refer to the cluster.
+[[noreturn]] void exit_on_signal(const raftyard::Cluster &cluster, const sigset_t &signals) try {
+    int received;
+    sigwait(&signals, &received);
+
+    cluster.shutdown_gracefully(HANDOVER_TIMEOUT);
+    std::_Exit(0);
+} catch (const std::exception &error) {
+    std::cerr << "error: " << error.what() << '\n';
+    std::_Exit(1);
+}
+
 [[noreturn]] void run_node(Flags flags) {
+    sigset_t signals = block_sigterm();
+
     uint64_t id = parse_number(flags["--id"], "--id");
     auto options = node_options(id, flags["--dir"], parse_number(flags["--split-bytes"], "--split-bytes"));
     options.set("listen", flags["--listen"]);
@@ -91,7 +117,9 @@ std::string with_ids(const std::string &addresses) {
     raftyard::log_to_stderr(RAFTYARD_LOG_INFO);
     raftyard::Cluster cluster = open_node(options, flags["--dir"]);
     std::cout << "node " << id << " serves clients on " << flags["--clients"] << std::endl;
-    serve_all(cluster, listener);
+
+    std::thread([&] { serve_all(cluster, listener); }).detach();
+    exit_on_signal(cluster, signals);
 }
 
 } // namespace

@@ -4,9 +4,13 @@ import (
 	"errors"
 	"maps"
 	"path/filepath"
+	"time"
 
 	"raftyard"
 )
+
+// How long a node that closes waits for other nodes to take over its leaders.
+const handoverTimeout = 5 * time.Second
 
 // A node is a running member of the database.
 type node struct {
@@ -34,7 +38,7 @@ func openNode(config raftyard.Config) (*node, error) {
 }
 
 func (n *node) close() error {
-	err := n.cluster.Close()
+	err := n.cluster.CloseGracefully(handoverTimeout)
 	if errors.Is(err, raftyard.ErrEngineTimedOut) {
 		// A callback is still using the database.
 		return err
