@@ -21,7 +21,7 @@ static _Thread_local struct {
 
 static raftyard_code call_go(bridge_call *call) {
     last_durable.is_valid = false;
-    return raftyardGoCallback(call);
+    return bridge_enter_go(call);
 }
 
 // A core has written the commands, and Go copies them next. Their cache misses overlap in this loop. It uses loads, because

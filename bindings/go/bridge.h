@@ -1,4 +1,5 @@
-// Turns every callback of the library into a call of the one function that the Go package exports.
+// Turns every callback of the library into a call of one function that the Go package exports.
+#pragma once
 
 #include <raftyard.h>
 
@@ -46,6 +47,21 @@ typedef struct {
 } bridge_call;
 
 raftyard_code raftyardGoCallback(bridge_call *call);
+void raftyardGoProbe(void);
+
+// A call whose thread waits while a goroutine runs it. See relay.c.
+typedef struct bridge_relayed {
+    bridge_call *call;
+    raftyard_code code;
+    bool is_done;
+    struct bridge_relayed *next;
+} bridge_relayed;
+
+raftyard_code bridge_enter_go(bridge_call *call);
+void bridge_start_probe(void);
+// Blocks until there is a call. Returns null when no further call will be relayed.
+bridge_relayed *bridge_next_relayed(void);
+void bridge_finish_relayed(bridge_relayed *relayed);
 
 raftyard_code bridge_open_engines(const raftyard_options *options, uintptr_t handle, raftyard_node **node);
 raftyard_code bridge_open_store(const raftyard_options *options, uint64_t flags, uintptr_t handle, raftyard_node **node);

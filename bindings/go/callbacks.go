@@ -28,16 +28,20 @@ type callSettings struct {
 
 //export raftyardGoCallback
 func raftyardGoCallback(args *C.bridge_call) (code C.raftyard_code) {
-	target := *lookUp(args.handle)
-	if args.op == C.OP_FREE {
-		unregister(args.handle)
-	}
-	c := call{args, target.callSettings}
+	c, target := newCall(args)
 	if c.surviveGoexit {
 		return c.runOnNewGoroutine(target)
 	}
 	c.run(target, &code)
 	return code
+}
+
+func newCall(args *C.bridge_call) (call, registration) {
+	target := *lookUp(args.handle)
+	if args.op == C.OP_FREE {
+		unregister(args.handle)
+	}
+	return call{args, target.callSettings}, target
 }
 
 // runOnNewGoroutine exists because nothing can stop runtime.Goexit, and it is fatal on a thread that C has started.

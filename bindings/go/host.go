@@ -44,6 +44,9 @@ func (h *host) open(config *Config, peersOption string, storage callee, open ope
 	if h.queue, err = newQueue(); err != nil {
 		return err
 	}
+
+	relayOnce.Do(startRelay)
+
 	var handle *C.raftyard_node
 	state := register(storage, callSettings{surviveGoexit: config.SurviveGoexit, reuseBuffers: config.ReuseBuffers})
 	if err := check(func() C.raftyard_code { return open(options, state, &handle) }); err != nil {

@@ -33,7 +33,7 @@ lint() {
     staticcheck ./...
 }
 
-cc -fsyntax-only -Wall -Wextra -Werror -I "$include" bridge.c
+cc -fsyntax-only -Wall -Wextra -Werror -I "$include" bridge.c relay.c
 mapfile -t modules < <(find . -name go.mod -printf '%h\n' | sort)
 for directory in "${modules[@]}"; do
     (
