@@ -3,8 +3,6 @@ package raftyard
 // #include "bridge.h"
 import "C"
 
-import "fmt"
-
 // A Code is the cause of an [Error], and a target for errors.Is. Later releases may add codes.
 type Code int32
 
@@ -99,5 +97,5 @@ const (
 	ErrSessionExpired Code = C.RAFTYARD_SESSION_EXPIRED
 )
 
-// Error returns the code's number. The [Error] that carries a code has the description.
-func (c Code) Error() string { return fmt.Sprintf("raftyard: error code %d", int32(c)) }
+// Error returns the code's name. The [Error] that carries a code has the description.
+func (c Code) Error() string { return "raftyard: " + c.String() }

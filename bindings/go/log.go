@@ -6,6 +6,7 @@ import "C"
 import (
 	"context"
 	"log/slog"
+	"strconv"
 	"sync/atomic"
 )
 
@@ -16,6 +17,8 @@ var chosenLogger atomic.Pointer[slog.Logger]
 
 // SetLogger sends the log of all nodes in this process to a logger, at the levels that the logger enables now. A slow
 // logger never delays a node: while 4,096 lines are waiting, further lines are dropped and counted.
+//
+// The fields of a line, such as "node" and "group", arrive as attributes of the type uint64, bool or string.
 func SetLogger(logger *slog.Logger) error {
 	if logger == nil {
 		return invalid("the logger is nil; pass slog.Default(), or call LogToStderr")
@@ -26,8 +29,23 @@ func SetLogger(logger *slog.Logger) error {
 	return subscribe(ctx, func(q *C.raftyard_queue) error {
 		return check(func() C.raftyard_code { return C.raftyard_subscribe_log(level, q, 0) })
 	}, func(line *C.raftyard_result) {
-		logger.Log(ctx, logLevels[line.number-C.RAFTYARD_LOG_ERROR], C.GoString(line.message))
+		parts := line.log_line
+		attributes := goList(parts.fields, parts.field_count, goAttribute)
+		logger.LogAttrs(ctx, logLevels[line.number-C.RAFTYARD_LOG_ERROR], C.GoString(parts.text), attributes...)
 	}, func() {})
+}
+
+func goAttribute(field *C.raftyard_log_field) slog.Attr {
+	name := C.GoString(field.name)
+	value := C.GoString(field.value)
+
+	if number, err := strconv.ParseUint(value, 10, 64); err == nil && strconv.FormatUint(number, 10) == value {
+		return slog.Uint64(name, number)
+	}
+	if value == "true" || value == "false" {
+		return slog.Bool(name, value == "true")
+	}
+	return slog.String(name, value)
 }
 
 // LogToStderr undoes [SetLogger]. The library writes its lines from the given level upwards to stderr, and this package

@@ -34,6 +34,9 @@ lint() {
 }
 
 cc -fsyntax-only -Wall -Wextra -Werror -I "$include" bridge.c relay.c
+message=$(CGO_ENABLED=0 GOFLAGS='' go build . 2>&1) || true
+grep -q 'needs cgo' <<<"$message"
+
 mapfile -t modules < <(find . -name go.mod -printf '%h\n' | sort)
 for directory in "${modules[@]}"; do
     (

@@ -434,6 +434,20 @@ typedef struct raftyard_backup_info {
     bool is_checked;
 } raftyard_backup_info;
 
+// A field of a log line, such as `group` with the value `7`. This struct can grow.
+typedef struct raftyard_log_field {
+    raftyard_string name;
+    raftyard_string value;
+} raftyard_log_field;
+
+// A log line whose fields are separate from its text. This struct can grow.
+typedef struct raftyard_log_line {
+    // The message without the fields.
+    raftyard_string text;
+    const struct raftyard_log_field *const *fields;
+    size_t field_count;
+} raftyard_log_line;
+
 // The result of a request, or one item of a subscription. Each function names the fields that it sets, and the other
 // fields are zero, null or empty. This struct can grow.
 typedef struct raftyard_result {
@@ -466,6 +480,7 @@ typedef struct raftyard_result {
     const struct raftyard_comparison *comparison;
     const struct raftyard_event *event;
     const struct raftyard_backup_info *backup;
+    const struct raftyard_log_line *log_line;
 } raftyard_result;
 
 // The last argument of every request, which selects how its result is delivered. Create it with `raftyard_wait`,
@@ -1419,8 +1434,8 @@ raftyard_code raftyard_node_subscribe_events(const struct raftyard_node *node,
 raftyard_code raftyard_log_to_stderr(uint32_t level);
 
 // Sends the log lines of all nodes in this process to a queue instead of stderr, and ends the previous subscription.
-// Each item sets `number` to its level, and `message`. While 4,096 lines are waiting, further lines are dropped and
-// counted.
+// Each item sets `number` to its level, `message` to the whole line, and `log_line` to its parts. While 4,096 lines
+// are waiting, further lines are dropped and counted.
 raftyard_code raftyard_subscribe_log(uint32_t level, const struct raftyard_queue *queue, uint64_t token);
 
 // Sets `groups` to the status of this one group.

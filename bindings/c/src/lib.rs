@@ -37,6 +37,7 @@ pub mod cluster_status;
 
 pub mod calls;
 pub mod events;
+pub mod log_line;
 pub mod logging;
 pub mod status;
 pub mod storage;

@@ -3,6 +3,7 @@
 use crate::codes::Code;
 use crate::error::{Error, Result, guard};
 use crate::lock;
+use crate::log_line::LogLine;
 use crate::outcome::Outcome;
 use crate::queue::Queue;
 use crate::reply::subscribe;
@@ -49,8 +50,8 @@ pub extern "C" fn raftyard_log_to_stderr(level: u32) -> Code {
 }
 
 /// Sends the log lines of all nodes in this process to a queue instead of stderr, and ends the previous subscription.
-/// Each item sets `number` to its level, and `message`. While 4,096 lines are waiting, further lines are dropped and
-/// counted.
+/// Each item sets `number` to its level, `message` to the whole line, and `log_line` to its parts. While 4,096 lines
+/// are waiting, further lines are dropped and counted.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_subscribe_log(level: u32, queue: Option<&Queue>, token: u64) -> Code {
     subscribe(queue, token, || {
@@ -111,7 +112,11 @@ impl<S: tracing::Subscriber> Layer<S> for Forward {
                     line += &format!(" ({dropped} earlier lines were dropped, because the queue was not polled)");
                 }
                 let number = FILTERS.iter().position(|filter| *filter == level).unwrap_or_default() as u64;
-                let item = Outcome::from(number).with(|fields, arena| fields.message = arena.text(line));
+                let item = Outcome::from(number).with(|fields, arena| {
+                    let parts = LogLine::new(event, *dropped, arena);
+                    fields.log_line = arena.one(parts);
+                    fields.message = arena.text(line);
+                });
                 *dropped = if lines.try_send(item).is_ok() { 0 } else { *dropped + 1 };
             }
             None => STDERR.send(format!("raftyard {level}: {line}\n")),

@@ -71,13 +71,19 @@ func (h logHandler) WithAttrs([]slog.Attr) slog.Handler             { return h }
 func (h logHandler) WithGroup(string) slog.Handler                  { return h }
 
 func (logHandler) Handle(_ context.Context, line slog.Record) error {
+	text := line.Message
+	line.Attrs(func(attribute slog.Attr) bool {
+		text += " " + attribute.String()
+		return true
+	})
+
 	switch {
 	case line.Level >= slog.LevelError:
-		logger.Error("%s", line.Message)
+		logger.Error("%s", text)
 	case line.Level >= slog.LevelWarn && logger.IsEnableWarn():
-		logger.Warn("%s", line.Message)
+		logger.Warn("%s", text)
 	case logger.IsEnableInfo():
-		logger.Info("%s", line.Message)
+		logger.Info("%s", text)
 	}
 	return nil
 }
