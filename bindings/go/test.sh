@@ -57,9 +57,5 @@ go mod edit -require raftyard@v0.0.0 -replace "raftyard=$module"
 lint
 go mod vendor
 go build -tags raftyard_static
-# On a loaded host, an election can make the outcome of the program's one write unknown.
-for _ in 1 2 3; do
-    rm -rf data
-    output=$(./example) && break
-done
+output=$(./example)
 diff <(printf 'added\n5\n') - <<<"$output"
