@@ -87,7 +87,7 @@ func (h *host) Close() error {
 // CloseGracefully hands this node's leaders to other nodes, waits for that for at most timeout, and then calls Close.
 // Use it when your process is asked to terminate, so that writers on other nodes need not wait for elections.
 //
-// The node keeps serving during the handover, and does not wait for a group that no other voter can lead. If the timeout
+// The node still serves during the handover, and does not wait for a group that no other voter can lead. If the timeout
 // expires, the node only logs a warning.
 func (h *host) CloseGracefully(timeout time.Duration) error {
 	// The request fails only if the timeout expires or the node is already closed.

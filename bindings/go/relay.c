@@ -1,4 +1,4 @@
-// Go blocks a call from a thread that C has started until all packages are initialised. A node that is opened in an init
+// Go blocks a call from a thread that C has started until all packages are initialised. A node opened in an init
 // function would wait for such calls forever. Until a probe has entered Go, the library's threads therefore leave their
 // calls in a list, from which a goroutine takes them. Each thread has at most one call in the list.
 

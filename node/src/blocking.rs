@@ -1,6 +1,6 @@
 //! Blocks a thread on a future.
 //!
-//! Programs send requests from exit handlers and destructors, which can run after the thread's local variables have been
+//! Programs send requests from exit handlers and destructors, which can run after the thread's local variables are
 //! destroyed. This module must therefore use neither such a variable nor `std::thread::current`.
 
 use std::pin::{Pin, pin};

@@ -1070,7 +1070,7 @@ raftyard_code raftyard_open_engines(const struct raftyard_options *options,
 // the process.
 raftyard_code raftyard_node_shutdown(const struct raftyard_node *node);
 
-// Calls `raftyard_node_hand_over`, waits for it, and then calls `raftyard_node_shutdown`. Use this when your process is
+// Calls `raftyard_node_hand_over`, waits for it, and then calls `raftyard_node_shutdown`. Use it when your process is
 // asked to terminate, but not in the signal handler itself. If the timeout expires, the node only logs a warning.
 raftyard_code raftyard_node_shutdown_gracefully(const struct raftyard_node *node, uint64_t timeout_us);
 

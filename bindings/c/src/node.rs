@@ -124,7 +124,7 @@ pub extern "C" fn raftyard_node_shutdown(node: Option<&Node>) -> Code {
     guard(|| required("node", node)?.shut_down())
 }
 
-/// Calls `raftyard_node_hand_over`, waits for it, and then calls `raftyard_node_shutdown`. Use this when your process is
+/// Calls `raftyard_node_hand_over`, waits for it, and then calls `raftyard_node_shutdown`. Use it when your process is
 /// asked to terminate, but not in the signal handler itself. If the timeout expires, the node only logs a warning.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_node_shutdown_gracefully(node: Option<&Node>, timeout_us: u64) -> Code {
