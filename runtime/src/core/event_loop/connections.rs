@@ -209,7 +209,10 @@ impl Core {
         } else {
             tracing::warn!("{description}");
         }
-        self.disconnect(now, link, refused);
+
+        // Another node has taken over the peer's address, and the next attempt may already have the new address.
+        let is_misdirected = matches!(error, LinkError::RefusedBy { refusal: Refusal::Node(_), .. });
+        self.disconnect(now, link, refused && !is_misdirected);
     }
 
     pub(super) fn retire(&mut self, now: Instant, node: NodeId) {
