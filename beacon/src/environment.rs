@@ -175,8 +175,7 @@ impl BeaconConfig {
         let address = members.get(&id).unwrap_or(&own).clone();
         let mut config = BeaconConfig::new(id, address);
         config.members.extend(members);
-        config.listen =
-            Some(settings.parsed(LISTEN, "expected an address such as 0.0.0.0:19877")?.unwrap_or(own.listen()));
+        config.listen = Some(settings.listen()?.unwrap_or(own.listen()));
         if let Some(directory) = settings.text(DATA_DIR)? {
             config.data_dir = directory.into();
         }
@@ -237,6 +236,13 @@ impl<F: Fn(Setting) -> Result<Option<String>>> Settings<F> {
     fn parsed<T: std::str::FromStr>(&self, setting: Setting, expected: &'static str) -> Result<Option<T>> {
         let Some(text) = self.text(setting)? else { return Ok(None) };
         text.parse().map(Some).map_err(|_| value(setting, &text, expected))
+    }
+
+    fn listen(&self) -> Result<Option<std::net::SocketAddr>> {
+        let Some(text) = self.text(LISTEN)? else { return Ok(None) };
+        let expected = "expected an address such as 0.0.0.0:19877, or a host name that resolves and a port";
+
+        raftyard_node::settings::listen_address(&text).map(Some).map_err(|_| value(LISTEN, &text, expected))
     }
 
     fn flag(&self, setting: Setting) -> Result<bool> {

@@ -26,6 +26,7 @@ pub mod status;
 pub mod store;
 pub mod testing;
 
+mod addresses;
 mod blocking;
 mod builder;
 mod config;

@@ -4,11 +4,12 @@ use crate::Node;
 use std::any::Any;
 use std::fmt::Debug;
 
+pub use crate::addresses::{Lookup, NameCache, is_local};
 pub use crate::blocking::{block_on, block_until};
 pub use raftyard_runtime::affiliation::{Affiliation, Conflict, Credentials};
 pub use raftyard_runtime::cause::{io_cause, io_error};
 pub use raftyard_runtime::deadline::Deadline;
-pub use raftyard_runtime::driver::clock;
+pub use raftyard_runtime::driver::{address_of_core, clock};
 pub use raftyard_runtime::store::ConcurrentReads;
 pub use raftyard_runtime::wire::Refusal;
 

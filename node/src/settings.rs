@@ -4,6 +4,7 @@
 //! a [`NodeOptions`], whose fields document each setting in detail. A program needs those two types only if it handles
 //! settings as data, for example to load them from a file.
 
+pub use crate::addresses::{AddressBook, HostPort, listen_address};
 pub use crate::config::{Durability, NodeConfig};
 pub use crate::options::NodeOptions;
 pub use raftyard_runtime::driver::Resolver;

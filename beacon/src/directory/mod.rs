@@ -1,5 +1,5 @@
 //! The addresses of a cluster's nodes, taken from a list or discovered through a beacon to which each node announces itself.
-//! Host names are resolved on a dedicated thread that may block, and are resolved again whenever a core reconnects.
+//! Host names are resolved in the background, and are resolved again whenever a core reconnects.
 
 mod announcer;
 mod node_address;
@@ -11,11 +11,11 @@ use super::handle::Beacon;
 use announcer::Announcer;
 use raftyard_node::NodeId;
 use raftyard_node::cores::CoreId;
-use raftyard_node::settings::Resolver;
+use raftyard_node::service::{NameCache, address_of_core};
+use raftyard_node::settings::{HostPort, Resolver};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::net::SocketAddr;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
@@ -37,23 +37,28 @@ pub struct Directory {
 }
 
 #[derive(Debug, Default)]
-struct AddressTable(RwLock<BTreeMap<NodeId, Entry>>);
+struct AddressTable {
+    entries: RwLock<BTreeMap<NodeId, Entry>>,
+    names: NameCache,
+}
 
 #[derive(Debug)]
 struct Entry {
     place: NodeAddress,
-    /// The most recently resolved addresses of the host.
-    ips: Vec<IpAddr>,
-    /// Set when a core asks for the address, so that the host name is resolved again.
-    wanted: AtomicBool,
+    /// `None` if the host is neither a name nor a valid IP address.
+    host: Option<HostPort>,
     /// Whether the entry comes from [`Directory::set_others`].
     is_other: bool,
 }
 
 impl Entry {
-    fn new(place: NodeAddress) -> Entry {
-        let ips = place.address.host().trim_matches(['[', ']']).parse().into_iter().collect();
-        Entry { place, ips, wanted: AtomicBool::new(true), is_other: false }
+    /// Also starts to resolve the host.
+    fn new(place: NodeAddress, names: &NameCache) -> Entry {
+        let host = place.address.to_string().parse().ok();
+        if let Some(host) = &host {
+            names.refresh(host);
+        }
+        Entry { place, host, is_other: false }
     }
 }
 
@@ -61,7 +66,7 @@ impl Directory {
     /// Creates a `Directory` from a fixed list of node addresses.
     ///
     /// # Errors
-    /// Fails if the background thread cannot be started.
+    /// This release never returns an error.
     pub fn fixed(node_addresses: BTreeMap<NodeId, NodeAddress>) -> io::Result<Directory> {
         Directory::start(node_addresses, None)
     }
@@ -92,13 +97,17 @@ impl Directory {
     }
 
     fn start(node_addresses: BTreeMap<NodeId, NodeAddress>, announcer: Option<Announcer>) -> io::Result<Directory> {
-        let entries = node_addresses.into_iter().map(|(node, place)| (node, Entry::new(place))).collect();
-        let known = Arc::new(AddressTable(RwLock::new(entries)));
+        let names = NameCache::default();
+        let entries = node_addresses.into_iter().map(|(node, place)| (node, Entry::new(place, &names))).collect();
+        let known = Arc::new(AddressTable { entries: RwLock::new(entries), names });
+
         let (stop, stopped) = channel();
-        let kept = Arc::clone(&known);
-        std::thread::Builder::new()
-            .name("directory".to_owned())
-            .spawn(move || run_directory(&kept, announcer, &stopped))?;
+        if let Some(announcer) = announcer {
+            let kept = Arc::clone(&known);
+            std::thread::Builder::new()
+                .name("directory".to_owned())
+                .spawn(move || run_directory(&kept, announcer, &stopped))?;
+        }
         Ok(Directory { known, _stop: stop })
     }
 
@@ -106,17 +115,17 @@ impl Directory {
     /// the addresses from the previous call. If the fixed list or the beacon also has an address for a node, that
     /// address takes precedence over the address in `node_addresses`.
     pub fn set_others(&self, node_addresses: BTreeMap<NodeId, NodeAddress>) {
-        let mut known = self.known.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.entries.write().unwrap_or_else(PoisonError::into_inner);
         known.retain(|node, entry| !entry.is_other || node_addresses.get(node) == Some(&entry.place));
         for (node, place) in node_addresses {
-            known.entry(node).or_insert_with(|| Entry { is_other: true, ..Entry::new(place) });
+            known.entry(node).or_insert_with(|| Entry { is_other: true, ..Entry::new(place, &self.known.names) });
         }
     }
 
     /// Returns a node's [`NodeAddress`], if known. Host names are returned as they were given, not as IP addresses.
     #[must_use]
     pub fn place(&self, node: NodeId) -> Option<NodeAddress> {
-        self.known.0.read().unwrap_or_else(PoisonError::into_inner).get(&node).map(|entry| entry.place.clone())
+        self.known.entries.read().unwrap_or_else(PoisonError::into_inner).get(&node).map(|entry| entry.place.clone())
     }
 }
 
@@ -126,22 +135,21 @@ impl Resolver for Directory {
     }
 
     fn addresses(&self, node: NodeId, core: CoreId) -> Vec<SocketAddr> {
-        let known = self.known.0.read().unwrap_or_else(PoisonError::into_inner);
+        let known = self.known.entries.read().unwrap_or_else(PoisonError::into_inner);
         let Some(entry) = known.get(&node) else { return Vec::new() };
-        entry.wanted.store(true, Ordering::Relaxed);
         let has_core = entry.place.cores.is_none_or(|cores| core.0 < cores);
-        let port = entry.place.address.port().checked_add(core.0).filter(|_| has_core);
-        entry.ips.iter().filter_map(|ip| Some(SocketAddr::new(*ip, port?))).collect()
+
+        let resolved = entry.host.iter().filter(|_| has_core).flat_map(|host| self.known.names.refresh(host));
+        resolved.filter_map(|first| address_of_core(first, core)).collect()
     }
 }
 
 /// The directory's thread.
-fn run_directory(known: &AddressTable, mut announcer: Option<Announcer>, stopped: &Receiver<()>) {
+fn run_directory(known: &AddressTable, mut announcer: Announcer, stopped: &Receiver<()>) {
     loop {
-        if let Some(node_addresses) = announcer.as_mut().and_then(Announcer::poll) {
+        if let Some(node_addresses) = announcer.poll() {
             known.replace(node_addresses);
         }
-        known.look_up();
         if stopped.recv_timeout(LOOK_INTERVAL) != Err(RecvTimeoutError::Timeout) {
             return;
         }
@@ -151,37 +159,11 @@ fn run_directory(known: &AddressTable, mut announcer: Option<Announcer>, stopped
 impl AddressTable {
     /// Stores the announced addresses. A node that is no longer listed keeps its entry, because its address may still be valid.
     fn replace(&self, node_addresses: BTreeMap<NodeId, NodeAddress>) {
-        let mut known = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.entries.write().unwrap_or_else(PoisonError::into_inner);
         for (node, place) in node_addresses {
             if known.get(&node).is_none_or(|entry| entry.is_other || entry.place != place) {
                 tracing::info!(target: LOG_TARGET, %node, %place, "found");
-                known.insert(node, Entry::new(place));
-            }
-        }
-    }
-
-    /// Resolves the host names that were requested. Resolution blocks only this thread, because it runs without the lock.
-    fn look_up(&self) {
-        let wanted: Vec<_> = {
-            let known = self.0.read().unwrap_or_else(PoisonError::into_inner);
-            let wanted = known.iter().filter(|(_, entry)| entry.wanted.swap(false, Ordering::Relaxed));
-            wanted.map(|(node, entry)| (*node, entry.place.address.clone())).collect()
-        };
-        for (node, address) in wanted {
-            let found = address.to_string().to_socket_addrs().map(|found| found.map(|at| at.ip()).collect::<Vec<_>>());
-            let mut known = self.0.write().unwrap_or_else(PoisonError::into_inner);
-            let Some(entry) = known.get_mut(&node).filter(|entry| entry.place.address == address) else { continue };
-            match found {
-                // Keep the order if the set is unchanged. DNS servers rotate their results, and cores try the addresses in
-                // order.
-                Ok(found) if found.len() == entry.ips.len() && found.iter().all(|ip| entry.ips.contains(ip)) => {}
-                Ok(found) if !found.is_empty() => entry.ips = found,
-                // Keep the previous addresses. The next connection attempt requests another lookup.
-                Ok(_) => tracing::debug!(target: LOG_TARGET, %node, %address, "the host name resolved to no addresses"),
-                Err(error) => tracing::debug!(
-                    target: LOG_TARGET,
-                    %node, %address, "failed to resolve the host name: {error}"
-                ),
+                known.insert(node, Entry::new(place, &self.names));
             }
         }
     }

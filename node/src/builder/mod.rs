@@ -4,11 +4,12 @@ use crate::config::{ConfigError, NodeConfig};
 use crate::label::Label;
 use crate::machine::{ApplyThreads, EngineFactory, StateMachineFactory};
 use crate::options::NodeOptions;
-use crate::settings::GroupOptions;
+use crate::settings::{AddressBook, GroupOptions, HostPort};
 use crate::startup::OpenError;
 use crate::store::Store;
 use crate::testing::Simulation;
 use crate::{GroupId, Node, NodeId, StateMachine};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -49,6 +50,8 @@ type AdjustOptions = Arc<dyn Fn(GroupId, &mut GroupOptions) + Send + Sync>;
 pub struct NodeBuilder {
     config: NodeConfig,
     options: NodeOptions,
+    /// The peers that have host names. The settings have only placeholders for them.
+    peer_names: BTreeMap<NodeId, HostPort>,
     apply_threads: usize,
     group_options: Option<AdjustOptions>,
     /// Whether the program chose these limits. If it did not, they follow `segment_bytes`.
@@ -93,6 +96,12 @@ impl NodeBuilder {
             None => Arc::new(machines),
         };
         self.validate()?;
+
+        if !self.peer_names.is_empty() && self.options.resolver.is_none() && self.simulation.is_none() {
+            let listed = self.config.peers.iter().map(|(node, address)| (*node, HostPort::from(*address)));
+            self.options.resolver = Some(Arc::new(AddressBook::new(listed.chain(self.peer_names))));
+        }
+
         match &self.simulation {
             Some(simulation) => simulation.start(&self.config, &self.options, machines),
             None => Node::start(&self.config, &self.options, machines),
@@ -198,6 +207,7 @@ impl NodeBuilder {
             has_entry_bytes_max: config.entry_bytes_max != defaults.entry_bytes_max,
             config,
             options,
+            peer_names: BTreeMap::new(),
             apply_threads: APPLY_THREADS_DEFAULT,
             group_options: None,
             simulation: None,

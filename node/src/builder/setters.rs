@@ -3,11 +3,11 @@
 use super::NodeBuilder;
 #[cfg(feature = "tls")]
 use crate::settings::NodeTls;
-use crate::settings::{Durability, GroupOptions, IoDriver, NodeConfig, Resolver, WriteMode};
+use crate::settings::{Durability, GroupOptions, HostPort, IoDriver, NodeConfig, Resolver, WriteMode};
 use crate::status::Trace;
 use crate::{GroupId, NodeId};
 use raftyard_storage::wal::WalConfig;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,6 +38,8 @@ impl NodeBuilder {
 
         /// Sets the address at which core 0 listens for other nodes. Core `n` uses this port plus `n`. Default:
         /// 127.0.0.1:0.
+        ///
+        /// [`listen_address`](crate::settings::listen_address) converts a host name or `:PORT` to such an address.
         listen: SocketAddr,
 
         /// Sets the timeout for establishing a connection to another node. Default: 1 s.
@@ -51,8 +53,24 @@ impl NodeBuilder {
 
     /// Adds other nodes with their [`listen`](NodeBuilder::listen) addresses. A later address for the same node replaces
     /// an earlier one. An entry for this node is ignored, so all nodes can share one list. Default: empty.
-    pub fn peers(mut self, peers: impl IntoIterator<Item = (NodeId, SocketAddr)>) -> NodeBuilder {
-        self.config.peers.extend(peers);
+    pub fn peers(self, peers: impl IntoIterator<Item = (NodeId, SocketAddr)>) -> NodeBuilder {
+        self.peer_hosts(peers.into_iter().map(|(node, address)| (node, address.into())))
+    }
+
+    /// Adds other nodes like [`peers`](NodeBuilder::peers), but also accepts host names. The node starts even if a name
+    /// does not resolve, and resolves a name again in the background whenever it has to reconnect.
+    ///
+    /// Only the builder keeps the names. [`config`](NodeBuilder::config) shows the unspecified address instead.
+    pub fn peer_hosts(mut self, peers: impl IntoIterator<Item = (NodeId, HostPort)>) -> NodeBuilder {
+        for (node, address) in peers {
+            let ip = address.socket_addr();
+            self.config.peers.insert(node, ip.unwrap_or((Ipv4Addr::UNSPECIFIED, 0).into()));
+
+            match ip {
+                Some(_) => self.peer_names.remove(&node),
+                None => self.peer_names.insert(node, address),
+            };
+        }
         self
     }
 

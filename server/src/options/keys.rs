@@ -7,7 +7,7 @@ use super::values::{
 use super::{AdminPort, Options, REQUEST_BYTES_MAX};
 use crate::address::client_address;
 use crate::slots::{SLOTS, Slots};
-use raftyard_node::settings::{Durability, IoDriver, NodeConfig};
+use raftyard_node::settings::{Durability, IoDriver, NodeConfig, listen_address};
 use raftyard_node::{Configuration, NodeId};
 use raftyard_terminal::value::{Unit, entries};
 use std::time::Duration;
@@ -127,10 +127,11 @@ pub(super) const KEYS: [Key; 51] = [
     ),
     key(
         "listen",
-        "IP",
-        "The IP address to listen on [default: all interfaces, or loopback if the node's address is loopback]",
+        "HOST",
+        "The IP address or host name to listen on [default: all interfaces, or loopback if the node's address is loopback]",
         |o, v| {
-            o.listen = Some(v.parse().map_err(|_| "an IP address such as 0.0.0.0".to_owned())?);
+            let ip = v.parse().or_else(|_| listen_address(&format!("{v}:0")).map(|address| address.ip()));
+            o.listen = Some(ip.map_err(|_| "an IP address such as 0.0.0.0, or a name that resolves".to_owned())?);
             Ok(())
         },
     ),
@@ -146,16 +147,16 @@ pub(super) const KEYS: [Key; 51] = [
     ),
     key(
         "admin",
-        "IP:PORT",
+        "HOST:PORT",
         "Address for metrics, health probes and the status page. The value `off` disables them [default: loopback, \
          client port + 20000]",
         |o, v| {
             o.admin = match (v.to_ascii_lowercase().as_str(), v.parse::<u16>()) {
                 ("off" | "false" | "no", _) => AdminPort::Off,
                 (_, Ok(port)) => AdminPort::At(([127, 0, 0, 1], port).into()),
-                _ => {
-                    AdminPort::At(v.parse().map_err(|_| "a port, an address such as 0.0.0.0:26379, or off".to_owned())?)
-                }
+                _ => AdminPort::At(
+                    listen_address(v).map_err(|_| "a port, an address such as 0.0.0.0:26379, or off".to_owned())?,
+                ),
             };
             Ok(())
         },
