@@ -50,6 +50,8 @@ impl Partitions {
                 proposal_timeout: Duration::from_secs(5),
                 label,
                 resolver: None,
+                listen: None,
+                names: Default::default(),
                 is_previous_release: false,
             };
             PreparedCluster::new(setup, config.clone(), Nothing)

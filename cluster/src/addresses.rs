@@ -1,9 +1,14 @@
 //! The addresses of the other nodes. The node's transport accepts connections only from nodes that it can resolve.
+//!
+//! A node may have several candidates, which the transport tries in turn. A wrong candidate is harmless, because the
+//! handshake decides who a peer is.
 
+use crate::names::{Names, is_stand_in, stand_in};
 use raftyard_node::NodeId;
 use raftyard_node::cores::CoreId;
-use raftyard_node::settings::Resolver;
-use std::collections::BTreeMap;
+use raftyard_node::service::{NameCache, address_of_core};
+use raftyard_node::settings::{HostPort, Resolver};
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
@@ -12,46 +17,89 @@ type Map = BTreeMap<NodeId, SocketAddr>;
 pub(crate) struct Addresses {
     /// The application's resolver, which takes precedence.
     preferred: Option<Arc<dyn Resolver>>,
+    pub(crate) cache: NameCache,
+    /// The addresses in the setting `initial_nodes`.
+    pub(crate) configured: Names,
     /// The nodes in the settings that the stored cluster does not know. They may show that the store is a foreign one.
-    pub(crate) unknown_seeds: Map,
+    pub(crate) unknown_seeds: Names,
     state: RwLock<State>,
 }
 
+#[derive(Default)]
 struct State {
     listed: Map,
-    /// The current addresses of the nodes that have DNS names.
-    resolved: BTreeMap<NodeId, Vec<SocketAddr>>,
+    names: Names,
+    /// The new addresses of which nodes have notified this node, until the catalog has them.
+    announced: Map,
+    search: Search,
     /// The nodes that have contacted this node, until it knows the members of its cluster. Until then, it accepts every node.
-    guests: Option<Map>,
+    guests: Option<BTreeMap<NodeId, Vec<HostPort>>>,
     /// The address at which this node listens, until it has been compared with its listed address.
     unchecked_listen: Option<SocketAddr>,
+}
+
+/// How a node that no longer listens at its listed address looks for its cluster.
+#[derive(Default)]
+pub(crate) struct Search {
+    /// The new address that this node announces in its greetings.
+    pub(crate) own: Option<SocketAddr>,
+    /// Any member may be at one of these addresses.
+    pub(crate) seeds: Vec<SocketAddr>,
 }
 
 impl Addresses {
     pub(crate) fn new(
         preferred: Option<Arc<dyn Resolver>>,
+        cache: NameCache,
+        configured: Names,
         listed: Map,
-        unknown_seeds: Map,
         is_member: bool,
     ) -> Addresses {
-        Addresses {
-            preferred,
-            unknown_seeds,
-            state: RwLock::new(State {
-                listed,
-                resolved: BTreeMap::new(),
-                guests: (!is_member).then(Map::new),
-                unchecked_listen: None,
-            }),
-        }
+        let state = State { listed, guests: (!is_member).then(BTreeMap::new), ..State::default() };
+        Addresses { preferred, cache, configured, unknown_seeds: Names::new(), state: RwLock::new(state) }
     }
 
     pub(crate) fn get(&self, node: NodeId) -> Option<SocketAddr> {
         self.read().listed.get(&node).copied()
     }
 
+    /// Returns a node's name if it has one, and otherwise its listed address.
+    pub(crate) fn host_port(&self, node: NodeId) -> Option<HostPort> {
+        self.name(node).or_else(|| self.get(node).map(HostPort::from))
+    }
+
+    pub(crate) fn name(&self, node: NodeId) -> Option<HostPort> {
+        self.read().names.get(&node).cloned()
+    }
+
+    pub(crate) fn names(&self) -> Names {
+        self.read().names.clone()
+    }
+
     pub(crate) fn nodes(&self) -> Vec<NodeId> {
         self.read().listed.keys().copied().collect()
+    }
+
+    /// Returns the listed node to which an address in the settings leads.
+    pub(crate) fn owner(&self, seed: &HostPort) -> Option<NodeId> {
+        let state = self.read();
+        let named = state.names.iter().find(|(_, name)| *name == seed).map(|(node, _)| *node);
+        let is_owner = |node: &NodeId| self.leads_to(seed, state.listed[node], state.names.get(node));
+
+        named.or_else(|| state.listed.keys().copied().find(is_owner))
+    }
+
+    /// Whether an address in the settings leads to the node with this listed address and name.
+    pub(crate) fn leads_to(&self, seed: &HostPort, listed: SocketAddr, name: Option<&HostPort>) -> bool {
+        let resolved = name.map(|name| self.cache.get(name).current()).unwrap_or_default();
+        let is_shared = |address: &SocketAddr| *address == listed || resolved.contains(address);
+
+        name == Some(seed) || self.cache.get(seed).current().iter().any(is_shared)
+    }
+
+    /// Whether a node has a name that does not resolve. Its last address may then belong to any other program.
+    pub(crate) fn has_vanished(&self, node: NodeId) -> bool {
+        self.name(node).is_some_and(|name| self.cache.get(&name).current().is_empty())
     }
 
     pub(crate) fn extend(&self, nodes: impl IntoIterator<Item = (NodeId, SocketAddr)>) {
@@ -59,13 +107,17 @@ impl Addresses {
     }
 
     pub(crate) fn remove(&self, node: NodeId) {
-        self.write().listed.remove(&node);
+        let mut state = self.write();
+        state.listed.remove(&node);
+        state.names.remove(&node);
     }
 
     /// Replaces the addresses with those from the catalog, and rejects all other nodes from now on.
     pub(crate) fn set_members(&self, listed: Map) {
-        let mut state = self.write();
-        (state.listed, state.guests) = (listed, None);
+        let state = &mut *self.write();
+        state.announced.retain(|node, _| listed.get(node) == state.listed.get(node));
+        state.listed = listed;
+        state.guests = None;
     }
 
     /// Accepts every node again, until the next call of [`set_members`](Addresses::set_members).
@@ -73,15 +125,52 @@ impl Addresses {
         self.write().guests.get_or_insert_default();
     }
 
-    /// Makes a node's name take precedence over its listed address, unless `addresses` is empty.
-    pub(crate) fn set_resolved(&self, node: NodeId, addresses: Vec<SocketAddr>) {
-        let resolved = &mut self.write().resolved;
-        _ = if addresses.is_empty() { resolved.remove(&node) } else { resolved.insert(node, addresses) };
+    /// Adds names, and starts to resolve those that are new.
+    pub(crate) fn extend_names(&self, names: Names) {
+        for (node, name) in names {
+            if self.name(node).as_ref() != Some(&name) {
+                self.cache.refresh(&name);
+                self.write().names.insert(node, name);
+            }
+        }
+    }
+
+    /// Replaces the names with those from the manifest. A name stays while its node is listed with its stand-in.
+    pub(crate) fn set_names(&self, stored: &Names) {
+        self.extend_names(stored.clone());
+
+        let State { names, listed, .. } = &mut *self.write();
+        names.retain(|node, name| stored.contains_key(node) || listed.get(node) == Some(&stand_in(name)));
     }
 
     /// Makes a node reachable without asking it for the catalog. This has no effect on a member.
-    pub(crate) fn add_guest(&self, node: NodeId, address: SocketAddr) {
-        self.write().guests.iter_mut().for_each(|guests| _ = guests.insert(node, address));
+    pub(crate) fn add_guest(&self, node: NodeId, address: SocketAddr, name: Option<&HostPort>) {
+        if self.read().guests.is_none() {
+            return;
+        }
+        if let Some(name) = name {
+            self.cache.refresh(name);
+        }
+
+        if let Some(guests) = &mut self.write().guests {
+            guests.insert(node, name.cloned().into_iter().chain([address.into()]).collect());
+        }
+    }
+
+    pub(crate) fn handle_announcement(&self, node: NodeId, address: SocketAddr) {
+        let mut state = self.write();
+        if state.listed.contains_key(&node) {
+            state.announced.insert(node, address);
+        }
+    }
+
+    /// See [`Search::own`].
+    pub(crate) fn announcement(&self) -> Option<SocketAddr> {
+        self.read().search.own
+    }
+
+    pub(crate) fn set_search(&self, search: Search) {
+        self.write().search = search;
     }
 
     /// Notes where this node listens. A new node can check that only when it has read the catalog.
@@ -97,15 +186,41 @@ impl Addresses {
     /// Warns once if the other nodes have another address for this node. That is not an error, because address
     /// translation may forward one address to the other.
     pub(crate) fn check_listen(&self, own: NodeId) {
-        let Some(listed) = self.get(own) else { return };
+        let Some(listed) = self.host_port(own) else { return };
         let Some(listen) = self.write().unchecked_listen.take() else { return };
 
-        if !is_same_address(listen, listed) {
+        if self.misses(&listed, listen) {
             tracing::warn!(
                 "node {own} listens on {listen}, but the other nodes connect to it at {listed}. Unless that address \
-                 is forwarded, restart the node on {listed}. To change the address, call set_node_address"
+                 is forwarded or the cluster is being moved, restart the node on {listed}. To change the address, \
+                 call set_node_address"
             );
         }
+    }
+
+    /// Whether a connection to `listed` is known to need address translation to reach `listen`.
+    pub(crate) fn misses(&self, listed: &HostPort, listen: SocketAddr) -> bool {
+        let resolved = self.cache.get(listed).current();
+        let may_reach = |address: &SocketAddr| is_stand_in(*address) || is_same_address(listen, *address);
+
+        !resolved.is_empty() && !resolved.iter().any(may_reach)
+    }
+
+    /// Returns the places at which a node may be, the most likely first. The list is empty for an unknown node.
+    fn candidates(&self, node: NodeId) -> Vec<HostPort> {
+        let state = self.read();
+        let mut candidates = state.guests.as_ref().and_then(|guests| guests.get(&node).cloned()).unwrap_or_default();
+
+        if let Some(listed) = state.listed.get(&node) {
+            candidates.extend(state.announced.get(&node).copied().map(HostPort::from));
+            candidates.extend(state.names.get(&node).cloned());
+            candidates.push((*listed).into());
+            candidates.extend(self.configured.get(&node).cloned());
+            candidates.extend(state.search.seeds.iter().copied().map(HostPort::from));
+        }
+
+        candidates.extend(self.unknown_seeds.get(&node).cloned());
+        candidates
     }
 
     fn read(&self) -> RwLockReadGuard<'_, State> {
@@ -120,24 +235,24 @@ impl Addresses {
 impl Resolver for Addresses {
     /// The transport uses this method only to decide whether to accept a node, so it never dials the placeholder.
     fn address(&self, node: NodeId, core: CoreId) -> Option<SocketAddr> {
-        let placeholder = || self.read().guests.is_some().then_some((Ipv4Addr::UNSPECIFIED, 0).into());
-        self.addresses(node, core).first().copied().or_else(placeholder)
+        let accepts_all = self.read().guests.is_some();
+        if accepts_all || !self.candidates(node).is_empty() {
+            return Some((Ipv4Addr::UNSPECIFIED, 0).into());
+        }
+
+        self.preferred.as_ref()?.addresses(node, core).first().copied()
     }
 
     fn addresses(&self, node: NodeId, core: CoreId) -> Vec<SocketAddr> {
-        let preferred =
-            self.preferred.as_ref().map(|resolver| resolver.addresses(node, core)).filter(|found| !found.is_empty());
-        preferred.unwrap_or_else(|| {
-            let state = self.read();
-            if let Some(resolved) = state.resolved.get(&node).filter(|_| state.listed.contains_key(&node)) {
-                return resolved
-                    .iter()
-                    .filter_map(|address| Map::from([(node, *address)]).address(node, core))
-                    .collect();
-            }
-            let mut maps = state.guests.iter().chain([&state.listed, &self.unknown_seeds]);
-            maps.find_map(|map| map.address(node, core)).into_iter().collect()
-        })
+        let preferred = self.preferred.as_ref().map(|resolver| resolver.addresses(node, core)).unwrap_or_default();
+        if !preferred.is_empty() {
+            return preferred;
+        }
+
+        let mut seen = BTreeSet::new();
+        let resolved = self.candidates(node).into_iter().flat_map(|candidate| self.cache.refresh(&candidate));
+        let usable = resolved.filter(|address| !is_stand_in(*address) && seen.insert(*address));
+        usable.filter_map(|first| address_of_core(first, core)).collect()
     }
 }
 

@@ -21,6 +21,7 @@ use crate::status::ClusterStatus;
 use crate::store::PartitionStore;
 use bytes::Bytes;
 use raftyard_node::errors::CoreLost;
+use raftyard_node::service::NameCache;
 use raftyard_node::{Node, NodeBuilder, NodeId};
 use std::fmt;
 use std::io::{Read, Seek, Write};
@@ -49,7 +50,8 @@ pub struct Cluster {
 impl Cluster {
     /// Starts a node. With an empty store, the node then waits in the background until [`create`](Cluster::create) or
     /// [`add_node`](Cluster::add_node) lists it, or until it has created the cluster with the other `initial_nodes`. The call waits for
-    /// other nodes for at most a second, and only if they may show that this node must not start.
+    /// other nodes for at most a second, and only if they may show that this node must not start. It also waits at most a
+    /// second for host names to resolve, and starts even if they do not.
     ///
     /// The builder needs a listening address but no peers, because the cluster knows their addresses. If the builder has a
     /// resolver, the addresses from that resolver take precedence. Otherwise, the node logs a warning if it listens on another
@@ -63,20 +65,23 @@ impl Cluster {
         builder.validate().map_err(|error| OpenError::Config(error.to_string()))?;
         config.partitions.check_node(&builder).map_err(OpenError::Config)?;
         let stack_bytes = builder.options().apply_stack_bytes;
+
+        // With a resolver, the catalog's addresses need not be used.
+        let listen = Some(builder.config().listen)
+            .filter(|listen| builder.options().resolver.is_none() && listen.port() != TEST_CLUSTER_PORT);
         let setup = NodeSetup {
             id: builder.config().node,
             entry_bytes_max: builder.config().entry_bytes_max,
             proposal_timeout: builder.config().proposal_timeout,
             label: builder.label(),
             resolver: builder.options().resolver.clone(),
+            listen,
+            names: NameCache::default(),
             #[cfg(feature = "simulation")]
             is_previous_release: false,
         };
-        // With a resolver, the catalog's addresses need not be used.
-        let listen = Some(builder.config().listen)
-            .filter(|listen| setup.resolver.is_none() && listen.port() != TEST_CLUSTER_PORT);
         let mut prepared = PreparedCluster::new(setup, config, store)?;
-        let node = builder.resolver(prepared.addresses.clone()).open_store(Arc::clone(&prepared.local))?;
+        let node = builder.resolver(prepared.resolver()).open_store(Arc::clone(&prepared.local))?;
         if prepared.may_be_lost {
             prepared.check_log(logged_members(&node)?)?;
         }
@@ -338,9 +343,11 @@ impl Cluster {
     /// an empty store.
     ///
     /// # Errors
-    /// Returns a [`Rejection`] if the id was used before, or if another node has the address.
+    /// Returns a [`Rejection`] if the id was used before, or if another node has the address. A host name is stored
+    /// in a second step, so repeat the call after any other error.
     pub fn add_node(&self, node: NodeSpec) -> Operation<Result<(), OperationError>> {
-        self.change_nodes(NodeChange::Add(node))
+        let naming = self.parts.naming.clone();
+        Operation::new(async move { naming.add_node(node).await })
     }
 
     /// Starts to move all replicas away from a node, which may be dead. The node disappears from the [`status`](Cluster::status) when
@@ -402,16 +409,16 @@ impl Cluster {
     }
 
     /// Changes the address at which the other nodes connect to a node, before or after that node restarts on it. The address is
-    /// `IP:PORT` or `NAME:PORT`. Every node resolves a name again every 30 s, and every second while it cannot reach the node.
+    /// `IP:PORT` or `NAME:PORT`. Every node resolves a name again whenever it has to reconnect.
     ///
     /// # Errors
     /// Returns a [`Rejection`] if the address is invalid, cannot be resolved on this node or belongs to another node, or if the cluster
     /// has no identity yet.
     pub fn set_node_address(&self, node: NodeId, address: impl Into<String>) -> Operation<Result<(), OperationError>> {
-        let catalog = Arc::clone(&self.parts.catalog);
+        let naming = self.parts.naming.clone();
         let address = address.into();
 
-        Operation::new(async move { controller::set_address(&catalog, node, &address).await })
+        Operation::new(async move { naming.set_address(node, &address).await })
     }
 
     /// Changes the number of replicas of each partition. A cluster with fewer nodes keeps one replica on each node.
@@ -450,12 +457,20 @@ impl Cluster {
     /// Returns an error if this node cannot reach the catalog's leader within `request_timeout`, or if it has stopped or was removed.
     pub fn status(&self) -> Operation<Result<ClusterStatus, RequestError>> {
         let catalog = Arc::clone(&self.parts.catalog);
+        let naming = self.parts.naming.clone();
+
         Operation::new(async move {
             let assemble = |view: &View, head: &Head, survey: Option<&Survey>| {
                 let manifest = catalog.router().local().manifest();
                 ClusterStatus::new(view, head, manifest.as_deref(), catalog.settings(), survey)
             };
-            controller::with_survey(&catalog, assemble).await
+            let mut status = controller::with_survey(&catalog, assemble).await?;
+
+            for node in &mut status.nodes {
+                node.spec.name = naming.name(node.spec.id);
+                node.name = node.name.take().or(node.spec.name.as_ref().map(ToString::to_string));
+            }
+            Ok(status)
         })
     }
 

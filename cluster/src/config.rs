@@ -1,9 +1,11 @@
 //! The settings of partitions and of a cluster.
 
 use crate::identity::ClusterId;
+use crate::names::{Names, stand_in};
 use crate::partition::KEY_BYTES_MAX;
 use crate::settings::{SharedSettings, check_duration};
 use bytes::Bytes;
+use raftyard_node::settings::HostPort;
 use raftyard_node::{Configuration, NodeBuilder, NodeId, ReadMode};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -25,24 +27,48 @@ pub(crate) const ZONE_BYTES_MAX: usize = 128;
 pub struct NodeSpec {
     /// The node's id.
     pub id: NodeId,
-    /// The address at which other nodes reach the node.
+    /// The address at which other nodes reach the node. If the node has a [host name](NodeSpec::at), this is the
+    /// last address that the cluster has found for that name, or a placeholder in `100::/64`.
     pub address: SocketAddr,
     /// The node's failure domain, such as a rack. A partition's replicas are spread over zones. Default: empty, which is a zone
     /// that no other node shares.
     pub zone: String,
+    /// The catalog and the bootstrap plans never have this value, because their formats have no space for it.
+    #[serde(skip)]
+    pub(crate) name: Option<HostPort>,
 }
 
 impl NodeSpec {
     /// Describes a node without a zone.
     #[must_use]
     pub const fn new(id: NodeId, address: SocketAddr) -> NodeSpec {
-        NodeSpec { id, address, zone: String::new() }
+        NodeSpec { id, address, zone: String::new(), name: None }
+    }
+
+    /// Describes a node whose address may have a host name. The cluster stores the name, and each node resolves it
+    /// again whenever it has to reconnect. The name need not resolve yet. Serialising the result omits the name.
+    #[must_use]
+    pub fn at(id: NodeId, address: HostPort) -> NodeSpec {
+        match address.socket_addr() {
+            Some(address) => NodeSpec::new(id, address),
+            None => NodeSpec { id, address: stand_in(&address), zone: String::new(), name: Some(address) },
+        }
+    }
+
+    /// Returns the node's host name and port if it has a name, and otherwise its address.
+    #[must_use]
+    pub fn host_port(&self) -> HostPort {
+        self.name.clone().unwrap_or(self.address.into())
     }
 
     /// Sets the zone, whose name can have up to 128 bytes.
     #[must_use]
     pub fn in_zone(self, zone: impl Into<String>) -> NodeSpec {
         NodeSpec { zone: zone.into(), ..self }
+    }
+
+    pub(crate) fn without_name(self) -> NodeSpec {
+        NodeSpec { name: None, ..self }
     }
 }
 
@@ -145,6 +171,8 @@ pub struct ClusterConfig {
     pub partitions: PartitionConfig,
     /// The addresses of some members. An empty node joins only a cluster that has a node at one of them. Default: empty.
     pub join: Vec<SocketAddr>,
+    /// Further addresses for `join`, which may have host names. The names need not resolve yet. Default: empty.
+    pub join_hosts: Vec<HostPort>,
     /// The identity that the cluster must have, as its [status](crate::ClusterStatus::identity) shows it. A node with this setting
     /// never creates a cluster, and joins that cluster whatever its addresses are. Default: None.
     pub identity: Option<ClusterId>,
@@ -181,6 +209,11 @@ impl ClusterConfig {
         ClusterConfig { join: members.into_iter().collect(), ..ClusterConfig::new([]) }
     }
 
+    /// Returns the same settings as [`join`](ClusterConfig::join()), but also accepts host names.
+    pub fn join_hosts(members: impl IntoIterator<Item = HostPort>) -> ClusterConfig {
+        ClusterConfig { join_hosts: members.into_iter().collect(), ..ClusterConfig::new([]) }
+    }
+
     /// Returns the default settings for a cluster that these nodes create as soon as they have found each other.
     pub fn new(initial_nodes: impl IntoIterator<Item = NodeSpec>) -> ClusterConfig {
         ClusterConfig {
@@ -195,6 +228,7 @@ impl ClusterConfig {
             policy_interval: Duration::from_secs(5),
             partitions: PartitionConfig::default(),
             join: Vec::new(),
+            join_hosts: Vec::new(),
             identity: None,
             adopt_data: false,
             application_version: 0,
@@ -205,6 +239,11 @@ impl ClusterConfig {
             fill_percent_max: 85,
             slow_after: Duration::from_millis(250),
         }
+    }
+
+    /// The addresses in `join` and `join_hosts`.
+    pub(crate) fn seeds(&self) -> Vec<HostPort> {
+        self.join.iter().copied().map(HostPort::from).chain(self.join_hosts.iter().cloned()).collect()
     }
 
     pub(crate) const fn is_join_only(&self) -> bool {
@@ -232,11 +271,11 @@ impl ClusterConfig {
     }
 
     pub(crate) fn validate(&self) -> Result<(), String> {
-        if self.join.is_empty() {
+        if self.seeds().is_empty() {
             check_nodes("initial_nodes", &self.initial_nodes)?;
         } else {
             require(self.is_join_only(), "initial_nodes and join exclude each other; remove one of them")?;
-            require(self.join.len() <= NODES_MAX, format!("join can have at most {NODES_MAX} addresses"))?;
+            require(self.seeds().len() <= NODES_MAX, format!("join can have at most {NODES_MAX} addresses"))?;
         }
         require(
             !self.adopt_data || self.initial_nodes.len() <= 1,
@@ -262,6 +301,10 @@ impl ClusterConfig {
             format!("down_after must be at least {FRESH_FOR} times poll_interval"),
         )
     }
+}
+
+pub(crate) fn names_of(nodes: &[NodeSpec]) -> Names {
+    nodes.iter().filter_map(|node| Some((node.id, node.name.clone()?))).collect()
 }
 
 pub(crate) fn check_nodes(name: &str, nodes: &[NodeSpec]) -> Result<(), String> {

@@ -6,7 +6,7 @@ use raftyard_testkit::layers::{assert_layered, assert_module_layered, read_sourc
 const LAYERS: &[&[&str]] = &[
     // Values and pure functions.
     &["codec", "controls", "environment", "identity", "lock", "placement", "problem", "range", "reconcile"],
-    &["buffers", "quarantine", "settings", "steps", "store_error", "vitals"],
+    &["buffers", "names", "quarantine", "settings", "steps", "store_error", "vitals"],
     &["addresses", "error", "events", "range_map"],
     &["partition"],
     &["config", "routes", "store"],
@@ -33,7 +33,7 @@ const CONTROLLER_LAYERS: &[&[&str]] = &[
     &["client"],
     &["compat"],
     &["integrity", "mismatches", "naming", "reporter", "requested_merges"],
-    &["splitter", "survey", "watchdog"],
+    &["relocation", "splitter", "survey", "watchdog"],
     // The main tasks, which do not know each other.
     &["bootstrap", "expiring", "follower", "groups", "leader", "verifier"],
     &["calls", "discovery"],

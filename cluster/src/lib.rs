@@ -57,6 +57,7 @@ mod identity;
 mod layering;
 mod local;
 mod lock;
+mod names;
 mod partition;
 mod partitioned_node;
 mod problem;

@@ -9,12 +9,13 @@ use crate::config::ClusterConfig;
 use crate::error::OpenError;
 use crate::identity::ClusterId;
 use crate::local::{Local, NodeMetadata, Remembered};
+use crate::names::{NameTexts, Names, parse_names, stand_in};
 use crate::partition::{INITIAL_POSITION, KEY_BYTES_MAX};
 use crate::range::KeyRange;
 use crate::store::{PartitionStore, finds_data};
 use raftyard_node::label::{Label, Provenance};
-use raftyard_node::service::Credentials;
-use raftyard_node::settings::Resolver;
+use raftyard_node::service::{Credentials, NameCache};
+use raftyard_node::settings::{HostPort, Resolver};
 #[cfg(feature = "simulation")]
 use raftyard_node::store::Store;
 use raftyard_node::{Node, NodeId};
@@ -41,6 +42,10 @@ pub struct NodeSetup {
     pub label: Label,
     /// The application's resolver.
     pub resolver: Option<Arc<dyn Resolver>>,
+    /// The address at which the node listens, unless the other nodes do not use the catalog to find it.
+    pub listen: Option<SocketAddr>,
+    /// Resolves host names.
+    pub names: NameCache,
     /// Whether the node behaves like version 0.1.3, which lets the simulator mix releases.
     #[cfg(feature = "simulation")]
     pub is_previous_release: bool,
@@ -82,7 +87,7 @@ impl PreparedCluster {
         store: impl PartitionStore,
     ) -> Result<PreparedCluster, OpenError> {
         config.validate().map_err(OpenError::Config)?;
-        let (local, Remembered { mut seen_head, metadata, is_recovered }) =
+        let (local, Remembered { mut seen_head, seen_names, metadata, is_recovered }) =
             Local::load(setup.id, true, Box::new(store))?;
         let supported = match setup.imitates_format_1() {
             true => Versions { format: 1, application: 0 },
@@ -124,16 +129,18 @@ impl PreparedCluster {
                 transaction.bootstrap(catalog, config.partitions.sessions_max);
             }
         })?;
-        let seen = seen_head.iter().flat_map(|head| head.nodes.values()).map(|node| &node.spec);
-        let listed = config.initial_nodes.iter().chain(seen).map(|node| (node.id, node.address)).collect();
-        let has_history = seen_head.is_some() || local.identity().is_some();
-        let unknown = if has_history { unknown_seeds(setup.id, &config, seen_head.as_ref()) } else { BTreeMap::new() };
-        let addresses = Arc::new(Addresses::new(setup.resolver.clone(), listed, unknown, seen_head.is_some()));
+
+        let stored_names = metadata.manifest.as_ref().map_or(&seen_names, |manifest| &manifest.controls.names);
+        let mut addresses = load_addresses(&setup, &config, seen_head.as_ref(), stored_names);
+        if seen_head.is_some() || local.identity().is_some() {
+            addresses.unknown_seeds = unknown_seeds(setup.id, &config, seen_head.as_ref(), &addresses);
+        }
+
         Ok(PreparedCluster {
             local,
             config,
             setup,
-            addresses,
+            addresses: Arc::new(addresses),
             supported,
             seen_head,
             metadata,
@@ -168,6 +175,12 @@ impl PreparedCluster {
             })?;
         }
         Ok(())
+    }
+
+    /// The resolver that the node's cores must use.
+    #[must_use]
+    pub fn resolver(&self) -> Arc<dyn Resolver> {
+        Arc::clone(&self.addresses) as Arc<dyn Resolver>
     }
 
     /// The store that the node's cores must use.
@@ -283,13 +296,31 @@ fn check_identities(
     Err(OpenError::Mismatch(problem))
 }
 
+/// Combines the stored addresses with those in the settings, and gives the names a moment to resolve.
+fn load_addresses(setup: &NodeSetup, config: &ClusterConfig, head: Option<&Head>, stored: &NameTexts) -> Addresses {
+    let configured: Names = config.initial_nodes.iter().map(|node| (node.id, node.host_port())).collect();
+    let mut listed: BTreeMap<_, _> = config.initial_nodes.iter().map(|node| (node.id, node.address)).collect();
+    listed.extend(head.into_iter().flat_map(Head::addresses));
+
+    // Before the bootstrap and after a recovery, only the settings have the names that belong to the stand-ins.
+    let mut hosts: Vec<HostPort> = configured.values().cloned().chain(config.seeds()).collect();
+    let by_stand_in: BTreeMap<_, _> = hosts.iter().map(|host| (stand_in(host), host.clone())).collect();
+    let mut names: Names =
+        listed.iter().filter_map(|(node, address)| Some((*node, by_stand_in.get(address)?.clone()))).collect();
+    names.extend(parse_names(stored));
+    hosts.extend(names.values().cloned());
+
+    let addresses = Addresses::new(setup.resolver.clone(), setup.names.clone(), configured, listed, head.is_some());
+    addresses.extend_names(names);
+    addresses.cache.prefetch(&hosts);
+    addresses
+}
+
 /// Returns the other nodes that the settings name, if nothing shows that the stored cluster is the intended one.
-fn unknown_seeds(own: NodeId, config: &ClusterConfig, head: Option<&Head>) -> BTreeMap<NodeId, SocketAddr> {
-    let owner =
-        |address: &SocketAddr| head?.nodes.values().find(|node| node.spec.address == *address).map(|node| node.spec.id);
-    let by_address = (PLACEHOLDER_IDS..).map(NodeId).zip(&config.join);
-    let by_address = by_address.map(|(placeholder, address)| (owner(address).unwrap_or(placeholder), *address));
-    let seeds = config.initial_nodes.iter().map(|node| (node.id, node.address)).chain(by_address);
+fn unknown_seeds(own: NodeId, config: &ClusterConfig, head: Option<&Head>, addresses: &Addresses) -> Names {
+    let by_address = (PLACEHOLDER_IDS..).map(NodeId).zip(config.seeds());
+    let by_address = by_address.map(|(placeholder, seed)| (addresses.owner(&seed).unwrap_or(placeholder), seed));
+    let seeds = addresses.configured.clone().into_iter().chain(by_address);
     let seeds: BTreeMap<_, _> = seeds.filter(|(node, _)| *node != own).collect();
     // The setting `identity` confirms that the store is the right one.
     let is_confirmed = head.is_some_and(|head| config.identity.is_some() || seeds.keys().any(|node| head.knows(*node)));

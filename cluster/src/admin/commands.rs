@@ -20,7 +20,7 @@ const USAGE: [(&str, &str); 14] = [
     ("list", "List all partitions"),
     ("may-stop NODE", "Check that every group has a majority without this node"),
     ("maintenance NODE on|off", "Move only the leaders away from a node, or let them return"),
-    ("add NODE IP:PORT [ZONE]", "Add a node"),
+    ("add NODE HOST:PORT [ZONE]", "Add a node"),
     ("drain NODE", "Move the leaders and the replicas away from a node"),
     ("remove NODE", "Drain a node, and then remove it permanently"),
     ("activate NODE", "Undo drain, or a removal that has not completed"),
@@ -74,7 +74,7 @@ impl Command {
             ("may-stop", [id]) => Command::MayStop(node(id)?),
             ("maintenance", [id, switch]) => Command::Maintenance(node(id)?, choice(switch, "on", "off")?),
             ("add", [id, address, zone @ ..]) => {
-                Command::Add(NodeSpec::new(node(id)?, address.parse().ok()?).in_zone(zone.join(" ")))
+                Command::Add(NodeSpec::at(node(id)?, address.parse().ok()?).in_zone(zone.join(" ")))
             }
             ("drain", [id]) => Command::Drain(node(id)?),
             ("remove", [id]) => Command::Remove(node(id)?),

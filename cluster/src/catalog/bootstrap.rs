@@ -132,7 +132,7 @@ pub(crate) fn alternate_zones(nodes: &[NodeSpec]) -> Vec<NodeSpec> {
         .map(|node| (*counts.entry(&node.zone).and_modify(|count| *count += 1).or_default(), node))
         .collect();
     ranked.sort_by_key(|(rank, node)| (*rank, &node.zone));
-    ranked.into_iter().map(|(_, node)| node.clone()).collect()
+    ranked.into_iter().map(|(_, node)| node.clone().without_name()).collect()
 }
 
 #[cfg(test)]

@@ -104,7 +104,7 @@ pub(crate) enum Command {
     CancelMerge(GroupId, GroupId),
     /// Changes a node's address. If the address is a DNS name, the command also has its current value.
     SetAddress(NodeId, SocketAddr, Option<String>),
-    /// Updates the address of a node that still has this name. A node that joins knows only the addresses.
+    /// Updates the address of a node that still has this name.
     Resolved(NodeId, SocketAddr, String),
 }
 

@@ -3,6 +3,7 @@
 use super::{Entry, Head};
 use crate::config::{NODES_MAX, NodeSpec, check_replicas, check_zone};
 use crate::error::Rejection;
+use crate::names::is_stand_in;
 use crate::partition::Members;
 use crate::range_map::RangeMap;
 use raftyard_node::NodeId;
@@ -79,12 +80,14 @@ impl Head {
         };
         // The operator may have changed some addresses.
         let pairs = || earlier.nodes.iter().filter_map(|(id, old)| Some((old, self.nodes.get(id)?)));
+        let has_address =
+            |old: &NodeRecord, new: &NodeRecord| old.spec.address == new.spec.address || is_stand_in(old.spec.address);
         let highest = |head: &Head| head.members.configuration.highest_replica().0;
         let entries = self.members.index.0.checked_sub(earlier.members.index.0);
         let ids_max = entries.map(|entries| entries.min(CATALOG_CHANGES_MAX) + SKIPPED_IDS_MAX);
         earlier.removed.is_subset(&self.removed)
             && earlier.nodes.values().all(has_stayed)
-            && (pairs().next().is_none() || pairs().any(|(old, new)| old.spec.address == new.spec.address))
+            && (pairs().next().is_none() || pairs().any(|(old, new)| has_address(old, new)))
             && highest(self).checked_sub(highest(earlier)).zip(ids_max).is_some_and(|(ids, ids_max)| ids <= ids_max)
     }
 

@@ -85,7 +85,12 @@ impl CallServer {
 
     /// A call that this release does not understand is dropped, which its sender sees as an error.
     async fn serve(&self, sender: NodeId, data: Bytes, call: Call, syncs: &flume::Sender<Call>) {
-        let Ok((message, presence)) = decode_extended(&data) else { return };
+        let Ok((mut message, presence)) = decode_extended(&data) else { return };
+        if let Message::Greeting(introduction) = &mut message
+            && let Ok((_, Some((_, locations)))) = decode_extended::<Message, (Presence, _)>(&data)
+        {
+            introduction.locations = locations;
+        }
 
         match message {
             Message::Confirm(attempt, stage) => {
@@ -131,7 +136,7 @@ impl ClusterCalls {
                 let (reply, notes) = self.leader.handle_poll(sender, contact).await;
                 encode_extended(&reply, notes)
             }
-            Message::Greeting(other) => encode(&self.bootstrap.handle_greeting(sender, &other)),
+            Message::Greeting(other) => self.bootstrap.handle_greeting(sender, &other).await.encode_reply(),
             Message::Mismatch(group, mismatch) => {
                 mismatches::resolve(&self.catalog, group, sender, mismatch).await;
                 encode(&())

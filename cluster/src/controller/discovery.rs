@@ -62,6 +62,11 @@ impl Discovery {
             if is_probing {
                 nodes.extend(self.doubted_seeds());
             }
+            if self.addresses.announcement().is_some() {
+                nodes.extend(if is_current { router.reach().unreachable() } else { self.addresses.nodes() });
+                nodes.sort_unstable();
+                nodes.dedup();
+            }
             self.bootstrap.greet_all(nodes).await;
             self.check_membership();
             self.check_bans();
@@ -129,7 +134,9 @@ impl Discovery {
     }
 
     fn reason_to_stay_out(&self) -> Option<String> {
-        let handshakes = self.catalog.router().local().conflicts();
+        let mut handshakes = self.catalog.router().local().conflicts();
+        handshakes.retain(|node, _| !self.addresses.has_vanished(*node));
+
         let foreign = self.conflicts.foreign_by_greeting();
         let seeds = self.doubted_seeds();
         let node = excluding_peer(&self.catalog.view(), &handshakes, &foreign, &seeds)?;

@@ -1,9 +1,10 @@
 //! The calls between the controllers of two nodes. The order of all fields and variants is part of the wire format.
 
 use crate::catalog::{BootstrapPlan, Entry, Head, Manifest, Versions};
-use crate::codec::encode;
+use crate::codec::{encode, encode_extended};
 use crate::health::Diagnosis;
 use crate::identity::ClusterId;
+use crate::names::NameTexts;
 use crate::partition::Attempt;
 use crate::quarantine::Mark;
 use crate::range::{Descriptor, KeyRange};
@@ -11,6 +12,7 @@ use crate::reconcile::Mismatch;
 use crate::scheduler::Overview;
 use crate::settings::SharedSettings;
 use crate::vitals::{Verdicts, Vitals};
+use bytes::Bytes;
 use raftyard_node::entries::LogIndex;
 use raftyard_node::{GroupId, NodeId, ReplicaId};
 use serde::{Deserialize, Serialize};
@@ -31,7 +33,7 @@ pub(crate) enum Message {
     /// Asks a node to fsync its store. The reply is `true`, and the call is dropped if the fsync fails. A node that has
     /// lost log records extends the reply by `true`.
     Sync,
-    /// The reply is the receiver's [`Introduction`].
+    /// The reply is the receiver's [`Introduction`]. The call and the reply may be extended by [`Locations`].
     Greeting(Box<Introduction>),
     /// Asks a partition's leader to compare its replicas within a timeout. The reply is `None` from any other node, and
     /// otherwise a result with a `Verification`.
@@ -62,6 +64,43 @@ pub(crate) struct Introduction {
     pub(super) intent: Intent,
     /// In a reply, why the node does not join the sender.
     pub(super) objection: Option<String>,
+    /// It travels as an extension, which version 0.1.4 ignores.
+    #[serde(skip)]
+    pub(super) locations: Locations,
+}
+
+/// The addresses that an introduction's head and plan cannot express.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Locations {
+    pub(super) names: NameTexts,
+    /// The sender's new address, which the catalog does not have yet.
+    pub(super) moved_to: Option<SocketAddr>,
+}
+
+impl Introduction {
+    /// Version 0.1.4 drops any call whose extension does not start with a [`Presence`], so an unused one comes first.
+    pub(super) fn encode_greeting(&self, settings: SharedSettings) -> Bytes {
+        let unused = Presence {
+            identity: None,
+            release: String::new(),
+            supported: Versions::default(),
+            promised: Versions::default(),
+            settings,
+            has_read: false,
+            vitals: Vitals::default(),
+        };
+
+        let extension = self.extension().map(|locations| (unused, locations));
+        encode_extended(&Message::Greeting(Box::new(self.clone())), extension)
+    }
+
+    pub(super) fn encode_reply(&self) -> Bytes {
+        encode_extended(self, self.extension())
+    }
+
+    fn extension(&self) -> Option<&Locations> {
+        (self.locations != Locations::default()).then_some(&self.locations)
+    }
 }
 
 /// What a node wants to do with its plan.

@@ -23,6 +23,7 @@ mod messages;
 mod mismatches;
 mod naming;
 mod presync;
+mod relocation;
 mod reporter;
 mod requested_merges;
 mod splitter;
@@ -37,7 +38,6 @@ mod work;
 pub(crate) use client::CatalogClient;
 pub(crate) use integrity::{Capture, publish};
 pub(crate) use messages::Message;
-pub(crate) use naming::set_address;
 pub(crate) use presync::sync_and_split;
 #[cfg(test)]
 pub(crate) use requested_merges::merge_outcome;
@@ -59,10 +59,12 @@ use conflicts::Conflicts;
 use discovery::Discovery;
 use faults::ReplicaFaults;
 use follower::{CatalogFollower, MetadataWriter};
-use futures_util::future::{join, join3, join4, join5};
+use futures_util::future::{OptionFuture, join, join3, join4, join5};
 use groups::{GroupLeader, Placing, Replicas, Reporting};
 use integrity::{Auditor, investigate_symptoms};
 use leader::{CatalogLeader, PollServer};
+use naming::Naming;
+use relocation::Relocation;
 use reporter::Reporter;
 use std::sync::Arc;
 use verifier::Verifier;
@@ -75,6 +77,7 @@ pub(crate) struct Handles {
     pub(crate) catalog: Arc<CatalogClient>,
     pub(crate) bootstrap: Arc<Bootstrap>,
     pub(crate) discovery: Arc<Discovery>,
+    pub(crate) naming: Naming,
     pub(crate) splitter: Arc<Splitter>,
     pub(crate) verifier: Arc<Verifier>,
 }
@@ -106,6 +109,8 @@ pub(crate) fn for_cluster(router: &Arc<Router>, prepared: PreparedCluster) -> (H
     let warnings = Arc::new(Warnings::default());
 
     // These parts enter the cluster, and follow or lead its catalog.
+    let naming = Naming::new(&catalog, &addresses);
+    let relocation = setup.listen.and_then(|listen| Relocation::new(&catalog, &addresses, config.seeds(), listen));
     let history = History { is_store_new: local.is_store_new(), head: seen_head.as_ref(), former_peers };
     let bootstrap = Arc::new(Bootstrap::new(&catalog, &addresses, &conflicts, config, history));
     let discovery = Arc::new(Discovery::new(&catalog, &bootstrap, &addresses, &conflicts, &warnings));
@@ -128,6 +133,7 @@ pub(crate) fn for_cluster(router: &Arc<Router>, prepared: PreparedCluster) -> (H
         catalog: Arc::clone(&catalog),
         bootstrap: Arc::clone(&bootstrap),
         discovery: Arc::clone(&discovery),
+        naming: naming.clone(),
         splitter: Arc::clone(&splitter),
         verifier: Arc::clone(&verifier),
     };
@@ -142,7 +148,8 @@ pub(crate) fn for_cluster(router: &Arc<Router>, prepared: PreparedCluster) -> (H
         let measuring = join(splitter.measure_load(policy_interval), watchdog.run());
         let upkeep = async {
             if !compat::imitates_format_1(supported) {
-                let names = naming::resolve_names(&catalog, &addresses, &warnings);
+                let moving = OptionFuture::from(relocation.as_ref().map(|relocation| relocation.run(&naming)));
+                let names = join(naming.run(), moving);
                 let expiry = join(expiring::expire_sessions(&catalog), expiring::close_abandoned_captures(&router));
                 join4(discovery.run(), names, verifier.run(), expiry).await;
             }

@@ -40,6 +40,7 @@ use crate::error::Rejection;
 use crate::events::PartitionEvent;
 use crate::identity::ClusterId;
 use crate::lock::lock;
+use crate::names::NameTexts;
 use crate::partition::{Members, Phase, Reply};
 use crate::routes::Routes;
 use crate::store::PartitionStore;
@@ -96,6 +97,7 @@ pub(crate) struct Local {
 pub(crate) struct Remembered {
     /// The catalog's head as this node has last seen it.
     pub(crate) seen_head: Option<Head>,
+    pub(crate) seen_names: NameTexts,
     pub(crate) metadata: NodeMetadata,
     pub(crate) is_recovered: bool,
 }
@@ -170,7 +172,15 @@ impl Local {
         }
 
         let is_recovered = loaded.recovery.is_some();
-        Ok((local, Remembered { seen_head: loaded.seen_head, metadata: loaded.metadata, is_recovered }))
+        Ok((
+            local,
+            Remembered {
+                seen_head: loaded.seen_head,
+                seen_names: loaded.seen_names,
+                metadata: loaded.metadata,
+                is_recovered,
+            },
+        ))
     }
 
     pub(crate) const fn node_id(&self) -> NodeId {

@@ -6,7 +6,8 @@ use super::marks::Marks;
 use super::positions::StoredPositions;
 use super::{Hosted, NodeMetadata, Table};
 use crate::catalog::{CATALOG, Catalog, Head};
-use crate::codec::decode;
+use crate::codec::{decode, decode_extended};
+use crate::names::NameTexts;
 use crate::partition::{ClientId, Record, SessionId};
 use crate::quarantine::Mark;
 use bytes::Bytes;
@@ -31,7 +32,8 @@ pub(crate) enum Key {
     CatalogHead,
     /// `Entry`.
     CatalogEntry(GroupId),
-    /// `Head`. Every node stores a copy, which has the addresses that it needs after a restart.
+    /// `Head`. Every node stores a copy, which has the addresses that it needs after a restart. It is extended by
+    /// `NameTexts` if there are any, because a new cluster has no manifest yet.
     SeenHead,
     /// `u32`. The checksum of the recovery plan that has rewritten this store.
     Recovery,
@@ -64,6 +66,7 @@ pub(crate) struct Loaded {
     pub(super) deltas: Deltas,
     pub(crate) catalog: Option<Catalog>,
     pub(crate) seen_head: Option<Head>,
+    pub(crate) seen_names: NameTexts,
     pub(crate) recovery: Option<u32>,
     pub(crate) metadata: NodeMetadata,
     pub(super) is_replayed: bool,
@@ -90,7 +93,11 @@ pub(crate) fn load(records: Vec<(Bytes, Bytes)>) -> io::Result<Loaded> {
             Key::Staged(group, number) => _ = loaded.aux_state(group).staged.insert(number, decode(&value)?),
             Key::CatalogHead => head = Some(decode(&value)?),
             Key::CatalogEntry(_) => entries.push(decode(&value)?),
-            Key::SeenHead => loaded.seen_head = Some(decode(&value)?),
+            Key::SeenHead => {
+                let (head, names) = decode_extended(&value)?;
+                loaded.seen_head = Some(head);
+                loaded.seen_names = names.unwrap_or_default();
+            }
             Key::Replayed => loaded.is_replayed = true,
             Key::NodeMetadata => {
                 loaded.metadata = decode(&value)?;

@@ -10,9 +10,10 @@ use super::positions::{self, Change};
 use super::records::{self, Key};
 use super::{Hosted, Local, NodeMetadata, Table};
 use crate::catalog::{CATALOG, Catalog, Head};
-use crate::codec::encode;
+use crate::codec::{encode, encode_extended};
 use crate::events::PartitionEvent;
 use crate::lock::lock;
+use crate::names::NameTexts;
 use crate::partition::{INITIAL_POSITION, Phase, Record};
 use crate::quarantine::Mark;
 use crate::range::{Descriptor, KeyRange};
@@ -284,7 +285,7 @@ impl<'a> Transaction<'a> {
         for entry in catalog.entries.values().filter(|entry| entry.members.configuration.member_on(own).is_some()) {
             self.create(Record::new(entry.descriptor.clone(), entry.members.clone(), sessions_max));
         }
-        self.store_seen_head(&catalog.head);
+        self.store_seen_head(&catalog.head, &NameTexts::new());
         let hosts_catalog = catalog.head.wanted.contains(&own);
         self.replace_catalog(hosts_catalog.then_some(catalog));
     }
@@ -434,8 +435,9 @@ impl<'a> Transaction<'a> {
         }
     }
 
-    pub(crate) fn store_seen_head(&mut self, head: &Head) {
-        self.records.insert(Key::SeenHead, Some(encode(head)));
+    pub(crate) fn store_seen_head(&mut self, head: &Head, names: &NameTexts) {
+        let names = (!names.is_empty()).then_some(names);
+        self.records.insert(Key::SeenHead, Some(encode_extended(head, names)));
     }
 }
 

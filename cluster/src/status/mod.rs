@@ -82,7 +82,7 @@ pub struct NodeStatus {
     pub space: Option<Space>,
     /// Whether the node is in [maintenance](crate::Cluster::set_maintenance).
     pub is_in_maintenance: bool,
-    /// The node's address, if the operator has [set](crate::Cluster::set_node_address) it to a DNS name.
+    /// The node's address, if it was given as a host name.
     pub name: Option<String>,
 }
 

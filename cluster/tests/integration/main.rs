@@ -12,6 +12,7 @@ mod faulty;
 mod handover;
 mod identity;
 mod lost_stores;
+mod names;
 mod nodes;
 mod observed;
 mod operations;

@@ -8,6 +8,8 @@ use raftyard_cluster::simulation::{BoxFuture, Environment, NodeSetup, PreparedCl
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{Cluster, ClusterConfig, ClusterStatus, PartitionStore};
 use raftyard_node::label::{Label, Provenance};
+use raftyard_node::service::NameCache;
+use raftyard_node::settings::{HostPort, Resolver};
 use raftyard_node::{Node, NodeId};
 use raftyard_raft::Instant;
 use raftyard_runtime::core::jobs::{Done, Job};
@@ -22,6 +24,8 @@ use raftyard_storage::wal::{StoreId, Wal, WalConfig};
 use raftyard_testkit::Rng;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io::ErrorKind;
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -73,6 +77,7 @@ pub(crate) struct Simulation {
     /// The disks of the nodes that have stopped.
     disks: RefCell<BTreeMap<u64, Disk>>,
     network: RefCell<Network>,
+    dns: Arc<Mutex<BTreeMap<HostPort, Option<SocketAddr>>>>,
 }
 
 impl Simulation {
@@ -80,16 +85,25 @@ impl Simulation {
         let boot = self.clock.nonce();
         let mut disk = self.disks.borrow_mut().remove(&id).unwrap_or_else(|| Disk::new(boot));
 
+        let dns = Arc::clone(&self.dns);
+        let look_up = move |name: &HostPort| {
+            let address = dns.lock().unwrap().get(name).copied().flatten();
+            Ok(vec![address.ok_or(ErrorKind::NotFound)?])
+        };
+
         let setup = NodeSetup {
             id: NodeId(id),
             entry_bytes_max: ENTRY_BYTES_MAX,
             proposal_timeout: CoreConfig::default().proposal_timeout,
             label: Label::Memory(Arc::clone(&disk.label)),
             resolver: None,
+            listen: self.network.borrow().addresses.get(&id).copied(),
+            names: NameCache::simulated(look_up),
             is_previous_release: false,
         };
         let prepared = PreparedCluster::new(setup, config.clone(), store.clone()).unwrap();
         let core = disk.open_core(id, boot, &prepared, self.clock.instant());
+        self.network.borrow_mut().resolvers.insert(id, prepared.resolver());
 
         let mailboxes = Arc::new(Cores::new(vec![Arc::new(Mailbox::new(MAILBOX_MAX, usize::MAX, || ()))]));
         let node = Node::from_mailboxes(NodeId(id), Arc::clone(&mailboxes));
@@ -114,6 +128,17 @@ impl Simulation {
         let stores: Vec<_> = (0..nodes).map(|_| MemoryStore::default()).collect();
         let nodes = (1..).zip(&stores).map(|(id, store)| self.open(id, config, store)).collect();
         (nodes, stores)
+    }
+
+    /// Gives a node an address. From the first call on, connections go to addresses instead of node ids.
+    pub(crate) fn listen(&self, id: u64, address: SocketAddr) {
+        let addresses = &mut self.network.borrow_mut().addresses;
+        addresses.retain(|_, taken| *taken != address);
+        addresses.insert(id, address);
+    }
+
+    pub(crate) fn publish(&self, name: HostPort, address: Option<SocketAddr>) {
+        self.dns.lock().unwrap().insert(name, address);
     }
 
     pub(crate) fn kill(&self, id: u64) {
@@ -306,6 +331,10 @@ struct Network {
     ends: BTreeMap<(u64, LinkId), (u64, LinkId)>,
     cut_off: BTreeSet<u64>,
     accepted: u64,
+    addresses: BTreeMap<u64, SocketAddr>,
+    resolvers: BTreeMap<u64, Arc<dyn Resolver>>,
+    /// How often each node has dialled a wrong address for each peer.
+    misses: BTreeMap<(u64, u64), usize>,
 }
 
 enum Delivery {
@@ -318,7 +347,22 @@ impl Network {
         self.inboxes.get_mut(&node).unwrap().push(Delivery::Input(Box::new(input)));
     }
 
+    /// Returns the node that a connection for `peer` reaches. Like a driver, it tries the peer's addresses in turn.
+    fn locate(&mut self, node: u64, peer: u64) -> Option<u64> {
+        if self.addresses.is_empty() {
+            return Some(peer);
+        }
+
+        let misses = self.misses.entry((node, peer)).or_default();
+        let address = self.resolvers[&node].addresses(NodeId(peer), CORE).into_iter().cycle().nth(*misses)?;
+        let reached = self.addresses.iter().find(|(_, own)| **own == address).map(|(id, _)| *id);
+
+        *misses += usize::from(reached != Some(peer));
+        reached
+    }
+
     fn dial(&mut self, node: u64, link: LinkId, peer: u64) {
+        let Some(peer) = self.locate(node, peer) else { return self.notify(node, Input::LinkDown(link)) };
         if !self.inboxes.contains_key(&peer) || self.cut_off.contains(&node) || self.cut_off.contains(&peer) {
             return self.notify(node, Input::LinkDown(link));
         }

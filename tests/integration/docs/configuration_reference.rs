@@ -163,7 +163,7 @@ fn the_documented_defaults_of_a_cluster_are_the_actual_defaults() {
     use raftyard::cluster::{ClusterConfig, PartitionConfig};
     let config = ClusterConfig::join([]);
     let mut cluster = defaults!(config =>
-        join initial_nodes identity adopt_data initial_splits replicas split_bytes split_load merge_bytes merge_after
+        join join_hosts initial_nodes identity adopt_data initial_splits replicas split_bytes split_load merge_bytes merge_after
         down_after session_timeout session_bytes_max verify_interval verify_bytes_per_second policy_interval
         application_version fill_percent_max slow_after
     );

@@ -12,22 +12,25 @@ pub(super) use state::History;
 use super::client::CatalogClient;
 use super::compat::{self, Format1Node};
 use super::conflicts::{Conflicts, different_clusters};
-use super::messages::{Intent, Introduction, Message};
+use super::messages::{Intent, Introduction, Locations};
+use super::naming::{Naming, look_up_all};
 use super::warnings::Warnings;
-use crate::addresses::{Addresses, is_same_address};
-use crate::catalog::{BootstrapPlan, Command, Head, NodeChange};
-use crate::codec::{decode, encode};
-use crate::config::{ClusterConfig, FRESH_FOR, NodeSpec, check_nodes};
+use crate::addresses::Addresses;
+use crate::catalog::{BootstrapPlan, Head};
+use crate::codec::decode_extended;
+use crate::config::{ClusterConfig, FRESH_FOR, NodeSpec, check_nodes, names_of};
 use crate::error::{OperationError, Rejection};
 use crate::identity::ClusterId;
 use crate::local::Local;
 use crate::lock::lock;
+use crate::names::{Names, format_names, parse_names};
 use crate::problem::Problem;
 use crate::router::Membership;
 use crate::routes::Routes;
 use futures_util::future::join_all;
 use raftyard_node::NodeId;
 use raftyard_node::errors::{CallError, Cause, NoReply};
+use raftyard_node::settings::HostPort;
 use state::{Reaction, Stage, State};
 use std::sync::{Arc, Mutex};
 use votes::{Tally, Vote};
@@ -121,8 +124,11 @@ impl Bootstrap {
             return Err(Rejection::ClusterExists(own).into());
         }
 
-        let mut plan = self.plan_for(&nodes).map_err(Rejection::Invalid)?;
-        self.wait_for_agreement(&plan).await?;
+        let mut names = names_of(&nodes);
+        self.resolve_seeds(&nodes, &names).await;
+
+        let mut plan = self.plan_for(&nodes, &names).map_err(Rejection::Invalid)?;
+        self.wait_for_agreement(&plan, &names).await?;
 
         let mut added_later = Vec::new();
         if lock(&self.state).adopts_data() {
@@ -131,6 +137,9 @@ impl Bootstrap {
             plan = BootstrapPlan::new(&self.config, &adopter);
             added_later = others;
         }
+
+        names.retain(|node, _| plan.lists(*node));
+        self.addresses.extend_names(names);
         if !self.decide(Some(plan)) {
             return Err(Rejection::ClusterExists(own).into());
         }
@@ -139,17 +148,21 @@ impl Bootstrap {
         let identity = manifest.ok_or(OperationError::InProgress)?.identity;
 
         for node in added_later {
-            self.catalog.command(&Command::Node(NodeChange::Add(node)), timeout).await?;
+            Naming::new(&self.catalog, &self.addresses).add_node(node).await?;
         }
         Ok(identity)
     }
 
     /// Reacts to a greeting, and returns the reply.
-    pub(super) fn handle_greeting(&self, sender: NodeId, other: &Introduction) -> Introduction {
+    pub(super) async fn handle_greeting(&self, sender: NodeId, other: &Introduction) -> Introduction {
+        let names = parse_names(&other.locations.names);
         let listed = other.head.iter().flat_map(|head| head.nodes.values()).map(|node| &node.spec);
         let planned = other.plan.iter().flat_map(|plan| &plan.ring);
         if let Some(spec) = listed.chain(planned).find(|spec| spec.id == sender) {
-            self.addresses.add_guest(sender, spec.address);
+            self.addresses.add_guest(sender, spec.address, names.get(&sender));
+        }
+        if let Some(requested) = other.plan.as_ref().filter(|_| other.intent == Intent::Create) {
+            self.resolve_seeds(&requested.ring, &names).await;
         }
 
         let objection = self.handle_introduction(sender, other).err();
@@ -158,7 +171,7 @@ impl Bootstrap {
         match (&other.plan, other.intent) {
             (Some(requested), Intent::Create) if reply.head.is_none() => {
                 let may_join = lock(&self.state).check_may_join();
-                match may_join.and_then(|()| self.plan_for(&requested.ring)) {
+                match may_join.and_then(|()| self.plan_for(&requested.ring, &names)) {
                     Ok(plan) => reply.plan = Some(plan),
                     Err(objection) => reply.objection = Some(objection),
                 }
@@ -189,18 +202,22 @@ impl Bootstrap {
 
     async fn send_greeting(&self, node: NodeId, own: &Introduction) -> Result<Introduction, CallError> {
         let router = self.catalog.router();
-        let greeting = encode(&Message::Greeting(Box::new(own.clone())));
+        let greeting = own.encode_greeting(self.catalog.configured());
 
         let reply = router.node().call_within(router.poll_interval() * 2, node, greeting).await?;
-        decode(&reply).map_err(|_| CallError::NoReply(NoReply::Dropped(node)))
+        let (reply, locations) = decode_extended::<Introduction, Locations>(&reply)
+            .map_err(|_| CallError::NoReply(NoReply::Dropped(node)))?;
+        Ok(Introduction { locations: locations.unwrap_or_default(), ..reply })
     }
 
     fn introduction(&self) -> Introduction {
         let identity = self.catalog.router().local().identity();
         let head = self.catalog.view().head.clone();
+        let locations =
+            Locations { names: format_names(&self.addresses.names()), moved_to: self.addresses.announcement() };
 
         let state = lock(&self.state);
-        Introduction { identity, head, plan: state.plan().cloned(), intent: state.intent(), objection: None }
+        Introduction { identity, head, plan: state.plan().cloned(), intent: state.intent(), objection: None, locations }
     }
 
     /// Reacts to another node's introduction. Returns why the two nodes cannot be in one cluster.
@@ -215,6 +232,7 @@ impl Bootstrap {
             (Some(known), Some(head)) if identity.is_some() && other.identity == identity => {
                 // The other nodes may have changed their addresses while this node was down.
                 if head.version > known.version {
+                    self.addresses.extend_names(parse_names(&other.locations.names));
                     self.addresses.extend(head.addresses());
                 }
                 Ok(())
@@ -226,6 +244,10 @@ impl Bootstrap {
             (Some(_), Some(_)) => Err(different_clusters(router.node_id(), identity, node, other.identity)),
         };
 
+        if let Some(address) = other.locations.moved_to.filter(|_| result.is_ok()) {
+            self.addresses.handle_announcement(node, address);
+        }
+
         self.conflicts.set_objection(node, result.clone().err());
         result
     }
@@ -233,14 +255,27 @@ impl Bootstrap {
     /// Enters the cluster of a member, while this node has not seen a catalog. Returns why the node stays out.
     fn enter_cluster(&self, sender: NodeId, head: &Head, member: &Introduction) -> Result<(), String> {
         let router = self.catalog.router();
-        let reaction = lock(&self.state).react(sender, head, member, router.local().identity());
+        let names = parse_names(&member.locations.names);
+        let nodes: Vec<NodeSpec> = head.nodes.values().map(|node| node.spec.clone()).collect();
 
+        let seeds = self.config.seeds();
+        let has_seed = self.unlisted_seeds(&nodes, &names).len() < seeds.len();
+        if !has_seed && !seeds.is_empty() {
+            // The member repeats its greeting, and the names may match by then.
+            for name in seeds.iter().chain(names.values()) {
+                self.addresses.cache.refresh(name);
+            }
+        }
+
+        let reaction = lock(&self.state).react(sender, head, member, router.local().identity(), has_seed);
         match reaction {
             Reaction::Bootstrap(plan) => {
+                self.addresses.extend_names(names);
                 self.decide(Some(plan));
             }
             Reaction::Join => {
                 if self.catalog.handle_introduction(head) {
+                    self.addresses.extend_names(names);
                     self.addresses.extend(head.addresses());
                     self.decide(None);
                 }
@@ -252,6 +287,24 @@ impl Bootstrap {
             }
         }
         Ok(())
+    }
+
+    /// Returns the addresses in the setting `join` that lead to none of these nodes.
+    fn unlisted_seeds(&self, nodes: &[NodeSpec], names: &Names) -> Vec<HostPort> {
+        let mut seeds = self.config.seeds();
+        seeds.retain(|seed| !nodes.iter().any(|node| self.addresses.leads_to(seed, node.address, names.get(&node.id))));
+        seeds
+    }
+
+    /// Resolves the names if a call of `create` and the setting `join` may write one address in different ways.
+    async fn resolve_seeds(&self, nodes: &[NodeSpec], names: &Names) {
+        let router = self.catalog.router();
+        let mut hosts = self.unlisted_seeds(nodes, names);
+
+        if !hosts.is_empty() {
+            hosts.extend(names.values().cloned());
+            look_up_all(router, &self.addresses.cache, &hosts, router.call_timeout()).await;
+        }
     }
 
     fn progress(&self) -> (Stage, Option<BootstrapPlan>) {
@@ -276,12 +329,13 @@ impl Bootstrap {
     }
 
     /// Reserves this node for a call of `create`, and returns the plan with which it would take part.
-    fn plan_for(&self, nodes: &[NodeSpec]) -> Result<BootstrapPlan, String> {
+    fn plan_for(&self, nodes: &[NodeSpec], names: &Names) -> Result<BootstrapPlan, String> {
         if let Some(rejection) = self.conflicts.reused_id_rejection() {
             return Err(rejection);
         }
 
-        lock(&self.state).check_create(nodes)?;
+        let unlisted = self.unlisted_seeds(nodes, names);
+        lock(&self.state).check_create(nodes, &unlisted)?;
         self.reserve(nodes)?;
         Ok(BootstrapPlan::new(&self.config, nodes))
     }
@@ -292,15 +346,17 @@ impl Bootstrap {
     }
 
     /// Waits until all other nodes have agreed to a call of `create`.
-    async fn wait_for_agreement(&self, plan: &BootstrapPlan) -> Result<(), OperationError> {
+    async fn wait_for_agreement(&self, plan: &BootstrapPlan, names: &Names) -> Result<(), OperationError> {
         let router = self.catalog.router();
         let own = router.node_id();
         let mut backoff = router.backoff(router.request_timeout());
 
-        let request = Introduction { plan: Some(plan.clone()), intent: Intent::Create, ..self.introduction() };
+        let locations = Locations { names: format_names(names), moved_to: None };
+        let request =
+            Introduction { plan: Some(plan.clone()), intent: Intent::Create, locations, ..self.introduction() };
         let others: Vec<&NodeSpec> = plan.ring.iter().filter(|node| node.id != own).collect();
         for node in &others {
-            self.addresses.add_guest(node.id, node.address);
+            self.addresses.add_guest(node.id, node.address, names.get(&node.id));
         }
 
         loop {
@@ -318,18 +374,19 @@ impl Bootstrap {
 
             let Some(obstacle) = obstacle else { return Ok(()) };
             if !backoff.pause_at_least(router.poll_interval() / 4).await {
-                let details = self.explain_timeout(plan, &obstacle);
+                let details = self.explain_timeout(plan, names, &obstacle);
                 return Err(router.unavailable_or_failed(Problem::new(Cause::Unreachable, details)).into());
             }
         }
     }
 
-    fn explain_timeout(&self, plan: &BootstrapPlan, obstacle: &str) -> String {
+    fn explain_timeout(&self, plan: &BootstrapPlan, names: &Names, obstacle: &str) -> String {
         let own = self.catalog.router().node_id();
-        let listed = plan.ring.iter().find(|node| node.id == own).map(|node| node.address);
+        let listed = plan.ring.iter().find(|node| node.id == own).map(|node| node.address.into());
+        let listed = names.get(&own).cloned().or(listed);
 
         match self.addresses.unchecked_listen().zip(listed) {
-            Some((listen, listed)) if !is_same_address(listen, listed) => format!(
+            Some((listen, listed)) if self.addresses.misses(&listed, listen) => format!(
                 "node {own} listens on {listen}, but the list has {listed} for it, and {obstacle}; correct the list"
             ),
             _ => format!("every node must run before create: {obstacle}"),
@@ -374,12 +431,15 @@ impl Bootstrap {
         let sessions_max = router.config().sessions_max;
         let catalog = plan.catalog(&self.config.initial_splits);
         let head = catalog.head.clone();
+        let names = format_names(&self.addresses.names());
 
         let store = move |local: &Local| {
             local.write_durably(|transaction| {
                 // An earlier attempt may have been stored although it has failed.
                 if transaction.is_store_new() {
+                    let head = catalog.head.clone();
                     transaction.bootstrap(catalog, sessions_max);
+                    transaction.store_seen_head(&head, &names);
                 }
                 Ok(())
             })

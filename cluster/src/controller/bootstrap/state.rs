@@ -5,6 +5,7 @@ use crate::config::{ClusterConfig, NodeSpec};
 use crate::controller::messages::{Intent, Introduction};
 use crate::identity::ClusterId;
 use raftyard_node::NodeId;
+use raftyard_node::settings::HostPort;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -154,13 +155,15 @@ impl State {
         self.stage = Stage::Following;
     }
 
-    /// `head` is that of the sender's catalog, and `identity` is that of this node.
+    /// `head` is that of the sender's catalog, and `identity` is that of this node. `has_seed` is whether that
+    /// catalog has a node at an address in the setting `join`.
     pub(super) fn react(
         &self,
         sender: NodeId,
         head: &Head,
         member: &Introduction,
         identity: Option<ClusterId>,
+        has_seed: bool,
     ) -> Reaction {
         let own = self.own;
         if let Err(objection) = self.check_may_join() {
@@ -168,7 +171,7 @@ impl State {
         }
 
         let has_same_identity = identity.is_some() && member.identity == identity;
-        if !has_same_identity && !self.expects(sender, head) {
+        if !has_same_identity && !has_seed && !self.expects(sender, head) {
             return Reaction::Object(format!(
                 "the cluster of node {sender} has none of the nodes that the settings of node {own} name; correct \
                  join or initial_nodes, or set identity"
@@ -200,18 +203,17 @@ impl State {
         }
     }
 
-    /// Whether this node's log or settings name a node of the sender's cluster.
+    /// Whether this node's log or `initial_nodes` name a node of the sender's cluster.
     fn expects(&self, sender: NodeId, head: &Head) -> bool {
         let was_peer = self.former_peers.as_ref().is_some_and(|peers| peers.contains(&sender));
-        let has_address = |address| head.nodes.values().any(|node| node.spec.address == address);
 
         was_peer && head.knows(self.own)
             || self.config.initial_nodes.iter().any(|node| node.id != self.own && head.knows(node.id))
-            || self.config.join.iter().copied().any(has_address)
     }
 
-    /// Checks that this node's settings allow a call of `create` with these nodes.
-    pub(super) fn check_create(&self, nodes: &[NodeSpec]) -> Result<(), String> {
+    /// Checks that this node's settings allow a call of `create` with these nodes. `unlisted` has the addresses in
+    /// the setting `join` that lead to none of them.
+    pub(super) fn check_create(&self, nodes: &[NodeSpec], unlisted: &[HostPort]) -> Result<(), String> {
         let own = self.own;
         if !self.config.is_join_only() || !self.may_bootstrap {
             return Err(format!(
@@ -223,7 +225,7 @@ impl State {
         }
 
         // An unlisted node may belong to a cluster, and cannot be asked without its id.
-        match self.config.join.iter().find(|address| nodes.iter().all(|node| node.address != **address)) {
+        match unlisted.first() {
             Some(address) => Err(format!(
                 "node {own} has {address} in its setting join, so the new cluster must include the node at that address"
             )),
@@ -257,6 +259,11 @@ mod tests {
 
     fn joining(nodes: &[u16]) -> ClusterConfig {
         ClusterConfig::join(specs(nodes).iter().map(|node| node.address))
+    }
+
+    fn unlisted(state: &State, nodes: &[u16]) -> Vec<HostPort> {
+        let listed = joining(nodes).seeds();
+        state.config.seeds().into_iter().filter(|seed| !listed.contains(seed)).collect()
     }
 
     fn empty(own: u64, config: ClusterConfig) -> State {
@@ -299,7 +306,8 @@ mod tests {
 
         for (name, state, identity, expected) in cases {
             let member = Introduction { identity: ClusterId::new(identity), plan: plan.clone(), ..Default::default() };
-            let reaction = state.react(NodeId(1), &head(&[1, 2, 3]), &member, None);
+            let has_seed = unlisted(&state, &[1, 2, 3]).len() < state.config.join.len();
+            let reaction = state.react(NodeId(1), &head(&[1, 2, 3]), &member, None, has_seed);
             assert!(format!("{reaction:?}").starts_with(expected), "{name}: {reaction:?}");
         }
     }
@@ -315,7 +323,7 @@ mod tests {
         ];
 
         for (name, state, is_valid) in cases {
-            assert_eq!(state.check_create(&specs(&[1, 2])).is_ok(), is_valid, "{name}");
+            assert_eq!(state.check_create(&specs(&[1, 2]), &unlisted(&state, &[1, 2])).is_ok(), is_valid, "{name}");
         }
     }
 

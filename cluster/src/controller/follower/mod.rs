@@ -17,6 +17,7 @@ use super::watchdog::Watchdog;
 use crate::addresses::Addresses;
 use crate::catalog::{CATALOG, Head, Manifest};
 use crate::codec::{decode_extended, encode_extended};
+use crate::names::{format_names, parse_names};
 use crate::router::Membership;
 use crate::settings::SharedSettings;
 use bytes::Bytes;
@@ -237,7 +238,10 @@ impl CatalogFollower {
             && self.peers.handle_head(router.node_id(), head)
         {
             self.update_transport(head);
-            self.writer.queue_head(head.clone());
+            self.writer.queue_head(head.clone(), format_names(&self.addresses.names()));
+        }
+        if let Some(manifest) = &notes.manifest {
+            self.addresses.set_names(&parse_names(&manifest.controls.names));
         }
         if let Err(error) = self.writer.store_head().await {
             tracing::debug!(%error, "cannot store the addresses of the nodes");

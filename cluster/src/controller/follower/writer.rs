@@ -6,6 +6,7 @@
 use crate::catalog::{Head, MANIFEST_FORMAT, Manifest, Versions};
 use crate::local::{Local, NodeMetadata};
 use crate::lock::lock;
+use crate::names::NameTexts;
 use crate::router::Router;
 use futures_lite::FutureExt;
 use raftyard_node::label::Label;
@@ -17,7 +18,7 @@ pub(crate) struct MetadataWriter {
     label: Label,
     /// What the store has durably.
     durable: Arc<Mutex<NodeMetadata>>,
-    unstored_head: Arc<Mutex<Option<Head>>>,
+    unstored_head: Arc<Mutex<Option<(Head, NameTexts)>>>,
     /// It is alive while a write is in flight.
     in_flight: Weak<()>,
 }
@@ -70,22 +71,22 @@ impl MetadataWriter {
         self.try_write(write).await
     }
 
-    pub(super) fn queue_head(&self, head: Head) {
-        *lock(&self.unstored_head) = Some(head);
+    pub(super) fn queue_head(&self, head: Head, names: NameTexts) {
+        *lock(&self.unstored_head) = Some((head, names));
     }
 
     /// Stores the last queued head, unless the store already has it.
     pub(super) async fn store_head(&mut self) -> io::Result<()> {
-        let Some(head) = lock(&self.unstored_head).clone() else { return Ok(()) };
+        let Some((head, names)) = lock(&self.unstored_head).clone() else { return Ok(()) };
         let unstored = Arc::clone(&self.unstored_head);
 
         let write = move |local: &Local| {
             local.write_durably(|transaction| {
-                transaction.store_seen_head(&head);
+                transaction.store_seen_head(&head, &names);
                 Ok(())
             })?;
 
-            lock(&unstored).take_if(|newest| *newest == head);
+            lock(&unstored).take_if(|(newest, _)| *newest == head);
             Ok(())
         };
         self.try_write(write).await

@@ -11,6 +11,7 @@ use crate::controller::messages::{Changes, Notes, PollReply};
 use crate::health::Poll;
 use crate::identity::ClusterId;
 use crate::lock::lock;
+use crate::names::format_names;
 use raftyard_node::{NodeId, ReadMode};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -87,7 +88,10 @@ impl PollServer {
             None => {
                 let versions = contacts.common_promise(head, router.now())?;
                 let identity = ClusterId::new(router.environment().nonce())?;
-                let manifest = Manifest::new(identity, versions, self.catalog.configured());
+
+                let mut manifest = Manifest::new(identity, versions, self.catalog.configured());
+                manifest.controls.names = format_names(&self.addresses.names());
+                manifest.controls.names.retain(|node, _| head.nodes.contains_key(node));
                 Command::Establish(Box::new(manifest), head.nodes.keys().copied().collect())
             }
         };
@@ -130,7 +134,7 @@ impl PollServer {
         }
 
         // A node that has restarted on a wrong address never receives the catalog.
-        let address = self.addresses.get(node).filter(|_| router.reach().is_unreachable(node))?;
+        let address = self.addresses.host_port(node).filter(|_| router.reach().is_unreachable(node))?;
         Some(format!(
             "it polls, but the catalog's leader cannot connect to it at {address}; check its address and the network"
         ))

@@ -2,7 +2,7 @@
 
 use super::flaws::FlawedStore;
 use super::recovery::{OLD_VALUE, OTHER_IDS, bootstrap_store, recover};
-use super::{KEYS, node_spec};
+use super::{KEYS, name_cache, named_spec, node_spec};
 use crate::node::SimNode;
 use crate::shape::PROPOSAL_TIMEOUT;
 use crate::world::World;
@@ -63,6 +63,8 @@ impl SimNode {
             proposal_timeout: PROPOSAL_TIMEOUT,
             label: store.label(),
             resolver: None,
+            listen: None,
+            names: name_cache(self.id),
             is_previous_release: installation.is_previous_release,
         };
         match PreparedCluster::new(setup, installation.config.clone(), FlawedStore(store)) {
@@ -109,7 +111,8 @@ impl World {
             let mut config = config.clone();
             match story {
                 Story::Created => {
-                    config.join = std::mem::take(&mut config.initial_nodes).iter().map(|node| node.address).collect()
+                    config.join_hosts =
+                        config.initial_nodes.drain(..).map(|node| named_spec(node.id).host_port()).collect();
                 }
                 Story::SparesListThemselves if index >= INITIAL => {
                     config.initial_nodes = (1..=nodes as u64).map(NodeId).map(node_spec).collect();

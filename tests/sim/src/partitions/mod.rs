@@ -32,6 +32,7 @@ use executor::Executor;
 use life::Story;
 use raftyard_cluster::{Cluster, ClusterConfig, NodeSpec, PartitionStore};
 use raftyard_node::Node;
+use raftyard_node::service::NameCache;
 use raftyard_raft::{Instant, NodeId};
 use raftyard_runtime::request::ReadMode;
 use raftyard_testkit::Rng;
@@ -138,6 +139,19 @@ struct Process {
 
 fn node_spec(id: NodeId) -> NodeSpec {
     NodeSpec::new(id, SocketAddr::from((Ipv4Addr::LOCALHOST, id.0 as u16))).in_zone(["a", "b", "c"][id.0 as usize % 3])
+}
+
+fn named_spec(id: NodeId) -> NodeSpec {
+    let name = format!("node.test:{id}").parse().expect("the name is valid");
+    NodeSpec::at(id, name).in_zone(node_spec(id).zone)
+}
+
+/// Each node resolves the three names differently, so a new leader of the catalog swaps their listed addresses.
+fn name_cache(own: NodeId) -> NameCache {
+    NameCache::simulated(move |name| {
+        let host = (own.0 + u64::from(name.port())) % 3;
+        Ok(vec![([127, 0, 1, host as u8], 7000).into()])
+    })
 }
 
 fn random_config(rng: &mut Rng, leases: bool) -> ClusterConfig {

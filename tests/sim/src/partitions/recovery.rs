@@ -3,7 +3,7 @@
 //! During every storm, the simulator rehearses recoveries on copies of the stores, which it takes at different times and so in the
 //! middle of splits, merges and moves. Some schedules also start from a recovery, so that a recovered cluster meets all faults.
 
-use super::{KEYS, StoreDisk, node_spec};
+use super::{KEYS, StoreDisk, name_cache, node_spec};
 use crate::shape::PROPOSAL_TIMEOUT;
 use crate::world::World;
 use bytes::Bytes;
@@ -139,6 +139,8 @@ pub(super) fn bootstrap_store(id: NodeId, config: &ClusterConfig, store: &StoreD
         proposal_timeout: PROPOSAL_TIMEOUT,
         label: store.label(),
         resolver: None,
+        listen: None,
+        names: name_cache(NodeId(1)),
         is_previous_release: true,
     };
     drop(PreparedCluster::new(setup, config.clone(), store.clone()).expect("the settings are valid"));

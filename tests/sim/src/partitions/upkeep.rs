@@ -2,7 +2,7 @@
 
 use super::life::Story;
 use super::workload::Task;
-use super::{KEYS, node_spec};
+use super::{KEYS, named_spec, node_spec};
 use raftyard_cluster::simulation::unpack_backup;
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{BackupError, OperationError, Rejection};
@@ -44,7 +44,7 @@ impl Task {
     pub(super) async fn set_up(&mut self) -> bool {
         let (story, backup) = (self.shared.borrow().story, self.shared.borrow().backup.clone());
         if story == Story::Created && self.cluster.node().id().0 <= 3 {
-            let result = self.cluster.create((1..=3).map(NodeId).map(node_spec)).await;
+            let result = self.cluster.create((1..=3).map(NodeId).map(named_spec)).await;
             if let Ok(identity) = result {
                 self.record("cluster created", format!("the identity is {identity}"));
             }
