@@ -16,13 +16,15 @@ type Config struct {
 	// Dir is created for the node's log. It must be on a disk, unless a test sets the option "durability" to "none".
 	Dir string
 	// Listen is the address for other nodes, such as "10.0.0.1:7000" or ":7000". Each further core uses the next port.
+	// Without a host, the node listens on IPv4 and IPv6.
 	Listen string
 	// Peers lists the other nodes, and may include this node. For [OpenCluster], it lists all initial nodes instead.
-	// Host names are resolved once.
+	// A host name need not resolve yet, and is resolved again whenever this node has to reconnect.
 	Peers []Peer
 	// Resolve, if set, returns the address of a node that is missing from Peers. It runs on its own goroutine, and is called
-	// again after an error. A [Cluster] does not use it. A node that connects before it has been resolved is rejected, and
-	// tries again after five seconds. To avoid that delay, use Peers or SetPeer.
+	// again about once per second while this node tries to connect to that node. A [Cluster] does not use it. A node
+	// that connects before it has been resolved is rejected, and tries again after five seconds. To avoid that delay,
+	// use Peers or SetPeer.
 	Resolve func(node uint64) (string, error)
 	// Join lists addresses of an existing [Cluster]. Set it instead of Peers on a node that you add.
 	Join []string

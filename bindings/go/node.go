@@ -6,6 +6,7 @@ import "C"
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"sync"
 	"time"
@@ -35,7 +36,8 @@ func (node *Node) Group(id uint64) Group {
 	return Group{&node.host, u64(id)}
 }
 
-// SetPeer adds or changes the HOST:PORT of another node, for all later connections. It blocks while it resolves a name.
+// SetPeer adds or changes the HOST:PORT of another node, for all later connections. It waits at most a second for a
+// new name, which need not resolve yet.
 func (node *Node) SetPeer(id uint64, address string) error {
 	return node.use(func(n *C.raftyard_node) C.raftyard_code {
 		return C.raftyard_node_set_peer(n, u64(id), cString(address))
@@ -88,7 +90,7 @@ func (node *Node) resolveWith(resolve func(uint64) (string, error)) error {
 	start := func(n *C.raftyard_node, q *C.raftyard_queue) C.raftyard_code {
 		return C.raftyard_node_subscribe_missing_peers(n, q, 0)
 	}
-	var inProgress sync.Map
+	var inProgress, lastResults sync.Map
 	return node.subscribe(context.Background(), start, func(item *C.raftyard_result) {
 		peer := uint64(item.node)
 		if _, found := inProgress.LoadOrStore(peer, nil); found {
@@ -97,6 +99,13 @@ func (node *Node) resolveWith(resolve func(uint64) (string, error)) error {
 		go protect(func() {
 			defer inProgress.Delete(peer)
 			address, err := resolve(peer)
+
+			// A repeated result must neither undo a call of SetPeer nor fill the log.
+			result := fmt.Sprint(address, err)
+			if last, _ := lastResults.Swap(peer, result); last == result {
+				return
+			}
+
 			if err == nil {
 				err = node.SetPeer(peer, address)
 			}

@@ -8,7 +8,7 @@
 // - With raftyard_wait(&result), it blocks and returns the result's code. It always stores a result, which you free with
 //   raftyard_result_free. Pass null if you need only the code.
 // - With raftyard_notify(queue, token), it returns RAFTYARD_OK at once. Exactly one result then arrives in the queue,
-//   even if another argument is invalid. Only a host name in an argument can delay the call, which resolves it.
+//   even if another argument is invalid.
 // Requests have timeouts, which are options. raftyard_within gives either form an earlier deadline, or lets you cancel
 // it. A subscription delivers results with `has_more`, and then one result with RAFTYARD_STOPPED. If the function that
 // subscribes returns an error, the queue gets no result.
@@ -1009,14 +1009,14 @@ void raftyard_options_free(struct raftyard_options *options);
 //     Durations                 "50us", "250ms", "10s", "5m"
 //     Sizes                     "4096", "64MiB"
 //     Others                    "true", "none", "lease"
-//     listen                    "10.0.0.1:7000", or ":7000" for all interfaces
+//     listen                    "10.0.0.1:7000", or ":7000" for all interfaces, with IPv4 and IPv6
 //     peers, initial_nodes      "1=10.0.0.1:7000,2=db2:7000". The list may include this node. "/ZONE" may follow an address.
 //     join, wal_dirs            A list with commas
 //     tls_mode                  "require" (the default), "prefer" or "allow". It needs `raftyard_options_set_tls`.
 //     admin_token               The token with which `raftyard_node_http` accepts commands that change a cluster
 //
-// This call resolves host names once. `apply_threads` must be above 0, and the default of `apply_stack_bytes` is 8
-// MiB.
+// This call resolves a host name in `listen`. Other names need not resolve yet, and are resolved again for each new
+// connection. `apply_threads` must be above 0, and the default of `apply_stack_bytes` is 8 MiB.
 raftyard_code raftyard_options_set(struct raftyard_options *options,
                                    raftyard_string name,
                                    raftyard_string value);
@@ -1089,12 +1089,13 @@ void raftyard_node_free(struct raftyard_node *node);
 // port.
 uint16_t raftyard_node_port(const struct raftyard_node *node);
 
-// Adds or changes the `HOST:PORT` of another node, for all later connections. This call blocks while it resolves a
-// name.
+// Adds or changes the `HOST:PORT` of another node, for all later connections. This call waits at most a second for a
+// new name, which need not resolve yet.
 raftyard_code raftyard_node_set_peer(const struct raftyard_node *node, uint64_t peer, raftyard_string address);
 
 // Subscribes to the nodes whose addresses are needed but missing, so that you can call `raftyard_node_set_peer`. Each
-// item sets `node`, and is repeated at most once per second. A new subscription ends the previous one.
+// item sets `node`, and is repeated at most once per second. A new subscription ends the previous one. A node that is
+// not in the option `peers` is reported again whenever this node tries to connect to it, because it may have moved.
 raftyard_code raftyard_node_subscribe_missing_peers(const struct raftyard_node *node,
                                                     const struct raftyard_queue *queue,
                                                     uint64_t token);

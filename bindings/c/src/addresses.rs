@@ -3,72 +3,96 @@
 use crate::lock;
 use raftyard_node::NodeId;
 use raftyard_node::cores::CoreId;
-use raftyard_node::settings::Resolver;
+use raftyard_node::settings::{AddressBook, HostPort, Resolver};
+use raftyard_terminal::value::bare;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-/// A missing address is reported at most once in this time.
+/// A node is reported at most once in this time.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of reports that wait for the subscriber.
 const REPORTS_MAX: usize = 1024;
 
-pub(crate) struct Addresses(Mutex<State>);
+const ADDRESS_FORM: &str = "an address of the form HOST:PORT, such as 10.0.0.1:7000";
 
-struct State {
-    peers: BTreeMap<NodeId, SocketAddr>,
+pub(crate) struct Addresses {
+    book: AddressBook,
+    /// The nodes in the option `peers`, which are never reported.
+    configured: BTreeSet<NodeId>,
+    reports: Mutex<Reports>,
+}
+
+struct Reports {
     subscriber: Option<flume::Sender<NodeId>>,
     reported: BTreeSet<NodeId>,
     reported_since: Instant,
 }
 
 impl Addresses {
-    pub(crate) fn new(peers: BTreeMap<NodeId, SocketAddr>) -> Addresses {
-        Addresses(Mutex::new(State {
-            peers,
-            subscriber: None,
-            reported: BTreeSet::new(),
-            reported_since: Instant::now(),
-        }))
+    pub(crate) fn new(peers: BTreeMap<NodeId, HostPort>) -> Addresses {
+        let reports = Reports { subscriber: None, reported: BTreeSet::new(), reported_since: Instant::now() };
+        let configured = peers.keys().copied().collect();
+
+        Addresses { book: AddressBook::new(peers), configured, reports: Mutex::new(reports) }
     }
 
-    pub(crate) fn set(&self, node: NodeId, address: SocketAddr) {
-        lock(&self.0).peers.insert(node, address);
+    pub(crate) fn set(&self, node: NodeId, address: HostPort) {
+        self.book.set(node, address);
     }
 
-    /// Returns the nodes whose addresses are missing from now on, and ends the previous subscription.
+    /// Returns the nodes whose addresses are missing or may be outdated from now on, and ends the previous subscription.
     pub(crate) fn subscribe(&self) -> flume::Receiver<NodeId> {
         let (sender, receiver) = flume::bounded(REPORTS_MAX);
-        lock(&self.0).subscriber = Some(sender);
+        lock(&self.reports).subscriber = Some(sender);
         receiver
     }
 
     pub(crate) fn end_subscription(&self) {
-        lock(&self.0).subscriber = None;
+        lock(&self.reports).subscriber = None;
+    }
+
+    fn report(&self, node: NodeId) {
+        let Reports { subscriber, reported, reported_since } = &mut *lock(&self.reports);
+        let Some(subscriber) = subscriber.as_ref().filter(|_| !self.configured.contains(&node)) else { return };
+
+        if reported_since.elapsed() >= REPORT_INTERVAL {
+            reported.clear();
+            *reported_since = Instant::now();
+        }
+        if reported.insert(node) {
+            // A later lookup repeats a report that is dropped.
+            let _ = subscriber.try_send(node);
+        }
     }
 }
 
 impl Resolver for Addresses {
     fn address(&self, node: NodeId, core: CoreId) -> Option<SocketAddr> {
-        let State { peers, subscriber, reported, reported_since } = &mut *lock(&self.0);
-        if let Some(subscriber) = subscriber.as_ref().filter(|_| !peers.contains_key(&node)) {
-            if reported_since.elapsed() >= REPORT_INTERVAL {
-                (*reported, *reported_since) = (BTreeSet::new(), Instant::now());
-            }
-            if reported.insert(node) {
-                // A later lookup repeats a report that is dropped.
-                let _ = subscriber.try_send(node);
-            }
+        let address = self.book.address(node, core);
+        if address.is_none() {
+            self.report(node);
         }
-        peers.address(node, core)
+        address
+    }
+
+    /// A core calls this for each connection attempt.
+    fn addresses(&self, node: NodeId, core: CoreId) -> Vec<SocketAddr> {
+        self.report(node);
+        self.book.addresses(node, core)
     }
 }
 
-/// Parses `HOST:PORT`, and may block to resolve a name. It prefers IPv4, so that all nodes choose the same address of a
-/// name.
-pub(crate) fn resolve(text: &str) -> Result<SocketAddr, String> {
-    let found = raftyard_terminal::value::bare(text).to_socket_addrs().map_err(|error| error.to_string());
-    let first = found.and_then(|addresses| addresses.min().ok_or_else(|| "the name has no address".to_owned()));
-    first.map_err(|reason| format!("an address of the form HOST:PORT, such as 10.0.0.1:7000 ({reason})"))
+/// Parses `HOST:PORT` without resolving it.
+pub(crate) fn host_port(text: &str) -> Result<HostPort, String> {
+    bare(text).parse().map_err(|_| ADDRESS_FORM.to_owned())
+}
+
+/// Parses `HOST:PORT` or `:PORT`, and may block to resolve a name.
+pub(crate) fn listen_address(text: &str) -> Result<SocketAddr, String> {
+    raftyard_node::settings::listen_address(bare(text)).map_err(|error| match host_port(text) {
+        Ok(_) => format!("an IP address, a name that resolves, or :PORT for all interfaces ({error})"),
+        Err(form) => form,
+    })
 }

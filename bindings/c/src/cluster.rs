@@ -1,6 +1,6 @@
 //! The requests of a cluster.
 
-use crate::addresses::resolve;
+use crate::addresses::host_port;
 use crate::cluster_status::{ClusterStatus, Partition};
 use crate::codes::*;
 use crate::error::{Error, Result};
@@ -210,7 +210,7 @@ pub extern "C" fn raftyard_cluster_add_node(
     reply: Reply,
 ) -> Code {
     reply.deliver(node, |node| {
-        let spec = NodeSpec::new(NodeId(id), parse("address", address, resolve)?).in_zone(zone.read_optional("zone")?);
+        let spec = NodeSpec::at(NodeId(id), parse("address", address, host_port)?).in_zone(zone.read_optional("zone")?);
         node.with_cluster(|cluster| Ok(cluster.add_node(spec)))
     })
 }

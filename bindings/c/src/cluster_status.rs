@@ -137,7 +137,7 @@ impl NodeStatus {
         let condition = (node.condition != NodeCondition::Healthy).then(|| node.condition.to_string());
         NodeStatus {
             id: node.spec.id.0,
-            address: arena.text(node.spec.address.to_string()),
+            address: arena.text(node.spec.host_port().to_string()),
             zone: arena.text(&node.spec.zone),
             release: arena.text(node.release.as_deref().unwrap_or_default()),
             problem: arena.text(node.problem.clone().or(condition).unwrap_or_default()),

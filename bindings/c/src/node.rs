@@ -1,6 +1,6 @@
 //! Starts and stops a node, and changes its settings while it runs.
 
-use crate::addresses::{Addresses, resolve};
+use crate::addresses::{Addresses, host_port};
 use crate::calls::OpenCalls;
 use crate::codes::{Code, RAFTYARD_ENGINE_TIMED_OUT, RAFTYARD_TIMED_OUT, RAFTYARD_UNSUPPORTED};
 use crate::error::{Error, Result, guard, required};
@@ -173,20 +173,21 @@ pub extern "C" fn raftyard_node_port(node: Option<&Node>) -> u16 {
     node.map_or(0, |node| node.port)
 }
 
-/// Adds or changes the `HOST:PORT` of another node, for all later connections. This call blocks while it resolves a
-/// name.
+/// Adds or changes the `HOST:PORT` of another node, for all later connections. This call waits at most a second for a
+/// new name, which need not resolve yet.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_node_set_peer(node: Option<&Node>, peer: u64, address: Text) -> Code {
     guard(|| {
         let node = required("node", node)?;
         node.groups()?;
-        node.addresses.set(NodeId(peer), parse("address", address, resolve)?);
+        node.addresses.set(NodeId(peer), parse("address", address, host_port)?);
         Ok(())
     })
 }
 
 /// Subscribes to the nodes whose addresses are needed but missing, so that you can call `raftyard_node_set_peer`. Each
-/// item sets `node`, and is repeated at most once per second. A new subscription ends the previous one.
+/// item sets `node`, and is repeated at most once per second. A new subscription ends the previous one. A node that is
+/// not in the option `peers` is reported again whenever this node tries to connect to it, because it may have moved.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_node_subscribe_missing_peers(
     node: Option<&Node>,
@@ -273,7 +274,7 @@ unsafe fn open<T: Callbacks>(
         let opened = give("node", node, || {
             let (foreign, options) = (foreign?, required("options", options)?);
             let addresses =
-                Arc::new(Addresses::new(options.peers.iter().map(|peer| (peer.id, peer.address)).collect()));
+                Arc::new(Addresses::new(options.peers.iter().map(|peer| (peer.id, peer.host_port())).collect()));
             let (tls, group_options) = (options.tls()?, Arc::new(Mutex::new(options.groups.clone())));
             let table = Arc::clone(&group_options);
             let builder = options

@@ -81,14 +81,14 @@ pub extern "C" fn raftyard_options_free(options: Option<Box<Options>>) {
 ///     Durations                 "50us", "250ms", "10s", "5m"
 ///     Sizes                     "4096", "64MiB"
 ///     Others                    "true", "none", "lease"
-///     listen                    "10.0.0.1:7000", or ":7000" for all interfaces
+///     listen                    "10.0.0.1:7000", or ":7000" for all interfaces, with IPv4 and IPv6
 ///     peers, initial_nodes      "1=10.0.0.1:7000,2=db2:7000". The list may include this node. "/ZONE" may follow an address.
 ///     join, wal_dirs            A list with commas
 ///     tls_mode                  "require" (the default), "prefer" or "allow". It needs `raftyard_options_set_tls`.
 ///     admin_token               The token with which `raftyard_node_http` accepts commands that change a cluster
 ///
-/// This call resolves host names once. `apply_threads` must be above 0, and the default of `apply_stack_bytes` is 8
-/// MiB.
+/// This call resolves a host name in `listen`. Other names need not resolve yet, and are resolved again for each new
+/// connection. `apply_threads` must be above 0, and the default of `apply_stack_bytes` is 8 MiB.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_options_set(options: Option<&mut Options>, name: Text, value: Text) -> Code {
     guard(|| settings::set_option(required("options", options)?, name.read("name")?, value.read("value")?))

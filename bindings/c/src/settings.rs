@@ -1,7 +1,7 @@
 //! Assigns settings by their names in `docs/configuration.md`. Values have the same notation as in the server's
 //! settings.
 
-use crate::addresses::resolve;
+use crate::addresses::{host_port, listen_address};
 use crate::error::{Error, Result};
 use crate::options::Options;
 use raftyard_cluster::admin::Admin;
@@ -9,7 +9,6 @@ use raftyard_cluster::{ClusterConfig, NodeSpec, SharedSettings};
 use raftyard_node::settings::{Durability, GroupOptions, IoDriver, TlsMode, WriteMode};
 use raftyard_node::{NodeBuilder, NodeId, ReadMode};
 use raftyard_terminal::value::{self, Unit};
-use std::net::SocketAddr;
 use std::time::Duration;
 
 /// The error describes the values that are allowed.
@@ -83,7 +82,7 @@ shared_fields!(fn set_cluster(ClusterConfig) {
     duration => policy_interval, slow_after;
     boolean => adopt_data;
     nodes => initial_nodes;
-    list(resolve) => join;
+    list(host_port) => join_hosts;
     optional(|text| text.parse().map_err(|_| "the identity that the cluster's status shows".to_owned())) => identity;
 });
 
@@ -114,7 +113,8 @@ pub(crate) fn set_option(options: &mut Options, name: &str, text: &str) -> Resul
     }
     assign("an option of a node or a cluster", name, text, |name, text| {
         let config = &mut options.cluster;
-        if set_cluster(config, name, text)?
+        let field = if name == "join" { "join_hosts" } else { name };
+        if set_cluster(config, field, text)?
             || set_partitions(&mut config.partitions, name.trim_start_matches("partitions."), text)?
         {
             options.cluster_option = Some(name.to_owned());
@@ -139,7 +139,7 @@ pub(crate) fn nodes(text: &str) -> Parsed<Vec<NodeSpec>> {
         let (id, rest) =
             parts.ok_or("a list of ID=HOST:PORT with ids above 0, such as 1=10.0.0.1:7000,2=10.0.0.2:7000")?;
         let (address, zone) = rest.split_once('/').unwrap_or((rest, ""));
-        Ok(NodeSpec::new(NodeId(id), resolve(address)?).in_zone(zone.trim()))
+        Ok(NodeSpec::at(NodeId(id), host_port(address)?).in_zone(zone.trim()))
     })(text)?;
     let ids: std::collections::BTreeSet<_> = nodes.iter().map(|node| node.id).collect();
     if ids.len() == nodes.len() { Ok(nodes) } else { Err("a list that has each node id only once".to_owned()) }
@@ -192,11 +192,6 @@ fn io_driver(text: &str) -> Parsed<IoDriver> {
 
 fn tls_mode(text: &str) -> Parsed<Option<TlsMode>> {
     choice([("require", TlsMode::Require), ("prefer", TlsMode::Prefer), ("allow", TlsMode::Allow)])(text).map(Some)
-}
-
-fn listen_address(text: &str) -> Parsed<SocketAddr> {
-    let text = value::bare(text);
-    if text.starts_with(':') { resolve(&format!("0.0.0.0{text}")) } else { resolve(text) }
 }
 
 fn optional<T>(parse: impl Fn(&str) -> Parsed<T>) -> impl Fn(&str) -> Parsed<Option<T>> {

@@ -2,6 +2,7 @@
 #pragma once
 
 #include <arpa/inet.h>
+#include <netdb.h>
 #include <unistd.h>
 
 #include <charconv>
@@ -23,12 +24,17 @@ template <class Number = uint64_t> Number parse_number(std::string_view text, co
 }
 
 inline sockaddr_in parse_address(const std::string &text) {
-    sockaddr_in address{};
+    addrinfo hints{};
+    hints.ai_family = AF_INET;
+
+    addrinfo *found = nullptr;
     size_t colon = text.find(':');
-    if (colon == std::string::npos || inet_pton(AF_INET, text.substr(0, colon).c_str(), &address.sin_addr) != 1) {
-        throw std::invalid_argument("the address " + text + " must look like 127.0.0.1:7000");
+    if (colon == std::string::npos || getaddrinfo(text.substr(0, colon).c_str(), nullptr, &hints, &found) != 0) {
+        throw std::invalid_argument("the address " + text + " must look like 127.0.0.1:7000, or have a known name");
     }
-    address.sin_family = AF_INET;
+
+    sockaddr_in address = *reinterpret_cast<sockaddr_in *>(found->ai_addr);
+    freeaddrinfo(found);
     address.sin_port = htons(parse_number<uint16_t>(text.substr(colon + 1), "a port"));
     return address;
 }
