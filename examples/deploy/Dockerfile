@@ -1,9 +1,20 @@
 # Build from the root of the repository: docker build -f examples/deploy/Dockerfile -t raftyard .
 # The default seccomp profile blocks io_uring. For full speed, run the container with the seccomp.json in this directory.
 # See docs/server/deployment.md.
-FROM rust:1-bookworm AS build
+FROM rust:1-bookworm AS source
 WORKDIR /source
 COPY . .
+
+# `--target ranges` builds the image for examples/kubernetes/ranges.yaml instead of the server's image.
+FROM source AS build-ranges
+RUN cargo build --release --locked -p raftyard-ranges-example --bin ranges
+
+FROM debian:bookworm-slim AS ranges
+COPY --from=build-ranges /source/target/release/ranges /usr/local/bin/ranges
+USER 10001:10001
+ENTRYPOINT ["ranges"]
+
+FROM source AS build
 RUN CARGO_PROFILE_RELEASE_LTO=thin cargo build --release --locked --bin raftyard
 
 FROM debian:bookworm-slim

@@ -5,6 +5,7 @@ mod demo;
 use clap::{Args, Parser, Subcommand};
 use raftyard_cluster::admin::Admin;
 use raftyard_cluster::{Cluster, ClusterConfig, NodeSpec};
+use raftyard_node::settings::{HostPort, listen_address};
 use raftyard_node::{Node, NodeId};
 use raftyard_ranges_example::{admin, protocol, shared::SharedCluster, store::Lsm};
 use signal_hook::{consts::SIGTERM, iterator::Signals};
@@ -35,24 +36,24 @@ struct NodeArguments {
     /// The directory for the log and the database
     #[arg(long)]
     dir: PathBuf,
-    /// The address for other nodes
-    #[arg(long)]
+    /// The address for other nodes, as HOST:PORT, or as :PORT for all interfaces
+    #[arg(long, value_parser = listen_address)]
     listen: SocketAddr,
     /// The address for clients
-    #[arg(long)]
+    #[arg(long, value_parser = listen_address)]
     clients: SocketAddr,
     /// The address for operators: the status page, the metrics and `raftyard partitions`
-    #[arg(long)]
+    #[arg(long, value_parser = listen_address)]
     admin: Option<SocketAddr>,
     /// A file with the token that operators need for changes. Without it, the admin address changes nothing
     #[arg(long, requires = "admin")]
     token_file: Option<PathBuf>,
     /// The addresses of some members of the cluster, separated by commas
     #[arg(long, value_delimiter = ',', required_unless_present = "initial", conflicts_with = "initial")]
-    join: Vec<SocketAddr>,
+    join: Vec<HostPort>,
     /// Instead of --join: the addresses of the nodes 1, 2, 3 and so on, which create the cluster without a request
     #[arg(long, value_delimiter = ',')]
-    initial: Vec<SocketAddr>,
+    initial: Vec<HostPort>,
     /// Never create a new cluster, even with an empty directory. With --initial, set this on all nodes once the cluster has started
     #[arg(long)]
     no_bootstrap: bool,
@@ -84,8 +85,8 @@ fn run_node(arguments: NodeArguments) -> Result<(), Box<dyn Error>> {
             std::process::exit(std::io::copy(&mut std::io::stdin(), &mut std::io::sink()).map_or(1, |_| 0))
         });
     }
-    let mut config = ClusterConfig::join(join);
-    config.initial_nodes.extend((1..).map(NodeId).zip(initial).map(|(id, address)| NodeSpec::new(id, address)));
+    let mut config = ClusterConfig::join_hosts(join);
+    config.initial_nodes.extend((1..).map(NodeId).zip(initial).map(|(id, address)| NodeSpec::at(id, address)));
     (config.split_bytes, config.merge_bytes) = (split_bytes, split_bytes / 8);
     config.partitions.may_bootstrap = !no_bootstrap;
     config.policy_interval = Duration::from_millis(500);

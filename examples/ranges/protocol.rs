@@ -123,7 +123,7 @@ fn node_id(text: &str) -> Result<NodeId, &'static str> {
 }
 
 fn node_spec(id: &str, address: &str) -> Result<NodeSpec, &'static str> {
-    Ok(NodeSpec::new(node_id(id)?, address.parse().map_err(|_| "an address must look like 127.0.0.1:7000")?))
+    Ok(NodeSpec::at(node_id(id)?, address.parse().map_err(|_| "an address must look like 127.0.0.1:7000")?))
 }
 
 /// Returns `KEY=VALUE` for up to `count` pairs in order, separated by tabs. Each partition is read at a separate moment.
