@@ -7,6 +7,7 @@ mod manual;
 
 #[cfg(feature = "serve")]
 use clap::CommandFactory;
+use clap::error::{ContextKind, ContextValue};
 use clap::{Parser, Subcommand};
 use raftyard_bench::BenchCommand;
 #[cfg(all(feature = "beacon", feature = "cli"))]
@@ -134,6 +135,12 @@ fn is_bare_help(error: &clap::Error) -> bool {
 
 /// Formats a clap error and its remedy as a single line, so that it is easy to grep.
 fn one_line(error: &clap::Error) -> String {
+    if let Some(ContextValue::String(command)) = error.get(ContextKind::InvalidSubcommand)
+        && let Some(feature) = missing_feature(command)
+    {
+        return format!("raftyard: this build lacks the command '{command}'; build it with --features {feature}");
+    }
+
     let text = error.to_string();
     let mut paragraphs = text.split("\n\n");
     let problem = paragraphs.next().unwrap_or_default().replacen("error:", "raftyard:", 1);
@@ -141,6 +148,16 @@ fn one_line(error: &clap::Error) -> String {
     let advice = paragraphs.find_map(|paragraph| paragraph.trim_start().strip_prefix("tip:").filter(similar));
     let line = format!("{problem}; {}", advice.unwrap_or("see --help for usage"));
     line.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+/// Returns the features that would add a command to this build.
+fn missing_feature(command: &str) -> Option<&'static str> {
+    match command {
+        "wal" if !cfg!(feature = "cli") => Some("cli"),
+        "beacon" if !cfg!(all(feature = "beacon", feature = "cli")) => Some("beacon,cli"),
+        "serve" | "partitions" if !cfg!(feature = "serve") => Some("serve"),
+        _ => None,
+    }
 }
 
 /// Starts logging warnings to standard error. A `serve` node uses a logger with more settings.
