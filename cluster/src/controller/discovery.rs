@@ -13,11 +13,15 @@ use raftyard_node::NodeId;
 use raftyard_node::service::{Conflict, Refusal};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// For this many rounds after its start, a node greets the nodes in its settings that its stored cluster does not know.
 const PROBING_ROUNDS: u32 = 8;
 /// The number of poll intervals without contact to the catalog after which a node logs a warning.
 const WARN_AFTER: u32 = FRESH_FOR * 4;
+/// The number of poll intervals without contact to the catalog in which a foreign node may be due to a reused address.
+/// By default, this is twice the 30 s for which Kubernetes caches a name.
+const REUSE_INTERVALS: u32 = 240;
 
 pub(crate) struct Discovery {
     catalog: Arc<CatalogClient>,
@@ -25,6 +29,7 @@ pub(crate) struct Discovery {
     addresses: Arc<Addresses>,
     conflicts: Arc<Conflicts>,
     warnings: Arc<Warnings>,
+    started_at: Duration,
 }
 
 impl Discovery {
@@ -41,6 +46,7 @@ impl Discovery {
             addresses: Arc::clone(addresses),
             conflicts: Arc::clone(conflicts),
             warnings: Arc::clone(warnings),
+            started_at: catalog.router().now(),
         }
     }
 
@@ -135,7 +141,7 @@ impl Discovery {
 
     fn reason_to_stay_out(&self) -> Option<String> {
         let mut handshakes = self.catalog.router().local().conflicts();
-        handshakes.retain(|node, _| !self.addresses.has_vanished(*node));
+        handshakes.retain(|node, conflict| !self.may_be_reused_address(*node, *conflict));
 
         let foreign = self.conflicts.foreign_by_greeting();
         let seeds = self.doubted_seeds();
@@ -150,6 +156,20 @@ impl Discovery {
             }
         }
         Some(text)
+    }
+
+    /// Whether a conflict may come from a stranger instead of the member `node`. A name may still have its old address,
+    /// and another cluster with the same node ids may still dial the address that this node has now.
+    fn may_be_reused_address(&self, node: NodeId, conflict: Conflict) -> bool {
+        let router = self.catalog.router();
+        let in_contact_at = self.catalog.view().complete_at;
+        let silence = router.now().saturating_sub(in_contact_at.unwrap_or(self.started_at));
+        let is_recent = silence < router.poll_interval() * REUSE_INTERVALS;
+
+        let is_member = !self.addresses.unknown_seeds.contains_key(&node);
+        let is_doubtful = is_member && (in_contact_at.is_some() || self.addresses.name(node).is_some());
+
+        self.addresses.has_vanished(node) || (is_other_cluster(conflict) && is_doubtful && is_recent)
     }
 }
 
@@ -183,7 +203,7 @@ fn excluding_peer(
     }
 
     let is_foreign = |node: &NodeId| match handshakes.get(node) {
-        Some(conflict) => matches!(conflict, Conflict::Identity(_) | Conflict::RejectedByPeer(Refusal::Cluster(_))),
+        Some(conflict) => is_other_cluster(*conflict),
         None => head.is_some() && foreign_by_greeting.contains(node),
     };
 
@@ -193,6 +213,10 @@ fn excluding_peer(
     let completes_majority = voters.iter().copied().filter(is_foreign).nth(voters.len() / 2);
 
     completes_majority.or_else(|| doubted_seeds.iter().copied().find(is_foreign))
+}
+
+const fn is_other_cluster(conflict: Conflict) -> bool {
+    matches!(conflict, Conflict::Identity(_) | Conflict::RejectedByPeer(Refusal::Cluster(_)))
 }
 
 /// Whether the catalog's voters have banned the node `own`. A ban does not name its cluster and may come from a wrong
