@@ -302,7 +302,7 @@ fn load_addresses(setup: &NodeSetup, config: &ClusterConfig, head: Option<&Head>
     let mut listed: BTreeMap<_, _> = config.initial_nodes.iter().map(|node| (node.id, node.address)).collect();
     listed.extend(head.into_iter().flat_map(Head::addresses));
 
-    // Before the bootstrap and after a recovery, only the settings have the names that belong to the stand-ins.
+    // Before the bootstrap, only the settings have the names that belong to the stand-ins.
     let mut hosts: Vec<HostPort> = configured.values().cloned().chain(config.seeds()).collect();
     let by_stand_in: BTreeMap<_, _> = hosts.iter().map(|host| (stand_in(host), host.clone())).collect();
     let mut names: Names =

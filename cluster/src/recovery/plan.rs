@@ -6,8 +6,9 @@ use super::survivor::{Details, Inventory, Survivor};
 use super::{RecoveryError, checksum, seal, unseal};
 use crate::catalog::{Origin, Versions, alternate_zones};
 use crate::codec::encode;
-use crate::config::ClusterConfig;
+use crate::config::{ClusterConfig, names_of};
 use crate::local::{Loaded, Local, NodeMetadata, load_records};
+use crate::names::{NameTexts, format_names};
 use crate::quarantine::QuarantineReason;
 use crate::range::KeyRange;
 use crate::store::{PartitionStore, RecordChange};
@@ -26,10 +27,16 @@ const GENERATION_BITS: u32 = 32;
 
 /// The partitions of a recovered cluster, and the nodes that have their data. Print the plan to see what may be lost.
 #[derive(Clone, Debug)]
-pub struct RecoveryPlan(Plan, Replay, PassedOver);
+pub struct RecoveryPlan(Plan, Replay, Additions);
 
-/// What version 0.1.5 has added to a plan: the indexes of the partitions that have a newer, quarantined copy.
-type PassedOver = BTreeSet<usize>;
+/// What version 0.1.5 has added to a plan.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+struct Additions {
+    /// The indexes of the partitions that have a newer, quarantined copy.
+    passed_over: BTreeSet<usize>,
+    /// The host names of the new nodes, for which the plan lists only stand-ins.
+    names: NameTexts,
+}
 
 /// What version 0.1.4 has added to a plan.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -119,7 +126,8 @@ impl RecoveryPlan {
         let checksum = checksum(KIND, &encode(&(&ring, config.replicas, sessions_max, &stores)));
         let generation = u64::from(checksum >> 1 | 1) << GENERATION_BITS;
         let origin = Origin { ring, removed, replicas: config.replicas, checksum, generation, partitions };
-        Ok(RecoveryPlan(Plan { origin, conditions, sessions_max, stores }, replay, passed_over))
+        let additions = Additions { passed_over, names: format_names(&names_of(&config.initial_nodes)) };
+        Ok(RecoveryPlan(Plan { origin, conditions, sessions_max, stores }, replay, additions))
     }
 
     /// Returns the partitions of the recovered cluster, in the order of their keys. They cover all keys.
@@ -127,7 +135,7 @@ impl RecoveryPlan {
         let partitions = self.0.origin.partitions.iter().zip(&self.0.conditions).enumerate();
         partitions.map(|(index, ((range, nodes), &condition))| {
             let Doubts { commands_skipped, differs } = self.1.doubts.get(index).copied().unwrap_or_default();
-            let has_newer_quarantined_copy = self.2.contains(&index);
+            let has_newer_quarantined_copy = self.2.passed_over.contains(&index);
             RecoveredRange { range, nodes, condition, commands_skipped, differs, has_newer_quarantined_copy }
         })
     }
@@ -217,7 +225,7 @@ impl RecoveryPlan {
     /// # Errors
     /// Returns [`RecoveryError::Corrupt`] if the bytes have changed.
     pub fn from_bytes(bytes: &[u8]) -> Result<RecoveryPlan, RecoveryError> {
-        unseal(KIND, bytes).map(|(plan, replay, passed_over)| RecoveryPlan(plan, replay, passed_over))
+        unseal(KIND, bytes).map(|(plan, replay, additions)| RecoveryPlan(plan, replay, additions))
     }
 
     /// Returns the records that the node would write if it bootstrapped the new cluster with an empty store, and
@@ -234,7 +242,11 @@ impl RecoveryPlan {
         }
 
         local.write(|transaction| {
-            transaction.bootstrap(self.0.origin.catalog(), self.0.sessions_max);
+            let catalog = self.0.origin.catalog();
+            let head = catalog.head.clone();
+            transaction.bootstrap(catalog, self.0.sessions_max);
+            transaction.store_seen_head(&head, &self.2.names);
+
             transaction.store_recovery(self.0.origin.checksum);
             if self.1.application_version > 0 {
                 let promised = Versions { application: self.1.application_version, ..Versions::default() };
