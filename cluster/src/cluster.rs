@@ -344,7 +344,8 @@ impl Cluster {
     ///
     /// # Errors
     /// Returns a [`Rejection`] if the id was used before, or if another node has the address. A host name is stored
-    /// in a second step, so repeat the call after any other error.
+    /// in a second step, so repeat the call after any other error. While the cluster has no identity, the name must
+    /// resolve, and this node takes the second step later. If it restarts before then, repeat the call.
     pub fn add_node(&self, node: NodeSpec) -> Operation<Result<(), OperationError>> {
         let naming = self.parts.naming.clone();
         Operation::new(async move { naming.add_node(node).await })
