@@ -1,11 +1,14 @@
 //! Host names that change, vanish and swap, and clusters that move to other IP addresses.
 
-use crate::config;
 use crate::simulated::{Driver, Simulation, WaitOn};
+use crate::{config, settled};
+use raftyard_cluster::recovery::{RecoveryPlan, Survivor};
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{Cluster, ClusterConfig, ClusterStatus, NodeSpec, Rejection};
-use raftyard_node::NodeId;
+use raftyard_node::errors::Cause;
 use raftyard_node::settings::HostPort;
+use raftyard_node::{Node, NodeId};
+use raftyard_testkit::{free_addresses, holds_within, wait_until};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -31,6 +34,12 @@ impl Pods {
         self.simulation.publish(name(id), None);
         self.simulation.kill(id);
         self.nodes.remove(&id);
+    }
+
+    /// Frees the id of a stopped node for a node of another cluster.
+    fn erase(&mut self, id: u64) {
+        self.simulation.erase_disk(id);
+        self.stores.remove(&id);
     }
 
     /// Stops all nodes, and starts the nodes 1, 2 and so on at these hosts.
@@ -184,4 +193,130 @@ fn unchanged_settings_do_not_replace_a_translated_address() {
     pods.simulation.listen(3, ip(3));
     pods.simulation.run_for(Duration::from_secs(2));
     pods.expect(&[1, 2, 3]);
+}
+
+#[test]
+fn a_cluster_returns_when_dns_catches_up_with_a_restart_of_all_nodes() {
+    let config = joining([1, 2, 3].map(name));
+    let mut pods = created(&config, [1, 2, 3].map(named));
+    pods.expect(&[1, 2, 3]);
+    pods.restart(&[], &config);
+
+    let moves = [(1, 1, 2), (2, 2, 3), (3, 3, 13)];
+    for (id, old, new) in moves {
+        pods.start(id, new, &config);
+        pods.simulation.publish(name(id), Some(ip(old)));
+    }
+    pods.simulation.run_for(Duration::from_secs(3));
+
+    for (id, _, new) in moves {
+        pods.simulation.publish(name(id), Some(ip(new)));
+    }
+    pods.expect(&[2, 3, 13]);
+}
+
+#[test]
+fn names_that_lead_to_another_cluster_stop_a_node_only_after_dns_has_had_time() {
+    let mut config = joining([name(1)]);
+    config.partitions.request_timeout = Duration::from_secs(3);
+    let mut pods = created(&config, [1, 2, 3].map(named));
+    pods.expect(&[1, 2, 3]);
+    pods.restart(&[], &config);
+
+    let foreign = initial(&numbered([1, 2, 3])[1..]);
+    for id in [2, 3] {
+        pods.erase(id.into());
+        pods.start(id.into(), id, &foreign);
+    }
+    for node in pods.nodes.values() {
+        pods.simulation.settled(node, "the other cluster", |_| true);
+    }
+
+    pods.start(1, 11, &config);
+    let cause = || pods.nodes[&1].status().wait_on(&pods.simulation).unwrap_err().root_cause();
+    assert_ne!(cause(), Cause::WrongData);
+
+    pods.simulation.stall_host(Duration::from_secs(60));
+    pods.simulation.wait_until("the refusal", || cause() == Cause::WrongData);
+}
+
+/// The two clusters have the same node ids, so this test needs real sockets.
+#[test]
+fn a_healthy_node_keeps_serving_while_another_cluster_dials_its_address() {
+    let directory = tempfile::tempdir().unwrap();
+    let addresses = free_addresses(5);
+    let stores = [(); 6].map(|()| MemoryStore::default());
+
+    // The first cluster has the disks 0 to 2. Node 1 of both clusters has the same address.
+    let spec = |disk: usize| NodeSpec::new(NodeId(disk as u64 % 3 + 1), addresses[[0, 1, 2, 0, 3, 4][disk]]);
+    let open = |disk: usize| {
+        let config = initial([0, 1, 2].map(|index| spec(disk / 3 * 3 + index)));
+        let builder = Node::builder(spec(disk).id, directory.path().join(disk.to_string())).listen(spec(disk).address);
+        let builder = builder.pin(false).segment_bytes(4 << 20).entry_bytes_max(256 << 10);
+        Cluster::open(builder, config, stores[disk].clone()).unwrap()
+    };
+    let create = |disks: [usize; 3]| {
+        let nodes = disks.map(open);
+        for node in &nodes {
+            settled(node, "the identity", |status| status.identity.is_some());
+        }
+        nodes
+    };
+
+    create([0, 1, 2]).into_iter().for_each(|node| node.shutdown().unwrap());
+    let healthy = create([3, 4, 5]);
+    let foreign = [1, 2].map(open);
+
+    wait_until("a rejected handshake", || {
+        let problem = foreign[0].status().wait().ok().and_then(|status| status.nodes[0].problem.clone());
+        problem.is_some_and(|problem| problem.contains("belongs to cluster"))
+    });
+
+    let is_stopped = || healthy[0].read("a", "").wait().is_err_and(|error| error.root_cause() == Cause::WrongData);
+    assert!(!holds_within(Duration::from_millis(500), is_stopped));
+}
+
+#[test]
+fn a_recovered_cluster_has_the_names_of_its_plan() {
+    let mut pods = created(&joining([name(1)]), [1, 2, 3].map(named));
+    pods.expect(&[1, 2, 3]);
+    (1..=3).for_each(|id| pods.stop(id));
+
+    pods.stores = [(4, pods.stores[&1].clone()), (5, pods.stores[&2].clone())].into();
+    let survivors = pods.stores.iter().map(|(id, store)| Survivor::inspect(NodeId(*id), store).unwrap());
+    let plan = RecoveryPlan::new(&initial([4, 5].map(named)), survivors).unwrap();
+    let plan = RecoveryPlan::from_bytes(&plan.to_bytes()).unwrap();
+
+    for id in [4, 5] {
+        plan.apply(NodeId(id), &pods.stores[&id]).unwrap();
+        pods.start(id, id as u8, &joining([name(4)]));
+    }
+
+    let status = pods.simulation.settled(&pods.nodes[&4], "the recovery", |_| true);
+    assert_eq!(status.nodes[1].spec.host_port(), name(5));
+}
+
+#[test]
+fn a_node_that_is_added_before_the_cluster_has_an_identity_keeps_its_name() {
+    let config = initial([1, 2, 3].map(named));
+    let mut pods = Pods::default();
+    pods.restart(&[1, 2], &config);
+    pods.start(4, 4, &config);
+    pods.nodes[&1].add_node(named(4)).wait_on(&pods.simulation).unwrap();
+
+    pods.start(3, 3, &config);
+    pods.simulation.settled(&pods.nodes[&2], "the name", |status| status.nodes[3].spec.host_port() == name(4));
+
+    pods.restart(&[11, 12, 13, 14], &config);
+    pods.expect(&[11, 12, 13, 14]);
+}
+
+/// Version 0.1.4 would dial a stand-in.
+#[test]
+fn an_added_name_that_resolves_is_listed_with_its_address_at_once() {
+    let pods = created(&joining([ip(1)]), numbered([1, 2, 3]));
+    pods.simulation.publish(name(4), Some(ip(4)));
+    pods.nodes[&1].add_node(named(4)).wait_on(&pods.simulation).unwrap();
+
+    assert_eq!(pods.nodes[&1].status().wait_on(&pods.simulation).unwrap().nodes[3].spec.address, ip(4));
 }
