@@ -6,6 +6,7 @@
 use super::HostPort;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak, mpsc};
 use std::time::{Duration, Instant};
 use std::{fmt, io, thread};
@@ -22,6 +23,10 @@ type Source = Box<dyn Fn(&HostPort) -> io::Result<Vec<SocketAddr>> + Send + Sync
 /// The last known addresses of host names. It starts no thread until it is given a name.
 #[derive(Clone)]
 pub struct NameCache(Arc<Shared>);
+
+// Public types that contain a cache have these traits. The source runs outside the lock, so its panic corrupts nothing.
+impl UnwindSafe for NameCache {}
+impl RefUnwindSafe for NameCache {}
 
 /// What is known about an address.
 #[derive(Clone, Debug, Default)]

@@ -157,10 +157,10 @@ impl Run<'_> {
         let paced = rate.map(|rate| PacedMeter::new(&directory, args, self.config.pinned, rate));
         let mut paced = paced.transpose().map_err(FloorError::from)?.flatten();
         let own = match io_driver {
-            // The nodes' rings may have used up the locked memory, which must not fail the run.
-            Some(IoDriver::IoUring) => Via::Driver(IoDriver::Auto),
-            Some(driver) => Via::Driver(driver),
-            None => Via::Runtime,
+            Some(IoDriver::IoUring) => Via::IoUring,
+            Some(IoDriver::Epoll) => Via::Epoll,
+            Some(IoDriver::EpollBuffered) => Via::EpollBuffered,
+            _ => Via::Runtime,
         };
         let mut meter = BaselineMeter::new(directory, own, args.nodes, args.duration);
         let mut floor = |run: &mut Self| {

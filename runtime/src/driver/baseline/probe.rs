@@ -18,8 +18,12 @@ pub enum Via {
     Runtime,
     /// Uses blocking calls: `pwritev2` with `RWF_DSYNC` on an `O_DIRECT` file, `send` and `recv`.
     SystemCalls,
-    /// Like `Runtime`, with the given I/O driver.
-    Driver(IoDriver),
+    /// Like `Runtime`, with io_uring. It falls back to epoll only if other rings have used up the locked memory.
+    IoUring,
+    /// Like `Runtime`, with the epoll driver.
+    Epoll,
+    /// Like `Runtime`, with the epoll driver and buffered writes.
+    EpollBuffered,
 }
 
 impl Via {
@@ -28,7 +32,9 @@ impl Via {
         match self {
             Via::Runtime => Some(IoDriver::for_this_host()),
             Via::SystemCalls => None,
-            Via::Driver(driver) => Some(driver),
+            Via::IoUring => Some(IoDriver::Auto),
+            Via::Epoll => Some(IoDriver::Epoll),
+            Via::EpollBuffered => Some(IoDriver::EpollBuffered),
         }
     }
 }
