@@ -1,4 +1,5 @@
-//! Greets the nodes that do not poll the catalog, and stops this node if its peers show that it is misplaced or removed.
+//! Greets the nodes that do not poll the catalog, and stops this node if its peers show that it is misplaced or
+//! removed.
 
 use super::bootstrap::Bootstrap;
 use super::client::CatalogClient;

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Verification {
-    /// The nodes whose replicas are quarantined after the comparison. If the checksums disagree and none has a majority,
+    /// The nodes whose replicas are quarantined after the comparison. If checksums disagree and none has a majority,
     /// these are all voters that have reported one. The [status](crate::PartitionStatus::quarantined) has the reasons.
     pub differing: Vec<NodeId>,
     /// The other nodes that have reported no checksum, because they are down or slow, or because their store has no

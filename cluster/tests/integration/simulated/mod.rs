@@ -3,17 +3,22 @@
 //!
 //! Nothing may block. Use [`WaitOn::wait_on`] instead of `wait`, and stores that neither sleep nor hang.
 
+mod clock;
+mod network;
+
+use clock::Clock;
 use futures_util::FutureExt;
+use network::{Delivery, Network};
 use raftyard_cluster::simulation::{BoxFuture, Environment, NodeSetup, PreparedCluster};
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{Cluster, ClusterConfig, ClusterStatus, PartitionStore};
 use raftyard_node::label::{Label, Provenance};
 use raftyard_node::service::NameCache;
-use raftyard_node::settings::{HostPort, Resolver};
+use raftyard_node::settings::HostPort;
 use raftyard_node::{Node, NodeId};
 use raftyard_raft::Instant;
 use raftyard_runtime::core::jobs::{Done, Job};
-use raftyard_runtime::core::port::{CoreId, Input, LinkId, Output};
+use raftyard_runtime::core::port::{CoreId, Input, Output};
 use raftyard_runtime::cores::Cores;
 use raftyard_runtime::engine::ApplyThreads;
 use raftyard_runtime::mailbox::Mailbox;
@@ -21,13 +26,12 @@ use raftyard_runtime::{Core, CoreConfig};
 use raftyard_storage::io::WalId;
 use raftyard_storage::sim::SimDisk;
 use raftyard_storage::wal::{StoreId, Wal, WalConfig};
-use raftyard_testkit::Rng;
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Wake, Waker};
 use std::time::Duration;
@@ -323,133 +327,10 @@ impl Process {
     }
 }
 
-#[derive(Default)]
-struct Network {
-    /// The input for the next turn of each running node.
-    inboxes: BTreeMap<u64, Vec<Delivery>>,
-    /// The other end of each connection.
-    ends: BTreeMap<(u64, LinkId), (u64, LinkId)>,
-    cut_off: BTreeSet<u64>,
-    accepted: u64,
-    addresses: BTreeMap<u64, SocketAddr>,
-    resolvers: BTreeMap<u64, Arc<dyn Resolver>>,
-    /// How often each node has dialled a wrong address for each peer.
-    misses: BTreeMap<(u64, u64), usize>,
-}
-
-enum Delivery {
-    Input(Box<Input<'static>>),
-    Bytes(LinkId, Vec<u8>),
-}
-
-impl Network {
-    fn notify(&mut self, node: u64, input: Input<'static>) {
-        self.inboxes.get_mut(&node).unwrap().push(Delivery::Input(Box::new(input)));
-    }
-
-    /// Returns the node that a connection for `peer` reaches. Like a driver, it tries the peer's addresses in turn.
-    fn locate(&mut self, node: u64, peer: u64) -> Option<u64> {
-        if self.addresses.is_empty() {
-            return Some(peer);
-        }
-
-        let misses = self.misses.entry((node, peer)).or_default();
-        let address = self.resolvers[&node].addresses(NodeId(peer), CORE).into_iter().cycle().nth(*misses)?;
-        let reached = self.addresses.iter().find(|(_, own)| **own == address).map(|(id, _)| *id);
-
-        *misses += usize::from(reached != Some(peer));
-        reached
-    }
-
-    fn dial(&mut self, node: u64, link: LinkId, peer: u64) {
-        let Some(peer) = self.locate(node, peer) else { return self.notify(node, Input::LinkDown(link)) };
-        if !self.inboxes.contains_key(&peer) || self.cut_off.contains(&node) || self.cut_off.contains(&peer) {
-            return self.notify(node, Input::LinkDown(link));
-        }
-
-        self.accepted += 1;
-        let accepted = LinkId::accepted(self.accepted);
-        self.ends.insert((node, link), (peer, accepted));
-        self.ends.insert((peer, accepted), (node, link));
-
-        self.notify(node, Input::LinkUp(link));
-        self.notify(peer, Input::LinkUp(accepted));
-    }
-
-    fn send(&mut self, node: u64, link: LinkId, buffer: Vec<u8>) {
-        let Some(&(peer, remote)) = self.ends.get(&(node, link)) else { return };
-
-        self.inboxes.get_mut(&peer).unwrap().push(Delivery::Bytes(remote, buffer.clone()));
-        self.notify(node, Input::Sent { link, buffer });
-    }
-
-    fn close(&mut self, node: u64, link: LinkId) {
-        let Some((peer, remote)) = self.ends.remove(&(node, link)) else { return };
-        self.ends.remove(&(peer, remote));
-
-        self.notify(node, Input::LinkDown(link));
-        self.notify(peer, Input::LinkDown(remote));
-    }
-
-    fn disconnect(&mut self, node: u64) {
-        let ends: Vec<_> = self.ends.keys().copied().filter(|(owner, _)| *owner == node).collect();
-        for (_, link) in ends {
-            self.close(node, link);
-        }
-    }
-}
-
 struct Flag(AtomicBool);
 
 impl Wake for Flag {
     fn wake(self: Arc<Self>) {
         self.0.store(true, Ordering::Relaxed);
-    }
-}
-
-#[derive(Default)]
-struct Clock {
-    now_nanos: AtomicU64,
-    nonces: AtomicU64,
-    /// Dropping a sender ends its sleep.
-    sleeping: Mutex<BTreeMap<Duration, Vec<flume::Sender<()>>>>,
-}
-
-impl Clock {
-    fn instant(&self) -> Instant {
-        Instant(self.now_nanos.load(Ordering::Relaxed))
-    }
-
-    fn advance(&self, duration: Duration) {
-        self.now_nanos.store(self.instant().after(duration).0, Ordering::Relaxed);
-
-        let mut sleeping = self.sleeping.lock().unwrap();
-        while sleeping.first_key_value().is_some_and(|(until, _)| *until <= self.now()) {
-            sleeping.pop_first();
-        }
-    }
-}
-
-impl Environment for Clock {
-    fn now(&self) -> Duration {
-        Duration::from_nanos(self.instant().0)
-    }
-
-    fn timestamp(&self) -> u64 {
-        self.now().as_micros() as u64
-    }
-
-    fn nonce(&self) -> u64 {
-        Rng::new(self.nonces.fetch_add(1, Ordering::Relaxed)).next_u64()
-    }
-
-    fn sleep(&self, duration: Duration) -> BoxFuture<()> {
-        let (sender, receiver) = flume::bounded(0);
-        self.sleeping.lock().unwrap().entry(self.now() + duration).or_default().push(sender);
-        Box::pin(async move { receiver.recv_async().await.unwrap_or_default() })
-    }
-
-    fn unblock(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<()> {
-        Box::pin(self.sleep(STEP).map(|()| work()))
     }
 }

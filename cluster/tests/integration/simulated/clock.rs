@@ -1,0 +1,58 @@
+//! The time and the random numbers of all simulated nodes.
+
+use super::STEP;
+use futures_util::FutureExt;
+use raftyard_cluster::simulation::{BoxFuture, Environment};
+use raftyard_raft::Instant;
+use raftyard_testkit::Rng;
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+#[derive(Default)]
+pub(super) struct Clock {
+    now_nanos: AtomicU64,
+    nonces: AtomicU64,
+    /// Dropping a sender ends its sleep.
+    sleeping: Mutex<BTreeMap<Duration, Vec<flume::Sender<()>>>>,
+}
+
+impl Clock {
+    pub(super) fn instant(&self) -> Instant {
+        Instant(self.now_nanos.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn advance(&self, duration: Duration) {
+        self.now_nanos.store(self.instant().after(duration).0, Ordering::Relaxed);
+
+        let mut sleeping = self.sleeping.lock().unwrap();
+        while sleeping.first_key_value().is_some_and(|(until, _)| *until <= self.now()) {
+            sleeping.pop_first();
+        }
+    }
+}
+
+impl Environment for Clock {
+    fn now(&self) -> Duration {
+        Duration::from_nanos(self.instant().0)
+    }
+
+    fn timestamp(&self) -> u64 {
+        self.now().as_micros() as u64
+    }
+
+    fn nonce(&self) -> u64 {
+        Rng::new(self.nonces.fetch_add(1, Ordering::Relaxed)).next_u64()
+    }
+
+    fn sleep(&self, duration: Duration) -> BoxFuture<()> {
+        let (sender, receiver) = flume::bounded(0);
+        self.sleeping.lock().unwrap().entry(self.now() + duration).or_default().push(sender);
+        Box::pin(async move { receiver.recv_async().await.unwrap_or_default() })
+    }
+
+    fn unblock(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<()> {
+        Box::pin(self.sleep(STEP).map(|()| work()))
+    }
+}
