@@ -7,8 +7,9 @@ use futures_timer::Delay;
 use raftyard_runtime::request::Request;
 use std::fmt;
 use std::pin::Pin;
+use std::sync::{MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const LOG_TARGET: &str = "raftyard::node";
 
@@ -22,6 +23,19 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub struct Handover {
     completed: Pin<Box<dyn Future<Output = ()> + Send>>,
     expired: Delay,
+}
+
+/// Why a node is draining.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) enum Drain {
+    #[default]
+    Off,
+    /// The node's service has asked for it, for example during maintenance.
+    Service,
+    /// The application has called [`Node::set_draining`].
+    Application,
+    /// The application has called [`Node::hand_over`]. A shutdown does not wait beyond the deadline.
+    Handover { deadline: Instant },
 }
 
 /// # Stopping without elections
@@ -47,32 +61,61 @@ impl Node {
     }
 
     /// Starts [draining](Node::set_draining). The result resolves when other nodes lead this node's groups, or after
-    /// `timeout`. The node keeps serving and draining, and a later shutdown does not wait again.
+    /// `timeout`. The node keeps serving and draining, and a later shutdown does not wait beyond `timeout`.
     ///
     /// The node does not wait for a group that has no majority without it, or that no other voter can lead. Stopping a
     /// single node or a whole cluster is therefore quick.
     ///
     /// On an async executor, await this and then [`begin_shutdown`](Node::begin_shutdown).
     pub fn hand_over(&self, timeout: Duration) -> Handover {
-        let node = self.detached();
-        node.renew_drain();
+        let timeout = timeout.min(NodeConfig::DURATION_MAX);
+        let now = Instant::now();
+        let deadline = now + timeout;
 
+        // Of concurrent handovers, the first to expire limits the shutdown.
+        self.update_drain(|drain| match drain {
+            Drain::Handover { deadline: other } if (now..deadline).contains(&other) => drain,
+            _ => Drain::Handover { deadline },
+        });
+
+        let node = self.detached();
         let completed = async move {
             while node.is_handing_over().await {
                 Delay::new(POLL_INTERVAL).await;
-                // A cluster's controller may have ended a drain that it had started for another reason.
-                node.renew_drain();
+
+                // Another thread may have called `set_draining`.
+                node.update_drain(|drain| match drain {
+                    Drain::Handover { .. } => drain,
+                    _ => Drain::Handover { deadline },
+                });
             }
         };
 
-        Handover { completed: Box::pin(completed), expired: Delay::new(timeout.min(NodeConfig::DURATION_MAX)) }
+        Handover { completed: Box::pin(completed), expired: Delay::new(timeout) }
     }
 
     /// Starts the handover that a shutdown must wait for, if any. This is not part of the supported API.
     #[doc(hidden)]
     #[must_use]
     pub fn due_handover(&self) -> Option<Handover> {
-        self.router().is_handover_due().then(|| self.hand_over(TIMEOUT_DEFAULT))
+        let timeout = match *self.lock_drain() {
+            Drain::Off => return None,
+            Drain::Service | Drain::Application => TIMEOUT_DEFAULT,
+            Drain::Handover { deadline } => deadline.checked_duration_since(Instant::now())?.min(TIMEOUT_DEFAULT),
+        };
+
+        Some(self.hand_over(timeout))
+    }
+
+    /// Like [`set_draining`](Node::set_draining), but never changes a drain that the application has started. This is
+    /// not part of the supported API.
+    #[doc(hidden)]
+    pub fn set_draining_for_service(&self, draining: bool) {
+        self.update_drain(|drain| match drain {
+            Drain::Application | Drain::Handover { .. } => drain,
+            Drain::Off | Drain::Service if draining => Drain::Service,
+            Drain::Off | Drain::Service => Drain::Off,
+        });
     }
 
     /// One poll of [`hand_over`](Node::hand_over), for a simulated clock. This is not part of the supported API.
@@ -91,9 +134,17 @@ impl Node {
         false
     }
 
-    fn renew_drain(&self) {
-        self.router().set_handover_due(false);
-        self.notify_cores(|| Request::Drain { draining: true });
+    /// Notifies the cores under the lock, so that they all see concurrent changes in the same order.
+    pub(crate) fn update_drain(&self, update: impl FnOnce(Drain) -> Drain) {
+        let mut drain = self.lock_drain();
+        *drain = update(*drain);
+
+        let draining = !matches!(*drain, Drain::Off);
+        self.notify_cores(|| Request::Drain { draining });
+    }
+
+    fn lock_drain(&self) -> MutexGuard<'_, Drain> {
+        self.drain.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

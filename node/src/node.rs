@@ -5,7 +5,7 @@ use crate::config::NodeConfig;
 use crate::create_groups::CreateGroups;
 use crate::delivery::send_request;
 use crate::group::GroupHandle;
-use crate::handover::Handover;
+use crate::handover::{Drain, Handover};
 use crate::options::NodeOptions;
 use crate::pending::Pending;
 use crate::preflight::DataDirLock;
@@ -25,7 +25,7 @@ use raftyard_runtime::request::{Request, StatusFilter};
 use raftyard_runtime::subscription::Events;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 const LOG_TARGET: &str = "raftyard::node";
@@ -72,6 +72,8 @@ pub struct Node {
     forgetful: bool,
     io_driver: Option<IoDriver>,
     pub(crate) service: Option<Box<dyn Service>>,
+    /// Shared with the [detached](Node::detached) nodes.
+    pub(crate) drain: Arc<Mutex<Drain>>,
 }
 
 /// The result of [`Node::begin_shutdown`].
@@ -141,6 +143,7 @@ impl Node {
             forgetful,
             io_driver: Some(io_driver),
             service: None,
+            drain: Arc::default(),
         })
     }
 
@@ -155,6 +158,7 @@ impl Node {
             forgetful: false,
             io_driver: None,
             service: None,
+            drain: Arc::default(),
         }
     }
 
@@ -172,6 +176,7 @@ impl Node {
             forgetful: false,
             io_driver: None,
             service: None,
+            drain: Arc::default(),
         }
     }
 
@@ -181,6 +186,7 @@ impl Node {
     pub fn detached(&self) -> Node {
         let mut detached = Node::from_mailboxes(self.node, Arc::clone(&self.router));
         detached.io_driver = self.io_driver;
+        detached.drain = Arc::clone(&self.drain);
         detached.with_lost_records(self.forgetful)
     }
 
@@ -512,8 +518,7 @@ impl Node {
     ///
     /// Even without this call, a core transfers its leaderships when its disk is full.
     pub fn set_draining(&self, draining: bool) {
-        self.router.set_handover_due(draining);
-        self.notify_cores(|| Request::Drain { draining });
+        self.update_drain(|_| if draining { Drain::Application } else { Drain::Off });
     }
 
     /// Permanently bans a node that was removed from the cluster. **This cannot be undone.**

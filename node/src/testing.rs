@@ -206,9 +206,8 @@ impl TestCluster {
     /// ```
     pub fn lose_power(&self, mut node: Node) {
         node.abort_service();
-        node.router().set_handover_due(false);
         self.simulation.network.lose_power(node.id());
-        drop(node.shutdown());
+        drop(node.stop_after(None).wait());
     }
 
     /// Partitions a node from all other nodes if `cut_off` is true, and reconnects it if `cut_off` is false.

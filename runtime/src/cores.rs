@@ -28,7 +28,6 @@ pub struct Cores {
     inbox: Inbox,
     /// One watch for each status query in progress.
     watches: Mutex<Vec<Weak<MovedGroups>>>,
-    is_handover_due: AtomicBool,
 }
 
 /// The groups that have moved between cores since [`Cores::watch_moves`].
@@ -62,7 +61,6 @@ impl Cores {
             events: Arc::default(),
             inbox: Inbox::default(),
             watches: Mutex::default(),
-            is_handover_due: AtomicBool::new(false),
         }
     }
 
@@ -70,17 +68,6 @@ impl Cores {
     #[must_use]
     pub fn count(&self) -> u16 {
         u16::try_from(self.mailboxes.len()).expect("a node has at most 1024 logs")
-    }
-
-    /// Whether a shutdown must first wait for the cores to hand over their leaders.
-    #[must_use]
-    pub fn is_handover_due(&self) -> bool {
-        self.is_handover_due.load(Ordering::Relaxed)
-    }
-
-    /// Sets the result of [`is_handover_due`](Cores::is_handover_due).
-    pub fn set_handover_due(&self, is_due: bool) {
-        self.is_handover_due.store(is_due, Ordering::Relaxed);
     }
 
     /// Distributes the events of all cores.

@@ -1076,7 +1076,7 @@ raftyard_code raftyard_node_shutdown_gracefully(const struct raftyard_node *node
 
 // Starts draining, and completes when other nodes lead this node's groups. It does not wait for a group that no other
 // voter can lead, and fails with `RAFTYARD_TIMED_OUT` after `timeout_us`, where 0 means no wait. The node keeps
-// serving and draining, and a later shutdown does not wait again.
+// serving and draining, and a later shutdown does not wait beyond `timeout_us`.
 raftyard_code raftyard_node_hand_over(const struct raftyard_node *node,
                                       uint64_t timeout_us,
                                       struct raftyard_reply reply);

@@ -140,7 +140,7 @@ pub extern "C" fn raftyard_node_shutdown_gracefully(node: Option<&Node>, timeout
 
 /// Starts draining, and completes when other nodes lead this node's groups. It does not wait for a group that no other
 /// voter can lead, and fails with `RAFTYARD_TIMED_OUT` after `timeout_us`, where 0 means no wait. The node keeps
-/// serving and draining, and a later shutdown does not wait again.
+/// serving and draining, and a later shutdown does not wait beyond `timeout_us`.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_node_hand_over(node: Option<&Node>, timeout_us: u64, reply: Reply) -> Code {
     let timed_out =

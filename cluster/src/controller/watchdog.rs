@@ -231,7 +231,7 @@ impl Watchdog {
                 || !self.storage_condition().0.is_working();
 
             if std::mem::replace(&mut is_draining, should_drain) != should_drain {
-                router.node().set_draining(should_drain);
+                router.node().set_draining_for_service(should_drain);
                 self.auditor.note_draining(should_drain);
             }
 

@@ -64,6 +64,37 @@ fn a_handover_does_not_wait_for_nodes_that_have_stopped() {
     assert!(!nodes[0].node().is_handing_over().wait_on(&simulation));
 }
 
+#[test]
+fn the_end_of_maintenance_does_not_end_the_drain_of_the_application() {
+    let drains: [fn(&Node); 2] = [|node| _ = node.hand_over(Duration::ZERO).wait(), |node| node.set_draining(true)];
+
+    for drain in drains {
+        let (simulation, nodes) = start_simulated();
+        let leads = || leaders(&simulation, &nodes[0]).contains(&Some(NodeId(1)));
+
+        nodes[1].set_maintenance(NodeId(1), true).wait_on(&simulation).unwrap();
+        simulation.wait_until("the leaders have left", || !leads());
+
+        drain(nodes[0].node());
+        nodes[1].set_maintenance(NodeId(1), false).wait_on(&simulation).unwrap();
+        simulation.run_for(Duration::from_secs(10));
+        assert!(!leads());
+
+        nodes[0].node().set_draining(false);
+        simulation.wait_until("the leaders return", leads);
+    }
+}
+
+#[test]
+fn maintenance_does_not_make_a_shutdown_wait_after_the_timeout_of_a_handover() {
+    let (simulation, nodes) = start_simulated();
+    assert!(!nodes[0].node().hand_over(Duration::ZERO).wait());
+
+    nodes[1].set_maintenance(NodeId(1), true).wait_on(&simulation).unwrap();
+    simulation.run_for(Duration::from_secs(2));
+    assert!(nodes[0].node().due_handover().is_none());
+}
+
 struct Idle;
 
 impl StateMachine for Idle {
@@ -117,6 +148,18 @@ fn every_shutdown_of_a_draining_node_waits_for_the_successor() {
         // On a stalled host, the node may rightly give up.
         assert!(has_handed_over || started.elapsed() >= Duration::from_secs(5));
     }
+}
+
+#[test]
+fn a_shutdown_waits_for_a_handover_that_is_in_progress() {
+    let started = Instant::now();
+    let has_handed_over = hands_over(|node| {
+        let _handover = node.hand_over(HOUR);
+        node.shutdown().unwrap();
+    });
+
+    // On a stalled host, the node may rightly give up.
+    assert!(has_handed_over || started.elapsed() >= Duration::from_secs(5));
 }
 
 /// Blocks its core until the test drops the receiver.
