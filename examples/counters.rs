@@ -178,7 +178,7 @@ fn run() -> Result<(), BoxError> {
     std::fs::create_dir_all("counters")?;
     let mut nodes = Vec::new();
     for NodeSpec { id, address, .. } in &specs {
-        let builder = Node::builder(*id, format!("counters/log-{id}")).listen(*address).pin(false);
+        let builder = Node::builder(*id, format!("counters/log-{id}")).listen(*address);
         let config = ClusterConfig::join(specs.iter().map(|spec| spec.address));
         nodes.push(Cluster::open(builder, config, Counters::open(&format!("counters/{id}.redb"))?)?);
     }

@@ -101,8 +101,7 @@ fn run_node(arguments: NodeArguments) -> Result<(), Box<dyn Error>> {
         .map(read)
         .transpose()?
         .map_or(Ok(Admin::read_only()), |token| Admin::with_token(&token))?;
-    // Several nodes may share this host, so they do not pin their threads.
-    let builder = Node::builder(NodeId(id), dir.join("log")).listen(listen).pin(false).segment_bytes(16 << 20);
+    let builder = Node::builder(NodeId(id), dir.join("log")).listen(listen).segment_bytes(16 << 20);
     let cluster = SharedCluster::new(Cluster::open(builder, config, Lsm::open(&dir.join("data"))?)?);
     if let Some(operators) = operators {
         let cluster = cluster.clone();

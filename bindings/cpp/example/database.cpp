@@ -49,9 +49,8 @@ std::string serve_query(const raftyard::Request &query, const raftyard::rocks::V
 raftyard::Options node_options(uint64_t id, const std::string &directory, uint64_t split_bytes) {
     raftyard::Options options(id, directory + "/log");
     options.set("split_bytes", std::to_string(split_bytes)).set("merge_bytes", std::to_string(split_bytes / 8));
-    // Several nodes may share this host, so they do not pin their threads.
-    options.set("pin", "false").set("segment_bytes", "16MiB").set("policy_interval", "500ms");
-    // They then also share a disk, so a nearly full disk is no reason to keep replicas away from a new node.
+    options.set("segment_bytes", "16MiB").set("policy_interval", "500ms");
+    // Several nodes may share a disk, so a nearly full disk is no reason to keep replicas away from a new node.
     options.set("fill_percent_max", "100");
     return options;
 }

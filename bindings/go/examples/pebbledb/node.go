@@ -24,8 +24,7 @@ func openNode(config raftyard.Config) (*node, error) {
 	if err != nil {
 		return nil, err
 	}
-	// Several nodes may share this host, so they do not pin their threads.
-	options := raftyard.Options{"pin": "false", "segment_bytes": "16MiB", "policy_interval": "500ms"}
+	options := raftyard.Options{"segment_bytes": "16MiB", "policy_interval": "500ms"}
 	maps.Copy(options, config.Options)
 	config.Dir, config.Options, config.ConcurrentBatches = filepath.Join(config.Dir, "log"), options, true
 	// Pebble copies the keys and the values into its batch.
