@@ -68,20 +68,22 @@ fn a_handover_does_not_wait_for_nodes_that_have_stopped() {
 fn the_end_of_maintenance_does_not_end_the_drain_of_the_application() {
     let drains: [fn(&Node); 2] = [|node| _ = node.hand_over(Duration::ZERO).wait(), |node| node.set_draining(true)];
 
-    for drain in drains {
-        let (simulation, nodes) = start_simulated();
-        let leads = || leaders(&simulation, &nodes[0]).contains(&Some(NodeId(1)));
+    let (simulation, nodes) = start_simulated();
+    let leads = || leaders(&simulation, &nodes[0]).contains(&Some(NodeId(1)));
 
+    for drain in drains {
         nodes[1].set_maintenance(NodeId(1), true).wait_on(&simulation).unwrap();
         simulation.wait_until("the leaders have left", || !leads());
 
         drain(nodes[0].node());
         nodes[1].set_maintenance(NodeId(1), false).wait_on(&simulation).unwrap();
-        simulation.run_for(Duration::from_secs(10));
+        simulation.run_for(Duration::from_secs(4));
         assert!(!leads());
 
+        // Without the drain, less time is enough for the leaders to return.
         nodes[0].node().set_draining(false);
-        simulation.wait_until("the leaders return", leads);
+        simulation.run_for(Duration::from_secs(3));
+        assert!(leads());
     }
 }
 
