@@ -4,8 +4,9 @@ use io_uring::{IoUring, opcode};
 use std::io;
 
 /// How to allow io_uring where it is blocked, for error messages.
-pub const ALLOW_IO_URING: &str = "in Docker or Podman, pass `--security-opt seccomp=PROFILE` with a profile that allows \
-    io_uring, such as Raftyard's examples/deploy/seccomp.json; on a host, run `sysctl kernel.io_uring_disabled=0`";
+pub const ALLOW_IO_URING: &str = "in Docker or Podman, pass `--security-opt seccomp=PROFILE` with a profile that \
+    allows io_uring, such as Raftyard's examples/deploy/seccomp.json; on a host, run \
+    `sysctl kernel.io_uring_disabled=0`";
 
 /// Kernels on which `io_uring_enter` is known to deadlock (axboe/liburing#1289, NixOS/nixpkgs#353709).
 const DEADLOCKING_KERNELS: [&str; 4] = ["6.1.115", "6.6.57", "6.6.58", "6.6.59"];

@@ -1,4 +1,4 @@
-//! One operation in flight: its system calls, the memory that it keeps alive, and the interpretation of its completions.
+//! One operation in flight: its system calls, the memory that it keeps alive, and the meaning of its completions.
 
 use super::Owner;
 use super::queue::EntryNumber;
