@@ -24,7 +24,7 @@ fn untrusted_text_is_escaped() {
         ..Status::default()
     };
     let page = Page(&status).to_string();
-    assert_eq!((page.matches("<u>").count(), page.matches("&lt;u&gt;").count()), (0, 5));
+    assert_eq!((page.matches("<u>").count(), page.matches("&lt;u&gt;").count()), (0, 6));
     assert!(!status.to_string().contains('\x1b') && !status.summary().contains('\x1b'));
 }
 
