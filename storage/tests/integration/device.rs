@@ -151,7 +151,11 @@ fn log_is_recovered_in_every_write_mode() {
         let mut disk = device(&directory);
         let (_, recovered) = Wal::open(&mut disk, config(true), 8).unwrap();
         model.check(&mut disk, stable);
-        assert!(recovered.stats.segments > 2, "{:?}", recovered.stats);
+
+        // Recovery starts at the last checkpoint, whose position depends on the speed of the disk.
+        let stats = recovered.stats;
+        let skipped = stats.checkpoint.map_or(0, |checkpoint| checkpoint.segment.0 - stats.first_segment.0);
+        assert!(skipped + stats.segments as u64 > 2, "the log must span several segments: {stats:?}");
     }
 }
 
