@@ -278,6 +278,15 @@ static raftyard_code partition_space(void *state, uint64_t *capacity, uint64_t *
     return CALL(state, OP_SPACE, .out = results);
 }
 
+static raftyard_code partition_scan_pairs(void *state, const raftyard_range *range, bool is_backward,
+                                          raftyard_visitor *visitor, raftyard_output *output) {
+    return CALL(state, is_backward ? OP_SCAN_BACKWARD : OP_SCAN_FORWARD, .in = range, .out = visitor);
+}
+
+static raftyard_code partition_unit_length(void *state, raftyard_bytes key, size_t *length, raftyard_output *output) {
+    return CALL(state, OP_UNIT_LENGTH, .in = &key, .out = length);
+}
+
 static void partition_on_event(void *state, const raftyard_partition_event *event) {
     NOTIFY(state, OP_EVENT, .in = event);
 }
@@ -302,6 +311,8 @@ raftyard_code bridge_open_cluster(const raftyard_options *options, uint64_t flag
         .checksum = partition_checksum,
         .space = partition_space,
         .on_event = partition_on_event,
+        .scan_pairs = partition_scan_pairs,
+        .unit_length = partition_unit_length,
     };
     return raftyard_open_cluster(options, &table, (void *)handle, node);
 }

@@ -26,9 +26,12 @@ typedef enum {
     OP_READ,
     OP_RECORDS,
     OP_RESTORE,
+    OP_SCAN_BACKWARD,
+    OP_SCAN_FORWARD,
     OP_SNAPSHOT,
     OP_SPACE,
     OP_SYNC,
+    OP_UNIT_LENGTH,
     OP_WRITE,
 } bridge_op;
 
@@ -106,4 +109,9 @@ static inline void bridge_propose(raftyard_node *node, raftyard_queue *queue, co
 // A plain byte pointer needs neither cgo's checks nor the copy in cBytes.
 static inline void bridge_write(raftyard_output *output, const uint8_t *data, size_t size) {
     raftyard_output_write(output, raftyard_bytes_of(data, size));
+}
+
+static inline bool bridge_visit(raftyard_visitor *visitor, const uint8_t *key, size_t key_size, const uint8_t *value,
+                                size_t value_size) {
+    return raftyard_visit_pair(visitor, raftyard_bytes_of(key, key_size), raftyard_bytes_of(value, value_size));
 }

@@ -35,6 +35,21 @@ type PartitionStore interface {
 	mustEmbedPartitionStoreDefaults()
 }
 
+// A PairScanner is a [PartitionStore] that can serve the scans of a [Cluster].
+type PairScanner interface {
+	// ScanPairs passes your pairs in a range to visit, in the given order, until visit returns false. All pairs must
+	// come from one consistent view. The function visit copies what it needs, and is valid until ScanPairs returns.
+	ScanPairs(keys Range, direction Direction, visit func(key, value []byte) bool) error
+}
+
+// A UnitNamer is a [PartitionStore] whose keys form units, such as tenants or rows. No partition boundary is placed
+// inside a unit, so one command may change all its keys.
+type UnitNamer interface {
+	// UnitLength returns the length of the prefix that names the unit of key, or 0 if the key has no unit. All keys
+	// with that prefix must have the same result. The method must accept any bytes, and must not block.
+	UnitLength(key []byte) int
+}
+
 // A WriteBatch is one atomic write, which may span several partitions. This interface never gets new methods.
 type WriteBatch interface {
 	// Apply applies a command, and returns its response. The command must see the earlier commands of its batch.
@@ -98,10 +113,30 @@ func (s partitionStoreCallee) handle(c call) error {
 		results := (*[2]*uint64)(args.out)
 		*results[0], *results[1] = capacity, available
 		return err
+	case C.OP_SCAN_FORWARD:
+		return s.scan(c, Forward)
+	case C.OP_SCAN_BACKWARD:
+		return s.scan(c, Backward)
+	case C.OP_UNIT_LENGTH:
+		if namer, ok := s.PartitionStore.(UnitNamer); ok {
+			*(*C.size_t)(args.out) = C.size_t(max(0, namer.UnitLength(c.bytes())))
+		}
 	case C.OP_EVENT:
 		s.OnEvent(goPartitionEvent((*C.raftyard_partition_event)(args.in)))
 	}
 	return nil
+}
+
+func (s partitionStoreCallee) scan(c call, direction Direction) error {
+	scanner, ok := s.PartitionStore.(PairScanner)
+	if !ok {
+		return ErrDeclined
+	}
+
+	visitor := (*C.raftyard_visitor)(c.args.out)
+	return scanner.ScanPairs(c.keys(), direction, func(key, value []byte) bool {
+		return bool(C.bridge_visit(visitor, cData(key), cLen(key), cData(value), cLen(value)))
+	})
 }
 
 type batchCallee struct {

@@ -15,6 +15,27 @@ func (r Range) Contains(key []byte) bool {
 	return bytes.Compare(key, r.Start) >= 0 && (r.End == nil || bytes.Compare(key, r.End) < 0)
 }
 
+// PrefixRange returns the range of all keys that start with prefix.
+func PrefixRange(prefix []byte) Range {
+	for last := len(prefix) - 1; last >= 0; last-- {
+		if prefix[last] != 0xff {
+			return Range{Start: prefix, End: append(bytes.Clone(prefix[:last]), prefix[last]+1)}
+		}
+	}
+	return Range{Start: prefix}
+}
+
+// Direction is the order in which a scan visits the keys of its range.
+type Direction int
+
+// The directions of a scan.
+const (
+	// Forward visits the lowest key first.
+	Forward Direction = iota
+	// Backward visits the highest key first.
+	Backward
+)
+
 // A Partition is one version of a partition. Its first key never changes.
 type Partition struct {
 	Group uint64

@@ -90,12 +90,12 @@ pub use events::PartitionEvent;
 pub use identity::ClusterId;
 pub use partitioned_node::PartitionedNode;
 pub use quarantine::{QuarantineReason, QuarantinedReplica};
-pub use range::{Descriptor, KeyRange};
+pub use range::{Descriptor, Direction, KeyRange};
 pub use requests::Requests;
 pub use scheduler::{OperationReason, OperationState, OperationStatus};
 pub use settings::SharedSettings;
 pub use status::{ClusterStatus, NodeStatus, PartitionProblem, PartitionStatus};
-pub use store::{PartitionSink, PartitionStore, RecordChange, Request, Size, WriteBatch, checksum_of};
+pub use store::{PairVisitor, PartitionSink, PartitionStore, RecordChange, Request, Size, WriteBatch, checksum_of};
 pub use store_error::StoreErrorKind;
 pub use vitals::{NodeCondition, Space};
 

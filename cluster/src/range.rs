@@ -16,6 +16,32 @@ pub struct KeyRange {
 }
 
 impl KeyRange {
+    /// Returns the range from `start` up to, but excluding, `end`.
+    #[must_use]
+    pub fn new(start: impl Into<Bytes>, end: impl Into<Bytes>) -> KeyRange {
+        KeyRange { start: start.into(), end: Some(end.into()) }
+    }
+
+    /// Returns the range of all keys that start with `prefix`.
+    #[must_use]
+    pub fn with_prefix(prefix: impl Into<Bytes>) -> KeyRange {
+        let start: Bytes = prefix.into();
+        let last = start.iter().rposition(|byte| *byte != u8::MAX);
+        let end = last.map(|last| [&start[..last], &[start[last] + 1]].concat().into());
+
+        KeyRange { start, end }
+    }
+
+    /// Returns the keys that are in both ranges, or `None` if there are none.
+    #[must_use]
+    pub fn intersection(&self, other: &KeyRange) -> Option<KeyRange> {
+        let start = (&self.start).max(&other.start).clone();
+        let end = self.end.iter().chain(&other.end).min().cloned();
+
+        let common = KeyRange { start, end };
+        common.contains(&common.start).then_some(common)
+    }
+
     /// Returns whether the range contains `key`.
     #[must_use]
     pub fn contains(&self, key: &[u8]) -> bool {
@@ -45,6 +71,16 @@ impl fmt::Display for KeyRange {
         write!(f, "\"{}\"..", self.start.escape_ascii())?;
         self.end.iter().try_for_each(|end| write!(f, "\"{}\"", end.escape_ascii()))
     }
+}
+
+/// The order in which a scan visits the keys of its range.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Direction {
+    /// From the lowest key to the highest.
+    #[default]
+    Forward,
+    /// From the highest key to the lowest.
+    Backward,
 }
 
 /// One version of a partition: its group, its range and its generation. A partition's first key never changes.

@@ -1,7 +1,7 @@
 //! The traits that a storage engine implements.
 
 use crate::events::PartitionEvent;
-use crate::range::{Descriptor, KeyRange};
+use crate::range::{Descriptor, Direction, KeyRange};
 use crate::vitals::Space;
 use bytes::Bytes;
 use raftyard_node::GroupId;
@@ -103,7 +103,30 @@ pub trait PartitionStore: Send + Sync + 'static {
         // An estimate may include deleted data, or the size of an empty file.
         Ok(snapshot_has_data(self, range).unwrap_or(true))
     }
+
+    /// Passes your pairs in `range` to `visit`, in the order of `direction`, until `visit` returns false. All pairs must
+    /// come from one consistent view, like those of a query.
+    ///
+    /// The default fails with [`io::ErrorKind::Unsupported`], and the cluster then rejects scans.
+    fn scan_pairs(&self, range: &KeyRange, direction: Direction, visit: &mut PairVisitor<'_>) -> io::Result<()> {
+        let _ = (range, direction, visit);
+        Err(io::Error::new(io::ErrorKind::Unsupported, "the store cannot scan; implement scan_pairs"))
+    }
+
+    /// Returns the length of the prefix that names the *unit* of `key`, such as a tenant or a row. A unit consists of
+    /// all keys with that prefix. No partition boundary is placed inside a unit, so one command may change all its keys.
+    ///
+    /// Every key that starts with the prefix must have the same result, so include the separator after a name of
+    /// variable length. The method must accept any bytes, must depend only on them, and must not block. `None`, zero and
+    /// a length beyond the key all mean that the key belongs to no unit. The default returns `None`.
+    fn unit_length(&self, key: &[u8]) -> Option<usize> {
+        let _ = key;
+        None
+    }
 }
+
+/// Receives a key and its value from a scan, and returns whether the scan should continue.
+pub type PairVisitor<'a> = dyn FnMut(&[u8], &[u8]) -> bool + 'a;
 
 /// Returns a checksum of a snapshot's bytes, whatever its chunks are. Use it for [`PartitionStore::checksum`] if equal data always gives
 /// equal snapshots. That is true of a list of sorted pairs, but not of the files of an LSM tree.

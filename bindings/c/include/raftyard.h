@@ -233,6 +233,10 @@ typedef struct raftyard_queue raftyard_queue;
 // A directory in which the files of snapshots arrive. Any thread can use it.
 typedef struct raftyard_staging raftyard_staging;
 
+// Receives the pairs of one `scan_pairs` callback, and is valid until that callback returns. Only one thread at a time
+// may use it.
+typedef struct raftyard_visitor raftyard_visitor;
+
 // `RAFTYARD_OK`, or the cause of an error. Later versions may add codes.
 typedef int32_t raftyard_code;
 
@@ -657,6 +661,18 @@ typedef struct raftyard_partition_callbacks {
     raftyard_code (*space)(void *state, uint64_t *capacity, uint64_t *available, struct raftyard_output *output);
     // Optional. Receives a change after it was written. After a crash, an event may be repeated or missing.
     void (*on_event)(void *state, const struct raftyard_partition_event *event);
+    // Optional. Passes your pairs in `range` to `raftyard_visit_pair`, until that function returns false. The keys are
+    // in ascending order, or in descending order if `is_backward` is true. All pairs must come from one consistent
+    // view. Without this callback, the cluster rejects scans.
+    raftyard_code (*scan_pairs)(void *state,
+                                const struct raftyard_range *range,
+                                bool is_backward,
+                                struct raftyard_visitor *visitor,
+                                struct raftyard_output *output);
+    // Optional. Stores the length of the prefix that names the unit of `key`, such as a tenant or a row, or 0 if the
+    // key has no unit. No partition boundary is placed between the keys with that prefix. All of those keys must have
+    // the same result. The callback must accept any bytes, and must not block. If it fails, the key has no unit.
+    raftyard_code (*unit_length)(void *state, struct raftyard_bytes key, size_t *length, struct raftyard_output *output);
 } raftyard_partition_callbacks;
 
 // A committed command.
@@ -1518,6 +1534,10 @@ raftyard_code raftyard_output_receive_files(struct raftyard_output *output,
                                             const struct raftyard_staging *staging,
                                             const raftyard_string *reusable,
                                             size_t count);
+
+// Adds the next pair to a scan, and returns whether the scan should continue. The function copies what it needs. An
+// invalid key or value fails the scan.
+bool raftyard_visit_pair(struct raftyard_visitor *visitor, struct raftyard_bytes key, struct raftyard_bytes value);
 
 #ifdef __cplusplus
 }  // extern "C"

@@ -2,8 +2,8 @@
 
 use crate::events::PartitionEvent;
 use crate::lock::lock;
-use crate::range::{Descriptor, KeyRange};
-use crate::store::{PartitionSink, PartitionStore, RecordChange, Request, Size, WriteBatch};
+use crate::range::{Descriptor, Direction, KeyRange};
+use crate::store::{PairVisitor, PartitionSink, PartitionStore, RecordChange, Request, Size, WriteBatch};
 use bytes::Bytes;
 use raftyard_node::entries::LogPosition;
 use raftyard_node::machine::{Checksum, SnapshotSource};
@@ -166,6 +166,14 @@ impl<S: PartitionStore> PartitionStore for Journaled<S> {
     fn restore(&self, range: &KeyRange) -> io::Result<Box<dyn PartitionSink>> {
         let (sink, journal) = (self.store.restore(range)?, self.journal.clone());
         Ok(Box::new(Sink { sink, journal, range: range.clone(), data: Vec::new() }))
+    }
+
+    fn scan_pairs(&self, range: &KeyRange, direction: Direction, visit: &mut PairVisitor<'_>) -> io::Result<()> {
+        self.store.scan_pairs(range, direction, visit)
+    }
+
+    fn unit_length(&self, key: &[u8]) -> Option<usize> {
+        self.store.unit_length(key)
     }
 
     fn measure(&self, range: &KeyRange) -> io::Result<Size> {

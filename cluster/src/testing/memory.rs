@@ -2,8 +2,8 @@
 
 use crate::codec::{decode, encode};
 use crate::lock::lock;
-use crate::range::KeyRange;
-use crate::store::{PartitionSink, PartitionStore, RecordChange, Request, Size, WriteBatch};
+use crate::range::{Direction, KeyRange};
+use crate::store::{PairVisitor, PartitionSink, PartitionStore, RecordChange, Request, Size, WriteBatch};
 use bytes::Bytes;
 use raftyard_node::machine::{Checksum, SnapshotSource};
 use std::collections::BTreeMap;
@@ -74,6 +74,17 @@ impl PartitionStore for MemoryStore {
 
     fn checksum(&self, range: &KeyRange) -> io::Result<Option<Checksum>> {
         Ok(Some(crate::store::checksum_of(self.snapshot(range)?)))
+    }
+
+    fn scan_pairs(&self, range: &KeyRange, direction: Direction, visit: &mut PairVisitor<'_>) -> io::Result<()> {
+        let contents = lock(&self.0);
+        let mut pairs = contents.pairs.range::<[u8], _>(range.bounds());
+
+        match direction {
+            Direction::Forward => pairs.all(|(key, value)| visit(key, value)),
+            Direction::Backward => pairs.rev().all(|(key, value)| visit(key, value)),
+        };
+        Ok(())
     }
 
     fn measure(&self, range: &KeyRange) -> io::Result<Size> {

@@ -6,6 +6,7 @@ pub mod partitions;
 pub(crate) mod release;
 pub mod snapshots;
 pub mod store;
+pub mod visitor;
 
 use crate::error::{Error, Result, required};
 use release::InUse;

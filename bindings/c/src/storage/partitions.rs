@@ -3,11 +3,14 @@
 use super::output::Output;
 use super::snapshots::{ForeignSink, ForeignSource, Install, Sink, Source};
 use super::store::RAFTYARD_CONCURRENT_BATCHES;
+use super::visitor::Visitor;
 use super::{Foreign, check_flags, demand, invoke, notify, table};
 use crate::cluster_status::Partition;
 use crate::codes::Code;
 use crate::values::{Arena, Position, Range, Slice, first_of, id_or_zero};
-use raftyard_cluster::{Descriptor, KeyRange, PartitionSink, PartitionStore, RecordChange, Size, Space, WriteBatch};
+use raftyard_cluster::{
+    Descriptor, Direction, KeyRange, PairVisitor, PartitionSink, PartitionStore, RecordChange, Size, Space, WriteBatch,
+};
 use raftyard_node::Bytes;
 use raftyard_node::entries::LogPosition;
 use raftyard_node::machine::{Checksum, SnapshotSource};
@@ -134,6 +137,23 @@ pub struct PartitionCallbacks {
     >,
     /// Optional. Receives a change after it was written. After a crash, an event may be repeated or missing.
     on_event: Option<unsafe extern "C" fn(state: *mut c_void, event: *const PartitionEvent)>,
+    /// Optional. Passes your pairs in `range` to `raftyard_visit_pair`, until that function returns false. The keys are
+    /// in ascending order, or in descending order if `is_backward` is true. All pairs must come from one consistent
+    /// view. Without this callback, the cluster rejects scans.
+    scan_pairs: Option<
+        unsafe extern "C" fn(
+            state: *mut c_void,
+            range: *const Range,
+            is_backward: bool,
+            visitor: *mut Visitor<'_>,
+            output: *mut Output,
+        ) -> Code,
+    >,
+    /// Optional. Stores the length of the prefix that names the unit of `key`, such as a tenant or a row, or 0 if the
+    /// key has no unit. No partition boundary is placed between the keys with that prefix. All of those keys must have
+    /// the same result. The callback must accept any bytes, and must not block. If it fails, the key has no unit.
+    unit_length:
+        Option<unsafe extern "C" fn(state: *mut c_void, key: Slice, length: *mut usize, output: *mut Output) -> Code>,
 }
 
 table!(PartitionCallbacks: records, begin, apply, clear, commit, end, sync, read, snapshot, restore, measure, has_data;
@@ -209,6 +229,28 @@ impl PartitionStore for ForeignPartitions {
         let mut has_data = false;
         demand!(self.0.table, has_data(self.0.state.0, &Range::lend(range), &raw mut has_data))?;
         Ok(has_data)
+    }
+
+    fn scan_pairs(&self, range: &KeyRange, direction: Direction, visit: &mut PairVisitor<'_>) -> io::Result<()> {
+        let mut visitor = Visitor::new(visit);
+        let is_backward = direction == Direction::Backward;
+
+        match invoke!(self.0.table, scan_pairs(self.0.state.0, &Range::lend(range), is_backward, &raw mut visitor))? {
+            Some(_) => visitor.finish(),
+            None => Err(io::Error::new(io::ErrorKind::Unsupported, "the store cannot scan; implement scan_pairs")),
+        }
+    }
+
+    fn unit_length(&self, key: &[u8]) -> Option<usize> {
+        let mut length = 0;
+
+        match invoke!(self.0.table, unit_length(self.0.state.0, Slice::lend(key), &raw mut length)) {
+            Ok(output) => output.map(|_| length),
+            Err(error) => {
+                tracing::warn!(%error, "a key is treated as if it had no unit");
+                None
+            }
+        }
     }
 }
 

@@ -3,6 +3,8 @@
 
 #include "snapshots.hpp"
 
+#include <functional>
+
 namespace raftyard {
 
 // A command or a query. The fields are those of raftyard_request, and are valid until the call returns.
@@ -32,6 +34,12 @@ struct Space {
     uint64_t available;
 };
 
+// The order in which a scan visits the keys of its range.
+enum class Direction { forward, backward };
+
+// Receives a key and its value, which are valid during the call, and returns whether the scan should continue.
+using PairVisitor = std::function<bool(std::string_view, std::string_view)>;
+
 // An atomic write. If it is destroyed without `commit`, it must have no effect.
 class WriteBatch {
 public:
@@ -60,6 +68,9 @@ public:
     virtual bool has_data(Range range) = 0;
     virtual std::unique_ptr<Source> checksum(Range) { return nullptr; }
     virtual std::optional<Space> space() { return std::nullopt; }
+    // Returns false if the store cannot scan.
+    virtual bool scan_pairs(Range, Direction, const PairVisitor &) { return false; }
+    virtual size_t unit_length(std::string_view) const { return 0; }
     virtual bool accepts_concurrent_batches() const { return false; }
     virtual bool accepts_concurrent_reads() const { return true; }
     // An exception from this method is written to stderr, and has no other effect.
@@ -126,6 +137,17 @@ inline raftyard_node *open_cluster(const raftyard_options *options, std::shared_
             *available = space->available;
             return true;
         });
+    };
+    table.scan_pairs = [](void *state, const raftyard_range *range, bool is_backward, raftyard_visitor *visitor,
+                          raftyard_output *output) {
+        auto direction = is_backward ? Direction::backward : Direction::forward;
+        auto visit = [&](std::string_view key, std::string_view value) {
+            return raftyard_visit_pair(visitor, bytes(key), bytes(value));
+        };
+        return guard(output, [&] { return as<State>(state)->scan_pairs(view(*range), direction, visit); });
+    };
+    table.unit_length = [](void *state, raftyard_bytes key, size_t *length, raftyard_output *output) {
+        return guard(output, [&] { *length = as<State>(state)->unit_length(view(key)); });
     };
     table.on_event = [](void *state, const PartitionEvent *event) {
         notify("on_event", [&] { as<State>(state)->on_event(*event); });
