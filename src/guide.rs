@@ -11,6 +11,10 @@ struct EngineContract;
 #[doc = include_str!("../docs/library/groups.md")]
 struct Groups;
 
+#[cfg(feature = "cluster")]
+#[doc = include_str!("../docs/library/keys.md")]
+struct Keys;
+
 #[doc = include_str!("../docs/library/monitoring.md")]
 struct Monitoring;
 

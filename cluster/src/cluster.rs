@@ -205,7 +205,8 @@ impl Cluster {
     /// Splits a partition at `key`, and returns both parts. No data is copied.
     ///
     /// # Errors
-    /// Returns a [`Rejection`] if the key is outside the range, the descriptor is outdated, or the partition is being merged.
+    /// Returns a [`Rejection`] if the key is outside the range or inside a [unit](PartitionStore::unit_length), the
+    /// descriptor is outdated, or the partition is being merged.
     pub fn split(
         &self,
         partition: &Descriptor,
@@ -466,6 +467,7 @@ impl Cluster {
                 ClusterStatus::new(view, head, manifest.as_deref(), catalog.settings(), survey)
             };
             let mut status = controller::with_survey(&catalog, assemble).await?;
+            status.find_divided_units(catalog.router().local().store());
 
             for node in &mut status.nodes {
                 node.spec.name = naming.name(node.spec.id);

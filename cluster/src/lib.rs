@@ -75,6 +75,7 @@ mod startup;
 mod status;
 mod store;
 mod store_error;
+mod units;
 mod vitals;
 
 pub use backup::{Backup, BackupError};

@@ -13,6 +13,7 @@ use crate::names::{NameTexts, Names, parse_names, stand_in};
 use crate::partition::{INITIAL_POSITION, KEY_BYTES_MAX};
 use crate::range::KeyRange;
 use crate::store::{PartitionStore, finds_data};
+use crate::units::check_boundary;
 use raftyard_node::label::{Label, Provenance};
 use raftyard_node::service::{Credentials, NameCache};
 use raftyard_node::settings::{HostPort, Resolver};
@@ -101,6 +102,10 @@ impl PreparedCluster {
             }
             // All nodes may share their settings, although only one of them has data.
             config.adopt_data = config.adopt_data && finds_data(store, &all)?;
+
+            for key in &config.initial_splits {
+                check_boundary(store, key).map_err(|text| OpenError::Config(format!("initial_splits: {text}")))?;
+            }
         }
         if is_recovered && config.identity.is_some() && metadata.promised.format < MANIFEST_FORMAT {
             return Err(OpenError::Mismatch(

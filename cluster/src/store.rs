@@ -255,6 +255,7 @@ pub struct Size {
     /// The approximate number of bytes.
     pub bytes: u64,
     /// A key that divides the data roughly in half, or `None` if the partition must not be split. Only its first 4,096 bytes are
-    /// used, so keys that share a prefix of that length stay in one partition.
+    /// used, so keys that share a prefix of that length stay in one partition. The cluster moves the split to the start or
+    /// the end of the key's [unit](PartitionStore::unit_length).
     pub middle: Option<Bytes>,
 }

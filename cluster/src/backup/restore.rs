@@ -12,6 +12,7 @@ use crate::error::{OperationError, Rejection};
 use crate::partition::{Command, Query, Reply};
 use crate::range::{Descriptor, KeyRange};
 use crate::router::{Payload, Router, unexpected};
+use crate::units::divided_unit;
 use bytes::Bytes;
 use raftyard_node::ReadMode;
 use std::io::{Read, Seek};
@@ -45,6 +46,14 @@ pub(crate) async fn restore<R: Read + Seek + Send + 'static>(
         retry(router, || import(catalog, splitter, claim, &reader, (range, *offset), &expects_empty)).await?;
         tracing::info!("restored partition {} of {}", done + 1, ranges.len());
     }
+
+    // The backup may be older than the store's units.
+    for (range, _) in &ranges {
+        if let Some(unit) = divided_unit(router.local().store(), &range.start) {
+            retry(router, || reunite(catalog, &unit)).await?;
+        }
+    }
+
     catalog.amend(Amendment::EndRestore(claim)).await?;
     expect_state(catalog, Restore::Done(id)).await?;
     router.sleep(router.poll_interval() * ANNOUNCEMENT_POLLS).await;
@@ -117,6 +126,17 @@ async fn align(catalog: &CatalogClient, splitter: &Splitter, range: &KeyRange) -
         } else if let Some(end) = &range.end {
             splitter.split(&partition, end).await?;
         }
+    }
+}
+
+/// Merges partitions until one of them has all keys of `unit`.
+async fn reunite(catalog: &CatalogClient, unit: &KeyRange) -> Result<(), BackupError> {
+    loop {
+        let (left, _) = inspect(catalog.router(), &unit.start).await?;
+        let Some(boundary) = left.range.end.as_ref().filter(|end| unit.contains(end)) else { return Ok(()) };
+
+        let (right, _) = inspect(catalog.router(), boundary).await?;
+        request_merge(catalog, &left, &right).await?;
     }
 }
 

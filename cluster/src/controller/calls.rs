@@ -148,7 +148,7 @@ impl ClusterCalls {
                 let chunk = router.unblock(move |local| local.captures().read(local, export, number, bytes_max)).await;
                 encode(&chunk.map_err(|error| error.to_string()))
             }
-            Message::Led { after } => encode(&survey::list_led(router, after, self.catalog.message_bytes()).await?),
+            Message::Led { after } => survey::list_led(router, after, self.catalog.message_bytes()).await?,
             Message::Brief => encode(&self.leader.briefing()),
             Message::Confirm(..) | Message::Integrity(_) | Message::Ping | Message::Sync => return None,
         })

@@ -13,6 +13,7 @@ use crate::problem::Problem;
 use crate::range::{Descriptor, KeyRange};
 use crate::router::check_split;
 use crate::settings::SharedSettings;
+use crate::units::SplitKeys;
 use bytes::Bytes;
 use raftyard_node::GroupId;
 use raftyard_node::errors::Cause;
@@ -127,6 +128,9 @@ impl Splitter {
             }
         };
 
+        let is_unsplittable = bytes > settings.split_bytes && key.is_none();
+        router.local().activities().note_unsplittable(group, is_unsplittable);
+
         let measured = Usage { bytes, load: activity.load };
         if usage.is_none_or(|usage| is_worth_reporting(&self.catalog.settings(), usage, measured)) {
             self.reporter.report(record, Some(measured));
@@ -157,15 +161,16 @@ fn measure(
     // The empty write waits for a batch whose commands were counted, but are not visible yet.
     local.write(|_| Ok(()))?;
 
-    let shorten = |key: Bytes| key.slice(..key.len().min(key_bytes_max));
-    let size = local.store().measure(range)?;
+    let store = local.store();
+    let keys = SplitKeys { store, key_bytes_max };
+    let size = store.measure(range)?;
     let bytes = size.bytes;
-    let middle = size.middle.map(shorten);
 
     match samples.filter(Samples::can_be_divided) {
-        _ if bytes > settings.split_bytes => Ok((bytes, middle)),
+        _ if bytes > settings.split_bytes => Ok((bytes, keys.near_middle(range, size)?)),
         Some(samples) => {
-            let middle_of = |part: &KeyRange| Ok(local.store().measure(part)?.middle.map(shorten));
+            let middle = keys.near_middle(range, size)?;
+            let middle_of = |part: &KeyRange| keys.near_middle(part, store.measure(part)?);
             Ok((bytes, divide_load(range.clone(), middle, &samples, middle_of)?))
         }
         None => Ok((bytes, None)),
@@ -174,8 +179,8 @@ fn measure(
 
 /// Returns the key that divides the sampled requests best, if it divides them well enough.
 ///
-/// A sampled key could separate keys that belong together. The search therefore considers only keys that the store
-/// itself has named as the middle of a part of the range, and continues in the part that has more requests.
+/// A sampled key could separate keys that belong together. The search therefore considers only the valid boundary near
+/// the middle of a part of the range, and continues in the part that has more requests.
 fn divide_load(
     mut range: KeyRange,
     mut middle: Option<Bytes>,

@@ -6,14 +6,15 @@ use super::integrity::list_quarantined;
 use super::messages::{Briefing, Message, take_message};
 use super::view::View;
 use crate::catalog::Head;
-use crate::codec::{decode, encode};
+use crate::codec::{decode, decode_extended, encode, encode_extended};
 use crate::config::FRESH_FOR;
 use crate::error::RequestError;
 use crate::quarantine::QuarantinedReplica;
 use crate::router::Router;
+use bytes::Bytes;
 use futures_util::future::{join_all, join3};
 use raftyard_node::{GroupId, NodeId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The page and the metrics must get the status in time even if a node is really silent.
@@ -29,10 +30,20 @@ pub(crate) struct Survey {
     /// `None` if the catalog's leader has not replied, or has only just been elected.
     pub(crate) briefing: Option<Briefing>,
     pub(crate) quarantined: BTreeMap<(GroupId, NodeId), QuarantinedReplica>,
+    /// The partitions that are too large, and whose leaders find no key at which to split them.
+    pub(crate) unsplittable: BTreeSet<GroupId>,
 }
 
-/// Some of the groups that a node leads, in ascending order, and whether more follow.
+/// Some of the groups that a node leads, in ascending order, and whether more follow. If any of those groups are
+/// unsplittable, their list extends the page.
 type Page = (Vec<(GroupId, Vec<NodeId>)>, bool);
+
+/// All pages of one node.
+#[derive(Default)]
+struct Led {
+    rows: Vec<(GroupId, Vec<NodeId>)>,
+    unsplittable: Vec<GroupId>,
+}
 
 /// Calls `read` with a survey, and with a copy of the catalog that includes the changes that the survey has seen.
 pub(crate) async fn with_survey<T>(
@@ -66,7 +77,8 @@ async fn take_survey(catalog: &CatalogClient, nodes: &[NodeId]) -> Option<Survey
     let led = join_all(nodes.iter().copied().map(|node| ask_for_led(router, node)));
     let (led, briefing, quarantined) = join3(led, ask_for_briefing(catalog), ask_for_quarantined(catalog, nodes)).await;
 
-    let rows = nodes.iter().zip(led).flat_map(|(node, led)| led.into_iter().map(move |row| (*node, row)));
+    let unsplittable = led.iter().flat_map(|led| &led.unsplittable).copied().collect();
+    let rows = nodes.iter().zip(led).flat_map(|(node, led)| led.rows.into_iter().map(move |row| (*node, row)));
     let mut rows: Vec<_> = rows.collect();
 
     // A deposed leader may not know that yet, and has lost more of its followers than the new one.
@@ -75,6 +87,7 @@ async fn take_survey(catalog: &CatalogClient, nodes: &[NodeId]) -> Option<Survey
         leaders: rows.into_iter().map(|(node, (group, behind))| (group, (node, behind))).collect(),
         briefing,
         quarantined,
+        unsplittable,
     })
 }
 
@@ -103,17 +116,19 @@ async fn ask_for_quarantined(
     quarantined
 }
 
-async fn ask_for_led(router: &Router, node: NodeId) -> Vec<(GroupId, Vec<NodeId>)> {
-    let mut rows: Vec<(GroupId, Vec<NodeId>)> = Vec::new();
+async fn ask_for_led(router: &Router, node: NodeId) -> Led {
+    let mut led = Led::default();
 
     loop {
-        let call = encode(&Message::Led { after: rows.last().map_or(GroupId(0), |(group, _)| *group) });
+        let call = encode(&Message::Led { after: led.rows.last().map_or(GroupId(0), |(group, _)| *group) });
         let reply = router.call(router.call_timeout(), node, call).await;
-        let (page, has_more): Page = reply.ok().and_then(|reply| decode(&reply).ok()).unwrap_or_default();
+        let decoded = reply.ok().and_then(|reply| decode_extended::<Page, Vec<GroupId>>(&reply).ok());
+        let ((rows, has_more), unsplittable) = decoded.unwrap_or_default();
 
-        rows.extend(page);
+        led.rows.extend(rows);
+        led.unsplittable.extend(unsplittable.unwrap_or_default());
         if !has_more {
-            return rows;
+            return led;
         }
     }
 }
@@ -126,8 +141,8 @@ async fn ask_for_briefing(catalog: &CatalogClient) -> Option<Briefing> {
     decode(&reply).ok()?
 }
 
-/// Returns `None` if the node cannot query its groups now.
-pub(super) async fn list_led(router: &Router, after: GroupId, bytes_max: usize) -> Option<Page> {
+/// Returns an encoded [`Page`], or `None` if the node cannot query its groups now.
+pub(super) async fn list_led(router: &Router, after: GroupId, bytes_max: usize) -> Option<Bytes> {
     let unhealthy = router.node().unhealthy_groups().await.ok()?;
     let behind = unhealthy.into_iter().map(|status| {
         (status.group, status.peers.iter().filter(|peer| !peer.is_healthy()).map(|peer| peer.node).collect())
@@ -135,6 +150,11 @@ pub(super) async fn list_led(router: &Router, after: GroupId, bytes_max: usize) 
     let mut behind: BTreeMap<GroupId, Vec<NodeId>> = behind.collect();
 
     let mut led = router.local().activities().led().into_iter().filter(|group| *group > after).peekable();
-    let page = take_message(bytes_max, || led.next().map(|group| (group, behind.remove(&group).unwrap_or_default())));
-    Some((page, led.peek().is_some()))
+    let rows = take_message(bytes_max, || led.next().map(|group| (group, behind.remove(&group).unwrap_or_default())));
+
+    let is_unsplittable = |group: &GroupId| router.local().activities().get(*group).is_unsplittable;
+    let unsplittable: Vec<GroupId> = rows.iter().map(|(group, _)| *group).filter(is_unsplittable).collect();
+
+    let page: Page = (rows, led.peek().is_some());
+    Some(encode_extended(&page, Some(unsplittable).filter(|groups| !groups.is_empty())))
 }

@@ -25,6 +25,8 @@ pub(crate) struct Activity {
     pub(crate) load: u64,
     /// Whether the size or the load may have changed since they were measured.
     pub(crate) needs_measuring: bool,
+    /// Whether the last measurement has exceeded `split_bytes`, and has found no key at which to split.
+    pub(crate) is_unsplittable: bool,
     /// Whether the last report may be wrong, so that the partition is measured after this window even if it is idle.
     is_report_outdated: bool,
     /// Whether the node has opened the store for a replica, and has not destroyed that replica.
@@ -147,6 +149,10 @@ impl Activities {
     pub(crate) fn note_measured(&mut self, group: GroupId) {
         self.catch_up();
         self.groups.entry(group).and_modify(|activity| (activity.needs_measuring, activity.written) = (false, 0));
+    }
+
+    pub(crate) fn note_unsplittable(&mut self, group: GroupId, is_unsplittable: bool) {
+        self.groups.entry(group).and_modify(|activity| activity.is_unsplittable = is_unsplittable);
     }
 
     /// The load before a split says nothing about either half. If the split has failed, the partition is measured again.

@@ -7,6 +7,7 @@ use crate::local::Local;
 use crate::partition::{Command, KEY_BYTES_MAX, Members, Phase, Query, Record};
 use crate::problem::Problem;
 use crate::range::Descriptor;
+use crate::units::check_boundary;
 use bytes::Bytes;
 use raftyard_node::errors::Cause;
 use raftyard_node::{Configuration, GroupId, ReadMode};
@@ -131,6 +132,7 @@ pub(crate) fn check_split(local: &Local, parent: &Descriptor, key: &[u8]) -> Res
     } else if !parent.range.can_split_at(key) {
         Err(Rejection::KeyOutsideRange)
     } else {
+        check_boundary(local.store(), key).map_err(Rejection::Invalid)?;
         check_current(local, parent)
     }
 }

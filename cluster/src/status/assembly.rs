@@ -7,6 +7,8 @@ use crate::quarantine::{QuarantineReason, QuarantinedReplica};
 use crate::scheduler::OperationStatus;
 use crate::settings::SharedSettings;
 use crate::steps::has_only_voters_on;
+use crate::store::PartitionStore;
+use crate::units::divided_unit;
 use crate::vitals::NodeCondition;
 use raftyard_node::{Configuration, GroupId, NodeId};
 use std::collections::BTreeMap;
@@ -21,6 +23,7 @@ struct Sources<'a> {
     operations: BTreeMap<GroupId, &'a OperationStatus>,
     /// The number of voters that a partition should have.
     copies: usize,
+    split_bytes: u64,
 }
 
 impl ClusterStatus {
@@ -36,14 +39,16 @@ impl ClusterStatus {
         let listed = overview.iter().flat_map(|overview| &overview.operations);
         let operations = listed.clone().map(|operation| (operation.group, operation)).collect();
         let copies = head.replicas.min(head.nodes.keys().filter(|node| head.is_staying(**node)).count());
-        let sources = Sources { view, head, manifest, survey, operations, copies };
+        let sources = Sources { view, head, manifest, survey, operations, copies, split_bytes: settings.split_bytes };
         let partitions: Vec<PartitionStatus> = view.entries.values().map(|entry| sources.partition(entry)).collect();
         let catalog =
             (Arc::clone(&head.members.configuration), sources.unavailable(CATALOG, &head.members.configuration));
         let is_in_place = |own: &PartitionStatus| {
             !own.is_merging
                 && own.unavailable.is_empty()
-                && own.problem.is_none_or(|problem| problem == PartitionProblem::Differs)
+                && own
+                    .problem
+                    .is_none_or(|problem| matches!(problem, PartitionProblem::Differs | PartitionProblem::TooLarge))
                 && sources.is_placed(&own.members, &own.wanted)
         };
         let is_settled = head.unreviewed.is_none()
@@ -67,6 +72,17 @@ impl ClusterStatus {
             is_waiting_for_nodes: briefing.is_some_and(|briefing| briefing.is_outage),
             catalog,
             has_diagnoses: briefing.is_some(),
+        }
+    }
+
+    /// This step is separate, because the application's code must not run while the copy of the catalog is locked.
+    pub(crate) fn find_divided_units(&mut self, store: &dyn PartitionStore) {
+        for partition in &mut self.partitions {
+            let is_serious = partition.problem.is_some_and(|problem| problem != PartitionProblem::TooLarge);
+
+            if !is_serious && divided_unit(store, &partition.descriptor.range.start).is_some() {
+                partition.problem = Some(PartitionProblem::DividesUnit);
+            }
         }
     }
 }
@@ -115,12 +131,17 @@ impl Sources<'_> {
         let is_blocked =
             !has_sound_copy && leader.is_some_and(|node| differing.contains(&node)) && running * 2 > voters;
 
+        // A leader may still have the result of a measurement from an earlier term.
+        let is_too_large = entry.usage.is_some_and(|usage| usage.bytes > self.split_bytes)
+            && self.survey.is_some_and(|survey| survey.unsplittable.contains(&group));
+
         let problems = [
             (working * 2 <= voters && !is_blocked, PartitionProblem::NoMajority),
             (leader.is_none() && self.survey.is_some(), PartitionProblem::NoLeader),
             (!has_sound_copy, PartitionProblem::NoSoundCopy),
             (!differing.is_empty(), PartitionProblem::Differs),
             (working < self.copies, PartitionProblem::LacksCopy),
+            (is_too_large, PartitionProblem::TooLarge),
         ];
         PartitionStatus {
             descriptor: entry.descriptor.clone(),

@@ -4,12 +4,14 @@ use super::{ClusterStatus, NodeStatus, PartitionProblem};
 use crate::scheduler::OperationState;
 use raftyard_node::metrics::{Family, Value::Gauge};
 
-const PROBLEMS: [(PartitionProblem, &str); 5] = [
+const PROBLEMS: [(PartitionProblem, &str); 7] = [
     (PartitionProblem::NoMajority, "no_majority"),
     (PartitionProblem::NoLeader, "no_leader"),
     (PartitionProblem::Differs, "differs"),
     (PartitionProblem::LacksCopy, "lacks_copy"),
     (PartitionProblem::NoSoundCopy, "no_sound_copy"),
+    (PartitionProblem::TooLarge, "too_large"),
+    (PartitionProblem::DividesUnit, "divides_unit"),
 ];
 
 impl ClusterStatus {

@@ -131,6 +131,12 @@ pub enum PartitionProblem {
     /// Every voter is quarantined or unavailable, so the partition serves no requests. Bring the unavailable replicas
     /// back, or [choose a replica](crate::Cluster::trust_replica).
     NoSoundCopy,
+    /// The partition serves, but exceeds `split_bytes` and has no key at which it may be split. Usually a single
+    /// [unit](crate::PartitionStore::unit_length) has all of its data.
+    TooLarge,
+    /// The partition starts inside a [unit](crate::PartitionStore::unit_length), because the store did not name that unit
+    /// when the boundary was created. [Merge](crate::Cluster::merge) the partition with its left neighbour.
+    DividesUnit,
 }
 
 impl ClusterStatus {
@@ -177,6 +183,8 @@ impl fmt::Display for PartitionProblem {
             Self::Differs => "a replica differs",
             Self::LacksCopy => "lacks a copy",
             Self::NoSoundCopy => "no sound copy",
+            Self::TooLarge => "too large, and cannot be split",
+            Self::DividesUnit => "starts inside a unit",
         })
     }
 }

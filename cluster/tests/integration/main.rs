@@ -28,6 +28,7 @@ mod settings;
 mod simulated;
 mod slow_stores;
 mod stalls;
+mod units;
 mod upgrades;
 mod verification;
 mod workloads;

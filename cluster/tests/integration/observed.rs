@@ -19,6 +19,8 @@ pub(crate) struct ObservedStore {
     pub(crate) gate: Arc<RwLock<()>>,
     pub(crate) has_serial_reads: bool,
     pub(crate) has_concurrent_batches: bool,
+    /// Whether the keys that are equal up to their first slash form a unit.
+    pub(crate) has_units: bool,
     pub(crate) calls: Arc<Mutex<Calls>>,
 }
 
@@ -90,6 +92,10 @@ impl PartitionStore for ObservedStore {
 
     fn restore(&self, range: &KeyRange) -> io::Result<Box<dyn PartitionSink>> {
         self.inner.restore(range)
+    }
+
+    fn unit_length(&self, key: &[u8]) -> Option<usize> {
+        key.iter().position(|byte| self.has_units && *byte == b'/').map(|slash| slash + 1)
     }
 
     fn measure(&self, range: &KeyRange) -> io::Result<Size> {

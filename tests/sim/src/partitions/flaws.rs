@@ -156,10 +156,15 @@ impl PartitionStore for FlawedStore {
         self.0.checksum(range)
     }
 
-    /// A split must not separate a key from its hidden pair.
     fn measure(&self, range: &KeyRange) -> io::Result<Size> {
+        // This middle is always inside a unit, so the cluster must move every automatic split.
         let size = self.0.measure(range)?;
-        Ok(Size { middle: size.middle.map(|middle| middle.slice(..1)), ..size })
+        Ok(Size { middle: size.middle.map(|middle| hidden_key(middle[0])), ..size })
+    }
+
+    /// A split must not separate a key from its hidden pair.
+    fn unit_length(&self, _: &[u8]) -> Option<usize> {
+        Some(1)
     }
 }
 

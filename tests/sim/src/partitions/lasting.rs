@@ -4,7 +4,7 @@ use super::KEYS;
 use super::store::Defect;
 use super::workload::Task;
 use crate::world::World;
-use raftyard_cluster::{ClusterStatus, NodeState, NodeStatus};
+use raftyard_cluster::{ClusterStatus, NodeState, NodeStatus, PartitionProblem};
 use raftyard_raft::NodeId;
 use raftyard_testkit::Rng;
 use std::time::Duration;
@@ -147,7 +147,8 @@ fn check_reaction(fault: Fault, victim: NodeId, must_replace: bool, status: &Clu
     let hosted = || status.partitions.iter().filter(|own| own.members.voters().any(|voter| voter.node == victim));
     let can_lead =
         |id: NodeId| id != victim && status.nodes.iter().any(|own| own.spec.id == id && own.state == NodeState::Active);
-    let has_all_copies = status.partitions.iter().all(|own| own.problem.is_none());
+    let has_all_copies =
+        status.partitions.iter().all(|own| matches!(own.problem, None | Some(PartitionProblem::TooLarge)));
     let Some(node) = status.nodes.iter().find(|node| node.spec.id == victim) else {
         // The node's removal was in flight when the fault started.
         return (has_all_copies && hosted().count() == 0).then_some(()).ok_or_else(|| format!("{status:?}"));

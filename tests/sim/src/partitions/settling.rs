@@ -41,6 +41,12 @@ impl World {
             }
         }
         let status = last.map_err(|reason| format!("did not settle within {SETTLE_TIMEOUT:?}: {reason}"))?;
+
+        // The first byte of a key names its unit.
+        if let Some(partition) = status.partitions.iter().find(|own| own.descriptor.range().start.len() > 1) {
+            return Err(format!("the partition {} starts inside a unit", partition.descriptor.range()));
+        }
+
         for key in 1..=KEYS {
             let partition = status.partitions.iter().find(|partition| partition.descriptor.range().contains(&[key]));
             let node = partition.expect("the partitions cover all keys").wanted[0].0 as usize - 1;
