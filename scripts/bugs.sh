@@ -26,13 +26,14 @@ fi
 
 simulated="$(tr ',' '\n' <<<"${1:-}" | grep -vxE '2|29|30|31|60|64|71|75|81|86|90|95|12[0-6]|14[0-9]|15[0-4]|157|158|181' | paste -sd, || true)"
 if [[ "$simulated" != "${1:-}" || -z "${1:-}" ]]; then
-    cargo test -p raftyard-raft --release --locked --test integration -- --nocapture \
+    # One switch selects the bug for the whole process, so these tests must run one at a time.
+    cargo test -p raftyard-raft --locked --test integration -- --nocapture \
         --test-threads 1 planted_ 2>&1 | grep -E "is found|is not found|^test |^error" >&2
-    cargo test -p raftyard-runtime --no-default-features --release --locked --test core -- \
+    cargo test -p raftyard-runtime --no-default-features --locked --test core -- \
         --nocapture --test-threads 1 planted_bugs_of_cores_are_found 2>&1 | grep -E "is found|is not found|^test |^error" >&2
-    cargo test -p raftyard-storage --release --locked --lib --test integration -- \
+    cargo test -p raftyard-storage --locked --lib --test integration -- \
         --test-threads 1 planted fsync_separated_from_its_write_is 2>&1 | grep -E "^test |^error" >&2
-    cargo test -p raftyard-cluster --release --locked --lib -- planted_bugs 2>&1 |
+    cargo test -p raftyard-cluster --locked --lib -- --test-threads 1 planted_bugs 2>&1 |
         grep -E "is not found|^test |^error" >&2
 fi
 if [[ -z "$simulated" && -n "${1:-}" ]]; then
