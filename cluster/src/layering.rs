@@ -10,7 +10,7 @@ const LAYERS: &[&[&str]] = &[
     &["addresses", "error", "events", "range_map"],
     &["partition"],
     &["config", "routes", "store"],
-    &["catalog", "testing", "units"],
+    &["catalog", "conformance", "testing", "units"],
     // The decisions of the catalog's leader.
     &["scheduler"],
     &["health"],

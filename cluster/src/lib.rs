@@ -32,6 +32,7 @@
 
 #[cfg(feature = "metrics")]
 pub mod admin;
+pub mod conformance;
 pub mod placement;
 pub mod reconcile;
 pub mod recovery;

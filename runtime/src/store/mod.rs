@@ -1,5 +1,7 @@
 //! One store for all groups of a node.
 
+#[doc(hidden)]
+pub mod direct;
 mod journal;
 mod shared;
 mod snapshot;

@@ -12,8 +12,8 @@ const LENGTH_BYTES: usize = size_of::<u32>();
 
 /// A point-in-time copy of one group's data, with an optional header that describes it.
 pub struct Snapshot {
-    header: Bytes,
-    data: Box<dyn SnapshotSource + Send>,
+    pub(super) header: Bytes,
+    pub(super) data: Box<dyn SnapshotSource + Send>,
 }
 
 impl Snapshot {
