@@ -144,9 +144,9 @@ static void engine_on_fatal(void *state, raftyard_string reason) {
     NOTIFY(ENGINE(state), OP_FATAL, .in = reason);
 }
 
-raftyard_code bridge_open_engines(const raftyard_options *options, uintptr_t handle, raftyard_node **node) {
-    raftyard_engine_callbacks table = {
-        .size = sizeof table,
+static raftyard_engine_callbacks engine_table(void) {
+    return (raftyard_engine_callbacks){
+        .size = sizeof(raftyard_engine_callbacks),
         .release = release,
         .open = engine_open,
         .close = engine_close,
@@ -163,6 +163,10 @@ raftyard_code bridge_open_engines(const raftyard_options *options, uintptr_t han
         .on_leader_change = engine_on_leader_change,
         .on_fatal = engine_on_fatal,
     };
+}
+
+raftyard_code bridge_open_engines(const raftyard_options *options, uintptr_t handle, raftyard_node **node) {
+    raftyard_engine_callbacks table = engine_table();
     return raftyard_open_engines(options, &table, (void *)handle, node);
 }
 
@@ -205,9 +209,9 @@ static void store_on_leader_change(void *state, uint64_t group, uint64_t leader)
     NOTIFY(state, OP_LEADER_CHANGE, .group = group, .leader = leader);
 }
 
-raftyard_code bridge_open_store(const raftyard_options *options, uint64_t flags, uintptr_t handle, raftyard_node **node) {
-    raftyard_store_callbacks table = {
-        .size = sizeof table,
+static raftyard_store_callbacks store_table(uint64_t flags) {
+    return (raftyard_store_callbacks){
+        .size = sizeof(raftyard_store_callbacks),
         .flags = flags,
         .release = release,
         .open = store_open,
@@ -220,6 +224,10 @@ raftyard_code bridge_open_store(const raftyard_options *options, uint64_t flags,
         .checksum = store_checksum,
         .on_leader_change = store_on_leader_change,
     };
+}
+
+raftyard_code bridge_open_store(const raftyard_options *options, uint64_t flags, uintptr_t handle, raftyard_node **node) {
+    raftyard_store_callbacks table = store_table(flags);
     return raftyard_open_store(options, &table, (void *)handle, node);
 }
 
@@ -291,9 +299,9 @@ static void partition_on_event(void *state, const raftyard_partition_event *even
     NOTIFY(state, OP_EVENT, .in = event);
 }
 
-raftyard_code bridge_open_cluster(const raftyard_options *options, uint64_t flags, uintptr_t handle, raftyard_node **node) {
-    raftyard_partition_callbacks table = {
-        .size = sizeof table,
+static raftyard_partition_callbacks partition_table(uint64_t flags) {
+    return (raftyard_partition_callbacks){
+        .size = sizeof(raftyard_partition_callbacks),
         .flags = flags,
         .release = release,
         .end = release,
@@ -314,5 +322,58 @@ raftyard_code bridge_open_cluster(const raftyard_options *options, uint64_t flag
         .scan_pairs = partition_scan_pairs,
         .unit_length = partition_unit_length,
     };
+}
+
+raftyard_code bridge_open_cluster(const raftyard_options *options, uint64_t flags, uintptr_t handle, raftyard_node **node) {
+    raftyard_partition_callbacks table = partition_table(flags);
     return raftyard_open_cluster(options, &table, (void *)handle, node);
+}
+
+static raftyard_code fixture_open(void *state, raftyard_string directory, raftyard_output *output) {
+    bridge_storage opened;
+    raftyard_code code = CALL(state, OP_OPEN, .in = directory, .out = &opened);
+    if (code != RAFTYARD_OK) return code;
+
+    if (opened.kind == STORAGE_PARTITIONS) {
+        raftyard_partition_callbacks table = partition_table(opened.flags);
+        return raftyard_output_partition_store(output, &table, (void *)opened.handle);
+    }
+    if (opened.kind == STORAGE_STORE) {
+        raftyard_store_callbacks table = store_table(opened.flags);
+        return raftyard_output_store(output, &table, (void *)opened.handle);
+    }
+    raftyard_engine_callbacks table = engine_table();
+    return raftyard_output_engines(output, &table, (void *)opened.handle);
+}
+
+static raftyard_code fixture_command(void *state, raftyard_bytes key, uint64_t number, raftyard_output *output) {
+    return CALL(state, OP_FIXTURE_COMMAND, .in = &key, .count = number);
+}
+
+static raftyard_code fixture_query(void *state, raftyard_bytes key, raftyard_output *output) {
+    return CALL(state, OP_FIXTURE_QUERY, .in = &key);
+}
+
+static raftyard_code fixture_key(void *state, uint64_t number, raftyard_output *output) {
+    return CALL(state, OP_FIXTURE_KEY, .count = number);
+}
+
+static raftyard_code fixture_lose_power(void *state, raftyard_string directory, raftyard_output *output) {
+    return CALL(state, OP_FIXTURE_LOSE_POWER, .in = directory);
+}
+
+raftyard_fixture bridge_fixture(bool has_command, bool has_query, bool has_key, bool can_lose_power) {
+    return (raftyard_fixture){
+        .size = sizeof(raftyard_fixture),
+        .release = release,
+        .open = fixture_open,
+        .command = has_command ? fixture_command : NULL,
+        .query = has_query ? fixture_query : NULL,
+        .key = has_key ? fixture_key : NULL,
+        .lose_power = can_lose_power ? fixture_lose_power : NULL,
+    };
+}
+
+raftyard_code bridge_check(const raftyard_fixture *fixture, uintptr_t handle, uint64_t seed, raftyard_result **report) {
+    return raftyard_check_storage(fixture, (void *)handle, seed, report);
 }

@@ -16,6 +16,10 @@ typedef enum {
     OP_EVENT,
     OP_FATAL,
     OP_FINISH,
+    OP_FIXTURE_COMMAND,
+    OP_FIXTURE_KEY,
+    OP_FIXTURE_LOSE_POWER,
+    OP_FIXTURE_QUERY,
     OP_FREE,
     OP_HAS_DATA,
     OP_LEADER_CHANGE,
@@ -71,6 +75,18 @@ raftyard_code bridge_open_store(const raftyard_options *options, uint64_t flags,
 raftyard_code bridge_open_cluster(const raftyard_options *options, uint64_t flags, uintptr_t handle, raftyard_node **node);
 void bridge_fill_source(raftyard_source *source, uintptr_t handle);
 void bridge_fill_sink(raftyard_sink *sink, uintptr_t handle);
+
+typedef enum { STORAGE_PARTITIONS, STORAGE_STORE, STORAGE_ENGINES } bridge_storage_kind;
+
+// The storage that a fixture has opened. The handle comes first, where every OP_OPEN stores it.
+typedef struct {
+    uintptr_t handle;
+    bridge_storage_kind kind;
+    uint64_t flags;
+} bridge_storage;
+
+raftyard_fixture bridge_fixture(bool has_command, bool has_query, bool has_key, bool can_lose_power);
+raftyard_code bridge_check(const raftyard_fixture *fixture, uintptr_t handle, uint64_t seed, raftyard_result **report);
 
 // A proposal to a group, or to a cluster if `is_routed`. Its key and its command follow those of the previous proposal.
 typedef struct {

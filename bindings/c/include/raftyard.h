@@ -180,6 +180,9 @@
 // The replica has failed, or is closed.
 #define RAFTYARD_ROLE_FAILED 5
 
+// A flag of a fixture whose store always opens empty, so that `raftyard_check_storage` does not restart it.
+#define RAFTYARD_FIXTURE_IN_MEMORY 1
+
 // Stored data is corrupt or missing. A cluster quarantines the replica whose data the callback has read.
 #define RAFTYARD_STORE_CORRUPT 1
 
@@ -813,6 +816,32 @@ typedef struct raftyard_change {
     // `node`.
     uint64_t replica;
 } raftyard_change;
+
+// Describes your storage to `raftyard_check_storage`. Only `open` is required. The calls never overlap.
+typedef struct raftyard_fixture {
+    // Set this to `sizeof(raftyard_fixture)`.
+    size_t size;
+    // 0, or `RAFTYARD_FIXTURE_IN_MEMORY`.
+    uint64_t flags;
+    // The time in microseconds after which one step counts as hanging, or 0 for 60 seconds.
+    uint64_t timeout_us;
+    // The last callback. It runs before the check returns, unless your storage hangs.
+    void (*release)(void *state);
+    // Opens your storage in an existing directory, and passes it to `raftyard_output_partition_store`,
+    // `raftyard_output_store` or `raftyard_output_engines`. Several instances are open at once. The storage's own
+    // `release` must close it, because the same directory may then be opened again.
+    raftyard_code (*open)(void *state, raftyard_string directory, struct raftyard_output *output);
+    // Writes a command for `key` to `output`. Use `number`, which is random and below one million, to choose among all
+    // your kinds of command. The default is the number as decimal text.
+    raftyard_code (*command)(void *state, struct raftyard_bytes key, uint64_t number, struct raftyard_output *output);
+    // Writes a query that shows the effects of the commands for `key` to `output`. The default is the empty query.
+    raftyard_code (*query)(void *state, struct raftyard_bytes key, struct raftyard_output *output);
+    // Writes a key for any number to `output`. The default keys are binary, and include the empty key.
+    raftyard_code (*key)(void *state, uint64_t number, struct raftyard_output *output);
+    // Simulates a power failure of the open, idle instance in `directory`. That instance is then released and opened
+    // again, and should lack some or all of the writes that were not fsynced before this call.
+    raftyard_code (*lose_power)(void *state, raftyard_string directory, struct raftyard_output *output);
+} raftyard_fixture;
 
 // The call has succeeded.
 #define RAFTYARD_OK 0
@@ -1482,6 +1511,32 @@ raftyard_code raftyard_node_http(const struct raftyard_node *node,
                                  raftyard_string authorization,
                                  struct raftyard_bytes body,
                                  struct raftyard_reply reply);
+
+// Checks your storage against the storage contract, in directories under `$TMPDIR`. It needs no node, and blocks for a
+// few seconds. See docs/library/testing.md.
+//
+// After `RAFTYARD_MACHINE_FAILED`, `raftyard_last_error` has the broken rule, the seed and the steps. Unless `report`
+// is null, it receives null after an error, and otherwise a result that you free with `raftyard_result_free`. Its
+// `message` lists the skipped checks, and its `number` counts them.
+raftyard_code raftyard_check_storage(const struct raftyard_fixture *fixture,
+                                     void *state,
+                                     uint64_t seed,
+                                     struct raftyard_result **report);
+
+// Returns a partition store from a fixture's `open`. The arguments are those of `raftyard_open_cluster`.
+raftyard_code raftyard_output_partition_store(struct raftyard_output *output,
+                                              const struct raftyard_partition_callbacks *callbacks,
+                                              void *state);
+
+// Returns a store from a fixture's `open`. The arguments are those of `raftyard_open_store`.
+raftyard_code raftyard_output_store(struct raftyard_output *output,
+                                    const struct raftyard_store_callbacks *callbacks,
+                                    void *state);
+
+// Returns a factory of engines from a fixture's `open`. The arguments are those of `raftyard_open_engines`.
+raftyard_code raftyard_output_engines(struct raftyard_output *output,
+                                      const struct raftyard_engine_callbacks *callbacks,
+                                      void *state);
 
 // Appends to the bytes that the callback returns, such as the response to a query or a chunk of a snapshot.
 raftyard_code raftyard_output_write(struct raftyard_output *output, struct raftyard_bytes data);

@@ -1,5 +1,6 @@
 //! Implements the storage traits with the application's callbacks.
 
+pub mod conformance;
 pub mod engine;
 pub mod output;
 pub mod partitions;

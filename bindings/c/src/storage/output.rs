@@ -4,6 +4,7 @@ use crate::codes::{Code, RAFTYARD_DECLINED, RAFTYARD_MACHINE_FAILED, RAFTYARD_OK
 use crate::error::{Error, Result, guard, required};
 use crate::values::{Slice, Text, array};
 use raftyard_cluster::StoreErrorKind;
+use raftyard_cluster::conformance::Storage;
 use raftyard_node::Bytes;
 use raftyard_node::store::{FileSink, FileSource};
 use std::io;
@@ -38,6 +39,7 @@ pub(super) struct RareResults {
     pub(super) records: Vec<(Bytes, Bytes)>,
     pub(super) file_source: Option<FileSource>,
     pub(super) file_sink: Option<FileSink>,
+    pub(super) storage: Option<Storage>,
 }
 
 /// Appends to the bytes that the callback returns, such as the response to a query or a chunk of a snapshot.

@@ -54,7 +54,7 @@ using EngineFactory = std::function<std::unique_ptr<Engine>(uint64_t group)>;
 
 namespace detail {
 
-inline raftyard_node *open_engines(const raftyard_options *options, EngineFactory factory) {
+inline raftyard_engine_callbacks engine_callbacks() {
     raftyard_engine_callbacks table{};
     table.size = sizeof table;
     table.release = destroy<EngineFactory>;
@@ -102,6 +102,11 @@ inline raftyard_node *open_engines(const raftyard_options *options, EngineFactor
     table.on_fatal = [](void *engine, raftyard_string reason) {
         notify("on_fatal", [&] { as<Engine>(engine).on_fatal(reason); });
     };
+    return table;
+}
+
+inline raftyard_node *open_engines(const raftyard_options *options, EngineFactory factory) {
+    auto table = engine_callbacks();
     auto *state = new EngineFactory(required(std::move(factory), "the factory"));
     return create<raftyard_node>(raftyard_open_engines, options, &table, state);
 }

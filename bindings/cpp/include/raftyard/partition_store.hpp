@@ -79,7 +79,7 @@ public:
 
 namespace detail {
 
-inline raftyard_node *open_cluster(const raftyard_options *options, std::shared_ptr<PartitionStore> store) {
+inline raftyard_partition_callbacks callbacks_of(const std::shared_ptr<PartitionStore> &store) {
     using State = std::shared_ptr<PartitionStore>;
     raftyard_partition_callbacks table{};
     table.size = sizeof table;
@@ -152,7 +152,12 @@ inline raftyard_node *open_cluster(const raftyard_options *options, std::shared_
     table.on_event = [](void *state, const PartitionEvent *event) {
         notify("on_event", [&] { as<State>(state)->on_event(*event); });
     };
-    return create<raftyard_node>(raftyard_open_cluster, options, &table, new State(std::move(store)));
+    return table;
+}
+
+inline raftyard_node *open_cluster(const raftyard_options *options, std::shared_ptr<PartitionStore> store) {
+    auto table = callbacks_of(store);
+    return create<raftyard_node>(raftyard_open_cluster, options, &table, new auto(std::move(store)));
 }
 
 } // namespace detail

@@ -50,7 +50,7 @@ public:
 
 namespace detail {
 
-inline raftyard_node *open_store(const raftyard_options *options, std::shared_ptr<Store> store) {
+inline raftyard_store_callbacks callbacks_of(const std::shared_ptr<Store> &store) {
     using State = std::shared_ptr<Store>;
     raftyard_store_callbacks table{};
     table.size = sizeof table;
@@ -81,7 +81,12 @@ inline raftyard_node *open_store(const raftyard_options *options, std::shared_pt
     table.on_leader_change = [](void *state, uint64_t group, uint64_t leader) {
         notify("on_leader_change", [&] { as<State>(state)->on_leader_change(group, leader); });
     };
-    return create<raftyard_node>(raftyard_open_store, options, &table, new State(std::move(store)));
+    return table;
+}
+
+inline raftyard_node *open_store(const raftyard_options *options, std::shared_ptr<Store> store) {
+    auto table = callbacks_of(store);
+    return create<raftyard_node>(raftyard_open_store, options, &table, new auto(std::move(store)));
 }
 
 } // namespace detail
