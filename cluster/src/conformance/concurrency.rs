@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use std::{slice, thread};
 
-/// The stack size of a node's apply threads, on which the storage may rely.
+/// The stack size that the C library gives to callbacks.
 const STACK_BYTES: usize = 8 << 20;
 
 pub(super) fn storage_thread() -> thread::Builder {

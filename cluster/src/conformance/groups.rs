@@ -92,7 +92,11 @@ impl Instance for Groups {
     }
 
     fn remove(&self, shards: &[Shard]) -> Checked {
-        Ok(shards.iter().try_for_each(|shard| self.0.destroy(shard.group))?)
+        for shard in shards {
+            self.0.destroy(shard.group)?;
+            require!(self.0.open(shard.group)?.index.0 == 0, None, "group {} has kept its position", shard.group.0);
+        }
+        Ok(())
     }
 
     fn accepts_concurrent_batches(&self) -> bool {

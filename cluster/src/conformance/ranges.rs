@@ -71,6 +71,20 @@ pub(super) fn inspect(store: &dyn PartitionStore, shards: &[Shard]) -> Checked {
         require!(space.free <= space.capacity, Rule::Estimates, "space returns more than the capacity: {space:?}");
     }
 
+    for Shard { range, .. } in shards {
+        let Some(middle) = middle_of(store, range)? else { continue };
+
+        // A store may round the key to a bound of the range, or shorten it to a prefix of the range's start.
+        let is_rounded = range.start.starts_with(&middle) || range.end.as_ref() == Some(&middle);
+        require!(
+            is_rounded || range.contains(&middle),
+            Rule::Estimates,
+            "the middle of {} is {}",
+            describe_range(range),
+            quote(&middle)
+        );
+    }
+
     let all = pairs_in(store, &KeyRange::default())?;
     for range in shards.iter().flat_map(parts_of) {
         middle_of(store, &range)?;
@@ -141,19 +155,7 @@ pub(super) fn clear_in_parts(store: &dyn PartitionStore, shard: &Shard) -> Check
 }
 
 fn middle_of(store: &dyn PartitionStore, range: &KeyRange) -> Checked<Option<Bytes>> {
-    let middle = store.measure(range).map_err(blame(Rule::Estimates, "measure"))?.middle;
-
-    // A store may shorten the key to a prefix, which can precede a range that starts inside that prefix's keys.
-    if let Some(middle) = middle.as_ref().filter(|middle| !range.start.starts_with(middle)) {
-        require!(
-            range.contains(middle),
-            Rule::Estimates,
-            "the middle of {} is {}",
-            describe_range(range),
-            quote(middle)
-        );
-    }
-    Ok(middle)
+    Ok(store.measure(range).map_err(blame(Rule::Estimates, "measure"))?.middle)
 }
 
 /// Checks that the middle key of the store's data has data on both sides, and returns false if it cannot judge that.

@@ -148,9 +148,8 @@ impl<'a> Replica<'a> {
         Ok(())
     }
 
-    pub(super) fn check_all(&mut self) -> Checked {
-        self.workload.shards.iter().try_for_each(|shard| self.check_data(shard))?;
-        self.check_positions()
+    pub(super) fn check_all_data(&self) -> Checked {
+        self.workload.shards.iter().try_for_each(|shard| self.check_data(shard))
     }
 
     pub(super) fn check_positions(&mut self) -> Checked {

@@ -106,10 +106,10 @@ impl<'a> Run<'a> {
 
     fn create(&mut self, instance: usize) -> Checked {
         self.context.announce(instance, Rule::Removal, "open an empty directory");
-        let mut replica = Replica::open(self.context.create(instance)?, self.workload, self.reference)?;
+        let replica = Replica::open(self.context.create(instance)?, self.workload, self.reference)?;
 
         require!(replica.offsets.iter().all(|offset| *offset == 0), None, "the new instance already has a position");
-        replica.check_all()?;
+        replica.check_all_data()?;
         self.replicas[instance] = Some(replica);
         Ok(())
     }
@@ -125,9 +125,10 @@ impl<'a> Run<'a> {
         let replica = self.replica_mut(step);
         replica.write(&parts, &mut || {}).map_err(|failure| failure.or_rule(Rule::Determinism))?;
         replica.record_write(&parts, true);
-        replica.check_positions().map_err(|failure| failure.or_rule(Rule::AtomicWrites))?;
+        self.check_positions(step).map_err(|failure| failure.or_rule(Rule::AtomicWrites))?;
 
         // The second round finds queries that change the data.
+        let replica = self.replica(step);
         for part in parts.iter().chain(&parts) {
             replica.check_data(part.shard).map_err(|failure| failure.or_rule(Rule::Determinism))?;
         }
@@ -150,7 +151,7 @@ impl<'a> Run<'a> {
             self.announce(step, Rule::AtomicWrites, &format!("apply {}, and drop the batch", self.describe(&parts)));
             partitions::apply(&mut *store.begin()?, &parts)?;
         }
-        self.replica_mut(step).check_all()
+        self.check(step)
     }
 
     fn overlap_calls(&mut self, step: &Step) -> Checked {
@@ -186,7 +187,7 @@ impl<'a> Run<'a> {
             }
             _ => return Ok(()),
         }
-        self.replica_mut(step).check_all()
+        self.check(step)
     }
 
     fn remove(&mut self, step: &Step) -> Checked {
@@ -207,7 +208,7 @@ impl<'a> Run<'a> {
         }
         replica.instance.remove(shards)?;
         replica.record_replacement(step.shards.clone(), &vec![0; shards.len()])?;
-        replica.check_all()?;
+        self.check(step)?;
 
         // A partly cleared shard has no offset, so a crash must not return to that state.
         if is_in_parts { self.sync(step) } else { Ok(()) }
@@ -220,7 +221,7 @@ impl<'a> Run<'a> {
 
         self.announce(step, Rule::Durability, "sync");
         self.replica_mut(step).sync()?;
-        self.replica_mut(step).check_all()
+        self.check(step)
     }
 
     fn restart(&mut self, step: &Step) -> Checked {
@@ -254,7 +255,7 @@ impl<'a> Run<'a> {
         let replica = self.replicas[step.instance].insert(Replica::open(storage, self.workload, self.reference)?);
         let rule = if step.action == Action::LosePower { Rule::Durability } else { Rule::Reopening };
         replica.check_recovery(&history, rule)?;
-        replica.check_all()
+        replica.check_all_data()
     }
 
     fn capture(&mut self, step: &Step) -> Checked {
@@ -271,7 +272,7 @@ impl<'a> Run<'a> {
         self.announce(step, Rule::PointInTime, &format!("take a snapshot of {name}"));
         let transfer = Transfer::capture(self.replica(step), 1 - step.instance, shards, step.count)?;
         self.transfers.extend(transfer);
-        self.replica_mut(step).check_all()
+        self.check(step)
     }
 
     fn receive(&mut self, step: &Step) -> Checked {
@@ -301,7 +302,7 @@ impl<'a> Run<'a> {
             }
             _ => drop(transfer),
         }
-        self.replica_mut(step).check_all()
+        self.check(step)
     }
 
     fn install(&mut self, step: &Step, mut transfer: Transfer, name: &str) -> Checked {
@@ -320,7 +321,7 @@ impl<'a> Run<'a> {
             transfer.send(usize::MAX)?;
             transfer.finish(self.replica_mut(step), replaced)?;
         }
-        self.replica_mut(step).check_all()
+        self.check(step)
     }
 
     fn inspect(&self, step: &Step) -> Checked {
@@ -353,7 +354,20 @@ impl<'a> Run<'a> {
                 require!(kind == StoreErrorKind::BadQuery, None, "the query fails as {kind:?} instead of BadQuery");
             }
         }
-        self.replica_mut(step).check_all()
+        self.check(step)
+    }
+
+    fn check(&mut self, step: &Step) -> Checked {
+        self.replica(step).check_all_data()?;
+        self.check_positions(step)
+    }
+
+    fn check_positions(&mut self, step: &Step) -> Checked {
+        // A `Store` reports a position only by opening the group, which may discard the group's unfinished transfers.
+        if self.workload.kind == Kind::Store && !self.transfers.is_empty() {
+            return Ok(());
+        }
+        self.replica_mut(step).check_positions()
     }
 
     fn announce(&self, step: &Step, rule: Rule, text: &str) {

@@ -56,6 +56,9 @@ impl Step {
         if end - start > 1 {
             simpler.extend([start..end - 1, start + 1..end].map(|shards| Step { shards, ..self.clone() }));
         }
+        if self.count > 3 {
+            simpler.push(Step { count: 1, ..self.clone() });
+        }
         if self.count > 1 {
             simpler.push(Step { count: self.count / 2, ..self.clone() });
         }
