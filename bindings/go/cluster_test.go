@@ -66,13 +66,23 @@ func (s *mapStore) Read(query raftyard.Request) ([]byte, error) {
 }
 
 func (s *mapStore) Snapshot(keys raftyard.Range) (raftyard.Source, error) {
-	return raftyard.Source{Reader: bytes.NewReader(must(json.Marshal(s.within(keys))))}, nil
+	// JSON would replace the invalid UTF-8 in a string.
+	data := map[string][]byte{}
+	for key, value := range s.within(keys) {
+		data[key] = []byte(value)
+	}
+	return raftyard.Source{Reader: bytes.NewReader(must(json.Marshal(data)))}, nil
 }
 
 func (s *mapStore) Restore(raftyard.Range) (raftyard.Sink, error) {
 	return raftyard.Spool("", func(snapshot io.Reader, install *raftyard.Install) error {
 		b := must(s.Begin()).(*mapBatch)
-		return errors.Join(b.Clear(install.Replaced), json.NewDecoder(snapshot).Decode(&b.data), b.Commit(install.Records), b.Close())
+		var data map[string][]byte
+		err := errors.Join(b.Clear(install.Replaced), json.NewDecoder(snapshot).Decode(&data))
+		for key, value := range data {
+			b.data[key] = string(value)
+		}
+		return errors.Join(err, b.Commit(install.Records), b.Close())
 	})
 }
 

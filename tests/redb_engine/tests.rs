@@ -1,13 +1,16 @@
 //! Checks that the engine follows the engine contract.
 
-use super::{Partition, open_store};
+use super::{Partition, Store, open_store};
 use raftyard::entries::{LogIndex, LogPosition, Term};
 use raftyard::machine::{ApplyThreads, Base, Command, Engine};
 use raftyard::testing::TestCluster;
 use raftyard::{Bytes, GroupId, NodeId};
+use raftyard_cluster::conformance::Fixture;
 use raftyard_testkit::eventually;
-use std::io;
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, Weak};
+use std::{fs, io};
 
 fn set(partition: &mut Partition) {
     let command = Command { index: LogIndex(2), term: Term(1), data: &Bytes::from_static(b"key=value") };
@@ -28,7 +31,7 @@ fn position_reported_on_open_survives_a_crash() {
     (1..=20).for_each(|id| set(&mut Partition::open(&store, id).expect("opened")));
     let reported = durable(&store, 20);
     let no_sync = store.database.begin_write().expect("the transaction starts");
-    std::fs::copy(&path, &crashed).expect("copied");
+    fs::copy(&path, &crashed).expect("copied");
     drop(no_sync);
     assert_eq!(durable(&open_store(&crashed).expect("opened"), 20), reported);
 }
@@ -112,4 +115,34 @@ fn abandoned_or_truncated_snapshot_changes_nothing() {
     assert_eq!(partition.read(&"key".into()).expect("read"), "value");
     assert_eq!(partition.read(&"key-1".into()).expect("read"), "");
     assert_eq!(std::fs::read_dir(dir.path()).expect("listed").count(), 1, "only the database is left");
+}
+
+#[test]
+fn engine_passes_the_conformance_kit() {
+    static STORES: Mutex<BTreeMap<PathBuf, Weak<Store>>> = Mutex::new(BTreeMap::new());
+
+    let open = |directory: &Path| {
+        if directory.join("crashed").exists() {
+            fs::rename(directory.join("crashed"), directory.join("store"))?;
+        }
+
+        // A background fsync of the previous instance may still hold the file's lock.
+        let store = eventually("the database", || open_store(&directory.join("store")).ok());
+        STORES.lock().unwrap().insert(directory.to_owned(), Arc::downgrade(&store));
+        Ok(move |group: GroupId| Partition::open(&store, group.0).map_err(io::Error::other))
+    };
+
+    // A copy of a redb file opens at its last durable commit.
+    let lose_power = |directory: &Path| {
+        let store = STORES.lock().unwrap()[directory].upgrade().expect("the store is open");
+        let _no_sync = store.database.begin_write().expect("the transaction starts");
+        fs::copy(directory.join("store"), directory.join("crashed")).map(drop)
+    };
+
+    let fixture = Fixture::engines(open)
+        .keys(|number| (number % 200).to_string())
+        .commands(|key, number| [key, format!("={number}").as_bytes()].concat())
+        .queries(<[u8]>::to_vec)
+        .lose_power(lose_power);
+    assert_eq!(fixture.check(1).unwrap().skipped, ["checksums, because the storage has none"]);
 }

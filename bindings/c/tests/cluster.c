@@ -149,21 +149,22 @@ static void release(void *state) {
     self->releases++;
 }
 
+static const raftyard_partition_callbacks CALLBACKS = {
+    .size = sizeof CALLBACKS, .release = release, .records = records, .begin = begin, .apply = apply,
+    .clear = clear, .commit = commit, .end = free, .sync = sync_nothing, .read = query, .snapshot = snapshot,
+    .restore = restore, .measure = measure, .has_data = has_data, .checksum = snapshot, .on_event = on_event,
+};
+
 // Starts a node that waits for the node `founder` to create the cluster.
 static raftyard_node *open_node(uint64_t id, uint64_t founder, database *state) {
-    const raftyard_partition_callbacks callbacks = {
-        .size = sizeof callbacks, .release = release, .records = records, .begin = begin, .apply = apply,
-        .clear = clear, .commit = commit, .end = free, .sync = sync_nothing, .read = query, .snapshot = snapshot,
-        .restore = restore, .measure = measure, .has_data = has_data, .checksum = snapshot, .on_event = on_event,
-    };
     raftyard_options *options = options_of(id);
     OK(raftyard_options_set(options, "join", address_of(founder)));
     OK(raftyard_options_set(options, "policy_interval", "200ms"));
     OK(raftyard_options_set(options, "request_timeout", "2m"));
     raftyard_node *node;
-    OK(raftyard_open_cluster(options, &callbacks, state, &node));
+    OK(raftyard_open_cluster(options, &CALLBACKS, state, &node));
     OK(raftyard_options_set_group(options, 0, "witness", "true"));
-    FAILS(raftyard_open_cluster(options, &callbacks, &(database){0}, &(raftyard_node *){0}), RAFTYARD_INVALID_OPTION,
+    FAILS(raftyard_open_cluster(options, &CALLBACKS, &(database){0}, &(raftyard_node *){0}), RAFTYARD_INVALID_OPTION,
           "options of groups");
     FAILS(raftyard_group_set_option(node, 0, "witness", "true"), RAFTYARD_UNSUPPORTED, "the cluster manages");
     raftyard_options_free(options);
@@ -305,8 +306,52 @@ static void expired_and_cancelled_requests_are_never_applied(void) {
     raftyard_queue_free(queue);
 }
 
+static void free_database(void *state) {
+    database *self = state;
+    for (size_t i = 0; i < self->record_count; i++) {
+        free((void *)self->records[i].key.data);
+        free((void *)self->records[i].value.data);
+    }
+    free(self);
+}
+
+static raftyard_code open_database(void *callbacks, raftyard_string directory, raftyard_output *output) {
+    return raftyard_output_partition_store(output, callbacks, calloc(1, sizeof(database)));
+}
+
+static raftyard_code one_byte_key(void *state, uint64_t number, raftyard_output *output) {
+    return raftyard_output_write(output, raftyard_bytes_of(&(uint8_t){number % 8}, 1));
+}
+
+static raftyard_code clear_nothing(void *batch, const raftyard_range *range, raftyard_output *output) {
+    return RAFTYARD_OK;
+}
+
+static void the_kit_accepts_the_store_unless_it_never_clears(void) {
+    raftyard_partition_callbacks callbacks = CALLBACKS;
+    callbacks.release = free_database;
+    // This store writes a file for each checksum, and the kit would ask for thousands of them.
+    callbacks.checksum = NULL;
+    raftyard_fixture fixture = {
+        .size = sizeof fixture, .flags = RAFTYARD_FIXTURE_IN_MEMORY, .open = open_database, .key = one_byte_key,
+    };
+
+    raftyard_result *report;
+    OK(raftyard_check_storage(&fixture, &callbacks, 1, &report));
+    CHECK(report->number == 6 && strstr(report->message, "skipped: checksums") && !strstr(report->message, "snapshots"));
+    raftyard_result_free(report);
+
+    callbacks.clear = clear_nothing;
+    FAILS(raftyard_check_storage(&fixture, &callbacks, 1, &report), RAFTYARD_MACHINE_FAILED, "broken rule: 8.");
+    CHECK(report == NULL);
+
+    callbacks.clear = NULL;
+    FAILS(raftyard_check_storage(&fixture, &callbacks, 1, NULL), RAFTYARD_MACHINE_FAILED, "clear must not be null");
+}
+
 int main(void) {
     OK(raftyard_staging_new("staging", &staging));
+    RUN(the_kit_accepts_the_store_unless_it_never_clears);
     RUN(a_cluster_splits_merges_grows_restarts_and_is_restored);
     RUN(a_shutdown_ends_a_blocking_request);
     RUN(expired_and_cancelled_requests_are_never_applied);

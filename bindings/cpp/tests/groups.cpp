@@ -2,6 +2,7 @@
 #include "support.hpp"
 
 #include <poll.h>
+#include <raftyard/conformance.hpp>
 
 #include <algorithm>
 
@@ -111,6 +112,31 @@ struct Groups : Fixture, testing::WithParamInterface<std::string> {
 };
 
 INSTANTIATE_TEST_SUITE_P(, Groups, testing::Values("Engine", "Store"), [](auto &test) { return test.param; });
+
+TEST(ConformanceKit, ChecksStoresAndEngines) {
+    for (bool has_engines : {false, true}) {
+        std::map<std::string, std::shared_ptr<Registers>> disks;
+        conformance::Fixture fixture;
+        fixture.key = [](uint64_t) { return "unused"; };
+        fixture.open = [&](const std::string &directory) -> conformance::Storage {
+            auto disk = disks.emplace(directory, std::make_shared<Registers>()).first->second;
+            if (!has_engines) return disk;
+            return [disk](uint64_t group) { return std::make_unique<RegisterEngine>(*disk, group); };
+        };
+        auto problem = [&] { return std::string(error_of([&] { fixture.check(1); }).what()); };
+
+        EXPECT_PRED2(contains, fixture.check(1), "skipped: power failures");
+
+        fixture.lose_power = [&](const std::string &directory) { disks.erase(directory); };
+        EXPECT_PRED2(contains, problem(), "broken rule: 3.");
+
+        fixture.command = [](std::string_view, uint64_t) { return "throw a number"; };
+        EXPECT_PRED2(contains, problem(), "broken rule: 7.");
+
+        fixture.query = [](std::string_view) -> std::string { throw std::runtime_error("no query"); };
+        EXPECT_PRED2(contains, problem(), "no query");
+    }
+}
 
 TEST_P(Groups, EachHandlerReceivesTheResponseToItsCommand) {
     Group groups[] = {group, create(2)};

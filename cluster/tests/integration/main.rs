@@ -5,6 +5,7 @@
 mod admin;
 mod applying;
 mod backups;
+mod conformance;
 mod corruptible;
 mod creation;
 mod deadlines;
