@@ -10,10 +10,12 @@ use crate::environment::BoxFuture;
 use crate::environment::{Environment, Operation};
 use crate::error::{OpenError, OperationError, Rejection, RequestError};
 use crate::identity::ClusterId;
+use crate::partition::Page;
 use crate::partitioned_node::PartitionedNode;
-use crate::range::Descriptor;
+use crate::range::{Descriptor, Direction, KeyRange};
 use crate::requests::Requests;
 use crate::router::{Membership, Router, check_split};
+use crate::scan::Scan;
 use crate::service::PartitionService;
 use crate::settings::SharedSettings;
 use crate::startup::{NodeSetup, PreparedCluster, logged_members};
@@ -178,6 +180,59 @@ impl Cluster {
     /// Performs a linearizable read. See [`PartitionedNode::read`].
     pub fn read(&self, key: impl Into<Bytes>, query: impl Into<Bytes>) -> Operation<Result<Bytes, RequestError>> {
         Arc::clone(&self.router).read(&key.into(), &query.into(), None)
+    }
+
+    /// Iterates over the keys and values in a range, which it reads with [`scan_page`](Cluster::scan_page).
+    ///
+    /// A key that exists throughout the scan appears exactly once, even if partitions split, merge or move. **The scan is
+    /// not atomic across partitions or pages,** so it may see a concurrent write and miss an earlier concurrent write.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use raftyard_cluster::{Cluster, Direction, KeyRange, RequestError};
+    /// # fn print_newest(cluster: &Cluster) -> Result<(), RequestError> {
+    /// for pair in cluster.scan(KeyRange::with_prefix("orders/"), Direction::Backward).limit(10) {
+    ///     let (key, value) = pair?;
+    ///     println!("{key:?}: {value:?}");
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn scan(&self, range: KeyRange, direction: Direction) -> Scan {
+        let router = Arc::clone(&self.router);
+        let read_page = move |range, limit| Arc::clone(&router).scan_page(range, direction, limit, None);
+
+        Scan::new(range, direction, Box::new(read_page))
+    }
+
+    /// Reads the first page of a range, in one linearizable read of one partition. The page has at most `limit` pairs,
+    /// and at most 256 KiB unless its only pair is larger. To continue, pass [`Page::rest`] to any node.
+    ///
+    /// # Errors
+    /// Returns the errors of [`read`](Cluster::read). The cause is `Unsupported` if the store lacks
+    /// [`scan_pairs`](PartitionStore::scan_pairs), or while a node may run a release before 0.1.5.
+    pub fn scan_page(
+        &self,
+        range: KeyRange,
+        direction: Direction,
+        limit: usize,
+    ) -> Operation<Result<Page, RequestError>> {
+        Arc::clone(&self.router).scan_page(range, direction, limit, None)
+    }
+
+    /// Deletes all keys in a range with [`WriteBatch::clear`](crate::WriteBatch::clear), one partition at a time and in
+    /// ascending order. Each partition has its own `request_timeout`.
+    ///
+    /// A successful call has deleted each key exactly once, even if partitions split, merge or move, and never affects
+    /// a later write. **It is not atomic across partitions,** so a reader may see a partly deleted range.
+    ///
+    /// # Errors
+    /// After [`RequestError::Unknown`], a part of the range may have been deleted, and the step in flight may still be
+    /// applied. The other errors mean that nothing was deleted. The cause is `TooLarge` if a bound has more than 4,096
+    /// bytes, and `Unsupported` while a node may run a release before 0.1.5.
+    pub fn delete_range(&self, range: KeyRange) -> Operation<Result<(), RequestError>> {
+        Arc::clone(&self.router).delete_range(range, None)
     }
 
     /// Returns the partition that has `key`, as far as this node knows. See [`PartitionedNode::route`].

@@ -43,7 +43,8 @@ pub(crate) fn decode_extended<T: DeserializeOwned, E: DeserializeOwned>(bytes: &
     Ok((value, extension.map_err(|error| corrupt(&error.to_string()))?))
 }
 
-fn take<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<(T, &[u8])> {
+/// Decodes a value, and also returns the bytes after it.
+pub(crate) fn take<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<(T, &[u8])> {
     match bytes.split_first() {
         Some((&VERSION, rest)) => postcard::take_from_bytes(rest).map_err(|error| corrupt(&error.to_string())),
         _ => Err(corrupt("the format version is unknown")),

@@ -9,7 +9,7 @@ const LAYERS: &[&[&str]] = &[
     &["buffers", "names", "quarantine", "settings", "steps", "store_error", "vitals"],
     &["addresses", "error", "events", "range_map"],
     &["partition"],
-    &["config", "routes", "store"],
+    &["config", "routes", "scan", "store"],
     &["catalog", "conformance", "testing", "units"],
     // The decisions of the catalog's leader.
     &["scheduler"],

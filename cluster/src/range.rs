@@ -38,8 +38,7 @@ impl KeyRange {
         let start = (&self.start).max(&other.start).clone();
         let end = self.end.iter().chain(&other.end).min().cloned();
 
-        let common = KeyRange { start, end };
-        common.contains(&common.start).then_some(common)
+        KeyRange { start, end }.non_empty()
     }
 
     /// Returns whether the range contains `key`.
@@ -58,6 +57,33 @@ impl KeyRange {
     #[must_use]
     pub fn bounds(&self) -> (Bound<&[u8]>, Bound<&[u8]>) {
         (Bound::Included(&self.start), self.end.as_deref().map_or(Bound::Unbounded, Bound::Excluded))
+    }
+
+    /// Whether the range ends at or before its start.
+    pub(crate) fn is_empty(&self) -> bool {
+        !self.contains(&self.start)
+    }
+
+    pub(crate) fn non_empty(self) -> Option<KeyRange> {
+        (!self.is_empty()).then_some(self)
+    }
+
+    /// Returns the keys that remain when a scan has passed `key`, if there are any.
+    pub(crate) fn after_key(&self, key: &[u8], direction: Direction) -> Option<KeyRange> {
+        let boundary = match direction {
+            Direction::Forward => [key, &[0]].concat(),
+            Direction::Backward => key.to_vec(),
+        };
+
+        self.after_boundary(boundary.into(), direction)
+    }
+
+    /// Returns the keys that remain when a scan has reached `boundary`, if there are any.
+    pub(crate) fn after_boundary(&self, boundary: Bytes, direction: Direction) -> Option<KeyRange> {
+        self.intersection(&match direction {
+            Direction::Forward => KeyRange { start: boundary, end: None },
+            Direction::Backward => KeyRange::new(Bytes::new(), boundary),
+        })
     }
 
     /// Whether splitting at `key` leaves two ranges that are not empty.

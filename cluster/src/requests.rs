@@ -2,7 +2,10 @@
 
 use crate::environment::Operation;
 use crate::error::RequestError;
+use crate::partition::Page;
+use crate::range::{Direction, KeyRange};
 use crate::router::{Router, TimeLimit};
+use crate::scan::Scan;
 use bytes::Bytes;
 use std::fmt;
 use std::sync::Arc;
@@ -64,10 +67,32 @@ impl Requests {
         self.send(|router, limit| router.read(&key.into(), &query.into(), Some(limit)))
     }
 
-    fn send(
+    /// Iterates over a range. See [`Cluster::scan`](crate::Cluster::scan). The timeout applies to each page. This method
+    /// and the next two fail on a node without a `Cluster`.
+    pub fn scan(&self, range: KeyRange, direction: Direction) -> Scan {
+        let requests = self.clone();
+        Scan::new(range, direction, Box::new(move |range, limit| requests.scan_page(range, direction, limit)))
+    }
+
+    /// Reads the first page of a range. See [`Cluster::scan_page`](crate::Cluster::scan_page).
+    pub fn scan_page(
         &self,
-        request: impl FnOnce(Arc<Router>, TimeLimit) -> Operation<Result<Bytes, RequestError>>,
-    ) -> Operation<Result<Bytes, RequestError>> {
+        range: KeyRange,
+        direction: Direction,
+        limit: usize,
+    ) -> Operation<Result<Page, RequestError>> {
+        self.send(|router, time| router.scan_page(range, direction, limit, Some(time)))
+    }
+
+    /// Deletes a range. See [`Cluster::delete_range`](crate::Cluster::delete_range). The timeout applies to the whole call.
+    pub fn delete_range(&self, range: KeyRange) -> Operation<Result<(), RequestError>> {
+        self.send(|router, limit| router.delete_range(range, Some(limit)))
+    }
+
+    fn send<T: Send + 'static>(
+        &self,
+        request: impl FnOnce(Arc<Router>, TimeLimit) -> Operation<Result<T, RequestError>>,
+    ) -> Operation<Result<T, RequestError>> {
         match &self.router {
             Ok(router) => request(Arc::clone(router), router.limit_after(self.timeout)),
             Err(error) => Operation::new(std::future::ready(Err(error.clone()))),

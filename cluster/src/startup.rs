@@ -90,6 +90,8 @@ impl PreparedCluster {
         config.validate().map_err(OpenError::Config)?;
         let (local, Remembered { mut seen_head, seen_names, metadata, is_recovered }) =
             Local::load(setup.id, true, Box::new(store))?;
+        local.limit_pages(setup.entry_bytes_max);
+
         let supported = match setup.imitates_format_1() {
             true => Versions { format: 1, application: 0 },
             false => Versions { format: FORMAT, application: config.application_version },

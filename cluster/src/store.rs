@@ -217,6 +217,8 @@ pub trait WriteBatch {
     fn apply(&mut self, command: Request<'_>) -> io::Result<Bytes>;
 
     /// Deletes your data in `range`. A batch that clears a range contains no commands.
+    ///
+    /// For [`delete_range`](crate::Cluster::delete_range), the range is any part of a partition that keeps serving.
     fn clear(&mut self, range: &KeyRange) -> io::Result<()>;
 
     /// Writes the batch together with `records`. The write must be visible when this returns, but need not be fsynced.

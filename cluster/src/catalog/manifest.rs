@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 pub(crate) const FORMAT: u32 = 3;
 /// The format that has added the manifest.
 pub(crate) const MANIFEST_FORMAT: u32 = 2;
-/// The format that has added the commands that compare and quarantine replicas, and the fences of request ids.
+/// The format that has added quarantines, the fences of request ids, and requests over a range.
 const INTEGRITY_FORMAT: u32 = 3;
 /// Maximum number of differing replicas that the catalog lists.
 const DIFFERING_MAX: usize = 256;
@@ -118,6 +118,11 @@ impl Manifest {
 
     pub(crate) const fn has_integrity_format(&self) -> bool {
         self.versions.has_integrity_format()
+    }
+
+    /// Whether all nodes know the command `DeleteRange` and the query `Page`.
+    pub(crate) const fn has_range_requests(&self) -> bool {
+        self.has_integrity_format()
     }
 
     /// Whether all nodes know the commands `WriteFenced` and `EndEpoch`.

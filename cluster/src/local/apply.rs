@@ -1,5 +1,6 @@
 //! Applies committed commands to partitions and to the catalog.
 
+mod deletion;
 mod integrity;
 
 use super::activity::Load;
@@ -190,6 +191,11 @@ pub(super) fn replay(transaction: &mut Transaction<'_>, group: GroupId, entries:
             Some(Command::Expire { epoch }) => drop(partition.expire(epoch, 1)),
             Some(Command::EndEpoch { epoch }) => drop(partition.expire(epoch, EPOCHS_KEPT)),
             Some(Command::Judge { range, rulings }) => drop(partition.judge(&range, &rulings, entry.index)),
+            Some(Command::DeleteRange { range, ticket }) => {
+                partition.save();
+                partition.transaction.commit()?;
+                partition.delete_range(&range, &ticket, entry.position())?;
+            }
             _ => {}
         }
         partition.hosted.position = entry.position();
@@ -300,16 +306,12 @@ impl Applying<'_, '_> {
             return Ok(Reply::Elsewhere(Arc::clone(record)));
         }
         self.transaction.local.sampler.note_request(record.group(), key);
-        Ok(match verdict {
-            Verdict::New => {
-                let result = self.transaction.batch()?.apply(Request::of(key, data, &record.descriptor, position));
-                Reply::Response(result.inspect_err(|error| self.note_failed_command(error, position.index))?)
-            }
-            Verdict::Duplicate(response) => Reply::Response(response),
-            Verdict::Expired(horizon) => Reply::Expired(horizon),
-            Verdict::Full => Reply::SessionsFull,
-            Verdict::Fenced(current) => Reply::Fenced(current),
-        })
+        if let Some(reply) = verdict.into_reply() {
+            return Ok(reply);
+        }
+
+        let result = self.transaction.batch()?.apply(Request::of(key, data, &record.descriptor, position));
+        Ok(Reply::Response(result.inspect_err(|error| self.note_failed_command(error, position.index))?))
     }
 
     /// A frozen source must not change, because the replicas of its target absorb it at different positions of its log.
@@ -393,6 +395,7 @@ impl Applying<'_, '_> {
             },
             Command::Capture { start, content } => return Ok(self.capture(&start, content, position.index)),
             Command::Judge { range, rulings } => return Ok(self.judge(&range, &rulings, position.index)),
+            Command::DeleteRange { range, ticket } => return self.delete_range(&range, &ticket, position),
             Command::Write { .. }
             | Command::WriteOnce { .. }
             | Command::WriteFenced { .. }

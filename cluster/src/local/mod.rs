@@ -41,7 +41,7 @@ use crate::events::PartitionEvent;
 use crate::identity::ClusterId;
 use crate::lock::lock;
 use crate::names::NameTexts;
-use crate::partition::{Members, Phase, Reply};
+use crate::partition::{Members, PAGE_BYTES_MAX, Phase, Reply};
 use crate::routes::Routes;
 use crate::store::PartitionStore;
 use bytes::Bytes;
@@ -59,7 +59,7 @@ use snapshots::Reservations;
 use std::collections::BTreeMap;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use syncs::Syncs;
 use transaction::Writer;
@@ -91,6 +91,8 @@ pub(crate) struct Local {
     syncs: Syncs,
     /// Whether a write has completed since the last fsync started.
     has_unsynced: AtomicBool,
+    /// Maximum size of the pairs in a page that this node serves.
+    page_bytes_max: AtomicUsize,
     this: Weak<Local>,
 }
 
@@ -162,6 +164,7 @@ impl Local {
             sampler: Sampler::default(),
             syncs: Syncs::default(),
             has_unsynced: AtomicBool::new(false),
+            page_bytes_max: AtomicUsize::new(PAGE_BYTES_MAX),
             this: Weak::clone(this),
         });
         if loaded.metadata.promised.has_integrity_format() {
@@ -267,6 +270,11 @@ impl Local {
     /// Sets the credentials for the handshakes. Call this before the node starts.
     pub(crate) fn set_credentials(&self, credentials: Credentials) {
         self.affiliation.get_or_init(Arc::default).set_credentials(credentials);
+    }
+
+    /// Keeps the pages of scans small enough to forward them. Half of a reply is left for a boundary and the headers.
+    pub(crate) fn limit_pages(&self, entry_bytes_max: usize) {
+        self.page_bytes_max.fetch_min(entry_bytes_max / 2, Ordering::Relaxed);
     }
 
     /// The peers whose handshakes with this node have failed.

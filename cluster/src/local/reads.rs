@@ -4,11 +4,11 @@
 //! its read index, and sees one state of the store, which consists of committed entries. That is linearizable as long as the partition owns
 //! the range. A read is therefore discarded if a write may have changed the range meanwhile.
 
-use super::{Hosted, Local, Symptom, invalid_request, no_record};
+use super::{Local, Symptom, invalid_request, no_record};
 use crate::catalog::CATALOG;
 use crate::codec::{decode, encode, starts_with_variant};
 use crate::error::Rejection;
-use crate::partition::{Content, Query, Reply};
+use crate::partition::{Content, PageQuery, PageWriter, Query, Record, Reply};
 use crate::range::KeyRange;
 use crate::store::{Request, finds_data};
 use crate::store_error::StoreErrorKind;
@@ -17,15 +17,21 @@ use raftyard_node::GroupId;
 use raftyard_node::service::ConcurrentReads;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-/// The number of [`Query::Read`] among its variants.
+/// The numbers of [`Query::Read`] and [`Query::Page`] among their variants.
 const READ_VARIANT: u8 = 0;
+const PAGE_VARIANT: u8 = 5;
 
 pub(super) fn concurrent_reads() -> ConcurrentReads {
     let problem =
         "the store did not finish the query within proposal_timeout; read less at a time, or raise that setting";
     let timed_out = encode(&Reply::Rejected(Rejection::Invalid(problem.to_owned())));
-    ConcurrentReads { selects: |query| starts_with_variant(query, READ_VARIANT), timed_out }
+
+    ConcurrentReads {
+        selects: |query| starts_with_variant(query, READ_VARIANT) || starts_with_variant(query, PAGE_VARIANT),
+        timed_out,
+    }
 }
 
 pub(super) fn read(local: &Local, group: GroupId, query: &[u8]) -> io::Result<Reply> {
@@ -33,8 +39,13 @@ pub(super) fn read(local: &Local, group: GroupId, query: &[u8]) -> io::Result<Re
     let hosted = local.hosted(group).ok_or_else(|| no_record(group))?;
     let record = Arc::clone(&hosted.record);
 
+    let routing_key;
     let key = match &query {
         Query::Read { key, .. } | Query::Export { start: key } | Query::Inspect { key } => key,
+        Query::Page(page) => {
+            routing_key = page.routing_key();
+            &routing_key
+        }
         Query::Describe => return Ok(Reply::Record(record)),
         Query::Suspect(failed) => {
             local.integrity.note_symptom(group, Symptom::Query(failed.clone()));
@@ -50,7 +61,11 @@ pub(super) fn read(local: &Local, group: GroupId, query: &[u8]) -> io::Result<Re
     }
 
     match &query {
-        Query::Read { data, .. } => Ok(run_query(local, &hosted, key, data)),
+        Query::Read { data, .. } => {
+            let request = Request::of(key, data, &record.descriptor, hosted.position);
+            Ok(run_query(local, &record, key, |local| local.store.read(request).map(Reply::Response)))
+        }
+        Query::Page(page) => Ok(run_query(local, &record, key, |local| read_page(local, page, range))),
         // The group applies nothing during the other queries, and no other group can change its keys.
         Query::Export { .. } => local.write(|_| {
             let export = local.captures.next_id();
@@ -69,13 +84,17 @@ pub(super) fn read(local: &Local, group: GroupId, query: &[u8]) -> io::Result<Re
 }
 
 /// Runs a query of the application. A query changes nothing, so its failure does not stop the replica.
-fn run_query(local: &Local, Hosted { record, position, .. }: &Hosted, key: &Bytes, data: &Bytes) -> Reply {
+fn run_query(
+    local: &Local,
+    record: &Arc<Record>,
+    key: &Bytes,
+    read: impl FnOnce(&Local) -> io::Result<Reply>,
+) -> Reply {
     let group = record.group();
     local.activities().count([(group, 1, 0)]);
     local.sampler.note_request(group, key);
 
-    let request = Request::of(key, data, &record.descriptor, *position);
-    let result = local.catch_panic(|local| local.store.read(request));
+    let result = local.catch_panic(read);
     if let Err(error) = &result {
         local.note_store_error(&record.descriptor, error, None);
     }
@@ -87,10 +106,21 @@ fn run_query(local: &Local, Hosted { record, position, .. }: &Hosted, key: &Byte
         return Reply::quarantined(group);
     }
 
-    result.map(Reply::Response).unwrap_or_else(|error| {
+    result.unwrap_or_else(|error| {
         if StoreErrorKind::of(&error) != Some(StoreErrorKind::BadQuery) {
             tracing::warn!(partition = %group, %error, "the store failed on a query");
         }
         Reply::failed_query(local.own, &error)
     })
+}
+
+fn read_page(local: &Local, query: &PageQuery, partition: &KeyRange) -> io::Result<Reply> {
+    let Some(part) = query.range.intersection(partition) else { return Ok(invalid_request()) };
+    let mut page = PageWriter::new(query, &part, local.page_bytes_max.load(Ordering::Relaxed));
+
+    match local.store.scan_pairs(&part, query.direction, &mut |key, value| page.add(key, value)) {
+        Ok(()) => page.finish().map(Reply::Response),
+        Err(error) if error.kind() == io::ErrorKind::Unsupported => Ok(Reply::cannot_scan(local.own)),
+        Err(error) => Err(error),
+    }
 }

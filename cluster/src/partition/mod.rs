@@ -1,10 +1,13 @@
 //! The replicated state of one partition, and the commands that change it. This module performs no I/O.
 
 mod legacy_sessions;
+mod pages;
 mod query_failure;
 mod sessions;
 
 pub(crate) use legacy_sessions::{ClientId, LastCommand, LegacySessions};
+pub use pages::Page;
+pub(crate) use pages::{PAGE_BYTES_MAX, PageQuery, PageWriter};
 pub(crate) use query_failure::QueryFailure;
 pub(crate) use sessions::{EPOCHS_KEPT, Fence, Horizons, Session, SessionId, Sessions, Ticket, Verdict, epoch_length};
 
@@ -141,6 +144,11 @@ pub(crate) enum Command {
     EndEpoch {
         epoch: u64,
     },
+    /// Deletes the keys from the start of `range` up to its end or the partition's end, at most once.
+    DeleteRange {
+        range: KeyRange,
+        ticket: Ticket,
+    },
 }
 
 /// The kind of view that a capture takes.
@@ -166,6 +174,8 @@ pub(crate) enum Query {
     },
     /// Another replica has served this encoded query, on which the receiver has failed.
     Suspect(Bytes),
+    /// Reads one page of a scan. This needs format 3.
+    Page(PageQuery),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -236,6 +246,20 @@ impl Reply {
                 Ok(encoded)
             }
             _ => Err(encoded),
+        }
+    }
+}
+
+impl Verdict {
+    /// Returns the reply to a command that must not be applied, or `None` for a new command.
+    #[inline]
+    pub(crate) fn into_reply(self) -> Option<Reply> {
+        match self {
+            Verdict::New => None,
+            Verdict::Duplicate(response) => Some(Reply::Response(response)),
+            Verdict::Expired(horizon) => Some(Reply::Expired(horizon)),
+            Verdict::Full => Some(Reply::SessionsFull),
+            Verdict::Fenced(current) => Some(Reply::Fenced(current)),
         }
     }
 }

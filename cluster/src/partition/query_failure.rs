@@ -12,12 +12,14 @@ use std::io;
 /// Version 0.1.4 uses this label for every error.
 const UNEXPLAINED: &str = "the store of node";
 const BAD_QUERY: &str = "the store has rejected the query";
+const CANNOT_SCAN: &str = "scan_pairs is not implemented by the store of node";
 const NO_SPACE: &str = "the query needs more free space on node";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum QueryFailure {
     Quarantined,
     BadQuery,
+    CannotScan,
     NoSpace,
     /// The query or the replica may be at fault.
     Unexplained,
@@ -36,6 +38,10 @@ impl Reply {
         }))
     }
 
+    pub(crate) fn cannot_scan(node: NodeId) -> Reply {
+        Reply::Rejected(Rejection::Invalid(format!("{CANNOT_SCAN} {node}")))
+    }
+
     /// Classifies the reply to a query.
     pub(crate) fn query_failure(&self) -> Option<QueryFailure> {
         let Reply::Rejected(rejection) = self else { return None };
@@ -43,6 +49,7 @@ impl Reply {
         match rejection {
             Rejection::Conflict(_) => Some(QueryFailure::Quarantined),
             Rejection::Invalid(text) if text.starts_with(BAD_QUERY) => Some(QueryFailure::BadQuery),
+            Rejection::Invalid(text) if text.starts_with(CANNOT_SCAN) => Some(QueryFailure::CannotScan),
             Rejection::Invalid(text) if text.starts_with(NO_SPACE) => Some(QueryFailure::NoSpace),
             Rejection::Invalid(text) if text.starts_with(UNEXPLAINED) => Some(QueryFailure::Unexplained),
             _ => None,

@@ -77,7 +77,7 @@ impl Tail {
         let keeps_range = |entry: &Entry| {
             use Command::{AbortMerge, BeginMerge, EndEpoch, EndMerge, Expire, Write, WriteFenced, WriteOnce};
             let command = decode(&entry.data);
-            matches!(command, Ok(Command::Capture { .. } | Command::Judge { .. }))
+            matches!(command, Ok(Command::Capture { .. } | Command::Judge { .. } | Command::DeleteRange { .. }))
                 || matches!(
                     command,
                     Ok(Write { .. }

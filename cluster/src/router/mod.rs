@@ -5,6 +5,7 @@ mod clients;
 mod once;
 mod patience;
 mod queries;
+mod ranges;
 mod reach;
 mod relay;
 mod request_ids;

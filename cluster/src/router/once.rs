@@ -7,12 +7,31 @@ use crate::environment::Operation;
 use crate::error::RequestError;
 use crate::partition::{Command, Reply, SessionId, Ticket};
 use crate::problem::Problem;
+use crate::range::KeyRange;
 use crate::settings::SharedSettings;
 use bytes::Bytes;
 use futures_lite::FutureExt;
 use raftyard_node::NodeId;
 use raftyard_node::errors::Cause;
 use std::sync::Arc;
+
+/// What a command does at its key.
+#[derive(Clone)]
+pub(super) enum Change {
+    /// Applies this command of the application.
+    Write(Bytes),
+    /// Deletes the range that starts at the key and has this end. This needs a manifest.
+    DeleteUpTo(Option<Bytes>),
+}
+
+impl Change {
+    fn bytes(&self) -> usize {
+        match self {
+            Change::Write(data) => data.len(),
+            Change::DeleteUpTo(end) => end.as_ref().map_or(0, Bytes::len),
+        }
+    }
+}
 
 impl Router {
     /// Applies a command once. Without an `id`, only the attempts of this call are recognised as repetitions.
@@ -28,7 +47,7 @@ impl Router {
             let awaited = Awaited::new(&self, limit.started);
 
             let result = match id {
-                None => self.send_exactly_once(key, data, limit).await,
+                None => self.send_exactly_once(key, Change::Write(data), limit).await,
                 Some(id) if self.local.has_catalog() => self.send_with_id(&id, key, data, limit).await,
                 Some(_) => Err(Problem::new(Cause::InvalidRequest, "request ids need a Cluster").into_failed()),
             };
@@ -41,7 +60,7 @@ impl Router {
     pub(super) async fn send_exactly_once(
         &self,
         key: Bytes,
-        data: Bytes,
+        change: Change,
         limit: TimeLimit,
     ) -> Result<Bytes, RequestError> {
         let half_time = async {
@@ -54,19 +73,25 @@ impl Router {
         let mut client = self.clients.take();
         // A legacy session stays on both sides of a split, so it still rejects the client's earlier commands.
         client.is_reusable = settings.is_none();
-        let mut attempts = self.request_attempts(limit, data.len(), true);
+        let mut attempts = self.request_attempts(limit, change.bytes(), true);
         let mut horizon = 0;
         let result = loop {
             // The time of day only spares a restarted node the rejection of its first command.
             let stamp = self.clients.next_stamp(self.environment.timestamp().max(horizon));
-            let (key, data) = (key.clone(), data.clone());
-            let command = encode(&match &settings {
-                Some(settings) => {
-                    let ticket = ticket(client.session_id(), Some((self.local.node_id(), stamp)), settings);
-                    Command::WriteOnce { key: key.clone(), data, ticket }
+            let command = encode(&{
+                let key = key.clone();
+                let ticket = |settings| ticket(client.session_id(), Some((self.local.node_id(), stamp)), settings);
+
+                match (change.clone(), settings.as_ref().map(ticket)) {
+                    (Change::Write(data), Some(ticket)) => Command::WriteOnce { key, data, ticket },
+                    (Change::Write(data), None) => Command::Write { key, data, session: Some((client.id, stamp)) },
+                    (Change::DeleteUpTo(end), ticket) => {
+                        let ticket = ticket.expect("the caller has waited for the manifest");
+                        Command::DeleteRange { range: KeyRange { start: key, end }, ticket }
+                    }
                 }
-                None => Command::Write { key: key.clone(), data, session: Some((client.id, stamp)) },
             });
+
             match attempts.send_request(&key, || Payload::Propose(command.clone())).await {
                 Ok(Reply::Expired(_)) if attempts.may_be_applied => {
                     let remedy = match settings {

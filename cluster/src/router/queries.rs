@@ -34,7 +34,7 @@ impl Attempts<'_> {
             let first = self.send_request(key, || Payload::Read(mode, query.clone())).await?;
             let (group, node) = self.responder.expect("a replica has replied");
             let failure = match first.query_failure() {
-                None | Some(QueryFailure::BadQuery) => return Ok(first),
+                None | Some(QueryFailure::BadQuery | QueryFailure::CannotScan) => return Ok(first),
                 Some(failure) => failure,
             };
 
@@ -137,6 +137,7 @@ fn no_sound_replica(group: GroupId) -> Problem {
 pub(super) fn query_response(reply: Reply) -> Result<Bytes, RequestError> {
     let cause = match reply.query_failure() {
         Some(QueryFailure::BadQuery) => Cause::InvalidRequest,
+        Some(QueryFailure::CannotScan) => Cause::Unsupported,
         Some(QueryFailure::NoSpace) => Cause::DiskFull,
         _ => Cause::MachineFailed,
     };

@@ -96,7 +96,7 @@ impl Router {
         })
     }
 
-    async fn wait_for_manifest(&self, attempts: &mut Attempts<'_>) -> Result<Arc<Manifest>, RequestError> {
+    pub(super) async fn wait_for_manifest(&self, attempts: &mut Attempts<'_>) -> Result<Arc<Manifest>, RequestError> {
         loop {
             if let Some(manifest) = self.local.manifest() {
                 return Ok(manifest);

@@ -1,5 +1,9 @@
 use super::*;
+use crate::catalog::{MANIFEST_FORMAT, Versions};
+use crate::config::ClusterConfig;
 use crate::environment::BoxFuture;
+use crate::identity::ClusterId;
+use crate::range::{Direction, KeyRange};
 use crate::testing::MemoryStore;
 use futures_lite::FutureExt;
 use raftyard_node::GroupId;
@@ -81,8 +85,33 @@ fn a_dropped_request_returns_its_client() {
     let router =
         Router::new(node, local, Arc::new(OneSleep::default()), PartitionConfig::default(), Duration::from_secs(5));
     for _ in 0..3 {
-        let write = router.send_exactly_once("a".into(), "1".into(), router.limit_after(Duration::from_secs(30)));
+        let change = once::Change::Write("1".into());
+        let write = router.send_exactly_once("a".into(), change, router.limit_after(Duration::from_secs(30)));
         assert!(futures_lite::future::block_on(futures_lite::future::poll_once(write)).is_none());
     }
     assert_eq!(router.clients.take().id.1, 1);
+}
+
+#[test]
+fn requests_over_a_range_are_rejected_while_a_node_may_not_know_them() {
+    for (has_catalog, cause) in [(true, Cause::Unsupported), (false, Cause::InvalidRequest)] {
+        let network = TestCluster::new(1);
+        let (local, _) = Local::load(NodeId(1), has_catalog, Box::new(MemoryStore::default())).unwrap();
+        let versions = Versions { format: MANIFEST_FORMAT, application: 0 };
+        let manifest = Manifest::new(ClusterId::new(7).unwrap(), versions, ClusterConfig::new([]).shared());
+        local.set_manifest(Arc::new(manifest));
+
+        let node = network.builder(NodeId(1)).open_store(Arc::clone(&local)).unwrap();
+        let clock = Arc::new(OneSleep::default());
+        let router = Arc::new(Router::new(node, local, clock, PartitionConfig::default(), Duration::from_secs(5)));
+
+        let scan = Arc::clone(&router).scan_page(KeyRange::default(), Direction::Forward, 1, None);
+        let deletion = Arc::clone(&router).delete_range(KeyRange::default(), None);
+        let scanned = scan.wait_timeout(Duration::from_secs(60)).unwrap();
+        let deleted = deletion.wait_timeout(Duration::from_secs(60)).unwrap();
+
+        for error in [scanned.unwrap_err(), deleted.unwrap_err()] {
+            assert!(matches!(error, RequestError::Failed(_)) && error.root_cause() == cause, "{error}");
+        }
+    }
 }

@@ -5,8 +5,8 @@ use crate::simulated::{Driver, Simulation, WaitOn};
 use futures_lite::future::block_on;
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{
-    Cluster, ClusterConfig, KeyRange, PartitionSink, PartitionStore, QuarantineReason, RecordChange, Request, Size,
-    StoreErrorKind, WriteBatch, checksum_of,
+    Cluster, ClusterConfig, Direction, KeyRange, PairVisitor, PartitionSink, PartitionStore, QuarantineReason,
+    RecordChange, Request, Size, StoreErrorKind, WriteBatch, checksum_of,
 };
 use raftyard_node::machine::{Checksum, SnapshotSource};
 use raftyard_node::testing::TestCluster;
@@ -35,6 +35,8 @@ pub(crate) struct Faults {
     pub(crate) has_short_snapshots: bool,
     pub(crate) stalls_restores: bool,
     pub(crate) lacks_checksums: bool,
+    pub(crate) lacks_scans: bool,
+    pub(crate) scans_only_forwards: bool,
     /// Whether the error outlasts the deletion of the key, as on a failing disk.
     pub(crate) is_permanent: bool,
     pub(crate) fails_checksums: bool,
@@ -211,6 +213,17 @@ impl PartitionStore for CorruptibleStore {
         self.faults().queries += 1;
         self.check(query.key == KEY)?;
         self.inner.read(query)
+    }
+
+    fn scan_pairs(&self, range: &KeyRange, direction: Direction, visit: &mut PairVisitor<'_>) -> io::Result<()> {
+        self.faults().queries += 1;
+        if self.faults().lacks_scans {
+            return Err(io::ErrorKind::Unsupported.into());
+        }
+
+        self.check(range.contains(KEY.as_bytes()))?;
+        let direction = if self.faults().scans_only_forwards { Direction::Forward } else { direction };
+        self.inner.scan_pairs(range, direction, visit)
     }
 
     fn snapshot(&self, range: &KeyRange) -> io::Result<Box<dyn SnapshotSource + Send>> {

@@ -20,6 +20,7 @@ mod operations;
 mod partitioned_node;
 mod quarantine;
 mod quarantine_limits;
+mod ranges;
 mod reads;
 mod recovery;
 mod repair;

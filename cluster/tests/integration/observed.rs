@@ -2,8 +2,8 @@
 
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{
-    Cluster, ClusterConfig, KeyRange, PartitionEvent, PartitionSink, PartitionStore, RecordChange, Request, Size,
-    WriteBatch,
+    Cluster, ClusterConfig, Direction, KeyRange, PairVisitor, PartitionEvent, PartitionSink, PartitionStore,
+    RecordChange, Request, Size, WriteBatch,
 };
 use raftyard_node::machine::SnapshotSource;
 use raftyard_node::testing::TestCluster;
@@ -11,8 +11,8 @@ use raftyard_node::{Bytes, GroupId, NodeId};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 
-/// The queries "scan" and the commits of the command "slow" wait while a test holds the write lock of `gate`. The queries "error" and
-/// "panic" fail.
+/// Pages, the queries "scan" and the commits of the command "slow" wait while a test holds the write lock of `gate`.
+/// The queries "error" and "panic" fail.
 #[derive(Clone, Default)]
 pub(crate) struct ObservedStore {
     pub(crate) inner: MemoryStore,
@@ -72,6 +72,12 @@ impl PartitionStore for ObservedStore {
         }
         let pairs = self.inner.pairs().into_iter().filter(|(key, _)| query.range.contains(key));
         Ok(pairs.flat_map(|(_, value)| value).collect())
+    }
+
+    fn scan_pairs(&self, range: &KeyRange, direction: Direction, visit: &mut PairVisitor<'_>) -> io::Result<()> {
+        self.calls().queries.push("page".into());
+        drop(self.gate.read());
+        self.inner.scan_pairs(range, direction, visit)
     }
 
     fn accepts_concurrent_reads(&self) -> bool {

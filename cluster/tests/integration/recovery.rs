@@ -225,7 +225,9 @@ fn a_crashed_survivor_keeps_the_writes_that_only_its_log_has() {
     append(&old, "az", "1");
     // A crash would leave this state, if the store had been synced now.
     let crashed = store.copy();
-    append(&old, "az", "2");
+    append(&old, "abcz", "2");
+    old.delete_range(KeyRange::new("b", "y")).wait().unwrap();
+    append(&old, "c", "4");
     (0..2).for_each(|_| drop(old.propose_with_id("once", "a", "3").wait().unwrap()));
     let (log, other_log) = (directory.path().join("1"), directory.path().join("absent"));
     let error = Survivor::inspect_with_log(NodeId(2), &crashed, &log).unwrap_err();
@@ -239,7 +241,7 @@ fn a_crashed_survivor_keeps_the_writes_that_only_its_log_has() {
     assert_eq!(plan.to_string(), "Partitions with a surviving majority: 2, with a minority: 0, without a copy: 0");
     assert!(matches!(plan.apply(NodeId(2), &crashed), Err(RecoveryError::StoreChanged(_))));
     (0..2).for_each(|_| plan.apply_with_log(NodeId(2), crashed.clone(), &log).unwrap());
-    assert_eq!(values(&start(2, &crashed), "az"), ["123", "12"]);
+    assert_eq!(values(&start(2, &crashed), "abcz"), ["123", "", "4", "12"]);
 }
 
 #[test]
