@@ -24,6 +24,7 @@ target_link_libraries(rocks-ranges database)
 if(RAFTYARD_TESTS)
     find_package(GTest REQUIRED)
     add_executable(tests tests/cluster.cpp tests/example.cpp tests/groups.cpp tests/power_failure.cpp tests/rocksdb.cpp)
+    target_sources(tests PRIVATE tests/ranges.cpp)
     target_link_libraries(tests database GTest::gtest_main)
     target_sources(tests PRIVATE tests/corruption.cpp tests/damage_campaign.cpp)
 

@@ -455,6 +455,24 @@ typedef struct raftyard_log_line {
     size_t field_count;
 } raftyard_log_line;
 
+// A key and its value.
+typedef struct raftyard_pair {
+    struct raftyard_bytes key;
+    struct raftyard_bytes value;
+} raftyard_pair;
+
+// One page of a scan. All its pairs come from one partition at one moment. This struct can grow.
+typedef struct raftyard_page {
+    // The pairs, in the order of the scan.
+    const struct raftyard_pair *pairs;
+    // The length of `pairs`. It may be 0 although later pages have pairs.
+    size_t count;
+    // False if the scan is complete.
+    bool has_rest;
+    // The part of the range that the page has not covered. It has no keys if the scan is complete.
+    struct raftyard_range rest;
+} raftyard_page;
+
 // The result of a request, or one item of a subscription. Each function names the fields that it sets, and the other
 // fields are zero, null or empty. This struct can grow.
 typedef struct raftyard_result {
@@ -488,6 +506,7 @@ typedef struct raftyard_result {
     const struct raftyard_event *event;
     const struct raftyard_backup_info *backup;
     const struct raftyard_log_line *log_line;
+    const struct raftyard_page *page;
 } raftyard_result;
 
 // The last argument of every request, which selects how its result is delivered. Create it with `raftyard_wait`,
@@ -1452,6 +1471,27 @@ raftyard_code raftyard_cluster_backup(const struct raftyard_node *node,
 raftyard_code raftyard_cluster_restore(const struct raftyard_node *node,
                                        raftyard_string path,
                                        struct raftyard_reply reply);
+
+// Reads the first page of `range` with the callback `scan_pairs`, and sets `page`. The page has at most `limit` pairs,
+// so pass `SIZE_MAX` for no limit. It has at most 256 KiB, unless its only pair is larger. To continue, pass the
+// page's `rest` to any node.
+//
+// Each page is linearizable, but A SCAN IS NOT ATOMIC across partitions or pages. The request fails with
+// `RAFTYARD_UNSUPPORTED` if the store cannot scan, or while a node may run a release before 0.1.5.
+raftyard_code raftyard_cluster_scan_page(const struct raftyard_node *node,
+                                         struct raftyard_range range,
+                                         bool is_backward,
+                                         size_t limit,
+                                         struct raftyard_reply reply);
+
+// Deletes all keys in `range` with the callback `clear`, one partition at a time. A zeroed range has ALL keys. Each
+// bound can have up to 4,096 bytes, and each partition has its own `request_timeout`.
+//
+// THE DELETION IS NOT ATOMIC across partitions. After an error with `is_outcome_unknown`, a part of the range may
+// have been deleted. The request fails with `RAFTYARD_UNSUPPORTED` while a node may run a release before 0.1.5.
+raftyard_code raftyard_cluster_delete_range(const struct raftyard_node *node,
+                                            struct raftyard_range range,
+                                            struct raftyard_reply reply);
 
 // Sends a message to your program on another node, over Raftyard's connections. Sets `data` to the response. A timeout
 // of 0 selects `proposal_timeout`.

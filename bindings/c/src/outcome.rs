@@ -6,6 +6,7 @@ use crate::codes::Code;
 use crate::error::Error;
 use crate::events::Event;
 use crate::log_line::LogLine;
+use crate::ranges::Page;
 use crate::requests::Entry;
 use crate::status::{Comparison, GroupStatus};
 use crate::values::{Arena, Slice, Text, free, id_or_zero, microseconds};
@@ -48,6 +49,7 @@ pub struct Fields {
     pub(crate) event: *const Event,
     pub(crate) backup: *const BackupInfo,
     pub(crate) log_line: *const LogLine,
+    pub(crate) page: *const Page,
 }
 
 /// A result and the memory to which it points. The fields come first, so that a pointer to them is a pointer to the

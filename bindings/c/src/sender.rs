@@ -51,6 +51,14 @@ impl Sender<'_> {
         let timeout = self.timeout.filter(|timeout| *timeout < self.node.request_timeout)?;
         Some(cluster.with_timeout(timeout))
     }
+
+    /// Like `timed_requests`, for a request in which each step has its own `request_timeout`. Without a handle, such a
+    /// request can outlast its deadline, and so needs another timer.
+    pub(crate) fn timed_steps(&self, cluster: &Cluster) -> Option<Requests> {
+        let requests = self.timed_requests(cluster);
+        self.is_timed.set(requests.is_some());
+        requests
+    }
 }
 
 impl Deref for Sender<'_> {

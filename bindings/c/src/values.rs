@@ -110,6 +110,13 @@ impl Range {
         let end = range.end.as_deref().map(Slice::lend);
         Range { start: Slice::lend(&range.start), end: end.unwrap_or_default(), has_end: end.is_some() }
     }
+
+    pub(crate) fn copy(&self) -> Result<KeyRange> {
+        let start = self.start.copy("range.start")?;
+        let end = self.has_end.then(|| self.end.copy("range.end")).transpose()?;
+
+        Ok(KeyRange { start, end })
+    }
 }
 
 impl From<LogPosition> for Position {

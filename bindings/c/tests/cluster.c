@@ -99,6 +99,19 @@ static raftyard_code query(void *state, const raftyard_request *request, raftyar
     return raftyard_output_write(output, raftyard_bytes_of(&values[request->key.data[0]], sizeof *values));
 }
 
+static raftyard_code scan_pairs(void *state, const raftyard_range *range, bool is_backward, raftyard_visitor *visitor,
+                                raftyard_output *output) {
+    uint64_t values[KEYS];
+    capture(state, range, values);
+
+    for (int i = 0; i < KEYS; i++) {
+        uint8_t key = is_backward ? KEYS - 1 - i : i;
+        raftyard_bytes value = raftyard_bytes_of(&values[key], sizeof *values);
+        if (values[key] > 0 && !raftyard_visit_pair(visitor, raftyard_bytes_of(&key, 1), value)) break;
+    }
+    return RAFTYARD_OK;
+}
+
 static raftyard_code snapshot(void *state, const raftyard_range *range, raftyard_source *source,
                               raftyard_output *output) {
     uint64_t values[KEYS];
@@ -153,6 +166,7 @@ static const raftyard_partition_callbacks CALLBACKS = {
     .size = sizeof CALLBACKS, .release = release, .records = records, .begin = begin, .apply = apply,
     .clear = clear, .commit = commit, .end = free, .sync = sync_nothing, .read = query, .snapshot = snapshot,
     .restore = restore, .measure = measure, .has_data = has_data, .checksum = snapshot, .on_event = on_event,
+    .scan_pairs = scan_pairs,
 };
 
 // Starts a node that waits for the node `founder` to create the cluster.
@@ -227,6 +241,37 @@ static void a_cluster_splits_merges_grows_restarts_and_is_restored(void) {
     OK(raftyard_node_shutdown(second));
     CHECK(states[1].releases == 2);
     raftyard_node_free(second);
+}
+
+static void scans_and_deletions_cross_partitions(void) {
+    static database state;
+    raftyard_node *node = start(1, 1, &state);
+    for (const char *key = "abyz"; *key; key++) {
+        OK(raftyard_cluster_propose_exactly_once(node, raftyard_bytes_of(key, 1), raftyard_text(""), keep()));
+    }
+    EVENTUALLY(raftyard_cluster_split(node, raftyard_text("m"), keep()) == RAFTYARD_EXISTS);
+
+    raftyard_range all = {0};
+    raftyard_result *first;
+    OK(raftyard_cluster_scan_page(node, all, true, SIZE_MAX, raftyard_wait(&first)));
+    const raftyard_page *page = first->page;
+    CHECK(page->count == 2 && contains(page->pairs[0].key, "z") && number_in(page->pairs[0].value) == 1);
+
+    OK(raftyard_cluster_scan_page(node, page->rest, true, 1, keep()));
+    CHECK(last->page->count == 1 && contains(last->page->pairs[0].key, "b") && last->page->has_rest);
+    raftyard_result_free(first);
+
+    raftyard_range middle = {raftyard_text("b"), raftyard_text("z"), true};
+    raftyard_limits generous = {.reply = keep(), .timeout_us = 600000000};
+    OK(raftyard_cluster_delete_range(node, middle, raftyard_within(&generous)));
+    CHECK(value_of(node, "a") == 1 && value_of(node, "b") == 0 && value_of(node, "y") == 0);
+
+    OK(raftyard_cluster_scan_page(node, (raftyard_range){.start = raftyard_text("m")}, false, SIZE_MAX, keep()));
+    CHECK(last->page->count == 1 && !last->page->has_rest && last->page->rest.has_end);
+
+    middle.end.data = NULL;
+    FAILS(raftyard_cluster_delete_range(node, middle, keep()), RAFTYARD_INVALID_ARGUMENT, "range.end");
+    raftyard_node_free(node);
 }
 
 static void *create_with_a_missing_node(void *node) {
@@ -354,6 +399,7 @@ int main(void) {
     OK(raftyard_staging_new("staging", &staging));
     RUN(the_kit_accepts_the_store_unless_it_never_clears);
     RUN(a_cluster_splits_merges_grows_restarts_and_is_restored);
+    RUN(scans_and_deletions_cross_partitions);
     RUN(a_shutdown_ends_a_blocking_request);
     RUN(expired_and_cancelled_requests_are_never_applied);
     raftyard_staging_free(staging);
