@@ -29,6 +29,10 @@ struct Partitions;
 #[doc = include_str!("../docs/runbooks/partitions.md")]
 struct OperatingPartitions;
 
+#[cfg(feature = "cluster")]
+#[doc = include_str!("../docs/library/ranges.md")]
+struct Ranges;
+
 #[doc = include_str!("../docs/library/requests.md")]
 struct Requests;
 
