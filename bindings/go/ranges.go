@@ -52,8 +52,8 @@ func (c *Cluster) Scan(ctx context.Context, keys Range, direction Direction, lim
 	}
 }
 
-// ScanPage reads the first page of a range, in one linearizable read of one partition. The page has at most limit pairs,
-// and at most 256 KiB unless its only pair is larger. To continue, pass its Rest to any node.
+// ScanPage reads the first page of a range, in one linearizable read of one partition. The page has at most limit
+// pairs, and at most 256 KiB unless its only pair is larger. To continue, pass its Rest to any node.
 //
 // It fails with [ErrUnsupported] if the store is not a [PairScanner], or while a node may run a release before 0.1.5.
 func (c *Cluster) ScanPage(ctx context.Context, keys Range, direction Direction, limit int) (Page, error) {

@@ -184,8 +184,9 @@ impl Cluster {
 
     /// Iterates over the keys and values in a range, which it reads with [`scan_page`](Cluster::scan_page).
     ///
-    /// A key that exists throughout the scan appears exactly once, even if partitions split, merge or move. **The scan is
-    /// not atomic across partitions or pages,** so it may see a concurrent write and miss an earlier concurrent write.
+    /// A key that exists throughout the scan appears exactly once, even if partitions split, merge or move. **The scan
+    /// is not atomic across partitions or pages,** so it may see a concurrent write and miss an earlier concurrent
+    /// write.
     ///
     /// # Examples
     ///

@@ -67,8 +67,8 @@ impl Requests {
         self.send(|router, limit| router.read(&key.into(), &query.into(), Some(limit)))
     }
 
-    /// Iterates over a range. See [`Cluster::scan`](crate::Cluster::scan). The timeout applies to each page. This method
-    /// and the next two fail on a node without a `Cluster`.
+    /// Iterates over a range. See [`Cluster::scan`](crate::Cluster::scan). The timeout applies to each page. This
+    /// method and the next two fail on a node without a `Cluster`.
     pub fn scan(&self, range: KeyRange, direction: Direction) -> Scan {
         let requests = self.clone();
         Scan::new(range, direction, Box::new(move |range, limit| requests.scan_page(range, direction, limit)))
@@ -84,7 +84,8 @@ impl Requests {
         self.send(|router, time| router.scan_page(range, direction, limit, Some(time)))
     }
 
-    /// Deletes a range. See [`Cluster::delete_range`](crate::Cluster::delete_range). The timeout applies to the whole call.
+    /// Deletes a range. See [`Cluster::delete_range`](crate::Cluster::delete_range). The timeout applies to the whole
+    /// call.
     pub fn delete_range(&self, range: KeyRange) -> Operation<Result<(), RequestError>> {
         self.send(|router, limit| router.delete_range(range, Some(limit)))
     }

@@ -49,8 +49,8 @@ impl Scan {
         self
     }
 
-    /// Returns the part of the range whose pairs have not been returned, or `None` if the scan is complete. A new scan of
-    /// that range continues after a limit or an error.
+    /// Returns the part of the range whose pairs have not been returned, or `None` if the scan is complete. A new scan
+    /// of that range continues after a limit or an error.
     #[must_use]
     pub fn rest(&self) -> Option<KeyRange> {
         match &self.last_key {
