@@ -159,4 +159,7 @@ pub enum Bug {
     GuessedTermTrusted = 251,
     ChangeBeforeCommitRecord = 252,
     SilenceFoundsGroup = 253,
+    ScanFollowsRoute = 260,
+    DeletionFollowsRoute = 261,
+    DeletionRepeated = 262,
 }

@@ -196,10 +196,11 @@ fn bugs(_: &Range<u64>, _: &[u32]) -> ExitCode {
 fn bugs(seeds: &Range<u64>, only: &[u32]) -> ExitCode {
     use raftyard_raft::planted::{Bug, plant};
     /// The bugs in stores and partitions.
-    const OF_PARTITIONS: [std::ops::RangeInclusive<u32>; 3] = [
+    const OF_PARTITIONS: [std::ops::RangeInclusive<u32>; 4] = [
         Bug::UnsyncedCompacted as u32..=Bug::NeighbourForgotten as u32,
         Bug::UpgradeSkipsDownNode as u32..=Bug::BootstrapWithoutAsking as u32,
         Bug::ReadNotRevalidated as u32..=Bug::NoDetour as u32,
+        Bug::ScanFollowsRoute as u32..=Bug::DeletionRepeated as u32,
     ];
     /// Maximum number of seeds for a bug that a test finds anyway. Storms reach some of these bugs very rarely.
     const SEEDS_WITH_TEST_MAX: u64 = 100;

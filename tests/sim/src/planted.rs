@@ -350,6 +350,12 @@ registry! {
     ChangeBeforeCommitRecord: simulator,
     /// A node creates a group although most of the group's nodes have not replied.
     SilenceFoundsGroup: simulator,
+    /// A scan continues at the boundary in its node's route, and not where the partition has ended the page.
+    ScanFollowsRoute: simulator,
+    /// The deletion of a range continues at the boundary in its node's route, and not where the partition has ended it.
+    DeletionFollowsRoute: simulator,
+    /// A partition applies a repeated attempt to delete a range again.
+    DeletionRepeated: simulator,
 }
 
 #[cfg(test)]

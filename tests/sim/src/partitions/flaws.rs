@@ -10,7 +10,8 @@ use bytes::Bytes;
 use raftyard_cluster::simulation::stored_partitions;
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{
-    KeyRange, PartitionSink, PartitionStore, QuarantineReason, RecordChange, Request, Size, StoreErrorKind, WriteBatch,
+    Direction, KeyRange, PairVisitor, PartitionSink, PartitionStore, QuarantineReason, RecordChange, Request, Size,
+    StoreErrorKind, WriteBatch,
 };
 use raftyard_node::machine::Checksum;
 use raftyard_runtime::group::SnapshotSource;
@@ -121,6 +122,18 @@ impl PartitionStore for FlawedStore {
 
     fn read(&self, query: Request<'_>) -> io::Result<Bytes> {
         self.respond(query.key, || self.0.read(query))
+    }
+
+    fn scan_pairs(&self, range: &KeyRange, direction: Direction, visit: &mut PairVisitor<'_>) -> io::Result<()> {
+        let mut detected = Vec::new();
+        for key in keys_in(range) {
+            detected.extend(self.touch(key)?.then_some(key));
+        }
+
+        self.0.scan_pairs(range, direction, &mut |key, value| match key {
+            [own] if detected.contains(own) => visit(key, &LEAKED_RESPONSE),
+            _ => is_hidden(key) || visit(key, value),
+        })
     }
 
     fn accepts_concurrent_reads(&self) -> bool {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The size of a write's number.
-const WRITE_BYTES: usize = size_of::<u16>();
+pub(super) const WRITE_BYTES: usize = size_of::<u16>();
 
 #[derive(Debug, Default)]
 pub(super) struct History {

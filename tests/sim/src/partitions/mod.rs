@@ -5,12 +5,14 @@
 
 mod checks;
 mod corruption;
+mod deletions;
 mod executor;
 mod flaws;
 mod history;
 mod lasting;
 mod learners;
 mod life;
+mod ranges;
 mod recovery;
 mod settling;
 mod store;
@@ -56,6 +58,11 @@ pub const PARTITION_CLASSES: &[&str] = &[
     "partition written",
     "partition read",
     "write outcome unknown",
+    "range scanned forwards",
+    "range scanned backwards",
+    "scan ended early",
+    "range deleted",
+    "deletion outcome unknown",
     "split requested",
     "merge requested",
     "operation rejected",
@@ -205,6 +212,7 @@ impl World {
             world.coverage.record("partitions read on followers");
         }
         world.partitions.seed = seed;
+        world.partitions.shared.borrow_mut().has_range_requests = ranges::has_range_requests(seed);
         world.partitions.shared.borrow_mut().victim = has_victim.then(|| world.rng.index(3));
         let story = world.prepare_life(seed);
         world.partitions.store_loss = StoreLoss::choose(seed, story);
@@ -216,10 +224,12 @@ impl World {
     }
 
     pub(crate) fn run_partition_phases(&mut self) -> Result<(), String> {
+        let delay = self.delay_storm()?;
+
         // Without a calm start, many storms would end before the first partition has a leader.
         self.after(Duration::from_millis(600), Event::Fault);
         self.start_callers();
-        self.run(Instant(0).after(STORM))?;
+        self.run(Instant(0).after(delay + STORM))?;
         self.partitions.shared.borrow_mut().is_over = true;
         self.end_storm()?;
         self.correct_installations();
@@ -291,6 +301,7 @@ impl World {
         shared.timed_writes.drain(..).for_each(|(write, now, timeout)| self.deadlines.start(write, now, timeout));
         shared.cancelled_writes.drain(..).for_each(|write| _ = self.deadlines.cancel(&write));
         shared.learners_due.drain(..).for_each(|group| self.add_unwanted_learner(group));
+        shared.resets_due.drain(..).for_each(|nodes| self.reset_between(nodes));
         shared.descriptors.drain(..).try_for_each(|descriptor| self.partitions.ownership.expect(&descriptor))?;
         shared.settled.drain(..).try_for_each(|(node, group)| self.check_has_had(node, group))?;
         shared.violation.take().map_or(Ok(()), Err)

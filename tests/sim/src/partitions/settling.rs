@@ -2,6 +2,7 @@
 
 use super::checks::CATALOG;
 use super::life::Story;
+use super::ranges::DELETABLE_KEYS;
 use super::workload::Task;
 use super::{KEYS, node_spec};
 use crate::world::World;
@@ -47,11 +48,17 @@ impl World {
             return Err(format!("the partition {} starts inside a unit", partition.descriptor.range()));
         }
 
-        for key in 1..=KEYS {
+        for key in (1..=KEYS).chain(DELETABLE_KEYS) {
             let partition = status.partitions.iter().find(|partition| partition.descriptor.range().contains(&[key]));
             let node = partition.expect("the partitions cover all keys").wanted[0].0 as usize - 1;
             let value = self.nodes[node].machines.lock().store.current().pairs().remove(&[key][..]).unwrap_or_default();
-            self.partitions.shared.borrow().history.check(key, &value)?;
+
+            let mut shared = self.partitions.shared.borrow_mut();
+            shared.history.check(key, &value)?;
+            if DELETABLE_KEYS.contains(&key) {
+                let now = shared.deletions.tick();
+                shared.deletions.observe(key, now, &value)?;
+            }
         }
         Ok(status)
     }

@@ -6,7 +6,9 @@ use crate::node::fibers::{Point, pause};
 use bytes::Bytes;
 use raftyard_cluster::simulation::stored_partitions;
 use raftyard_cluster::testing::MemoryStore;
-use raftyard_cluster::{KeyRange, PartitionSink, PartitionStore, RecordChange, Request, Size, WriteBatch};
+use raftyard_cluster::{
+    Direction, KeyRange, PairVisitor, PartitionSink, PartitionStore, RecordChange, Request, Size, WriteBatch,
+};
 use raftyard_node::label::{Label, Provenance};
 use raftyard_node::machine::Checksum;
 use raftyard_runtime::group::SnapshotSource;
@@ -269,7 +271,7 @@ impl PartitionStore for StoreDisk {
 
     fn begin(&self) -> io::Result<Box<dyn WriteBatch + '_>> {
         let write = Write::begin(self);
-        Ok(Box::new(Batch { write, batch: self.current().into_batch(), has_commands: false }))
+        Ok(Box::new(Batch { write, batch: self.current().into_batch(), has_commands: false, has_cleared: false }))
     }
 
     /// Covers only the writes that were committed when it started.
@@ -296,6 +298,13 @@ impl PartitionStore for StoreDisk {
         self.lock().outdated_reads += u64::from(is_outdated);
         let value = if is_outdated { Bytes::from_static(b"moved") } else { self.current().read(query)? };
         pause(Point::AfterView).map(|()| value)
+    }
+
+    fn scan_pairs(&self, range: &KeyRange, direction: Direction, visit: &mut PairVisitor<'_>) -> io::Result<()> {
+        pause(Point::BeforeView)?;
+        self.fail_if_due(Call::Read)?;
+        self.current().scan_pairs(range, direction, visit)?;
+        pause(Point::AfterView)
     }
 
     fn accepts_concurrent_reads(&self) -> bool {
@@ -332,6 +341,7 @@ struct Batch<'a> {
     write: Write<'a>,
     batch: Box<dyn WriteBatch>,
     has_commands: bool,
+    has_cleared: bool,
 }
 
 impl WriteBatch for Batch<'_> {
@@ -343,11 +353,14 @@ impl WriteBatch for Batch<'_> {
     }
 
     fn clear(&mut self, range: &KeyRange) -> io::Result<()> {
+        self.has_cleared = true;
         self.batch.clear(range)
     }
 
     fn commit(self: Box<Self>, records: &[RecordChange]) -> io::Result<()> {
-        let Batch { write, batch, has_commands } = *self;
+        let Batch { write, batch, has_commands, has_cleared } = *self;
+        assert!(!(has_commands && has_cleared), "a batch that clears a range contains a command");
+
         write.commit(if has_commands { Kind::Commands } else { Kind::Records }, records, || batch.commit(records))
     }
 }

@@ -1,5 +1,6 @@
 //! The clients and the operator of each node. They use only the public API, and die with their process.
 
+use super::deletions::Deletions;
 use super::executor::{Clock, Executor};
 use super::history::{History, Started};
 use super::life::Story;
@@ -25,6 +26,10 @@ const JOINT_POLLS_MAX: usize = 600;
 pub(super) struct Shared {
     pub(super) is_over: bool,
     pub(super) history: History,
+    pub(super) has_range_requests: bool,
+    pub(super) deletions: Deletions,
+    /// It is alive while the latest deletion runs.
+    pub(super) latest_deletion: Weak<()>,
     /// The node whose store corrupts its data.
     pub(super) victim: Option<usize>,
     /// The only node that an operator removes during the storm.
@@ -35,6 +40,8 @@ pub(super) struct Shared {
     pub(super) descriptors: Vec<Descriptor>,
     /// The partitions that are being split or merged, and should get a learner now.
     pub(super) learners_due: Vec<GroupId>,
+    /// The pairs of nodes whose connections should break now.
+    pub(super) resets_due: Vec<[NodeId; 2]>,
     pub(super) story: Story,
     /// The true time.
     pub(super) now: Instant,
@@ -81,6 +88,13 @@ pub(super) fn spawn(
     (0..clients).for_each(|_| executor.spawn(task().run_client()));
     executor.spawn(task().run_operator(shape.node_count() as u64, operator_pause_max_micros));
     executor.spawn(task().run_upkeep());
+
+    if shared.borrow().has_range_requests {
+        executor.spawn(task().scan_ranges());
+        executor.spawn(task().delete_ranges());
+        executor.spawn(task().refill_deletable_keys());
+        executor.spawn(task().repartition_deletable_keys());
+    }
 }
 
 impl Shared {
