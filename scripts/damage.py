@@ -1,0 +1,388 @@
+#!/usr/bin/env python3
+"""Damages the store of a real cluster, and checks that no result is wrong.
+
+PROGRAM must have the flags and the protocol of examples/ranges, and must keep its store in DIR/data. Each round starts
+three nodes, and flips a bit in, truncates or deletes one file of one store. It then reads, writes, backs up and moves
+the data in a random order. A node may refuse to open with exit code 1 and an `error:` line, and its store is then
+emptied.
+
+A round fails if a result is wrong, if replicas differ, if a node crashes, or if a step still fails after two minutes.
+Each round has the next seed, which fixes its choices but not its timing. A failed round keeps its directory.
+"""
+
+import argparse
+import base64
+import concurrent.futures
+import contextlib
+import os
+import random
+import re
+import shutil
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+TARGET = Path(__file__).resolve().parent.parent / "target"
+WAIT_MAX_SECONDS = 120
+PAUSE_SECONDS = 0.1
+PARTITIONS = 6
+KEYS_PER_PARTITION = 16
+KEYS = PARTITIONS * KEYS_PER_PARTITION
+# The first and the last bytes of a file usually hold its metadata.
+EDGE_BYTES = 2000
+# A node logs this if a store has returned wrong data without an error.
+DIVERGENCE = re.compile("replica is quarantined.*(differs|disputed)")
+
+
+class Failure(Exception):
+    """The program has behaved wrongly."""
+
+
+class Node:
+    """One process, with its directory and its ports."""
+
+    def __init__(self, program: Path, node_id: int, directory: Path, cleanup: contextlib.ExitStack) -> None:
+        self.program = program
+        self.id = node_id
+        self.directory = directory
+        self.store = directory / "data"
+        self.output = directory.with_suffix(".txt")
+        self.address = f"127.0.0.1:{reserve_port(cleanup)}"
+        self.client_port = reserve_port(cleanup)
+        self.process: subprocess.Popen[bytes] | None = None
+        cleanup.callback(self.kill)
+
+    def start(self, *flags: str) -> None:
+        if refusal := self.try_start(*flags):
+            raise Failure(f"node {self.id} does not start: {refusal}")
+
+    def try_start(self, *flags: str) -> str | None:
+        """Returns the node's error if it refuses to open."""
+        command = [str(self.program), "node", "--exit-with-parent", "--id", str(self.id), "--dir", str(self.directory)]
+        command += ["--listen", self.address, "--clients", f"127.0.0.1:{self.client_port}", *flags]
+        with self.output.open("ab") as output:
+            offset = output.tell()
+            process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=output, stderr=output)
+        self.process = process
+
+        def has_decided() -> bool:
+            return process.poll() is not None or "serves clients" in self.log(offset)
+
+        wait_until(has_decided, lambda: f"node {self.id} neither starts nor exits")
+        refusal = re.search("^error: .+", self.log(offset), re.M)
+        if process.returncode == 1 and refusal:
+            self.kill()
+            return refusal.group()
+
+        self.check_running()
+        return None
+
+    def kill(self) -> None:
+        if self.process:
+            self.process.kill()
+            self.process.communicate()
+            self.process = None
+
+    def shut_down(self) -> None:
+        if self.process:
+            self.process.terminate()
+            self.process.wait(WAIT_MAX_SECONDS)
+            self.kill()
+
+    def check_running(self) -> None:
+        if self.process and self.process.poll() is not None:
+            raise Failure(f"node {self.id} has exited with code {self.process.returncode}")
+
+    def log(self, offset: int = 0) -> str:
+        return self.output.read_bytes()[offset:].decode(errors="replace")
+
+    def send(self, request: str) -> str:
+        try:
+            with socket.create_connection(("127.0.0.1", self.client_port), WAIT_MAX_SECONDS) as connection:
+                connection.sendall(f"{request}\n".encode())
+                reply = connection.makefile("rb").readline().decode(errors="replace")
+        except OSError as error:
+            return f"unknown {error}"
+
+        return reply[:-1] if reply.endswith("\n") else "unknown the connection was closed"
+
+
+def reserve_port(cleanup: contextlib.ExitStack) -> int:
+    """The system gives the port to no other socket, but a node can listen on it because of SO_REUSEADDR."""
+    guard = cleanup.enter_context(socket.socket())
+    guard.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    guard.bind(("127.0.0.1", 0))
+    return int(guard.getsockname()[1])
+
+
+def wait_until(condition: Callable[[], bool], describe: Callable[[], str]) -> None:
+    deadline = time.monotonic() + WAIT_MAX_SECONDS
+    while not condition():
+        if time.monotonic() > deadline:
+            raise Failure(describe())
+        time.sleep(PAUSE_SECONDS)
+
+
+def damage_file(store: Path, choices: random.Random) -> str:
+    """Chooses a kind of file first, so that the only manifest is not hidden among many tables."""
+    kinds: dict[str, list[Path]] = {}
+    for path in sorted(store.rglob("*")):
+        if path.is_file():
+            kinds.setdefault(re.sub(r"\d+", "", str(path.relative_to(store))), []).append(path)
+    if not kinds:
+        raise Failure(f"{store} has no files")
+
+    weights = [1 + sum(path.stat().st_size for path in paths).bit_length() for paths in kinds.values()]
+    path = choices.choice(choices.choices(list(kinds.values()), weights)[0])
+    name = path.relative_to(store)
+    # Preallocated space holds no data.
+    size = len(path.read_bytes().rstrip(b"\0"))
+
+    action = choices.choice(["delete", "truncate", "truncate", "flip", "flip", "flip"])
+    if action == "delete" or size == 0:
+        path.unlink()
+        return f"delete {name}"
+
+    near = choices.randrange(min(size, EDGE_BYTES))
+    offset = choices.choice([near, size - 1 - near, choices.randrange(size), choices.randrange(size)])
+    with path.open("r+b") as file:
+        if action == "truncate":
+            file.truncate(offset)
+        else:
+            flipped = os.pread(file.fileno(), 1, offset)[0] ^ 1 << choices.randrange(8)
+            os.pwrite(file.fileno(), bytes([flipped]), offset)
+    return f"{action} {name} at {offset} of {size}"
+
+
+def key_of(number: int) -> str:
+    return f"key{number:03}"
+
+
+def is_ok(reply: str) -> bool:
+    return reply.startswith("ok")
+
+
+class Round:
+    def __init__(self, args: argparse.Namespace, seed: int, directory: Path, cleanup: contextlib.ExitStack) -> None:
+        self.args = args
+        self.choices = random.Random(seed)
+        self.steps: list[str] = []
+
+        self.nodes = [Node(args.program, number, directory / str(number), cleanup) for number in (1, 2, 3, 4)]
+        self.restored = Node(args.program, 1, directory / "restored", cleanup)
+        self.members = ",".join(node.address for node in self.nodes[:3])
+        self.victim, self.client, self.bystander = self.choices.sample(self.nodes[:3], 3)
+
+        self.pairs: dict[str, str] = {}
+        # After a write with an unknown outcome, a key may also have its old value. Such a key gets no further writes.
+        self.alternatives: dict[str, str | None] = {}
+
+    def run(self) -> None:
+        self.fill()
+        self.damage()
+
+        # Any of these steps can be the first to meet the damage.
+        steps = [self.read, self.write, self.move] + ([] if self.args.no_backup else [self.back_up])
+        self.choices.shuffle(steps)
+        for step in [*steps, self.write, self.read]:
+            self.steps.append(step.__name__.replace("_", " "))
+            step()
+
+        for node in self.nodes:
+            node.check_running()
+            if line := DIVERGENCE.search(node.log()):
+                raise Failure(f"node {node.id} has logged: {line.group()}")
+
+    def fill(self) -> None:
+        """Leaves several versions of the keys in the victim's files. Most engines flush their log at a restart."""
+        for node in self.nodes[:3]:
+            node.start("--initial", self.members)
+        self.wait_for_status("settled .*")
+
+        for partition in range(1, PARTITIONS):
+            self.split(partition)
+        for number in range(KEYS):
+            self.change("put", key_of(number))
+
+        for _ in range(2):
+            self.victim.shut_down()
+            # The victim then receives its partitions again.
+            if self.choices.random() < 0.15:
+                shutil.rmtree(self.victim.store)
+            self.victim.start("--initial", self.members)
+            self.write()
+            self.wait_for_status("settled .*")
+
+    def split(self, partition: int) -> None:
+        def has_split() -> bool:
+            reply = self.client.send(f"split {key_of(partition * KEYS_PER_PARTITION)}")
+            return is_ok(reply) or int(self.call(self.client, "status").split()[2]) > partition
+
+        wait_until(has_split, lambda: "a partition does not split")
+
+    def damage(self) -> None:
+        state = self.choices.choice(["running", "running", "killed", "shut down"])
+        self.steps.append(f"node {self.victim.id} {state}")
+        if state == "killed":
+            self.victim.kill()
+        elif state == "shut down":
+            self.victim.shut_down()
+
+        def has_damaged() -> bool:
+            # A running engine may delete the chosen file.
+            with contextlib.suppress(FileNotFoundError):
+                self.steps.append(damage_file(self.victim.store, self.choices))
+                return True
+            return False
+
+        wait_until(has_damaged, lambda: "no file lasts long enough to be damaged")
+
+        # An engine reads some files only when it opens, and its cache can hide the damage of other files.
+        if state != "running" or self.choices.random() < 0.5:
+            self.restart_victim()
+
+    def restart_victim(self) -> None:
+        self.victim.check_running()
+        self.victim.kill()
+        if self.victim.try_start("--initial", self.members):
+            self.steps.append("rejected and emptied")
+            shutil.rmtree(self.victim.store)
+            self.victim.start("--initial", self.members)
+        else:
+            self.steps.append("restarted")
+
+    def read(self) -> None:
+        self.check_scan(self.client)
+        for key in map(key_of, range(KEYS)):
+            reply = self.call(self.client, f"get {key}", lambda reply: is_ok(reply) or "key does not exist" in reply)
+            self.check_value(key, reply[3:] if is_ok(reply) else None)
+
+    def write(self) -> None:
+        """An append reads the old value on every replica, and shows a lost or repeated command."""
+        for first in range(0, KEYS, KEYS_PER_PARTITION):
+            for verb in ("put", "append", "append", "delete"):
+                self.change(verb, key_of(first + self.choices.randrange(KEYS_PER_PARTITION)))
+
+            # The outcomes above may all be unknown, so require one acknowledged write. This key never has a value.
+            self.call(self.client, f"delete {key_of(first)}-probe")
+
+    def back_up(self) -> None:
+        self.call(self.client, "backup")
+        self.restored.start("--initial", self.restored.address)
+        shutil.move(self.client.directory / "backup", self.restored.directory)
+
+        self.call(self.restored, "restore", lambda reply: is_ok(reply) or "already" in reply)
+        self.check_scan(self.restored)
+        self.restored.kill()
+
+    def move(self) -> None:
+        """Replaces the damaged node or a sound node. The second case must not spread the damage."""
+        leaving = self.choices.choice([self.victim, self.bystander, self.bystander])
+        self.steps[-1] += f" from node {leaving.id}"
+
+        added = self.nodes[3]
+        added.start("--join", self.members)
+        self.call(self.client, f"add {added.id} {added.address}")
+        self.call(self.client, f"remove {leaving.id}")
+
+        remaining = "".join(rf" {node.id}:\d+" for node in self.nodes if node is not leaving)
+        self.wait_for_status(rf"\w+ \d+{remaining}( \(.*)?")
+        leaving.check_running()
+        leaving.kill()
+
+    def change(self, verb: str, key: str) -> None:
+        length = {"put": (self.args.mib << 20) // KEYS, "append": 8, "delete": 0}[verb]
+        value = base64.b64encode(self.choices.randbytes(length)).decode()[:length]
+        if key in self.alternatives:
+            return
+
+        reply = self.call(self.client, f"{verb} {key} {value}", lambda reply: not reply.startswith("error"))
+        if not is_ok(reply):
+            self.alternatives[key] = self.pairs.get(key)
+
+        old = self.pairs.pop(key, "")
+        if verb != "delete":
+            self.pairs[key] = old + value if verb == "append" else value
+
+    def check_scan(self, node: Node) -> None:
+        text = self.call(node, f"scan {2 * KEYS}")[3:]
+        scanned = [pair.partition("=") for pair in text.split("\t") if pair]
+        found = {key: value for key, _, value in scanned}
+        if [key for key, _, _ in scanned] != sorted(found):
+            raise Failure("a scan has repeated or reordered keys")
+
+        for key in found.keys() | self.pairs.keys():
+            self.check_value(key, found.get(key))
+
+    def check_value(self, key: str, found: str | None) -> None:
+        expected = self.pairs.get(key)
+        if found not in (expected, self.alternatives.get(key, expected)):
+            raise Failure(f"{key} is wrong: it ends with {str(found)[-30:]}, and should end with {str(expected)[-30:]}")
+
+    def wait_for_status(self, pattern: str) -> None:
+        self.call(self.client, "status", lambda reply: re.fullmatch(f"ok {pattern}", reply) is not None)
+
+    def call(self, node: Node, request: str, is_final: Callable[[str], bool] = is_ok) -> str:
+        """Repeats a request until its reply is final."""
+        reply = ""
+
+        def attempt() -> bool:
+            nonlocal reply
+            for other in [*self.nodes, self.restored]:
+                other.check_running()
+
+            reply = node.send(request)
+            if "the requests are" in reply:
+                raise Failure(f"the program does not know the request `{request[:30]}`; see --help")
+            return is_final(reply)
+
+        wait_until(attempt, lambda: f"`{request[:30]}` still returns: {reply[:300]}")
+        return reply
+
+
+def run_round(args: argparse.Namespace, seed: int) -> bool:
+    directory = Path(tempfile.mkdtemp(prefix=f"damage-{seed}-", dir=args.dir))
+    with contextlib.ExitStack() as cleanup:
+        current = Round(args, seed, directory, cleanup)
+        try:
+            current.run()
+        except (Failure, subprocess.TimeoutExpired) as failure:
+            print(f"seed {seed}: {'; '.join(current.steps)}; FAILED: {failure}; see {directory}", flush=True)
+            return False
+
+    print(f"seed {seed}: {'; '.join(current.steps)}", flush=True)
+    shutil.rmtree(directory)
+    return True
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("program", metavar="PROGRAM", type=lambda path: Path(path).resolve())
+    parser.add_argument("--rounds", type=int, default=200, help="default: 200")
+    parser.add_argument("--seed", type=int, default=1, help="the seed of the first round (default: 1)")
+    parser.add_argument("--jobs", type=int, default=4, help="the number of concurrent rounds (default: 4)")
+    parser.add_argument("--mib", type=int, default=2, help="the size of the data, from 1 to 90 (default: 2)")
+    parser.add_argument("--dir", type=Path, default=TARGET, help="a directory on a disk (default: target)")
+    parser.add_argument("--no-backup", action="store_true", help="for a program without `backup` and `restore`")
+
+    args = parser.parse_args()
+    if not shutil.which(args.program):
+        parser.error(f"{args.program} is not an executable file")
+    if args.rounds < 1 or args.jobs < 1 or not 1 <= args.mib <= 90:
+        parser.error("--rounds and --jobs must be at least 1, and --mib must be from 1 to 90")
+
+    args.dir.mkdir(parents=True, exist_ok=True)
+    with concurrent.futures.ThreadPoolExecutor(args.jobs) as pool:
+        results = list(pool.map(lambda seed: run_round(args, seed), range(args.seed, args.seed + args.rounds)))
+
+    if not all(results):
+        sys.exit(f"{results.count(False)} of {args.rounds} rounds have failed")
+    print(f"all {args.rounds} rounds have passed")
+
+
+if __name__ == "__main__":
+    main()
