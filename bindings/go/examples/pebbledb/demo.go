@@ -5,16 +5,17 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"os"
 	"path/filepath"
 	"strings"
 	"time"
 
 	"raftyard"
-	"raftyard/internal/loopback"
 )
 
 const (
+	demoNodes      = 4
 	demoKeys       = 250
 	demoWriters    = 32
 	demoValueBytes = 2000
@@ -32,10 +33,10 @@ type demo struct {
 }
 
 // runDemo keeps its data in a temporary subdirectory of parent.
-func runDemo(ctx context.Context, parent string, out io.Writer) error {
+func runDemo(ctx context.Context, parent string, reserve func(count int) ([]string, error), out io.Writer) error {
 	ctx, cancel := context.WithTimeout(ctx, demoTimeout)
 	defer cancel()
-	addresses, err := loopback.Addresses(4)
+	addresses, err := reserve(demoNodes)
 	if err != nil {
 		return err
 	}
@@ -48,6 +49,20 @@ func runDemo(ctx context.Context, parent string, out io.Writer) error {
 		err = errors.Join(err, n.close())
 	}
 	return errors.Join(err, os.RemoveAll(d.dir))
+}
+
+// freeAddresses lets the system choose loopback ports.
+func freeAddresses(count int) (addresses []string, err error) {
+	for len(addresses) < count {
+		listener, err := net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
+			return nil, err
+		}
+		defer listener.Close()
+
+		addresses = append(addresses, listener.Addr().String())
+	}
+	return addresses, nil
 }
 
 func (d *demo) run(ctx context.Context, out io.Writer) error {

@@ -3,8 +3,8 @@ module raftyard/examples/pebbledb
 go 1.21
 
 require (
-	github.com/cockroachdb/pebble v1.1.5
 	raftyard v0.0.0
+	raftyard/pebblestore v0.0.0
 )
 
 require (
@@ -13,6 +13,7 @@ require (
 	github.com/cockroachdb/errors v1.11.3 // indirect
 	github.com/cockroachdb/fifo v0.0.0-20240606204812-0bbfbd93a7ce // indirect
 	github.com/cockroachdb/logtags v0.0.0-20230118201751-21c54148d20b // indirect
+	github.com/cockroachdb/pebble v1.1.5 // indirect
 	github.com/cockroachdb/redact v1.1.5 // indirect
 	github.com/cockroachdb/tokenbucket v0.0.0-20230807174530-cc333fc44b06 // indirect
 	github.com/getsentry/sentry-go v0.27.0 // indirect
@@ -39,3 +40,5 @@ require (
 require github.com/DataDog/zstd v1.5.0 // indirect
 
 replace raftyard => ../..
+
+replace raftyard/pebblestore => ../../pebblestore

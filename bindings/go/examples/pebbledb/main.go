@@ -7,9 +7,10 @@
 // With the zstd development package installed, "-tags external_libzstd" shortens the first build.
 //
 // A client sends one request per line, such as "put pear green" or "scan 10". Each reply is one line that starts with
-// "ok", "error" or "unknown". The last means that the request may have taken effect, or still may.
+// "ok", "error" or "unknown". The last means that the request may have taken effect, or still may. The request
+// "backup" writes the file "backup" in the node's directory, and "restore" loads that file into a new cluster.
 //
-// To build your own database, start with commands.go. The files store.go and snapshots.go work for any commands.
+// To build your own database, start with commands.go. The module raftyard/pebblestore does the rest.
 package main
 
 import (
@@ -39,7 +40,7 @@ func main() {
 func run(ctx context.Context, arguments []string) error {
 	if len(arguments) == 0 {
 		// The system's temporary directory is often in memory, where a log would not be durable.
-		return runDemo(ctx, ".", os.Stdout)
+		return runDemo(ctx, ".", freeAddresses, os.Stdout)
 	}
 	if arguments[0] != "node" {
 		return errors.New(`the command is unknown; pass no arguments for a demonstration, or "node --help"`)

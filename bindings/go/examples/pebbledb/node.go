@@ -1,12 +1,12 @@
 package main
 
 import (
-	"errors"
 	"maps"
 	"path/filepath"
 	"time"
 
 	"raftyard"
+	"raftyard/pebblestore"
 )
 
 // How long a node that closes waits for other nodes to take over its leaders.
@@ -14,35 +14,26 @@ const handoverTimeout = 5 * time.Second
 
 // A node is a running member of the database.
 type node struct {
-	cluster *raftyard.Cluster
-	store   *store
+	cluster *pebblestore.Node
+	// The path is fixed, so that a client cannot read or overwrite other files.
+	backupPath string
 }
 
 // openNode keeps the log and the database in subdirectories of config.Dir.
 func openNode(config raftyard.Config) (*node, error) {
-	store, err := openStore(filepath.Join(config.Dir, "data"), nil)
+	options := raftyard.Options{"segment_bytes": "16MiB", "policy_interval": "500ms"}
+	maps.Copy(options, config.Options)
+	config.Options = options
+
+	cluster, err := pebblestore.OpenCluster(config, pebblestore.Options{Apply: applyCommand, Query: serveQuery})
 	if err != nil {
 		return nil, err
 	}
-	options := raftyard.Options{"segment_bytes": "16MiB", "policy_interval": "500ms"}
-	maps.Copy(options, config.Options)
-	config.Dir, config.Options, config.ConcurrentBatches = filepath.Join(config.Dir, "log"), options, true
-	// Pebble copies the keys and the values into its batch.
-	config.ReuseBuffers = true
-	cluster, err := raftyard.OpenCluster(config, store)
-	if err != nil {
-		return nil, errors.Join(err, store.db.Close())
-	}
-	return &node{cluster, store}, nil
+	return &node{cluster, filepath.Join(config.Dir, "backup")}, nil
 }
 
 func (n *node) close() error {
-	err := n.cluster.CloseGracefully(handoverTimeout)
-	if errors.Is(err, raftyard.ErrEngineTimedOut) {
-		// A callback is still using the database.
-		return err
-	}
-	return errors.Join(err, n.store.db.Close())
+	return n.cluster.CloseGracefully(handoverTimeout)
 }
 
 // numbered gives the addresses the ids 1, 2, 3 and so on.

@@ -13,7 +13,8 @@ import (
 func TestTheDemonstrationSplitsAndSpreadsOverAFourthNode(t *testing.T) {
 	t.Parallel()
 	var out strings.Builder
-	if err := runDemo(context.Background(), t.TempDir(), &out); err != nil || !strings.Contains(out.String(), "keys in order") {
+	err := runDemo(context.Background(), t.TempDir(), loopback.Addresses, &out)
+	if err != nil || !strings.Contains(out.String(), "keys in order") {
 		t.Fatal(err, "\n", out.String())
 	}
 }

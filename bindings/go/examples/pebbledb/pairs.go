@@ -6,7 +6,7 @@ import (
 	"io"
 )
 
-// appendPair encodes a pair for a snapshot or a response: both lengths, the key and the value.
+// appendPair encodes a pair for a response: both lengths, the key and the value.
 func appendPair(encoded, key, value []byte) []byte {
 	encoded = binary.BigEndian.AppendUint32(encoded, uint32(len(key)))
 	encoded = binary.BigEndian.AppendUint32(encoded, uint32(len(value)))

@@ -14,7 +14,7 @@ import (
 )
 
 var errUsage = errors.New("the requests are: put KEY VALUE, append KEY VALUE, delete KEY, get KEY, scan [KEY] COUNT, " +
-	"split KEY, merge KEY, add NODE ADDRESS, remove NODE, status")
+	"split KEY, merge KEY, add NODE ADDRESS, remove NODE, status, backup, restore")
 
 // execute performs a client's request. Any node accepts any request, because Raftyard routes it by its key.
 func (n *node) execute(ctx context.Context, line string) (string, error) {
@@ -24,6 +24,12 @@ func (n *node) execute(ctx context.Context, line string) (string, error) {
 	case verb == "status" && key == "":
 		status, err := n.cluster.Status(ctx)
 		return describe(status), err
+	case verb == "backup" && key == "":
+		_, err := n.cluster.Backup(ctx, n.backupPath)
+		return "", err
+	case verb == "restore" && key == "":
+		_, err := n.cluster.Restore(ctx, n.backupPath)
+		return "", err
 	case key == "":
 		return "", errUsage
 	case len(key) > keyBytesMax:

@@ -1,0 +1,202 @@
+package pebblestore
+
+import (
+	"bytes"
+	"errors"
+	"io/fs"
+	"sync"
+	"sync/atomic"
+
+	"github.com/cockroachdb/pebble"
+	"github.com/cockroachdb/pebble/vfs"
+
+	"raftyard"
+)
+
+// A database is Pebble on three filesystem wrappers, which handle a full disk, lost logs and corrupt tables.
+type database struct {
+	*pebble.DB
+	dir      string
+	settings *pebble.Options
+	// disk is the filesystem without the wrappers.
+	disk     vfs.FS
+	fullDisk *fullDiskFS
+	tables   *tableFS
+
+	// Each query holds a read lock, so that a repair can wait for the queries that may still see deleted data.
+	queries sync.RWMutex
+	// ingested covers the ingestions that may still be queued behind a memtable, where Pebble's estimates miss them.
+	ingested          atomic.Pointer[span]
+	backgroundWarning warning
+}
+
+func openDatabase(dir string, tune func(*pebble.Options)) (*database, error) {
+	settings := DefaultPebbleOptions()
+	if tune != nil {
+		tune(settings)
+	}
+	if err := checkSettings(settings.EnsureDefaults()); err != nil {
+		return nil, err
+	}
+
+	if settings.Cache == nil {
+		settings.Cache = pebble.NewCache(cacheBytes)
+		defer settings.Cache.Unref()
+	}
+
+	err := createDirectory(settings.FS, dir)
+	if err != nil {
+		return nil, err
+	}
+	if settings.Lock, err = pebble.LockDirectory(dir, settings.FS); err != nil {
+		return nil, err
+	}
+
+	d := &database{dir: dir, settings: settings, disk: settings.FS, fullDisk: newFullDiskFS(settings.FS)}
+	d.ingested.Store(new(span))
+	if err := d.recover(); err != nil {
+		return nil, errors.Join(classifyRecovery(err), settings.Lock.Close())
+	}
+	return d, nil
+}
+
+func (d *database) recover() error {
+	marked, err := openMarkerFS(d.fullDisk, d.dir)
+	if err != nil {
+		return err
+	}
+
+	d.tables = &tableFS{FS: marked}
+	d.settings.FS = d.tables
+	d.settings.Cleaner = deletingCleaner{}
+	d.settings.AddEventListener(pebble.EventListener{BackgroundError: d.handleBackgroundError})
+
+	d.DB, err = pebble.Open(d.dir, d.settings)
+	return err
+}
+
+// handleBackgroundError must not block, because Pebble holds its mutex.
+func (d *database) handleBackgroundError(err error) {
+	d.tables.mustPause.Store(true)
+	if !d.fullDisk.report(err) {
+		d.backgroundWarning.log("a background task of the store has failed, and will be repeated", err)
+	}
+}
+
+func (d *database) close() error {
+	return errors.Join(classify(d.Close()), d.settings.Lock.Close())
+}
+
+func (d *database) sync() error {
+	return classify(d.LogData(nil, pebble.Sync))
+}
+
+// ingest adds tables atomically. An ingestion is durable at once, so the earlier batches must become durable first.
+func (d *database) ingest(paths []string, keys span) error {
+	if err := d.sync(); err != nil {
+		return err
+	}
+	if err := d.Ingest(paths); err != nil {
+		return classify(err)
+	}
+
+	for {
+		old := d.ingested.Load()
+		if hull := old.hull(keys); d.ingested.CompareAndSwap(old, &hull) {
+			return nil
+		}
+	}
+}
+
+func (d *database) mayHaveQueuedTables(keys span) bool {
+	return !d.ingested.Load().intersection(keys).isEmpty()
+}
+
+// flushIngestions makes the ingested tables of a span visible to Pebble's estimates.
+func (d *database) flushIngestions(keys span) error {
+	ingested := d.ingested.Load()
+	if !d.mayHaveQueuedTables(keys) {
+		return nil
+	}
+
+	defer d.ingested.CompareAndSwap(ingested, new(span))
+	return classify(d.Flush())
+}
+
+// diskBytes estimates the size of a span in the tables, including its deleted pairs.
+func (d *database) diskBytes(keys span) (uint64, error) {
+	if keys.isEmpty() {
+		return 0, nil
+	}
+
+	size, err := d.EstimateDiskUsage(keys.start, keys.end)
+	return size, classify(err)
+}
+
+// newCursor captures the reader's current state. The cursor's close reports any error.
+func (d *database) newCursor(reader pebble.Reader, options *pebble.IterOptions, direction raftyard.Direction) *cursor {
+	c := &cursor{db: d, keys: span{options.LowerBound, options.UpperBound}, direction: direction}
+	c.checkedEpoch = d.tables.faults.epoch.Load()
+	if !c.keys.isEmpty() {
+		c.iterator, c.err = reader.NewIter(options)
+	}
+	return c
+}
+
+// scan passes keys without their prefix to visit.
+func (d *database) scan(reader pebble.Reader, keys span, direction raftyard.Direction, visit visitor) error {
+	pairs := d.newCursor(reader, keys.options(), direction)
+	// The visitor may panic.
+	defer pairs.close()
+
+	for pairs.advance() && visit(userKey(pairs.key), pairs.value) {
+	}
+	return pairs.close()
+}
+
+// firstKey returns the stored key at which a scan starts, or nil if the span has no pairs.
+func (d *database) firstKey(keys span, direction raftyard.Direction) (key []byte, err error) {
+	pairs := d.newCursor(d, keys.options(), direction)
+	if pairs.advance() {
+		key = bytes.Clone(pairs.key)
+	}
+	return key, pairs.close()
+}
+
+// readCorruptParts reads the parts of a span that have known corruption. Otherwise, corruption that only a compaction
+// has found would not reach the cluster.
+func (d *database) readCorruptParts(keys span) error {
+	for _, fault := range d.tables.faults.list() {
+		if !errors.Is(fault.err, raftyard.ErrStoreCorrupt) {
+			continue
+		}
+		if err := d.scan(d, keys.intersection(fault.keys(d)), raftyard.Forward, visitAll); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// createDirectory creates a directory and its parents durably. Pebble does not fsync the parents.
+func createDirectory(disk vfs.FS, dir string) error {
+	parent := disk.PathDir(disk.PathJoin(dir))
+	if _, err := disk.Stat(dir); !errors.Is(err, fs.ErrNotExist) || parent == dir {
+		return err
+	}
+
+	if err := createDirectory(disk, parent); err != nil {
+		return err
+	}
+	if err := disk.MkdirAll(dir, 0o755); err != nil {
+		return err
+	}
+	return syncDirectory(disk, parent)
+}
+
+func syncDirectory(disk vfs.FS, dir string) error {
+	file, err := disk.OpenDir(dir)
+	if err != nil {
+		return err
+	}
+	return errors.Join(file.Sync(), file.Close())
+}

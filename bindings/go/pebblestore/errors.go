@@ -1,0 +1,70 @@
+package pebblestore
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"strings"
+	"syscall"
+
+	"github.com/cockroachdb/pebble"
+
+	"raftyard"
+)
+
+// PairBytesMax is the maximum size of a key and its value together.
+const PairBytesMax = 64 << 20
+
+// These errors are the same on all replicas, and the failed call has changed nothing. A command should report them in
+// its response, because returning them would stop every replica.
+var (
+	ErrOutsidePartition = errors.New("the key is outside the request's partition; check it with Range.Contains first")
+	ErrTooLarge         = fmt.Errorf("a key and its value can have at most %d bytes; split the value", PairBytesMax)
+)
+
+// classify adds the kind to an error of Pebble, so that the cluster replaces a corrupt replica at once.
+//
+// Pebble returns a plain io.EOF for a truncated table. That error must never reach the reader of a snapshot, which
+// would mistake it for the end of the data.
+func classify(err error) error {
+	if err == nil || errors.As(err, new(raftyard.StoreErrorKind)) {
+		return err
+	}
+
+	isTruncated := errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
+	switch {
+	case pebble.IsCorruptionError(err), isTruncated, errors.Is(err, fs.ErrNotExist):
+		return corruptf("%v", err)
+	case isDiskFull(err):
+		return fmt.Errorf("%w: %v", raftyard.ErrStoreNoSpace, err)
+	}
+	return err
+}
+
+func corruptf(format string, arguments ...any) error {
+	return fmt.Errorf("%w: %s", raftyard.ErrStoreCorrupt, fmt.Sprintf(format, arguments...))
+}
+
+func isDiskFull(err error) bool {
+	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
+}
+
+func explainOpenError(dir string, err error) error {
+	switch err = classify(err); {
+	case errors.Is(err, syscall.EAGAIN):
+		err = errors.New("another process uses it; stop that process, or choose another directory")
+	case errors.Is(err, raftyard.ErrStoreCorrupt):
+		err = fmt.Errorf("%w; if other nodes have the data, empty this directory and keep the node's log", err)
+	}
+	return fmt.Errorf("cannot open the database in %s: %w", dir, err)
+}
+
+// classifyRecovery classifies an error of Pebble's recovery. Pebble has no kind for an invalid manifest or for a table
+// of the wrong size, so every error that does not come from the filesystem counts as corruption.
+func classifyRecovery(err error) error {
+	if errors.As(err, new(syscall.Errno)) || errors.Is(err, raftyard.ErrStoreCorrupt) {
+		return err
+	}
+	return corruptf("%s", strings.Join(strings.Fields(err.Error()), " "))
+}

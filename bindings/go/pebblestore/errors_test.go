@@ -1,0 +1,198 @@
+package pebblestore
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/cockroachdb/pebble"
+	"github.com/cockroachdb/pebble/vfs"
+
+	"raftyard"
+)
+
+const (
+	tableCount   = 4
+	keysPerTable = 12
+)
+
+func TestADamagedTableIsReportedAndNeverEndsTheData(t *testing.T) {
+	damages := map[string]func(table []byte, offset int) []byte{
+		"flip":     func(table []byte, offset int) []byte { table[offset] ^= 1; return table },
+		"truncate": func(table []byte, offset int) []byte { return table[:offset] },
+	}
+	reads := map[string]func(*Store) (string, error){"snapshot": readSnapshot, "scan": readScan, "get": readEachKey}
+
+	dir := t.TempDir()
+	writeTables(dir)
+
+	// outcome damages a table before or after Pebble has read its index.
+	outcome := func(read func(*Store) (string, error), isWarm bool, damage func()) (string, error) {
+		cache := pebble.NewCache(0)
+		defer cache.Unref()
+		s := must(Open(dir, onDisk(vfs.Default, func(options *pebble.Options) {
+			options.ReadOnly = true
+			options.Cache = cache
+		})))
+		defer s.Close()
+
+		if isWarm {
+			must(readScan(s))
+		}
+		damage()
+		return read(s)
+	}
+
+	for readName, read := range reads {
+		want := must(outcome(read, false, func() {}))
+
+		for _, path := range must(filepath.Glob(filepath.Join(dir, "*.sst"))) {
+			intact := must(os.ReadFile(path))
+
+			for name, damage := range damages {
+				for offset := 0; offset < len(intact); offset += 151 {
+					damaged := damage(must(os.ReadFile(path)), offset)
+					got, err := outcome(read, offset%2 == 0, func() { check(os.WriteFile(path, damaged, 0o600)) })
+					check(os.WriteFile(path, intact, 0o600))
+
+					isReported := errors.Is(err, raftyard.ErrStoreCorrupt) && strings.HasPrefix(want, got)
+					if !isReported && (err != nil || got != want) {
+						t.Errorf("%s after %s at %d of %s: %d of %d bytes, and the error %v",
+							readName, name, offset, filepath.Base(path), len(got), len(want), err)
+					}
+				}
+			}
+		}
+	}
+}
+
+func TestClearingItsRangeRemovesACorruptBlock(t *testing.T) {
+	// The lengths cover each padding of the empty block.
+	for length := valueBytes - 3; length <= valueBytes; length++ {
+		dir := t.TempDir()
+		s := must(Open(dir, onDisk(vfs.Default, withoutCompactions)))
+		fill(s, 0, 30, []byte("overwritten"))
+		check(s.db.Flush())
+		fill(s, 0, 30, noise[:length])
+		check(s.db.Flush())
+
+		path := lastMatch(dir, "*.sst")
+		table := must(os.ReadFile(path))
+		table[15*valueBytes+valueBytes/2] ^= 1
+		check(os.WriteFile(path, table, 0o600))
+
+		compact := func() error { return s.db.Compact(allKeys.start, allKeys.end, false) }
+		expectError(t, compact(), raftyard.ErrStoreCorrupt)
+
+		// While the block has a live pair, it must stay corrupt.
+		check(repair(s.db, s.db.tables.faults.list()[0]))
+		_, _, err := s.Measure(between(10, 20))
+		expectError(t, err, raftyard.ErrStoreCorrupt)
+
+		b := newBatch(s)
+		_, err = b.Apply(raftyard.Request{Key: numbered(15)})
+		expectError(t, errors.Join(err, b.Close()), raftyard.ErrStoreCorrupt)
+
+		clearRange(s, between(10, 20))
+		eventually(t, "compactions work", func() bool { return compact() == nil })
+
+		size, _, err := s.Measure(everything)
+		expect(t, fmt.Sprint(size, err), fmt.Sprint(20*(len(numbered(0))+length), nil))
+		check(s.Close())
+	}
+}
+
+func TestAStoreThatHasLostSyncedBytesDoesNotOpen(t *testing.T) {
+	shorten := func(path string) error { return os.Truncate(path, must(os.Stat(path)).Size()-20) }
+	flip := func(path string) error {
+		data := must(os.ReadFile(path))
+		data[len(data)-20] ^= 1
+		return os.WriteFile(path, data, 0o600)
+	}
+
+	for pattern, damages := range map[string][]func(string) error{
+		"*.log":             {os.Remove, shorten, flip},
+		"MANIFEST-*":        {os.Remove, shorten, flip},
+		"*.sst":             {os.Remove, shorten},
+		"marker.manifest.*": {os.Remove},
+		"marker.format*":    {os.Remove},
+	} {
+		for index, damage := range damages {
+			dir := t.TempDir()
+			s := must(Open(dir, onDisk(vfs.Default)))
+			appendAll(s, nil, "flushed=1")
+			check(s.db.Flush())
+			appendAll(s, nil, "logged=2")
+			check(s.Close())
+
+			check(damage(lastMatch(dir, pattern)))
+			if _, err := Open(dir, onDisk(vfs.Default)); !errors.Is(err, raftyard.ErrStoreCorrupt) {
+				t.Errorf("damage %d of %s: %v", index, pattern, err)
+			}
+		}
+	}
+}
+
+func TestATableThatDisappearsDoesNotEndTheProcess(t *testing.T) {
+	dir := t.TempDir()
+	writeTables(dir)
+	s := must(Open(dir, onDisk(vfs.Default, func(options *pebble.Options) { options.ReadOnly = true })))
+	defer s.Close()
+
+	check(os.Remove(lastMatch(dir, "*.sst")))
+	_, err := readScan(s)
+	expectError(t, err, raftyard.ErrStoreCorrupt)
+}
+
+func lastMatch(dir, pattern string) string {
+	paths := must(filepath.Glob(filepath.Join(dir, pattern)))
+	return paths[len(paths)-1]
+}
+
+// writeTables writes adjacent tables with several blocks each, and a last table that overwrites some of their keys.
+func writeTables(dir string) {
+	levels := []pebble.LevelOptions{{BlockSize: 256, Compression: pebble.NoCompression}}
+	s := must(Open(dir, onDisk(vfs.Default, withoutCompactions, func(options *pebble.Options) { options.Levels = levels })))
+
+	for table := 0; table < tableCount; table++ {
+		for i := 0; i < keysPerTable; i++ {
+			key := table*keysPerTable + i
+			if table == tableCount-1 {
+				key = i * table
+			}
+			appendAll(s, nil, fmt.Sprintf("%03d=%s", key, strings.Repeat("v", 50)))
+		}
+
+		// Pebble takes other paths in a table that has a range deletion, or that extends beyond the iterator's bounds.
+		if table >= tableCount-2 {
+			check(s.db.DeleteRange([]byte("\x00030a"), []byte("\x00030b"), pebble.NoSync))
+			appendAll(s, []raftyard.Record{record("position")})
+		}
+		check(s.db.Flush())
+	}
+	check(s.Close())
+}
+
+func readScan(s *Store) (string, error) {
+	var data []byte
+	err := s.ScanPairs(everything, raftyard.Forward, func(key, value []byte) bool {
+		data = appendPair(data, key, value)
+		return true
+	})
+	return string(data), err
+}
+
+func readEachKey(s *Store) (string, error) {
+	var all []byte
+	for key := 0; key < tableCount*keysPerTable; key++ {
+		value, err := s.Read(raftyard.Request{Key: fmt.Appendf(nil, "%03d", key)})
+		if err != nil {
+			return "", err
+		}
+		all = appendPair(all, nil, value)
+	}
+	return string(all), nil
+}
