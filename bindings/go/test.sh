@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Lints and tests every Go module, and runs the program of docs/library/go.md. bindings/test.sh prepares the environment.
+# Lints and tests every Go module, and runs the programs of docs/library/go.md. bindings/test.sh prepares the environment.
 set -euo pipefail
 cd "$(dirname "$0")"
 
@@ -47,13 +47,31 @@ for directory in "${modules[@]}"; do
     )
 done
 
-# Follow the page in a separate module, with vendoring and the static library.
-cd "$work"
-awk '/^```/ { is_go = /go$/; next } is_go' "$module/../../docs/library/go.md" >main.go
-# The page has fixed ports, so each run of this script uses its own loopback address.
-sed -i "s/127\.0\.0\.1:/127.$((1 + $$ / 65536)).$(($$ / 256 % 256)).$(($$ % 256)):/g" main.go
-go mod init example 2>/dev/null
-go mod edit -require raftyard@v0.0.0 -replace "raftyard=$module"
+# Creates a separate module for the page's program with the given number, and enters it.
+enter_page_program() {
+    mkdir "$work/$1"
+    cd "$work/$1"
+    awk -v wanted="$1" '/^```/ { is_go = /go$/; number += is_go; next } is_go && number == wanted' \
+        "$module/../../docs/library/go.md" >main.go
+    # The page has fixed ports, so each run of this script uses its own loopback address.
+    sed -i "s/127\.0\.0\.1:/127.$((1 + $$ / 65536)).$(($$ / 256 % 256)).$(($$ % 256)):/g" main.go
+    go mod init example 2>/dev/null
+    go mod edit -require raftyard@v0.0.0 -replace "raftyard=$module"
+}
+
+# The first program shares the build of Pebble above. The store's checksums save queries to the checksum database.
+enter_page_program 1
+go mod edit -require raftyard/pebblestore@v0.0.0 -replace "raftyard/pebblestore=$module/pebblestore"
+cp "$module/pebblestore/go.sum" .
+# A loaded host must not make its requests time out.
+sed -i 's/Peers: peers}/Peers: peers, Options: raftyard.Options{"request_timeout": "3m"}}/' main.go
+go build -mod=mod
+lint
+output=$(./example && ./example)
+diff <(printf 'be: 2\nbe: 4\n') - <<<"$output"
+
+# The second program tests vendoring and the static library.
+enter_page_program 2
 lint
 go mod vendor
 go build -tags raftyard_static
