@@ -14,6 +14,7 @@ import argparse
 import base64
 import concurrent.futures
 import contextlib
+import io
 import os
 import random
 import re
@@ -54,6 +55,7 @@ class Node:
         self.address = f"127.0.0.1:{reserve_port(cleanup)}"
         self.client_port = reserve_port(cleanup)
         self.process: subprocess.Popen[bytes] | None = None
+        self.connection: io.BufferedRWPair | None = None
         cleanup.callback(self.kill)
 
     def start(self, *flags: str) -> None:
@@ -82,6 +84,7 @@ class Node:
         return None
 
     def kill(self) -> None:
+        self.connection = None
         if self.process:
             self.process.kill()
             self.process.communicate()
@@ -102,13 +105,19 @@ class Node:
 
     def send(self, request: str) -> str:
         try:
-            with socket.create_connection(("127.0.0.1", self.client_port), WAIT_MAX_SECONDS) as connection:
-                connection.sendall(f"{request}\n".encode())
-                reply = connection.makefile("rb").readline().decode(errors="replace")
-        except OSError as error:
-            return f"unknown {error}"
+            if not self.connection:
+                with socket.create_connection(("127.0.0.1", self.client_port), WAIT_MAX_SECONDS) as link:
+                    self.connection = link.makefile("rwb")
 
-        return reply[:-1] if reply.endswith("\n") else "unknown the connection was closed"
+            self.connection.write(f"{request}\n".encode())
+            self.connection.flush()
+            reply = self.connection.readline().decode(errors="replace")
+            if not reply.endswith("\n"):
+                raise ConnectionError("the connection was closed")
+            return reply[:-1]
+        except OSError as error:
+            self.connection = None
+            return f"unknown {error}"
 
 
 def reserve_port(cleanup: contextlib.ExitStack) -> int:
@@ -136,7 +145,7 @@ def damage_file(store: Path, choices: random.Random) -> str:
     if not kinds:
         raise Failure(f"{store} has no files")
 
-    weights = [1 + sum(path.stat().st_size for path in paths).bit_length() for paths in kinds.values()]
+    weights = [1 + sum(path.stat().st_size for path in paths) ** 0.3 for paths in kinds.values()]
     path = choices.choice(choices.choices(list(kinds.values()), weights)[0])
     name = path.relative_to(store)
     # Preallocated space holds no data.
