@@ -69,6 +69,7 @@ func (d *database) recover() error {
 	d.tables = &tableFS{FS: marked}
 	d.settings.FS = d.tables
 	d.settings.Cleaner = deletingCleaner{}
+	d.settings.Local.ReadaheadConfigFn = readahead
 	d.settings.AddEventListener(pebble.EventListener{BackgroundError: d.handleBackgroundError})
 
 	d.DB, err = pebble.Open(d.dir, d.settings)

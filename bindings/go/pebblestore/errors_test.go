@@ -69,23 +69,23 @@ func TestADamagedTableIsReportedAndNeverEndsTheData(t *testing.T) {
 	}
 }
 
+func TestACompactionNeverSkipsACorruptBlock(t *testing.T) {
+	for _, indexBlockBytes := range []int{100, 4096} {
+		for _, number := range []int{0, 15, 29} {
+			s := withCorruptPair(t, number, noise, indexBlockBytes)
+			expectError(t, compactAll(s), raftyard.ErrStoreCorrupt)
+
+			_, err := s.Read(raftyard.Request{Key: numbered(number)})
+			expectError(t, err, raftyard.ErrStoreCorrupt)
+		}
+	}
+}
+
 func TestClearingItsRangeRemovesACorruptBlock(t *testing.T) {
 	// The lengths cover each padding of the empty block.
 	for length := valueBytes - 3; length <= valueBytes; length++ {
-		dir := t.TempDir()
-		s := must(Open(dir, onDisk(vfs.Default, withoutCompactions)))
-		fill(s, 0, 30, []byte("overwritten"))
-		check(s.db.Flush())
-		fill(s, 0, 30, noise[:length])
-		check(s.db.Flush())
-
-		path := lastMatch(dir, "*.sst")
-		table := must(os.ReadFile(path))
-		table[15*valueBytes+valueBytes/2] ^= 1
-		check(os.WriteFile(path, table, 0o600))
-
-		compact := func() error { return s.db.Compact(allKeys.start, allKeys.end, false) }
-		expectError(t, compact(), raftyard.ErrStoreCorrupt)
+		s := withCorruptPair(t, 15, noise[:length], 100)
+		expectError(t, compactAll(s), raftyard.ErrStoreCorrupt)
 
 		// While the block has a live pair, it must stay corrupt.
 		check(repair(s.db, s.db.tables.faults.list()[0]))
@@ -97,12 +97,33 @@ func TestClearingItsRangeRemovesACorruptBlock(t *testing.T) {
 		expectError(t, errors.Join(err, b.Close()), raftyard.ErrStoreCorrupt)
 
 		clearRange(s, between(10, 20))
-		eventually(t, "compactions work", func() bool { return compact() == nil })
+		eventually(t, "compactions work", func() bool { return compactAll(s) == nil })
 
 		size, _, err := s.Measure(everything)
 		expect(t, fmt.Sprint(size, err), fmt.Sprint(20*(len(numbered(0))+length), nil))
-		check(s.Close())
 	}
+}
+
+// withCorruptPair returns a store with two versions of 30 pairs. Each newer version has its own block.
+func withCorruptPair(t *testing.T, number int, value []byte, indexBlockBytes int) *Store {
+	dir := t.TempDir()
+	tune := func(options *pebble.Options) { options.Levels[0].IndexBlockSize = indexBlockBytes }
+	s := must(Open(dir, onDisk(vfs.Default, withoutCompactions, tune)))
+	t.Cleanup(func() { check(s.Close()) })
+
+	for _, version := range [][]byte{[]byte("overwritten"), value} {
+		fill(s, 0, 30, version)
+		check(s.db.Flush())
+	}
+
+	table := must(os.OpenFile(lastMatch(dir, "*.sst"), os.O_WRONLY, 0))
+	must(table.WriteAt([]byte("damage"), int64(number*valueBytes+valueBytes/2)))
+	check(table.Close())
+	return s
+}
+
+func compactAll(s *Store) error {
+	return s.db.Compact(allKeys.start, allKeys.end, false)
 }
 
 func TestAStoreThatHasLostSyncedBytesDoesNotOpen(t *testing.T) {

@@ -7,6 +7,7 @@ import (
 	"hash/crc32"
 	"io/fs"
 	"math/bits"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -56,10 +57,20 @@ func (f *tableFS) Open(path string, options ...vfs.OpenOption) (vfs.File, error)
 	if errors.Is(err, fs.ErrNotExist) {
 		// Pebble would end the process for the original error.
 		return nil, f.faults.report(block{table: path}, corruptf("the table %s is missing", path))
+	}
+
+	isForCompaction := slices.Contains(options, vfs.SequentialReadsOption)
+	if err != nil && isForCompaction {
+		return unopenedFile{err: err}, nil
 	} else if err != nil {
 		return nil, err
 	}
-	return &tableFile{File: file, path: path, faults: &f.faults}, nil
+
+	table := &tableFile{File: file, path: path, faults: &f.faults}
+	if isForCompaction {
+		return compactionInput{table, f.faults.epoch.Load()}, nil
+	}
+	return table, nil
 }
 
 func (f *tableFS) Remove(path string) error {
