@@ -28,8 +28,8 @@ type Options struct {
 	// UnitLength is optional, and keeps related keys in one partition. See [raftyard.UnitNamer].
 	UnitLength func(key []byte) int
 	// Tune is optional, and changes the result of [DefaultPebbleOptions]. Settings that would break the storage
-	// contract are rejected. The store uses the FS for all its files. It replaces the Cleaner and the ReadaheadConfigFn.
-	// Without a Cache, it has a cache of 32 MiB.
+	// contract are rejected. The store uses the FS for all its files. It replaces the Cleaner and the
+	// ReadaheadConfigFn. Without a Cache, it has a cache of 32 MiB.
 	Tune func(options *pebble.Options)
 }
 
