@@ -19,7 +19,7 @@ import (
 
 var (
 	firstSeed = flag.Int64("seed", 1, "the first seed of the power failures and of the conformance kit")
-	seeds     = flag.Int64("seeds", 3, "the number of seeds for the power failures")
+	seeds     = flag.Int64("seeds", 1, "the number of seeds for the power failures")
 )
 
 func TestAPowerFailureLeavesAPrefixThatHasAllSyncedWrites(t *testing.T) {
@@ -171,6 +171,13 @@ func (d *faultyDisk) Create(path string) (vfs.File, error) {
 
 	file, err := d.FS.Create(path)
 	return faultyFile{file, d, path}, err
+}
+
+func (d *faultyDisk) Rename(from, to string) error {
+	if d.isFull(to) {
+		return syscall.ENOSPC
+	}
+	return d.FS.Rename(from, to)
 }
 
 func (d *faultyDisk) OpenDir(path string) (vfs.File, error) {

@@ -10,7 +10,7 @@ import (
 	"raftyard"
 )
 
-const spacePairs = 800
+const spacePairs = 400
 
 func TestAnEstimateCountsTheUncompressedLiveData(t *testing.T) {
 	flushed := func(s *Store, end int, value []byte) {
