@@ -15,6 +15,12 @@ awk '/^```/ { is_code = /cpp/; next } is_code' docs/library/cpp.md >"$build/word
 read -ra flags < <(pkg-config --cflags --libs raftyard rocksdb)
 "${CXX:-c++}" -std=c++17 -Wall -Wextra -Werror "$build/words.cpp" -o "$build/words" "${flags[@]}"
 
+if command -v micromamba >/dev/null; then
+    bindings/cpp/test-rocksdb.sh compile
+else
+    echo "micromamba is missing, so the store is not compiled against RocksDB 11" >&2
+fi
+
 # The tests start the other programs in their working directory.
 (cd "$build" && timeout 900 ./tests --gtest_brief=1)
 bindings/campaign.sh "$build/rocks-ranges" 20

@@ -243,9 +243,9 @@ TEST_F(RocksStore, UnsuitableDirectoriesAndOptionsAreRejected) {
     tuning.create_if_missing = true;
     fs::create_directory(local.directory(4));
     for (int round = 0; round < 2; ++round) {
-        rocksdb::DB *unrelated = nullptr;
+        rocks::detail::OpenedDatabase unrelated{};
         ASSERT_TRUE(rocksdb::DB::Open(tuning, local.directory(4) + "/db", &unrelated).ok());
-        ASSERT_TRUE(std::unique_ptr<rocksdb::DB>(unrelated)->Put({}, "key", "value").ok());
+        ASSERT_TRUE(std::unique_ptr<rocksdb::DB>(std::move(unrelated))->Put({}, "key", "value").ok());
         EXPECT_EQ(open(4).code, RAFTYARD_WRONG_DATA);
     }
 

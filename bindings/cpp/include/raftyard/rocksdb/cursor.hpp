@@ -22,7 +22,9 @@ public:
         : bounds(std::move(range)), database_(database) {
         options.iterate_lower_bound = &start_;
         options.iterate_upper_bound = &end_;
+#if ROCKSDB_MAJOR < 9
         options.table_filter = ReadWatch::on_table_opened;
+#endif
 
         ReadWatch watch(failure_);
         iterator_.reset(database->NewIterator(options, family));

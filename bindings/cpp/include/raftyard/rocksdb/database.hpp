@@ -190,9 +190,9 @@ private:
             }
         }
 
-        rocksdb::DB *db = nullptr;
+        OpenedDatabase db{};
         check_lock(rocksdb::DB::Open(options, path, families, &handles, &db));
-        db_.reset(db);
+        db_ = std::unique_ptr<rocksdb::DB>(std::move(db));
         data_.reset(handles[0]);
         records_.reset(handles[1]);
     }

@@ -16,10 +16,13 @@ inline uint64_t first_needed_log(rocksdb::DB &db) {
     return db.GetIntProperty(rocksdb::DB::Properties::kMinLogNumberToKeep, &number) ? number : 0;
 }
 
+// The pointer through which RocksDB returns a database that it has opened.
+using OpenedDatabase = std::conditional_t<ROCKSDB_MAJOR >= 10, std::unique_ptr<rocksdb::DB>, rocksdb::DB *>;
+
 inline std::unique_ptr<rocksdb::DB> open_read_only(const std::string &path, const rocksdb::Options &options) {
-    rocksdb::DB *db = nullptr;
+    OpenedDatabase db{};
     check(rocksdb::DB::OpenForReadOnly(options, path, &db));
-    return std::unique_ptr<rocksdb::DB>(db);
+    return std::unique_ptr<rocksdb::DB>(std::move(db));
 }
 
 inline void check_lock(const rocksdb::Status &status) {
