@@ -44,12 +44,7 @@ struct Corruption : Fixture {
 
     std::string table(size_t index) { return table_paths(store->db()).at(index); }
 
-    static void drain(std::unique_ptr<Source> source) {
-        for (;;) {
-            Chunk chunk = source->next(1 << 16);
-            if (auto *data = std::get_if<std::string>(&chunk); data && data->empty()) return;
-        }
-    }
+    static void drain(std::unique_ptr<Source> source) { stream_of(*source); }
 
     void expect_all_scans_to_fail() {
         EXPECT_OUTCOME(store->query({}, pairs_of), "corrupt");
@@ -228,11 +223,10 @@ TEST_F(Corruption, AFullDiskIsNotCorruption) {
 
 TEST_F(Corruption, ACorruptSnapshotIsRejectedWithoutBlamingTheReceiver) {
     create();
-    auto source = store->snapshot({});
-    std::string directory = std::get<Files>(source->next(1)).directory;
-    flip_bit(directory + "/0.sst", 100);
+    std::string stream = stream_of(*store->snapshot({}));
+    stream[200] ^= 1;
 
-    EXPECT_OUTCOME(sender.restore({})->finish({{}, nullptr, {}, {nullptr, 0, nullptr}, directory}), "plain");
+    EXPECT_OUTCOME(sender.install(*string_source(stream), {}, {}), "plain");
     EXPECT_FALSE(sender.has_data({}));
 }
 

@@ -6,11 +6,6 @@
 
 namespace {
 
-using rocksdb::IODebugContext;
-using rocksdb::IOOptions;
-using rocksdb::IOStatus;
-using FilePointer = std::unique_ptr<rocksdb::FSWritableFile>;
-
 // Tracks how much of each file has been fsynced. Changes of directories count as durable at once.
 struct Disk : rocksdb::FileSystemWrapper {
     struct File : rocksdb::FSWritableFileOwnerWrapper {
@@ -51,15 +46,25 @@ struct Disk : rocksdb::FileSystemWrapper {
         std::lock_guard lock(mutex);
         return target()->RenameFile(from, to, options, debug);
     }
+    IOStatus LinkFile(const std::string &from, const std::string &to, const IOOptions &options,
+                      IODebugContext *debug) override {
+        std::lock_guard lock(mutex);
+        synced[to] = synced.at(from);
+        has_linked = true;
+        return target()->LinkFile(from, to, options, debug);
+    }
 
     void watch(std::function<void(const std::string &)> function) {
         std::lock_guard lock(mutex);
         on_sync = std::move(function);
+        has_linked = false;
     }
 
     std::recursive_mutex mutex;
     std::map<std::string, uintmax_t> synced;
     std::function<void(const std::string &)> on_sync;
+    // Whether an ingestion has linked a table since the last call of `watch`.
+    bool has_linked = false;
     // An fsync then reports an error, although the bytes have reached the disk.
     bool is_failing = false;
 };
@@ -124,10 +129,7 @@ TEST_F(Interruption, APowerFailureDuringAnInstallationLeavesTheOldOrTheNewConten
 }
 
 TEST_F(Interruption, TheStoreOpensAfterTheLastFsyncOfAnInstallationHasFailed) {
-    disk->watch([&, is_linked = false](const std::string &path) mutable {
-        is_linked |= contains(path, store.db().GetName()) && contains(path, ".sst");
-        disk->is_failing = is_linked && contains(path, "MANIFEST");
-    });
+    disk->watch([&](const std::string &path) { disk->is_failing = disk->has_linked && contains(path, "MANIFEST"); });
     EXPECT_PRED2(contains, error_of([&] { install(); }).what(), "a planted failure");
     disk->watch(nullptr);
     // A batch that builds on the old content must not be replayed over the new content.
@@ -159,11 +161,9 @@ TEST_F(Interruption, AQueryThatStartsDuringAnInstallationKeepsItsView) {
     for (int round = 0; round < 2; ++round) {
         std::promise<void> installed;
         std::vector<std::thread> readers;
-        bool has_tables = false;
         disk->watch([&, done = installed.get_future().share()](const std::string &path) {
             // The snapshot of an earlier query would protect the later queries.
-            has_tables |= contains(path, "/db/") && contains(path, ".sst");
-            if (!has_tables || !contains(path, "MANIFEST")) return;
+            if (!disk->has_linked || !contains(path, "MANIFEST")) return;
             auto started = std::make_shared<std::promise<void>>();
             auto has_started = started->get_future();
             readers.emplace_back([this, started, done] {

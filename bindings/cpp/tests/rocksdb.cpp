@@ -141,7 +141,7 @@ TEST_F(RocksStore, ASnapshotOfAnotherRangeChangesNothing) {
 
 TEST_F(RocksStore, ALargeSnapshotIsWrittenInStepsAndBypassesLevelZero) {
     fill(store, 560, 64 << 10);
-    EXPECT_GE(other.install(*store.snapshot({}), {}, {}), 35U);
+    EXPECT_GE(other.install(*store.snapshot({}), {}, {}), 33U);
     std::vector<rocksdb::LiveFileMetaData> tables;
     other.db().GetLiveFilesMetaData(&tables);
     EXPECT_EQ(std::count_if(tables.begin(), tables.end(), [](auto &table) { return table.level > 0; }), 2);
@@ -219,17 +219,18 @@ TEST_F(RocksStore, RangesInTheMemtableAreHalvedToo) {
 
 TEST_F(RocksStore, TheFormatsOfVersionOneAreStable) {
     store.put({{"", ""}, {"key", "value"}}, {{"r", "1"}});
-    std::string value, summary;
+    std::string value;
     EXPECT_TRUE(store.db().Get({}, "dkey", &value).ok() && value == "value");
     std::vector<std::string> families;
     EXPECT_TRUE(rocksdb::DB::ListColumnFamilies({}, local.directory(1) + "/db", &families).ok());
     EXPECT_EQ(families, (std::vector<std::string>{"default", "raftyard-records"}));
     EXPECT_EQ(checksum_input(store), "0:0:3:key5:value");
-    auto source = store.snapshot({"k", {}});
-    std::string directory = std::get<Files>(source->next(1)).directory;
-    std::ifstream(directory + "/summary") >> summary;
-    EXPECT_EQ(summary, "1:12:dk1:e1:1");
-    EXPECT_TRUE(fs::exists(directory + "/0.sst"));
+
+    using namespace std::string_literals;
+    std::string stream = stream_of(*store.snapshot({"k", {}}));
+    std::string summary = "\7\0summary\15"s + std::string(24, '\0') + "1:12:dk1:e1:1";
+    EXPECT_EQ(stream.substr(0, 7), "\5\0"s + "0.sst");
+    EXPECT_EQ(stream.substr(32 + rocks::detail::from_little_endian(stream.substr(7, 8))), summary);
 }
 
 TEST_F(RocksStore, UnsuitableDirectoriesAndOptionsAreRejected) {

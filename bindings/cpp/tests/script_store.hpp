@@ -7,6 +7,11 @@
 
 #include <random>
 
+using rocksdb::IODebugContext;
+using rocksdb::IOOptions;
+using rocksdb::IOStatus;
+using FilePointer = std::unique_ptr<rocksdb::FSWritableFile>;
+
 using Pairs = std::map<std::string, std::string>;
 // An empty value deletes the record.
 using RecordChanges = std::vector<std::pair<std::string, std::string>>;
@@ -28,6 +33,33 @@ inline Pairs pairs_of(const rocks::View &view) {
     Pairs pairs;
     view.scan("", [&](auto key, auto value) { return pairs.emplace(key, value).second; });
     return pairs;
+}
+
+// Returns the number of steps in which the source has sent nothing.
+inline size_t read_chunks(Source &source, const std::function<void(std::string_view)> &receive) {
+    for (size_t steps = 0;;) {
+        Chunk chunk = source.next(1 << 16);
+        auto *data = std::get_if<std::string>(&chunk);
+
+        if (!data) ++steps;
+        else if (data->empty()) return steps;
+        else receive(*data);
+    }
+}
+
+inline std::string stream_of(Source &source) {
+    std::string stream;
+    read_chunks(source, [&](auto chunk) { stream += chunk; });
+    return stream;
+}
+
+// A store with `small_memtables` ingests the tables of a snapshot of this size.
+inline constexpr size_t LARGE_SNAPSHOT_BYTES = 70'000;
+
+inline rocksdb::Options small_memtables() {
+    rocksdb::Options tuning;
+    tuning.write_buffer_size = 4 << 20;
+    return tuning;
 }
 
 // Its commands and queries are functions of the test.
@@ -67,21 +99,16 @@ public:
         return all;
     }
 
-    // Returns the number of steps that the source has taken.
+    // Returns the number of steps in which the source has sent nothing.
     size_t install(Source &source, Range range, Range replaced, const RecordChanges &changes = {}) {
-        fs::path directory = fs::path(db().GetName()).replace_filename("received");
-        fs::remove_all(directory);
-        fs::create_directory(directory);
-        size_t steps = 0;
-        for (Chunk chunk; !std::holds_alternative<std::string>(chunk = source.next(1 << 16)); ++steps) {
-            if (auto *files = std::get_if<Files>(&chunk)) {
-                fs::copy(files->directory, directory);
-                fs::remove_all(files->directory);
-            }
-        }
-        auto raw = raw_records(changes);
-        restore(range)->finish({{}, nullptr, replaced, {raw.data(), raw.size(), nullptr}, directory.native()});
+        auto sink = restore(range);
+        size_t steps = read_chunks(source, [&](auto chunk) { sink->write(chunk); });
+        finish(std::move(sink), replaced, changes);
         return steps;
+    }
+
+    static void finish(std::unique_ptr<Sink> sink, Range replaced, const RecordChanges &changes = {}) {
+        sink->finish({{}, nullptr, replaced, {raw_records(changes).data(), changes.size(), nullptr}, {}});
     }
 
 private:

@@ -3,8 +3,8 @@
 
 #include "../raftyard.hpp"
 #include "rocksdb/measure.hpp"
+#include "rocksdb/receive.hpp"
 #include "rocksdb/transaction.hpp"
-#include "rocksdb/transfer.hpp"
 
 #include <atomic>
 
@@ -18,9 +18,11 @@ public:
     // storage contract are rejected, and only the filesystem of `options.env` is used.
     Store(const std::string &directory, Apply apply, Query query, const rocksdb::Options &options = {})
         : directory_(checked_directory(directory)), apply_(raftyard::detail::required(std::move(apply), "apply")),
-          query_(raftyard::detail::required(std::move(query), "query")), database_(directory_, options),
-          staging_(directory_ + "/incoming-snapshots") {
-        std::filesystem::remove_all(outgoing_);
+          query_(raftyard::detail::required(std::move(query), "query")), database_(directory_, options) {
+        for (const auto &path : {incoming_, outgoing_}) {
+            detail::check(database_->GetEnv()->CreateDirIfMissing(path));
+            detail::empty_directory(*database_->GetEnv(), path);
+        }
     }
 
     // For properties, statistics and manual compactions. A direct write would make the replicas diverge.
@@ -55,7 +57,7 @@ public:
         return std::make_unique<detail::TableSource>(database_, range, outgoing_ + "/" + std::to_string(snapshots_++));
     }
     std::unique_ptr<Sink> restore(Range range) override {
-        return std::make_unique<detail::TableSink>(database_, staging_, range);
+        return std::make_unique<detail::TableSink>(database_, range, incoming_ + "/" + std::to_string(snapshots_++));
     }
     std::unique_ptr<Source> checksum(Range range) override {
         return std::make_unique<detail::PairSource>(database_, range);
@@ -65,6 +67,9 @@ public:
     bool has_data(Range range) override { return detail::Cursor(database_, range, detail::uncached()).advance(); }
 
     std::optional<Space> space() override {
+        // An `Env` need not keep its files on this host, and cannot report a capacity.
+        if (!std::filesystem::exists(directory_)) return std::nullopt;
+
         auto disk = std::filesystem::space(directory_);
         // The blocks that are reserved for root count as neither used nor free, as in the percentage of `df`.
         return Space{disk.capacity - disk.free + disk.available, disk.available};
@@ -87,11 +92,12 @@ private:
         return std::filesystem::absolute(raftyard::detail::text(directory));
     }
 
-    const std::string directory_, outgoing_ = directory_ + "/outgoing-snapshots";
+    const std::string directory_;
+    const std::string incoming_ = directory_ + "/incoming-snapshots";
+    const std::string outgoing_ = directory_ + "/outgoing-snapshots";
     const Apply apply_;
     const Query query_;
     detail::Database database_;
-    Staging staging_;
     std::atomic<uint64_t> snapshots_{0};
 };
 

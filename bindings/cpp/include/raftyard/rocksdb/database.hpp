@@ -2,6 +2,7 @@
 #pragma once
 
 #include "../partition_store.hpp"
+#include "info_log.hpp"
 #include "open_check.hpp"
 #include "purge.hpp"
 #include "read_watch.hpp"
@@ -38,11 +39,22 @@ public:
 
     rocksdb::IOStatus DeleteFile(const std::string &path, const rocksdb::IOOptions &options,
                                  rocksdb::IODebugContext *debug) override {
-        if (is_ingesting_ && std::filesystem::path(path).extension() == ".sst") return {};
+        if (is_ingested(path)) return {};
         return target()->DeleteFile(path, options, debug);
     }
 
+    // An ingestion reopens each table to fsync it, and an encrypted `Env` of RocksDB 7.8 then appends a second prefix.
+    // The store has already fsynced its tables, and RocksDB skips this step if it is not supported.
+    rocksdb::IOStatus ReopenWritableFile(const std::string &path, const rocksdb::FileOptions &options,
+                                         std::unique_ptr<rocksdb::FSWritableFile> *file,
+                                         rocksdb::IODebugContext *debug) override {
+        if (is_ingested(path)) return rocksdb::IOStatus::NotSupported();
+        return target()->ReopenWritableFile(path, options, file, debug);
+    }
+
 private:
+    static bool is_ingested(const std::filesystem::path &path) { return is_ingesting_ && path.extension() == ".sst"; }
+
     static inline thread_local bool is_ingesting_ = false;
 };
 
@@ -72,7 +84,7 @@ public:
     Database(const std::string &directory, rocksdb::Options options) {
         reject_unsafe(options);
 
-        auto files = options.env->GetFileSystem();
+        auto files = std::make_shared<InfoLogFiles>(options.env->GetFileSystem());
         synced_ = std::make_shared<SyncedFiles>(files, directory + "/db", directory + "/synced");
         env_ = rocksdb::NewCompositeEnv(watch_reads(std::make_shared<KeepIngestedTables>(synced_)));
         for (const char *name : {"/db", "/synced", "/corrupt-tables"}) create_durably(directory + name);
@@ -169,7 +181,7 @@ private:
     }
 
     void create_durably(const std::filesystem::path &directory) {
-        if (env_->FileExists(directory).ok()) return;
+        if (directory == directory.root_path() || env_->FileExists(directory).ok()) return;
         create_durably(directory.parent_path());
         check(env_->CreateDirIfMissing(directory));
         std::unique_ptr<rocksdb::Directory> parent;

@@ -10,6 +10,7 @@
 
 #include <endian.h>
 
+#include <atomic>
 #include <cstring>
 #include <filesystem>
 #include <map>
@@ -131,7 +132,7 @@ public:
 
         // After a crash, RocksDB may overwrite a manifest that it had not started to use.
         auto status = forget(name);
-        if (status.ok() && is_log(name) && current_log_) status = sync_current_log(options);
+        if (status.ok() && is_log(name) && current_log_) status = sync_current_log();
         if (status.ok()) status = target()->NewWritableFile(path, options, file, debug);
         if (!status.ok()) return status;
 
@@ -167,6 +168,8 @@ private:
         }
 
         const std::string name;
+        // Opening the file again would make an encrypted `Env` append a second prefix.
+        std::atomic<rocksdb::FSWritableFile *> open_file{nullptr};
 
     private:
         mutable std::mutex mutex_;
@@ -178,7 +181,10 @@ private:
     class File : public rocksdb::FSWritableFileOwnerWrapper {
     public:
         File(std::unique_ptr<FSWritableFile> file, SyncedFiles &owner, std::shared_ptr<Written> written)
-            : FSWritableFileOwnerWrapper(std::move(file)), owner_(owner), written_(std::move(written)) {}
+            : FSWritableFileOwnerWrapper(std::move(file)), owner_(owner), written_(std::move(written)) {
+            written_->open_file = this;
+        }
+        ~File() override { written_->open_file = nullptr; }
 
         rocksdb::IOStatus Append(const rocksdb::Slice &data, const rocksdb::IOOptions &options,
                                  rocksdb::IODebugContext *debug) override {
@@ -211,10 +217,12 @@ private:
 
     // Runs before RocksDB starts the next log. A power failure could otherwise cut the older file at the end of a
     // batch, and RocksDB would replay the newer file without noticing the gap.
-    rocksdb::IOStatus sync_current_log(const rocksdb::FileOptions &options) {
-        std::unique_ptr<rocksdb::FSWritableFile> log;
-        auto status = target()->ReopenWritableFile(database_ + "/" + current_log_->name, options, &log, nullptr);
-        if (status.ok()) status = sync(*current_log_, [&] { return log->Fsync({}, nullptr); });
+    rocksdb::IOStatus sync_current_log() {
+        // RocksDB closes its newest log only if it has failed to start using that file.
+        rocksdb::FSWritableFile *log = current_log_->open_file;
+        if (!log) return {};
+
+        auto status = log->Fsync({}, nullptr);
         return status.ok() ? markers_.sync() : status;
     }
 

@@ -1,0 +1,142 @@
+// The snapshots of the RocksDB store: their stream, their files, and their effect on the receiver's other writes.
+#include "damage.hpp"
+
+#include <rocksdb/env_encryption.h>
+
+namespace {
+
+// The store fsyncs its log during writes. RocksDB's filesystem in memory allows that, but does not declare it.
+struct ConcurrentSyncs : rocksdb::FileSystemWrapper {
+    struct File : rocksdb::FSWritableFileOwnerWrapper {
+        using FSWritableFileOwnerWrapper::FSWritableFileOwnerWrapper;
+        bool IsSyncThreadSafe() const override { return true; }
+    };
+
+    using FileSystemWrapper::FileSystemWrapper;
+    const char *Name() const override { return "ConcurrentSyncs"; }
+
+    IOStatus NewWritableFile(const std::string &path, const rocksdb::FileOptions &options, FilePointer *file,
+                             IODebugContext *debug) override {
+        IOStatus status = target()->NewWritableFile(path, options, file, debug);
+        if (status.ok()) *file = std::make_unique<File>(std::move(*file));
+        return status;
+    }
+};
+
+struct Transfer : Fixture {
+    // The cipher is not secure, but it changes every byte.
+    struct Cipher : rocksdb::BlockCipher {
+        const char *Name() const override { return "Cipher"; }
+        size_t BlockSize() override { return 32; }
+        rocksdb::Status Encrypt(char *block) override {
+            std::memset(block, 0xa5, BlockSize());
+            return {};
+        }
+        rocksdb::Status Decrypt(char *) override { return rocksdb::Status::NotSupported(); }
+    };
+
+    void encrypt() {
+        auto provider = rocksdb::EncryptionProvider::NewCTRProvider(std::make_shared<Cipher>());
+        env.reset(rocksdb::NewEncryptedEnv(rocksdb::Env::Default(), provider));
+        tuning.env = env.get();
+        tuning.compression = rocksdb::kNoCompression;
+    }
+
+    static std::string bytes_on_disk(const fs::path &path) {
+        std::ostringstream all;
+        all << std::ifstream(path).rdbuf();
+        return all.str();
+    }
+
+    void expect_no_plaintext(uint64_t id) const {
+        for (const auto &file : files_named(local.directory(id), "")) {
+            for (auto *text : {"secret", "RocksDB"}) EXPECT_FALSE(contains(bytes_on_disk(file), text)) << file;
+        }
+    }
+
+    const Pairs large{{"secret key", "secret value" + incompressible(LARGE_SNAPSHOT_BYTES)}};
+    std::unique_ptr<rocksdb::Env> env;
+    rocksdb::Options tuning = small_memtables();
+};
+
+TEST_F(Transfer, AnEncryptedStoreWritesNoPlaintextAndReopensAfterAnInstallation) {
+    encrypt();
+    tuning.disable_auto_compactions = true;
+    ScriptStore sender(local.directory(1), tuning);
+    sender.put(large);
+
+    // The first log stays in use, because the records are not flushed.
+    std::optional<ScriptStore> receiver(std::in_place, local.directory(2), tuning);
+    receiver->put({{"a", "secret"}}, {{"r", "1"}});
+    ASSERT_TRUE(receiver->db().Flush({}).ok());
+
+    Range range{"secret", {}};
+    auto source = sender.snapshot(range);
+    auto sink = receiver->restore(range);
+    sink->write(std::get<std::string>(source->next(1)));
+    expect_no_plaintext(1);
+    sink->write(stream_of(*source));
+    expect_no_plaintext(2);
+    receiver->finish(std::move(sink), range);
+    receiver->put({{"b", "secret"}});
+
+    Pairs expected = large;
+    expected.insert({{"#r", "1"}, {"a", "secret"}, {"b", "secret"}});
+    receiver.emplace(local.directory(2), tuning);
+    EXPECT_TRUE(receiver->content() == expected);
+    expect_no_plaintext(2);
+}
+
+TEST_F(Transfer, AStoreInMemoryCreatesNoFileOnTheDisk) {
+    std::unique_ptr<rocksdb::Env> memory(rocksdb::NewMemEnv(rocksdb::Env::Default()));
+    env = rocksdb::NewCompositeEnv(std::make_shared<ConcurrentSyncs>(memory->GetFileSystem()));
+    tuning.env = env.get();
+    ScriptStore sender(local.directory(1), tuning);
+    ScriptStore receiver(local.directory(2), tuning);
+
+    sender.put(large);
+    receiver.install(*sender.snapshot({}), {}, {});
+    EXPECT_TRUE(receiver.content() == large);
+    EXPECT_FALSE(receiver.space());
+    EXPECT_FALSE(fs::exists(local.directory(1)) || fs::exists(local.directory(2)));
+}
+
+TEST_F(Transfer, TheEncryptedStreamOfAnEarlierReleaseIsAccepted) {
+    encrypt();
+    ScriptStore receiver(local.directory(1), tuning);
+    std::string directory = local.directory(1) + "/";
+
+    rocks::detail::TableWriter table(tuning, directory + "0.sst");
+    ASSERT_TRUE(table.Put("da", "secret").ok() && table.DeleteRange("d", "e").ok() && table.Finish().ok());
+    ASSERT_TRUE(WriteStringToFile(env.get(), "1:11:d1:e1:1", directory + "summary").ok());
+
+    std::string stream;
+    for (auto *name : {"0.sst", "summary"}) {
+        std::string content = bytes_on_disk(directory + name);
+        stream += rocks::detail::file_header(name, content.size()) + content;
+    }
+    receiver.install(*string_source(stream), {}, {});
+    EXPECT_EQ(receiver.content(), (Pairs{{"a", "secret"}}));
+}
+
+TEST_F(Transfer, OnlyACompleteStreamIsInstalledWhateverItsChunksAre) {
+    fs::create_directories(local.directory(2) + "/incoming-snapshots/incoming-0/files");
+    ScriptStore sender(local.directory(1));
+    ScriptStore receiver(local.directory(2));
+    sender.put({{"a", "1"}});
+    std::string stream = stream_of(*sender.snapshot({}));
+
+    for (const auto &invalid : {stream.substr(0, 1), stream.substr(0, 100), stream.substr(0, stream.size() - 1),
+                                stream + "x", rocks::detail::file_header("../x", 1) + "x" + stream}) {
+        EXPECT_EQ(error_of([&] { receiver.install(*string_source(invalid), {}, {}); }).code, RAFTYARD_WRONG_DATA);
+    }
+    EXPECT_FALSE(receiver.has_data({}));
+
+    auto sink = receiver.restore({});
+    for (char byte : stream) sink->write({&byte, 1});
+    receiver.finish(std::move(sink), {});
+    EXPECT_EQ(receiver.content(), sender.content());
+    EXPECT_TRUE(fs::is_empty(local.directory(2) + "/incoming-snapshots"));
+}
+
+} // namespace
