@@ -52,12 +52,7 @@ struct Corruption : Fixture {
         EXPECT_OUTCOME(drain(store->snapshot({})), "corrupt");
         EXPECT_OUTCOME(drain(store->checksum({})), "corrupt");
         EXPECT_OUTCOME(store->measure({}), "corrupt");
-    }
-
-    void clear(Range range) {
-        auto batch = store->begin();
-        batch->clear(range);
-        store->commit(*batch);
+        EXPECT_OUTCOME(store->scan_pairs({}, Direction::backward, [](auto, auto) { return true; }), "corrupt");
     }
 
     void install(Range range) {
@@ -68,7 +63,7 @@ struct Corruption : Fixture {
     // Does what the cluster does with a corrupt replica.
     void replace(Range range) {
         EXPECT_OUTCOME(drain(store->checksum(range)), "corrupt");
-        clear(range);
+        store->clear(range);
         install(range);
     }
 
@@ -133,7 +128,7 @@ TEST_F(Corruption, ACorruptBlockAmongDeletedPairsDoesNotHideTheRestOfItsTable) {
     {
         // The snapshot keeps the deleted pairs in the table of their range deletion.
         rocksdb::ManagedSnapshot snapshot(&store->db());
-        clear({"", "130"});
+        store->clear({"", "130"});
         ASSERT_TRUE(compact_into(store->db(), 1 << 20).ok());
     }
     flip_bit(table(0), 52'000);
@@ -364,7 +359,7 @@ TEST_F(Corruption, CorruptionThatACompactionFindsIsReportedAndRepairedAfterARest
     EXPECT_OUTCOME(store->put({*model.find("1")}), "ok");
 
     open();
-    clear({"", "120"});
+    store->clear({"", "120"});
     install({"", "120"});
     expect_repaired();
 }
@@ -378,7 +373,7 @@ TEST_F(Corruption, AQueryNeverSeesAPartOfAPurge) {
     bool is_consistent = false;
     store->query({}, [&](auto &view) {
         auto before = view.get("100");
-        if (!std::exchange(is_cleared, true)) clear({});
+        if (!std::exchange(is_cleared, true)) store->clear({});
         is_consistent = view.get("100") == before;
     });
     EXPECT_TRUE(is_consistent);

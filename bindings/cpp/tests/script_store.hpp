@@ -91,6 +91,12 @@ public:
         commit(*batch, changes);
     }
 
+    void clear(Range range) {
+        auto batch = begin();
+        batch->clear(range);
+        commit(*batch);
+    }
+
     // Returns the pairs, and the records with the prefix "#".
     Pairs content() {
         Pairs all;

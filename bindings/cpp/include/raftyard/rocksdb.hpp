@@ -10,15 +10,17 @@
 
 namespace raftyard::rocks {
 
-// Holds all partitions of a node. A subclass can override `measure` to adjust the split keys, or `on_event`.
+// Holds all partitions of a node. A subclass can override `on_event`.
 class Store : public PartitionStore {
 public:
-    // Opens or creates the store in `directory`, which it owns. Both functions are called from several threads at
+    // Opens or creates the store in `directory`, which it owns. The functions are called from several threads at
     // once, but the commands of one partition never overlap. `options` tunes RocksDB. Options that can break the
     // storage contract are rejected, and only the filesystem of `options.env` is used.
-    Store(const std::string &directory, Apply apply, Query query, const rocksdb::Options &options = {})
+    Store(const std::string &directory, Apply apply, Query query, const rocksdb::Options &options = {},
+          UnitLength unit = {})
         : directory_(checked_directory(directory)), apply_(raftyard::detail::required(std::move(apply), "apply")),
-          query_(raftyard::detail::required(std::move(query), "query")), database_(directory_, options) {
+          query_(raftyard::detail::required(std::move(query), "query")), unit_(std::move(unit)),
+          database_(directory_, options) {
         for (const auto &path : {incoming_, outgoing_}) {
             detail::check(database_->GetEnv()->CreateDirIfMissing(path));
             detail::empty_directory(*database_->GetEnv(), path);
@@ -52,6 +54,14 @@ public:
             if (purges == database_.purges()) return response;
         }
     }
+
+    bool scan_pairs(Range range, Direction direction, const PairVisitor &visit) override {
+        // A single iterator keeps its tables, so it needs no snapshot and is safe from a purge.
+        View(database_, range, nullptr).scan(range, direction, visit);
+        return true;
+    }
+
+    size_t unit_length(std::string_view key) const override { return unit_ ? unit_(key) : 0; }
 
     std::unique_ptr<Source> snapshot(Range range) override {
         return std::make_unique<detail::TableSource>(database_, range, outgoing_ + "/" + std::to_string(snapshots_++));
@@ -97,6 +107,7 @@ private:
     const std::string outgoing_ = directory_ + "/outgoing-snapshots";
     const Apply apply_;
     const Query query_;
+    const UnitLength unit_;
     detail::Database database_;
     std::atomic<uint64_t> snapshots_{0};
 };

@@ -3,20 +3,14 @@
 
 #include "database.hpp"
 
-#include <rocksdb/utilities/write_batch_with_index.h>
-
 namespace raftyard::rocks::detail {
 
 // Iterates over the pairs that a range had when the cursor was created. Each move returns whether it has reached a
 // pair. After a read has failed, every move throws.
 class Cursor {
 public:
-    // With `batch`, the cursor also sees the writes of that batch.
-    Cursor(const Database &database, Range range, const rocksdb::ReadOptions &options,
-           rocksdb::WriteBatchWithIndex *batch = nullptr)
-        : Cursor(database, database.data(), Bounds(range), options) {
-        if (batch) iterator_.reset(batch->NewIteratorWithBase(database.data(), iterator_.release()));
-    }
+    Cursor(const Database &database, Range range, const rocksdb::ReadOptions &options)
+        : Cursor(database, database.data(), Bounds(range), options) {}
 
     Cursor(const Database &database, rocksdb::ColumnFamilyHandle *family, Bounds range, rocksdb::ReadOptions options)
         : bounds(std::move(range)), database_(database) {
@@ -38,11 +32,17 @@ public:
         if (!is_started_) return seek(start_);
         return is_valid() && step([&] { iterator_->Next(); });
     }
+    bool advance(Direction direction) { return direction == Direction::forward ? advance() : retreat(); }
+    // Moves to the last pair, or to the previous one.
     bool retreat() {
+        if (!is_started_) return seek_to_last();
         return is_valid() && step([&] { iterator_->Prev(); });
     }
     bool seek(rocksdb::Slice stored) {
         return step([&] { iterator_->Seek(stored); });
+    }
+    bool seek_before(rocksdb::Slice stored) {
+        return step([&] { iterator_->SeekForPrev(stored); }) && (key() != stored || retreat());
     }
     bool seek_to_last() {
         return step([&] { iterator_->SeekToLast(); });
@@ -63,12 +63,11 @@ private:
     template <class Move> bool step(Move move) {
         is_started_ = true;
 
-        if (failure_.ok()) {
+        if (failure_.ok() && !bounds.is_empty()) {
             ReadWatch watch(failure_);
             move();
             watch.report(iterator_->status());
-            // The iterator of a batch ignores the bounds.
-            is_valid_ = iterator_->Valid() && key().compare(end_) < 0;
+            is_valid_ = iterator_->Valid();
         }
         return is_valid();
     }

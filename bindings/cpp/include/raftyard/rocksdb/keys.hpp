@@ -19,6 +19,9 @@ struct Bounds {
     explicit Bounds(Range range) : start(stored_key(range.start)), end(range.end ? stored_key(*range.end) : DATA_END) {}
     Bounds(std::string first, std::string limit) : start(std::move(first)), end(std::move(limit)) {}
 
+    bool is_empty() const { return start >= end; }
+    Bounds intersection(const Bounds &other) const { return {std::max(start, other.start), std::min(end, other.end)}; }
+
     std::string start, end;
 };
 

@@ -1,9 +1,7 @@
 // The access that a command or a query has to the keys of its partition.
 #pragma once
 
-#include "cursor.hpp"
-
-#include <rocksdb/utilities/write_batch_with_index.h>
+#include "changes.hpp"
 
 #include <functional>
 
@@ -26,38 +24,33 @@ public:
     View(const View &) = delete;
 
     std::optional<std::string> get(std::string_view key) const {
-        std::string value, stored = checked_key(key);
-        auto status = batch_ ? batch_->GetFromBatchAndDB(database_.get(), options(), database_.data(), stored, &value)
-                             : database_->Get(options(), database_.data(), stored, &value);
+        std::string stored = checked_key(key);
+        if (changes_) {
+            if (const auto *change = changes_->find(stored)) return std::optional<std::string>(change->second);
+            if (changes_->deleted_range_at(stored)) return std::nullopt;
+        }
+
+        std::string value;
+        auto status = database_->Get(options(), database_.data(), stored, &value);
         if (status.IsNotFound()) return std::nullopt;
         check(status);
         return value;
     }
 
-    // Visits the partition's pairs in order, starting at the first key that is at least `from`, until `visit` returns
-    // false. The key and the value are valid during that call. In a command, `visit` may write.
-    void scan(std::string_view from, const std::function<bool(std::string_view, std::string_view)> &visit) const {
-        from = std::max(from, range_.start);
-        if (!range_.contains(from)) return;
-
-        detail::Cursor cursor(database_, {from, range_.end}, options(), batch_);
-        auto advance = [&] { return access([&] { return cursor.advance(); }); };
-        if (!batch_) {
+    // Visits the partition's pairs in `range`, until `visit` returns false. The key and the value are valid during that
+    // call. In a command, `visit` may write, and the scan sees the writes to the keys that it has not reached yet.
+    void scan(Range range, Direction direction, const PairVisitor &visit) const {
+        auto visit_all = [&](auto &&cursor) {
+            auto advance = [&] { return access([&] { return cursor.advance(direction); }); };
             while (advance() && visit(detail::user_key(cursor.key()), cursor.value().ToStringView())) {}
-            return;
-        }
+        };
 
-        for (bool has_pair = advance(); has_pair;) {
-            // A write invalidates both the position of the iterator and the memory of its pair.
-            std::string key = cursor.key().ToString();
-            std::string value = cursor.value().ToString();
-            auto writes = batch_->GetWriteBatch()->Count();
-            if (!visit(detail::user_key(key), value)) return;
-
-            bool has_written = writes != batch_->GetWriteBatch()->Count();
-            has_pair = has_written ? access([&] { return cursor.seek(key + '\0'); }) : advance();
-        }
+        detail::Cursor stored(database_, database_.data(), confined(range), options());
+        changes_ ? visit_all(detail::MergedCursor(stored, *changes_)) : visit_all(stored);
     }
+
+    // Scans forwards, from the first key that is at least `from` to the end of the partition.
+    void scan(std::string_view from, const PairVisitor &visit) const { scan({from, {}}, Direction::forward, visit); }
 
 private:
     friend class Store;
@@ -95,6 +88,8 @@ private:
         throw detail::OutsidePartition("a key is outside the request's partition; check it with range.contains first");
     }
 
+    detail::Bounds confined(Range range) const { return detail::Bounds(range).intersection(detail::Bounds(range_)); }
+
     rocksdb::ReadOptions options() const {
         rocksdb::ReadOptions read_options;
         read_options.snapshot = snapshot_;
@@ -104,7 +99,7 @@ private:
     const detail::Database &database_;
     Range range_;
     const rocksdb::Snapshot *snapshot_;
-    rocksdb::WriteBatchWithIndex *batch_ = nullptr;
+    detail::Changes *changes_ = nullptr;
     mutable std::atomic<bool> has_failed_{false};
     mutable std::exception_ptr failure_;
 };
@@ -112,21 +107,23 @@ private:
 // The atomic writes of a command. Its reads see those writes, and the writes of all earlier commands.
 class Transaction : public View {
 public:
-    Transaction(const detail::Database &database, Range range, rocksdb::WriteBatchWithIndex &batch)
+    Transaction(const detail::Database &database, Range range, detail::Changes &changes)
         : View(database, range, nullptr) {
-        batch_ = &batch;
+        changes_ = &changes;
     }
 
-    void put(std::string_view key, std::string_view value) {
-        check(batch_->Put(database_.data(), checked_key(key), value));
-    }
-    void erase(std::string_view key) { check(batch_->Delete(database_.data(), checked_key(key))); }
+    void put(std::string_view key, std::string_view value) { changes_->put(checked_key(key), value); }
+    void erase(std::string_view key) { changes_->erase(checked_key(key)); }
+    // Deletes the partition's pairs in `range`. The time and the memory that it needs are bounded for any range.
+    void erase_range(Range range) { changes_->erase_range(confined(range)); }
 };
 
 // Applies a command deterministically, and returns its response. An exception stops the replicas of the whole batch.
 using Apply = std::function<std::string(const Request &, Transaction &)>;
 // Returns the response to a query. An exception fails only that query.
 using Query = std::function<std::string(const Request &, const View &)>;
+// Returns the length of the prefix that names a key's unit, or 0. docs/library/keys.md has the rules.
+using UnitLength = std::function<size_t(std::string_view)>;
 
 namespace detail {
 
@@ -135,21 +132,18 @@ public:
     Batch(const Database &database, const Apply &function) : database_(database), apply_(function) {}
 
     std::string apply(const Request &command) override {
-        Transaction transaction(database_, command.range, indexed_);
+        Transaction transaction(database_, command.range, changes_);
         return transaction.run([&] { return apply_(command, transaction); });
     }
 
     void clear(Range range) override {
-        const Bounds &bounds = cleared_.emplace_back(range);
+        Bounds bounds(range);
+        if (changes_.erase_range(bounds)) cleared_.push_back(bounds);
         reclaims_ |= database_.is_worth_reclaiming(bounds);
-        check(batch_.DeleteRange(database_.data(), bounds.start, bounds.end));
     }
 
     void commit(Records records) override {
-        for (auto [key, value] : records) {
-            check(value ? batch_.Put(database_.records(), key, *value) : batch_.Delete(database_.records(), key));
-        }
-        database_.write(batch_, cleared_);
+        changes_.commit(records, cleared_);
         if (!reclaims_) return;
         // A range deletion triggers a compaction only once it is in a table.
         rocksdb::FlushOptions in_background;
@@ -163,9 +157,7 @@ public:
 private:
     const Database &database_;
     const Apply &apply_;
-    rocksdb::WriteBatchWithIndex indexed_{rocksdb::BytewiseComparator(), 0, /*overwrite_key=*/true};
-    // The writes that no command reads bypass the index.
-    rocksdb::WriteBatch &batch_ = *indexed_.GetWriteBatch();
+    Changes changes_{database_};
     std::vector<Bounds> cleared_;
     bool reclaims_ = false;
 };

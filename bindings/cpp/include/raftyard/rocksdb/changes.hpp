@@ -1,0 +1,174 @@
+// The writes of a batch that is not committed yet. RocksDB's own indexed batch does not support range deletions.
+#pragma once
+
+#include "cursor.hpp"
+
+#include <map>
+#include <memory_resource>
+
+namespace raftyard::rocks::detail {
+
+// A range within these limits is deleted key by key. Each range deletion slows down the reads of its memtable, and
+// causes a compaction of its table.
+inline constexpr size_t SMALL_RANGE_PAIRS_MAX = 256;
+inline constexpr size_t SMALL_RANGE_BYTES_MAX = 64 << 10;
+inline constexpr size_t SMALL_RANGE_SKIPS_MAX = 1024;
+
+// All keys are stored keys. The keys and the values stay valid as long as this object, even if they are overwritten.
+class Changes {
+public:
+    // A key without a value is deleted.
+    using Change = std::pair<const std::string_view, std::optional<std::string_view>>;
+
+    explicit Changes(const Database &database) : database_(database) {}
+
+    void put(std::string_view key, std::string_view value) { pairs_.insert_or_assign(copy(key), copy(value)); }
+    void erase(std::string_view key) { pairs_.insert_or_assign(copy(key), std::nullopt); }
+
+    // Returns whether it has used a range deletion.
+    bool erase_range(const Bounds &bounds) {
+        if (bounds.is_empty()) return false;
+        pairs_.erase(pairs_.lower_bound(bounds.start), pairs_.lower_bound(bounds.end));
+
+        auto keys = keys_of_small_range(bounds);
+        if (!keys) {
+            add_deleted_range(bounds);
+            return true;
+        }
+
+        for (const auto &key : *keys) erase(key);
+        return false;
+    }
+
+    const Change *find(std::string_view key) const {
+        auto found = pairs_.find(key);
+        return found == pairs_.end() ? nullptr : &*found;
+    }
+
+    const Change *first_in(const Bounds &bounds, Direction direction) const {
+        auto first = pairs_.lower_bound(bounds.start);
+        if (first == pairs_.end() || first->first >= bounds.end) return nullptr;
+
+        return direction == Direction::forward ? &*first : &*std::prev(pairs_.lower_bound(bounds.end));
+    }
+
+    // A deleted range hides only the pairs of the database. The batch's own pairs in that range are newer.
+    const Bounds *deleted_range_at(std::string_view key) const {
+        auto found = deleted_.upper_bound(key);
+        return found != deleted_.end() && found->second.start <= key ? &found->second : nullptr;
+    }
+
+    // `cleared` lists the deleted ranges that have no new pairs, and may therefore be purged.
+    void commit(Records records, const std::vector<Bounds> &cleared = {}) const {
+        rocksdb::WriteBatch batch(copied_bytes_);
+        for (const auto &[end, bounds] : deleted_) check(batch.DeleteRange(database_.data(), bounds.start, end));
+
+        auto add = [&](rocksdb::ColumnFamilyHandle *family, auto key, auto value) {
+            check(value ? batch.Put(family, key, *value) : batch.Delete(family, key));
+        };
+        for (auto [key, value] : pairs_) add(database_.data(), key, value);
+        for (auto [key, value] : records) add(database_.records(), key, value);
+
+        database_.write(batch, cleared);
+    }
+
+private:
+    std::string_view copy(std::string_view bytes) {
+        auto *target = static_cast<char *>(memory_.allocate(bytes.size() + 1, 1));
+        // RocksDB also stores a tag and a length.
+        copied_bytes_ += bytes.size() + 4;
+        return {target, bytes.copy(target, bytes.size())};
+    }
+
+    std::optional<std::vector<std::string>> keys_of_small_range(const Bounds &bounds) const try {
+        if (!database_.corrupt_tables(bounds).empty()) return std::nullopt;
+
+        rocksdb::ReadOptions options;
+        options.max_skippable_internal_keys = SMALL_RANGE_SKIPS_MAX;
+        Cursor cursor(database_, database_.data(), bounds, options);
+
+        std::vector<std::string> keys;
+        for (size_t size = 0; cursor.advance();) {
+            size += cursor.pair_bytes();
+            if (size > SMALL_RANGE_BYTES_MAX || keys.size() == SMALL_RANGE_PAIRS_MAX) return std::nullopt;
+            keys.push_back(cursor.key().ToString());
+        }
+        return keys;
+    } catch (const Error &) {
+        // The range has too many obsolete pairs or is unreadable, and a range deletion need not read it.
+        return std::nullopt;
+    }
+
+    void add_deleted_range(Bounds bounds) {
+        auto other = deleted_.lower_bound(bounds.start);
+        while (other != deleted_.end() && other->second.start <= bounds.end) {
+            bounds.start = std::min(bounds.start, other->second.start);
+            bounds.end = std::max(bounds.end, other->second.end);
+            other = deleted_.erase(other);
+        }
+        deleted_.emplace(bounds.end, bounds);
+    }
+
+    const Database &database_;
+    std::pmr::monotonic_buffer_resource memory_;
+    size_t copied_bytes_ = 0;
+    std::pmr::map<std::string_view, std::optional<std::string_view>> pairs_{&memory_};
+    // Disjoint ranges, by their ends.
+    std::map<std::string, Bounds, std::less<>> deleted_;
+};
+
+// Iterates over the pairs of the database and of a batch together. The batch may change between two steps.
+class MergedCursor {
+public:
+    MergedCursor(Cursor &stored, const Changes &changes)
+        : stored_(stored), changes_(changes), remaining_(stored.bounds) {}
+
+    // All calls must have the same direction.
+    bool advance(Direction direction) {
+        bool is_forward = direction == Direction::forward;
+        do {
+            bool has_stored = find_stored(direction);
+            std::string_view stored_key = has_stored ? stored_.key().ToStringView() : "";
+            const auto *change = changes_.first_in(remaining_, direction);
+
+            if (change && (!has_stored || (is_forward ? change->first <= stored_key : change->first >= stored_key))) {
+                current_ = *change;
+            } else if (has_stored) {
+                current_ = {stored_key, stored_.value().ToStringView()};
+            } else {
+                return false;
+            }
+
+            must_advance_ = current_.first == stored_key;
+            if (is_forward) remaining_.start.assign(current_.first).push_back('\0');
+            else remaining_.end = current_.first;
+        } while (!current_.second);
+
+        return true;
+    }
+
+    rocksdb::Slice key() const { return current_.first; }
+    rocksdb::Slice value() const { return *current_.second; }
+
+private:
+    // Moves to the database's next pair that is not in a deleted range.
+    bool find_stored(Direction direction) {
+        if (must_advance_) stored_.advance(direction);
+
+        while (stored_.is_valid()) {
+            const Bounds *deleted = changes_.deleted_range_at(stored_.key().ToStringView());
+            if (!deleted) return true;
+
+            direction == Direction::forward ? stored_.seek(deleted->end) : stored_.seek_before(deleted->start);
+        }
+        return false;
+    }
+
+    Cursor &stored_;
+    const Changes &changes_;
+    Bounds remaining_;
+    std::pair<std::string_view, std::optional<std::string_view>> current_;
+    bool must_advance_ = true;
+};
+
+} // namespace raftyard::rocks::detail
