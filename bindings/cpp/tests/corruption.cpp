@@ -95,7 +95,7 @@ struct Corruption : Fixture {
     }
 
     const std::string home = local.directory(1);
-    rocksdb::Options tuning;
+    rocksdb::Options tuning = small_memtables();
     std::optional<ScriptStore> store;
     ScriptStore sender{local.directory(2)};
     Pairs model;
@@ -252,6 +252,7 @@ TEST_F(Corruption, AStoreThatHasLostSyncedBytesDoesNotOpenAndStaysUnchanged) {
 TEST_F(Corruption, AnInstallationDoesNotOutliveAnEarlierBatch) {
     open();
     store->put({{"x", "1"}}, {{"x", "1"}});
+    model["a"] = incompressible(LARGE_SNAPSHOT_BYTES);
     install({"a", "b"});
     store.reset();
 

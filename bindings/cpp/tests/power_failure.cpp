@@ -70,10 +70,10 @@ struct Disk : rocksdb::FileSystemWrapper {
 };
 
 struct Interruption : Fixture {
-    Interruption() { sender.put({{"a", "new"}, {"c", "new"}}); }
+    Interruption() { sender.put({{"a", "new"}, {"c", large}}); }
 
     rocksdb::Options on_disk() const {
-        rocksdb::Options tuning;
+        rocksdb::Options tuning = small_memtables();
         tuning.env = env.get();
         return tuning;
     }
@@ -95,6 +95,7 @@ struct Interruption : Fixture {
 
     void install() { store.install(*sender.snapshot({"a", "d"}), {"a", "d"}, {"a", "m"}, {{"r", "new"}}); }
 
+    const std::string large = std::string(LARGE_SNAPSHOT_BYTES, 'n');
     std::shared_ptr<Disk> disk = std::make_shared<Disk>();
     std::unique_ptr<rocksdb::Env> env = rocksdb::NewCompositeEnv(disk);
     ScriptStore store{local.directory(1), on_disk()}, sender{local.directory(2)};
@@ -110,7 +111,7 @@ TEST_F(Interruption, ABatchSurvivesAPowerFailureOnceItIsSynced) {
 TEST_F(Interruption, APowerFailureDuringAnInstallationLeavesTheOldOrTheNewContent) {
     store.put({{"a", "old"}, {"b", "old"}, {"f", "old"}, {"x", "old"}}, {{"r", "old"}});
     store.sync();
-    std::set<Pairs> seen, expected{store.content(), {{"#r", "new"}, {"a", "new"}, {"c", "new"}, {"x", "old"}}};
+    std::set<Pairs> seen, expected{store.content(), {{"#r", "new"}, {"a", "new"}, {"c", large}, {"x", "old"}}};
     disk->watch([&](const std::string &path) {
         seen.insert(recover());
         if (!contains(path, "MANIFEST")) return;
@@ -134,7 +135,7 @@ TEST_F(Interruption, TheStoreOpensAfterTheLastFsyncOfAnInstallationHasFailed) {
     disk->watch(nullptr);
     // A batch that builds on the old content must not be replayed over the new content.
     EXPECT_THROW(store.put({{"a", "later"}}), Error);
-    EXPECT_EQ(recover(), (Pairs{{"#r", "new"}, {"a", "new"}, {"c", "new"}}));
+    EXPECT_EQ(recover(), (Pairs{{"#r", "new"}, {"a", "new"}, {"c", large}}));
 }
 
 TEST_F(Interruption, AnInstallationDoesNotOvertakeAnEarlierBatch) {

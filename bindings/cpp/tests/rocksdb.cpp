@@ -98,15 +98,26 @@ TEST_F(RocksStore, ASnapshotReplacesExactlyItsRangeWithTheDataOfItsMoment) {
     EXPECT_EQ(other.content(), (Pairs{{"#r", "2"}, {"a", "old"}, {"d", "new"}}));
 }
 
+TEST_F(RocksStore, AnIngestedSnapshotAlsoReplacesTheKeysOnBothSidesOfItsRange) {
+    std::string value(2 << 20, 'n');
+    store.put({{"e", value}});
+    for (auto *name : {"a", "b", "d", "m", "x"}) other.put({{name, "old"}}, {{"gone", "1"}});
+
+    other.install(*store.snapshot({"d", "m"}), {"d", "m"}, {"b", "x"}, {{"r", "1"}, {"gone", ""}, {"r", "2"}});
+    EXPECT_TRUE(other.content() == (Pairs{{"#r", "2"}, {"a", "old"}, {"e", value}, {"x", "old"}}));
+}
+
 TEST_F(RocksStore, RandomWritesInstallationsAndRestartsMatchAModel) {
     // With --gtest_repeat, each run continues the sequence.
     static std::mt19937 random;
-    std::optional<ScriptStore> tested(local.directory(3));
+    std::optional<ScriptStore> tested(std::in_place, local.directory(3), small_memtables());
     Pairs model;
     for (int step = 0; step < 100; ++step) {
         size_t first = random() % 20, action = random() % 10;
         std::string start = key(first), end = key(first + 1 + random() % 8), value = std::to_string(step);
-        store.put({{key(random() % 28), "sent " + value}});
+        // Some snapshots are written as a batch, and the others are ingested.
+        std::string padding(step % 3 == 0 ? LARGE_SNAPSHOT_BYTES : 0, ' ');
+        store.put({{key(random() % 28), "sent " + value + padding}});
         Pairs sent = store.content(), before = model;
         auto earlier_source = tested->snapshot({});
         model["#r"] = value;
@@ -126,7 +137,7 @@ TEST_F(RocksStore, RandomWritesInstallationsAndRestartsMatchAModel) {
             before.erase("#r");
             ASSERT_EQ(other.content(), before) << step;
             earlier_source.reset();
-            tested.emplace(local.directory(3));
+            tested.emplace(local.directory(3), small_memtables());
         }
         ASSERT_EQ(tested->content(), model) << step;
     }

@@ -2,6 +2,9 @@
 #include "damage.hpp"
 
 #include <rocksdb/env_encryption.h>
+#include <rocksdb/perf_context.h>
+
+#include <future>
 
 namespace {
 
@@ -21,6 +24,17 @@ struct ConcurrentSyncs : rocksdb::FileSystemWrapper {
         if (status.ok()) *file = std::make_unique<File>(std::move(*file));
         return status;
     }
+};
+
+// Occupies RocksDB's only thread for compactions, as a long compaction does.
+struct BusyCompactions {
+    BusyCompactions() {
+        using Future = std::future<void>;
+        auto wait = [](void *future) { std::unique_ptr<Future>(static_cast<Future *>(future))->wait(); };
+        rocksdb::Env::Default()->Schedule(wait, new Future(lifetime.get_future()));
+    }
+
+    std::promise<void> lifetime;
 };
 
 struct Transfer : Fixture {
@@ -137,6 +151,49 @@ TEST_F(Transfer, OnlyACompleteStreamIsInstalledWhateverItsChunksAre) {
     receiver.finish(std::move(sink), {});
     EXPECT_EQ(receiver.content(), sender.content());
     EXPECT_TRUE(fs::is_empty(local.directory(2) + "/incoming-snapshots"));
+}
+
+TEST_F(Transfer, SnapshotsNeverStallTheWritesWhileCompactionsAreBehind) {
+    tuning.level0_slowdown_writes_trigger = 8;
+    ScriptStore sender(local.directory(1));
+    ScriptStore receiver(local.directory(2), tuning);
+    std::optional<BusyCompactions> busy(std::in_place);
+
+    auto install = [&] {
+        receiver.put({{"a", "old"}}, {{"r", "old"}});
+        return error_of([&] { receiver.install(*sender.snapshot({}), {}, {}, {{"r", "new"}}); }).code == RAFTYARD_OK;
+    };
+
+    // Large snapshots are postponed.
+    sender.put(large);
+    for (int count = 0; install(); ++count) ASSERT_LT(count, 4);
+
+    sender.clear({});
+    sender.put({{"b", "small"}});
+    for (int count = 0; count < 10; ++count) ASSERT_TRUE(install());
+    EXPECT_EQ(receiver.content(), (Pairs{{"#r", "new"}, {"b", "small"}}));
+    EXPECT_LT(table_paths(receiver.db()).size(), 8U);
+
+    busy.reset();
+    sender.put(large);
+    eventually(install);
+}
+
+TEST_F(Transfer, TheFinalStepNeitherReadsTheTablesNorFlushesEarlierWrites) {
+    ScriptStore sender(local.directory(1));
+    ScriptStore receiver(local.directory(2));
+    std::string value = incompressible(10'000);
+    for (int number = 0; number < 400; ++number) {
+        for (auto *store : {&sender, &receiver}) store->put({{std::to_string(number), value}});
+    }
+
+    auto sink = receiver.restore({});
+    sink->write(stream_of(*sender.snapshot({})));
+    EXPECT_LT(rocks::detail::memtable_bytes(receiver.db(), receiver.db().DefaultColumnFamily()), 100'000U);
+
+    rocksdb::get_perf_context()->Reset();
+    receiver.finish(std::move(sink), {});
+    EXPECT_LT(rocksdb::get_perf_context()->block_read_byte, 400'000U);
 }
 
 } // namespace

@@ -4,6 +4,7 @@
 #include "../partition_store.hpp"
 #include "info_log.hpp"
 #include "open_check.hpp"
+#include "properties.hpp"
 #include "purge.hpp"
 #include "read_watch.hpp"
 
@@ -192,6 +193,10 @@ private:
     void open(const std::string &path, const rocksdb::Options &options) {
         rocksdb::ColumnFamilyOptions for_records;
         for_records.write_buffer_size = 16 << 20;
+        // Each ingestion adds up to two tables of records to level 0, but no request reads them.
+        for_records.level0_slowdown_writes_trigger = 128;
+        for_records.level0_stop_writes_trigger = 256;
+
         std::vector<rocksdb::ColumnFamilyDescriptor> families{{"default", options}, {RECORDS_FAMILY, for_records}};
         std::vector<rocksdb::ColumnFamilyHandle *> handles;
         // A new column family would prevent the owner of an unrelated database from opening it.

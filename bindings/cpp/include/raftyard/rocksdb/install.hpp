@@ -1,14 +1,25 @@
 // Replaces a range with the tables of a snapshot, atomically with the records.
 #pragma once
 
+#include "changes.hpp"
 #include "transfer.hpp"
 
 #include <rocksdb/snapshot.h>
 #include <rocksdb/sst_file_reader.h>
 
 #include <map>
+#include <thread>
 
 namespace raftyard::rocks::detail {
+
+// A snapshot is written as a batch if it fits in both limits. An ingestion can add several tables to level 0.
+inline constexpr size_t BATCHED_BYTES_MAX = 1 << 20;
+inline constexpr size_t BATCHED_SNAPSHOTS_PER_MEMTABLE = 64;
+// A larger snapshot waits this long for the compaction of level 0.
+inline constexpr std::chrono::seconds LEVEL_ZERO_WAIT_MAX{3};
+inline constexpr std::chrono::milliseconds LEVEL_ZERO_POLL{20};
+// The final step can afford to flush this many writes.
+inline constexpr uint64_t UNFLUSHED_BYTES_MAX = 1 << 20;
 
 class Installation {
 public:
@@ -22,12 +33,68 @@ public:
         check_transfer(table.Open(path));
         check_transfer(table.VerifyChecksum(uncached()));
 
+        auto properties = table.GetTableProperties();
+        bytes_ += properties->raw_key_size + properties->raw_value_size;
         tables_.push_back(path);
     }
 
-    // Ingests the received tables, the deletions and the records with one atomic change of RocksDB's manifest.
+    // Does the slow work that an ingestion would otherwise do while it blocks all writes.
+    void prepare() const {
+        if (is_small()) return;
+        wait_for_level_zero();
+
+        rocksdb::FlushOptions at_once;
+        at_once.allow_write_stall = true;
+        for (auto *family : {database_.data(), database_.records()}) {
+            if (memtable_bytes(*database_.get(), family) <= UNFLUSHED_BYTES_MAX) continue;
+            // The ingestion reports an error that persists.
+            database_->Flush(at_once, family).PermitUncheckedError();
+        }
+        database_.sync();
+    }
+
     void commit(const Bounds &replaced, Records records) {
-        add_deletion(replaced.start, tables_.empty() ? bounds_.end : bounds_.start);
+        is_small() ? commit_batch(replaced, records) : commit_tables(replaced, records);
+    }
+
+private:
+    bool is_small() const {
+        size_t share = database_->GetOptions().write_buffer_size / BATCHED_SNAPSHOTS_PER_MEMTABLE;
+        return bytes_ <= std::min(share, BATCHED_BYTES_MAX);
+    }
+
+    void wait_for_level_zero() const {
+        auto deadline = std::chrono::steady_clock::now() + LEVEL_ZERO_WAIT_MAX;
+        while (is_crowded(*database_.get(), database_.data()) || is_crowded(*database_.get(), database_.records())) {
+            if (std::chrono::steady_clock::now() > deadline) {
+                throw Error(RAFTYARD_STORAGE, "RocksDB must compact level 0 before it accepts a snapshot; if this "
+                                              "persists, raise max_background_jobs");
+            }
+            std::this_thread::sleep_for(LEVEL_ZERO_POLL);
+        }
+    }
+
+    void commit_batch(const Bounds &replaced, Records records) const {
+        Changes changes(database_);
+        changes.erase_range(replaced);
+
+        for (const auto &path : tables_) {
+            rocksdb::SstFileReader table(database_->GetOptions());
+            check_transfer(table.Open(path));
+
+            // The iterator of a single table does not lose errors.
+            std::unique_ptr<rocksdb::Iterator> pair(table.NewIterator(uncached()));
+            for (pair->SeekToFirst(); pair->Valid(); pair->Next()) {
+                changes.put(pair->key().ToStringView(), pair->value().ToStringView());
+            }
+            check_transfer(pair->status());
+        }
+        changes.commit(records);
+    }
+
+    // Ingests the received tables, the deletions and the records with one atomic change of RocksDB's manifest.
+    void commit_tables(const Bounds &replaced, Records records) {
+        add_deletion(replaced.start, bounds_.start);
         add_deletion(bounds_.end, replaced.end);
 
         std::vector ingestions{ingestion(database_.data(), tables_)};
@@ -43,7 +110,6 @@ public:
         if (reclaims) database_->SuggestCompactRange(database_.data(), &start, &end).PermitUncheckedError();
     }
 
-private:
     static rocksdb::IngestExternalFileArg ingestion(rocksdb::ColumnFamilyHandle *family,
                                                     std::vector<std::string> tables) {
         rocksdb::IngestExternalFileArg argument;
@@ -89,6 +155,7 @@ private:
     const Bounds &bounds_;
     const TransferDirectory &directory_;
     std::vector<std::string> tables_;
+    uint64_t bytes_ = 0;
 };
 
 } // namespace raftyard::rocks::detail

@@ -73,6 +73,7 @@ private:
         if (content().rfind(SUMMARY_START, 0) != 0) store_verbatim();
         if (content() != summary(bounds_, tables_)) reject();
 
+        installation_.prepare();
         is_complete_ = true;
     }
 

@@ -1,0 +1,30 @@
+// Reads the state of RocksDB's memtables and levels.
+#pragma once
+
+#include <rocksdb/db.h>
+
+namespace raftyard::rocks::detail {
+
+// The store's own flushes and ingestions leave this many tables between level 0 and a slowdown of the writes.
+inline constexpr int LEVEL_ZERO_MARGIN = 4;
+
+inline uint64_t property(rocksdb::DB &db, rocksdb::ColumnFamilyHandle *family, const std::string &name) {
+    std::string value;
+    return db.GetProperty(family, name, &value) ? std::stoull(value) : 0;
+}
+
+inline uint64_t memtable_bytes(rocksdb::DB &db, rocksdb::ColumnFamilyHandle *family) {
+    return property(db, family, rocksdb::DB::Properties::kCurSizeAllMemTables);
+}
+
+// Whether level 0 is close to stalling the writes, and a compaction will change that.
+inline bool is_crowded(rocksdb::DB &db, rocksdb::ColumnFamilyHandle *family) {
+    rocksdb::Options options = db.GetOptions(family);
+    if (options.disable_auto_compactions) return false;
+
+    int tables = static_cast<int>(property(db, family, rocksdb::DB::Properties::kNumFilesAtLevelPrefix + "0"));
+    return tables >= options.level0_file_num_compaction_trigger &&
+           tables + LEVEL_ZERO_MARGIN >= options.level0_slowdown_writes_trigger;
+}
+
+} // namespace raftyard::rocks::detail
