@@ -27,7 +27,7 @@ if(RAFTYARD_TESTS)
     target_sources(tests PRIVATE tests/ranges.cpp)
     target_link_libraries(tests database GTest::gtest_main)
     target_sources(tests PRIVATE tests/corruption.cpp tests/damage_campaign.cpp)
-    target_sources(tests PRIVATE tests/transaction.cpp tests/transfer.cpp)
+    target_sources(tests PRIVATE tests/space.cpp tests/transaction.cpp tests/transfer.cpp)
     set_target_properties(tests PROPERTIES UNITY_BUILD_BATCH_SIZE 0)
 
     # For damage.sh, which needs no other test.

@@ -23,6 +23,17 @@ template <class Number = uint64_t> Number parse_number(std::string_view text, co
     throw std::system_error(errno, std::generic_category(), message);
 }
 
+// Returns the length of all files below `directory`, which may be deleted meanwhile.
+inline uint64_t directory_bytes(const std::string &directory) {
+    uint64_t total = 0;
+    for (const auto &entry : std::filesystem::recursive_directory_iterator(directory)) {
+        std::error_code error;
+        uint64_t size = entry.file_size(error);
+        if (!error) total += size;
+    }
+    return total;
+}
+
 inline sockaddr_in parse_address(const std::string &text) {
     addrinfo hints{};
     hints.ai_family = AF_INET;

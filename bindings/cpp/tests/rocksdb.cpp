@@ -181,8 +181,7 @@ TEST_F(RocksStore, ClearedAndReplacedRangesFreeTheirDiskSpace) {
     eventually([&] { return table_bytes(other) < 100'000; });
 }
 
-TEST_F(RocksStore, ClearingARangeSucceedsWhileOtherBatchesStallTheWriters) {
-    // The range keeps its size, so every batch requests a flush.
+TEST_F(RocksStore, ConcurrentBatchesCanClearALargeRange) {
     ASSERT_TRUE(store.db().SetOptions({{"disable_auto_compactions", "true"}}).ok());
     fill(store, 2, 800'000);
     auto clear_repeatedly = [&] {

@@ -70,6 +70,7 @@ public:
         for (auto [key, value] : records) add(database_.records(), key, value);
 
         database_.write(batch, cleared);
+        for (const auto &[end, bounds] : deleted_) database_.reclaimer().note_deleted_range(bounds);
     }
 
 private:

@@ -7,11 +7,11 @@
 #include "properties.hpp"
 #include "purge.hpp"
 #include "read_watch.hpp"
+#include "reclaim.hpp"
 
 #include <rocksdb/db.h>
 #include <rocksdb/file_system.h>
 #include <rocksdb/table.h>
-#include <rocksdb/table_properties.h>
 
 #include <algorithm>
 #include <filesystem>
@@ -59,27 +59,6 @@ private:
     static inline thread_local bool is_ingesting_ = false;
 };
 
-// Makes RocksDB compact each table that has a range deletion, so that a partition that has left frees its disk space.
-class CompactRangeDeletions : public rocksdb::TablePropertiesCollectorFactory {
-    static constexpr char NAME[] = "RaftyardCompactRangeDeletions";
-
-    struct Collector : rocksdb::TablePropertiesCollector {
-        rocksdb::Status AddUserKey(const rocksdb::Slice &, const rocksdb::Slice &, rocksdb::EntryType type,
-                                   rocksdb::SequenceNumber, uint64_t) override {
-            has_deletion |= type == rocksdb::kEntryRangeDeletion;
-            return {};
-        }
-        rocksdb::Status Finish(rocksdb::UserCollectedProperties *) override { return {}; }
-        rocksdb::UserCollectedProperties GetReadableProperties() const override { return {}; }
-        bool NeedCompact() const override { return has_deletion; }
-        const char *Name() const override { return NAME; }
-        bool has_deletion = false;
-    };
-
-    rocksdb::TablePropertiesCollector *CreateTablePropertiesCollector(Context) override { return new Collector; }
-    const char *Name() const override { return NAME; }
-};
-
 class Database {
 public:
     Database(const std::string &directory, rocksdb::Options options) {
@@ -95,7 +74,7 @@ public:
         options.listeners.push_back(corrupt_);
         options.compaction_filter_factory = std::make_shared<SkipRanges>();
         options.create_if_missing = options.create_missing_column_families = true;
-        options.table_properties_collector_factories.push_back(std::make_shared<CompactRangeDeletions>());
+        compact_tables_with_deletions(options);
         // Writing back in small steps keeps each fsync short, including those of a Raft log on the same disk.
         if (options.bytes_per_sync == 0) options.bytes_per_sync = 1 << 20;
         if (options.wal_bytes_per_sync == 0) options.wal_bytes_per_sync = 1 << 20;
@@ -106,6 +85,7 @@ public:
         open(directory + "/db", options);
         check_version(directory);
         synced_->forget_obsolete(first_needed_log(*db_));
+        reclaimer_ = std::make_unique<Reclaimer>(*db_, records());
     }
 
     rocksdb::DB *operator->() const { return db_.get(); }
@@ -142,8 +122,7 @@ public:
         return size;
     }
 
-    // Whether deleting the range frees enough space to justify a flush or a compaction.
-    bool is_worth_reclaiming(const Bounds &bounds) const { return table_bytes(bounds.start, bounds.end) >= 1 << 20; }
+    Reclaimer &reclaimer() const { return *reclaimer_; }
 
 private:
     static void reject_unsafe(const rocksdb::Options &options) {
@@ -230,6 +209,7 @@ private:
     std::unique_ptr<rocksdb::Env> env_;
     std::unique_ptr<rocksdb::DB> db_;
     std::unique_ptr<rocksdb::ColumnFamilyHandle> data_, records_;
+    std::unique_ptr<Reclaimer> reclaimer_;
 };
 
 } // namespace raftyard::rocks::detail

@@ -99,7 +99,7 @@ private:
 
         std::vector ingestions{ingestion(database_.data(), tables_)};
         if (!records.empty()) ingestions.push_back(ingestion(database_.records(), {records_table(records)}));
-        bool reclaims = database_.is_worth_reclaiming(replaced);
+        bool reclaims = database_.table_bytes(replaced.start, replaced.end) >= RECLAIMED_BYTES_MIN;
 
         // An ingestion is durable at once, and a power failure must not keep it while losing an earlier batch.
         database_.sync();

@@ -139,27 +139,15 @@ public:
     void clear(Range range) override {
         Bounds bounds(range);
         if (changes_.erase_range(bounds)) cleared_.push_back(bounds);
-        reclaims_ |= database_.is_worth_reclaiming(bounds);
     }
 
-    void commit(Records records) override {
-        changes_.commit(records, cleared_);
-        if (!reclaims_) return;
-        // A range deletion triggers a compaction only once it is in a table.
-        rocksdb::FlushOptions in_background;
-        in_background.wait = false;
-        in_background.allow_write_stall = true;
-        // The batch is written, so it must not fail now. While RocksDB stalls its writers, it rejects this request, and
-        // a later flush frees the space.
-        database_->Flush(in_background, database_.data()).PermitUncheckedError();
-    }
+    void commit(Records records) override { changes_.commit(records, cleared_); }
 
 private:
     const Database &database_;
     const Apply &apply_;
     Changes changes_{database_};
     std::vector<Bounds> cleared_;
-    bool reclaims_ = false;
 };
 
 } // namespace detail
