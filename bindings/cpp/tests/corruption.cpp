@@ -5,20 +5,6 @@
 
 namespace {
 
-std::string outcome_of(const std::function<void()> &call) {
-    try {
-        call();
-        return "ok";
-    } catch (const StoreError &error) {
-        if (error.kind == StoreErrorKind::corrupt) return "corrupt";
-        return error.kind == StoreErrorKind::no_space ? "no space" : "bad query";
-    } catch (const std::exception &) {
-        return "plain";
-    }
-}
-
-#define EXPECT_OUTCOME(statement, expected) EXPECT_EQ(outcome_of([&] { statement; }), expected)
-
 struct Corruption : Fixture {
     Corruption() { tuning.disable_auto_compactions = true; }
 

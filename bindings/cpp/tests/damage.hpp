@@ -5,6 +5,20 @@
 
 #include <fstream>
 
+inline std::string outcome_of(const std::function<void()> &call) {
+    try {
+        call();
+        return "ok";
+    } catch (const StoreError &error) {
+        if (error.kind == StoreErrorKind::corrupt) return "corrupt";
+        return error.kind == StoreErrorKind::no_space ? "no space" : "bad query";
+    } catch (const std::exception &) {
+        return "plain";
+    }
+}
+
+#define EXPECT_OUTCOME(statement, expected) EXPECT_EQ(outcome_of([&] { statement; }), expected)
+
 inline void flip_bit(const fs::path &path, uintmax_t offset, uint64_t bit = 0) {
     std::fstream file(path);
     int byte = file.seekg(static_cast<std::streamoff>(offset)).get();

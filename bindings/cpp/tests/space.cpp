@@ -1,6 +1,8 @@
 // The disk space of the RocksDB store.
 #include "damage.hpp"
 
+#include <future>
+
 namespace {
 
 using DiskSpace = Fixture;
@@ -30,6 +32,143 @@ TEST_F(DiskSpace, AnIdleStoreFreesTheTablesAndTheLogsOfDeletedPairs) {
         eventually([&] { return directory_bytes(local.directory(id)) < 800'000; });
         EXPECT_EQ(stores.at(id).content().size(), 11U);
     }
+}
+
+// While it is full, an append writes half of its data and fails.
+struct SmallDisk : rocksdb::FileSystemWrapper {
+    struct File : rocksdb::FSWritableFileOwnerWrapper {
+        File(FilePointer file, SmallDisk &owner, std::string name)
+            : FSWritableFileOwnerWrapper(std::move(file)), disk(owner), path(std::move(name)) {}
+
+        using FSWritableFileOwnerWrapper::Append;
+        IOStatus Append(const rocksdb::Slice &data, const IOOptions &options, IODebugContext *debug) override {
+            if (!disk.rejects(path)) return target()->Append(data, options, debug);
+
+            EXPECT_TRUE(target()->Append({data.data(), data.size() / 2}, options, debug).ok());
+            return IOStatus::NoSpace(path);
+        }
+
+        SmallDisk &disk;
+        std::string path;
+    };
+
+    SmallDisk() : FileSystemWrapper(FileSystem::Default()) {}
+    const char *Name() const override { return "SmallDisk"; }
+
+    IOStatus NewWritableFile(const std::string &path, const rocksdb::FileOptions &options, FilePointer *file,
+                             IODebugContext *debug) override {
+        IOStatus status = target()->NewWritableFile(path, options, file, debug);
+        if (status.ok()) *file = std::make_unique<File>(std::move(*file), *this, path);
+        return status;
+    }
+    IOStatus RenameFile(const std::string &from, const std::string &to, const IOOptions &options,
+                        IODebugContext *debug) override {
+        return rejects(to) ? IOStatus::NoSpace(to) : target()->RenameFile(from, to, options, debug);
+    }
+    IOStatus GetFreeSpace(const std::string &, const IOOptions &, uint64_t *free, IODebugContext *) override {
+        *free = reports_full ? 0 : 1 << 30;
+        return {};
+    }
+
+    bool rejects(const fs::path &path) {
+        const char *part = full_for;
+        bool is_rejected = part && contains(path.filename(), part);
+        rejections += is_rejected;
+        return is_rejected;
+    }
+
+    // A part of the names of the files that cannot grow.
+    std::atomic<const char *> full_for{nullptr};
+    std::atomic<bool> reports_full{false};
+    std::atomic<int> rejections{0};
+};
+
+struct FullDisk : Fixture {
+    FullDisk() { tuning.env = env.get(); }
+
+    std::shared_ptr<SmallDisk> disk = std::make_shared<SmallDisk>();
+    std::unique_ptr<rocksdb::Env> env = rocksdb::NewCompositeEnv(disk);
+    rocksdb::Options tuning;
+};
+
+TEST_F(FullDisk, AStartedWriteWaitsForSpaceAndLaterBatchesAreRejected) {
+    tuning.disable_auto_compactions = true;
+    std::optional<ScriptStore> store(std::in_place, local.directory(1), tuning);
+    Pairs expected;
+
+    for (auto *part : {".log", ".sst", "MANIFEST", "@"}) {
+        disk->rejections = 0;
+        disk->full_for = part;
+        auto writer = std::async(std::launch::async, [&] {
+            store->put({{part, "1"}}, {{part, "1"}});
+            store->sync();
+            return store->db().Flush({}).ToString();
+        });
+
+        eventually([&] { return disk->rejections >= 3; });
+        EXPECT_OUTCOME(store->put({{"rejected", "1"}}), "no space") << part;
+
+        disk->full_for = nullptr;
+        EXPECT_EQ(writer.get(), "OK");
+        expected.insert({{part, "1"}, {std::string("#") + part, "1"}});
+    }
+
+    store.emplace(local.directory(1), tuning);
+    EXPECT_EQ(store->content(), expected);
+}
+
+TEST_F(FullDisk, CompactionsSnapshotsAndDiagnosticsFailWithoutStoppingTheStore) {
+    ScriptStore store(local.directory(1), tuning);
+    store.put({{"a", incompressible(3 << 20)}});
+    ASSERT_TRUE(store.db().Flush({}).ok());
+    std::string stream = stream_of(*store.snapshot({}));
+
+    disk->full_for = "";
+    EXPECT_TRUE(compact_into(store.db(), 1 << 20).IsNoSpace());
+    EXPECT_OUTCOME(stream_of(*store.snapshot({})), "no space");
+    EXPECT_OUTCOME(store.restore({})->write(stream), "no space");
+
+    disk->full_for = nullptr;
+    EXPECT_OUTCOME(store.put({{"b", "1"}}), "ok");
+    EXPECT_TRUE(compact_into(store.db(), 1 << 20).ok());
+}
+
+TEST_F(FullDisk, ClosingAndOpeningDoNotWaitForSpace) {
+    rocksdb::FlushOptions in_background;
+    in_background.wait = false;
+
+    for (auto *part : {".sst", "MANIFEST"}) {
+        std::optional<ScriptStore> store(std::in_place, local.directory(1), tuning);
+        store->put({{"a", part}});
+
+        disk->rejections = 0;
+        disk->full_for = part;
+        ASSERT_TRUE(store->db().Flush(in_background).ok());
+        eventually([&] { return disk->rejections > 0; });
+        EXPECT_OUTCOME(store.emplace(local.directory(1), tuning), "no space");
+
+        disk->full_for = nullptr;
+        EXPECT_EQ(store.emplace(local.directory(1), tuning).content(), (Pairs{{"a", part}}));
+    }
+}
+
+TEST_F(FullDisk, AClusterResumesItsWritesWithoutARestart) {
+    auto get = [](auto &query, auto &view) { return view.get(query.key).value_or(""); };
+    auto append = [&](auto &command, auto &transaction) {
+        transaction.put(command.key, get(command, transaction).append(command.data));
+        return "";
+    };
+    auto store = std::make_shared<rocks::Store>(local.directory(1) + "/data", append, get, tuning);
+    Cluster cluster(options(1).set("initial_nodes", local.list(1)), store);
+    eventually([&] { return cluster.propose_with_id("first", "a", "1").ok(); });
+
+    disk->reports_full = true;
+    EXPECT_THROW(cluster.propose_with_id("second", "a", "2", RequestLimits(500ms)), Error);
+    EXPECT_OUTCOME(store->sync(), "ok");
+
+    disk->reports_full = false;
+    eventually([&] { return cluster.propose_with_id("second", "a", "2").ok(); });
+    eventually([&] { return cluster.read("a", "").data() == "12"; });
 }
 
 } // namespace

@@ -2,6 +2,7 @@
 #pragma once
 
 #include "../partition_store.hpp"
+#include "full_disk.hpp"
 #include "info_log.hpp"
 #include "open_check.hpp"
 #include "properties.hpp"
@@ -65,13 +66,15 @@ public:
         reject_unsafe(options);
 
         auto files = std::make_shared<InfoLogFiles>(options.env->GetFileSystem());
-        synced_ = std::make_shared<SyncedFiles>(files, directory + "/db", directory + "/synced");
+        disk_ = std::make_shared<WaitForSpace>(files, directory);
+        synced_ = std::make_shared<SyncedFiles>(disk_, directory + "/db", directory + "/synced");
         env_ = rocksdb::NewCompositeEnv(watch_reads(std::make_shared<KeepIngestedTables>(synced_)));
         for (const char *name : {"/db", "/synced", "/corrupt-tables"}) create_durably(directory + name);
         corrupt_ = std::make_shared<CorruptTables>(Markers(files, directory + "/corrupt-tables"));
 
         options.env = env_.get();
         options.listeners.push_back(corrupt_);
+        options.listeners.push_back(std::make_shared<BackgroundJobs>());
         options.compaction_filter_factory = std::make_shared<SkipRanges>();
         options.create_if_missing = options.create_missing_column_families = true;
         compact_tables_with_deletions(options);
@@ -86,7 +89,10 @@ public:
         check_version(directory);
         synced_->forget_obsolete(first_needed_log(*db_));
         reclaimer_ = std::make_unique<Reclaimer>(*db_, records());
+        disk_->set_enabled(true);
     }
+
+    ~Database() { disk_->set_enabled(false); }
 
     rocksdb::DB *operator->() const { return db_.get(); }
     rocksdb::DB *get() const { return db_.get(); }
@@ -100,11 +106,15 @@ public:
 
     // `cleared` lists the ranges that the batch deletes.
     void write(rocksdb::WriteBatch &batch, const std::vector<Bounds> &cleared) const {
+        check_space(batch.GetDataSize());
+
         auto needs_purge = [&](const Bounds &bounds) { return !corrupt_tables(bounds).empty(); };
         if (std::any_of(cleared.begin(), cleared.end(), needs_purge)) return purger_.write(*db_, batch, cleared);
 
         check(db_->Write({}, &batch));
     }
+
+    void check_space(uint64_t size) const { disk_->check_space(size); }
 
     void check_read(const rocksdb::Status &status) const {
         if (is_corrupt(status)) corrupt_->note(status);
@@ -203,6 +213,7 @@ private:
         }
     }
 
+    std::shared_ptr<WaitForSpace> disk_;
     std::shared_ptr<SyncedFiles> synced_;
     std::shared_ptr<CorruptTables> corrupt_;
     mutable Purger purger_;

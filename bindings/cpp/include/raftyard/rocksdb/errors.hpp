@@ -21,14 +21,18 @@ inline bool mentions(const rocksdb::Status &status, const std::string &text) {
 
 inline bool is_corrupt(const rocksdb::Status &status) { return status.IsCorruption() || status.IsPathNotFound(); }
 
+// RocksDB has no code for an exceeded quota.
+inline bool is_disk_full(const rocksdb::Status &status) {
+    return status.IsNoSpace() || (status.IsIOError() && mentions(status, std::generic_category().message(EDQUOT)));
+}
+
 // For the files of a transfer. Their corruption or loss is no reason to quarantine a replica.
 inline void check_transfer(const rocksdb::Status &status) {
     if (status.ok()) return;
 
     std::string message = "RocksDB: " + status.ToString();
-    bool is_full = status.IsNoSpace() || status.subcode() == rocksdb::Status::kSpaceLimit;
-    // RocksDB has no code for an exceeded quota.
-    if (is_full || mentions(status, std::generic_category().message(EDQUOT))) fail(StoreErrorKind::no_space, message);
+    bool is_full = is_disk_full(status) || status.subcode() == rocksdb::Status::kSpaceLimit;
+    if (is_full) fail(StoreErrorKind::no_space, message);
 
     throw Error(RAFTYARD_STORAGE, message);
 }

@@ -46,7 +46,10 @@ public:
         rocksdb::FlushOptions at_once;
         at_once.allow_write_stall = true;
         for (auto *family : {database_.data(), database_.records()}) {
-            if (memtable_bytes(*database_.get(), family) <= UNFLUSHED_BYTES_MAX) continue;
+            uint64_t unflushed = memtable_bytes(*database_.get(), family);
+            database_.check_space(unflushed);
+            if (unflushed <= UNFLUSHED_BYTES_MAX) continue;
+
             // The ingestion reports an error that persists.
             database_->Flush(at_once, family).PermitUncheckedError();
         }
