@@ -120,6 +120,9 @@ private:
         argument.external_files = std::move(tables);
         argument.options.move_files = true;
         argument.options.write_global_seqno = false;
+#if ROCKSDB_MAJOR >= 10
+        argument.options.fill_cache = false;
+#endif
         return argument;
     }
 
