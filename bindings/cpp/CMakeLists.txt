@@ -1,4 +1,4 @@
-# Builds the example, the benchmark and the tests. The wrapper itself consists only of headers, which install.sh copies.
+# Builds the example, the benchmarks and the tests. The wrapper itself consists only of headers, which install.sh copies.
 cmake_minimum_required(VERSION 3.20)
 set(CMAKE_BUILD_TYPE Release CACHE STRING "The type of the build")
 project(raftyard-cpp CXX)
@@ -15,6 +15,8 @@ include_directories(include)
 link_libraries(raftyard::raftyard)
 
 add_executable(bench bench.cpp)
+add_executable(store-bench store_bench.cpp)
+target_link_libraries(store-bench RocksDB::rocksdb-shared)
 
 add_library(database STATIC example/database.cpp example/protocol.cpp example/demo.cpp)
 target_link_libraries(database RocksDB::rocksdb-shared)
