@@ -10,8 +10,10 @@ cmake -S bindings/cpp -B "$build" -DRAFTYARD_TESTS=ON -DCMAKE_BUILD_TYPE=None -D
     -DCMAKE_CXX_FLAGS="-Werror -g1 -fsanitize=address -D_GLIBCXX_ASSERTIONS" >/dev/null
 cmake --build "$build" --parallel "$(nproc)"
 
-# The page's program uses the installed headers, as a reader's program does.
-awk '/^```/ { is_code = /cpp/; next } is_code' docs/library/cpp.md >"$build/words.cpp"
+# The page's program uses the installed headers, as a reader's program does. Its ports are fixed, so it gets
+# a separate loopback address.
+host=127.$((RANDOM % 250 + 1)).$((RANDOM % 250)).1
+awk '/^```/ { is_code = /cpp/; next } is_code' docs/library/cpp.md | sed "s/127\.0\.0\.1/$host/g" >"$build/words.cpp"
 read -ra flags < <(pkg-config --cflags --libs raftyard rocksdb)
 "${CXX:-c++}" -std=c++17 -Wall -Wextra -Werror "$build/words.cpp" -o "$build/words" "${flags[@]}"
 

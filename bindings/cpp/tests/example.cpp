@@ -20,9 +20,10 @@ std::string output_of(const std::string &command, int exit_code = 0) {
 }
 
 TEST_F(Example, TheProgramOfThePageKeepsItsCountsAcrossARestart) {
-    auto command = "echo pear plum pear | ./words 1 '" + local.directory(1) + "' " + local.address(1) + " ";
-    EXPECT_EQ(output_of(command + local.list(1)), "pear 1\nplum 1\npear 2\n");
-    EXPECT_EQ(output_of(command + local.list(1)), "pear 3\nplum 2\npear 4\n");
+    fs::create_directory(local.directory(1));
+    auto command = "cd '" + local.directory(1) + "' && '" + fs::absolute("words").string() + "'";
+    EXPECT_EQ(output_of(command), "be: 2\n");
+    EXPECT_EQ(output_of(command), "be: 4\n");
 }
 
 TEST_F(Example, TheDemonstrationSplitsAndSpreadsOverAFourthNode) {
