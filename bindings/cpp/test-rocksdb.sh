@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Runs the tests of the RocksDB store against another version of RocksDB, which micromamba installs from conda-forge
-# under target/. With `compile`, it only compiles the store. ROCKSDB_PREFIX names an existing installation instead.
+# under target/. With `compile`, it only compiles the store and its benchmark.
+# ROCKSDB_PREFIX names an existing installation of RocksDB instead.
 # If pkg-config finds no libraftyard, the tests first build it under target/.
 # Usage: bindings/cpp/test-rocksdb.sh [test|compile] [VERSION]    (default: test, version 11.8)
 set -euo pipefail
@@ -25,7 +26,7 @@ cd "$root/bindings/cpp"
 compile=("${CXX:-c++}" -std=c++20 -Wall -Wextra -Werror -Iinclude -isystem "$rocksdb/include"
     -include "$rocksdb/include/rocksdb/version.h")
 if [[ $action == compile ]]; then
-    exec "${compile[@]}" -I../c/include -fsyntax-only example/database.cpp
+    exec "${compile[@]}" -I../c/include -fsyntax-only store_bench.cpp
 fi
 
 if ! pkg-config --exists raftyard; then
