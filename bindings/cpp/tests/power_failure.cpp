@@ -1,6 +1,8 @@
 // Interrupts the RocksDB store at its fsyncs, with simulated power failures and with queries.
 #include "script_store.hpp"
 
+#include <raftyard/conformance.hpp>
+
 #include <future>
 #include <set>
 
@@ -54,6 +56,18 @@ struct Disk : rocksdb::FileSystemWrapper {
         return target()->LinkFile(from, to, options, debug);
     }
 
+    // Copies the store in `directory` as a power failure would leave it. Only the file `intact` keeps unsynced bytes.
+    void copy_synced(const std::string &directory, const fs::path &image, const std::string &intact = "") {
+        std::lock_guard lock(mutex);
+        fs::create_directories(image / "db");
+        fs::copy(directory + "/synced", image / "synced");
+        for (fs::path file : fs::directory_iterator(directory + "/db")) {
+            fs::path copy = image / "db" / file.filename();
+            fs::copy_file(file, copy);
+            if (file != intact && synced.count(file)) fs::resize_file(copy, synced[file]);
+        }
+    }
+
     void watch(std::function<void(const std::string &)> function) {
         std::lock_guard lock(mutex);
         on_sync = std::move(function);
@@ -78,18 +92,12 @@ struct Interruption : Fixture {
         return tuning;
     }
 
-    // Returns the store's content after a power failure, in which only the file `intact` keeps its unsynced bytes.
+    // Returns the store's content after a power failure.
     Pairs recover(const std::string &intact = "") {
         std::lock_guard lock(disk->mutex);
         fs::path image = local.directory(3);
         fs::remove_all(image);
-        fs::create_directories(image / "db");
-        fs::copy(local.directory(1) + "/synced", image / "synced");
-        for (fs::path file : fs::directory_iterator(local.directory(1) + "/db")) {
-            fs::path copy = image / "db" / file.filename();
-            fs::copy_file(file, copy);
-            if (file != intact && disk->synced.count(file)) fs::resize_file(copy, disk->synced[file]);
-        }
+        disk->copy_synced(local.directory(1), image, intact);
         return ScriptStore(image).content();
     }
 
@@ -184,6 +192,44 @@ TEST_F(Interruption, AQueryThatStartsDuringAnInstallationKeepsItsView) {
         for (auto &reader : readers) reader.join();
         store.put({{"a", "old"}, {"b", "old"}, {"f", "old"}});
     }
+}
+
+std::string describe_value(const Request &request, const rocks::View &view) {
+    return view.get(request.key).value_or("none").substr(0, 100);
+}
+
+// The last byte of the command selects the write. Large values cause ingestions and range deletions.
+std::string write_variously(const Request &command, rocks::Transaction &transaction) {
+    std::string previous = describe_value(command, transaction);
+    std::string value = std::string(command.data) + previous;
+    char kind = command.data.empty() ? '0' : command.data.back();
+
+    if (kind == '0') transaction.erase(command.key);
+    else if (kind == '1') transaction.erase_range({command.key, std::string(command.key) + '\0'});
+    else if (kind == '2') transaction.put(command.key, value + std::string(LARGE_SNAPSHOT_BYTES, ' '));
+    else transaction.put(command.key, value);
+    return previous;
+}
+
+TEST_F(Interruption, TheStorePassesTheConformanceKit) {
+    // After each power failure, the store continues in a copy.
+    std::map<std::string, int> failures;
+    auto home = [&](const std::string &directory) { return directory + "/" + std::to_string(failures[directory]); };
+
+    conformance::Fixture fixture;
+    fixture.open = [&](const std::string &directory) {
+        return std::make_shared<rocks::Store>(home(directory), write_variously, describe_value, on_disk());
+    };
+    fixture.lose_power = [&](const std::string &directory) {
+        std::string previous = home(directory);
+        ++failures[directory];
+        disk->copy_synced(previous, home(directory));
+    };
+
+    // With --gtest_repeat, each run has the next seed.
+    static uint64_t seed = 0;
+    std::string report = fixture.check(++seed);
+    EXPECT_FALSE(contains(report, "skipped")) << report;
 }
 
 } // namespace
