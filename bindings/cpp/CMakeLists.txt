@@ -1,4 +1,4 @@
-# Builds the example, the benchmarks and the tests. The wrapper itself consists only of headers, which install.sh copies.
+# Builds the example, the benchmarks and the tests. The wrapper consists only of headers, which install.sh copies.
 cmake_minimum_required(VERSION 3.20)
 set(CMAKE_BUILD_TYPE Release CACHE STRING "The type of the build")
 project(raftyard-cpp CXX)

@@ -17,7 +17,8 @@ using namespace std::chrono_literals;
 using rocks::detail::check;
 using Clock = std::chrono::steady_clock;
 
-constexpr char USAGE[] = "usage: store-bench --dir DIR [--mib 256] [--seconds 2] [transfer|measure|space|throughput]...";
+constexpr char USAGE[] =
+    "usage: store-bench --dir DIR [--mib 256] [--seconds 2] [transfer|measure|space|throughput]...";
 constexpr uint64_t KEY_BYTES = 16;
 constexpr uint64_t LARGE_VALUE_BYTES = 1024;
 constexpr uint64_t SMALL_VALUE_BYTES = 128;

@@ -83,8 +83,8 @@ private:
         return bytes;
     }
 
-    // Release 0.1.4 has sent each file as it was on the disk. Such a file is already encrypted, so the `Env` can read it
-    // only if it is written without the `Env`.
+    // Release 0.1.4 has sent each file as it was on the disk. Such a file is already encrypted, so the `Env` can read
+    // it only if it is written without the `Env`.
     void store_verbatim() {
         FileReader received(env_, path_);
         std::string verbatim = directory_.path_of("verbatim-" + header_.name());
