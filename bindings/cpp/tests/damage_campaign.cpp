@@ -2,6 +2,10 @@
 // fail for a while, but no result may ever be wrong. bindings/cpp/damage.sh runs many rounds.
 #include "damage.hpp"
 
+#if __has_include(<rocksdb/advanced_cache.h>)
+#include <rocksdb/advanced_cache.h>
+#endif
+
 #include <iostream>
 
 namespace damage_campaign {
