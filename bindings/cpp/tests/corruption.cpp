@@ -303,7 +303,9 @@ TEST_F(Corruption, ReplacingARangeDropsItsCorruptTables) {
     expect_repaired();
 #endif
 
-    // The largest key of an ingested table is the first key of the next partition.
+    // The largest key of an ingested table is the first key of the next partition. With dynamic levels, which are
+    // the default of later versions, that table would be in level 0.
+    tuning.level_compaction_dynamic_level_bytes = false;
     create_small_tables();
     install({"105", "145"});
     flip_bit(table(0), 100);
