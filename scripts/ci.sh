@@ -95,7 +95,7 @@ step cargo check -p raftyard --bin raftyard --no-default-features --features ben
 step cargo check -p raftyard --lib --no-default-features --locked
 [[ ${1:-} != --all-builds ]] || check_other_builds
 tree=$(cargo tree -p raftyard --no-default-features --edges normal --prefix none --locked)
-for crate in glommio-ng mimalloc cc clap indicatif hdrhistogram serde_json toml tracing-subscriber tonic prost tokio hyper rustls mlua crc16 comfy-table raft raft-engine slog; do
+for crate in glommio-ng mimalloc cc clap indicatif hdrhistogram serde_json toml tracing-subscriber tonic prost tokio hyper rustls mlua crc16 comfy-table raft raft-engine slog lsm-tree; do
     if grep -q "^$crate " <<<"$tree"; then
         echo "the library alone pulls in $crate" >&2
         exit 1

@@ -21,6 +21,13 @@ chmod +x "$work/rustdoc"
 
 # Writes the API of the workspace in $1 to the file $3, and builds in the directory $2.
 describe() {
+    local crates=("${crates[@]}") features=$features
+    # Releases before 0.1.5 lack the store.
+    if [[ -d "$1/lsm" ]]; then
+        crates+=(raftyard-lsm)
+        features+=,raftyard/lsm
+    fi
+
     RUSTDOC="$work/rustdoc" \
         RUSTDOCFLAGS="-Z unstable-options --output-format json --document-private-items --document-hidden-items --cap-lints allow" \
         cargo doc --locked --manifest-path "$1/Cargo.toml" --target-dir "$2" --lib --no-deps \

@@ -5,7 +5,7 @@
 //!
 //! | Your data | You implement | Raftyard provides |
 //! |---|---|---|
-//! | An ordered key space | `cluster::PartitionStore` | A `cluster::Cluster`, which routes requests by key, and places, splits, merges and repairs the partitions |
+//! | An ordered key space | Two functions for `lsm::LsmStore`, or `cluster::PartitionStore` | A `cluster::Cluster`, which routes requests by key, and places, splits, merges and repairs the partitions |
 //! | One database for the groups that you manage | [`store::Store`] | Replication, with one write for the commands of many groups |
 //! | Separate data for each group | [`Engine`], or [`StateMachine`] if it never blocks | Replication of each group |
 //!
@@ -14,7 +14,7 @@
 //! # Partitions
 //!
 //! This example runs a cluster of one node in memory, with a store that is meant for tests. The tutorial in
-//! `docs/library/tutorial.md` implements a `PartitionStore` on a real database, and runs it on three nodes.
+//! `docs/library/tutorial.md` runs three nodes with the durable `lsm::LsmStore`.
 //!
 //! ```
 //! # #[cfg(feature = "cluster")] {
@@ -85,7 +85,7 @@
 //!
 //! | Task | Modules |
 //! |---|---|
-//! | Build a partitioned database | `cluster` |
+//! | Build a partitioned database | `cluster`, `lsm` |
 //! | Configure a node | [`settings`], [`cores`] |
 //! | Write a store or an engine, or support snapshots | [`store`], [`machine`], [`entries`], [`files`] |
 //! | Send requests and handle their results | [`requests`], [`errors`], [`sessions`] |
@@ -99,6 +99,7 @@
 //! | Feature | Enables |
 //! |---|---|
 //! | `cluster` | The module `cluster`. |
+//! | `lsm` | The module `lsm`, with a ready-made store for a cluster. |
 //! | `metrics` | The module `metrics`, with OpenMetrics text and a status page. |
 //! | `tls` | TLS 1.3 between nodes. |
 //! | `serde` | `Serialize` for the status and health types. |
@@ -120,6 +121,9 @@ pub use raftyard_beacon as beacon;
 #[cfg(feature = "cluster")]
 #[doc(inline)]
 pub use raftyard_cluster as cluster;
+#[cfg(feature = "lsm")]
+#[doc(inline)]
+pub use raftyard_lsm as lsm;
 #[cfg(feature = "executor")]
 #[doc(no_inline)]
 pub use raftyard_node::glommio;
@@ -142,7 +146,7 @@ pub use raftyard_node::{
 pub use raftyard_node::*;
 
 /// Compiles the README's example with the documentation tests.
-#[cfg(all(doctest, feature = "cluster"))]
+#[cfg(all(doctest, feature = "lsm"))]
 #[doc = include_str!("../README.md")]
 struct ReadmeExamples;
 

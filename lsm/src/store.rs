@@ -1,0 +1,211 @@
+//! Implements `PartitionStore` with the application's functions.
+
+use crate::background::{Background, RETRY_PAUSE};
+use crate::changes::Changes;
+use crate::engine::Engine;
+use crate::error::{is_corrupt, is_no_space, reword};
+use crate::estimate;
+use crate::keys::{self, KEY_BYTES_MAX};
+use crate::transaction::{Transaction, View, clear, copy_pair};
+use crate::transfer::{Sink, Source};
+use raftyard_cluster::{
+    Direction, KeyRange, PairVisitor, PartitionSink, PartitionStore, RecordChange, Request, Size, Space, WriteBatch,
+    checksum_of,
+};
+use raftyard_node::Bytes;
+use raftyard_node::machine::{Checksum, SnapshotSource};
+use std::path::Path;
+use std::sync::Arc;
+use std::{fmt, io};
+
+type Apply = dyn Fn(Request<'_>, &mut Transaction<'_>) -> io::Result<Bytes> + Send + Sync;
+type Query = dyn Fn(Request<'_>, &View<'_>) -> io::Result<Bytes> + Send + Sync;
+type UnitLength = dyn Fn(&[u8]) -> Option<usize> + Send + Sync;
+
+/// The settings of an [`LsmStore`]. They may differ between nodes and between starts.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct LsmConfig {
+    /// The size of the cache for blocks, indexes and filters. Reads are fastest if it has at least 1% of the node's
+    /// data. Default: 16 MiB.
+    pub cache_bytes: u64,
+}
+
+impl Default for LsmConfig {
+    fn default() -> LsmConfig {
+        LsmConfig { cache_bytes: 16 << 20 }
+    }
+}
+
+/// Holds all partitions of a node in one directory. Clones share the store, and dropping the last clone closes it.
+#[derive(Clone)]
+pub struct LsmStore {
+    pub(crate) engine: Arc<Engine>,
+    apply: Arc<Apply>,
+    query: Arc<Query>,
+    unit_length: Arc<UnitLength>,
+    _background: Arc<Background>,
+}
+
+impl LsmStore {
+    /// Opens or creates the store in `directory`, which must contain no other files.
+    ///
+    /// `apply` applies a command deterministically, and returns its response. **An error or a panic stops the
+    /// replica**, so describe an invalid command in the response. A command whose key exceeds [`KEY_BYTES_MAX`] does
+    /// not reach `apply`, and gets the response `the key is too long`.
+    ///
+    /// `query` returns the response to a query. An error fails only that query.
+    ///
+    /// Both functions run on several threads at once, but the commands of one partition never overlap.
+    ///
+    /// # Errors
+    /// Fails if the directory is in use, contains other files, is corrupt, or cannot be accessed.
+    pub fn open(
+        directory: impl AsRef<Path>,
+        apply: impl Fn(Request<'_>, &mut Transaction<'_>) -> io::Result<Bytes> + Send + Sync + 'static,
+        query: impl Fn(Request<'_>, &View<'_>) -> io::Result<Bytes> + Send + Sync + 'static,
+    ) -> io::Result<LsmStore> {
+        LsmStore::open_with(directory, &LsmConfig::default(), apply, query)
+    }
+
+    /// Opens or creates the store with other settings.
+    ///
+    /// # Errors
+    /// The same as for [`open`](LsmStore::open).
+    pub fn open_with(
+        directory: impl AsRef<Path>,
+        config: &LsmConfig,
+        apply: impl Fn(Request<'_>, &mut Transaction<'_>) -> io::Result<Bytes> + Send + Sync + 'static,
+        query: impl Fn(Request<'_>, &View<'_>) -> io::Result<Bytes> + Send + Sync + 'static,
+    ) -> io::Result<LsmStore> {
+        let directory = directory.as_ref();
+        let explain = |error: io::Error| {
+            let remedy = if is_corrupt(&error) { "; check the disk, and replace this node" } else { "" };
+            reword(&error, format!("cannot open the store in {}: {error}{remedy}", directory.display()))
+        };
+        let engine = Arc::new(Engine::open(directory, config.cache_bytes).map_err(explain)?);
+
+        Ok(LsmStore {
+            _background: Arc::new(Background::start(&engine)?),
+            engine,
+            apply: Arc::new(apply),
+            query: Arc::new(query),
+            unit_length: Arc::new(|_| None),
+        })
+    }
+
+    /// Keeps the keys of each unit in one partition. [`PartitionStore::unit_length`] has the rules for the function.
+    #[must_use]
+    pub fn with_unit_length(self, unit_length: impl Fn(&[u8]) -> Option<usize> + Send + Sync + 'static) -> LsmStore {
+        LsmStore { unit_length: Arc::new(unit_length), ..self }
+    }
+}
+
+impl fmt::Debug for LsmStore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LsmStore").finish_non_exhaustive()
+    }
+}
+
+impl PartitionStore for LsmStore {
+    fn records(&self) -> io::Result<Vec<(Bytes, Bytes)>> {
+        self.engine.moment().pairs(&keys::record_span()).map(|pair| pair.map(copy_pair)).collect()
+    }
+
+    fn begin(&self) -> io::Result<Box<dyn WriteBatch + '_>> {
+        Ok(Box::new(Batch { store: self, changes: Changes::default() }))
+    }
+
+    fn accepts_concurrent_batches(&self) -> bool {
+        true
+    }
+
+    /// If another writer has taken the reserved disk space, this waits for space, because a failed sync is permanent.
+    fn sync(&self) -> io::Result<()> {
+        loop {
+            match self.engine.sync() {
+                Err(error) if is_no_space(&error) => std::thread::sleep(RETRY_PAUSE),
+                result => return result,
+            }
+        }
+    }
+
+    fn read(&self, query: Request<'_>) -> io::Result<Bytes> {
+        let mut no_changes = Changes::default();
+        let view = View::new(&self.engine, &mut no_changes, query.range);
+
+        let result = (self.query)(query, &view);
+        view.finish(result)
+    }
+
+    fn scan_pairs(&self, range: &KeyRange, direction: Direction, visit: &mut PairVisitor<'_>) -> io::Result<()> {
+        let pairs = self.engine.moment().scan(&[keys::data_span(range)], direction);
+
+        for pair in pairs {
+            let (key, value) = pair?;
+            if !visit(keys::without_tag(&key), &value) {
+                break;
+            }
+        }
+
+        Ok(())
+    }
+
+    fn snapshot(&self, range: &KeyRange) -> io::Result<Box<dyn SnapshotSource + Send>> {
+        Ok(Box::new(Source::new(&self.engine, range)))
+    }
+
+    fn restore(&self, range: &KeyRange) -> io::Result<Box<dyn PartitionSink>> {
+        Ok(Box::new(Sink::new(&self.engine, range)))
+    }
+
+    fn checksum(&self, range: &KeyRange) -> io::Result<Option<Checksum>> {
+        Ok(Some(checksum_of(self.snapshot(range)?)))
+    }
+
+    fn measure(&self, range: &KeyRange) -> io::Result<Size> {
+        estimate::measure(&self.engine, &keys::data_span(range))
+    }
+
+    fn has_data(&self, range: &KeyRange) -> io::Result<bool> {
+        Ok(self.engine.moment().pairs(&keys::data_span(range)).next().transpose()?.is_some())
+    }
+
+    fn space(&self) -> io::Result<Option<Space>> {
+        self.engine.directory.space().map(Some)
+    }
+
+    fn unit_length(&self, key: &[u8]) -> Option<usize> {
+        (self.unit_length)(key)
+    }
+}
+
+struct Batch<'a> {
+    store: &'a LsmStore,
+    changes: Changes,
+}
+
+impl WriteBatch for Batch<'_> {
+    fn apply(&mut self, command: Request<'_>) -> io::Result<Bytes> {
+        // Otherwise, a client could stop all replicas of a program that passes the error of `put` on.
+        if command.key.len() > KEY_BYTES_MAX {
+            return Ok("the key is too long".into());
+        }
+
+        let engine = &*self.store.engine;
+        let mut transaction = Transaction { view: View::new(engine, &mut self.changes, command.range), engine };
+
+        let result = (self.store.apply)(command, &mut transaction);
+        transaction.view.finish(result)
+    }
+
+    fn clear(&mut self, range: &KeyRange) -> io::Result<()> {
+        clear(&self.store.engine, &mut self.changes, range);
+        Ok(())
+    }
+
+    fn commit(mut self: Box<Self>, records: &[RecordChange]) -> io::Result<()> {
+        self.changes.write_records(records);
+        self.store.engine.commit(self.changes)
+    }
+}
