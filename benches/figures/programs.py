@@ -13,9 +13,9 @@ from .results import Results, Sample
 # The labels that ranges-bench prints, and those of the table.
 RANGES_SETUPS = {
     "Cluster": "`Cluster`",
-    "one sync per partition's batch": "fjall alone, with one sync per partition's batch",
-    "one sync for all writes in flight": "fjall alone, with one sync per 1,024 writes",
-    "no sync": "fjall alone, without syncs",
+    "one sync per partition's batch": "The store alone, with one sync per partition's batch",
+    "one sync for all writes in flight": "The store alone, with one sync per 1,024 writes",
+    "no sync": "The store alone, without syncs",
 }
 SCHEDULER_EVENTS = {
     "start": "The catalog has a new leader",

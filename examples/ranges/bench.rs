@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use raftyard_cluster::{Cluster, ClusterConfig, KeyRange, NodeSpec, PartitionStore, Request};
 use raftyard_node::{Bytes, Node, NodeBuilder, NodeId};
 use raftyard_ranges_example::ports::reserve_addresses;
-use raftyard_ranges_example::store::{Lsm, command};
+use raftyard_ranges_example::store::{self, command};
 use rustix::time::{ClockId, clock_gettime};
 use std::error::Error;
 use std::path::Path;
@@ -175,7 +175,7 @@ fn cluster_rate(directory: &Path, length: Duration, in_flight: u32) -> Result<u6
 
 /// Returns the writes per second of one round.
 fn engine_rate(directory: &Path, length: Duration, batch_size: u32, syncs: bool) -> Result<u64> {
-    let store = Lsm::open(directory)?;
+    let store = store::open(directory)?;
     let (start, mut writes, range) = (Instant::now(), 0, KeyRange::default());
     while start.elapsed() < length {
         let mut batch = store.begin()?;
@@ -232,7 +232,7 @@ fn catalog(root: &Path, nodes: usize, partitions: u32) -> Result<()> {
 
 fn open(root: &Path, nodes: usize, partitions: u32) -> Result<Vec<Cluster>> {
     start_nodes(root, nodes, partitions, |id, builder, config| {
-        Ok(Cluster::open(builder, config, Lsm::open(&root.join(format!("data-{id}")))?)?)
+        Ok(Cluster::open(builder, config, store::open(&root.join(format!("data-{id}")))?)?)
     })
 }
 

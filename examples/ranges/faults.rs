@@ -8,11 +8,12 @@ use crate::{KEYS, Outcomes, Stop, WRITERS, check, restructure, setting, write};
 use raftyard_cluster::{
     Cluster, ClusterConfig, KeyRange, NodeSpec, PartitionSink, PartitionStore, Request, Size, WriteBatch,
 };
+use raftyard_lsm::LsmStore;
 use raftyard_node::machine::SnapshotSource;
 use raftyard_node::{Bytes, Node, NodeId};
 use raftyard_ranges_example::protocol::{self, Client};
 use raftyard_ranges_example::shared::SharedCluster;
-use raftyard_ranges_example::store::Lsm;
+use raftyard_ranges_example::store;
 use raftyard_testkit::processes::ProcessCluster;
 use raftyard_testkit::{Rng, free_addresses};
 use std::collections::{BTreeMap, BTreeSet};
@@ -209,14 +210,14 @@ fn run_node() {
     let relays: BTreeMap<NodeId, SocketAddr> = (1..).map(NodeId).zip(addresses[2..].iter().copied()).collect();
     let builder = Node::builder(NodeId(id.parse().unwrap()), format!("{id}/log")).listen(addresses[0]).pin(false);
     let store =
-        FaultyLsm { lsm: Lsm::open(format!("{id}/data").as_ref()).unwrap(), file: format!("fault-{id}").into() };
+        FaultyLsm { lsm: store::open(format!("{id}/data").as_ref()).unwrap(), file: format!("fault-{id}").into() };
     let cluster = Cluster::open(builder.segment_bytes(16 << 20).resolver(Arc::new(relays)), config, store).unwrap();
-    protocol::serve_all(&SharedCluster::new(cluster), &TcpListener::bind(addresses[1]).unwrap());
+    protocol::serve_all(&SharedCluster::new(cluster), "backup".as_ref(), &TcpListener::bind(addresses[1]).unwrap());
 }
 
 /// A store that has the fault that a file names.
 struct FaultyLsm {
-    lsm: Lsm,
+    lsm: LsmStore,
     file: PathBuf,
 }
 

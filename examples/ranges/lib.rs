@@ -1,12 +1,13 @@
-//! A range-partitioned key-value database. [`store`] connects fjall, an LSM engine, to Raftyard, and [`protocol`] serves a text
-//! protocol. Raftyard's `Cluster` does all routing, placement and replica management, and [`admin`] mounts its handler for operators.
+//! A range-partitioned key-value database. [`store`] has its commands and queries, and [`protocol`] serves a text
+//! protocol. Raftyard's `Cluster` does all routing, placement and replica management, and [`admin`] mounts its handler
+//! for operators.
 
 pub mod admin;
+pub mod convert;
 pub mod ports;
 pub mod protocol;
 pub mod shared;
 pub mod store;
-mod write_back;
 
 /// A write is allocated on a client's thread and freed on other threads, which is slow with the allocator of glibc.
 #[global_allocator]

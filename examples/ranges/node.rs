@@ -7,7 +7,7 @@ use raftyard_cluster::admin::Admin;
 use raftyard_cluster::{Cluster, ClusterConfig, NodeSpec};
 use raftyard_node::settings::{HostPort, listen_address};
 use raftyard_node::{Node, NodeId};
-use raftyard_ranges_example::{admin, protocol, shared::SharedCluster, store::Lsm};
+use raftyard_ranges_example::{admin, convert, protocol, shared::SharedCluster, store};
 use signal_hook::{consts::SIGTERM, iterator::Signals};
 use std::error::Error;
 use std::net::{SocketAddr, TcpListener};
@@ -26,6 +26,12 @@ struct Arguments {
 enum Command {
     /// Run one node
     Node(NodeArguments),
+    /// Convert the database of a stopped node back to the format of release 0.1.4
+    Downgrade {
+        /// The node's directory
+        #[arg(long)]
+        dir: PathBuf,
+    },
 }
 
 #[derive(Args)]
@@ -71,6 +77,7 @@ struct NodeArguments {
 fn main() -> ExitCode {
     let result = match Arguments::parse().command {
         Some(Command::Node(arguments)) => run_node(arguments),
+        Some(Command::Downgrade { dir }) => convert::downgrade(&dir.join("data")).map_err(Into::into),
         None => demo::run(),
     };
     result.inspect_err(|error| eprintln!("error: {error}")).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
@@ -102,7 +109,7 @@ fn run_node(arguments: NodeArguments) -> Result<(), Box<dyn Error>> {
         .transpose()?
         .map_or(Ok(Admin::read_only()), |token| Admin::with_token(&token))?;
     let builder = Node::builder(NodeId(id), dir.join("log")).listen(listen).segment_bytes(16 << 20);
-    let cluster = SharedCluster::new(Cluster::open(builder, config, Lsm::open(&dir.join("data"))?)?);
+    let cluster = SharedCluster::new(Cluster::open(builder, config, store::open(&dir.join("data"))?)?);
     if let Some(operators) = operators {
         let cluster = cluster.clone();
         std::thread::spawn(move || {
@@ -113,7 +120,7 @@ fn run_node(arguments: NodeArguments) -> Result<(), Box<dyn Error>> {
     let mut signals = Signals::new([SIGTERM])?;
     println!("node {id} serves clients on {clients}");
     let served = cluster.clone();
-    std::thread::spawn(move || protocol::serve_all(&served, &listener));
+    std::thread::spawn(move || protocol::serve_all(&served, &dir.join("backup"), &listener));
 
     signals.forever().next();
     cluster.shut_down()

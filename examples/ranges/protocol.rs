@@ -10,6 +10,7 @@
 //! | `merge KEY` | The range of the key's partition, after it has absorbed its right neighbour |
 //! | `create NODE ADDRESS ..` | The identity of the new cluster, which has the listed nodes |
 //! | `add NODE ADDRESS`, `remove NODE` | Nothing |
+//! | `backup`, `restore` | Nothing. They write the file `backup` in the node's directory, or load it into a new cluster |
 //! | `status` | `settled`, `moving` or `degraded`, the number of partitions, and `NODE:REPLICAS` for each node. If it is `degraded`, the nodes that are silent or lack data follow in parentheses |
 //!
 //! Spaces and tabs separate the words. A value is the rest of the line without the spaces around it, and may be empty.
@@ -21,26 +22,29 @@ use raftyard_node::{Bytes, NodeId};
 use std::error::Error;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::path::Path;
 
 const LINE_BYTES_MAX: u64 = 1 << 20;
 const USAGE: &str = "the requests are: put KEY VALUE, append KEY VALUE, delete KEY, get KEY, scan [KEY] COUNT, split KEY, merge KEY, \
-                     create NODE ADDRESS .., add NODE ADDRESS, remove NODE, status";
+                     create NODE ADDRESS .., add NODE ADDRESS, remove NODE, backup, restore, status";
 
 /// Serves each client on its own thread, until the process exits.
-pub fn serve_all(cluster: &SharedCluster, listener: &TcpListener) {
+pub fn serve_all(cluster: &SharedCluster, backup_file: &Path, listener: &TcpListener) {
     std::thread::scope(|scope| {
         for stream in listener.incoming().flatten() {
-            scope.spawn(move || serve(cluster, &stream));
+            scope.spawn(move || serve(cluster, backup_file, &stream));
         }
     });
 }
 
 /// Serves one connection until the client closes it.
-pub fn serve(cluster: &SharedCluster, mut stream: &TcpStream) -> io::Result<()> {
+pub fn serve(cluster: &SharedCluster, backup_file: &Path, mut stream: &TcpStream) -> io::Result<()> {
     let (mut reader, mut line) = (BufReader::new(stream), Vec::new());
     while reader.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line)? > 0 {
         let result = if line.ends_with(b"\n") {
-            str::from_utf8(&line).map_err(Into::into).and_then(|line| execute(&*cluster.get()?, line.trim_ascii()))
+            str::from_utf8(&line)
+                .map_err(Into::into)
+                .and_then(|line| execute(&*cluster.get()?, backup_file, line.trim_ascii()))
         } else {
             // The line is too long, or the client has closed the connection in the middle of it.
             reader.skip_until(b'\n')?;
@@ -65,7 +69,7 @@ fn is_unknown(error: &(dyn Error + 'static)) -> bool {
         )
 }
 
-fn execute(cluster: &Cluster, line: &str) -> Result<String, Box<dyn Error>> {
+fn execute(cluster: &Cluster, backup_file: &Path, line: &str) -> Result<String, Box<dyn Error>> {
     let word =
         |text| str::split_once(text, [' ', '\t']).map_or((text, ""), |(word, rest)| (word, rest.trim_ascii_start()));
     let (verb, rest) = word(line);
@@ -113,6 +117,8 @@ fn execute(cluster: &Cluster, line: &str) -> Result<String, Box<dyn Error>> {
         }
         ("add", false, false) => Ok(cluster.add_node(node_spec(key, value)?).wait().map(|()| String::new())?),
         ("remove", false, true) => Ok(cluster.remove_node(node_id(key)?).wait().map(|()| String::new())?),
+        ("backup", true, true) => Ok(cluster.backup(backup_file).wait().map(|_| String::new())?),
+        ("restore", true, true) => Ok(cluster.restore(backup_file).wait().map(|_| String::new())?),
         ("status", true, true) => status(cluster),
         _ => Err(USAGE.into()),
     }

@@ -6,7 +6,7 @@ use raftyard_cluster::recovery::{RecoveryPlan, Survivor};
 use raftyard_cluster::{ClusterConfig, NodeSpec};
 use raftyard_node::NodeId;
 use raftyard_ranges_example::protocol::Client;
-use raftyard_ranges_example::store::Lsm;
+use raftyard_ranges_example::store;
 use raftyard_testkit::processes::ProcessCluster;
 use raftyard_testkit::{Rng, eventually, free_addresses, wait_until};
 use std::collections::BTreeSet;
@@ -148,7 +148,7 @@ fn the_database_of_one_survivor_is_recovered_and_its_old_log_is_rejected() {
     let (new_id, dir) = (NodeId(4), processes.dir().join("4"));
     std::fs::rename(processes.dir().join("1"), &dir).unwrap();
     let (store, config) =
-        (Lsm::open(&dir.join("data")).unwrap(), ClusterConfig::new([NodeSpec::new(new_id, peers[0])]));
+        (store::open(&dir.join("data")).unwrap(), ClusterConfig::new([NodeSpec::new(new_id, peers[0])]));
     let plan = RecoveryPlan::new(&config, [Survivor::inspect(new_id, &store).unwrap()]).unwrap();
     plan.apply(new_id, &store).unwrap();
     drop(store);
@@ -233,6 +233,13 @@ fn a_rolling_upgrade_from_the_previous_release_loses_no_write() {
         command.args(node(index + 1, peers[index], clients[index], peers).get_args());
         processes.spawn(index, command);
     };
+    let downgrade = |processes: &mut ProcessCluster, index: usize| {
+        start(processes, index, &old);
+        assert!(!processes.wait_for_exit(index).success(), "the previous release must reject the new files");
+
+        let directory = processes.dir().join((index + 1).to_string());
+        assert!(Command::new(PROGRAM).args(["downgrade", "--dir"]).arg(directory).status().unwrap().success());
+    };
     (0..3).for_each(|index| start(&mut processes, index, &old));
     let (stop, splits, merges) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
     let outcomes: Vec<Outcomes> = std::thread::scope(|scope| {
@@ -250,11 +257,15 @@ fn a_rolling_upgrade_from_the_previous_release_loses_no_write() {
         for (index, program) in [(0, PROGRAM), (1, PROGRAM), (0, &old), (0, PROGRAM), (2, PROGRAM)] {
             wait_for_progress();
             processes.kill(index);
+            if program == old {
+                downgrade(&mut processes, index);
+            }
             start(&mut processes, index, program);
             eventually("the node serves", || Client::connect(clients[index]).ok()?.call("scan key 1").ok());
         }
         processes.wait_for_log(2, "can no longer be downgraded");
         processes.kill(2);
+        downgrade(&mut processes, 2);
         start(&mut processes, 2, &old);
         assert!(!processes.wait_for_exit(2).success(), "the previous release must not open the upgraded store");
         start(&mut processes, 2, PROGRAM);
