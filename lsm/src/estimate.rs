@@ -19,6 +19,8 @@ use std::io;
 const BLOCKS_PER_SAMPLE: usize = 300;
 const SAMPLES_MIN: usize = 32;
 const SAMPLES_MAX: usize = 256;
+/// Maximum number of times that a span is measured while its layout changes.
+const ATTEMPTS_MAX: usize = 8;
 
 /// A block of a table, or a similar amount of a memtable.
 struct Block {
@@ -28,7 +30,23 @@ struct Block {
 }
 
 pub(crate) fn measure(engine: &Engine, logical: &Span) -> io::Result<Size> {
-    let blocks = list_blocks(engine, &stored_spans(engine, logical), u64::MAX)?;
+    let mut size = Size::default();
+
+    // If the collector moves the span meanwhile, it may drop tables before they are counted.
+    for _ in 0..ATTEMPTS_MAX {
+        let stored = stored_spans(engine, logical);
+        size = measure_once(engine, logical, &stored)?;
+
+        if stored == stored_spans(engine, logical) {
+            break;
+        }
+    }
+
+    Ok(size)
+}
+
+fn measure_once(engine: &Engine, logical: &Span, stored: &[Span]) -> io::Result<Size> {
+    let blocks = list_blocks(engine, stored, u64::MAX)?;
 
     // The samples would read a small span completely anyway.
     let mut weights = Vec::new();
