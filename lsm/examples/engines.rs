@@ -17,7 +17,8 @@ const SPEED_BATCH_WRITES: u64 = 1024;
 /// Batch N of the load replaces all keys of slot N modulo this number.
 const SLOTS: u64 = 64;
 const SLOT_KEYS: u64 = 128;
-const BATCHES_PER_SYNC: u64 = 10;
+/// Whether a sync follows a batch. The store writes a single batch to its journal, and flushes several batches.
+const SYNC_PATTERN: [bool; 7] = [true, true, true, true, false, false, false];
 const LOAD_TIME_MAX: Duration = Duration::from_secs(60);
 const LOAD_PAUSE: Duration = Duration::from_millis(10);
 const TABLE: redb::TableDefinition<&[u8], &[u8]> = redb::TableDefinition::new("pairs");
@@ -85,7 +86,7 @@ fn load(engine: &Engine) -> Result<()> {
             _ => engine.write(batch(number))?,
         }
 
-        if number % BATCHES_PER_SYNC == 0 {
+        if SYNC_PATTERN[number as usize % SYNC_PATTERN.len()] {
             engine.sync()?;
             println!("{number}");
         }
