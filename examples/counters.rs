@@ -15,10 +15,10 @@ const COUNTS: TableDefinition<&[u8], u64> = TableDefinition::new("counts");
 const RECORDS: TableDefinition<&[u8], &[u8]> = TableDefinition::new("records");
 
 #[derive(Clone)]
-struct Counters(Arc<Database>);
+pub(crate) struct Counters(Arc<Database>);
 
 impl Counters {
-    fn open(path: &str) -> Result<Counters, BoxError> {
+    pub(crate) fn open(path: &str) -> Result<Counters, BoxError> {
         let database = Database::create(path)?;
         let transaction = database.begin_write()?;
         transaction.open_table(COUNTS)?;

@@ -40,7 +40,7 @@ export CARGO_TARGET_DIR="$target" CARGO_INCREMENTAL=0
 rm -rf "$target/package" "$target/unpacked"
 # The published crates, each after its dependencies.
 packages=()
-for crate in raftyard-{raft,storage,runtime,node,cluster,beacon,terminal,ctl,server,bench} raftyard; do
+for crate in raftyard-{raft,storage,runtime,node,cluster,lsm,beacon,terminal,ctl,server,bench} raftyard; do
     packages+=(--package "$crate")
 done
 # Uncommitted changes can be tested, but are never published.
@@ -66,7 +66,7 @@ cd "$unpacked/raftyard"
 cargo run "${profile[@]}" -- bench --duration 3s
 
 cd "$unpacked/program"
-cp ../raftyard/examples/count.rs src/main.rs
+cp ../raftyard/examples/words.rs src/main.rs
 cp ../raftyard/Cargo.lock .
 cat >Cargo.toml <<'END'
 [package]
@@ -74,18 +74,18 @@ name = "program"
 edition = "2024"
 
 [dependencies]
-raftyard = { version = "*", default-features = false }
+raftyard = { version = "*", default-features = false, features = ["lsm"] }
 
 [workspace]
 END
-expect_output "1 so far"
+expect_output "be: 2"
 echo "the packages work: $(cd "$target/package" && echo *.crate)"
 
 # Install from a git URL, which contains only committed changes.
 cargo install "${debug[@]}" --locked --git "file://$clone" --root "$unpacked/installed" raftyard
 "$unpacked/installed/bin/raftyard" bench --duration 3s
 sed -i "s|version = \"\*\"|git = \"file://$clone\"|" Cargo.toml
-expect_output "2 so far"
+expect_output "be: 4"
 echo "the repository works"
 
 # cargo publishes each crate after its dependencies.

@@ -21,6 +21,10 @@ struct Monitoring;
 #[doc = include_str!("../docs/library/nodes.md")]
 struct Nodes;
 
+#[cfg(feature = "cluster")]
+#[doc = include_str!("../docs/library/own-store.md")]
+struct OwnStore;
+
 #[cfg(all(feature = "cluster", feature = "metrics"))]
 #[doc = include_str!("../docs/library/partitions.md")]
 struct Partitions;
@@ -46,6 +50,6 @@ struct Stores;
 #[doc = include_str!("../docs/library/testing.md")]
 struct Testing;
 
-#[cfg(feature = "cluster")]
+#[cfg(feature = "lsm")]
 #[doc = include_str!("../docs/library/tutorial.md")]
 struct Tutorial;

@@ -47,6 +47,17 @@ fn durable_example_counts_each_run_once_even_if_a_database_is_lost() {
     }
 }
 
+#[cfg(feature = "lsm")]
+#[test]
+fn words_example_keeps_its_counts_between_runs() {
+    let dir = scratch_dir();
+    let port = free_base_port().to_string();
+
+    for printed in ["be: 2\n", "be: 4\n"] {
+        assert_eq!(run(Command::new(example("words")).arg(&port), dir.path()), printed);
+    }
+}
+
 #[cfg(feature = "cluster")]
 #[test]
 fn counters_example_splits_once_and_counts_each_run_once() {
@@ -65,6 +76,16 @@ fn counters_example_prints_the_text_of_an_error() {
     let output = output.expect("the program starts");
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success() && stderr.contains("is in use by another process"), "{stderr}");
+}
+
+#[cfg(feature = "cluster")]
+#[test]
+fn counters_example_follows_the_storage_contract() {
+    let fixture = raftyard::cluster::conformance::Fixture::partition_store(|directory| {
+        super::counters::Counters::open(&format!("{}/store.redb", directory.display())).map_err(std::io::Error::other)
+    });
+
+    fixture.check(1).expect("the store follows the contract");
 }
 
 /// Sends a request, and returns the body of the `200 OK` response.
@@ -100,9 +121,16 @@ fn service_example_serves_on_every_node_and_exits_on_sigint() {
 }
 
 #[test]
-fn tutorial_shows_the_example_word_for_word() {
-    let (tutorial, example) =
-        (include_str!("../../../docs/library/tutorial.md"), include_str!("../../../examples/counters.rs"));
-    let listing = format!("```rust,no_run\n{example}```\n");
-    assert!(tutorial.contains(&listing), "docs/library/tutorial.md and examples/counters.rs differ");
+fn pages_show_their_examples_word_for_word() {
+    let read =
+        |path| std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).expect("the file exists");
+
+    for (page, example) in [
+        ("README.md", "examples/words.rs"),
+        ("docs/library/tutorial.md", "examples/words.rs"),
+        ("docs/library/own-store.md", "examples/counters.rs"),
+    ] {
+        let listing = format!("```rust,no_run\n{}```\n", read(example));
+        assert!(read(page).contains(&listing), "{page} and {example} differ");
+    }
 }

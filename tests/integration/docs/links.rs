@@ -76,9 +76,9 @@ fn link_targets(line: &str) -> Vec<String> {
 
 /// Returns the code spans in a line that start with a path into one of the repository's top-level directories.
 fn repository_paths(line: &str) -> impl Iterator<Item = &str> {
-    const DIRECTORIES: [&str; 16] = [
-        "beacon", "benches", "cluster", "docs", "examples", "fuzz", "node", "raft", "runtime", "scripts", "server",
-        "src", "storage", "testkit", "tests", "tools",
+    const DIRECTORIES: [&str; 17] = [
+        "beacon", "benches", "cluster", "docs", "examples", "fuzz", "lsm", "node", "raft", "runtime", "scripts",
+        "server", "src", "storage", "testkit", "tests", "tools",
     ];
     // Tools create these directories, so a fresh clone does not have them.
     const GENERATED: [&str; 2] = ["fuzz/artifacts", "fuzz/corpus"];
