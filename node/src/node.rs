@@ -149,17 +149,9 @@ impl Node {
 
     /// Creates an in-memory node for tests.
     pub(crate) fn in_memory(node: NodeId, core: CoreRunning, router: Arc<Cores>) -> Node {
-        Node {
-            cores: vec![core],
-            router,
-            node,
-            lock: None,
-            close_timeout: None,
-            forgetful: false,
-            io_driver: None,
-            service: None,
-            drain: Arc::default(),
-        }
+        let mut node = Node::from_mailboxes(node, router);
+        node.cores.push(core);
+        node
     }
 
     /// Returns a node that sends requests to `router` but owns no threads, so dropping it stops nothing. It has no address. The
