@@ -52,8 +52,8 @@ pub struct Cluster {
 impl Cluster {
     /// Starts a node. With an empty store, the node then waits in the background until [`create`](Cluster::create) or
     /// [`add_node`](Cluster::add_node) lists it, or until it has created the cluster with the other `initial_nodes`. The call waits for
-    /// other nodes for at most a second, and only if they may show that this node must not start. It also waits at most a
-    /// second for host names to resolve, and starts even if they do not.
+    /// other nodes for at most a second, and only if they may show that this node must not start. It also waits at most
+    /// a second for host names to resolve, and starts even if they do not.
     ///
     /// The builder needs a listening address but no peers, because the cluster knows their addresses. If the builder has a
     /// resolver, the addresses from that resolver take precedence. Otherwise, the node logs a warning if it listens on another

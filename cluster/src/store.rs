@@ -104,8 +104,8 @@ pub trait PartitionStore: Send + Sync + 'static {
         Ok(snapshot_has_data(self, range).unwrap_or(true))
     }
 
-    /// Passes your pairs in `range` to `visit`, in the order of `direction`, until `visit` returns false. All pairs must
-    /// come from one consistent view, like those of a query.
+    /// Passes your pairs in `range` to `visit`, in the order of `direction`, until `visit` returns false. All pairs
+    /// must come from one consistent view, like those of a query.
     ///
     /// The default fails with [`io::ErrorKind::Unsupported`], and the cluster then rejects scans.
     fn scan_pairs(&self, range: &KeyRange, direction: Direction, visit: &mut PairVisitor<'_>) -> io::Result<()> {
@@ -114,11 +114,12 @@ pub trait PartitionStore: Send + Sync + 'static {
     }
 
     /// Returns the length of the prefix that names the *unit* of `key`, such as a tenant or a row. A unit consists of
-    /// all keys with that prefix. No partition boundary is placed inside a unit, so one command may change all its keys.
+    /// all keys with that prefix. No partition boundary is placed inside a unit, so one command may change all its
+    /// keys.
     ///
     /// Every key that starts with the prefix must have the same result, so include the separator after a name of
-    /// variable length. The method must accept any bytes, must depend only on them, and must not block. `None`, zero and
-    /// a length beyond the key all mean that the key belongs to no unit. The default returns `None`.
+    /// variable length. The method must accept any bytes, must depend only on them, and must not block. `None`, zero
+    /// and a length beyond the key all mean that the key belongs to no unit. The default returns `None`.
     fn unit_length(&self, key: &[u8]) -> Option<usize> {
         let _ = key;
         None
@@ -257,7 +258,7 @@ pub struct Size {
     /// The approximate number of bytes.
     pub bytes: u64,
     /// A key that divides the data roughly in half, or `None` if the partition must not be split. Only its first 4,096 bytes are
-    /// used, so keys that share a prefix of that length stay in one partition. The cluster moves the split to the start or
-    /// the end of the key's [unit](PartitionStore::unit_length).
+    /// used, so keys that share a prefix of that length stay in one partition. The cluster moves the split to the start
+    /// or the end of the key's [unit](PartitionStore::unit_length).
     pub middle: Option<Bytes>,
 }

@@ -1,7 +1,7 @@
 //! Decides where a boundary may be, given the units of a store's keys.
 //!
-//! Only the node that proposes a boundary asks its store. The replicas must not do so when they apply the split, because
-//! they may run other versions of the application.
+//! Only the node that proposes a boundary asks its store. The replicas must not do so when they apply the split,
+//! because they may run other versions of the application.
 
 use crate::range::KeyRange;
 use crate::store::{PartitionStore, Size};
@@ -45,8 +45,8 @@ impl SplitKeys<'_> {
             return self.near(range, middle);
         }
 
-        // The first key or prefix has most of the data. A store that names no units may keep keys together by its choice
-        // of the middle, so only another such choice is safe.
+        // The first key or prefix has most of the data. A store that names no units may keep keys together by its
+        // choice of the middle, so only another such choice is safe.
         let Some(start) = KeyRange::with_prefix(middle).end.filter(|key| range.contains(key)) else { return Ok(None) };
         let rest = KeyRange { start, end: range.end.clone() };
 

@@ -112,9 +112,9 @@ pub struct NodeOptions {
     /// [`NodeConfig::heartbeat_interval`], a core that has peers may therefore never sleep. Zero disables polling.
     /// Default: 0 ns.
     pub busy_poll: Duration,
-    /// How the cores perform their I/O. `Auto` uses the driver in the environment variable `RAFTYARD_IO_DRIVER`. If that
-    /// is not set, it prefers io_uring, and logs a warning if it has to fall back. With `IoUring`, the node fails to
-    /// start instead. `Epoll` becomes `EpollBuffered` on a filesystem without direct I/O. Default: Auto.
+    /// How the cores perform their I/O. `Auto` uses the driver in the environment variable `RAFTYARD_IO_DRIVER`. If
+    /// that is not set, it prefers io_uring, and logs a warning if it has to fall back. With `IoUring`, the node fails
+    /// to start instead. `Epoll` becomes `EpollBuffered` on a filesystem without direct I/O. Default: Auto.
     pub io_driver: IoDriver,
     /// Directories for the write-ahead logs, usually one per drive. The log of core `n` is created in the directory at
     /// index `n % wal_dirs.len()`. Each directory must exist, and must not contain the logs of another node. The data

@@ -1,5 +1,6 @@
-//! Commands on a host that restricts io_uring or direct I/O. `raftyard bench` falls back and logs one line. A command that
-//! requires io_uring prints one line and exits with a non-zero code. A node's other startup checks are tested in `node/tests`.
+//! Commands on a host that restricts io_uring or direct I/O. `raftyard bench` falls back and logs one line. A command
+//! that requires io_uring prints one line and exits with a non-zero code. A node's other startup checks are tested in
+//! `node/tests`.
 
 use crate::program::{PROGRAM, capture, raftyard};
 use crate::scratch_dir;

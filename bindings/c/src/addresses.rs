@@ -42,7 +42,8 @@ impl Addresses {
         self.book.set(node, address);
     }
 
-    /// Returns the nodes whose addresses are missing or may be outdated from now on, and ends the previous subscription.
+    /// Returns the nodes whose addresses are missing or may be outdated from now on, and ends the previous
+    /// subscription.
     pub(crate) fn subscribe(&self) -> flume::Receiver<NodeId> {
         let (sender, receiver) = flume::bounded(REPORTS_MAX);
         lock(&self.reports).subscriber = Some(sender);

@@ -134,8 +134,8 @@ pub enum PartitionProblem {
     /// The partition serves, but exceeds `split_bytes` and has no key at which it may be split. Usually a single
     /// [unit](crate::PartitionStore::unit_length) has all of its data.
     TooLarge,
-    /// The partition starts inside a [unit](crate::PartitionStore::unit_length), because the store did not name that unit
-    /// when the boundary was created. [Merge](crate::Cluster::merge) the partition with its left neighbour.
+    /// The partition starts inside a [unit](crate::PartitionStore::unit_length), because the store did not name that
+    /// unit when the boundary was created. [Merge](crate::Cluster::merge) the partition with its left neighbour.
     DividesUnit,
 }
 

@@ -30,7 +30,8 @@ impl AddressBook {
         AddressBook { peers: Mutex::new(peers), names }
     }
 
-    /// Adds or changes a node's address, for all later connections. It waits at most a second for a new name to resolve.
+    /// Adds or changes a node's address, for all later connections. It waits at most a second for a new name to
+    /// resolve.
     pub fn set(&self, node: NodeId, address: HostPort) {
         self.names.prefetch(std::slice::from_ref(&address));
         self.peers().insert(node, address);

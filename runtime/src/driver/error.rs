@@ -157,8 +157,8 @@ pub enum CoreLost {
         /// The core that received the peer's report.
         core: CoreId,
     },
-    /// The kernel no longer accepts operations for the core's log or connections, or the executor for the core's engines
-    /// cannot be created.
+    /// The kernel no longer accepts operations for the core's log or connections, or the executor for the core's
+    /// engines cannot be created.
     ///
     /// A shutdown also returns this variant if it times out while waiting for an engine. In that case, the cause is
     /// [`Cause::EngineTimedOut`], and the kind of `error` is [`TimedOut`](io::ErrorKind::TimedOut).

@@ -161,8 +161,8 @@ pub(crate) struct BenchArgs {
     #[serde(default)]
     pub(super) busy_poll_us: u32,
 
-    /// How the cores perform I/O: io_uring, epoll or epoll_buffered. With auto, they prefer io_uring and fall back where
-    /// that is unavailable
+    /// How the cores perform I/O: io_uring, epoll or epoll_buffered. With auto, they prefer io_uring and fall back
+    /// where that is unavailable
     #[arg(long, value_name = "DRIVER", default_value_t, conflicts_with = "target")]
     #[serde(skip)]
     pub(super) io_driver: IoDriver,
