@@ -37,7 +37,7 @@ run_ignored_tests() {
 run_independent_checks() {
     step bash scripts/lint.sh
     # The simulator must find these planted bugs, and must pass without them. One build serves both runs.
-    step bash scripts/bugs.sh 1,3,4,5,170,171,180,184,188,192,221,223,250,251,252,253 0..2000
+    step bash scripts/bugs.sh 1,3,4,5,170,171,180,184,188,192,221,223,250,251,252,253,260,263 0..2000
     # These runs overlap with the tests, which run real clusters. They must use only the CPU time that the tests leave idle.
     step nice -n 19 bash scripts/instructions.sh
     step nice -n 19 target/planted/release/raftyard-sim sim --seeds 0..1000

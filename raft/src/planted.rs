@@ -162,4 +162,5 @@ pub enum Bug {
     ScanFollowsRoute = 260,
     DeletionFollowsRoute = 261,
     DeletionRepeated = 262,
+    UnitDivided = 263,
 }

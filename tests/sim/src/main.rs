@@ -200,7 +200,7 @@ fn bugs(seeds: &Range<u64>, only: &[u32]) -> ExitCode {
         Bug::UnsyncedCompacted as u32..=Bug::NeighbourForgotten as u32,
         Bug::UpgradeSkipsDownNode as u32..=Bug::BootstrapWithoutAsking as u32,
         Bug::ReadNotRevalidated as u32..=Bug::NoDetour as u32,
-        Bug::ScanFollowsRoute as u32..=Bug::DeletionRepeated as u32,
+        Bug::ScanFollowsRoute as u32..=Bug::UnitDivided as u32,
     ];
     /// Maximum number of seeds for a bug that a test finds anyway. Storms reach some of these bugs very rarely.
     const SEEDS_WITH_TEST_MAX: u64 = 100;

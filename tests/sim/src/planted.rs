@@ -356,6 +356,8 @@ registry! {
     DeletionFollowsRoute: simulator,
     /// A partition applies a repeated attempt to delete a range again.
     DeletionRepeated: simulator,
+    /// The cluster ignores the units of keys when it splits a partition.
+    UnitDivided: simulator,
 }
 
 #[cfg(test)]
