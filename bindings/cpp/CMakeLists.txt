@@ -25,11 +25,10 @@ target_link_libraries(rocks-ranges database)
 
 if(RAFTYARD_TESTS)
     find_package(GTest REQUIRED)
-    add_executable(tests tests/cluster.cpp tests/example.cpp tests/groups.cpp tests/power_failure.cpp tests/rocksdb.cpp)
-    target_sources(tests PRIVATE tests/ranges.cpp)
+    add_executable(tests
+        tests/cluster.cpp tests/example.cpp tests/groups.cpp tests/power_failure.cpp tests/rocksdb.cpp tests/ranges.cpp
+        tests/corruption.cpp tests/damage_campaign.cpp tests/space.cpp tests/transaction.cpp tests/transfer.cpp)
     target_link_libraries(tests database GTest::gtest_main)
-    target_sources(tests PRIVATE tests/corruption.cpp tests/damage_campaign.cpp)
-    target_sources(tests PRIVATE tests/space.cpp tests/transaction.cpp tests/transfer.cpp)
     set_target_properties(tests PROPERTIES UNITY_BUILD_BATCH_SIZE 0)
 
     # For damage.sh, which needs no other test.
