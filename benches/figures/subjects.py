@@ -7,7 +7,7 @@ from pathlib import Path
 
 from runner.processes import RunError
 
-from . import bench, bindings, comparison, programs
+from . import bench, bindings, comparison, programs, stores
 from .host import REPOSITORY, Step
 from .markdown import replace_regions
 from .results import Origin, Results
@@ -35,6 +35,7 @@ SUBJECTS = {
     "bindings": Subject(bindings.steps, bindings.full_table),
     "groups": Subject(bench.group_steps, bench.group_table),
     "ranges": Subject(programs.ranges_steps, programs.ranges_table),
+    "stores": Subject(stores.steps, stores.full_table),
     "latency": Subject(bench.latency_steps, bench.latency_table),
     "cores": Subject(programs.core_steps, programs.core_table),
     "splits": Subject(programs.split_steps, programs.split_table, has_rounds=False),
