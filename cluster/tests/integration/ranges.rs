@@ -4,6 +4,7 @@ use crate::corruptible::{Fixture, KEY, corruption, plain_error};
 use crate::observed::ObservedStore;
 use crate::simulated::{Driver, Simulation, WaitOn};
 use crate::{config, route};
+use futures_util::FutureExt;
 use raftyard_cluster::Direction::{Backward, Forward};
 use raftyard_cluster::testing::{Journal, MemoryStore};
 use raftyard_cluster::{Cluster, ClusterConfig, KeyRange, QuarantineReason, RequestError, Scan};
@@ -11,6 +12,8 @@ use raftyard_node::errors::Cause;
 use raftyard_node::testing::TestCluster;
 use raftyard_node::{Bytes, NodeId, ReadMode};
 use raftyard_testkit::wait_until;
+use std::fs::DirEntry;
+use std::io;
 use std::time::Duration;
 
 const ALL: KeyRange = KeyRange { start: Bytes::new(), end: None };
@@ -118,6 +121,39 @@ fn pages_are_small_enough_to_be_forwarded() {
 }
 
 #[test]
+fn a_page_has_one_pair_if_its_detour_cannot_carry_more() {
+    let mut simulation = Simulation::default();
+    simulation.entry_bytes_max.insert(2, 24 << 10);
+    let (nodes, _) = simulation.open_all(3, &unreplicated());
+    simulation.settled(&nodes[0], "the cluster has started", |_| true);
+
+    for key in ["p", "q", "r"] {
+        nodes[2].propose(key, vec![7; 15 << 10]).wait_on(&simulation).unwrap();
+    }
+    let last_page = || nodes[0].scan_page(ALL, Backward, usize::MAX).wait_on(&simulation).unwrap();
+    assert_eq!(last_page().pairs.len(), 2);
+
+    simulation.cut_link(1, 3);
+    assert_eq!(last_page().pairs.len(), 1);
+    assert_eq!(all_keys(&nodes[0], &simulation), ["p", "q", "r"]);
+}
+
+#[test]
+fn both_requests_work_on_a_new_cluster_with_serial_reads() {
+    let simulation = Simulation::default();
+    let store = || ObservedStore { has_serial_reads: true, ..ObservedStore::default() };
+    let nodes = [1, 2, 3].map(|id| simulation.open(id, &config(3, "m"), &store()));
+    assert!(all_keys(&nodes[2], &simulation).is_empty());
+
+    for key in ["a", "b", "n", "z"] {
+        nodes[0].propose_exactly_once(key, "x").wait_on(&simulation).unwrap();
+    }
+    nodes[1].delete_range(KeyRange::new("b", "z")).wait_on(&simulation).unwrap();
+
+    assert_eq!(keys_of(&mut nodes[2].scan(ALL, Backward), &simulation), ["z", "a"]);
+}
+
+#[test]
 fn a_page_whose_partition_splits_meanwhile_is_read_again() {
     let network = TestCluster::with_settings(1, |builder| builder.proposal_timeout(Duration::from_secs(600)));
     let store = ObservedStore::default();
@@ -207,6 +243,50 @@ fn the_sizes_follow_a_deletion() {
 
     nodes[0].delete_range(ALL).wait_on(&simulation).unwrap();
     expect_bytes(0);
+}
+
+#[test]
+fn partitions_merge_after_a_deletion() {
+    let mut config = config(3, "hp");
+    config.split_bytes = 4000;
+    config.merge_bytes = 1000;
+    config.merge_after = Duration::from_secs(2);
+    let (simulation, nodes) = start(&config, "az");
+
+    for key in ["b", "i", "q"] {
+        nodes[0].propose_exactly_once(key, vec![7; 2000]).wait_on(&simulation).unwrap();
+    }
+    simulation.run_for(2 * config.merge_after);
+    simulation.settled(&nodes[0], "no merge", |status| status.partitions.len() == 3);
+
+    nodes[0].delete_range(KeyRange::new("b", "z")).wait_on(&simulation).unwrap();
+    simulation.settled(&nodes[0], "both merges", |status| status.partitions.len() == 1);
+    assert_eq!(all_keys(&nodes[1], &simulation), ["a", "z"]);
+}
+
+#[test]
+fn a_deletion_does_not_change_a_partition_that_a_backup_is_copying() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("backup");
+    let (simulation, nodes) = start(&config(3, "m"), "nz");
+    for key in ["a", "b", "c", "d", "e"] {
+        nodes[0].propose(key, vec![7; 60 << 10]).wait_on(&simulation).unwrap();
+    }
+
+    // The backup pauses in its first partition, because it runs only while it is polled.
+    let mut backup = nodes[0].backup(&path);
+    let has_chunks = |file: io::Result<DirEntry>| file.unwrap().metadata().unwrap().len() > 1000;
+    simulation.wait_until("the first chunks", || {
+        assert!((&mut backup).now_or_never().is_none());
+        directory.path().read_dir().unwrap().any(has_chunks)
+    });
+
+    nodes[1].delete_range(KeyRange::new("b", "z")).wait_on(&simulation).unwrap();
+    backup.wait_on(&simulation).unwrap();
+
+    let (simulation, restored) = start(&config(1, ""), "");
+    restored[0].restore(&path).wait_on(&simulation).unwrap();
+    assert_eq!(all_keys(&restored[0], &simulation), ["a", "b", "c", "d", "e", "z"]);
 }
 
 #[test]

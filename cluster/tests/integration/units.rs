@@ -160,3 +160,23 @@ fn a_restore_removes_the_boundaries_of_its_backup_that_divide_a_unit() {
     assert_eq!(boundaries(&restored.status()), ["c/"]);
     assert_eq!(store.inner.pairs(), old_store.inner.pairs());
 }
+
+#[test]
+fn a_restore_reunites_a_unit_that_exceeds_split_bytes() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("backup");
+
+    let old_store = ObservedStore::default();
+    let old = Fixture::with_rows(&old_store, &[("a/", 2), ("b/", 30), ("c/", 2)]);
+    assert!(boundaries(&old.status()).len() > 5);
+    old.node.backup(&path).wait_on(&old.simulation).unwrap();
+
+    let store = with_units();
+    let restored = Fixture::with_rows(&store, &[]);
+    restored.node.restore(&path).wait_on(&restored.simulation).unwrap();
+
+    let status = restored.status();
+    assert_eq!(boundaries(&status), ["b/", "b0"]);
+    assert_eq!(problems(&status), [None, Some(PartitionProblem::TooLarge), None]);
+    assert_eq!(store.inner.pairs(), old_store.inner.pairs());
+}

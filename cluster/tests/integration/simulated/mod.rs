@@ -82,6 +82,8 @@ pub(crate) struct Simulation {
     disks: RefCell<BTreeMap<u64, Disk>>,
     network: RefCell<Network>,
     dns: Arc<Mutex<BTreeMap<HostPort, Option<SocketAddr>>>>,
+    /// The nodes that open with a lower limit than [`ENTRY_BYTES_MAX`].
+    pub(crate) entry_bytes_max: BTreeMap<u64, usize>,
 }
 
 impl Simulation {
@@ -95,9 +97,10 @@ impl Simulation {
             Ok(vec![address.ok_or(ErrorKind::NotFound)?])
         };
 
+        let entry_bytes_max = self.entry_bytes_max.get(&id).copied().unwrap_or(ENTRY_BYTES_MAX);
         let setup = NodeSetup {
             id: NodeId(id),
-            entry_bytes_max: ENTRY_BYTES_MAX,
+            entry_bytes_max,
             proposal_timeout: CoreConfig::default().proposal_timeout,
             label: Label::Memory(Arc::clone(&disk.label)),
             resolver: None,
@@ -106,7 +109,7 @@ impl Simulation {
             is_previous_release: false,
         };
         let prepared = PreparedCluster::new(setup, config.clone(), store.clone()).unwrap();
-        let core = disk.open_core(id, boot, &prepared, self.clock.instant());
+        let core = disk.open_core(id, boot, entry_bytes_max, &prepared, self.clock.instant());
         self.network.borrow_mut().resolvers.insert(id, prepared.resolver());
 
         let mailboxes = Arc::new(Cores::new(vec![Arc::new(Mailbox::new(MAILBOX_MAX, usize::MAX, || ()))]));
@@ -166,6 +169,13 @@ impl Simulation {
         } else {
             network.cut_off.remove(&id);
         }
+    }
+
+    /// Keeps two nodes from reaching each other. The first node also has to reconnect to its other peers.
+    pub(crate) fn cut_link(&self, one: u64, other: u64) {
+        let mut network = self.network.borrow_mut();
+        network.cut_links.extend([(one, other), (other, one)]);
+        network.disconnect(one);
     }
 
     /// Suspends a node, starting now. Its connections stay open.
@@ -231,11 +241,18 @@ impl Disk {
         Disk { files: SimDisk::new(), id: StoreId(id.into()), label: Arc::default() }
     }
 
-    fn open_core(&mut self, id: u64, boot: u64, prepared: &PreparedCluster, now: Instant) -> Core {
+    fn open_core(
+        &mut self,
+        id: u64,
+        boot: u64,
+        entry_bytes_max: usize,
+        prepared: &PreparedCluster,
+        now: Instant,
+    ) -> Core {
         let wal_config = WalConfig {
             initialised: std::mem::replace(&mut self.label.lock().unwrap().is_used, true),
             segment_bytes: SEGMENT_BYTES,
-            entry_bytes_max: ENTRY_BYTES_MAX,
+            entry_bytes_max,
             batch_bytes_max: ENTRY_BYTES_MAX,
             batch_groups_max: WalConfig::batch_groups_max_in(SEGMENT_BYTES),
             zero_chunk_bytes: SEGMENT_BYTES,
@@ -249,7 +266,7 @@ impl Disk {
             boot,
             peers: (1..=NODES_MAX).filter(|peer| *peer != id).map(NodeId).collect(),
             heartbeat_interval: Duration::from_millis(40),
-            entry_bytes_max: ENTRY_BYTES_MAX,
+            entry_bytes_max,
             ..CoreConfig::default()
         };
         config.raft.election_timeout_min = Duration::from_millis(200);

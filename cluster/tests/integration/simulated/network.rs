@@ -15,6 +15,7 @@ pub(super) struct Network {
     /// The other end of each connection.
     ends: BTreeMap<(u64, LinkId), (u64, LinkId)>,
     pub(super) cut_off: BTreeSet<u64>,
+    pub(super) cut_links: BTreeSet<(u64, u64)>,
     accepted: u64,
     pub(super) addresses: BTreeMap<u64, SocketAddr>,
     pub(super) resolvers: BTreeMap<u64, Arc<dyn Resolver>>,
@@ -48,7 +49,8 @@ impl Network {
 
     pub(super) fn dial(&mut self, node: u64, link: LinkId, peer: u64) {
         let Some(peer) = self.locate(node, peer) else { return self.notify(node, Input::LinkDown(link)) };
-        if !self.inboxes.contains_key(&peer) || self.cut_off.contains(&node) || self.cut_off.contains(&peer) {
+        let is_cut_off = self.cut_off.contains(&node) || self.cut_off.contains(&peer);
+        if !self.inboxes.contains_key(&peer) || is_cut_off || self.cut_links.contains(&(node, peer)) {
             return self.notify(node, Input::LinkDown(link));
         }
 
