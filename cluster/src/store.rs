@@ -89,8 +89,9 @@ pub trait PartitionStore: Send + Sync + 'static {
         Ok(None)
     }
 
-    /// Returns whether `range` contains any of your data. Raftyard asks this before a node's first start and before a restore, so
-    /// that it never mixes existing data with the data of a cluster.
+    /// Returns whether `range` contains any of your data. Raftyard asks this before a node's first start and before a
+    /// restore, so that it never mixes existing data with the data of a cluster. It also asks about parts of a
+    /// partition when it chooses a split key.
     ///
     /// The default returns true if both the [size](PartitionStore::measure) and the [snapshot](PartitionStore::snapshot) of the range
     /// are larger than those of an unused range. Implement this method if your estimates can miss data. A restore also compares

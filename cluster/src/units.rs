@@ -3,10 +3,10 @@
 //! Only the node that proposes a boundary asks its store. The replicas must not do so when they apply the split,
 //! because they may run other versions of the application.
 
-use crate::range::KeyRange;
+use crate::range::{Direction, KeyRange};
 use crate::store::{PartitionStore, Size};
 use bytes::Bytes;
-use std::io;
+use std::{io, iter};
 
 /// Returns the unit that a boundary at `key` would divide.
 pub(crate) fn divided_unit(store: &dyn PartitionStore, key: &[u8]) -> Option<KeyRange> {
@@ -41,19 +41,31 @@ impl SplitKeys<'_> {
     /// Returns a valid boundary near the middle of `range`, which the store has measured as `size`.
     pub(crate) fn near_middle(self, range: &KeyRange, size: Size) -> io::Result<Option<Bytes>> {
         let Some(middle) = size.middle else { return Ok(None) };
-        if middle != range.start || self.unit_of(&middle).is_some() {
+        if !range.start.starts_with(&middle) || self.unit_of(&middle).is_some() {
             return self.near(range, middle);
         }
 
         // The first key or prefix has most of the data. A store that names no units may keep keys together by its
         // choice of the middle, so only another such choice is safe.
-        let Some(start) = KeyRange::with_prefix(middle).end.filter(|key| range.contains(key)) else { return Ok(None) };
-        let rest = KeyRange { start, end: range.end.clone() };
-
-        match self.store.measure(&rest)?.middle {
-            Some(middle) if rest.can_split_at(&middle) => self.near(range, middle),
-            _ => Ok(None),
+        let prefix_end = KeyRange::with_prefix(middle).end;
+        for skipped in iter::once(&range.start).chain(&prefix_end) {
+            if let Some(middle) = self.middle_after(range, skipped)? {
+                return self.near(range, middle);
+            }
         }
+        Ok(None)
+    }
+
+    /// Returns the middle of the data after `key`, if that middle divides `range`.
+    fn middle_after(self, range: &KeyRange, key: &[u8]) -> io::Result<Option<Bytes>> {
+        let Some(rest) = range.after_key(key, Direction::Forward) else { return Ok(None) };
+        if !self.store.has_data(&rest)? {
+            return Ok(None);
+        }
+
+        // A store that returns the start of `rest` may only have clamped its choice to that range.
+        let middle = self.store.measure(&rest)?.middle;
+        Ok(middle.filter(|middle| *middle != rest.start && range.can_split_at(middle)))
     }
 
     /// Moves a key to the start or the end of its unit, but never splits off a part without data.

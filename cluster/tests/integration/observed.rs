@@ -21,6 +21,8 @@ pub(crate) struct ObservedStore {
     pub(crate) has_concurrent_batches: bool,
     /// Whether the keys that are equal up to their first slash form a unit.
     pub(crate) has_units: bool,
+    /// Replaces the exact middle key of a range.
+    pub(crate) estimate_middle: Option<fn(&KeyRange, Bytes) -> Bytes>,
     pub(crate) calls: Arc<Mutex<Calls>>,
 }
 
@@ -105,7 +107,13 @@ impl PartitionStore for ObservedStore {
     }
 
     fn measure(&self, range: &KeyRange) -> io::Result<Size> {
-        self.inner.measure(range).inspect(|size| self.calls().measured_bytes = size.bytes)
+        let mut size = self.inner.measure(range)?;
+        self.calls().measured_bytes = size.bytes;
+
+        if let Some(estimate) = self.estimate_middle {
+            size.middle = size.middle.map(|middle| estimate(range, middle));
+        }
+        Ok(size)
     }
 }
 

@@ -24,9 +24,15 @@ impl Fixture {
         Fixture { simulation, node }
     }
 
-    /// Writes about 100 bytes per row. Splits start only afterwards, so that they see all rows.
     fn with_rows(store: &ObservedStore, prefixes: &[(&str, usize)]) -> Fixture {
+        Fixture::with_splits_and_rows(store, &[], prefixes)
+    }
+
+    /// Writes about 100 bytes per row. Automatic splits start only afterwards, so that they see all rows.
+    fn with_splits_and_rows(store: &ObservedStore, splits: &[&'static str], prefixes: &[(&str, usize)]) -> Fixture {
         let fixture = Fixture::new(&config(1, ""), store);
+        splits.iter().for_each(|key| fixture.split(key).unwrap());
+
         for (prefix, rows) in prefixes {
             (0..*rows).for_each(|row| fixture.write(format!("{prefix}{row}"), 100));
         }
@@ -74,6 +80,46 @@ fn a_large_unit_is_split_off_wherever_it_is() {
         let fixture = Fixture::with_rows(&with_units(), &[("a/", a), ("b/", b), ("c/", c)]);
         assert_eq!(boundaries(&fixture.status()), expected);
     }
+}
+
+#[test]
+fn a_large_unit_is_split_off_if_the_middle_is_not_a_stored_key() {
+    let extends = ObservedStore { estimate_middle: Some(|_, key| [&key[..], b"~"].concat().into()), ..with_units() };
+    let shortens = ObservedStore { estimate_middle: Some(|_, key| key.slice(..1)), ..with_units() };
+
+    for (store, expected) in [(extends, ["b/", "b0"]), (shortens, ["b", "c"])] {
+        let fixture = Fixture::with_rows(&store, &[("a/", 2), ("b/", 9), ("c/", 2)]);
+        assert_eq!(boundaries(&fixture.status()), expected);
+    }
+}
+
+#[test]
+fn a_partition_splits_if_its_middle_is_its_start_and_a_prefix_of_all_its_keys() {
+    for (splits, expected) in [(&[][..], &["a4"][..]), (&["a"], &["a", "a4"])] {
+        let store = ObservedStore {
+            estimate_middle: Some(|range, key| if key.starts_with(&range.start) { range.start.clone() } else { key }),
+            ..ObservedStore::default()
+        };
+
+        let fixture = Fixture::with_splits_and_rows(&store, splits, &[("a", 8)]);
+        assert_eq!(boundaries(&fixture.status()), expected);
+    }
+}
+
+#[test]
+fn a_store_that_shortens_its_middle_splits_only_at_its_prefixes() {
+    let store = ObservedStore { estimate_middle: Some(|_, key| key.slice(..2)), ..ObservedStore::default() };
+
+    let fixture = Fixture::with_splits_and_rows(&store, &["a/1"], &[("a/", 9), ("b/", 2)]);
+    assert_eq!(boundaries(&fixture.status()), ["a/1", "b/"]);
+}
+
+#[test]
+fn a_middle_that_only_repeats_the_start_of_the_measured_range_is_ignored() {
+    let store = ObservedStore { estimate_middle: Some(|range, _| range.start.clone()), ..ObservedStore::default() };
+
+    let fixture = Fixture::with_splits_and_rows(&store, &["a"], &[("a/", 9), ("b/", 2)]);
+    assert_eq!(problems(&fixture.status()), [None, Some(PartitionProblem::TooLarge)]);
 }
 
 #[test]
