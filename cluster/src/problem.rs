@@ -10,8 +10,12 @@ use std::time::Duration;
 const DELAY_PREFIX: &str = " (retry after ";
 const DELAY_SUFFIX: &str = " ms)";
 
-/// The causes that a request can have, with their labels.
-const LABELS: [(Cause, &str); 29] = [
+/// A second label of `Cause::Unsupported`, for an error that no upgrade resolves. Release 0.1.4 does not know it, so it
+/// must not be sent to other nodes.
+pub(crate) const UNSUPPORTED: &str = "unsupported";
+
+/// The causes that a request can have, with their labels. A [`Problem`] has the first label of its cause.
+const LABELS: [(Cause, &str); 30] = [
     (Cause::NotLeader, "not the leader"),
     (Cause::NoLeader, "no leader"),
     (Cause::LeaderChanged, "leader changed"),
@@ -27,6 +31,7 @@ const LABELS: [(Cause, &str); 29] = [
     (Cause::InvalidSettings, "invalid settings"),
     (Cause::Conflict, "conflict"),
     (Cause::Unsupported, "upgrade needed"),
+    (Cause::Unsupported, UNSUPPORTED),
     (Cause::ReplicaStopped, "replica stopped"),
     (Cause::MachineFailed, "store failed"),
     (Cause::DiskFull, "disk full"),

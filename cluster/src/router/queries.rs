@@ -6,7 +6,7 @@ use super::{Payload, Router, decode_reply, response};
 use crate::codec::encode;
 use crate::error::RequestError;
 use crate::partition::{Query, QueryFailure, Reply};
-use crate::problem::Problem;
+use crate::problem::{Problem, UNSUPPORTED};
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use raftyard_node::errors::Cause;
@@ -135,15 +135,13 @@ fn no_sound_replica(group: GroupId) -> Problem {
 }
 
 pub(super) fn query_response(reply: Reply) -> Result<Bytes, RequestError> {
+    let Reply::Rejected(rejection) = &reply else { return response(reply) };
+
     let cause = match reply.query_failure() {
         Some(QueryFailure::BadQuery) => Cause::InvalidRequest,
-        Some(QueryFailure::CannotScan) => Cause::Unsupported,
+        Some(QueryFailure::CannotScan) => return Err(RequestError::Failed(format!("{UNSUPPORTED}: {rejection}"))),
         Some(QueryFailure::NoSpace) => Cause::DiskFull,
         _ => Cause::MachineFailed,
     };
-
-    match reply {
-        Reply::Rejected(rejection) => Err(Problem::new(cause, rejection).into_failed()),
-        reply => response(reply),
-    }
+    Err(Problem::new(cause, rejection).into_failed())
 }

@@ -313,6 +313,7 @@ fn a_store_that_cannot_scan_is_not_suspected_and_can_delete() {
 
     let error = fixture.node(2).scan_page(ALL, Forward, 1).wait_on(&fixture).unwrap_err();
     assert!(matches!(error, RequestError::Failed(_)) && error.root_cause() == Cause::Unsupported, "{error}");
+    assert!(!error.to_string().contains("upgrade"), "{error}");
 
     fixture.node(2).delete_range(ALL).wait_on(&fixture).unwrap();
     assert_eq!(fixture.value_on(1), "");
