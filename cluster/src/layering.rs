@@ -10,7 +10,8 @@ const LAYERS: &[&[&str]] = &[
     &["addresses", "error", "events", "range_map"],
     &["partition"],
     &["config", "routes", "scan", "store"],
-    &["catalog", "conformance", "testing", "units"],
+    &["catalog", "testing", "units"],
+    &["conformance"],
     // The decisions of the catalog's leader.
     &["scheduler"],
     &["health"],

@@ -25,7 +25,8 @@ pub(crate) fn check_boundary(store: &dyn PartitionStore, key: &[u8]) -> Result<(
     ))
 }
 
-fn unit_length(store: &dyn PartitionStore, key: &[u8]) -> Option<usize> {
+/// Ignores the lengths that mean that the key has no unit.
+pub(crate) fn unit_length(store: &dyn PartitionStore, key: &[u8]) -> Option<usize> {
     store.unit_length(key).filter(|length| (1..=key.len()).contains(length))
 }
 

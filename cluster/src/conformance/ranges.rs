@@ -6,6 +6,7 @@ use super::partitions::descriptor;
 use super::workload::{Call, Random, Shard, describe_range};
 use crate::range::{Direction, KeyRange};
 use crate::store::{PartitionStore, Request};
+use crate::units::unit_length;
 use bytes::Bytes;
 use std::io;
 use std::ops::Range;
@@ -222,7 +223,9 @@ fn fill(store: &dyn PartitionStore, fixture: &Fixture, shards: &[Shard], numbers
 
 /// Returns the first key of the unit of `key`, or the key itself if it has no unit.
 pub(super) fn unit_start(store: &dyn PartitionStore, key: &Bytes) -> Checked<Bytes> {
-    let Some(length) = store.unit_length(key).filter(|length| (1..=key.len()).contains(length)) else {
+    // A prefix of the key may name another unit than the key itself.
+    let mut prefixes = (0..=key.len()).map(|length| &key[..length]);
+    let Some((member, length)) = prefixes.find_map(|prefix| Some((prefix, unit_length(store, prefix)?))) else {
         return Ok(key.clone());
     };
 
@@ -235,7 +238,7 @@ pub(super) fn unit_start(store: &dyn PartitionStore, key: &Bytes) -> Checked<Byt
             found == Some(length),
             Rule::Units,
             "the unit of {} is {}, but the unit_length of {} is {}",
-            quote(key),
+            quote(member),
             quote(prefix),
             quote(&other),
             found.unwrap_or(0)

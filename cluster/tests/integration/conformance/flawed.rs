@@ -57,6 +57,7 @@ pub(super) enum Flaw {
     MiddleIsFirstKey,
     SwapsSpace,
     UnitLacksSeparator,
+    NestsUnits,
     CommitsStaleCopy,
     // The remaining flaws are those of groups.
     GuessesTerm,
@@ -260,6 +261,10 @@ impl PartitionStore for FlawedStore {
     }
 
     fn unit_length(&self, key: &[u8]) -> Option<usize> {
+        if self.flaw == NestsUnits && key.starts_with(b"a/1") {
+            return Some(3);
+        }
+
         let separator = key.iter().position(|byte| *byte == b'/')?;
         Some(separator + usize::from(self.flaw != UnitLacksSeparator))
     }

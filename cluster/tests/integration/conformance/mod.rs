@@ -206,7 +206,7 @@ fn unusable_estimates_are_rejected() {
 
 #[test]
 fn inconsistent_units_are_rejected() {
-    rejects(PARTITIONS, Rule::Units, &[UnitLacksSeparator]);
+    rejects(PARTITIONS, Rule::Units, &[UnitLacksSeparator, NestsUnits]);
 }
 
 #[test]
