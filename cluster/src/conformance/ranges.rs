@@ -1,9 +1,10 @@
 //! The checks of a [`PartitionStore`] that need no reference: scans, estimates and units.
 
 use super::Fixture;
-use super::outcome::{Checked, Rule, blame, list, quote, require};
+use super::outcome::{Checked, Failure, Rule, blame, list, quote, require};
 use super::partitions::descriptor;
 use super::workload::{Call, Random, Shard, describe_range};
+use crate::partition::KEY_BYTES_MAX;
 use crate::range::{Direction, KeyRange};
 use crate::store::{PartitionStore, Request};
 use crate::units::unit_length;
@@ -137,10 +138,12 @@ fn check_scans(store: &dyn PartitionStore, range: &KeyRange, mut pairs: Pairs) -
 pub(super) fn clear_in_parts(store: &dyn PartitionStore, shard: &Shard) -> Checked {
     let Some(mut expected) = pairs_in(store, &shard.range)? else { return Ok(()) };
 
-    for part in parts_of(shard) {
+    for part in part_with_longest_bounds(shard).into_iter().chain(parts_of(shard)) {
         let mut batch = store.begin()?;
-        batch.clear(&part)?;
-        batch.commit(&[])?;
+        if let Err(error) = batch.clear(&part).and_then(|()| batch.commit(&[])) {
+            let problem = format!("clearing {} has failed: {error}", describe_range(&part));
+            return Err(Failure { rule: Some(Rule::Removal), problem });
+        }
 
         expected.retain(|(key, _)| !part.contains(key));
         let found = pairs_in(store, &shard.range)?.unwrap_or_default();
@@ -153,6 +156,14 @@ pub(super) fn clear_in_parts(store: &dyn PartitionStore, shard: &Shard) -> Check
         );
     }
     Ok(())
+}
+
+/// The bounds of a deletion may be longer than any key that the store accepts.
+fn part_with_longest_bounds(shard: &Shard) -> Option<KeyRange> {
+    let mut start = shard.range.start.to_vec();
+    start.resize(KEY_BYTES_MAX, 0);
+
+    KeyRange::with_prefix(start).intersection(&shard.range)
 }
 
 fn middle_of(store: &dyn PartitionStore, range: &KeyRange) -> Checked<Option<Bytes>> {

@@ -47,6 +47,7 @@ pub(super) enum Flaw {
     NeverClears,
     ClearsOnePage,
     ClearNeedsEnd,
+    ClearNeedsShortBounds,
     HidesData,
     WritesNeighbour,
     ReadsUncommitted,
@@ -311,6 +312,7 @@ impl WriteBatch for Batch<'_> {
         let limit = match self.store.flaw {
             NeverClears => 0,
             ClearNeedsEnd if range.end.is_none() => 0,
+            ClearNeedsShortBounds if range.start.len() > 511 => return Err(io::ErrorKind::InvalidInput.into()),
             ClearsOnePage => 1024,
             _ => usize::MAX,
         };

@@ -177,7 +177,7 @@ fn failures_on_bad_input_are_rejected() {
 #[test]
 fn incomplete_removals_and_hidden_data_are_rejected() {
     rejects(ALL_KINDS, Rule::Removal, &[NeverClears]);
-    rejects(PARTITIONS, Rule::Removal, &[ClearsOnePage, ClearNeedsEnd, HidesData]);
+    rejects(PARTITIONS, Rule::Removal, &[ClearsOnePage, ClearNeedsEnd, ClearNeedsShortBounds, HidesData]);
 }
 
 #[test]
