@@ -6,6 +6,7 @@
 #include <malloc.h>
 
 #include <cmath>
+#include <ctime>
 #include <fstream>
 #include <iostream>
 #include <random>
@@ -179,15 +180,25 @@ void space(const Settings &settings) {
     print("freed_s", seconds_since(start));
 }
 
-// Repeats `step`, which returns its number of writes, and returns the writes per second.
-double rate_of(const Settings &settings, const std::function<uint64_t()> &step) {
+struct Rate {
+    double per_second;
+    // The CPU time of all threads per write, including the client and the kernel.
+    double cpu_us;
+};
+
+// Repeats `step`, which returns its number of writes.
+Rate rate_of(const Settings &settings, const std::function<uint64_t()> &step) {
     auto start = Clock::now();
-    uint64_t writes = 0;
-    while (seconds_since(start) < double(settings.seconds)) writes += step();
-    return double(writes) / seconds_since(start);
+    std::clock_t cpu_start = std::clock();
+
+    double writes = 0;
+    while (seconds_since(start) < double(settings.seconds)) writes += double(step());
+
+    double cpu_seconds = double(std::clock() - cpu_start) / CLOCKS_PER_SEC;
+    return {writes / seconds_since(start), cpu_seconds * 1e6 / writes};
 }
 
-double engine_rate(const Settings &settings) {
+Rate engine_rate(const Settings &settings) {
     LocalNodes local(settings.directory);
     rocksdb::Options options;
     options.create_if_missing = true;
@@ -208,7 +219,7 @@ double engine_rate(const Settings &settings) {
     });
 }
 
-double node_rate(const Settings &settings) {
+Rate node_rate(const Settings &settings) {
     LocalNodes local(settings.directory);
     Options options(1, local.directory(1) + "/log");
     options.set("listen", local.address(1)).set("initial_nodes", local.list(1)).set("replicas", "1");
@@ -228,18 +239,24 @@ double node_rate(const Settings &settings) {
     });
 }
 
+double median(std::vector<Rate> rates, double Rate::*field) {
+    std::sort(rates.begin(), rates.end(), [&](Rate left, Rate right) { return left.*field < right.*field; });
+    return rates[rates.size() / 2].*field;
+}
+
 void throughput(const Settings &settings) {
-    std::vector<double> engine;
-    std::vector<double> node;
+    std::vector<Rate> engine;
+    std::vector<Rate> node;
     for (int round = 0; round < 3; ++round) {
         engine.push_back(engine_rate(settings));
         node.push_back(node_rate(settings));
     }
 
-    for (auto *rates : {&engine, &node}) std::sort(rates->begin(), rates->end());
-    print("engine_per_s", engine[1]);
-    print("node_per_s", node[1]);
-    print("throughput_ratio", node[1] / engine[1]);
+    print("engine_per_s", median(engine, &Rate::per_second));
+    print("node_per_s", median(node, &Rate::per_second));
+    print("throughput_ratio", median(node, &Rate::per_second) / median(engine, &Rate::per_second));
+    print("engine_cpu_us", median(engine, &Rate::cpu_us));
+    print("node_cpu_us", median(node, &Rate::cpu_us));
 }
 
 const std::map<std::string, void (*)(const Settings &)> MEASUREMENTS{
