@@ -133,6 +133,36 @@ TEST_F(Transfer, TheEncryptedStreamOfAnEarlierReleaseIsAccepted) {
     EXPECT_EQ(receiver.content(), (Pairs{{"a", "secret"}}));
 }
 
+TEST_F(Transfer, TheStreamOfAnEncryptedStoreHasNoPlaintext) {
+    encrypt();
+    ScriptStore sender(local.directory(1), tuning);
+    ScriptStore without_key(local.directory(2));
+    sender.put(large);
+
+    Range range{"secret", {}};
+    std::string stream = stream_of(*sender.snapshot(range));
+    EXPECT_FALSE(contains(stream, "secret"));
+    EXPECT_OUTCOME(without_key.install(*string_source(stream), range, range), "plain");
+}
+
+TEST_F(Transfer, AStoreThatDecryptsItsSnapshotsNeedsNoSharedKey) {
+    struct Decrypting : ScriptStore {
+        using ScriptStore::ScriptStore;
+        bool decrypts_snapshots() const override { return true; }
+    };
+
+    encrypt();
+    Decrypting sender(local.directory(1), tuning);
+    sender.put(large);
+
+    for (uint64_t id : {2U, 3U}) {
+        ScriptStore receiver(local.directory(id), id == 2 ? tuning : small_memtables());
+        receiver.install(*sender.snapshot({}), {}, {});
+        EXPECT_TRUE(receiver.content() == large);
+    }
+    expect_no_plaintext(2);
+}
+
 TEST_F(Transfer, OnlyACompleteStreamIsInstalledWhateverItsChunksAre) {
     fs::create_directories(local.directory(2) + "/incoming-snapshots/incoming-0/files");
     ScriptStore sender(local.directory(1));

@@ -10,7 +10,7 @@
 
 namespace raftyard::rocks {
 
-// Holds all partitions of a node. A subclass can override `on_event`.
+// Holds all partitions of a node. A subclass can override `on_event` and `decrypts_snapshots`.
 class Store : public PartitionStore {
 public:
     // Opens or creates the store in `directory`, which it owns. The functions are called from several threads at
@@ -63,8 +63,12 @@ public:
 
     size_t unit_length(std::string_view key) const override { return unit_ ? unit_(key) : 0; }
 
+    // With an encrypted `Env`, return true if the nodes cannot read each other's files. BACKUPS ARE THEN PLAINTEXT.
+    virtual bool decrypts_snapshots() const { return false; }
+
     std::unique_ptr<Source> snapshot(Range range) override {
-        return std::make_unique<detail::TableSource>(database_, range, outgoing_ + "/" + std::to_string(snapshots_++));
+        std::string directory = outgoing_ + "/" + std::to_string(snapshots_++);
+        return std::make_unique<detail::TableSource>(database_, range, directory, decrypts_snapshots());
     }
     std::unique_ptr<Sink> restore(Range range) override {
         return std::make_unique<detail::TableSink>(database_, range, incoming_ + "/" + std::to_string(snapshots_++));

@@ -86,6 +86,18 @@ private:
     uint64_t remaining_ = 0;
 };
 
+// Whether this host's disk has other bytes for a file than `env` reads from it. The file must not be empty.
+inline bool is_encrypted(rocksdb::Env &env, const std::string &path) {
+    constexpr size_t COMPARED_BYTES = 64;
+
+    auto status = rocksdb::Env::Default()->FileExists(path);
+    if (status.IsNotFound()) return false;
+    check_transfer(status);
+
+    FileReader stored(*rocksdb::Env::Default(), path);
+    return stored.remaining() > 0 && stored.read(COMPARED_BYTES) != FileReader(env, path).read(COMPARED_BYTES);
+}
+
 // Deletes everything in a directory. It ignores errors, because the store tries again when it opens.
 inline void empty_directory(rocksdb::Env &env, const std::string &directory) {
     std::vector<std::string> names;

@@ -33,7 +33,7 @@ private:
 
     [[noreturn]] static void reject() {
         throw Error(RAFTYARD_WRONG_DATA, "the snapshot is incomplete, or has another range or format; use the same "
-                                         "store for all nodes and backups");
+                                         "store and encryption key for all nodes and backups");
     }
 
     void start_file() {
@@ -83,9 +83,10 @@ private:
         return bytes;
     }
 
-    // Release 0.1.4 has sent each file as it was on the disk. Such a file is already encrypted, so the `Env` can read
-    // it only if it is written without the `Env`.
+    // The `Env` can read a file that has arrived encrypted only if that file is written without the `Env`.
     void store_verbatim() {
+        if (!is_encrypted(env_, path_)) reject();
+
         FileReader received(env_, path_);
         std::string verbatim = directory_.path_of("verbatim-" + header_.name());
 

@@ -41,40 +41,49 @@ struct TableWriter : rocksdb::SstFileWriter {
 // Writes and sends one table at a time.
 class TableSource : public Source {
 public:
-    TableSource(const Database &database, Range range, std::string directory)
-        : database_(database), cursor_(database, range, uncached()),
-          directory_(*database->GetEnv(), std::move(directory)) {}
+    TableSource(const Database &database, Range range, std::string directory, bool decrypts)
+        : database_(database), env_(*database->GetEnv()), decrypts_(decrypts), cursor_(database, range, uncached()),
+          directory_(env_, std::move(directory)) {}
 
     Chunk next(size_t bytes_max) override {
-        if (reader_) return send_table(std::clamp<size_t>(bytes_max, 1, STEP_BYTES_MAX));
+        if (reader_) return send_file(std::clamp<size_t>(bytes_max, 1, STEP_BYTES_MAX));
         if (is_complete_) return {};
 
         if (steps_++ == 0) cursor_.advance();
         if (cursor_.is_valid()) return write_table();
 
         is_complete_ = true;
-        std::string content = summary(cursor_.bounds, tables_);
-        return file_header(SUMMARY_FILE, content.size()) + content;
+        check_transfer(WriteStringToFile(&env_, summary(cursor_.bounds, tables_), file_path()));
+        return start_sending();
     }
 
 private:
-    std::string table_path() const { return directory_.path_of(table_name(tables_)); }
+    std::string file_name() const { return is_complete_ ? SUMMARY_FILE : table_name(tables_); }
+    std::string file_path() const { return directory_.path_of(file_name()); }
 
     Chunk write_table() {
-        if (!writer_) writer_.emplace(database_->GetOptions(), table_path());
+        if (!writer_) writer_.emplace(database_->GetOptions(), file_path());
         copy_pairs();
         if (cursor_.is_valid() && steps_ % STEPS_PER_TABLE != 0) return Pending{};
 
         finish_table();
-        reader_.emplace(*database_->GetEnv(), table_path());
-        return file_header(table_name(tables_), reader_->remaining());
+        return start_sending();
     }
 
-    std::string send_table(size_t bytes_max) {
+    // The stream may become a backup, so an encrypted file is sent as it is on the disk.
+    std::string start_sending() {
+        std::string path = file_path();
+        bool is_verbatim = !decrypts_ && is_encrypted(env_, path);
+
+        reader_.emplace(is_verbatim ? *rocksdb::Env::Default() : env_, path);
+        return file_header(file_name(), reader_->remaining());
+    }
+
+    std::string send_file(size_t bytes_max) {
         std::string chunk = reader_->read(bytes_max);
         if (reader_->remaining() == 0) {
             reader_.reset();
-            check_transfer(database_->GetEnv()->DeleteFile(table_path()));
+            check_transfer(env_.DeleteFile(file_path()));
             ++tables_;
         }
         return chunk;
@@ -99,6 +108,8 @@ private:
     }
 
     const Database &database_;
+    rocksdb::Env &env_;
+    const bool decrypts_;
     Cursor cursor_;
     const TransferDirectory directory_;
     std::string table_start_ = cursor_.bounds.start;
