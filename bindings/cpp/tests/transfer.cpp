@@ -123,6 +123,8 @@ TEST_F(Transfer, TheEncryptedStreamOfAnEarlierReleaseIsAccepted) {
     rocks::detail::TableWriter table(tuning, directory + "0.sst");
     ASSERT_TRUE(table.Put("da", "secret").ok() && table.DeleteRange("d", "e").ok() && table.Finish().ok());
     ASSERT_TRUE(WriteStringToFile(env.get(), "1:11:d1:e1:1", directory + "summary").ok());
+    // The file starts with a random counter, which can look like the start of a summary. This cipher ignores it.
+    std::fstream(directory + "summary") << "1:";
 
     std::string stream;
     for (auto *name : {"0.sst", "summary"}) {

@@ -70,8 +70,10 @@ private:
 
     void finish_summary() {
         check_transfer(std::exchange(file_, nullptr)->Close());
-        if (content().rfind(SUMMARY_START, 0) != 0) store_verbatim();
-        if (content() != summary(bounds_, tables_)) reject();
+
+        std::string expected = summary(bounds_, tables_);
+        if (content() != expected) store_verbatim();
+        if (content() != expected) reject();
 
         installation_.prepare();
         is_complete_ = true;

@@ -14,8 +14,6 @@ inline constexpr size_t STEP_PAIRS_MAX = 16384;
 // Larger tables would keep the receiver waiting, and many small tables could stall its writes in level 0.
 inline constexpr size_t STEPS_PER_TABLE = 32;
 inline constexpr char SUMMARY_FILE[] = "summary";
-// The length of the first field, which is the version.
-inline constexpr char SUMMARY_START[] = "1:";
 
 inline void append_field(std::string &encoded, std::string_view field) {
     encoded.append(std::to_string(field.size())).append(":").append(field);
