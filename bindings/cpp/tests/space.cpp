@@ -86,6 +86,19 @@ struct SmallDisk : rocksdb::FileSystemWrapper {
 struct FullDisk : Fixture {
     FullDisk() { tuning.env = env.get(); }
 
+    std::shared_ptr<rocks::Store> open_store() const {
+        auto get = [](auto &query, auto &view) { return view.get(query.key).value_or(""); };
+        auto append = [get](auto &command, auto &transaction) {
+            transaction.put(command.key, get(command, transaction).append(command.data));
+            return "";
+        };
+        return std::make_shared<rocks::Store>(local.directory(1) + "/data", append, get, tuning);
+    }
+
+    Cluster open_cluster(std::shared_ptr<rocks::Store> store) const {
+        return {options(1).set("initial_nodes", local.list(1)), std::move(store)};
+    }
+
     std::shared_ptr<SmallDisk> disk = std::make_shared<SmallDisk>();
     std::unique_ptr<rocksdb::Env> env = rocksdb::NewCompositeEnv(disk);
     rocksdb::Options tuning;
@@ -152,14 +165,41 @@ TEST_F(FullDisk, ClosingAndOpeningDoNotWaitForSpace) {
     }
 }
 
-TEST_F(FullDisk, AClusterResumesItsWritesWithoutARestart) {
-    auto get = [](auto &query, auto &view) { return view.get(query.key).value_or(""); };
-    auto append = [&](auto &command, auto &transaction) {
-        transaction.put(command.key, get(command, transaction).append(command.data));
-        return "";
+TEST_F(FullDisk, AShutdownEndsTheWaitOfAStartedWrite) {
+    std::optional<Cluster> cluster;
+    const std::pair<const char *, std::function<void()>> shutdowns[] = {
+        {".log", [&] { cluster.reset(); }},
+        {".log", [&] { error_of([&] { cluster->shutdown(); }); }},
+        {"@", [&] { error_of([&] { cluster->shutdown_gracefully(0s); }); }},
     };
-    auto store = std::make_shared<rocks::Store>(local.directory(1) + "/data", append, get, tuning);
-    Cluster cluster(options(1).set("initial_nodes", local.list(1)), store);
+
+    std::string expected;
+    for (const auto &[part, shut_down] : shutdowns) {
+        cluster = open_cluster(open_store());
+        expected += "x";
+        eventually([&] { return cluster->propose_with_id(expected, "a", "x").ok(); });
+
+        disk->rejections = 0;
+        disk->full_for = part;
+        eventually([&] {
+            error_of([&] { cluster->propose("b", "", RequestLimits(100ms)); });
+            return disk->rejections > 0;
+        });
+
+        auto stopped = std::async(std::launch::async, shut_down);
+        EXPECT_EQ(stopped.wait_for(2min), std::future_status::ready) << part;
+        disk->full_for = nullptr;
+        stopped.get();
+        cluster.reset();
+    }
+
+    cluster = open_cluster(open_store());
+    eventually([&] { return cluster->read("a", "").data() == expected; });
+}
+
+TEST_F(FullDisk, AClusterResumesItsWritesWithoutARestart) {
+    auto store = open_store();
+    Cluster cluster = open_cluster(store);
     eventually([&] { return cluster.propose_with_id("first", "a", "1").ok(); });
 
     disk->reports_full = true;

@@ -12,7 +12,7 @@ class Cluster : public BasicNode {
 public:
     // Starts the node. Set the option `listen`, and either `join` or `initial_nodes`.
     Cluster(const Options &options, std::shared_ptr<PartitionStore> store)
-        : BasicNode(detail::open_cluster(options.handle(), std::move(store))) {}
+        : BasicNode(detail::open_cluster(options.handle(), store), detail::shutdown_announcer(store)) {}
 
     // Commands and queries. Any node accepts them for any key.
     template <class Reply = Wait> auto propose(std::string_view key, std::string_view command, Reply reply = {}) const {

@@ -45,10 +45,15 @@ private:
 class BasicNode {
 public:
     // Unlike the destructor, this reports a failure, and other threads may still be using the node.
-    void shutdown() const { detail::check(raftyard_node_shutdown(handle())); }
+    void shutdown() const {
+        announce_shutdown();
+        detail::check(raftyard_node_shutdown(handle()));
+    }
     // Hands this node's leaders to other nodes, waits for that for at most `timeout`, and then shuts the node down.
     void shutdown_gracefully(std::chrono::microseconds timeout) const {
-        detail::check(raftyard_node_shutdown_gracefully(handle(), detail::microseconds(timeout)));
+        auto microseconds = detail::microseconds(timeout);
+        announce_shutdown();
+        detail::check(raftyard_node_shutdown_gracefully(handle(), microseconds));
     }
     template <class Reply = Wait> auto hand_over(std::chrono::microseconds timeout, Reply reply = {}) const {
         return reply.send(raftyard_node_hand_over, handle(), detail::microseconds(timeout));
@@ -77,10 +82,25 @@ public:
     const raftyard_node *handle() const { return node_.get(); }
 
 protected:
-    explicit BasicNode(raftyard_node *node) : node_(node) {}
+    // `announce` runs before each request to shut down, including that of the destructor.
+    explicit BasicNode(raftyard_node *node, std::function<void()> announce = [] {})
+        : node_(node, Closer{std::move(announce)}) {}
 
 private:
-    detail::Handle<raftyard_node, raftyard_node_free> node_;
+    struct Closer {
+        void operator()(raftyard_node *node) const {
+            announce();
+            raftyard_node_free(node);
+        }
+
+        std::function<void()> announce;
+    };
+
+    void announce_shutdown() const {
+        if (node_) node_.get_deleter().announce();
+    }
+
+    std::unique_ptr<raftyard_node, Closer> node_;
 };
 
 } // namespace raftyard

@@ -3,6 +3,7 @@
 
 #include "snapshots.hpp"
 
+#include <atomic>
 #include <functional>
 
 namespace raftyard {
@@ -75,6 +76,9 @@ public:
     virtual bool accepts_concurrent_reads() const { return true; }
     // An exception from this method is written to stderr, and has no other effect.
     virtual void on_event(const PartitionEvent &) {}
+    // Receives false when a node starts, and true before it shuts down. A shutdown waits for the calls in progress, so
+    // this method can end their waits. It may overlap any other call.
+    virtual void set_shutting_down(bool) noexcept {}
 };
 
 namespace detail {
@@ -157,7 +161,16 @@ inline raftyard_partition_callbacks callbacks_of(const std::shared_ptr<Partition
 
 inline raftyard_node *open_cluster(const raftyard_options *options, std::shared_ptr<PartitionStore> store) {
     auto table = callbacks_of(store);
+    store->set_shutting_down(false);
     return create<raftyard_node>(raftyard_open_cluster, options, &table, new auto(std::move(store)));
+}
+
+// Only the first call has an effect, because a new node may use the store when this node is destroyed.
+inline std::function<void()> shutdown_announcer(std::weak_ptr<PartitionStore> weak) {
+    return [weak, is_announced = std::make_shared<std::atomic<bool>>(false)] {
+        if (is_announced->exchange(true)) return;
+        if (auto store = weak.lock()) store->set_shutting_down(true);
+    };
 }
 
 } // namespace detail

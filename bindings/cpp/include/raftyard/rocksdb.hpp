@@ -45,6 +45,7 @@ public:
     std::unique_ptr<WriteBatch> begin() override { return std::make_unique<detail::Batch>(database_, apply_); }
     bool accepts_concurrent_batches() const override { return true; }
     void sync() override { database_.sync(); }
+    void set_shutting_down(bool value) noexcept override { database_.set_waits_for_space(!value); }
 
     std::string read(const Request &query) override {
         for (;;) {

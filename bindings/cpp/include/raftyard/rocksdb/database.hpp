@@ -100,6 +100,7 @@ public:
     rocksdb::ColumnFamilyHandle *records() const { return records_.get(); }
 
     void sync() const {
+        disk_->check_syncable();
         check(db_->SyncWAL());
         synced_->forget_obsolete(first_needed_log(*db_));
     }
@@ -115,6 +116,7 @@ public:
     }
 
     void check_space(uint64_t size) const { disk_->check_space(size); }
+    void set_waits_for_space(bool waits) { disk_->set_enabled(waits); }
 
     void check_read(const rocksdb::Status &status) const {
         if (is_corrupt(status)) corrupt_->note(status);

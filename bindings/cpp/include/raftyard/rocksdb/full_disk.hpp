@@ -37,7 +37,7 @@ public:
 
     const char *Name() const override { return "RaftyardWaitForSpace"; }
 
-    // Opening and closing the database must fail instead of waiting.
+    // Opening and closing the database, and the shutdown of its node, must fail instead of waiting.
     void set_enabled(bool is_enabled) { is_enabled_ = is_enabled; }
 
     // Throws if a write of `size` bytes would probably have to wait.
@@ -47,6 +47,14 @@ public:
 
         if (waiting_ > 0 || (is_known && available < size + FREE_BYTES_MIN)) {
             fail(StoreErrorKind::no_space, "the disk of " + directory_ + " is full; free some space");
+        }
+    }
+
+    // Throws if RocksDB has seen a failed write, or is about to see it.
+    void check_syncable() const {
+        if ((!is_enabled_ && waiting_ > 0) || has_failed_) {
+            fail(StoreErrorKind::no_space, "the disk of " + directory_ + " was full during a shutdown; free some "
+                                           "space, and open the store again");
         }
     }
 
@@ -140,16 +148,21 @@ private:
         if (!is_disk_full(status)) return status;
 
         ++waiting_;
-        while (is_enabled_ && is_disk_full(status)) {
+        // The last interval lets the fsyncs finish that `check_syncable` has already admitted.
+        for (bool is_last = false; !is_last && is_disk_full(status);) {
+            is_last = !is_enabled_;
             std::this_thread::sleep_for(RETRY_INTERVAL);
             status = attempt();
         }
+
+        if (is_disk_full(status)) has_failed_ = true;
         --waiting_;
         return status;
     }
 
     const std::string directory_;
     std::atomic<bool> is_enabled_{false};
+    std::atomic<bool> has_failed_{false};
     std::atomic<int> waiting_{0};
 };
 
