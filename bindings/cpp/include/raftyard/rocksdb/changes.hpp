@@ -14,7 +14,8 @@ inline constexpr size_t SMALL_RANGE_PAIRS_MAX = 256;
 inline constexpr size_t SMALL_RANGE_BYTES_MAX = 64 << 10;
 inline constexpr size_t SMALL_RANGE_SKIPS_MAX = 1024;
 
-// All keys are stored keys. The keys and the values stay valid as long as this object, even if they are overwritten.
+// `put` and `erase` take the application's keys, and all other keys are stored keys. The keys and the values stay valid
+// as long as this object, even if they are overwritten.
 class Changes {
 public:
     // A key without a value is deleted.
@@ -22,8 +23,8 @@ public:
 
     explicit Changes(const Database &database) : database_(database) {}
 
-    void put(std::string_view key, std::string_view value) { pairs_.insert_or_assign(copy(key), copy(value)); }
-    void erase(std::string_view key) { pairs_.insert_or_assign(copy(key), std::nullopt); }
+    void put(std::string_view key, std::string_view value) { pairs_.insert_or_assign(copy_key(key), copy(value)); }
+    void erase(std::string_view key) { pairs_.insert_or_assign(copy_key(key), std::nullopt); }
 
     // Returns whether it has used a range deletion.
     bool erase_range(const Bounds &bounds) {
@@ -74,11 +75,17 @@ public:
     }
 
 private:
-    std::string_view copy(std::string_view bytes) {
-        auto *target = static_cast<char *>(memory_.allocate(bytes.size() + 1, 1));
+    std::string_view copy_key(std::string_view key) { return copy(key, DATA_PREFIX); }
+
+    std::string_view copy(std::string_view bytes, std::string_view prefix = {}) {
+        size_t size = prefix.size() + bytes.size();
+        auto *target = static_cast<char *>(memory_.allocate(size + 1, 1));
+        prefix.copy(target, prefix.size());
+        bytes.copy(target + prefix.size(), bytes.size());
+
         // RocksDB also stores a tag and a length.
-        copied_bytes_ += bytes.size() + 4;
-        return {target, bytes.copy(target, bytes.size())};
+        copied_bytes_ += size + 4;
+        return {target, size};
     }
 
     std::optional<std::vector<std::string>> keys_of_small_range(const Bounds &bounds) const try {
@@ -92,7 +99,7 @@ private:
         for (size_t size = 0; cursor.advance();) {
             size += cursor.pair_bytes();
             if (size > SMALL_RANGE_BYTES_MAX || keys.size() == SMALL_RANGE_PAIRS_MAX) return std::nullopt;
-            keys.push_back(cursor.key().ToString());
+            keys.emplace_back(user_key(cursor.key()));
         }
         return keys;
     } catch (const Error &) {

@@ -88,7 +88,7 @@ private:
             // The iterator of a single table does not lose errors.
             std::unique_ptr<rocksdb::Iterator> pair(table.NewIterator(uncached()));
             for (pair->SeekToFirst(); pair->Valid(); pair->Next()) {
-                changes.put(pair->key().ToStringView(), pair->value().ToStringView());
+                changes.put(user_key(pair->key()), pair->value().ToStringView());
             }
             check_transfer(pair->status());
         }

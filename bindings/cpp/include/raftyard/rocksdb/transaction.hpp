@@ -24,7 +24,7 @@ public:
     View(const View &) = delete;
 
     std::optional<std::string> get(std::string_view key) const {
-        std::string stored = checked_key(key);
+        std::string stored = detail::stored_key(checked_key(key));
         if (changes_) {
             if (const auto *change = changes_->find(stored)) return std::optional<std::string>(change->second);
             if (changes_->deleted_range_at(stored)) return std::nullopt;
@@ -83,8 +83,8 @@ private:
         if (!status.ok()) access([&] { database_.check_read(status); });
     }
 
-    std::string checked_key(std::string_view key) const {
-        if (range_.contains(key)) return detail::stored_key(key);
+    std::string_view checked_key(std::string_view key) const {
+        if (range_.contains(key)) return key;
         throw detail::OutsidePartition("a key is outside the request's partition; check it with range.contains first");
     }
 
