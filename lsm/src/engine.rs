@@ -22,8 +22,8 @@ use std::time::Duration;
 
 /// The size at which the memtable is flushed. Writers wait while twice as much is unflushed.
 const MEMTABLE_BYTES: u64 = 32 << 20;
-/// Writers wait for a compaction while level 0 exceeds one of these limits.
-const BACKLOG_MAX: Backlog = Backlog { tables: 64, bytes: 512 << 20 };
+/// Writers wait for a compaction while level 0 exceeds one of these limits. The tests lower the size.
+pub(crate) const BACKLOG_MAX: Backlog = Backlog { tables: 64, bytes: if cfg!(test) { 16 << 20 } else { 512 << 20 } };
 /// The limit for commits that replace a span, which a failing compaction may need. The manifest allows 255 tables.
 const BACKLOG_MAX_REPLACING: Backlog = Backlog { tables: 192, bytes: u64::MAX };
 /// Maximum size of a commit that is accepted on a full disk, if it replaces a span and so frees space.
@@ -59,6 +59,7 @@ pub(crate) struct State {
     flush_failure: Option<io::Error>,
     compaction_failure: Option<io::Error>,
     needs_compaction: bool,
+    is_compacting: bool,
     is_stopping: bool,
 }
 
@@ -102,6 +103,7 @@ impl Engine {
             flush_failure: None,
             compaction_failure: None,
             needs_compaction: true,
+            is_compacting: false,
             is_stopping: false,
         };
 
@@ -221,10 +223,15 @@ impl Engine {
 
     /// Runs at most one compaction.
     pub(crate) fn compact(&self) -> io::Result<()> {
-        self.state().needs_compaction = false;
+        let mut state = self.state();
+        state.needs_compaction = false;
+        state.is_compacting = true;
+        drop(state);
+
         let result = self.tables.compact(self.oldest_seqno());
 
         let mut state = self.state();
+        state.is_compacting = false;
         state.needs_compaction |= !matches!(result, Ok(false));
         state.compaction_failure = result.as_ref().err().map(duplicate);
         drop(state);
@@ -281,7 +288,7 @@ impl Engine {
         loop {
             state.check_running()?;
 
-            let is_backlogged = state.backlog.tables >= limit.tables || state.backlog.bytes >= limit.bytes;
+            let is_backlogged = state.is_backlogged(limit);
             let compaction_failure = state.compaction_failure.as_ref().filter(|_| is_backlogged);
             if let Some(error) = state.flush_failure.as_ref().or(compaction_failure) {
                 return Err(duplicate(error));
@@ -405,6 +412,12 @@ impl State {
     pub(crate) fn note_deletion(&mut self, tombstones: Option<Span>) {
         let deletions = self.deletions.get_or_insert_default();
         deletions.tombstones = deletions.tombstones.take().into_iter().chain(tombstones).reduce(keys::hull);
+    }
+
+    /// The engine chooses a compaction by the number of tables, so it may leave a few huge tables in level 0.
+    const fn is_backlogged(&self, limit: Backlog) -> bool {
+        let may_shrink = self.needs_compaction || self.is_compacting;
+        self.backlog.tables >= limit.tables || (self.backlog.bytes >= limit.bytes && may_shrink)
     }
 
     fn replace(&mut self, span: Span, area: Area) {

@@ -3,9 +3,10 @@
 use super::*;
 use crate::KEY_BYTES_MAX;
 use crate::changes::Writes;
+use crate::engine::BACKLOG_MAX;
 use crate::keys::{data_key, data_span};
 use raftyard_cluster::StoreErrorKind;
-use raftyard_testkit::Rng;
+use raftyard_testkit::{Rng, wait_until};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -122,6 +123,19 @@ fn a_key_that_is_too_long_stops_no_replica() {
 
     assert_eq!(store.read(Request::new(&too_long, &Bytes::new(), &all)).unwrap(), "");
     assert!(store.has_data(&KeyRange::new(longest, too_long)).unwrap());
+}
+
+#[test]
+fn a_huge_value_does_not_block_later_commits() {
+    let (_directory, store) = new_store();
+    for length in [1, BACKLOG_MAX.bytes as usize] {
+        run(&store, &KeyRange::default(), |transaction| transaction.put(key(0), vec![7; length]).unwrap());
+        store.engine.flush().unwrap();
+    }
+
+    let writer = std::thread::spawn(move || put(&store, 0..1));
+    wait_until("the commit returns", || writer.is_finished());
+    writer.join().unwrap();
 }
 
 #[test]
