@@ -1,7 +1,7 @@
 //! The threads that flush, compact and collect garbage.
 
 use crate::collector;
-use crate::engine::{Engine, State};
+use crate::engine::{BACKLOG_MAX, Engine, State};
 use crate::tables::{Backlog, COMPACTION_TABLES, TABLE_BYTES};
 use std::io;
 use std::sync::Arc;
@@ -88,9 +88,14 @@ fn collect_at_intervals(engine: &Arc<Engine>) {
     }
 }
 
-fn collect(engine: &Arc<Engine>) -> io::Result<()> {
+pub(crate) fn collect(engine: &Arc<Engine>) -> io::Result<()> {
     let has_corrupt_table = engine.state().has_corrupt_table();
     let purged = if has_corrupt_table { collector::purge_corrupt_table(engine) } else { Ok(()) };
+
+    // Each collection adds a table to level 0. Without compactions, the commits of all partitions would soon fail.
+    if has_corrupt_table && engine.tables.backlog().tables >= BACKLOG_MAX.tables / 2 {
+        return purged;
+    }
 
     let deletions = engine.state().take_deletions();
     if let Some(deletions) = deletions {

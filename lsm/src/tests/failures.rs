@@ -1,11 +1,15 @@
 //! Checks corrupt files, interrupted writes and a full disk.
 
 use super::*;
+use crate::background::collect;
+use crate::engine::BACKLOG_MAX;
 use crate::error::{is_corrupt, is_no_space};
+use crate::keys::data_key;
 use raftyard_cluster::{Cluster, ClusterConfig, NodeSpec};
 use raftyard_node::{NodeId, testing::TestCluster};
 use raftyard_testkit::{eventually, wait_until};
 use std::fs;
+use std::sync::Arc;
 
 /// Returns a closed store with 100 pairs in one table.
 fn closed_store() -> TempDir {
@@ -66,6 +70,22 @@ fn a_corrupt_table_is_purged_after_its_corrupt_range_is_cleared() {
 
     wait_until("the table is deleted", || !table.exists());
     assert!(contents(&store).unwrap() == numbered((0..40).chain(60..100)));
+}
+
+#[test]
+fn collections_do_not_fill_level_0_while_a_corrupt_table_blocks_compactions() {
+    let directory = corrupt_store();
+    let engine = Arc::new(Engine::open(directory.path(), 1 << 20).unwrap());
+
+    for _ in 0..BACKLOG_MAX.tables + 2 {
+        let writes = [(data_key(&key(0)), None)].into();
+        engine.commit(Changes { writes, ..Changes::default() }).unwrap();
+
+        let _ = engine.compact();
+        let _ = collect(&engine);
+    }
+
+    assert!(engine.state().has_corrupt_table());
 }
 
 #[test]
