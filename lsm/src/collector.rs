@@ -31,14 +31,17 @@ pub(crate) fn collect(engine: &Arc<Engine>, deletions: &Deletions) -> io::Result
 
     // The tables of the oldest level have the narrowest spans, so they are the cheapest to evacuate.
     let spans: Vec<Span> = engine.tables.all().iter().rev().map(span_of).collect();
+    let mut skipped = Ok(());
     for span in spans {
-        if is_worth_evacuating(engine, &span, deletions)? {
-            evacuate(engine, &span)?;
+        match collect_span(engine, &span, deletions) {
+            Err(error) if is_corrupt(&error) => skipped = Err(error),
+            result => result?,
         }
     }
 
-    join_small_extents(engine)?;
-    trigger_compaction(engine)
+    let joined = join_small_extents(engine);
+    trigger_compaction(engine)?;
+    skipped.and(joined)
 }
 
 /// Removes a corrupt table, which blocks compactions. This succeeds when the cluster has deleted or replaced the
@@ -66,6 +69,10 @@ fn drop_garbage(engine: &Engine) -> io::Result<()> {
     let result = engine.tables.drop_garbage();
     engine.refresh();
     result
+}
+
+fn collect_span(engine: &Arc<Engine>, span: &Span, deletions: &Deletions) -> io::Result<()> {
+    if is_worth_evacuating(engine, span, deletions)? { evacuate(engine, span) } else { Ok(()) }
 }
 
 fn is_worth_evacuating(engine: &Engine, span: &Span, deletions: &Deletions) -> io::Result<bool> {

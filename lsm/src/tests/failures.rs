@@ -5,6 +5,7 @@ use crate::background::collect;
 use crate::engine::BACKLOG_MAX;
 use crate::error::{is_corrupt, is_no_space};
 use crate::keys::data_key;
+use lsm_tree::AbstractTree;
 use raftyard_cluster::{Cluster, ClusterConfig, NodeSpec};
 use raftyard_node::{NodeId, testing::TestCluster};
 use raftyard_testkit::{eventually, wait_until};
@@ -21,15 +22,20 @@ fn closed_store() -> TempDir {
 /// Returns a closed store in which the block with key 50 is corrupt.
 fn corrupt_store() -> TempDir {
     let directory = closed_store();
-    let table = table_files(&directory).remove(0);
-
-    let mut bytes = fs::read(&table).unwrap();
-    let pattern = value(50);
-    let position = bytes.windows(pattern.len()).position(|window| window == pattern).unwrap();
-    bytes[position] ^= 1;
-
-    fs::write(table, bytes).unwrap();
+    corrupt_value(&directory, 50);
     directory
+}
+
+fn corrupt_value(directory: &TempDir, number: u32) {
+    let pattern = value(number);
+
+    for table in table_files(directory) {
+        let mut bytes = fs::read(&table).unwrap();
+        if let Some(position) = bytes.windows(pattern.len()).position(|window| window == pattern) {
+            bytes[position] ^= 1;
+            fs::write(table, bytes).unwrap();
+        }
+    }
 }
 
 #[test]
@@ -86,6 +92,22 @@ fn collections_do_not_fill_level_0_while_a_corrupt_table_blocks_compactions() {
     }
 
     assert!(engine.state().has_corrupt_table());
+}
+
+#[test]
+fn a_corrupt_table_does_not_keep_the_garbage_of_other_tables() {
+    let (directory, store) = new_store();
+    put(&store, 0..300);
+    store.engine.flush().unwrap();
+    store.engine.tables.tree.major_compact(50 * VALUE_BYTES, 0).unwrap();
+    drop(store);
+    corrupt_value(&directory, 280);
+
+    let store = open(directory.path()).unwrap();
+    delete(&store, (0..200).chain([299]));
+
+    wait_until("the space is free", || table_bytes(&directory) < 160 * VALUE_BYTES);
+    assert!(is_corrupt(&contents(&store).unwrap_err()));
 }
 
 #[test]
