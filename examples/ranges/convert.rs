@@ -65,6 +65,9 @@ fn convert(path: &Path, is_needed: fn(&Path) -> bool, copy: fn(&Path, &Path) -> 
     }
 
     eprintln!("converting the database in {}", path.display());
+    fs::create_dir(&other)?;
+    fs::set_permissions(&other, path.metadata()?.permissions())?;
+
     let exchange = |()| Ok(renameat_with(CWD, &path, CWD, &other, RenameFlags::EXCHANGE)?);
     let result = copy(&path, &other).and_then(exchange);
 
@@ -128,7 +131,7 @@ fn open_fjall(path: &Path) -> Result<(Database, Keyspace)> {
 mod tests {
     use super::*;
     use crate::store::open;
-    use std::os::unix::fs::FileExt;
+    use std::os::unix::fs::{FileExt, PermissionsExt};
 
     fn create_old(path: &Path, value: &[u8]) {
         let (_database, keyspace) = open_fjall(path).unwrap();
@@ -171,6 +174,19 @@ mod tests {
 
         create_old(&other, b"stale");
         check_opens(&path);
+    }
+
+    #[test]
+    fn a_private_database_stays_private() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("data");
+        create_old(&path, b"value");
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o700)).unwrap();
+
+        for conversion in [upgrade, downgrade] {
+            conversion(&path).unwrap();
+            assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o700);
+        }
     }
 
     #[test]
