@@ -22,26 +22,39 @@ const (
 
 // Each run has a new database, so that no run pays for the compactions of another.
 func (b bench) throughput() {
-	var engine, node [rounds]float64
-	for round := range engine {
-		inTemporaryDir(b.dir, func(dir string) { engine[round] = engineRate(dir, b.length) })
-		inTemporaryDir(b.dir, func(dir string) { node[round] = nodeRate(dir, b.length) })
-		log.Printf("round %d of %d: engine %.0f, node %.0f", round+1, rounds, engine[round], node[round])
+	var engine, node series
+	for round := 0; round < rounds; round++ {
+		inTemporaryDir(b.dir, func(dir string) { engine.add(runEngine(dir, b.length)) })
+		inTemporaryDir(b.dir, func(dir string) { node.add(runNode(dir, b.length)) })
+		log.Printf("round %d of %d: engine %.0f, node %.0f", round+1, rounds, engine.rates[round], node.rates[round])
 	}
 
-	slices.Sort(engine[:])
-	slices.Sort(node[:])
-	report("engine_per_s", engine[rounds/2])
-	report("node_per_s", node[rounds/2])
-	report("throughput_ratio", node[rounds/2]/engine[rounds/2])
+	report("engine_per_s", median(engine.rates))
+	report("node_per_s", median(node.rates))
+	report("throughput_ratio", median(node.rates)/median(engine.rates))
+	report("engine_cpu_us", median(engine.costs))
+	report("node_cpu_us", median(node.costs))
 }
 
-// engineRate measures Pebble with the store's settings, but without the store.
-func engineRate(dir string, length time.Duration) float64 {
+// A series has the writes per second and the CPU microseconds per write of each round.
+type series struct{ rates, costs []float64 }
+
+func (s *series) add(rate, cost float64) {
+	s.rates = append(s.rates, rate)
+	s.costs = append(s.costs, cost)
+}
+
+func median(values []float64) float64 {
+	slices.Sort(values)
+	return values[len(values)/2]
+}
+
+// runEngine measures Pebble with the store's settings, but without the store.
+func runEngine(dir string, length time.Duration) (rate, cost float64) {
 	db := must(pebble.Open(dir, pebblestore.DefaultPebbleOptions()))
 	defer db.Close()
 
-	load := workload{start: time.Now()}
+	load := startWorkload()
 	for time.Since(load.start) < length {
 		batch := db.NewBatch()
 		for count := 0; count < inFlight; count++ {
@@ -52,10 +65,10 @@ func engineRate(dir string, length time.Duration) float64 {
 		check(batch.Commit(pebble.Sync))
 		check(batch.Close())
 	}
-	return load.rate()
+	return load.finish()
 }
 
-func nodeRate(dir string, length time.Duration) float64 {
+func runNode(dir string, length time.Duration) (rate, cost float64) {
 	address := must(loopback.Addresses(1))[0]
 	config := raftyard.Config{ID: 1, Dir: dir, Listen: address, Peers: []raftyard.Peer{{ID: 1, Address: address}}}
 	node := must(pebblestore.OpenCluster(config, storeOptions))
@@ -70,7 +83,7 @@ func nodeRate(dir string, length time.Duration) float64 {
 		<-slots
 	}
 
-	load := workload{start: time.Now()}
+	load := startWorkload()
 	for time.Since(load.start) < length {
 		for count := 0; count < inFlight; count++ {
 			slots <- struct{}{}
@@ -83,15 +96,20 @@ func nodeRate(dir string, length time.Duration) float64 {
 	for count := 0; count < inFlight; count++ {
 		slots <- struct{}{}
 	}
-	return load.rate()
+	return load.finish()
 }
 
 // A workload has scattered keys and random values.
 type workload struct {
-	start  time.Time
-	writes uint64
-	key    []byte
-	value  [smallValueBytes]byte
+	start    time.Time
+	startCPU time.Duration
+	writes   uint64
+	key      []byte
+	value    [smallValueBytes]byte
+}
+
+func startWorkload() *workload {
+	return &workload{start: time.Now(), startCPU: cpuTime()}
 }
 
 func (w *workload) next() (key, value []byte) {
@@ -101,6 +119,8 @@ func (w *workload) next() (key, value []byte) {
 	return w.key, w.value[:]
 }
 
-func (w *workload) rate() float64 {
-	return float64(w.writes) / time.Since(w.start).Seconds()
+func (w *workload) finish() (rate, cost float64) {
+	writes := float64(w.writes)
+	cpu := cpuTime() - w.startCPU
+	return writes / time.Since(w.start).Seconds(), float64(cpu.Microseconds()) / writes
 }

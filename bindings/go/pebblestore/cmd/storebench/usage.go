@@ -17,6 +17,7 @@ import (
 	"runtime/debug"
 	"strings"
 	"syscall"
+	"time"
 )
 
 // additionalMiB returns how far the resident memory rises during work.
@@ -37,6 +38,13 @@ func processFigure(file, name string) (value float64) {
 	_, text, _ := strings.Cut(string(must(os.ReadFile("/proc/self/"+file))), name+":")
 	must(fmt.Sscan(text, &value))
 	return value
+}
+
+// cpuTime includes all threads of the process.
+func cpuTime() time.Duration {
+	var usage syscall.Rusage
+	check(syscall.Getrusage(syscall.RUSAGE_SELF, &usage))
+	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
 }
 
 // allocatedBytes ignores the files that are deleted meanwhile.
