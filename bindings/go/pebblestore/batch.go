@@ -105,10 +105,13 @@ func (b *batch) listTinyRange(keys span) (found [][]byte, isTiny bool) {
 	pairs := b.store.db.newCursor(b.indexed(), keys.options(), raftyard.Forward)
 	defer pairs.close()
 
+	var foundBytes uint64
 	for {
 		hasPair := pairs.advance()
+
+		// The pairs under a range deletion must not count, or every later deletion of these keys would add another.
 		stats := pairs.stats()
-		if stats.PointCount > tinyRangePairsMax || stats.KeyBytes+stats.ValueBytes > tinyRangeBytesMax {
+		if stats.PointCount > stats.PointsCoveredByRangeTombstones+tinyRangePairsMax || foundBytes > tinyRangeBytesMax {
 			return nil, false
 		}
 
@@ -116,5 +119,6 @@ func (b *batch) listTinyRange(keys span) (found [][]byte, isTiny bool) {
 			return found, pairs.close() == nil
 		}
 		found = append(found, bytes.Clone(pairs.key))
+		foundBytes += pairs.pairBytes()
 	}
 }

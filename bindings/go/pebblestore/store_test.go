@@ -110,6 +110,18 @@ func TestOnlyALargeRangeCostsARangeDeletion(t *testing.T) {
 	expect(t, contents(s), "000003= 000999=")
 }
 
+func TestTrimmingAQueueCostsFewRangeDeletions(t *testing.T) {
+	write(newStore(t, vfs.NewMem()), nil, func(b *batch) {
+		for number := 0; number < 150; number++ {
+			check(b.transaction.Put(numbered(number), noise))
+			check(b.transaction.DeleteRange(between(0, number)))
+		}
+
+		// Without any range deletion, each scan would have to pass all deleted pairs until a compaction.
+		expect(t, fmt.Sprint(len(b.garbage.ranges)), "2")
+	})
+}
+
 func TestALargeSnapshotReplacesAWiderRangeAndLeavesNoFiles(t *testing.T) {
 	disk := vfs.NewMem()
 	s := newStore(t, disk)
