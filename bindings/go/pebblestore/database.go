@@ -168,7 +168,7 @@ func (d *database) firstKey(keys span, direction raftyard.Direction) (key []byte
 // has found would not reach the cluster.
 func (d *database) readCorruptParts(keys span) error {
 	for _, fault := range d.tables.faults.list() {
-		if !errors.Is(fault.err, raftyard.ErrStoreCorrupt) {
+		if !isCorrupt(fault.err) {
 			continue
 		}
 		if err := d.scan(d, keys.intersection(fault.keys(d)), raftyard.Forward, visitAll); err != nil {

@@ -46,6 +46,10 @@ func corruptf(format string, arguments ...any) error {
 	return fmt.Errorf("%w: %s", raftyard.ErrStoreCorrupt, fmt.Sprintf(format, arguments...))
 }
 
+func isCorrupt(err error) bool {
+	return errors.Is(err, raftyard.ErrStoreCorrupt)
+}
+
 func isDiskFull(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
 }
@@ -54,7 +58,7 @@ func explainOpenError(dir string, err error) error {
 	switch err = classify(err); {
 	case errors.Is(err, syscall.EAGAIN):
 		err = errors.New("another process uses it; stop that process, or choose another directory")
-	case errors.Is(err, raftyard.ErrStoreCorrupt):
+	case isCorrupt(err):
 		err = fmt.Errorf("%w; if other nodes have the data, empty this directory and keep the node's log", err)
 	}
 	return fmt.Errorf("cannot open the database in %s: %w", dir, err)
@@ -63,7 +67,7 @@ func explainOpenError(dir string, err error) error {
 // classifyRecovery classifies an error of Pebble's recovery. Pebble has no kind for an invalid manifest or for a table
 // of the wrong size, so every error that does not come from the filesystem counts as corruption.
 func classifyRecovery(err error) error {
-	if errors.As(err, new(syscall.Errno)) || errors.Is(err, raftyard.ErrStoreCorrupt) {
+	if errors.As(err, new(syscall.Errno)) || isCorrupt(err) {
 		return err
 	}
 	return corruptf("%s", strings.Join(strings.Fields(err.Error()), " "))

@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/cockroachdb/pebble"
@@ -102,6 +103,26 @@ func TestClearingItsRangeRemovesACorruptBlock(t *testing.T) {
 		size, _, err := s.Measure(everything)
 		expect(t, fmt.Sprint(size, err), fmt.Sprint(20*(len(numbered(0))+length), nil))
 	}
+}
+
+func TestABlockIsRepairedEvenIfItsFirstReadFailedOtherwise(t *testing.T) {
+	s := withCorruptPair(t, 15, noise, 100)
+	s.maintainer.stop()
+	expectError(t, compactAll(s), raftyard.ErrStoreCorrupt)
+
+	faults := &s.db.tables.faults
+	corrupt := faults.list()[0].block
+	faults.forget(corrupt.table)
+	_ = faults.report(corrupt, syscall.EIO)
+
+	_, err := readScan(s)
+	expectError(t, err, raftyard.ErrStoreCorrupt)
+
+	clearRange(s, between(10, 20))
+	for _, fault := range faults.list() {
+		check(repair(s.db, fault))
+	}
+	expectError(t, compactAll(s), nil)
 }
 
 // withCorruptPair returns a store with two versions of 30 pairs. Each newer version has its own block.

@@ -29,7 +29,10 @@ func (f *faults) report(b block, err error) error {
 	f.mutex.Lock()
 	defer f.mutex.Unlock()
 
-	index := slices.IndexFunc(f.all, func(known *fault) bool { return known.block == b })
+	// An earlier I/O error must not hide corruption of the same block.
+	index := slices.IndexFunc(f.all, func(known *fault) bool {
+		return known.block == b && isCorrupt(known.err) == isCorrupt(err)
+	})
 	if index < 0 {
 		index = len(f.all)
 		f.all = append(f.all, &fault{block: b, err: err})

@@ -21,7 +21,7 @@ const (
 // the pairs that it drops, so the block would otherwise stop the compactions permanently.
 func repair(db *database, f *fault) error {
 	keys := f.keys(db)
-	if !f.isRepairable || f.length < emptyBlockBytesMin || !errors.Is(f.err, raftyard.ErrStoreCorrupt) {
+	if !f.isRepairable || f.length < emptyBlockBytesMin || !isCorrupt(f.err) {
 		return nil
 	}
 
