@@ -16,12 +16,31 @@ const (
 	smallSnapshotBytesMax = 1 << 20
 )
 
+// A snapshotReader reads a large snapshot on one thread. Pebble allocates its cache with malloc, and glibc keeps freed
+// memory per thread, so each thread that reads could otherwise grow the process by the size of the cache.
 type snapshotReader struct {
-	pairs  *cursor
-	unread bytes.Buffer
+	pairs     *cursor
+	unread    bytes.Buffer
+	readBytes int
+	// thread is nil while the snapshot may still be small.
+	thread *thread
 }
 
-func (r *snapshotReader) Read(chunk []byte) (int, error) {
+func (r *snapshotReader) Read(chunk []byte) (count int, err error) {
+	if r.thread != nil {
+		r.thread.run(func() { count, err = r.read(chunk) })
+		return count, err
+	}
+
+	count, err = r.read(chunk)
+	r.readBytes += count
+	if err == nil && r.readBytes > smallSnapshotBytesMax {
+		r.thread = startThread()
+	}
+	return count, err
+}
+
+func (r *snapshotReader) read(chunk []byte) (int, error) {
 	for r.unread.Len() < len(chunk) {
 		if !r.pairs.advance() {
 			// A failed read must not look like the end of the snapshot.
@@ -37,6 +56,10 @@ func (r *snapshotReader) Read(chunk []byte) (int, error) {
 }
 
 func (r *snapshotReader) Close() error {
+	if r.thread != nil {
+		r.thread.stop()
+		r.thread = nil
+	}
 	return r.pairs.close()
 }
 
