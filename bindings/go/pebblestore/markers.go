@@ -134,15 +134,8 @@ func (f *markerFS) needsMarker(path string) bool {
 }
 
 func (f *markerFS) mark(m marker) error {
-	old, exists := f.markers.Swap(m.file, m)
-	if !exists {
-		return f.createMarker(m)
-	}
-
-	// The loss of a marker is harmless, so it must not fail the fsync.
-	if err := f.Rename(f.path(old.(marker)), f.path(m)); errors.Is(err, fs.ErrNotExist) {
-		return f.createMarker(m)
-	} else if err != nil || isLog(m.file) {
+	// The marker of a log may lag. Commits wait while Pebble switches logs, so a further fsync would delay them.
+	if err := f.moveMarker(m); err != nil || isLog(m.file) {
 		return err
 	}
 
@@ -150,17 +143,29 @@ func (f *markerFS) mark(m marker) error {
 	return syncDirectory(f.FS, f.markerDir)
 }
 
+func (f *markerFS) moveMarker(m marker) error {
+	if old, exists := f.markers.Swap(m.file, m); exists {
+		// The loss of a marker is harmless, so it must not fail the fsync.
+		if err := f.Rename(f.path(old.(marker)), f.path(m)); !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	return f.createMarker(m)
+}
+
 func (f *markerFS) createMarker(m marker) error {
-	// The name of the marked file must be durable first.
-	if err := syncDirectory(f.FS, f.dir); err != nil {
-		return err
+	// The name of the marked file must be durable first. Pebble ensures that before it writes to a log.
+	if !isLog(m.file) {
+		if err := syncDirectory(f.FS, f.dir); err != nil {
+			return err
+		}
 	}
 
 	file, err := f.FS.Create(f.path(m))
 	if err != nil {
 		return err
 	}
-	return errors.Join(file.Close(), syncDirectory(f.FS, f.markerDir))
+	return file.Close()
 }
 
 func (f *markerFS) unmark(path string) error {
