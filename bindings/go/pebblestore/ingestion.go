@@ -14,14 +14,15 @@ import (
 	"raftyard"
 )
 
-// The final step of an installation fsyncs the last table, and opens every table.
-const ingestedTableBytes = 8 << 20
+// The final step of an installation opens, links and unlinks every table, so the tables must be few.
+const ingestedTableBytes = 32 << 20
 
 // staging is the directory for the tables of incoming snapshots.
 type staging struct {
-	disk   vfs.FS
-	dir    string
-	tables atomic.Uint64
+	disk       vfs.FS
+	dir        string
+	tables     atomic.Uint64
+	tableBytes uint64
 }
 
 // openStaging deletes the tables that a crash has left.
@@ -30,7 +31,7 @@ func openStaging(disk vfs.FS, storeDir string) (*staging, error) {
 	if err := disk.RemoveAll(dir); err != nil {
 		return nil, err
 	}
-	return &staging{disk: disk, dir: dir}, disk.MkdirAll(dir, 0o755)
+	return &staging{disk: disk, dir: dir, tableBytes: ingestedTableBytes}, disk.MkdirAll(dir, 0o755)
 }
 
 func (s *staging) newPath() string {
@@ -55,7 +56,7 @@ func newIngestion(db *database, staging *staging, start []byte) *ingestion {
 }
 
 func (i *ingestion) add(key, value []byte) error {
-	if i.table != nil && i.table.EstimatedSize() >= ingestedTableBytes {
+	if i.table != nil && i.table.EstimatedSize() >= i.staging.tableBytes {
 		if err := i.finishPart(span{i.covered.end, bytes.Clone(key)}); err != nil {
 			return err
 		}

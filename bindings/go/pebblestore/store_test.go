@@ -127,7 +127,8 @@ func TestALargeSnapshotReplacesAWiderRangeAndLeavesNoFiles(t *testing.T) {
 	s := newStore(t, disk)
 	appendAll(s, []raftyard.Record{record("old")}, "0=kept", "9=kept")
 
-	end := 100 + ingestedTableBytes/valueBytes + 10
+	s.staging.tableBytes = smallSnapshotBytesMax
+	end := 100 + 2*largePairs
 	write(s, nil, func(b *batch) {
 		for number := 0; number < end+100; number++ {
 			check(b.transaction.Put(successor(numbered(number)), nil))
