@@ -69,6 +69,7 @@ pub(crate) struct Fixture {
     stores: Vec<CorruptibleStore>,
 }
 
+#[allow(clippy::large_enum_variant, reason = "a test has only one host")]
 enum Host {
     Simulated(Simulation),
     Threads(TestCluster),
