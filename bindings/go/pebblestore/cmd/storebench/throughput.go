@@ -18,8 +18,6 @@ const (
 	inFlight        = 1024
 	distinctKeys    = 1_000_000
 	smallValueBytes = 128
-	// The first writes also pay for growing the memtable and for preparing the log, so neither side counts them.
-	warmUpWrites = 64 * inFlight
 )
 
 // Each run has a new database, so that no run pays for the compactions of another.
@@ -56,8 +54,8 @@ func runEngine(dir string, length time.Duration) (rate, cost float64) {
 	db := must(pebble.Open(dir, pebblestore.DefaultPebbleOptions()))
 	defer db.Close()
 
-	var load workload
-	for load.continues(length) {
+	load := startWorkload()
+	for time.Since(load.start) < length {
 		batch := db.NewBatch()
 		for count := 0; count < inFlight; count++ {
 			key, value := load.next()
@@ -85,8 +83,8 @@ func runNode(dir string, length time.Duration) (rate, cost float64) {
 		<-slots
 	}
 
-	var load workload
-	for load.continues(length) {
+	load := startWorkload()
+	for time.Since(load.start) < length {
 		for count := 0; count < inFlight; count++ {
 			slots <- struct{}{}
 			key, value := load.next()
@@ -110,14 +108,8 @@ type workload struct {
 	value    [smallValueBytes]byte
 }
 
-// continues is called once per inFlight writes. It starts the clocks after the warm-up.
-func (w *workload) continues(length time.Duration) bool {
-	if w.writes <= warmUpWrites {
-		w.start = time.Now()
-		w.startCPU = cpuTime()
-		return true
-	}
-	return time.Since(w.start) < length
+func startWorkload() *workload {
+	return &workload{start: time.Now(), startCPU: cpuTime()}
 }
 
 func (w *workload) next() (key, value []byte) {
@@ -128,7 +120,7 @@ func (w *workload) next() (key, value []byte) {
 }
 
 func (w *workload) finish() (rate, cost float64) {
-	writes := float64(w.writes - warmUpWrites)
+	writes := float64(w.writes)
 	cpu := cpuTime() - w.startCPU
 	return writes / time.Since(w.start).Seconds(), float64(cpu.Microseconds()) / writes
 }
