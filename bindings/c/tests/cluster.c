@@ -21,8 +21,12 @@ typedef struct {
 static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
 static raftyard_staging *staging;
 
+static bool is_before(int key, raftyard_bytes bound) {
+    return bound.size > 0 && (key < bound.data[0] || (key == bound.data[0] && bound.size > 1));
+}
+
 static bool is_in(const raftyard_range *range, int key) {
-    return (range->start.size == 0 || key >= range->start.data[0]) && (!range->has_end || key < range->end.data[0]);
+    return !is_before(key, range->start) && (!range->has_end || is_before(key, range->end));
 }
 
 // Copies the values in `range`, and zeroes the others.
