@@ -4,6 +4,7 @@
 //! write has travelled, so it has at most the write's timeout from the write's arrival. A core reads no clock within a
 //! turn, so an append counts as made when its core last received a request.
 
+use crate::partitions::CATALOG;
 use bytes::Bytes;
 use raftyard_raft::{EntryKind, GroupId, Instant, LogIndex, Role};
 use raftyard_runtime::Core;
@@ -66,7 +67,9 @@ impl Deadlines {
             return Vec::new();
         }
 
-        let leaders = core.replicas().filter(|raft| raft.role() == Role::Leader);
+        // The catalog has other commands, whose bytes can look like those of a client's write.
+        let is_catalog = |group| self.has_partitions && group == CATALOG;
+        let leaders = core.replicas().filter(|raft| raft.role() == Role::Leader && !is_catalog(raft.group()));
         leaders.map(|raft| (raft.group(), raft.last().index)).collect()
     }
 

@@ -10,7 +10,7 @@ use raftyard_cluster::{Descriptor, KeyRange, PartitionStore};
 use raftyard_raft::{GroupId, LogIndex, NodeId, Raft, ReplicaId, Role, Term};
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(super) const CATALOG: GroupId = GroupId(1);
+pub(crate) const CATALOG: GroupId = GroupId(1);
 
 /// What has been observed of the partitions on all nodes.
 #[derive(Debug, Default)]

@@ -29,6 +29,7 @@ use crate::faults::STORM;
 use crate::node::SimNode;
 use crate::shape::Shape;
 use crate::world::{Event, FEATURES_STREAM, World};
+pub(crate) use checks::CATALOG;
 use checks::Ownership;
 use executor::Executor;
 use life::Story;
