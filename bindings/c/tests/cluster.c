@@ -387,7 +387,7 @@ static void the_kit_accepts_the_store_unless_it_never_clears(void) {
 
     raftyard_result *report;
     OK(raftyard_check_storage(&fixture, &callbacks, 1, &report));
-    CHECK(report->number == 6 && strstr(report->message, "skipped: checksums"));
+    CHECK(report->number == 5 && strstr(report->message, "skipped: checksums"));
     CHECK(!strstr(report->message, "snapshots"));
     raftyard_result_free(report);
 

@@ -76,9 +76,9 @@ std::string letters_of(Scan scan) {
     return letters;
 }
 
-using Ranges = Fixture;
+using RangeRequests = Fixture;
 
-TEST_F(Ranges, ScansAndDeletionsCrossPartitions) {
+TEST_F(RangeRequests, ScansAndDeletionsCrossPartitions) {
     Options settings = options(1);
     settings.set("initial_nodes", "1=" + local.address(1)).set("request_timeout", "2m");
     auto store = std::make_shared<LetterStore>();
@@ -112,7 +112,7 @@ TEST_F(Ranges, ScansAndDeletionsCrossPartitions) {
     EXPECT_EQ(error_of([&] { cluster.scan_page({}); }).code, RAFTYARD_UNSUPPORTED);
 }
 
-TEST_F(Ranges, TheEndOfAPrefixSkipsItsHighestBytes) {
+TEST_F(RangeRequests, TheEndOfAPrefixSkipsItsHighestBytes) {
     EXPECT_EQ(prefix_end("a\x7f\xff"), "a\x80");
     EXPECT_EQ(prefix_end("\xff"), std::nullopt);
 }
