@@ -288,6 +288,14 @@ impl Router {
         self.environment.unblock(Box::new(move || drop(sender.send(local.catch_panic(work))))).await;
         receiver.try_recv().map_err(io::Error::other)?
     }
+
+    /// Runs one short step of background work, such as reading a chunk of a backup.
+    pub(crate) async fn unblock_paced<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Local) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        self.unblock(work).await
+    }
 }
 
 pub(crate) fn decode_reply<T: DeserializeOwned>(response: &[u8]) -> Result<T, RequestError> {

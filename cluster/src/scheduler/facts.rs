@@ -23,6 +23,10 @@ pub(crate) struct Host {
     pub(crate) is_down: bool,
     /// Whether the node is slow, or has only just returned.
     pub(crate) is_slow: bool,
+    /// Whether the node advances, but has more work than it can do at once or is catching up.
+    pub(crate) is_busy: bool,
+    /// The groups whose new replica on this node has recently made progress in receiving, installing or catching up.
+    pub(crate) advancing: BTreeSet<GroupId>,
     /// Whether the node's store has rejected the latest snapshots.
     pub(crate) is_full: bool,
     pub(crate) is_in_maintenance: bool,
@@ -70,6 +74,8 @@ impl Host {
             is_working: true,
             is_down: false,
             is_slow: false,
+            is_busy: false,
+            advancing: BTreeSet::new(),
             is_full: false,
             is_in_maintenance: false,
             cut_from: BTreeSet::new(),
