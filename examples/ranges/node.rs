@@ -69,6 +69,9 @@ struct NodeArguments {
     /// The number of seconds after which the replicas of a failed node are replaced
     #[arg(long, default_value_t = 300)]
     down_after: u32,
+    /// Use the library's default settings, instead of those that suit a small demonstration
+    #[arg(long, conflicts_with = "split_bytes")]
+    library_defaults: bool,
     /// Exit when standard input is closed
     #[arg(long)]
     exit_with_parent: bool,
@@ -94,10 +97,17 @@ fn run_node(arguments: NodeArguments) -> Result<(), Box<dyn Error>> {
     }
     let mut config = ClusterConfig::join_hosts(join);
     config.initial_nodes.extend((1..).map(NodeId).zip(initial).map(|(id, address)| NodeSpec::at(id, address)));
-    (config.split_bytes, config.merge_bytes) = (split_bytes, split_bytes / 8);
     config.partitions.may_bootstrap = !no_bootstrap;
-    config.policy_interval = Duration::from_millis(500);
     config.down_after = Duration::from_secs(down_after.into());
+
+    let mut builder = Node::builder(NodeId(id), dir.join("log")).listen(listen);
+    if !arguments.library_defaults {
+        config.split_bytes = split_bytes;
+        config.merge_bytes = split_bytes / 8;
+        config.policy_interval = Duration::from_millis(500);
+        builder = builder.segment_bytes(16 << 20);
+    }
+
     let bind = |address| TcpListener::bind(address).map_err(|error| format!("cannot listen on {address}: {error}"));
     let (listener, operators) = (bind(clients)?, arguments.admin.map(bind).transpose()?);
     let read = |file: PathBuf| {
@@ -108,7 +118,6 @@ fn run_node(arguments: NodeArguments) -> Result<(), Box<dyn Error>> {
         .map(read)
         .transpose()?
         .map_or(Ok(Admin::read_only()), |token| Admin::with_token(&token))?;
-    let builder = Node::builder(NodeId(id), dir.join("log")).listen(listen).segment_bytes(16 << 20);
     let cluster = SharedCluster::new(Cluster::open(builder, config, store::open(&dir.join("data"))?)?);
     if let Some(operators) = operators {
         let cluster = cluster.clone();

@@ -13,10 +13,10 @@ raftyard::Options node_options(uint64_t id, const std::string &directory, uint64
 raftyard::Cluster open_node(const raftyard::Options &options, const std::string &directory);
 
 // protocol.cpp
-// Returns the text that follows `ok` in the reply to a request, or throws.
-std::string execute(const raftyard::Cluster &cluster, std::string_view line);
+// Returns the text that follows `ok` in the reply to a request, or throws. Only `backup` and `restore` use the file.
+std::string execute(const raftyard::Cluster &cluster, std::string_view line, const std::string &backup_file = "");
 // Serves one connection until the client closes it.
-void serve(const raftyard::Cluster &cluster, const Socket &client);
+void serve(const raftyard::Cluster &cluster, const std::string &backup_file, const Socket &client);
 
 // demo.cpp
 void run_demo();

@@ -5,6 +5,7 @@
 #include <csignal>
 #include <iostream>
 #include <map>
+#include <set>
 #include <sstream>
 #include <thread>
 
@@ -21,10 +22,12 @@ Usage: rocks-ranges node --id ID --dir DIRECTORY --listen ADDRESS --clients ADDR
   --join ADDRESSES     The addresses of some members of the cluster, separated by commas
   --initial ADDRESSES  Instead of --join: the nodes 1, 2, 3 and so on, which create the cluster without a request
   --split-bytes BYTES  The size at which a partition is split (default: 67108864)
+  --library-defaults   Use the library's default settings, instead of those that suit a small demonstration
   --exit-with-parent   Exit when standard input is closed
 )";
 
 constexpr std::chrono::seconds HANDOVER_TIMEOUT{5};
+constexpr uint64_t SPLIT_BYTES = 64 << 20;
 
 using Flags = std::map<std::string, std::string>;
 
@@ -33,12 +36,14 @@ using Flags = std::map<std::string, std::string>;
 Flags parse_flags(const std::vector<std::string> &words) {
     if (words[0] != "node") reject("the command " + words[0] + " is unknown");
     const char *required[] = {"--id", "--dir", "--listen", "--clients"};
-    Flags flags{{"--join", ""}, {"--initial", ""}, {"--split-bytes", "67108864"}, {"--exit-with-parent", ""}};
+    Flags flags{{"--join", ""}, {"--initial", ""}, {"--split-bytes", ""}};
+    const std::set<std::string> switches{"--library-defaults", "--exit-with-parent"};
+    for (const std::string &name : switches) flags[name] = "";
     for (const char *name : required) flags[name] = "";
     for (size_t index = 1; index < words.size(); ++index) {
         const std::string &word = words[index], name = word.substr(0, word.find('='));
         if (flags.count(name) == 0) reject("the flag " + name + " is unknown");
-        if (name == "--exit-with-parent") {
+        if (switches.count(name) > 0) {
             if (name != word) reject(name + " takes no value");
             flags[name] = "true";
         } else if (name != word) {
@@ -55,6 +60,17 @@ Flags parse_flags(const std::vector<std::string> &words) {
     return flags;
 }
 
+raftyard::Options choose_options(uint64_t id, const Flags &flags) {
+    const std::string &directory = flags.at("--dir");
+    const std::string &split_bytes = flags.at("--split-bytes");
+
+    if (!flags.at("--library-defaults").empty()) {
+        if (!split_bytes.empty()) reject("pass either --library-defaults or --split-bytes");
+        return {id, directory + "/log"};
+    }
+    return node_options(id, directory, split_bytes.empty() ? SPLIT_BYTES : parse_number(split_bytes, "--split-bytes"));
+}
+
 std::string with_ids(const std::string &addresses) {
     std::istringstream stream(addresses);
     std::string list, address;
@@ -65,11 +81,11 @@ std::string with_ids(const std::string &addresses) {
 }
 
 // Serves each client on a separate thread.
-[[noreturn]] void serve_all(const raftyard::Cluster &cluster, const Socket &listener) {
+[[noreturn]] void serve_all(const raftyard::Cluster &cluster, const std::string &backup_file, const Socket &listener) {
     while (true) {
         try {
             auto client = std::make_unique<Socket>(accept4(listener.fd, nullptr, nullptr, SOCK_CLOEXEC));
-            std::thread([&cluster, socket = std::move(client)] { serve(cluster, *socket); }).detach();
+            std::thread([&, socket = std::move(client)] { serve(cluster, backup_file, *socket); }).detach();
         } catch (const std::system_error &error) {
             std::cerr << "cannot accept a client: " << error.what() << '\n';
             std::this_thread::sleep_for(std::chrono::milliseconds(100));
@@ -102,7 +118,7 @@ sigset_t block_sigterm() {
     sigset_t signals = block_sigterm();
 
     uint64_t id = parse_number(flags["--id"], "--id");
-    auto options = node_options(id, flags["--dir"], parse_number(flags["--split-bytes"], "--split-bytes"));
+    auto options = choose_options(id, flags);
     options.set("listen", flags["--listen"]);
     options.set("join", flags["--join"]).set("initial_nodes", with_ids(flags["--initial"]));
     Socket listener;
@@ -118,7 +134,8 @@ sigset_t block_sigterm() {
     raftyard::Cluster cluster = open_node(options, flags["--dir"]);
     std::cout << "node " << id << " serves clients on " << flags["--clients"] << std::endl;
 
-    std::thread([&] { serve_all(cluster, listener); }).detach();
+    const std::string backup_file = flags["--dir"] + "/backup";
+    std::thread([&] { serve_all(cluster, backup_file, listener); }).detach();
     exit_on_signal(cluster, signals);
 }
 

@@ -13,7 +13,8 @@ constexpr size_t LINE_BYTES_MAX = 1 << 20;
 constexpr size_t KEY_BYTES_MAX = 4096;
 constexpr char SPACES[] = " \t\r";
 constexpr char USAGE[] = "the requests are: put KEY VALUE, append KEY VALUE, delete KEY, get KEY, scan [KEY] COUNT, "
-                         "split KEY, merge KEY, create NODE ADDRESS .., add NODE ADDRESS, remove NODE, status";
+                         "split KEY, merge KEY, create NODE ADDRESS .., add NODE ADDRESS, remove NODE, backup, "
+                         "restore, status";
 
 std::string_view trim(std::string_view text) {
     text.remove_prefix(std::min(text.find_first_not_of(SPACES), text.size()));
@@ -89,10 +90,10 @@ std::string status(const Cluster &cluster) {
     return (!problems.empty() ? "degraded " : info.is_settled ? "settled " : "moving ") + summary + problems;
 }
 
-std::string reply_to(const Cluster &cluster, std::string_view line) {
+std::string reply_to(const Cluster &cluster, std::string_view line, const std::string &backup_file) {
     if (line.size() > LINE_BYTES_MAX) return "error a request can have at most 1 MiB";
     try {
-        std::string text = execute(cluster, line);
+        std::string text = execute(cluster, line, backup_file);
         return text.empty() ? "ok" : "ok " + text;
     } catch (const raftyard::Error &error) {
         return std::string(error.is_outcome_unknown ? "unknown " : "error ") + error.what();
@@ -103,10 +104,18 @@ std::string reply_to(const Cluster &cluster, std::string_view line) {
 
 } // namespace
 
-std::string execute(const Cluster &cluster, std::string_view line) {
+std::string execute(const Cluster &cluster, std::string_view line, const std::string &backup_file) {
     std::string verb = take_word(line), key = take_word(line), value(line);
     for (char &letter : verb) letter = static_cast<char>(std::tolower(static_cast<unsigned char>(letter)));
     if (verb == "status" && key.empty()) return status(cluster);
+    if (verb == "backup" && key.empty()) {
+        cluster.backup(backup_file);
+        return "";
+    }
+    if (verb == "restore" && key.empty()) {
+        cluster.restore(backup_file);
+        return "";
+    }
     if (key.empty()) throw std::invalid_argument(USAGE);
     if (key.size() > KEY_BYTES_MAX) throw std::invalid_argument("a key can have at most 4096 bytes");
 
@@ -127,13 +136,13 @@ std::string execute(const Cluster &cluster, std::string_view line) {
     return "";
 }
 
-void serve(const Cluster &cluster, const Socket &client) {
+void serve(const Cluster &cluster, const std::string &backup_file, const Socket &client) {
     std::string line;
     char buffer[16384];
     for (ssize_t size; (size = recv(client.fd, buffer, sizeof buffer, 0)) > 0;) {
         for (char byte : std::string_view(buffer, static_cast<size_t>(size))) {
             if (byte == '\n') {
-                if (!client.send(reply_to(cluster, std::exchange(line, "")) + "\n")) return;
+                if (!client.send(reply_to(cluster, std::exchange(line, ""), backup_file) + "\n")) return;
             } else if (line.size() <= LINE_BYTES_MAX) {
                 line += byte;
             }

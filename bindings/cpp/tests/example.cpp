@@ -42,7 +42,7 @@ TEST_F(Example, TheProtocolServesValidRequestsAndRejectsOthers) {
         int ends[2];
         EXPECT_EQ(socketpair(AF_UNIX, SOCK_STREAM, 0, ends), 0);
         Socket client(ends[0]);
-        std::thread server([&] { serve(cluster, Socket(ends[1])); });
+        std::thread server([&] { serve(cluster, local.directory(1) + "/backup", Socket(ends[1])); });
         client.send(requests);
         shutdown(client.fd, SHUT_WR);
         server.join();
@@ -57,6 +57,10 @@ TEST_F(Example, TheProtocolServesValidRequestsAndRejectsOthers) {
         EXPECT_EQ(send(request).substr(0, 6), "error ") << request.substr(0, 20);
     }
     EXPECT_EQ(send("get a\nget b\nscan 9\nscan b 1\n"), "ok 1 23\nok\nok a=1 23\tb=\tx=4\nok b=\n");
+
+    EXPECT_EQ(send("backup\n"), "ok\n");
+    EXPECT_TRUE(std::filesystem::exists(local.directory(1) + "/backup"));
+    EXPECT_EQ(send("restore\n").substr(0, 6), "error ") << "the cluster is not empty";
 }
 
 } // namespace

@@ -113,7 +113,7 @@ func (d *demo) run(ctx context.Context, out io.Writer) error {
 func (d *demo) start(config raftyard.Config) error {
 	config.Dir = filepath.Join(d.dir, fmt.Sprint(config.ID))
 	config.Options = raftyard.Options{"split_bytes": fmt.Sprint(demoSplitBytes), "merge_bytes": fmt.Sprint(demoSplitBytes / 8)}
-	n, err := openNode(config)
+	n, err := openNode(withDemoOptions(config))
 	if err == nil {
 		d.nodes = append(d.nodes, n)
 	}

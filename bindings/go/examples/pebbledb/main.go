@@ -19,6 +19,7 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"log/slog"
 	"net"
 	"os"
 	"os/signal"
@@ -56,8 +57,9 @@ func run(ctx context.Context, arguments []string) error {
 
 type settings struct {
 	raftyard.Config
-	clients        string
-	exitWithParent bool
+	clients         string
+	libraryDefaults bool
+	exitWithParent  bool
 }
 
 func parseFlags(arguments []string) (s settings, err error) {
@@ -66,6 +68,7 @@ func parseFlags(arguments []string) (s settings, err error) {
 	flags.StringVar(&s.Dir, "dir", "", "The directory for the log and the database")
 	flags.StringVar(&s.Listen, "listen", "", "The address for other nodes")
 	flags.StringVar(&s.clients, "clients", "", "The address for clients")
+	flags.BoolVar(&s.libraryDefaults, "library-defaults", false, "Use no settings that suit only a small demonstration")
 	flags.BoolVar(&s.exitWithParent, "exit-with-parent", false, "Exit when standard input is closed")
 	flags.Func("initial", "The `addresses` of the initial nodes 1, 2, 3 and so on, with commas", func(list string) error {
 		s.Peers = numbered(strings.Split(list, ","))
@@ -109,6 +112,13 @@ func runNode(ctx context.Context, s settings) error {
 		return fmt.Errorf("%w; choose another address for --clients", err)
 	}
 	context.AfterFunc(ctx, func() { _ = listener.Close() })
+
+	if err := raftyard.LogToStderr(slog.LevelInfo); err != nil {
+		return err
+	}
+	if !s.libraryDefaults {
+		s.Config = withDemoOptions(s.Config)
+	}
 	n, err := openNode(s.Config)
 	if err != nil {
 		return err

@@ -19,12 +19,16 @@ type node struct {
 	backupPath string
 }
 
-// openNode keeps the log and the database in subdirectories of config.Dir.
-func openNode(config raftyard.Config) (*node, error) {
+// withDemoOptions adds the settings that suit a small demonstration, unless config has other values for them.
+func withDemoOptions(config raftyard.Config) raftyard.Config {
 	options := raftyard.Options{"segment_bytes": "16MiB", "policy_interval": "500ms"}
 	maps.Copy(options, config.Options)
 	config.Options = options
+	return config
+}
 
+// openNode keeps the log and the database in subdirectories of config.Dir.
+func openNode(config raftyard.Config) (*node, error) {
 	cluster, err := pebblestore.OpenCluster(config, pebblestore.Options{Apply: applyCommand, Query: serveQuery})
 	if err != nil {
 		return nil, err

@@ -31,7 +31,7 @@ func TestANodeServesClientsAndKeepsItsDataAcrossARestart(t *testing.T) {
 	defer listener.Close()
 	// send starts the node, sends all requests on one connection, and stops the node.
 	send := func(requests string) string {
-		n, client := must(openNode(s.Config)), must(net.Dial("tcp", s.clients)).(*net.TCPConn)
+		n, client := must(openNode(withDemoOptions(s.Config))), must(net.Dial("tcp", s.clients)).(*net.TCPConn)
 		defer func() { check(n.close()) }()
 		defer client.Close()
 		go n.serve(context.Background(), must(listener.Accept()))
