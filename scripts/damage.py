@@ -14,22 +14,18 @@ import argparse
 import base64
 import concurrent.futures
 import contextlib
-import io
 import os
 import random
 import re
 import shutil
-import socket
 import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Callable
 from pathlib import Path
 
-TARGET = Path(__file__).resolve().parent.parent / "target"
-WAIT_MAX_SECONDS = 120
-PAUSE_SECONDS = 0.1
+from example_nodes import TARGET, Failure, Node, is_ok, wait_until
+
 PARTITIONS = 6
 KEYS_PER_PARTITION = 16
 KEYS = PARTITIONS * KEYS_PER_PARTITION
@@ -37,103 +33,6 @@ KEYS = PARTITIONS * KEYS_PER_PARTITION
 EDGE_BYTES = 2000
 # A node logs this if a store has returned wrong data without an error.
 DIVERGENCE = re.compile("replica is quarantined.*(differs|disputed)")
-
-
-class Failure(Exception):
-    """The program has behaved wrongly."""
-
-
-class Node:
-    """One process, with its directory and its ports."""
-
-    def __init__(self, program: Path, node_id: int, directory: Path, cleanup: contextlib.ExitStack) -> None:
-        self.program = program
-        self.id = node_id
-        self.directory = directory
-        self.store = directory / "data"
-        self.output = directory.with_suffix(".txt")
-        self.address = f"127.0.0.1:{reserve_port(cleanup)}"
-        self.client_port = reserve_port(cleanup)
-        self.process: subprocess.Popen[bytes] | None = None
-        self.connection: io.BufferedRWPair | None = None
-        cleanup.callback(self.kill)
-
-    def start(self, *flags: str) -> None:
-        if refusal := self.try_start(*flags):
-            raise Failure(f"node {self.id} does not start: {refusal}")
-
-    def try_start(self, *flags: str) -> str | None:
-        """Returns the node's error if it refuses to open."""
-        command = [str(self.program), "node", "--exit-with-parent", "--id", str(self.id), "--dir", str(self.directory)]
-        command += ["--listen", self.address, "--clients", f"127.0.0.1:{self.client_port}", *flags]
-        with self.output.open("ab") as output:
-            offset = output.tell()
-            process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=output, stderr=output)
-        self.process = process
-
-        def has_decided() -> bool:
-            return process.poll() is not None or "serves clients" in self.log(offset)
-
-        wait_until(has_decided, lambda: f"node {self.id} neither starts nor exits")
-        refusal = re.search("^error: .+", self.log(offset), re.M)
-        if process.returncode == 1 and refusal:
-            self.kill()
-            return refusal.group()
-
-        self.check_running()
-        return None
-
-    def kill(self) -> None:
-        self.connection = None
-        if self.process:
-            self.process.kill()
-            self.process.communicate()
-            self.process = None
-
-    def shut_down(self) -> None:
-        if self.process:
-            self.process.terminate()
-            self.process.wait(WAIT_MAX_SECONDS)
-            self.kill()
-
-    def check_running(self) -> None:
-        if self.process and self.process.poll() is not None:
-            raise Failure(f"node {self.id} has exited with code {self.process.returncode}")
-
-    def log(self, offset: int = 0) -> str:
-        return self.output.read_bytes()[offset:].decode(errors="replace")
-
-    def send(self, request: str) -> str:
-        try:
-            if not self.connection:
-                with socket.create_connection(("127.0.0.1", self.client_port), WAIT_MAX_SECONDS) as link:
-                    self.connection = link.makefile("rwb")
-
-            self.connection.write(f"{request}\n".encode())
-            self.connection.flush()
-            reply = self.connection.readline().decode(errors="replace")
-            if not reply.endswith("\n"):
-                raise ConnectionError("the connection was closed")
-            return reply[:-1]
-        except OSError as error:
-            self.connection = None
-            return f"unknown {error}"
-
-
-def reserve_port(cleanup: contextlib.ExitStack) -> int:
-    """The system gives the port to no other socket, but a node can listen on it because of SO_REUSEADDR."""
-    guard = cleanup.enter_context(socket.socket())
-    guard.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    guard.bind(("127.0.0.1", 0))
-    return int(guard.getsockname()[1])
-
-
-def wait_until(condition: Callable[[], bool], describe: Callable[[], str]) -> None:
-    deadline = time.monotonic() + WAIT_MAX_SECONDS
-    while not condition():
-        if time.monotonic() > deadline:
-            raise Failure(describe())
-        time.sleep(PAUSE_SECONDS)
 
 
 def damage_file(store: Path, choices: random.Random) -> str:
@@ -171,10 +70,6 @@ def key_of(number: int) -> str:
     return f"key{number:03}"
 
 
-def is_ok(reply: str) -> bool:
-    return reply.startswith("ok")
-
-
 class Round:
     def __init__(self, args: argparse.Namespace, seed: int, directory: Path, cleanup: contextlib.ExitStack) -> None:
         self.args = args
@@ -195,7 +90,7 @@ class Round:
         self.damage()
 
         # Any of these steps can be the first to meet the damage.
-        steps = [self.read, self.write, self.move] + ([] if self.args.no_backup else [self.back_up])
+        steps = [self.read, self.write, self.move, self.back_up]
         self.choices.shuffle(steps)
         for step in [*steps, self.write, self.read]:
             self.steps.append(step.__name__.replace("_", " "))
@@ -376,7 +271,6 @@ def main() -> None:
     parser.add_argument("--jobs", type=int, default=4, help="the number of concurrent rounds (default: 4)")
     parser.add_argument("--mib", type=int, default=2, help="the size of the data, from 1 to 90 (default: 2)")
     parser.add_argument("--dir", type=Path, default=TARGET, help="a directory on a disk (default: target)")
-    parser.add_argument("--no-backup", action="store_true", help="for a program without `backup` and `restore`")
 
     args = parser.parse_args()
     if not shutil.which(args.program):
