@@ -6,7 +6,7 @@ use raftyard_testkit::layers::{assert_layered, assert_module_layered, read_sourc
 const LAYERS: &[&[&str]] = &[
     // Values and pure functions.
     &["codec", "controls", "environment", "identity", "lock", "placement", "problem", "range", "reconcile"],
-    &["buffers", "names", "quarantine", "settings", "steps", "store_error", "vitals"],
+    &["buffers", "names", "pacing", "quarantine", "settings", "steps", "store_error", "vitals"],
     &["addresses", "error", "events", "range_map"],
     &["partition"],
     &["config", "routes", "scan", "store"],
@@ -32,7 +32,7 @@ const CONTROLLER_LAYERS: &[&[&str]] = &[
     &["merging", "presync", "view"],
     // The access to the catalog, and the parts that need little else.
     &["client"],
-    &["compat"],
+    &["compat", "throttle"],
     &["integrity", "mismatches", "naming", "reporter", "requested_merges"],
     &["relocation", "splitter", "survey", "watchdog"],
     // The main tasks, which do not know each other.

@@ -59,6 +59,7 @@ mod layering;
 mod local;
 mod lock;
 mod names;
+mod pacing;
 mod partition;
 mod partitioned_node;
 mod problem;

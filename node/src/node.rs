@@ -497,6 +497,13 @@ impl Node {
         self.notify_cores(|| Request::LimitSnapshots { bytes_per_second });
     }
 
+    /// Limits the snapshot bandwidth of each core, unless the application's limit is lower. This is not part of the
+    /// supported API.
+    #[doc(hidden)]
+    pub fn pace_snapshots_for_service(&self, bytes_per_second: u64) {
+        self.notify_cores(|| Request::PaceSnapshots { bytes_per_second });
+    }
+
     /// Starts or stops draining. A draining node transfers all its leaderships to other voters. Its shutdown waits up
     /// to five seconds for that. [`shutdown_gracefully`](Node::shutdown_gracefully) does both with your own timeout.
     ///

@@ -348,6 +348,11 @@ pub enum Request {
         /// The new limit, which applies separately to sending and to receiving.
         bytes_per_second: u64,
     },
+    /// Change the limit with which a service paces snapshots. The lower of the two limits applies.
+    PaceSnapshots {
+        /// The new limit, which applies separately to sending and to receiving.
+        bytes_per_second: u64,
+    },
     /// Start or stop draining. A draining node transfers leadership of all its groups and avoids being elected.
     Drain {
         /// Whether the node is draining from now on.

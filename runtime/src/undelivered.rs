@@ -62,6 +62,7 @@ impl Request {
             | Request::Retire { .. }
             | Request::Drain { .. }
             | Request::LimitSnapshots { .. }
+            | Request::PaceSnapshots { .. }
             | Request::Shutdown { .. } => None,
         }
     }
@@ -129,6 +130,7 @@ impl Request {
             | Request::Retire { .. }
             | Request::Drain { .. }
             | Request::LimitSnapshots { .. }
+            | Request::PaceSnapshots { .. }
             | Request::Cancel { .. } => return None,
         })
     }

@@ -28,6 +28,7 @@ mod reporter;
 mod requested_merges;
 mod splitter;
 mod survey;
+mod throttle;
 mod verification;
 mod verifier;
 mod view;

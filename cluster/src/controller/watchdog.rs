@@ -5,6 +5,7 @@ use super::client::CatalogClient;
 use super::faults::ReplicaFaults;
 use super::integrity::Auditor;
 use super::messages::Message;
+use super::throttle::review_pace;
 use crate::codec::encode;
 use crate::config::FRESH_FOR;
 use crate::local::Local;
@@ -126,6 +127,7 @@ impl Watchdog {
             let pause = router.poll_interval() * HEALTH_INTERVALS + HEALTH_PAUSE_PER_GROUP * groups;
             router.sleep(pause).await;
             let Ok(Health { groups: counts, peers, cores, .. }) = router.node().health().await else { continue };
+            review_pace(&self.catalog, &cores);
 
             let works = router.local().monitor().condition(router.poll_interval()).0.is_working();
             broken_for = if works { 0 } else { broken_for + 1 };

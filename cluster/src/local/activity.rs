@@ -52,6 +52,10 @@ pub(crate) struct Activities {
     busy: BTreeSet<GroupId>,
     /// The requests that have not been added to their groups yet. Adding many at once causes fewer cache misses.
     uncounted: Vec<Load>,
+    /// The counted requests of all groups since the start, and the bytes that they have written.
+    requests: u64,
+    written: u64,
+    queries: u64,
     /// The groups that the current sweep has not measured yet, and the fraction of a group that is due.
     unswept: Vec<GroupId>,
     sweep_due: f64,
@@ -175,9 +179,25 @@ impl Activities {
         }
     }
 
+    /// Returns the number of queries since the start.
+    pub(super) fn count_query(&mut self, group: GroupId) -> u64 {
+        self.count([(group, 1, 0)]);
+        self.queries += 1;
+        self.queries
+    }
+
+    /// Returns the number of requests since the start, and the bytes that they have written.
+    pub(crate) fn totals(&mut self) -> (u64, u64) {
+        self.catch_up();
+        (self.requests, self.written)
+    }
+
     /// Adds the uncounted requests to their groups. This must precede any use of `requests` or `written`.
     fn catch_up(&mut self) {
         for (group, requests, bytes) in self.uncounted.drain(..).filter(|(_, requests, _)| *requests > 0) {
+            self.requests += requests;
+            self.written += bytes;
+
             let Some(activity) = self.groups.get_mut(&group) else { continue };
             if activity.requests == 0 {
                 self.busy.insert(group);

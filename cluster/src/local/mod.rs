@@ -13,6 +13,7 @@ mod deltas;
 mod integrity;
 mod marks;
 mod metadata;
+mod metered_sink;
 mod monitor;
 mod positions;
 mod reads;
@@ -41,6 +42,7 @@ use crate::events::PartitionEvent;
 use crate::identity::ClusterId;
 use crate::lock::lock;
 use crate::names::NameTexts;
+use crate::pacing::Pacer;
 use crate::partition::{Members, PAGE_BYTES_MAX, Phase, Reply};
 use crate::routes::Routes;
 use crate::store::PartitionStore;
@@ -61,6 +63,7 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
+use std::time::Duration;
 use syncs::Syncs;
 use transaction::Writer;
 
@@ -87,6 +90,7 @@ pub(crate) struct Local {
     /// Whether the manifest shows a restore in progress. Every request checks this.
     is_restoring: AtomicBool,
     monitor: Monitor,
+    pacer: Mutex<Pacer>,
     sampler: Sampler,
     syncs: Syncs,
     /// Whether a write has completed since the last fsync started.
@@ -161,6 +165,7 @@ impl Local {
             integrity: Integrity::new(loaded.marks),
             is_restoring: AtomicBool::new(loaded.metadata.manifest.as_deref().is_some_and(Manifest::is_restoring)),
             monitor: Monitor::default(),
+            pacer: Mutex::default(),
             sampler: Sampler::default(),
             syncs: Syncs::default(),
             has_unsynced: AtomicBool::new(false),
@@ -212,6 +217,17 @@ impl Local {
 
     pub(crate) const fn sampler(&self) -> &Sampler {
         &self.sampler
+    }
+
+    pub(crate) fn pacer(&self) -> MutexGuard<'_, Pacer> {
+        lock(&self.pacer)
+    }
+
+    /// Returns the result of a call, and the time that it has taken.
+    fn timed<T>(&self, call: impl FnOnce() -> T) -> (T, Duration) {
+        let started = self.monitor.now();
+        let result = call();
+        (result, self.monitor.now().saturating_sub(started))
     }
 
     pub(crate) fn table(&self) -> MutexGuard<'_, Table> {

@@ -158,7 +158,7 @@ impl Monitor {
         lock(&self.state).rejected_snapshots = 0;
     }
 
-    fn now(&self) -> Duration {
+    pub(super) fn now(&self) -> Duration {
         self.clock.get().map_or(Duration::ZERO, |(environment, _)| environment.now())
     }
 }

@@ -22,6 +22,8 @@ use std::sync::atomic::Ordering;
 /// The numbers of [`Query::Read`] and [`Query::Page`] among their variants.
 const READ_VARIANT: u8 = 0;
 const PAGE_VARIANT: u8 = 5;
+/// The pacer learns the latency of one in this many queries.
+const QUERIES_PER_SAMPLE: u64 = 16;
 
 pub(super) fn concurrent_reads() -> ConcurrentReads {
     let problem =
@@ -91,10 +93,15 @@ fn run_query(
     read: impl FnOnce(&Local) -> io::Result<Reply>,
 ) -> Reply {
     let group = record.group();
-    local.activities().count([(group, 1, 0)]);
+    let is_timed = local.activities().count_query(group).is_multiple_of(QUERIES_PER_SAMPLE);
     local.sampler.note_request(group, key);
 
+    let started = is_timed.then(|| local.monitor.now());
     let result = local.catch_panic(read);
+    if let Some(started) = started {
+        local.pacer().note_query(local.monitor.now().saturating_sub(started));
+    }
+
     if let Err(error) = &result {
         local.note_store_error(&record.descriptor, error, None);
     }

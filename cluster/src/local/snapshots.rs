@@ -3,8 +3,9 @@
 //! A partition's header is its record. Its data starts with the length (`u64`, little-endian) of its encoded auxiliary
 //! state and that state, and continues with the application's snapshot. The catalog has an empty header, and its whole
 //! state takes the place of the auxiliary state.
-//! Once all nodes support format 3, the header is extended by `true`.
+//! Once all nodes support format 3, the header is extended by the bytes per second that clients write to the sender.
 
+use super::metered_sink::MeteredSink;
 use super::{Hosted, Local, Symptom, Table, Transaction};
 use crate::catalog::{CATALOG, Catalog, Entry, Head};
 use crate::codec::{corrupt, decode_extended, encode_extended};
@@ -46,7 +47,8 @@ pub(super) fn take(transaction: &mut Transaction<'_>, group: GroupId) -> io::Res
     }
 
     let aux_state = transaction.with_aux_state(group, |aux_state, _| aux_state.encode());
-    let header = encode_extended(&record, local.integrity.stores_copies().then_some(true));
+    let write_rate = local.pacer().write_rate();
+    let header = encode_extended(&record, local.integrity.stores_copies().then_some(write_rate));
     let data = Guarded::take(local, record)?;
     Ok(Some(Snapshot::new(Source::new(&aux_state, Some(Box::new(data)))).with_header(header)))
 }
@@ -56,11 +58,11 @@ pub(super) fn offer(local: &Arc<Local>, group: GroupId, header: &[u8]) -> io::Re
     if group == CATALOG {
         return Ok(Offer::Accept(Box::new(sink)));
     }
-    let decoded = decode_extended::<Record, bool>(header).ok();
-    let Some((record, stores_copies)) = decoded.filter(|(record, _)| record.group() == group) else {
+    let decoded = decode_extended::<Record, u64>(header).ok();
+    let Some((record, write_rate)) = decoded.filter(|(record, _)| record.group() == group) else {
         return Ok(Offer::Reject);
     };
-    if stores_copies == Some(true) {
+    if write_rate.is_some() {
         // This node may not have learned the cluster's format yet.
         local.integrity.start_storing_copies();
     }
@@ -81,7 +83,8 @@ pub(super) fn offer(local: &Arc<Local>, group: GroupId, header: &[u8]) -> io::Re
     drop(reservations);
     sink.reservation = Some(number);
     let data = local.monitor.watch_snapshot(local.store.restore(range))?;
-    sink.partition = Some((record, data));
+    let data = MeteredSink::new(local, group, data, write_rate.unwrap_or_default());
+    sink.partition = Some((record, Box::new(data)));
     Ok(Offer::Accept(Box::new(sink)))
 }
 
@@ -163,7 +166,9 @@ impl Guarded {
 impl SnapshotSource for Guarded {
     fn next(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
         let note = |error: &_| self.local.note_store_error(&self.record.descriptor, error, Some(Symptom::Snapshot));
-        let chunk = self.data.next(bytes_max).inspect_err(note)?;
+        let (chunk, time) = self.local.timed(|| self.data.next(bytes_max));
+        let chunk = chunk.inspect_err(note)?;
+        self.local.pacer().note_chunk(chunk.as_ref().map_or(0, Bytes::len), time, 0);
 
         if self.local.is_quarantined(&self.record) {
             return Err(io::Error::other("the replica was quarantined while it was sending a snapshot"));

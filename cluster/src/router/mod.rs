@@ -47,6 +47,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use waiting::WaitingRequests;
 
+/// Maximum number of poll intervals for which a step of background work waits.
+const PACED_PAUSE_INTERVALS: u32 = 2;
+
 /// The advice for the clients of a node that cannot reach the catalog.
 pub(crate) const OUT_OF_CONTACT: &str = "this node cannot reach the catalog's leader. Try another node, and check in its status that this \
                                          node has been added and has not been removed";
@@ -289,12 +292,25 @@ impl Router {
         receiver.try_recv().map_err(io::Error::other)?
     }
 
-    /// Runs one short step of background work, such as reading a chunk of a backup.
+    /// Runs one short step of background work, such as reading a chunk of a backup, when the pacer allows it.
     pub(crate) async fn unblock_paced<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Local) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        self.unblock(work).await
+        let pause = self.local.pacer().pause(self.now());
+        if !pause.is_zero() {
+            self.sleep(pause).await;
+        }
+
+        let environment = Arc::clone(&self.environment);
+        let pause_max = self.poll_interval() * PACED_PAUSE_INTERVALS;
+        let step = move |local: &Local| {
+            let started = environment.now();
+            let result = work(local);
+            local.pacer().note_step(started, environment.now(), pause_max);
+            result
+        };
+        self.unblock(step).await
     }
 }
 

@@ -17,6 +17,7 @@ mod names;
 mod nodes;
 mod observed;
 mod operations;
+mod pacing;
 mod partitioned_node;
 mod quarantine;
 mod quarantine_limits;

@@ -61,6 +61,8 @@ pub(super) struct Context {
     pub(super) behind: bool,
     /// The smoothed latency from accepting a proposal to responding to it.
     pub(super) response_time: Smoothed,
+    /// A service's limit for snapshots in bytes per second, in addition to the limit in the settings.
+    pub(super) snapshot_pace: u64,
     pub(super) throughput: CoreThroughput,
     pub(super) targets: Targets,
     /// `proposal_timeout` in nanoseconds, which every proposal needs twice.
@@ -95,6 +97,7 @@ impl Context {
             now,
             behind: false,
             response_time: Smoothed::default(),
+            snapshot_pace: u64::MAX,
             latencies: Box::default(),
             counters: Counters::default(),
             close_reasons: LogThrottle::default(),

@@ -95,6 +95,7 @@ impl Core {
             | Request::Retire { .. }
             | Request::Drain { .. }
             | Request::LimitSnapshots { .. }
+            | Request::PaceSnapshots { .. }
             | Request::Shutdown { .. } => self.handle_node_request(now, request),
             Request::Status { .. }
             | Request::ApplyStatus { .. }
@@ -264,6 +265,7 @@ impl Core {
             Request::LimitSnapshots { bytes_per_second } => {
                 self.host.cx.config.snapshot_bytes_per_second = bytes_per_second;
             }
+            Request::PaceSnapshots { bytes_per_second } => self.host.cx.snapshot_pace = bytes_per_second,
             Request::Shutdown { reply } => {
                 if self.host.cx.phase == Phase::Running {
                     self.host.cx.phase = Phase::Stopping;

@@ -4,8 +4,12 @@
 //! The limit is a token bucket whose tokens are divided equally among the transfers in progress. Tokens that one
 //! transfer does not use go to the others. The limit must never cause a timeout, so a transfer that has waited for a
 //! quarter of `snapshot_timeout` may always move one byte.
+//!
+//! A service can set a lower *pace*. It does not apply while a voter receives a snapshot, because that voter's group
+//! tolerates fewer failures until then.
 
 use crate::core::context::Context;
+use crate::wire::SnapshotBegin;
 use raftyard_raft::Instant;
 use std::time::Duration;
 
@@ -32,6 +36,8 @@ pub(super) struct Budget {
     refilled_at: Option<Instant>,
     /// A transfer waits for the next refill.
     waits: bool,
+    /// Whether one of the transfers is for a voter.
+    is_urgent: bool,
 }
 
 /// One transfer's part of a [`Budget`]. The tokens of a share that is dropped return to the bucket.
@@ -39,11 +45,16 @@ pub(super) struct Budget {
 pub(super) struct Share {
     credit: u64,
     used_at: Instant,
+    is_for_voter: bool,
 }
 
 impl Share {
-    pub(in crate::core) const fn new(now: Instant) -> Share {
-        Share { credit: 0, used_at: now }
+    const fn new(now: Instant) -> Share {
+        Share { credit: 0, used_at: now, is_for_voter: false }
+    }
+
+    pub(super) fn of(begin: &SnapshotBegin, now: Instant) -> Share {
+        Share { is_for_voter: begin.base.configuration.is_voter(begin.to), ..Share::new(now) }
     }
 }
 
@@ -56,6 +67,8 @@ impl Budget {
         if shares.is_empty() && self.debt == 0 {
             return;
         }
+        self.is_urgent = shares.iter().any(|share| share.is_for_voter);
+
         let count = shares.len().max(1) as u64;
         let burst = self.refill(cx, count);
         let (credit_max, mut unassigned) = (burst / count, self.bytes);
@@ -77,7 +90,10 @@ impl Budget {
 
     /// Adds the tokens that were earned since the last refill. Returns the bucket's capacity for this many transfers.
     fn refill(&mut self, cx: &Context, transfers: u64) -> u64 {
-        let (now, rate) = (cx.now, cx.config.snapshot_bytes_per_second);
+        let now = cx.now;
+        let pace = if self.is_urgent { u64::MAX } else { cx.snapshot_pace };
+        let rate = cx.config.snapshot_bytes_per_second.min(pace);
+
         let burst = whole_bytes(BURST.as_nanos() * u128::from(rate)).max(BURST_BYTES_MIN).max(transfers * GRAIN_BYTES);
         let earned = match self.refilled_at {
             None => Some(burst),
@@ -165,6 +181,20 @@ mod tests {
         let [slow, fast] = moved(1_000_000, [100, 1 << 20]);
         assert_eq!(slow, 1_000_000);
         assert!((8_900_000..=9_100_000).contains(&fast), "{fast}");
+    }
+
+    #[test]
+    fn the_pace_of_a_service_does_not_delay_a_voter() {
+        let mut host = TestHost::with(|config| config.snapshot_bytes_per_second = 8_000_000);
+        host.cx.snapshot_pace = 1_000_000;
+
+        let bursts = [false, true].map(|is_for_voter| {
+            let mut budget = Budget::default();
+            let mut share = Share { is_for_voter, ..Share::new(host.cx.now) };
+            budget.distribute(&host.cx, std::iter::once(&mut share));
+            budget.take(&host.cx, &mut share, u64::MAX)
+        });
+        assert_eq!(bursts, [100_000, 800_000]);
     }
 
     #[test]

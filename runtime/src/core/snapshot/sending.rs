@@ -119,12 +119,12 @@ impl Outgoing {
     ) -> Outgoing {
         Outgoing {
             receiver,
+            share: Share::of(&begin, now),
             begin,
             link: Some(link),
             permit,
             header_bytes: Some(source.header_bytes() as u64).filter(|bytes| *bytes > 0),
             source,
-            share: Share::new(now),
             rest: Bytes::new(),
             unacked: VecDeque::new(),
             unacked_at: 0,

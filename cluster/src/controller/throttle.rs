@@ -1,0 +1,37 @@
+//! Gives the pacer the latencies of this node's clients, and applies its limit to the node's snapshots.
+
+use super::client::CatalogClient;
+use crate::pacing::{ClientWork, Latencies};
+use raftyard_node::health::{CoreHealth, WriteLatency};
+
+pub(super) fn review_pace(catalog: &CatalogClient, cores: &[CoreHealth]) {
+    let router = catalog.router();
+
+    let (requests, written_bytes) = router.local().activities().totals();
+    let proposals = total(cores.iter().map(|core| &core.proposal_latency));
+    let batches = total(cores.iter().map(|core| &core.apply_latency));
+    let work = ClientWork { requests, written_bytes, proposals, batches };
+
+    let is_repairing = is_repairing(catalog);
+    let limit = router.local().pacer().review(router.now(), work, is_repairing);
+    router.node().pace_snapshots_for_service(limit);
+}
+
+/// Whether the cluster is replacing the replicas of a node that does not work.
+fn is_repairing(catalog: &CatalogClient) -> bool {
+    let view = catalog.view();
+    let Some(head) = &view.head else { return false };
+    let vacant = &view.verdicts.memory.handover.vacant;
+
+    head.nodes.iter().any(|(node, record)| {
+        let is_abandoned = !head.is_staying(*node) && !view.alive.contains(node);
+        (record.is_down || is_abandoned) && !vacant.contains(node)
+    })
+}
+
+fn total<'a>(histograms: impl Iterator<Item = &'a WriteLatency>) -> Latencies {
+    histograms.fold(Latencies::default(), |total, histogram| Latencies {
+        count: total.count + histogram.counts.iter().sum::<u64>(),
+        sum: total.sum + histogram.sum,
+    })
+}
