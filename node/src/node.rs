@@ -466,6 +466,13 @@ impl Node {
         self.query_statuses(StatusFilter::Unhealthy)
     }
 
+    /// Returns the groups with a learner, or with a replica that lacks committed entries. This is not part of the
+    /// supported API.
+    #[doc(hidden)]
+    pub fn trailing_groups(&self) -> Statuses {
+        self.query_statuses(StatusFilter::Trailing)
+    }
+
     /// The former name of [`unhealthy_groups`](Node::unhealthy_groups).
     #[doc(hidden)]
     #[deprecated(note = "renamed to `unhealthy_groups`")]

@@ -54,6 +54,9 @@ pub enum StatusFilter {
     /// stalled state machine are also included. For a group that this node leads, that state machine may be on another
     /// node.
     Unhealthy,
+    /// Groups with committed entries that this node has not applied, and groups led by this node with a learner or
+    /// with a member that lacks committed entries.
+    Trailing,
 }
 
 /// A chunk of a snapshot that the application exports.

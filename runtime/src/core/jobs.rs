@@ -7,13 +7,13 @@ use super::machine::claim::Claim;
 use super::machine::engine::{EngineCell, EngineWork};
 use super::machine::store::apply_together;
 use super::machine::{MachineFailed, OpenedMachine, contain};
-use crate::store::{ConcurrentReads, SharedStore};
+use crate::store::{ConcurrentReads, Gauge, SharedStore};
 use bytes::Bytes;
 use raftyard_raft::{Base, Entry, GroupId};
 use raftyard_storage::prefetch::prefetch;
 use raftyard_storage::wal::RecoveredGroup;
 use rustc_hash::FxHashMap;
-use std::cell::RefCell;
+use std::cell::{Ref, RefCell};
 use std::collections::VecDeque;
 use std::fmt;
 use std::rc::Rc;
@@ -296,6 +296,17 @@ impl Jobs {
     #[inline]
     pub(super) fn durable_version(&self) -> Option<u32> {
         self.0.borrow().store.as_deref().map(SharedStore::durable_version)
+    }
+
+    /// The store's gauge. Submit no job while it is borrowed.
+    #[inline]
+    pub(super) fn gauge(&self) -> Option<Ref<'_, Gauge>> {
+        Ref::filter_map(self.0.borrow(), |queue| queue.store.as_ref()?.gauge.as_deref()).ok()
+    }
+
+    /// Whether the store reports that it advances, although jobs may wait for a long time.
+    pub(super) fn is_store_busy(&self) -> bool {
+        self.gauge().is_some_and(|gauge| gauge.is_busy())
     }
 
     /// Whether the engines are the groups of one store.

@@ -2,10 +2,13 @@
 
 #[doc(hidden)]
 pub mod direct;
+mod gauge;
 mod journal;
 mod shared;
 mod snapshot;
 
+#[doc(hidden)]
+pub use gauge::Gauge;
 pub use journal::{JournaledStore, StoreJournal};
 pub(crate) use shared::{SharedStore, StoreEngines};
 pub(crate) use snapshot::Declined;
@@ -126,6 +129,12 @@ pub trait Store: Send + Sync + 'static {
     /// The credentials with which the node connects to its peers. This is not part of the supported API.
     #[doc(hidden)]
     fn affiliation(&self) -> Option<std::sync::Arc<crate::affiliation::Affiliation>> {
+        None
+    }
+
+    /// The store's measurements of its own load. This is not part of the supported API.
+    #[doc(hidden)]
+    fn gauge(&self) -> Option<std::sync::Arc<Gauge>> {
         None
     }
 

@@ -1,7 +1,7 @@
 //! Runs a [`Store`] as the engines of a node, and tracks which positions have been fsynced.
 
 use super::snapshot::{OfferedSink, WithHeader};
-use super::{ConcurrentReads, GroupBatch, Store};
+use super::{ConcurrentReads, Gauge, GroupBatch, Store};
 use crate::consistency::Checksum;
 use crate::core::machine::contain;
 use crate::engine::{Engine, EngineFactory, EngineSink};
@@ -20,6 +20,7 @@ const APPLIED_MAX: usize = 16 << 10;
 
 /// A store, and the progress of its fsyncs.
 pub(crate) struct SharedStore {
+    pub(crate) gauge: Option<Arc<Gauge>>,
     pub(crate) store: Arc<dyn Store>,
     pub(crate) concurrent_reads: Option<ConcurrentReads>,
     /// Held during a call of `Store::apply`, unless the store accepts concurrent batches.
@@ -74,6 +75,7 @@ impl SharedStore {
     pub(crate) fn new(store: Arc<dyn Store>) -> SharedStore {
         let no_members = Arc::new(Configuration::joining());
         SharedStore {
+            gauge: store.gauge(),
             concurrent_reads: store.concurrent_reads(),
             applying: (!store.accepts_concurrent_batches()).then(Mutex::default),
             store,

@@ -46,7 +46,7 @@ pub(super) struct WaitingTime {
 #[inline(always)]
 pub(super) fn exceeded_window(cx: &Context, replicas: &ReplicaTable, row: Row, units: u32) -> Option<Window> {
     let (replica, now) = (&replicas[row], Tick::of(cx.now));
-    if !fits_group(cx, replicas, replica, now, units) {
+    if !fits_group(cx, replicas, replica, now, units) || replicas.lagging.is_throttled(row, &replica.raft, cx.now) {
         Some(Window::Group)
     } else if replicas.first_proposals.units < cx.throughput.window()
         || fits_busy_core(cx, replicas, replica, now, units)

@@ -157,6 +157,10 @@ impl ApplyTracker {
         if now < leading.next_attempt || raft.transferee().is_some() || view.cx.phase != Phase::Running {
             return None;
         }
+        // The next leader would have to send the snapshot again.
+        if view.cx.jobs.is_store_busy() && raft.peers().any(|peer| raft.is_sending_snapshot_to(peer.member.replica)) {
+            return None;
+        }
         // Until their reports arrive, a new leader would mistake all its followers for current.
         if now.since(view.replicas[row].leading().since) < view.cx.config.heartbeat_interval * REPORTED_AFTER {
             return None;

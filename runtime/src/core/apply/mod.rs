@@ -2,7 +2,7 @@
 //!
 //! Only replicas with outstanding work are watched, and they are sampled once per heartbeat interval, so idle groups
 //! cost nothing. A follower reports to its leader only while it lags. Safety must never depend on anything here: the
-//! results only start, delay or skip ordinary leadership transfers, campaigns and promotions.
+//! results only start, delay or skip ordinary leadership transfers, campaigns and promotions, and delay proposals.
 
 mod backlog;
 pub(super) mod batching;
@@ -11,6 +11,7 @@ pub(super) mod durability;
 mod leading;
 mod reports;
 mod takeover;
+mod throttling;
 
 use crate::apply::ApplyState;
 use crate::core::context::Context;
@@ -28,6 +29,7 @@ use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use takeover::Takeover;
+use throttling::Throttling;
 
 /// Maximum number of replicas that are sampled with one heartbeat. The others follow with the next heartbeats.
 const SAMPLED_MAX: usize = 8192;
@@ -47,6 +49,7 @@ pub(super) struct ApplyTracker {
     status_requests: Vec<StatusRequest>,
     /// Encoded reports by destination. Flushed before the input that caused them is complete.
     outbox: BTreeMap<(NodeId, CoreId), Vec<u8>>,
+    throttling: Throttling,
 }
 
 /// The apply state of one watched replica.
@@ -110,6 +113,10 @@ impl ApplyTracker {
     pub(super) fn sample_replicas(&mut self, view: &mut ApplyView<'_>) -> Vec<GroupId> {
         let (now, mut handed_over) = (view.cx.now, Vec::new());
         self.takeovers.retain(|_, takeover| !takeover.has_expired(now));
+        if !self.list.is_empty() {
+            self.throttling.review(view.cx, view.replicas, &self.list);
+        }
+
         for _ in 0..self.list.len().min(SAMPLED_MAX) {
             let Some(row) = self.list.pop_front() else { break };
             // A replica that is paused for a move may resume on this core.

@@ -57,7 +57,9 @@ impl ApplyTracker {
         let (raft, now, state) = (&view.replicas[row].raft, view.cx.now, watched.backlog.state());
         let term = raft.term();
         let is_due = watched.reported.map_or(state != ApplyState::Current, |(reported, in_term, at)| {
-            (reported, in_term) != (state, term) || now.since(at) >= view.cx.settings.election_timeout_max
+            // A leader that throttles its writers needs the current position.
+            let has_news = view.cx.jobs.gauge().is_some() && watched.backlog.hung_for(now).is_zero();
+            has_news || (reported, in_term) != (state, term) || now.since(at) >= view.cx.settings.election_timeout_max
         });
         if !is_due {
             return;

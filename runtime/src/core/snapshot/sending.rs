@@ -32,7 +32,7 @@ use crate::group::SnapshotSource;
 use crate::request::{Answer, Unavailable};
 use crate::wire::{SnapshotAnswer, SnapshotBegin, SnapshotEnd, TransferState};
 use bytes::Bytes;
-use frames::abort_transfer;
+use frames::{abort_transfer, begin_transfer};
 use holding::CatchingUp;
 use raftyard_raft::{Instant, NodeId, ReplicaId, Role, Term};
 use raftyard_storage::wal::Wal;
@@ -45,7 +45,7 @@ pub(super) const WINDOW_CHUNKS: u64 = 4;
 /// A silent peer that has all chunks may take this many times `snapshot_timeout` to install the snapshot.
 pub(super) const INSTALL_TIMEOUTS: u32 = 10;
 /// How often per `snapshot_timeout` a peer reports that it is still installing a snapshot. These reports extend the
-/// transfer by at most `INSTALL_TIMEOUTS` timeouts.
+/// transfer by at most `INSTALL_TIMEOUTS` timeouts, unless the store has a gauge.
 pub(super) const REMINDERS: u32 = 4;
 const REMINDERS_MAX: u32 = REMINDERS * INSTALL_TIMEOUTS;
 /// Maximum number of peers in need of a snapshot that are checked per turn.
@@ -146,6 +146,11 @@ impl Outgoing {
             self.unacked_at += chunk.len() as u64;
             self.unacked.pop_front();
         }
+    }
+
+    /// Whether the peer has acknowledged everything, so that the transfer waits for the state machine.
+    fn waits_for_source(&self) -> bool {
+        !self.ended && self.rest.is_empty() && self.taken == self.sent
     }
 
     fn end(&self) -> SnapshotEnd {
@@ -267,6 +272,10 @@ impl Snapshots {
                     if out.header_bytes.take_if(|header| *header <= bytes).is_some() {
                         out.source.on_accepted(reply);
                     }
+                } else if view.cx.jobs.gauge().is_some() {
+                    // One of the two stores is busy. Only a transfer that has delivered all its chunks frees its berth.
+                    out.progress_at = now;
+                    out.patience = u32::from(out.ended && out.taken == out.sent);
                 } else if out.ended && out.reminders < REMINDERS_MAX {
                     // The peer is still installing the snapshot.
                     (out.progress_at, out.patience, out.reminders) = (now, 1, out.reminders + 1);
@@ -316,6 +325,15 @@ impl Snapshots {
     pub(in crate::core) fn handle_transfer_deadline(&mut self, view: &mut SnapshotView<'_>, now: Instant) {
         let timeout = view.cx.config.snapshot_timeout;
         for out in &mut self.sending.outgoing {
+            if let Some(link) = out.link
+                && out.progress_at.after(timeout / REMINDERS) <= now
+                && out.waits_for_source()
+                && view.cx.jobs.is_store_busy()
+            {
+                // The peer treats this as a resumption. It restarts its timeout, and its reply restarts ours.
+                begin_transfer(view.replicas, &mut view.links, link, &out.begin);
+            }
+
             while out.deadline(timeout) <= now
                 && out.patience + 1 < INSTALL_TIMEOUTS
                 && is_installing(view.cx, view.replicas, out, now)
@@ -327,8 +345,7 @@ impl Snapshots {
             let out = self.sending.outgoing.swap_remove(index);
             let Receiver { to, node, .. } = out.receiver;
             tracing::warn!(replica = %to, %node, "a snapshot transfer made no progress within snapshot_timeout; retrying");
-            if !out.ended && out.rest.is_empty() && out.taken == out.sent {
-                // The peer has acknowledged everything, so the transfer was waiting for the state machine.
+            if out.waits_for_source() {
                 self.stalls.insert(view.cx, view.replicas, out.receiver.row);
             }
             abort_transfer(&mut view.links, &out);

@@ -7,6 +7,7 @@ use crate::apply::ApplyState;
 use crate::core::apply::ApplyTracker;
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
+use crate::core::group::replica::Replica;
 use crate::core::group::replica::members::members_without;
 use crate::core::ids::Row;
 use crate::core::liveness::replicas::Replicas;
@@ -16,7 +17,7 @@ use crate::group::{CoreStatus, GroupStatus, RoleName};
 use crate::health::DiskHealth;
 use crate::request::{Answer, GroupLocation, HealthReply, Limit, StatusFilter, StatusReply, Unavailable};
 use health::HealthCount;
-use raftyard_raft::GroupId;
+use raftyard_raft::{GroupId, Peer};
 use raftyard_storage::wal::Wal;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -58,6 +59,11 @@ pub(super) struct StatusView<'a> {
 impl QueryResults {
     fn add(&mut self, view: &StatusView<'_>, row: Row) {
         match self {
+            QueryResults::Statuses(StatusFilter::Trailing, found, _) => {
+                if has_trailing_member(&view.replicas[row]) {
+                    found.push(status_of(view.cx, view.replicas, view.links, row));
+                }
+            }
             QueryResults::Statuses(only, found, _) => {
                 let status = status_of(view.cx, view.replicas, view.links, row);
                 if *only == StatusFilter::Everybody
@@ -106,6 +112,13 @@ pub(super) fn status_of(cx: &Context, replicas: &Replicas, links: &Links, row: R
 fn is_unhealthy(status: &GroupStatus) -> bool {
     let here = matches!(status.role, RoleName::Failed | RoleName::Lost) || status.leader.is_none();
     here || status.peers.iter().any(|peer| !peer.is_healthy())
+}
+
+fn has_trailing_member(replica: &Replica) -> bool {
+    let raft = &replica.raft;
+    let trails = |peer: Peer| peer.matched < raft.commit() || raft.configuration().is_learner(peer.member.replica);
+
+    replica.apply_lag() > 0 || raft.peers().any(trails)
 }
 
 fn has_stalled_replica(replicas: &ReplicaTable, watch: &ApplyTracker, row: Row, status: &GroupStatus) -> bool {

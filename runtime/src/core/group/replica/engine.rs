@@ -10,6 +10,7 @@ use super::apply::complete;
 use super::concurrent_reads::{Stage, SubmittedRead, SubmittedReads};
 use super::proposals::Completed;
 use crate::core::config::CoreConfig;
+use crate::core::group::protocol::Protocol;
 use crate::core::group::reads::{ReadReply, ReadyRead};
 use crate::core::ids::{CoreId, Row};
 use crate::core::jobs::{Jobs, Lane, Outcome};
@@ -21,7 +22,7 @@ use crate::group::SnapshotSource;
 use crate::request::{Answer, ReadAnswer, ReadError, Unavailable};
 use crate::store::ConcurrentReads;
 use bytes::Bytes;
-use raftyard_raft::{Base, Instant, LogIndex, NodeId, Role, Term};
+use raftyard_raft::{Base, Entries, Entry, Instant, LogIndex, NodeId, Role, Term};
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -327,7 +328,8 @@ impl Replica {
         }
         let Replica { raft, reads, engine: Some(engine), .. } = self else { return };
         let mut leader = (engine.leader != self.notified_leader).then_some(self.notified_leader);
-        let entries = raft.poll_committed(config.apply_bytes_max).map(|(left, right)| {
+        let bytes_max = job_bytes_max(raft, self.pending.len(), config.apply_bytes_max, jobs);
+        let entries = raft.poll_committed(bytes_max).map(|(left, right)| {
             let mut work = jobs.new_work();
             work.entries.extend(left.iter().chain(right).cloned());
             work
@@ -385,6 +387,7 @@ impl Replica {
         }
         // A follower would evict the entries at the end of this poll, so they can move into the job.
         let moves = raft.role() != Role::Leader && raft.first_in_memory() == raft.applied().next();
+        let bytes_max = job_bytes_max(raft, self.pending.len(), bytes_max, jobs);
         let Some((left, right)) = raft.poll_committed(bytes_max) else { return false };
         let mut work = jobs.new_work();
         if moves {
@@ -512,4 +515,18 @@ impl HostedEngine {
             self.snapshot = EngineSnapshot::Made(now, base, other.snapshot.take());
         }
     }
+}
+
+/// The size of a replica's next job. A slow store gets a backlog in small parts, so that its progress is visible and
+/// other groups do not wait for long. Admission control has already limited the entries of the waiting `proposals`.
+#[inline(always)]
+fn job_bytes_max(raft: &mut Protocol, proposals: usize, bytes_max: usize, jobs: &Jobs) -> usize {
+    let has_backlog = raft.commit().0 > raft.applied().0 + proposals as u64 + 1;
+    if has_backlog { claim_budget(raft, bytes_max, jobs).unwrap_or(bytes_max) } else { bytes_max }
+}
+
+#[inline(never)]
+fn claim_budget(raft: &mut Protocol, bytes_max: usize, jobs: &Jobs) -> Option<usize> {
+    let size = |(left, right): Entries<'_>| left.iter().chain(right).map(Entry::cost).sum();
+    jobs.gauge()?.claim(raft.group(), |limit| raft.peek_committed(limit.min(bytes_max), size))
 }

@@ -107,9 +107,19 @@ impl Snapshots {
         said == TransferState::Done
     }
 
-    /// Notifies the senders that their snapshots are still being installed.
+    /// Notifies the senders that their snapshots are still being installed, or wait for a busy store.
     pub(super) fn remind_senders(&mut self, cx: &mut Context, links: &mut Outbox<'_>, now: Instant) {
         let interval = reminder_interval(&cx.config);
+
+        for index in 0..self.receiving.incoming.len() {
+            let incoming = &mut self.receiving.incoming[index];
+            if incoming.progress_at.after(interval) <= now && cx.jobs.is_store_busy() && incoming.sink.is_busy() {
+                incoming.progress_at = now;
+                let said = TransferState::Taken(incoming.acknowledged);
+                self.send_status(cx, links, index, said);
+            }
+        }
+
         for installing in &mut self.receiving.installing {
             if installing.reminded_at.after(interval) <= now {
                 installing.reminded_at = now;

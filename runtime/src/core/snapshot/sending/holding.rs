@@ -3,16 +3,21 @@
 //! Without the hold, the peer would need the next snapshot as soon as it has installed this one. The hold is bounded:
 //! it ends when the log has grown by more than the peer has received of the snapshot. The log then *outruns* the
 //! snapshot, which is useless from that moment. The next attempt starts after a back-off and may hold more of the log.
+//!
+//! A store with a gauge copies slowly on purpose, and throttles the writers until the peer has caught up. Its logs get a
+//! much higher bound, which also applies to a peer that catches up without a snapshot.
 
 use super::{BACKOFF_MAX, RETRY_PAUSE, Receiver, ScheduledRetry, Sending};
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::ids::Row;
 use crate::core::snapshot::Snapshots;
-use raftyard_raft::{Instant, LogIndex, ReplicaId};
+use raftyard_raft::{Instant, LogIndex, Peer, ReplicaId};
 
 /// Each snapshot that the log outruns doubles the hold of the next one, at most this many times.
 const DOUBLINGS_MAX: u32 = 2;
+/// With a gauge, a held log may grow by this many times its usual minimum. That is 1 GiB by default.
+const GAUGED_FACTOR: u64 = 64;
 
 /// A peer that has installed a snapshot and receives the entries after it.
 #[derive(Clone, Copy, Debug)]
@@ -44,9 +49,12 @@ impl Snapshots {
             let doublings = outruns.get(&(row, to)).map_or(0, |times| DOUBLINGS_MAX.min(*times));
             bytes.saturating_mul(1 << doublings)
         });
-        let fits = |allowance| replica.stored.entry_bytes() <= replica.held_bytes_max(&cx.config, allowance);
-        let allowance = allowances.max().or_else(|| self.prepares_snapshot(cx, replicas, row).then_some(0));
-        allowance.is_some_and(fits)
+
+        let is_awaited = || self.prepares_snapshot(cx, replicas, row) || is_read_by_lagging_peer(cx, replicas, row);
+        let Some(allowance) = allowances.max().or_else(|| is_awaited().then_some(0)) else { return false };
+
+        let gauged = cx.jobs.gauge().map_or(0, |_| replica.allowance_min(&cx.config).saturating_mul(GAUGED_FACTOR));
+        replica.stored.entry_bytes() <= replica.held_bytes_max(&cx.config, allowance.max(gauged))
     }
 
     /// Whether a peer waits for a snapshot that the engine is taking or has just taken. A slow engine applies its
@@ -110,6 +118,17 @@ impl Sending {
 /// Whether the log lacks entries that follow a snapshot at `index`.
 pub(super) fn is_compacted_past(replicas: &ReplicaTable, row: Row, index: LogIndex) -> bool {
     index < replicas[row].raft.base().position.index
+}
+
+/// Whether a peer catches up, and a compaction could discard the entries that it needs next.
+fn is_read_by_lagging_peer(cx: &Context, replicas: &ReplicaTable, row: Row) -> bool {
+    let raft = &replicas[row].raft;
+    let needs_old_entries = |Peer { member, matched, .. }| {
+        let receiver = Receiver { row, to: member.replica, node: member.node, term: raft.term() };
+        !is_compacted_past(replicas, row, matched) && entries_behind(cx, replicas, receiver).is_some()
+    };
+
+    replicas.lagging.is_catching_up(row, cx.now) && raft.peers().any(needs_old_entries)
 }
 
 /// How many entries a peer lacks, if that is more than half of what the log retains for lagging peers.
