@@ -87,6 +87,10 @@ type NodeStatus struct {
 	// Down reports that the node has not worked for "down_after", so that its replicas are replaced.
 	Down          bool
 	InMaintenance bool
+	// Busy reports that the store advances, but its load or a copy makes other work wait. This is not a problem.
+	Busy bool
+	// CatchingUp reports that some voters of the node are behind their leaders, and advance. Busy is then false.
+	CatchingUp bool
 }
 
 // NodeState determines what a cluster places on a node.
@@ -183,6 +187,7 @@ func goNodeStatus(n *C.raftyard_node_info) NodeStatus {
 		Peer: Peer{ID: uint64(n.id), Address: C.GoString(n.address), Zone: C.GoString(n.zone)}, State: NodeState(n.state),
 		Release: C.GoString(n.release), Problem: C.GoString(n.problem),
 		Alive: bool(n.is_alive), Down: bool(n.is_down), InMaintenance: bool(n.is_in_maintenance),
+		Busy: bool(n.is_busy), CatchingUp: bool(n.is_catching_up),
 	}
 }
 

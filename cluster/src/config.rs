@@ -197,8 +197,8 @@ pub struct ClusterConfig {
     /// A node receives no replica that would fill its store beyond this percentage, if the store reports its
     /// [space](crate::PartitionStore::space). Five points above it, the node gives up replicas. Default: 85.
     pub fill_percent_max: u64,
-    /// A node hands over its leaders if several batches in a row take longer than this, or several fsyncs take eight times as long.
-    /// Default: 250 ms.
+    /// A node hands over its leaders if even small writes keep taking longer than this, or fsyncs eight times as long.
+    /// If its load explains the time, the node is only [busy](crate::NodeCondition::Busy). Default: 250 ms.
     pub slow_after: Duration,
 }
 

@@ -139,8 +139,8 @@ pub enum Rejection {
     AlreadyRestored,
     /// Stopping this node now would leave groups without a majority.
     #[error(
-        "group {group} might have no majority without node {node} (groups in all: {count}); wait until the other nodes work and \
-         are not in maintenance"
+        "group {group} might have no majority without node {node} (groups in all: {count}); wait until the other nodes work, \
+         have caught up and are not in maintenance"
     )]
     NodeNeeded {
         /// The node.

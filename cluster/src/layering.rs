@@ -7,7 +7,7 @@ const LAYERS: &[&[&str]] = &[
     // Values and pure functions.
     &["codec", "controls", "environment", "identity", "lock", "placement", "problem", "range", "reconcile"],
     &["buffers", "names", "pacing", "quarantine", "settings", "steps", "store_error", "vitals"],
-    &["addresses", "error", "events", "range_map"],
+    &["addresses", "error", "events", "lag", "range_map"],
     &["partition"],
     &["config", "routes", "scan", "store"],
     &["catalog", "testing", "units"],

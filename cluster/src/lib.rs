@@ -54,6 +54,7 @@ mod error;
 mod events;
 mod health;
 mod identity;
+mod lag;
 #[cfg(test)]
 mod layering;
 mod local;

@@ -2,6 +2,7 @@
 
 use raftyard_node::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ pub enum NodeCondition {
     /// Nothing is known to be wrong.
     #[default]
     Healthy,
-    /// The store's writes or fsyncs take too long. The node hands over its leaders, and keeps its replicas.
+    /// The store is slow, and its load does not explain that. The node hands over its leaders, and keeps its replicas.
     Slow,
     /// The store has rejected the latest snapshots. The node gets no new replicas.
     Full,
@@ -30,12 +31,16 @@ pub enum NodeCondition {
     Silent,
     /// The node polls, but most other nodes cannot connect to it.
     Unreachable,
-    /// Most of the node's replicas do not keep up with their leaders.
+    /// Most of the node's replicas do not keep up with their leaders, and the node makes no progress.
     Lagging,
     /// The store or the log fails to write.
     Failing,
     /// A call to the store does not return.
     Hung,
+    /// The store advances, but its load or a copy makes other work wait. This is not a fault.
+    Busy,
+    /// Some of the node's voters are behind their leaders, and advance. This is not a fault.
+    CatchingUp,
 }
 
 /// What a node reports with each poll. The lists are empty in a healthy cluster.
@@ -58,6 +63,28 @@ pub(crate) struct Vitals {
     pub(crate) unresponsive: Vec<(NodeId, GroupId)>,
     /// The last [`Verdicts::memory`] that this node has received, unless that was long ago.
     pub(crate) remembered: Memory,
+    /// It travels as an extension, which version 0.1.4 ignores.
+    #[serde(skip)]
+    pub(crate) progress: Progress,
+}
+
+/// The evidence that a node and the followers of its groups advance.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Progress {
+    /// Whether the store has long calls, and completes them in a time that suits their size.
+    pub(crate) is_busy: bool,
+    /// Whether the store has recently worked on reading, receiving, installing or hashing a copy.
+    pub(crate) is_copying: bool,
+    /// Whether several batches in a row have recently exceeded `slow_after`.
+    pub(crate) is_saturated: bool,
+    /// The speed at which the store applies commands.
+    pub(crate) bytes_per_second: Option<u64>,
+    /// The nodes with a voter that is behind or needs a snapshot.
+    pub(crate) behind: BTreeSet<NodeId>,
+    /// Some of the replicas that are behind, and have advanced.
+    pub(crate) advancing: Vec<(NodeId, GroupId)>,
+    /// Some of the reachable followers that are learners or lack their data. They depend on the work on copies.
+    pub(crate) filling: Vec<(NodeId, GroupId)>,
 }
 
 /// What the catalog's leader tells all nodes about their health.
@@ -73,7 +100,8 @@ pub(crate) struct Verdicts {
 /// What the next leader of the catalog continues from. The nodes carry it, because a write to the catalog for each change would be too costly.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Memory {
-    /// The nodes that do not work, each with the time since its trouble has started.
+    /// The nodes that do not work, each with the time since its trouble has started. A node in maintenance is listed
+    /// a second time with zero, which is the time that applies if its maintenance ends during an election.
     pub(crate) troubled: Vec<(NodeId, Duration)>,
     /// Some of the links that have been cut for a while. The second node cannot reach the first one.
     pub(crate) cuts: Vec<(NodeId, NodeId)>,
@@ -125,7 +153,13 @@ impl NodeCondition {
     /// Returns whether the node's replicas count towards their majorities. Otherwise they are replaced after `down_after`.
     #[must_use]
     pub const fn is_working(self) -> bool {
-        matches!(self, Self::Healthy | Self::Slow | Self::Full)
+        matches!(self, Self::Healthy | Self::Slow | Self::Full) || self.is_busy()
+    }
+
+    /// Returns whether the node is busy or catching up. It then needs time, but no attention.
+    #[must_use]
+    pub const fn is_busy(self) -> bool {
+        matches!(self, Self::Busy | Self::CatchingUp)
     }
 }
 
@@ -140,6 +174,8 @@ impl fmt::Display for NodeCondition {
             Self::Lagging => "lagging",
             Self::Failing => "failing",
             Self::Hung => "hung",
+            Self::Busy => "busy",
+            Self::CatchingUp => "catching up",
         })
     }
 }

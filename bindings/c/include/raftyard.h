@@ -359,6 +359,10 @@ typedef struct raftyard_node_info {
     // Whether the node has not worked for `down_after`, so that its replicas are replaced.
     bool is_down;
     bool is_in_maintenance;
+    // Whether the store advances, but its load or a copy makes other work wait. This is not a problem.
+    bool is_busy;
+    // Whether some voters of the node are behind their leaders, and advance. The node is then not reported as busy.
+    bool is_catching_up;
 } raftyard_node_info;
 
 // A replica that serves no read, snapshot, backup or response, because its data may be wrong. This struct can grow.

@@ -62,6 +62,10 @@ pub struct NodeStatus {
     /// Whether the node has not worked for `down_after`, so that its replicas are replaced.
     is_down: bool,
     is_in_maintenance: bool,
+    /// Whether the store advances, but its load or a copy makes other work wait. This is not a problem.
+    is_busy: bool,
+    /// Whether some voters of the node are behind their leaders, and advance. The node is then not reported as busy.
+    is_catching_up: bool,
 }
 
 /// The state of a partition. This struct can grow.
@@ -134,7 +138,8 @@ impl ClusterStatus {
 
 impl NodeStatus {
     fn new(node: &raftyard_cluster::NodeStatus, arena: &mut Arena) -> NodeStatus {
-        let condition = (node.condition != NodeCondition::Healthy).then(|| node.condition.to_string());
+        let has_problem = node.condition != NodeCondition::Healthy && !node.condition.is_busy();
+        let condition = has_problem.then(|| node.condition.to_string());
         NodeStatus {
             id: node.spec.id.0,
             address: arena.text(node.spec.host_port().to_string()),
@@ -149,6 +154,8 @@ impl NodeStatus {
             is_alive: node.is_alive,
             is_down: node.is_down,
             is_in_maintenance: node.is_in_maintenance,
+            is_busy: node.condition == NodeCondition::Busy,
+            is_catching_up: node.condition == NodeCondition::CatchingUp,
         }
     }
 }

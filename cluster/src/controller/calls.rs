@@ -4,7 +4,7 @@ use super::bootstrap::Bootstrap;
 use super::client::CatalogClient;
 use super::integrity::Auditor;
 use super::leader::{CatalogLeader, Contact};
-use super::messages::{Message, Presence};
+use super::messages::{Briefing, Message, Presence};
 use super::verifier::Verifier;
 use super::{compat, merging, mismatches, presync, survey};
 use crate::codec::{decode_extended, encode, encode_extended};
@@ -85,11 +85,16 @@ impl CallServer {
 
     /// A call that this release does not understand is dropped, which its sender sees as an error.
     async fn serve(&self, sender: NodeId, data: Bytes, call: Call, syncs: &flume::Sender<Call>) {
-        let Ok((mut message, presence)) = decode_extended(&data) else { return };
+        let Ok((mut message, mut presence)) = decode_extended::<Message, Presence>(&data) else { return };
         if let Message::Greeting(introduction) = &mut message
             && let Ok((_, Some((_, locations)))) = decode_extended::<Message, (Presence, _)>(&data)
         {
             introduction.locations = locations;
+        }
+        if let (Message::Poll { .. }, Some(presence)) = (&message, &mut presence)
+            && let Ok((_, Some((_, progress)))) = decode_extended::<Message, (Presence, _)>(&data)
+        {
+            presence.vitals.progress = progress;
         }
 
         match message {
@@ -149,7 +154,7 @@ impl ClusterCalls {
                 encode(&chunk.map_err(|error| error.to_string()))
             }
             Message::Led { after } => survey::list_led(router, after, self.catalog.message_bytes()).await?,
-            Message::Brief => encode(&self.leader.briefing()),
+            Message::Brief => Briefing::encode(self.leader.briefing()),
             Message::Confirm(..) | Message::Integrity(_) | Message::Ping | Message::Sync => return None,
         })
     }

@@ -1,7 +1,7 @@
 //! The calls between the controllers of two nodes. The order of all fields and variants is part of the wire format.
 
 use crate::catalog::{BootstrapPlan, Entry, Head, Manifest, Versions};
-use crate::codec::{encode, encode_extended};
+use crate::codec::{decode_extended, encode, encode_extended};
 use crate::health::Diagnosis;
 use crate::identity::ClusterId;
 use crate::names::NameTexts;
@@ -11,7 +11,7 @@ use crate::range::{Descriptor, KeyRange};
 use crate::reconcile::Mismatch;
 use crate::scheduler::Overview;
 use crate::settings::SharedSettings;
-use crate::vitals::{Verdicts, Vitals};
+use crate::vitals::{NodeCondition, Verdicts, Vitals};
 use bytes::Bytes;
 use raftyard_node::entries::LogIndex;
 use raftyard_node::{GroupId, NodeId, ReplicaId};
@@ -26,7 +26,8 @@ pub(crate) enum Message {
     /// The reply is a `bool`.
     Confirm(Attempt, Confirmation),
     /// Asks the catalog's leader for the changes after `version`, and shows that the sender is alive. The reply is a
-    /// [`PollReply`]. Since format 2, the call is extended by a [`Presence`], and the reply by [`Notes`].
+    /// [`PollReply`]. Since format 2, the call is extended by a [`Presence`], and the reply by [`Notes`]. Since
+    /// format 3, [`Vitals::progress`] follows the presence.
     Poll { version: u64, cores: u16, replicas_missing: usize },
     /// Asks the leader of a group to resolve a mismatch with the sender. The reply is empty.
     Mismatch(GroupId, Mismatch),
@@ -188,6 +189,27 @@ pub(crate) struct Briefing {
     pub(crate) diagnoses: BTreeMap<NodeId, Diagnosis>,
     pub(crate) is_outage: bool,
     pub(crate) overview: Overview,
+}
+
+impl Briefing {
+    /// Version 0.1.4 cannot decode the conditions of busy nodes, so they travel as an extension.
+    pub(super) fn encode(mut briefing: Option<Briefing>) -> Bytes {
+        let diagnoses = briefing.iter_mut().flat_map(|briefing| &mut briefing.diagnoses);
+        let busy = diagnoses.filter(|(_, diagnosis)| diagnosis.condition.is_busy());
+        let conditions: Vec<_> = busy.map(|(node, own)| (*node, std::mem::take(&mut own.condition))).collect();
+
+        encode(&(briefing, conditions))
+    }
+
+    pub(super) fn decode(reply: &[u8]) -> Option<Briefing> {
+        let (briefing, conditions) = decode_extended::<Option<Briefing>, Vec<(NodeId, NodeCondition)>>(reply).ok()?;
+        let mut briefing = briefing?;
+
+        for (node, condition) in conditions.unwrap_or_default() {
+            briefing.diagnoses.get_mut(&node)?.condition = condition;
+        }
+        Some(briefing)
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -165,7 +165,11 @@ pub(crate) fn for_cluster(router: &Arc<Router>, prepared: PreparedCluster) -> (H
 /// Gives the router what the node knows before its first poll.
 fn prepare_router(router: &Router, prepared: &PreparedCluster) {
     let own = router.node_id();
-    router.local().monitor().start(Arc::clone(router.environment()), prepared.config.slow_after);
+    router.local().monitor().start(
+        Arc::clone(router.environment()),
+        router.poll_interval(),
+        prepared.config.slow_after,
+    );
     router.reach().set_peers(prepared.addresses.nodes().into_iter().filter(|node| *node != own).collect());
 
     if !compat::imitates_format_1(prepared.supported) {

@@ -163,7 +163,7 @@ fn measure(
 
     let store = local.store();
     let keys = SplitKeys { store, key_bytes_max };
-    let size = store.measure(range)?;
+    let size = local.monitor().time_bulk(|| store.measure(range))?;
     let bytes = size.bytes;
 
     match samples.filter(Samples::can_be_divided) {

@@ -6,14 +6,16 @@ use super::integrity::list_quarantined;
 use super::messages::{Briefing, Message, take_message};
 use super::view::View;
 use crate::catalog::Head;
-use crate::codec::{decode, decode_extended, encode, encode_extended};
+use crate::codec::{decode_extended, encode};
 use crate::config::FRESH_FOR;
 use crate::error::RequestError;
+use crate::lag::LagSample;
 use crate::quarantine::QuarantinedReplica;
 use crate::router::Router;
 use bytes::Bytes;
 use futures_util::future::{join_all, join3};
 use raftyard_node::{GroupId, NodeId};
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -21,6 +23,10 @@ use std::time::Duration;
 const VERDICTS_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Maximum number of surveys for one status, so that nodes that come and go cannot delay it indefinitely.
 const SURVEYS_MAX: u32 = 3;
+/// A voter is caught up if it gets and applies the committed entries within this many poll intervals.
+const CAUGHT_UP_WITHIN: u32 = 2;
+/// The number of checks in that time. Each check waits as long as all earlier ones together.
+const LAG_CHECKS: u32 = 6;
 
 /// The replies of all nodes.
 #[derive(Debug, Default)]
@@ -32,10 +38,30 @@ pub(crate) struct Survey {
     pub(crate) quarantined: BTreeMap<(GroupId, NodeId), QuarantinedReplica>,
     /// The partitions that are too large, and whose leaders find no key at which to split them.
     pub(crate) unsplittable: BTreeSet<GroupId>,
+    pub(crate) lagging: LaggingVoters,
 }
 
-/// Some of the groups that a node leads, in ascending order, and whether more follow. If any of those groups are
-/// unsplittable, their list extends the page.
+/// The voters that run, but are behind in their logs or in applying them.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct LaggingVoters {
+    replicas: BTreeSet<(GroupId, NodeId)>,
+    /// Any voter on these nodes may be behind, because a reply was missing or too small for all of them.
+    nodes: BTreeSet<NodeId>,
+}
+
+impl LaggingVoters {
+    pub(crate) fn contains(&self, group: GroupId, node: NodeId) -> bool {
+        self.nodes.contains(&node) || self.replicas.contains(&(group, node))
+    }
+
+    fn extend(&mut self, other: &LaggingVoters) {
+        self.replicas.extend(&other.replicas);
+        self.nodes.extend(&other.nodes);
+    }
+}
+
+/// Some of the groups that a node leads, in ascending order, and whether more follow. Since format 3, the page is
+/// extended by its unsplittable groups and by [`LaggingVoters`], all of which are on the first page.
 type Page = (Vec<(GroupId, Vec<NodeId>)>, bool);
 
 /// All pages of one node.
@@ -43,6 +69,7 @@ type Page = (Vec<(GroupId, Vec<NodeId>)>, bool);
 struct Led {
     rows: Vec<(GroupId, Vec<NodeId>)>,
     unsplittable: Vec<GroupId>,
+    lagging: LaggingVoters,
 }
 
 /// Calls `read` with a survey, and with a copy of the catalog that includes the changes that the survey has seen.
@@ -77,6 +104,9 @@ async fn take_survey(catalog: &CatalogClient, nodes: &[NodeId]) -> Option<Survey
     let led = join_all(nodes.iter().copied().map(|node| ask_for_led(router, node)));
     let (led, briefing, quarantined) = join3(led, ask_for_briefing(catalog), ask_for_quarantined(catalog, nodes)).await;
 
+    let mut lagging = LaggingVoters::default();
+    led.iter().for_each(|led| lagging.extend(&led.lagging));
+
     let unsplittable = led.iter().flat_map(|led| &led.unsplittable).copied().collect();
     let rows = nodes.iter().zip(led).flat_map(|(node, led)| led.rows.into_iter().map(move |row| (*node, row)));
     let mut rows: Vec<_> = rows.collect();
@@ -88,6 +118,7 @@ async fn take_survey(catalog: &CatalogClient, nodes: &[NodeId]) -> Option<Survey
         briefing,
         quarantined,
         unsplittable,
+        lagging,
     })
 }
 
@@ -121,12 +152,17 @@ async fn ask_for_led(router: &Router, node: NodeId) -> Led {
 
     loop {
         let call = encode(&Message::Led { after: led.rows.last().map_or(GroupId(0), |(group, _)| *group) });
-        let reply = router.call(router.call_timeout(), node, call).await;
-        let decoded = reply.ok().and_then(|reply| decode_extended::<Page, Vec<GroupId>>(&reply).ok());
-        let ((rows, has_more), unsplittable) = decoded.unwrap_or_default();
+        let reply = router.call(router.call_timeout() + router.poll_interval() * CAUGHT_UP_WITHIN, node, call).await;
+        let decoded = reply.ok().and_then(|reply| decode_extended::<Page, (Vec<GroupId>, LaggingVoters)>(&reply).ok());
+        let Some(((rows, has_more), extension)) = decoded else {
+            led.lagging.nodes.insert(node);
+            return led;
+        };
 
+        let (unsplittable, lagging) = extension.unwrap_or_default();
         led.rows.extend(rows);
-        led.unsplittable.extend(unsplittable.unwrap_or_default());
+        led.unsplittable.extend(unsplittable);
+        led.lagging.extend(&lagging);
         if !has_more {
             return led;
         }
@@ -138,11 +174,13 @@ async fn ask_for_briefing(catalog: &CatalogClient) -> Option<Briefing> {
     let leader = catalog.view().catalog_leader?;
 
     let reply = router.call(router.call_timeout(), leader, encode(&Message::Brief)).await.ok()?;
-    decode(&reply).ok()?
+    Briefing::decode(&reply)
 }
 
 /// Returns an encoded [`Page`], or `None` if the node cannot query its groups now.
 pub(super) async fn list_led(router: &Router, after: GroupId, bytes_max: usize) -> Option<Bytes> {
+    let lagging = if after == GroupId(0) { find_lagging(router, bytes_max).await? } else { LaggingVoters::default() };
+
     let unhealthy = router.node().unhealthy_groups().await.ok()?;
     let behind = unhealthy.into_iter().map(|status| {
         (status.group, status.peers.iter().filter(|peer| !peer.is_healthy()).map(|peer| peer.node).collect())
@@ -156,5 +194,32 @@ pub(super) async fn list_led(router: &Router, after: GroupId, bytes_max: usize) 
     let unsplittable: Vec<GroupId> = rows.iter().map(|(group, _)| *group).filter(is_unsplittable).collect();
 
     let page: Page = (rows, led.peek().is_some());
-    Some(encode_extended(&page, Some(unsplittable).filter(|groups| !groups.is_empty())))
+    Some(encode(&(page, unsplittable, lagging)))
+}
+
+/// Waits briefly for the voters that lack committed entries, and returns those that still lack the same entries.
+async fn find_lagging(router: &Router, bytes_max: usize) -> Option<LaggingVoters> {
+    let sample = async || Some(LagSample::new(router.node_id(), &router.node().trailing_groups().await.ok()?));
+    let first = sample().await?;
+    let started = router.now();
+
+    let voters_behind = |later: &LagSample| -> Vec<(GroupId, NodeId)> {
+        later.behind(&first).filter(|replica| replica.is_voter).map(|replica| (replica.group, replica.node)).collect()
+    };
+    let mut behind = voters_behind(&first);
+
+    for halvings in (0..LAG_CHECKS).rev() {
+        if behind.is_empty() {
+            break;
+        }
+
+        let due = started + router.poll_interval() * CAUGHT_UP_WITHIN / (1 << halvings);
+        if let Some(pause) = due.checked_sub(router.now()) {
+            router.sleep(pause).await;
+            behind = voters_behind(&sample().await?);
+        }
+    }
+
+    let replicas = take_message(bytes_max, || behind.pop()).into_iter().collect();
+    Some(LaggingVoters { replicas, nodes: behind.into_iter().map(|(_, node)| node).collect() })
 }

@@ -8,13 +8,14 @@ use super::messages::Message;
 use super::throttle::review_pace;
 use crate::codec::encode;
 use crate::config::FRESH_FOR;
+use crate::lag::{Behind, LagSample};
 use crate::local::Local;
 use crate::lock::lock;
 use crate::router::Router;
-use crate::vitals::{Memory, NodeCondition, Space, Vitals};
-use futures_util::future::{join_all, join3};
+use crate::vitals::{Memory, NodeCondition, Progress, Space, Vitals};
+use futures_util::future::{join_all, join4};
 use raftyard_node::health::Health;
-use raftyard_node::status::RoleName;
+use raftyard_node::status::{GroupStatus, RoleName};
 use raftyard_node::{GroupId, NodeId};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -25,6 +26,8 @@ const HEALTH_INTERVALS: u32 = 4;
 const HEALTH_PAUSE_PER_GROUP: Duration = Duration::from_micros(200);
 /// Maximum number of broken replicas that one poll names.
 const BROKEN_MAX: usize = 64;
+/// Maximum number of advancing replicas, and of replicas without data, that one poll names. Learners come first.
+const PROGRESS_MAX: usize = 128;
 /// Maximum number of leaders that one query of the health hands over.
 const HANDOVERS_MAX: usize = 1024;
 /// The number of poll intervals for which the verdicts of an earlier leader are passed on.
@@ -49,6 +52,8 @@ struct Observations {
     behind: Vec<(NodeId, u64)>,
     unresponsive: Vec<(NodeId, GroupId)>,
     log_error: Option<String>,
+    /// Only the lists of replicas and nodes are set.
+    progress: Progress,
 }
 
 /// Pings the nodes that this node doubts or cannot reach.
@@ -83,13 +88,14 @@ impl Watchdog {
     }
 
     pub(super) async fn run(&self) {
-        join3(self.watch_groups(), self.watch_store(), self.watch_leadership()).await;
+        join4(self.watch_groups(), self.watch_store(), self.update_gauge(), self.watch_leadership()).await;
     }
 
     /// The evidence that each poll carries.
     pub(super) fn vitals(&self) -> Vitals {
         let router = self.catalog.router();
         let (storage, error) = self.storage_condition();
+        let progress = self.progress();
         let Observations { space, followers, behind, unresponsive, .. } = &*lock(&self.observations);
 
         let view = self.catalog.view();
@@ -106,7 +112,13 @@ impl Watchdog {
             unresponsive: unresponsive.clone(),
             broken: self.faults.broken(BROKEN_MAX),
             remembered: if is_recent { view.verdicts.memory.clone() } else { Memory::default() },
+            progress,
         }
+    }
+
+    fn progress(&self) -> Progress {
+        let Progress { behind, advancing, filling, .. } = lock(&self.observations).progress.clone();
+        Progress { behind, advancing, filling, ..self.catalog.router().local().monitor().progress() }
     }
 
     fn storage_condition(&self) -> (NodeCondition, String) {
@@ -122,6 +134,7 @@ impl Watchdog {
         let router = self.catalog.router();
         let mut groups = 0;
         let mut broken_for = 0;
+        let mut lags = LagSample::default();
 
         loop {
             let pause = router.poll_interval() * HEALTH_INTERVALS + HEALTH_PAUSE_PER_GROUP * groups;
@@ -142,7 +155,12 @@ impl Watchdog {
             let unresponsive = if is_partly_down { self.unresponsive_voters().await } else { Vec::new() };
             let behind = peers.iter().map(|peer| (peer.node, peer.replicas_down + peer.replicas_stalled));
 
+            let trailing = router.node().trailing_groups().await.unwrap_or_default();
+            let earlier = std::mem::replace(&mut lags, LagSample::new(router.node_id(), &trailing));
+            self.note_largest_partition();
+
             let mut observations = lock(&self.observations);
+            observations.progress = progress_of_replicas(lags.behind(&earlier).collect(), &trailing);
             observations.unresponsive = unresponsive;
             observations.followers = counts.followed + counts.leaderless + counts.failed;
             observations.behind = behind.filter(|(_, count)| *count > 0).collect();
@@ -150,6 +168,16 @@ impl Watchdog {
                 core.disk.failure.or(core.disk.full.then(|| "the disk of its log is full".to_owned()))
             });
             groups = u32::try_from(observations.followers + counts.led).unwrap_or(u32::MAX);
+        }
+    }
+
+    /// Only a long call needs this size, so an idle node does not visit the catalog's entries.
+    fn note_largest_partition(&self) {
+        let monitor = self.catalog.router().local().monitor();
+
+        if monitor.progress().is_busy {
+            let largest = self.catalog.view().entries.values().filter_map(|entry| Some(entry.usage?.bytes)).max();
+            monitor.set_largest_partition(largest.unwrap_or(0));
         }
     }
 
@@ -218,6 +246,17 @@ impl Watchdog {
         }
     }
 
+    /// Notifies the cores that the store is busy, so that their snapshot transfers wait for it.
+    async fn update_gauge(&self) {
+        let router = self.catalog.router();
+        let monitor = router.local().monitor();
+
+        loop {
+            monitor.gauge().set_busy(monitor.progress().is_busy);
+            router.sleep(router.poll_interval()).await;
+        }
+    }
+
     /// The node changes its flag only when its own reasons change, so it does not keep overwriting the application's
     /// choice.
     async fn watch_leadership(&self) {
@@ -240,4 +279,25 @@ impl Watchdog {
             router.sleep(router.poll_interval()).await;
         }
     }
+}
+
+fn progress_of_replicas(mut behind: Vec<Behind>, trailing: &[GroupStatus]) -> Progress {
+    let mut filling = Vec::new();
+    for status in trailing {
+        for peer in status.peers.iter().filter(|peer| peer.reachable) {
+            let is_voter = status.configuration.is_voter(peer.replica);
+            if !is_voter || peer.pending {
+                filling.push(Behind { node: peer.node, group: status.group, is_voter, has_advanced: false });
+            }
+        }
+    }
+
+    let nodes = behind.iter().chain(&filling).filter(|replica| replica.is_voter).map(|replica| replica.node).collect();
+    behind.retain(|replica| replica.has_advanced);
+
+    let list = |mut replicas: Vec<Behind>| {
+        replicas.sort_by_key(|replica| (replica.is_voter, replica.group));
+        replicas.iter().take(PROGRESS_MAX).map(|replica| (replica.node, replica.group)).collect()
+    };
+    Progress { behind: nodes, advancing: list(behind), filling: list(filling), ..Progress::default() }
 }

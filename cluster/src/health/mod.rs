@@ -1,10 +1,13 @@
 //! Judges the health of the nodes from their reports. This module performs no I/O, and runs on the catalog's leader.
 
+mod progress;
+
 use crate::catalog::{Head, NodeRecord, NodeState};
 use crate::config::FRESH_FOR;
 use crate::controls::Controls;
 use crate::scheduler::{Host, number_zones};
 use crate::vitals::{EPOCH, Handover, Memory, NodeCondition, Space, Verdicts, Vitals};
+use progress::{Advances, is_degraded};
 use raftyard_node::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -65,7 +68,7 @@ pub(crate) struct Diagnosis {
 }
 
 /// The memory of one period of leadership. All of its times include [`EPOCH`].
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Judge {
     poll_interval: Duration,
     since: Duration,
@@ -75,6 +78,9 @@ pub(crate) struct Judge {
     relapses: BTreeMap<NodeId, Relapses>,
     /// When each current complaint was first seen.
     complaints: BTreeMap<Complaint, Duration>,
+    advances: Advances,
+    /// The nodes that were listed at the election, or have polled since. No other node can have data.
+    started: BTreeSet<NodeId>,
     outage_until: Duration,
     inherited: Handover,
 }
@@ -87,6 +93,9 @@ struct Trouble {
     works_since: Option<Duration>,
     /// Whether the node was marked as down for lagging in this period.
     is_counted: bool,
+    /// Since when the node has been silent or unreachable without interruption, outside of maintenance.
+    silent_since: Option<Duration>,
+    is_in_maintenance: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -108,8 +117,7 @@ type Fresh<'a> = BTreeMap<NodeId, &'a Vitals>;
 
 impl Judge {
     pub(crate) fn new(poll_interval: Duration, now: Duration) -> Judge {
-        let (troubles, relapses, complaints, outage_until, inherited) = Default::default();
-        Judge { poll_interval, since: now + EPOCH, troubles, relapses, complaints, outage_until, inherited }
+        Judge { poll_interval, since: now + EPOCH, ..Judge::default() }
     }
 
     pub(crate) fn judge(&mut self, evidence: Evidence<'_>) -> Judgement {
@@ -118,34 +126,45 @@ impl Judge {
         let is_fresh = |poll: &&Poll| poll.at + EPOCH >= self.since.max(now - fresh_for);
         let fresh = head.nodes.keys().filter_map(|node| Some((*node, &polls.get(node).filter(is_fresh)?.vitals)));
         let (fresh, is_new): (Fresh<'_>, _) = (fresh.collect(), now < self.since + fresh_for);
+
+        if self.started.is_empty() {
+            self.started.extend(head.nodes.keys());
+        }
+        self.started.extend(fresh.keys());
+
+        self.advances.update(&fresh, self.poll_interval, now);
         self.collect_complaints(&fresh, now);
         let diagnoses: BTreeMap<_, _> =
             head.nodes.keys().map(|node| (*node, self.diagnose(*node, &fresh, now))).collect();
         self.time_troubles(&diagnoses, is_new, evidence);
-        fresh.values().filter(|_| is_new).for_each(|vitals| self.inherit(&vitals.remembered, now));
+        fresh.values().filter(|_| is_new).for_each(|vitals| self.inherit(&vitals.remembered, evidence));
         let (is_complete, handover) =
             (fresh.len() == head.nodes.len() || !is_new, evidence.handover.unwrap_or(&self.inherited).clone());
 
-        // A node that was replaced long ago says nothing about an outage.
+        // A node without data says nothing about an outage.
         let counted: Vec<NodeId> = head
             .nodes
             .keys()
             .copied()
-            .filter(|node| head.is_staying(*node) && !handover.vacant.contains(node))
+            .filter(|node| head.is_staying(*node) && self.started.contains(node) && !handover.vacant.contains(node))
             .collect();
         let is_large_share = |count: usize| count > 1 && count * 2 >= counted.len();
-        match counted.iter().filter(|node| !self.works(**node)).count() {
-            0 => self.outage_until = Duration::ZERO,
+
+        let silences: Vec<Duration> = counted.iter().filter_map(|node| self.troubles.get(node)?.silent_since).collect();
+        let lasting = silences.iter().filter(|since| now >= **since + self.outage_after(evidence.down_after));
+        if silences.is_empty() {
+            self.outage_until = Duration::ZERO;
+        } else if is_complete && is_large_share(lasting.count()) {
             // The nodes return one by one, and the last of them should not be replaced.
-            failed if is_complete && is_large_share(failed) => self.outage_until = now + evidence.down_after,
-            _ => {}
+            self.outage_until = now + evidence.down_after;
         }
+
         // If most nodes are slow, the cluster is overloaded, and the others would be no better leaders.
         let slow: Vec<NodeId> =
             counted.iter().copied().filter(|node| diagnoses[node].condition == NodeCondition::Slow).collect();
         let suspected: BTreeSet<NodeId> = fresh.values().flat_map(|vitals| &vitals.unreachable).copied().collect();
         let memory = Memory {
-            troubled: self.troubles.iter().map(|(node, trouble)| (*node, now - trouble.since)).collect(),
+            troubled: self.troubled(now),
             cuts: head
                 .nodes
                 .keys()
@@ -172,6 +191,19 @@ impl Judge {
         }
     }
 
+    /// How long a silence must last to count towards an outage. The outage must start before the nodes are replaced.
+    fn outage_after(&self, down_after: Duration) -> Duration {
+        (self.poll_interval * COMPLAINTS_COUNT_AFTER).clamp(down_after / PROBATION_DIVISOR, down_after / 4 * 3)
+    }
+
+    /// See [`Memory::troubled`].
+    fn troubled(&self, now: Duration) -> Vec<(NodeId, Duration)> {
+        let all = self.troubles.iter().map(|(node, trouble)| (*node, now - trouble.since));
+        let in_maintenance = self.troubles.iter().filter(|(_, trouble)| trouble.is_in_maintenance);
+
+        all.chain(in_maintenance.map(|(node, _)| (*node, Duration::ZERO))).collect()
+    }
+
     fn count_relapses(
         &mut self,
         changes: &[(NodeId, bool)],
@@ -196,6 +228,10 @@ impl Judge {
         self.troubles.get(&node).is_none_or(|trouble| trouble.works_since.is_some())
     }
 
+    fn is_busy(&self, node: NodeId, fresh: &Fresh<'_>) -> bool {
+        fresh.get(&node).is_some_and(|vitals| vitals.progress.is_busy || self.advances.is_catching_up(node))
+    }
+
     fn collect_complaints(&mut self, fresh: &Fresh<'_>, now: Duration) {
         let (mut current, mut behind) = (Vec::new(), BTreeMap::<NodeId, u64>::new());
         for (reporter, vitals) in fresh {
@@ -209,9 +245,14 @@ impl Judge {
             {
                 *behind.entry(*node).or_default() += count;
             }
-            let unresponsive = vitals.unresponsive.iter().filter(|(node, _)| is_witness(node));
+            let unresponsive = vitals
+                .unresponsive
+                .iter()
+                .filter(|(node, group)| is_witness(node) && !self.advances.contains(*node, *group));
             current.extend(unresponsive.map(|(node, group)| Complaint::Unresponsive(*node, *group)));
         }
+
+        behind.retain(|node, _| !self.is_busy(*node, fresh));
         let lags = |(node, count): &(NodeId, u64)| count.saturating_mul(2) > fresh[node].followers.max(1);
         current.extend(behind.into_iter().filter(lags).map(|(node, _)| Complaint::Lag(node)));
         let first_seen = |complaint| (complaint, self.complaints.get(&complaint).copied().unwrap_or(now));
@@ -242,6 +283,15 @@ impl Judge {
         let cut_problem =
             format!("these nodes cannot connect to it: {}; check its address and the network", cut.join(", "));
         let lags = self.complaints.get(&Complaint::Lag(node)).is_some_and(|since| counts(*since));
+
+        let working = if self.advances.is_catching_up(node) {
+            NodeCondition::CatchingUp
+        } else if vitals.progress.is_busy {
+            NodeCondition::Busy
+        } else {
+            NodeCondition::Healthy
+        };
+
         let (condition, problem) = match vitals.storage {
             NodeCondition::Failing => (vitals.storage, format!("its storage fails: {}", vitals.error)),
             NodeCondition::Hung => (vitals.storage, "a call to its store does not return".to_owned()),
@@ -249,8 +299,11 @@ impl Judge {
             _ if lags => (NodeCondition::Lagging, "most of its replicas do not keep up with their leaders".to_owned()),
             NodeCondition::Full => (vitals.storage, format!("its store rejects snapshots: {}", vitals.error)),
             NodeCondition::Slow => (vitals.storage, "its store takes too long to write or to fsync".to_owned()),
-            _ if !cut.is_empty() => (NodeCondition::Healthy, cut_problem),
-            _ => (NodeCondition::Healthy, String::new()),
+            _ if is_degraded(node, fresh) => {
+                (NodeCondition::Slow, "its store is far slower than all others".to_owned())
+            }
+            _ if !cut.is_empty() => (working, cut_problem),
+            _ => (working, String::new()),
         };
         Diagnosis { condition, problem: Some(problem).filter(|text| !text.is_empty()), space: vitals.space }
     }
@@ -276,6 +329,11 @@ impl Judge {
             } else if let Some(trouble) = self.troubles.get_mut(node) {
                 trouble.works_since.get_or_insert(now);
             }
+
+            if let Some(trouble) = self.troubles.get_mut(node) {
+                trouble.note_maintenance(evidence.controls.maintenance.contains(node), now);
+                trouble.note_silence(*condition, since);
+            }
         }
         self.troubles.retain(|node, trouble| {
             let probation =
@@ -285,15 +343,19 @@ impl Judge {
     }
 
     /// Continues the times of the previous leader, as far as this leader's own evidence agrees.
-    fn inherit(&mut self, memory: &Memory, now: Duration) {
+    fn inherit(&mut self, memory: &Memory, Evidence { controls, now, .. }: Evidence<'_>) {
         for (node, lasted) in &memory.troubled {
+            if !controls.maintenance.contains(node) && memory.troubled.contains(&(*node, Duration::ZERO)) {
+                continue;
+            }
+
             let is_accused =
                 self.cut_from(*node).next().is_some() || self.complaints.contains_key(&Complaint::Lag(*node));
             let since = now.saturating_sub(*lasted);
             if is_accused {
                 self.troubles.entry(*node).or_insert(Trouble { since, ..Trouble::default() });
             }
-            self.troubles.entry(*node).and_modify(|trouble| trouble.since = trouble.since.min(since));
+            self.troubles.entry(*node).and_modify(|trouble| trouble.backdate(since));
         }
         for (node, other) in &memory.cuts {
             self.complaints.entry(Complaint::Cut(*node, *other)).and_modify(|since| *since = Duration::ZERO);
@@ -341,6 +403,8 @@ impl Judge {
                 // A node on probation keeps the replicas that it still has, but gets no others if that can be avoided.
                 is_down: record.is_down && !works,
                 is_slow: verdicts.slow.contains(&id) || record.is_down,
+                is_busy: works && self.is_busy(id, fresh),
+                advancing: self.advances.groups_on(id).filter(|_| works).collect(),
                 is_full: diagnoses[&id].condition == NodeCondition::Full,
                 is_in_maintenance: is_in_maintenance && record.state != NodeState::Leaving,
                 cut_from: self.lasting_cuts(id, now).filter(|other| works && self.works(*other)).collect(),
@@ -356,6 +420,30 @@ impl Judge {
             }
         };
         head.nodes.iter().map(host).collect()
+    }
+}
+
+impl Trouble {
+    /// The time in maintenance does not count towards `down_after`.
+    const fn note_maintenance(&mut self, is_in_maintenance: bool, now: Duration) {
+        if self.is_in_maintenance && !is_in_maintenance {
+            self.since = now;
+        }
+        self.is_in_maintenance = is_in_maintenance;
+    }
+
+    fn note_silence(&mut self, condition: NodeCondition, since: Duration) {
+        if matches!(condition, NodeCondition::Silent | NodeCondition::Unreachable) && !self.is_in_maintenance {
+            self.silent_since.get_or_insert(since.max(self.since));
+        } else {
+            self.silent_since = None;
+        }
+    }
+
+    /// Adopts the start that the previous leader has seen.
+    fn backdate(&mut self, since: Duration) {
+        self.since = self.since.min(since);
+        self.silent_since = self.silent_since.map(|own| own.min(since));
     }
 }
 

@@ -243,3 +243,99 @@ fn a_replica_that_stays_cut_from_its_leader_is_given_up() {
     (rig.node(1).unresponsive, rig.node(1).unreachable) = (vec![(NodeId(5), GroupId(7))], vec![NodeId(5)]);
     assert_eq!(rig.run(7).hosts[4].broken, [GroupId(7)].into());
 }
+
+#[test]
+fn a_node_that_advances_is_busy_and_never_down() {
+    let catches_up: Fault = |rig| {
+        rig.node(1).progress.behind.insert(NodeId(5));
+        rig.node(1).progress.advancing.push((NodeId(5), GroupId(7)));
+    };
+    let is_busy: Fault = |rig| rig.node(5).progress.is_busy = true;
+
+    for (load, condition) in [(catches_up, NodeCondition::CatchingUp), (is_busy, NodeCondition::Busy)] {
+        let mut rig = Rig::new();
+        rig.node(1).behind = vec![(NodeId(5), 20)];
+        load(&mut rig);
+
+        let judgement = rig.run(60);
+        assert_eq!(judgement.diagnoses[&NodeId(5)].condition, condition);
+        assert!(judgement.hosts[4].is_busy && judgement.hosts[4].is_working && !rig.is_down(5));
+
+        rig.node(1).progress.advancing.clear();
+        rig.node(5).progress.is_busy = false;
+        rig.run(45);
+        assert!(rig.is_down(5), "{condition}");
+    }
+}
+
+#[test]
+fn a_replica_without_data_advances_while_the_copies_before_it_do() {
+    for (copying, advances) in [(5, true), (1, true), (4, true), (3, false)] {
+        let mut rig = Rig::new();
+        rig.node(1).progress.filling = vec![(NodeId(5), GroupId(7)), (NodeId(4), GroupId(8))];
+        rig.node(1).unresponsive = vec![(NodeId(5), GroupId(7))];
+        rig.node(copying).progress.is_copying = true;
+
+        let host = &rig.run(10).hosts[4];
+        assert_eq!(host.advancing.contains(&GroupId(7)), advances, "node {copying}");
+        assert_eq!(host.broken.is_empty(), advances, "node {copying}");
+    }
+}
+
+#[test]
+fn a_saturated_store_is_slow_only_if_all_other_stores_are_far_faster() {
+    let mut rig = Rig::new();
+    rig.node(5).progress.is_saturated = true;
+    rig.node(5).progress.bytes_per_second = Some(1000);
+    rig.node(1).progress.bytes_per_second = Some(50_000);
+    assert_eq!(rig.run(1).verdicts.slow, [NodeId(5)]);
+
+    rig.node(2).progress.bytes_per_second = Some(2000);
+    assert_eq!(rig.run(1).verdicts.slow, []);
+}
+
+#[test]
+fn the_time_in_maintenance_does_not_count_after_its_end() {
+    for has_election in [false, true] {
+        let mut rig = Rig::new();
+        rig.controls.maintenance.insert(NodeId(5));
+        rig.silence(5);
+        rig.run(100);
+
+        rig.controls.maintenance.clear();
+        if has_election {
+            rig.elect();
+        }
+        rig.run(28);
+        assert!(!rig.is_down(5));
+        rig.run(4);
+        assert!(rig.is_down(5));
+    }
+}
+
+#[test]
+fn an_outage_needs_lasting_silence_from_nodes_with_data() {
+    let pauses: Fault = |rig| {
+        rig.silence(3);
+        rig.run(4);
+        rig.node(3);
+    };
+    let is_in_maintenance: Fault = |rig| {
+        rig.controls.maintenance.insert(NodeId(3));
+        rig.silence(3);
+    };
+    let has_never_started: Fault = |rig| {
+        let record = rig.head.nodes[&NodeId(1)].clone();
+        rig.head.nodes.insert(NodeId(6), record);
+    };
+    let lags: Fault = |rig| rig.node(1).behind = vec![(NodeId(3), 20)];
+
+    for (number, event) in [pauses, is_in_maintenance, has_never_started, lags].into_iter().enumerate() {
+        let mut rig = Rig::new();
+        (4..=5).for_each(|id| rig.silence(id));
+        rig.run(40);
+
+        event(&mut rig);
+        assert!(!rig.run(20).is_outage, "case {number}");
+    }
+}

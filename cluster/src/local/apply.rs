@@ -54,8 +54,13 @@ pub(super) fn apply(local: &Local, batch: &mut [GroupBatch<'_>]) -> io::Result<(
 }
 
 fn apply_together(local: &Local, batch: &mut [GroupBatch<'_>]) -> io::Result<()> {
+    let mut commands = 0;
+    let mut bytes = 0;
+
     // The core has written the commands, so they are not in this CPU's cache. Their cache misses overlap in this loop.
     batch.iter().flat_map(GroupBatch::commands).for_each(|command| {
+        commands += 1;
+        bytes += command.data.len();
         black_box([0, 64, 128].map(|offset| command.data.get(offset).copied()));
     });
     let has_only_writes = batch.iter().all(|part| {
@@ -66,6 +71,8 @@ fn apply_together(local: &Local, batch: &mut [GroupBatch<'_>]) -> io::Result<()>
     let mut transaction =
         if has_only_writes { Transaction::begin_writes(local) } else { Transaction::begin(local, Work::Transaction) }?;
     let mut scratch = Scratch { loads: Vec::with_capacity(batch.len()), key: Bytes::new(), data: Bytes::new() };
+    transaction.timer.set_size(commands, bytes + commands * size_of::<Entry>());
+
     if has_only_writes {
         let uses_sessions =
             |part: &&GroupBatch<'_>| !part.commands().all(|own| Command::decode_plain_write(own.data).is_some());
@@ -423,6 +430,7 @@ impl Applying<'_, '_> {
         }
         let staged = self.transaction.with_aux_state(group, |aux_state, records| aux_state.take_staged(group, records));
         let range = self.hosted.record.descriptor.range.clone();
+        self.transaction.timer.set_bulk();
         let mut sink = self.transaction.local.store.restore(&range)?;
         // An empty snapshot has no chunks, so the staged chunks may be those of another attempt.
         staged.into_iter().take(chunks as usize).try_for_each(|chunk| sink.write(&chunk))?;

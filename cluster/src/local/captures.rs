@@ -97,8 +97,10 @@ impl Captures {
     pub(super) fn open(&self, local: &Local, id: u64, record: &Arc<Record>, start: &Bytes, content: Content) {
         let range = KeyRange { start: start.clone(), end: record.descriptor.range.end.clone() };
         let view = local.catch_panic(|local| match content {
-            Content::Checksum => local.store.checksum(&range).map(View::Checksum),
-            Content::Snapshot => local.store.snapshot(&range).map(Chunks::new).map(View::Snapshot),
+            Content::Checksum => local.monitor.time_bulk(|| local.store.checksum(&range)).map(View::Checksum),
+            Content::Snapshot => {
+                local.monitor.time_bulk(|| local.store.snapshot(&range)).map(Chunks::new).map(View::Snapshot)
+            }
         });
 
         if let Err(error) = &view {
@@ -118,7 +120,7 @@ impl Captures {
             View::Snapshot(chunks) if chunks.next_number == number => chunks,
             _ => return Err(gone()),
         };
-        let chunk = local.catch_panic(|_| chunks.next(bytes_max)).inspect_err(note)?;
+        let chunk = local.catch_panic(|_| local.monitor.time_chunk(|| chunks.next(bytes_max))).inspect_err(note)?;
         if local.is_quarantined(&capture.record) {
             return Err(io::Error::other(format!("the replica on node {} is quarantined", local.own)));
         }
@@ -146,7 +148,7 @@ impl Captures {
             Err(error) => return failed(error),
         };
         for _ in 0..STEPS_PER_CALL {
-            match local.catch_panic(|_| view.hash_step()) {
+            match local.catch_panic(|_| local.monitor.time_chunk(|| view.hash_step())) {
                 Ok(None) => {}
                 Ok(digest) => return digest,
                 Err(error) => return failed(error),

@@ -43,7 +43,7 @@ impl PartitionSink for MeteredSink {
     }
 
     fn write(&mut self, chunk: &[u8]) -> io::Result<()> {
-        let (result, time) = self.local.timed(|| self.sink.write(chunk));
+        let (result, time) = self.local.timed(|| self.local.monitor.time_chunk(|| self.sink.write(chunk)));
 
         self.local.pacer().note_chunk(chunk.len(), time, self.senders_write_rate);
         self.outcome.bytes += chunk.len() as u64;

@@ -52,7 +52,7 @@ use integrity::Integrity;
 use monitor::{Monitor, Work};
 use raftyard_node::entries::{LogIndex, LogPosition};
 use raftyard_node::machine::Checksum;
-use raftyard_node::service::{Affiliation, ConcurrentReads, Conflict, Credentials};
+use raftyard_node::service::{Affiliation, ConcurrentReads, Conflict, Credentials, Gauge};
 use raftyard_node::store::{GroupBatch, Offer, Snapshot, Store};
 use raftyard_node::{Configuration, GroupId, NodeId};
 use raftyard_raft::Entry;
@@ -336,6 +336,7 @@ impl Local {
     /// Writes a record that the store already has, to find out whether the store accepts writes again.
     pub(crate) fn probe(&self) -> io::Result<()> {
         self.write(|transaction| {
+            transaction.timer.set_size(0, 0);
             transaction.rewrite_owner();
             Ok(())
         })
@@ -462,7 +463,7 @@ impl Store for Local {
                 return Ok(None);
             };
 
-            let checksum = self.store.checksum(&record.descriptor.range);
+            let checksum = self.monitor.time_bulk(|| self.store.checksum(&record.descriptor.range));
             let note = move |error: &_| local.note_store_error(&record.descriptor, error, Some(Symptom::Checksum));
             let checksum = checksum.inspect_err(&note)?;
             Ok(checksum.map(|mut checksum| Checksum::in_steps(move || checksum.step().inspect_err(&note))))
@@ -476,6 +477,10 @@ impl Store for Local {
         if group != CATALOG {
             self.store.on_event(&PartitionEvent::LeaderChanged { partition: group, leader });
         }
+    }
+
+    fn gauge(&self) -> Option<Arc<Gauge>> {
+        self.has_catalog.then(|| Arc::clone(self.monitor.gauge()))
     }
 
     fn affiliation(&self) -> Option<Arc<Affiliation>> {

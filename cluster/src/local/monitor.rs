@@ -1,55 +1,40 @@
 //! Watches how long the store's calls take, and whether they fail. Safety never depends on it.
 
+mod timing;
+
+pub(super) use timing::Work;
+
+use crate::catalog::CATALOG;
 use crate::environment::Environment;
 use crate::lock::lock;
 use crate::store_error::StoreErrorKind;
-use crate::vitals::NodeCondition;
-use std::collections::BTreeMap;
+use crate::vitals::{NodeCondition, Progress};
+use raftyard_node::service::Gauge;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use std::{fmt, io};
+use timing::{REMEMBERED_FOR, SMALL_BYTES, Timing};
 
-/// The numbers of consecutive calls that must fail, or be slow. A single call proves nothing.
+/// The number of consecutive calls that must fail. A single call proves nothing.
 const FAILURES_MIN: u32 = 2;
-const SLOW_CALLS_MIN: u32 = 3;
-/// An fsync may take this many times as long as a batch.
-const SYNC_FACTOR: u32 = 8;
-/// A store stays slow or full for this many poll intervals after the last evidence.
-const REMEMBERED_FOR: u32 = 40;
-/// The numbers of poll intervals after which a batch of commands, and any other call, counts as hung.
-const BATCH_HANGS_AFTER: u32 = 20;
-const CALL_HANGS_AFTER: u32 = 240;
 /// An error's text is cut to this many characters, because every poll carries it.
 const ERROR_CHARS_MAX: usize = 200;
 
-/// A kind of call.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Work {
-    /// A batch of the application's commands.
-    Batch,
-    /// Any other transaction. It may take long, for example to install a snapshot.
-    Transaction,
-    Sync,
-}
-
-#[derive(Default)]
 pub(crate) struct Monitor {
-    /// The clock, and the time after which a batch is slow. Nothing is timed without them.
-    clock: OnceLock<(Arc<dyn Environment>, Duration)>,
+    /// Nothing is timed without a clock.
+    clock: OnceLock<Arc<dyn Environment>>,
+    gauge: Arc<Gauge>,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
-    in_flight: BTreeMap<u64, (Work, Duration)>,
+    timing: Timing,
     failed_writes: u32,
     last_write: Duration,
     has_failed_sync: bool,
     rejected_snapshots: u32,
     last_rejection: Duration,
-    slow_batches: u32,
-    slow_syncs: u32,
-    last_slow: Option<Duration>,
     error: String,
 }
 
@@ -57,51 +42,75 @@ struct State {
 pub(super) struct Timer<'a> {
     monitor: &'a Monitor,
     number: u64,
+    has_commands: bool,
     /// Whether the call counts as a failed write if it ends now.
     pub(super) would_fail: bool,
 }
 
+impl Default for Monitor {
+    fn default() -> Monitor {
+        Monitor { clock: OnceLock::new(), gauge: Arc::new(Gauge::new(CATALOG, SMALL_BYTES)), state: Mutex::default() }
+    }
+}
+
 impl Monitor {
-    pub(crate) fn start(&self, environment: Arc<dyn Environment>, slow_after: Duration) {
-        let _ = self.clock.set((environment, slow_after));
+    pub(crate) fn start(&self, environment: Arc<dyn Environment>, poll_interval: Duration, slow_after: Duration) {
+        lock(&self.state).timing.configure(poll_interval, slow_after, environment.now());
+        let _ = self.clock.set(environment);
     }
 
-    /// Whether the last write has failed, or is older than `idle_max`. Another write shows whether the store works.
+    pub(crate) const fn gauge(&self) -> &Arc<Gauge> {
+        &self.gauge
+    }
+
+    pub(crate) fn set_largest_partition(&self, bytes: u64) {
+        lock(&self.state).timing.partition_bytes = bytes;
+    }
+
+    /// Whether the last write has failed, is older than `idle_max`, or was one of several long batches. A small write
+    /// then shows whether the store works.
     pub(crate) fn needs_probe(&self, idle_max: Duration) -> bool {
         let state = lock(&self.state);
-        (state.failed_writes > 0 || self.now().saturating_sub(state.last_write) > idle_max)
-            && state.in_flight.is_empty()
+        let now = self.now();
+        let is_in_doubt = state.failed_writes > 0 || now.saturating_sub(state.last_write) > idle_max;
+
+        is_in_doubt && state.timing.oldest_write(now).is_none() || state.timing.needs_small_write(now)
     }
 
-    /// Whether the last write has succeeded, and no write has been in flight for longer than `limit`.
+    /// Whether the last write has succeeded, and no ordinary write has been in flight for longer than `limit`.
     pub(crate) fn completes_writes_within(&self, limit: Duration) -> bool {
-        let (state, now) = (lock(&self.state), self.now());
-        let is_overdue =
-            |(work, started): &(Work, Duration)| *work != Work::Sync && now.saturating_sub(*started) > limit;
-        state.failed_writes == 0 && !state.in_flight.values().any(is_overdue)
+        let state = lock(&self.state);
+        state.failed_writes == 0 && state.timing.oldest_write(self.now()).is_none_or(|age| age <= limit)
+    }
+
+    /// Returns the store's part of the node's progress.
+    pub(crate) fn progress(&self) -> Progress {
+        let timing = &lock(&self.state).timing;
+        let now = self.now();
+
+        Progress {
+            is_busy: timing.is_busy(now),
+            is_copying: timing.is_copying(now),
+            is_saturated: timing.is_saturated(now),
+            bytes_per_second: timing.bytes_per_second(),
+            ..Progress::default()
+        }
     }
 
     /// Returns the store's condition, and its last error unless it is healthy.
     pub(crate) fn condition(&self, poll_interval: Duration) -> (NodeCondition, String) {
-        let Some((environment, slow_after)) = self.clock.get() else { return Default::default() };
-        let (state, now) = (lock(&self.state), environment.now());
-        let runs_for = |limit: &dyn Fn(Work) -> Duration| {
-            state.in_flight.values().any(|(work, started)| now.saturating_sub(*started) > limit(*work))
-        };
+        let Some(environment) = self.clock.get() else { return Default::default() };
+        let state = lock(&self.state);
+        let now = environment.now();
         let is_recent = |at: Duration| now < at + poll_interval * REMEMBERED_FOR;
-        let hang = |work| match work {
-            Work::Batch => (poll_interval * BATCH_HANGS_AFTER).max(*slow_after * SYNC_FACTOR),
-            Work::Transaction | Work::Sync => {
-                (poll_interval * CALL_HANGS_AFTER).max(*slow_after * SYNC_FACTOR * SYNC_FACTOR)
-            }
-        };
+
         if state.has_failed_sync || state.failed_writes >= FAILURES_MIN {
             (NodeCondition::Failing, state.error.clone())
-        } else if runs_for(&hang) {
+        } else if state.timing.is_hung(now) {
             (NodeCondition::Hung, String::new())
         } else if state.rejected_snapshots >= FAILURES_MIN && is_recent(state.last_rejection) {
             (NodeCondition::Full, state.error.clone())
-        } else if state.last_slow.is_some_and(is_recent) {
+        } else if state.timing.is_slow(now) {
             (NodeCondition::Slow, String::new())
         } else {
             Default::default()
@@ -109,10 +118,22 @@ impl Monitor {
     }
 
     pub(super) fn time(&self, work: Work) -> Timer<'_> {
-        let (mut state, now) = (lock(&self.state), self.now());
-        let number = state.in_flight.last_key_value().map_or(0, |(last, _)| last + 1);
-        state.in_flight.insert(number, (work, now));
-        Timer { monitor: self, number, would_fail: work != Work::Sync }
+        let number = lock(&self.state).timing.begin(work, self.now());
+        let would_fail = matches!(work, Work::Batch | Work::Transaction);
+
+        Timer { monitor: self, number, has_commands: false, would_fail }
+    }
+
+    /// Times a call whose time may depend on the size of a partition.
+    pub(crate) fn time_bulk<T>(&self, call: impl FnOnce() -> T) -> T {
+        let _timer = self.time(Work::Bulk);
+        call()
+    }
+
+    /// Times one step in reading, writing or hashing a copy.
+    pub(crate) fn time_chunk<T>(&self, call: impl FnOnce() -> T) -> T {
+        let _timer = self.time(Work::Chunk);
+        call()
     }
 
     /// Notes that the store has accepted a write. A transaction without changes does not reach the store, and so proves nothing.
@@ -159,27 +180,31 @@ impl Monitor {
     }
 
     pub(super) fn now(&self) -> Duration {
-        self.clock.get().map_or(Duration::ZERO, |(environment, _)| environment.now())
+        self.clock.get().map_or(Duration::ZERO, |environment| environment.now())
+    }
+}
+
+impl Timer<'_> {
+    /// Notes the number and the size of the log entries that a write applies.
+    pub(super) fn set_size(&mut self, commands: usize, bytes: usize) {
+        self.has_commands = commands > 0;
+        lock(&self.monitor.state).timing.set_size(self.number, commands, bytes);
+    }
+
+    /// Notes that the time of a transaction may depend on the size of a partition.
+    pub(super) fn set_bulk(&self) {
+        lock(&self.monitor.state).timing.set_work(self.number, Work::Bulk);
     }
 }
 
 impl Drop for Timer<'_> {
     fn drop(&mut self) {
-        let (state, now) = (&mut *lock(&self.monitor.state), self.monitor.now());
+        let mut state = lock(&self.monitor.state);
         state.failed_writes = state.failed_writes.saturating_add(self.would_fail.into());
-        let (Some((work, started)), Some((_, slow_after))) =
-            (state.in_flight.remove(&self.number), self.monitor.clock.get())
-        else {
-            return;
-        };
-        let (streak, limit) = match work {
-            Work::Batch => (&mut state.slow_batches, *slow_after),
-            Work::Sync => (&mut state.slow_syncs, *slow_after * SYNC_FACTOR),
-            Work::Transaction => return,
-        };
-        *streak = if now.saturating_sub(started) > limit { streak.saturating_add(1) } else { 0 };
-        if *streak >= SLOW_CALLS_MIN {
-            state.last_slow = Some(now);
+        state.timing.end(self.number, self.monitor.now());
+
+        if self.has_commands && self.monitor.clock.get().is_some() {
+            self.monitor.gauge.renew_budget(state.timing.budget_bytes());
         }
     }
 }

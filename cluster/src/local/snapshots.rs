@@ -49,6 +49,7 @@ pub(super) fn take(transaction: &mut Transaction<'_>, group: GroupId) -> io::Res
     let aux_state = transaction.with_aux_state(group, |aux_state, _| aux_state.encode());
     let write_rate = local.pacer().write_rate();
     let header = encode_extended(&record, local.integrity.stores_copies().then_some(write_rate));
+    transaction.timer.set_bulk();
     let data = Guarded::take(local, record)?;
     Ok(Some(Snapshot::new(Source::new(&aux_state, Some(Box::new(data)))).with_header(header)))
 }
@@ -82,7 +83,7 @@ pub(super) fn offer(local: &Arc<Local>, group: GroupId, header: &[u8]) -> io::Re
     reservations.ranges.insert(number, (group, range.clone()));
     drop(reservations);
     sink.reservation = Some(number);
-    let data = local.monitor.watch_snapshot(local.store.restore(range))?;
+    let data = local.monitor.watch_snapshot(local.monitor.time_bulk(|| local.store.restore(range)))?;
     let data = MeteredSink::new(local, group, data, write_rate.unwrap_or_default());
     sink.partition = Some((record, Box::new(data)));
     Ok(Offer::Accept(Box::new(sink)))
@@ -166,7 +167,7 @@ impl Guarded {
 impl SnapshotSource for Guarded {
     fn next(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
         let note = |error: &_| self.local.note_store_error(&self.record.descriptor, error, Some(Symptom::Snapshot));
-        let (chunk, time) = self.local.timed(|| self.data.next(bytes_max));
+        let (chunk, time) = self.local.timed(|| self.local.monitor.time_chunk(|| self.data.next(bytes_max)));
         let chunk = chunk.inspect_err(note)?;
         self.local.pacer().note_chunk(chunk.as_ref().map_or(0, Bytes::len), time, 0);
 
@@ -284,6 +285,7 @@ fn install(
 
     transaction.put(Hosted { record: Arc::new(record), position: base.position, is_detached: false });
     local.activities().note_opened(group, true);
+    transaction.timer.set_bulk();
     transaction.commit_with(|records| local.monitor.watch_snapshot(data.finish(&replaced, records)))?;
     local.monitor.note_installed_snapshot();
 

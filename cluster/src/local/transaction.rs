@@ -97,7 +97,7 @@ pub(crate) struct Transaction<'a> {
     events: Vec<PartitionEvent>,
     /// The ranges whose data the next commit deletes.
     cleared: Vec<KeyRange>,
-    timer: Timer<'a>,
+    pub(super) timer: Timer<'a>,
     /// This field is last, so that an unfinished batch is dropped before the next transaction starts.
     access: Access<'a>,
 }
@@ -320,6 +320,7 @@ impl<'a> Transaction<'a> {
     }
 
     pub(super) fn clear(&mut self, range: &KeyRange) -> io::Result<()> {
+        self.timer.set_bulk();
         self.cleared.push(range.clone());
         self.batch()?.clear(range)
     }

@@ -41,11 +41,16 @@ impl ClusterStatus {
         let copies = head.replicas.min(head.nodes.keys().filter(|node| head.is_staying(**node)).count());
         let sources = Sources { view, head, manifest, survey, operations, copies, split_bytes: settings.split_bytes };
         let partitions: Vec<PartitionStatus> = view.entries.values().map(|entry| sources.partition(entry)).collect();
-        let catalog =
-            (Arc::clone(&head.members.configuration), sources.unavailable(CATALOG, &head.members.configuration));
+
+        let members = &head.members.configuration;
+        let mut unready = sources.unavailable(CATALOG, members);
+        unready.extend(sources.catching_up(CATALOG, members, &unready));
+        let catalog = (Arc::clone(members), unready);
+
         let is_in_place = |own: &PartitionStatus| {
             !own.is_merging
                 && own.unavailable.is_empty()
+                && own.catching_up.is_empty()
                 && own
                     .problem
                     .is_none_or(|problem| matches!(problem, PartitionProblem::Differs | PartitionProblem::TooLarge))
@@ -152,6 +157,7 @@ impl Sources<'_> {
             differing,
             quarantined,
             leader,
+            catching_up: self.catching_up(group, members, &unavailable),
             unavailable,
             problem: problems.into_iter().find_map(|(applies, problem)| applies.then_some(problem)),
             operation: self.operations.get(&group).map(|operation| OperationStatus::clone(operation)),
@@ -177,6 +183,13 @@ impl Sources<'_> {
             .map(|voter| voter.node)
             .filter(|node| behind.contains(node) || !self.condition(*node).is_working())
             .collect()
+    }
+
+    fn catching_up(&self, group: GroupId, members: &Configuration, unavailable: &[NodeId]) -> Vec<NodeId> {
+        let voters = members.members().iter().filter(|member| !members.is_learner(member.replica));
+        let lags = |node: &NodeId| self.survey.is_some_and(|survey| survey.lagging.contains(group, *node));
+
+        voters.map(|voter| voter.node).filter(|node| lags(node) && !unavailable.contains(node)).collect()
     }
 
     /// Whether a group has exactly its wanted voters, and their nodes report that they have the data of all their replicas.

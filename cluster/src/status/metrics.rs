@@ -55,6 +55,12 @@ impl ClusterStatus {
             per_node("partition_node_working", "1 if the node's replicas count towards their majorities.", &|node| {
                 node.condition.is_working().into()
             }),
+            per_node("partition_node_busy", "1 if the node advances, but is busy or catching up.", &|node| {
+                node.condition.is_busy().into()
+            }),
+            per_node("partition_replicas_catching_up", "Voters that work, but are behind their leaders.", &|node| {
+                self.partitions.iter().filter(|partition| partition.catching_up.contains(&node.spec.id)).count()
+            }),
             per_node("partition_node_problem", "1 if the status names a problem of the node.", &|node| {
                 node.problem.is_some().into()
             }),

@@ -28,7 +28,7 @@ pub struct ClusterStatus {
     /// The partitions, in the order of their keys. The list may lag behind a split or a merge for a moment.
     pub partitions: Vec<PartitionStatus>,
     /// Whether all copies are in place, and no copy or merge is running or can start. Every group has a leader, all of its replicas have
-    /// their data and respond to that leader, and their nodes work.
+    /// their data and keep up with that leader, and their nodes work.
     pub is_settled: bool,
     /// The cluster's identity. It is `None` until every node has run this release at the same time.
     pub identity: Option<ClusterId>,
@@ -44,9 +44,10 @@ pub struct ClusterStatus {
     pub operation_counts: Vec<(OperationState, usize)>,
     /// Whether the operator has [paused](crate::Cluster::pause_balancing) the balancing.
     pub is_balancing_paused: bool,
-    /// Whether at least half of the nodes do not work, or did not work within `down_after`. The cluster then moves no data.
+    /// Whether at least half of the nodes with data have been silent or unreachable for a while, now or within
+    /// `down_after`. The cluster then moves no data.
     pub is_waiting_for_nodes: bool,
-    /// The catalog's members, and those that do not work.
+    /// The catalog's members, and those that do not work or are catching up.
     catalog: (Arc<Configuration>, Vec<NodeId>),
     /// Whether the catalog's leader has replied with its diagnoses.
     has_diagnoses: bool,
@@ -108,6 +109,9 @@ pub struct PartitionStatus {
     pub leader: Option<NodeId>,
     /// The nodes whose voters do not work, or do not respond to the leader, or need a snapshot.
     pub unavailable: Vec<NodeId>,
+    /// The nodes whose voters work, but are behind in their logs or in applying them. [`ClusterStatus::may_stop`] does
+    /// not count on these voters.
+    pub catching_up: Vec<NodeId>,
     /// The most serious problem of the partition.
     pub problem: Option<PartitionProblem>,
     /// The partition's operation, if it is among the [`operations`](ClusterStatus::operations). Its state shows why a move is stuck.
@@ -144,7 +148,7 @@ impl ClusterStatus {
     /// [maintenance](crate::Cluster::set_maintenance) first if other operators may be stopping nodes too.
     ///
     /// # Errors
-    /// Returns [`Rejection::NodeNeeded`] if a partition or the catalog might have no majority without the node, and
+    /// Returns [`Rejection::NodeNeeded`] if a partition or the catalog might have no caught-up majority without the node, and
     /// [`Rejection::UnknownNode`] if the node is not part of the cluster.
     pub fn may_stop(&self, node: NodeId) -> Result<(), Rejection> {
         self.nodes.iter().find(|listed| listed.spec.id == node).ok_or(Rejection::UnknownNode(node))?;
@@ -167,7 +171,7 @@ impl ClusterStatus {
             needs_node(&self.catalog.0, &self.catalog.1, self.has_diagnoses || !has_survey).then_some(CATALOG);
         let partitions = self.partitions.iter().filter(|own| {
             // A quarantined replica votes, but it cannot serve, and it is about to be removed.
-            let unusable = [&own.unavailable[..], &own.differing].concat();
+            let unusable = [&own.unavailable[..], &own.catching_up, &own.differing].concat();
             needs_node(&own.members, &unusable, own.leader.is_some() || !has_survey)
         });
         let mut needing = catalog.into_iter().chain(partitions.map(|own| own.descriptor.group));

@@ -19,6 +19,7 @@ mod observed;
 mod operations;
 mod pacing;
 mod partitioned_node;
+mod progress;
 mod quarantine;
 mod quarantine_limits;
 mod ranges;

@@ -133,7 +133,9 @@ impl CatalogFollower {
             has_read,
             vitals: watchdog.vitals(),
         };
-        encode_extended(&poll, (!compat::imitates_format_1(supported)).then_some(presence))
+
+        let extension = (&presence, &presence.vitals.progress);
+        encode_extended(&poll, (!compat::imitates_format_1(supported)).then_some(extension))
     }
 
     /// Checks that the changes come from this node's cluster.

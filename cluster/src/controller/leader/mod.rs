@@ -13,13 +13,14 @@ use super::client::CatalogClient;
 use super::messages::{Briefing, Notes, PollReply, take_message};
 use crate::catalog::{CATALOG, Command, Head, Manifest, NodeChange};
 use crate::config::FRESH_FOR;
-use crate::health::{Evidence, Judge, Judgement};
+use crate::health::{Diagnosis, Evidence, Judge, Judgement};
 use crate::local::Local;
 use crate::lock::lock;
 use crate::scheduler::{Facts, Overview, Plan, Policy, Scheduler};
 use futures_util::future::{join, join_all};
 use raftyard_node::NodeId;
 use raftyard_node::status::RoleName;
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -87,6 +88,7 @@ impl CatalogLeader {
         let router = self.catalog.router();
         let interval = router.poll_interval();
         let mut current = None;
+        let mut working = BTreeSet::new();
 
         loop {
             router.sleep(interval).await;
@@ -95,6 +97,7 @@ impl CatalogLeader {
             let replica = router.local().catalog().as_ref().map(|own| (own.head.clone(), own.manifest.clone()));
             let Some((head, manifest)) = replica.filter(|_| self.leads()) else {
                 current = None;
+                working.clear();
                 *lock(&self.results) = Results::default();
                 continue;
             };
@@ -108,6 +111,8 @@ impl CatalogLeader {
             if !judgement.changes.is_empty() && !self.core_leads().await {
                 continue;
             }
+
+            log_new_failures(&mut working, &judgement);
 
             let mut commands = Vec::from_iter(self.polls.next_manifest_command());
             for &(node, is_down) in &judgement.changes {
@@ -217,6 +222,17 @@ impl CatalogLeader {
     async fn core_leads(&self) -> bool {
         let status = self.catalog.router().node().group(CATALOG).status().await;
         status.is_ok_and(|status| status.role == RoleName::Leader)
+    }
+}
+
+/// `working` has the nodes that worked in the last complete judgement.
+fn log_new_failures(working: &mut BTreeSet<NodeId>, judgement: &Judgement) {
+    for (node, Diagnosis { condition, .. }) in judgement.diagnoses.iter().filter(|_| judgement.is_complete) {
+        if condition.is_working() {
+            working.insert(*node);
+        } else if working.remove(node) {
+            tracing::warn!("node {node} does not work, because it is {condition}");
+        }
     }
 }
 

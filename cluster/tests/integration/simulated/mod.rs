@@ -84,6 +84,7 @@ pub(crate) struct Simulation {
     dns: Arc<Mutex<BTreeMap<HostPort, Option<SocketAddr>>>>,
     /// The nodes that open with a lower limit than [`ENTRY_BYTES_MAX`].
     pub(crate) entry_bytes_max: BTreeMap<u64, usize>,
+    pub(crate) applies_one_entry_per_job: bool,
 }
 
 impl Simulation {
@@ -109,7 +110,11 @@ impl Simulation {
             is_previous_release: false,
         };
         let prepared = PreparedCluster::new(setup, config.clone(), store.clone()).unwrap();
-        let core = disk.open_core(id, boot, entry_bytes_max, &prepared, self.clock.instant());
+        let mut limits = CoreConfig { entry_bytes_max, ..CoreConfig::default() };
+        if self.applies_one_entry_per_job {
+            limits.apply_bytes_max = 1;
+        }
+        let core = disk.open_core(id, boot, limits, &prepared, self.clock.instant());
         self.network.borrow_mut().resolvers.insert(id, prepared.resolver());
 
         let mailboxes = Arc::new(Cores::new(vec![Arc::new(Mailbox::new(MAILBOX_MAX, usize::MAX, || ()))]));
@@ -121,6 +126,9 @@ impl Simulation {
             core,
             disk,
             mailboxes,
+            jobs: VecDeque::new(),
+            batch_time: Duration::ZERO,
+            last_batch: Instant(0),
             results: VecDeque::new(),
             controller,
             is_woken: Arc::new(Flag(true.into())),
@@ -183,6 +191,14 @@ impl Simulation {
         self.processes.borrow_mut().get_mut(&id).unwrap().stalled_until = self.clock.instant().after(duration);
     }
 
+    pub(crate) fn slow_down_batches(&self, id: u64, batch_time: Duration) {
+        self.processes.borrow_mut().get_mut(&id).unwrap().batch_time = batch_time;
+    }
+
+    pub(crate) fn now(&self) -> Duration {
+        self.clock.now()
+    }
+
     /// Lets time pass in which nothing runs.
     pub(crate) fn stall_host(&self, duration: Duration) {
         self.clock.advance(duration);
@@ -207,6 +223,7 @@ impl Simulation {
             process.poll_controller();
             process.handle_inputs(now, &mut network);
             process.execute_outputs(&mut network);
+            process.run_jobs(now);
         }
     }
 }
@@ -241,18 +258,11 @@ impl Disk {
         Disk { files: SimDisk::new(), id: StoreId(id.into()), label: Arc::default() }
     }
 
-    fn open_core(
-        &mut self,
-        id: u64,
-        boot: u64,
-        entry_bytes_max: usize,
-        prepared: &PreparedCluster,
-        now: Instant,
-    ) -> Core {
+    fn open_core(&mut self, id: u64, boot: u64, limits: CoreConfig, prepared: &PreparedCluster, now: Instant) -> Core {
         let wal_config = WalConfig {
             initialised: std::mem::replace(&mut self.label.lock().unwrap().is_used, true),
             segment_bytes: SEGMENT_BYTES,
-            entry_bytes_max,
+            entry_bytes_max: limits.entry_bytes_max,
             batch_bytes_max: ENTRY_BYTES_MAX,
             batch_groups_max: WalConfig::batch_groups_max_in(SEGMENT_BYTES),
             zero_chunk_bytes: SEGMENT_BYTES,
@@ -266,8 +276,7 @@ impl Disk {
             boot,
             peers: (1..=NODES_MAX).filter(|peer| *peer != id).map(NodeId).collect(),
             heartbeat_interval: Duration::from_millis(40),
-            entry_bytes_max,
-            ..CoreConfig::default()
+            ..limits
         };
         config.raft.election_timeout_min = Duration::from_millis(200);
         config.raft.election_timeout_max = Duration::from_millis(400);
@@ -284,6 +293,10 @@ struct Process {
     core: Core,
     disk: Disk,
     mailboxes: Arc<Cores>,
+    jobs: VecDeque<Job>,
+    /// The minimum time between two batches of the store.
+    batch_time: Duration,
+    last_batch: Instant,
     results: VecDeque<Done>,
     controller: BoxFuture<()>,
     is_woken: Arc<Flag>,
@@ -322,6 +335,18 @@ impl Process {
         self.core.end_turn();
     }
 
+    fn run_jobs(&mut self, now: Instant) {
+        while let Some(job) = self.jobs.pop_front() {
+            if job.batch_bytes().is_some() {
+                if now.since(self.last_batch) < self.batch_time {
+                    return self.jobs.push_front(job);
+                }
+                self.last_batch = now;
+            }
+            self.results.push_back(job.run());
+        }
+    }
+
     fn execute_outputs(&mut self, network: &mut Network) {
         while let Some(output) = self.core.poll_output() {
             match output {
@@ -334,8 +359,7 @@ impl Process {
                 Output::Close(link) => network.close(self.id, link),
                 Output::Aggregate { aggregate, .. } => network.notify(self.id, Input::Aggregate(aggregate)),
                 Output::ToCore { mail, .. } => network.notify(self.id, Input::Mail(mail)),
-                Output::Job(job) if job.batch_bytes().is_some() => self.results.extend(Job::run_batch(vec![job])),
-                Output::Job(job) => self.results.push_back(job.run()),
+                Output::Job(job) => self.jobs.push_back(job),
                 Output::Answer(response) => response.deliver(),
                 Output::Event(event) => self.mailboxes.events().publish(event),
                 Output::Placed(_) | Output::Notice(_) => {}

@@ -1,0 +1,60 @@
+//! Combines the nodes' reports of their progress. This module performs no I/O.
+
+use super::{COMPLAINTS_COUNT_AFTER, Fresh};
+use crate::vitals::Progress;
+use raftyard_node::{GroupId, NodeId};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// A saturated store is degraded if every other store is this many times faster.
+const DEGRADED_FACTOR: u64 = 8;
+
+/// The replicas that have advanced recently. A replica on a busy node does not advance between any two polls.
+#[derive(Debug, Default)]
+pub(super) struct Advances {
+    /// When each replica has last advanced.
+    replicas: BTreeMap<(NodeId, GroupId), Duration>,
+    catching_up: BTreeSet<NodeId>,
+}
+
+impl Advances {
+    pub(super) fn update(&mut self, fresh: &Fresh<'_>, poll_interval: Duration, now: Duration) {
+        let reports = || fresh.values().map(|vitals| &vitals.progress);
+        let holds = |node: &NodeId, test: fn(&Progress) -> bool| fresh.get(node).is_some_and(|own| test(&own.progress));
+
+        for report in reports() {
+            // The transfers of one leader wait for each other, also while a receiver installs an earlier copy.
+            let is_sending =
+                report.is_copying || report.filling.iter().any(|(node, _)| holds(node, |own| own.is_copying));
+            let filling = report.filling.iter().filter(|(node, _)| is_sending || holds(node, |own| own.is_busy));
+
+            self.replicas.extend(filling.chain(&report.advancing).map(|replica| (*replica, now)));
+        }
+        self.replicas.retain(|_, at| now < *at + poll_interval * COMPLAINTS_COUNT_AFTER);
+
+        let behind = reports().flat_map(|report| &report.behind).copied();
+        self.catching_up = behind.filter(|node| self.groups_on(*node).next().is_some()).collect();
+    }
+
+    pub(super) fn groups_on(&self, node: NodeId) -> impl Iterator<Item = GroupId> {
+        self.replicas.range((node, GroupId(0))..=(node, GroupId(u64::MAX))).map(|((_, group), _)| *group)
+    }
+
+    pub(super) fn contains(&self, node: NodeId, group: GroupId) -> bool {
+        self.replicas.contains_key(&(node, group))
+    }
+
+    /// Whether a node advances, and some of its voters are behind.
+    pub(super) fn is_catching_up(&self, node: NodeId) -> bool {
+        self.catching_up.contains(&node)
+    }
+}
+
+/// Whether a node's batches take long because of its store, and not because of its load.
+pub(super) fn is_degraded(node: NodeId, fresh: &Fresh<'_>) -> bool {
+    let own = &fresh[&node].progress;
+    let others = fresh.iter().filter(|(other, _)| **other != node);
+    let slowest = others.filter_map(|(_, vitals)| vitals.progress.bytes_per_second).min();
+
+    own.is_saturated && own.bytes_per_second.zip(slowest).is_some_and(|(own, other)| own < other / DEGRADED_FACTOR)
+}

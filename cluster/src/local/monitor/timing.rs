@@ -1,0 +1,352 @@
+//! Distinguishes a busy store from a slow or a hung store by the times of its calls. This module reads no clock.
+//!
+//! A call may take long because it has many bytes, or because it waits for another call inside the store. Neither is a
+//! fault. A store is slow only if small writes take long, and hung only if nothing explains the time of a call.
+
+use crate::config::FRESH_FOR;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The number of consecutive calls that must be slow. A single call proves nothing.
+const SLOW_CALLS_MIN: u32 = 3;
+/// An fsync may take this many times as long as a batch.
+const SYNC_FACTOR: u32 = 8;
+/// A store stays slow, full or copying for this many poll intervals after the last evidence.
+pub(super) const REMEMBERED_FOR: u32 = 40;
+/// The numbers of poll intervals after which a small batch of commands, and any other small call, counts as hung.
+const BATCH_HANGS_AFTER: u32 = 20;
+const CALL_HANGS_AFTER: u32 = 240;
+/// A call gets additional time for its bytes at this rate.
+const BYTES_PER_SECOND_MIN: u64 = 1 << 20;
+/// A batch may take this many times as long as the measured speed predicts.
+const PREDICTION_FACTOR: f64 = 4.0;
+/// The maximum size of a small write. It is also the size of a batch for a store whose speed is unknown.
+pub(super) const SMALL_BYTES: usize = 4 << 10;
+/// Each batch multiplies the weight of the earlier batches by this factor.
+const DECAY: f64 = 0.75;
+/// After this many batches, the initial guess no longer affects the speed.
+const MEASURED_AFTER: u32 = 32;
+
+/// A kind of call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::local) enum Work {
+    /// A batch of the application's commands.
+    Batch,
+    /// Any other transaction.
+    Transaction,
+    Sync,
+    /// A call whose time may depend on the size of a partition, such as installing or clearing it.
+    Bulk,
+    /// One step in reading, writing or hashing a copy.
+    Chunk,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Call {
+    work: Work,
+    started: Duration,
+    /// The end of the last long call for which this call may have waited, and otherwise its start.
+    unblocked: Duration,
+    bytes: usize,
+    /// Whether the call writes only records, or one small command of the application.
+    is_small: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Timing {
+    poll_interval: Duration,
+    slow_after: Duration,
+    /// The size of the largest partition.
+    pub(super) partition_bytes: u64,
+    in_flight: BTreeMap<u64, Call>,
+    /// The weighted sums of the recent batches.
+    bytes: f64,
+    seconds: f64,
+    batches: u32,
+    /// The time that even a small write takes.
+    overhead: Duration,
+    last_small_write: Duration,
+    slow_batches: u32,
+    slow_syncs: u32,
+    /// When the last long call on a partition or a copy has ended.
+    bulk_ended: Duration,
+    busy_until: Duration,
+    copying_until: Duration,
+    saturated_until: Duration,
+    slow_until: Duration,
+}
+
+impl Timing {
+    pub(super) fn configure(&mut self, poll_interval: Duration, slow_after: Duration, now: Duration) {
+        self.poll_interval = poll_interval;
+        self.slow_after = slow_after;
+        self.bytes = SMALL_BYTES as f64;
+        self.seconds = poll_interval.as_secs_f64();
+        self.batches = 0;
+
+        // These calls have started before there was a clock.
+        for call in self.in_flight.values_mut() {
+            call.started = now;
+            call.unblocked = now;
+        }
+    }
+
+    /// Returns the number of the call.
+    pub(super) fn begin(&mut self, work: Work, now: Duration) -> u64 {
+        let number = self.in_flight.last_key_value().map_or(0, |(last, _)| last + 1);
+        self.in_flight.insert(number, Call { work, started: now, unblocked: now, bytes: 0, is_small: false });
+        number
+    }
+
+    pub(super) fn set_size(&mut self, number: u64, commands: usize, bytes: usize) {
+        if let Some(call) = self.in_flight.get_mut(&number) {
+            call.bytes = bytes;
+            call.is_small = commands <= usize::from(call.work == Work::Batch) && bytes <= SMALL_BYTES;
+        }
+    }
+
+    pub(super) fn set_work(&mut self, number: u64, work: Work) {
+        self.in_flight.entry(number).and_modify(|call| call.work = work);
+    }
+
+    pub(super) fn end(&mut self, number: u64, now: Duration) {
+        let Some(call) = self.in_flight.remove(&number) else { return };
+        let is_long = self.is_long(&call, now);
+
+        match call.work {
+            Work::Batch | Work::Transaction if is_long && self.overlaps_bulk(&call, now) => {}
+            Work::Batch | Work::Transaction => self.measure_write(&call, is_long, now),
+            Work::Sync => self.measure_sync(&call, is_long, now),
+            Work::Bulk | Work::Chunk if is_long => {
+                self.bulk_ended = now;
+                self.copying_until = self.remembered_until(now);
+            }
+            Work::Chunk => self.copying_until = self.remembered_until(now),
+            Work::Bulk => {}
+        }
+
+        if is_long {
+            self.busy_until = now + self.poll_interval * FRESH_FOR;
+            for other in self.in_flight.values_mut().filter(|other| call.may_block(other, self.slow_after)) {
+                other.unblocked = now;
+            }
+        }
+    }
+
+    fn measure_write(&mut self, call: &Call, is_long: bool, now: Duration) {
+        let took = now.saturating_sub(call.started);
+
+        if call.work == Work::Batch {
+            self.bytes = self.bytes * DECAY + call.bytes as f64;
+            self.seconds = self.seconds * DECAY + took.as_secs_f64();
+            self.batches = self.batches.saturating_add(1);
+            self.overhead = self.overhead.min(took);
+            self.slow_batches = if is_long { self.slow_batches.saturating_add(1) } else { 0 };
+
+            if self.slow_batches >= SLOW_CALLS_MIN {
+                self.saturated_until = self.remembered_until(now);
+            }
+        }
+
+        if call.is_small {
+            self.overhead = took;
+            self.last_small_write = now;
+            if self.has_long_batches(now) && now.saturating_sub(call.unblocked) > self.slow_after {
+                self.slow_until = self.remembered_until(now);
+            }
+        }
+    }
+
+    fn measure_sync(&mut self, call: &Call, is_long: bool, now: Duration) {
+        let has_many_bytes = self.copying_until.max(self.saturated_until) > call.started;
+        self.slow_syncs = if is_long && !has_many_bytes { self.slow_syncs.saturating_add(1) } else { 0 };
+
+        if self.slow_syncs >= SLOW_CALLS_MIN {
+            self.slow_until = self.remembered_until(now);
+        }
+    }
+
+    /// The size of a batch that shows its progress soon, and still outweighs the store's overhead.
+    pub(super) fn budget_bytes(&self) -> usize {
+        let target = self.poll_interval.max(self.slow_after).max(self.overhead * 2);
+        (self.speed() * target.as_secs_f64()) as usize
+    }
+
+    pub(super) fn bytes_per_second(&self) -> Option<u64> {
+        (self.batches >= MEASURED_AFTER).then(|| self.speed() as u64)
+    }
+
+    /// Whether a small write should show if the latest batches were long because of their size.
+    pub(super) fn needs_small_write(&self, now: Duration) -> bool {
+        self.has_long_batches(now) && now >= self.last_small_write + self.poll_interval * FRESH_FOR
+    }
+
+    fn has_long_batches(&self, now: Duration) -> bool {
+        self.slow_batches >= SLOW_CALLS_MIN && self.is_saturated(now)
+    }
+
+    pub(super) fn is_saturated(&self, now: Duration) -> bool {
+        now < self.saturated_until
+    }
+
+    pub(super) fn is_slow(&self, now: Duration) -> bool {
+        now < self.slow_until
+    }
+
+    pub(super) fn is_copying(&self, now: Duration) -> bool {
+        (now < self.copying_until || self.has_long_bulk(now)) && self.advances(now)
+    }
+
+    pub(super) fn is_busy(&self, now: Duration) -> bool {
+        (now < self.busy_until || self.in_flight.values().any(|call| self.is_long(call, now))) && self.advances(now)
+    }
+
+    pub(super) fn is_hung(&self, now: Duration) -> bool {
+        self.in_flight.values().any(|call| self.unexplained_time(call, now) > self.limit(call.work, call.bytes))
+    }
+
+    /// The age of the oldest batch or ordinary transaction in flight.
+    pub(super) fn oldest_write(&self, now: Duration) -> Option<Duration> {
+        let writes = self.in_flight.values().filter(|call| matches!(call.work, Work::Batch | Work::Transaction));
+        writes.map(|call| now.saturating_sub(call.started)).max()
+    }
+
+    /// A transaction that exceeds the time for a batch is not hung yet, but it is no evidence of progress either.
+    fn advances(&self, now: Duration) -> bool {
+        self.in_flight.values().all(|call| {
+            let work = if call.work == Work::Transaction { Work::Batch } else { call.work };
+            self.unexplained_time(call, now) <= self.limit(work, call.bytes)
+        })
+    }
+
+    fn unexplained_time(&self, call: &Call, now: Duration) -> Duration {
+        let blocks = |other: &Call| other.is_bulk() && other.may_block(call, self.slow_after);
+        let may_wait = !call.is_bulk() && self.in_flight.values().any(blocks);
+
+        if may_wait { Duration::ZERO } else { now.saturating_sub(call.unblocked) }
+    }
+
+    /// The time after which a call is hung.
+    fn limit(&self, work: Work, bytes: usize) -> Duration {
+        let batch = (self.poll_interval * BATCH_HANGS_AFTER).max(self.slow_after * SYNC_FACTOR);
+        let other = (self.poll_interval * CALL_HANGS_AFTER).max(self.slow_after * SYNC_FACTOR * SYNC_FACTOR);
+        let time_for = |bytes: u64| Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
+
+        match work {
+            Work::Batch => {
+                let predicted = Duration::try_from_secs_f64(bytes as f64 * PREDICTION_FACTOR / self.speed());
+                predicted.unwrap_or(other).clamp(batch, other) + time_for(bytes as u64)
+            }
+            Work::Transaction => other + time_for(bytes as u64),
+            Work::Sync | Work::Bulk | Work::Chunk => other + time_for(self.partition_bytes),
+        }
+    }
+
+    fn overlaps_bulk(&self, call: &Call, now: Duration) -> bool {
+        self.bulk_ended > call.started || self.has_long_bulk(now)
+    }
+
+    fn has_long_bulk(&self, now: Duration) -> bool {
+        self.in_flight.values().any(|call| call.is_bulk() && self.is_long(call, now))
+    }
+
+    fn is_long(&self, call: &Call, now: Duration) -> bool {
+        let limit = if call.work == Work::Sync { self.slow_after * SYNC_FACTOR } else { self.slow_after };
+        now.saturating_sub(call.started) > limit
+    }
+
+    /// The bytes per second. The result is positive, and may be infinite.
+    fn speed(&self) -> f64 {
+        self.bytes.max(1.0) / self.seconds
+    }
+
+    fn remembered_until(&self, now: Duration) -> Duration {
+        now + self.poll_interval * REMEMBERED_FOR
+    }
+}
+
+impl Call {
+    const fn is_bulk(&self) -> bool {
+        matches!(self.work, Work::Bulk | Work::Chunk)
+    }
+
+    /// A call that has started after the other call became long cannot be the reason for that.
+    fn may_block(&self, other: &Call, slow_after: Duration) -> bool {
+        self.started <= other.started + slow_after
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const INTERVAL: Duration = Duration::from_millis(250);
+
+    fn timing() -> Timing {
+        let mut timing = Timing::default();
+        timing.configure(INTERVAL, INTERVAL, at(0));
+        timing
+    }
+
+    const fn at(seconds: u64) -> Duration {
+        Duration::from_secs(seconds)
+    }
+
+    /// Runs a batch with commands of 100 bytes, and returns the time of its end.
+    fn run_batch(timing: &mut Timing, now: Duration, commands: usize, millis: usize) -> Duration {
+        let number = timing.begin(Work::Batch, now);
+        let end = now + Duration::from_millis(millis as u64);
+
+        timing.set_size(number, commands, commands * 100);
+        timing.end(number, end);
+        end
+    }
+
+    #[test]
+    fn long_batches_make_a_store_slow_only_if_they_are_small() {
+        for (commands, is_slow) in [(100, false), (1, true)] {
+            let mut timing = timing();
+            let now = (0..3).fold(at(0), |now, _| run_batch(&mut timing, now, commands, 400));
+
+            assert!(timing.is_busy(now) && !timing.is_busy(now + at(3)));
+            assert_eq!(timing.is_slow(now), is_slow);
+        }
+    }
+
+    #[test]
+    fn the_budget_follows_the_speed_and_outweighs_the_overhead() {
+        for (overhead, expected) in [(0, 55..70), (600, 130..160)] {
+            let mut timing = timing();
+            let mut now = run_batch(&mut timing, at(0), 1, overhead + 4);
+
+            for _ in 0..60 {
+                let commands = (timing.budget_bytes() / 100).max(1);
+                now = run_batch(&mut timing, now, commands, overhead + commands * 4);
+            }
+            assert!(expected.contains(&(timing.budget_bytes() / 100)), "{timing:?}");
+        }
+    }
+
+    #[test]
+    fn an_installation_gets_time_for_its_bytes() {
+        let mut timing = timing();
+        timing.partition_bytes = 200 << 20;
+        timing.begin(Work::Bulk, at(0));
+
+        assert!(timing.is_busy(at(250)) && timing.is_copying(at(250)) && !timing.is_hung(at(250)));
+        assert!(!timing.is_busy(at(270)) && !timing.is_copying(at(270)) && timing.is_hung(at(270)));
+    }
+
+    #[test]
+    fn the_time_of_a_batch_starts_when_an_earlier_installation_ends() {
+        let mut timing = timing();
+        let installation = timing.begin(Work::Bulk, at(0));
+        timing.begin(Work::Batch, at(1));
+        assert!(!timing.is_hung(at(30)));
+
+        timing.end(installation, at(30));
+        timing.begin(Work::Bulk, at(31));
+        assert!(!timing.is_hung(at(34)));
+        assert!(timing.is_hung(at(36)));
+    }
+}

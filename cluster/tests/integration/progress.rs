@@ -1,0 +1,67 @@
+//! A follower that advances slows down the writers and is never replaced.
+
+use crate::config;
+use crate::simulated::{Driver, Simulation, WaitOn};
+use raftyard_cluster::testing::MemoryStore;
+use raftyard_cluster::{Cluster, NodeCondition, Rejection};
+use raftyard_node::NodeId;
+use std::time::Duration;
+
+/// Node 3 follows, and its store needs this time for each command.
+fn start(command_time: Duration) -> (Simulation, Vec<Cluster>, Vec<MemoryStore>) {
+    let mut simulation = Simulation::default();
+    simulation.applies_one_entry_per_job = true;
+
+    let mut config = config(3, "");
+    config.down_after = Duration::from_secs(2);
+    let (nodes, stores) = simulation.open_all(3, &config);
+    nodes[2].node().set_draining(true);
+    simulation.settled(&nodes[0], "the start", |status| status.partitions[0].leader != Some(NodeId(3)));
+
+    simulation.slow_down_batches(3, command_time);
+    (simulation, nodes, stores)
+}
+
+/// Appends single bytes, at up to 40 per second.
+fn write(simulation: &Simulation, node: &Cluster, count: usize) {
+    for _ in 0..count {
+        simulation.interrupt(node.propose("a", "x"), Duration::from_millis(25), || ()).unwrap();
+    }
+}
+
+fn applied(store: &MemoryStore) -> usize {
+    store.pairs().values().map(|value| value.len()).sum()
+}
+
+#[test]
+fn a_follower_that_advances_bounds_its_lag_and_blocks_a_stop() {
+    let (simulation, nodes, stores) = start(Duration::from_millis(75));
+    let lag = || applied(&stores[0]) - applied(&stores[2]);
+
+    write(&simulation, &nodes[0], 600);
+    let earlier = lag();
+    write(&simulation, &nodes[0], 100);
+    assert!(lag() <= earlier, "the lag has grown from {earlier} to {}", lag());
+
+    let status = nodes[0].status().wait_on(&simulation).unwrap();
+    let node = &status.nodes[2];
+    assert_eq!((node.condition, node.is_down, &node.problem), (NodeCondition::CatchingUp, false, &None));
+    assert_eq!(status.partitions[0].catching_up, [NodeId(3)]);
+    assert!(matches!(status.may_stop(NodeId(2)), Err(Rejection::NodeNeeded { .. })));
+    assert!(status.may_stop(NodeId(3)).is_ok() && !status.is_settled);
+
+    simulation.slow_down_batches(3, Duration::ZERO);
+    let status = simulation.settled(&nodes[0], "the end of the backlog", |_| true);
+    assert_eq!(status.may_stop(NodeId(2)), Ok(()));
+}
+
+#[test]
+fn a_degraded_or_hung_follower_does_not_slow_down_the_writers() {
+    for seconds in [1, 3600] {
+        let (simulation, nodes, _) = start(Duration::from_secs(seconds));
+        let started = simulation.now();
+
+        write(&simulation, &nodes[0], 600);
+        assert!(simulation.now() < started + Duration::from_secs(16));
+    }
+}
