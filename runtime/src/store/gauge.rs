@@ -6,6 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 /// A larger budget has no effect, because the apply threads limit each batch to about this size.
 const UNLIMITED_BYTES: usize = 4 << 20;
+/// The weight of a job that uses its whole share of the budget.
+const FULL_WEIGHT: usize = 256;
 
 /// How much work a store can take. This is not part of the supported API.
 ///
@@ -18,11 +20,9 @@ pub struct Gauge {
     is_busy: AtomicBool,
     /// The size of the entries that the next batch should have.
     budget_bytes: AtomicUsize,
-    /// The jobs that have used this budget, and their size.
-    jobs: AtomicUsize,
-    spent_bytes: AtomicUsize,
-    /// The number of jobs that have used the previous budget.
-    previous_jobs: AtomicUsize,
+    /// The total weight of the jobs that have used this budget, and of those that have used the previous budget.
+    weight: AtomicUsize,
+    previous_weight: AtomicUsize,
 }
 
 impl Gauge {
@@ -33,9 +33,8 @@ impl Gauge {
             exempt,
             is_busy: AtomicBool::new(false),
             budget_bytes: AtomicUsize::new(budget_bytes),
-            jobs: AtomicUsize::new(0),
-            spent_bytes: AtomicUsize::new(0),
-            previous_jobs: AtomicUsize::new(0),
+            weight: AtomicUsize::new(0),
+            previous_weight: AtomicUsize::new(0),
         }
     }
 
@@ -47,8 +46,7 @@ impl Gauge {
     /// Sets the size of the next batch. Call this after each batch.
     pub fn renew_budget(&self, bytes: usize) {
         self.budget_bytes.store(bytes, Relaxed);
-        self.spent_bytes.store(0, Relaxed);
-        self.previous_jobs.store(self.jobs.swap(0, Relaxed), Relaxed);
+        self.previous_weight.store(self.weight.swap(0, Relaxed), Relaxed);
     }
 
     pub(crate) fn is_busy(&self) -> bool {
@@ -62,19 +60,39 @@ impl Gauge {
     /// Returns the size of a group's next job, or `None` if the store needs no limit. `size_within` returns the size that
     /// the job would have under a limit.
     ///
-    /// A job may have an equal share of the budget, or half of the rest. Many small jobs thus do not starve a large one.
+    /// The jobs get equal shares. A job counts only as far as it uses its share, so small jobs do not starve a backlog.
     pub(crate) fn claim(&self, group: GroupId, size_within: impl FnOnce(usize) -> Option<usize>) -> Option<usize> {
         let budget = self.budget_bytes.load(Relaxed);
         if budget >= UNLIMITED_BYTES || self.is_exempt(group) {
             return None;
         }
 
-        let sharers = self.previous_jobs.load(Relaxed).max(self.jobs.load(Relaxed) + 1);
-        let rest = budget.saturating_sub(self.spent_bytes.load(Relaxed));
-        let bytes = size_within((budget / sharers).max(rest / 2).max(1))?;
+        let weight = self.previous_weight.load(Relaxed).max(self.weight.load(Relaxed) + FULL_WEIGHT);
+        let share = (budget * FULL_WEIGHT / weight).max(1);
+        let bytes = size_within(share)?;
 
-        self.jobs.fetch_add(1, Relaxed);
-        self.spent_bytes.fetch_add(bytes, Relaxed);
+        self.weight.fetch_add(bytes.min(share) * FULL_WEIGHT / share, Relaxed);
         Some(bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backlogs_get_equal_shares_of_the_budget_that_small_jobs_leave() {
+        let gauge = Gauge::new(GroupId(1), 0);
+        let claim = |bytes: usize| gauge.claim(GroupId(2), |share| Some(bytes.min(share))).expect("a limit");
+        let mut shares = [0; 4];
+
+        for _ in 0..10 {
+            gauge.renew_budget(10_000);
+            assert_eq!([100; 20].map(claim), [100; 20]);
+            shares = [usize::MAX; 4].map(claim);
+        }
+
+        assert!(shares.iter().all(|share| (1900..2100).contains(share)), "{shares:?}");
+        assert_eq!(gauge.claim(GroupId(1), Some), None);
     }
 }
