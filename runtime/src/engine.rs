@@ -6,7 +6,7 @@ mod journal;
 pub use journal::{EngineJournal, JournaledEngines};
 
 use crate::consistency::Checksum;
-use crate::core::jobs::Job;
+use crate::core::jobs::{Job, Lane};
 use crate::group::{Commands, GroupOptions, Responses, SnapshotSource, StateMachine, StateMachineFactory};
 use crate::mailbox::Mailbox;
 use crate::store::{SharedStore, Store, StoreEngines};
@@ -336,6 +336,8 @@ pub struct ApplyThreads {
     threads: Threads<Submitted>,
     /// The threads for the concurrent reads of a store.
     readers: Threads<Submitted>,
+    /// The thread for the resident group of a store.
+    resident: Threads<Submitted>,
     stack_bytes: Option<usize>,
     /// The number of cores that may submit jobs.
     users: AtomicUsize,
@@ -399,6 +401,7 @@ impl ApplyThreads {
             store: None,
             threads: Threads::new("apply", threads, stack_bytes),
             readers: Threads::new("read", 0, None),
+            resident: Threads::new("meta", 0, None),
             stack_bytes,
             users: AtomicUsize::new(0),
             lifecycle_jobs: AtomicU64::new(0),
@@ -422,6 +425,7 @@ impl ApplyThreads {
         ApplyThreads {
             store: Some(Arc::clone(&store)),
             readers,
+            resident: Threads::new("meta", store.resident().map_or(0, |_| threads.min(1)), stack_bytes),
             ..ApplyThreads::with_stacks(threads, stack_bytes, StoreEngines(store))
         }
     }
@@ -467,7 +471,7 @@ impl ApplyThreads {
     /// Configures the opening thread of a core. Returns `None` if the engines run on the cores.
     #[cfg(feature = "driver")]
     pub(crate) fn opening_thread(&self, core: u16) -> io::Result<Option<std::thread::Builder>> {
-        if self.threads.has_failed() || self.readers.has_failed() {
+        if self.threads.has_failed() || self.readers.has_failed() || self.resident.has_failed() {
             return Err(io::Error::other(
                 "the apply threads cannot be started; raise the limits for threads and memory, or lower apply_stack_bytes",
             ));
@@ -495,12 +499,22 @@ impl ApplyThreads {
     #[cfg_attr(not(feature = "driver"), expect(dead_code, reason = "only the driver has jobs done"))]
     pub(crate) fn run(&self, jobs: &mut Vec<Job>, mailbox: &Arc<Mailbox>) {
         let is_per_core = self.store.as_ref().is_some_and(|store| store.accepts_concurrent_batches());
+        let isolation = self.store.as_ref().and_then(|store| store.isolation.as_ref());
         let submitted = |job: Job| {
             let batch_queue = if is_per_core { job.core().0 } else { 0 };
-            (job.lane(), Submitted { job, batch_queue, mailbox: Arc::clone(mailbox) })
+            (
+                job.lane(),
+                Submitted { job, batch_queue, is_isolating: isolation.is_some(), mailbox: Arc::clone(mailbox) },
+            )
         };
         if jobs.iter().any(Job::is_concurrent_read) {
             self.readers.run_all(jobs.extract_if(.., |job| job.is_concurrent_read()).map(submitted));
+        }
+        if let Some(lane) = isolation.and_then(|isolation| isolation.resident).map(Lane::of)
+            && jobs.iter().any(|job| job.lane() == lane)
+        {
+            let own = jobs.extract_if(.., |job| job.lane() == lane).map(submitted);
+            self.resident.run_all(own.map(|(lane, task)| (lane, Submitted { is_isolating: false, ..task })));
         }
         if !jobs.is_empty() {
             self.threads.run_all(jobs.drain(..).map(submitted));
@@ -511,6 +525,7 @@ impl ApplyThreads {
     pub(crate) fn stop(&self) {
         self.threads.stop();
         self.readers.stop();
+        self.resident.stop();
     }
 }
 
@@ -518,6 +533,8 @@ impl ApplyThreads {
 struct Submitted {
     job: Job,
     batch_queue: u16,
+    /// Whether the pool adds a thread if the job is long.
+    is_isolating: bool,
     mailbox: Arc<Mailbox>,
 }
 
@@ -533,6 +550,10 @@ impl Task for Submitted {
 
     fn is_short(&self) -> bool {
         self.job.only_applies()
+    }
+
+    fn is_long(&self) -> bool {
+        self.is_isolating && self.job.is_long()
     }
 
     fn batch(&self) -> Option<(usize, usize)> {

@@ -6,8 +6,14 @@
 //!
 //! A wake-up costs more than a short job. A core therefore submits all jobs of a turn at once and wakes one thread. A thread that
 //! leaves jobs in the queue wakes the next thread, and the cores are woken only once for a run of short jobs.
+//!
+//! A thread that takes a long job first starts another thread in its place. A core never starts a thread, because that
+//! thread would inherit the core's CPU.
+
+mod capacity;
 
 use crate::core::jobs::Lane;
+use capacity::Capacity;
 use rustc_hash::{FxHashMap, FxHashSet};
 use std::collections::VecDeque;
 use std::collections::hash_map::Entry;
@@ -50,6 +56,11 @@ pub(crate) trait Task: Send + Sized + 'static {
         false
     }
 
+    /// Whether the job may take so long that it must not count against the number of threads.
+    fn is_long(&self) -> bool {
+        false
+    }
+
     /// The number of the job's batch queue and the size of the job, if it can be part of a batch.
     fn batch(&self) -> Option<(usize, usize)> {
         None
@@ -60,7 +71,8 @@ pub(crate) trait Task: Send + Sized + 'static {
     }
 }
 
-/// A fixed number of threads. After the pool is dropped, the threads finish the queued jobs and exit.
+/// A fixed number of threads, and one more for each long job. After the pool is dropped, the threads finish the queued
+/// jobs and exit.
 pub(crate) struct Threads<T> {
     queue: Arc<Queue<T>>,
     count: usize,
@@ -69,6 +81,8 @@ pub(crate) struct Threads<T> {
 }
 
 struct Queue<T> {
+    purpose: &'static str,
+    stack_bytes: Option<usize>,
     state: Mutex<State<T>>,
     /// Signalled when a job is queued or the pool is dropped.
     news: Condvar,
@@ -77,11 +91,14 @@ struct Queue<T> {
 }
 
 struct State<T> {
-    /// The lanes whose first job is running, or is in `ready` or in a batch queue.
+    /// The lanes whose first job is running, or is in `ready`, in `deferred` or in a batch queue.
     lanes: FxHashSet<Lane>,
     /// The jobs that follow the first job of their lane. No list is empty.
     waiting: FxHashMap<Lane, VecDeque<T>>,
     ready: VecDeque<Ready<T>>,
+    /// The long jobs that wait for the end of another long job.
+    deferred: VecDeque<Ready<T>>,
+    capacity: Capacity,
     batch_queues: Vec<BatchQueue<T>>,
     /// One waker for each receiver that has a result and has not been woken.
     wakers: Vec<Waker>,
@@ -112,19 +129,13 @@ struct BatchQueue<T> {
 
 impl<T: Task> Threads<T> {
     /// Starts the threads. If no thread can be started, jobs run on the caller's thread, as they do when `count` is 0.
-    pub(crate) fn new(purpose: &str, count: usize, stack_bytes: Option<usize>) -> Threads<T> {
-        let (lanes, waiting, ready, batch_queues, wakers, sleeping, is_waking, is_stopping, ended) = Default::default();
-        let woken_at = Instant::now();
-        let state =
-            State { lanes, waiting, ready, batch_queues, wakers, woken_at, sleeping, is_waking, is_stopping, ended };
-        let queue = Arc::new(Queue { state: Mutex::new(state), news: Condvar::new(), idle: Condvar::new() });
-        let started = (0..count).take_while(|number| {
-            let queue = Arc::clone(&queue);
-            let thread = engine_thread(purpose, *number, stack_bytes);
-            thread.spawn(move || queue.serve()).is_ok()
-        });
-        let started = started.count();
+    pub(crate) fn new(purpose: &'static str, count: usize, stack_bytes: Option<usize>) -> Threads<T> {
+        let state = Mutex::new(State::new(count));
+        let queue = Arc::new(Queue { purpose, stack_bytes, state, news: Condvar::new(), idle: Condvar::new() });
+
+        let started = (0..count).take_while(|number| queue.start_thread(*number)).count();
         if started < count {
+            queue.lock().capacity.remove_threads(count - started);
             tracing::warn!(wanted = count, started, "the operating system could not start all {purpose} threads");
         }
         Threads { queue, count: started, has_failed: count > 0 && started == 0 }
@@ -186,11 +197,21 @@ impl<T> Queue<T> {
 }
 
 impl<T: Task> Queue<T> {
+    /// Returns whether the thread has started.
+    fn start_thread(self: &Arc<Self>, number: usize) -> bool {
+        let queue = Arc::clone(self);
+        engine_thread(self.purpose, number, self.stack_bytes).spawn(move || queue.serve()).is_ok()
+    }
+
     /// The main loop of a worker thread.
-    fn serve(&self) {
+    fn serve(self: &Arc<Self>) {
         let (mut state, mut now) = (self.lock(), Instant::now());
         loop {
             match state.ready.pop_front() {
+                Some(Ready::Job(lane, task)) if task.is_long() => {
+                    state = self.serve_long_job(state, lane, task, now);
+                    now = Instant::now();
+                }
                 Some(Ready::Job(lane, task)) => {
                     state.prefetch();
                     let is_due = state.ready.is_empty()
@@ -220,7 +241,7 @@ impl<T: Task> Queue<T> {
                     self.unlock(state, wakers);
                     state = self.lock();
                 }
-                None if state.ended => return,
+                None if state.ended || state.capacity.has_surplus(now) => return state.capacity.remove_threads(1),
                 None => {
                     state.sleeping += 1;
                     state = self.news.wait(state).unwrap_or_else(PoisonError::into_inner);
@@ -232,6 +253,37 @@ impl<T: Task> Queue<T> {
                 self.idle.notify_all();
             }
         }
+    }
+
+    /// Runs a long job, or defers it if too many are running.
+    fn serve_long_job<'a>(
+        self: &'a Arc<Self>,
+        mut state: MutexGuard<'a, State<T>>,
+        lane: Lane,
+        task: T,
+        now: Instant,
+    ) -> MutexGuard<'a, State<T>> {
+        if !state.capacity.admits_long_job() {
+            state.deferred.push_back(Ready::Job(lane, task));
+            return state;
+        }
+
+        let added = state.capacity.start_long_job(now);
+        let wakers = state.take_wakers(now);
+        self.unlock(state, wakers);
+        if added.is_some_and(|number| !self.start_thread(number)) {
+            self.lock().capacity.remove_threads(1);
+        }
+
+        task.run().into_iter().for_each(Waker::wake);
+
+        let mut state = self.lock();
+        state.capacity.end_long_job();
+        if let Some(next) = state.deferred.pop_front() {
+            state.ready.push_front(next);
+        }
+        state.advance(lane);
+        state
     }
 
     /// Releases the lock. Then wakes the receivers of results, and one thread if work is ready.
@@ -247,6 +299,25 @@ impl<T: Task> Queue<T> {
 }
 
 impl<T: Task> State<T> {
+    fn new(threads: usize) -> State<T> {
+        let now = Instant::now();
+
+        State {
+            lanes: FxHashSet::default(),
+            waiting: FxHashMap::default(),
+            ready: VecDeque::new(),
+            deferred: VecDeque::new(),
+            capacity: Capacity::new(threads, now),
+            batch_queues: Vec::new(),
+            wakers: Vec::new(),
+            woken_at: now,
+            sleeping: 0,
+            is_waking: false,
+            is_stopping: false,
+            ended: false,
+        }
+    }
+
     /// Schedules the next job of a lane whose job has finished, or removes the lane.
     fn advance(&mut self, lane: Lane) {
         let Entry::Occupied(mut waiting) = self.waiting.entry(lane) else {
@@ -297,7 +368,7 @@ impl<T: Task> State<T> {
     /// Removes the jobs that have not started. Only the lanes of running jobs remain.
     fn take_queued(&mut self) -> Vec<T> {
         let mut first: Vec<_> = self.batch_queues.iter_mut().flat_map(|queue| queue.jobs.drain(..)).collect();
-        for ready in self.ready.drain(..) {
+        for ready in self.ready.drain(..).chain(self.deferred.drain(..)) {
             match ready {
                 Ready::Job(lane, task) => first.push((lane, task)),
                 Ready::Batch(number) => self.batch_queues[number].has_batch = false,
@@ -467,6 +538,40 @@ mod tests {
         }
         release.send(()).expect("it waits");
         assert_eq!(hear.recv(), Ok((1, 0)));
+    }
+
+    /// Reports that it has started. A long job then blocks until its channel is closed.
+    struct MaybeLong(flume::Sender<bool>, Option<flume::Receiver<()>>);
+
+    impl Task for MaybeLong {
+        fn is_long(&self) -> bool {
+            self.1.is_some()
+        }
+
+        fn run(self) -> Option<Waker> {
+            let _ = self.0.send(self.is_long());
+            self.1.into_iter().for_each(|blocks| _ = blocks.recv());
+            None
+        }
+    }
+
+    #[test]
+    fn a_bounded_number_of_long_jobs_run_without_blocking_other_jobs() {
+        let threads = Threads::new("apply", 1, None);
+        let (report, started) = flume::unbounded();
+        let (release, blocks) = flume::unbounded();
+        let next_is_long = || started.recv_timeout(Duration::from_secs(30)).unwrap();
+
+        for lane in 1..=capacity::LONG_JOBS_MAX as u64 + 2 {
+            threads.run(Lane::of(GroupId(lane)), MaybeLong(report.clone(), Some(blocks.clone())));
+        }
+        assert!((0..capacity::LONG_JOBS_MAX).all(|_| next_is_long()));
+
+        threads.run(Lane::of(GroupId(0)), MaybeLong(report, None));
+        assert!(!next_is_long());
+
+        drop(release);
+        assert!((0..2).all(|_| next_is_long()));
     }
 
     #[test]

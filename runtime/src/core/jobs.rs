@@ -5,7 +5,7 @@ use super::ids::{CoreId, Row};
 use super::machine::checksum::Progress;
 use super::machine::claim::Claim;
 use super::machine::engine::{EngineCell, EngineWork};
-use super::machine::store::apply_together;
+use super::machine::store::{apply_together, runs_alone};
 use super::machine::{MachineFailed, OpenedMachine, contain};
 use crate::store::{ConcurrentReads, Gauge, SharedStore};
 use bytes::Bytes;
@@ -30,6 +30,9 @@ const SPARE_ENTRIES_MAX: usize = 64;
 pub struct Lane(GroupId);
 
 impl Lane {
+    /// The lane of a store's background syncs. If a group has this id, its jobs only wait longer.
+    const SYNCS: Lane = Lane(GroupId(u64::MAX));
+
     /// The lane of a group's engine.
     pub(crate) const fn of(group: GroupId) -> Lane {
         Lane(group)
@@ -48,6 +51,8 @@ enum Work {
     /// A read that runs concurrently with the other jobs of its group.
     Read(Box<dyn FnOnce() -> Done + Send>),
     Engine(Box<EngineWork>),
+    /// Work for a store that must not be part of a batch.
+    Alone(Box<EngineWork>),
     /// Entries for a store, which may apply them together with the entries of other groups.
     Store {
         /// The size of the entries. The core computes it while the entries are in its cache.
@@ -78,6 +83,14 @@ impl Job {
                 work.finish();
                 Done(Finished::Work(work))
             }
+            Work::Alone(mut work) => {
+                if work.entries.is_empty() {
+                    work.finish();
+                } else {
+                    apply_together(std::slice::from_mut(&mut work));
+                }
+                Done(Finished::Work(work))
+            }
             Work::Store { .. } => Job::run_batch(vec![self]).pop().expect("each job has a result"),
         }
     }
@@ -87,13 +100,18 @@ impl Job {
     pub fn batch_bytes(&self) -> Option<usize> {
         match &self.work {
             Work::Store { bytes, .. } => Some(*bytes as usize),
-            Work::Call(_) | Work::Read(_) | Work::Engine(_) => None,
+            Work::Call(_) | Work::Read(_) | Work::Engine(_) | Work::Alone(_) => None,
         }
     }
 
     /// Whether the job only passes entries to an engine.
     pub(crate) fn only_applies(&self) -> bool {
         matches!(&self.work, Work::Engine(work) if work.other.is_none())
+    }
+
+    /// Whether the job may take time in proportion to its group's data, or may wait for an fsync.
+    pub(crate) const fn is_long(&self) -> bool {
+        matches!(self.work, Work::Call(_) | Work::Alone(_))
     }
 
     /// Prefetches the memory that is `depth` pointers away from the work of an engine's job.
@@ -120,7 +138,9 @@ impl Job {
     pub fn run_batch(jobs: Vec<Job>) -> Vec<Done> {
         let work_of = |job: Job| match job.work {
             Work::Store { work, .. } => work,
-            Work::Call(_) | Work::Read(_) | Work::Engine(_) => panic!("the job cannot be part of a batch"),
+            Work::Call(_) | Work::Read(_) | Work::Engine(_) | Work::Alone(_) => {
+                panic!("the job cannot be part of a batch")
+            }
         };
         let mut works: Vec<_> = jobs.into_iter().map(work_of).collect();
         apply_together(&mut works);
@@ -255,11 +275,28 @@ impl Jobs {
     #[inline]
     pub(super) fn feed(&self, work: Box<EngineWork>) {
         let lane = Lane::of(work.group);
+        if work.store.as_ref().is_some_and(|store| runs_alone(store, &work)) {
+            return self.push(lane, Work::Alone(work));
+        }
         if work.store.is_none() || work.entries.is_empty() {
             return self.push(lane, Work::Engine(work));
         }
         let bytes = work.entries.iter().map(Entry::cost).sum::<usize>().try_into().unwrap_or(u32::MAX);
         self.push(lane, Work::Store { bytes, work });
+    }
+
+    /// Syncs the store for a group without holding the group's lane. Returns false if the store does not support that.
+    #[cold]
+    pub(super) fn sync_in_background(&self, group: GroupId) -> bool {
+        let Some(store) = self.store().filter(|store| store.syncs_in_background()) else { return false };
+
+        if store.request_sync(group) {
+            self.give(Lane::SYNCS, move || {
+                store.sync_requested();
+                Outcome::Woken
+            });
+        }
+        true
     }
 
     /// Submits a [concurrent read](ConcurrentReads) to the store.

@@ -3,12 +3,15 @@
 #[doc(hidden)]
 pub mod direct;
 mod gauge;
+mod isolation;
 mod journal;
 mod shared;
 mod snapshot;
 
 #[doc(hidden)]
 pub use gauge::Gauge;
+#[doc(hidden)]
+pub use isolation::Isolation;
 pub use journal::{JournaledStore, StoreJournal};
 pub(crate) use shared::{SharedStore, StoreEngines};
 pub(crate) use snapshot::Declined;
@@ -141,6 +144,18 @@ pub trait Store: Send + Sync + 'static {
     /// The queries that run concurrently with all other calls. This is not part of the supported API.
     #[doc(hidden)]
     fn concurrent_reads(&self) -> Option<ConcurrentReads> {
+        None
+    }
+
+    /// The jobs that stay out of the batches. This is not part of the supported API.
+    #[doc(hidden)]
+    fn isolation(&self) -> Option<Isolation> {
+        None
+    }
+
+    /// The position up to which the resident group has been written. This is not part of the supported API.
+    #[doc(hidden)]
+    fn resident_position(&self) -> Option<LogPosition> {
         None
     }
 }

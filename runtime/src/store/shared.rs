@@ -1,16 +1,16 @@
 //! Runs a [`Store`] as the engines of a node, and tracks which positions have been fsynced.
 
 use super::snapshot::{OfferedSink, WithHeader};
-use super::{ConcurrentReads, Gauge, GroupBatch, Store};
+use super::{ConcurrentReads, Gauge, GroupBatch, Isolation, Store};
 use crate::consistency::Checksum;
 use crate::core::machine::contain;
 use crate::engine::{Engine, EngineFactory, EngineSink};
 use crate::group::{Commands, Responses, SnapshotSource};
 use bytes::Bytes;
 use raftyard_raft::{Base, Configuration, EntryKind, GroupId, LogIndex, LogPosition, NodeId, Term};
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 use std::io;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Maximum number of apply threads that compactions may occupy: one that syncs, and one that waits for the next sync.
@@ -23,12 +23,16 @@ pub(crate) struct SharedStore {
     pub(crate) gauge: Option<Arc<Gauge>>,
     pub(crate) store: Arc<dyn Store>,
     pub(crate) concurrent_reads: Option<ConcurrentReads>,
+    pub(crate) isolation: Option<Isolation>,
     /// Held during a call of `Store::apply`, unless the store accepts concurrent batches.
     applying: Option<Mutex<()>>,
     /// Changes after the durable positions have advanced.
     durable_version: AtomicU32,
     /// Held during a call of `Store::sync`. Contains the error of the sync that failed.
     syncing: Mutex<Option<String>>,
+    /// The groups for which a background sync is queued.
+    requested: Mutex<FxHashSet<GroupId>>,
+    has_failed_in_background: AtomicBool,
     progress: Mutex<Progress>,
     /// The placeholder for members that the store does not report.
     no_members: Arc<Configuration>,
@@ -77,10 +81,13 @@ impl SharedStore {
         SharedStore {
             gauge: store.gauge(),
             concurrent_reads: store.concurrent_reads(),
+            isolation: store.isolation(),
             applying: (!store.accepts_concurrent_batches()).then(Mutex::default),
             store,
             durable_version: AtomicU32::new(0),
             syncing: Mutex::default(),
+            requested: Mutex::default(),
+            has_failed_in_background: AtomicBool::new(false),
             progress: Mutex::default(),
             no_members,
         }
@@ -88,6 +95,11 @@ impl SharedStore {
 
     pub(crate) const fn accepts_concurrent_batches(&self) -> bool {
         self.applying.is_none()
+    }
+
+    #[inline]
+    pub(crate) fn resident(&self) -> Option<GroupId> {
+        self.isolation.as_ref()?.resident
     }
 
     /// Returns a number that changes after any group's durable position has advanced.
@@ -99,7 +111,11 @@ impl SharedStore {
     /// Applies the entries of several groups. A membership change ends a group's part of a batch, so the entries after it go into
     /// another batch.
     pub(crate) fn apply(&self, remaining: &mut [GroupBatch<'_>]) {
-        let _applying = self.applying.as_ref().map(lock);
+        let is_resident = matches!(remaining, [only] if self.resident() == Some(only.group));
+        let _applying = self.applying.as_ref().filter(|_| !is_resident).map(lock);
+        let apply =
+            |batch: &mut [GroupBatch<'_>]| if is_resident { self.store.apply(batch) } else { self.apply_batch(batch) };
+
         while remaining.iter().any(|rest| !rest.entries.is_empty()) {
             let mut batch = Vec::with_capacity(remaining.len());
             for rest in &mut *remaining {
@@ -113,7 +129,7 @@ impl SharedStore {
                 }
             }
             if !batch.is_empty()
-                && let Err(failed) = contain(|| self.apply_batch(&mut batch))
+                && let Err(failed) = contain(|| apply(&mut batch))
             {
                 batch.iter_mut().for_each(|part| part.fail(io::Error::other(failed.reason.clone())));
             }
@@ -149,16 +165,54 @@ impl SharedStore {
         }
         progress.compactions += 1;
         drop(progress);
-        let failure = lock(&self.syncing);
-        let is_needed = failure.is_some() || lock(&self.progress).unsynced().contains_key(&group);
-        let result = if is_needed { self.sync_with(failure) } else { Ok(()) };
+        let result = self.sync_if_needed([group]);
         lock(&self.progress).compactions -= 1;
         result
     }
 
+    /// Whether automatic compactions sync outside of their lanes. Only a sync in a lane can report a failure.
+    pub(crate) fn syncs_in_background(&self) -> bool {
+        self.isolation.is_some() && !self.has_failed_in_background.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the caller must submit a job for [`sync_requested`](SharedStore::sync_requested).
+    pub(crate) fn request_sync(&self, group: GroupId) -> bool {
+        let mut requested = lock(&self.requested);
+        requested.insert(group) && requested.len() == 1
+    }
+
+    pub(crate) fn sync_requested(&self) {
+        let groups = std::mem::take(&mut *lock(&self.requested));
+        if contain(|| self.sync_if_needed(groups)).is_err() {
+            self.has_failed_in_background.store(true, Ordering::Relaxed);
+        }
+    }
+
+    fn sync_if_needed(&self, groups: impl IntoIterator<Item = GroupId>) -> io::Result<()> {
+        let failure = self.begin_sync();
+        let is_unsynced = |group| lock(&self.progress).unsynced().contains_key(&group);
+        let is_needed = failure.is_some() || groups.into_iter().any(is_unsynced);
+
+        if is_needed { self.sync_with(failure) } else { Ok(()) }
+    }
+
     /// Makes everything durable that the store has written so far.
     pub(super) fn sync(&self) -> io::Result<()> {
-        self.sync_with(lock(&self.syncing))
+        self.sync_with(self.begin_sync())
+    }
+
+    /// Waits for the sync in progress, and notes how far the store has written its resident group.
+    fn begin_sync(&self) -> MutexGuard<'_, Option<String>> {
+        let failure = lock(&self.syncing);
+
+        if let Some((group, position)) = self.resident().zip(self.store.resident_position()) {
+            let mut progress = lock(&self.progress);
+            if progress.durable.get(&group) != Some(&position) {
+                progress.unsynced().insert(group, position);
+                progress.is_clean = false;
+            }
+        }
+        failure
     }
 
     fn sync_with(&self, mut failure: MutexGuard<'_, Option<String>>) -> io::Result<()> {

@@ -72,7 +72,10 @@ fn ask_engine(cx: &Context, replicas: &mut ReplicaTable, row: Row) -> bool {
     let Some(engine) = replicas[row].engine() else { return false };
     let is_unsynced = engine.durable.as_ref().is_some_and(|durable| durable.position.index < engine.applied);
     let asks = is_unsynced && (engine.is_idle() || cx.jobs.has_store());
-    if asks {
+    if asks && cx.jobs.sync_in_background(replicas[row].raft.group()) {
+        // This reports the result of the previous sync, in case the group has had no job since.
+        replicas[row].ask_engine();
+    } else if asks {
         replicas[row].ask_engine_to_sync();
     }
     asks

@@ -1,0 +1,74 @@
+//! Decides when a pool starts and stops the threads that stand in for those with long jobs.
+
+use std::time::{Duration, Instant};
+
+/// Maximum number of long jobs that run at once. Further long jobs wait without occupying a thread.
+pub(super) const LONG_JOBS_MAX: usize = 64;
+/// No thread exits for this long after the pool has grown.
+const SURPLUS_KEPT_FOR: Duration = Duration::from_secs(5);
+
+pub(super) struct Capacity {
+    /// The number of threads that should be free of long jobs.
+    wanted: usize,
+    threads: usize,
+    long_jobs: usize,
+    grown_at: Instant,
+}
+
+impl Capacity {
+    pub(super) const fn new(threads: usize, now: Instant) -> Capacity {
+        Capacity { wanted: threads, threads, long_jobs: 0, grown_at: now }
+    }
+
+    pub(super) const fn admits_long_job(&self) -> bool {
+        self.long_jobs < LONG_JOBS_MAX
+    }
+
+    /// Returns the number of the thread that the caller must start, if the pool needs another thread.
+    pub(super) const fn start_long_job(&mut self, now: Instant) -> Option<usize> {
+        self.long_jobs += 1;
+        if self.threads >= self.wanted + self.long_jobs {
+            return None;
+        }
+
+        self.grown_at = now;
+        self.threads += 1;
+        Some(self.threads - 1)
+    }
+
+    pub(super) const fn end_long_job(&mut self) {
+        self.long_jobs -= 1;
+    }
+
+    /// Whether an idle thread should exit.
+    pub(super) fn has_surplus(&self, now: Instant) -> bool {
+        self.threads > self.wanted + self.long_jobs && now.duration_since(self.grown_at) >= SURPLUS_KEPT_FOR
+    }
+
+    /// Notes that threads have exited, or could not be started.
+    pub(super) const fn remove_threads(&mut self, count: usize) {
+        self.threads -= count;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_added_thread_is_reused_and_exits_later() {
+        let start = Instant::now();
+        let later = start + SURPLUS_KEPT_FOR;
+        let mut capacity = Capacity::new(4, start);
+
+        for added in [Some(4), None] {
+            assert_eq!(capacity.start_long_job(start), added);
+            assert!(!capacity.has_surplus(later));
+            capacity.end_long_job();
+        }
+
+        assert!(!capacity.has_surplus(start) && capacity.has_surplus(later));
+        capacity.remove_threads(1);
+        assert!(!capacity.has_surplus(later));
+    }
+}
