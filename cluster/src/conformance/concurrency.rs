@@ -3,11 +3,14 @@
 use super::outcome::{Checked, quote, require};
 use super::ranges::{describe_difference, scan};
 use super::replica::Replica;
+use super::transfer::Transfer;
 use super::workload::{Part, Shard};
+use crate::lock::lock;
 use crate::range::Direction;
 use bytes::Bytes;
 use raftyard_node::service::block_until;
 use std::panic::resume_unwind;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use std::{slice, thread};
@@ -79,6 +82,49 @@ pub(super) fn write_concurrently(
     Ok(())
 }
 
+/// Finishes each transfer, clears each shard of `cleared`, and syncs, all on separate threads. With `pause_max`, that
+/// happens while the batch of `written` is open. Otherwise, the batch races with those calls.
+pub(super) fn replace_concurrently(
+    replica: &mut Replica<'_>,
+    transfers: Vec<Transfer>,
+    cleared: &[&Shard],
+    written: &[Part<'_>],
+    pause_max: Option<Duration>,
+) -> Checked {
+    let change = |shard: &Shard, offset| (shard.number..shard.number + 1, vec![offset]);
+    let mut writes: Vec<_> = transfers.iter().map(|own| (own.shards.clone(), own.offsets.clone())).collect();
+    writes.extend(cleared.iter().map(|shard| change(shard, 0)));
+    writes.extend(written.iter().map(|part| change(part.shard, part.offsets.end)));
+
+    let mut tasks: Vec<Box<Task<'_>>> = vec![Box::new(|| Ok(replica.instance.sync()?))];
+    for shard in cleared {
+        tasks.push(Box::new(|| replica.instance.remove(slice::from_ref(*shard))));
+    }
+    for transfer in transfers {
+        tasks.push(installation(replica, transfer));
+    }
+
+    match pause_max {
+        Some(pause_max) => overlap(pause_max, &mut |pause| replica.write(written, pause), &|| race_all(&tasks)),
+        None => race(&|| race_all(&tasks), &mut |_| replica.write(written, &mut || {})),
+    }?;
+    drop(tasks);
+
+    replica.record_sync();
+    replica.record_overlapping(&writes);
+    Ok(())
+}
+
+fn installation<'a>(replica: &'a Replica<'_>, transfer: Transfer) -> Box<Task<'a>> {
+    let transfer = Mutex::new(Some(transfer));
+
+    Box::new(move || {
+        let transfer = lock(&transfer).take().expect("a task runs once");
+        let replaced = transfer.shards.clone();
+        transfer.finish(replica, replaced).map(drop)
+    })
+}
+
 /// Writes a batch while another thread syncs and reads the other shards. A third thread queries the written shard, if
 /// `reads_written` allows that.
 pub(super) fn write_under_load(replica: &mut Replica<'_>, part: &Part<'_>, reads_written: bool) -> Checked {
@@ -147,6 +193,10 @@ fn race(other: &Task<'_>, own: &mut Racing<'_>) -> Checked {
         let (handle, running) = start(scope, other);
         own(&|| !running.is_disconnected()).and(join(handle))
     })
+}
+
+fn race_all(tasks: &[Box<Task<'_>>]) -> Checked {
+    tasks.split_first().map_or(Ok(()), |(first, others)| race(first, &mut |_| race_all(others)))
 }
 
 /// Returns when a new thread is about to run `task`. The channel disconnects when the task has returned.

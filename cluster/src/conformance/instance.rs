@@ -67,7 +67,7 @@ pub(super) trait Instance: Send + Sync {
     fn accepts_concurrent_batches(&self) -> bool;
 }
 
-pub(super) trait Sink {
+pub(super) trait Sink: Send {
     /// Returns the argument for the source's `on_accepted`, if this kind of storage receives that call.
     fn reply(&self) -> Option<Bytes>;
 

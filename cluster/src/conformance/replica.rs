@@ -117,6 +117,20 @@ impl<'a> Replica<'a> {
         if self.workload.kind == Kind::Store { self.sync() } else { Ok(()) }
     }
 
+    /// Records writes that have overlapped, each as its shards and their new offsets. A crash may keep any of them.
+    pub(super) fn record_overlapping(&mut self, writes: &[(Range<usize>, Vec<usize>)]) {
+        let before = self.offsets.clone();
+
+        // The last combination has all writes.
+        for kept in 0..1_usize << writes.len() {
+            self.offsets.clone_from(&before);
+            for (_, (shards, offsets)) in writes.iter().enumerate().filter(|(bit, _)| kept & 1 << bit != 0) {
+                self.offsets[shards.clone()].copy_from_slice(offsets);
+            }
+            self.history.push(&self.offsets, &self.offsets);
+        }
+    }
+
     pub(super) fn sync(&mut self) -> Checked {
         self.instance.sync()?;
         self.record_sync();

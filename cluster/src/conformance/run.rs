@@ -8,10 +8,11 @@ use super::steps::{Action, Step};
 use super::transfer::Transfer;
 use super::workload::{Call, Part, Shard, Workload, range_of};
 use super::{Fixture, concurrency, partitions, ranges};
+use crate::store::PartitionStore;
 use crate::store_error::StoreErrorKind;
-use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
+use std::{fs, slice};
 
 const NAMES: [&str; 2] = ["A", "B"];
 /// With the default timeout, a call pauses for up to 30 ms so that another call can overlap with it.
@@ -88,6 +89,7 @@ impl<'a> Run<'a> {
             Write => self.write(step),
             DropBatch | DropClear => self.drop_batch(step),
             ReadDuringBatch | WriteDuringScan | WriteConcurrently | WriteUnderLoad => self.overlap_calls(step),
+            ReplaceConcurrently => self.replace_concurrently(step),
             Remove | RemoveInParts => self.remove(step),
             Fsync => self.sync(step),
             Reopen | ReopenEngines | LosePower => self.restart(step),
@@ -187,6 +189,32 @@ impl<'a> Run<'a> {
             }
             _ => return Ok(()),
         }
+        self.check(step)
+    }
+
+    fn replace_concurrently(&mut self, step: &Step) -> Checked {
+        if !self.replica(step).partition_store().is_some_and(PartitionStore::accepts_concurrent_batches) {
+            return Ok(());
+        }
+
+        let mut transfers: Vec<_> = self.transfers.extract_if(.., |own| own.receiver == step.instance).collect();
+        let is_free = |shard: &&Shard| !transfers.iter().any(|transfer| transfer.shards.contains(&shard.number));
+        let mut cleared: Vec<_> = self.shards(step).iter().filter(is_free).collect();
+        let written = self.replica(step).next_parts(cleared.pop().map_or(&[], slice::from_ref), step.count);
+
+        let installed = transfers.iter().map(|own| self.workload.describe(&self.workload.shards[own.shards.clone()]));
+        let mut calls: Vec<_> = installed.map(|name| format!("install the snapshot of {name}")).collect();
+        calls.extend(cleared.iter().map(|shard| format!("clear {}", self.workload.name(shard))));
+        calls.extend(written.chunks(1).map(|part| format!("write {}", self.describe(part))));
+        self.announce(step, Rule::ConcurrentBatches, &format!("{}, and sync, all at once", calls.join(", ")));
+
+        for transfer in &mut transfers {
+            transfer.accept(self.replica(step))?;
+            transfer.send(usize::MAX)?;
+        }
+
+        let pause_max = (step.count % 2 == 1).then(|| self.context.fixture.timeout / PAUSES_PER_TIMEOUT);
+        concurrency::replace_concurrently(self.replica_mut(step), transfers, &cleared, &written, pause_max)?;
         self.check(step)
     }
 
@@ -319,7 +347,8 @@ impl<'a> Run<'a> {
         if transfer.accept(self.replica(step))? {
             self.context.cover(Feature::Snapshots);
             transfer.send(usize::MAX)?;
-            transfer.finish(self.replica_mut(step), replaced)?;
+            let offsets = transfer.finish(self.replica(step), replaced.clone())?;
+            self.replica_mut(step).record_replacement(replaced, &offsets)?;
         }
         self.check(step)
     }

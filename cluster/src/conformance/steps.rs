@@ -20,6 +20,8 @@ pub(super) enum Action {
     WriteDuringScan,
     WriteConcurrently,
     WriteUnderLoad,
+    /// Installs all incoming snapshots, writes to one other shard, and clears the remaining shards, all at once.
+    ReplaceConcurrently,
     Remove,
     RemoveInParts,
     Fsync,
@@ -113,7 +115,7 @@ fn random_step(shards: usize, random: &mut Random) -> Step {
         &[Install],
         &[ReceiveChunk, ReceiveAll, DropSink, DropBatch, DropClear],
         &[Remove, Remove, RemoveInParts, Reopen, ReopenEngines, LosePower, LosePower],
-        &[ReadDuringBatch, WriteDuringScan, WriteConcurrently, WriteUnderLoad],
+        &[ReadDuringBatch, WriteDuringScan, WriteConcurrently, WriteUnderLoad, ReplaceConcurrently],
     ];
 
     let actions = CHOICES[random.below(CHOICES.len())];
@@ -253,6 +255,13 @@ const CONCURRENCY: Script = &[
     (A, WriteUnderLoad, 3..4, 8),
     (A, Fsync, ALL, 1),
     (A, LosePower, ALL, 1),
+    // Two installations overlap with a deletion and a batch. Then several deletions overlap.
+    (B, Write, ALL, 3),
+    (A, Capture, 0..1, 1),
+    (A, Capture, 2..3, 1),
+    (B, ReplaceConcurrently, ALL, 1),
+    (B, LosePower, ALL, 1),
+    (A, ReplaceConcurrently, ALL, 2),
 ];
 
 const MALFORMED: Script = &[(A, Write, ALL, 8), (A, Write, ALL, 16), (A, Capture, ALL, 1), (B, Install, ALL, 1)];
@@ -266,6 +275,9 @@ const LARGE: Script = &[
     (B, Install, ALL, 1),
     (A, Capture, 0..1, 1),
     (B, Install, ALL, 1),
+    (A, Capture, 0..1, 1),
+    (A, Capture, 1..2, 1),
+    (B, ReplaceConcurrently, ALL, 1),
     (A, Remove, ALL, 1),
     (B, LosePower, ALL, 1),
 ];

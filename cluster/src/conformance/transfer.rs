@@ -97,8 +97,9 @@ impl Transfer {
         written.map_err(blame(Rule::Installation, "writing the snapshot with different chunk boundaries"))
     }
 
-    /// Installs the snapshot, which has been sent completely. The other shards of `replaced` become empty.
-    pub(super) fn finish(self, receiver: &mut Replica<'_>, replaced: Range<usize>) -> Checked {
+    /// Installs the snapshot, which has been sent completely. The other shards of `replaced` become empty. Returns the
+    /// new offsets of `replaced`.
+    pub(super) fn finish(self, receiver: &Replica<'_>, replaced: Range<usize>) -> Checked<Vec<usize>> {
         let shards = &receiver.workload.shards;
         let checksum = compute(self.checksum).map_err(blame(Rule::PointInTime, "checksum"))?;
         require!(
@@ -111,7 +112,7 @@ impl Transfer {
         offsets[self.shards].copy_from_slice(&self.offsets);
         let offsets = &offsets[replaced.clone()];
 
-        self.sink.expect("the transfer was accepted").finish(&shards[replaced.clone()], offsets)?;
-        receiver.record_replacement(replaced, offsets)
+        self.sink.expect("the transfer was accepted").finish(&shards[replaced], offsets)?;
+        Ok(offsets.to_vec())
     }
 }

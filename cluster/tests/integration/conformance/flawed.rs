@@ -60,6 +60,7 @@ pub(super) enum Flaw {
     UnitLacksSeparator,
     NestsUnits,
     CommitsStaleCopy,
+    InstallDiscardsOpenBatches,
     // The remaining flaws are those of groups.
     GuessesTerm,
     SkipsWritesOnFollowers,
@@ -90,6 +91,7 @@ impl Disks {
             dirty: Arc::default(),
             buffer: Arc::default(),
             gate: Arc::default(),
+            installations: Arc::default(),
         };
         if flaw == OpensWithOldPosition {
             store.write(|state| state.records.clear());
@@ -118,6 +120,7 @@ pub(super) struct FlawedStore {
     dirty: Arc<Mutex<Pairs>>,
     buffer: Arc<Mutex<Vec<u8>>>,
     gate: Arc<Mutex<()>>,
+    installations: Arc<AtomicU64>,
 }
 
 impl FlawedStore {
@@ -180,7 +183,13 @@ impl PartitionStore for FlawedStore {
     }
 
     fn begin(&self) -> io::Result<Box<dyn WriteBatch + '_>> {
-        Ok(Box::new(Batch { store: self, _gate: self.enter(), original: self.state(), changes: Pairs::new() }))
+        Ok(Box::new(Batch {
+            store: self,
+            _gate: self.enter(),
+            original: self.state(),
+            installations: self.installations.load(Ordering::SeqCst),
+            changes: Pairs::new(),
+        }))
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -275,6 +284,7 @@ struct Batch<'a> {
     store: &'a FlawedStore,
     _gate: Option<MutexGuard<'a, ()>>,
     original: Arc<State>,
+    installations: u64,
     changes: Pairs,
 }
 
@@ -326,9 +336,11 @@ impl WriteBatch for Batch<'_> {
 
     fn commit(self: Box<Self>, records: &[RecordChange]) -> io::Result<()> {
         let mut records = records.to_vec();
+        let has_met_installation = self.installations != self.store.installations.load(Ordering::SeqCst);
 
         match self.store.flaw {
             SkipsEmptyBatches if self.changes.is_empty() => return Ok(()),
+            InstallDiscardsOpenBatches if has_met_installation => return Ok(()),
             KeepsDeletedRecords => records.retain(|record| record.value.is_some()),
             WritesRecordsSeparately => self.store.write(|state| state.update(&self.changes, &[])),
             _ => {}
@@ -387,6 +399,7 @@ impl PartitionSink for Sink {
             state.update(&decode(&self.buffer.lock().unwrap()), records);
         };
 
+        self.store.installations.fetch_add(1, Ordering::SeqCst);
         if self.store.flaw == InstallOvertakesWrites {
             self.store.disk.lock().unwrap().iter_mut().map(Arc::make_mut).for_each(install);
         } else {

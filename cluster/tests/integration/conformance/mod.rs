@@ -211,7 +211,7 @@ fn inconsistent_units_are_rejected() {
 
 #[test]
 fn batches_that_overwrite_each_other_are_rejected() {
-    rejects(PARTITIONS, Rule::ConcurrentBatches, &[CommitsStaleCopy]);
+    rejects(PARTITIONS, Rule::ConcurrentBatches, &[CommitsStaleCopy, InstallDiscardsOpenBatches]);
 }
 
 #[test]
