@@ -125,6 +125,7 @@ public:
 
     std::vector<Table> corrupt_tables(const Bounds &bounds) const { return corrupt_->within(*db_, bounds); }
     uint64_t purges() const { return purger_.count(); }
+    std::unique_lock<std::mutex> exclude_purges() const { return purger_.exclude(); }
 
     // Estimates the size in the tables, without reading any pairs.
     uint64_t table_bytes(rocksdb::Slice start, rocksdb::Slice end) const {

@@ -127,6 +127,8 @@ private:
     }
 
     void ingest(const std::vector<rocksdb::IngestExternalFileArg> &ingestions) const {
+        auto lock = database_.exclude_purges();
+
         // Unless a snapshot exists, a table that overlaps nothing gets the sequence number 0. Its pairs would then
         // appear in the middle of a query that starts during the ingestion.
         rocksdb::ManagedSnapshot snapshot(database_.get());

@@ -11,7 +11,7 @@
 
 namespace raftyard::rocks::detail {
 
-// The maximum input of one rewrite, for which the node's writes may wait.
+// The maximum input of one rewrite, for which the node's compactions and ingestions wait.
 inline constexpr uint64_t REWRITTEN_BYTES_MAX = 512 << 20;
 
 // Returns the first key from `key` on that is in none of the ranges.
@@ -74,6 +74,10 @@ public:
 
     // A purge ignores RocksDB's snapshots. A snapshot is valid only if this number has not changed since its creation.
     uint64_t count() const { return count_; }
+
+    // An ingestion must hold this lock. A new neighbour could otherwise join the rewrite of a table, and lose its pairs
+    // in a range that was cleared earlier.
+    std::unique_lock<std::mutex> exclude() { return std::unique_lock(mutex_); }
 
 private:
     class NoCompactions {
