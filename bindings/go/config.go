@@ -36,7 +36,7 @@ type Config struct {
 	GroupOptions map[uint64]Options
 	// TLS, if set, enables TLS 1.3 between the nodes.
 	TLS *TLS
-	// ConcurrentBatches lets a [Store] or a [PartitionStore] write several batches at once, one for each core.
+	// ConcurrentBatches lets a [Store] or a [PartitionStore] write several batches and snapshots at once.
 	ConcurrentBatches bool
 	// SerialReads makes a partition's queries wait for its writes, for a [PartitionStore] that has no consistent view.
 	SerialReads bool

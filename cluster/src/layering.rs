@@ -29,7 +29,7 @@ const LAYERS: &[&[&str]] = &[
 const CONTROLLER_LAYERS: &[&[&str]] = &[
     // Values, and small records that several parts share.
     &["conflicts", "faults", "messages", "verification", "warnings", "work"],
-    &["merging", "presync", "view"],
+    &["merging", "presync", "view", "write_behind"],
     // The access to the catalog, and the parts that need little else.
     &["client"],
     &["compat", "throttle"],

@@ -53,7 +53,8 @@ impl Service for PartitionService {
         let local = Arc::clone(self.router.local());
         drop(self);
         // A restart would replay the unsynced writes from the log, but a recovery reads only the store.
-        if let Err(error) = local.catch_panic(Local::sync_with_marks) {
+        let stored = local.catch_panic(Local::store_catalog);
+        if let Err(error) = local.catch_panic(Local::sync_with_marks).and(stored) {
             tracing::warn!(%error, "cannot sync the store, so it may lack the latest writes until the node restarts");
         }
     }

@@ -48,8 +48,10 @@ pub trait PartitionStore: Send + Sync + 'static {
 
     /// Returns whether several batches may be open at once. Each core of the node then writes its own batches. Concurrent batches have
     /// different partitions and different records. Only batches that overlap in time may be lost in either order in a crash, so a
-    /// journal per core is not enough. Every few hundred batches, one batch runs alone.
-    /// The default returns false.
+    /// journal per core is not enough.
+    ///
+    /// [`PartitionSink::finish`] and a batch that clears a range count as batches too, and then delay only their own
+    /// partition. There can thus be more writes in flight than cores. The default returns false.
     fn accepts_concurrent_batches(&self) -> bool {
         false
     }

@@ -211,7 +211,7 @@
 // The leader of `group` is probably on the node `leader`, or is unknown if that is 0.
 #define RAFTYARD_PARTITION_LEADER_CHANGED 5
 
-// A flag of both kinds of store: several batches with different groups may be written at once, one for each core.
+// A flag of both kinds of store: several batches and snapshots with different groups may be written at once.
 #define RAFTYARD_CONCURRENT_BATCHES 1
 
 // Cancels the requests that were sent with it in their `raftyard_limits`. It can serve any number of requests and

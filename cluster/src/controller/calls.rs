@@ -17,7 +17,9 @@ use raftyard_node::calls::Call;
 use std::sync::Arc;
 
 /// Maximum number of calls that are served concurrently.
-const CALLS_MAX: usize = 256;
+const CALLS_MAX: usize = 512;
+/// Maximum number of those calls that may wait for the store. Further ones are dropped, so that polls and pings pass.
+const STORE_CALLS_MAX: usize = 192;
 /// The same for the requests and calls that this node passes on. Their own limit keeps them from delaying its polls.
 const RELAYS_MAX: usize = 4096;
 
@@ -25,6 +27,8 @@ pub(super) struct CallServer {
     router: Arc<Router>,
     auditor: Arc<Auditor>,
     cluster: Option<ClusterCalls>,
+    /// Each call that may wait for the store holds a clone.
+    store_calls: Arc<()>,
 }
 
 /// Serves the calls that need a catalog.
@@ -37,7 +41,7 @@ pub(super) struct ClusterCalls {
 
 impl CallServer {
     pub(super) fn new(router: &Arc<Router>, auditor: &Arc<Auditor>, cluster: Option<ClusterCalls>) -> CallServer {
-        CallServer { router: Arc::clone(router), auditor: Arc::clone(auditor), cluster }
+        CallServer { router: Arc::clone(router), auditor: Arc::clone(auditor), cluster, store_calls: Arc::default() }
     }
 
     pub(super) async fn run(&self) {
@@ -95,6 +99,11 @@ impl CallServer {
             && let Ok((_, Some((_, progress)))) = decode_extended::<Message, (Presence, _)>(&data)
         {
             presence.vitals.progress = progress;
+        }
+
+        let slot = message.may_wait_for_store().then(|| Arc::clone(&self.store_calls));
+        if slot.as_ref().is_some_and(|slot| Arc::strong_count(slot) - 1 > STORE_CALLS_MAX) {
+            return;
         }
 
         match message {

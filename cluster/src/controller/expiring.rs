@@ -27,7 +27,7 @@ pub(super) async fn expire_sessions(catalog: &CatalogClient) {
         router.sleep(PAUSE_MAX.min(catalog.settings().session_timeout / CHECKS_PER_TIMEOUT)).await;
 
         let Some(manifest) = router.local().manifest() else { continue };
-        let Ok(mut epochs) = router.unblock(Local::session_epochs).await else { continue };
+        let Ok(mut epochs) = router.unblock(|local| Ok(local.session_epochs())).await else { continue };
         epochs.retain(|(group, _)| router.local().activities().get(*group).leads);
 
         let now = router.now();

@@ -78,7 +78,8 @@ pub(super) async fn confirm(router: &Router, attempt: Attempt, confirmation: Con
             let is_pinned = move |local: &Local| {
                 let is_frozen =
                     || local.hosted(attempt.source).is_some_and(|source| source.record.phase == Phase::Frozen(attempt));
-                let is_pinned = local.write(|_| Ok(is_frozen() && local.table().is_pinned(attempt.source)))?;
+                let is_pinned = local
+                    .write_group(attempt.source, |_| Ok(is_frozen() && local.table().is_pinned(attempt.source)))?;
                 if is_pinned { local.sync().map(|()| true) } else { Ok(false) }
             };
 

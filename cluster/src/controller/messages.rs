@@ -55,6 +55,21 @@ pub(crate) enum Message {
     Integrity(IntegrityCall),
 }
 
+impl Message {
+    /// Whether the reply may have to wait for a call of the receiver's store.
+    pub(super) const fn may_wait_for_store(&self) -> bool {
+        !matches!(
+            self,
+            Message::Poll { .. }
+                | Message::Greeting(_)
+                | Message::Ping
+                | Message::Led { .. }
+                | Message::Brief
+                | Message::Integrity(IntegrityCall::List { .. })
+        )
+    }
+}
+
 /// What a node knows about its cluster.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Introduction {

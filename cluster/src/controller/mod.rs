@@ -35,6 +35,7 @@ mod view;
 mod warnings;
 mod watchdog;
 mod work;
+mod write_behind;
 
 pub(crate) use client::CatalogClient;
 pub(crate) use integrity::{Capture, publish};
@@ -116,8 +117,8 @@ pub(crate) fn for_cluster(router: &Arc<Router>, prepared: PreparedCluster) -> (H
     let bootstrap = Arc::new(Bootstrap::new(&catalog, &addresses, &conflicts, config, history));
     let discovery = Arc::new(Discovery::new(&catalog, &bootstrap, &addresses, &conflicts, &warnings));
     let watchdog = Watchdog::new(&catalog, &auditor, &faults, policy_interval);
-    let writer = MetadataWriter::new(router, setup.label, metadata);
-    let mut follower = CatalogFollower::new(&catalog, &addresses, &faults, &fills, &warnings, writer, initial_nodes);
+    let writer = Arc::new(MetadataWriter::new(router, setup.label, metadata));
+    let mut follower = CatalogFollower::new(&catalog, &addresses, &faults, &fills, &warnings, &writer, initial_nodes);
     let polls = PollServer::new(&catalog, &addresses, &conflicts);
     let leader = Arc::new(CatalogLeader::new(&catalog, polls, policy_interval));
 
@@ -144,7 +145,7 @@ pub(crate) fn for_cluster(router: &Arc<Router>, prepared: PreparedCluster) -> (H
         let partitions = run_partitions(Arc::clone(&router), Arc::clone(&auditor), replicas, calls);
         let following = async {
             bootstrap.run(&warnings).await;
-            follower.run(&watchdog).await;
+            join(follower.run(&watchdog), writer.run(&warnings)).await;
         };
         let measuring = join(splitter.measure_load(policy_interval), watchdog.run());
         let upkeep = async {
@@ -185,5 +186,5 @@ async fn run_partitions(router: Arc<Router>, auditor: Arc<Auditor>, replicas: Re
     let groups = join3(groups::visit_groups(&router, &replicas), groups::watch_events(&router), calls.run());
     let timers = join(presync::sync_at_intervals(&router), watchdog::ping_doubted_nodes(&router));
 
-    join3(groups, timers, auditor.save_marks()).await;
+    join4(groups, timers, auditor.save_marks(), write_behind::store_catalog(&router)).await;
 }

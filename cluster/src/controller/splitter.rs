@@ -117,7 +117,7 @@ impl Splitter {
         let range = record.descriptor.range.clone();
         let key_bytes_max = self.key_bytes_max;
 
-        let measure = move |local: &Local| measure(local, &range, &settings, samples, key_bytes_max);
+        let measure = move |local: &Local| measure(local, group, &range, &settings, samples, key_bytes_max);
         let (bytes, key) = match router.unblock(measure).await {
             Ok(measured) => measured,
             Err(error) => {
@@ -153,13 +153,14 @@ impl Splitter {
 /// Returns the size of a range, and the key at which it should be split.
 fn measure(
     local: &Local,
+    group: GroupId,
     range: &KeyRange,
     settings: &SharedSettings,
     samples: Option<Samples>,
     key_bytes_max: usize,
 ) -> io::Result<(u64, Option<Bytes>)> {
     // The empty write waits for a batch whose commands were counted, but are not visible yet.
-    local.write(|_| Ok(()))?;
+    local.write_group(group, |_| Ok(()))?;
 
     let store = local.store();
     let keys = SplitKeys { store, key_bytes_max };

@@ -4,9 +4,10 @@ mod deletion;
 mod integrity;
 
 use super::activity::Load;
+use super::gate::Scope;
 use super::monitor::Work;
-use super::{Hosted, Local, Transaction, invalid_request, no_record};
-use crate::catalog::{self, CATALOG};
+use super::{Hosted, Local, Transaction, invalid_request, no_record, unknown_command};
+use crate::catalog::CATALOG;
 use crate::codec::{decode, encode, is_stray};
 use crate::error::Rejection;
 use crate::events::PartitionEvent;
@@ -19,7 +20,6 @@ use raftyard_node::GroupId;
 use raftyard_node::entries::LogPosition;
 use raftyard_node::store::GroupBatch;
 use raftyard_raft::{Entry, EntryKind};
-use std::collections::BTreeSet;
 use std::hint::black_box;
 use std::io;
 use std::sync::Arc;
@@ -33,6 +33,12 @@ struct Scratch {
 }
 
 pub(super) fn apply(local: &Local, batch: &mut [GroupBatch<'_>]) -> io::Result<()> {
+    if let [part] = batch
+        && part.group() == CATALOG
+    {
+        apply_to_catalog(local, part);
+        return Ok(());
+    }
     if !local.integrity.may_have_quarantine() {
         return apply_together(local, batch);
     }
@@ -63,20 +69,21 @@ fn apply_together(local: &Local, batch: &mut [GroupBatch<'_>]) -> io::Result<()>
         bytes += command.data.len();
         black_box([0, 64, 128].map(|offset| command.data.get(offset).copied()));
     });
-    let has_only_writes = batch.iter().all(|part| {
-        part.group() != CATALOG
-            && part.commands().all(|command| Command::is_write(command.data))
-            && part.membership().is_none()
-    });
-    let mut transaction =
-        if has_only_writes { Transaction::begin_writes(local) } else { Transaction::begin(local, Work::Transaction) }?;
+    let has_only_writes = batch
+        .iter()
+        .all(|part| part.commands().all(|command| Command::is_write(command.data)) && part.membership().is_none());
+    let mut transaction = if has_only_writes {
+        Transaction::begin(local, Work::Batch, &|| Scope::Batch(batch.iter().map(GroupBatch::group).collect()))
+    } else {
+        Transaction::begin(local, Work::Transaction, &|| scope_of(local, batch))
+    }?;
+
     let mut scratch = Scratch { loads: Vec::with_capacity(batch.len()), key: Bytes::new(), data: Bytes::new() };
     transaction.timer.set_size(commands, bytes + commands * size_of::<Entry>());
 
     if has_only_writes {
-        let uses_sessions =
-            |part: &&GroupBatch<'_>| !part.commands().all(|own| Command::decode_plain_write(own.data).is_some());
-        transaction.claim_aux_states(batch.iter().filter(uses_sessions).map(GroupBatch::group));
+        transaction.reserve_delta(batch.len())?;
+
         // No part can change another part's record, so one visit to the table is enough.
         let all = local.table().get_many(batch.iter().map(GroupBatch::group));
         for (part, hosted) in batch.iter_mut().zip(all) {
@@ -92,6 +99,21 @@ fn apply_together(local: &Local, batch: &mut [GroupBatch<'_>]) -> io::Result<()>
     transaction.end()
 }
 
+/// The scope of a batch that may split or merge its partitions.
+fn scope_of(local: &Local, batch: &[GroupBatch<'_>]) -> Scope {
+    let commands = batch.iter().flat_map(GroupBatch::commands);
+    let others = commands.filter_map(|command| Command::other_partition(command.data));
+    let groups = batch.iter().map(GroupBatch::group).chain(others).collect();
+
+    Scope::of(&local.table(), groups, None)
+}
+
+#[inline]
+fn new_members(part: &GroupBatch<'_>) -> Option<Members> {
+    let change = part.membership()?;
+    Some(Members { configuration: Arc::new(change.configuration), index: part.position().index })
+}
+
 fn apply_part(
     transaction: &mut Transaction<'_>,
     part: &mut GroupBatch<'_>,
@@ -99,12 +121,6 @@ fn apply_part(
     scratch: &mut Scratch,
 ) -> io::Result<()> {
     let group = part.group();
-    let members = part
-        .membership()
-        .map(|change| Members { configuration: Arc::new(change.configuration), index: part.position().index });
-    if group == CATALOG {
-        return apply_to_catalog(transaction, part, members);
-    }
     let Some(hosted) = hosted else {
         part.fail(no_record(group));
         return Ok(());
@@ -157,7 +173,7 @@ fn apply_part(
         partition.hosted.position = position;
         partition.respond(part, reply);
     }
-    if let Some(members) = members {
+    if let Some(members) = new_members(part) {
         partition.set_record(partition.hosted.record.with_members(members));
     }
     partition.hosted.position = part.position();
@@ -209,14 +225,6 @@ pub(super) fn replay(transaction: &mut Transaction<'_>, group: GroupId, entries:
     }
     partition.save();
     Ok(())
-}
-
-/// Another replica may understand the command, so skipping it would make the replicas differ.
-fn unknown_command(group: GroupId, position: LogPosition) -> io::Error {
-    io::Error::other(format!(
-        "group {group} has a command at index {} that this release cannot decode; upgrade this node",
-        position.index
-    ))
 }
 
 /// A partition whose commands are being applied.
@@ -476,41 +484,15 @@ impl Applying<'_, '_> {
     }
 }
 
-fn apply_to_catalog(
-    transaction: &mut Transaction<'_>,
-    part: &mut GroupBatch<'_>,
-    members: Option<Members>,
-) -> io::Result<()> {
-    let local = transaction.local;
-    let mut guard = local.catalog();
-    let (Some(catalog), mut changed) = (guard.as_mut(), BTreeSet::new()) else {
-        part.fail(no_record(CATALOG));
-        return Ok(());
-    };
-    for command in part.commands() {
-        let position = LogPosition { index: command.index, term: command.term };
-        let result = match catalog::Command::decode(command.data) {
-            Ok((signature, _)) if signature != catalog.identity() => Err(Rejection::OtherCluster),
-            Ok((_, command)) => catalog.apply(command, &mut changed),
-            Err(error) if is_stray(command.data) => Err(Rejection::Invalid(error.to_string())),
-            Err(_) => {
-                transaction.store_catalog(catalog, changed);
-                part.fail(unknown_command(CATALOG, position));
-                return Ok(());
-            }
-        };
-        catalog.position = position;
-        part.respond(encode(&result));
-    }
+fn apply_to_catalog(local: &Local, part: &mut GroupBatch<'_>) {
+    let members = new_members(part);
     let has_new_members = members.is_some();
-    members.into_iter().for_each(|members| catalog.set_members(members));
-    catalog.position = part.position();
-    transaction.store_catalog(catalog, changed);
-    drop(guard);
-    if has_new_members {
-        local.activities().wake(CATALOG);
+
+    match local.catalog.apply(part, members) {
+        Ok(()) if has_new_members => local.activities().wake(CATALOG),
+        Ok(()) => {}
+        Err(error) => part.fail(error),
     }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -2,11 +2,13 @@
 
 use super::records::Key;
 use crate::codec::{decode_extended, encode, encode_extended};
+use crate::lock::lock;
 use crate::partition::{ClientId, Horizons, LastCommand, LegacySessions, Session, SessionId, Sessions};
 use bytes::Bytes;
 use raftyard_node::GroupId;
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::{Arc, Mutex};
 
 /// Changed records. `None` is a deletion.
 pub(super) type Changes = BTreeMap<Key, Option<Bytes>>;
@@ -107,5 +109,48 @@ impl AuxState {
             .into_iter()
             .for_each(|(number, (attempt, chunk))| _ = self.stage(group, (attempt, number), chunk, records));
         Ok(())
+    }
+}
+
+/// No call of the store runs under this lock.
+pub(super) type SharedAuxState = Arc<Mutex<AuxState>>;
+
+/// The auxiliary states of all partitions. Only a transaction that holds a partition's scope may change its state.
+#[derive(Default)]
+pub(super) struct AuxStates(Mutex<BTreeMap<GroupId, SharedAuxState>>);
+
+impl AuxStates {
+    pub(super) fn new(loaded: BTreeMap<GroupId, AuxState>) -> AuxStates {
+        let states = AuxStates::default();
+        states.replace(loaded);
+        states
+    }
+
+    pub(super) fn replace(&self, loaded: BTreeMap<GroupId, AuxState>) {
+        *lock(&self.0) = loaded.into_iter().map(|(group, state)| (group, Arc::new(state.into()))).collect();
+    }
+
+    pub(super) fn of(&self, group: GroupId) -> SharedAuxState {
+        Arc::clone(lock(&self.0).entry(group).or_default())
+    }
+
+    pub(super) fn remove(&self, group: GroupId) {
+        lock(&self.0).remove(&group);
+    }
+
+    /// Returns the epoch of a partition's sessions, unless that would have to wait.
+    pub(super) fn epoch(&self, group: GroupId) -> Option<u64> {
+        Some(self.0.try_lock().ok()?.get(&group)?.try_lock().ok()?.sessions.horizons().epoch)
+    }
+
+    /// Returns the partitions that have sessions, each with its current epoch.
+    pub(super) fn epochs(&self) -> Vec<(GroupId, u64)> {
+        let epoch_if_used = |(group, state): (GroupId, SharedAuxState)| {
+            let AuxState { sessions, legacy, .. } = &*lock(&state);
+            (!sessions.is_empty() || !legacy.is_empty()).then(|| (group, sessions.horizons().epoch))
+        };
+
+        let states = lock(&self.0).clone();
+        states.into_iter().filter_map(epoch_if_used).collect()
     }
 }

@@ -92,7 +92,7 @@ impl Captures {
         state.last_id
     }
 
-    /// Takes a view of a partition's keys from `start` on. The caller must hold an exclusive transaction. An error of
+    /// Takes a view of a partition's keys from `start` on. The caller must hold the partition's scope. An error of
     /// the store is kept for the reader, because it need not stop the replica.
     pub(super) fn open(&self, local: &Local, id: u64, record: &Arc<Record>, start: &Bytes, content: Content) {
         let range = KeyRange { start: start.clone(), end: record.descriptor.range.end.clone() };

@@ -1,31 +1,33 @@
 //! Stores all positions of one write in a single record, which is called a *delta*.
 //!
-//! A write to hundreds of partitions would otherwise change dozens of [blocks](super::positions), or hundreds of records if it runs
-//! concurrently with others. Deltas are numbered from zero. After a number of them, a *checkpoint* stores their positions in the usual
-//! records, and the next deltas overwrite the old ones. A checkpoint excludes all other writes, so no crash can lose it and keep a later delta.
+//! A write to hundreds of partitions would otherwise change dozens of [blocks](super::positions), or hundreds of
+//! records if it runs concurrently with others. After a number of deltas, a *checkpoint* stores their positions in the
+//! usual records, and deletes them. A delta's number is used again only by a write that begins after that checkpoint
+//! has completed, so a checkpoint may overlap with other writes.
 //!
-//! A partition's position is the highest that any record has for it. An old delta is therefore harmless, until a partition is deleted
-//! or its position decreases. Such a write is a checkpoint, and also deletes all deltas.
+//! A partition's position is the highest that any record has for it. A checkpoint must therefore accompany or precede
+//! a write that deletes a partition or lowers its position.
 //!
 //! Deltas belong to format 2, so a store gets them only when no earlier release can open it.
 
 use super::Table;
 use super::aux_state::Changes;
-use super::positions::{BLOCK_GROUPS, Change, block_of, offset_of};
+use super::positions::{self, BLOCK_GROUPS, Change, block_of, encode_position, offset_of};
 use super::records::Key;
 use crate::codec::{corrupt, decode, encode};
 use raftyard_node::GroupId;
 use raftyard_node::entries::{LogIndex, Term};
 use rustc_hash::FxHashMap;
+use std::collections::BTreeSet;
 use std::io;
 
 /// The number of deltas after which a checkpoint is due.
-const DELTAS_MAX: u32 = 32;
-/// The same for a store with concurrent batches, whose other cores must wait for a checkpoint.
-const CONCURRENT_DELTAS_MAX: u32 = 256;
+const DELTAS_MAX: usize = 32;
+/// The same for a store with concurrent batches, whose checkpoints are separate writes.
+const CONCURRENT_DELTAS_MAX: usize = 256;
 /// The number of partitions in the deltas after which a checkpoint is due. It limits the size of the checkpoint.
 const PENDING_MAX: usize = 16 << 10;
-/// No delta has this number or a higher one. Each core can add one delta to those that make a checkpoint due.
+/// No delta has this number or a higher one.
 const NUMBERS_MAX: u32 = 1 << 16;
 
 /// The value of a delta's record.
@@ -34,80 +36,152 @@ pub(super) type Delta = Vec<(GroupId, LogIndex, Term)>;
 #[derive(Debug, Default)]
 pub(super) struct Deltas {
     is_allowed: bool,
-    /// The number of the next delta.
+    /// The lowest number that has never been used, and the lower numbers that have no record and are not reserved.
     next: u32,
-    /// The store has no delta with this number or a higher one.
-    stored: u32,
-    /// The partitions in the deltas since the last checkpoint, as one bit for each group id of a block.
-    pending: FxHashMap<u64, u32>,
-    pending_count: usize,
+    free: Vec<u32>,
+    /// The deltas whose writes have completed since the last checkpoint began.
+    recent: Coverage,
+    /// The deltas of a checkpoint that is in flight or has failed.
+    covered: Coverage,
+    /// The partitions whose positions no block may have.
+    unpacked: BTreeSet<GroupId>,
+}
+
+/// Some deltas and their partitions.
+#[derive(Debug, Default)]
+struct Coverage {
+    numbers: Vec<u32>,
+    /// One bit for each group id of a block.
+    blocks: FxHashMap<u64, u32>,
+    partitions: usize,
+}
+
+impl Coverage {
+    fn add_partitions(&mut self, groups: impl Iterator<Item = GroupId>) {
+        for group in groups {
+            let bits = self.blocks.entry(block_of(group)).or_default();
+            let bit = 1 << offset_of(group);
+
+            self.partitions += usize::from(*bits & bit == 0);
+            *bits |= bit;
+        }
+    }
+
+    fn groups(&self) -> impl Iterator<Item = GroupId> {
+        self.blocks.iter().flat_map(|(block, bits)| {
+            let offsets = (0..BLOCK_GROUPS).filter(move |offset| bits & 1 << offset != 0);
+            offsets.map(move |offset| GroupId(block * BLOCK_GROUPS + offset))
+        })
+    }
 }
 
 impl Deltas {
-    /// Notes that the store has a record of format 2, or gets one with the next write.
+    /// Notes that the store has a record of format 2.
     pub(super) const fn allow(&mut self) {
         self.is_allowed = true;
     }
 
-    /// Reads a delta's record. No record shows whether a checkpoint has covered it, so it counts as recent.
+    /// Reads a delta's record.
     pub(super) fn read(&mut self, number: u32, value: &[u8]) -> io::Result<Delta> {
         if number >= NUMBERS_MAX {
             return Err(corrupt("a record of positions has an invalid number"));
         }
         let delta: Delta = decode(value)?;
-        self.note(number, &delta);
+
+        self.free.extend(self.next..number);
+        self.free.retain(|free| *free != number);
+        self.next = self.next.max(number + 1);
+        self.note_written(number, delta.iter().map(|(group, ..)| *group));
         Ok(delta)
     }
 
-    /// Whether the next write must exclude all others, so that it can be a checkpoint.
     pub(super) const fn is_checkpoint_due(&self, has_concurrent_batches: bool) -> bool {
         let deltas_max = if has_concurrent_batches { CONCURRENT_DELTAS_MAX } else { DELTAS_MAX };
-        self.next >= deltas_max || self.pending_count >= PENDING_MAX
+        self.recent.numbers.len() >= deltas_max || self.recent.partitions >= PENDING_MAX
     }
 
-    /// Adds a delta for `changes` to `records` if that saves records, and returns whether it did. No position may decrease.
-    pub(super) fn try_store(&mut self, changes: &[Change], records: &mut Changes) -> bool {
-        if !self.is_allowed || changes.len() < 2 {
-            return false;
+    /// Returns the number of a delta for a write to this many partitions, if a delta saves records.
+    pub(super) fn reserve(&mut self, partitions: usize) -> Option<u32> {
+        if !self.is_allowed || partitions < 2 {
+            return None;
         }
-        let mut delta = Delta::with_capacity(changes.len());
-        delta.extend(changes.iter().filter_map(|(group, new)| new.map(|new| (*group, new.index, new.term))));
-        records.insert(Key::Delta(self.next), Some(encode(&delta)));
-        self.note(self.next, &delta);
-        true
+
+        if self.free.is_empty() && self.next < NUMBERS_MAX {
+            self.free.push(self.next);
+            self.next += 1;
+        }
+        self.free.pop()
     }
 
-    /// Turns an exclusive write into a checkpoint, by adding the partitions of the recent deltas to its `changes`, which must be sorted.
-    /// `table` has the state before the write. `has_decrease` is whether a change deletes a partition or lowers its position.
-    pub(super) fn checkpoint(
-        &mut self,
-        table: &Table,
-        has_decrease: bool,
-        changes: &mut Vec<Change>,
-        records: &mut Changes,
-    ) {
-        if has_decrease {
-            records.extend((0..std::mem::take(&mut self.stored)).map(|number| (Key::Delta(number), None)));
-        }
-        let groups = self.pending.drain().flat_map(|(block, bits)| {
-            let offsets = (0..BLOCK_GROUPS).filter(move |offset| bits & 1 << offset != 0);
-            offsets.map(move |offset| GroupId(block * BLOCK_GROUPS + offset))
-        });
-        let unchanged = groups.filter(|group| changes.binary_search_by_key(group, |(changed, _)| *changed).is_err());
+    /// Returns a reserved number that was not used.
+    pub(super) fn release(&mut self, number: u32) {
+        self.free.push(number);
+    }
+
+    /// Notes a completed write. The table must already have its positions.
+    pub(super) fn note_written(&mut self, number: u32, groups: impl Iterator<Item = GroupId>) {
+        self.recent.numbers.push(number);
+        self.recent.add_partitions(groups);
+    }
+
+    /// Turns an exclusive write into a checkpoint, by adding the partitions of the deltas to its `changes`, which must
+    /// be sorted. `table` has the state before the write.
+    pub(super) fn include_checkpoint(&mut self, table: &Table, changes: &mut Vec<Change>, records: &mut Changes) {
+        self.begin_checkpoint(records);
+
+        let is_unchanged = |group: &GroupId| changes.binary_search_by_key(group, |(changed, _)| *changed).is_err();
+        let unchanged = self.covered.groups().filter(is_unchanged);
         let added: Vec<Change> =
             unchanged.filter_map(|group| Some((group, Some(table.get(group)?.position)))).collect();
         changes.extend(added);
         changes.sort_unstable_by_key(|(group, _)| *group);
-        (self.next, self.pending_count) = (0, 0);
+
+        // If the write fails, the records are reloaded before any other write.
+        self.end_checkpoint(None);
     }
 
-    fn note(&mut self, number: u32, delta: &Delta) {
-        self.next = self.next.max(number + 1);
-        self.stored = self.stored.max(self.next);
-        for (group, ..) in delta {
-            let (bits, bit) = (self.pending.entry(block_of(*group)).or_default(), 1 << offset_of(*group));
-            self.pending_count += usize::from(*bits & bit == 0);
-            *bits |= bit;
+    /// Returns the records of a checkpoint that may overlap with other writes. It moves the position of `unpacked` to
+    /// that partition's own record, and changes the record of no other partition.
+    pub(super) fn separate_checkpoint(&mut self, table: &Table, unpacked: Option<GroupId>) -> Changes {
+        let mut records = Changes::new();
+        self.begin_checkpoint(&mut records);
+
+        if let Some(hosted) = unpacked.and_then(|group| table.get(group)) {
+            records.insert(Key::Position(hosted.record.group()), Some(encode_position(hosted.position)));
         }
+
+        let mut omitted = self.unpacked.clone();
+        omitted.extend(unpacked);
+        for block in self.covered.blocks.keys().copied().chain(unpacked.map(block_of)) {
+            let own = omitted.iter().filter(|group| block_of(**group) == block);
+            let changes: Vec<Change> = own.map(|group| (*group, None)).collect();
+            positions::store_block(table, block, &changes, &mut records);
+        }
+        records
     }
+
+    pub(super) fn end_checkpoint(&mut self, unpacked: Option<GroupId>) {
+        self.free.extend(std::mem::take(&mut self.covered).numbers);
+        self.unpacked.extend(unpacked);
+    }
+
+    /// Lets blocks have a partition's position again. The table must already have the new position.
+    pub(super) fn pack(&mut self, group: GroupId) {
+        self.unpacked.remove(&group);
+    }
+
+    fn begin_checkpoint(&mut self, records: &mut Changes) {
+        let failed = std::mem::replace(&mut self.covered, std::mem::take(&mut self.recent));
+        self.covered.add_partitions(failed.groups());
+        self.covered.numbers.extend(failed.numbers);
+
+        records.extend(self.covered.numbers.iter().map(|number| (Key::Delta(*number), None)));
+    }
+}
+
+/// Adds the record of a delta. No position may decrease.
+pub(super) fn store(number: u32, changes: &[Change], records: &mut Changes) {
+    let mut delta = Delta::with_capacity(changes.len());
+    delta.extend(changes.iter().filter_map(|(group, new)| new.map(|new| (*group, new.index, new.term))));
+    records.insert(Key::Delta(number), Some(encode(&delta)));
 }

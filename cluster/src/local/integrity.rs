@@ -1,7 +1,8 @@
 //! What this node knows about the integrity of its data: its marks, and the failures that are not explained yet.
 //!
-//! A mark takes effect in memory at once, because a corrupt store may accept no more writes. The next exclusive write
-//! stores it. A mark is removed only after its data was deleted or replaced, so a crash cannot leave bad data unmarked.
+//! A mark takes effect in memory at once, because a corrupt store may accept no more writes. It is stored with or
+//! before the next write that is not a concurrent batch of commands. A mark is removed only after its data was deleted
+//! or replaced, so a crash cannot leave bad data unmarked.
 
 use super::Local;
 use super::aux_state::Changes;
@@ -107,10 +108,15 @@ impl Integrity {
         self.change(|marks| marks.absorb(stored));
     }
 
-    /// Returns the records that the next exclusive write must include.
+    #[inline]
+    pub(super) fn has_unsaved(&self) -> bool {
+        self.has_unsaved.load(Ordering::SeqCst)
+    }
+
+    /// Returns the records that the next write of shared records must include.
     #[inline]
     pub(super) fn begin_write(&self) -> Option<Changes> {
-        self.has_unsaved.load(Ordering::SeqCst).then(|| self.change(Marks::begin_write))
+        self.has_unsaved().then(|| self.change(Marks::begin_write))
     }
 
     pub(super) fn confirm_write(&self, changes: &Changes) {
@@ -193,7 +199,7 @@ impl Local {
 
     /// Stores the marks that have changed, and fsyncs the store. This blocks.
     pub(crate) fn sync_with_marks(&self) -> io::Result<()> {
-        let written = if self.integrity.has_unsaved.load(Ordering::SeqCst) { self.probe() } else { Ok(()) };
+        let written = if self.integrity.has_unsaved() { self.probe() } else { Ok(()) };
         self.sync().and(written)
     }
 

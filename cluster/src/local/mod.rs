@@ -8,8 +8,10 @@ mod activity;
 mod apply;
 mod aux_state;
 mod captures;
+mod catalog_replica;
 mod children;
 mod deltas;
+mod gate;
 mod integrity;
 mod marks;
 mod metadata;
@@ -25,6 +27,7 @@ mod snapshots;
 mod syncs;
 mod table;
 mod transaction;
+mod writer;
 
 pub(crate) use activity::Activities;
 pub(crate) use captures::{Digest, Fingerprint, SnapshotHasher};
@@ -43,16 +46,19 @@ use crate::identity::ClusterId;
 use crate::lock::lock;
 use crate::names::NameTexts;
 use crate::pacing::Pacer;
-use crate::partition::{Members, PAGE_BYTES_MAX, Phase, Reply};
+use crate::partition::{Command, Members, PAGE_BYTES_MAX, Phase, Reply};
 use crate::routes::Routes;
 use crate::store::PartitionStore;
+use aux_state::AuxStates;
 use bytes::Bytes;
 use captures::Captures;
+use catalog_replica::CatalogReplica;
+use gate::Scope;
 use integrity::Integrity;
 use monitor::{Monitor, Work};
 use raftyard_node::entries::{LogIndex, LogPosition};
 use raftyard_node::machine::Checksum;
-use raftyard_node::service::{Affiliation, ConcurrentReads, Conflict, Credentials, Gauge};
+use raftyard_node::service::{Affiliation, ConcurrentReads, Conflict, Credentials, Gauge, Isolation};
 use raftyard_node::store::{GroupBatch, Offer, Snapshot, Store};
 use raftyard_node::{Configuration, GroupId, NodeId};
 use raftyard_raft::Entry;
@@ -65,7 +71,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 use syncs::Syncs;
-use transaction::Writer;
+use writer::Writer;
 
 /// The number of entries that a recovery applies in one write.
 const REPLAY_BATCH: usize = 256;
@@ -77,7 +83,7 @@ pub(crate) struct Local {
     has_catalog: bool,
     writer: Writer,
     table: Mutex<Table>,
-    catalog: Mutex<Option<Catalog>>,
+    catalog: CatalogReplica,
     reservations: Mutex<Reservations>,
     activities: Mutex<Activities>,
     routes: Mutex<Routes>,
@@ -147,7 +153,7 @@ impl Local {
         let local = Arc::new_cyclic(|this| Local {
             own,
             writer: Writer::new(
-                loaded.aux_states,
+                AuxStates::new(loaded.aux_states),
                 loaded.deltas,
                 loaded.owner.is_some(),
                 store.accepts_concurrent_batches(),
@@ -155,7 +161,7 @@ impl Local {
             store,
             has_catalog,
             table: Mutex::new(loaded.table),
-            catalog: Mutex::new(loaded.catalog),
+            catalog: CatalogReplica::new(loaded.catalog),
             reservations: Mutex::default(),
             activities: Mutex::default(),
             routes: Mutex::new(routes),
@@ -235,7 +241,7 @@ impl Local {
     }
 
     pub(crate) fn catalog(&self) -> MutexGuard<'_, Option<Catalog>> {
-        lock(&self.catalog)
+        self.catalog.state()
     }
 
     pub(crate) fn activities(&self) -> MutexGuard<'_, Activities> {
@@ -323,10 +329,27 @@ impl Local {
         catch_unwind(AssertUnwindSafe(|| work(self))).unwrap_or_else(|_| Err(io::Error::other("the store panicked")))
     }
 
-    /// Runs `change` as one atomic write.
+    /// Runs `change` as one atomic write that excludes all others. A node that serves must not do this.
     pub(crate) fn write<T>(&self, change: impl FnOnce(&mut Transaction<'_>) -> io::Result<T>) -> io::Result<T> {
+        self.write_in(&|| Scope::Node, change)
+    }
+
+    /// Runs `change` as one atomic write to a group's records and keys. The node's own records belong to [`CATALOG`].
+    pub(crate) fn write_group<T>(
+        &self,
+        group: GroupId,
+        change: impl FnOnce(&mut Transaction<'_>) -> io::Result<T>,
+    ) -> io::Result<T> {
+        self.write_in(&|| Scope::of(&self.table(), vec![group], None), change)
+    }
+
+    fn write_in<T>(
+        &self,
+        scope: &dyn Fn() -> Scope,
+        change: impl FnOnce(&mut Transaction<'_>) -> io::Result<T>,
+    ) -> io::Result<T> {
         let write = || {
-            let mut transaction = Transaction::begin(self, Work::Transaction)?;
+            let mut transaction = Transaction::begin(self, Work::Transaction, scope)?;
             let result = change(&mut transaction)?;
             transaction.end().map(|()| result)
         };
@@ -335,9 +358,26 @@ impl Local {
 
     /// Writes a record that the store already has, to find out whether the store accepts writes again.
     pub(crate) fn probe(&self) -> io::Result<()> {
-        self.write(|transaction| {
+        self.write_group(CATALOG, |transaction| {
             transaction.timer.set_size(0, 0);
             transaction.rewrite_owner();
+            Ok(())
+        })
+    }
+
+    /// Waits until the catalog's replica has applied commands, which [`store_catalog`](Local::store_catalog) must write.
+    pub(crate) async fn catalog_applied(&self) {
+        self.catalog.applied().await;
+    }
+
+    /// Writes the changes of the catalog's replica to the store. This blocks.
+    pub(crate) fn store_catalog(&self) -> io::Result<()> {
+        if !self.catalog.has_unstored() {
+            return Ok(());
+        }
+
+        self.write_group(CATALOG, |transaction| {
+            transaction.store_catalog();
             Ok(())
         })
     }
@@ -361,30 +401,28 @@ impl Local {
     }
 
     /// Returns the partitions that have sessions, each with its current epoch.
-    pub(crate) fn session_epochs(&self) -> io::Result<Vec<(GroupId, u64)>> {
-        self.write(|transaction| {
-            let aux_states = transaction.aux_states();
-            let used = aux_states
-                .iter()
-                .filter(|(_, aux_state)| !aux_state.sessions.is_empty() || !aux_state.legacy.is_empty());
-            Ok(used.map(|(group, aux_state)| (*group, aux_state.sessions.horizons().epoch)).collect())
-        })
+    pub(crate) fn session_epochs(&self) -> Vec<(GroupId, u64)> {
+        self.writer.aux_states().epochs()
     }
 
     /// Returns the epoch of a local replica's sessions, unless a batch is using them. This never waits for the store.
     pub(crate) fn session_epoch(&self, group: GroupId) -> Option<u64> {
-        self.writer.session_epoch(group)
+        self.writer.aux_states().epoch(group)
     }
 
-    /// Makes a change, and then fsyncs the store.
+    /// Changes the node's own records or makes the first write to a store, and then fsyncs the store.
     pub(crate) fn write_durably(&self, change: impl FnOnce(&mut Transaction<'_>) -> io::Result<()>) -> io::Result<()> {
-        self.write(change)?;
+        self.write_group(CATALOG, change)?;
         self.sync()
     }
 
     /// Deletes the data of a group whose replica does not run, unless a merge may still need it.
     pub(crate) fn forget(&self, group: GroupId) -> io::Result<()> {
-        self.write_durably(|transaction| if self.table().is_pinned(group) { Ok(()) } else { transaction.delete(group) })
+        self.write_group(group, |transaction| {
+            let is_pinned = self.table().is_pinned(group);
+            if is_pinned { Ok(()) } else { transaction.delete(group) }
+        })?;
+        self.sync()
     }
 
     /// The nodes whose replica has differed in a comparison before format 3.
@@ -395,8 +433,17 @@ impl Local {
 
 impl Store for Local {
     fn open(&self, group: GroupId) -> io::Result<LogPosition> {
+        if group == CATALOG && self.catalog.has_panicked() {
+            self.writer.invalidate();
+        }
+
         // Beginning a transaction reloads the records at the start, and after a failed write.
-        self.write(|_| {
+        self.write_group(group, |transaction| {
+            if group == CATALOG {
+                // The caller treats the returned position as durable after its next fsync.
+                transaction.store_catalog();
+            }
+
             let position = self.state_of(group).map(|(position, _)| position);
             self.activities().note_opened(group, position.is_some());
             Ok(position.unwrap_or_default())
@@ -432,8 +479,23 @@ impl Store for Local {
         self.store.accepts_concurrent_reads().then(reads::concurrent_reads)
     }
 
+    fn isolation(&self) -> Option<Isolation> {
+        Some(Isolation {
+            is_long_command: |command| !Command::is_write(command),
+            is_long_query: reads::is_long,
+            resident: self.has_catalog.then_some(CATALOG),
+        })
+    }
+
+    fn resident_position(&self) -> Option<LogPosition> {
+        self.catalog.stored_position()
+    }
+
     fn snapshot(&self, group: GroupId) -> io::Result<Option<Snapshot>> {
-        self.write(|transaction| snapshots::take(transaction, group))
+        if group == CATALOG {
+            return Ok(self.catalog().as_ref().map(snapshots::of_catalog));
+        }
+        self.write_group(group, |transaction| snapshots::take(transaction, group))
     }
 
     fn offer(&self, group: GroupId, header: &[u8]) -> io::Result<Offer> {
@@ -441,7 +503,7 @@ impl Store for Local {
     }
 
     fn destroy(&self, group: GroupId) -> io::Result<()> {
-        self.write(|transaction| {
+        self.write_group(group, |transaction| {
             self.activities().note_destroyed(group);
             // The record of a merged source stays until the removal is durable, because only this record says to repeat it.
             let is_merged = self.hosted(group).is_some_and(|hosted| hosted.record.phase == Phase::Merged);
@@ -454,9 +516,12 @@ impl Store for Local {
     }
 
     fn checksum(&self, group: GroupId) -> io::Result<Option<Checksum>> {
+        if group == CATALOG {
+            return Ok(None);
+        }
         let local = self.this.upgrade().expect("the caller holds a reference");
 
-        self.write(|transaction| {
+        self.write_group(group, |transaction| {
             // The target of a merge may already be writing to the keys of a source that it has absorbed.
             let hosted = transaction.get(group).filter(|hosted| hosted.record.phase != Phase::Merged);
             let Some(Hosted { record, .. }) = hosted.filter(|hosted| !self.mark_of(&hosted.record).is_faulty()) else {
@@ -491,6 +556,14 @@ impl Store for Local {
 fn no_record(group: GroupId) -> io::Error {
     io::Error::other(format!(
         "group {group} is not a partition on this node, or its records are missing from the store"
+    ))
+}
+
+/// Another replica may understand the command, so skipping it would make the replicas differ.
+fn unknown_command(group: GroupId, position: LogPosition) -> io::Error {
+    io::Error::other(format!(
+        "group {group} has a command at index {} that this release cannot decode; upgrade this node",
+        position.index
     ))
 }
 

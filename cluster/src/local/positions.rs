@@ -6,11 +6,12 @@
 //!
 //! A partition's position is the higher of the positions in its own record and in its block's record. Neither may ever be above the
 //! true position, so both are rewritten when a partition is deleted or its position decreases. A write that runs concurrently with
-//! others stores no block, because it could overwrite their positions with older ones.
+//! others leaves the blocks to the [writer](super::writer), because it could overwrite their positions with older ones.
 //!
 //! In format 2, most writes store a [delta](super::deltas) instead.
 
 use super::Table;
+use super::aux_state::Changes;
 use super::deltas::Delta;
 use super::records::Key;
 use crate::codec::{corrupt, decode, encode};
@@ -32,20 +33,24 @@ type Block = Vec<(u8, LogIndex, Term)>;
 pub(super) type Change = (GroupId, Option<LogPosition>);
 
 /// Adds the records that store the positions in `changes`. The changes are sorted, and `table` has the
-/// state before them. `may_pack` is false for a concurrent write, in which no position decreases.
-pub(super) fn store(table: &Table, changes: &[Change], may_pack: bool, records: &mut BTreeMap<Key, Option<Bytes>>) {
+/// state before them. `may_pack` is false for a concurrent write, which lowers only unpacked positions.
+pub(super) fn store(table: &Table, changes: &[Change], may_pack: bool, records: &mut Changes) {
     for changes in changes.chunk_by(|(left, _), (right, _)| block_of(*left) == block_of(*right)) {
         let has_decrease = changes.iter().any(|change| decreases(table, change));
         let packs = may_pack && changes.len() >= PACKED_MIN;
         if has_decrease || !packs {
             records.extend(changes.iter().map(|(group, new)| (Key::Position(*group), new.map(encode_position))));
         }
-        if has_decrease || packs {
-            let number = block_of(changes[0].0);
-            let block = pack(table, number, changes);
-            records.insert(Key::Positions(number), (!block.is_empty()).then(|| encode(&block)));
+        if packs || (may_pack && has_decrease) {
+            store_block(table, block_of(changes[0].0), changes, records);
         }
     }
+}
+
+/// Adds the record of a block. The `changes` are sorted, and belong to that block.
+pub(super) fn store_block(table: &Table, number: u64, changes: &[Change], records: &mut Changes) {
+    let block = pack(table, number, changes);
+    records.insert(Key::Positions(number), (!block.is_empty()).then(|| encode(&block)));
 }
 
 /// Whether a change deletes a partition or lowers its position in `table`.

@@ -19,8 +19,10 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// The numbers of [`Query::Read`] and [`Query::Page`] among their variants.
+/// The numbers of some variants of [`Query`].
 const READ_VARIANT: u8 = 0;
+const EXPORT_VARIANT: u8 = 2;
+const INSPECT_VARIANT: u8 = 3;
 const PAGE_VARIANT: u8 = 5;
 /// The pacer learns the latency of one in this many queries.
 const QUERIES_PER_SAMPLE: u64 = 16;
@@ -34,6 +36,11 @@ pub(super) fn concurrent_reads() -> ConcurrentReads {
         selects: |query| starts_with_variant(query, READ_VARIANT) || starts_with_variant(query, PAGE_VARIANT),
         timed_out,
     }
+}
+
+/// Whether a query takes a snapshot or measures its range.
+pub(super) fn is_long(query: &[u8]) -> bool {
+    starts_with_variant(query, EXPORT_VARIANT) || starts_with_variant(query, INSPECT_VARIANT)
 }
 
 pub(super) fn read(local: &Local, group: GroupId, query: &[u8]) -> io::Result<Reply> {
@@ -69,7 +76,7 @@ pub(super) fn read(local: &Local, group: GroupId, query: &[u8]) -> io::Result<Re
         }
         Query::Page(page) => Ok(run_query(local, &record, key, |local| read_page(local, page, range))),
         // The group applies nothing during the other queries, and no other group can change its keys.
-        Query::Export { .. } => local.write(|_| {
+        Query::Export { .. } => local.write_group(group, |_| {
             let export = local.captures.next_id();
             local.captures.open(local, export, &record, key, Content::Snapshot);
 

@@ -5,6 +5,7 @@
 //! state takes the place of the auxiliary state.
 //! Once all nodes support format 3, the header is extended by the bytes per second that clients write to the sender.
 
+use super::gate::Scope;
 use super::metered_sink::MeteredSink;
 use super::{Hosted, Local, Symptom, Table, Transaction};
 use crate::catalog::{CATALOG, Catalog, Entry, Head};
@@ -30,14 +31,14 @@ pub(super) struct Reservations {
     next: u64,
 }
 
+pub(super) fn of_catalog(catalog: &Catalog) -> Snapshot {
+    let entries: Vec<_> = catalog.entries.values().collect();
+    let state = encode_extended(&(&catalog.head, entries), catalog.manifest.as_ref());
+    Snapshot::new(Source::new(&state, None))
+}
+
 pub(super) fn take(transaction: &mut Transaction<'_>, group: GroupId) -> io::Result<Option<Snapshot>> {
     let local = transaction.local;
-    if group == CATALOG {
-        let state = local.catalog().as_ref().map(|catalog| {
-            encode_extended(&(&catalog.head, catalog.entries.values().collect::<Vec<_>>()), catalog.manifest.as_ref())
-        });
-        return Ok(state.map(|state| Snapshot::new(Source::new(&state, None))));
-    }
     let Some(Hosted { record, .. }) = transaction.get(group).filter(|hosted| hosted.record.phase != Phase::Merged)
     else {
         return Ok(None);
@@ -219,16 +220,14 @@ impl StoreSink for Sink {
         if self.missing() > 0 {
             return Err(corrupt("the snapshot is incomplete"));
         }
-        let (partition, prefix) = (self.partition.take(), &self.prefix[8..]);
-        self.local.write(|transaction| match partition {
-            Some((record, data)) => install(transaction, record, prefix, data, base),
-            None => {
-                let ((head, entries), manifest): ((Head, Vec<Entry>), _) = decode_extended(prefix)?;
-                transaction.replace_catalog(Some(Catalog::new(base.position, head, entries).with_manifest(manifest)));
-                transaction.local.activities().note_opened(CATALOG, true);
-                Ok(())
-            }
-        })
+        let local = &*self.local;
+        let prefix = &self.prefix[8..];
+
+        let Some((record, data)) = self.partition.take() else {
+            return local.write_group(CATALOG, |transaction| install_catalog(transaction, prefix, base));
+        };
+        let scope = || scope_of(&local.table(), &record);
+        local.write_in(&scope, |transaction| install(transaction, record.clone(), prefix, data, base))
     }
 }
 
@@ -236,6 +235,19 @@ impl Drop for Sink {
     fn drop(&mut self) {
         self.reservation.inspect(|number| drop(lock(&self.local.reservations).ranges.remove(number)));
     }
+}
+
+fn install_catalog(transaction: &mut Transaction<'_>, state: &[u8], base: &Base) -> io::Result<()> {
+    let ((head, entries), manifest): ((Head, Vec<Entry>), _) = decode_extended(state)?;
+    transaction.replace_catalog(Some(Catalog::new(base.position, head, entries).with_manifest(manifest)));
+    transaction.local.activities().note_opened(CATALOG, true);
+    Ok(())
+}
+
+/// The scope of a snapshot's installation.
+fn scope_of(table: &Table, record: &Record) -> Scope {
+    let groups = absorbed_sources(table, record).into_iter().flatten().chain([record.group()]);
+    Scope::of(table, groups.collect(), Some(&record.descriptor.range))
 }
 
 fn install(

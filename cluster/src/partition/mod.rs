@@ -12,7 +12,7 @@ pub(crate) use query_failure::QueryFailure;
 pub(crate) use sessions::{EPOCHS_KEPT, Fence, Horizons, Session, SessionId, Sessions, Ticket, Verdict, epoch_length};
 
 use crate::buffers::Buffers;
-use crate::codec::{FIRST_VARIANT, NONE, first_field, length_of, starts_with_variant};
+use crate::codec::{FIRST_VARIANT, NONE, decode, first_field, length_of, starts_with_variant};
 use crate::error::Rejection;
 use crate::quarantine::Ruling;
 use crate::range::{Descriptor, KeyRange};
@@ -220,6 +220,18 @@ impl Command {
         let (key, rest) = first_field(bytes)?;
         let (data, session) = postcard::take_from_bytes(rest).ok()?;
         (session == NONE).then_some((key, data))
+    }
+
+    /// Returns the child if these bytes encode a `Split`, or the source if they encode a `CommitMerge`. No other command
+    /// changes a second partition.
+    pub(crate) fn other_partition(bytes: &[u8]) -> Option<GroupId> {
+        let is_candidate = starts_with_variant(bytes, 1) || starts_with_variant(bytes, 4);
+
+        match is_candidate.then(|| decode(bytes))? {
+            Ok(Command::Split { child, .. }) => Some(child),
+            Ok(Command::CommitMerge(attempt)) => Some(attempt.source),
+            _ => None,
+        }
     }
 
     /// Whether these bytes encode an application's command or the end of an epoch, which affect no other partition.

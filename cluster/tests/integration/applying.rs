@@ -90,7 +90,6 @@ fn each_core_commits_its_own_batches_and_a_restart_finds_all_their_positions() {
     };
     let cluster = open();
     settled(&cluster, "all partitions", |status| status.identity.is_some());
-    // A write of the cluster's own records waits for all batches, and later batches wait for that write.
     wait_until("two commits in flight", || {
         store.calls().slow_commits = 0;
         let gate = store.gate.write().unwrap();

@@ -12,6 +12,7 @@ mod deadlines;
 mod faulty;
 mod handover;
 mod identity;
+mod isolation;
 mod lost_stores;
 mod names;
 mod nodes;

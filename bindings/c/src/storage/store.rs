@@ -15,7 +15,7 @@ use std::ffi::c_void;
 use std::sync::Arc;
 use std::{io, ptr};
 
-/// A flag of both kinds of store: several batches with different groups may be written at once, one for each core.
+/// A flag of both kinds of store: several batches and snapshots with different groups may be written at once.
 pub const RAFTYARD_CONCURRENT_BATCHES: u64 = 1;
 
 /// One group's part of a batch: any number of commands, which may be followed by a membership change. This struct can

@@ -33,7 +33,7 @@ pub(super) struct CatalogFollower {
     faults: Arc<ReplicaFaults>,
     fills: Arc<FillLimit>,
     warnings: Arc<Warnings>,
-    writer: MetadataWriter,
+    writer: Arc<MetadataWriter>,
     initial_nodes: Vec<NodeId>,
     peers: Peers,
     /// The settings that this node has warned about.
@@ -47,7 +47,7 @@ impl CatalogFollower {
         faults: &Arc<ReplicaFaults>,
         fills: &Arc<FillLimit>,
         warnings: &Arc<Warnings>,
-        writer: MetadataWriter,
+        writer: &Arc<MetadataWriter>,
         initial_nodes: Vec<NodeId>,
     ) -> CatalogFollower {
         CatalogFollower {
@@ -56,7 +56,7 @@ impl CatalogFollower {
             faults: Arc::clone(faults),
             fills: Arc::clone(fills),
             warnings: Arc::clone(warnings),
-            writer,
+            writer: Arc::clone(writer),
             initial_nodes,
             peers: Peers::default(),
             differing_settings: 0,
@@ -166,9 +166,13 @@ impl CatalogFollower {
         router.local().routes().set_leader(CATALOG, Some(leader));
         let notes = compat::handle_notes(router, &self.fills, &changes.alive, notes);
 
-        let has_new_promise = self.follow_versions(&notes).await;
+        let is_first_manifest = notes.manifest.is_some() && router.local().manifest().is_none();
         let is_first_read = catalog.view().complete_at.is_none();
-        self.follow_nodes(&changes, &notes).await;
+        self.follow_versions(&notes);
+        self.follow_nodes(&changes, &notes);
+        if is_first_manifest {
+            self.writer.wait_for_identity().await;
+        }
 
         // The next poll must count the absent replicas, even if they have not been visited by then.
         let update = catalog.handle_changes(leader, changes, notes, sent_at);
@@ -182,26 +186,22 @@ impl CatalogFollower {
             return Outcome::Partial(leader);
         }
 
-        // The leader waits for both facts before it counts this node as alive.
-        if (has_new_promise || is_first_read) && router.membership() != Membership::Removed {
+        // The leader waits for this fact before it counts this node as alive.
+        if is_first_read && router.membership() != Membership::Removed {
             router.request_refresh();
         }
         Outcome::Complete(leader)
     }
 
-    /// Adopts and stores the manifest and the requested promise. Returns whether the node has stored a new promise.
-    async fn follow_versions(&mut self, notes: &Notes) -> bool {
-        let promised = self.writer.promised();
+    /// Adopts the manifest, and starts to store it together with the requested promise.
+    fn follow_versions(&mut self, notes: &Notes) {
         if let Some(manifest) = &notes.manifest {
             self.warn_of_ignored_settings(manifest.settings);
             self.adopt_manifest(Arc::clone(manifest));
         }
 
         let promise = notes.promise.lowest(self.catalog.supported());
-        if let Err(error) = self.writer.store_promise(promise).await {
-            self.warnings.log(&format!("cannot store the cluster's identity and versions: {error}"));
-        }
-        self.writer.promised() != promised
+        self.writer.start_writes(promise);
     }
 
     fn warn_of_ignored_settings(&mut self, settings: SharedSettings) {
@@ -233,7 +233,7 @@ impl CatalogFollower {
     }
 
     /// Passes the changes of the nodes to the transport and to the store.
-    async fn follow_nodes(&mut self, changes: &Changes, notes: &Notes) {
+    fn follow_nodes(&mut self, changes: &Changes, notes: &Notes) {
         let router = self.catalog.router();
 
         if let Some(head) = &changes.head
@@ -244,9 +244,6 @@ impl CatalogFollower {
         }
         if let Some(manifest) = &notes.manifest {
             self.addresses.set_names(&parse_names(&manifest.controls.names));
-        }
-        if let Err(error) = self.writer.store_head().await {
-            tracing::debug!(%error, "cannot store the addresses of the nodes");
         }
 
         self.doubt_nodes(&changes.alive, notes);

@@ -1,26 +1,27 @@
 //! Stores what the node needs for its next start: its promise, the manifest, and the addresses of the nodes.
 //!
-//! A node whose store hangs must keep polling, so that it can report that. The follower therefore does not wait long
-//! for a write, and each write records its own success. A write that fails is repeated after the next poll.
+//! The writes run in a separate task, because a node must keep polling while its store is busy or hangs. A write that
+//! fails is repeated after the next poll.
 
 use crate::catalog::{Head, MANIFEST_FORMAT, Manifest, Versions};
+use crate::controller::warnings::Warnings;
 use crate::local::{Local, NodeMetadata};
 use crate::lock::lock;
 use crate::names::NameTexts;
 use crate::router::Router;
-use futures_lite::FutureExt;
 use raftyard_node::label::Label;
 use std::io;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex};
 
 pub(crate) struct MetadataWriter {
     router: Arc<Router>,
     label: Label,
     /// What the store has durably.
-    durable: Arc<Mutex<NodeMetadata>>,
-    unstored_head: Arc<Mutex<Option<(Head, NameTexts)>>>,
-    /// It is alive while a write is in flight.
-    in_flight: Weak<()>,
+    durable: Mutex<NodeMetadata>,
+    requested_promise: Mutex<Versions>,
+    unstored_head: Mutex<Option<(Head, NameTexts)>>,
+    /// A message means that a poll has been handled.
+    polled: (flume::Sender<()>, flume::Receiver<()>),
 }
 
 impl MetadataWriter {
@@ -28,9 +29,23 @@ impl MetadataWriter {
         MetadataWriter {
             router: Arc::clone(router),
             label,
-            durable: Arc::new(Mutex::new(stored)),
-            unstored_head: Arc::default(),
-            in_flight: Weak::new(),
+            durable: Mutex::new(stored),
+            requested_promise: Mutex::default(),
+            unstored_head: Mutex::default(),
+            polled: flume::bounded(1),
+        }
+    }
+
+    pub(in crate::controller) async fn run(&self, warnings: &Warnings) {
+        while self.polled.1.recv_async().await.is_ok() {
+            let promise = *lock(&self.requested_promise);
+            if let Err(error) = self.store_promise(promise).await {
+                warnings.log(&format!("cannot store the cluster's identity and versions: {error}"));
+            }
+
+            if let Err(error) = self.store_head().await {
+                tracing::debug!(%error, "cannot store the addresses of the nodes");
+            }
         }
     }
 
@@ -39,8 +54,28 @@ impl MetadataWriter {
         lock(&self.durable).promised
     }
 
+    pub(super) fn queue_head(&self, head: Head, names: NameTexts) {
+        *lock(&self.unstored_head) = Some((head, names));
+    }
+
+    /// Starts to store a promise, the node's current manifest and the last queued head.
+    pub(super) fn start_writes(&self, promise: Versions) {
+        *lock(&self.requested_promise) = promise;
+
+        // If the channel is full, the writes are about to start.
+        let _ = self.polled.0.try_send(());
+    }
+
+    /// Waits briefly for the node's first manifest, so that a node which reports an identity has normally stored it.
+    pub(super) async fn wait_for_identity(&self) {
+        let is_stored = || lock(&self.durable).manifest.is_some() && lock(&self.unstored_head).is_none();
+        let mut backoff = self.router.backoff(self.router.call_timeout());
+
+        while !is_stored() && backoff.pause().await {}
+    }
+
     /// Stores a promise and the node's current manifest, if either is new.
-    pub(super) async fn store_promise(&mut self, promise: Versions) -> io::Result<()> {
+    async fn store_promise(&self, promise: Versions) -> io::Result<()> {
         let stored = lock(&self.durable).clone();
         let Some(new) = next_metadata(&stored, promise, self.router.local().manifest()) else { return Ok(()) };
 
@@ -48,7 +83,6 @@ impl MetadataWriter {
         let unlabelled = new.identity().filter(|_| stored.manifest.is_none());
         let has_promised = stored.promised.format >= MANIFEST_FORMAT;
         let label = self.label.clone();
-        let durable = Arc::clone(&self.durable);
 
         let write = move |local: &Local| {
             if let Some(identity) = unlabelled {
@@ -59,58 +93,38 @@ impl MetadataWriter {
                 }
                 label.write(identity.get())?;
             }
-            store_metadata(local, &new)?;
-
-            let format = promised.format;
-            if has_promised && format > lock(&durable).promised.format {
-                tracing::warn!("all nodes support format {format}, and this node can no longer be downgraded");
-            }
-            *lock(&durable) = new;
-            Ok(())
+            store_metadata(local, &new).map(|()| new)
         };
-        self.try_write(write).await
-    }
+        let written = self.router.unblock(write).await?;
+        *lock(&self.durable) = written;
 
-    pub(super) fn queue_head(&self, head: Head, names: NameTexts) {
-        *lock(&self.unstored_head) = Some((head, names));
+        let format = promised.format;
+        if has_promised && format > stored.promised.format {
+            tracing::warn!("all nodes support format {format}, and this node can no longer be downgraded");
+        }
+
+        // The leader waits for the promise before it counts this node as alive.
+        if promised != stored.promised {
+            self.router.request_refresh();
+        }
+        Ok(())
     }
 
     /// Stores the last queued head, unless the store already has it.
-    pub(super) async fn store_head(&mut self) -> io::Result<()> {
+    async fn store_head(&self) -> io::Result<()> {
         let Some((head, names)) = lock(&self.unstored_head).clone() else { return Ok(()) };
-        let unstored = Arc::clone(&self.unstored_head);
 
         let write = move |local: &Local| {
             local.write_durably(|transaction| {
                 transaction.store_seen_head(&head, &names);
                 Ok(())
             })?;
-
-            lock(&unstored).take_if(|(newest, _)| *newest == head);
-            Ok(())
+            Ok(head)
         };
-        self.try_write(write).await
-    }
+        let written = self.router.unblock(write).await?;
 
-    /// Returns an error only if the write has failed in time. The write is skipped while an earlier write is in
-    /// flight, so an old write cannot overtake a new one.
-    async fn try_write(&mut self, write: impl FnOnce(&Local) -> io::Result<()> + Send + 'static) -> io::Result<()> {
-        if self.in_flight.strong_count() > 0 {
-            return Ok(());
-        }
-        let token = Arc::new(());
-        self.in_flight = Arc::downgrade(&token);
-
-        let router = &*self.router;
-        let written = router.unblock(move |local| {
-            let _token = token;
-            write(local)
-        });
-        let timeout = async {
-            router.sleep(router.call_timeout()).await;
-            Ok(())
-        };
-        written.or(timeout).await
+        lock(&self.unstored_head).take_if(|(newest, _)| *newest == written);
+        Ok(())
     }
 }
 

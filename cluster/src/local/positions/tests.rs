@@ -1,10 +1,12 @@
 use super::*;
+use crate::local::gate::Scope;
 use crate::local::{Hosted, Local, NodeMetadata, Transaction, load_records};
 use crate::partition::{Members, Record};
 use crate::range::{Descriptor, KeyRange};
-use crate::store::PartitionStore;
+use crate::store::{PartitionSink, PartitionStore, Request, Size, WriteBatch};
 use crate::testing::MemoryStore;
 use raftyard_node::NodeId;
+use raftyard_node::machine::SnapshotSource;
 use raftyard_node::testing::TestCluster;
 use raftyard_testkit::Rng;
 use std::sync::Arc;
@@ -142,4 +144,76 @@ fn a_concurrent_write_stores_only_the_positions_of_its_own_partitions() {
     let mut records = BTreeMap::new();
     store(&partitions.local.table(), &changes, false, &mut records);
     assert!(records.keys().eq(&changes.map(|(group, _)| Key::Position(group))));
+}
+
+/// Stores only records, and accepts concurrent batches.
+struct Concurrent(MemoryStore);
+
+impl PartitionStore for Concurrent {
+    fn accepts_concurrent_batches(&self) -> bool {
+        true
+    }
+
+    fn records(&self) -> io::Result<Vec<(Bytes, Bytes)>> {
+        self.0.records()
+    }
+
+    fn begin(&self) -> io::Result<Box<dyn WriteBatch + '_>> {
+        self.0.begin()
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn read(&self, _: Request<'_>) -> io::Result<Bytes> {
+        unreachable!()
+    }
+
+    fn snapshot(&self, _: &KeyRange) -> io::Result<Box<dyn SnapshotSource + Send>> {
+        unreachable!()
+    }
+
+    fn restore(&self, _: &KeyRange) -> io::Result<Box<dyn PartitionSink>> {
+        unreachable!()
+    }
+
+    fn measure(&self, _: &KeyRange) -> io::Result<Size> {
+        unreachable!()
+    }
+}
+
+#[test]
+fn checkpoints_and_deletions_overlap_with_a_write_that_lowers_a_position() {
+    let partitions = Partitions::new();
+    partitions.upgrade();
+    partitions.write((2..7).map(|group| (group, Some(9))));
+    let (local, _) = Local::load(NodeId(1), false, Box::new(Concurrent(partitions.store.clone()))).unwrap();
+    let at = |index| LogPosition { index: LogIndex(index), term: Term(1) };
+
+    let write_batch = |groups: [u64; 2], index| {
+        let groups = groups.map(GroupId);
+        local.write_in(&|| Scope::Batch(groups.to_vec()), |transaction| {
+            groups.into_iter().for_each(|group| transaction.set_position(group, at(index)));
+            transaction.reserve_delta(groups.len())
+        })
+    };
+    let write_others = || {
+        write_batch([5, 6], 10)?;
+        local.forget(GroupId(6))?;
+        (10..=1000).try_for_each(|index| write_batch([3, 4], index))
+    };
+
+    let lower = |transaction: &mut Transaction<'_>| {
+        transaction.advance(Hosted { position: at(1), ..transaction.get(GroupId(2)).unwrap() });
+        transaction.commit_with(|records| {
+            write_others()?;
+            assert_eq!(partitions.stored_indexes()[&2], 9);
+            partitions.store.begin()?.commit(records)
+        })
+    };
+    local.write_group(GroupId(2), lower).unwrap();
+
+    assert_eq!(partitions.stored_indexes(), [(2, 1), (3, 1000), (4, 1000), (5, 10)].into());
+    assert!(partitions.store.records().unwrap().len() < 300, "the deltas accumulate");
 }
