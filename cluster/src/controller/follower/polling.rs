@@ -10,6 +10,8 @@ use std::time::Duration;
 #[derive(Default)]
 pub(super) struct LeaderSearch {
     leader: Option<NodeId>,
+    /// The leader that has not replied to the last poll. A second timeout would make this node look silent.
+    silent: Option<NodeId>,
     turn: usize,
 }
 
@@ -34,14 +36,21 @@ impl LeaderSearch {
             let others = known.into_iter().filter(|node| !members.contains(node));
 
             let nodes: Vec<NodeId> = members.iter().copied().chain(others).collect();
-            nodes[self.turn % nodes.len()]
+            let is_skipped = self.silent == Some(nodes[self.turn % nodes.len()]);
+            nodes[(self.turn + usize::from(is_skipped)) % nodes.len()]
         })
     }
 
     /// Returns the pause before the next poll, or `None` if that poll is due now.
     pub(super) fn handle_outcome(&mut self, outcome: Outcome, interval: Duration) -> Option<Duration> {
+        self.silent = self.leader.filter(|_| matches!(outcome, Outcome::NoReply));
+
         match outcome {
-            Outcome::Complete(leader) | Outcome::Partial(leader) => self.leader = Some(leader),
+            Outcome::Complete(leader) | Outcome::Partial(leader) => {
+                // The next search starts with a member, because any other node would only name the same leader.
+                self.turn = 0;
+                self.leader = Some(leader);
+            }
             Outcome::NotLeader(hint) => self.move_on(hint),
             Outcome::Foreign | Outcome::NoReply => self.move_on(None),
         }
@@ -117,6 +126,11 @@ mod tests {
             (9, Outcome::Complete(NodeId(9)), Some(4)),
             (9, Outcome::NoReply, Some(2)),
             (3, Outcome::NoReply, Some(2)),
+            (4, Outcome::Complete(NodeId(4)), Some(4)),
+            (4, Outcome::NoReply, Some(2)),
+            (3, Outcome::Complete(NodeId(3)), Some(4)),
+            (3, Outcome::NoReply, Some(2)),
+            (4, Outcome::NoReply, Some(2)),
         ];
 
         for (target, outcome, pause) in polls {
