@@ -146,6 +146,8 @@ pub enum Bug {
     BootstrapWithoutAsking = 209,
     OldDeltaKept = 210,
     DeltaOverwritten = 211,
+    UnpackedPositionKept = 212,
+    ConcurrentWriteStoresBlock = 213,
     SyncCoversLaterBatch = 220,
     SerialBatchesOverlap = 221,
     ReadBeforeEntriesApplied = 222,

@@ -27,7 +27,8 @@ macro_rules! found_by_tests {
 }
 
 found_by_tests! {
-    "tests/planted/unit_tests.patch": ForeignChildKept PartedSyncCounts OldDeltaKept DeltaOverwritten;
+    "tests/planted/unit_tests.patch": ForeignChildKept PartedSyncCounts OldDeltaKept DeltaOverwritten
+        UnpackedPositionKept;
     "raft/tests/integration/random_schedules/mod.rs": BoundIgnored AmnesiaVotes RaisedTooEarly;
     "raft/tests/integration/leases.rs": ReadByOldRound ReadJoinsEarlier LeaseAfterTransfer;
     "runtime/tests/core/planted.rs": AgreementFromBefore FirstCoreNotTold AgreedWithOtherCores HeardBeforeItCame
@@ -324,6 +325,10 @@ registry! {
     OldDeltaKept: test,
     /// A delta of positions is overwritten although no other record has its positions.
     DeltaOverwritten: test,
+    /// A checkpoint stores the old position of a partition while a concurrent write lowers it.
+    UnpackedPositionKept: test,
+    /// A concurrent write also stores the positions of the other partitions in its block.
+    ConcurrentWriteStoresBlock: simulator,
     /// A sync of a store also covers the batches that were committed after it had started.
     SyncCoversLaterBatch: simulator,
     /// The batches of two cores overlap, although the store does not accept concurrent batches.

@@ -12,6 +12,7 @@ mod history;
 mod lasting;
 mod learners;
 mod life;
+mod overlaps;
 mod ranges;
 mod recovery;
 mod settling;

@@ -1,6 +1,7 @@
 //! The store of a simulated node. Its calls take time and can fail or panic, and a power failure loses some or all of its unsynced writes.
 
 use super::flaws::Flaws;
+use super::overlaps::Overlaps;
 use crate::machine::INJECTED_PANIC;
 use crate::node::fibers::{Point, pause};
 use bytes::Bytes;
@@ -29,12 +30,12 @@ struct Versions {
     label: Arc<Mutex<Provenance>>,
     current: MemoryStore,
     synced: MemoryStore,
-    /// A state that is newer than `synced`, and its number of writes.
+    /// A state that is newer than `synced`, and the number of writes whose sync rules that state out.
     flushed: Option<(MemoryStore, u64)>,
     accepts_concurrent_batches: bool,
     has_serial_reads: bool,
-    /// The writes in progress, each with the keys of the records that other writes have changed since it began.
-    open_writes: BTreeMap<u64, Vec<Bytes>>,
+    /// The writes in progress. The value is `None` once the write is visible.
+    open_writes: BTreeMap<u64, Option<Overlaps>>,
     /// The number of queries since the last check whose key had left their partition.
     outdated_reads: u64,
     writes: u64,
@@ -108,8 +109,11 @@ impl StoreDisk {
 
     /// The states that the store has now, or may have after a power failure.
     pub(super) fn versions(&self) -> Vec<MemoryStore> {
-        let Versions { current, synced, flushed, .. } = &*self.lock();
-        [current, synced].into_iter().chain(flushed.as_ref().map(|(flushed, _)| flushed)).cloned().collect()
+        let Versions { current, synced, flushed, open_writes, .. } = &*self.lock();
+        let flushed = flushed.as_ref().map(|(flushed, _)| flushed);
+        let earlier = open_writes.values().flatten().filter_map(Overlaps::earlier_state);
+
+        [current, synced].into_iter().chain(flushed).chain(earlier).cloned().collect()
     }
 
     pub(super) fn with_flaws<T>(&self, change: impl FnOnce(&mut Flaws) -> T) -> T {
@@ -211,6 +215,7 @@ impl StoreDisk {
 struct Write<'a> {
     disk: &'a StoreDisk,
     number: u64,
+    ranges: Vec<KeyRange>,
 }
 
 impl<'a> Write<'a> {
@@ -218,9 +223,9 @@ impl<'a> Write<'a> {
         let mut versions = disk.lock();
         let may_start = versions.open_writes.is_empty() || versions.accepts_concurrent_batches;
         let number = versions.open_writes.last_key_value().map_or(0, |(last, _)| last + 1);
-        versions.open_writes.insert(number, Vec::new());
+        versions.open_writes.insert(number, Some(Overlaps::default()));
         drop(versions);
-        let write = Write { disk, number };
+        let write = Write { disk, number, ranges: Vec::new() };
         assert!(may_start, "two writes overlap, although the store does not accept concurrent batches");
         write
     }
@@ -228,24 +233,34 @@ impl<'a> Write<'a> {
     fn commit(self, kind: Kind, records: &[RecordChange], write: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         pause(if kind == Kind::Snapshot { Point::InSnapshot } else { Point::InBatch })?;
         self.disk.fail_if_due(Call::BeforeWrite)?;
-        let changed_meanwhile = std::mem::take(self.disk.lock().open_writes.entry(self.number).or_default());
-        let conflict = records.iter().find(|record| changed_meanwhile.contains(&record.key));
-        assert!(conflict.is_none(), "two concurrent batches change the same record: {conflict:?}");
+
+        let overlaps = self.announce(records);
+        overlaps.assert_disjoint(&self.ranges, records);
         write()?;
+        let reordered = overlaps.reorder(&self.disk.current(), &self.ranges, records)?;
+
         let mut versions = self.disk.lock();
-        for (_, changed) in versions.open_writes.iter_mut().filter(|(other, _)| **other != self.number) {
-            changed.extend(records.iter().map(|record| record.key.clone()));
-        }
         versions.writes += 1;
         let unchecked = versions.unchecked.get_or_insert_default();
         unchecked.writes += 1;
         unchecked.is_snapshot |= kind == Kind::Snapshot;
-        if versions.writes.is_multiple_of(FLUSH_EVERY) {
+        if reordered.as_ref().is_some_and(|(_, first_lost)| *first_lost > versions.synced_writes) {
+            versions.flushed = reordered;
+        } else if versions.writes.is_multiple_of(FLUSH_EVERY) {
             versions.flushed = Some((versions.current.copy(), versions.writes));
         }
         drop(versions);
         pause(if kind == Kind::Commands { Point::Committed } else { Point::Restructured })?;
         self.disk.fail_if_due(Call::AfterWrite)
+    }
+
+    /// Adds this write to the overlaps of the other open writes, and returns its own overlaps.
+    fn announce(&self, records: &[RecordChange]) -> Overlaps {
+        let Versions { open_writes, current, writes, .. } = &mut *self.disk.lock();
+        let own = open_writes.insert(self.number, None).flatten();
+
+        open_writes.values_mut().flatten().for_each(|other| other.add(current, *writes, &self.ranges, records));
+        own.unwrap_or_default()
     }
 }
 
@@ -349,11 +364,15 @@ impl WriteBatch for Batch<'_> {
         if std::mem::replace(&mut self.has_commands, true) {
             pause(Point::InBatch)?;
         }
+        if self.write.ranges.last() != Some(command.range) {
+            self.write.ranges.push(command.range.clone());
+        }
         self.batch.apply(command)
     }
 
     fn clear(&mut self, range: &KeyRange) -> io::Result<()> {
         self.has_cleared = true;
+        self.write.ranges.push(range.clone());
         self.batch.clear(range)
     }
 
@@ -380,6 +399,9 @@ impl PartitionSink for Sink {
     fn finish(self: Box<Self>, replaced: &KeyRange, records: &[RecordChange]) -> io::Result<()> {
         let Sink { disk, sink } = *self;
         disk.with_flaws(|flaws| flaws.convicted.retain(|key| !replaced.contains(&[*key])));
-        Write::begin(&disk).commit(Kind::Snapshot, records, || sink.finish(replaced, records))
+
+        let mut write = Write::begin(&disk);
+        write.ranges.push(replaced.clone());
+        write.commit(Kind::Snapshot, records, || sink.finish(replaced, records))
     }
 }
