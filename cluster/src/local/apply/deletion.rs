@@ -30,6 +30,8 @@ impl Applying<'_, '_> {
             return Ok(reply);
         }
 
+        self.transaction.timer.set_bulk();
+
         // `Transaction::clear` would also end a quarantine, although the replica keeps its other data and its sessions.
         let cleared = self.transaction.batch()?.clear(&part);
         cleared.inspect_err(|error| self.note_failed_command(error, position.index))?;
