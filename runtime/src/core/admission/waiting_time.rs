@@ -6,7 +6,7 @@
 //! 1. A group may have as much in flight as it completes within the target latency.
 //! 2. Saturated resources serve groups in turn, so a proposal also waits for about one proposal of each other busy group. The core
 //!    must be able to complete those proposals within the target latency. A group that has just been fast is exempt, because it
-//!    evidently does not share the bottleneck.
+//!    evidently does not share the bottleneck. So is the group that a store applies in memory.
 //!
 //! A proposal beyond a window waits in the backlog, so that a burst is absorbed. If it cannot be appended early enough, it is
 //! rejected, and the group or the core counts as *overloaded*. While that lasts, proposals beyond the window are rejected at once.
@@ -89,7 +89,12 @@ fn fits_busy_core(cx: &Context, replicas: &ReplicaTable, replica: &Replica, now:
     let ahead = replicas.first_proposals.units.min(groups * u64::from(units));
     let is_untested = !cx.throughput.is_slow() && ahead < CORE_WINDOW_MIN && groups < BUSY_GROUPS_MIN + window;
     let is_exempt = |(window, speed)| speed == Speed::Fast && units <= replica.initial_window().max(window);
-    ahead <= window || is_untested || replica.throughput().current(now, &cx.targets).is_some_and(is_exempt)
+    let is_resident = || cx.jobs.store().is_some_and(|store| store.resident() == Some(replica.raft.group()));
+
+    ahead <= window
+        || is_untested
+        || replica.throughput().current(now, &cx.targets).is_some_and(is_exempt)
+        || is_resident()
 }
 
 impl WaitingTime {
