@@ -2,6 +2,7 @@
 
 mod conformance;
 mod failures;
+mod levels;
 mod model;
 mod space;
 
