@@ -27,6 +27,8 @@ public:
 
 private:
     static constexpr size_t SUMMARY_BYTES_MAX = 16 << 20;
+    // An fsync of the Raft log may have to wait for this much data. `bytes_per_sync` does not apply to plain files.
+    static constexpr size_t UNSYNCED_BYTES_MAX = 2 << 20;
     // A table ends with one of these numbers. The second is that of `format_version` 0.
     static constexpr uint64_t MAGICS[] = {0x88e241b785f4cff7, 0xdb4775248b80fb57};
     static constexpr size_t MAGIC_BYTES = 8;
@@ -50,10 +52,19 @@ private:
         check_transfer(file_->Append(bytes));
         tail_ = last_bytes(tail_ + last_bytes(bytes));
         missing_ -= bytes.size();
-        if (missing_ > 0) return;
+        if (missing_ > 0) return sync_in_steps(bytes.size());
 
         header_.name() == SUMMARY_FILE ? finish_summary() : finish_table();
         header_ = {};
+    }
+
+    void sync_in_steps(size_t appended) {
+        unsynced_ += appended;
+        if (unsynced_ < UNSYNCED_BYTES_MAX) return;
+
+        check_transfer(file_->Flush());
+        check_transfer(file_->Sync());
+        unsynced_ = 0;
     }
 
     static std::string last_bytes(std::string_view bytes) {
@@ -123,6 +134,7 @@ private:
     std::string path_;
     std::unique_ptr<rocksdb::WritableFile> file_;
     uint64_t missing_ = 0;
+    uint64_t unsynced_ = 0;
     std::string tail_;
 };
 
