@@ -33,7 +33,7 @@ const CONTROLLER_LAYERS: &[&[&str]] = &[
     // The access to the catalog, and the parts that need little else.
     &["client"],
     &["compat", "throttle"],
-    &["integrity", "mismatches", "naming", "reporter", "requested_merges"],
+    &["integrity", "mismatches", "naming", "reporter", "requested_merges", "rollback"],
     &["relocation", "splitter", "survey", "watchdog"],
     // The main tasks, which do not know each other.
     &["bootstrap", "expiring", "follower", "groups", "leader", "verifier"],

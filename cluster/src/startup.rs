@@ -96,7 +96,10 @@ impl PreparedCluster {
             true => Versions { format: 1, application: 0 },
             false => Versions { format: FORMAT, application: config.application_version },
         };
-        check_versions(supported, metadata.promised)?;
+        let applied = local.catalog().as_ref().and_then(|catalog| catalog.manifest.clone());
+        check_versions(supported, metadata.binding_promise(applied.as_ref()))?;
+        local.set_withdrawing(supported.application < metadata.promised.application);
+
         if local.is_store_new() {
             let (store, all) = (local.store(), KeyRange::default());
             if !config.adopt_data && store.has_data(&all)? {
@@ -182,6 +185,13 @@ impl PreparedCluster {
             })?;
         }
         Ok(())
+    }
+
+    /// Makes the node check its promise and announce its format as version 0.1.4 does.
+    #[cfg(feature = "simulation")]
+    pub fn imitate_format_2(&mut self) -> Result<(), OpenError> {
+        self.supported.format = MANIFEST_FORMAT;
+        check_versions(self.supported, self.metadata.promised)
     }
 
     /// The resolver that the node's cores must use.

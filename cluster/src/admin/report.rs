@@ -56,7 +56,8 @@ pub(super) fn headline(status: &ClusterStatus) -> String {
     };
     let identity = status.identity.map(|identity| format!(" Identity: {identity}.")).unwrap_or_default();
     let counts = format!("Nodes: {nodes}, partitions: {partitions}, replicas of each: {replicas}.");
-    format!("The cluster {state}. {counts}{identity}{paused}")
+    let versions = format!("Format: {}, application version: {}.", status.format, status.application_version);
+    format!("The cluster {state}. {counts}{identity}{paused} {versions}")
 }
 
 /// One sentence for each problem.

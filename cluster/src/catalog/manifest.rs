@@ -65,7 +65,7 @@ pub(crate) struct Claim {
 /// A change to the manifest.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Amendment {
-    /// These nodes have promised to support the versions. It has no effect if the cluster has other nodes too.
+    /// These nodes support the versions. It has no effect if the cluster has other nodes too, or has format 3.
     Raise(Versions, BTreeSet<NodeId>),
     /// The operator has changed settings.
     Set(SettingsChange),
@@ -79,6 +79,10 @@ pub(crate) enum Amendment {
     Maintenance(NodeId, bool),
     /// Whether automatic merges keep these boundaries.
     Keep(Boundaries, bool),
+    /// Replaces `Raise` in format 3. It has no effect unless the catalog still has this version.
+    RaiseAt(Versions, u64),
+    /// A node withdraws its promise. No earlier poll and no `RaiseAt` in flight can then raise the versions.
+    Withdraw,
 }
 
 impl Versions {
@@ -130,6 +134,11 @@ impl Manifest {
         self.has_integrity_format()
     }
 
+    /// Whether all nodes know the amendments `RaiseAt` and `Withdraw`.
+    pub(crate) const fn has_withdrawals(&self) -> bool {
+        self.has_integrity_format()
+    }
+
     pub(super) fn amend(
         &mut self,
         amendment: Amendment,
@@ -137,10 +146,13 @@ impl Manifest {
         entries: &RangeMap<Entry>,
     ) -> Result<(), Rejection> {
         match amendment {
-            Amendment::Raise(versions, nodes) if head.has_only(&nodes) => {
-                self.versions = self.versions.highest(versions)
+            Amendment::Raise(versions, nodes) if head.has_only(&nodes) && !self.has_withdrawals() => {
+                self.versions = self.versions.highest(versions);
             }
-            Amendment::Raise(..) => {}
+            Amendment::RaiseAt(versions, version) if version == head.version => {
+                self.versions = self.versions.highest(versions);
+            }
+            Amendment::Raise(..) | Amendment::RaiseAt(..) | Amendment::Withdraw => {}
             Amendment::Set(change) => self.change_settings(&change).map_err(Rejection::Invalid)?,
             Amendment::Configure(change) => {
                 // A repeated command must not undo a later `Set`.

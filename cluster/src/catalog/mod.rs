@@ -116,6 +116,8 @@ pub(crate) struct Catalog {
     pub(crate) manifest: Option<Manifest>,
     /// A node that has read this version knows all partitions. It is not stored.
     pub(crate) last_listed: u64,
+    /// No promise was withdrawn after this version. It is not stored.
+    pub(crate) last_withdrawal: u64,
     by_version: BTreeMap<u64, GroupId>,
 }
 
@@ -183,6 +185,7 @@ impl Catalog {
         Catalog {
             position,
             last_listed: head.version,
+            last_withdrawal: head.version,
             head,
             entries: RangeMap::restore(entries),
             manifest: None,
@@ -231,6 +234,10 @@ impl Catalog {
                 }
             }
             Command::Amend(amendment) => {
+                if matches!(*amendment, Amendment::Withdraw) {
+                    self.last_withdrawal = self.head.version + 1;
+                }
+
                 self.manifest.as_mut().ok_or(Rejection::UpgradeIncomplete)?.amend(
                     *amendment,
                     &self.head,

@@ -26,6 +26,7 @@ mod presync;
 mod relocation;
 mod reporter;
 mod requested_merges;
+mod rollback;
 mod splitter;
 mod survey;
 mod throttle;
@@ -117,7 +118,7 @@ pub(crate) fn for_cluster(router: &Arc<Router>, prepared: PreparedCluster) -> (H
     let bootstrap = Arc::new(Bootstrap::new(&catalog, &addresses, &conflicts, config, history));
     let discovery = Arc::new(Discovery::new(&catalog, &bootstrap, &addresses, &conflicts, &warnings));
     let watchdog = Watchdog::new(&catalog, &auditor, &faults, policy_interval);
-    let writer = Arc::new(MetadataWriter::new(router, setup.label, metadata));
+    let writer = Arc::new(MetadataWriter::new(router, setup.label, supported, metadata));
     let mut follower = CatalogFollower::new(&catalog, &addresses, &faults, &fills, &warnings, &writer, initial_nodes);
     let polls = PollServer::new(&catalog, &addresses, &conflicts);
     let leader = Arc::new(CatalogLeader::new(&catalog, polls, policy_interval));
@@ -153,7 +154,7 @@ pub(crate) fn for_cluster(router: &Arc<Router>, prepared: PreparedCluster) -> (H
                 let moving = OptionFuture::from(relocation.as_ref().map(|relocation| relocation.run(&naming)));
                 let names = join(naming.run(), moving);
                 let expiry = join(expiring::expire_sessions(&catalog), expiring::close_abandoned_captures(&router));
-                join4(discovery.run(), names, verifier.run(), expiry).await;
+                join5(discovery.run(), names, verifier.run(), expiry, rollback::withdraw_promise(&catalog)).await;
             }
         };
 

@@ -95,6 +95,7 @@ pub(crate) struct Local {
     integrity: Integrity,
     /// Whether the manifest shows a restore in progress. Every request checks this.
     is_restoring: AtomicBool,
+    is_withdrawing: AtomicBool,
     monitor: Monitor,
     pacer: Mutex<Pacer>,
     sampler: Sampler,
@@ -170,6 +171,7 @@ impl Local {
             captures: Captures::default(),
             integrity: Integrity::new(loaded.marks),
             is_restoring: AtomicBool::new(loaded.metadata.manifest.as_deref().is_some_and(Manifest::is_restoring)),
+            is_withdrawing: AtomicBool::new(false),
             monitor: Monitor::default(),
             pacer: Mutex::default(),
             sampler: Sampler::default(),
@@ -278,6 +280,15 @@ impl Local {
     /// Whether all nodes understand the commands that compare and quarantine replicas.
     pub(crate) fn has_integrity_format(&self) -> bool {
         lock(&self.manifest).as_deref().is_some_and(Manifest::has_integrity_format)
+    }
+
+    /// Whether the node has promised a higher application version than it runs. It opens no partition meanwhile.
+    pub(crate) fn is_withdrawing(&self) -> bool {
+        self.is_withdrawing.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn set_withdrawing(&self, is_withdrawing: bool) {
+        self.is_withdrawing.store(is_withdrawing, Ordering::SeqCst);
     }
 
     pub(crate) fn is_restoring(&self) -> bool {
@@ -433,6 +444,9 @@ impl Local {
 
 impl Store for Local {
     fn open(&self, group: GroupId) -> io::Result<LogPosition> {
+        if group != CATALOG && self.is_withdrawing() {
+            return Err(io::Error::other("the node waits for the catalog to confirm its lower application_version"));
+        }
         if group == CATALOG && self.catalog.has_panicked() {
             self.writer.invalidate();
         }

@@ -36,6 +36,23 @@ pub struct StoredPartition {
     pub is_unchecked_copy: bool,
 }
 
+/// The application versions in a node's records.
+#[derive(Clone, Copy, Debug)]
+pub struct ApplicationVersions {
+    /// The version that the node has promised.
+    pub promised: u64,
+    /// The cluster's version, as the node has last seen it.
+    pub seen: u64,
+}
+
+/// Decodes the application versions in a node's records.
+pub fn stored_application_versions(records: Vec<(Bytes, Bytes)>) -> io::Result<ApplicationVersions> {
+    let metadata = load(records)?.metadata;
+    let seen = metadata.manifest.map_or(0, |manifest| manifest.versions.application);
+
+    Ok(ApplicationVersions { promised: metadata.promised.application, seen })
+}
+
 /// Returns the members of the catalog, if a node's records contain a replica of it.
 pub fn stored_catalog_members(records: &[(Bytes, Bytes)]) -> io::Result<Option<Arc<Configuration>>> {
     let head_key = encode(&Key::CatalogHead);

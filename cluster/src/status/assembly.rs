@@ -70,6 +70,7 @@ impl ClusterStatus {
             identity: manifest.map(|manifest| manifest.identity),
             settings,
             application_version: manifest.map_or(0, |manifest| manifest.versions.application),
+            format: manifest.map_or(1, |manifest| manifest.versions.format),
             is_restoring: manifest.is_some_and(Manifest::is_restoring),
             operations: listed.cloned().collect(),
             operation_counts: overview.map(|overview| overview.counts.clone()).unwrap_or_default(),

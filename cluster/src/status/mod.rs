@@ -36,6 +36,9 @@ pub struct ClusterStatus {
     pub settings: SharedSettings,
     /// See [`Cluster::application_version`](crate::Cluster::application_version).
     pub application_version: u64,
+    /// The format of Raftyard's commands and records. It is 1 without an identity, 2 while nodes can return to release
+    /// 0.1.4, and 3 from then on.
+    pub format: u32,
     /// Whether a [restore](crate::Cluster::restore) has started and not completed. The cluster serves no requests meanwhile.
     pub is_restoring: bool,
     /// The most urgent operations that run or wait. The list has at most 100 in each state.

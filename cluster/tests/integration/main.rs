@@ -28,6 +28,7 @@ mod reads;
 mod recovery;
 mod repair;
 mod replicas;
+mod rollbacks;
 mod sessions;
 mod settings;
 mod simulated;

@@ -1,8 +1,9 @@
 //! Nodes of different releases, and of different versions of an application.
 
 use crate::{config, explains, identity, open, open_all, open_error, settled, spec};
+use raftyard_cluster::simulation::stored_application_versions;
 use raftyard_cluster::testing::MemoryStore;
-use raftyard_cluster::{Cluster, Rejection};
+use raftyard_cluster::{Cluster, PartitionStore, Rejection};
 use raftyard_node::testing::TestCluster;
 use raftyard_node::{GroupId, NodeId};
 use raftyard_testkit::{eventually, wait_until};
@@ -60,6 +61,7 @@ fn the_application_version_rises_when_all_nodes_have_it_and_then_excludes_older_
 
     let third = open(&network, 3, &new, &stores[2]);
     wait_until("version 2", || upgraded.iter().chain([&third]).all(|node| node.application_version() == 2));
+    wait_until("node 3 has stored it", || stored_application_versions(stores[2].records().unwrap()).unwrap().seen == 2);
     third.shutdown().unwrap();
     assert!(open_error(&network, 3, &old, &stores[2]).contains("have already run version 2; upgrade this node"));
     upgraded[0].add_node(spec(4)).wait().unwrap();

@@ -200,8 +200,7 @@ impl CatalogFollower {
             self.adopt_manifest(Arc::clone(manifest));
         }
 
-        let promise = notes.promise.lowest(self.catalog.supported());
-        self.writer.start_writes(promise);
+        self.writer.start_writes(notes.promise);
     }
 
     fn warn_of_ignored_settings(&mut self, settings: SharedSettings) {

@@ -16,6 +16,7 @@ use std::sync::{Arc, Mutex};
 pub(crate) struct MetadataWriter {
     router: Arc<Router>,
     label: Label,
+    supported: Versions,
     /// What the store has durably.
     durable: Mutex<NodeMetadata>,
     requested_promise: Mutex<Versions>,
@@ -25,10 +26,11 @@ pub(crate) struct MetadataWriter {
 }
 
 impl MetadataWriter {
-    pub(crate) fn new(router: &Arc<Router>, label: Label, stored: NodeMetadata) -> MetadataWriter {
+    pub(crate) fn new(router: &Arc<Router>, label: Label, supported: Versions, stored: NodeMetadata) -> MetadataWriter {
         MetadataWriter {
             router: Arc::clone(router),
             label,
+            supported,
             durable: Mutex::new(stored),
             requested_promise: Mutex::default(),
             unstored_head: Mutex::default(),
@@ -77,7 +79,11 @@ impl MetadataWriter {
     /// Stores a promise and the node's current manifest, if either is new.
     async fn store_promise(&self, promise: Versions) -> io::Result<()> {
         let stored = lock(&self.durable).clone();
-        let Some(new) = next_metadata(&stored, promise, self.router.local().manifest()) else { return Ok(()) };
+        let local = self.router.local();
+
+        // A promise beyond the supported versions must stay until it has been withdrawn.
+        let ceiling = if local.is_withdrawing() { self.supported.highest(stored.promised) } else { self.supported };
+        let Some(new) = next_metadata(&stored, promise, ceiling, local.manifest()) else { return Ok(()) };
 
         let promised = new.promised;
         let unlabelled = new.identity().filter(|_| stored.manifest.is_none());
@@ -129,8 +135,13 @@ impl MetadataWriter {
 }
 
 /// Returns the record that must be written. A node of format 1 cannot open a store that has such a record.
-fn next_metadata(stored: &NodeMetadata, promise: Versions, manifest: Option<Arc<Manifest>>) -> Option<NodeMetadata> {
-    let new = NodeMetadata { promised: stored.promised.highest(promise), manifest };
+fn next_metadata(
+    stored: &NodeMetadata,
+    promise: Versions,
+    ceiling: Versions,
+    manifest: Option<Arc<Manifest>>,
+) -> Option<NodeMetadata> {
+    let new = NodeMetadata { promised: stored.promised.highest(promise).lowest(ceiling), manifest };
     (new != *stored && new.promised.format >= MANIFEST_FORMAT).then_some(new)
 }
 
@@ -147,7 +158,7 @@ mod tests {
     use crate::controller::fixtures::{manifest, versions};
 
     #[test]
-    fn a_promise_is_stored_only_from_format_2_on_and_never_lowered() {
+    fn a_promise_is_stored_only_from_format_2_on_and_no_request_lowers_it() {
         let cases = [
             ("format 1", 0, 1, None, None),
             ("first promise", 0, 2, None, Some(2)),
@@ -158,7 +169,7 @@ mod tests {
 
         for (name, stored, requested, manifest, expected) in cases {
             let stored = NodeMetadata { promised: versions(stored), manifest: None };
-            let new = next_metadata(&stored, versions(requested), manifest.map(Arc::new));
+            let new = next_metadata(&stored, versions(requested), versions(3), manifest.map(Arc::new));
             assert_eq!(new.map(|new| new.promised.format), expected, "{name}");
         }
     }

@@ -91,6 +91,11 @@ impl Replicas {
         let node = self.router.node();
         let local = self.router.local();
 
+        if group != CATALOG && local.is_withdrawing() {
+            self.note_missing(group, true);
+            return Work::Pending;
+        }
+
         let hosted = local.hosted(group);
         if hosted.as_ref().is_some_and(|hosted| hosted.is_detached || hosted.record.phase == Phase::Merged) {
             self.note_missing(group, false);

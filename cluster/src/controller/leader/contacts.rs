@@ -1,9 +1,7 @@
 //! What the catalog's leader knows from the polls of the nodes. This module performs no I/O.
 //!
-//! Versions rise in three steps. Each node announces what it supports. When all nodes have done so, the leader asks
-//! them to promise the lowest of those versions, and each node fsyncs its promise. Only then does the leader propose
-//! the new versions. A node that is down therefore holds the cluster back, and no node can be downgraded after a new
-//! command may have been proposed.
+//! Versions rise only after all nodes have run them at the same time, so a node that is down holds the cluster back.
+//! "Upgrades and rollbacks" in `docs/internals/partitions.md` explains the steps.
 
 use crate::catalog::{Amendment, Head, MANIFEST_FORMAT, Manifest, Versions};
 use crate::controller::messages::{NodeNotes, Presence};
@@ -31,6 +29,8 @@ pub(super) struct Contacts {
     members: BTreeMap<NodeId, Contact>,
     /// The nodes that have not read the catalog yet, or have not promised its versions.
     newcomers: BTreeMap<NodeId, Contact>,
+    /// Since when each member has polled with the same supported versions, and without a gap.
+    announced_at: BTreeMap<NodeId, Duration>,
 }
 
 impl Contact {
@@ -39,18 +39,29 @@ impl Contact {
     pub(super) fn is_from_member(&self, manifest: Option<&Manifest>) -> bool {
         let Some(presence) = &self.presence else { return manifest.is_none() };
 
+        // The nodes promise a later format only after the manifest has it.
+        let fits = |versions: Versions| {
+            presence.supported.covers(versions)
+                && presence.promised.covers(Versions { format: MANIFEST_FORMAT, ..versions })
+        };
+
         presence.has_read
             && presence.identity.is_none_or(|identity| manifest.is_some_and(|manifest| manifest.identity == identity))
-            && manifest.is_none_or(|manifest| presence.promised.covers(manifest.versions))
+            && manifest.is_none_or(|manifest| fits(manifest.versions))
     }
 }
 
 impl Contacts {
     pub(super) const fn new(fresh_for: Duration) -> Contacts {
-        Contacts { fresh_for, members: BTreeMap::new(), newcomers: BTreeMap::new() }
+        Contacts { fresh_for, members: BTreeMap::new(), newcomers: BTreeMap::new(), announced_at: BTreeMap::new() }
     }
 
     pub(super) fn note_member(&mut self, node: NodeId, contact: Contact) {
+        let supported = |contact: &Contact| contact.presence.as_ref().map(|presence| presence.supported);
+        if self.recent(node, contact.at).map(supported) != Some(supported(&contact)) {
+            self.announced_at.insert(node, contact.at);
+        }
+
         self.members.insert(node, contact);
         self.newcomers.remove(&node);
     }
@@ -101,8 +112,13 @@ impl Contacts {
 
     /// The versions that the nodes should promise.
     pub(super) fn requested_promise(&self, head: &Head, manifest: Option<&Manifest>, now: Duration) -> Versions {
-        let supported = self.common_versions(head, now, |presence| presence.supported).unwrap_or_default();
-        manifest.map_or(supported, |manifest| manifest.versions.highest(supported))
+        let Some(manifest) = manifest else {
+            return self.common_versions(head, now, |presence| presence.supported).unwrap_or_default();
+        };
+
+        // The format rises first, because an older release may be unable to withdraw a promise.
+        let running = self.running_versions(head, now).filter(|running| running.format == manifest.versions.format);
+        manifest.versions.highest(running.unwrap_or_default())
     }
 
     /// The versions that all nodes have promised, if those versions allow a manifest.
@@ -111,20 +127,48 @@ impl Contacts {
         (promised.format >= MANIFEST_FORMAT).then_some(promised)
     }
 
-    /// The next change that the nodes' promises or settings call for.
-    pub(super) fn next_amendment(&self, head: &Head, manifest: &Manifest, now: Duration) -> Option<Amendment> {
-        if let Some(promised) = self.common_promise(head, now)
-            && !manifest.versions.covers(promised)
-        {
-            return Some(Amendment::Raise(promised, head.nodes.keys().copied().collect()));
-        }
+    /// The amendment that raises the format or the application's version, if the nodes are ready for that.
+    pub(super) fn next_raise(
+        &self,
+        head: &Head,
+        manifest: &Manifest,
+        last_withdrawal: u64,
+        now: Duration,
+    ) -> Option<Amendment> {
+        let running = self.running_versions(head, now)?;
+        let versions = if running.format > manifest.versions.format {
+            Versions { format: running.format, ..manifest.versions }
+        } else {
+            running.lowest(self.common_promise(head, now)?)
+        };
 
+        let may_be_withdrawn = self.lagging(last_withdrawal).iter().any(|node| head.nodes.contains_key(node));
+        if may_be_withdrawn || manifest.versions.covers(versions) {
+            None
+        } else if manifest.has_withdrawals() {
+            Some(Amendment::RaiseAt(versions, head.version))
+        } else {
+            Some(Amendment::Raise(versions, head.nodes.keys().copied().collect()))
+        }
+    }
+
+    /// The amendment that adopts the settings with which all nodes were restarted.
+    pub(super) fn next_settings(&self, head: &Head, manifest: &Manifest) -> Option<Amendment> {
         // A dead node must not keep the others from changing a setting.
         let running = head.nodes.values().filter(|node| !node.is_down);
         let settings: Option<Vec<_>> = running.map(|node| Some(self.presence(node.spec.id)?.settings)).collect();
 
         let change = manifest.configured.unanimous_change(&settings?);
         change.iter().any(Option::is_some).then_some(Amendment::Configure(change))
+    }
+
+    /// The versions that all nodes support, once each node has polled since the last node has announced its versions.
+    fn running_versions(&self, head: &Head, now: Duration) -> Option<Versions> {
+        let last_announced = *head.nodes.keys().filter_map(|node| self.announced_at.get(node)).max()?;
+        let mut contacts = head.nodes.keys().filter_map(|node| self.members.get(node));
+        let have_overlapped = contacts.all(|contact| contact.at >= last_announced);
+
+        self.common_versions(head, now, |presence| presence.supported).filter(|_| have_overlapped)
     }
 
     /// The lowest of a kind of versions among all nodes, if each of them has reported its versions recently.
@@ -146,8 +190,10 @@ impl Contacts {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::catalog::{Catalog, Command};
     use crate::controller::fixtures::{config, head, manifest, versions};
     use crate::identity::ClusterId;
+    use crate::partition::INITIAL_POSITION;
 
     const NOW: Duration = Duration::from_secs(10);
 
@@ -172,6 +218,8 @@ mod tests {
         let cases = [
             ("ready", Some(presence(3, 3)), true, true),
             ("still reading", Some(Presence { has_read: false, ..presence(3, 3) }), false, false),
+            ("format just raised", Some(presence(3, 2)), true, true),
+            ("older release", Some(presence(2, 2)), true, false),
             ("no promise", Some(presence(3, 0)), true, false),
             ("other identity", Some(Presence { identity: ClusterId::new(8), ..presence(3, 3) }), false, false),
             ("format 1", None, true, false),
@@ -184,25 +232,59 @@ mod tests {
         }
     }
 
+    fn two_nodes(first: Presence, second: Presence, second_at: Duration) -> Contacts {
+        let mut contacts = Contacts::new(Duration::from_secs(2));
+        contacts.note_member(NodeId(1), contact(NOW, Some(first)));
+        contacts.note_member(NodeId(2), contact(second_at, Some(second)));
+        contacts
+    }
+
     #[test]
-    fn the_versions_rise_only_after_every_node_has_promised_them() {
+    fn the_format_rises_without_a_promise_after_all_nodes_have_run_it_together() {
         let head = head(&[1, 2]);
         let manifest = manifest(7, 2);
         let cases = [
-            ("older release", NOW, presence(2, 2), 2, false),
-            ("announced", NOW, presence(3, 2), 3, false),
-            ("promised", NOW, presence(3, 3), 3, true),
-            ("silent", Duration::ZERO, presence(3, 3), 2, false),
+            ("older release", NOW, 2, false),
+            ("announced", NOW, 3, true),
+            ("just stopped", NOW / 10 * 9, 3, false),
+            ("silent", Duration::ZERO, 3, false),
         ];
 
-        for (name, at, second, requested, raises) in cases {
-            let mut contacts = Contacts::new(Duration::from_secs(2));
-            contacts.note_member(NodeId(1), contact(NOW, Some(presence(3, 3))));
-            contacts.note_member(NodeId(2), contact(at, Some(second)));
+        for (name, at, format, raises) in cases {
+            let contacts = two_nodes(presence(3, 2), presence(format, 2), at);
 
-            let amendment = contacts.next_amendment(&head, &manifest, NOW);
-            assert_eq!(contacts.requested_promise(&head, Some(&manifest), NOW).format, requested, "{name}");
-            assert_eq!(matches!(amendment, Some(Amendment::Raise(..))), raises, "{name}");
+            assert_eq!(contacts.requested_promise(&head, Some(&manifest), NOW).format, 2, "{name}");
+            assert_eq!(contacts.next_raise(&head, &manifest, 0, NOW).is_some(), raises, "{name}");
         }
+    }
+
+    #[test]
+    fn the_application_version_rises_only_with_promises_from_after_the_last_withdrawal() {
+        let head = head(&[1, 2]);
+        let manifest = manifest(7, 3);
+        let new = Versions { format: 3, application: 1 };
+        let upgraded = |promised| Presence { supported: new, promised, ..presence(3, 3) };
+        let cases = [("announced", versions(3), 0, false), ("promised", new, 0, true), ("withdrawn", new, 1, false)];
+
+        for (name, promised, last_withdrawal, raises) in cases {
+            let contacts = two_nodes(upgraded(new), upgraded(promised), NOW);
+
+            assert_eq!(contacts.requested_promise(&head, Some(&manifest), NOW), new, "{name}");
+            assert_eq!(contacts.next_raise(&head, &manifest, last_withdrawal, NOW).is_some(), raises, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_withdrawal_voids_a_raise_in_flight() {
+        let head = head(&[1]);
+        let new = Versions { format: 3, application: 1 };
+        let amendments =
+            [Amendment::Withdraw, Amendment::RaiseAt(new, head.version), Amendment::Raise(new, [NodeId(1)].into())];
+
+        let mut catalog = Catalog::new(INITIAL_POSITION, head, Vec::new()).with_manifest(Some(manifest(7, 3)));
+        for amendment in amendments {
+            catalog.apply(Command::Amend(Box::new(amendment)), &mut BTreeSet::new()).unwrap();
+        }
+        assert_eq!(catalog.manifest.unwrap().versions, versions(3));
     }
 }

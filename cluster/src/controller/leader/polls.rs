@@ -80,11 +80,14 @@ impl PollServer {
     /// The command that establishes or changes the manifest, if the polls call for one.
     pub(super) fn next_manifest_command(&self) -> Option<Command> {
         let router = self.catalog.router();
-        let Some(Catalog { head, manifest, .. }) = &*router.local().catalog() else { return None };
+        let Some(Catalog { head, manifest, last_withdrawal, .. }) = &*router.local().catalog() else { return None };
         let contacts = lock(&self.contacts);
 
         let command = match manifest {
-            Some(manifest) => Command::Amend(Box::new(contacts.next_amendment(head, manifest, router.now())?)),
+            Some(manifest) => {
+                let raise = contacts.next_raise(head, manifest, *last_withdrawal, router.now());
+                Command::Amend(Box::new(raise.or_else(|| contacts.next_settings(head, manifest))?))
+            }
             None => {
                 let versions = contacts.common_promise(head, router.now())?;
                 let identity = ClusterId::new(router.environment().nonce())?;
@@ -131,6 +134,9 @@ impl PollServer {
 
         if manifest.is_some_and(|manifest| presence.supported.format < manifest.versions.format) {
             return Some(format!("its release {} is too old for this cluster; upgrade it", presence.release));
+        }
+        if manifest.is_some_and(|manifest| presence.supported.application < manifest.versions.application) {
+            return Some("its application_version is too old for this cluster; upgrade it".to_owned());
         }
 
         // A node that has restarted on a wrong address never receives the catalog.

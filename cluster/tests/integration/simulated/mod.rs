@@ -84,6 +84,8 @@ pub(crate) struct Simulation {
     dns: Arc<Mutex<BTreeMap<HostPort, Option<SocketAddr>>>>,
     /// The nodes that open with a lower limit than [`ENTRY_BYTES_MAX`].
     pub(crate) entry_bytes_max: BTreeMap<u64, usize>,
+    /// Whether the nodes that open from now on have the format of release 0.1.4.
+    pub(crate) has_format_2: bool,
     pub(crate) applies_one_entry_per_job: bool,
 }
 
@@ -109,7 +111,11 @@ impl Simulation {
             names: NameCache::simulated(look_up),
             is_previous_release: false,
         };
-        let prepared = PreparedCluster::new(setup, config.clone(), store.clone()).unwrap();
+        let mut prepared = PreparedCluster::new(setup, config.clone(), store.clone()).unwrap();
+        if self.has_format_2 {
+            prepared.imitate_format_2().unwrap();
+        }
+
         let mut limits = CoreConfig { entry_bytes_max, ..CoreConfig::default() };
         if self.applies_one_entry_per_job {
             limits.apply_bytes_max = 1;
