@@ -51,6 +51,7 @@ pub use verification::Verification;
 pub(crate) use verifier::verify;
 pub(crate) use view::View;
 
+use crate::codec::encode;
 use crate::config::ClusterConfig;
 use crate::environment::BoxFuture;
 use crate::router::{Membership, Router};
@@ -185,7 +186,8 @@ fn prepare_router(router: &Router, prepared: &PreparedCluster) {
 /// Runs the tasks that a node needs with or without a catalog.
 async fn run_partitions(router: Arc<Router>, auditor: Arc<Auditor>, replicas: Replicas, calls: CallServer) {
     let groups = join3(groups::visit_groups(&router, &replicas), groups::watch_events(&router), calls.run());
-    let timers = join(presync::sync_at_intervals(&router), watchdog::ping_doubted_nodes(&router));
+    let pings = join(watchdog::ping_doubted_nodes(&router), router.find_bridges(encode(&Message::Ping)));
+    let timers = join(presync::sync_at_intervals(&router), pings);
 
     join4(groups, timers, auditor.save_marks(), write_behind::store_catalog(&router)).await;
 }

@@ -1,16 +1,20 @@
 //! Finds out which nodes this node cannot reach, and sends calls to those nodes through a peer.
 //!
 //! A failed request only casts *doubt* on a node, because an overloaded node fails requests too. The controller then pings the node,
-//! and it is *unreachable* from its first failed ping until it replies again.
+//! and it is *unreachable* from its first failed ping until it replies again. Meanwhile, it is also pinged through
+//! peers. A peer that gets a reply is the node's *bridge*. A dead node has no bridge.
 
 use super::Router;
 use crate::lock::lock;
 use bytes::Bytes;
 use raftyard_node::NodeId;
 use raftyard_node::errors::{CallError, NoReply, NotHandled};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Maximum number of peers through which a node is pinged at a time.
+const CANDIDATES_MAX: usize = 4;
 
 #[derive(Default)]
 pub(crate) struct Reach {
@@ -22,7 +26,8 @@ pub(crate) struct Reach {
 #[derive(Default)]
 struct State {
     doubted: BTreeSet<NodeId>,
-    unreachable: BTreeSet<NodeId>,
+    /// The unreachable nodes, each with its bridge.
+    unreachable: BTreeMap<NodeId, Option<NodeId>>,
     /// The nodes of the cluster, which can pass on requests and calls.
     peers: Vec<NodeId>,
     /// Selects the peer. It advances when a peer has failed.
@@ -31,11 +36,11 @@ struct State {
 
 impl Reach {
     pub(crate) fn is_unreachable(&self, node: NodeId) -> bool {
-        self.has_unreachable.load(Ordering::Relaxed) && lock(&self.state).unreachable.contains(&node)
+        self.has_unreachable.load(Ordering::Relaxed) && lock(&self.state).unreachable.contains_key(&node)
     }
 
     pub(crate) fn unreachable(&self) -> Vec<NodeId> {
-        lock(&self.state).unreachable.iter().copied().collect()
+        lock(&self.state).unreachable.keys().copied().collect()
     }
 
     pub(crate) fn doubt(&self, nodes: impl IntoIterator<Item = NodeId>) {
@@ -45,13 +50,13 @@ impl Reach {
     /// Returns the nodes that should be pinged now.
     pub(crate) fn take_due(&self) -> BTreeSet<NodeId> {
         let state = &mut *lock(&self.state);
-        std::mem::take(&mut state.doubted).into_iter().chain(state.unreachable.iter().copied()).collect()
+        std::mem::take(&mut state.doubted).into_iter().chain(state.unreachable.keys().copied()).collect()
     }
 
     pub(crate) fn note_ping(&self, node: NodeId, result: &Result<Bytes, CallError>) {
         let mut state = lock(&self.state);
         match result {
-            Err(error) if may_be_unreachable(error) => _ = state.unreachable.insert(node),
+            Err(error) if may_be_unreachable(error) => _ = state.unreachable.entry(node).or_default(),
             // This node is too busy to send the ping.
             Err(CallError::NotHandled(NotHandled::QueueFull { .. } | NotHandled::Unavailable(_))) => {}
             _ => _ = state.unreachable.remove(&node),
@@ -63,17 +68,44 @@ impl Reach {
         lock(&self.state).peers = peers;
     }
 
-    /// Returns a reachable peer other than `target`.
+    pub(super) fn bridge(&self, node: NodeId) -> Option<NodeId> {
+        let unreachable = &lock(&self.state).unreachable;
+        unreachable.get(&node)?.filter(|bridge| !unreachable.contains_key(bridge))
+    }
+
+    pub(super) fn set_bridge(&self, node: NodeId, bridge: Option<NodeId>) {
+        lock(&self.state).unreachable.entry(node).and_modify(|known| *known = bridge);
+    }
+
+    /// The peers through which an unreachable node is pinged in this round: its bridge, or all peers in turn.
+    pub(super) fn bridge_candidates(&self, node: NodeId, round: usize) -> Vec<NodeId> {
+        if let Some(bridge) = self.bridge(node) {
+            return vec![bridge];
+        }
+
+        let peers = lock(&self.state).reachable_peers(node);
+        let rounds = peers.len().div_ceil(CANDIDATES_MAX).max(1);
+        peers.chunks(CANDIDATES_MAX).nth(round % rounds).unwrap_or_default().to_vec()
+    }
+
+    /// Returns the bridge of `target`, or else any other reachable peer.
     pub(crate) fn choose_peer(&self, target: NodeId) -> Option<NodeId> {
-        let State { peers, unreachable, turn, .. } = &*lock(&self.state);
-        let reachable: Vec<&NodeId> =
-            peers.iter().filter(|peer| **peer != target && !unreachable.contains(peer)).collect();
-        reachable.get(turn % reachable.len().max(1)).map(|peer| **peer)
+        self.bridge(target).or_else(|| {
+            let state = lock(&self.state);
+            let peers = state.reachable_peers(target);
+            peers.get(state.turn % peers.len().max(1)).copied()
+        })
     }
 
     pub(crate) fn try_another_peer(&self) {
         let mut state = lock(&self.state);
         state.turn = state.turn.wrapping_add(1);
+    }
+}
+
+impl State {
+    fn reachable_peers(&self, except: NodeId) -> Vec<NodeId> {
+        self.peers.iter().copied().filter(|peer| *peer != except && !self.unreachable.contains_key(peer)).collect()
     }
 }
 

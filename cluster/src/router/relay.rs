@@ -9,6 +9,7 @@ use crate::identity::ClusterId;
 use crate::problem::{Problem, read_problem};
 use bytes::Bytes;
 use futures_util::FutureExt;
+use futures_util::future::join_all;
 use raftyard_node::errors::{CallError, Cause, NoReply, NotHandled};
 use raftyard_node::{GroupId, NodeId, ReadMode};
 use raftyard_raft::Instant;
@@ -21,7 +22,8 @@ const MARK: u8 = 0xfe;
 /// A call that its receiver handles on behalf of another node.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Envelope {
-    /// Asks for one attempt of a request, at the leader that the receiver knows or else at `leader`. The reply is an [`Outcome`].
+    /// Asks for one attempt of a request, at the leader that the receiver knows and can reach, or else at `leader`.
+    /// The reply is an [`Outcome`].
     Request { group: GroupId, leader: NodeId, mode: Option<u8>, data: Bytes },
     /// Asks the receiver to pass a call on, and to return the reply.
     Forward { to: NodeId, timeout: Duration, data: Bytes },
@@ -57,6 +59,25 @@ impl Router {
         result.inspect_err(|_| self.reach.try_another_peer())
     }
 
+    /// Keeps looking for the bridges of the unreachable nodes. `ping` is a call that every node replies to.
+    pub(crate) async fn find_bridges(&self, ping: Bytes) {
+        for round in 0..usize::MAX {
+            self.sleep(self.poll_interval()).await;
+
+            let unreachable = self.reach.unreachable().into_iter().filter(|_| self.may_relay());
+            join_all(unreachable.map(|node| self.find_bridge(node, round, &ping))).await;
+        }
+    }
+
+    async fn find_bridge(&self, node: NodeId, round: usize, ping: &Bytes) {
+        let timeout = self.call_timeout();
+        let envelope = self.seal(Envelope::Forward { to: node, timeout, data: ping.clone() });
+        let try_peer = async |peer| self.call_directly(timeout, peer, envelope.clone()).await.is_ok().then_some(peer);
+
+        let bridges = join_all(self.reach.bridge_candidates(node, round).into_iter().map(try_peer)).await;
+        self.reach.set_bridge(node, bridges.into_iter().flatten().next());
+    }
+
     /// Handles [`Envelope::Forward`]. Returns `None` if the call has failed.
     pub(crate) async fn forward(&self, from: NodeId, to: NodeId, timeout: Duration, data: Bytes) -> Option<Bytes> {
         if self.reach.is_unreachable(to) {
@@ -76,7 +97,9 @@ impl Router {
     ) -> Bytes {
         let limit = AttemptLimit::relayed(deadline);
         let known = self.local.routes().destination(group, [].into()).leader;
-        let (node, mode) = (known.unwrap_or(leader), mode.map(|mode| MODES.get(usize::from(mode)).copied()));
+        let node = known.filter(|known| !self.reach.is_unreachable(*known)).unwrap_or(leader);
+
+        let mode = mode.map(|mode| MODES.get(usize::from(mode)).copied());
         let result = match mode {
             _ if self.reach.is_unreachable(node) => {
                 let details = format!("node {} cannot reach node {node} either", self.local.node_id());

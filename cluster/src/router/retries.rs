@@ -283,9 +283,15 @@ impl Attempts<'_> {
         let voters = in_turn.take(to.nodes.len()).filter(|node| router.is_confirmed(*node));
         let reachable = voters.clone().filter(|node| !router.reach.is_unreachable(*node));
         let leader = to.leader.filter(|leader| router.is_confirmed(*leader));
-        let node = leader.or(reachable.clone().next()).or(voters.clone().next())?;
+
+        // The reachable voters may be cut off from their leader too, so a voter with a bridge also gets its turn.
+        let has_path = |node: &NodeId| !router.reach.is_unreachable(*node) || router.reach.bridge(*node).is_some();
+        let node = leader.or_else(|| voters.clone().find(has_path)).or(voters.clone().next())?;
+
         if !router.reach.is_unreachable(node) {
             Some((node, None))
+        } else if let Some(bridge) = router.reach.bridge(node) {
+            Some((node, Some(bridge)))
         } else if router.may_relay() {
             // Another voter knows whether the leader has changed.
             let voter = reachable.clone().find(|voter| *voter != router.local.node_id());

@@ -9,6 +9,7 @@ mod conformance;
 mod corruptible;
 mod creation;
 mod deadlines;
+mod detours;
 mod faulty;
 mod handover;
 mod identity;
