@@ -5,6 +5,7 @@
 mod admin;
 mod applying;
 mod backups;
+mod bursts;
 mod conformance;
 mod corruptible;
 mod creation;

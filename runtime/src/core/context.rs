@@ -1,5 +1,6 @@
 //! State that all parts of a core share: its configuration, the time, its counters and outputs.
 
+use super::call_cost::CallCost;
 use super::config::CoreConfig;
 use super::counters::Counters;
 use super::ids::MULTIPLEXER;
@@ -64,6 +65,8 @@ pub(super) struct Context {
     /// A service's limit for snapshots in bytes per second, in addition to the limit in the settings.
     pub(super) snapshot_pace: u64,
     pub(super) throughput: CoreThroughput,
+    /// The calls of a store, which all groups share.
+    pub(super) store_cost: CallCost,
     pub(super) targets: Targets,
     /// `proposal_timeout` in nanoseconds, which every proposal needs twice.
     proposal_nanos: u64,
@@ -86,6 +89,7 @@ impl Context {
             settings: Arc::new(config.raft.clone()),
             jobs: Jobs::new(config.core, machines.apply_threads().and_then(|threads| threads.store())),
             throughput: CoreThroughput::default(),
+            store_cost: CallCost::default(),
             targets: Targets::new(&config),
             proposal_nanos: Instant(0).after(config.proposal_timeout).0,
             config,

@@ -18,9 +18,10 @@ const BASE: &[(&str, &[&str])] = &[
     ("placement", &["ids"]),
     ("config", &["ids", "permits"]),
     ("throughput", &["config"]),
+    ("call_cost", &["throughput"]),
     ("jobs", &["ids", "machine"]),
     ("port", &["ids", "jobs"]),
-    ("context", &["ids", "counters", "tracer", "config", "throughput", "jobs", "port"]),
+    ("context", &["ids", "counters", "tracer", "config", "throughput", "call_cost", "jobs", "port"]),
 ];
 
 /// The other parts, from the lowest to the highest, each with the parts that it imports in addition to [`BASE`].

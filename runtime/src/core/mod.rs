@@ -7,6 +7,7 @@
 
 mod admission;
 mod apply;
+mod call_cost;
 mod calls;
 mod config;
 mod consistency;

@@ -55,7 +55,7 @@ pub(super) struct Targets {
     /// entries within an election timeout.
     pub(super) latency: u32,
     /// The highest target, for proposals that are slow even without any load.
-    latency_max: u32,
+    pub(super) latency_max: u32,
     pub(super) timeout: u32,
 }
 
@@ -67,6 +67,11 @@ impl Targets {
             latency_max: ticks_of(timeout / 5 * 3),
             timeout: ticks_of(timeout),
         }
+    }
+
+    #[inline(always)]
+    pub(super) const fn is_fast(&self, ticks: u32) -> bool {
+        ticks < self.latency / FAST_SHARE
     }
 
     /// The target latency if a single proposal takes `base` ticks. A lower target would leave the disk, the link or the engine idle.
@@ -171,7 +176,7 @@ impl GroupThroughput {
     pub(super) fn note_still_fast(&mut self, now: Tick, targets: &Targets, sample: Sample) -> bool {
         let window = self.window.max(sample.queued.saturating_mul(2));
         let is_still_fast = self.speed == Speed::Fast
-            && sample.latency < targets.latency / FAST_SHARE
+            && targets.is_fast(sample.latency)
             && u64::from(window) * u64::from(sample.latency) <= u64::from(sample.queued) * u64::from(targets.latency);
         if is_still_fast {
             (self.window, self.measured_at, self.marks) = (window, now, 0);
@@ -202,7 +207,7 @@ impl GroupThroughput {
         sample: Sample,
         Bounds { initial, average, waits_for_engine, base_max }: Bounds,
     ) {
-        let is_fast = sample.latency < targets.latency / FAST_SHARE;
+        let is_fast = targets.is_fast(sample.latency);
         let is_busy = sample.latency >= targets.latency / 2 || (!is_fast && sample.queued >= self.window / 4);
         let is_overloaded = self.is_overloaded() && is_busy && self.current(now, targets).is_some();
         self.marks = if is_overloaded { OVERLOADED } else { 0 } | if waits_for_engine { WAITS_FOR_ENGINE } else { 0 };
@@ -247,8 +252,8 @@ pub(super) struct CoreThroughput {
     first_latency: u32,
     /// The number of ticks for which the core still counts as slow.
     slow_for: u32,
-    /// Whether several groups had proposals in flight at the last heartbeat. One slow group says nothing about the others.
-    is_shared: bool,
+    /// The number of groups that had proposals in flight at the last heartbeat.
+    busy_groups: usize,
     /// The last group that was slow while the core was shared.
     slow_group: GroupId,
     /// The number of ticks for which several slow groups still count as sharing a queue. One of them can be idle at a heartbeat.
@@ -269,10 +274,20 @@ impl CoreThroughput {
         self.average
     }
 
+    pub(super) const fn busy_groups(&self) -> usize {
+        self.busy_groups
+    }
+
+    /// One slow group says nothing about the others.
+    #[inline(always)]
+    const fn is_shared(&self) -> bool {
+        self.busy_groups > 1
+    }
+
     /// See [`Bounds::base_max`].
     #[inline(always)]
     pub(super) const fn base_max(&self) -> u32 {
-        if self.is_shared || self.contended_for > 0 { self.base } else { u32::MAX }
+        if self.is_shared() || self.contended_for > 0 { self.base } else { u32::MAX }
     }
 
     /// The latency of a proposal on an idle core.
@@ -308,7 +323,7 @@ impl CoreThroughput {
         if sample.was_first {
             self.first_latency = sample.latency;
         }
-        if sample.latency > targets.latency / 2 && self.is_shared {
+        if sample.latency > targets.latency / 2 && self.is_shared() {
             let is_contended = std::mem::replace(&mut self.slow_group, group) != group && self.is_slow();
             self.slow_for = self.target(targets) * 2;
             if is_contended {
@@ -328,7 +343,8 @@ impl CoreThroughput {
         self.recent = self.recent * kept / 1024;
         self.average = u32::try_from(self.recent / groups.max(1) as u64).unwrap_or(u32::MAX);
         self.busy = self.busy * kept / 1024 + if groups > 0 { 1024 - kept } else { 0 };
-        (self.slow_for, self.is_shared) = (self.slow_for.saturating_sub(elapsed), groups > 1);
+        self.slow_for = self.slow_for.saturating_sub(elapsed);
+        self.busy_groups = groups;
     }
 }
 

@@ -3,9 +3,13 @@
 //!
 //! Nothing may block. Use [`WaitOn::wait_on`] instead of `wait`, and stores that neither sleep nor hang.
 
+mod batches;
 mod clock;
 mod network;
 
+pub(crate) use batches::BatchCost;
+
+use batches::Batches;
 use clock::Clock;
 use futures_util::FutureExt;
 use network::{Delivery, Network};
@@ -136,6 +140,7 @@ impl Simulation {
             batch_time: Duration::ZERO,
             last_batch: Instant(0),
             results: VecDeque::new(),
+            batches: Batches::default(),
             controller,
             is_woken: Arc::new(Flag(true.into())),
             stalled_until: Instant(0),
@@ -205,6 +210,11 @@ impl Simulation {
         self.clock.now()
     }
 
+    /// Makes the batches of a node's store take time. Each batch has all jobs that were waiting when it started.
+    pub(crate) fn set_batch_cost(&self, id: u64, cost: BatchCost) {
+        self.processes.borrow_mut().get_mut(&id).unwrap().batches.cost = cost;
+    }
+
     /// Lets time pass in which nothing runs.
     pub(crate) fn stall_host(&self, duration: Duration) {
         self.clock.advance(duration);
@@ -230,6 +240,7 @@ impl Simulation {
             process.handle_inputs(now, &mut network);
             process.execute_outputs(&mut network);
             process.run_jobs(now);
+            process.results.extend(process.batches.poll_results(now));
         }
     }
 }
@@ -304,6 +315,7 @@ struct Process {
     batch_time: Duration,
     last_batch: Instant,
     results: VecDeque<Done>,
+    batches: Batches,
     controller: BoxFuture<()>,
     is_woken: Arc<Flag>,
     stalled_until: Instant,
@@ -365,6 +377,7 @@ impl Process {
                 Output::Close(link) => network.close(self.id, link),
                 Output::Aggregate { aggregate, .. } => network.notify(self.id, Input::Aggregate(aggregate)),
                 Output::ToCore { mail, .. } => network.notify(self.id, Input::Mail(mail)),
+                Output::Job(job) if self.batches.take_time() => self.batches.push(job),
                 Output::Job(job) => self.jobs.push_back(job),
                 Output::Answer(response) => response.deliver(),
                 Output::Event(event) => self.mailboxes.events().publish(event),

@@ -66,7 +66,8 @@ fn fits_group(cx: &Context, replicas: &ReplicaTable, replica: &Replica, now: Tic
     };
     let (window, speed) = throughput.current(now, &cx.targets).unwrap_or_default();
     let units = in_flight.saturating_add(units);
-    (units <= window || (speed == Speed::Fast && fits_initial_window(cx, replicas, replica, units)))
+    let fits_burst = || replica.burst_window(cx, replicas.first_proposals.count) >= Some(units.into());
+    (units <= window || (speed == Speed::Fast && fits_initial_window(cx, replicas, replica, units)) || fits_burst())
         && age < throughput.target(&cx.targets) + cx.targets.timeout / 4
 }
 
@@ -149,8 +150,10 @@ impl WaitingTime {
 /// Reviews the proposals that wait for their group's window.
 fn review_group(cx: &mut Context, replica: &mut Replica, backlog: &mut Backlog) {
     let target = replica.throughput().target(&cx.targets);
-    let measured =
-        replica.throughput().current(Tick::of(cx.now), &cx.targets).filter(|(_, speed)| *speed >= Speed::Slow);
+
+    // With a fixed cost per call, the latency says nothing about the rate.
+    let shows_rate = |speed| speed >= Speed::Slow && replica.burst_window(cx, 1).is_none();
+    let measured = replica.throughput().current(Tick::of(cx.now), &cx.targets).filter(|(_, speed)| shows_rate(*speed));
     let slow_reviews = backlog.note_review(replica.raft.group(), measured.is_some());
     let window = measured.filter(|_| slow_reviews >= SLOW_REVIEWS_MIN).map(|(window, _)| u64::from(window));
     let wait = |units: u64| window.map_or(0, |window| units * u64::from(target) / window);

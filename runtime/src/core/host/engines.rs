@@ -5,6 +5,7 @@ use crate::core::context::Phase;
 use crate::core::ids::Row;
 use crate::core::machine::engine::EngineWork;
 use crate::core::operations::events::{report_changes, report_members};
+use crate::core::throughput::Tick;
 
 impl Host {
     /// Handles the result of a successful job.
@@ -15,6 +16,11 @@ impl Host {
         let (applied, is_quiet) = (replica.applied_index(), replica.engine().is_some_and(|engine| engine.is_quiet()));
         if !work.entries.is_empty() {
             self.cx.latencies.applies.record(now.since(work.submitted_at));
+
+            let ticks = Tick::of(now).since(Tick::of(work.submitted_at));
+            if !self.cx.targets.is_fast(ticks) {
+                replica.note_slow_job(&mut self.cx, &work, ticks);
+            }
         }
         let needs_poll = (!is_quiet || self.watch.has_takeovers()) && replica.runs() && self.cx.phase != Phase::Failed;
         let answered = if needs_poll {

@@ -9,6 +9,7 @@ use super::Replica;
 use super::apply::complete;
 use super::concurrent_reads::{Stage, SubmittedRead, SubmittedReads};
 use super::proposals::Completed;
+use crate::core::call_cost::CallCost;
 use crate::core::config::CoreConfig;
 use crate::core::group::protocol::Protocol;
 use crate::core::group::reads::{ReadReply, ReadyRead};
@@ -78,6 +79,8 @@ pub(in crate::core) struct HostedEngine {
     asks: bool,
     /// Whether a compaction waits for the durable position to advance.
     needs_sync: bool,
+    /// It is allocated at the first slow call, unless the group uses a store.
+    pub(super) call_cost: Option<Box<CallCost>>,
 }
 
 /// The state of a snapshot that was requested from an engine.
@@ -116,6 +119,7 @@ impl HostedEngine {
             takeover_took: Duration::ZERO,
             asks: false,
             needs_sync: false,
+            call_cost: None,
         }
     }
 

@@ -1,8 +1,10 @@
 //! The proposals that a replica has appended and not yet answered, and the measurement of how fast they complete.
 
 use super::Replica;
+use crate::core::call_cost::CallCost;
 use crate::core::context::Context;
-use crate::core::throughput::{Bounds, GroupThroughput, Sample, Tick};
+use crate::core::machine::engine::EngineWork;
+use crate::core::throughput::{Bounds, GroupThroughput, Sample, Tick, units_of};
 use crate::request::{Answer, Applied, ProposeError, Reply, Unknown};
 use raftyard_raft::{Instant, LogPosition};
 
@@ -163,8 +165,36 @@ impl Replica {
         cx.note_response_time(expires);
     }
 
+    /// Measures a job of the engine that has taken `ticks`, and was not fast.
+    #[cold]
+    pub(in crate::core) fn note_slow_job(&mut self, cx: &mut Context, work: &EngineWork, ticks: u32) {
+        let now = Tick::of(cx.now);
+        let targets = cx.targets;
+        let units = work.entries.iter().map(|entry| units_of(entry.data.len())).sum();
+
+        if let Some(cost) = self.call_cost_mut(cx) {
+            cost.note_job(now, &targets, ticks, units, !work.needs_responses);
+        }
+    }
+
+    /// The window that a fixed cost per call allows, while `leaders` groups of the core are busy.
     #[inline(never)]
-    fn adjust_window(&mut self, cx: &Context, now: Tick, sample: Sample) {
+    pub(in crate::core) fn burst_window(&self, cx: &Context, leaders: usize) -> Option<u64> {
+        if self.throughput.is_overloaded() || self.throughput.has_timed_out() {
+            return None;
+        }
+
+        let cost = self.engine()?.call_cost.as_deref().unwrap_or(&cx.store_cost);
+        cost.window(Tick::of(cx.now), &cx.targets, units_of(cx.config.apply_bytes_max), leaders)
+    }
+
+    fn call_cost_mut<'a>(&'a mut self, cx: &'a mut Context) -> Option<&'a mut CallCost> {
+        let engine = self.engine.as_mut()?;
+        Some(if cx.jobs.has_store() { &mut cx.store_cost } else { engine.call_cost.get_or_insert_default() })
+    }
+
+    #[inline(never)]
+    fn adjust_window(&mut self, cx: &mut Context, now: Tick, sample: Sample) {
         let uncommitted = || self.raft.last().index.0 - self.raft.commit().0;
         let waits_for_engine = self.engine.as_ref().is_some_and(|engine| match self.pending.len() as u64 {
             // A slow link and a slow engine both tend to complete all of a group's proposals at once.
@@ -174,6 +204,15 @@ impl Replica {
         let (average, base_max) = (cx.throughput.average_window(), cx.throughput.base_max());
         let bounds = Bounds { initial: self.initial_window(), average, waits_for_engine, base_max };
         self.throughput.note(now, &cx.targets, sample, bounds);
+
+        let targets = cx.targets;
+        let job_ticks = self.engine().map_or(0, |engine| engine.job_ticks);
+        let committed = u64::from(sample.queued) * cx.throughput.busy_groups().max(1) as u64;
+        if !targets.is_fast(job_ticks)
+            && let Some(cost) = self.call_cost_mut(cx)
+        {
+            cost.note_commit(&targets, committed, sample.latency.saturating_sub(job_ticks));
+        }
     }
 
     #[inline(always)]

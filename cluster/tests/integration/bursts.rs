@@ -1,0 +1,55 @@
+//! Bursts of commands for a store that takes time.
+
+use crate::config;
+use crate::simulated::{BatchCost, Driver, Simulation, WaitOn};
+use raftyard_cluster::Cluster;
+use raftyard_node::GroupId;
+use raftyard_node::errors::ProposeError;
+use std::time::Duration;
+
+const BURST: usize = 6000;
+/// A partition skips this command. It goes directly to the group, because the router's retries would hide rejections.
+const COMMAND: &[u8] = &[0; 100];
+
+fn start(splits: &str) -> (Simulation, Cluster) {
+    let simulation = Simulation::default();
+    let node = simulation.open_all(1, &config(1, splits)).0.remove(0);
+    simulation.settled(&node, "the cluster has started", |_| true);
+    (simulation, node)
+}
+
+fn errors_of_burst(simulation: &Simulation, node: &Cluster, cost: BatchCost) -> Vec<ProposeError> {
+    simulation.run_for(Duration::from_secs(5));
+    simulation.set_batch_cost(1, cost);
+
+    let groups = (2..).map(GroupId).take(node.local_partitions().len()).cycle();
+    let proposals: Vec<_> = groups.take(BURST).map(|group| node.node().group(group).propose(COMMAND)).collect();
+    proposals.into_iter().filter_map(|proposal| proposal.wait_on(simulation).err()).collect()
+}
+
+fn cost(fixed_millis: u64, nanos_per_byte: u64) -> BatchCost {
+    BatchCost { fixed: Duration::from_millis(fixed_millis), per_byte: Duration::from_nanos(nanos_per_byte) }
+}
+
+#[test]
+fn an_idle_store_accepts_a_burst_that_fits_into_one_batch() {
+    for (splits, cost) in [("", cost(300, 200)), ("", cost(500, 0)), ("bcdefgh", cost(500, 0))] {
+        let (simulation, node) = start(splits);
+
+        for state in ["fresh", "after a pause"] {
+            assert_eq!(errors_of_burst(&simulation, &node, cost).len(), 0, "{state}, {splits:?}: {cost:?}");
+        }
+    }
+}
+
+#[test]
+fn a_store_that_has_become_too_slow_for_a_burst_rejects_the_excess() {
+    for slow in [cost(300, 10_000), cost(0, 20_000)] {
+        let (simulation, node) = start("");
+        errors_of_burst(&simulation, &node, cost(300, 0));
+
+        let errors = errors_of_burst(&simulation, &node, slow);
+        assert!(!errors.is_empty());
+        assert_eq!(errors.iter().find(|error| matches!(error, ProposeError::Unknown(_))), None, "{slow:?}");
+    }
+}
