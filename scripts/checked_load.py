@@ -63,7 +63,7 @@ class Values:
             connection = Connection(ports[thread % len(ports)])
             for number in numbers:
                 put(connection, number)
-                self.written = number + 1
+                self.written = max(self.written, number + 1)
 
         run_threads(FILLERS, work)
 
