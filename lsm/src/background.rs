@@ -2,6 +2,7 @@
 
 use crate::collector;
 use crate::engine::{BACKLOG_MAX, Engine, State};
+use crate::tables::{Backlog, COMPACTION_TABLES, TABLE_BYTES};
 use std::io;
 use std::sync::Arc;
 use std::thread::{Builder, JoinHandle};
@@ -12,6 +13,8 @@ pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(if cfg!(test) { 2
 const COLLECTION_INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 20 } else { 5000 });
 /// After a collection or a failed attempt, a thread rests for at least this many times as long as it has worked.
 const REST_FACTOR: u32 = 4;
+/// A compaction waits for this many tables if they are small, because it rewrites the next level.
+const SMALL_TABLES_MAX: usize = 16;
 
 /// Dropping this value stops the threads, and flushes the store.
 pub(crate) struct Background {
@@ -23,8 +26,8 @@ impl Background {
     pub(crate) fn start(engine: &Arc<Engine>) -> io::Result<Background> {
         let mut background = Background { engine: Arc::clone(engine), threads: Vec::new() };
 
-        background.spawn("lsm-flush", flush_when_needed)?;
-        background.spawn("lsm-compact", compact_when_needed)?;
+        background.spawn("lsm-flush", |engine| repeat(engine, "flush", State::needs_flush, Engine::flush))?;
+        background.spawn("lsm-compact", |engine| repeat(engine, "compact", should_compact, Engine::compact))?;
         background.spawn("lsm-collect", collect_at_intervals)?;
         Ok(background)
     }
@@ -50,14 +53,6 @@ impl Drop for Background {
     }
 }
 
-fn flush_when_needed(engine: &Arc<Engine>) {
-    repeat(engine, "flush", State::needs_flush, |engine| engine.flush_if(State::needs_flush));
-}
-
-fn compact_when_needed(engine: &Arc<Engine>) {
-    repeat(engine, "compact", State::needs_compaction, Engine::compact);
-}
-
 fn repeat(engine: &Engine, verb: &str, is_needed: fn(&State) -> bool, work: fn(&Engine) -> io::Result<()>) {
     while engine.wait_until(is_needed) {
         let started = Instant::now();
@@ -67,6 +62,12 @@ fn repeat(engine: &Engine, verb: &str, is_needed: fn(&State) -> bool, work: fn(&
             engine.pause(RETRY_PAUSE.max(started.elapsed() * REST_FACTOR));
         }
     }
+}
+
+fn should_compact(state: &State) -> bool {
+    let can_wait =
+        |Backlog { tables, bytes }| (COMPACTION_TABLES..SMALL_TABLES_MAX).contains(&tables) && bytes < TABLE_BYTES;
+    state.pending_compaction().is_some_and(|backlog| !can_wait(backlog))
 }
 
 fn collect_at_intervals(engine: &Arc<Engine>) {
@@ -92,7 +93,7 @@ pub(crate) fn collect(engine: &Arc<Engine>) -> io::Result<()> {
     let purged = if has_corrupt_table { collector::purge_corrupt_table(engine) } else { Ok(()) };
 
     // Each collection adds a table to level 0. Without compactions, the commits of all partitions would soon fail.
-    if has_corrupt_table && engine.tables.levels().backlog().tables >= BACKLOG_MAX.tables / 2 {
+    if has_corrupt_table && engine.tables.backlog().tables >= BACKLOG_MAX.tables / 2 {
         return purged;
     }
 

@@ -1,16 +1,14 @@
 //! Returns the space of deleted data, also on an idle node.
 //!
-//! A table that contains only garbage is dropped without being read. To get rid of another table, even a corrupt table,
-//! the collector *evacuates* its span: it moves the current pairs to a new area, which leaves only garbage.
+//! The engine cannot compact a chosen range, but it can drop the tables inside a range. To get rid of a table, the
+//! collector therefore *evacuates* its span: it moves the current pairs to a new area, which leaves only garbage.
 
 use crate::changes::{Writes, entry_bytes};
-use crate::compaction::COMPACTION_TABLES;
 use crate::engine::{Deletions, Engine};
 use crate::error::{classify, is_corrupt};
 use crate::estimate;
-use crate::files::TABLE_BYTES;
 use crate::keys::{self, Span};
-use crate::levels::{bytes_of, span_of};
+use crate::tables::{COMPACTION_TABLES, TABLE_BYTES, span_of};
 use lsm_tree::{Slice, Table};
 use std::io;
 use std::sync::Arc;
@@ -29,7 +27,7 @@ const JOINED_BYTES_MAX: u64 = 4 << 20;
 
 pub(crate) fn collect(engine: &Arc<Engine>, deletions: &Deletions) -> io::Result<()> {
     engine.flush()?;
-    engine.drop_garbage()?;
+    drop_garbage(engine)?;
 
     // The tables of the oldest level have the narrowest spans, so they are the cheapest to evacuate.
     let spans: Vec<Span> = engine.tables.all().iter().rev().map(span_of).collect();
@@ -67,6 +65,12 @@ fn is_unreadable(table: &Table) -> bool {
     read.is_err_and(|error| is_corrupt(&classify(error)))
 }
 
+fn drop_garbage(engine: &Engine) -> io::Result<()> {
+    let result = engine.tables.drop_garbage();
+    engine.refresh();
+    result
+}
+
 fn collect_span(engine: &Arc<Engine>, span: &Span, deletions: &Deletions) -> io::Result<()> {
     if is_worth_evacuating(engine, span, deletions)? { evacuate(engine, span) } else { Ok(()) }
 }
@@ -80,9 +84,10 @@ fn is_worth_evacuating(engine: &Engine, span: &Span, deletions: &Deletions) -> i
         return Ok(false);
     }
 
+    let size = |table: &Table| table.metadata.file_size;
     let tables = engine.tables.overlapping(span);
-    let dropped = bytes_of(tables.iter().filter(|table| keys::covers(span, &span_of(table))));
-    if dropped < GARBAGE_BYTES_MIN || bytes_of(&tables) > SPAN_BYTES_MAX {
+    let dropped: u64 = tables.iter().filter(|table| keys::covers(span, &span_of(table))).map(size).sum();
+    if dropped < GARBAGE_BYTES_MIN || tables.iter().map(size).sum::<u64>() > SPAN_BYTES_MAX {
         return Ok(false);
     }
 
@@ -99,7 +104,7 @@ fn evacuate(engine: &Arc<Engine>, stored: &Span) -> io::Result<()> {
 
     // The span may contain the saved layout.
     engine.flush_with_layout()?;
-    engine.drop_garbage()
+    drop_garbage(engine)
 }
 
 /// Moves disjoint logical spans to a new area.
@@ -161,10 +166,10 @@ fn join_small_extents(engine: &Arc<Engine>) -> io::Result<()> {
     joined.try_for_each(|(span, _)| relocate(engine, [span]))
 }
 
-/// A table of level 0 may span the whole store, so only a compaction removes its garbage. A compaction waits for a
+/// A table of level 0 may span the whole store, so only a compaction removes its garbage. The engine waits for a
 /// number of tables, which an idle node would not reach.
 fn trigger_compaction(engine: &Engine) -> io::Result<()> {
-    let backlog = engine.tables.levels().backlog();
+    let backlog = engine.tables.backlog();
     if backlog.bytes < TABLE_BYTES {
         return Ok(());
     }

@@ -1,21 +1,23 @@
-//! Locks and creates the store's directory.
+//! Locks and creates the store's directory, and makes the checks that the engine omits when it opens a tree.
 
 use crate::error::classify;
 use crate::journal::Journal;
-use crate::levels::Levels;
-use crate::manifest;
-use lsm_tree::file::{TABLES_FOLDER, fsync_directory, rewrite_atomic};
+use lsm_tree::file::{CURRENT_VERSION_FILE, TABLES_FOLDER, fsync_directory, rewrite_atomic};
 use raftyard_cluster::{Space, StoreErrorKind};
 use std::fs::{self, File, TryLockError};
 use std::io;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use xxhash_rust::xxh3::xxh3_128;
 
 /// This file is written after the tree has been created. Because of its name, fjall rejects the directory.
 const MARKER: &str = "version";
-const FORMAT: &[u8] = b"raftyard-lsm 2\n";
+const FORMAT: &[u8] = b"raftyard-lsm 1\n";
 const TREE: &str = "tree";
 /// The start of the name of each temporary file, including those of the engine.
 const TEMPORARY: &str = ".tmp";
+/// A table has only a few sections.
+const SECTIONS_MAX: u32 = 1024;
 
 pub(crate) struct Directory {
     path: PathBuf,
@@ -39,33 +41,35 @@ impl Directory {
         }
     }
 
-    /// Returns the tree's path, and creates the tree if there is none.
-    pub(crate) fn prepare_tree(&self) -> io::Result<PathBuf> {
+    /// Checks the files, and passes the tree's path to `open`, which creates the tree if there is none.
+    pub(crate) fn open_tree<T>(&self, open: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
         let tree = self.path.join(TREE);
         let marker = self.path.join(MARKER);
 
         if !marker.try_exists()? {
             self.check_unused()?;
-            fs::create_dir_all(tree.join(TABLES_FOLDER))?;
-            manifest::save(&tree, &Levels::default())?;
+            let created = open(&tree)?;
             Journal::create(&tree)?;
 
             fsync_directory(&tree)?;
             self.handle.sync_all()?;
             rewrite_atomic(&marker, FORMAT)?;
-            return Ok(tree);
+            return Ok(created);
         }
 
         if fs::read(marker)? != FORMAT {
-            let message = "its file `version` is corrupt, or belongs to another engine or to another release";
+            let message = "its file `version` is corrupt, or belongs to another engine or to a later release";
             return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
 
-        // A killed process may not have synced its last manifest, and the unlisted tables are about to be deleted.
-        fsync_directory(&tree).map_err(classify)?;
+        checked_manifest_id(&tree)?;
+        entries(&tree.join(TABLES_FOLDER))?.iter().try_for_each(|table| check_section_count(table))?;
+
+        // A killed process may not have synced its last manifest, and the engine is about to delete the previous one.
+        fsync_directory(&tree)?;
         entries(&tree)?.iter().filter(|path| is_temporary(path)).try_for_each(fs::remove_file)?;
 
-        Ok(tree)
+        open(&tree)
     }
 
     /// Creates a file without a name, whose space is freed when the process exits.
@@ -109,12 +113,47 @@ impl Drop for Directory {
     }
 }
 
+/// Returns the number of the current manifest. The engine writes the manifest's checksum but never verifies it, and
+/// would create an empty tree if the pointer to the manifest were missing.
+pub(crate) fn checked_manifest_id(tree: &Path) -> io::Result<u64> {
+    let corrupt = || StoreErrorKind::Corrupt.error("the manifest has a wrong checksum");
+
+    let pointer = fs::read(tree.join(CURRENT_VERSION_FILE)).map_err(classify)?;
+    let (id, checksum) = pointer.split_first_chunk().ok_or_else(corrupt)?;
+    let id = u64::from_le_bytes(*id);
+
+    let manifest = fs::read(tree.join(format!("v{id}"))).map_err(classify)?;
+    checksum.starts_with(&xxh3_128(&manifest).to_le_bytes()).then_some(id).ok_or_else(corrupt)
+}
+
 /// Lists a directory, which may be missing.
 pub(crate) fn entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
     match fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         entries => entries?.map(|entry| Ok(entry?.path())).collect(),
     }
+}
+
+/// The engine allocates memory for a table's sections before it verifies their count, which could abort the process.
+fn check_section_count(table: &Path) -> io::Result<()> {
+    match section_count(&File::open(table)?) {
+        Some(count) if count > SECTIONS_MAX => {
+            Err(StoreErrorKind::Corrupt.error(format!("the trailer of {} is corrupt", table.display())))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// A complete table ends with the position and the length of its list of sections.
+fn section_count(table: &File) -> Option<u32> {
+    let read = |position| {
+        let mut bytes = [0; 8];
+        table.read_exact_at(&mut bytes, position).ok().map(|()| bytes)
+    };
+
+    let position = read(table.metadata().ok()?.len().checked_sub(16)?)?;
+    let header = read(u64::from_le_bytes(position))?;
+    Some(u32::from_le_bytes(*header.strip_prefix(b"TOC!")?.first_chunk()?))
 }
 
 fn create_durably(path: &Path) -> io::Result<()> {

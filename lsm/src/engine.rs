@@ -4,19 +4,16 @@
 //! a commit, together with the layout of that moment. After a crash, the store thus has a prefix of its commits.
 
 use crate::changes::{Changes, Writes};
-use crate::compaction::Compaction;
 use crate::directory::Directory;
-use crate::error::{duplicate, is_corrupt, is_no_space};
+use crate::error::{classify, duplicate, is_corrupt, is_no_space};
 use crate::journal::{Journal, Unsynced};
 use crate::keys::{self, Area, Span};
 use crate::layout::{Layout, LiveKeys};
-use crate::levels::{Backlog, span_of};
 use crate::lock;
-use crate::moment::Moment;
+use crate::moment::{Moment, Moments};
 use crate::reserve::Reserve;
-use crate::tables::Tables;
-use crate::tree::Tree;
-use lsm_tree::{InternalValue, Memtable, SeqNo, SequenceNumberCounter, Slice, ValueType};
+use crate::tables::{Backlog, Tables, span_of};
+use lsm_tree::{AbstractTree, Guard, InternalValue, Memtable, SeqNo, SequenceNumberCounter, Slice, ValueType};
 use raftyard_cluster::StoreErrorKind;
 use std::io;
 use std::path::Path;
@@ -25,11 +22,9 @@ use std::time::Duration;
 
 /// The size at which the memtable is flushed. Writers wait while twice as much is unflushed.
 const MEMTABLE_BYTES: u64 = 32 << 20;
-/// Snapshots are flushed at this size per staged area, which limits their memory and leaves capacity for commands.
-const STAGED_BYTES: u64 = 8 << 20;
 /// Writers wait for a compaction while level 0 exceeds one of these limits. The tests lower the size.
 pub(crate) const BACKLOG_MAX: Backlog = Backlog { tables: 64, bytes: if cfg!(test) { 16 << 20 } else { 512 << 20 } };
-/// The limit for commits that replace a span, which a failing compaction may need.
+/// The limit for commits that replace a span, which a failing compaction may need. The manifest allows 255 tables.
 const BACKLOG_MAX_REPLACING: Backlog = Backlog { tables: 192, bytes: u64::MAX };
 /// Maximum size of a commit that is accepted on a full disk, if it replaces a span and so frees space.
 const UNRESERVED_BYTES_MAX: u64 = 64 << 10;
@@ -40,7 +35,7 @@ pub(crate) struct Engine {
     /// Also serializes the flushes. The locks are taken in the order of these fields.
     journal: Mutex<Journal>,
     state: Mutex<State>,
-    moment: Mutex<Arc<Moment>>,
+    moments: Mutex<Moments>,
     /// Wakes the writers that wait for capacity, and the background threads.
     changed: Condvar,
     /// This field is last, so that the directory stays locked until the tree is closed.
@@ -51,9 +46,6 @@ pub(crate) struct State {
     active: Arc<Memtable>,
     /// The memtables that wait for their flush, oldest first.
     sealed: Vec<Arc<Memtable>>,
-    tree: Arc<Tree>,
-    /// The earlier trees. They are kept until their readers finish, because freeing a tree would delay a request.
-    retired: Vec<Arc<Tree>>,
     unsynced: Unsynced,
     reserve: Reserve,
     backlog: Backlog,
@@ -82,31 +74,27 @@ impl Engine {
     pub(crate) fn open(path: &Path, cache_bytes: u64) -> io::Result<Engine> {
         let directory = Directory::lock(path)?;
         let seqnos = SequenceNumberCounter::default();
-        let tables = Tables::open(directory.prepare_tree()?, cache_bytes)?;
-        let active = Arc::new(Memtable::new(0));
-        let tree = Tree::new(&active, &[], tables.levels());
+        let tables = directory.open_tree(|path| Tables::open(path, seqnos.clone(), cache_bytes))?;
 
-        let epoch = load_layout(&tree)?.map_or(0, |(seqno, _)| seqno);
+        let epoch = load_layout(&tables)?.map_or(0, |(seqno, _)| seqno);
         let (journal, replayed) = Journal::open(tables.path(), epoch)?;
         let tombstones = find_tombstones(&tables, &replayed);
 
         for entry in replayed {
-            active.insert(entry);
+            tables.tree.active_memtable().insert(entry);
         }
-        seqnos.set(tree.highest_seqno().unwrap_or(Area::FIRST.0) + 1);
+        seqnos.set(tables.tree.get_highest_seqno().unwrap_or(Area::FIRST.0) + 1);
 
-        let (layout_seqno, layout) = load_layout(&tree)?.unzip();
+        let (layout_seqno, layout) = load_layout(&tables)?.unzip();
         let layout = Arc::new(layout.unwrap_or_else(Layout::new));
-        let moment = Moment { tree: Arc::clone(&tree), seqno: seqnos.get(), layout: Arc::clone(&layout) };
+        let moment = Moment { tree: tables.tree.clone(), seqno: seqnos.get(), layout: Arc::clone(&layout) };
 
         let state = State {
-            active,
+            active: tables.tree.active_memtable(),
             sealed: Vec::new(),
-            tree,
-            retired: Vec::new(),
             unsynced: Unsynced::default(),
             reserve: Reserve::new(directory.unnamed_file()?),
-            backlog: tables.levels().backlog(),
+            backlog: tables.backlog(),
             deletions: layout_seqno.is_some().then_some(Deletions { tombstones }),
             layout,
             layout_seqno,
@@ -124,7 +112,7 @@ impl Engine {
             seqnos,
             journal: Mutex::new(journal),
             state: Mutex::new(state),
-            moment: Mutex::new(Arc::new(moment)),
+            moments: Mutex::new(Moments::new(moment)),
             changed: Condvar::new(),
             directory,
         })
@@ -135,7 +123,7 @@ impl Engine {
     }
 
     pub(crate) fn moment(&self) -> Arc<Moment> {
-        Arc::clone(&lock(&self.moment))
+        lock(&self.moments).latest()
     }
 
     /// Makes all changes visible at once. After an error, nothing has changed.
@@ -206,19 +194,7 @@ impl Engine {
 
     /// Moves all earlier commits to durable tables.
     pub(crate) fn flush(&self) -> io::Result<()> {
-        self.flush_if(|_| true)
-    }
-
-    /// Flushes if the condition holds, and still holds after the flush that another thread may be running.
-    pub(crate) fn flush_if(&self, is_needed: fn(&State) -> bool) -> io::Result<()> {
-        if !is_needed(&self.state()) {
-            return Ok(());
-        }
-
         let mut journal = lock(&self.journal);
-        if !is_needed(&self.state()) {
-            return Ok(());
-        }
 
         let mut result = self.flush_memtables(&mut journal);
         if let Some(error) = result.as_ref().err().filter(|error| is_no_space(error)) {
@@ -252,7 +228,7 @@ impl Engine {
         state.is_compacting = true;
         drop(state);
 
-        let result = self.tables.compact(Compaction::choose);
+        let result = self.tables.compact(self.oldest_seqno());
 
         let mut state = self.state();
         state.is_compacting = false;
@@ -264,24 +240,15 @@ impl Engine {
         result.map(drop)
     }
 
-    /// Removes the tables that contain only garbage. This may lower the target sizes of the levels.
-    pub(crate) fn drop_garbage(&self) -> io::Result<()> {
-        self.tables.drop_garbage()?;
-
-        self.state().needs_compaction = true;
-        self.refresh();
-        Ok(())
-    }
-
     /// Moves new readers to the current tables, and frees the tables and memtables that no reader needs.
     pub(crate) fn refresh(&self) {
         let mut state = self.state();
-        self.renew_tree(&mut state);
-        let unused: Vec<_> = state.retired.extract_if(.., |tree| Arc::strong_count(tree) == 1).collect();
+        state.backlog = self.tables.backlog();
+        self.publish(&state);
         drop(state);
 
         self.changed.notify_all();
-        drop(unused);
+        self.tables.release(self.oldest_seqno());
     }
 
     /// Waits for a condition, and returns false if the store is stopping.
@@ -351,15 +318,11 @@ impl Engine {
     /// The caller has locked the state, so no commit is incomplete.
     fn publish(&self, state: &State) {
         let layout = Arc::clone(&state.layout);
-        *lock(&self.moment) = Arc::new(Moment { tree: Arc::clone(&state.tree), seqno: self.seqnos.get(), layout });
+        lock(&self.moments).push(Moment { tree: self.tables.tree.clone(), seqno: self.seqnos.get(), layout });
     }
 
-    fn renew_tree(&self, state: &mut State) {
-        let tree = Tree::new(&state.active, &state.sealed, self.tables.levels());
-        state.backlog = tree.levels.backlog();
-        state.retired.push(std::mem::replace(&mut state.tree, tree));
-
-        self.publish(state);
+    fn oldest_seqno(&self) -> SeqNo {
+        lock(&self.moments).oldest_seqno()
     }
 
     fn flush_memtables(&self, journal: &mut Journal) -> io::Result<()> {
@@ -390,11 +353,8 @@ impl Engine {
         }
         let epoch = self.save_layout(&mut state);
 
-        if !state.active.is_empty() {
-            let full = std::mem::replace(&mut state.active, Arc::new(Memtable::new(0)));
-            state.sealed.push(full);
-            self.renew_tree(&mut state);
-        }
+        state.sealed.extend(self.tables.tree.rotate_memtable());
+        state.active = self.tables.tree.active_memtable();
         state.unsynced = Unsynced::default();
 
         (epoch, LiveKeys::new(&state.layout, epoch, &state.staged, Area(self.seqnos.get())))
@@ -412,6 +372,10 @@ impl Engine {
 }
 
 impl State {
+    pub(crate) fn memtables(&self) -> Vec<Arc<Memtable>> {
+        self.sealed.iter().chain([&self.active]).cloned().collect()
+    }
+
     pub(crate) fn unflushed_bytes(&self) -> u64 {
         self.sealed.iter().chain([&self.active]).map(|memtable| memtable.size()).sum()
     }
@@ -420,12 +384,9 @@ impl State {
         self.active.size() >= MEMTABLE_BYTES || self.flush_failure.is_some()
     }
 
-    pub(crate) fn should_flush_staged(&self) -> bool {
-        self.unflushed_bytes() >= MEMTABLE_BYTES.min(STAGED_BYTES * self.staged.len() as u64)
-    }
-
-    pub(crate) const fn needs_compaction(&self) -> bool {
-        self.needs_compaction
+    /// Returns the size of level 0 if a compaction may find work.
+    pub(crate) fn pending_compaction(&self) -> Option<Backlog> {
+        self.needs_compaction.then_some(self.backlog)
     }
 
     pub(crate) fn has_corrupt_table(&self) -> bool {
@@ -453,7 +414,7 @@ impl State {
         deletions.tombstones = deletions.tombstones.take().into_iter().chain(tombstones).reduce(keys::hull);
     }
 
-    /// A compaction is chosen by the number of tables, so a few huge tables may stay in level 0.
+    /// The engine chooses a compaction by the number of tables, so it may leave a few huge tables in level 0.
     const fn is_backlogged(&self, limit: Backlog) -> bool {
         let may_shrink = self.needs_compaction || self.is_compacting;
         self.backlog.tables >= limit.tables || (self.backlog.bytes >= limit.bytes && may_shrink)
@@ -482,6 +443,7 @@ impl State {
         self.insert(stored, value, seqno);
     }
 
+    /// The tree's own `insert` would wait for a lock that is held during the fsyncs of a manifest.
     fn insert(&mut self, stored: Slice, value: Option<Slice>, seqno: SeqNo) {
         let kind = if value.is_some() { ValueType::Value } else { ValueType::Tombstone };
         let entry = InternalValue::from_components(stored, value.unwrap_or_default(), seqno, kind);
@@ -506,15 +468,16 @@ impl Drop for StagedArea {
 }
 
 /// Returns the latest saved layout with its sequence number, unless the tree is empty.
-fn load_layout(tree: &Tree) -> io::Result<Option<(SeqNo, Layout)>> {
-    if tree.highest_seqno().is_none() {
+fn load_layout(tables: &Tables) -> io::Result<Option<(SeqNo, Layout)>> {
+    if tables.tree.get_highest_seqno().is_none() {
         return Ok(None);
     }
 
     let corrupt = || StoreErrorKind::Corrupt.error("the layout is corrupt or missing");
-    let latest = tree.range(&Area::LAYOUTS.all_keys(), SeqNo::MAX).next().ok_or_else(corrupt)??;
+    let latest = tables.tree.range(Area::LAYOUTS.all_keys(), SeqNo::MAX, None).next().ok_or_else(corrupt)?;
+    let (key, value) = latest.into_inner().map_err(classify)?;
 
-    Layout::seqno_of(&latest.key.user_key).zip(Layout::decode(&latest.value)).ok_or_else(corrupt).map(Some)
+    Layout::seqno_of(&key).zip(Layout::decode(&value)).ok_or_else(corrupt).map(Some)
 }
 
 /// The previous process may have exited before it had collected its garbage.

@@ -5,14 +5,11 @@
 
 use crate::engine::Engine;
 use crate::error::classify;
-use crate::files::{BLOCK_BYTES, TREE_ID};
 use crate::keys::{self, Span};
-use crate::memtables;
-use crate::moment::Moment;
-use crate::tree::Tree;
+use crate::tables::BLOCK_BYTES;
 use lsm_tree::table::block::decoder::ParsedItem;
 use lsm_tree::table::{self, IndexBlock};
-use lsm_tree::{InternalValue, Memtable, SeqNo, Slice, Table};
+use lsm_tree::{AbstractTree, InternalValue, Memtable, SeqNo, Slice, Table, Tree, ValueType};
 use raftyard_cluster::Size;
 use raftyard_node::Bytes;
 use std::fs::File;
@@ -22,6 +19,8 @@ use std::io;
 const BLOCKS_PER_SAMPLE: usize = 300;
 const SAMPLES_MIN: usize = 32;
 const SAMPLES_MAX: usize = 256;
+/// Maximum number of times that a span is measured while its layout changes.
+const ATTEMPTS_MAX: usize = 8;
 
 /// A block of a table, or a similar amount of a memtable.
 struct Block {
@@ -31,19 +30,34 @@ struct Block {
 }
 
 pub(crate) fn measure(engine: &Engine, logical: &Span) -> io::Result<Size> {
-    let moment = engine.moment();
-    let blocks = list_blocks(&moment.tree, &stored_spans(&moment, logical), u64::MAX)?;
+    let mut size = Size::default();
+
+    // If the collector moves the span meanwhile, it may drop tables before they are counted.
+    for _ in 0..ATTEMPTS_MAX {
+        let stored = stored_spans(engine, logical);
+        size = measure_once(engine, logical, &stored)?;
+
+        if stored == stored_spans(engine, logical) {
+            break;
+        }
+    }
+
+    Ok(size)
+}
+
+fn measure_once(engine: &Engine, logical: &Span, stored: &[Span]) -> io::Result<Size> {
+    let blocks = list_blocks(engine, stored, u64::MAX)?;
 
     // The samples would read a small span completely anyway.
     let mut weights = Vec::new();
     if blocks.len() <= SAMPLES_MIN {
-        for pair in moment.pairs(logical) {
+        for pair in engine.moment().pairs(logical) {
             let (key, value) = pair?;
             let bytes = keys::without_tag(&key).len() + value.len();
             weights.push((key, bytes as u64));
         }
     } else {
-        let current = sample(&moment.tree, &blocks)?;
+        let current = sample(&engine.tables.tree, &blocks)?;
         weights.extend(current.iter().map(|block| (Slice::new(keys::without_area(&block.last_key)), block.bytes)));
         weights.sort_unstable();
     }
@@ -53,19 +67,17 @@ pub(crate) fn measure(engine: &Engine, logical: &Span) -> io::Result<Size> {
 
 /// Returns the bytes that a scan of a logical span would pass, but may stop counting above `bytes_max`.
 pub(crate) fn scanned_bytes(engine: &Engine, logical: &Span, bytes_max: u64) -> io::Result<u64> {
-    let moment = engine.moment();
-    Ok(total(&list_blocks(&moment.tree, &stored_spans(&moment, logical), bytes_max)?))
+    Ok(total(&list_blocks(engine, &stored_spans(engine, logical), bytes_max)?))
 }
 
 /// Returns the bytes that the current values of some stored spans occupy.
 pub(crate) fn current_bytes(engine: &Engine, stored: &[Span]) -> io::Result<u64> {
-    let moment = engine.moment();
-    let blocks = list_blocks(&moment.tree, stored, u64::MAX)?;
-    Ok(total(&sample(&moment.tree, &blocks)?))
+    let blocks = list_blocks(engine, stored, u64::MAX)?;
+    Ok(total(&sample(&engine.tables.tree, &blocks)?))
 }
 
-fn stored_spans(moment: &Moment, logical: &Span) -> Vec<Span> {
-    moment.layout.within(logical).map(|extent| extent.stored()).collect()
+fn stored_spans(engine: &Engine, logical: &Span) -> Vec<Span> {
+    engine.moment().layout.within(logical).map(|extent| extent.stored()).collect()
 }
 
 fn total(blocks: &[Block]) -> u64 {
@@ -105,7 +117,7 @@ fn sample(tree: &Tree, blocks: &[Block]) -> io::Result<Vec<Block>> {
             continue;
         }
 
-        let latest = tree.get(&block.last_key, SeqNo::MAX)?;
+        let latest = tree.get_internal_entry(&block.last_key, SeqNo::MAX).map_err(classify)?;
         if latest.is_some_and(|entry| entry.key.seqno == block.last_seqno) {
             current.push(Block { last_key: block.last_key.clone(), bytes: shares * share, ..*block });
         }
@@ -115,7 +127,9 @@ fn sample(tree: &Tree, blocks: &[Block]) -> io::Result<Vec<Block>> {
 }
 
 /// Lists the blocks that end in the stored spans, until they exceed `bytes_max`.
-fn list_blocks(tree: &Tree, stored: &[Span], bytes_max: u64) -> io::Result<Vec<Block>> {
+fn list_blocks(engine: &Engine, stored: &[Span], bytes_max: u64) -> io::Result<Vec<Block>> {
+    let memtables = engine.state().memtables();
+
     let mut blocks = Vec::new();
     let mut bytes = 0;
     let mut add = |block: Block| {
@@ -125,14 +139,18 @@ fn list_blocks(tree: &Tree, stored: &[Span], bytes_max: u64) -> io::Result<Vec<B
     };
 
     'spans: for span in stored {
-        for table in tree.levels.overlapping(span) {
-            let index = load_index(table).map_err(classify)?;
+        let tables = engine.tables.overlapping(span);
+        for table in &tables {
+            let index = load_index(&engine.tables.tree, table).map_err(classify)?;
             if !table_blocks(&index, span).all(&mut add) {
                 break 'spans;
             }
         }
 
-        if !tree.memtables.iter().flat_map(|memtable| memtable_blocks(memtable, span)).all(&mut add) {
+        // A memtable that has just been flushed must not count twice.
+        let flushed = tables.iter().map(Table::get_highest_seqno).max();
+        let unflushed = memtables.iter().filter(|memtable| memtable.get_highest_seqno() > flushed);
+        if !unflushed.flat_map(|memtable| memtable_blocks(memtable, span)).all(&mut add) {
             break;
         }
     }
@@ -140,8 +158,8 @@ fn list_blocks(tree: &Tree, stored: &[Span], bytes_max: u64) -> io::Result<Vec<B
     Ok(blocks)
 }
 
-fn load_index(table: &Table) -> lsm_tree::Result<IndexBlock> {
-    let id = (TREE_ID, table.id()).into();
+fn load_index(tree: &Tree, table: &Table) -> lsm_tree::Result<IndexBlock> {
+    let id = (tree.id(), table.id()).into();
     let handle = table.regions.tli;
     if let Some(block) = table.cache.get_block(id, handle.offset()) {
         return Ok(IndexBlock::new(block));
@@ -164,11 +182,20 @@ fn table_blocks(index: &IndexBlock, span: &Span) -> impl Iterator<Item = Block> 
 }
 
 fn memtable_blocks(memtable: &Memtable, span: &Span) -> impl Iterator<Item = Block> {
+    let bound = |key: &Slice| InternalValue::from_components(key.clone(), "", SeqNo::MAX, ValueType::Value).key;
+
+    let mut previous = Slice::default();
     let mut bytes = 0;
-    memtables::latest(memtable, span).filter_map(move |InternalValue { key, value }| {
-        bytes += (keys::without_area(&key.user_key).len() + value.len()) as u64;
+    memtable.items.range(bound(&span.start)..bound(&span.end)).filter_map(move |entry| {
+        let key = entry.key();
+        if key.user_key == previous {
+            return None;
+        }
+
+        previous = key.user_key.clone();
+        bytes += (keys::without_area(&previous).len() + entry.value().len()) as u64;
 
         let is_full = bytes >= BLOCK_BYTES;
-        is_full.then(|| Block { last_key: key.user_key, last_seqno: key.seqno, bytes: std::mem::take(&mut bytes) })
+        is_full.then(|| Block { last_key: previous.clone(), last_seqno: key.seqno, bytes: std::mem::take(&mut bytes) })
     })
 }

@@ -1,4 +1,4 @@
-//! Makes a few writes durable with one fsync, where a flush needs at least five. A split waits for such a sync.
+//! Makes a few writes durable with one fsync, where a flush would need seven. A split waits for such a sync.
 //!
 //! Only a sync writes to the journal, and appends one frame. A flush makes all frames obsolete, and starts a new
 //! *epoch*. The header records how far the epoch was synced, which distinguishes corruption from a torn last frame.

@@ -73,21 +73,6 @@ pub(crate) fn logical_span() -> Span {
     [RECORD].into()..[END].into()
 }
 
-pub(crate) fn stored_span() -> Span {
-    Area::LAYOUTS.key(&[])..Area(u64::MAX).key(&[])
-}
-
-/// A *region* consists of the stored keys with the same area and tag.
-pub(crate) fn share_region(left: &[u8], right: &[u8]) -> bool {
-    left[..=size_of::<Area>()] == right[..=size_of::<Area>()]
-}
-
-/// Returns a filter for sorted keys that rejects repetitions.
-pub(crate) fn first_occurrences() -> impl FnMut(&Slice) -> bool {
-    let mut previous = None;
-    move |key| previous.replace(key.clone()).as_ref() != Some(key)
-}
-
 /// Returns the lowest key that is above `key`.
 pub(crate) fn successor(key: &[u8]) -> Slice {
     join(key, &[0])

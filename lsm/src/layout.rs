@@ -106,7 +106,7 @@ pub(crate) struct LiveKeys(Vec<Span>);
 
 impl LiveKeys {
     pub(crate) fn all() -> LiveKeys {
-        LiveKeys(vec![keys::stored_span()])
+        LiveKeys(vec![Area::LAYOUTS.key(&[])..Area(u64::MAX).key(&[])])
     }
 
     /// `layout` was saved at `layout_seqno`, and the areas from `next_area` on do not exist yet.
@@ -129,6 +129,11 @@ impl LiveKeys {
     /// Returns the live parts of `span`.
     pub(crate) fn within(&self, span: &Span) -> Vec<Span> {
         self.ending_above(&span.start).iter().map_while(|live| keys::intersection(live, span)).collect()
+    }
+
+    /// Returns the spans that contain only garbage.
+    pub(crate) fn gaps(&self) -> impl Iterator<Item = Span> {
+        self.0.windows(2).map(|pair| pair[0].end.clone()..pair[1].start.clone()).filter(|gap| !gap.is_empty())
     }
 
     fn ending_above(&self, key: &Slice) -> &[Span] {

@@ -24,19 +24,13 @@
 mod background;
 mod changes;
 mod collector;
-mod compaction;
 mod directory;
 mod engine;
 mod error;
 mod estimate;
-mod files;
-mod fresh;
 mod journal;
 mod keys;
 mod layout;
-mod levels;
-mod manifest;
-mod memtables;
 mod moment;
 mod reserve;
 mod store;
@@ -45,7 +39,6 @@ mod tables;
 mod tests;
 mod transaction;
 mod transfer;
-mod tree;
 
 pub use keys::KEY_BYTES_MAX;
 pub use store::{LsmConfig, LsmStore};

@@ -1,190 +1,243 @@
-//! Makes all changes to the set of tables.
+//! Configures the tree, and makes all changes to its files.
 //!
-//! A table is never changed, and the manifest lists it only after its fsync. A failed attempt can therefore be
+//! A table is never changed, and becomes part of the tree only after its fsync. A failed attempt can therefore be
 //! repeated with new files, without trusting a file whose fsync has failed.
 
-use crate::compaction::Compaction;
-use crate::files::{Files, set_obsolete};
-use crate::fresh::Fresh;
+use crate::directory::{checked_manifest_id, entries};
+use crate::error::classify;
 use crate::keys::{self, Span};
 use crate::layout::LiveKeys;
-use crate::levels::{BOTTOM, Levels, hull_of, overlapping, span_of};
-use crate::{lock, manifest, memtables};
-use lsm_tree::{InternalValue, Memtable, Table};
-use std::io;
+use crate::lock;
+use lsm_tree::compaction::filter::Context;
+use lsm_tree::compaction::{CompactionFilter, Factory, ItemAccessor, Leveled, Verdict};
+use lsm_tree::config::{BlockSizePolicy, CompressionPolicy, PinningPolicy};
+use lsm_tree::file::TABLES_FOLDER;
+use lsm_tree::{AbstractTree, AnyTree, Cache, Config, Memtable, SeqNo, SequenceNumberCounter, Table, TableId, Tree};
+use std::collections::HashSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::{fs, io};
+
+/// With this size, the indexes have about 0.2% of the data.
+pub(crate) const BLOCK_BYTES: u64 = 16 << 10;
+/// A table is much smaller than a partition, so that most tables of a deleted partition need not be rewritten.
+pub(crate) const TABLE_BYTES: u64 = 16 << 20;
+/// The number of tables at which the engine compacts level 0.
+pub(crate) const COMPACTION_TABLES: usize = 4;
+/// Maximum number of ids of deleted tables that are kept, in addition to one for each table of the tree.
+const STALE_IDS_MAX: usize = 1024;
+
+/// The size of level 0, to which each flush adds a table.
+#[derive(Clone, Copy)]
+pub(crate) struct Backlog {
+    pub(crate) tables: usize,
+    pub(crate) bytes: u64,
+}
 
 pub(crate) struct Tables {
-    path: PathBuf,
-    files: Files,
-    /// Serializes the changes that remove tables. The locks are taken in the order of these fields.
+    pub(crate) tree: Tree,
+    filters: Arc<Filters>,
+    /// The tables that have been part of the tree. Readers may still use them, and the engine deletes them.
+    registered: Mutex<HashSet<TableId>>,
+    /// Held for reading while files are written, and for writing while the files of failed attempts are deleted.
+    writing: RwLock<()>,
+    /// Serializes the changes that remove tables.
     removing: Mutex<()>,
-    /// Held while the manifest is replaced. Reads and commits never take this lock.
-    editing: Mutex<Editing>,
-    levels: Mutex<Arc<Levels>>,
-    live: Mutex<Arc<LiveKeys>>,
+    /// Whether a failure has left another manifest on the disk than in memory.
+    is_broken: AtomicBool,
     #[cfg(test)]
     pub(crate) injected_error: Mutex<Option<io::ErrorKind>>,
 }
 
-#[derive(Default)]
-struct Editing {
-    /// The span of the bottom level that the running compaction may fill.
-    claimed: Option<Span>,
-    /// Whether a failure has left another manifest on the disk than in memory.
-    is_broken: bool,
-}
-
 impl Tables {
-    pub(crate) fn open(path: PathBuf, cache_bytes: u64) -> io::Result<Tables> {
-        let files = Files::new(&path, cache_bytes);
-        let levels = files.recover(&manifest::load(&path)?)?;
+    pub(crate) fn open(path: &Path, seqnos: SequenceNumberCounter, cache_bytes: u64) -> io::Result<Tables> {
+        let filters = Arc::new(Filters(Mutex::new(Arc::new(LiveKeys::all()))));
+
+        // The estimates need indexes that consist of one block, and blocks that are as large as their data.
+        let config = Config::new(path, seqnos, SequenceNumberCounter::default())
+            .use_cache(Arc::new(Cache::with_capacity_bytes(cache_bytes)))
+            .data_block_size_policy(BlockSizePolicy::all(BLOCK_BYTES as u32))
+            .data_block_compression_policy(CompressionPolicy::disabled())
+            .index_block_partitioning_policy(PinningPolicy::all(false))
+            .filter_block_partitioning_policy(PinningPolicy::new([false, true]))
+            .with_compaction_filter_factory(Some(filters.clone()));
+
+        let AnyTree::Standard(tree) = config.open().map_err(classify)? else {
+            unreachable!("values are not separated from their keys");
+        };
 
         Ok(Tables {
-            path,
-            files,
+            registered: Mutex::new(tree.current_version().iter_tables().map(Table::id).collect()),
+            tree,
+            filters,
+            writing: RwLock::default(),
             removing: Mutex::default(),
-            editing: Mutex::default(),
-            levels: Mutex::new(Arc::new(levels)),
-            live: Mutex::new(Arc::new(LiveKeys::all())),
+            is_broken: AtomicBool::new(false),
             #[cfg(test)]
             injected_error: Mutex::default(),
         })
     }
 
     pub(crate) fn path(&self) -> &Path {
-        &self.path
-    }
-
-    pub(crate) fn levels(&self) -> Arc<Levels> {
-        Arc::clone(&lock(&self.levels))
+        &self.tree.tree_config().path
     }
 
     /// Returns the tables, starting with the newest level.
     pub(crate) fn all(&self) -> Vec<Table> {
-        self.levels().tables().cloned().collect()
+        self.tree.current_version().iter_tables().cloned().collect()
     }
 
     pub(crate) fn overlapping(&self, span: &Span) -> Vec<Table> {
-        self.levels().overlapping(span).cloned().collect()
+        let version = self.tree.current_version();
+        let range = lsm_tree::KeyRange::new((span.start.clone(), span.end.clone()));
+
+        let runs = version.iter_levels().flat_map(|level| level.iter());
+        runs.flat_map(|run| run.get_overlapping(&range)).cloned().collect()
+    }
+
+    pub(crate) fn backlog(&self) -> Backlog {
+        let version = self.tree.current_version();
+        Backlog { tables: version.l0().table_count(), bytes: version.l0().size() }
     }
 
     pub(crate) fn live_keys(&self) -> Arc<LiveKeys> {
-        Arc::clone(&lock(&self.live))
+        Arc::clone(&lock(&self.filters.0))
     }
 
     /// Allows the deletion of all other keys. The layout must be durable, or a crash could bring those keys back.
     pub(crate) fn set_live_keys(&self, live: LiveKeys) {
-        *lock(&self.live) = Arc::new(live);
+        *lock(&self.filters.0) = Arc::new(live);
     }
 
-    /// Adds the oldest sealed memtable to the tables, in one atomic step. Flushes must not overlap.
+    /// Replaces the oldest sealed memtable with durable tables, in one atomic step.
     pub(crate) fn flush(&self, memtable: &Memtable) -> io::Result<()> {
-        let mut added = catch_panic(|| self.write_memtable(memtable))?;
+        // Earlier readers keep using the memtable, so the tables need only the latest version of each key.
+        let mut previous = None;
+        let latest = memtable.iter().filter(|entry| {
+            let key = &entry.key.user_key;
+            previous.replace(key.clone()).as_ref() != Some(key)
+        });
 
-        let mut editing = lock(&self.editing);
-        #[cfg(test)]
-        if let Some(kind) = *lock(&self.injected_error) {
-            return Err(kind.into());
-        }
+        self.change(|| {
+            let (tables, _) = self.tree.flush_to_tables(latest.map(Ok))?.unwrap_or_default();
 
-        // A compaction adds no keys, but one of its tables may cover a span that was fresh.
-        let levels = self.levels();
-        for (level, table) in &mut added {
-            let span = span_of(table);
-            let is_claimed = editing.claimed.as_ref().is_some_and(|claimed| keys::overlap(claimed, &span));
-            if is_claimed || !overlapping(&levels.0[BOTTOM], &span).is_empty() {
-                *level = 0;
+            #[cfg(test)]
+            if let Some(kind) = *lock(&self.injected_error) {
+                return Err(io::Error::from(kind).into());
             }
-        }
 
-        self.replace(&mut editing, &[], &added)
+            self.tree.register_tables(&tables, None, None, &[memtable.id()], 0)?;
+            lock(&self.registered).extend(tables.iter().map(Table::id));
+            Ok(())
+        })
     }
 
-    /// Runs the chosen compaction, and returns false if there is none.
-    pub(crate) fn compact(&self, choose: impl FnOnce(&Levels) -> Option<Compaction>) -> io::Result<bool> {
+    /// Runs at most one compaction, and returns whether the tree has changed.
+    pub(crate) fn compact(&self, oldest_seqno: SeqNo) -> io::Result<bool> {
+        let strategy =
+            Leveled::default().with_l0_threshold(COMPACTION_TABLES as u8).with_table_target_size(TABLE_BYTES);
+
         let _removing = lock(&self.removing);
+        let before = self.tree.current_version().id();
+        self.change(|| {
+            let result = self.tree.compact(Arc::new(strategy), oldest_seqno);
+            lock(&self.registered).extend(self.tree.current_version().iter_tables().map(Table::id));
+            result
+        })?;
 
-        let mut editing = lock(&self.editing);
-        let Some(compaction) = choose(&self.levels()) else { return Ok(false) };
-        let removed = compaction.runs.concat();
-        editing.claimed = hull_of(&removed).filter(|_| compaction.level == BOTTOM);
-        drop(editing);
-
-        let live = self.live_keys();
-        let is_garbage = |entry: &InternalValue| !live.contains(&entry.key.user_key);
-        let entries = compaction.entries().filter(|entry| !entry.as_ref().is_ok_and(is_garbage));
-        let written = catch_panic(|| self.files.write(entries, compaction.level, compaction.table_bytes));
-
-        let mut editing = lock(&self.editing);
-        editing.claimed = None;
-        self.replace(&mut editing, &removed, &written?)?;
-        Ok(true)
+        if lock(&self.registered).len() > 2 * self.tree.table_count() + STALE_IDS_MAX {
+            self.delete_unregistered()?;
+        }
+        Ok(self.tree.current_version().id() != before)
     }
 
     /// Removes the tables that contain only garbage, without reading them.
     pub(crate) fn drop_garbage(&self) -> io::Result<()> {
-        let live = self.live_keys();
-        let is_garbage = |table: &Table| live.within(&span_of(table)).is_empty();
-        if !self.levels().tables().any(is_garbage) {
-            return Ok(());
+        for gap in self.live_keys().gaps() {
+            if self.overlapping(&gap).iter().any(|table| keys::covers(&gap, &span_of(table))) {
+                let _removing = lock(&self.removing);
+                self.change(|| self.tree.drop_range(gap))?;
+            }
         }
 
-        let _removing = lock(&self.removing);
-        let garbage: Vec<Table> = self.all().into_iter().filter(is_garbage).collect();
-        self.replace(&mut lock(&self.editing), &garbage, &[])
+        Ok(())
     }
 
-    fn write_memtable(&self, memtable: &Memtable) -> io::Result<Vec<(usize, Table)>> {
-        let entries = |span: &Span| memtables::latest(memtable, span).map(Ok);
-
-        let mut tables = Vec::new();
-        let mut others = Vec::new();
-        let mut rest = keys::stored_span();
-        for fresh in Fresh::find_all(memtable, &self.levels()) {
-            tables.extend(self.files.write(entries(&fresh.span), BOTTOM, fresh.table_bytes())?);
-
-            others.push(rest.start..fresh.span.start);
-            rest.start = fresh.span.end;
+    /// Frees the memtables and the tables that no reader from `oldest_seqno` on needs.
+    pub(crate) fn release(&self, oldest_seqno: SeqNo) {
+        if let Err(error) = self.tree.get_version_history_lock().maintenance(self.path(), oldest_seqno) {
+            tracing::warn!(%error, "cannot delete an old manifest of the store");
         }
-        others.push(rest);
-
-        tables.extend(self.files.write(others.iter().flat_map(entries), 0, u64::MAX)?);
-        Ok(tables)
     }
 
-    fn replace(&self, editing: &mut Editing, removed: &[Table], added: &[(usize, Table)]) -> io::Result<()> {
-        if editing.is_broken {
+    fn change(&self, change: impl FnOnce() -> lsm_tree::Result<()>) -> io::Result<()> {
+        let writing = self.writing.read().unwrap_or_else(PoisonError::into_inner);
+        if self.is_broken.load(Ordering::Relaxed) {
             return Err(io::Error::other("the store could not replace its manifest; restart the node"));
         }
 
-        let old = self.levels();
-        let mut new = Levels::clone(&old);
-        removed.iter().for_each(|table| new.remove(table));
-        added.iter().for_each(|(level, table)| new.insert(*level, table.clone()));
+        let error = match catch_unwind(AssertUnwindSafe(change)) {
+            Ok(Ok(())) => return Ok(()),
+            Ok(Err(error)) => classify(error),
+            Err(_) => return Err(io::Error::other("the storage engine panicked")),
+        };
+        drop(writing);
 
-        let keep_added = || added.iter().for_each(|(_, table)| set_obsolete(table, false));
-        if let Err(error) = manifest::save(&self.path, &new) {
-            match manifest::lists(&self.path, &old) {
-                Ok(true) => return Err(error),
-                Ok(false) => editing.is_broken = true,
-                Err(_) => {}
-            }
+        if let Err(error) = self.delete_unregistered() {
+            tracing::warn!(%error, "cannot delete the store's incomplete tables");
+        }
+        Err(error)
+    }
 
-            // The next start may find either manifest.
-            keep_added();
-            return Err(error);
+    /// The engine keeps the files of a failed attempt until it is opened again, so a full disk would stay full.
+    fn delete_unregistered(&self) -> io::Result<()> {
+        let _no_writer = self.writing.write().unwrap_or_else(PoisonError::into_inner);
+        if checked_manifest_id(self.path())? != self.tree.current_version().id() {
+            self.is_broken.store(true, Ordering::Relaxed);
+            return Ok(());
         }
 
-        keep_added();
-        removed.iter().for_each(|table| set_obsolete(table, true));
-        *lock(&self.levels) = Arc::new(new);
+        let mut registered = lock(&self.registered);
+        let mut remaining = HashSet::new();
+        for path in entries(&self.path().join(TABLES_FOLDER))? {
+            let Some(id) = path.file_name().and_then(|name| name.to_str()?.parse().ok()) else { continue };
+
+            if registered.contains(&id) {
+                remaining.insert(id);
+            } else {
+                fs::remove_file(path)?;
+            }
+        }
+
+        *registered = remaining;
         Ok(())
     }
 }
 
-fn catch_panic<T>(work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Err(io::Error::other("the storage engine panicked")))
+pub(crate) fn span_of(table: &Table) -> Span {
+    let range = &table.metadata.key_range;
+    range.min().clone()..keys::successor(range.max())
+}
+
+/// Makes each compaction discard the garbage of the last durable layout.
+struct Filters(Mutex<Arc<LiveKeys>>);
+
+impl Factory for Filters {
+    fn name(&self) -> &str {
+        "raftyard"
+    }
+
+    fn make_filter(&self, _: &Context) -> Box<dyn CompactionFilter> {
+        Box::new(Filter(Arc::clone(&lock(&self.0))))
+    }
+}
+
+struct Filter(Arc<LiveKeys>);
+
+impl CompactionFilter for Filter {
+    fn filter_item(&mut self, item: ItemAccessor<'_>, _: &Context) -> lsm_tree::Result<Verdict> {
+        Ok(if self.0.contains(item.key()) { Verdict::Keep } else { Verdict::Destroy })
+    }
 }

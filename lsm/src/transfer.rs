@@ -4,7 +4,7 @@
 //! in little-endian order. Backups and checksums consist of these bytes, so the format must never change.
 
 use crate::changes::{Changes, entry_bytes};
-use crate::engine::{Engine, StagedArea, State};
+use crate::engine::{Engine, StagedArea};
 use crate::error::duplicate;
 use crate::keys::{self, KEY_BYTES_MAX};
 use crate::moment::Pairs;
@@ -18,6 +18,8 @@ use std::{io, mem};
 
 /// A sink writes its pairs to a staged area in steps of this size. A smaller snapshot is an ordinary batch.
 const STEP_BYTES: u64 = 256 << 10;
+/// A sink flushes the memtables at this size, which limits its memory and leaves capacity for commands.
+const UNFLUSHED_BYTES_MAX: u64 = 8 << 20;
 
 pub(crate) struct Source {
     pairs: Pairs,
@@ -92,7 +94,10 @@ impl Sink {
         self.engine.write_staged(staged.area, mem::take(&mut self.pending))?;
         self.pending_bytes = 0;
 
-        self.engine.flush_if(State::should_flush_staged)
+        if self.engine.state().unflushed_bytes() >= UNFLUSHED_BYTES_MAX {
+            self.engine.flush()?;
+        }
+        Ok(())
     }
 }
 

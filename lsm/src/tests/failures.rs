@@ -1,11 +1,11 @@
 //! Checks corrupt files, interrupted writes and a full disk.
 
-use super::levels::compact_all;
 use super::*;
 use crate::background::collect;
 use crate::engine::BACKLOG_MAX;
 use crate::error::{is_corrupt, is_no_space};
 use crate::keys::data_key;
+use lsm_tree::AbstractTree;
 use raftyard_cluster::{Cluster, ClusterConfig, NodeSpec};
 use raftyard_node::{NodeId, testing::TestCluster};
 use raftyard_testkit::{eventually, wait_until};
@@ -99,7 +99,7 @@ fn a_corrupt_table_does_not_keep_the_garbage_of_other_tables() {
     let (directory, store) = new_store();
     put(&store, 0..300);
     store.engine.flush().unwrap();
-    store.engine.tables.compact(|levels| compact_all(levels, 51 * VALUE_BYTES)).unwrap();
+    store.engine.tables.tree.major_compact(50 * VALUE_BYTES, 0).unwrap();
     drop(store);
     corrupt_value(&directory, 280);
 
@@ -146,7 +146,7 @@ fn a_missing_truncated_or_changed_file_is_an_error() {
 #[test]
 fn the_torn_files_of_an_interrupted_flush_are_deleted() {
     let directory = closed_store();
-    let torn = ["tree/tables/77", "tree/.tmp77"].map(|name| directory.path().join(name));
+    let torn = ["tree/tables/77", "tree/v77", "tree/.tmp77"].map(|name| directory.path().join(name));
     torn.iter().for_each(|path| fs::write(path, [0; 5000]).unwrap());
 
     assert!(contents(&open(directory.path()).unwrap()).unwrap() == numbered(0..100));
@@ -189,7 +189,7 @@ fn an_interrupted_creation_continues_but_a_foreign_or_busy_directory_is_rejected
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("store");
     fs::create_dir_all(path.join("tree/tables")).unwrap();
-    fs::write(path.join("tree/manifest"), "torn").unwrap();
+    fs::write(path.join("tree/v0"), "torn").unwrap();
     let _store = open(&path).unwrap();
 
     assert_eq!(open(&path).unwrap_err().kind(), io::ErrorKind::ResourceBusy);
@@ -210,7 +210,7 @@ fn a_sync_waits_for_space_and_leaves_no_incomplete_table() {
         sync.join().unwrap().unwrap();
         assert!(is_no_space(&error));
     });
-    assert_eq!(table_files(&directory).len(), store.engine.tables.all().len());
+    assert_eq!(table_files(&directory).len(), 1);
 
     crash(store);
     assert!(contents(&open(directory.path()).unwrap()).unwrap() == numbered(0..300));

@@ -2,7 +2,6 @@
 
 mod conformance;
 mod failures;
-mod levels;
 mod model;
 mod space;
 
