@@ -296,7 +296,8 @@ impl Cluster {
     /// # Errors
     /// Returns a [`Rejection`] if the partitions are not adjacent, a descriptor is outdated, or another merge involves one of them.
     /// Returns [`OperationError::InProgress`] if the merge takes longer than `request_timeout`, or if this node stops meanwhile.
-    /// Returns [`RequestError::Unknown`] if the cluster has given up the merge after three aborted attempts.
+    /// Returns [`RequestError::Unknown`] if the cluster has given up the merge after three aborted attempts, or
+    /// because it would fill a node or reduce the spread over zones.
     pub fn merge(&self, left: &Descriptor, right: &Descriptor) -> Operation<Result<Descriptor, OperationError>> {
         let catalog = Arc::clone(&self.parts.catalog);
         let left = left.clone();
@@ -411,14 +412,17 @@ impl Cluster {
     /// Starts to move all replicas away from a node, which may be dead. The node disappears from the [`status`](Cluster::status) when
     /// that is done, and its id can never be used again. To replace a node, add the new node and then remove the old one.
     ///
+    /// The removal waits for a node that keeps each partition spread over its zones. If the cluster has no such node,
+    /// for example because this is the last node of its zone, the replicas move to the remaining zones.
+    ///
     /// # Errors
     /// Returns a [`Rejection`] if the node has a voter, and fewer nodes than replicas would remain.
     pub fn remove_node(&self, node: NodeId) -> Operation<Result<(), OperationError>> {
         self.change_nodes(NodeChange::SetState(node, NodeState::Leaving))
     }
 
-    /// Starts to move leaders and replicas away from a node, without removing it. It keeps the replicas that no other node can take.
-    /// This does not undo [`remove_node`](Cluster::remove_node).
+    /// Starts to move leaders and replicas away from a node, without removing it. It keeps the replicas that no other node can take
+    /// without reducing their spread over zones. This does not undo [`remove_node`](Cluster::remove_node).
     ///
     /// # Errors
     /// Returns a [`Rejection`] if no active node would remain.

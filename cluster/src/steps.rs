@@ -37,14 +37,22 @@ pub struct Group<'a> {
     pub may_share: bool,
 }
 
+/// Returns whether two nodes are in the same zone.
+type ShareZone<'a> = &'a dyn Fn(NodeId, NodeId) -> bool;
+
 impl Group<'_> {
     /// Returns the next step towards the wanted nodes. `may_add` is false while too many learners are catching up.
     #[must_use]
     pub fn next_step(&self, may_add: bool) -> Option<Step> {
+        self.next_step_in_zones(may_add, &|_, _| false)
+    }
+
+    /// Like [`next_step`](Group::next_step), but a move that needs several exchanges stays spread over the zones.
+    pub(crate) fn next_step_in_zones(&self, may_add: bool, share_zone: ShareZone<'_>) -> Option<Step> {
         self.remove_stale_learners()
             .or_else(|| self.add_learner().filter(|_| may_add && self.may_share))
             .or_else(|| self.prefer(self.voter_on(self.wanted[0])?))
-            .or_else(|| self.change_voters().filter(|_| self.may_share))
+            .or_else(|| self.change_voters(share_zone).filter(|_| self.may_share))
     }
 
     /// Returns whether a learner on a running node is still receiving the group's data.
@@ -73,7 +81,7 @@ impl Group<'_> {
         (self.status.preferred_leader != Some(voter.node)).then(|| Step::Change(vec![change]))
     }
 
-    fn change_voters(&self) -> Option<Step> {
+    fn change_voters(&self, share_zone: ShareZone<'_>) -> Option<Step> {
         let configuration = &self.status.configuration;
         // The library promotes the other learners, once their state machines have caught up.
         let can_vote = |learner: &Member| self.is_ready(learner) && !configuration.is_promoting(learner.replica);
@@ -81,16 +89,16 @@ impl Group<'_> {
         let surplus: Vec<Member> = configuration.voters().filter(|voter| !self.is_wanted(voter)).collect();
         let staying = configuration.voters().filter(|voter| self.is_wanted(voter) && self.is_ready(voter));
         if staying.count() + ready.len() < self.wanted.len() {
-            return self.repair(&ready, &surplus);
+            return self.repair(&ready, &surplus, share_zone);
         }
         if surplus.iter().all(|voter| voter.replica != self.status.replica) {
             return exchange(&ready, &surplus);
         }
-        self.repair(&ready, &surplus).or_else(|| self.hand_over(&ready, &surplus))
+        self.repair(&ready, &surplus, share_zone).or_else(|| self.hand_over(&ready, &surplus, share_zone))
     }
 
     /// The changes that help even if the group cannot have all of its wanted voters yet. A healthy voter stays.
-    fn repair(&self, ready: &[Member], surplus: &[Member]) -> Option<Step> {
+    fn repair(&self, ready: &[Member], surplus: &[Member], share_zone: ShareZone<'_>) -> Option<Step> {
         // Without a majority, a change could commit only after a voter has returned, and it might remove that voter.
         if self.status.configuration.voters().filter(|voter| self.is_ready(voter)).count() * 2 <= self.voters() {
             return None;
@@ -99,7 +107,7 @@ impl Group<'_> {
             surplus.iter().copied().filter(|voter| !is_healthy(self.status, voter.replica)).collect();
         let (voters, pairs) = (self.voters(), ready.len().min(down.len()));
         if pairs > 0 {
-            return exchange(&ready[..pairs], &down[..pairs]);
+            return self.exchange_pairs(pairs, ready, &down, share_zone);
         }
         // An even number of voters needs a larger majority than one voter fewer, and tolerates no more failures.
         if !down.is_empty() && (voters > self.wanted.len() || voters % 2 == 0) {
@@ -111,15 +119,43 @@ impl Group<'_> {
     }
 
     /// Moves the leadership to a wanted node. A leader that removed itself would leave the group to an election.
-    fn hand_over(&self, ready: &[Member], surplus: &[Member]) -> Option<Step> {
+    fn hand_over(&self, ready: &[Member], surplus: &[Member], share_zone: ShareZone<'_>) -> Option<Step> {
         if let Some(successor) = self.wanted.iter().find_map(|id| self.voter_on(*id)) {
             // The library would return the leadership to the preferred leader.
             return self.prefer(successor).or(Some(Step::Transfer(successor.node)));
         }
         // None of the current voters should stay, so a learner must be promoted first. If the leader is the only voter,
         // there is no other voter to remove in exchange.
-        let other = surplus.iter().copied().find(|voter| voter.replica != self.status.replica);
-        exchange(ready.get(..1)?, other.as_slice())
+        let others: Vec<Member> =
+            surplus.iter().copied().filter(|voter| voter.replica != self.status.replica).collect();
+        self.exchange_pairs(1, ready, &others, share_zone).or_else(|| exchange(ready.get(..1)?, &[]))
+    }
+
+    /// Exchanges `count` of the `surplus` voters for learners, so that the fewest voters share a zone.
+    fn exchange_pairs(
+        &self,
+        count: usize,
+        ready: &[Member],
+        surplus: &[Member],
+        share_zone: ShareZone<'_>,
+    ) -> Option<Step> {
+        let mut promoted = Vec::new();
+        let mut removed = Vec::new();
+
+        for _ in 0..count {
+            let added_mates = |(new, old): &(Member, Member)| -> i32 {
+                let voters = self.status.configuration.voters().chain(promoted.iter().copied());
+                let kept = voters.filter(|voter| voter != old && !removed.contains(voter)).map(|voter| voter.node);
+                kept.map(|node| i32::from(share_zone(node, new.node)) - i32::from(share_zone(node, old.node))).sum()
+            };
+            let pairs = ready.iter().flat_map(|new| surplus.iter().map(|old| (*new, *old)));
+            let unused = pairs.filter(|(new, old)| !promoted.contains(new) && !removed.contains(old));
+
+            let (new, old) = unused.min_by_key(added_mates)?;
+            promoted.push(new);
+            removed.push(old);
+        }
+        exchange(&promoted, &removed)
     }
 
     fn voters(&self) -> usize {
@@ -229,6 +265,17 @@ pub(crate) mod tests {
         for down in [0, 3] {
             assert_eq!(step(&[1, 2, 3], &[], down, &[1, 2, 4]), Some(Step::Add(NodeId(4))));
             assert_eq!(step(&[1, 2, 3], &[4], down, &[1, 2, 4]), change(&[4], &[3]));
+        }
+    }
+
+    #[test]
+    fn a_partial_exchange_keeps_the_voters_in_different_zones() {
+        for (down, expected) in [(0, change(&[5], &[2])), (3, change(&[6], &[3]))] {
+            let status = &status(&[1, 2, 3], &[4, 5, 6], down);
+            let agreeing = &Vec::from_iter((1..=6).map(NodeId));
+            let group = Group { status, wanted: &agreeing[3..], agreeing, committed: LogIndex(1), may_share: true };
+
+            assert_eq!(group.next_step_in_zones(true, &|left, right| left.0 % 3 == right.0 % 3), expected);
         }
     }
 

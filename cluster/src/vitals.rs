@@ -113,12 +113,32 @@ pub(crate) struct Memory {
 /// The scheduler's part of the [`Memory`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Handover {
-    /// The nodes that receive copies, each with the time since it has last completed one.
+    /// The nodes that receive copies, each with the time since it has last made progress.
     pub(crate) receiving: Vec<(NodeId, Duration)>,
     /// Earlier versions of the catalog, each with its age. An entry that has not changed since is at least that old.
     pub(crate) versions: Vec<(u64, Duration)>,
     /// The nodes that neither work nor have a replica.
     pub(crate) vacant: Vec<NodeId>,
+    /// The nodes whose free space may not show their moves yet, each with the age of its `unfreed` bytes. The list
+    /// travels as an extension, which version 0.1.4 ignores.
+    #[serde(skip)]
+    pub(crate) accounts: Vec<(NodeId, SpaceAccount, Duration)>,
+}
+
+/// How the moves change the used space of a node, in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SpaceAccount {
+    /// The used space in the last report, and in the lowest report since a replica has last left.
+    pub(crate) used: u64,
+    pub(crate) used_min: u64,
+    /// The used space when the store shows all of its copies.
+    pub(crate) expected: u64,
+    /// The copies that are in flight, and the copies that have recently finished.
+    pub(crate) incoming: u64,
+    pub(crate) arrived: u64,
+    /// The replicas that are moving away, and the replicas that have left but still use space.
+    pub(crate) outgoing: u64,
+    pub(crate) unfreed: u64,
 }
 
 /// Is added to a node's clock, so that an inherited time can reach back to before the node's start.

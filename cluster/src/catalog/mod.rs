@@ -322,7 +322,9 @@ impl Catalog {
         let Some(known) = self.entries.get(descriptor.group).cloned() else {
             // A child can be reported before its parent. It then separates that parent from the source of its requested merge.
             let (group, left) = (descriptor.group, self.entries.before(&descriptor.range.start).cloned());
-            self.put(Entry { usage, ..Entry::new(descriptor, members) }, changed);
+            let mut child = Entry { usage, ..Entry::new(descriptor, members) };
+            left.iter().for_each(|left| self.inherit_move(left, &mut child));
+            self.put(child, changed);
             if let Some(left) = left.filter(|_| self.entries.get(group).is_some()) {
                 self.inherit_differences(&left, group);
                 self.put(Entry { absorbs: None, ..left }, changed);
@@ -344,6 +346,18 @@ impl Catalog {
         let absorbed = source.filter(|source| entry.descriptor.range.contains(&source.descriptor.range.start)).cloned();
         self.put(entry, changed);
         absorbed.into_iter().for_each(|source| self.inherit_differences(&source, group));
+    }
+
+    /// The child of a split continues its parent's move, or its leader would discard the learner's copy.
+    fn inherit_move(&self, parent: &Entry, child: &mut Entry) {
+        let members = &child.members.configuration;
+        let is_moving = members.learners().any(|learner| parent.wanted.contains(&learner.node))
+            && parent.wanted.iter().all(|node| members.member_on(*node).is_some());
+
+        // Before format 3, a replica of the catalog may run a release without this rule.
+        if is_moving && self.manifest.as_ref().is_some_and(Manifest::has_integrity_format) {
+            child.wanted.clone_from(&parent.wanted);
+        }
     }
 
     fn inherit_differences(&mut self, previous: &Entry, group: GroupId) {

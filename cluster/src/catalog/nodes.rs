@@ -57,6 +57,11 @@ impl Head {
         self.nodes.get(&node).is_some_and(|node| node.state != NodeState::Leaving)
     }
 
+    pub(crate) fn share_zone(&self, left: NodeId, right: NodeId) -> bool {
+        let zone = |node| self.nodes.get(&node).map(|node| &node.spec.zone).filter(|zone| !zone.is_empty());
+        zone(left).is_some() && zone(left) == zone(right)
+    }
+
     pub(crate) fn addresses(&self) -> impl Iterator<Item = (NodeId, SocketAddr)> {
         self.nodes.values().map(|node| (node.spec.id, node.spec.address))
     }

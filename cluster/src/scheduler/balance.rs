@@ -1,9 +1,11 @@
 //! Moves replicas from nodes that have too much data. Load never moves data, because moving a leader is cheaper.
 
 use super::facts::Host;
-use super::inventory::{bytes_of, is_placed};
+use super::inventory::{bytes_of, is_placed, voters_of};
 use super::needs::{choose_leader, need_of};
 use super::overview::OperationReason;
+use super::rule::{FILL_MARGIN, check_move, fill_percent};
+use super::traffic::Pace;
 use super::{Board, Situation};
 use crate::catalog::{Entry, NodeState};
 use raftyard_node::{GroupId, NodeId};
@@ -12,141 +14,208 @@ use std::collections::BTreeSet;
 
 /// Nodes may differ by the mean weight divided by this number, so that uneven growth causes few moves.
 const TOLERANCE_DIVISOR: u64 = 50;
-/// A node gives up replicas this many percentage points above `fill_percent_max`, and balancing fills it to as many points below.
-const FILL_MARGIN: u64 = 5;
+/// A target may end up above the mean weight by the mean divided by this number.
+const OVERSHOOT_DIVISOR: u64 = 8;
 /// The number of a node's partitions that one search looks at, and the number of suitable ones after which it stops.
-const SEARCHED_MAX: usize = 32;
+pub(super) const SEARCHED_MAX: usize = 32;
 const CANDIDATES_MAX: usize = 8;
 
 #[derive(Debug, Default)]
 pub(super) struct Balancer {
     /// The partition at which the last search on each node has stopped.
     cursors: FxHashMap<NodeId, GroupId>,
+    /// The nodes that are being filled. Any other node gets a replica only if the errors of the sizes cannot explain
+    /// its deficit.
+    filling: BTreeSet<NodeId>,
 }
 
-/// The mean weights of the nodes that accept replicas.
+/// When the balancer should run again if nothing changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Again {
+    Never,
+    /// A search has found nothing, and the next search looks at other partitions.
+    Later,
+    NextRound,
+}
+
+/// The mean weights of the nodes that have a share. A node that is only away counts, so its restart moves nothing.
 struct Means {
     overall: u64,
     by_zone: FxHashMap<usize, u64>,
 }
 
 impl Balancer {
-    /// Starts moves until all suitable targets are busy. Returns whether it has started any.
-    pub(super) fn balance(&mut self, board: &mut Board) -> bool {
-        let (means, mut has_moved) = (Means::new(board.situation()), false);
-        let Situation { facts, inventory, operations, now } = board.situation();
-        let is_open = |host: &&Host| host.accepts_replicas() && !operations.avoids(host.id, now);
-        let mut targets: Vec<Host> = facts.hosts.iter().filter(is_open).cloned().collect();
-        targets.sort_by_key(|host| inventory.weight(host.id, &facts.policy));
-        let sources = || facts.hosts.iter().filter(|host| may_give(host));
-        if !sources().any(|host| is_overfull(host, board.situation())) {
-            let highest = sources().map(|host| inventory.weight(host.id, &facts.policy)).max().unwrap_or(0);
-            let gap_min = means.gap_min(board.situation());
-            targets.retain(|host| inventory.weight(host.id, &facts.policy) + gap_min < highest);
-        }
-        for target in &targets {
-            let mut exhausted = BTreeSet::new();
-            while board.operations.may_receive(target.id, &board.facts.policy)
-                && let Some((source, reason)) = next_source(target, &means, &exhausted, board.situation())
-            {
-                let Some((group, nodes)) = self.search(source, target, reason, &means, board.situation()) else {
-                    exhausted.insert(source);
-                    continue;
-                };
-                board.start(group, reason, nodes);
-                has_moved = true;
+    /// Starts moves until all suitable targets are busy. `queued` has the first groups that wait for a target.
+    pub(super) fn balance(&mut self, board: &mut Board, queued: &[GroupId]) -> Again {
+        let running = board.operations.running.values().filter(|own| own.reason == OperationReason::Balance);
+        self.filling.extend(running.flat_map(|own| &own.added));
+
+        let means = Means::new(board.situation());
+        let mut again = Again::Never;
+        for reason in [OperationReason::Space, OperationReason::Balance] {
+            for target in self.targets(reason, &means, queued, board.situation()) {
+                again = again.max(self.fill(&target, reason, &means, board));
             }
         }
-        has_moved
+
+        if again != Again::NextRound && !board.operations.moves_data() {
+            self.filling.clear();
+        }
+        again
     }
 
-    /// Returns a partition that can move from `source` to `target`, and its new nodes.
+    /// The nodes that may get a replica for this reason, the emptiest first.
+    fn targets(
+        &self,
+        reason: OperationReason,
+        means: &Means,
+        queued: &[GroupId],
+        situation: Situation<'_>,
+    ) -> Vec<Host> {
+        let Situation { facts, inventory, operations, now } = situation;
+        let weight = |host: &Host| inventory.weight(host.id, &facts.policy);
+        let sources = facts.hosts.iter().filter(|host| may_give(host, reason, situation));
+        let Some(highest) = sources.map(weight).max() else { return Vec::new() };
+
+        let lacks_data = |host: &Host| {
+            weight(host) + self.gap_min(host, means, situation) < highest
+                && !queued.iter().filter_map(|group| inventory.get(*group)).any(|own| is_awaited(host, own, situation))
+        };
+        let open = facts.hosts.iter().filter(|host| host.accepts_replicas() && !operations.avoids(host.id, now));
+
+        let mut targets: Vec<Host> =
+            open.filter(|host| reason == OperationReason::Space || lacks_data(host)).cloned().collect();
+        targets.sort_by_key(weight);
+        targets
+    }
+
+    fn fill(&mut self, target: &Host, reason: OperationReason, means: &Means, board: &mut Board) -> Again {
+        let pace = if reason == OperationReason::Space { Pace::Relief } else { Pace::Voluntary };
+        let mut exhausted = BTreeSet::from([target.id]);
+        let mut again = Again::Never;
+
+        while board.operations.may_receive(target, pace, &board.facts.policy) {
+            let situation = board.situation();
+            let Situation { facts, inventory, .. } = situation;
+
+            let gap_min = self.gap_min(target, means, situation);
+            let helps = |source: &Host, bytes| match reason {
+                OperationReason::Space => bytes > 0,
+                _ => means.is_improved_by(source, target, bytes, gap_min, situation),
+            };
+            let is_source = |host: &&Host| {
+                may_give(host, reason, situation)
+                    && !exhausted.contains(&host.id)
+                    && (reason == OperationReason::Space || helps(host, 0))
+            };
+            let sources = facts.hosts.iter().filter(is_source);
+            let Some(source) = sources.max_by_key(|host| inventory.weight(host.id, &facts.policy)) else { break };
+
+            let found = self.search(source.id, target, reason, |bytes| helps(source, bytes), situation);
+            let Some((group, nodes)) = found else {
+                exhausted.insert(source.id);
+                again = again.max(Again::Later);
+                continue;
+            };
+
+            again = Again::NextRound;
+            if reason == OperationReason::Balance {
+                if board.awaits_replacement() {
+                    break;
+                }
+                self.filling.insert(target.id);
+            }
+            board.start(group, reason, nodes);
+        }
+        again
+    }
+
+    /// An empty replica moves to `target` only from a node whose weight is higher by more than this.
+    fn gap_min(&self, target: &Host, means: &Means, situation: Situation<'_>) -> u64 {
+        let base = situation.facts.policy.base_weight();
+        let uncertainty =
+            if self.filling.contains(&target.id) { 0 } else { situation.inventory.uncertainty(target.id) };
+        base + base.max(means.overall / TOLERANCE_DIVISOR) + uncertainty
+    }
+
+    /// Returns a partition whose size `helps` and that can move from `source` to `target`, and its new nodes.
     fn search(
         &mut self,
         source: NodeId,
         target: &Host,
         reason: OperationReason,
-        means: &Means,
+        helps: impl Fn(u64) -> bool,
         situation: Situation<'_>,
     ) -> Option<(GroupId, Vec<NodeId>)> {
-        let Situation { facts, inventory, .. } = situation;
-        let gap = inventory.weight(source, &facts.policy).saturating_sub(inventory.weight(target.id, &facts.policy));
-        let helps = |entry: &&Entry| match reason {
-            OperationReason::Space => bytes_of(entry) > 0,
-            _ => gap > bytes_of(entry) + means.gap_min(situation),
-        };
+        let inventory = situation.inventory;
         let cursor = self.cursors.entry(source).or_default();
         let searched = inventory.groups_after(source, *cursor).take(SEARCHED_MAX).inspect(|group| *cursor = *group);
-        let candidates = searched.filter_map(|group| inventory.get(group)).filter(helps);
-        let rank = |entry: &&Entry| {
+        let candidates = searched.filter_map(|group| inventory.get(group)).filter(|entry| helps(bytes_of(entry)));
+
+        let rank = |entry: &Entry| {
             let group = entry.descriptor.group;
             let cores = inventory.core_load(target.id, group) as i64 - inventory.core_load(source, group) as i64;
             (cores, entry.wanted[0] == source)
         };
-        let entry = candidates
-            .filter(|entry| can_move(entry, source, target, situation))
-            .take(CANDIDATES_MAX)
-            .min_by_key(rank)?;
-        let mut nodes: Vec<NodeId> = entry.wanted.iter().copied().filter(|node| *node != source).collect();
-        nodes.push(target.id);
-        choose_leader(&mut nodes, entry, situation);
+        let moves = candidates.filter_map(|entry| Some((entry, plan_move(entry, source, target, reason, situation)?)));
+        let (entry, nodes) = moves.take(CANDIDATES_MAX).min_by_key(|(entry, _)| rank(entry))?;
         Some((entry.descriptor.group, nodes))
     }
 }
 
-/// Returns the node that should give a replica to `target` most urgently.
-fn next_source(
-    target: &Host,
-    means: &Means,
-    exhausted: &BTreeSet<NodeId>,
-    situation: Situation<'_>,
-) -> Option<(NodeId, OperationReason)> {
-    let Situation { facts, inventory, .. } = situation;
-    let (policy, target_weight) = (&facts.policy, inventory.weight(target.id, &facts.policy));
-    let urgency = |host: &Host| {
-        let (weight, zone) = (inventory.weight(host.id, policy), host.zone.filter(|_| host.zone == target.zone));
-        // A move that does not cross the mean would be followed by a second one.
-        let mean = zone.and_then(|zone| means.by_zone.get(&zone)).unwrap_or(&means.overall);
-        let is_uneven = weight > target_weight + means.gap_min(situation) && (target_weight..=weight).contains(mean);
-        let is_overfull = is_overfull(host, situation);
-        (is_overfull || is_uneven && !policy.is_paused).then_some((is_overfull, weight, host.id))
+fn may_give(host: &Host, reason: OperationReason, Situation { facts, operations, .. }: Situation<'_>) -> bool {
+    let policy = &facts.policy;
+    let has_reason = match reason {
+        OperationReason::Space => operations.ledger.stays_above(host, policy.settings.fill_percent_max + FILL_MARGIN),
+        _ => !policy.is_paused,
     };
-    let is_source = |host: &&Host| may_give(host) && host.id != target.id && !exhausted.contains(&host.id);
-    let (is_overfull, _, source) = facts.hosts.iter().filter(is_source).filter_map(urgency).max()?;
-    Some((source, if is_overfull { OperationReason::Space } else { OperationReason::Balance }))
+    has_reason && host.is_working && host.state == NodeState::Active && !policy.is_outage
 }
 
-fn may_give(host: &Host) -> bool {
-    host.is_working && host.state == NodeState::Active
+/// Whether a queued group may move to a node, which would then get its share without the balancer.
+fn is_awaited(host: &Host, entry: &Entry, Situation { facts, .. }: Situation<'_>) -> bool {
+    let mut kept = voters_of(entry);
+    kept.retain(|node| facts.state_of(*node) == NodeState::Active && !facts.is_lost(*node, entry.descriptor.group));
+
+    let mates_in =
+        |zone: &Option<usize>| kept.iter().filter(|node| zone.is_some() && facts.zone_of(**node) == *zone).count();
+    !kept.contains(&host.id) && facts.open_zones.keys().all(|zone| mates_in(&host.zone) <= mates_in(zone))
 }
 
-fn is_overfull(host: &Host, Situation { facts, operations, .. }: Situation<'_>) -> bool {
-    !operations.fits(host, 0, facts.policy.settings.fill_percent_max + FILL_MARGIN)
-}
+/// Returns a partition's nodes after a move from `source` to `target`, if that move may start.
+fn plan_move(
+    entry: &Entry,
+    source: NodeId,
+    target: &Host,
+    reason: OperationReason,
+    situation: Situation<'_>,
+) -> Option<Vec<NodeId>> {
+    let facts = situation.facts;
+    let old = &entry.wanted;
+    let can_wait = |reason| matches!(reason, OperationReason::Drain | OperationReason::Zones);
 
-fn can_move(entry: &Entry, source: NodeId, target: &Host, situation: Situation<'_>) -> bool {
-    let (Situation { facts, operations, .. }, nodes) = (situation, &entry.wanted);
-    let shares_zone =
-        |node: &&NodeId| **node != source && target.zone.is_some() && facts.zone_of(**node) == target.zone;
-    let fill_percent = facts.policy.settings.fill_percent_max.saturating_sub(FILL_MARGIN);
-    nodes.contains(&source)
-        && !nodes.contains(&target.id)
-        && nodes.iter().filter(shares_zone).count() <= facts.zone_mates(source, nodes)
+    let is_movable = old.contains(&source)
+        && !old.contains(&target.id)
         && is_placed(entry)
         && situation.is_free(entry)
         && situation.all_work(entry)
-        && need_of(entry.descriptor.group, nodes, facts).is_none_or(|need| need.reason == OperationReason::Zones)
-        && nodes.iter().filter_map(|node| facts.host(*node)).all(|host| host.is_linked_to(target))
-        && operations.may_send(nodes[0], &facts.policy)
-        && operations.fits(target, bytes_of(entry), fill_percent)
+        && need_of(entry.descriptor.group, old, facts).is_none_or(|need| can_wait(need.reason))
+        && old.iter().filter_map(|node| facts.host(*node)).all(|host| host.is_linked_to(target));
+    if !is_movable {
+        return None;
+    }
+
+    let mut nodes: Vec<NodeId> = old.iter().copied().filter(|node| *node != source).chain([target.id]).collect();
+    choose_leader(&mut nodes, entry, situation);
+    check_move(entry, reason, &nodes, situation).is_ok().then_some(nodes)
 }
 
 impl Means {
     fn new(Situation { facts, inventory, operations, .. }: Situation<'_>) -> Means {
-        let fill_percent = facts.policy.settings.fill_percent_max.saturating_sub(FILL_MARGIN);
+        let fill_percent = fill_percent(OperationReason::Balance, &facts.policy);
         let (mut overall, mut by_zone) = ((0, 0), FxHashMap::<usize, (u64, u64)>::default());
-        let has_space = |host: &&Host| operations.fits(host, facts.policy.base_weight(), fill_percent);
-        for host in facts.hosts.iter().filter(|host| host.accepts_replicas()).filter(has_space) {
+        let has_space = |host: &&Host| operations.ledger.fits(host, facts.policy.base_weight(), fill_percent);
+        for host in facts.hosts.iter().filter(|host| host.has_share()).filter(has_space) {
             for (weight, nodes) in
                 [&mut overall].into_iter().chain(host.zone.map(|zone| by_zone.entry(zone).or_default()))
             {
@@ -157,9 +226,19 @@ impl Means {
         Means { overall: mean(overall), by_zone: by_zone.into_iter().map(|(zone, sum)| (zone, mean(sum))).collect() }
     }
 
-    /// An empty replica moves only between nodes whose weights differ by more than this.
-    fn gap_min(&self, situation: Situation<'_>) -> u64 {
-        let base = situation.facts.policy.base_weight();
-        base + base.max(self.overall / TOLERANCE_DIVISOR)
+    /// Whether moving a replica of this size is worth its copy.
+    fn is_improved_by(&self, source: &Host, target: &Host, bytes: u64, gap_min: u64, situation: Situation<'_>) -> bool {
+        let policy = &situation.facts.policy;
+        let high = situation.inventory.weight(source.id, policy);
+        let low = situation.inventory.weight(target.id, policy);
+        let zone = source.zone.filter(|_| source.zone == target.zone);
+        let mean = *zone.and_then(|zone| self.by_zone.get(&zone)).unwrap_or(&self.overall);
+
+        // With few partitions, a target exceeds its share only if it would stay empty, or the source remains larger.
+        let weight = bytes + policy.base_weight();
+        let is_within_share = low + weight <= mean + mean / OVERSHOOT_DIVISOR || low == 0 || high >= low + 2 * weight;
+
+        // A move that does not cross the mean would be followed by a second one.
+        high > low + bytes + gap_min && (low..=high).contains(&mean) && is_within_share
     }
 }

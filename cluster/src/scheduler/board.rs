@@ -1,7 +1,7 @@
 //! The state that all of the scheduler's decisions read, and that starting an operation changes.
 
 use super::facts::Facts;
-use super::inventory::{Inventory, bytes_of, voters_of};
+use super::inventory::Inventory;
 use super::operations::{Operations, Running};
 use super::overview::OperationReason;
 use crate::catalog::{Entry, NodeState};
@@ -9,6 +9,12 @@ use crate::vitals::Handover;
 use raftyard_node::{GroupId, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+
+/// The number of poll intervals for which moves wait after a node was added or removed. An operator who replaces a node
+/// does both, and moves in between would copy data twice.
+const REPLACEMENT_GRACE: u32 = 16;
+/// The same while an active node does not work. It may be the new node that is starting, or the old node.
+const REPLACEMENT_GRACE_UNSETTLED: u32 = 64;
 
 #[derive(Debug)]
 pub(super) struct Board {
@@ -21,6 +27,8 @@ pub(super) struct Board {
     pub(super) assignments: BTreeMap<GroupId, Vec<NodeId>>,
     /// The times at which backoffs end.
     backoff_ends: BTreeSet<Duration>,
+    /// When a node was last added or removed, or may have been.
+    nodes_changed_at: Duration,
 }
 
 /// A read-only view of the board.
@@ -35,7 +43,25 @@ pub(super) struct Situation<'a> {
 impl Board {
     pub(super) fn new(facts: Facts, handover: &Handover, now: Duration) -> Board {
         let ((inventory, assignments, backoff_ends), operations) = (Default::default(), Operations::new(handover, now));
-        Board { facts, now, inventory, operations, assignments, backoff_ends }
+        Board { facts, now, inventory, operations, assignments, backoff_ends, nodes_changed_at: now }
+    }
+
+    /// Returns the previous facts.
+    pub(super) fn set_facts(&mut self, facts: Facts, now: Duration) -> Facts {
+        let old = std::mem::replace(&mut self.facts, facts);
+        self.now = now;
+
+        let stays = |state| state != NodeState::Leaving;
+        if self.facts.hosts.iter().any(|host| stays(host.state) != stays(old.state_of(host.id))) {
+            self.nodes_changed_at = now;
+        }
+        old
+    }
+
+    /// Whether the operator may be in the middle of replacing a node.
+    pub(super) fn awaits_replacement(&self) -> bool {
+        let grace = if self.facts.is_unsettled() { REPLACEMENT_GRACE_UNSETTLED } else { REPLACEMENT_GRACE };
+        self.now < self.nodes_changed_at + self.facts.policy.poll_interval * grace
     }
 
     pub(super) const fn situation(&self) -> Situation<'_> {
@@ -44,25 +70,24 @@ impl Board {
 
     /// Starts to move a group to `wanted`.
     pub(super) fn start(&mut self, group: GroupId, reason: OperationReason, wanted: Vec<NodeId>) {
-        let (entry, policy) = (self.inventory.get(group).expect("the caller has read the entry"), &self.facts.policy);
-        let (voters, bytes) = (voters_of(entry), bytes_of(entry));
-        let operation = Running {
-            reason,
-            sender: *wanted
-                .iter()
-                .filter(|node| voters.contains(node))
-                .chain(&voters)
-                .find(|node| self.facts.is_working(**node, group))
-                .unwrap_or(&voters[0]),
-            added: wanted.iter().copied().filter(|node| !voters.contains(node)).collect(),
-            removed: voters.iter().copied().filter(|node| !wanted.contains(node)).collect(),
-            wanted: wanted.clone(),
-            bytes,
-            weight: bytes + policy.base_weight(),
-            deadline: self.now + self.operations.time_limit(group, reason, bytes, policy),
-        };
-        self.operations.start(group, operation, self.now);
+        let operation = self.reserve(group, reason, wanted.clone());
+        self.operations.insert(group, operation);
         self.assign(group, wanted);
+    }
+
+    /// Occupies the nodes of a move for the rest of this round.
+    pub(super) fn reserve(&mut self, group: GroupId, reason: OperationReason, wanted: Vec<NodeId>) -> Running {
+        let entry = self.inventory.get(group).expect("the caller has read the entry");
+        let operation = Running::new(entry, reason, wanted, &self.facts, self.now);
+
+        self.operations.reserve(entry, &operation, &self.facts, self.now);
+        operation
+    }
+
+    /// Follows a move that the catalog already lists.
+    pub(super) fn resume(&mut self, group: GroupId, reason: OperationReason) {
+        let entry = self.inventory.get(group).expect("the caller has read the entry");
+        self.operations.insert(group, Running::new(entry, reason, entry.wanted.clone(), &self.facts, self.now));
     }
 
     pub(super) fn assign(&mut self, group: GroupId, wanted: Vec<NodeId>) {

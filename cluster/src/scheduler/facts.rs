@@ -98,13 +98,18 @@ impl Host {
         self.is_working && !self.is_down && !self.is_slow && !self.is_in_maintenance && self.state == NodeState::Active
     }
 
+    /// Whether the node has a share of the replicas, even if it cannot take any at the moment.
+    pub(super) fn has_share(&self) -> bool {
+        !self.is_down && !self.is_full && self.state == NodeState::Active
+    }
+
     pub(super) fn is_linked_to(&self, other: &Host) -> bool {
         !self.cut_from.contains(&other.id) && !other.cut_from.contains(&self.id)
     }
 
-    /// Whether the replicas on the node may need other operations now. The free space matters only for new replicas.
+    /// Whether the replicas on the node may need other operations now. Space and load matter only for new copies.
     pub(super) fn differs_from(&self, old: &Host) -> bool {
-        *self != Host { space: self.space, ..old.clone() }
+        *self != Host { space: self.space, is_busy: self.is_busy, advancing: self.advancing.clone(), ..old.clone() }
     }
 }
 
@@ -154,6 +159,11 @@ impl Facts {
         self.host(node).is_none_or(|host| host.is_down || host.broken.contains(&group))
     }
 
+    /// Whether a replica is lost, or has stopped on a node that should not keep it anyway.
+    pub(super) fn is_gone(&self, node: NodeId, group: GroupId) -> bool {
+        self.is_lost(node, group) || self.state_of(node) != NodeState::Active && !self.is_working(node, group)
+    }
+
     pub(super) fn state_of(&self, node: NodeId) -> NodeState {
         self.host(node).map_or(NodeState::Leaving, |host| host.state)
     }
@@ -168,7 +178,12 @@ impl Facts {
         nodes.iter().filter(|other| **other != node && zone.is_some() && self.zone_of(**other) == zone).count()
     }
 
-    /// Whether an active node has stopped working, and may return before it is replaced. Balancing would be wasted meanwhile.
+    /// Grows with the number of pairs of these nodes that share a zone.
+    pub(super) fn crowding(&self, nodes: &[NodeId]) -> usize {
+        nodes.iter().map(|node| self.zone_mates(*node, nodes)).sum()
+    }
+
+    /// Whether an active node has stopped working, and may return before it is replaced.
     /// A node that is drained or leaving gets no share of the replicas, so its return changes nothing.
     pub(super) fn is_unsettled(&self) -> bool {
         let is_in_doubt = |host: &Host| !host.is_working && !host.is_down && host.state == NodeState::Active;

@@ -4,12 +4,12 @@
 //! totals are where the data is, plus the copies in flight.
 
 use super::facts::Policy;
-use crate::catalog::{CATALOG, Entry, Head};
+use crate::catalog::{CATALOG, Entry, Head, Usage};
 use crate::range::{Descriptor, KeyRange};
 use crate::range_map::RangeMap;
 use raftyard_node::cores::default_core_of;
 use raftyard_node::{GroupId, NodeId};
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -28,6 +28,8 @@ pub(super) struct Inventory {
     totals: FxHashMap<NodeId, Totals>,
     /// For each source of a requested merge, the number of entries that name it.
     sources: FxHashMap<GroupId, u64>,
+    /// The partitions that have not been measured since a split or a merge. Their entries have an estimated size.
+    unmeasured: FxHashSet<GroupId>,
     /// The lasting load of the partitions that have one.
     heat: FxHashMap<GroupId, u64>,
     /// The loads that have risen, each with the time at which it counts.
@@ -94,6 +96,15 @@ impl Inventory {
         self.totals.get(&node).map_or(0, |totals| totals.bytes + totals.replicas * policy.base_weight())
     }
 
+    /// How far a node's weight may be off. The sizes are rough, but the errors of many partitions mostly cancel out.
+    pub(super) fn uncertainty(&self, node: NodeId) -> u64 {
+        self.totals.get(&node).map_or(0, |totals| totals.bytes / totals.replicas.isqrt().max(1))
+    }
+
+    pub(super) fn is_measured(&self, group: GroupId) -> bool {
+        !self.unmeasured.contains(&group)
+    }
+
     pub(super) fn leader_weight_on(&self, node: NodeId) -> u64 {
         self.totals.get(&node).map_or(0, |totals| totals.leader_weight)
     }
@@ -129,9 +140,15 @@ impl Inventory {
     }
 
     /// Stores an entry. Returns its previous version, and the partitions that it has absorbed.
-    pub(super) fn learn(&mut self, entry: Entry, policy: &Policy, now: Duration) -> Vec<Entry> {
+    pub(super) fn learn(&mut self, mut entry: Entry, policy: &Policy, now: Duration) -> Vec<Entry> {
         let (group, heat) = (entry.descriptor.group, heat_of(&entry, policy));
+        let is_measured = entry.usage.is_some();
+        entry.usage = entry.usage.or_else(|| Some(Usage { bytes: self.estimate_bytes(&entry.descriptor)?, load: 0 }));
+
         let Some(replaced) = self.entries.insert(entry.clone()) else { return Vec::new() };
+        replaced.iter().for_each(|old| _ = self.unmeasured.remove(&old.descriptor.group));
+        self.unmeasured.extend((!is_measured).then_some(group));
+
         replaced.iter().for_each(|old| self.count(old, false));
         let lasting = heat.min(self.heat.get(&group).copied().unwrap_or(0));
         replaced.iter().for_each(|old| _ = self.heat.remove(&old.descriptor.group));
@@ -141,6 +158,19 @@ impl Inventory {
         }
         self.count(&entry, true);
         replaced
+    }
+
+    /// Derives a size from the partition that has had the first key, or from the other half of a split. The partition
+    /// would otherwise seem to be empty, and its nodes would seem to need more data.
+    fn estimate_bytes(&self, new: &Descriptor) -> Option<u64> {
+        let old = self.entries.floor(&new.range.start)?;
+        let mut bounds = new.range.end.iter().chain([&new.range.start]);
+        if bounds.any(|key| old.descriptor.range.can_split_at(key)) {
+            return Some(bytes_of(old) / 2);
+        }
+
+        let absorbed = self.right_of(old).filter(|right| new.range.can_split_at(&right.descriptor.range.start));
+        Some(bytes_of(old) + absorbed.map_or(0, bytes_of))
     }
 
     /// Changes the wanted nodes before the catalog does, so that the next decision sees this one.

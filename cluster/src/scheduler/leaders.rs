@@ -117,10 +117,10 @@ fn gap((leader, follower): Pair, Situation { inventory, .. }: Situation<'_>) -> 
 }
 
 fn may_balance(situation: Situation<'_>) -> bool {
-    !situation.facts.policy.is_paused && !situation.facts.is_unsettled()
+    !situation.facts.policy.is_paused && !situation.facts.policy.is_outage
 }
 
-/// A node writes one snapshot or one batch at a time, so the clients of its partitions would wait for the copies that it receives.
+/// The clients of a node would compete with the copies that it receives.
 fn may_take_over(host: &Host, situation: Situation<'_>) -> bool {
     host.accepts_leaders() && !situation.operations.is_receiving(host.id)
 }
@@ -151,11 +151,16 @@ fn better_leader(
         (gap - weight - slack) * weight + (conflicts(leader.id) - conflicts(host.id)) * (2 * slack + 2)
     };
     let must_move = leader.state == NodeState::Drained || !reaches_all(leader);
-    let is_suitable = |(_, host): &(usize, &&Host)| {
-        let may_lead = if must_move { host.accepts_leaders() } else { may_take_over(host, situation) };
-        may_lead && reaches_all(host) && facts.is_working(host.id, group)
-    };
+    let is_suitable =
+        |(_, host): &(usize, &&Host)| host.accepts_leaders() && reaches_all(host) && facts.is_working(host.id, group);
     let (index, best) = hosts.iter().enumerate().skip(1).filter(is_suitable).max_by_key(|(_, host)| gain(host))?;
-    let is_worthwhile = tolerance.is_some() && group != CATALOG && leader.accepts_leaders() && gain(best) > 0;
+
+    // If the best node still receives copies, a move to the second best node would be followed by another move.
+    let is_worthwhile = tolerance.is_some()
+        && group != CATALOG
+        && leader.accepts_leaders()
+        && gain(best) > 0
+        && may_take_over(best, situation)
+        && situation.all_work(entry);
     (must_move || is_worthwhile).then_some(index)
 }

@@ -1,8 +1,10 @@
 //! Requests the merges of small neighbours, and gives up merges that do not complete.
 
+use super::facts::Host;
 use super::inventory::{bytes_of, is_placed, voters_of};
 use super::needs::{choose_nodes, need_of};
 use super::overview::OperationReason;
+use super::rule::{check_move, keeps_spread};
 use super::{Board, Situation};
 use crate::catalog::{Command, Entry};
 use crate::vitals::Handover;
@@ -78,11 +80,11 @@ impl Merges {
     /// Cancels the merges that have failed, and requests new ones if `may_start` is set.
     pub(super) fn plan(&mut self, may_start: bool, board: &mut Board) -> Vec<Command> {
         let mut commands = self.cancel_failed(board);
-        let situation = board.situation();
-        let Situation { facts, inventory, now, .. } = situation;
-        let running_max = RUNNING_MAX.max(4 * facts.hosts.len());
+        let running_max = RUNNING_MAX.max(4 * board.facts.hosts.len());
         let mut taken = BTreeSet::new();
         for _ in 0..if may_start { CHECKED_MAX } else { 0 } {
+            let situation = board.situation();
+            let Situation { facts, inventory, now, .. } = situation;
             let is_due = self.candidates.first().is_some_and(|(due, _)| *due <= now);
             let has_capacity = self.running.len() + commands.len() < running_max;
             let Some((_, group)) = (is_due && has_capacity).then(|| self.candidates.pop_first()).flatten() else {
@@ -90,13 +92,16 @@ impl Merges {
             };
             let Some(left) = inventory.get(group) else { continue };
             let Some((due, right)) = self.due_at(left, situation).zip(inventory.right_of(left)) else { continue };
+
+            // The catalog may not receive the request.
+            self.candidates.insert((due.max(now + facts.policy.policy_interval), group));
+
             let pair = [group, right.descriptor.group];
             if due <= now && can_merge(left, right, situation) && !pair.iter().any(|group| taken.contains(group)) {
                 taken.extend(pair);
                 commands.push(Command::Merge(left.descriptor.clone(), right.descriptor.clone()));
+                board.reserve(pair[1], OperationReason::Merge, left.wanted.clone());
             }
-            // The catalog may not receive the request.
-            self.candidates.insert((due.max(now + facts.policy.policy_interval), group));
         }
         commands
     }
@@ -112,12 +117,20 @@ impl Merges {
                 // The merge waits until the node returns or is replaced.
                 merge.deadline = deadline(*group, bytes_of(source), situation);
             }
+            let source_group = source.descriptor.group;
+            let operations = situation.operations;
+            for group in [*group, source_group] {
+                let Some(copy) = operations.running.get(&group) else { continue };
+                merge.deadline = merge.deadline.max(operations.deadline(group, copy, &situation.facts.policy));
+            }
+
             let aborts = source.descriptor.generation - merge.source_generation;
             let has_failed =
                 aborts >= ABORTS_MAX || situation.now >= merge.deadline || is_blocked(target, source, situation);
             if has_failed && situation.facts.policy.has_manifest {
-                commands.push(Command::CancelMerge(*group, source.descriptor.group));
+                commands.push(Command::CancelMerge(*group, source_group));
                 board.back_off(*group, OperationReason::Merge);
+                board.back_off(source_group, OperationReason::Merge);
             }
         }
         commands
@@ -137,28 +150,31 @@ fn deadline(group: GroupId, bytes: u64, Situation { facts, operations, now, .. }
     now + operations.time_limit(group, OperationReason::Merge, bytes, &facts.policy)
 }
 
-/// Whether a node of the target has no space for the source, or the target waits for a node while the source could be repaired or
-/// drained by itself. A running operation of the target may still solve either problem.
+/// Whether the source's move would fill a node or crowd a zone, or the target waits for a node while the source could
+/// be repaired or drained by itself. A running operation of the target may still solve these problems.
 fn is_blocked(target: &Entry, source: &Entry, situation: Situation<'_>) -> bool {
     let (Situation { facts, operations, .. }, voters) = (situation, voters_of(source));
-    let rejects_source = |node: &NodeId| !voters.contains(node) && facts.host(*node).is_some_and(|host| host.is_full);
+    let fill_percent = facts.policy.settings.fill_percent_max;
+    let is_full = |host: &Host| host.is_full || !operations.ledger.fits(host, 0, fill_percent);
+    let rejects_source = |node: &NodeId| !voters.contains(node) && facts.host(*node).is_some_and(is_full);
     let holds_up_source = || {
         need_of(source.descriptor.group, &voters, facts)
             .is_some_and(|need| need.reason <= OperationReason::Drain && choose_nodes(source, need, situation).is_ok())
     };
     !operations.running.contains_key(&target.descriptor.group)
-        && (target.wanted.iter().any(rejects_source) || !situation.all_work(target) && holds_up_source())
+        && (target.wanted.iter().any(rejects_source)
+            || !keeps_spread(source, &target.wanted, situation)
+            || !situation.all_work(target) && holds_up_source())
 }
 
 /// Whether both partitions are idle, and the left one's nodes can take the data of the right one.
 fn can_merge(left: &Entry, right: &Entry, situation: Situation<'_>) -> bool {
-    let Situation { facts, operations, .. } = situation;
-    let mut receivers = left.wanted.iter().filter(|node| !right.wanted.contains(node));
-    [left, right].iter().all(|entry| is_placed(entry) && situation.is_free(entry) && situation.all_work(entry))
-        && receivers.all(|node| {
-            facts.host(*node).is_some_and(|host| {
-                host.accepts_replicas()
-                    && operations.fits(host, bytes_of(right), facts.policy.settings.fill_percent_max)
-            })
-        })
+    let is_idle = |entry: &Entry| {
+        is_placed(entry)
+            && situation.inventory.is_measured(entry.descriptor.group)
+            && situation.is_free(entry)
+            && situation.all_work(entry)
+            && entry.wanted.len() == situation.facts.copies(entry.descriptor.group)
+    };
+    is_idle(left) && is_idle(right) && check_move(right, OperationReason::Merge, &left.wanted, situation).is_ok()
 }

@@ -15,8 +15,12 @@ mod merges;
 pub(crate) mod model;
 mod needs;
 mod operations;
+mod outcome;
 mod overview;
 mod queue;
+mod rule;
+mod space;
+mod traffic;
 
 pub(crate) use facts::{Facts, Host, Policy, number_zones};
 pub(crate) use overview::Overview;
@@ -24,12 +28,13 @@ pub use overview::{OperationReason, OperationState, OperationStatus};
 
 use crate::catalog::{CATALOG, Catalog, Command, Entry, Head, NodeChange, NodeState};
 use crate::vitals::{EPOCH, Handover};
-use balance::Balancer;
+use balance::{Again, Balancer, SEARCHED_MAX};
 use board::{Board, Situation};
 use inventory::{is_placed, voters_of};
 use leaders::Leaders;
 use merges::Merges;
-use needs::{choose_nodes, has_majority, need_of};
+use needs::{Need, choose_nodes, has_leaving_voter, has_majority, need_of};
+use outcome::{Outcome, can_resume, outcome_of};
 use queue::Queue;
 use raftyard_node::{GroupId, NodeId};
 use std::collections::BTreeSet;
@@ -46,6 +51,8 @@ const LISTED_MAX: usize = 100;
 pub(crate) struct Scheduler {
     board: Board,
     queue: Queue,
+    /// Where the search behind the blocked front of the queue continues.
+    queue_cursor: Option<(Need, GroupId)>,
     balancer: Balancer,
     leaders: Leaders,
     merges: Merges,
@@ -79,13 +86,23 @@ impl Scheduler {
         let (queue, balancer, leaders, unconfirmed, unexamined) = Default::default();
         let (board, merges) = (Board::new(facts, handover, now + EPOCH), Merges::new(handover, now + EPOCH));
         let review_at = Some(board.now);
-        Scheduler { board, queue, balancer, leaders, merges, version: 0, unconfirmed, unexamined, review_at }
+        Scheduler {
+            board,
+            queue,
+            queue_cursor: None,
+            balancer,
+            leaders,
+            merges,
+            version: 0,
+            unconfirmed,
+            unexamined,
+            review_at,
+        }
     }
 
     /// Starts a round. The caller then calls [`catch_up`](Scheduler::catch_up) and [`plan`](Scheduler::plan).
     pub(crate) fn set_facts(&mut self, facts: Facts, now: Duration) {
-        let old = std::mem::replace(&mut self.board.facts, facts);
-        self.board.now = now + EPOCH;
+        let old = self.board.set_facts(facts, now + EPOCH);
         let Board { facts, inventory, .. } = &mut self.board;
         facts.hosts.iter().for_each(|host| inventory.set_cores(host.id, host.cores));
         let placement_rules =
@@ -143,26 +160,22 @@ impl Scheduler {
 
     /// Ends the round. `head` must not be newer than the facts.
     pub(crate) fn plan(&mut self, head: &Head) -> Plan {
+        self.examine_changed();
+
         let Board { facts, operations, inventory, now, .. } = &mut self.board;
-        if (operations.expire_size_changes(*now) | inventory.warm_up(&facts.policy, *now)) | self.board.end_backoffs() {
+        operations.recount(facts, inventory, *now);
+        let has_expired = operations.ledger.observe(|node| facts.host(node), &facts.policy, *now);
+        if has_expired | inventory.warm_up(&facts.policy, *now) | self.board.end_backoffs() {
             self.reconsider();
         }
-        let now = self.board.now;
-        let overdue = self.board.operations.running.iter().filter(|(_, operation)| operation.deadline <= now);
-        self.unexamined.extend(overdue.map(|(group, _)| *group));
-        while let Some(group) = self.unexamined.pop_first() {
-            self.examine(group);
-        }
+
         self.start_queued();
         self.board.operations.forget_handover();
         self.merges.note_version(head.version, self.board.situation());
-        let is_urgent = |reason| reason <= OperationReason::Drain;
-        let has_urgent_work = self.queue.len_of(OperationState::Queued) > 0
-            || self.board.operations.running.values().any(|operation| is_urgent(operation.reason));
-        let is_calm = !has_urgent_work && !self.board.facts.is_unsettled();
-        self.review(is_calm);
+        self.review();
+
         let policy = &self.board.facts.policy;
-        let may_merge = is_calm && !policy.is_paused && !policy.is_restoring;
+        let may_merge = !policy.is_outage && !policy.is_paused && !policy.is_restoring;
         let mut commands = self.merges.plan(may_merge, &mut self.board);
         commands.extend(self.retirements(head));
         commands.extend(head.unreviewed.filter(|_| self.is_idle()).map(Command::Reviewed));
@@ -172,7 +185,7 @@ impl Scheduler {
     }
 
     pub(crate) fn overview(&self) -> Overview {
-        let Board { operations, now, .. } = &self.board;
+        let Board { facts, operations, now, .. } = &self.board;
         let status = |group, reason, state, targets, deadline: Option<Duration>| OperationStatus {
             group,
             reason,
@@ -181,10 +194,12 @@ impl Scheduler {
             remaining: deadline.map(|deadline| deadline.saturating_sub(*now)),
             failures: operations.failures(group, reason),
         };
-        let moves = operations.running.iter().map(|(group, own)| {
-            let targets = if own.reason == OperationReason::Leader { &own.wanted[..1] } else { &own.added };
-            status(*group, own.reason, OperationState::Running, targets.to_vec(), Some(own.deadline))
-        });
+        let moves =
+            operations.running.iter().filter(|(_, own)| own.reason != OperationReason::Merge).map(|(group, own)| {
+                let targets = if own.reason == OperationReason::Leader { &own.wanted[..1] } else { &own.added };
+                let deadline = operations.deadline(*group, own, &facts.policy);
+                status(*group, own.reason, OperationState::Running, targets.to_vec(), Some(deadline))
+            });
         let merges = self.merges.running.iter().map(|(group, merge)| {
             status(*group, OperationReason::Merge, OperationState::Running, Vec::new(), Some(merge.deadline))
         });
@@ -216,9 +231,10 @@ impl Scheduler {
             receiving: facts
                 .hosts
                 .iter()
-                .filter_map(|host| Some((host.id, *now - operations.receiving_since(host.id)?)))
+                .filter_map(|host| Some((host.id, *now - operations.advanced_at(host.id)?)))
                 .collect(),
             versions: self.merges.versions.iter().map(|(version, at)| (*version, *now - *at)).collect(),
+            accounts: operations.ledger.handover(*now),
             vacant: facts.hosts.iter().filter(is_vacant).map(|host| host.id).collect(),
         }
     }
@@ -229,11 +245,24 @@ impl Scheduler {
         self.review_at = Some(self.board.now);
     }
 
+    fn examine_changed(&mut self) {
+        let Board { facts, operations, now, .. } = &mut self.board;
+        operations.note_progress(facts, *now);
+
+        let running = operations.running.iter();
+        let overdue = running.filter(|(group, own)| operations.deadline(**group, own, &facts.policy) <= *now);
+        self.unexamined.extend(overdue.map(|(group, _)| *group));
+
+        while let Some(group) = self.unexamined.pop_first() {
+            self.examine(group);
+        }
+    }
+
     /// Follows a group's running operation, and queues the operation that it needs next.
     fn examine(&mut self, group: GroupId) {
         self.queue.remove(group);
         if self.board.inventory.get(group).is_none_or(|entry| self.board.inventory.is_source(entry)) {
-            return self.board.operations.forget(group);
+            return self.follow_source(group);
         }
         self.leaders.note_change(group);
         if self.follow(group) {
@@ -243,85 +272,113 @@ impl Scheduler {
         let entry = situation.inventory.get(group).expect("the group was just found");
         let (voters, facts) = (voters_of(entry), situation.facts);
         let need = need_of(group, &voters, facts);
-        if !is_placed(entry) && can_resume(entry, situation) {
-            return self.board.start(
-                group,
-                need.map_or(OperationReason::Balance, |need| need.reason),
-                entry.wanted.clone(),
-            );
+        let reason = need.map_or(OperationReason::Balance, |need| need.reason);
+        if !is_placed(entry) && can_resume(entry, reason, situation) {
+            return self.board.resume(group, reason);
         }
+
+        // A copy is resumed when the majority returns.
+        let is_interrupted = !has_majority(entry, facts) && entry.members.configuration.learners().next().is_some();
         // A missing replica keeps its node if it can. The catalog would reject nodes that are leaving.
         let can_stay = voters.iter().all(|node| facts.state_of(*node) != NodeState::Leaving);
         let lacks_replica = voters.len() < entry.wanted.len().min(facts.copies(group));
-        if !is_placed(entry) && can_stay && !lacks_replica {
+        if !is_placed(entry) && can_stay && !lacks_replica && !is_interrupted {
             self.board.assign(group, voters);
         }
         need.into_iter().for_each(|need| self.queue.insert(group, need, OperationState::Queued));
     }
 
+    /// Counts the move of a merge's source like any other move. Only the merge decides whether it fails.
+    fn follow_source(&mut self, group: GroupId) {
+        let Board { inventory, operations, now, .. } = &mut self.board;
+        let entry = inventory.get(group);
+        let running = operations.running.get(&group);
+
+        if entry.zip(running).is_some_and(|(entry, running)| entry.wanted != running.wanted) {
+            operations.cancel(group);
+        }
+
+        if entry.is_none_or(is_placed) {
+            operations.finish(group, *now);
+        } else if !operations.running.contains_key(&group) {
+            self.board.resume(group, OperationReason::Merge);
+        }
+    }
+
     /// Ends a group's operation if it has succeeded, has failed or is outdated. Returns whether it continues.
     fn follow(&mut self, group: GroupId) -> bool {
-        let Situation { facts, inventory, operations, now } = self.board.situation();
+        let situation = self.board.situation();
+        let Situation { inventory, operations, now, .. } = situation;
         let Some((operation, entry)) = operations.running.get(&group).zip(inventory.get(group)) else { return false };
-        let configuration = &entry.members.configuration;
-        let is_voter = |node: &NodeId| configuration.voters().any(|voter| voter.node == *node);
-        let pending: Vec<NodeId> = operation.added.iter().copied().filter(|node| !is_voter(node)).collect();
-        let can_receive = |node: &NodeId| facts.host(*node).is_some_and(Host::can_receive);
-        let failed: Vec<NodeId> = pending.iter().copied().filter(|node| !can_receive(node)).collect();
-        let is_leader_move = operation.reason == OperationReason::Leader;
-        // The group has lost a node that it should keep, or a node is leaving.
-        let is_overtaken = need_of(group, &operation.wanted, facts)
-            .is_some_and(|need| need.reason < operation.reason.min(OperationReason::Zones))
-            || operation.wanted.iter().any(|node| facts.state_of(*node) == NodeState::Leaving)
-            || operation.wanted.len() > facts.copies(group);
-        let has_arrived =
-            is_placed(entry) && (!is_leader_move || configuration.preferred_leader() == Some(entry.wanted[0]));
-        if has_arrived && entry.wanted == operation.wanted {
-            self.board.operations.finish(group, &self.board.facts.policy, now);
-        } else if entry.wanted != operation.wanted || is_overtaken || !has_majority(entry, facts) {
-            self.board.operations.cancel(group);
-        } else if !failed.is_empty() {
-            self.board.fail(group, &failed);
-        } else if now >= operation.deadline {
-            self.board.fail(group, &pending);
-        } else {
-            return true;
+
+        // The group is no longer the source of a merge. Its copies may still be resumed.
+        let has_lost_purpose = operation.reason == OperationReason::Merge;
+        match outcome_of(operation, entry, situation).or(has_lost_purpose.then_some(Outcome::Outdated)) {
+            None => return true,
+            Some(Outcome::Finished) => self.board.operations.finish(group, now),
+            Some(Outcome::Outdated) => self.board.operations.cancel(group),
+            Some(Outcome::Failed(targets)) => self.board.fail(group, &targets),
         }
         self.review_at = Some(now);
         false
     }
 
     fn start_queued(&mut self) {
-        let (mut previous, mut skipped) = (None, 0);
-        while skipped < SKIPPED_MAX
-            && let Some((need, group)) = self.queue.next_after(previous)
-        {
-            previous = Some((need, group));
-            let entry = self.board.inventory.get(group).expect("a queued group has been examined");
-            match choose_nodes(entry, need, self.board.situation()) {
-                Ok(nodes) => {
-                    self.queue.remove(group);
-                    self.board.start(group, need.reason, nodes);
-                }
-                Err(OperationState::Queued) => skipped += 1,
-                Err(state) => self.queue.insert(group, need, state),
-            }
+        let running = self.board.operations.running.len();
+        let blocked_until = self.start_queued_after(None);
+
+        // The whole front of the queue may be waiting for one node, which the groups behind it do not need.
+        if blocked_until.is_some() && self.board.operations.running.len() == running {
+            self.queue_cursor = self.start_queued_after(self.queue_cursor.max(blocked_until));
         }
     }
 
+    /// Returns the last group that it has tried, unless it has reached the end of the queue.
+    fn start_queued_after(&mut self, mut previous: Option<(Need, GroupId)>) -> Option<(Need, GroupId)> {
+        let awaits_replacement = self.board.awaits_replacement();
+        let mut skipped = 0;
+
+        while skipped < SKIPPED_MAX {
+            let (need, group) = self.queue.next_after(previous)?;
+            previous = Some((need, group));
+
+            let entry = self.board.inventory.get(group).expect("a queued group has been examined");
+            let is_early = awaits_replacement
+                && need.reason == OperationReason::Drain
+                && group != CATALOG
+                && has_leaving_voter(entry, &self.board.facts);
+
+            match choose_nodes(entry, need, self.board.situation()) {
+                Ok(nodes) if !is_early => {
+                    self.queue.remove(group);
+                    self.board.start(group, need.reason, nodes);
+                }
+                Ok(_) | Err(OperationState::Queued) => skipped += 1,
+                Err(state) => self.queue.insert(group, need, state),
+            }
+        }
+        previous
+    }
+
     /// Balances the data and the leaders, and repeats that in the next round if it has found something to move.
-    fn review(&mut self, may_move_data: bool) {
-        let (now, mut has_moved) = (self.board.now, false);
+    fn review(&mut self) {
+        let now = self.board.now;
+        let mut again = Again::Never;
+
         if self.review_at.is_some_and(|at| at <= now) {
-            has_moved = may_move_data && self.balancer.balance(&mut self.board);
+            let queued = self.queue.in_state(OperationState::Queued).take(SEARCHED_MAX);
+            again = self.balancer.balance(&mut self.board, &Vec::from_iter(queued.map(|(_, group)| group)));
             if !self.leaders.is_reviewing() {
                 self.leaders.start_review(self.board.situation());
                 self.review_at = None;
             }
         }
-        if self.leaders.review(&mut self.board) | has_moved {
+        if self.leaders.review(&mut self.board) || again == Again::NextRound {
             self.review_at = Some(now);
+        } else if again == Again::Later || self.board.operations.moves_data() {
+            self.review_at.get_or_insert(now + self.board.facts.policy.policy_interval);
         }
+
         // A parked group can get a voluntary operation. It is examined again when that operation ends.
         let started = self.board.assignments.keys().filter(|group| self.board.operations.running.contains_key(group));
         started.for_each(|group| self.queue.remove(*group));
@@ -353,21 +410,7 @@ impl Scheduler {
     }
 }
 
-/// Whether a move that this scheduler does not know should continue, because its copies have started and can complete.
-fn can_resume(entry: &Entry, Situation { facts, operations, now, .. }: Situation<'_>) -> bool {
-    let (group, configuration) = (entry.descriptor.group, &entry.members.configuration);
-    let can_stay = |node: &NodeId| match configuration.member_on(*node) {
-        Some(member) if configuration.is_voter(member.replica) => {
-            !facts.is_lost(*node, group) && facts.state_of(*node) != NodeState::Leaving
-        }
-        Some(_) => facts.host(*node).is_some_and(Host::can_receive) && !operations.avoids(*node, now),
-        None => false,
-    };
-    entry.wanted.len() == facts.copies(group)
-        && entry.wanted.iter().all(can_stay)
-        && has_majority(entry, facts)
-        && !operations.is_backing_off(group, OperationReason::Merge, now)
-}
-
+#[cfg(test)]
+mod properties;
 #[cfg(test)]
 mod tests;

@@ -1,9 +1,10 @@
 //! A model of a cluster for the scheduler's tests and its benchmark. It has the real catalog, and leaders that follow it perfectly.
 
+use super::inventory::is_placed;
 use super::{Facts, Host, Policy, Scheduler, number_zones};
 use crate::catalog::{
-    CATALOG, Catalog, Command, Manifest, NodeChange, NodeRecord, Origin, Report, Usage, Versions, alternate_zones,
-    round_robin,
+    CATALOG, Catalog, Command, Entry, FORMAT, Manifest, NodeChange, NodeRecord, Origin, Report, Usage, Versions,
+    alternate_zones, round_robin,
 };
 use crate::config::{ClusterConfig, NodeSpec};
 use crate::identity::ClusterId;
@@ -17,7 +18,7 @@ use std::hint::black_box;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// A cluster in which every copy takes one round of the scheduler.
+/// A cluster in which every copy takes one round of the scheduler, unless a test sets a rate.
 #[derive(Debug)]
 pub struct Model {
     pub(super) catalog: Catalog,
@@ -29,8 +30,14 @@ pub struct Model {
     pub(super) stuck: BTreeSet<NodeId>,
     /// If this is false, a merge stays pending even after its replicas have moved.
     pub(super) completes_merges: bool,
+    /// The bytes that a node receives per round. It receives one copy after the other.
+    pub(super) rate: Option<u64>,
+    /// The bytes that each learner has received, if there is a rate.
+    pub(super) received: BTreeMap<(GroupId, NodeId), u64>,
+    /// The number of learners that were removed.
+    pub(super) discarded: usize,
     /// The groups that are not on their wanted nodes.
-    moving: BTreeSet<GroupId>,
+    pub(super) moving: BTreeSet<GroupId>,
     /// The group and the target of each copy, in the order of their completion.
     pub(super) copies: Vec<(GroupId, NodeId)>,
     /// The bytes that were copied.
@@ -56,7 +63,8 @@ impl Model {
         let partitions = (0..partitions).map(partition).collect();
         let (replicas, removed) = (config.replicas, BTreeSet::new());
         let origin = Origin { ring: ring.clone(), removed, replicas, checksum: 0, generation: 1, partitions };
-        let manifest = ClusterId::new(1).map(|identity| Manifest::new(identity, Versions::default(), config.shared()));
+        let versions = Versions { format: FORMAT, application: 0 };
+        let manifest = ClusterId::new(1).map(|identity| Manifest::new(identity, versions, config.shared()));
         let policy = Policy {
             settings: config.shared(),
             replicas,
@@ -76,6 +84,9 @@ impl Model {
             now: Duration::ZERO,
             stuck: BTreeSet::new(),
             completes_merges: true,
+            rate: None,
+            received: BTreeMap::new(),
+            discarded: 0,
             moving: BTreeSet::new(),
             copies: Vec::new(),
             copied_bytes: 0,
@@ -135,6 +146,7 @@ impl Model {
 
     /// Completes the copies of the previous round, and runs the scheduler. Returns whether it has decided anything.
     pub fn round(&mut self) -> bool {
+        self.hosts.values_mut().for_each(|host| host.advancing.clear());
         self.moving = std::mem::take(&mut self.moving).into_iter().filter(|group| !self.follow(*group)).collect();
         self.now += self.policy.poll_interval;
         let (head, started) = (self.catalog.head.clone(), Instant::now());
@@ -175,14 +187,23 @@ impl Model {
             return true;
         };
         let (wanted, old) = (wanted.clone(), members.clone());
-        let works = |node: &NodeId| self.hosts[node].is_working && !self.stuck.contains(node);
-        let added: Vec<NodeId> =
-            wanted.iter().copied().filter(|node| old.configuration.member_on(*node).is_none()).collect();
+        let is_new = |node: &NodeId| old.configuration.voters().all(|voter| voter.node != *node);
+        let added: Vec<NodeId> = wanted.iter().copied().filter(is_new).collect();
         let working = old.configuration.voters().filter(|voter| self.hosts[&voter.node].is_working).count();
-        if !added.iter().all(works) || working * 2 <= old.configuration.voters().count() {
+        if working * 2 <= old.configuration.voters().count() {
             return false;
         }
-        let voters = wanted.iter().map(|node| Member { replica: ReplicaId(node.0), node: *node }).collect();
+
+        let has_copied = entry.as_ref().zip(self.rate).is_none_or(|(entry, rate)| self.copy(entry, &added, rate));
+        let works = |node: &NodeId| self.hosts[node].is_working;
+        let drops_working = old.configuration.voters().any(|voter| !wanted.contains(&voter.node) && works(&voter.node));
+        let are_ready = added.iter().all(|node| works(node) && !self.stuck.contains(node));
+        if !has_copied || !are_ready || drops_working && !wanted.iter().all(works) {
+            return false;
+        }
+
+        self.received.retain(|(own, _), _| *own != group);
+        let voters = wanted.iter().copied().map(member).collect();
         let configuration = Configuration::new(voters).expect("the nodes are distinct").preferring(wanted[0]);
         let members = Members { configuration: Arc::new(configuration), index: old.index.next() };
         self.leader_moves += u64::from(old.configuration.preferred_leader() != Some(wanted[0]));
@@ -196,12 +217,42 @@ impl Model {
         entry.absorbs.is_none_or(|source| !self.completes_merges || self.merge(group, source))
     }
 
+    /// Makes `targets` the learners of a partition, and sends them data. Returns whether they have all of it.
+    fn copy(&mut self, entry: &Entry, targets: &[NodeId], rate: u64) -> bool {
+        let group = entry.descriptor.group;
+        let old = &entry.members.configuration;
+        self.discarded +=
+            self.received.extract_if(.., |(own, node), _| *own == group && !targets.contains(node)).count();
+
+        if targets.iter().any(|node| old.member_on(*node).is_none()) {
+            let learners = targets.iter().copied().map(member).collect();
+            let voters = old.voters().map(|voter| member(voter.node)).collect();
+            let new = Configuration::with_learners(voters, learners).expect("the nodes are distinct");
+            let configuration = Arc::new(old.preferred_leader().into_iter().fold(new, Configuration::preferring));
+            let members = Members { configuration, index: entry.members.index.next() };
+
+            self.apply(Command::Report(vec![Report { descriptor: entry.descriptor.clone(), members, usage: None }]));
+            return false;
+        }
+
+        let bytes = entry.usage.unwrap_or_default().bytes;
+        for host in self.hosts.values_mut().filter(|host| targets.contains(&host.id)) {
+            let received = self.received.entry((group, host.id)).or_default();
+            if *received < bytes && host.is_working && host.advancing.is_empty() && !self.stuck.contains(&host.id) {
+                *received = bytes.min(*received + rate);
+                host.advancing.insert(group);
+            }
+        }
+        targets.iter().all(|node| self.received[&(group, *node)] >= bytes)
+    }
+
     fn merge(&mut self, target: GroupId, source: GroupId) -> bool {
         let Some((left, right)) = self.catalog.entries.get(target).zip(self.catalog.entries.get(source)) else {
             return true;
         };
-        let is_ready =
-            left.members.nodes() == right.members.nodes() && !left.wanted.iter().any(|node| self.stuck.contains(node));
+        let is_ready = is_placed(right)
+            && left.members.nodes() == right.members.nodes()
+            && !left.wanted.iter().any(|node| self.stuck.contains(node));
         let bytes = [left, right].iter().map(|entry| entry.usage.unwrap_or_default().bytes).sum();
         let (descriptor, members) = (left.descriptor.merge(&right.descriptor), left.members.clone());
         if is_ready {
@@ -209,6 +260,10 @@ impl Model {
         }
         is_ready
     }
+}
+
+const fn member(node: NodeId) -> Member {
+    Member { replica: ReplicaId(node.0), node }
 }
 
 fn spec(id: u64, zones: u64) -> NodeSpec {

@@ -2,8 +2,10 @@
 
 use super::Situation;
 use super::facts::{Facts, Host};
-use super::inventory::{bytes_of, voters_of};
+use super::inventory::voters_of;
 use super::overview::{OperationReason, OperationState};
+use super::rule::{check_move, check_target, has_started, without_surplus, worst_first};
+use super::traffic::Pace;
 use crate::catalog::{CATALOG, Entry, NodeState};
 use raftyard_node::{GroupId, NodeId};
 
@@ -36,6 +38,10 @@ pub(super) fn has_majority(entry: &Entry, facts: &Facts) -> bool {
     voters().filter(|voter| facts.is_working(voter.node, entry.descriptor.group)).count() * 2 > voters().count()
 }
 
+pub(super) fn has_leaving_voter(entry: &Entry, facts: &Facts) -> bool {
+    entry.members.configuration.voters().any(|voter| facts.state_of(voter.node) == NodeState::Leaving)
+}
+
 /// Returns a node whose replica could move to a zone that has fewer of the group's replicas.
 fn crowded_node(nodes: &[NodeId], facts: &Facts) -> Option<NodeId> {
     let (mates, node) = nodes.iter().map(|node| (facts.zone_mates(*node, nodes), *node)).max()?;
@@ -50,10 +56,9 @@ fn crowded_node(nodes: &[NodeId], facts: &Facts) -> Option<NodeId> {
 /// Returns the nodes that a group should move to, or the reason why it cannot move now.
 pub(super) fn choose_nodes(entry: &Entry, need: Need, situation: Situation<'_>) -> Result<Vec<NodeId>, OperationState> {
     let (group, facts, voters) = (entry.descriptor.group, situation.facts, voters_of(entry));
-    let is_leaving = |node: &NodeId| facts.state_of(*node) == NodeState::Leaving;
     if !has_majority(entry, facts) {
         return Err(OperationState::NoMajority);
-    } else if facts.policy.is_outage && !voters.iter().any(is_leaving) {
+    } else if facts.policy.is_outage && !has_leaving_voter(entry, facts) {
         return Err(OperationState::Outage);
     } else if situation.operations.is_backing_off(group, need.reason, situation.now) {
         return Err(OperationState::BackingOff);
@@ -70,29 +75,30 @@ fn choose_with_sender(
     sender: NodeId,
     situation: Situation<'_>,
 ) -> Result<Vec<NodeId>, OperationState> {
-    let (group, facts, voters) = (entry.descriptor.group, situation.facts, voters_of(entry));
-    let is_leaving = |node: &NodeId| facts.state_of(*node) == NodeState::Leaving;
+    let voters = voters_of(entry);
+
     // The catalog rejects an assignment that has a leaving node.
-    let nodes = voters.iter().copied().filter(|node| !is_leaving(node)).collect();
-    let mut choice = Choice { situation, entry, sender, nodes, obstacle: OperationState::NoTarget };
-    choice.resize(voters.len())?;
+    let mut nodes = without_surplus(entry, situation);
+    nodes.retain(|node| situation.facts.state_of(*node) != NodeState::Leaving);
+
+    let mut choice =
+        Choice { situation, entry, reason: need.reason, sender, nodes, obstacle: OperationState::NoTarget };
+    choice.grow(voters.len())?;
     choice.replace_unwanted()?;
     if need.reason == OperationReason::Zones {
         choice.spread_over_zones()?;
     }
     let Choice { mut nodes, obstacle, .. } = choice;
     let is_unchanged = nodes.len() == voters.len() && nodes.iter().all(|node| voters.contains(node));
-    // The leader removes a working voter only if all wanted nodes work.
-    let drops_working = voters.iter().any(|node| !nodes.contains(node) && facts.is_working(*node, group));
     if is_unchanged {
         return Err(obstacle);
-    } else if drops_working && nodes.iter().any(|node| !facts.is_working(*node, group)) {
-        return Err(OperationState::MemberFailed);
-    } else if nodes.iter().any(|node| !voters.contains(node)) && !situation.operations.may_send(sender, &facts.policy) {
-        return Err(OperationState::Queued);
     }
+
     choose_leader(&mut nodes, entry, situation);
-    Ok(nodes)
+    match check_move(entry, need.reason, &nodes, situation) {
+        Err(OperationState::NoTarget) => Err(obstacle),
+        result => result.map(|()| nodes),
+    }
 }
 
 /// Moves the leader to the front. It must have a link to the other nodes, and should not be receiving copies.
@@ -120,6 +126,7 @@ pub(super) fn choose_leader(nodes: &mut [NodeId], entry: &Entry, situation: Situ
 struct Choice<'a> {
     situation: Situation<'a>,
     entry: &'a Entry,
+    reason: OperationReason,
     sender: NodeId,
     nodes: Vec<NodeId>,
     /// Why the last search has found no node.
@@ -127,12 +134,8 @@ struct Choice<'a> {
 }
 
 impl Choice<'_> {
-    fn resize(&mut self, voters: usize) -> Result<(), OperationState> {
+    fn grow(&mut self, voters: usize) -> Result<(), OperationState> {
         let copies = self.situation.facts.copies(self.entry.descriptor.group);
-        while self.nodes.len() > copies {
-            let worst = self.worst_first()[0];
-            self.nodes.retain(|node| *node != worst);
-        }
         while self.nodes.len() < copies
             && let Some(target) = self.best_target(None, Host::can_receive)?
         {
@@ -149,11 +152,11 @@ impl Choice<'_> {
     fn replace_unwanted(&mut self) -> Result<(), OperationState> {
         let (facts, group) = (self.situation.facts, self.entry.descriptor.group);
         let has_lost = self.nodes.iter().any(|node| facts.is_lost(*node, group));
-        for node in self.worst_first() {
+        for node in worst_first(group, &self.nodes, self.situation) {
             let target = if facts.is_lost(node, group) {
                 self.best_target(Some(node), Host::can_receive)?
             } else if facts.state_of(node) == NodeState::Drained && !has_lost {
-                self.best_target(Some(node), Host::accepts_replicas)?
+                self.target_with_mates_below(node, facts.zone_mates(node, &self.nodes) + 1)?
             } else {
                 None
             };
@@ -163,68 +166,74 @@ impl Choice<'_> {
     }
 
     fn spread_over_zones(&mut self) -> Result<(), OperationState> {
-        let facts = self.situation.facts;
-        let node = self.worst_first()[0];
-        let mates = facts.zone_mates(node, &self.nodes);
-        let others: Vec<NodeId> = self.nodes.iter().copied().filter(|other| *other != node).collect();
-        let is_better = |host: &Host| host.accepts_replicas() && facts.zone_mates(host.id, &others) < mates;
-        self.best_target(Some(node), is_better)?.into_iter().for_each(|target| self.replace(node, target));
+        let node = worst_first(self.entry.descriptor.group, &self.nodes, self.situation)[0];
+        let mates = self.situation.facts.zone_mates(node, &self.nodes);
+
+        self.target_with_mates_below(node, mates)?.into_iter().for_each(|target| self.replace(node, target));
         Ok(())
+    }
+
+    /// Returns a node that can replace `node`, and that shares its zone with fewer than `mates` of the other nodes.
+    fn target_with_mates_below(&mut self, node: NodeId, mates: usize) -> Result<Option<NodeId>, OperationState> {
+        let facts = self.situation.facts;
+        let others: Vec<NodeId> = self.nodes.iter().copied().filter(|other| *other != node).collect();
+        self.best_target(Some(node), |host| host.accepts_replicas() && facts.zone_mates(host.id, &others) < mates)
     }
 
     fn replace(&mut self, old: NodeId, new: NodeId) {
         self.nodes.iter_mut().filter(|node| **node == old).for_each(|node| *node = new);
     }
 
-    /// The nodes in the order in which the group would give them up.
-    fn worst_first(&self) -> Vec<NodeId> {
-        let (Situation { facts, inventory, .. }, group) = (self.situation, self.entry.descriptor.group);
-        let mut nodes = self.nodes.clone();
-        nodes.sort_by_key(|&node| {
-            std::cmp::Reverse((
-                facts.is_lost(node, group),
-                facts.state_of(node) == NodeState::Drained,
-                facts.zone_mates(node, &self.nodes),
-                !facts.is_working(node, group),
-                inventory.weight(node, &facts.policy),
-            ))
-        });
-        nodes
-    }
-
     /// Returns the best node for a new replica that replaces `instead`. Waits for a busy node if only worse zones are free.
+    ///
+    /// A repair after a failure uses all free nodes. Any other move waits for the emptiest node, to which the balancer
+    /// would otherwise copy the data a second time.
     fn best_target(
         &mut self,
         instead: Option<NodeId>,
         is_suitable: impl Fn(&Host) -> bool,
     ) -> Result<Option<NodeId>, OperationState> {
-        let (Situation { facts, inventory, operations, now }, entry) = (self.situation, self.entry);
-        let (policy, configuration) = (&facts.policy, &entry.members.configuration);
+        let Choice { situation, entry, reason, .. } = *self;
+        let Situation { facts, inventory, operations, now } = situation;
+        let policy = &facts.policy;
+
         let others = self.nodes.iter().filter(|node| Some(**node) != instead);
         let zones: Vec<usize> = others.filter_map(|node| facts.zone_of(*node)).collect();
-        let (voters, sender) = (voters_of(entry), facts.host(self.sender).expect("the sender works"));
+        let sender = facts.host(self.sender).expect("the sender works");
+        let pace = Pace::of(entry, reason, facts);
+        let is_repair = reason == OperationReason::Repair;
+        let may_wait = !is_repair || has_leaving_voter(entry, facts);
+
+        let mut excluded = voters_of(entry);
+        excluded.retain(|node| facts.is_lost(*node, entry.descriptor.group));
+        excluded.extend(&self.nodes);
+        let is_candidate =
+            |host: &&Host| is_suitable(host) && host.is_linked_to(sender) && !excluded.contains(&host.id);
+
         let mut best = None;
-        for host in facts.hosts.iter().filter(|host| is_suitable(host) && host.is_linked_to(sender)) {
-            if self.nodes.contains(&host.id)
-                || voters.contains(&host.id)
-                || !operations.fits(host, bytes_of(entry), policy.settings.fill_percent_max)
-            {
-                continue;
-            } else if operations.avoids(host.id, now) {
-                self.obstacle = OperationState::BackingOff;
+        for host in facts.hosts.iter().filter(is_candidate) {
+            if let Err(obstacle) = check_target(entry, reason, host, situation) {
+                self.obstacle = self.obstacle.min(obstacle);
                 continue;
             }
+
+            let has_started = has_started(entry, host, situation);
+            let is_last_resort = !has_started && !host.accepts_replicas();
+            let is_free = has_started || operations.may_receive(host, pace, policy);
+            let is_free_soon = is_free || may_wait && operations.is_worth_awaiting(host.id, policy, now);
             let rank = (
-                (!host.accepts_replicas(), zones.iter().filter(|zone| Some(**zone) == host.zone).count()),
-                !operations.may_receive(host.id, policy),
-                configuration.member_on(host.id).is_none() && !entry.wanted.contains(&host.id),
+                is_repair && is_last_resort,
+                zones.iter().filter(|zone| Some(**zone) == host.zone).count(),
+                (is_last_resort, !has_started, !is_free_soon),
                 inventory.weight(host.id, policy),
+                !is_free,
                 host.id,
             );
             best = Some(best.map_or(rank, |best| rank.min(best)));
         }
+
         match best {
-            Some((_, true, ..)) => Err(OperationState::Queued),
+            Some((.., true, _)) => Err(OperationState::Queued),
             best => Ok(best.map(|(.., node)| node)),
         }
     }

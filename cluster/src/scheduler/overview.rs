@@ -34,7 +34,7 @@ pub enum OperationReason {
 pub enum OperationState {
     /// The operation has started.
     Running,
-    /// The nodes are busy with other copies.
+    /// The nodes are busy with other copies, or a node was added or removed a moment ago.
     Queued,
     /// An attempt has failed, or the only suitable nodes have recently failed to receive a copy.
     BackingOff,
@@ -42,7 +42,7 @@ pub enum OperationState {
     MemberFailed,
     /// Too few of the partition's voters work to change its members.
     NoMajority,
-    /// No other node is healthy and has space for the replica.
+    /// No other node is healthy and has space for the replica, or the move would reduce the spread over zones.
     NoTarget,
     /// At least half of the nodes have failed, so the cluster waits for them instead of moving data.
     Outage,
@@ -60,7 +60,7 @@ pub struct OperationStatus {
     pub state: OperationState,
     /// The nodes that receive a copy or the leadership. It is empty until the operation runs.
     pub targets: Vec<NodeId>,
-    /// The time until a running operation fails and is retried.
+    /// The time until a running operation fails and is retried, unless it makes progress.
     pub remaining: Option<Duration>,
     /// The number of earlier attempts that have failed.
     pub failures: u32,
@@ -127,7 +127,7 @@ impl fmt::Display for OperationState {
             Self::BackingOff => "waiting after a failed attempt",
             Self::MemberFailed => "stuck: another replica does not work; bring its node back, or add a node",
             Self::NoMajority => "stuck: the partition has no working majority; bring its nodes back",
-            Self::NoTarget => "stuck: no other node is healthy and has space; add a node",
+            Self::NoTarget => "stuck: no other node is healthy and has space in a suitable zone; add a node",
             Self::Outage => "held: at least half of the nodes have failed; bring them back, or remove them",
         })
     }

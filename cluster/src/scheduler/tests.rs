@@ -5,11 +5,11 @@ use crate::controls::Boundaries;
 use crate::vitals::Space;
 use raftyard_testkit::Rng;
 
-const MIB: u64 = 1 << 20;
+pub(super) const MIB: u64 = 1 << 20;
 const ROUNDS_MAX: usize = 5000;
 
 /// A settled cluster whose partitions have 100 MiB each.
-fn settled(nodes: u64, zones: u64, partitions: u32) -> Model {
+pub(super) fn settled(nodes: u64, zones: u64, partitions: u32) -> Model {
     let mut model = Model::new(nodes, zones, partitions, || 100 * MIB);
     model.settle_or_fail();
     (model.copies, model.leader_moves) = (Vec::new(), 0);
@@ -18,19 +18,19 @@ fn settled(nodes: u64, zones: u64, partitions: u32) -> Model {
 
 impl Model {
     #[track_caller]
-    fn settle_or_fail(&mut self) {
+    pub(super) fn settle_or_fail(&mut self) {
         assert!(self.settle(ROUNDS_MAX), "the cluster has not settled: {:?}", self.scheduler.overview());
     }
 
-    fn run(&mut self, rounds: usize) {
+    pub(super) fn run(&mut self, rounds: usize) {
         (0..rounds).for_each(|_| _ = self.round());
     }
 
-    fn host(&mut self, id: u64) -> &mut Host {
+    pub(super) fn host(&mut self, id: u64) -> &mut Host {
         self.hosts.get_mut(&NodeId(id)).unwrap()
     }
 
-    fn voters_on(&self, id: u64) -> usize {
+    pub(super) fn voters_on(&self, id: u64) -> usize {
         self.catalog.entries.values().filter(|entry| voters_of(entry).contains(&NodeId(id))).count()
     }
 
@@ -38,16 +38,24 @@ impl Model {
         self.catalog.entries.values().map(|entry| entry.wanted[0].0).collect()
     }
 
-    fn count(&self, state: OperationState) -> usize {
+    pub(super) fn count(&self, state: OperationState) -> usize {
         self.scheduler.overview().counts.iter().find(|(own, _)| *own == state).unwrap().1
     }
 
-    fn set_state(&mut self, id: u64, state: NodeState) {
+    pub(super) fn set_state(&mut self, id: u64, state: NodeState) {
         self.apply(Command::Node(NodeChange::SetState(NodeId(id), state)));
     }
 
+    /// Runs up to the first round that may move data after a node was added or removed.
+    pub(super) fn run_grace(&mut self) {
+        self.round();
+        while self.scheduler.board.awaits_replacement() {
+            self.round();
+        }
+    }
+
     /// Replaces the scheduler, as an election in the catalog does.
-    fn elect(&mut self) {
+    pub(super) fn elect(&mut self) {
         self.scheduler =
             Scheduler::new(Facts::new(Vec::new(), self.policy.clone()), &self.scheduler.handover(), self.now);
     }
@@ -126,6 +134,9 @@ fn a_partition_gets_the_nodes_that_its_situation_calls_for() {
         let mut model = settled(nodes, zones, 1);
         change(&mut model);
         model.round();
+        while model.count(OperationState::Queued) > 0 {
+            model.round();
+        }
         let mut wanted: Vec<u64> =
             model.catalog.entries.get(GroupId(2)).unwrap().wanted.iter().map(|node| node.0).collect();
         wanted.sort_unstable();
@@ -205,7 +216,7 @@ fn a_new_node_gets_its_share_with_few_copies_and_leads_only_afterwards() {
     for zones in [0, 3] {
         let mut model = settled(6, zones, 420);
         model.add_node(7, zones);
-        model.round();
+        model.run_grace();
         while model.count(OperationState::Running) > 0 && model.scheduler.board.operations.is_receiving(NodeId(7)) {
             assert!(!model.leaders().contains(&7));
             model.round();
@@ -485,6 +496,7 @@ fn failed_merges_do_not_lengthen_a_repair() {
 fn a_repair_gives_no_leader_to_a_node_that_is_being_filled() {
     let mut model = settled(6, 0, 420);
     model.add_node(7, 0);
+    model.run_grace();
     model.run(12);
     model.set_down(NodeId(1), true);
     for _ in 0..5 {
@@ -540,7 +552,8 @@ fn repairs_without_a_target_stay_parked_while_their_senders_are_busy() {
     model.run(400);
     model.set_down(NodeId(3), true);
     model.round();
-    let parked = model.count(OperationState::NoTarget);
+    let is_affected = |group: &&GroupId| model.catalog.entries.get(**group).unwrap().wanted.contains(&NodeId(3));
+    let parked = groups[..3000].iter().filter(is_affected).count();
     // The copies take longer than one round, and an unrelated change queues the parked repairs again.
     model.stuck.extend((1..=8).map(NodeId));
     model.host(8).is_slow = true;

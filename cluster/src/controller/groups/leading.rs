@@ -124,7 +124,9 @@ impl GroupLeader {
         let committed = visit.committed.replace(status.commit_index).unwrap_or(status.commit_index);
         let alive = cluster.catalog.view().alive.clone();
         let group = Group { status, wanted: &wanted, agreeing: &alive, committed, may_share: true };
-        let step = group.next_step(cluster.fills.may_add_learner());
+        let share_zone =
+            |left, right| cluster.catalog.view().head.as_ref().is_some_and(|head| head.share_zone(left, right));
+        let step = group.next_step_in_zones(cluster.fills.may_add_learner(), &share_zone);
         visit.is_filling = cluster.fills.note_step(&group, step.as_ref());
 
         let has_arrived =

@@ -1,0 +1,160 @@
+//! Estimates how full each node is while replicas move.
+//!
+//! A store's free space may show a copy while it arrives, or only some time after its installation. It shows a deleted
+//! replica after the next compaction, if at all. The estimates count each byte once in all of these cases.
+
+use super::facts::{Host, Policy};
+use crate::vitals::SpaceAccount;
+use raftyard_node::NodeId;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+/// The number of policy intervals after which a node's free space is trusted to show a finished copy.
+const SHOWN_AFTER: u32 = 12;
+/// The number of policy intervals for which a store is expected to free the space of deleted replicas.
+pub(super) const FREED_WITHIN: u32 = 360;
+
+/// The accounts of the nodes that report their space.
+#[derive(Debug, Default)]
+pub(super) struct Ledger {
+    accounts: BTreeMap<NodeId, Account>,
+}
+
+#[derive(Debug, Default)]
+struct Account {
+    totals: SpaceAccount,
+    /// When each recent copy has finished, and its size.
+    arrivals: VecDeque<(Duration, u64)>,
+    /// When the store has started to owe the `unfreed` bytes.
+    unfreed_since: Duration,
+    /// Whether the bytes in flight are still those of the previous scheduler.
+    is_inherited: bool,
+}
+
+impl Ledger {
+    pub(super) fn new(inherited: &[(NodeId, SpaceAccount, Duration)], now: Duration) -> Ledger {
+        let resume = |&(node, totals, age): &(NodeId, SpaceAccount, Duration)| {
+            let arrivals = [(now, totals.arrived)].into();
+            (node, Account { totals, arrivals, unfreed_since: now.saturating_sub(age), is_inherited: true })
+        };
+        Ledger { accounts: inherited.iter().map(resume).collect() }
+    }
+
+    pub(super) fn handover(&self, now: Duration) -> Vec<(NodeId, SpaceAccount, Duration)> {
+        let open = self.accounts.iter().filter(|(_, account)| account.is_open());
+        open.map(|(node, account)| (*node, account.totals, now - account.unfreed_since)).collect()
+    }
+
+    /// Sets the sizes of the replicas that are moving to and from a node.
+    pub(super) fn set_in_flight(&mut self, host: &Host, incoming: u64, outgoing: u64, now: Duration) {
+        let Some(space) = host.space else { return };
+        let account = self.accounts.entry(host.id).or_default();
+
+        if std::mem::take(&mut account.is_inherited) {
+            // The missing moves have probably finished during the election.
+            account.note_arrival(account.totals.incoming.saturating_sub(incoming), now);
+            account.note_departure(account.totals.outgoing.saturating_sub(outgoing));
+        }
+
+        let totals = &mut account.totals;
+        totals.expected = totals.expected.max(space.used()).saturating_add(incoming).saturating_sub(totals.incoming);
+        totals.incoming = incoming;
+        totals.outgoing = outgoing;
+    }
+
+    pub(super) fn note_arrival(&mut self, node: NodeId, bytes: u64, now: Duration) {
+        self.accounts.entry(node).and_modify(|account| account.note_arrival(bytes, now));
+    }
+
+    pub(super) fn note_departure(&mut self, node: NodeId, bytes: u64) {
+        self.accounts.entry(node).and_modify(|account| account.note_departure(bytes));
+    }
+
+    /// Reads the reports of all nodes. Returns whether an expectation has expired.
+    pub(super) fn observe<'a>(
+        &mut self,
+        host_of: impl Fn(NodeId) -> Option<&'a Host>,
+        policy: &Policy,
+        now: Duration,
+    ) -> bool {
+        let mut has_expired = false;
+
+        self.accounts.retain(|node, account| {
+            let Some(host) = host_of(*node) else { return false };
+            has_expired |= account.expire(policy, now);
+            if let Some(space) = host.space {
+                account.observe(space.used());
+            }
+            true
+        });
+        has_expired
+    }
+
+    /// Whether a node uses at most `percent` of its capacity if it gets its current copies and `bytes`. Deleted
+    /// replicas count until their space is free. A node that reports no capacity has space for anything.
+    pub(super) fn fits(&self, host: &Host, bytes: u64, percent: u64) -> bool {
+        !exceeds(host, percent, |used| used.max(self.totals(host).expected).saturating_add(bytes))
+    }
+
+    /// Whether a node still uses more than `percent` when it has freed the replicas that have left or are leaving.
+    pub(super) fn stays_above(&self, host: &Host, percent: u64) -> bool {
+        exceeds(host, percent, |used| {
+            let totals = self.totals(host);
+            used.saturating_sub(totals.outgoing).saturating_sub(totals.unfreed)
+        })
+    }
+
+    fn totals(&self, host: &Host) -> SpaceAccount {
+        self.accounts.get(&host.id).map(|account| account.totals).unwrap_or_default()
+    }
+}
+
+fn exceeds(host: &Host, percent: u64, estimate: impl Fn(u64) -> u64) -> bool {
+    let Some(space) = host.space else { return false };
+    u128::from(estimate(space.used())) * 100 > u128::from(space.capacity) * u128::from(percent)
+}
+
+impl Account {
+    fn is_open(&self) -> bool {
+        let SpaceAccount { incoming, arrived, outgoing, unfreed, .. } = self.totals;
+        [incoming, arrived, outgoing, unfreed] != [0; 4]
+    }
+
+    fn note_arrival(&mut self, bytes: u64, now: Duration) {
+        self.totals.incoming = self.totals.incoming.saturating_sub(bytes);
+        self.totals.arrived = self.totals.arrived.saturating_add(bytes);
+        self.arrivals.push_back((now, bytes));
+    }
+
+    fn note_departure(&mut self, bytes: u64) {
+        if bytes > 0 {
+            self.totals.unfreed = self.totals.unfreed.saturating_add(bytes);
+            self.totals.used_min = self.totals.used;
+        }
+    }
+
+    fn expire(&mut self, policy: &Policy, now: Duration) -> bool {
+        let before = self.totals;
+
+        let shown_after = policy.policy_interval * SHOWN_AFTER;
+        while let Some((_, bytes)) = self.arrivals.pop_front_if(|(at, _)| *at + shown_after <= now) {
+            self.totals.arrived = self.totals.arrived.saturating_sub(bytes);
+        }
+
+        if self.totals.unfreed == 0 || now >= self.unfreed_since + policy.policy_interval * FREED_WITHIN {
+            self.totals.unfreed = 0;
+            self.unfreed_since = now;
+        }
+        self.totals != before
+    }
+
+    fn observe(&mut self, used: u64) {
+        let totals = &mut self.totals;
+        totals.used = used;
+        totals.expected = totals.expected.min(used.saturating_add(totals.incoming).saturating_add(totals.arrived));
+
+        // Only a new minimum counts as freed space, because the temporary files of compactions come and go.
+        totals.unfreed = totals.unfreed.saturating_sub(totals.used_min.saturating_sub(used));
+        totals.used_min = totals.used_min.min(used);
+    }
+}
