@@ -7,7 +7,7 @@ use super::leader::{CatalogLeader, Contact};
 use super::messages::{Briefing, Message, Presence};
 use super::verifier::Verifier;
 use super::{compat, merging, mismatches, presync, survey};
-use crate::codec::{decode_extended, encode, encode_extended};
+use crate::codec::{decode_extended, encode};
 use crate::router::{Envelope, Router, decline_request};
 use bytes::Bytes;
 use futures_util::future::join3;
@@ -95,10 +95,8 @@ impl CallServer {
         {
             introduction.locations = locations;
         }
-        if let (Message::Poll { .. }, Some(presence)) = (&message, &mut presence)
-            && let Ok((_, Some((_, progress)))) = decode_extended::<Message, (Presence, _)>(&data)
-        {
-            presence.vitals.progress = progress;
+        if let (Message::Poll { .. }, Some(presence)) = (&message, &mut presence) {
+            presence.read_extensions(&data);
         }
 
         let slot = message.may_wait_for_store().then(|| Arc::clone(&self.store_calls));
@@ -148,7 +146,7 @@ impl ClusterCalls {
             Message::Poll { version, cores, replicas_missing } => {
                 let contact = Contact { at: router.now(), version, cores, replicas_missing, presence };
                 let (reply, notes) = self.leader.handle_poll(sender, contact).await;
-                encode_extended(&reply, notes)
+                reply.encode(notes.as_ref())
             }
             Message::Greeting(other) => self.bootstrap.handle_greeting(sender, &other).await.encode_reply(),
             Message::Mismatch(group, mismatch) => {

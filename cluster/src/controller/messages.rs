@@ -27,7 +27,7 @@ pub(crate) enum Message {
     Confirm(Attempt, Confirmation),
     /// Asks the catalog's leader for the changes after `version`, and shows that the sender is alive. The reply is a
     /// [`PollReply`]. Since format 2, the call is extended by a [`Presence`], and the reply by [`Notes`]. Since
-    /// format 3, [`Vitals::progress`] follows the presence.
+    /// format 3, [`Vitals::progress`] follows the presence, and both end with the accounts of the scheduler.
     Poll { version: u64, cores: u16, replicas_missing: usize },
     /// Asks the leader of a group to resolve a mismatch with the sender. The reply is empty.
     Mismatch(GroupId, Mismatch),
@@ -96,17 +96,7 @@ pub(super) struct Locations {
 impl Introduction {
     /// Version 0.1.4 drops any call whose extension does not start with a [`Presence`], so an unused one comes first.
     pub(super) fn encode_greeting(&self, settings: SharedSettings) -> Bytes {
-        let unused = Presence {
-            identity: None,
-            release: String::new(),
-            supported: Versions::default(),
-            promised: Versions::default(),
-            settings,
-            has_read: false,
-            vitals: Vitals::default(),
-        };
-
-        let extension = self.extension().map(|locations| (unused, locations));
+        let extension = self.extension().map(|locations| (Presence::empty(settings), locations));
         encode_extended(&Message::Greeting(Box::new(self.clone())), extension)
     }
 
@@ -142,6 +132,32 @@ pub(crate) struct Presence {
     /// Whether the node has accepted the whole catalog as that of its cluster, and so knows which replicas it lacks.
     pub(super) has_read: bool,
     pub(super) vitals: Vitals,
+}
+
+impl Presence {
+    fn empty(settings: SharedSettings) -> Presence {
+        Presence {
+            identity: None,
+            release: String::new(),
+            supported: Versions::default(),
+            promised: Versions::default(),
+            settings,
+            has_read: false,
+            vitals: Vitals::default(),
+        }
+    }
+
+    /// The presence in a poll, followed by the fields that version 0.1.4 ignores.
+    pub(super) fn with_extensions(&self) -> impl Serialize {
+        (self, &self.vitals.progress, &self.vitals.remembered.handover.accounts)
+    }
+
+    pub(super) fn read_extensions(&mut self, poll: &[u8]) {
+        if let Ok((_, Some((progress, accounts)))) = decode_extended::<(Message, Presence), _>(poll) {
+            self.vitals.progress = progress;
+            self.vitals.remembered.handover.accounts = accounts;
+        }
+    }
 }
 
 /// What the catalog's leader adds to its changes.
@@ -183,6 +199,24 @@ pub(super) enum PollReply {
     Changes(Box<Changes>),
     /// The leader may have been added after the sender has last seen the nodes, so its address is included.
     NotLeader(Option<(NodeId, SocketAddr)>),
+}
+
+impl PollReply {
+    pub(super) fn encode(&self, notes: Option<&Notes>) -> Bytes {
+        let Some(notes) = notes else { return encode(self) };
+        encode_extended(&(self, notes), notes.verdicts.as_ref().map(|verdicts| &verdicts.memory.handover.accounts))
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Option<(PollReply, Option<Notes>)> {
+        let Ok(((reply, mut notes), accounts)) = decode_extended::<(PollReply, Notes), _>(bytes) else {
+            return decode_extended(bytes).ok();
+        };
+
+        if let Some((verdicts, accounts)) = notes.verdicts.as_mut().zip(accounts) {
+            verdicts.memory.handover.accounts = accounts;
+        }
+        Some((reply, Some(notes)))
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -271,4 +305,32 @@ pub(super) fn take_message<T: Serialize>(bytes_max: usize, mut next: impl FnMut(
         items.push(item);
     }
     items
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::controller::fixtures::config;
+    use crate::vitals::SpaceAccount;
+
+    #[test]
+    fn the_accounts_travel_to_a_node_and_back_as_an_extension() {
+        let accounts = vec![(NodeId(2), SpaceAccount { unfreed: 7, ..SpaceAccount::default() }, Duration::ZERO)];
+        let mut verdicts = Verdicts::default();
+        verdicts.memory.handover.accounts = accounts.clone();
+        let notes = Notes { verdicts: Some(verdicts), ..Notes::default() };
+
+        let reply = PollReply::NotLeader(None).encode(Some(&notes));
+        let released = encode(&(PollReply::NotLeader(None), &notes));
+        assert!(reply.starts_with(&released) && PollReply::decode(&released).unwrap().1.is_some());
+
+        let remembered = PollReply::decode(&reply).unwrap().1.unwrap().verdicts.unwrap().memory;
+        let sent =
+            Presence { vitals: Vitals { remembered, ..Vitals::default() }, ..Presence::empty(config(&[]).shared()) };
+        let poll = encode(&(Message::Poll { version: 0, cores: 1, replicas_missing: 0 }, sent.with_extensions()));
+
+        let mut received = decode_extended::<Message, Presence>(&poll).unwrap().1.unwrap();
+        received.read_extensions(&poll);
+        assert_eq!(received.vitals.remembered.handover.accounts, accounts);
+    }
 }

@@ -16,7 +16,7 @@ use super::warnings::Warnings;
 use super::watchdog::Watchdog;
 use crate::addresses::Addresses;
 use crate::catalog::{CATALOG, Head, Manifest};
-use crate::codec::{decode_extended, encode_extended};
+use crate::codec::encode_extended;
 use crate::names::{format_names, parse_names};
 use crate::router::Membership;
 use crate::settings::SharedSettings;
@@ -95,7 +95,7 @@ impl CatalogFollower {
         let poll = self.encode_poll(target, watchdog);
         let reply = router.call(router.call_timeout(), target, poll).await;
 
-        match reply.ok().and_then(|reply| decode_extended::<_, Notes>(&reply).ok()) {
+        match reply.ok().and_then(|reply| PollReply::decode(&reply)) {
             Some((PollReply::Changes(changes), notes)) => match self.check_sender(target, &changes, notes.as_ref()) {
                 Ok(()) => self.handle_changes(target, *changes, notes, sent_at).await,
                 Err(conflict) => {
@@ -134,7 +134,7 @@ impl CatalogFollower {
             vitals: watchdog.vitals(),
         };
 
-        let extension = (&presence, &presence.vitals.progress);
+        let extension = presence.with_extensions();
         encode_extended(&poll, (!compat::imitates_format_1(supported)).then_some(extension))
     }
 
