@@ -1,6 +1,6 @@
 //! A node of a cluster that places, routes, splits and merges its partitions automatically.
 
-use crate::backup::{self, Backup, BackupError};
+use crate::backup::{self, Backup, BackupError, Earlier, JobKind, JobStatus, Jobs, OpenInput};
 use crate::catalog::{Amendment, Catalog, Command, Head, NodeChange, NodeState};
 use crate::config::{ClusterConfig, NodeSpec};
 use crate::controller::{self, Handles, Survey, Verification, View};
@@ -46,6 +46,7 @@ const TEST_CLUSTER_PORT: u16 = 1;
 pub struct Cluster {
     pub(crate) router: Arc<Router>,
     parts: Handles,
+    jobs: Jobs,
     pub(crate) node: Node,
 }
 
@@ -101,7 +102,7 @@ impl Cluster {
         if let Some(listen) = listen {
             addresses.set_listen(router.node_id(), listen);
         }
-        Cluster { router, parts, node }.check_with_peers()
+        Cluster { router, parts, jobs: Jobs::default(), node }.check_with_peers()
     }
 
     /// Creates a new cluster of `nodes`, and returns its identity. Call this once, on any of those nodes. All of them must be running
@@ -352,28 +353,36 @@ impl Cluster {
     /// fsynced. The backup has no sessions and no settings. Each partition is checked against a second replica if that is
     /// possible, which [`Backup::is_checked`] reports.
     ///
+    /// Until then, the file's name ends in `.raftyard.partial`. If this node crashes or stops, that file stays for
+    /// [`resume_backup`](Cluster::resume_backup). Any other error deletes it, and so does dropping the operation.
+    ///
     /// # Errors
     /// Returns an error if the file exists or cannot be written, or if a partition has no leader within `request_timeout`.
     pub fn backup(&self, path: impl Into<PathBuf>) -> Operation<Result<Backup, BackupError>> {
-        let catalog = Arc::clone(&self.parts.catalog);
-        let path = path.into();
+        self.backup_to_file(path.into(), Earlier::Replace)
+    }
 
-        Operation::new(async move { backup::write_file(&catalog, path).await })
+    /// Continues an interrupted [`backup`](Cluster::backup) of this cluster, and copies only the partitions that its
+    /// partial file lacks. Without such a file, it starts a new backup. **The backup contains the writes that were
+    /// acknowledged before its first call,** and may lack later writes.
+    ///
+    /// # Errors
+    /// See `backup`. The partial file stays for the next call, unless the job is [cancelled](Cluster::cancel_backup).
+    pub fn resume_backup(&self, path: impl Into<PathBuf>) -> Operation<Result<Backup, BackupError>> {
+        self.backup_to_file(path.into(), Earlier::Resume)
     }
 
     /// Restores a backup into this cluster, which must be new but may have any number of nodes. Its store must accept the snapshots of
     /// the store that was copied. The whole file is checked first. The cluster then serves no requests until the restore has completed,
     /// so start the clients afterwards. If the call is interrupted, repeat it with the same backup on any node.
+    /// That call skips the partitions that are complete.
     ///
     /// # Errors
     /// Returns an error if the backup is incomplete or corrupt, if the cluster has data or a lower `application_version` than the
     /// backup, or if a partition is unavailable. Returns [`Rejection::AlreadyRestored`] if an earlier call has completed the restore.
     pub fn restore(&self, path: impl Into<PathBuf>) -> Operation<Result<Backup, BackupError>> {
-        let catalog = Arc::clone(&self.parts.catalog);
-        let splitter = Arc::clone(&self.parts.splitter);
         let path = path.into();
-
-        Operation::new(async move { backup::restore(&catalog, &splitter, move || backup::open_file(&path)).await })
+        self.restore_input(Box::new(move || Ok(Box::new(backup::open_file(&path)?))))
     }
 
     /// Writes a backup like [`backup`](Cluster::backup), but to any writer, such as an upload. The writer may block. Afterwards,
@@ -383,7 +392,23 @@ impl Cluster {
     /// See `backup`. After an error, the data that was written is recognised as incomplete.
     pub fn backup_to(&self, writer: impl Write + Send + 'static) -> Operation<Result<Backup, BackupError>> {
         let catalog = Arc::clone(&self.parts.catalog);
-        Operation::new(async move { backup::write(&catalog, writer).await })
+        let job = self.jobs.start(JobKind::Backup);
+
+        Operation::new(async move { backup::write(&catalog, &job, Box::new(writer)).await })
+    }
+
+    /// Resumes a backup without a file. This is not part of the supported API.
+    #[cfg(feature = "simulation")]
+    #[doc(hidden)]
+    pub fn resume_backup_to(
+        &self,
+        earlier: Bytes,
+        writer: Box<dyn Write + Send>,
+    ) -> Operation<Result<Backup, BackupError>> {
+        let catalog = Arc::clone(&self.parts.catalog);
+        let job = self.jobs.start(JobKind::Backup);
+
+        Operation::new(async move { backup::simulation::resume(&catalog, &job, earlier, writer).await })
     }
 
     /// Restores a backup like [`restore`](Cluster::restore), but from any reader. The backup must start at the reader's offset 0.
@@ -391,10 +416,33 @@ impl Cluster {
     /// # Errors
     /// See `restore`.
     pub fn restore_from(&self, reader: impl Read + Seek + Send + 'static) -> Operation<Result<Backup, BackupError>> {
-        let catalog = Arc::clone(&self.parts.catalog);
-        let splitter = Arc::clone(&self.parts.splitter);
+        self.restore_input(Box::new(|| Ok(Box::new(reader))))
+    }
 
-        Operation::new(async move { backup::restore(&catalog, &splitter, || Ok(reader)).await })
+    /// Returns the progress of the backups and restores that run on this node, from the oldest to the newest. A job is
+    /// listed from its call until its operation has completed or is dropped.
+    #[must_use]
+    pub fn jobs(&self) -> Vec<JobStatus> {
+        self.jobs.list()
+    }
+
+    /// Cancels the backup with this [id](JobStatus::id), and returns whether it runs on this node. Its operation deletes
+    /// the partial file and fails with [`BackupError::Cancelled`], unless it has already written everything.
+    pub fn cancel_backup(&self, id: u64) -> bool {
+        self.jobs.cancel(|job| job.id == id && job.kind == JobKind::Backup)
+    }
+
+    /// Cancels a restore that runs on any node or was interrupted, and **deletes all data of the cluster.** The cluster
+    /// then serves requests, and accepts any backup. If no restore has started, the call deletes nothing.
+    ///
+    /// # Errors
+    /// Returns [`Rejection::AlreadyRestored`] if the restore has completed, and another [`Rejection`] while a node may
+    /// run a release before 0.1.5. After any other error, repeat the call on any node.
+    pub fn cancel_restore(&self) -> Operation<Result<(), BackupError>> {
+        let catalog = Arc::clone(&self.parts.catalog);
+        let jobs = self.jobs.clone();
+
+        Operation::new(async move { backup::cancel_restore(&catalog, &jobs).await })
     }
 
     /// Adds a node, which then receives its share of the partitions. Start it before or after this call, with an empty directory and
@@ -585,6 +633,21 @@ impl Cluster {
         }
     }
 
+    fn backup_to_file(&self, path: PathBuf, earlier: Earlier) -> Operation<Result<Backup, BackupError>> {
+        let catalog = Arc::clone(&self.parts.catalog);
+        let job = self.jobs.start(JobKind::Backup);
+
+        Operation::new(async move { backup::write_file(&catalog, &job, path, earlier).await })
+    }
+
+    fn restore_input(&self, open: OpenInput) -> Operation<Result<Backup, BackupError>> {
+        let catalog = Arc::clone(&self.parts.catalog);
+        let splitter = Arc::clone(&self.parts.splitter);
+        let job = self.jobs.start(JobKind::Restore);
+
+        Operation::new(async move { backup::restore(&catalog, &splitter, &job, open).await })
+    }
+
     pub(crate) fn amend(&self, amendment: Amendment) -> Operation<Result<(), OperationError>> {
         let catalog = Arc::clone(&self.parts.catalog);
         Operation::new(async move {
@@ -608,7 +671,7 @@ impl PreparedCluster {
         let (parts, work) = controller::for_cluster(&router, self);
 
         let node = node.with_service(PartitionService::without_thread(Arc::clone(&router)));
-        (Cluster { router, parts, node }, work)
+        (Cluster { router, parts, jobs: Jobs::default(), node }, work)
     }
 
     fn router(&self, node: Node, environment: Arc<dyn Environment>) -> Arc<Router> {

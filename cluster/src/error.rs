@@ -173,6 +173,11 @@ impl RequestError {
         let RequestError::Unavailable(text) = self else { return None };
         read_label(text).1
     }
+
+    /// Whether a store that works on a large partition can cause this error.
+    pub(crate) fn may_be_slowness(&self) -> bool {
+        !matches!(self, RequestError::Failed(_)) && matches!(self.root_cause(), Cause::TimedOut | Cause::Overloaded)
+    }
 }
 
 impl Problem {

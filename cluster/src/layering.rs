@@ -29,12 +29,12 @@ const LAYERS: &[&[&str]] = &[
 const CONTROLLER_LAYERS: &[&[&str]] = &[
     // Values, and small records that several parts share.
     &["conflicts", "faults", "messages", "verification", "warnings", "work"],
-    &["merging", "presync", "view", "write_behind"],
+    &["lease", "merging", "presync", "view", "write_behind"],
     // The access to the catalog, and the parts that need little else.
     &["client"],
     &["compat", "throttle"],
     &["integrity", "mismatches", "naming", "reporter", "requested_merges", "rollback"],
-    &["relocation", "splitter", "survey", "watchdog"],
+    &["importer", "relocation", "splitter", "survey", "watchdog"],
     // The main tasks, which do not know each other.
     &["bootstrap", "expiring", "follower", "groups", "leader", "verifier"],
     &["calls", "discovery"],

@@ -82,7 +82,7 @@ mod store_error;
 mod units;
 mod vitals;
 
-pub use backup::{Backup, BackupError};
+pub use backup::{Backup, BackupError, JobKind, JobStatus};
 #[doc(hidden)]
 pub use buffers::Buffers;
 pub use catalog::{NodeState, Usage};

@@ -165,4 +165,6 @@ pub enum Bug {
     DeletionFollowsRoute = 261,
     DeletionRepeated = 262,
     UnitDivided = 263,
+    ImportNotInstalled = 280,
+    CancelledImportKept = 281,
 }

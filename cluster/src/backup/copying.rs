@@ -1,220 +1,160 @@
-//! Copies one partition into a backup, and checks the copy against the other replicas.
+//! Copies the partitions of a range into a backup.
 //!
-//! All voters take a snapshot at one log index. One of them is the *source*, and sends its snapshot. Meanwhile, up to two
-//! others hash their snapshots, so the check covers the very bytes in the file and needs no checksums from the store.
+//! All voters take a snapshot at one log index. One of them is the *source*, and sends its snapshot. The snapshots of
+//! the others serve to check the copy.
 
+use super::checking::{Check, Checker};
 use super::file::Writer;
-use super::{BackupError, Blocking};
+use super::job::Tally;
+use super::slots::Slots;
+use super::{BackupError, Blocking, Job, Output};
 use crate::codec::{decode, encode};
-use crate::controller::{Capture, CatalogClient, Message, publish, verify};
-use crate::local::{Digest, Fingerprint, SnapshotHasher};
+use crate::controller::{Capture, CatalogClient, Lease, Message};
+use crate::local::{Fingerprint, SnapshotHasher};
 use crate::partition::{Content, Query, Reply};
 use crate::problem::Problem;
-use crate::quarantine::{Mark, QuarantineReason, Ruling};
-use crate::range::KeyRange;
+use crate::range::{Direction, KeyRange};
 use crate::router::unexpected;
 use bytes::Bytes;
-use futures_util::future::{Either, select};
-use futures_util::stream::{FuturesUnordered, StreamExt};
+use futures_util::future::{Either, join, select};
 use raftyard_node::errors::Cause;
-use raftyard_node::{Member, NodeId, ReadMode};
-use std::io::Write;
+use raftyard_node::{NodeId, ReadMode};
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A range is copied at most this many times, if its sources keep failing.
 const ATTEMPTS_MAX: usize = 10;
-/// Maximum number of replicas that hash their snapshot.
-const CHECKERS_MAX: usize = 2;
-/// A capture, and a replica that lags behind it, may each use `request_timeout` divided by this number.
-const TIMEOUT_DIVISOR: u32 = 4;
+/// A chunk is requested at most this many times.
+const CALLS_MAX: usize = 3;
 
-pub(super) struct Copier<'a, W> {
+pub(super) struct Copier<'a> {
     catalog: &'a CatalogClient,
-    writer: &'a Blocking<Writer<W>>,
+    job: &'a Job,
+    writer: &'a Blocking<Writer<Output>>,
+    checker: Checker<'a>,
+    slots: Slots,
     /// A capture needs space in the log. A backup must work without that space too, and is then unchecked.
-    is_log_full: bool,
+    is_log_full: AtomicBool,
 }
 
-/// The result of one attempt.
-enum Outcome {
-    Copied {
-        end: Option<Bytes>,
-        is_checked: bool,
-    },
-    /// The range must be copied again, for this reason.
-    Failed(String),
+/// The attempts to copy the first partition of a range.
+struct Task<'a> {
+    range: &'a KeyRange,
+    slot: u8,
+    tally: Tally<'a>,
+    /// The sources of the attempts so far.
+    tried: Vec<NodeId>,
 }
 
-impl<'a, W: Write + Send + 'static> Copier<'a, W> {
-    pub(super) const fn new(catalog: &'a CatalogClient, writer: &'a Blocking<Writer<W>>) -> Copier<'a, W> {
-        Copier { catalog, writer, is_log_full: false }
+struct Copied {
+    end: Option<Bytes>,
+    bytes: u64,
+    is_checked: bool,
+}
+
+/// The inner error is the reason why the range must be copied again.
+type Attempted<T> = Result<Result<T, String>, BackupError>;
+
+impl<'a> Copier<'a> {
+    pub(super) fn new(catalog: &'a CatalogClient, job: &'a Job, writer: &'a Blocking<Writer<Output>>) -> Copier<'a> {
+        let checker = Checker::new(catalog);
+        Copier { catalog, job, writer, checker, slots: Slots::default(), is_log_full: false.into() }
     }
 
-    /// Copies the keys from `start` to the end of their partition, and returns that end.
-    pub(super) async fn copy_partition(&mut self, start: &Bytes) -> Result<Option<Bytes>, BackupError> {
+    /// Each snapshot starts where the previous one has ended, so splits and merges leave no gap.
+    pub(super) async fn copy_range(&self, range: KeyRange) -> Result<(), BackupError> {
+        let mut rest = Some(range);
+
+        while let Some(range) = rest {
+            let end = self.copy_partition(&range).await?;
+            rest = end.and_then(|end| range.after_boundary(end, Direction::Forward));
+        }
+        Ok(())
+    }
+
+    /// Copies the keys that the first partition of `range` has in that range, and returns their end.
+    async fn copy_partition(&self, range: &KeyRange) -> Result<Option<Bytes>, BackupError> {
         let router = self.catalog.router();
-        let mut tried = Vec::new();
+        let slot = self.slots.acquire(router, &range.start).await;
+
+        let mut task = Task { range, slot: slot.number, tally: self.job.tally(), tried: Vec::new() };
         let mut last_failure = String::new();
 
         for _ in 0..ATTEMPTS_MAX {
-            let outcome = match self.capture(start).await {
-                Some(capture) => self.copy_checked(&capture, start, &mut tried).await?,
-                None => self.copy_unchecked(start).await?,
+            let result = match self.capture(range).await {
+                Some(capture) => capture.lease.keep_during(self.copy_checked(&capture, &mut task)).await?,
+                None => self.copy_unchecked(&mut task).await?,
             };
 
-            match outcome {
-                Outcome::Copied { end, is_checked } => {
-                    self.writer.run(router, move |writer| Ok(writer.end_range(is_checked)?)).await?;
+            match result {
+                Ok(Copied { end, bytes, is_checked }) => {
+                    let slot = task.slot;
+                    self.writer.run(router, move |writer| writer.end_range(slot, is_checked)).await?;
+                    task.tally.complete(bytes);
                     return Ok(end);
                 }
-                Outcome::Failed(reason) => last_failure = reason,
+                Err(reason) => last_failure = reason,
             }
         }
 
-        let details = format!("cannot copy the partition of the key \"{}\": {last_failure}", start.escape_ascii());
+        let key = range.start.escape_ascii();
+        let details = format!("cannot copy the partition of the key \"{key}\": {last_failure}");
         Err(router.unavailable_or_failed(Problem::new(Cause::Interrupted, details)).into())
     }
 
-    async fn capture(&mut self, start: &Bytes) -> Option<Capture<'a>> {
-        let router = self.catalog.router();
-        if self.is_log_full || router.local().is_restoring() || !router.local().has_integrity_format() {
+    async fn capture(&self, range: &KeyRange) -> Option<Capture<'a>> {
+        let local = self.catalog.router().local();
+        if self.is_log_full.load(Ordering::Relaxed) || local.is_restoring() || !local.has_integrity_format() {
             return None;
         }
 
-        let timeout = router.request_timeout() / TIMEOUT_DIVISOR;
-        let result = Capture::take(router, start, Content::Snapshot, timeout).await;
-        result.inspect_err(|error| self.is_log_full = error.root_cause() == Cause::DiskFull).ok()
+        let result = Capture::take(self.catalog, range, Content::Snapshot, self.checker.patience()).await;
+        if result.as_ref().is_err_and(|error| error.root_cause() == Cause::DiskFull) {
+            self.is_log_full.store(true, Ordering::Relaxed);
+        }
+        result.ok()
     }
 
-    /// `tried` has the sources of the earlier attempts.
-    async fn copy_checked(
-        &self,
-        capture: &Capture<'_>,
-        start: &Bytes,
-        tried: &mut Vec<NodeId>,
-    ) -> Result<Outcome, BackupError> {
-        let router = self.catalog.router();
-        let partition = &capture.record.descriptor;
-        let leader = router.local().routes().locate_group(partition.group).and_then(|to| to.leader);
-
-        let mut voters: Vec<Member> = capture.record.members.configuration.voters().collect();
-        voters.sort_by_key(|voter| {
-            let failures = tried.iter().filter(|node| **node == voter.node).count();
-            (failures, Some(voter.node) != leader, self.catalog.view().is_troubled(voter.node))
-        });
-        let Some((source, is_independent)) = self.choose_source(capture, &mut voters).await else {
-            return self.copy_unchecked(start).await;
+    async fn copy_checked(&self, capture: &Capture<'_>, task: &mut Task<'_>) -> Attempted<Copied> {
+        let range = task.range.intersection(&capture.record.descriptor.range).expect("the partition has the first key");
+        let Some(mut check) = Check::new(&self.checker, capture, &range, &task.tried).await else {
+            return self.copy_unchecked(task).await;
         };
-        tried.push(source);
 
-        let range = KeyRange { start: start.clone(), end: partition.range.end.clone() };
-        let mut checks: FuturesUnordered<_> =
-            voters.into_iter().take(CHECKERS_MAX).map(|voter| self.hash_on(capture, voter)).collect();
-        let mut hashes = Vec::new();
-
-        let mut copy = pin!(self.copy(source, capture.id(), range));
-        let copied = loop {
-            match select(copy.as_mut(), checks.next()).await {
-                Either::Left((copied, _)) => break copied?,
-                Either::Right((Some(hash), _)) => hashes.extend(hash),
-                Either::Right((None, copy)) => break copy.await?,
+        let copy = self.copy(check.source(), capture.id(), range.clone(), task);
+        let copied = match select(pin!(copy), pin!(check.start())).await {
+            Either::Left((Ok(Ok(copied)), hashing)) => {
+                hashing.await;
+                Ok(copied)
             }
+            Either::Left((failure, _)) => failure?,
+            Either::Right(((), copy)) => copy.await?,
         };
         let copied = match copied {
-            Ok(hash) => hash,
-            Err(reason) => return Ok(Outcome::Failed(reason)),
+            Ok(copied) => copied,
+            Err(reason) => return Ok(Err(reason)),
         };
 
-        // An unchecked copy would agree with its own source, so it needs the agreement of both other replicas.
-        let needed = if is_independent { 1 } else { 2 };
-        let is_confirmed = |hashes: &[Fingerprint]| hashes.iter().filter(|hash| **hash == copied).count() >= needed;
-        while !is_confirmed(&hashes)
-            && let Some(hash) = checks.next().await
-        {
-            hashes.extend(hash);
-        }
-
-        let end = partition.range.end.clone();
-        if is_confirmed(&hashes) || hashes.iter().all(|hash| *hash == copied) {
-            return Ok(Outcome::Copied { end, is_checked: is_confirmed(&hashes) });
-        }
-        Ok(self.resolve_mismatch(capture, source, copied, &hashes, tried.len() == 1).await)
-    }
-
-    /// Takes voters from the front of the list until one can be the source. Also returns whether its data is trusted.
-    async fn choose_source(&self, capture: &Capture<'_>, voters: &mut Vec<Member>) -> Option<(NodeId, bool)> {
-        while !voters.is_empty() {
-            let voter = voters.remove(0);
-            if let Some(mark) = self.mark_on(capture, voter).await.filter(|mark| !mark.is_quarantined()) {
-                return Some((voter.node, mark.is_trusted()));
-            }
-        }
-        None
-    }
-
-    async fn hash_on(&self, capture: &Capture<'_>, voter: Member) -> Option<Fingerprint> {
-        self.mark_on(capture, voter).await.filter(Mark::is_trusted)?;
-        if let Digest::Snapshot(hash) = capture.digest(voter.node, false).await { Some(hash) } else { None }
-    }
-
-    /// Returns the mark of a voter, if it takes its snapshot in time.
-    async fn mark_on(&self, capture: &Capture<'_>, voter: Member) -> Option<Mark> {
-        let router = self.catalog.router();
-        let patience = match self.catalog.view().is_troubled(voter.node) {
-            true => router.call_timeout(),
-            false => router.request_timeout() / TIMEOUT_DIVISOR,
-        };
-
-        let condition = capture.wait_for(voter, patience).await?;
-        capture.is_reached_by(&condition).then_some(condition.mark)
-    }
-
-    /// Decides about a copy whose bytes differ from those of other replicas. The snapshots of some stores differ even if
-    /// their data is equal, so the store's checksums decide where they exist.
-    async fn resolve_mismatch(
-        &self,
-        capture: &Capture<'_>,
-        source: NodeId,
-        copied: Fingerprint,
-        hashes: &[Fingerprint],
-        is_first_attempt: bool,
-    ) -> Outcome {
-        let partition = &capture.record.descriptor;
-        let verification = match verify(self.catalog.router(), partition).await {
-            Ok(verification) => verification,
-            Err(error) => return Outcome::Failed(error.to_string()),
-        };
-
-        // Another order of the same data would not change the length.
-        let is_outvoted = matches!(hashes, [first, second] if first == second);
-        let has_no_checksums = verification.unverified.len() == capture.record.members.nodes().len();
-        if is_outvoted && has_no_checksums && copied.bytes != hashes[0].bytes {
-            let rulings = [(source, Ruling::Quarantine(QuarantineReason::Differs))];
-            let _ = publish(self.catalog.router(), &partition.range, &rulings).await;
-        }
-
-        // If nothing else decides between two snapshots, the shorter one is more likely to lack data.
-        let may_be_short = is_first_attempt && matches!(hashes, [other] if other.bytes > copied.bytes);
-        if is_outvoted || may_be_short || verification.differing.contains(&source) {
-            tracing::warn!(group = %partition.group, node = %source, "a backup has rejected a replica's snapshot");
-            return Outcome::Failed(format!("the snapshot of node {source} differs from that of another replica"));
-        }
-
-        // With only two snapshots, nothing shows that the store's snapshots normally differ.
-        let is_checked = hashes.len() > 1 && verification.is_consistent();
-        Outcome::Copied { end: partition.range.end.clone(), is_checked }
+        let result = check.finish(copied).await;
+        Ok(result.map(|is_checked| Copied { end: range.end, bytes: copied.bytes, is_checked }))
     }
 
     /// Copies a snapshot that one replica takes after a linearizable read.
-    async fn copy_unchecked(&self, start: &Bytes) -> Result<Outcome, BackupError> {
+    async fn copy_unchecked(&self, task: &mut Task<'_>) -> Attempted<Copied> {
         let router = self.catalog.router();
-        let query = encode(&Query::Export { start: start.clone() });
+        let start = &task.range.start;
+        let query = encode(&match task.range.end {
+            Some(_) => Query::ExportRange(task.range.clone()),
+            None => Query::Export { start: start.clone() },
+        });
 
         match router.attempts(router.request_timeout(), true).query(start, ReadMode::Index, &query).await? {
             Reply::Export { node, export, range } => {
                 let end = range.end.clone();
-                let copied = self.copy(node, export, range).await?;
-                Ok(copied.map_or_else(Outcome::Failed, |_| Outcome::Copied { end, is_checked: false }))
+                let lease = Lease::of_views(router, [node].into(), export);
+
+                let result = lease.keep_during(self.copy(node, export, range, task)).await?;
+                Ok(result.map(|copied| Copied { end, bytes: copied.bytes, is_checked: false }))
             }
             Reply::Rejected(_) => {
                 let problem = Problem::new(Cause::Unsupported, "a leader runs version 0.1.3; upgrade it");
@@ -224,35 +164,44 @@ impl<'a, W: Write + Send + 'static> Copier<'a, W> {
         }
     }
 
-    /// Writes a snapshot to the file, and returns its hash. The inner error means that the range must be copied again.
-    async fn copy(
-        &self,
-        node: NodeId,
-        export: u64,
-        range: KeyRange,
-    ) -> Result<Result<Fingerprint, String>, BackupError> {
+    /// Writes a snapshot to the file, and returns its hash.
+    async fn copy(&self, node: NodeId, export: u64, range: KeyRange, task: &mut Task<'_>) -> Attempted<Fingerprint> {
         let router = self.catalog.router();
+        let slot = task.slot;
+        task.tried.push(node);
+        self.writer.run(router, move |writer| writer.begin_range(slot, &range)).await?;
+
         let mut hasher = SnapshotHasher::default();
-        self.writer.run(router, move |writer| Ok(writer.begin_range(&range)?)).await?;
+        let mut number = 0;
+        let mut fetched = self.fetch_chunk(node, export, number).await;
 
-        for number in 0.. {
-            let chunk = match self.fetch_chunk(node, export, number).await {
-                Ok(Some(chunk)) => chunk,
-                Ok(None) => break,
-                Err(reason) => return Ok(Err(reason)),
-            };
-
+        while let Ok(Some(chunk)) = fetched {
+            number += 1;
             hasher.update(&chunk);
-            self.writer.run(router, move |writer| Ok(writer.write_chunk(&chunk)?)).await?;
+            task.tally.set(hasher.bytes());
+
+            let write = self.writer.run(router, move |writer| writer.write_chunk(slot, &chunk));
+            let (written, next) = join(write, self.fetch_chunk(node, export, number)).await;
+            written?;
+            fetched = next;
         }
-        Ok(Ok(hasher.finish()))
+        Ok(fetched.map(|_| hasher.finish()))
     }
 
     async fn fetch_chunk(&self, node: NodeId, export: u64, number: u64) -> Result<Option<Bytes>, String> {
         let router = self.catalog.router();
         let call = encode(&Message::Chunk { export, number, bytes_max: self.catalog.message_bytes() });
+        let mut calls = 0;
 
-        let reply = router.call(router.request_timeout(), node, call).await.map_err(|error| error.to_string())?;
-        decode(&reply).map_err(|error| error.to_string())?
+        loop {
+            calls += 1;
+            match router.call(router.request_timeout(), node, call.clone()).await {
+                Ok(reply) => return decode(&reply).map_err(|error| error.to_string())?,
+                Err(error) if calls == CALLS_MAX || error.root_cause() == Cause::TimedOut => {
+                    return Err(error.to_string());
+                }
+                Err(_) => router.sleep(router.poll_interval()).await,
+            }
+        }
     }
 }

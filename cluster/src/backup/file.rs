@@ -1,8 +1,12 @@
-//! The format of a backup, version 1.
+//! The format of a backup. A writer only appends, and a reader also seeks.
 //!
-//! The file starts with [`MAGIC`], and continues with frames: a kind (1 byte), the payload's length (4), the payload, and a CRC32C (4).
-//! The checksum also covers the backup's id and the frame's offset, so frames cannot be reordered or taken from another backup. Numbers
-//! are little-endian. A range whose copy was abandoned has no `END` frame, and is followed by another copy.
+//! The file starts with a line that has its version, and continues with frames: a tag (1 byte), the payload's length
+//! (4), the payload, and a CRC32C (4). The checksum also covers the backup's id and the frame's offset, so frames
+//! cannot be reordered or taken from another backup. Numbers are little-endian.
+//!
+//! The low four bits of a tag are the frame's kind, and the high four bits are its *slot*. Each slot has one snapshot
+//! at a time, and the frames of different slots are interleaved. A snapshot that was abandoned has no `END` frame.
+//! Version 1 uses only slot 0, and has its ranges in ascending order.
 
 use super::{Backup, BackupError};
 use crate::codec::{decode, decode_extended, encode, encode_extended};
@@ -11,11 +15,18 @@ use crate::range::KeyRange;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 
-const MAGIC: &[u8] = b"raftyard cluster backup 1\n";
+const MAGIC_1: &[u8] = b"raftyard cluster backup 1\n";
+const MAGIC_2: &[u8] = b"raftyard cluster backup 2\n";
 /// Maximum length of a payload.
 const PAYLOAD_BYTES_MAX: usize = 1 << 20;
+/// The lengths of the parts before and after a payload.
+const PREFIX_BYTES: usize = 5;
+const CHECKSUM_BYTES: usize = 4;
+/// One step of a scan reads about this much.
+const SCAN_STEP_BYTES: u64 = 4 << 20;
 
 /// The first frame. Its payload is a [`Header`], and its checksum uses the id 0.
 const HEADER: u8 = 1;
@@ -23,148 +34,267 @@ const HEADER: u8 = 1;
 const BEGIN: u8 = 2;
 /// A part of the store's snapshot.
 const CHUNK: u8 = 3;
+/// Ends a snapshot. The payload is [`CHECKED`] if a second replica has confirmed the snapshot, and is otherwise empty.
 const END: u8 = 4;
 /// The last frame. Its payload is the application's version (`u64`). The number of checked partitions follows unless it
 /// is zero, and version 0.1.4 ignores that number.
 const TRAILER: u8 = 5;
 
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+const CHECKED: &[u8] = &[1];
+
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Header {
     pub(super) id: u64,
     pub(super) identity: Option<ClusterId>,
+    /// Whether the file has version 2.
+    #[serde(skip)]
+    pub(super) is_interleaved: bool,
+}
+
+/// The snapshot of one range.
+#[derive(Clone, Debug)]
+pub(super) struct Part {
+    pub(super) range: KeyRange,
+    pub(super) bytes: u64,
+    is_checked: bool,
+    slot: u8,
+    /// The offset after the `BEGIN` frame.
+    offset: u64,
+}
+
+/// What a file has, as far as it was written or scanned.
+#[derive(Debug, Default)]
+pub(super) struct Contents {
+    pub(super) header: Header,
+    /// The complete snapshots, by their first keys.
+    pub(super) parts: BTreeMap<Bytes, Part>,
+    /// The offset after the last complete snapshot. A writer can continue there.
+    pub(super) length: u64,
+    open: BTreeMap<u8, Part>,
 }
 
 pub(super) struct Writer<W> {
     output: W,
-    header: Header,
     offset: u64,
-    backup: Backup,
-    /// The size of the snapshot that is being written.
-    range_bytes: u64,
+    contents: Contents,
 }
 
 pub(super) struct Reader<R> {
     input: R,
     offset: u64,
-    pub(super) id: u64,
-    pub(super) backup: Backup,
-    /// The ranges in ascending order, each with the offset of its first chunk. They cover all keys.
-    pub(super) ranges: Vec<(KeyRange, u64)>,
+    id: u64,
+    pub(super) contents: Contents,
+}
+
+/// A position in a snapshot.
+#[derive(Clone, Copy)]
+pub(super) struct Cursor {
+    slot: u8,
+    offset: u64,
+    pub(super) remaining_bytes: u64,
+}
+
+impl Part {
+    pub(super) const fn start(&self) -> Cursor {
+        Cursor { slot: self.slot, offset: self.offset, remaining_bytes: self.bytes }
+    }
+}
+
+impl Contents {
+    pub(super) fn new(header: Header) -> Contents {
+        Contents { header, ..Contents::default() }
+    }
+
+    /// The ranges that have no complete snapshot, in ascending order.
+    pub(super) fn gaps(&self) -> Vec<KeyRange> {
+        let ends = self.parts.values().map(|part| part.range.end.clone());
+        let starts = self.parts.keys().cloned().map(Some).chain([None]);
+        let between = std::iter::once(Some(Bytes::new())).chain(ends).zip(starts);
+
+        between.filter_map(|(start, end)| KeyRange { start: start?, end }.non_empty()).collect()
+    }
+
+    /// Adds a frame of a snapshot. `end` is the offset after that frame.
+    fn add_frame(&mut self, tag: u8, payload: &[u8], end: u64) -> Result<(), BackupError> {
+        let slot = tag >> 4;
+
+        match (tag & 0xf, self.open.remove(&slot)) {
+            (BEGIN, _) => {
+                self.open.insert(slot, Part { range: parse(payload)?, bytes: 0, is_checked: false, slot, offset: end });
+            }
+            (CHUNK, Some(part)) => {
+                self.open.insert(slot, Part { bytes: part.bytes + payload.len() as u64, ..part });
+            }
+            (END, Some(part)) if self.lacks(&part.range) => {
+                self.parts.insert(part.range.start.clone(), Part { is_checked: payload == CHECKED, ..part });
+                self.length = end;
+            }
+            _ => return Err(uncovered()),
+        }
+        Ok(())
+    }
+
+    fn lacks(&self, range: &KeyRange) -> bool {
+        let before = self.parts.range(..range.start.clone()).next_back();
+        let after = self.parts.range(range.start.clone()..).next();
+
+        !range.is_empty() && before.into_iter().chain(after).all(|(_, part)| !part.range.overlaps(range))
+    }
+
+    fn describe(&self, application_version: u64, checked_partitions: usize) -> Result<Backup, BackupError> {
+        if !self.gaps().is_empty() {
+            return Err(uncovered());
+        }
+
+        Ok(Backup {
+            identity: self.header.identity,
+            application_version,
+            partitions: self.parts.len(),
+            bytes: self.parts.values().map(|part| part.bytes).sum(),
+            checked_partitions,
+        })
+    }
 }
 
 impl<W: Write> Writer<W> {
-    pub(super) const fn new(output: W, header: Header) -> Writer<W> {
-        let backup = Backup {
-            identity: header.identity,
-            application_version: 0,
-            partitions: 0,
-            bytes: 0,
-            checked_partitions: 0,
-        };
-        Writer { output, header, offset: 0, backup, range_bytes: 0 }
+    /// `output` must already have the first `contents.length` bytes of the backup.
+    pub(super) const fn new(output: W, contents: Contents) -> Writer<W> {
+        Writer { output, offset: contents.length, contents }
     }
 
-    pub(super) fn begin_range(&mut self, range: &KeyRange) -> io::Result<()> {
+    pub(super) fn begin_range(&mut self, slot: u8, range: &KeyRange) -> Result<(), BackupError> {
         if self.offset == 0 {
-            self.output.write_all(MAGIC)?;
-            self.offset = MAGIC.len() as u64;
-            self.write_frame(HEADER, &encode(&self.header))?;
+            let magic = if self.contents.header.is_interleaved { MAGIC_2 } else { MAGIC_1 };
+            self.output.write_all(magic)?;
+            self.offset = magic.len() as u64;
+            self.write_frame(HEADER, &encode(&self.contents.header))?;
         }
-        self.range_bytes = 0;
-        self.write_frame(BEGIN, &encode(range))
+        self.add_frame(tag(slot, BEGIN), &encode(range))
     }
 
-    pub(super) fn write_chunk(&mut self, chunk: &[u8]) -> io::Result<()> {
-        self.range_bytes += chunk.len() as u64;
-        chunk.chunks(PAYLOAD_BYTES_MAX).try_for_each(|part| self.write_frame(CHUNK, part))
+    pub(super) fn write_chunk(&mut self, slot: u8, chunk: &[u8]) -> Result<(), BackupError> {
+        chunk.chunks(PAYLOAD_BYTES_MAX).try_for_each(|payload| self.add_frame(tag(slot, CHUNK), payload))
     }
 
-    pub(super) fn end_range(&mut self, is_checked: bool) -> io::Result<()> {
-        self.backup.checked_partitions += usize::from(is_checked);
-        self.backup.partitions += 1;
-        self.backup.bytes += self.range_bytes;
-        self.write_frame(END, &[])
+    pub(super) fn end_range(&mut self, slot: u8, is_checked: bool) -> Result<(), BackupError> {
+        self.add_frame(tag(slot, END), if is_checked { CHECKED } else { &[] })
     }
 
-    pub(super) fn finish(&mut self, application_version: u64) -> io::Result<Backup> {
-        let checked = Some(self.backup.checked_partitions).filter(|checked| *checked > 0);
-        self.write_frame(TRAILER, &encode_extended(&application_version, checked))?;
+    pub(super) fn finish(&mut self, application_version: u64) -> Result<Backup, BackupError> {
+        let checked = self.contents.parts.values().filter(|part| part.is_checked).count();
+        let backup = self.contents.describe(application_version, checked)?;
+
+        self.write_frame(TRAILER, &encode_extended(&application_version, (checked > 0).then_some(checked)))?;
         self.output.flush()?;
-        Ok(Backup { application_version, ..self.backup.clone() })
+        Ok(backup)
     }
 
-    fn write_frame(&mut self, kind: u8, payload: &[u8]) -> io::Result<()> {
-        let mut frame = [&[kind][..], &(payload.len() as u32).to_le_bytes(), payload].concat();
-        frame.extend(checksum(if kind == HEADER { 0 } else { self.header.id }, self.offset, &frame).to_le_bytes());
+    fn add_frame(&mut self, tag: u8, payload: &[u8]) -> Result<(), BackupError> {
+        self.write_frame(tag, payload)?;
+        self.contents.add_frame(tag, payload, self.offset)
+    }
+
+    fn write_frame(&mut self, tag: u8, payload: &[u8]) -> io::Result<()> {
+        let id = if tag == HEADER { 0 } else { self.contents.header.id };
+        let prefix = prefix(tag, payload);
+        let frame = [&prefix, payload, &checksum(id, self.offset, prefix, payload)].concat();
+
         self.offset += frame.len() as u64;
         self.output.write_all(&frame)
     }
 }
 
 impl<R: Read + Seek> Reader<R> {
+    pub(super) fn new(input: R) -> Reader<R> {
+        Reader { input, offset: 0, id: 0, contents: Contents::default() }
+    }
+
     /// Reads and checks the whole backup.
-    pub(super) fn open(mut input: R) -> Result<Reader<R>, BackupError> {
-        let mut magic = Vec::new();
-        input.by_ref().take(MAGIC.len() as u64).read_to_end(&mut magic)?;
-        if magic != MAGIC {
-            return Err(invalid("it is another kind of file, or a newer release has written it"));
-        }
-        let backup = Backup { identity: None, application_version: 0, partitions: 0, bytes: 0, checked_partitions: 0 };
-        let mut reader = Reader { input, offset: MAGIC.len() as u64, id: 0, backup, ranges: Vec::new() };
-        let Header { id, identity } = parse(&reader.read_frame()?.1)?;
-        (reader.id, reader.backup.identity) = (id, identity);
-        let (mut next, mut open) = (Some(Bytes::new()), None::<(KeyRange, u64, u64)>);
+    pub(super) fn scan(&mut self) -> Result<Backup, BackupError> {
         loop {
-            match (reader.read_frame()?, open.take()) {
-                ((BEGIN, payload), _) => open = Some((parse(&payload)?, reader.offset, 0)),
-                ((CHUNK, chunk), Some((range, offset, bytes))) => {
-                    open = Some((range, offset, bytes + chunk.len() as u64))
-                }
-                ((END, _), Some((range, offset, bytes))) if Some(&range.start) == next.as_ref() => {
-                    next.clone_from(&range.end);
-                    reader.backup.bytes += bytes;
-                    reader.ranges.push((range, offset));
-                }
-                ((TRAILER, payload), None) if next.is_none() => {
-                    let (version, checked) = decode_extended(&payload).map_err(undecodable)?;
-                    reader.backup.application_version = version;
-                    reader.backup.checked_partitions = checked.unwrap_or(0);
-                    reader.backup.partitions = reader.ranges.len();
-                    return Ok(reader);
-                }
-                _ => return Err(invalid("its ranges do not cover all keys")),
+            if let Some(backup) = self.scan_step()? {
+                return Ok(backup);
             }
         }
     }
 
-    pub(super) fn seek(&mut self, offset: u64) -> io::Result<()> {
-        self.offset = self.input.seek(SeekFrom::Start(offset))?;
+    /// Checks the next frames, and adds them to the contents. Returns the description after the last frame.
+    pub(super) fn scan_step(&mut self) -> Result<Option<Backup>, BackupError> {
+        if self.offset == 0 {
+            self.read_header()?;
+        }
+
+        let end = self.offset + SCAN_STEP_BYTES;
+        while self.offset < end {
+            let (tag, length) = self.read_prefix()?;
+            let payload = self.read_payload(tag, length)?;
+            if tag == TRAILER {
+                let (version, checked) = decode_extended(&payload).map_err(undecodable)?;
+                return self.contents.describe(version, checked.unwrap_or(0)).map(Some);
+            }
+            self.contents.add_frame(tag, &payload, self.offset)?;
+        }
+        Ok(None)
+    }
+
+    /// Returns `None` at the end of the snapshot.
+    pub(super) fn read_chunk(&mut self, cursor: &mut Cursor) -> Result<Option<Bytes>, BackupError> {
+        while cursor.remaining_bytes > 0 {
+            if self.offset != cursor.offset {
+                self.offset = self.input.seek(SeekFrom::Start(cursor.offset))?;
+            }
+
+            let (found, length) = self.read_prefix()?;
+            cursor.offset += (PREFIX_BYTES + length + CHECKSUM_BYTES) as u64;
+            if found >> 4 != cursor.slot {
+                self.offset += PREFIX_BYTES as u64;
+                continue;
+            }
+
+            // The skipped frames are not checked again, but a missing chunk shows in the length.
+            let remaining = cursor.remaining_bytes.checked_sub(length as u64);
+            let remaining = remaining.filter(|_| found == tag(cursor.slot, CHUNK));
+            cursor.remaining_bytes = remaining.ok_or_else(|| self.corrupt())?;
+            return self.read_payload(found, length).map(Some);
+        }
+        Ok(None)
+    }
+
+    fn read_header(&mut self) -> Result<(), BackupError> {
+        let mut magic = Vec::new();
+        self.offset = self.input.by_ref().take(MAGIC_1.len() as u64).read_to_end(&mut magic)? as u64;
+        if magic != MAGIC_1 && magic != MAGIC_2 {
+            return Err(invalid("it is another kind of file, or a newer release has written it"));
+        }
+
+        let (tag, length) = self.read_prefix()?;
+        let header: Header = parse(&self.read_payload(tag, length)?)?;
+        self.id = header.id;
+        self.contents.header = Header { is_interleaved: magic == MAGIC_2, ..header };
         Ok(())
     }
 
-    /// Returns `None` at the end of a range.
-    pub(super) fn read_chunk(&mut self) -> Result<Option<Bytes>, BackupError> {
-        let (kind, payload) = self.read_frame()?;
-        Ok((kind == CHUNK).then_some(payload))
+    /// Returns a frame's tag, and the length of its payload.
+    fn read_prefix(&mut self) -> Result<(u8, usize), BackupError> {
+        let mut prefix = [0; PREFIX_BYTES];
+        self.read_exact(&mut prefix)?;
+
+        let [tag, length @ ..] = prefix;
+        let length = u32::from_le_bytes(length) as usize;
+        if length > PAYLOAD_BYTES_MAX { Err(self.corrupt()) } else { Ok((tag, length)) }
     }
 
-    fn read_frame(&mut self) -> Result<(u8, Bytes), BackupError> {
-        let corrupt = invalid(&format!("it is corrupt at byte {}", self.offset));
-        let mut start = [0; 5];
-        self.read_exact(&mut start)?;
-        let [kind, length @ ..] = start;
-        let length = u32::from_le_bytes(length) as usize;
-        if length > PAYLOAD_BYTES_MAX {
-            return Err(corrupt);
+    fn read_payload(&mut self, tag: u8, length: usize) -> Result<Bytes, BackupError> {
+        let mut payload = vec![0; length + CHECKSUM_BYTES];
+        self.read_exact(&mut payload)?;
+
+        let stored = payload.split_off(length);
+        if stored != checksum(self.id, self.offset, prefix(tag, &payload), &payload) {
+            return Err(self.corrupt());
         }
-        let (mut frame, mut stored) = ([&start[..], &vec![0; length]].concat(), [0; 4]);
-        self.read_exact(&mut frame[start.len()..])?;
-        self.read_exact(&mut stored)?;
-        if checksum(self.id, self.offset, &frame).to_le_bytes() != stored {
-            return Err(corrupt);
-        }
-        self.offset += (frame.len() + stored.len()) as u64;
-        Ok((kind, Bytes::from(frame).slice(start.len()..)))
+
+        self.offset += (PREFIX_BYTES + length + CHECKSUM_BYTES) as u64;
+        Ok(payload.into())
     }
 
     fn read_exact(&mut self, buffer: &mut [u8]) -> Result<(), BackupError> {
@@ -173,10 +303,25 @@ impl<R: Read + Seek> Reader<R> {
             _ => error.into(),
         })
     }
+
+    fn corrupt(&self) -> BackupError {
+        invalid(&format!("it is corrupt at byte {}", self.offset))
+    }
 }
 
-fn checksum(id: u64, offset: u64, frame: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c([id, offset].map(u64::to_le_bytes).as_flattened()), frame)
+const fn tag(slot: u8, kind: u8) -> u8 {
+    (slot << 4) | kind
+}
+
+fn prefix(tag: u8, payload: &[u8]) -> [u8; PREFIX_BYTES] {
+    let mut prefix = [tag; PREFIX_BYTES];
+    prefix[1..].copy_from_slice(&(payload.len() as u32).to_le_bytes());
+    prefix
+}
+
+fn checksum(id: u64, offset: u64, prefix: [u8; PREFIX_BYTES], payload: &[u8]) -> [u8; CHECKSUM_BYTES] {
+    let covered = [&id.to_le_bytes()[..], &offset.to_le_bytes(), &prefix, payload];
+    covered.into_iter().fold(0, crc32c::crc32c_append).to_le_bytes()
 }
 
 fn parse<T: DeserializeOwned>(payload: &[u8]) -> Result<T, BackupError> {
@@ -187,50 +332,13 @@ fn undecodable(_: io::Error) -> BackupError {
     invalid("it has a frame that this release cannot decode")
 }
 
+fn uncovered() -> BackupError {
+    invalid("its ranges do not cover all keys")
+}
+
 fn invalid(problem: &str) -> BackupError {
     BackupError::Invalid(problem.to_owned())
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use std::io::Cursor;
-
-    /// A backup of two ranges, of which the second was copied twice.
-    fn sample() -> (Vec<u8>, Backup) {
-        let mut writer = Writer::new(Vec::new(), Header { id: 7, identity: ClusterId::new(9) });
-        let (left, right) =
-            (KeyRange { start: "".into(), end: Some("m".into()) }, KeyRange { start: "m".into(), end: None });
-        for (range, chunk, is_complete) in [(&left, "one", true), (&right, "abandoned", false), (&right, "two", true)] {
-            writer.begin_range(range).unwrap();
-            writer.write_chunk(chunk.as_bytes()).unwrap();
-            if is_complete {
-                writer.end_range(false).unwrap();
-            }
-        }
-        let backup = writer.finish(3).unwrap();
-        (writer.output, backup)
-    }
-
-    #[test]
-    fn an_abandoned_copy_is_skipped_and_the_format_is_stable() {
-        let (bytes, backup) = sample();
-        assert_eq!((bytes.len(), crc32c::crc32c(&bytes)), (150, 661_626_771));
-        let mut reader = Reader::open(Cursor::new(bytes)).unwrap();
-        assert_eq!((&reader.backup, backup.partitions, backup.bytes), (&backup, 2, 6));
-        reader.seek(reader.ranges[1].1).unwrap();
-        assert_eq!([(); 2].map(|()| reader.read_chunk().unwrap()), [Some("two".into()), None]);
-    }
-
-    #[test]
-    fn every_truncation_and_every_changed_byte_is_detected() {
-        let (bytes, _) = sample();
-        for position in 0..bytes.len() {
-            let mut changed = bytes.clone();
-            changed[position] ^= 0x10;
-            for damaged in [changed, bytes[..position].to_vec()] {
-                assert!(matches!(Reader::open(Cursor::new(damaged)), Err(BackupError::Invalid(_))), "byte {position}");
-            }
-        }
-    }
-}
+mod tests;

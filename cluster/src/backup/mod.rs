@@ -3,26 +3,31 @@
 //! A backup is one file with a snapshot of every partition. Each snapshot is linearizable, so the backup contains
 //! every write that was acknowledged before it started. Different partitions are from different moments.
 
+mod checking;
 mod copying;
 mod file;
+mod job;
+mod partial;
 mod restore;
 #[cfg(feature = "simulation")]
 pub(crate) mod simulation;
+mod slots;
+mod writing;
 
-pub(crate) use restore::restore;
+pub(crate) use job::{Job, Jobs};
+pub use job::{JobKind, JobStatus};
+pub(crate) use partial::{Earlier, write_file};
+pub(crate) use restore::{cancel_restore, restore};
+pub(crate) use writing::write;
 
-use crate::controller::CatalogClient;
-use crate::error::{OperationError, RequestError};
+use crate::error::{OperationError, Rejection, RequestError};
 use crate::identity::ClusterId;
 use crate::lock::lock;
 use crate::router::Router;
-use bytes::Bytes;
-use copying::Copier;
-use file::{Header, Reader, Writer};
-use raftyard_node::files::{private_file, sync_parent};
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use file::{Contents, Reader};
+use std::fs::File;
+use std::io::{self, Read, Seek, Write};
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 /// The description of a complete backup.
@@ -54,6 +59,15 @@ pub enum BackupError {
     /// The cluster has rejected the operation, or was unavailable.
     #[error(transparent)]
     Cluster(#[from] OperationError),
+    /// The job was cancelled.
+    #[error("the backup or the restore was cancelled")]
+    Cancelled,
+}
+
+impl From<Rejection> for BackupError {
+    fn from(rejection: Rejection) -> BackupError {
+        BackupError::Cluster(rejection.into())
+    }
 }
 
 impl From<RequestError> for BackupError {
@@ -75,9 +89,20 @@ impl Backup {
     /// # Errors
     /// Returns [`BackupError::Invalid`] if the file is incomplete or corrupt.
     pub fn check(path: impl AsRef<Path>) -> Result<Backup, BackupError> {
-        Ok(Reader::open(open_file(path.as_ref())?)?.backup)
+        Reader::new(open_file(path.as_ref())?).scan()
     }
 }
+
+/// Where a backup is written to.
+pub(crate) type Output = Box<dyn Write + Send>;
+
+/// Where a backup is read from.
+pub(crate) trait Input: Read + Seek + Send + 'static {}
+
+impl<T: Read + Seek + Send + 'static> Input for T {}
+
+/// Opens an input. It may block.
+pub(crate) type OpenInput = Box<dyn FnOnce() -> io::Result<Box<dyn Input>> + Send>;
 
 /// A value whose methods block, so that they must run outside of the executor.
 struct Blocking<T>(Arc<Mutex<T>>);
@@ -97,12 +122,17 @@ impl<T: Send + 'static> Blocking<T> {
     }
 }
 
-/// The file of a backup in progress. It is deleted unless it was given its final name.
-struct PartialFile(PathBuf);
+impl Blocking<Reader<Box<dyn Input>>> {
+    /// Checks the whole input in steps, so that its job can be cancelled. Also returns the contents up to any error.
+    async fn scan(&self, router: &Router) -> (Result<Backup, BackupError>, Contents) {
+        loop {
+            let reader = Arc::clone(&self.0);
+            let step = router.unblock_paced(move |_| Ok(lock(&reader).scan_step())).await;
 
-impl Drop for PartialFile {
-    fn drop(&mut self) {
-        let _ = fs::remove_file(&self.0);
+            if let Some(result) = step.map_err(BackupError::from).flatten().transpose() {
+                return (result, std::mem::take(&mut lock(&self.0).contents));
+            }
+        }
     }
 }
 
@@ -112,49 +142,4 @@ pub(crate) fn open_file(path: &Path) -> io::Result<File> {
 
 fn name_path(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
-}
-
-pub(crate) async fn write_file(catalog: &CatalogClient, path: PathBuf) -> Result<Backup, BackupError> {
-    let mut partial = path.clone().into_os_string();
-    partial.push(format!(".{:016x}.partial", catalog.router().environment().nonce()));
-    let partial = Arc::new(PartialFile(partial.into()));
-    let (target, created) = (path.clone(), Arc::clone(&partial));
-    let create = move |_: &_| match target.symlink_metadata() {
-        Ok(_) => {
-            Err(io::Error::new(io::ErrorKind::AlreadyExists, format!("{} exists; choose a new name", target.display())))
-        }
-        Err(_) => {
-            private_file().write(true).create_new(true).open(&created.0).map_err(|error| name_path(&target, &error))
-        }
-    };
-    let file = catalog.router().unblock(create).await?;
-    let backup = write(catalog, file.try_clone()?).await?;
-    let publish =
-        move |_: &_| file.sync_all().and_then(|()| fs::rename(&partial.0, &path)).and_then(|()| sync_parent(&path));
-    catalog.router().unblock(publish).await?;
-    Ok(backup)
-}
-
-/// Copies the keys from left to right. Each snapshot starts where the previous one ended, so splits and merges leave no gap.
-pub(crate) async fn write(catalog: &CatalogClient, output: impl Write + Send + 'static) -> Result<Backup, BackupError> {
-    let router = catalog.router();
-    router.expected_manifest().await;
-    let header = Header { id: router.environment().nonce(), identity: router.local().identity() };
-    let writer = Blocking::new(Writer::new(output, header));
-
-    let mut copier = Copier::new(catalog, &writer);
-    let mut next = Some(Bytes::new());
-    while let Some(start) = next {
-        next = copier.copy_partition(&start).await?;
-    }
-
-    // A version that was raised during the backup may have changed the data. The catalog need not be available, though.
-    let version = router.local().manifest().map_or(0, |manifest| manifest.versions.application);
-    let backup = writer.run(router, move |writer| Ok(writer.finish(version)?)).await?;
-
-    if !backup.is_checked() {
-        let unchecked = backup.partitions - backup.checked_partitions;
-        tracing::warn!(unchecked, "some partitions of the backup were not checked against a second replica");
-    }
-    Ok(backup)
 }

@@ -3,7 +3,7 @@
 //! A catalog starts without a manifest. Its leader establishes the manifest when every node has promised to support it,
 //! so a new cluster and an upgraded cluster take the same steps.
 
-use super::{Entry, Head};
+use super::{Claim, Entry, Head, Restore};
 use crate::controls::{Boundaries, Controls, RUNS_MAX};
 use crate::error::Rejection;
 use crate::identity::ClusterId;
@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 pub(crate) const FORMAT: u32 = 3;
 /// The format that has added the manifest.
 pub(crate) const MANIFEST_FORMAT: u32 = 2;
-/// The format that has added quarantines, the fences of request ids, and requests over a range.
+/// The format that has added quarantines, the fences of request ids, imports, and requests over a range.
 const INTEGRITY_FORMAT: u32 = 3;
 /// Maximum number of differing replicas that the catalog lists.
 const DIFFERING_MAX: usize = 256;
@@ -44,24 +44,6 @@ pub(crate) struct Manifest {
     pub(crate) controls: Controls,
 }
 
-/// Whether a backup is restored into the cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Restore {
-    Never,
-    InProgress(Claim),
-    /// The value is the backup's id.
-    Done(u64),
-}
-
-/// The call that is restoring a backup. A later call takes over, and only the last call can end the restore.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Claim {
-    pub(crate) backup: u64,
-    /// The number of earlier claims. A repeated command therefore cannot renew a claim that was lost.
-    pub(crate) round: u32,
-    pub(crate) nonce: u64,
-}
-
 /// A change to the manifest.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Amendment {
@@ -83,6 +65,10 @@ pub(crate) enum Amendment {
     RaiseAt(Versions, u64),
     /// A node withdraws its promise. No earlier poll and no `RaiseAt` in flight can then raise the versions.
     Withdraw,
+    /// Every range has begun its import. This and all later variants need format 3.
+    LoadRestore(Claim),
+    BeginCancelling(Claim),
+    EndCancelling(Claim),
 }
 
 impl Versions {
@@ -117,7 +103,13 @@ impl Manifest {
     }
 
     pub(crate) const fn is_restoring(&self) -> bool {
-        matches!(self.restore, Restore::InProgress(_))
+        matches!(self.restore, Restore::InProgress(_) | Restore::Loading(_) | Restore::Cancelling(_))
+    }
+
+    /// Balancing would be wasted while a restore has not announced all of its sizes, or deletes its data.
+    pub(crate) const fn is_balancing_paused(&self) -> bool {
+        let are_sizes_changing = matches!(self.restore, Restore::InProgress(_) | Restore::Cancelling(_));
+        self.controls.is_balancing_paused || are_sizes_changing && self.has_integrity_format()
     }
 
     pub(crate) const fn has_integrity_format(&self) -> bool {
@@ -161,18 +153,11 @@ impl Manifest {
                 // If the values conflict with an earlier `Set`, the status shows that the nodes' settings differ.
                 let _ = self.change_settings(&change);
             }
-            Amendment::BeginRestore(claim) => match self.restore {
-                Restore::InProgress(Claim { backup, .. }) | Restore::Done(backup) if backup != claim.backup => {
-                    return Err(Rejection::NotEmpty);
-                }
-                Restore::InProgress(known) if known.round >= claim.round => {}
-                Restore::Done(_) => {}
-                Restore::Never | Restore::InProgress(_) => self.restore = Restore::InProgress(claim),
-            },
-            Amendment::EndRestore(claim) if self.restore == Restore::InProgress(claim) => {
-                self.restore = Restore::Done(claim.backup);
-            }
-            Amendment::EndRestore(_) => {}
+            Amendment::BeginRestore(claim) => self.restore.begin(claim)?,
+            Amendment::LoadRestore(claim) => self.restore.advance(claim, Restore::Loading(claim)),
+            Amendment::EndRestore(claim) => self.restore.advance(claim, Restore::Done(claim.backup)),
+            Amendment::BeginCancelling(claim) => self.restore.begin_cancelling(claim),
+            Amendment::EndCancelling(claim) => self.restore.end_cancelling(claim),
             Amendment::Compared(group, replicas) => self.note_comparison(group, replicas, entries),
             Amendment::PauseBalancing(is_paused) => self.controls.is_balancing_paused = is_paused,
             Amendment::Maintenance(node, _) if !head.nodes.contains_key(&node) => {

@@ -6,11 +6,13 @@
 mod bootstrap;
 mod manifest;
 mod nodes;
+mod restore;
 
 pub(crate) use bootstrap::{BootstrapPlan, Origin, alternate_zones, bootstrap, round_robin};
-pub(crate) use manifest::{Amendment, Claim, FORMAT, MANIFEST_FORMAT, Manifest, Restore, Versions};
+pub(crate) use manifest::{Amendment, FORMAT, MANIFEST_FORMAT, Manifest, Versions};
 pub use nodes::NodeState;
 pub(crate) use nodes::{NodeChange, NodeRecord};
+pub(crate) use restore::{Claim, Restore};
 
 use crate::codec::{decode, encode};
 use crate::error::Rejection;
@@ -34,7 +36,7 @@ pub(crate) const CATALOG: GroupId = GroupId(1);
 pub(crate) struct Head {
     /// Grows with each change to the head or to an entry.
     pub(crate) version: u64,
-    /// The version at the last change of the nodes, until the placement has been reviewed for that change.
+    /// The version at the last change of the nodes or of the layout by a restore, until the placement was reviewed.
     pub(crate) unreviewed: Option<u64>,
     /// The lowest group id that has not been allocated.
     pub(crate) next_group: u64,
@@ -238,6 +240,7 @@ impl Catalog {
                     self.last_withdrawal = self.head.version + 1;
                 }
 
+                let needs_review = matches!(*amendment, Amendment::LoadRestore(_));
                 self.manifest.as_mut().ok_or(Rejection::UpgradeIncomplete)?.amend(
                     *amendment,
                     &self.head,
@@ -245,6 +248,9 @@ impl Catalog {
                 )?;
                 // The placement depends on the settings.
                 self.head.version += 1;
+                if needs_review {
+                    self.head.unreviewed = Some(self.head.version);
+                }
             }
             Command::CancelMerge(target, source) => {
                 if let Some(target) = self.entries.get(target).filter(|target| target.absorbs == Some(source)).cloned()

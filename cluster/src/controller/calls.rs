@@ -2,6 +2,7 @@
 
 use super::bootstrap::Bootstrap;
 use super::client::CatalogClient;
+use super::importer::Importer;
 use super::integrity::Auditor;
 use super::leader::{CatalogLeader, Contact};
 use super::messages::{Briefing, Message, Presence};
@@ -10,7 +11,7 @@ use super::{compat, merging, mismatches, presync, survey};
 use crate::codec::{decode_extended, encode};
 use crate::router::{Envelope, Router, decline_request};
 use bytes::Bytes;
-use futures_util::future::join3;
+use futures_util::future::join4;
 use futures_util::stream::{self, StreamExt};
 use raftyard_node::NodeId;
 use raftyard_node::calls::Call;
@@ -26,6 +27,7 @@ const RELAYS_MAX: usize = 4096;
 pub(super) struct CallServer {
     router: Arc<Router>,
     auditor: Arc<Auditor>,
+    importer: Importer,
     cluster: Option<ClusterCalls>,
     /// Each call that may wait for the store holds a clone.
     store_calls: Arc<()>,
@@ -41,7 +43,13 @@ pub(super) struct ClusterCalls {
 
 impl CallServer {
     pub(super) fn new(router: &Arc<Router>, auditor: &Arc<Auditor>, cluster: Option<ClusterCalls>) -> CallServer {
-        CallServer { router: Arc::clone(router), auditor: Arc::clone(auditor), cluster, store_calls: Arc::default() }
+        CallServer {
+            router: Arc::clone(router),
+            auditor: Arc::clone(auditor),
+            importer: Importer::new(router),
+            cluster,
+            store_calls: Arc::default(),
+        }
     }
 
     pub(super) async fn run(&self) {
@@ -59,7 +67,7 @@ impl CallServer {
         let relay =
             async { relayed.for_each_concurrent(RELAYS_MAX, |(envelope, call)| self.relay(envelope, call)).await };
 
-        join3(dispatch, relay, presync::serve(&self.router, waiting)).await;
+        join4(dispatch, relay, presync::serve(&self.router, waiting), self.importer.run()).await;
     }
 
     async fn dispatch(&self, call: Call, syncs: &flume::Sender<Call>, relays: &flume::Sender<(Envelope, Call)>) {
@@ -109,6 +117,11 @@ impl CallServer {
                 call.reply(encode(&merging::confirm(&self.router, attempt, stage).await))
             }
             Message::Integrity(request) => call.reply(self.auditor.serve(sender, request).await),
+            Message::Import(id, request) => call.reply(encode(&self.importer.serve(id, request).await)),
+            Message::Compact(group) => {
+                self.importer.compact(group).await;
+                call.reply(Bytes::new());
+            }
             Message::Ping => call.reply(Bytes::new()),
             Message::Sync => drop(syncs.try_send(call)),
             message => {
@@ -157,12 +170,14 @@ impl ClusterCalls {
             Message::Discard(group, replica) => encode(&self.verifier.discard(group, replica).await),
             Message::Chunk { export, number, bytes_max } => {
                 let bytes_max = bytes_max.clamp(1, self.catalog.message_bytes());
-                let chunk = router.unblock(move |local| local.captures().read(local, export, number, bytes_max)).await;
+                let chunk =
+                    router.unblock_paced(move |local| local.captures().read(local, export, number, bytes_max)).await;
                 encode(&chunk.map_err(|error| error.to_string()))
             }
             Message::Led { after } => survey::list_led(router, after, self.catalog.message_bytes()).await?,
             Message::Brief => Briefing::encode(self.leader.briefing()),
             Message::Confirm(..) | Message::Integrity(_) | Message::Ping | Message::Sync => return None,
+            Message::Import(..) | Message::Compact(_) => return None,
         })
     }
 }

@@ -93,13 +93,18 @@ impl CatalogClient {
         age.is_some_and(|age| age <= self.router.poll_interval() * FRESH_FOR)
     }
 
+    /// Whether the catalog's leader has recently found that all nodes work.
+    pub(crate) fn all_nodes_work(&self) -> bool {
+        self.is_current() && self.view().verdicts.memory.troubled.is_empty()
+    }
+
     /// Whether a node is alive, and has the same `application_version` as this node.
     pub(super) fn runs_same_application(&self, node: NodeId) -> bool {
         self.view().notes.nodes.get(&node).is_some_and(|notes| notes.application_version == self.supported.application)
     }
 
     /// Waits until `check` returns a value for the copy. Returns `None` early if the node stops or is removed.
-    pub(super) async fn wait_for<T>(&self, timeout: Duration, mut check: impl FnMut(&View) -> Option<T>) -> Option<T> {
+    pub(crate) async fn wait_for<T>(&self, timeout: Duration, mut check: impl FnMut(&View) -> Option<T>) -> Option<T> {
         let mut backoff = self.router.backoff(timeout);
 
         loop {

@@ -3,7 +3,7 @@
 //! | Format | Release | What it lacks |
 //! |---|---|---|
 //! | 1 | 0.1.3 | Greetings, the manifest, the extensions of polls, and the scheduler |
-//! | 2 | 0.1.4 | Quarantines, the fences of request ids, and requests over a range |
+//! | 2 | 0.1.4 | Quarantines, the fences of request ids, imports, and requests over a range |
 
 use super::client::CatalogClient;
 use super::messages::{Introduction, Message, Notes, PollReply};

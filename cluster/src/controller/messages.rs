@@ -5,7 +5,7 @@ use crate::codec::{decode_extended, encode, encode_extended};
 use crate::health::Diagnosis;
 use crate::identity::ClusterId;
 use crate::names::NameTexts;
-use crate::partition::Attempt;
+use crate::partition::{Attempt, Import};
 use crate::quarantine::Mark;
 use crate::range::{Descriptor, KeyRange};
 use crate::reconcile::Mismatch;
@@ -36,8 +36,8 @@ pub(crate) enum Message {
     Sync,
     /// The reply is the receiver's [`Introduction`]. The call and the reply may be extended by [`Locations`].
     Greeting(Box<Introduction>),
-    /// Asks a partition's leader to compare its replicas within a timeout. The reply is `None` from any other node, and
-    /// otherwise a result with a `Verification`.
+    /// Asks a partition's leader to compare its replicas, with a timeout per step. The reply is `None` from any other
+    /// node, and otherwise a result with a `Verification`.
     Verify(GroupId, Duration),
     /// Asks a partition's leader to remove a member. The reply is like that of `Verify`, but has no value.
     Discard(GroupId, ReplicaId),
@@ -51,8 +51,12 @@ pub(crate) enum Message {
     /// Asks the catalog's leader for the health of the nodes and for its operations. The reply is an
     /// `Option<Briefing>`.
     Brief,
-    /// Version 0.1.4 drops these calls.
+    /// Version 0.1.4 drops these and all later calls.
     Integrity(IntegrityCall),
+    /// A call for the stream with this id. The reply is an [`ImportReply`].
+    Import(u64, ImportCall),
+    /// Asks a member to compact a partition's log. The reply is empty.
+    Compact(GroupId),
 }
 
 impl Message {
@@ -277,6 +281,47 @@ pub(crate) enum IntegrityCall {
     Unblock(Descriptor, NodeId),
     /// Ends the receiver's quarantine of a range. The reply is empty.
     EndQuarantine(KeyRange),
+    /// Keeps a capture open. The reply is empty.
+    Keep(u64),
+}
+
+/// A step in sending the snapshot of an import to a member. Every call is harmless to repeat.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum ImportCall {
+    Open(ImportTarget),
+    /// The chunks may arrive in any order.
+    Write {
+        number: u64,
+        chunk: Bytes,
+    },
+    /// Asks for the installation.
+    Finish {
+        chunks: u64,
+    },
+    Keep,
+    Close,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct ImportTarget {
+    pub(crate) group: GroupId,
+    pub(crate) replica: ReplicaId,
+    pub(crate) import: Import,
+    /// The round of the sender's claim.
+    pub(crate) round: u32,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum ImportReply {
+    /// The member is ready for the next step.
+    Accepted,
+    /// The store is working, so the sender should repeat the call.
+    Pending,
+    /// The replica has installed and fsynced the data.
+    Installed,
+    /// The replica has not begun the import.
+    Absent,
+    Failed(String),
 }
 
 /// What a replica reports about itself.

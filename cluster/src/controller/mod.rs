@@ -16,8 +16,10 @@ mod faults;
 mod fixtures;
 mod follower;
 mod groups;
+mod importer;
 mod integrity;
 mod leader;
+mod lease;
 mod merging;
 mod messages;
 mod mismatches;
@@ -39,8 +41,10 @@ mod work;
 mod write_behind;
 
 pub(crate) use client::CatalogClient;
+pub(crate) use importer::{STREAMS_PER_NODE, WINDOW_CHUNKS};
 pub(crate) use integrity::{Capture, publish};
-pub(crate) use messages::Message;
+pub(crate) use lease::Lease;
+pub(crate) use messages::{ImportCall, ImportReply, ImportTarget, Message};
 pub(crate) use presync::sync_and_split;
 #[cfg(test)]
 pub(crate) use requested_merges::merge_outcome;

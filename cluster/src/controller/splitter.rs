@@ -103,6 +103,15 @@ impl Splitter {
         let settings = self.catalog.settings();
         let activity = router.local().activities().get(group);
 
+        // A restore chooses the ranges, and its sizes stay in effect until it ends, so that no data has to move.
+        if record.import().is_some() || router.local().is_restoring() {
+            let expected = record.import().map(|import| Usage { bytes: import.bytes, load: 0 });
+            if expected.is_some() && usage != expected {
+                self.reporter.report(record, expected);
+            }
+            return Work::Done;
+        }
+
         let is_oversized = usage.is_some_and(|usage| usage.bytes > settings.split_bytes);
         if usage.is_some() && !activity.needs_measuring && (!is_oversized || is_merging) {
             // An earlier leader may have reported a load that has ended since.

@@ -14,6 +14,8 @@ use crate::problem::Problem;
 use crate::quarantine::{Mark, Ruling};
 use crate::range::Descriptor;
 use crate::router::Router;
+use bytes::Bytes;
+use futures_lite::FutureExt;
 use raftyard_node::errors::Cause;
 use raftyard_node::requests::MemberChange;
 use raftyard_node::status::RoleName;
@@ -26,8 +28,10 @@ use std::time::Duration;
 const FIRST_PAUSE_MAX: Duration = Duration::from_secs(3600);
 /// How often a node checks whether a comparison is due.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
-/// The time that the replicas get for a comparison in the background.
+/// The time that the replicas get for each step of a comparison in the background.
 const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(600);
+/// The timeout of a call to a leader that keeps replying to pings.
+const CALL_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// A partition counts as at least this large, which limits the number of comparisons per second.
 const PARTITION_BYTES_MIN: u64 = 256 << 10;
 
@@ -229,9 +233,8 @@ async fn ask_leader<T: DeserializeOwned>(
         let nodes: Vec<NodeId> =
             destination.iter().flat_map(|to| to.leader.iter().chain(&*to.nodes)).copied().collect();
         for node in nodes.into_iter().filter(|node| router.is_confirmed(*node)) {
-            // The leader may need one timeout for its work, and another one to record the result.
-            let reply = router.call(timeout * 2, node, encode(message)).await;
-            if let Some(result) = reply.ok().and_then(|reply| decode::<Option<Result<T, Rejection>>>(&reply).ok()?) {
+            let reply = call_while_responsive(router, node, message).await;
+            if let Some(result) = reply.and_then(|reply| decode::<Option<Result<T, Rejection>>>(&reply).ok()?) {
                 return Ok(result?);
             }
         }
@@ -241,4 +244,18 @@ async fn ask_leader<T: DeserializeOwned>(
             return Err(router.unavailable_or_failed(Problem::new(Cause::NoLeader, cause)).into());
         }
     }
+}
+
+/// The time of a comparison depends on the partition's size, and the leader limits each of its steps.
+async fn call_while_responsive(router: &Router, node: NodeId, message: &Message) -> Option<Bytes> {
+    let timeout = router.request_timeout();
+    let call = async { router.call(CALL_TIMEOUT, node, encode(message)).await.ok() };
+
+    let watch = async {
+        loop {
+            router.sleep(timeout).await;
+            router.call(timeout, node, encode(&Message::Ping)).await.ok()?;
+        }
+    };
+    call.or(watch).await
 }

@@ -19,7 +19,7 @@ pub(crate) struct Activity {
     pub(crate) has_data: bool,
     /// The parent, if this process has applied the split that created the partition and has not created its replica yet.
     pub(crate) parent: Option<GroupId>,
-    /// Whether the replica has failed on a merge whose source it lacks.
+    /// Whether the replica has failed on a merge whose source it lacks, or on an import whose data it lacks.
     pub(crate) lacks_source: bool,
     /// The requests per second in the last window.
     pub(crate) load: u64,

@@ -1,6 +1,7 @@
 //! Applies committed commands to partitions and to the catalog.
 
 mod deletion;
+mod importing;
 mod integrity;
 
 use super::activity::Load;
@@ -369,6 +370,13 @@ impl Applying<'_, '_> {
                     "partition {target} has absorbed partition {source}, whose data is not on this node; replace this replica"
                 ))
             }
+            Command::StepImport(import, step) if self.lacks_imported_data(*import, step) => {
+                self.transaction.local.activities().note_missing_source(record.group());
+                Err(format!(
+                    "this replica has missed the restore of partition {}, and needs a snapshot",
+                    record.group()
+                ))
+            }
             _ => Ok(()),
         }
     }
@@ -408,7 +416,10 @@ impl Applying<'_, '_> {
                 Ok(()) => return self.import(attempt, chunks, position),
                 Err(rejection) => Err(rejection),
             },
-            Command::Capture { start, content } => return Ok(self.capture(&start, content, position.index)),
+            Command::StepImport(import, step) => self.step_import(import, &step, position)?,
+            Command::Capture { range, content, nonce } => {
+                return Ok(self.capture(&range, content, nonce, position.index));
+            }
             Command::Judge { range, rulings } => return Ok(self.judge(&range, &rulings, position.index)),
             Command::DeleteRange { range, ticket } => return self.delete_range(&range, &ticket, position),
             Command::Write { .. }

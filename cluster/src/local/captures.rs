@@ -2,12 +2,14 @@
 
 use super::{Local, Symptom};
 use crate::lock::lock;
-use crate::partition::{Content, Record};
+use crate::partition::{Content, Record, capture_id};
 use crate::range::KeyRange;
 use crate::store_error::StoreErrorKind;
 use bytes::Bytes;
+use raftyard_node::entries::LogIndex;
 use raftyard_node::machine::{Checksum, SnapshotSource};
 use serde::{Deserialize, Serialize};
+use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, Mutex};
 use xxhash_rust::xxh3::Xxh3;
@@ -15,6 +17,8 @@ use xxhash_rust::xxh3::Xxh3;
 /// Maximum numbers of open snapshots and checksums. Another view replaces the view that was used least recently.
 const SNAPSHOTS_MAX: usize = 16;
 const CHECKSUMS_MAX: usize = 256;
+/// The numbers of commands and of closed views that the node remembers.
+const REMEMBERED_MAX: usize = 64;
 /// The number of steps of a checksum that one call of [`Captures::hash`] runs.
 const STEPS_PER_CALL: usize = 16;
 /// One step hashes this much of a snapshot.
@@ -56,6 +60,10 @@ struct State {
     /// The capture that was used last is at the end.
     open: Vec<Capture>,
     last_id: u64,
+    /// The nonce, the record and the index of the latest commands.
+    commands: VecDeque<(u64, Arc<Record>, LogIndex)>,
+    /// A view may be in use when it is closed, or a lagging replica may not have opened it yet.
+    closed: VecDeque<u64>,
 }
 
 struct Capture {
@@ -75,6 +83,8 @@ struct Chunks {
     source: Box<dyn SnapshotSource + Send>,
     /// What is left of a chunk that was larger than requested.
     rest: Bytes,
+    /// The last chunk, whose reply may have been lost.
+    last: Option<Bytes>,
     next_number: u64,
     hasher: SnapshotHasher,
 }
@@ -92,10 +102,29 @@ impl Captures {
         state.last_id
     }
 
-    /// Takes a view of a partition's keys from `start` on. The caller must hold the partition's scope. An error of
+    /// Returns the record and the index of the first attempt, if a command is a repetition. A store that is slow to take
+    /// its view would otherwise take another view after each timeout.
+    pub(super) fn note_command(
+        &self,
+        nonce: u64,
+        record: &Arc<Record>,
+        index: LogIndex,
+    ) -> Option<(Arc<Record>, LogIndex)> {
+        let mut state = lock(&self.0);
+        let Some((_, record, index)) = state.commands.iter().find(|(known, ..)| *known == nonce).cloned() else {
+            remember(&mut state.commands, (nonce, Arc::clone(record), index));
+            return None;
+        };
+
+        drop(state);
+        self.renew(capture_id(record.group(), index));
+        Some((record, index))
+    }
+
+    /// Takes a view of a partition's keys in `range`. The caller must hold the partition's scope. An error of
     /// the store is kept for the reader, because it need not stop the replica.
-    pub(super) fn open(&self, local: &Local, id: u64, record: &Arc<Record>, start: &Bytes, content: Content) {
-        let range = KeyRange { start: start.clone(), end: record.descriptor.range.end.clone() };
+    pub(super) fn open(&self, local: &Local, id: u64, record: &Arc<Record>, range: &KeyRange, content: Content) {
+        let Some(range) = range.intersection(&record.descriptor.range) else { return };
         let view = local.catch_panic(|local| match content {
             Content::Checksum => local.monitor.time_bulk(|| local.store.checksum(&range)).map(View::Checksum),
             Content::Snapshot => {
@@ -106,7 +135,7 @@ impl Captures {
         if let Err(error) = &view {
             local.note_store_error(&record.descriptor, error, None);
         }
-        self.close(id);
+        drop(self.take(id));
         self.keep(Capture { id, record: Arc::clone(record), content, view, is_recently_used: true });
     }
 
@@ -117,10 +146,11 @@ impl Captures {
         let note = |error: &_| local.note_store_error(&capture.record.descriptor, error, Some(Symptom::Snapshot));
 
         let mut chunks = match capture.view.inspect_err(note)? {
-            View::Snapshot(chunks) if chunks.next_number == number => chunks,
+            View::Snapshot(chunks) if matches!(chunks.next_number.checked_sub(number), Some(0 | 1)) => chunks,
             _ => return Err(gone()),
         };
-        let chunk = local.catch_panic(|_| local.monitor.time_chunk(|| chunks.next(bytes_max))).inspect_err(note)?;
+        let chunk =
+            local.catch_panic(|_| local.monitor.time_chunk(|| chunks.read(number, bytes_max))).inspect_err(note)?;
         if local.is_quarantined(&capture.record) {
             return Err(io::Error::other(format!("the replica on node {} is quarantined", local.own)));
         }
@@ -159,8 +189,16 @@ impl Captures {
         None
     }
 
+    /// Notes that the reader still needs a view.
+    pub(crate) fn renew(&self, id: u64) {
+        if let Some(capture) = lock(&self.0).open.iter_mut().find(|capture| capture.id == id) {
+            capture.is_recently_used = true;
+        }
+    }
+
     /// This may block.
     pub(crate) fn close(&self, id: u64) {
+        remember(&mut lock(&self.0).closed, id);
         drop(self.take(id));
     }
 
@@ -184,6 +222,10 @@ impl Captures {
         let limit = if content == Content::Snapshot { SNAPSHOTS_MAX } else { CHECKSUMS_MAX };
 
         let mut state = lock(&self.0);
+        if state.closed.contains(&capture.id) {
+            return;
+        }
+
         let is_full = state.open.iter().filter(|other| other.content == content).count() >= limit;
         let evicted = state.open.extract_if(.., |other| is_full && other.content == content).next();
         state.open.push(Capture { is_recently_used: true, ..capture });
@@ -193,7 +235,16 @@ impl Captures {
     }
 }
 
+fn remember<T>(latest: &mut VecDeque<T>, value: T) {
+    latest.push_front(value);
+    latest.truncate(REMEMBERED_MAX);
+}
+
 impl SnapshotHasher {
+    pub(crate) const fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
     pub(crate) fn update(&mut self, chunk: &[u8]) {
         self.state.update(chunk);
         self.bytes += chunk.len() as u64;
@@ -223,16 +274,22 @@ impl Chunks {
     fn new(mut source: Box<dyn SnapshotSource + Send>) -> Chunks {
         // The reader has none of the files.
         source.on_accepted(&[]);
-        Chunks { source, rest: Bytes::new(), next_number: 0, hasher: SnapshotHasher::default() }
+        Chunks { source, rest: Bytes::new(), last: None, next_number: 0, hasher: SnapshotHasher::default() }
     }
 
-    fn next(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
+    /// Returns the next chunk, or the last chunk again.
+    fn read(&mut self, number: u64, bytes_max: usize) -> io::Result<Option<Bytes>> {
+        if number < self.next_number {
+            return Ok(self.last.clone());
+        }
+
         if self.rest.is_empty() {
             let Some(chunk) = self.source.next(bytes_max)? else { return Ok(None) };
             self.rest = chunk;
         }
 
         self.next_number += 1;
-        Ok(Some(self.rest.split_to(self.rest.len().min(bytes_max))))
+        self.last = Some(self.rest.split_to(self.rest.len().min(bytes_max)));
+        Ok(self.last.clone())
     }
 }

@@ -12,6 +12,7 @@ mod catalog_replica;
 mod children;
 mod deltas;
 mod gate;
+mod imports;
 mod integrity;
 mod marks;
 mod metadata;
@@ -31,6 +32,7 @@ mod writer;
 
 pub(crate) use activity::Activities;
 pub(crate) use captures::{Digest, Fingerprint, SnapshotHasher};
+pub(crate) use imports::ImportSink;
 pub(crate) use integrity::Symptom;
 pub(crate) use metadata::NodeMetadata;
 pub(crate) use records::{Loaded, load as load_records};
@@ -538,6 +540,7 @@ impl Store for Local {
         self.write_group(group, |transaction| {
             // The target of a merge may already be writing to the keys of a source that it has absorbed.
             let hosted = transaction.get(group).filter(|hosted| hosted.record.phase != Phase::Merged);
+            let hosted = hosted.filter(|hosted| !hosted.record.has_uncommitted_data());
             let Some(Hosted { record, .. }) = hosted.filter(|hosted| !self.mark_of(&hosted.record).is_faulty()) else {
                 return Ok(None);
             };

@@ -24,6 +24,7 @@ const READ_VARIANT: u8 = 0;
 const EXPORT_VARIANT: u8 = 2;
 const INSPECT_VARIANT: u8 = 3;
 const PAGE_VARIANT: u8 = 5;
+const EXPORT_RANGE_VARIANT: u8 = 6;
 /// The pacer learns the latency of one in this many queries.
 const QUERIES_PER_SAMPLE: u64 = 16;
 
@@ -40,7 +41,9 @@ pub(super) fn concurrent_reads() -> ConcurrentReads {
 
 /// Whether a query takes a snapshot or measures its range.
 pub(super) fn is_long(query: &[u8]) -> bool {
-    starts_with_variant(query, EXPORT_VARIANT) || starts_with_variant(query, INSPECT_VARIANT)
+    [EXPORT_VARIANT, EXPORT_RANGE_VARIANT, INSPECT_VARIANT]
+        .into_iter()
+        .any(|variant| starts_with_variant(query, variant))
 }
 
 pub(super) fn read(local: &Local, group: GroupId, query: &[u8]) -> io::Result<Reply> {
@@ -51,6 +54,7 @@ pub(super) fn read(local: &Local, group: GroupId, query: &[u8]) -> io::Result<Re
     let routing_key;
     let key = match &query {
         Query::Read { key, .. } | Query::Export { start: key } | Query::Inspect { key } => key,
+        Query::ExportRange(range) => &range.start,
         Query::Page(page) => {
             routing_key = page.routing_key();
             &routing_key
@@ -62,7 +66,8 @@ pub(super) fn read(local: &Local, group: GroupId, query: &[u8]) -> io::Result<Re
         }
     };
     let range = &record.descriptor.range;
-    if !record.is_serving() || !range.contains(key) {
+    let is_available = record.is_serving() || matches!(query, Query::Inspect { .. }) && record.owns(key);
+    if !is_available || !range.contains(key) {
         return Ok(Reply::Elsewhere(record));
     }
     if local.is_quarantined(&record) {
@@ -76,13 +81,8 @@ pub(super) fn read(local: &Local, group: GroupId, query: &[u8]) -> io::Result<Re
         }
         Query::Page(page) => Ok(run_query(local, &record, key, |local| read_page(local, page, range))),
         // The group applies nothing during the other queries, and no other group can change its keys.
-        Query::Export { .. } => local.write_group(group, |_| {
-            let export = local.captures.next_id();
-            local.captures.open(local, export, &record, key, Content::Snapshot);
-
-            let range = KeyRange { start: Bytes::clone(key), end: range.end.clone() };
-            Ok(Reply::Export { node: local.own, export, range })
-        }),
+        Query::Export { .. } => export(local, &record, &KeyRange { start: key.clone(), end: None }),
+        Query::ExportRange(wanted) => export(local, &record, wanted),
         _ => {
             // A restore replaces the range, so it must not rely on an estimate.
             let note = |error: &_| local.note_store_error(&record.descriptor, error, None);
@@ -90,6 +90,16 @@ pub(super) fn read(local: &Local, group: GroupId, query: &[u8]) -> io::Result<Re
             Ok(Reply::Inspected(record, has_data))
         }
     }
+}
+
+fn export(local: &Local, record: &Arc<Record>, wanted: &KeyRange) -> io::Result<Reply> {
+    let Some(range) = wanted.intersection(&record.descriptor.range) else { return Ok(invalid_request()) };
+
+    local.write_group(record.group(), |_| {
+        let export = local.captures.next_id();
+        local.captures.open(local, export, record, &range, Content::Snapshot);
+        Ok(Reply::Export { node: local.own, export, range })
+    })
 }
 
 /// Runs a query of the application. A query changes nothing, so its failure does not stop the replica.

@@ -28,8 +28,12 @@ pub struct StoredPartition {
     pub owns_keys: bool,
     /// Whether it is a frozen source.
     pub is_frozen: bool,
-    /// Whether it takes no part in a merge.
+    /// Whether it takes no part in a merge or a restore.
     pub is_idle: bool,
+    /// Whether it has begun an import, and has not ended it.
+    pub is_importing: bool,
+    /// Whether this replica has installed the data of that import.
+    pub has_uncommitted_data: bool,
     /// Why the data is quarantined, if it is.
     pub quarantine: Option<QuarantineReason>,
     /// Whether the data has come from a snapshot, and has not passed a comparison.
@@ -78,6 +82,8 @@ pub fn stored_partitions(records: Vec<(Bytes, Bytes)>) -> io::Result<Vec<StoredP
         owns_keys: record.phase != Phase::Merged,
         is_frozen: matches!(record.phase, Phase::Frozen(_)),
         is_idle: record.phase == Phase::Serving,
+        is_importing: record.import().is_some(),
+        has_uncommitted_data: record.has_uncommitted_data(),
         quarantine: loaded.marks.of(&record.descriptor.range).reason,
         is_unchecked_copy: loaded.marks.of(&record.descriptor.range).is_unchecked_copy,
     };

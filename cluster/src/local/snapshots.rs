@@ -264,6 +264,15 @@ fn install(
         transaction.advance(Hosted { position: base.position, ..own });
         return Ok(());
     }
+    if let Phase::Importing(import) = record.phase
+        && own.as_ref().is_some_and(|own| own.record.phase == Phase::Imported(import))
+    {
+        // This replica may have confirmed the imported data, which the sender lacks.
+        let record = Arc::new(record.with_phase(Phase::Imported(import)));
+        transaction.put(Hosted { record, position: base.position, is_detached: false });
+        transaction.local.activities().note_opened(group, true);
+        return Ok(());
+    }
     if !can_install(transaction.local, &record) {
         return Err(io::Error::other(format!(
             "another partition has taken keys of partition {group} during its snapshot"

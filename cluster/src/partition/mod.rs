@@ -1,10 +1,12 @@
 //! The replicated state of one partition, and the commands that change it. This module performs no I/O.
 
+mod import;
 mod legacy_sessions;
 mod pages;
 mod query_failure;
 mod sessions;
 
+pub(crate) use import::{Import, ImportStep};
 pub(crate) use legacy_sessions::{ClientId, LastCommand, LegacySessions};
 pub use pages::Page;
 pub(crate) use pages::{PAGE_BYTES_MAX, PageQuery, PageWriter};
@@ -36,7 +38,8 @@ pub(crate) struct Members {
     pub(crate) index: LogIndex,
 }
 
-/// A partition's metadata. All replicas have the same record at the same position, until the partition is merged away.
+/// A partition's metadata. All replicas have the same record at the same position, except for the phases `Merged`
+/// and `Imported`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
     pub(crate) descriptor: Descriptor,
@@ -49,7 +52,7 @@ pub(crate) struct Record {
     pub(crate) sessions_max: u32,
 }
 
-/// A partition's part in a merge. The left partition is the target, and the right partition is the source.
+/// A partition's part in a merge or a restore. A merge's left partition is its target, and the right one its source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Phase {
     Serving,
@@ -61,6 +64,10 @@ pub(crate) enum Phase {
     Frozen(Attempt),
     /// The local replica of the target has absorbed this source, which no longer owns any key.
     Merged,
+    /// This partition serves nothing, and waits for its data. This and all later variants need format 3.
+    Importing(Import),
+    /// Like `Importing`, but the local replica has installed the data.
+    Imported(Import),
 }
 
 /// One attempt to merge two partitions.
@@ -110,7 +117,7 @@ pub(crate) enum Command {
     Expire {
         epoch: u64,
     },
-    /// Adds a chunk of a backup. The first chunk of another attempt discards the chunks so far.
+    /// Adds a chunk of a backup, before format 3. The first chunk of another attempt discards the chunks so far.
     Stage {
         generation: u64,
         attempt: u64,
@@ -123,10 +130,12 @@ pub(crate) enum Command {
         attempt: u64,
         chunks: u32,
     },
-    /// Makes each replica take a view of its keys from `start` on. This and all later variants need format 3.
+    /// Makes each replica take a view of its keys in `range`. This and all later variants need format 3.
     Capture {
-        start: Bytes,
+        range: KeyRange,
         content: Content,
+        /// Identifies the repetitions of the command.
+        nonce: u64,
     },
     /// Changes the marks that these nodes have for the partition's part of `range`.
     Judge {
@@ -149,6 +158,7 @@ pub(crate) enum Command {
         range: KeyRange,
         ticket: Ticket,
     },
+    StepImport(Import, ImportStep),
 }
 
 /// The kind of view that a capture takes.
@@ -174,8 +184,10 @@ pub(crate) enum Query {
     },
     /// Another replica has served this encoded query, on which the receiver has failed.
     Suspect(Bytes),
-    /// Reads one page of a scan. This needs format 3.
+    /// Reads one page of a scan. This and all later variants need format 3.
     Page(PageQuery),
+    /// Like `Export`, but the snapshot does not exceed this range.
+    ExportRange(KeyRange),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -336,6 +348,7 @@ impl Record {
         match self.phase {
             Phase::Serving | Phase::Merging(_) | Phase::Aborting(_) => true,
             Phase::Frozen(_) | Phase::Merged => false,
+            Phase::Importing(_) | Phase::Imported(_) => false,
         }
     }
 
@@ -396,7 +409,7 @@ impl Record {
             Phase::Frozen(frozen) if frozen == attempt => record.phase = Phase::Serving,
             // The end of the other attempt raises the generation.
             Phase::Frozen(_) | Phase::Merged => return record,
-            Phase::Serving | Phase::Merging(_) | Phase::Aborting(_) => {}
+            Phase::Serving | Phase::Merging(_) | Phase::Aborting(_) | Phase::Importing(_) | Phase::Imported(_) => {}
         }
         record.descriptor.generation = record.descriptor.generation.max(attempt.generation + 1);
         record

@@ -139,7 +139,9 @@ impl Survivor {
             let may_be_merged = matches!(hosted.record.phase, Phase::Frozen(_));
             let quarantines = tail.map(|tail| tail.quarantines.clone()).unwrap_or_default();
             let is_marked = loaded.marks.of(&replica.descriptor.range).is_quarantined();
-            let is_quarantined = is_marked || quarantines.contains_key(&inventory.old_id);
+            // Another replica at the same position may have installed the data of an import.
+            let lacks_import = matches!(hosted.record.phase, Phase::Importing(_));
+            let is_quarantined = is_marked || lacks_import || quarantines.contains_key(&inventory.old_id);
             evidence.push(Evidence { member, may_be_merged, is_quarantined, quarantines });
         }
 

@@ -202,7 +202,7 @@ impl Attempts<'_> {
     ) -> Result<Reply, RequestError> {
         while self.unhandled.is_none() && self.router.local.is_restoring() && self.router.permanent_failure().is_none()
         {
-            let details = "the cluster is restoring a backup; if that was interrupted, call restore again";
+            let details = "the cluster is restoring a backup; if that was interrupted, call restore again or cancel it";
             self.pause(Problem::new(Cause::Restoring, details)).await?;
         }
         self.send_to_key(key, payload).await

@@ -1,6 +1,7 @@
 //! Backups of a running cluster, and restores.
 
 use crate::{config, open_all, route, settled};
+use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{Backup, BackupError, Cluster, KeyRange, OperationError, PartitionStore, Rejection, Request};
 use raftyard_node::testing::TestCluster;
 use std::io::{self, Cursor, Read, Seek, SeekFrom, Write};
@@ -40,18 +41,17 @@ impl Write for Output {
     }
 }
 
-/// A backup whose reads fail after its second seek, which starts the second partition.
-struct FailingInput(Cursor<Vec<u8>>, usize);
+/// A backup whose reads fail when a store has received some data.
+struct FailingInput(Cursor<Vec<u8>>, MemoryStore);
 
 impl Read for FailingInput {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.1 < 2 { self.0.read(buffer) } else { Err(io::Error::other("the disk has failed")) }
+        if self.1.pairs().is_empty() { self.0.read(buffer) } else { Err(io::Error::other("the disk has failed")) }
     }
 }
 
 impl Seek for FailingInput {
     fn seek(&mut self, position: SeekFrom) -> io::Result<u64> {
-        self.1 += 1;
         self.0.seek(position)
     }
 }
@@ -99,10 +99,11 @@ fn a_backup_is_restored_into_clusters_of_other_sizes_and_only_into_empty_ones() 
 fn a_backup_covers_all_keys_if_a_merge_and_a_split_happen_meanwhile() {
     let (old, bytes) = (Arc::new(filled(1, "gp")), Arc::default());
     let (cluster, mut has_changed) = (Arc::clone(&old), false);
+    // The node copies two partitions at a time, so the third partition has not started.
     let change = move |written| {
         if written > 10_000 && !std::mem::replace(&mut has_changed, true) {
-            cluster[0].merge(&route(&cluster[0], "a"), &route(&cluster[0], "g")).wait().unwrap();
-            cluster[0].split(&route(&cluster[0], "a"), "k").wait().unwrap();
+            cluster[0].merge(&route(&cluster[0], "g"), &route(&cluster[0], "p")).wait().unwrap();
+            cluster[0].split(&route(&cluster[0], "g"), "t").wait().unwrap();
         }
     };
     assert_eq!(old[0].backup_to(Output(Arc::clone(&bytes), Box::new(change))).wait().unwrap().partitions, 4);
@@ -141,7 +142,7 @@ fn an_incomplete_backup_changes_nothing_and_an_interrupted_restore_serves_nothin
     let error = new[0].restore_from(Cursor::new(bytes[..bytes.len() - 1].to_vec())).wait().unwrap_err();
     assert!(error.to_string().contains("incomplete") && stores[0].pairs().is_empty(), "{error}");
 
-    assert!(new[0].restore_from(FailingInput(Cursor::new(bytes.clone()), 0)).wait().is_err());
+    assert!(new[0].restore_from(FailingInput(Cursor::new(bytes.clone()), stores[0].clone())).wait().is_err());
     assert!(new[0].status().wait().unwrap().is_restoring && !stores[0].pairs().is_empty());
     assert!(new[0].read("z", "").wait().unwrap_err().to_string().contains("call restore again"));
     new[0].restore_from(Cursor::new(bytes)).wait().unwrap();

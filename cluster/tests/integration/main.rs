@@ -15,6 +15,7 @@ mod faulty;
 mod handover;
 mod identity;
 mod isolation;
+mod jobs;
 mod lost_stores;
 mod names;
 mod nodes;

@@ -268,12 +268,12 @@ fn partitions_merge_after_a_deletion() {
 fn a_deletion_does_not_change_a_partition_that_a_backup_is_copying() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("backup");
-    let (simulation, nodes) = start(&config(3, "m"), "nz");
+    let (simulation, nodes) = start(&config(3, "cm"), "nz");
     for key in ["a", "b", "c", "d", "e"] {
         nodes[0].propose(key, vec![7; 60 << 10]).wait_on(&simulation).unwrap();
     }
 
-    // The backup pauses in its first partition, because it runs only while it is polled.
+    // The backup pauses in its first two partitions, because it runs only while it is polled.
     let mut backup = nodes[0].backup(&path);
     let has_chunks = |file: io::Result<DirEntry>| file.unwrap().metadata().unwrap().len() > 1000;
     simulation.wait_until("the first chunks", || {

@@ -363,6 +363,10 @@ registry! {
     DeletionRepeated: simulator,
     /// The cluster ignores the units of keys when it splits a partition.
     UnitDivided: simulator,
+    /// A replica applies the commit of an import whose data it has not installed.
+    ImportNotInstalled: simulator,
+    /// The cancellation of a restore keeps the data that was installed.
+    CancelledImportKept: simulator,
 }
 
 #[cfg(test)]

@@ -1,192 +1,201 @@
-//! Restores a backup through the logs of the partitions, so that it works with any placement and survives any failure.
+//! Restores a backup. `docs/internals/backups.md` explains why that is safe.
 //!
-//! The cluster is split like the backup, because a store can install a snapshot only into the same range. Each snapshot then travels in
-//! chunks, which the replicas stage until the last command installs them. The manifest keeps requests away meanwhile.
+//! The cluster is split like the backup, because a store can install a snapshot only into the same range. The manifest
+//! keeps requests away meanwhile.
 
-use super::file::Reader;
-use super::{Backup, BackupError, Blocking};
-use crate::catalog::{Amendment, Claim, Manifest, Restore};
-use crate::codec::encode;
-use crate::controller::{CatalogClient, Splitter, request_merge};
-use crate::error::{OperationError, Rejection};
-use crate::partition::{Command, Query, Reply};
-use crate::range::{Descriptor, KeyRange};
-use crate::router::{Payload, Router, unexpected};
-use crate::units::divided_unit;
+mod cancelling;
+mod layout;
+mod loading;
+mod source;
+mod staging;
+mod steps;
+mod transfer;
+
+pub(crate) use cancelling::cancel_restore;
+
+use super::file::{Part, Reader};
+use super::{Backup, BackupError, Blocking, Job, OpenInput};
+use crate::catalog::{Amendment, Claim, Restore};
+use crate::controller::{CatalogClient, Splitter};
+use crate::error::Rejection;
+use crate::partition::{Import, ImportStep};
+use crate::range::KeyRange;
 use bytes::Bytes;
-use raftyard_node::ReadMode;
-use std::io::{Read, Seek};
-use std::sync::atomic::{AtomicBool, Ordering};
+use futures_lite::FutureExt;
+use source::Source;
+use steps::{amend, announce, current_state, inspect, retry, step_import};
 
-/// A range is imported at most this many times, if splits, merges or failures keep interrupting it.
-const ATTEMPTS_MAX: usize = 20;
-/// The number of poll intervals in which the nodes learn that the restore has started or ended.
-const ANNOUNCEMENT_POLLS: u32 = 2;
+/// A call that has claimed the restore.
+struct Restorer<'a> {
+    catalog: &'a CatalogClient,
+    splitter: &'a Splitter,
+    job: &'a Job,
+    source: Source<'a>,
+    parts: Vec<Part>,
+    claim: Claim,
+    /// Whether no earlier call can have installed data.
+    is_first_call: bool,
+}
 
-pub(crate) async fn restore<R: Read + Seek + Send + 'static>(
+pub(crate) async fn restore(
     catalog: &CatalogClient,
     splitter: &Splitter,
-    open: impl FnOnce() -> std::io::Result<R> + Send + 'static,
+    job: &Job,
+    open: OpenInput,
 ) -> Result<Backup, BackupError> {
     let router = catalog.router();
-    let mut reader = router.unblock(move |_| Ok(Reader::open(open()?))).await??;
-    let (id, backup, ranges) = (reader.id, reader.backup.clone(), std::mem::take(&mut reader.ranges));
-    // A cluster that has just been created may not have its manifest yet.
-    let manifest = retry(router, || async { Ok(catalog.current_manifest().await?) }).await?;
-    let claim = begin(catalog, &manifest, id, &backup).await?;
-    // The nodes stop serving when they learn of the restore.
-    router.sleep(router.poll_interval() * ANNOUNCEMENT_POLLS).await;
-    // Splitting first lets the placement spread the partitions while they are still empty.
-    for (range, _) in &ranges {
-        retry(router, || align(catalog, splitter, range)).await?;
-    }
-    let reader = Blocking::new(reader);
-    for (done, (range, offset)) in ranges.iter().enumerate() {
-        let expects_empty = AtomicBool::new(claim.round == 0);
-        retry(router, || import(catalog, splitter, claim, &reader, (range, *offset), &expects_empty)).await?;
-        tracing::info!("restored partition {} of {}", done + 1, ranges.len());
+
+    let work = async {
+        let reader = Blocking::new(Reader::new(router.unblock(move |_| open()).await?));
+        let before = current_state(catalog).await?;
+        let (result, contents) = reader.scan(router).await;
+        let backup = result?;
+        job.set_totals(backup.partitions, backup.bytes);
+
+        let state = check_cluster(catalog, contents.header.id, &backup, before).await?;
+        let claim =
+            Claim { backup: contents.header.id, round: state.next_round(), nonce: router.environment().nonce() };
+        amend(catalog, Amendment::BeginRestore(claim)).await?;
+
+        let source = Source::new(catalog, reader);
+        let parts = contents.parts.into_values().collect();
+        let restorer =
+            Restorer { catalog, splitter, job, source, parts, claim, is_first_call: state.claim().is_none() };
+        restorer.watch_claim().or(restorer.run()).await?;
+        Ok((backup, claim))
+    };
+    let (backup, claim) = job.unless_cancelled(work).await?;
+
+    // From here on, only the catalog decides between the end and a cancellation.
+    amend(catalog, Amendment::EndRestore(claim)).await?;
+    let state = current_state(catalog).await?;
+    if state != Restore::Done(claim.backup) {
+        return Err(lost_claim(state));
     }
 
-    // The backup may be older than the store's units.
-    for (range, _) in &ranges {
-        if let Some(unit) = divided_unit(router.local().store(), &range.start) {
-            retry(router, || reunite(catalog, &unit)).await?;
-        }
-    }
-
-    catalog.amend(Amendment::EndRestore(claim)).await?;
-    expect_state(catalog, Restore::Done(id)).await?;
-    router.sleep(router.poll_interval() * ANNOUNCEMENT_POLLS).await;
+    announce(router).await;
     Ok(backup)
 }
 
-/// Checks that the cluster can take the backup, and marks it as restoring.
-async fn begin(
+/// Checks that the cluster can take the backup, and returns its state. `before` is the state at the start of the call.
+async fn check_cluster(
     catalog: &CatalogClient,
-    manifest: &Manifest,
     id: u64,
     backup: &Backup,
-) -> Result<Claim, OperationError> {
-    if manifest.versions.application < backup.application_version {
-        let (needed, found) = (backup.application_version, manifest.versions.application);
+    before: Restore,
+) -> Result<Restore, BackupError> {
+    let state = current_state(catalog).await?;
+
+    let needed = backup.application_version;
+    let found = catalog.router().local().manifest().map_or(0, |manifest| manifest.versions.application);
+    if found < needed {
         let problem = format!(
             "the backup needs application_version {needed}, but the cluster has version {found}; upgrade its nodes"
         );
         return Err(Rejection::Invalid(problem).into());
     }
-    if manifest.restore == Restore::Done(id) {
-        return Err(Rejection::AlreadyRestored.into());
+
+    match state {
+        _ if state.is_cancelled() && state.next_round() > before.next_round() => Err(BackupError::Cancelled),
+        Restore::Done(done) if done == id => Err(Rejection::AlreadyRestored.into()),
+        Restore::Done(_) => Err(Rejection::NotEmpty.into()),
+        Restore::Cancelling(_) => {
+            let problem = "the cancellation of a restore has not completed; call cancel_restore again";
+            Err(Rejection::Invalid(problem.to_owned()).into())
+        }
+        Restore::Never | Restore::Cancelled(_) => check_empty(catalog).await.map(|()| state),
+        Restore::InProgress(_) | Restore::Loading(_) => Ok(state),
     }
-    let mut next = Some(Bytes::new()).filter(|_| manifest.restore == Restore::Never);
+}
+
+async fn check_empty(catalog: &CatalogClient) -> Result<(), BackupError> {
+    let mut next = Some(Bytes::new());
+
     while let Some(key) = next {
-        let (partition, has_data) = inspect(catalog.router(), &key).await?;
-        next = if has_data { return Err(Rejection::NotEmpty.into()) } else { partition.range.end };
-    }
-    let round = if let Restore::InProgress(known) = manifest.restore { known.round + 1 } else { 0 };
-    let claim = Claim { backup: id, round, nonce: catalog.router().environment().nonce() };
-    catalog.amend(Amendment::BeginRestore(claim)).await?;
-    Ok(claim)
-}
-
-async fn expect_state(catalog: &CatalogClient, expected: Restore) -> Result<(), OperationError> {
-    let problem =
-        || Rejection::Invalid("another call has taken over the restore of this backup; wait for that call".to_owned());
-    if catalog.current_manifest().await?.restore == expected { Ok(()) } else { Err(problem().into()) }
-}
-
-/// Repeats a step, which is harmless, after the errors that a changing cluster causes.
-async fn retry<T, F: Future<Output = Result<T, BackupError>>>(
-    router: &Router,
-    step: impl Fn() -> F,
-) -> Result<T, BackupError> {
-    for _ in 1..ATTEMPTS_MAX {
-        match step().await {
-            Err(BackupError::Cluster(OperationError::Rejected(rejection))) if rejection.is_retryable() => {}
-            Err(BackupError::Cluster(
-                OperationError::InProgress | OperationError::Request(crate::error::RequestError::Unknown(_)),
-            )) => {}
-            result => return result,
+        let partition = inspect(catalog, &key).await?;
+        if partition.has_data {
+            return Err(Rejection::NotEmpty.into());
         }
-        router.sleep(router.poll_interval()).await;
+        next = partition.record.descriptor.range.end.clone();
     }
-    step().await
-}
-
-/// Splits and merges partitions until one of them has exactly `range`.
-async fn align(catalog: &CatalogClient, splitter: &Splitter, range: &KeyRange) -> Result<Descriptor, BackupError> {
-    loop {
-        let partition = inspect(catalog.router(), &range.start).await?.0;
-        let too_early = partition.range.end.as_ref().filter(|end| range.contains(end));
-        if partition.range == *range {
-            return Ok(partition);
-        } else if partition.range.start != range.start {
-            splitter.split(&partition, &range.start).await?;
-        } else if let Some(end) = too_early {
-            request_merge(catalog, &partition, &inspect(catalog.router(), end).await?.0).await?;
-        } else if let Some(end) = &range.end {
-            splitter.split(&partition, end).await?;
-        }
-    }
-}
-
-/// Merges partitions until one of them has all keys of `unit`.
-async fn reunite(catalog: &CatalogClient, unit: &KeyRange) -> Result<(), BackupError> {
-    loop {
-        let (left, _) = inspect(catalog.router(), &unit.start).await?;
-        let Some(boundary) = left.range.end.as_ref().filter(|end| unit.contains(end)) else { return Ok(()) };
-
-        let (right, _) = inspect(catalog.router(), boundary).await?;
-        request_merge(catalog, &left, &right).await?;
-    }
-}
-
-/// `expects_empty` is true until an import of this range may have been applied.
-async fn import<R: Read + Seek + Send + 'static>(
-    catalog: &CatalogClient,
-    splitter: &Splitter,
-    claim: Claim,
-    reader: &Blocking<Reader<R>>,
-    (range, offset): (&KeyRange, u64),
-    expects_empty: &AtomicBool,
-) -> Result<(), BackupError> {
-    let router = catalog.router();
-    let Descriptor { group, generation, .. } = align(catalog, splitter, range).await?;
-    // A call that takes over after this check imports the range again before any client writes. That raises the generation, so this
-    // call cannot overwrite a client's write.
-    expect_state(catalog, Restore::InProgress(claim)).await?;
-    let (attempt, mut number) = (router.environment().nonce(), 0);
-    reader.run(router, move |reader| Ok(reader.seek(offset)?)).await?;
-    while let Some(mut rest) = reader.run(router, Reader::read_chunk).await? {
-        while !rest.is_empty() {
-            let chunk = rest.split_to(rest.len().min(catalog.message_bytes()));
-            router
-                .step(group, &Command::Stage { generation, attempt, number, chunk }, router.request_timeout())
-                .await?;
-            number += 1;
-        }
-    }
-    if expects_empty.load(Ordering::Relaxed) && inspect(router, &range.start).await?.1 {
-        let problem = format!(
-            "a client has written to {range} through a node that had not learned of the restore; stop the clients, and call restore \
-             again to discard their writes"
-        );
-        return Err(OperationError::from(Rejection::Invalid(problem)).into());
-    }
-    expects_empty.store(false, Ordering::Relaxed);
-    router.step(group, &Command::Import { generation, attempt, chunks: number }, router.request_timeout()).await?;
     Ok(())
 }
 
-/// Returns the partition that has `key`, and whether it has data.
-async fn inspect(router: &Router, key: &Bytes) -> Result<(Descriptor, bool), OperationError> {
-    let (query, mut attempts) =
-        (encode(&Query::Inspect { key: key.clone() }), router.attempts(router.request_timeout(), true));
-    match attempts.send_to_key(key, || Payload::Read(ReadMode::Index, query.clone())).await? {
-        Reply::Inspected(record, has_data) => {
-            router.local().routes().learn_record(&record);
-            Ok((record.descriptor.clone(), has_data))
+fn lost_claim(state: Restore) -> BackupError {
+    let problem = "another call has taken over the restore of this backup; wait for that call";
+    if state.is_cancelled() { BackupError::Cancelled } else { Rejection::Invalid(problem.to_owned()).into() }
+}
+
+impl Restorer<'_> {
+    async fn run(&self) -> Result<(), BackupError> {
+        announce(self.catalog.router()).await;
+
+        if self.catalog.router().local().has_integrity_format() {
+            self.prepare().await?;
+            layout::wait_for_placement(self.catalog).await;
+            loading::load_all(self).await?;
+        } else {
+            staging::stage_all(self).await?;
         }
-        Reply::Rejected(rejection) => Err(rejection.into()),
-        other => Err(unexpected(&other).into()),
+        layout::reunite_units(self.catalog, &self.parts).await
+    }
+
+    /// Gives each range a partition that is importing, unless an earlier call has done so.
+    async fn prepare(&self) -> Result<(), BackupError> {
+        if self.check_claim().await? == Restore::Loading(self.claim) {
+            return Ok(());
+        }
+
+        for part in &self.parts {
+            retry(self.catalog, || self.begin_import(part)).await?;
+        }
+        layout::wait_for_sizes(self.catalog, &self.parts).await;
+        amend(self.catalog, Amendment::LoadRestore(self.claim)).await
+    }
+
+    async fn begin_import(&self, part: &Part) -> Result<(), BackupError> {
+        let record = layout::align(self.catalog, self.splitter, &part.range).await?;
+        self.check_claim().await?;
+
+        let import = record.import().unwrap_or(Import { generation: record.descriptor.generation, bytes: part.bytes });
+        step_import(self.catalog, record.group(), import, ImportStep::Begin).await
+    }
+
+    /// Call this between reading a partition's record and acting on it. A call that takes over after this check raises
+    /// the generation before any client writes, so this call cannot overwrite a client's write.
+    async fn check_claim(&self) -> Result<Restore, BackupError> {
+        let state = current_state(self.catalog).await?;
+        if state.claim() == Some(self.claim) { Ok(state) } else { Err(lost_claim(state)) }
+    }
+
+    /// Fails when this node stops, or learns of a later claim or a cancellation. Safety does not depend on it.
+    async fn watch_claim(&self) -> Result<(), BackupError> {
+        let router = self.catalog.router();
+
+        loop {
+            router.sleep(router.poll_interval()).await;
+            if let Some(problem) = router.permanent_failure() {
+                return Err(problem.into_failed().into());
+            }
+
+            let state = router.local().manifest().map_or(Restore::Never, |manifest| manifest.restore);
+            if state.next_round() > self.claim.round + 1 {
+                return Err(lost_claim(state));
+            }
+        }
+    }
+
+    /// Call this just before each installation of a range. `expects_empty` is true until the first installation.
+    async fn check_unwritten(&self, range: &KeyRange, expects_empty: &mut bool) -> Result<(), BackupError> {
+        if !std::mem::take(expects_empty) || !inspect(self.catalog, &range.start).await?.has_data {
+            return Ok(());
+        }
+
+        self.check_claim().await?;
+        let problem = format!(
+            "a client has written to {range} through a node that had not learned of the restore; stop the clients, and \
+             call restore again to discard their writes"
+        );
+        Err(Rejection::Invalid(problem).into())
     }
 }

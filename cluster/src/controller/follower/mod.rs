@@ -221,12 +221,13 @@ impl CatalogFollower {
         let local = self.catalog.router().local();
         let has_differing_changed = local.manifest().is_some_and(|known| known.differing != manifest.differing);
         let has_new_settings = manifest.settings != self.catalog.settings();
+        let has_restore_ended = local.is_restoring() && !manifest.is_restoring();
         local.set_manifest(manifest);
 
-        if has_new_settings {
+        if has_new_settings || has_restore_ended {
             local.activities().note_new_limits();
         }
-        if has_new_settings || has_differing_changed {
+        if has_new_settings || has_restore_ended || has_differing_changed {
             local.activities().wake_leaders();
         }
     }

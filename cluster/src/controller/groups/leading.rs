@@ -1,7 +1,7 @@
 //! The work of a group's leader: moving the group to its nodes, and splitting or merging it.
 
 use super::Visit;
-use crate::catalog::Catalog;
+use crate::catalog::{self, Catalog};
 use crate::controller::client::CatalogClient;
 use crate::controller::compat::FillLimit;
 use crate::controller::integrity::Auditor;
@@ -63,9 +63,9 @@ impl GroupLeader {
             // The source may be unreachable for a long time, and meanwhile this group may need repairs.
             Some(Phase::Aborting(attempt)) => merging::release_source(&self.router, attempt).await,
             Some(Phase::Frozen(_) | Phase::Merged) => return Work::Done,
-            Some(Phase::Serving) | None => {}
+            Some(Phase::Serving | Phase::Importing(_) | Phase::Imported(_)) | None => {}
         }
-        let is_aborting = record.as_ref().is_some_and(|record| record.phase != Phase::Serving);
+        let is_aborting = record.as_ref().is_some_and(|record| matches!(record.phase, Phase::Aborting(_)));
 
         let doubts = self.auditor.review(status);
         if let Some(step) = self.auditor.hand_over(status).await {
@@ -172,6 +172,11 @@ impl GroupLeader {
 
         let work = cluster.splitter.measure_and_split(&record, usage, is_merging).await;
         let Some(source) = absorbs.filter(|_| work == Work::Done) else { return work };
+        if record.import().is_some() {
+            // The request would keep the restore from giving the source another range.
+            let _ = cluster.catalog.command(&catalog::Command::CancelMerge(group, source), router.call_timeout()).await;
+            return Work::Pending;
+        }
 
         let is_ready =
             |source: &Arc<Record>| source.phase == Phase::Serving && source.members.nodes() == record.members.nodes();

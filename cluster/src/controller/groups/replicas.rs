@@ -324,7 +324,7 @@ impl Replicas {
 
         let lacks_source = router.local().activities().get(group).lacks_source;
         if lacks_source && self.has_been_overtaken(group) {
-            // Without its data, the replica discards its log and receives a snapshot from after the merge.
+            // Without its data, the replica discards its log and receives a snapshot from after that command.
             self.forget(group).await;
         }
 

@@ -75,8 +75,12 @@ impl Auditor {
             }
             IntegrityCall::Hash { capture, is_probe } => {
                 let digest =
-                    self.router.unblock(move |local| Ok(local.captures().hash(local, capture, is_probe))).await;
+                    self.router.unblock_paced(move |local| Ok(local.captures().hash(local, capture, is_probe))).await;
                 encode(&digest.unwrap_or(Some(Digest::Missing)))
+            }
+            IntegrityCall::Keep(capture) => {
+                self.router.local().captures().renew(capture);
+                encode(&())
             }
             IntegrityCall::Close(capture) => {
                 let close = move |local: &Local| {

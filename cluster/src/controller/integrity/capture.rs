@@ -2,13 +2,15 @@
 
 use super::calls::{ask, inspect};
 use crate::codec::encode;
-use crate::controller::messages::{Condition, IntegrityCall, Message};
+use crate::controller::client::CatalogClient;
+use crate::controller::lease::Lease;
+use crate::controller::messages::{Condition, IntegrityCall};
 use crate::error::RequestError;
 use crate::local::Digest;
 use crate::partition::{Command, Content, Query, Record, Reply, capture_id};
 use crate::quarantine::DataVersion;
+use crate::range::KeyRange;
 use crate::router::{Payload, Router, unexpected};
-use bytes::Bytes;
 use futures_lite::FutureExt;
 use raftyard_node::entries::LogIndex;
 use raftyard_node::{Member, NodeId};
@@ -20,6 +22,7 @@ pub(crate) struct Capture<'a> {
     router: &'a Router,
     pub(crate) record: Arc<Record>,
     index: LogIndex,
+    pub(crate) lease: Lease<'a>,
     /// The time that the leader has needed. The other replicas may need as long.
     duration: Duration,
     /// The time that a replica gets for a few steps of hashing. The number of steps has no limit.
@@ -27,25 +30,33 @@ pub(crate) struct Capture<'a> {
 }
 
 impl<'a> Capture<'a> {
-    /// Captures the keys from `start` to the end of their partition. The cluster must have format 3.
+    /// Captures the keys that the first partition of `range` has in that range. The cluster must have format 3. A store
+    /// may need long for the view of a large partition, so its timeout is extended while all nodes work.
     pub(crate) async fn take(
-        router: &'a Router,
-        start: &Bytes,
+        catalog: &'a CatalogClient,
+        range: &KeyRange,
         content: Content,
         timeout: Duration,
     ) -> Result<Capture<'a>, RequestError> {
+        let router = catalog.router();
         let started = router.now();
-        let command = encode(&Command::Capture { start: start.clone(), content });
+        let command = encode(&Command::Capture { range: range.clone(), content, nonce: router.environment().nonce() });
 
-        let mut attempts = router.attempts(timeout, true);
-        attempts.is_urgent = true;
-        let (record, index) = match attempts.send_to_key(start, || Payload::Propose(command.clone())).await? {
-            Reply::Captured(record, index) => (record, index),
-            other => return Err(unexpected(&other)),
+        let (record, index) = loop {
+            let mut attempts = router.attempts(timeout, true);
+            attempts.is_urgent = true;
+
+            match attempts.send_to_key(&range.start, || Payload::Propose(command.clone())).await {
+                Ok(Reply::Captured(record, index)) => break (record, index),
+                Ok(other) => return Err(unexpected(&other)),
+                Err(error) if error.may_be_slowness() && catalog.all_nodes_work() => {}
+                Err(error) => return Err(error),
+            }
         };
 
         let duration = router.now().saturating_sub(started);
-        Ok(Capture { router, record, index, duration, step_timeout: router.request_timeout() })
+        let lease = Lease::of_views(router, record.members.nodes(), capture_id(record.group(), index));
+        Ok(Capture { router, record, index, lease, duration, step_timeout: router.request_timeout() })
     }
 
     pub(crate) fn id(&self) -> u64 {
@@ -89,20 +100,9 @@ impl<'a> Capture<'a> {
     }
 }
 
-impl Drop for Capture<'_> {
-    /// A node that misses the call closes its view after a timeout.
-    fn drop(&mut self) {
-        let call = encode(&Message::Integrity(IntegrityCall::Close(self.id())));
-
-        for node in self.record.members.nodes() {
-            drop(self.router.node().call_within(self.router.call_timeout(), node, call.clone()));
-        }
-    }
-}
-
 /// Waits at most `timeout` for a replica to apply all committed entries. Without the read, a follower would learn of the
 /// last commit only with its leader's next message.
-pub(super) async fn catch_up(router: &Router, partition: &Record, node: NodeId, timeout: Duration) {
+pub(in crate::controller) async fn catch_up(router: &Router, partition: &Record, node: NodeId, timeout: Duration) {
     let query = encode(&Query::Describe);
     let read = async { drop(router.query_replica(partition.group(), node, query).await) };
 

@@ -14,7 +14,6 @@ use crate::partition::{Command, Content, Reply};
 use crate::quarantine::Ruling;
 use crate::range::KeyRange;
 use crate::router::{Payload, Router, unexpected};
-use futures_lite::FutureExt;
 use futures_util::future::join_all;
 use futures_util::stream::StreamExt;
 use raftyard_node::status::RoleName;
@@ -42,8 +41,8 @@ fn summarise(comparison: &Comparison) -> Verification {
 /// How long a comparison waits for a replica.
 #[derive(Clone, Copy)]
 enum Limit {
-    /// A caller waits, so the replica has this much time for all of its work.
-    Total(Duration),
+    /// A caller waits, so the replica has this much time to catch up, and for each step.
+    Fixed(Duration),
     /// The replica's times to catch up and to make progress double with each of these earlier attempts.
     AfterAttempts(u32),
 }
@@ -56,7 +55,7 @@ impl Auditor {
         group: GroupId,
         timeout: Duration,
     ) -> Option<Verification> {
-        let comparison = self.compare(catalog, group, Limit::Total(timeout)).await?;
+        let comparison = self.compare(catalog, group, Limit::Fixed(timeout)).await?;
 
         // In a tie, earlier releases have listed only the followers, and a program may act on the first node.
         let mut verification = summarise(&comparison);
@@ -109,13 +108,14 @@ impl Auditor {
         self.status_of(group).await.filter(|status| status.role == RoleName::Leader)?;
 
         let start = router.local().hosted(group)?.record.descriptor.range.start.clone();
-        let mut capture = Capture::take(router, &start, Content::Checksum, router.request_timeout()).await.ok()?;
+        let range = KeyRange { start, end: None };
+        let mut capture = Capture::take(catalog, &range, Content::Checksum, router.request_timeout()).await.ok()?;
         if capture.record.group() != group {
             return None;
         }
 
         capture.step_timeout = match limit {
-            Limit::Total(timeout) => timeout,
+            Limit::Fixed(timeout) => timeout,
             Limit::AfterAttempts(attempts) => router.request_timeout().saturating_mul(1 << attempts),
         };
 
@@ -147,30 +147,22 @@ async fn read(catalog: &CatalogClient, capture: &Capture<'_>, member: Member, li
     // The repair of a failed node's partitions must not wait long for that node each time.
     let intervals = if catalog.view().is_troubled(member.node) { 1 } else { PATIENCE };
     let patience = match limit {
-        Limit::Total(timeout) => timeout,
+        Limit::Fixed(timeout) => timeout,
         Limit::AfterAttempts(attempts) => router.poll_interval() * (intervals << attempts),
     };
 
-    let work = async {
-        let Some(condition) = capture.wait_for(member, patience).await else { return };
-        let has_view = capture.is_reached_by(&condition);
-        reading.mark = Some(condition.mark);
-        if !has_view {
-            return;
-        }
-
-        // The store may have reported corruption meanwhile.
-        let digest = capture.digest(member.node, false).await;
-        if let Some(latest) = inspect(router, capture.record.group(), member, patience).await {
-            reading.mark = reading.mark.take().map(|mark| mark.combine(&latest.mark));
-        }
-        reading.digest = digest;
-    };
-    match limit {
-        Limit::Total(timeout) => work.or(router.sleep(timeout)).await,
-        Limit::AfterAttempts(_) => work.await,
+    let Some(condition) = capture.wait_for(member, patience).await else { return reading };
+    let has_view = capture.is_reached_by(&condition);
+    reading.mark = Some(condition.mark);
+    if !has_view {
+        return reading;
     }
 
+    // The store may have reported corruption meanwhile.
+    reading.digest = capture.digest(member.node, false).await;
+    if let Some(latest) = inspect(router, capture.record.group(), member, patience).await {
+        reading.mark = reading.mark.take().map(|mark| mark.combine(&latest.mark));
+    }
     reading
 }
 

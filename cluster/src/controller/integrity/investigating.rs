@@ -105,12 +105,11 @@ async fn run_round(catalog: &CatalogClient, record: &Record, symptom: &Symptom) 
         Symptom::Checksum => Content::Checksum,
     };
 
-    let start = &record.descriptor.range.start;
-    let capture = Capture::take(router, start, content, router.request_timeout()).await.ok()?;
+    let capture = Capture::take(catalog, &record.descriptor.range, content, router.request_timeout()).await.ok()?;
     if capture.record.descriptor.range != record.descriptor.range {
         return None;
     }
-    fails_only_here(own, peers, |member| try_capture(router, &capture, member)).await
+    capture.lease.keep_during(fails_only_here(own, peers, |member| try_capture(router, &capture, member))).await
 }
 
 async fn fails_only_here<F: Future<Output = Trial>>(

@@ -14,6 +14,7 @@ mod unblocking;
 
 pub(super) use calls::list_quarantined;
 pub(crate) use capture::Capture;
+pub(super) use capture::catch_up;
 pub(crate) use comparing::publish;
 pub(super) use investigating::investigate_symptoms;
 pub(super) use repairing::{Report, check_discard};

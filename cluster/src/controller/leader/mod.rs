@@ -178,7 +178,7 @@ impl CatalogLeader {
             replicas: conclusions.head.replicas,
             poll_interval: self.catalog.router().poll_interval(),
             policy_interval: self.policy_interval,
-            is_paused: manifest.is_some_and(|manifest| manifest.controls.is_balancing_paused),
+            is_paused: manifest.is_some_and(Manifest::is_balancing_paused),
             is_outage: conclusions.judgement.is_outage,
             is_restoring: manifest.is_some_and(Manifest::is_restoring),
             has_manifest: manifest.is_some(),

@@ -5,7 +5,6 @@ use crate::local::Symptom;
 use crate::partition::{Content, Reply, capture_id};
 use crate::quarantine::{DataVersion, Ruling};
 use crate::range::KeyRange;
-use bytes::Bytes;
 use raftyard_node::NodeId;
 use raftyard_node::entries::LogIndex;
 use std::io;
@@ -13,20 +12,25 @@ use std::sync::Arc;
 
 impl Applying<'_, '_> {
     /// Takes this replica's view. All earlier commands must have been committed to the store.
-    pub(super) fn capture(&self, start: &Bytes, content: Content, index: LogIndex) -> Reply {
+    pub(super) fn capture(&self, range: &KeyRange, content: Content, nonce: u64, index: LogIndex) -> Reply {
         let local = self.transaction.local;
         let record = &self.hosted.record;
-        if !record.serves(start) {
+
+        // A partition moves during an import too, and a move needs a comparison.
+        if !record.owns(&range.start) || content == Content::Snapshot && !record.is_serving() {
             return Reply::Elsewhere(Arc::clone(record));
+        }
+        if let Some((record, index)) = local.captures.note_command(nonce, record, index) {
+            return Reply::Captured(record, index);
         }
 
         let mark = local.mark_of(record);
         let is_needed = match content {
-            Content::Checksum => !mark.has_store_failed(),
+            Content::Checksum => !mark.has_store_failed() && !record.has_uncommitted_data(),
             Content::Snapshot => !mark.is_quarantined() && record.members.possible_leaders().contains(&local.own),
         };
         if is_needed {
-            local.captures.open(local, capture_id(record.group(), index), record, start, content);
+            local.captures.open(local, capture_id(record.group(), index), record, range, content);
         }
 
         Reply::Captured(Arc::clone(record), index)
@@ -36,7 +40,7 @@ impl Applying<'_, '_> {
     pub(super) fn judge(&self, range: &KeyRange, rulings: &[(NodeId, Ruling)], index: LogIndex) -> Reply {
         let local = self.transaction.local;
         let record = &self.hosted.record;
-        if !record.serves(&range.start) {
+        if !record.owns(&range.start) {
             return Reply::Elsewhere(Arc::clone(record));
         }
 

@@ -12,14 +12,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) const CATALOG: GroupId = GroupId(1);
 
+type Pairs = Vec<(Bytes, Bytes)>;
+
 /// What has been observed of the partitions on all nodes.
 #[derive(Debug, Default)]
 pub(super) struct Ownership {
     /// The most advanced state of each partition on any node.
     newest: BTreeMap<GroupId, StoredPartition>,
     ranges: BTreeMap<(GroupId, u64), KeyRange>,
-    /// The data of each partition at each position.
-    data: BTreeMap<(GroupId, LogIndex), Vec<(Bytes, Bytes)>>,
+    /// The data of each partition at each position, before and after the installation of an import.
+    data: BTreeMap<(GroupId, LogIndex, bool), Pairs>,
     leaders: BTreeMap<(GroupId, Term), ReplicaId>,
     /// The partitions in each node's store at the last check.
     hosted: BTreeMap<usize, BTreeMap<GroupId, StoredPartition>>,
@@ -75,13 +77,13 @@ impl Ownership {
         }
     }
 
-    fn observe(&mut self, partition: &StoredPartition, pairs: Vec<(Bytes, Bytes)>) -> Result<(), String> {
+    fn observe(&mut self, partition: &StoredPartition, pairs: Pairs) -> Result<(), String> {
         let (group, index) = (partition.descriptor.group(), partition.position.index);
         self.expect(&partition.descriptor)?;
         if index == LogIndex(1) && partition.members.is_joint() {
             return Err(format!("partition {group} starts with a joint configuration"));
         }
-        if *self.data.entry((group, index)).or_insert_with(|| pairs.clone()) != pairs {
+        if *self.data.entry((group, index, partition.has_uncommitted_data)).or_insert_with(|| pairs.clone()) != pairs {
             return Err(format!("two replicas of partition {group} have different data at index {index}"));
         }
         if self.newest.get(&group).is_none_or(|newest| newest.position.index < index) {
@@ -177,7 +179,13 @@ impl World {
         let (Ownership { newest, hosted, .. }, host) = (&self.partitions.ownership, &self.nodes[node]);
         let before = hosted.get(&node).filter(|_| !host.corrupted && !host.lost).into_iter().flatten();
         for (group, deleted) in before.filter(|(group, _)| !remaining.contains_key(group)) {
+            let is_overtaken =
+                |newest: &StoredPartition| newest.descriptor.generation() > deleted.descriptor.generation();
+            let has_missed_import =
+                deleted.is_importing && !deleted.has_uncommitted_data && newest.get(group).is_some_and(is_overtaken);
+
             if let Some(member) = deleted.members.member_on(host.id)
+                && !has_missed_import
                 && newest.get(group).is_some_and(|newest| !newest.is_frozen && newest.members.is_voter(member.replica))
             {
                 return Err(format!("node {} deletes a voter of partition {group}", host.id));
@@ -325,6 +333,7 @@ impl World {
             (0..3).all(|node| self.partitions.ownership.ever_hosted.iter().any(|(host, _)| *host == node));
         has_bootstrapped
             && !matches!(self.partitions.shared.borrow().story, super::Story::Replacements | super::Story::Adopted)
+            && self.partitions.ownership.hosted.values().flatten().all(|(_, partition)| !partition.is_importing)
             && replicas.all(is_redundant)
             && newest.iter().all(|(group, partition)| partition.is_frozen || is_created(group))
     }

@@ -192,7 +192,8 @@ impl World {
             left.end = Some(vec![key].into());
             ranges.push(KeyRange { start: vec![key].into(), end: None });
         }
-        pack_backup(&store, &ranges).expect("the store is in memory")
+        // Small chunks give each snapshot several messages.
+        pack_backup(&store, &ranges, 4).expect("the store is in memory")
     }
 
     /// Upgrades or downgrades a node that is about to restart.

@@ -3,6 +3,7 @@
 //! The storm is the ordinary one. Meanwhile clients append to keys, and operators split and merge partitions, and add, drain and
 //! remove nodes. Each schedule also has a [story](life::Story), and some have a [lasting fault](lasting) after the storm.
 
+mod backups;
 mod checks;
 mod corruption;
 mod deletions;
@@ -105,6 +106,9 @@ pub const PARTITION_CLASSES: &[&str] = &[
     "cluster backed up",
     "cluster restored",
     "restore interrupted",
+    "restore cancelled",
+    "backup resumed",
+    "backup cancelled",
     "partition verified",
     "replica replaced on request",
     "setting changed",

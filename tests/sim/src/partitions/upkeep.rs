@@ -2,27 +2,9 @@
 
 use super::life::Story;
 use super::workload::Task;
-use super::{KEYS, named_spec, node_spec};
-use raftyard_cluster::simulation::unpack_backup;
-use raftyard_cluster::testing::MemoryStore;
-use raftyard_cluster::{BackupError, OperationError, Rejection};
+use super::{named_spec, node_spec};
+use raftyard_cluster::OperationError;
 use raftyard_raft::NodeId;
-use std::io::{self, Cursor, Write};
-use std::sync::{Arc, Mutex};
-
-/// Collects a backup.
-#[derive(Clone, Default)]
-struct Upload(Arc<Mutex<Vec<u8>>>);
-
-impl Write for Upload {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.lock().expect("no thread panics while it holds the lock").write(bytes)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
 
 impl Task {
     pub(super) async fn run_upkeep(mut self) {
@@ -58,38 +40,7 @@ impl Task {
             }
         }
         let Some(backup) = backup else { return true };
-        // A call takes over from any earlier call, so most operators wait.
-        if self.shared.borrow().restores.upgrade().is_some() && !self.rng.chance(2) {
-            return false;
-        }
-        let running = std::rc::Rc::new(());
-        self.shared.borrow_mut().restores = std::rc::Rc::downgrade(&running);
-        let result = self.cluster.restore_from(Cursor::new(backup)).await;
-        let is_done =
-            matches!(result, Ok(_) | Err(BackupError::Cluster(OperationError::Rejected(Rejection::AlreadyRestored))));
-        if is_done {
-            self.shared.borrow_mut().backup = None;
-        }
-        self.record(if is_done { "cluster restored" } else { "restore interrupted" }, format!("{result:?}"));
-        is_done
-    }
-
-    /// A backup must look like a linearizable read of every key.
-    async fn back_up(&mut self) {
-        if self.shared.borrow().backup.is_some() {
-            return;
-        }
-        let reads: Vec<_> = (1..=KEYS).map(|key| (key, self.shared.borrow_mut().history.start(key, false))).collect();
-        let (upload, restored) = (Upload::default(), MemoryStore::default());
-        let Ok(backup) = self.cluster.backup_to(upload.clone()).await else { return };
-        self.record("cluster backed up", format!("{backup:?}"));
-        let unpacked = unpack_backup(&upload.0.lock().expect("the backup has ended"), &restored)
-            .map_err(|error| error.to_string());
-        self.check_backup_for_flaws(&backup, &restored);
-        let checked = reads.into_iter().try_for_each(|(key, read)| {
-            self.shared.borrow_mut().history.finish(read, &restored.pairs().remove(&[key][..]).unwrap_or_default())
-        });
-        self.check(unpacked.and(checked).map_err(|problem| format!("a backup is wrong: {problem}")));
+        self.restore(backup).await
     }
 
     async fn verify(&mut self) {

@@ -1,5 +1,6 @@
 //! The clients and the operator of each node. They use only the public API, and die with their process.
 
+use super::backups::PartialBackup;
 use super::deletions::Deletions;
 use super::executor::{Clock, Executor};
 use super::history::{History, Started};
@@ -55,6 +56,7 @@ pub(super) struct Shared {
     pub(super) backup: Option<Vec<u8>>,
     /// It is alive while the latest restore runs.
     pub(super) restores: Weak<()>,
+    pub(super) partial_backup: Option<PartialBackup>,
     /// The replicas of a settled status.
     pub(super) settled: Vec<(NodeId, GroupId)>,
     pub(super) violation: Option<String>,

@@ -1,0 +1,170 @@
+//! Writes a backup to a file on this host. The file has another name until it is complete, and stores the progress.
+
+use super::{Backup, BackupError, Job, name_path, writing};
+use crate::controller::CatalogClient;
+use crate::router::Router;
+use raftyard_node::files::{private_file, sync_parent};
+use std::fs::{self, File, TryLockError};
+use std::io::{self, ErrorKind, Seek, SeekFrom, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+const SUFFIX: &str = ".raftyard.partial";
+/// The file is fsynced after this many bytes. One large fsync would delay the log if both are on the same disk.
+const UNSYNCED_BYTES_MAX: usize = 4 << 20;
+
+/// What a call does with the partial file of an earlier call.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Earlier {
+    Replace,
+    Resume,
+}
+
+/// The locked file of a backup in progress. Dropping it deletes the file, unless the file is kept.
+struct PartialFile {
+    path: PathBuf,
+    file: Arc<File>,
+    is_kept: AtomicBool,
+}
+
+/// Decides whether an unfinished file stays, when its call ends or is dropped.
+struct Cleanup<'a> {
+    partial: &'a PartialFile,
+    router: &'a Router,
+    job: &'a Job,
+}
+
+struct SyncedOutput {
+    file: Arc<File>,
+    unsynced_bytes: usize,
+}
+
+pub(crate) async fn write_file(
+    catalog: &CatalogClient,
+    job: &Job,
+    target: PathBuf,
+    earlier: Earlier,
+) -> Result<Backup, BackupError> {
+    let router = catalog.router();
+    let partial = open_when_unlocked(router, &target, earlier).await?;
+
+    let cleanup = Cleanup { partial: &partial, router, job };
+    let result = job.unless_cancelled(fill(catalog, job, &partial.file)).await;
+    drop(cleanup);
+
+    // Deleting a large file blocks too.
+    let end = move |_: &_| match result {
+        Ok(_) => partial.publish(&target).map(|()| result),
+        Err(_) => Ok(result),
+    };
+    router.unblock(end).await?
+}
+
+/// A call that was dropped keeps its lock until its last write has returned.
+async fn open_when_unlocked(router: &Router, target: &Path, earlier: Earlier) -> io::Result<PartialFile> {
+    let mut backoff = router.backoff(router.call_timeout());
+
+    loop {
+        let target = target.to_owned();
+        match router.unblock(move |_| PartialFile::open(&target, earlier)).await {
+            Err(error) if error.kind() == ErrorKind::ResourceBusy && backoff.pause().await => {}
+            result => return result,
+        }
+    }
+}
+
+async fn fill(catalog: &CatalogClient, job: &Job, file: &Arc<File>) -> Result<Backup, BackupError> {
+    let contents = writing::salvage(catalog.router(), Arc::clone(file)).await?;
+    let length = contents.length;
+
+    // Without the fsync, a power failure could mix new frames with the frames that were cut off.
+    let mut file = Arc::clone(file);
+    let truncate = move |_: &_| {
+        file.set_len(length)?;
+        file.sync_all()?;
+        file.seek(SeekFrom::Start(length))?;
+        Ok(SyncedOutput { file, unsynced_bytes: 0 })
+    };
+    let output = catalog.router().unblock(truncate).await?;
+
+    writing::complete(catalog, job, contents, Box::new(output)).await
+}
+
+impl PartialFile {
+    fn open(target: &Path, earlier: Earlier) -> io::Result<PartialFile> {
+        let mut path = target.to_owned();
+        path.as_mut_os_string().push(SUFFIX);
+
+        // Another call may give the file its final name until this call has the lock.
+        let exists = path.symlink_metadata().is_ok_and(|found| found.is_file());
+        let mut existing = exists.then(|| open_locked(&path, false)).transpose()?;
+        if target.symlink_metadata().is_ok() {
+            let problem = format!("{} exists; choose a new name", target.display());
+            return Err(io::Error::new(ErrorKind::AlreadyExists, problem));
+        }
+
+        if exists && earlier == Earlier::Replace {
+            fs::remove_file(&path)?;
+            existing = None;
+        }
+        let file = existing.map_or_else(|| open_locked(&path, true), Ok)?;
+
+        let partial = PartialFile { path, file: Arc::new(file), is_kept: (earlier == Earlier::Resume).into() };
+        sync_parent(&partial.path)?;
+        Ok(partial)
+    }
+
+    fn publish(self, target: &Path) -> io::Result<()> {
+        self.file.sync_all()?;
+        fs::rename(&self.path, target)?;
+
+        self.is_kept.store(true, Ordering::Relaxed);
+        sync_parent(target)
+    }
+}
+
+fn open_locked(path: &Path, is_new: bool) -> io::Result<File> {
+    let opened = private_file().read(true).write(true).create_new(is_new).open(path);
+    let file = opened.map_err(|error| name_path(path, &error))?;
+
+    // Some filesystems have no locks.
+    if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) {
+        let problem = format!("another call is writing {}; wait for that call, or cancel it", path.display());
+        return Err(io::Error::new(ErrorKind::ResourceBusy, problem));
+    }
+    Ok(file)
+}
+
+impl Drop for PartialFile {
+    fn drop(&mut self) {
+        if !*self.is_kept.get_mut() {
+            let _ = fs::remove_file(&self.path);
+        }
+    }
+}
+
+impl Drop for Cleanup<'_> {
+    fn drop(&mut self) {
+        if self.job.is_cancelled() {
+            self.partial.is_kept.store(false, Ordering::Relaxed);
+        } else if self.router.permanent_failure().is_some() && self.job.partitions_done() > 0 {
+            // A shutdown loses no more progress than a crash.
+            self.partial.is_kept.store(true, Ordering::Relaxed);
+        }
+    }
+}
+
+impl Write for SyncedOutput {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.unsynced_bytes >= UNSYNCED_BYTES_MAX {
+            self.file.sync_data()?;
+            self.unsynced_bytes = 0;
+        }
+        self.file.write(bytes).inspect(|written| self.unsynced_bytes += written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,147 @@
+//! Completes the imports of all ranges, several at a time.
+
+use super::Restorer;
+use super::steps::{describe, inspect, is_conflict, step_import};
+use super::transfer::Transfer;
+use crate::backup::BackupError;
+use crate::backup::file::Part;
+use crate::backup::job::Tally;
+use crate::backup::slots::{CANDIDATES_MAX, Slots};
+use crate::codec::encode;
+use crate::controller::Message;
+use crate::partition::{Import, ImportStep, Record};
+use crate::problem::Problem;
+use futures_util::future::{join, join_all};
+use futures_util::stream::{self, TryStreamExt};
+use raftyard_node::errors::Cause;
+use raftyard_node::{Member, ReplicaId};
+
+/// Maximum number of transfers and commits for one range.
+const ATTEMPTS_MAX: usize = 10;
+/// After this many transfers, a majority is enough even if the other members' nodes work.
+const ATTEMPTS_FOR_ALL: usize = 2;
+
+/// The import of one range.
+struct Load<'a> {
+    restorer: &'a Restorer<'a>,
+    part: &'a Part,
+    tally: Tally<'a>,
+    /// The replicas that have installed and fsynced the data.
+    confirmed: Vec<ReplicaId>,
+    expects_empty: bool,
+    last_failure: String,
+}
+
+pub(super) async fn load_all(restorer: &Restorer<'_>) -> Result<(), BackupError> {
+    let slots = &Slots::default();
+
+    let load = |index: usize| async move {
+        let part = &restorer.parts[index];
+        let mut load = Load {
+            restorer,
+            part,
+            tally: restorer.job.tally(),
+            confirmed: Vec::new(),
+            expects_empty: restorer.is_first_call,
+            last_failure: String::new(),
+        };
+        load.run(slots).await?;
+
+        load.tally.complete(part.bytes);
+        tracing::info!("restored partition {} of {}", restorer.job.partitions_done(), restorer.parts.len());
+        Ok(())
+    };
+    stream::iter((0..restorer.parts.len()).map(Ok)).try_for_each_concurrent(CANDIDATES_MAX, load).await
+}
+
+impl Load<'_> {
+    async fn run(&mut self, slots: &Slots) -> Result<(), BackupError> {
+        let catalog = self.restorer.catalog;
+        let router = catalog.router();
+        let range = &self.part.range;
+
+        let _slot = slots.acquire(router, &range.start).await;
+        let mut record = inspect(catalog, &range.start).await?.record;
+
+        for attempt in 0..ATTEMPTS_MAX {
+            let Some(import) = record.import() else { return Ok(()) };
+            self.restorer.check_claim().await?;
+
+            let receivers = self.receivers(&record);
+            if record.has_majority_in(&self.confirmed) && (receivers.is_empty() || attempt >= ATTEMPTS_FOR_ALL) {
+                match self.commit(&record, import).await {
+                    Err(error) if is_conflict(&error) => self.last_failure = error.to_string(),
+                    result => return result,
+                }
+            } else {
+                router.sleep(router.poll_interval() * attempt as u32).await;
+                self.transfer(&record, import, receivers).await?;
+            }
+            record = describe(catalog, record.group()).await?;
+        }
+
+        let details = format!("cannot restore the partition {range}: {}", self.last_failure);
+        Err(router.unavailable_or_failed(Problem::new(Cause::Interrupted, details)).into())
+    }
+
+    /// The members that lack the data. Those on dead nodes are included only if the majority needs them.
+    fn receivers(&self, record: &Record) -> Vec<Member> {
+        let view = self.restorer.catalog.view();
+        let members = record.members.configuration.members().iter().copied();
+
+        let is_alive = |member: &Member| view.alive.contains(&member.node) || !view.is_troubled(member.node);
+        let alive: Vec<_> = members.clone().filter(is_alive).map(|member| member.replica).collect();
+        let needs_all = !record.has_majority_in(&alive);
+
+        members.filter(|member| !self.confirmed.contains(&member.replica) && (needs_all || is_alive(member))).collect()
+    }
+
+    async fn transfer(&mut self, record: &Record, import: Import, receivers: Vec<Member>) -> Result<(), BackupError> {
+        let Restorer { catalog, claim, .. } = *self.restorer;
+        let mut transfer = Transfer::new(catalog, record, receivers, self.confirmed.clone());
+
+        let lease = transfer.lease();
+        let work = async {
+            transfer.open(import, claim.round).await;
+            self.send_snapshot(&mut transfer).await
+        };
+        lease.keep_during(work).await?;
+
+        self.confirmed = transfer.confirmed;
+        self.last_failure = transfer.last_failure;
+        Ok(())
+    }
+
+    async fn send_snapshot(&mut self, transfer: &mut Transfer<'_>) -> Result<(), BackupError> {
+        let mut cursor = self.part.start();
+        let mut chunks = Vec::new();
+
+        while transfer.has_receivers() {
+            self.tally.set(self.part.bytes - cursor.remaining_bytes);
+            let ((), next) = join(transfer.write(&chunks), self.restorer.source.read(&mut cursor)).await;
+            chunks = next?;
+
+            if chunks.is_empty() {
+                self.restorer.check_unwritten(&self.part.range, &mut self.expects_empty).await?;
+                transfer.finish().await;
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn commit(&self, record: &Record, import: Import) -> Result<(), BackupError> {
+        let catalog = self.restorer.catalog;
+        let router = catalog.router();
+        step_import(catalog, record.group(), import, ImportStep::Commit(self.confirmed.clone())).await?;
+
+        // A member that receives the commit without the data fails until its repair. A snapshot spares it that.
+        let members = &record.members.configuration;
+        let nodes: Vec<_> = self.confirmed.iter().filter_map(|replica| members.node_of(*replica)).collect();
+        if nodes.len() < members.members().len() {
+            let call = encode(&Message::Compact(record.group()));
+            join_all(nodes.into_iter().map(|node| router.call(router.call_timeout(), node, call.clone()))).await;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,120 @@
+//! The requests of a restore. Each of them is harmless to repeat.
+
+use crate::backup::BackupError;
+use crate::catalog::{Amendment, Restore};
+use crate::codec::encode;
+use crate::controller::CatalogClient;
+use crate::error::{OperationError, RequestError};
+use crate::partition::{Command, Import, ImportStep, Query, Record, Reply};
+use crate::router::{Payload, Router, unexpected};
+use bytes::Bytes;
+use raftyard_node::{GroupId, ReadMode};
+use std::sync::Arc;
+
+/// A step is taken at most this many times, if splits, merges or failures keep interrupting it.
+pub(super) const ATTEMPTS_MAX: usize = 20;
+/// The number of poll intervals in which the nodes learn that the restore has started or ended.
+const ANNOUNCEMENT_POLLS: u32 = 2;
+
+pub(super) struct Inspection {
+    pub(super) record: Arc<Record>,
+    pub(super) has_data: bool,
+}
+
+/// Repeats a step that reads a partition's record, if that partition changes meanwhile.
+pub(super) async fn retry<T, F: Future<Output = Result<T, BackupError>>>(
+    catalog: &CatalogClient,
+    step: impl Fn() -> F,
+) -> Result<T, BackupError> {
+    for _ in 1..ATTEMPTS_MAX {
+        match step().await {
+            Err(error) if is_conflict(&error) => catalog.router().sleep(catalog.router().poll_interval()).await,
+            result => return result,
+        }
+    }
+    step().await
+}
+
+pub(super) const fn is_conflict(error: &BackupError) -> bool {
+    matches!(error, BackupError::Cluster(OperationError::Rejected(rejection)) if rejection.is_retryable())
+}
+
+/// Repeats a request until it has a result. The request may wait for a store that installs or deletes a large
+/// partition, so a timeout counts as a failure only while some node does not work.
+pub(super) async fn persist<T, F: Future<Output = Result<T, OperationError>>>(
+    catalog: &CatalogClient,
+    request: impl Fn() -> F,
+) -> Result<T, BackupError> {
+    let router = catalog.router();
+    let mut failures = 0;
+
+    loop {
+        let result = request().await;
+        let is_excused = match &result {
+            _ if failures == ATTEMPTS_MAX || router.permanent_failure().is_some() => return Ok(result?),
+            Err(OperationError::InProgress) => catalog.all_nodes_work(),
+            Err(OperationError::Request(error)) if error.may_be_slowness() => catalog.all_nodes_work(),
+            Err(OperationError::Request(RequestError::Unknown(_))) => false,
+            _ => return Ok(result?),
+        };
+
+        failures += usize::from(!is_excused);
+        router.sleep(router.poll_interval()).await;
+    }
+}
+
+/// A cluster that has just been created may not have its manifest yet.
+pub(super) async fn current_state(catalog: &CatalogClient) -> Result<Restore, BackupError> {
+    retry(catalog, || async { Ok(catalog.current_manifest().await?.restore) }).await
+}
+
+pub(super) async fn amend(catalog: &CatalogClient, amendment: Amendment) -> Result<(), BackupError> {
+    persist(catalog, || catalog.amend(amendment.clone())).await
+}
+
+pub(super) async fn announce(router: &Router) {
+    router.sleep(router.poll_interval() * ANNOUNCEMENT_POLLS).await;
+}
+
+/// Returns the partition's record after the command.
+pub(super) async fn propose(
+    catalog: &CatalogClient,
+    group: GroupId,
+    command: Command,
+) -> Result<Arc<Record>, BackupError> {
+    let router = catalog.router();
+    persist(catalog, || router.step(group, &command, router.request_timeout())).await
+}
+
+pub(super) async fn describe(catalog: &CatalogClient, group: GroupId) -> Result<Arc<Record>, BackupError> {
+    let router = catalog.router();
+    persist(catalog, || router.describe(group, router.request_timeout())).await
+}
+
+pub(super) async fn step_import(
+    catalog: &CatalogClient,
+    group: GroupId,
+    import: Import,
+    step: ImportStep,
+) -> Result<(), BackupError> {
+    propose(catalog, group, Command::StepImport(import, step)).await.map(drop)
+}
+
+/// Reads the partition that has `key`.
+pub(super) async fn inspect(catalog: &CatalogClient, key: &Bytes) -> Result<Inspection, BackupError> {
+    persist(catalog, || inspect_once(catalog.router(), key)).await
+}
+
+pub(super) async fn inspect_once(router: &Router, key: &Bytes) -> Result<Inspection, OperationError> {
+    let query = encode(&Query::Inspect { key: key.clone() });
+    let mut attempts = router.attempts(router.request_timeout(), true);
+
+    match attempts.send_to_key(key, || Payload::Read(ReadMode::Index, query.clone())).await? {
+        Reply::Inspected(record, has_data) => {
+            router.local().routes().learn_record(&record);
+            Ok(Inspection { record, has_data })
+        }
+        Reply::Rejected(rejection) => Err(rejection.into()),
+        other => Err(unexpected(&other).into()),
+    }
+}

@@ -1,0 +1,84 @@
+//! Divides the keys that a backup lacks among concurrent copies.
+
+use super::copying::Copier;
+use super::file::{Contents, Header, Reader, Writer};
+use super::slots::CANDIDATES_MAX;
+use super::{Backup, BackupError, Blocking, Input, Job, Output};
+use crate::controller::CatalogClient;
+use crate::range::{Direction, KeyRange};
+use crate::router::Router;
+use futures_util::stream::{self, TryStreamExt};
+
+/// Writes a new backup.
+pub(crate) async fn write(catalog: &CatalogClient, job: &Job, output: Output) -> Result<Backup, BackupError> {
+    job.unless_cancelled(async { complete(catalog, job, new_contents(catalog.router()).await, output).await }).await
+}
+
+async fn new_contents(router: &Router) -> Contents {
+    router.expected_manifest().await;
+
+    // While a node may run version 0.1.4, that version must be able to restore the backup.
+    let is_interleaved = router.local().has_integrity_format();
+    Contents::new(Header { id: router.environment().nonce(), identity: router.local().identity(), is_interleaved })
+}
+
+/// Returns the intact snapshots in the output of an earlier call. That output may be empty, and may end anywhere.
+pub(super) async fn salvage(router: &Router, earlier: impl Input) -> Result<Contents, BackupError> {
+    let new = new_contents(router).await;
+    let (result, found) = Blocking::new(Reader::new(Box::new(earlier) as Box<dyn Input>)).scan(router).await;
+
+    match result {
+        Err(error @ BackupError::File(_)) => Err(error),
+        // Without an identity, nothing shows that the snapshots are from this cluster.
+        _ if found.parts.is_empty() || found.header.identity.is_none() => Ok(new),
+        _ if found.header.identity == new.header.identity => Ok(found),
+        _ => Err(BackupError::Invalid("its partial file is from another cluster".to_owned())),
+    }
+}
+
+/// Appends the snapshots that `contents` lacks, and the trailer.
+pub(super) async fn complete(
+    catalog: &CatalogClient,
+    job: &Job,
+    contents: Contents,
+    output: Output,
+) -> Result<Backup, BackupError> {
+    let router = catalog.router();
+
+    let bytes = catalog.view().entries.values().filter_map(|entry| entry.usage).map(|usage| usage.bytes).sum();
+    job.set_totals(catalog.view().entries.len(), bytes);
+    for part in contents.parts.values() {
+        job.tally().complete(part.bytes);
+    }
+
+    // A file of version 1 lacks only its last keys, which are then copied from left to right.
+    let is_interleaved = contents.header.is_interleaved;
+    let mut gaps = contents.gaps();
+    gaps.reverse();
+    let ranges = std::iter::from_fn(|| if is_interleaved { take_range(router, &mut gaps) } else { gaps.pop() });
+
+    let writer = Blocking::new(Writer::new(output, contents));
+    let copier = Copier::new(catalog, job, &writer);
+    stream::iter(ranges.map(Ok)).try_for_each_concurrent(CANDIDATES_MAX, |range| copier.copy_range(range)).await?;
+
+    // A version that was raised during the backup may have changed the data. The catalog need not be available, though.
+    let version = router.local().manifest().map_or(0, |manifest| manifest.versions.application);
+    let backup = writer.run(router, move |writer| writer.finish(version)).await?;
+
+    if !backup.is_checked() {
+        let unchecked = backup.partitions - backup.checked_partitions;
+        tracing::warn!(unchecked, "some partitions of the backup were not checked against a second replica");
+    }
+    Ok(backup)
+}
+
+/// Takes the keys of one partition from the last gap. An outdated route only costs concurrency, or adds a boundary.
+fn take_range(router: &Router, gaps: &mut Vec<KeyRange>) -> Option<KeyRange> {
+    let gap = gaps.pop()?;
+    let end = router.local().routes().descriptor_of(&gap.start).and_then(|partition| partition.range.end.clone());
+    let Some(rest) = end.and_then(|end| gap.after_boundary(end, Direction::Forward)) else { return Some(gap) };
+
+    let range = KeyRange::new(gap.start, rest.start.clone());
+    gaps.push(rest);
+    Some(range)
+}

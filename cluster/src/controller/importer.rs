@@ -1,0 +1,236 @@
+//! Receives the data of a restore for this node's replicas.
+//!
+//! A call only passes a chunk to its *stream*, or asks for the stream's state. A separate task calls the store, so no
+//! call takes longer because a partition is large.
+
+use super::integrity::catch_up;
+use super::messages::{ImportCall, ImportReply, ImportTarget};
+use crate::local::{ImportSink, Local};
+use crate::lock::lock;
+use crate::router::Router;
+use bytes::Bytes;
+use futures_lite::FutureExt;
+use futures_util::stream::StreamExt;
+use raftyard_node::GroupId;
+use raftyard_node::store::Store;
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+/// Maximum number of snapshots that a backup or a restore has open on one node. Each may need tens of mebibytes.
+pub(crate) const STREAMS_PER_NODE: usize = 2;
+/// Maximum number of chunks that wait for one sink.
+pub(crate) const WINDOW_CHUNKS: u64 = 8;
+/// Maximum number of streams that wait for a sink.
+const WAITING_MAX: usize = 16;
+
+pub(super) struct Importer {
+    router: Arc<Router>,
+    streams: Mutex<BTreeMap<u64, Stream>>,
+    waiting: (flume::Sender<Opened>, flume::Receiver<Opened>),
+}
+
+struct Stream {
+    target: ImportTarget,
+    /// `Pending` until the sink is open, and then `Accepted` until the stream has its result.
+    state: ImportReply,
+    /// The chunks that the sink has not taken yet, by their numbers.
+    chunks: BTreeMap<u64, Bytes>,
+    taken: u64,
+    /// The number of all chunks, when the sender has asked for the installation.
+    length: Option<u64>,
+    called_at: Duration,
+    changed: flume::Sender<()>,
+}
+
+/// What the task of a stream needs.
+struct Opened {
+    id: u64,
+    target: ImportTarget,
+    changed: flume::Receiver<()>,
+}
+
+impl Importer {
+    pub(super) fn new(router: &Arc<Router>) -> Importer {
+        Importer { router: Arc::clone(router), streams: Mutex::default(), waiting: flume::bounded(WAITING_MAX) }
+    }
+
+    pub(super) async fn run(&self) {
+        let run = |opened: Opened| async move {
+            let result = self.receive(&opened).await;
+
+            // The id may belong to a repetition of a stream that was closed.
+            if let Some(stream) = lock(&self.streams).get_mut(&opened.id).filter(|_| opened.is_open()) {
+                stream.chunks.clear();
+                stream.state = match result {
+                    Ok(()) => ImportReply::Installed,
+                    Err(error) => ImportReply::Failed(error.to_string()),
+                };
+            }
+        };
+
+        self.waiting.1.stream().for_each_concurrent(STREAMS_PER_NODE, run).await;
+    }
+
+    /// Handles a call, and waits for up to a poll interval until its step is complete.
+    pub(super) async fn serve(&self, id: u64, call: ImportCall) -> ImportReply {
+        match call {
+            ImportCall::Open(target) if !self.open(id, target).await => return ImportReply::Absent,
+            ImportCall::Close => drop(lock(&self.streams).remove(&id)),
+            _ => {}
+        }
+
+        let mut backoff = self.router.backoff(self.router.poll_interval());
+        loop {
+            let reply = lock(&self.streams).get_mut(&id).map(|stream| stream.handle_call(&call, self.router.now()));
+            if reply != Some(ImportReply::Pending) || !backoff.pause().await {
+                return reply.unwrap_or_else(|| ImportReply::Failed("the node no longer has the stream".to_owned()));
+            }
+        }
+    }
+
+    /// Compacts a partition's log, so that a member that has missed an import needs a snapshot.
+    pub(super) async fn compact(&self, group: GroupId) {
+        self.catch_up(group).await;
+
+        if let Some(hosted) = self.router.local().hosted(group)
+            && self.router.unblock(Local::sync).await.is_ok()
+        {
+            let _ = self.router.node().group(group).compact(hosted.position.index).await;
+        }
+    }
+
+    async fn catch_up(&self, group: GroupId) {
+        if let Some(hosted) = self.router.local().hosted(group) {
+            catch_up(&self.router, &hosted.record, self.router.node_id(), self.router.poll_interval()).await;
+        }
+    }
+
+    /// Returns whether the stream exists.
+    async fn open(&self, id: u64, target: ImportTarget) -> bool {
+        if !self.is_ready_for(target) {
+            self.catch_up(target.group).await;
+        }
+        if !self.is_ready_for(target) {
+            return false;
+        }
+
+        // The streams of a call that has crashed must not delay the call that takes over.
+        let mut streams = lock(&self.streams);
+        streams.retain(|other, stream| {
+            let is_replaced = stream.target.round < target.round
+                || stream.target.round == target.round && stream.target.group == target.group;
+            *other == id || !is_replaced && !self.is_abandoned(stream)
+        });
+
+        let (sender, changed) = flume::bounded(1);
+        if !streams.contains_key(&id) && self.waiting.0.try_send(Opened { id, target, changed }).is_ok() {
+            streams.insert(id, Stream::new(target, sender, self.router.now()));
+        }
+        streams.contains_key(&id)
+    }
+
+    /// The node may still have the data of an earlier replica, which it is about to delete.
+    fn is_ready_for(&self, target: ImportTarget) -> bool {
+        let hosted = self.router.local().importing(target.group, target.import);
+        let node = hosted.and_then(|hosted| hosted.record.members.configuration.node_of(target.replica));
+        node == Some(self.router.node_id())
+    }
+
+    fn is_abandoned(&self, stream: &Stream) -> bool {
+        self.router.now() > stream.called_at + self.router.request_timeout()
+    }
+
+    async fn receive(&self, opened: &Opened) -> io::Result<()> {
+        let ImportTarget { group, import, .. } = opened.target;
+        self.with_stream(opened, |_| ())?;
+
+        if let Some(sink) = self.router.unblock(move |local| ImportSink::open(local, group, import)).await? {
+            self.fill(sink, opened).await?;
+        }
+        self.router.unblock(Local::sync).await
+    }
+
+    async fn fill(&self, mut sink: ImportSink, opened: &Opened) -> io::Result<()> {
+        loop {
+            let chunks = match self.next_chunks(opened).await {
+                Ok(Some(chunks)) => chunks,
+                // After an error, this drops the sink on a thread that may block.
+                end => return self.router.unblock(move |local| end.and_then(|_| sink.finish(local))).await,
+            };
+
+            let write = move |local: &Local| {
+                chunks.iter().try_for_each(|chunk| sink.write(local, chunk))?;
+                Ok(sink)
+            };
+            sink = self.router.unblock(write).await?;
+        }
+    }
+
+    /// Returns `None` when the snapshot should be installed.
+    async fn next_chunks(&self, opened: &Opened) -> io::Result<Option<Vec<Bytes>>> {
+        loop {
+            let chunks = self.with_stream(opened, Stream::take_chunks)?;
+            if chunks.as_ref().is_none_or(|chunks| !chunks.is_empty()) {
+                return Ok(chunks);
+            }
+
+            let changed = async { opened.changed.recv_async().await.unwrap_or_default() };
+            changed.or(self.router.sleep(self.router.poll_interval())).await;
+        }
+    }
+
+    fn with_stream<T>(&self, opened: &Opened, access: impl FnOnce(&mut Stream) -> T) -> io::Result<T> {
+        let is_needed = opened.is_open() && self.is_ready_for(opened.target);
+        let mut streams = lock(&self.streams);
+
+        let stream = streams.get_mut(&opened.id).filter(|stream| is_needed && !self.is_abandoned(stream));
+        stream.map(access).ok_or_else(|| io::Error::other("the transfer was abandoned"))
+    }
+}
+
+impl Opened {
+    fn is_open(&self) -> bool {
+        !self.changed.is_disconnected()
+    }
+}
+
+impl Stream {
+    const fn new(target: ImportTarget, changed: flume::Sender<()>, called_at: Duration) -> Stream {
+        let state = ImportReply::Pending;
+        Stream { target, state, chunks: BTreeMap::new(), taken: 0, length: None, called_at, changed }
+    }
+
+    fn handle_call(&mut self, call: &ImportCall, now: Duration) -> ImportReply {
+        self.called_at = now;
+        if self.state != ImportReply::Accepted {
+            return self.state.clone();
+        }
+
+        match call {
+            ImportCall::Write { number, .. } if *number >= self.taken + WINDOW_CHUNKS => return ImportReply::Pending,
+            ImportCall::Write { number, chunk } if *number >= self.taken => {
+                self.chunks.insert(*number, chunk.clone());
+            }
+            ImportCall::Finish { chunks } => self.length = Some(*chunks),
+            _ => return ImportReply::Accepted,
+        }
+
+        // If the channel is full, the task is about to look.
+        let _ = self.changed.try_send(());
+        if self.length.is_some() { ImportReply::Pending } else { ImportReply::Accepted }
+    }
+
+    /// Returns the chunks that have arrived in order, or `None` after the last chunk.
+    fn take_chunks(&mut self) -> Option<Vec<Bytes>> {
+        self.state = ImportReply::Accepted;
+        if self.length == Some(self.taken) {
+            return None;
+        }
+
+        let chunks: Vec<_> = (self.taken..).map_while(|number| self.chunks.remove(&number)).collect();
+        self.taken += chunks.len() as u64;
+        Some(chunks)
+    }
+}

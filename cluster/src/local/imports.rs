@@ -1,0 +1,67 @@
+//! Installs the data of an import. This happens outside of the log, while the partition serves nothing.
+
+use super::{Hosted, Local};
+use crate::partition::{Import, Phase};
+use crate::store::PartitionSink;
+use raftyard_node::GroupId;
+use std::io;
+use std::sync::Arc;
+
+/// Receives the snapshot of an import. All methods block, and so may dropping it.
+pub(crate) struct ImportSink {
+    group: GroupId,
+    import: Import,
+    data: Box<dyn PartitionSink>,
+}
+
+impl ImportSink {
+    /// Returns `None` if the replica has already installed the data.
+    pub(crate) fn open(local: &Local, group: GroupId, import: Import) -> io::Result<Option<ImportSink>> {
+        let Hosted { record, .. } = local.importing(group, import).ok_or_else(has_ended)?;
+        if record.has_uncommitted_data() {
+            return Ok(None);
+        }
+
+        let data =
+            local.monitor.watch_snapshot(local.monitor.time_bulk(|| local.store.restore(&record.descriptor.range)))?;
+        Ok(Some(ImportSink { group, import, data }))
+    }
+
+    pub(crate) fn write(&mut self, local: &Local, chunk: &[u8]) -> io::Result<()> {
+        local.monitor.watch_snapshot(local.monitor.time_chunk(|| self.data.write(chunk)))
+    }
+
+    /// Replaces the partition's data, and records that in the same write.
+    pub(crate) fn finish(self, local: &Local) -> io::Result<()> {
+        let ImportSink { group, import, data } = self;
+
+        let is_installed = local.write_group(group, |transaction| {
+            let Some(hosted) = local.importing(group, import) else { return Ok(false) };
+            if hosted.record.has_uncommitted_data() {
+                return Ok(true);
+            }
+
+            let range = hosted.record.descriptor.range.clone();
+            let record = Arc::new(hosted.record.with_phase(Phase::Imported(import)));
+            transaction.put(Hosted { record, ..hosted });
+            transaction.timer.set_bulk();
+            transaction.commit_with(|records| local.monitor.watch_snapshot(data.finish(&range, records)))?;
+
+            local.monitor.note_installed_snapshot();
+            Ok(true)
+        })?;
+
+        if is_installed { Ok(()) } else { Err(has_ended()) }
+    }
+}
+
+impl Local {
+    /// Returns a partition if it has begun this import, and has not ended it.
+    pub(crate) fn importing(&self, group: GroupId, import: Import) -> Option<Hosted> {
+        self.hosted(group).filter(|hosted| hosted.record.import() == Some(import))
+    }
+}
+
+fn has_ended() -> io::Error {
+    io::Error::other("the import has ended, or the replica was removed")
+}

@@ -1,0 +1,111 @@
+//! The steps by which a restore replaces a partition's data. The data itself does not pass through the log.
+
+use super::{Phase, Record};
+use crate::error::Rejection;
+use raftyard_node::ReplicaId;
+use serde::{Deserialize, Serialize};
+
+/// One attempt to replace a partition's data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Import {
+    /// The generation at which the import may begin. At most one import begins at each generation.
+    pub(crate) generation: u64,
+    /// The size of the snapshot.
+    pub(crate) bytes: u64,
+}
+
+/// A repeated step succeeds without an effect.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum ImportStep {
+    /// Stops the partition's requests, splits and merges. It aborts any other import.
+    Begin,
+    /// These replicas have installed and fsynced the data.
+    Commit(Vec<ReplicaId>),
+    /// Deletes all data of the partition.
+    Abort,
+}
+
+impl Record {
+    pub(crate) const fn import(&self) -> Option<Import> {
+        match self.phase {
+            Phase::Importing(import) | Phase::Imported(import) => Some(import),
+            _ => None,
+        }
+    }
+
+    /// Whether the partition serves `key`, or will serve it after an import.
+    pub(crate) fn owns(&self, key: &[u8]) -> bool {
+        (self.is_serving() || self.import().is_some()) && self.descriptor.range.contains(key)
+    }
+
+    /// Whether this replica may have other data than the other replicas at the same position.
+    pub(crate) const fn has_uncommitted_data(&self) -> bool {
+        matches!(self.phase, Phase::Imported(_))
+    }
+
+    /// Returns the record after a step, or `None` for a repetition. The result is the same on all replicas.
+    pub(crate) fn after_import_step(&self, import: Import, step: &ImportStep) -> Result<Option<Record>, Rejection> {
+        let is_current = self.import() == Some(import);
+        let is_merging = self.phase != Phase::Serving && self.import().is_none();
+
+        let phase = match step {
+            ImportStep::Begin if is_current => return Ok(None),
+            ImportStep::Begin if self.descriptor.generation != import.generation => {
+                return Err(Rejection::Stale(self.group()));
+            }
+            ImportStep::Begin if is_merging => return Err(Rejection::Conflict(self.group())),
+            ImportStep::Begin => Phase::Importing(import),
+
+            ImportStep::Commit(_) | ImportStep::Abort if !is_current => return Ok(None),
+            ImportStep::Commit(confirmed) if !self.has_majority_in(confirmed) => {
+                return Err(Rejection::Conflict(self.group()));
+            }
+            ImportStep::Commit(_) | ImportStep::Abort => Phase::Serving,
+        };
+
+        let mut record = self.with_phase(phase);
+        record.descriptor.generation += 1;
+        Ok(Some(record))
+    }
+
+    pub(crate) fn has_majority_in(&self, replicas: &[ReplicaId]) -> bool {
+        self.members.configuration.has_quorum(|replica| replicas.contains(&replica))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::partition::Members;
+    use crate::range::{Descriptor, KeyRange};
+    use raftyard_node::{Configuration, GroupId, Member, NodeId};
+
+    const IMPORT: Import = Import { generation: 1, bytes: 10 };
+
+    fn importing() -> Record {
+        let voters = (1..=3).map(|id| Member { replica: ReplicaId(id), node: NodeId(id) }).collect();
+        let descriptor = Descriptor { group: GroupId(2), range: KeyRange::default(), generation: 1, next: None };
+        let serving = Record::new(descriptor, Members::initial(Configuration::new(voters).unwrap()), 1);
+
+        serving.after_import_step(IMPORT, &ImportStep::Begin).unwrap().unwrap()
+    }
+
+    fn commit(replicas: [u64; 2]) -> ImportStep {
+        ImportStep::Commit(replicas.map(ReplicaId).to_vec())
+    }
+
+    #[test]
+    fn repeated_and_late_steps_have_no_effect() {
+        assert_eq!(importing().after_import_step(IMPORT, &ImportStep::Begin), Ok(None));
+
+        let done = importing().after_import_step(IMPORT, &commit([1, 2])).unwrap().unwrap();
+        assert_eq!(done.after_import_step(IMPORT, &commit([1, 2])), Ok(None));
+        assert_eq!(done.after_import_step(IMPORT, &ImportStep::Abort), Ok(None));
+        assert_eq!(done.after_import_step(IMPORT, &ImportStep::Begin), Err(Rejection::Stale(GroupId(2))));
+    }
+
+    #[test]
+    fn a_commit_needs_a_majority_of_the_current_voters() {
+        assert_eq!(importing().after_import_step(IMPORT, &commit([1, 4])), Err(Rejection::Conflict(GroupId(2))));
+    }
+}

@@ -1,0 +1,138 @@
+//! The operators back up and restore the cluster. They interrupt, resume and cancel both kinds of job.
+
+use super::KEYS;
+use super::history::Started;
+use super::workload::Task;
+use bytes::Bytes;
+use futures_lite::FutureExt;
+use raftyard_cluster::simulation::unpack_backup;
+use raftyard_cluster::testing::MemoryStore;
+use raftyard_cluster::{Backup, BackupError, OperationError, Rejection};
+use std::io::{self, Cursor, Write};
+use std::rc::Rc;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+/// A backup that any node may continue.
+#[derive(Debug)]
+pub(super) struct PartialBackup {
+    upload: Upload,
+    /// The reads that have started with the first call.
+    reads: Vec<Started>,
+}
+
+/// Collects a backup.
+#[derive(Clone, Debug, Default)]
+struct Upload(Arc<Mutex<Vec<u8>>>);
+
+impl Upload {
+    fn bytes(&self) -> MutexGuard<'_, Vec<u8>> {
+        self.0.lock().expect("no thread panics while it holds the lock")
+    }
+}
+
+impl Write for Upload {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.bytes().write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Task {
+    /// Starts a backup, or continues the last backup of any node from a part of its output.
+    pub(super) async fn back_up(&mut self) {
+        if self.shared.borrow().backup.is_some() {
+            return;
+        }
+
+        let upload = Upload::default();
+        let earlier = self.shared.borrow_mut().partial_backup.take().filter(|_| self.rng.chance(35));
+        let (class, reads, backup) = match earlier {
+            Some(PartialBackup { upload: earlier, reads }) => {
+                let written = Bytes::copy_from_slice(&earlier.bytes());
+                let durable = written.slice(..self.rng.index(written.len() + 1));
+                ("backup resumed", reads, self.cluster.resume_backup_to(durable, Box::new(upload.clone())))
+            }
+            None => {
+                let reads = (1..=KEYS).map(|key| self.shared.borrow_mut().history.start(key, false)).collect();
+                ("cluster backed up", reads, self.cluster.backup_to(upload.clone()))
+            }
+        };
+        self.shared.borrow_mut().partial_backup = Some(PartialBackup { upload: upload.clone(), reads: reads.clone() });
+
+        let job = self.cluster.jobs().pop().expect("a job is listed from its call");
+        let cancel = async {
+            if self.rng.chance(15) && self.pause(100, 50_000).await {
+                self.cluster.cancel_backup(job.id);
+            }
+            std::future::pending().await
+        };
+
+        match backup.or(cancel).await {
+            Ok(backup) => {
+                self.record(class, format!("{backup:?}"));
+                self.check_backup(&backup, &upload, reads);
+            }
+            Err(BackupError::Cancelled) => self.record("backup cancelled", String::new()),
+            Err(_) => {}
+        }
+    }
+
+    /// A backup must look like a linearizable read of every key.
+    fn check_backup(&self, backup: &Backup, upload: &Upload, reads: Vec<Started>) {
+        let restored = MemoryStore::default();
+        let unpacked = unpack_backup(&upload.bytes(), &restored).map_err(|error| error.to_string());
+        self.check_backup_for_flaws(backup, &restored);
+
+        let checked = reads.into_iter().try_for_each(|read| {
+            let value = restored.pairs().remove(&[read.key][..]).unwrap_or_default();
+            self.shared.borrow_mut().history.finish(read, &value)
+        });
+        self.check(unpacked.and(checked).map_err(|problem| format!("a backup is wrong: {problem}")));
+    }
+
+    /// Returns whether the restore is complete.
+    pub(super) async fn restore(&mut self, backup: Vec<u8>) -> bool {
+        // A call takes over from any earlier call, so most operators wait.
+        if self.shared.borrow().restores.upgrade().is_some() && !self.rng.chance(2) {
+            return false;
+        }
+        let running = Rc::new(());
+        self.shared.borrow_mut().restores = Rc::downgrade(&running);
+
+        let result = self.cluster.restore_from(Cursor::new(backup)).or(self.interrupt_restore()).await;
+        let rejection = match &result {
+            Err(BackupError::Cluster(OperationError::Rejected(rejection))) => Some(rejection),
+            _ => None,
+        };
+
+        let is_done = result.is_ok() || rejection == Some(&Rejection::AlreadyRestored);
+        self.record(if is_done { "cluster restored" } else { "restore interrupted" }, format!("{result:?}"));
+        if is_done {
+            self.shared.borrow_mut().backup = None;
+            return true;
+        }
+
+        // Unless a cancellation deletes all data, no later restore can start.
+        let must_cancel = rejection.is_some_and(|rejection| rejection.to_string().contains("cancel_restore"));
+        let cancels = must_cancel || !self.shared.borrow().is_over && self.rng.chance(40);
+        if cancels && self.cluster.cancel_restore().await.is_ok() {
+            self.record("restore cancelled", String::new());
+        }
+        false
+    }
+
+    /// Sometimes resolves shortly after this node's restore has started to send data.
+    async fn interrupt_restore(&mut self) -> Result<Backup, BackupError> {
+        let interrupts = self.rng.chance(50);
+
+        while interrupts && self.pause(1_000, 30_000).await {
+            if self.cluster.jobs().iter().any(|job| job.bytes_done > 0) && self.rng.chance(40) {
+                return Err(BackupError::Cancelled);
+            }
+        }
+        std::future::pending().await
+    }
+}
