@@ -202,6 +202,23 @@ func TestABackupIsRestoredIntoACreatedCluster(t *testing.T) {
 	equal(t, string(must(restored.Read(ctx, key, nil))), "a")
 }
 
+func TestABackupIsListedAndCancelled(t *testing.T) {
+	t.Parallel()
+	// The other nodes never start, so the backup keeps waiting.
+	cluster := startCluster(t, configs(t, 3)[0], newMapStore())
+	path := filepath.Join(t.TempDir(), "backup")
+	result := make(chan error, 1)
+	go func() { result <- errorOf(cluster.ResumeBackup(ctx, path)) }()
+
+	eventually(t, func() error { return unless(len(must(cluster.Jobs(ctx))) == 1, "no job is listed") })
+	job := must(cluster.Jobs(ctx))[0]
+	equal(t, job.Restore, false)
+	equal(t, must(cluster.CancelBackup(ctx, job.ID)), true)
+
+	failsWith(t, <-result, raftyard.ErrInterrupted, "cancelled")
+	equal(t, len(must(filepath.Glob(path+"*"))), 0)
+}
+
 func TestClosingAClusterCompletesItsAsyncProposals(t *testing.T) {
 	t.Parallel()
 	// The other nodes never start, so the proposals keep waiting.

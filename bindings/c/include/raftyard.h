@@ -477,6 +477,18 @@ typedef struct raftyard_page {
     struct raftyard_range rest;
 } raftyard_page;
 
+// The progress of a backup or a restore, including the work of the calls that it has resumed. This struct can grow.
+typedef struct raftyard_job_info {
+    // Identifies the job on its node. A later job has a higher id.
+    uint64_t id;
+    bool is_restore;
+    size_t partitions_done;
+    // A backup estimates this number and `bytes`. Both are 0 while a job checks its file.
+    size_t partitions;
+    uint64_t bytes_done;
+    uint64_t bytes;
+} raftyard_job_info;
+
 // The result of a request, or one item of a subscription. Each function names the fields that it sets, and the other
 // fields are zero, null or empty. This struct can grow.
 typedef struct raftyard_result {
@@ -511,6 +523,7 @@ typedef struct raftyard_result {
     const struct raftyard_backup_info *backup;
     const struct raftyard_log_line *log_line;
     const struct raftyard_page *page;
+    const struct raftyard_job_info *const *jobs;
 } raftyard_result;
 
 // The last argument of every request, which selects how its result is delivered. Create it with `raftyard_wait`,
@@ -1470,11 +1483,31 @@ raftyard_code raftyard_cluster_backup(const struct raftyard_node *node,
                                       raftyard_string path,
                                       struct raftyard_reply reply);
 
+// Continues an interrupted backup from its partial file, or starts a backup if there is no such file. The backup
+// contains the writes that were acknowledged before its first call. After an error, the partial file stays. Sets the
+// same fields as `raftyard_cluster_backup`.
+raftyard_code raftyard_cluster_resume_backup(const struct raftyard_node *node,
+                                             raftyard_string path,
+                                             struct raftyard_reply reply);
+
 // Restores a backup into a new cluster, which serves no requests meanwhile. Repeat the call if it is interrupted. Sets
 // `number` to the size of the data.
 raftyard_code raftyard_cluster_restore(const struct raftyard_node *node,
                                        raftyard_string path,
                                        struct raftyard_reply reply);
+
+// Sets `jobs` and `count` to the backups and restores that run on this node. This request and the next one never wait.
+raftyard_code raftyard_cluster_jobs(const struct raftyard_node *node, struct raftyard_reply reply);
+
+// Cancels a backup, whose request then deletes its partial file and fails with `RAFTYARD_INTERRUPTED`. Sets `number`
+// to 1 if a backup with this id runs on this node, and otherwise to 0.
+raftyard_code raftyard_cluster_cancel_backup(const struct raftyard_node *node,
+                                             uint64_t job,
+                                             struct raftyard_reply reply);
+
+// Cancels a restore that runs on any node or was interrupted, and deletes all data of the cluster. It deletes nothing
+// if no restore has started, and fails if the restore has completed. Repeat the call if it is interrupted.
+raftyard_code raftyard_cluster_cancel_restore(const struct raftyard_node *node, struct raftyard_reply reply);
 
 // Reads the first page of `range` with the callback `scan_pairs`, and sets `page`. The page has at most `limit` pairs,
 // so pass `SIZE_MAX` for no limit. It has at most 256 KiB, unless its only pair is larger. To continue, pass the

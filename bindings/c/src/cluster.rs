@@ -265,6 +265,14 @@ pub extern "C" fn raftyard_cluster_backup(node: Option<&Node>, path: Text, reply
     deliver(node, reply, |cluster| Ok(cluster.backup(path.path("path")?).map_ok(|backup| written(&backup))))
 }
 
+/// Continues an interrupted backup from its partial file, or starts a backup if there is no such file. The backup
+/// contains the writes that were acknowledged before its first call. After an error, the partial file stays. Sets the
+/// same fields as `raftyard_cluster_backup`.
+#[unsafe(no_mangle)]
+pub extern "C" fn raftyard_cluster_resume_backup(node: Option<&Node>, path: Text, reply: Reply) -> Code {
+    deliver(node, reply, |cluster| Ok(cluster.resume_backup(path.path("path")?).map_ok(|backup| written(&backup))))
+}
+
 /// Restores a backup into a new cluster, which serves no requests meanwhile. Repeat the call if it is interrupted. Sets
 /// `number` to the size of the data.
 #[unsafe(no_mangle)]

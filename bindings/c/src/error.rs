@@ -182,6 +182,7 @@ impl From<raftyard_cluster::BackupError> for Error {
     fn from(error: raftyard_cluster::BackupError) -> Error {
         match error {
             raftyard_cluster::BackupError::Cluster(error) => error.into(),
+            raftyard_cluster::BackupError::Cancelled => Error::new(RAFTYARD_INTERRUPTED, error),
             _ => Error::new(RAFTYARD_STORAGE, error),
         }
     }

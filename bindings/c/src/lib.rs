@@ -34,6 +34,7 @@ pub mod requests;
 
 pub mod cluster;
 pub mod cluster_status;
+pub mod jobs;
 pub mod ranges;
 
 pub mod calls;

@@ -5,6 +5,7 @@ use crate::cluster_status::{ClusterStatus, Partition};
 use crate::codes::Code;
 use crate::error::Error;
 use crate::events::Event;
+use crate::jobs::JobInfo;
 use crate::log_line::LogLine;
 use crate::ranges::Page;
 use crate::requests::Entry;
@@ -50,6 +51,7 @@ pub struct Fields {
     pub(crate) backup: *const BackupInfo,
     pub(crate) log_line: *const LogLine,
     pub(crate) page: *const Page,
+    pub(crate) jobs: *const *const JobInfo,
 }
 
 /// A result and the memory to which it points. The fields come first, so that a pointer to them is a pointer to the

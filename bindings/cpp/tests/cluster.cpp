@@ -103,6 +103,8 @@ TEST_F(Clusters, APartitionOfSeveralTablesReachesANewNodeAndABackup) {
     for (int number = 10; number < 45; ++number) first.propose_exactly_once("k" + std::to_string(number), "large");
     std::string backup = local.directory(1) + "/backup";
     first.backup(backup);
+    EXPECT_EQ(first.jobs()->count, 0U);
+    EXPECT_EQ(first.cancel_backup(1)->number, 0U);
 
     Cluster second = open(2, 1);
     first.add_node(2, local.address(2));

@@ -106,6 +106,18 @@ public:
     template <class Reply = Wait> auto restore(const std::string &path, Reply reply = {}) const {
         return reply.send(raftyard_cluster_restore, handle(), detail::text(path));
     }
+    template <class Reply = Wait> auto resume_backup(const std::string &path, Reply reply = {}) const {
+        return reply.send(raftyard_cluster_resume_backup, handle(), detail::text(path));
+    }
+    template <class Reply = Wait> auto jobs(Reply reply = {}) const {
+        return reply.send(raftyard_cluster_jobs, handle());
+    }
+    template <class Reply = Wait> auto cancel_backup(uint64_t job, Reply reply = {}) const {
+        return reply.send(raftyard_cluster_cancel_backup, handle(), job);
+    }
+    template <class Reply = Wait> auto cancel_restore(Reply reply = {}) const {
+        return reply.send(raftyard_cluster_cancel_restore, handle());
+    }
 };
 
 } // namespace raftyard
