@@ -55,6 +55,13 @@ impl World {
         let mut others: Vec<usize> = status.nodes.iter().map(|node| node.spec.id.0 as usize - 1).collect();
         let ((fault, class), victim) = (FAULTS[rng.index(FAULTS.len())], others.remove(rng.index(others.len())));
         let second = others[rng.index(others.len())];
+
+        // The removal of a node may still be in flight.
+        let leaving = self.partitions.shared.borrow().leaving;
+        if fault == Fault::CutLink && status.nodes.iter().all(|node| Some(node.spec.id) != leaving) {
+            self.check_detours(victim, &others)?;
+        }
+
         self.coverage.record(class);
         self.log(|_| format!("the lasting fault {fault:?} starts on node {} (and {})", victim + 1, second + 1));
         self.start_lasting_fault(fault, victim, second, &others);

@@ -2,6 +2,7 @@
 
 use super::flaws::FlawedStore;
 use super::recovery::{OLD_VALUE, OTHER_IDS, bootstrap_store, recover};
+use super::rollbacks::NEW_VERSION;
 use super::{KEYS, name_cache, named_spec, node_spec};
 use crate::node::SimNode;
 use crate::shape::PROPOSAL_TIMEOUT;
@@ -71,12 +72,20 @@ impl SimNode {
             Err(OpenError::Mismatch(_)) if std::mem::take(&mut installation.is_previous_release) => {
                 self.prepare_cluster(rng)
             }
+            Err(OpenError::Mismatch(text)) if text.contains("application_version") => {
+                installation.config.application_version = NEW_VERSION;
+                self.prepare_cluster(rng)
+            }
             prepared => Some(prepared.expect("the store is intact")),
         }
     }
 
     pub(super) fn runs_previous_release(&self) -> bool {
         self.installation.as_ref().is_some_and(|installation| installation.is_previous_release)
+    }
+
+    pub(super) fn application_version(&self) -> u64 {
+        self.installation.as_ref().map_or(0, |installation| installation.config.application_version)
     }
 
     pub(crate) fn is_foreign(&self) -> bool {
@@ -207,6 +216,13 @@ impl World {
         }
     }
 
+    /// Restarts a node with a version of the application.
+    pub(super) fn install_application(&mut self, node: usize, version: u64, loses_power: bool) {
+        self.log(|_| format!("node {} gets application version {version}", node + 1));
+        self.nodes[node].installation.as_mut().expect("it is installed").config.application_version = version;
+        self.crash(node, loses_power);
+    }
+
     /// Restarts the nodes that have the previous release or a wrong setting with the right ones.
     pub(super) fn correct_installations(&mut self) {
         let sessions_max = self.shape.cluster.as_ref().expect("the nodes run a cluster").partitions.sessions_max;
@@ -252,6 +268,6 @@ impl World {
 
     /// Whether the operator's mistakes may make nodes reject each other.
     pub(crate) fn expects_rejections(&self) -> bool {
-        self.partitions.shared.borrow().story == Story::MixedReleases
+        self.partitions.shared.borrow().story == Story::MixedReleases || self.partitions.has_mixed_applications
     }
 }

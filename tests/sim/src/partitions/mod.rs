@@ -7,6 +7,7 @@ mod backups;
 mod checks;
 mod corruption;
 mod deletions;
+mod detours;
 mod executor;
 mod flaws;
 mod history;
@@ -16,6 +17,7 @@ mod life;
 mod overlaps;
 mod ranges;
 mod recovery;
+mod rollbacks;
 mod settling;
 mod store;
 mod store_loss;
@@ -103,6 +105,8 @@ pub const PARTITION_CLASSES: &[&str] = &[
     "node with a foreign store",
     "releases mixed",
     "cluster upgraded during a storm",
+    "upgrade rolled back",
+    "rollback came too late",
     "cluster backed up",
     "cluster restored",
     "restore interrupted",
@@ -124,6 +128,7 @@ pub const PARTITION_CLASSES: &[&str] = &[
     "store stayed full",
     "one-way partition lasted",
     "partial partition lasted",
+    "one node connected two sides",
     "address stayed wrong",
     "copies restored during a lasting fault",
     "maintenance changed",
@@ -138,6 +143,7 @@ pub(crate) struct Partitions {
     ownership: Ownership,
     rehearsals: Rehearsals,
     store_loss: Option<StoreLoss>,
+    has_mixed_applications: bool,
     /// The nodes on which the operator has added a learner without asking the catalog.
     learner_hosts: BTreeSet<usize>,
     /// The running process of each node.
