@@ -12,6 +12,7 @@ pub(crate) struct ImportSink {
     group: GroupId,
     import: Import,
     data: Box<dyn PartitionSink>,
+    bytes: u64,
 }
 
 impl ImportSink {
@@ -24,16 +25,18 @@ impl ImportSink {
 
         let data =
             local.monitor.watch_snapshot(local.monitor.time_bulk(|| local.store.restore(&record.descriptor.range)))?;
-        Ok(Some(ImportSink { group, import, data }))
+        Ok(Some(ImportSink { group, import, data, bytes: 0 }))
     }
 
     pub(crate) fn write(&mut self, local: &Local, chunk: &[u8]) -> io::Result<()> {
+        self.bytes += chunk.len() as u64;
         local.monitor.watch_snapshot(local.monitor.time_chunk(|| self.data.write(chunk)))
     }
 
     /// Replaces the partition's data, and records that in the same write.
     pub(crate) fn finish(self, local: &Local) -> io::Result<()> {
-        let ImportSink { group, import, data } = self;
+        let ImportSink { group, import, data, bytes } = self;
+        local.monitor.note_received(bytes);
 
         let is_installed = local.write_group(group, |transaction| {
             let Some(hosted) = local.importing(group, import) else { return Ok(false) };

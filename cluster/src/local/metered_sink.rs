@@ -51,6 +51,7 @@ impl PartitionSink for MeteredSink {
     }
 
     fn finish(mut self: Box<Self>, replaced: &KeyRange, records: &[RecordChange]) -> io::Result<()> {
+        self.local.monitor.note_received(self.outcome.bytes);
         self.sink.finish(replaced, records)?;
         self.outcome.is_installed = true;
         Ok(())

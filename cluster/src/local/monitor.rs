@@ -67,6 +67,12 @@ impl Monitor {
         lock(&self.state).timing.partition_bytes = bytes;
     }
 
+    /// Notes the size of a copy that the store is about to install.
+    pub(super) fn note_received(&self, bytes: u64) {
+        let timing = &mut lock(&self.state).timing;
+        timing.received_bytes = timing.received_bytes.max(bytes);
+    }
+
     /// Whether the last write has failed, is older than `idle_max`, or was one of several long batches. A small write
     /// then shows whether the store works.
     pub(crate) fn needs_probe(&self, idle_max: Duration) -> bool {

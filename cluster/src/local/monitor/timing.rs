@@ -58,6 +58,8 @@ pub(super) struct Timing {
     slow_after: Duration,
     /// The size of the largest partition.
     pub(super) partition_bytes: u64,
+    /// The size of the largest copy that the store has received. The catalog may not list that size yet.
+    pub(super) received_bytes: u64,
     in_flight: BTreeMap<u64, Call>,
     /// The weighted sums of the recent batches.
     bytes: f64,
@@ -158,8 +160,7 @@ impl Timing {
     }
 
     fn measure_sync(&mut self, call: &Call, is_long: bool, now: Duration) {
-        let has_many_bytes = self.copying_until.max(self.saturated_until) > call.started;
-        self.slow_syncs = if is_long && !has_many_bytes { self.slow_syncs.saturating_add(1) } else { 0 };
+        self.slow_syncs = if is_long && !self.follows_many_bytes(call) { self.slow_syncs.saturating_add(1) } else { 0 };
 
         if self.slow_syncs >= SLOW_CALLS_MIN {
             self.slow_until = self.remembered_until(now);
@@ -220,8 +221,9 @@ impl Timing {
     }
 
     fn unexplained_time(&self, call: &Call, now: Duration) -> Duration {
-        let blocks = |other: &Call| other.is_bulk() && other.may_block(call, self.slow_after);
-        let may_wait = !call.is_bulk() && self.in_flight.values().any(blocks);
+        let is_large = |call: &Call| call.is_bulk() || call.work == Work::Sync && self.follows_many_bytes(call);
+        let blocks = |other: &Call| is_large(other) && other.may_block(call, self.slow_after);
+        let may_wait = !is_large(call) && self.in_flight.values().any(blocks);
 
         if may_wait { Duration::ZERO } else { now.saturating_sub(call.unblocked) }
     }
@@ -238,8 +240,13 @@ impl Timing {
                 predicted.unwrap_or(other).clamp(batch, other) + time_for(bytes as u64)
             }
             Work::Transaction => other + time_for(bytes as u64),
-            Work::Sync | Work::Bulk | Work::Chunk => other + time_for(self.partition_bytes),
+            Work::Sync | Work::Bulk | Work::Chunk => other + time_for(self.partition_bytes.max(self.received_bytes)),
         }
+    }
+
+    /// Whether an fsync may have to write a copy or many long batches.
+    fn follows_many_bytes(&self, sync: &Call) -> bool {
+        self.copying_until.max(self.saturated_until) > sync.started
     }
 
     fn overlaps_bulk(&self, call: &Call, now: Duration) -> bool {
@@ -335,6 +342,19 @@ mod tests {
 
         assert!(timing.is_busy(at(250)) && timing.is_copying(at(250)) && !timing.is_hung(at(250)));
         assert!(!timing.is_busy(at(270)) && !timing.is_copying(at(270)) && timing.is_hung(at(270)));
+    }
+
+    #[test]
+    fn a_batch_may_wait_for_the_fsync_of_a_copy_but_not_for_an_ordinary_fsync() {
+        for (started, is_hung) in [(1, false), (20, true)] {
+            let mut timing = timing();
+            let chunk = timing.begin(Work::Chunk, at(0));
+            timing.end(chunk, at(0));
+
+            timing.begin(Work::Sync, at(started));
+            timing.begin(Work::Batch, at(started));
+            assert_eq!(timing.is_hung(at(40)), is_hung);
+        }
     }
 
     #[test]
