@@ -105,9 +105,13 @@ impl View {
 
     /// Whether the catalog or its leader wants a node to hand over its leaders.
     pub(super) fn should_drain(&self, node: NodeId) -> bool {
-        let is_inactive =
-            |head: &Head| head.nodes.get(&node).is_none_or(|node| node.state != NodeState::Active || node.is_down);
-        self.head.as_ref().is_some_and(is_inactive) || self.verdicts.slow.contains(&node)
+        let is_inactive = |head: &Head| head.nodes.get(&node).is_none_or(|node| node.state != NodeState::Active);
+        self.head.as_ref().is_some_and(is_inactive) || self.is_slow_or_down(node)
+    }
+
+    pub(super) fn is_slow_or_down(&self, node: NodeId) -> bool {
+        let record = self.head.as_ref().and_then(|head| head.nodes.get(&node));
+        record.is_some_and(|record| record.is_down) || self.verdicts.slow.contains(&node)
     }
 }
 

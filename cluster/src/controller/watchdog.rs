@@ -266,10 +266,14 @@ impl Watchdog {
 
         loop {
             let is_unwanted = self.catalog.view().should_drain(own);
-            let should_drain = is_unwanted
+            let is_unfit = self.catalog.view().is_slow_or_down(own);
+            let is_urgent = is_unfit
                 || self.auditor.needs_draining()
                 || router.local().manifest().is_some_and(|manifest| manifest.controls.maintenance.contains(&own))
                 || !self.storage_condition().0.is_working();
+
+            let should_drain = is_unwanted || is_urgent;
+            router.local().monitor().gauge().set_drains_patiently(is_unwanted && !is_urgent);
 
             if std::mem::replace(&mut is_draining, should_drain) != should_drain {
                 router.node().set_draining_for_service(should_drain);

@@ -18,6 +18,7 @@ const FULL_WEIGHT: usize = 256;
 pub struct Gauge {
     exempt: GroupId,
     is_busy: AtomicBool,
+    drains_patiently: AtomicBool,
     /// The size of the entries that the next batch should have.
     budget_bytes: AtomicUsize,
     /// The total weight of the jobs that have used this budget, and of those that have used the previous budget.
@@ -32,6 +33,7 @@ impl Gauge {
         Gauge {
             exempt,
             is_busy: AtomicBool::new(false),
+            drains_patiently: AtomicBool::new(false),
             budget_bytes: AtomicUsize::new(budget_bytes),
             weight: AtomicUsize::new(0),
             previous_weight: AtomicUsize::new(0),
@@ -43,6 +45,11 @@ impl Gauge {
         self.is_busy.store(is_busy, Relaxed);
     }
 
+    /// Sets whether draining leaves a leader in place until it has sent its snapshots.
+    pub fn set_drains_patiently(&self, is_patient: bool) {
+        self.drains_patiently.store(is_patient, Relaxed);
+    }
+
     /// Sets the size of the next batch. Call this after each batch.
     pub fn renew_budget(&self, bytes: usize) {
         self.budget_bytes.store(bytes, Relaxed);
@@ -51,6 +58,10 @@ impl Gauge {
 
     pub(crate) fn is_busy(&self) -> bool {
         self.is_busy.load(Relaxed)
+    }
+
+    pub(crate) fn drains_patiently(&self) -> bool {
+        self.drains_patiently.load(Relaxed)
     }
 
     pub(crate) fn is_exempt(&self, group: GroupId) -> bool {

@@ -37,6 +37,8 @@ const ABSTAIN_FOR: u32 = 2;
 pub(in crate::core) struct Draining {
     /// Whether the application has requested draining.
     pub(in crate::core) requested: bool,
+    /// Whether a caller waits for the handover, because the node is about to stop.
+    is_awaited: bool,
     drain_level: DrainLevel,
     /// The row to visit next, during a pass over all groups.
     next: Option<Row>,
@@ -95,7 +97,8 @@ impl Draining {
 
     /// Whether stopping this core now would cause an election that waiting can avoid. Groups that have no majority
     /// without this node do not count, and neither do groups whose other voters are all draining.
-    pub(in crate::core) fn is_handing_over(&self, view: &HandoverView<'_>) -> bool {
+    pub(in crate::core) fn is_handing_over(&mut self, view: &HandoverView<'_>) -> bool {
+        self.is_awaited = true;
         if view.cx.phase != Phase::Running {
             return false;
         }
@@ -136,7 +139,7 @@ impl Draining {
                 self.next = Some(row);
                 break;
             }
-            if !view.replicas[row].leads() {
+            if !view.replicas[row].leads() || self.waits_for_snapshot(view, row) {
                 continue;
             }
             let has_quorum = self.has_writable_quorum(view, row);
@@ -223,6 +226,16 @@ impl Draining {
             *known = (group, term, now);
         }
         now.since(known.2) >= view.cx.settings.election_timeout_max
+    }
+
+    /// Whether a leader has the time to finish a snapshot transfer, which its successor would have to repeat.
+    fn waits_for_snapshot(&self, view: &HandoverView<'_>, row: Row) -> bool {
+        let is_urgent = self.is_awaited || self.drain_level == DrainLevel::DiskFull;
+        let receives = |peer: &PeerStatus| peer.reachable && peer.pending;
+
+        !is_urgent
+            && view.cx.jobs.gauge().is_some_and(|gauge| gauge.drains_patiently())
+            && view.replicas.peers_of(view.cx, view.links, row).iter().any(receives)
     }
 
     /// The voter that should take over a group that is led here. Voters are ranked by lowest reluctance, then by the state of
