@@ -135,7 +135,7 @@ impl Judge {
         self.advances.update(&fresh, self.poll_interval, now);
         self.collect_complaints(&fresh, now);
         let diagnoses: BTreeMap<_, _> =
-            head.nodes.keys().map(|node| (*node, self.diagnose(*node, &fresh, now))).collect();
+            head.nodes.keys().map(|node| (*node, self.diagnose(*node, &fresh, evidence))).collect();
         self.time_troubles(&diagnoses, is_new, evidence);
         fresh.values().filter(|_| is_new).for_each(|vitals| self.inherit(&vitals.remembered, evidence));
         let (is_complete, handover) =
@@ -272,7 +272,7 @@ impl Judge {
         })
     }
 
-    fn diagnose(&self, node: NodeId, fresh: &Fresh<'_>, now: Duration) -> Diagnosis {
+    fn diagnose(&self, node: NodeId, fresh: &Fresh<'_>, Evidence { head, now, .. }: Evidence<'_>) -> Diagnosis {
         let Some(vitals) = fresh.get(&node) else {
             return Diagnosis { condition: NodeCondition::Silent, ..Diagnosis::default() };
         };
@@ -282,7 +282,11 @@ impl Judge {
             self.cut_from(node).filter(|(_, since)| counts(*since)).map(|(other, _)| other.to_string()).collect();
         let cut_problem =
             format!("these nodes cannot connect to it: {}; check its address and the network", cut.join(", "));
-        let lags = self.complaints.get(&Complaint::Lag(node)).is_some_and(|since| counts(*since));
+
+        // The leaders still complain for a moment after a restart. That keeps a node down, but is no new verdict.
+        let stays_down = head.nodes[&node].is_down && !self.works(node);
+        let lags =
+            self.complaints.get(&Complaint::Lag(node)).is_some_and(|since| stays_down || self.has_lasted(*since, now));
 
         let working = if self.advances.is_catching_up(node) {
             NodeCondition::CatchingUp
@@ -338,7 +342,8 @@ impl Judge {
         self.troubles.retain(|node, trouble| {
             let probation =
                 probation * (1 << self.relapses.get(node).filter(|_| trouble.is_counted).map_or(0, |own| own.count));
-            diagnoses.contains_key(node) && trouble.works_since.is_none_or(|since| now < since + probation)
+            let may_lag = self.complaints.contains_key(&Complaint::Lag(*node));
+            diagnoses.contains_key(node) && (may_lag || trouble.works_since.is_none_or(|since| now < since + probation))
         });
     }
 

@@ -339,3 +339,15 @@ fn an_outage_needs_lasting_silence_from_nodes_with_data() {
         assert!(!rig.run(20).is_outage, "case {number}");
     }
 }
+
+#[test]
+fn the_complaints_from_before_a_restart_do_not_make_a_node_lag() {
+    let mut rig = Rig::new();
+    rig.silence(5);
+    rig.node(1).behind = vec![(NodeId(5), 20)];
+    rig.run(10);
+
+    rig.node(5);
+    assert_eq!(rig.run(2).diagnoses[&NodeId(5)].condition, NodeCondition::Healthy);
+    assert_eq!(rig.run(5).diagnoses[&NodeId(5)].condition, NodeCondition::Lagging);
+}

@@ -48,8 +48,8 @@ struct Call {
     /// The end of the last long call for which this call may have waited, and otherwise its start.
     unblocked: Duration,
     bytes: usize,
-    /// Whether the call writes only records, or one small command of the application.
-    is_small: bool,
+    /// `None` unless the call applies log entries or is a probe.
+    commands: Option<usize>,
 }
 
 #[derive(Debug, Default)]
@@ -96,14 +96,14 @@ impl Timing {
     /// Returns the number of the call.
     pub(super) fn begin(&mut self, work: Work, now: Duration) -> u64 {
         let number = self.in_flight.last_key_value().map_or(0, |(last, _)| last + 1);
-        self.in_flight.insert(number, Call { work, started: now, unblocked: now, bytes: 0, is_small: false });
+        self.in_flight.insert(number, Call { work, started: now, unblocked: now, bytes: 0, commands: None });
         number
     }
 
     pub(super) fn set_size(&mut self, number: u64, commands: usize, bytes: usize) {
         if let Some(call) = self.in_flight.get_mut(&number) {
             call.bytes = bytes;
-            call.is_small = commands <= usize::from(call.work == Work::Batch) && bytes <= SMALL_BYTES;
+            call.commands = Some(commands);
         }
     }
 
@@ -150,7 +150,7 @@ impl Timing {
             }
         }
 
-        if call.is_small {
+        if call.is_small() {
             self.overhead = took;
             self.last_small_write = now;
             if self.has_long_batches(now) && now.saturating_sub(call.unblocked) > self.slow_after {
@@ -203,7 +203,7 @@ impl Timing {
     }
 
     pub(super) fn is_hung(&self, now: Duration) -> bool {
-        self.in_flight.values().any(|call| self.unexplained_time(call, now) > self.limit(call.work, call.bytes))
+        self.in_flight.values().any(|call| self.unexplained_time(call, now) > self.limit(call.work, call))
     }
 
     /// The age of the oldest batch or ordinary transaction in flight.
@@ -216,7 +216,7 @@ impl Timing {
     fn advances(&self, now: Duration) -> bool {
         self.in_flight.values().all(|call| {
             let work = if call.work == Work::Transaction { Work::Batch } else { call.work };
-            self.unexplained_time(call, now) <= self.limit(work, call.bytes)
+            self.unexplained_time(call, now) <= self.limit(work, call)
         })
     }
 
@@ -229,19 +229,27 @@ impl Timing {
     }
 
     /// The time after which a call is hung.
-    fn limit(&self, work: Work, bytes: usize) -> Duration {
+    fn limit(&self, work: Work, call: &Call) -> Duration {
         let batch = (self.poll_interval * BATCH_HANGS_AFTER).max(self.slow_after * SYNC_FACTOR);
         let other = (self.poll_interval * CALL_HANGS_AFTER).max(self.slow_after * SYNC_FACTOR * SYNC_FACTOR);
         let time_for = |bytes: u64| Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
 
         match work {
             Work::Batch => {
-                let predicted = Duration::try_from_secs_f64(bytes as f64 * PREDICTION_FACTOR / self.speed());
-                predicted.unwrap_or(other).clamp(batch, other) + time_for(bytes as u64)
+                self.expected_time_max(call).unwrap_or(other).clamp(batch, other) + time_for(call.bytes as u64)
             }
-            Work::Transaction => other + time_for(bytes as u64),
+            Work::Transaction => other + time_for(call.bytes as u64),
             Work::Sync | Work::Bulk | Work::Chunk => other + time_for(self.partition_bytes.max(self.received_bytes)),
         }
+    }
+
+    /// How long a healthy store may need for the commands of a batch. Returns `None` on an overflow.
+    fn expected_time_max(&self, batch: &Call) -> Option<Duration> {
+        if self.batches < MEASURED_AFTER {
+            return self.slow_after.checked_mul(batch.commands.unwrap_or(0).try_into().ok()?);
+        }
+
+        Duration::try_from_secs_f64(batch.bytes as f64 * PREDICTION_FACTOR / self.speed()).ok()
     }
 
     /// Whether an fsync may have to write a copy or many long batches.
@@ -273,6 +281,12 @@ impl Timing {
 }
 
 impl Call {
+    /// Whether the call writes only records, or one small command of the application.
+    fn is_small(&self) -> bool {
+        let commands_max = usize::from(self.work == Work::Batch);
+        self.commands.is_some_and(|commands| commands <= commands_max) && self.bytes <= SMALL_BYTES
+    }
+
     const fn is_bulk(&self) -> bool {
         matches!(self.work, Work::Bulk | Work::Chunk)
     }
