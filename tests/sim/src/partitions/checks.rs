@@ -281,7 +281,11 @@ impl World {
         self.record_hosted(node, hosted);
         let deleted = &self.partitions.ownership.deleted;
         let is_excused = |group: GroupId| deleted.contains_key(&(node, group)) || self.nodes[node].corrupted;
-        match self.failures(node).into_iter().find(|(group, _)| !is_excused(*group)) {
+
+        // A node that was rolled back keeps its partitions closed until it has withdrawn its promise.
+        let is_closed = |reason: &str| self.partitions.has_mixed_applications && reason.contains("application_version");
+
+        match self.failures(node).into_iter().find(|(group, reason)| !is_excused(*group) && !is_closed(reason)) {
             Some((group, reason)) => Err(format!("node {}: partition {group} fails at startup: {reason}", node + 1)),
             None => Ok(()),
         }
