@@ -60,6 +60,9 @@ pub trait PartitionStore: Send + Sync + 'static {
     /// command. Writes wait for this call, so it must not wait for a request to the cluster. A query may see the change before this
     /// call, and a change of a leader may be reported concurrently with any other call.
     ///
+    /// Two events that change data never overlap. With concurrent batches, the commands of other partitions continue
+    /// during the call.
+    ///
     /// Events are not stored. After a crash, an event may be repeated together with its write, or may be missing, so read
     /// `local_partitions` when the node starts. The default does nothing.
     fn on_event(&self, event: &PartitionEvent) {

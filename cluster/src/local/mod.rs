@@ -11,6 +11,8 @@ mod captures;
 mod catalog_replica;
 mod children;
 mod deltas;
+#[cfg(test)]
+mod fixtures;
 mod gate;
 mod imports;
 mod integrity;
@@ -342,7 +344,7 @@ impl Local {
         catch_unwind(AssertUnwindSafe(|| work(self))).unwrap_or_else(|_| Err(io::Error::other("the store panicked")))
     }
 
-    /// Runs `change` as one atomic write that excludes all others. A node that serves must not do this.
+    /// Runs `change` as one atomic write that excludes all others. A healthy node that serves must not do this.
     pub(crate) fn write<T>(&self, change: impl FnOnce(&mut Transaction<'_>) -> io::Result<T>) -> io::Result<T> {
         self.write_in(&|| Scope::Node, change)
     }
@@ -354,6 +356,25 @@ impl Local {
         change: impl FnOnce(&mut Transaction<'_>) -> io::Result<T>,
     ) -> io::Result<T> {
         self.write_in(&|| Scope::of(&self.table(), vec![group], None), change)
+    }
+
+    /// Takes a view of a partition while no write can change it. `take` must change nothing.
+    fn view_group<T>(&self, group: GroupId, take: impl FnOnce(&mut Transaction<'_>) -> io::Result<T>) -> io::Result<T> {
+        self.write_group(group, |transaction| {
+            transaction.is_read_only = true;
+            take(transaction)
+        })
+    }
+
+    /// Runs a write that may delete a group.
+    ///
+    /// A full or corrupt store may accept only the batches that clear a range, and thus reject the separate write of
+    /// shared records. The second attempt excludes all other writes, so that its only batch can include those records.
+    fn remove_group(&self, group: GroupId, remove: impl Fn(&mut Transaction<'_>) -> io::Result<()>) -> io::Result<()> {
+        match self.write_group(group, &remove) {
+            Err(_) if self.writer.accepts_concurrent_batches() => self.write(remove),
+            result => result,
+        }
     }
 
     fn write_in<T>(
@@ -413,9 +434,13 @@ impl Local {
             .try_for_each(|batch| self.write(|transaction| apply::replay(transaction, group, batch)))
     }
 
-    /// Returns the partitions that have sessions, each with its current epoch.
+    /// Returns the serving partitions that have sessions, each with its current epoch.
+    ///
+    /// No other partition can end an epoch, and the attempt would make a whole batch wait for an import's installation.
     pub(crate) fn session_epochs(&self) -> Vec<(GroupId, u64)> {
-        self.writer.aux_states().epochs()
+        let mut epochs = self.writer.aux_states().epochs();
+        epochs.retain(|(group, _)| self.hosted(*group).is_some_and(|hosted| hosted.record.is_serving()));
+        epochs
     }
 
     /// Returns the epoch of a local replica's sessions, unless a batch is using them. This never waits for the store.
@@ -431,7 +456,7 @@ impl Local {
 
     /// Deletes the data of a group whose replica does not run, unless a merge may still need it.
     pub(crate) fn forget(&self, group: GroupId) -> io::Result<()> {
-        self.write_group(group, |transaction| {
+        self.remove_group(group, |transaction| {
             let is_pinned = self.table().is_pinned(group);
             if is_pinned { Ok(()) } else { transaction.delete(group) }
         })?;
@@ -511,7 +536,7 @@ impl Store for Local {
         if group == CATALOG {
             return Ok(self.catalog().as_ref().map(snapshots::of_catalog));
         }
-        self.write_group(group, |transaction| snapshots::take(transaction, group))
+        self.view_group(group, |transaction| snapshots::take(transaction, group))
     }
 
     fn offer(&self, group: GroupId, header: &[u8]) -> io::Result<Offer> {
@@ -519,7 +544,7 @@ impl Store for Local {
     }
 
     fn destroy(&self, group: GroupId) -> io::Result<()> {
-        self.write_group(group, |transaction| {
+        self.remove_group(group, |transaction| {
             self.activities().note_destroyed(group);
             // The record of a merged source stays until the removal is durable, because only this record says to repeat it.
             let is_merged = self.hosted(group).is_some_and(|hosted| hosted.record.phase == Phase::Merged);
@@ -537,7 +562,7 @@ impl Store for Local {
         }
         let local = self.this.upgrade().expect("the caller holds a reference");
 
-        self.write_group(group, |transaction| {
+        self.view_group(group, |transaction| {
             // The target of a merge may already be writing to the keys of a source that it has absorbed.
             let hosted = transaction.get(group).filter(|hosted| hosted.record.phase != Phase::Merged);
             let hosted = hosted.filter(|hosted| !hosted.record.has_uncommitted_data());

@@ -38,6 +38,8 @@ pub(crate) struct Transaction<'a> {
     aux_state: Option<(GroupId, SharedAuxState)>,
     effects: Vec<Effect>,
     access: Access,
+    /// If this is set, a failure causes no reload, which would make all writes wait for the longest write in flight.
+    pub(super) is_read_only: bool,
     pub(super) timer: Timer<'a>,
     /// This field is last, so that an unfinished batch is dropped before the next transaction starts.
     _permit: Permit<'a>,
@@ -54,7 +56,7 @@ enum Effect {
 
 impl Drop for Transaction<'_> {
     fn drop(&mut self) {
-        if self.timer.would_fail {
+        if self.timer.would_fail && !self.is_read_only {
             self.local.writer.invalidate();
         } else if let Some(number) = self.delta {
             self.local.writer.deltas().release(number);
@@ -77,6 +79,7 @@ impl<'a> Transaction<'a> {
             aux_state: None,
             effects: Vec::new(),
             access,
+            is_read_only: false,
             timer: local.monitor.time(work),
             _permit: permit,
         })
@@ -233,7 +236,7 @@ impl<'a> Transaction<'a> {
         self.effects.sort_by_key(|effect| matches!(effect, Effect::Notify(_)));
         for effect in self.effects.drain(..) {
             match effect {
-                Effect::Notify(event) => local.store.on_event(&event),
+                Effect::Notify(event) => local.writer.notify(local, &event),
                 Effect::RemoveMarks(range) => local.update_mark(&range, |_| Mark::default()),
                 Effect::ConfirmCatalog(position) => local.catalog.confirm_write(position),
                 Effect::AllowDeltas => local.writer.deltas().allow(),

@@ -25,6 +25,8 @@ pub(super) struct Writer {
     gate: Gate,
     /// Held during a separate write of shared records. Its holder has no other batch open.
     shared_records: Mutex<()>,
+    /// Held while the store handles the event of a write.
+    events: Mutex<()>,
     accepts_concurrent_batches: bool,
     aux_states: AuxStates,
     /// It is locked after the table.
@@ -53,6 +55,7 @@ impl Writer {
         Writer {
             gate: Gate::default(),
             shared_records: Mutex::default(),
+            events: Mutex::default(),
             accepts_concurrent_batches,
             aux_states,
             deltas: deltas.into(),
@@ -139,9 +142,15 @@ impl Writer {
         groups.into_iter().for_each(|group| local.activities().wake(group));
 
         self.is_dirty.store(false, Ordering::Relaxed);
-        events.iter().for_each(|event| local.store.on_event(event));
+        events.iter().for_each(|event| self.notify(local, event));
         timer.would_fail = false;
         Ok(())
+    }
+
+    /// Passes the event of a write to the store, which may rely on receiving one such event at a time.
+    pub(super) fn notify(&self, local: &Local, event: &PartitionEvent) {
+        let _guard = lock(&self.events);
+        local.store.on_event(event);
     }
 
     /// Stores the marks that have changed.
@@ -228,3 +237,6 @@ fn missed_events(before: &Table, after: &Table) -> Vec<PartitionEvent> {
         .chain(replaced.map(|new| PartitionEvent::Replaced { partition: partition(new), position: new.position }))
         .collect()
 }
+
+#[cfg(test)]
+mod tests;

@@ -111,3 +111,16 @@ fn a_reopened_node_routes_by_the_last_merge_of_its_predecessor() {
     raftyard_node::store::Store::open(&*new, LEFT).unwrap();
     assert_eq!(new.routes().locate_key(b"z").unwrap().group, LEFT);
 }
+
+#[test]
+fn no_epoch_ends_in_a_partition_that_does_not_serve() {
+    let replica = Replica::new(1);
+    let session = Some(((1, 1), 1));
+    replica.with(LEFT, |partition| partition.write(&"z".into(), &"value".into(), session, LogPosition::default()));
+
+    let attempt = replica.freeze();
+    assert_eq!(replica.local.session_epochs(), [(LEFT, 0)]);
+
+    replica.step(RIGHT, Command::Unfreeze(attempt));
+    assert_eq!(replica.local.session_epochs(), [(LEFT, 0), (RIGHT, 0)]);
+}

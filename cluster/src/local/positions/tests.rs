@@ -1,12 +1,12 @@
 use super::*;
+use crate::local::fixtures::Concurrent;
 use crate::local::gate::Scope;
 use crate::local::{Hosted, Local, NodeMetadata, Transaction, load_records};
 use crate::partition::{Members, Record};
 use crate::range::{Descriptor, KeyRange};
-use crate::store::{PartitionSink, PartitionStore, Request, Size, WriteBatch};
+use crate::store::PartitionStore;
 use crate::testing::MemoryStore;
 use raftyard_node::NodeId;
-use raftyard_node::machine::SnapshotSource;
 use raftyard_node::testing::TestCluster;
 use raftyard_testkit::Rng;
 use std::sync::Arc;
@@ -146,49 +146,12 @@ fn a_concurrent_write_stores_only_the_positions_of_its_own_partitions() {
     assert!(records.keys().eq(&changes.map(|(group, _)| Key::Position(group))));
 }
 
-/// Stores only records, and accepts concurrent batches.
-struct Concurrent(MemoryStore);
-
-impl PartitionStore for Concurrent {
-    fn accepts_concurrent_batches(&self) -> bool {
-        true
-    }
-
-    fn records(&self) -> io::Result<Vec<(Bytes, Bytes)>> {
-        self.0.records()
-    }
-
-    fn begin(&self) -> io::Result<Box<dyn WriteBatch + '_>> {
-        self.0.begin()
-    }
-
-    fn sync(&self) -> io::Result<()> {
-        Ok(())
-    }
-
-    fn read(&self, _: Request<'_>) -> io::Result<Bytes> {
-        unreachable!()
-    }
-
-    fn snapshot(&self, _: &KeyRange) -> io::Result<Box<dyn SnapshotSource + Send>> {
-        unreachable!()
-    }
-
-    fn restore(&self, _: &KeyRange) -> io::Result<Box<dyn PartitionSink>> {
-        unreachable!()
-    }
-
-    fn measure(&self, _: &KeyRange) -> io::Result<Size> {
-        unreachable!()
-    }
-}
-
 #[test]
 fn checkpoints_and_deletions_overlap_with_a_write_that_lowers_a_position() {
     let partitions = Partitions::new();
     partitions.upgrade();
     partitions.write((2..7).map(|group| (group, Some(9))));
-    let (local, _) = Local::load(NodeId(1), false, Box::new(Concurrent(partitions.store.clone()))).unwrap();
+    let (local, _) = Local::load(NodeId(1), false, Box::new(Concurrent::of(&partitions.store))).unwrap();
     let at = |index| LogPosition { index: LogIndex(index), term: Term(1) };
 
     let write_batch = |groups: [u64; 2], index| {

@@ -1,0 +1,86 @@
+//! A store for the tests of overlapping transactions.
+
+use crate::events::PartitionEvent;
+use crate::range::KeyRange;
+use crate::store::{PartitionSink, PartitionStore, RecordChange, Request, Size, WriteBatch};
+use crate::testing::MemoryStore;
+use bytes::Bytes;
+use raftyard_node::machine::{Checksum, SnapshotSource};
+use std::io;
+
+/// Accepts concurrent batches, and fails to take any view.
+#[derive(Default)]
+pub(super) struct Concurrent {
+    pub(super) store: MemoryStore,
+    /// A full store commits only the batches that clear a range.
+    pub(super) is_full: bool,
+    pub(super) on_event: Option<fn()>,
+}
+
+impl Concurrent {
+    pub(super) fn of(store: &MemoryStore) -> Concurrent {
+        Concurrent { store: store.clone(), ..Concurrent::default() }
+    }
+}
+
+impl PartitionStore for Concurrent {
+    fn accepts_concurrent_batches(&self) -> bool {
+        true
+    }
+
+    fn records(&self) -> io::Result<Vec<(Bytes, Bytes)>> {
+        self.store.records()
+    }
+
+    fn begin(&self) -> io::Result<Box<dyn WriteBatch + '_>> {
+        Ok(Box::new(Batch { inner: self.store.clone().into_batch(), fits: !self.is_full }))
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn on_event(&self, _: &PartitionEvent) {
+        self.on_event.iter().for_each(|handle| handle());
+    }
+
+    fn read(&self, _: Request<'_>) -> io::Result<Bytes> {
+        unreachable!()
+    }
+
+    fn snapshot(&self, _: &KeyRange) -> io::Result<Box<dyn SnapshotSource + Send>> {
+        Err(io::Error::other("too many open files"))
+    }
+
+    fn checksum(&self, range: &KeyRange) -> io::Result<Option<Checksum>> {
+        self.snapshot(range).map(|_| None)
+    }
+
+    fn restore(&self, _: &KeyRange) -> io::Result<Box<dyn PartitionSink>> {
+        unreachable!()
+    }
+
+    fn measure(&self, _: &KeyRange) -> io::Result<Size> {
+        unreachable!()
+    }
+}
+
+struct Batch {
+    inner: Box<dyn WriteBatch>,
+    fits: bool,
+}
+
+impl WriteBatch for Batch {
+    fn apply(&mut self, command: Request<'_>) -> io::Result<Bytes> {
+        self.inner.apply(command)
+    }
+
+    fn clear(&mut self, range: &KeyRange) -> io::Result<()> {
+        self.fits = true;
+        self.inner.clear(range)
+    }
+
+    fn commit(self: Box<Self>, records: &[RecordChange]) -> io::Result<()> {
+        if self.fits { self.inner.commit(records) } else { Err(io::ErrorKind::StorageFull.into()) }
+    }
+}
