@@ -105,6 +105,17 @@ impl Contents {
         Contents { header, ..Contents::default() }
     }
 
+    /// Identifies the backup in the manifest. Copies of a partial file share their header, but may have been completed
+    /// with different ranges. A file of version 1 keeps the id under which release 0.1.4 may have begun its restore.
+    pub(super) fn restore_id(&self) -> u64 {
+        if !self.header.is_interleaved {
+            return self.header.id;
+        }
+
+        let layout: Vec<_> = self.parts.values().map(|part| (&part.range, part.bytes)).collect();
+        xxhash_rust::xxh3::xxh3_64_with_seed(&encode(&layout), self.header.id)
+    }
+
     /// The ranges that have no complete snapshot, in ascending order.
     pub(super) fn gaps(&self) -> Vec<KeyRange> {
         let ends = self.parts.values().map(|part| part.range.end.clone());

@@ -98,6 +98,15 @@ impl CatalogClient {
         self.is_current() && self.view().verdicts.memory.troubled.is_empty()
     }
 
+    /// Like `all_nodes_work`, but only for this node and a majority of the voters that have `key`.
+    pub(super) fn majority_works(&self, key: &[u8]) -> bool {
+        let voters = self.router.local().routes().locate_key(key).map(|to| to.nodes).unwrap_or_default();
+        let works = |node: NodeId| !self.view().is_troubled(node);
+        let working = voters.iter().filter(|node| works(**node)).count();
+
+        self.is_current() && works(self.router.node_id()) && working * 2 > voters.len()
+    }
+
     /// Whether a node is alive, and has the same `application_version` as this node.
     pub(super) fn runs_same_application(&self, node: NodeId) -> bool {
         self.view().notes.nodes.get(&node).is_some_and(|notes| notes.application_version == self.supported.application)

@@ -1,6 +1,6 @@
 //! Backups and restores that are slow, are interrupted or are cancelled.
 
-use crate::simulated::{Driver, Simulation, WaitOn};
+use crate::simulated::{Driver, Simulation, WaitOn, delay_job};
 use crate::{config, route};
 use futures_util::FutureExt;
 use raftyard_cluster::simulation::{pack_backup, unpack_backup};
@@ -21,6 +21,8 @@ const KEYS: &str = "abcdefgh";
 /// Each partition has two values of this size. A smaller snapshot counts as empty.
 const VALUE_BYTES: usize = 20_000;
 const CHUNK_BYTES: usize = 2_000;
+/// This exceeds `proposal_timeout`, and the first timeout of a capture.
+const SLOW_CALL: Duration = Duration::from_secs(9);
 
 /// Counts the work on partitions that have data. Installations wait while a test holds the write lock of `gate`.
 #[derive(Clone, Default)]
@@ -38,6 +40,8 @@ struct Counts {
     open: usize,
     open_max: usize,
     rejects_data: bool,
+    /// Whether measuring the key `a`, or taking its snapshot, needs [`SLOW_CALL`].
+    is_slow: bool,
     /// Each snapshot ends with this byte, which its receiver ignores.
     salt: Option<u8>,
 }
@@ -56,6 +60,12 @@ struct Meter {
 impl CountingStore {
     fn counts(&self) -> MutexGuard<'_, Counts> {
         self.counts.lock().unwrap()
+    }
+
+    fn delay_if_slow(&self, range: &KeyRange) {
+        if self.counts().is_slow && range.contains(b"a") && self.inner.pairs().contains_key(&b"a"[..]) {
+            delay_job(SLOW_CALL);
+        }
     }
 
     fn count<T>(&self, inner: T) -> Box<Counted<T>> {
@@ -81,6 +91,7 @@ impl PartitionStore for CountingStore {
     }
 
     fn snapshot(&self, range: &KeyRange) -> io::Result<Box<dyn SnapshotSource + Send>> {
+        self.delay_if_slow(range);
         Ok(self.count(self.inner.snapshot(range)?))
     }
 
@@ -89,6 +100,7 @@ impl PartitionStore for CountingStore {
     }
 
     fn measure(&self, range: &KeyRange) -> io::Result<Size> {
+        self.delay_if_slow(range);
         self.inner.measure(range)
     }
 
@@ -215,6 +227,12 @@ impl Fixture {
 
     fn reopen(&mut self, index: usize) {
         self.nodes[index] = self.simulation.open(index as u64 + 1, &self.config, &self.stores[index]);
+    }
+
+    fn slow_down(&self) {
+        for store in &self.stores {
+            store.counts().is_slow = true;
+        }
     }
 
     fn total(&self, count: fn(&Counts) -> usize) -> usize {
@@ -462,4 +480,75 @@ fn a_cancelled_backup_leaves_no_file_and_no_snapshot() {
     fixture.simulation.run_for(Duration::from_millis(100));
     assert_eq!(directory.path().read_dir().unwrap().count(), 0);
     assert_eq!(fixture.total(|counts| counts.open), 0);
+}
+
+#[test]
+fn a_restore_is_resumed_although_measuring_a_complete_partition_is_slow() {
+    let fixture = Fixture::empty(1);
+    fixture.slow_down();
+    fixture.run_halfway(&mut fixture.nodes[0].restore_from(backup()));
+
+    fixture.restore_on(0).unwrap();
+    assert_eq!(fixture.stores[0].inner.pairs(), data().pairs());
+}
+
+#[test]
+fn a_restore_is_cancelled_although_measuring_a_complete_partition_is_slow() {
+    let fixture = Fixture::empty(1);
+    fixture.slow_down();
+    fixture.run_halfway(&mut fixture.nodes[0].restore_from(backup()));
+
+    fixture.nodes[0].cancel_restore().wait_on(&fixture.simulation).unwrap();
+    assert!(fixture.stores[0].inner.pairs().is_empty());
+}
+
+#[test]
+fn a_restore_fails_on_a_cluster_whose_data_is_slow_to_measure() {
+    let fixture = Fixture::empty(1);
+    fixture.nodes[0].propose_exactly_once("a", "kept").wait_on(&fixture.simulation).unwrap();
+    fixture.slow_down();
+
+    fixture.restore_on(0).unwrap_err();
+}
+
+#[test]
+fn a_backup_waits_for_a_slow_snapshot_while_a_node_is_stopped() {
+    let fixture = Fixture::filled(3);
+    fixture.slow_down();
+    fixture.simulation.kill(3);
+
+    assert!(fixture.nodes[0].backup_to(io::sink()).wait_on(&fixture.simulation).unwrap().is_checked());
+}
+
+#[test]
+fn a_backup_fails_when_its_partitions_lose_their_majority() {
+    let fixture = Fixture::filled(3);
+    let mut backup = fixture.nodes[0].backup_to(io::sink());
+    fixture.run_halfway(&mut backup);
+
+    fixture.simulation.kill(2);
+    fixture.simulation.kill(3);
+    backup.wait_on(&fixture.simulation).unwrap_err();
+}
+
+#[test]
+fn a_restore_is_not_resumed_with_another_completion_of_the_same_partial_file() {
+    let old = Fixture::filled(1);
+    let node = &old.nodes[0];
+    let directory = tempfile::tempdir().unwrap();
+    let path = |name| directory.path().join(name);
+
+    old.run_halfway(&mut node.resume_backup(path("first")));
+    std::fs::copy(path("first.raftyard.partial"), path("second.raftyard.partial")).unwrap();
+    node.resume_backup(path("first")).wait_on(&old.simulation).unwrap();
+    node.split(&route(node, "h"), "hh").wait_on(&old.simulation).unwrap();
+    node.resume_backup(path("second")).wait_on(&old.simulation).unwrap();
+
+    let new = Fixture::empty(1);
+    new.run_halfway(&mut new.nodes[0].restore(path("first")));
+    let result = new.nodes[0].restore(path("second")).wait_on(&new.simulation);
+    assert!(result.is_err(), "the cluster has the keys {:?}", new.stores[0].inner.pairs().keys());
+
+    new.nodes[0].restore(path("first")).wait_on(&new.simulation).unwrap();
+    assert_eq!(new.stores[0].inner.pairs(), data().pairs());
 }

@@ -1,6 +1,6 @@
 //! Cancels a restore, and deletes what it has installed. Like a restore, a later call takes over.
 
-use super::steps::{amend, announce, current_state, inspect, retry, step_import};
+use super::steps::{amend, announce, current_state, locate, retry, step_import};
 use crate::backup::{BackupError, JobKind, Jobs};
 use crate::catalog::{Amendment, Claim, Restore};
 use crate::controller::CatalogClient;
@@ -54,7 +54,7 @@ async fn begin(catalog: &CatalogClient) -> Result<Option<Claim>, BackupError> {
 
 /// Deletes the data of the partition that has `key`, and returns the end of that partition.
 async fn clear_partition(catalog: &CatalogClient, key: &Bytes, claim: Claim) -> Result<Option<Bytes>, BackupError> {
-    let record = inspect(catalog, key).await?.record;
+    let record = locate(catalog, key).await?;
     if current_state(catalog).await? != Restore::Cancelling(claim) {
         return Err(lost_claim());
     }

@@ -1,6 +1,6 @@
 //! Gives the cluster the ranges of a backup, and lets the scheduler spread them while they are empty.
 
-use super::steps::{inspect_once, persist, retry};
+use super::steps::{locate_once, persist, retry};
 use crate::backup::BackupError;
 use crate::backup::file::Part;
 use crate::controller::{CatalogClient, Splitter, View, request_merge};
@@ -47,10 +47,10 @@ pub(super) async fn reunite_units(catalog: &CatalogClient, parts: &[Part]) -> Re
 /// Merges partitions until one of them has all keys of `range`.
 async fn unite(catalog: &CatalogClient, range: &KeyRange) -> Result<Arc<Record>, OperationError> {
     loop {
-        let left = inspect_once(catalog.router(), &range.start).await?.record;
+        let left = locate_once(catalog.router(), &range.start).await?;
         let Some(end) = left.descriptor.range.end.as_ref().filter(|end| range.contains(end)) else { return Ok(left) };
 
-        let right = inspect_once(catalog.router(), end).await?.record;
+        let right = locate_once(catalog.router(), end).await?;
         request_merge(catalog, &left.descriptor, &right.descriptor).await?;
     }
 }

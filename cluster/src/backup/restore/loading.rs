@@ -1,7 +1,7 @@
 //! Completes the imports of all ranges, several at a time.
 
 use super::Restorer;
-use super::steps::{describe, inspect, is_conflict, step_import};
+use super::steps::{describe, is_conflict, locate, step_import};
 use super::transfer::Transfer;
 use crate::backup::BackupError;
 use crate::backup::file::Part;
@@ -61,7 +61,7 @@ impl Load<'_> {
         let range = &self.part.range;
 
         let _slot = slots.acquire(router, &range.start).await;
-        let mut record = inspect(catalog, &range.start).await?.record;
+        let mut record = locate(catalog, &range.start).await?;
 
         for attempt in 0..ATTEMPTS_MAX {
             let Some(import) = record.import() else { return Ok(()) };

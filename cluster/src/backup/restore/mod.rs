@@ -23,7 +23,7 @@ use crate::range::KeyRange;
 use bytes::Bytes;
 use futures_lite::FutureExt;
 use source::Source;
-use steps::{amend, announce, current_state, inspect, retry, step_import};
+use steps::{amend, announce, current_state, inspect, persist, retry, step_import};
 
 /// A call that has claimed the restore.
 struct Restorer<'a> {
@@ -52,9 +52,9 @@ pub(crate) async fn restore(
         let backup = result?;
         job.set_totals(backup.partitions, backup.bytes);
 
-        let state = check_cluster(catalog, contents.header.id, &backup, before).await?;
-        let claim =
-            Claim { backup: contents.header.id, round: state.next_round(), nonce: router.environment().nonce() };
+        let id = contents.restore_id();
+        let state = check_cluster(catalog, id, &backup, before).await?;
+        let claim = Claim { backup: id, round: state.next_round(), nonce: router.environment().nonce() };
         amend(catalog, Amendment::BeginRestore(claim)).await?;
 
         let source = Source::new(catalog, reader);
@@ -112,7 +112,7 @@ async fn check_empty(catalog: &CatalogClient) -> Result<(), BackupError> {
     let mut next = Some(Bytes::new());
 
     while let Some(key) = next {
-        let partition = inspect(catalog, &key).await?;
+        let partition = inspect(catalog.router(), &key).await?;
         if partition.has_data {
             return Err(Rejection::NotEmpty.into());
         }
@@ -187,7 +187,8 @@ impl Restorer<'_> {
 
     /// Call this just before each installation of a range. `expects_empty` is true until the first installation.
     async fn check_unwritten(&self, range: &KeyRange, expects_empty: &mut bool) -> Result<(), BackupError> {
-        if !std::mem::take(expects_empty) || !inspect(self.catalog, &range.start).await?.has_data {
+        let request = || inspect(self.catalog.router(), &range.start);
+        if !std::mem::take(expects_empty) || !persist(self.catalog, request).await?.has_data {
             return Ok(());
         }
 

@@ -6,8 +6,10 @@ use crate::codec::encode;
 use crate::controller::CatalogClient;
 use crate::error::{OperationError, RequestError};
 use crate::partition::{Command, Import, ImportStep, Query, Record, Reply};
+use crate::problem::Problem;
 use crate::router::{Payload, Router, unexpected};
 use bytes::Bytes;
+use raftyard_node::errors::Cause;
 use raftyard_node::{GroupId, ReadMode};
 use std::sync::Arc;
 
@@ -100,12 +102,29 @@ pub(super) async fn step_import(
     propose(catalog, group, Command::StepImport(import, step)).await.map(drop)
 }
 
-/// Reads the partition that has `key`.
-pub(super) async fn inspect(catalog: &CatalogClient, key: &Bytes) -> Result<Inspection, BackupError> {
-    persist(catalog, || inspect_once(catalog.router(), key)).await
+/// Reads the record of the partition that has `key`. This does not call the store.
+pub(super) async fn locate(catalog: &CatalogClient, key: &[u8]) -> Result<Arc<Record>, BackupError> {
+    persist(catalog, || locate_once(catalog.router(), key)).await
 }
 
-pub(super) async fn inspect_once(router: &Router, key: &Bytes) -> Result<Inspection, OperationError> {
+pub(super) async fn locate_once(router: &Router, key: &[u8]) -> Result<Arc<Record>, OperationError> {
+    let query = encode(&Query::Describe);
+    let mut attempts = router.attempts(router.request_timeout(), true);
+
+    loop {
+        let reply = attempts.send_to_key(key, || Payload::Read(ReadMode::Index, query.clone())).await?;
+        let Reply::Record(record) = reply else { return Err(unexpected(&reply).into()) };
+
+        router.local().routes().learn_record(&record);
+        if record.owns(key) {
+            return Ok(record);
+        }
+        attempts.pause(Problem::new(Cause::PartitionChanging, "the partition is being split or merged")).await?;
+    }
+}
+
+/// Checks whether the partition of `key` has data. If the partition is large, every attempt may time out.
+pub(super) async fn inspect(router: &Router, key: &Bytes) -> Result<Inspection, OperationError> {
     let query = encode(&Query::Inspect { key: key.clone() });
     let mut attempts = router.attempts(router.request_timeout(), true);
 

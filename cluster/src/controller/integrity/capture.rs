@@ -31,7 +31,7 @@ pub(crate) struct Capture<'a> {
 
 impl<'a> Capture<'a> {
     /// Captures the keys that the first partition of `range` has in that range. The cluster must have format 3. A store
-    /// may need long for the view of a large partition, so its timeout is extended while all nodes work.
+    /// may need long for the view of a large partition, so its timeout is extended while a majority works.
     pub(crate) async fn take(
         catalog: &'a CatalogClient,
         range: &KeyRange,
@@ -49,7 +49,7 @@ impl<'a> Capture<'a> {
             match attempts.send_to_key(&range.start, || Payload::Propose(command.clone())).await {
                 Ok(Reply::Captured(record, index)) => break (record, index),
                 Ok(other) => return Err(unexpected(&other)),
-                Err(error) if error.may_be_slowness() && catalog.all_nodes_work() => {}
+                Err(error) if error.may_be_slowness() && catalog.majority_works(&range.start) => {}
                 Err(error) => return Err(error),
             }
         };

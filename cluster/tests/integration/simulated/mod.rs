@@ -30,7 +30,7 @@ use raftyard_runtime::{Core, CoreConfig};
 use raftyard_storage::io::WalId;
 use raftyard_storage::sim::SimDisk;
 use raftyard_storage::wal::{StoreId, Wal, WalConfig};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -48,6 +48,15 @@ const CORE: CoreId = CoreId(0);
 const ENTRY_BYTES_MAX: usize = 64 << 10;
 const SEGMENT_BYTES: u64 = 1 << 20;
 const MAILBOX_MAX: usize = 8192;
+
+thread_local! {
+    static JOB_DELAY: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+}
+
+/// A store calls this to delay the result of the command or query that it is working on.
+pub(crate) fn delay_job(delay: Duration) {
+    JOB_DELAY.set(JOB_DELAY.get() + delay);
+}
 
 /// Runs a test's nodes while the test waits.
 pub(crate) trait Driver {
@@ -140,6 +149,7 @@ impl Simulation {
             batch_time: Duration::ZERO,
             last_batch: Instant(0),
             results: VecDeque::new(),
+            delayed: Vec::new(),
             batches: Batches::default(),
             controller,
             is_woken: Arc::new(Flag(true.into())),
@@ -240,6 +250,7 @@ impl Simulation {
             process.handle_inputs(now, &mut network);
             process.execute_outputs(&mut network);
             process.run_jobs(now);
+            process.results.extend(process.delayed.extract_if(.., |(due, _)| *due <= now).map(|(_, done)| done));
             process.results.extend(process.batches.poll_results(now));
         }
     }
@@ -315,6 +326,7 @@ struct Process {
     batch_time: Duration,
     last_batch: Instant,
     results: VecDeque<Done>,
+    delayed: Vec<(Instant, Done)>,
     batches: Batches,
     controller: BoxFuture<()>,
     is_woken: Arc<Flag>,
@@ -361,7 +373,10 @@ impl Process {
                 }
                 self.last_batch = now;
             }
-            self.results.push_back(job.run());
+
+            JOB_DELAY.take();
+            let done = job.run();
+            self.delayed.push((now.after(JOB_DELAY.take()), done));
         }
     }
 
