@@ -85,7 +85,8 @@ pub(crate) struct Report {
     pub(crate) usage: Option<Usage>,
 }
 
-/// Every command is harmless to repeat.
+/// Every command is harmless to repeat. A new effect needs a new variant, because a node can return to the previous
+/// release just after the format has risen.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Command {
     Report(Vec<Report>),
@@ -108,6 +109,8 @@ pub(crate) enum Command {
     SetAddress(NodeId, SocketAddr, Option<String>),
     /// Updates the address of a node that still has this name.
     Resolved(NodeId, SocketAddr, String),
+    /// Replaces `Report` in format 3. The child of a split also inherits its parent's move.
+    ReportWithMoves(Vec<Report>),
 }
 
 #[derive(Clone, Debug)]
@@ -179,6 +182,17 @@ impl Entry {
         wanted.sort_by_key(|node| Some(*node) != members.configuration.preferred_leader());
         Entry { descriptor, members, wanted, usage: None, absorbs: None, version: 0 }
     }
+
+    /// The child of a split continues its parent's move, or its leader would discard the learner's copy.
+    fn inherit_move(&mut self, parent: &Entry) {
+        let members = &self.members.configuration;
+        let is_moving = members.learners().any(|learner| parent.wanted.contains(&learner.node))
+            && parent.wanted.iter().all(|node| members.member_on(*node).is_some());
+
+        if is_moving {
+            self.wanted.clone_from(&parent.wanted);
+        }
+    }
 }
 
 impl Catalog {
@@ -207,7 +221,10 @@ impl Catalog {
     /// first id of an allocation.
     pub(crate) fn apply(&mut self, command: Command, changed: &mut BTreeSet<GroupId>) -> Result<u64, Rejection> {
         match command {
-            Command::Report(reports) => reports.into_iter().for_each(|report| self.report(report, changed)),
+            Command::Report(reports) => reports.into_iter().for_each(|report| self.report(report, false, changed)),
+            Command::ReportWithMoves(reports) => {
+                reports.into_iter().for_each(|report| self.report(report, true, changed));
+            }
             Command::Assign(assignments) => {
                 assignments.into_iter().for_each(|(group, nodes)| self.assign(group, nodes, changed))
             }
@@ -320,7 +337,12 @@ impl Catalog {
             && voters.all(|voter| self.head.knows(voter.node))
     }
 
-    fn report(&mut self, Report { descriptor, members, usage }: Report, changed: &mut BTreeSet<GroupId>) {
+    fn report(
+        &mut self,
+        Report { descriptor, members, usage }: Report,
+        with_moves: bool,
+        changed: &mut BTreeSet<GroupId>,
+    ) {
         // Without a manifest, a replica of the catalog may run a release that accepts every report.
         if self.manifest.is_some() && !self.can_trace(&descriptor, &members) {
             return;
@@ -329,7 +351,10 @@ impl Catalog {
             // A child can be reported before its parent. It then separates that parent from the source of its requested merge.
             let (group, left) = (descriptor.group, self.entries.before(&descriptor.range.start).cloned());
             let mut child = Entry { usage, ..Entry::new(descriptor, members) };
-            left.iter().for_each(|left| self.inherit_move(left, &mut child));
+            if with_moves && let Some(parent) = &left {
+                child.inherit_move(parent);
+            }
+
             self.put(child, changed);
             if let Some(left) = left.filter(|_| self.entries.get(group).is_some()) {
                 self.inherit_differences(&left, group);
@@ -352,18 +377,6 @@ impl Catalog {
         let absorbed = source.filter(|source| entry.descriptor.range.contains(&source.descriptor.range.start)).cloned();
         self.put(entry, changed);
         absorbed.into_iter().for_each(|source| self.inherit_differences(&source, group));
-    }
-
-    /// The child of a split continues its parent's move, or its leader would discard the learner's copy.
-    fn inherit_move(&self, parent: &Entry, child: &mut Entry) {
-        let members = &child.members.configuration;
-        let is_moving = members.learners().any(|learner| parent.wanted.contains(&learner.node))
-            && parent.wanted.iter().all(|node| members.member_on(*node).is_some());
-
-        // Before format 3, a replica of the catalog may run a release without this rule.
-        if is_moving && self.manifest.as_ref().is_some_and(Manifest::has_integrity_format) {
-            child.wanted.clone_from(&parent.wanted);
-        }
     }
 
     fn inherit_differences(&mut self, previous: &Entry, group: GroupId) {

@@ -88,7 +88,12 @@ impl Reporter {
         let mut batches = vec![batch];
 
         while let Some(mut batch) = batches.pop() {
-            match self.catalog.command(&Command::Report(batch.clone()), router.poll_interval() * FRESH_FOR).await {
+            let command = match router.local().has_integrity_format() {
+                true => Command::ReportWithMoves(batch.clone()),
+                false => Command::Report(batch.clone()),
+            };
+
+            match self.catalog.command(&command, router.poll_interval() * FRESH_FOR).await {
                 Ok(_) => {}
                 Err(OperationError::Request(error)) if error.root_cause() == Cause::TooLarge && batch.len() > 1 => {
                     let second_half = batch.split_off(batch.len() / 2);

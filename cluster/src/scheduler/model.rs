@@ -170,7 +170,7 @@ impl Model {
     }
 
     pub(super) fn apply(&mut self, command: Command) {
-        let is_report = matches!(command, Command::Report(_));
+        let is_report = matches!(command, Command::Report(_) | Command::ReportWithMoves(_));
         let mut changed = BTreeSet::new();
         self.catalog.apply(command, &mut changed).expect("the model's commands are valid");
         self.moving.extend(changed.into_iter().filter(|_| !is_report));

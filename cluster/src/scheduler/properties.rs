@@ -86,6 +86,23 @@ impl Model {
         self.catalog.entries.get(group).unwrap().clone()
     }
 
+    /// Moves the first two partitions to these nodes.
+    fn place(&mut self, nodes: [[u64; 3]; 2]) {
+        let wanted = nodes.map(|nodes| nodes.map(NodeId).to_vec());
+        self.apply(Command::Assign(self.groups().into_iter().zip(wanted).collect()));
+        self.round();
+    }
+
+    /// Returns the id of a new child of `parent`, and the reports of both halves.
+    fn prepare_split(&mut self, parent: &Entry) -> (GroupId, Vec<Report>) {
+        let child = GroupId(self.catalog.head.next_group);
+        self.apply(Command::Allocate(1));
+
+        let halves = parent.descriptor.split(&[&parent.descriptor.range.start[..], &[0]].concat().into(), child);
+        let report = |descriptor| Report { descriptor, members: parent.members.clone(), usage: None };
+        (child, vec![report(halves.0), report(halves.1)])
+    }
+
     fn set_used(&mut self, id: u64, used: u64, capacity: u64) {
         self.host(id).space = Some(Space::new(capacity, capacity - used));
     }
@@ -215,9 +232,7 @@ fn a_removal_waits_for_a_zone_mate_and_only_the_last_removal_gives_up_the_zone()
 fn a_merge_does_not_move_its_source_into_fewer_zones() {
     let mut model = settled(4, 3, 2);
     model.host(3).is_full = true;
-    let placement = [(2, [1, 2, 4]), (3, [1, 2, 3])];
-    model.apply(Command::Assign(placement.map(|(id, nodes)| (GroupId(id), nodes.map(NodeId).to_vec())).to_vec()));
-    model.round();
+    model.place([[1, 2, 4], [1, 2, 3]]);
 
     model.rate = Some(MIB);
     model.policy.settings.merge_after = Duration::from_secs(1);
@@ -354,14 +369,10 @@ fn a_slow_copy_survives_load_elections_restarts_and_splits() {
         model.start_filling(4, MIB / 10);
         let parent = model.entry(model.copies_to(4)[0]);
 
-        let child = GroupId(model.catalog.head.next_group);
-        let halves = parent.descriptor.split(&[&parent.descriptor.range.start[..], &[0]].concat().into(), child);
-        let report = |descriptor| Report { descriptor, members: parent.members.clone(), usage: None };
-        let mut reports = vec![report(halves.0), report(halves.1)];
+        let (child, mut reports) = model.prepare_split(&parent);
         reports.rotate_left(rng.index(2));
 
-        model.apply(Command::Allocate(1));
-        model.apply(Command::Report(reports));
+        model.apply(Command::ReportWithMoves(reports));
         [parent.descriptor.group, child].into_iter().for_each(|group| model.report(group, 50 * MIB, 0));
         model.moving.insert(child);
 
@@ -383,6 +394,18 @@ fn a_slow_copy_survives_load_elections_restarts_and_splits() {
         model.settle_or_fail();
         assert!(model.copies.contains(&(child, NodeId(4))) && model.discarded == 0, "seed {seed}");
     }
+}
+
+/// A node may return to version 0.1.4 just after the format has risen. Its replica of the catalog must not diverge.
+#[test]
+fn a_report_that_the_previous_release_decodes_passes_on_no_move() {
+    let mut model = settled(3, 0, 4);
+    model.start_filling(4, MIB);
+    let parent = model.entry(model.copies_to(4)[0]);
+
+    let (child, reports) = model.prepare_split(&parent);
+    model.apply(Command::Report(reports));
+    assert!(!model.entry(child).wanted.contains(&NodeId(4)));
 }
 
 #[test]
