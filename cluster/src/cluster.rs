@@ -296,6 +296,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Returns a [`Rejection`] if the partitions are not adjacent, a descriptor is outdated, or another merge involves one of them.
+    /// A merge is also rejected if more replicas share a zone in the left partition than in the right partition.
     /// Returns [`OperationError::InProgress`] if the merge takes longer than `request_timeout`, or if this node stops meanwhile.
     /// Returns [`RequestError::Unknown`] if the cluster has given up the merge after three aborted attempts, or
     /// because it would fill a node or reduce the spread over zones.

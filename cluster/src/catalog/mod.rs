@@ -149,7 +149,8 @@ impl Command {
         identity.map_or_else(|| encode(self), |identity| encode(&Command::Signed(identity, encode(self))))
     }
 
-    /// Returns the rejection that an operator's command would get from a catalog with these contents.
+    /// Returns the rejection that an operator's command would get from a catalog with these contents. Only this
+    /// check rejects a merge because of zones, since all releases must apply the command alike.
     pub(crate) fn dry_run(
         &self,
         head: &Head,
@@ -158,7 +159,15 @@ impl Command {
     ) -> Result<(), Rejection> {
         match (self, manifest) {
             (Command::Node(change), _) => head.clone().change_nodes(change.clone(), entries),
-            (Command::Merge(left, right), _) => Catalog::check_merge(entries, left, right).map(drop),
+            (Command::Merge(left, right), _) => {
+                let target = Catalog::check_merge(entries, left, right)?;
+                let is_voluntary = !manifest.is_some_and(Manifest::is_restoring);
+
+                match target.zip(entries.get(right.group)) {
+                    Some((target, source)) if is_voluntary => Catalog::check_spread(head, &target, source),
+                    _ => Ok(()),
+                }
+            }
             (Command::Amend(amendment), Some(manifest)) => {
                 manifest.clone().amend(Amendment::clone(amendment), head, entries)
             }
@@ -437,6 +446,25 @@ impl Catalog {
             return Err(Rejection::Stale(left.group));
         }
         Ok(Some(target))
+    }
+
+    /// Rejects a merge that would crowd a zone. A small source could move before the scheduler has cancelled the merge.
+    fn check_spread(head: &Head, target: &Entry, source: &Entry) -> Result<(), Rejection> {
+        let crowding = |nodes: &[NodeId]| -> usize {
+            let mates =
+                |node: &NodeId| nodes.iter().filter(|other| *other != node && head.share_zone(*node, **other)).count();
+            nodes.iter().map(mates).sum()
+        };
+
+        // Additional replicas may have to share a zone.
+        if target.wanted.len() > source.wanted.len() || crowding(&target.wanted) <= crowding(&source.wanted) {
+            return Ok(());
+        }
+
+        Err(Rejection::Invalid(format!(
+            "the merge would reduce the spread of partition {} over zones; wait until partition {} is spread as widely",
+            source.descriptor.group, target.descriptor.group
+        )))
     }
 
     /// Stores an entry, and moves the partition that it should absorb to the same nodes.

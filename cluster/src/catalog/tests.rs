@@ -44,6 +44,22 @@ fn a_merge_across_a_reported_child_is_rejected() {
     assert_eq!(apply(&mut catalog, Command::Merge(left.clone(), middle)), Err(Rejection::Stale(left.group)));
 }
 
+#[test]
+fn a_requested_merge_that_would_crowd_a_zone_is_rejected_before_anything_moves() {
+    let (mut catalog, [left, middle, right]) = three_partitions();
+    for id in [1, 2] {
+        catalog.head.nodes.get_mut(&NodeId(id)).unwrap().spec.zone = "east".to_owned();
+    }
+
+    let placement = [(&left, [1, 2, 3]), (&middle, [2, 3, 4]), (&right, [1, 2, 5])];
+    let assignments = placement.map(|(partition, nodes)| (partition.group, nodes.map(NodeId).to_vec()));
+    apply(&mut catalog, Command::Assign(assignments.to_vec())).unwrap();
+
+    let dry_run = |command: Command| command.dry_run(&catalog.head, &catalog.entries, None);
+    assert!(matches!(dry_run(Command::Merge(left, middle.clone())), Err(Rejection::Invalid(_))));
+    assert_eq!(dry_run(Command::Merge(middle, right)), Ok(()));
+}
+
 /// A merge starts only when both partitions are on the same nodes, so it would otherwise stay pending permanently.
 #[test]
 fn a_requested_merge_keeps_its_partitions_together_in_any_order_of_reports() {

@@ -151,20 +151,28 @@ fn deadline(group: GroupId, bytes: u64, Situation { facts, operations, now, .. }
 }
 
 /// Whether the source's move would fill a node or crowd a zone, or the target waits for a node while the source could
-/// be repaired or drained by itself. A running operation of the target may still solve these problems.
+/// be repaired or drained by itself.
 fn is_blocked(target: &Entry, source: &Entry, situation: Situation<'_>) -> bool {
-    let (Situation { facts, operations, .. }, voters) = (situation, voters_of(source));
+    let Situation { facts, operations, .. } = situation;
+    let voters = voters_of(source);
+    let need = need_of(source.descriptor.group, &voters, facts);
+
+    // A restore cannot complete without its merges.
+    let is_voluntary = !facts.policy.is_restoring && need.is_none_or(|need| need.reason != OperationReason::Repair);
+    if is_voluntary && !keeps_spread(source, &target.wanted, situation) {
+        return true;
+    }
+
     let fill_percent = facts.policy.settings.fill_percent_max;
     let is_full = |host: &Host| host.is_full || !operations.ledger.fits(host, 0, fill_percent);
     let rejects_source = |node: &NodeId| !voters.contains(node) && facts.host(*node).is_some_and(is_full);
     let holds_up_source = || {
-        need_of(source.descriptor.group, &voters, facts)
-            .is_some_and(|need| need.reason <= OperationReason::Drain && choose_nodes(source, need, situation).is_ok())
+        need.is_some_and(|need| need.reason <= OperationReason::Drain && choose_nodes(source, need, situation).is_ok())
     };
+
+    // A running operation of the target may still solve these problems.
     !operations.running.contains_key(&target.descriptor.group)
-        && (target.wanted.iter().any(rejects_source)
-            || !keeps_spread(source, &target.wanted, situation)
-            || !situation.all_work(target) && holds_up_source())
+        && (target.wanted.iter().any(rejects_source) || !situation.all_work(target) && holds_up_source())
 }
 
 /// Whether both partitions are idle, and the left one's nodes can take the data of the right one.

@@ -246,6 +246,28 @@ fn a_merge_does_not_move_its_source_into_fewer_zones() {
 }
 
 #[test]
+fn only_a_restore_merges_into_a_partition_whose_repair_crowds_a_zone() {
+    for is_restoring in [false, true] {
+        let mut model = settled(6, 3, 2);
+        model.policy.is_paused = true;
+        model.policy.is_restoring = is_restoring;
+        model.place([[1, 2, 6], [1, 2, 3]]);
+
+        model.rate = Some(10 * MIB);
+        model.host(3).is_full = true;
+        model.set_down(NodeId(6), true);
+        model.run(2);
+
+        model.apply(Command::Merge(model.entry(GroupId(2)).descriptor, model.entry(GroupId(3)).descriptor));
+        model.run(2);
+        assert_eq!(model.entry(GroupId(2)).absorbs.is_some(), is_restoring);
+
+        model.run(50);
+        assert_eq!(model.groups().len(), if is_restoring { 1 } else { 2 });
+    }
+}
+
+#[test]
 fn a_node_is_filled_exactly_to_its_limit_whenever_its_store_shows_the_copies() {
     for seed in 0..SEEDS {
         let mut rng = Rng::new(seed);
