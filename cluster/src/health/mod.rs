@@ -232,6 +232,12 @@ impl Judge {
         fresh.get(&node).is_some_and(|vitals| vitals.progress.is_busy || self.advances.is_catching_up(node))
     }
 
+    /// A replica that was given up gets no excuse, because the copy may be its own replacement.
+    fn waits_for_copy(&self, node: NodeId, group: GroupId, now: Duration) -> bool {
+        let complaint = self.complaints.get(&Complaint::Unresponsive(node, group));
+        self.advances.contains(node, group) && complaint.is_none_or(|since| !self.has_lasted(*since, now))
+    }
+
     fn collect_complaints(&mut self, fresh: &Fresh<'_>, now: Duration) {
         let (mut current, mut behind) = (Vec::new(), BTreeMap::<NodeId, u64>::new());
         for (reporter, vitals) in fresh {
@@ -248,7 +254,7 @@ impl Judge {
             let unresponsive = vitals
                 .unresponsive
                 .iter()
-                .filter(|(node, group)| is_witness(node) && !self.advances.contains(*node, *group));
+                .filter(|(node, group)| is_witness(node) && !self.waits_for_copy(*node, *group, now));
             current.extend(unresponsive.map(|(node, group)| Complaint::Unresponsive(*node, *group)));
         }
 

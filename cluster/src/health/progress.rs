@@ -1,7 +1,7 @@
 //! Combines the nodes' reports of their progress. This module performs no I/O.
 
 use super::{COMPLAINTS_COUNT_AFTER, Fresh};
-use crate::vitals::Progress;
+use crate::vitals::{Progress, Vitals};
 use raftyard_node::{GroupId, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,20 +19,20 @@ pub(super) struct Advances {
 
 impl Advances {
     pub(super) fn update(&mut self, fresh: &Fresh<'_>, poll_interval: Duration, now: Duration) {
-        let reports = || fresh.values().map(|vitals| &vitals.progress);
         let holds = |node: &NodeId, test: fn(&Progress) -> bool| fresh.get(node).is_some_and(|own| test(&own.progress));
 
-        for report in reports() {
+        for Vitals { progress: report, unreachable, .. } in fresh.values() {
+            let reached = || report.filling.iter().filter(|(node, _)| !unreachable.contains(node));
+
             // The transfers of one leader wait for each other, also while a receiver installs an earlier copy.
-            let is_sending =
-                report.is_copying || report.filling.iter().any(|(node, _)| holds(node, |own| own.is_copying));
-            let filling = report.filling.iter().filter(|(node, _)| is_sending || holds(node, |own| own.is_busy));
+            let is_sending = report.is_copying || reached().any(|(node, _)| holds(node, |own| own.is_copying));
+            let filling = reached().filter(|(node, _)| is_sending || holds(node, |own| own.is_busy));
 
             self.replicas.extend(filling.chain(&report.advancing).map(|replica| (*replica, now)));
         }
         self.replicas.retain(|_, at| now < *at + poll_interval * COMPLAINTS_COUNT_AFTER);
 
-        let behind = reports().flat_map(|report| &report.behind).copied();
+        let behind = fresh.values().flat_map(|vitals| &vitals.progress.behind).copied();
         self.catching_up = behind.filter(|node| self.groups_on(*node).next().is_some()).collect();
     }
 

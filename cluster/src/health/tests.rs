@@ -351,3 +351,19 @@ fn the_complaints_from_before_a_restart_do_not_make_a_node_lag() {
     assert_eq!(rig.run(2).diagnoses[&NodeId(5)].condition, NodeCondition::Healthy);
     assert_eq!(rig.run(5).diagnoses[&NodeId(5)].condition, NodeCondition::Lagging);
 }
+
+#[test]
+fn other_copies_excuse_no_replica_that_is_cut_off_or_was_given_up() {
+    let is_cut_off: Fault = |rig| rig.node(1).unreachable = vec![NodeId(5)];
+    let is_given_up: Fault = |rig| drop(rig.run(7));
+
+    for fault in [is_cut_off, is_given_up] {
+        let mut rig = Rig::new();
+        rig.node(1).progress.filling = vec![(NodeId(5), GroupId(7))];
+        rig.node(1).unresponsive = vec![(NodeId(5), GroupId(7))];
+        fault(&mut rig);
+
+        rig.node(1).progress.is_copying = true;
+        assert_eq!(rig.run(7).hosts[4].broken, [GroupId(7)].into());
+    }
+}

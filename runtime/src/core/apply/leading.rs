@@ -9,7 +9,7 @@ use crate::core::group::ReplicaTable;
 use crate::core::ids::Row;
 use crate::core::transport::Links;
 use crate::wire::{ApplyReport, DrainLevel};
-use raftyard_raft::{GroupId, Instant, LogIndex, Member, Peer};
+use raftyard_raft::{GroupId, Instant, LogIndex, Member};
 
 /// Maximum number of election timeouts between two attempts of a stalled leader to hand over.
 const RETRY_TIMEOUTS_MAX: u32 = 4;
@@ -158,8 +158,7 @@ impl ApplyTracker {
             return None;
         }
         // The next leader would have to send the snapshot again.
-        let receives = |peer: Peer| peer.needs_snapshot && view.links.reaches(peer.member.node, raft.group());
-        if view.cx.jobs.is_store_busy() && raft.peers().any(receives) {
+        if view.cx.jobs.is_store_busy() && view.replicas.has_snapshot_receiver(view.cx, row) {
             return None;
         }
         // Until their reports arrive, a new leader would mistake all its followers for current.

@@ -122,6 +122,11 @@ fn can_hand_over(cx: &Context, replicas: &Replicas, links: &Links, row: Row, to:
     if waited < timeout * HEALTHY_AFTER || replica.is_departing() || has_change_in_progress(raft) {
         return false;
     }
+    // A new leader would have to restart a snapshot. A peer without a store may be silent because it installs one.
+    let may_install = !cx.jobs.has_store() && raft.peers().any(|peer| peer.needs_snapshot);
+    if may_install || replicas.has_snapshot_receiver(cx, row) {
+        return false;
+    }
     if replicas.lagging.report(row, to.replica).is_some() {
         return false;
     }
@@ -353,7 +358,6 @@ fn has_change_in_progress(raft: &Raft) -> bool {
         || configuration.promoting().next().is_some()
         || raft.configuration_index() > raft.commit()
         || raft.transferee().is_some()
-        || raft.peers().any(|peer| peer.needs_snapshot)
 }
 
 #[cfg(test)]

@@ -231,11 +231,10 @@ impl Draining {
     /// Whether a leader has the time to finish a snapshot transfer, which its successor would have to repeat.
     fn waits_for_snapshot(&self, view: &HandoverView<'_>, row: Row) -> bool {
         let is_urgent = self.is_awaited || self.drain_level == DrainLevel::DiskFull;
-        let receives = |peer: &PeerStatus| peer.reachable && peer.pending;
 
         !is_urgent
             && view.cx.jobs.gauge().is_some_and(|gauge| gauge.drains_patiently())
-            && view.replicas.peers_of(view.cx, view.links, row).iter().any(receives)
+            && view.replicas.has_snapshot_receiver(view.cx, row)
     }
 
     /// The voter that should take over a group that is led here. Voters are ranked by lowest reluctance, then by the state of

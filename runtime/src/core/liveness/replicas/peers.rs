@@ -60,6 +60,16 @@ impl Replicas {
         live.collect()
     }
 
+    /// Whether a peer needs a snapshot from this leader, and can get it. Such a peer may be silent while it installs
+    /// the snapshot, and the connections over a cut link stay open, so the heartbeats of the peer's node decide.
+    pub(in crate::core) fn has_snapshot_receiver(&self, cx: &Context, row: Row) -> bool {
+        self.table[row].raft.peers().any(|peer| peer.needs_snapshot && self.is_in_contact(cx, peer.member.node))
+    }
+
+    fn is_in_contact(&self, cx: &Context, node: NodeId) -> bool {
+        self.pairings().iter().any(|pairing| pairing.node == node && is_heard(cx, pairing))
+    }
+
     /// The nodes whose heartbeats arrive at this core, and none of whose cores reports a full disk.
     pub(in crate::core) fn writable_nodes(&self, cx: &Context) -> BTreeSet<NodeId> {
         let heard = self.pairings().iter().filter(|pairing| is_heard(cx, pairing));
@@ -77,11 +87,10 @@ impl Replicas {
             |peer: &PeerStatus| self.pairing_for(links, peer.node, row).filter(|pairing| is_heard(cx, pairing));
         let mut peers = self.peers_of(cx, links, row);
         let reporters: Vec<_> = peers.iter().filter_map(pairing).collect();
-        let is_in_contact = |node| self.pairings().iter().any(|pairing| pairing.node == node && is_heard(cx, pairing));
         peers.retain(|peer| match pairing(peer) {
             Some(pairing) => peer.down_for.is_none() && pairing.drain_level(cx.now) < DrainLevel::DiskFull,
             // Only the member's core is silent, so its log has failed or is stalled. A report may refer to another core.
-            None if is_in_contact(peer.node) => false,
+            None if self.is_in_contact(cx, peer.node) => false,
             None => reporters.iter().any(|reporter| reporter.reports_writer(cx.now, peer.node)),
         });
         peers
