@@ -28,6 +28,10 @@ pub trait Environment: Send + Sync {
 
     /// Runs work that may block. The future resolves when the work has finished.
     fn unblock(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<()>;
+
+    /// Receives the findings of each judgement that this node makes as the catalog's leader.
+    #[cfg(feature = "simulation")]
+    fn observe_judgement(&self, _findings: Vec<crate::vitals::Finding>) {}
 }
 
 /// The stack size of a Rust thread.

@@ -5,9 +5,9 @@ use raftyard_testkit::layers::{assert_layered, assert_module_layered, read_sourc
 /// The modules, from the lowest layer to the highest.
 const LAYERS: &[&[&str]] = &[
     // Values and pure functions.
-    &["codec", "controls", "environment", "identity", "lock", "placement", "problem", "range", "reconcile"],
+    &["codec", "controls", "identity", "lock", "placement", "problem", "range", "reconcile"],
     &["buffers", "names", "pacing", "quarantine", "settings", "steps", "store_error", "vitals"],
-    &["addresses", "error", "events", "lag", "range_map"],
+    &["addresses", "environment", "error", "events", "lag", "range_map"],
     &["partition"],
     &["config", "routes", "scan", "store"],
     &["catalog", "testing", "units"],

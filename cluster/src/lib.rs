@@ -118,4 +118,5 @@ pub mod simulation {
     };
     pub use crate::scheduler::model::Model;
     pub use crate::startup::{NodeSetup, PreparedCluster};
+    pub use crate::vitals::Finding;
 }

@@ -43,6 +43,20 @@ pub enum NodeCondition {
     CatchingUp,
 }
 
+/// A conclusion of the catalog's leader that something has failed.
+#[cfg(feature = "simulation")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Finding {
+    /// So many nodes have failed that no data moves.
+    Outage,
+    /// The node does not work, or rejects copies.
+    Failed(NodeId, NodeCondition),
+    /// The node is being marked as down.
+    Down(NodeId),
+    /// The node works, but one of its replicas or links does not.
+    Impaired(NodeId),
+}
+
 /// What a node reports with each poll. The lists are empty in a healthy cluster.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Vitals {

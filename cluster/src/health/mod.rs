@@ -458,5 +458,7 @@ impl Trouble {
     }
 }
 
+#[cfg(feature = "simulation")]
+pub(crate) mod simulation;
 #[cfg(test)]
 mod tests;

@@ -252,7 +252,7 @@ impl Coverage {
 
     pub(crate) fn record_many(&mut self, class: &'static str, count: u64) {
         debug_assert!(
-            [CLASSES, STORE_CLASSES, crate::PARTITION_CLASSES, crate::CORRUPTION_CLASSES]
+            [CLASSES, STORE_CLASSES, crate::PARTITION_CLASSES, crate::CORRUPTION_CLASSES, crate::LOAD_CLASSES]
                 .iter()
                 .any(|list| list.contains(&class)),
             "{class}"

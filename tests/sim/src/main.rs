@@ -6,9 +6,10 @@ mod planted;
 use clap::{Args, Parser, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 use raftyard_sim::{
-    CLASSES, CORRUPTION_CLASSES, Coverage, PARTITION_CLASSES, Report, STORE_CLASSES, Violation, compare_shortcuts,
-    drill_name, run, run_corruption, run_drill, run_partitions,
+    CLASSES, CORRUPTION_CLASSES, Coverage, LOAD_CLASSES, PARTITION_CLASSES, Report, STORE_CLASSES, Violation,
+    compare_shortcuts, drill_name, run, run_corruption, run_drill, run_load, run_partitions,
 };
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::process::ExitCode;
 use std::sync::Mutex;
@@ -46,7 +47,7 @@ enum Command {
         /// Lines of the trace to print before a violation.
         #[arg(long, default_value_t = 150)]
         lines: usize,
-        /// Continue after a violation, and list all violations at the end.
+        /// Continue after a violation, and list all violations and their kinds at the end.
         #[arg(long)]
         all: bool,
         /// Skip the drills whose names do not contain this text, for example "saturated".
@@ -102,6 +103,9 @@ struct Kind {
     /// Run the storms against a cluster in which the store of one node corrupts its data.
     #[arg(long, conflicts_with_all = ["drills", "partitions"])]
     corruption: bool,
+    /// Run a cluster with slow stores under load, and check that it mistakes nothing for a failure.
+    #[arg(long, conflicts_with_all = ["drills", "partitions", "corruption"])]
+    load: bool,
 }
 
 impl Kind {
@@ -111,6 +115,7 @@ impl Kind {
             Kind { drills: true, .. } => run_drill,
             Kind { partitions: true, .. } => run_partitions,
             Kind { corruption: true, .. } => run_corruption,
+            Kind { load: true, .. } => run_load,
             Kind { .. } => run,
         };
         if self.compare { compare_shortcuts(run, seed, tracing) } else { run(seed, tracing) }
@@ -121,6 +126,7 @@ impl Kind {
             (self.drills, " --drills"),
             (self.partitions, " --partitions"),
             (self.corruption, " --corruption"),
+            (self.load, " --load"),
             (self.compare, " --compare"),
         ];
         flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect()
@@ -132,6 +138,7 @@ impl Kind {
             Kind { drills: true, .. } => Vec::new(),
             Kind { partitions: true, .. } => [PARTITION_CLASSES, STORE_CLASSES].concat(),
             Kind { corruption: true, .. } => CORRUPTION_CLASSES.to_vec(),
+            Kind { load: true, .. } => LOAD_CLASSES.to_vec(),
             Kind { .. } => [CLASSES, STORE_CLASSES].concat(),
         }
     }
@@ -223,6 +230,7 @@ fn bugs(seeds: &Range<u64>, only: &[u32]) -> ExitCode {
             drills: false,
             compare: false,
             corruption: false,
+            load: false,
             partitions: OF_PARTITIONS.iter().any(|range| range.contains(&number)),
         };
         let campaign = campaign(kind, seeds.start..end, None, cpus(), false, &ProgressBar::hidden());
@@ -315,7 +323,7 @@ fn simulate(
     bar.finish_and_clear();
     println!("{done} schedules in {:.1} s", start.elapsed().as_secs_f64());
     let was_hit = |class: &&str| kind.required_classes().contains(class) || coverage.count(class) > 0;
-    for classes in [CLASSES, PARTITION_CLASSES, STORE_CLASSES, CORRUPTION_CLASSES]
+    for classes in [CLASSES, PARTITION_CLASSES, STORE_CLASSES, CORRUPTION_CLASSES, LOAD_CLASSES]
         .concat()
         .into_iter()
         .filter(was_hit)
@@ -332,6 +340,7 @@ fn simulate(
     }
     if !found.is_empty() {
         found.iter().for_each(|violation| println!("{violation}"));
+        summarise(&found);
         println!("{} of {done} schedules had a violation", found.len());
         return ExitCode::from(1);
     }
@@ -343,6 +352,25 @@ fn simulate(
     }
     println!("0 violations");
     ExitCode::SUCCESS
+}
+
+/// Prints the number and the first seeds of each kind of violation.
+fn summarise(found: &[Violation]) {
+    const SEEDS_MAX: usize = 8;
+
+    let mut kinds = BTreeMap::<String, Vec<u64>>::new();
+    for violation in found {
+        // A clause of one or two words, such as "node 3", only locates the violation.
+        let mut clauses = violation.description.split([':', '{', '\n']);
+        let clause = clauses.find(|clause| clause.split_whitespace().count() > 2).unwrap_or_default();
+        let words = clause.split_whitespace().map(|word| if word.contains(char::is_numeric) { "N" } else { word });
+
+        kinds.entry(words.collect::<Vec<_>>().join(" ")).or_default().push(violation.seed);
+    }
+
+    for (kind, seeds) in kinds {
+        println!("{:>6} x {kind}; first seeds: {:?}", seeds.len(), &seeds[..seeds.len().min(SEEDS_MAX)]);
+    }
 }
 
 fn trace(kind: Kind, seed: u64, lines: usize) -> ExitCode {

@@ -106,6 +106,21 @@ pub fn run_corruption(seed: u64, tracing: bool) -> Result<Report, Violation> {
     conclude(seed, world, outcome)
 }
 
+/// Runs a `Cluster` whose stores take time, under load and without unexpected faults.
+///
+/// # Errors
+/// Returns the first violation or panic.
+pub fn run_load(seed: u64, tracing: bool) -> Result<Report, Violation> {
+    let mut world: Option<World> = None;
+    let run = || {
+        let (started, plan) = World::with_load(seed, tracing)?;
+        world.insert(started).run_load_phases(plan).map_err(|problem| format!("{problem}: {plan:?}"))
+    };
+
+    let outcome = catch_panics(seed, run);
+    conclude(seed, world, outcome)
+}
+
 fn conclude(
     seed: u64,
     world: Option<World>,

@@ -114,6 +114,9 @@ impl CatalogLeader {
 
             log_new_failures(&mut working, &judgement);
 
+            #[cfg(feature = "simulation")]
+            router.environment().observe_judgement(judgement.findings());
+
             let mut commands = Vec::from_iter(self.polls.next_manifest_command());
             for &(node, is_down) in &judgement.changes {
                 let condition = judgement.diagnoses[&node].condition;

@@ -11,6 +11,7 @@ use corosensei::{Coroutine, CoroutineResult, Yielder};
 use libc::{c_int, c_long};
 use std::cell::{Cell, RefCell};
 use std::sync::atomic::{AtomicPtr, AtomicU32, Ordering};
+use std::time::Duration;
 use std::{io, ptr};
 
 const STACK_BYTES: usize = 1 << 20;
@@ -20,6 +21,8 @@ thread_local! {
     static RUNNING: Cell<*const Yielder<Fate, Wait>> = const { Cell::new(ptr::null()) };
     /// The number of this thread's fibers that have not finished.
     static UNFINISHED: Cell<usize> = const { Cell::new(0) };
+    /// The time that the running fiber works during its next pause.
+    static WORK_TIME: Cell<Duration> = const { Cell::new(Duration::ZERO) };
     static SPARE_STACKS: RefCell<Vec<DefaultStack>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -39,12 +42,15 @@ pub(crate) enum Point {
     AfterView,
     /// A snapshot is being taken, received or installed.
     InSnapshot,
+    /// A call is processing bytes between the other points.
+    Working,
 }
 
 /// Why a fiber is suspended.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Wait {
-    Pause(Point),
+    /// The store is at a point, where its bytes take this long.
+    Pause(Point, Duration),
     /// The fiber waits until the word of a lock no longer has this value.
     Lock(*const AtomicU32, u32),
 }
@@ -84,6 +90,7 @@ impl<T: 'static> Fiber<T> {
         }
         let _leave = Leave;
         self.wait = None;
+        WORK_TIME.take();
         match self.coroutine.as_mut().expect("the fiber exists until it is dropped").resume(fate) {
             CoroutineResult::Yield(wait) => self.wait = Some(wait),
             CoroutineResult::Return(result) => return Some(result),
@@ -93,7 +100,15 @@ impl<T: 'static> Fiber<T> {
 
     /// The point at which the fiber has paused, unless it waits for a lock.
     pub(crate) const fn point(&self) -> Option<Point> {
-        if let Some(Wait::Pause(point)) = self.wait { Some(point) } else { None }
+        if let Some(Wait::Pause(point, _)) = self.wait { Some(point) } else { None }
+    }
+
+    /// The time that the store's bytes take in the current pause, unless the store is instant.
+    pub(crate) const fn work_time(&self) -> Option<Duration> {
+        match self.wait {
+            Some(Wait::Pause(_, time)) if !time.is_zero() => Some(time),
+            _ => None,
+        }
     }
 
     /// Whether the fiber waits for a lock whose state has not changed since.
@@ -125,10 +140,24 @@ impl<T> Drop for Fiber<T> {
 /// Fails if the process has been killed meanwhile. The call must then return without any further effect.
 pub(crate) fn pause(point: Point) -> io::Result<()> {
     // All fibers share the thread's count of panics, so the others must not run while this fiber unwinds.
-    if RUNNING.get().is_null() || std::thread::panicking() || suspend(Wait::Pause(point)) == Fate::Alive {
+    if RUNNING.get().is_null()
+        || std::thread::panicking()
+        || suspend(Wait::Pause(point, WORK_TIME.take())) == Fate::Alive
+    {
         return Ok(());
     }
     Err(io::Error::other("the process has been killed"))
+}
+
+/// Makes the running fiber's next [`pause`] last for `time`.
+pub(crate) fn prolong_next_pause(time: Duration) {
+    WORK_TIME.set(time);
+}
+
+/// Pauses for `time`, unless that is zero. It fails like [`pause`].
+pub(crate) fn work_for(time: Duration) -> io::Result<()> {
+    prolong_next_pause(time);
+    if time.is_zero() { Ok(()) } else { pause(Point::Working) }
 }
 
 fn suspend(wait: Wait) -> Fate {

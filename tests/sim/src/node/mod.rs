@@ -12,6 +12,7 @@ use crate::machine::Machines;
 use crate::node::cores::NodeCores;
 use crate::node::jobs::Jobs;
 use crate::node::startup::Options;
+use crate::partitions::StoreTiming;
 use crate::shape::{DRIFT_MAX_PPM, Shape};
 use raftyard_cluster::simulation::PreparedCluster;
 use raftyard_raft::{GroupId, Instant, NodeId};
@@ -116,6 +117,7 @@ pub(crate) struct SimNode {
     pub(crate) prepared: Option<PreparedCluster>,
     /// The settings and the release of a node that runs a `Cluster`.
     pub(crate) installation: Option<crate::partitions::Installation>,
+    pub(crate) store_timing: StoreTiming,
     clock: Clock,
     discoverable: Option<Arc<AtomicU64>>,
 }
@@ -160,6 +162,7 @@ impl SimNode {
             snapshot_bytes_sent: 0,
             prepared: None,
             installation: None,
+            store_timing: StoreTiming::default(),
             clock: Clock {
                 origin: Instant(0),
                 at_origin: 1 + rng.below(10_000_000_000),

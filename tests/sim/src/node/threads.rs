@@ -104,6 +104,7 @@ impl World {
                 Point::InBatch | Point::Committed | Point::Restructured | Point::InSnapshot => "crash during a write",
                 Point::InSync => "crash during a sync",
                 Point::BeforeView | Point::AfterView => "crash during a read",
+                Point::Working => continue,
             });
         }
     }
@@ -127,7 +128,7 @@ impl World {
         let applied_before = applied_bytes(self);
         let results = loop {
             let results = thread.fiber.resume(Fate::Alive);
-            if results.is_some() || self.suspends(node, number, thread.fiber.point()) {
+            if results.is_some() || self.suspends(node, number, &thread.fiber) {
                 break results;
             }
         };
@@ -139,14 +140,17 @@ impl World {
         self.finish_assignment(node, thread.assignment, results, applied_bytes(self) - applied_before)
     }
 
-    /// Decides whether a thread stays suspended, and schedules the end of its pause. Without a `point`, it waits for a lock.
-    fn suspends(&mut self, node: usize, thread: u64, point: Option<Point>) -> bool {
-        let Some(point) = point else {
+    /// Decides whether a thread stays suspended, and schedules the end of its pause.
+    fn suspends(&mut self, node: usize, thread: u64, fiber: &Fiber<Vec<Done>>) -> bool {
+        let Some(point) = fiber.point() else {
             self.coverage.record("job waited for a lock");
             return true;
         };
         self.record_overlaps(node, point);
-        let Some(delay) = self.choose_pause(node, point) else { return false };
+
+        // The checks after a storm have deadlines that assume fast stores.
+        let work_time = fiber.work_time().filter(|_| self.in_storm || self.shape.scripted);
+        let Some(delay) = work_time.or_else(|| self.choose_pause(node, point)) else { return false };
         if self.in_storm && delay > CRASH_PAUSE_MIN && self.rng.one_in(PAUSES_PER_CRASH) {
             self.after(delay / 2, Event::QuickRestart { node });
         }

@@ -42,9 +42,9 @@ impl Write for Upload {
 
 impl Task {
     /// Starts a backup, or continues the last backup of any node from a part of its output.
-    pub(super) async fn back_up(&mut self) {
+    pub(super) async fn back_up(&mut self) -> Result<(), BackupError> {
         if self.shared.borrow().backup.is_some() {
-            return;
+            return Ok(());
         }
 
         let upload = Upload::default();
@@ -76,8 +76,9 @@ impl Task {
                 self.check_backup(&backup, &upload, reads);
             }
             Err(BackupError::Cancelled) => self.record("backup cancelled", String::new()),
-            Err(_) => {}
+            Err(error) => return Err(error),
         }
+        Ok(())
     }
 
     /// A backup must look like a linearizable read of every key.

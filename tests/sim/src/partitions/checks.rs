@@ -47,6 +47,12 @@ impl Ownership {
         if known == descriptor.range() { Ok(()) } else { Err(format!("{descriptor:?} has also had the range {known}")) }
     }
 
+    /// Returns the latest partition that has started at a key.
+    pub(super) fn group_at(&self, start: &[u8]) -> Option<GroupId> {
+        let descriptors = self.newest.values().map(|partition| &partition.descriptor);
+        descriptors.filter(|own| own.range().start == start).max_by_key(|own| own.generation()).map(Descriptor::group)
+    }
+
     /// Checks that every key has an owner, by following the partitions' references to their right neighbours. An owner may be frozen.
     fn check_no_gaps(&self) -> Result<(), String> {
         let mut owner = self.newest.values().find(|partition| partition.descriptor.range().start.is_empty());
@@ -100,7 +106,9 @@ impl Partitions {
         if raft.role() == Role::Leader && *self.ownership.leaders.entry((group, term)).or_insert(replica) != replica {
             return Err(format!("group {group} term {term} has two leaders"));
         }
-        Ok(())
+
+        let observer = self.observer.as_mut().filter(|_| raft.role() == Role::Leader);
+        observer.map_or(Ok(()), |observer| observer.observe_leader(raft))
     }
 }
 
@@ -114,6 +122,7 @@ impl World {
         if self.shape.cluster.is_none() {
             return Ok(());
         }
+        self.check_copies()?;
         let store = self.nodes[node].machines.lock().store.clone();
         self.coverage.record_many("read outlived its range", store.take_outdated_reads());
         if let Some(fault) = store.take_fault() {
@@ -245,7 +254,7 @@ impl World {
                 }
                 Some(old) if old.is_frozen && !new.is_frozen => self.coverage.record("merge aborted"),
                 Some(_) if has_shrunk && is_snapshot => self.coverage.record("split skipped by a snapshot"),
-                Some(old) if old.is_idle && !new.is_idle && self.rng.chance(4) => {
+                Some(old) if old.is_idle && !new.is_idle && !self.shape.scripted && self.rng.chance(4) => {
                     let mut shared = self.partitions.shared.borrow_mut();
                     let due = (!shared.is_over).then_some(*group);
                     shared.learners_due.extend(due);

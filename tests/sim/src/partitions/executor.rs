@@ -1,6 +1,6 @@
 //! Runs the futures of one process on its simulated clock.
 
-use raftyard_cluster::simulation::{BoxFuture, Environment};
+use raftyard_cluster::simulation::{BoxFuture, Environment, Finding};
 use raftyard_raft::Instant;
 use raftyard_testkit::Rng;
 use std::collections::BTreeMap;
@@ -36,6 +36,8 @@ pub(super) struct Clock {
     timers: Mutex<Timers>,
     /// The work that is due to start on a blocking thread.
     blocking: Arc<Mutex<Vec<Work>>>,
+    /// The findings of each judgement that the world has not checked yet.
+    judgements: Mutex<Vec<Vec<Finding>>>,
 }
 
 type Work = Box<dyn FnOnce() + Send>;
@@ -63,6 +65,7 @@ impl Executor {
             due_nanos: 0.into(),
             timers: Mutex::new(timers),
             blocking: Arc::default(),
+            judgements: Mutex::default(),
         };
         Executor { clock: Arc::new(clock), tasks: Vec::new() }
     }
@@ -79,6 +82,10 @@ impl Executor {
 
     pub(super) fn take_blocking_work(&self) -> Vec<Work> {
         std::mem::take(&mut *self.clock.blocking.lock().expect("no thread panics while it holds the lock"))
+    }
+
+    pub(super) fn take_judgements(&self) -> Vec<Vec<Finding>> {
+        std::mem::take(&mut *self.clock.judgements.lock().expect("no thread panics while it holds the lock"))
     }
 
     /// Advances the clock, and polls the tasks until all of them wait. Returns whether any task has run.
@@ -123,6 +130,10 @@ impl Environment for Clock {
     /// The time of day differs by up to an hour between the nodes, and between two processes of one node.
     fn timestamp(&self) -> u64 {
         (self.now() + self.timers().skew).as_micros() as u64
+    }
+
+    fn observe_judgement(&self, findings: Vec<Finding>) {
+        self.judgements.lock().expect("no thread panics while it holds the lock").push(findings);
     }
 
     fn nonce(&self) -> u64 {

@@ -81,7 +81,7 @@ pub(super) fn stored_quarantine(store: &MemoryStore, key: u8) -> Option<Quaranti
     partitions.iter().find(|own| own.owns_keys && own.descriptor.range().contains(&[key]))?.quarantine
 }
 
-/// The store that a simulated `Cluster` uses.
+/// A store whose responses reflect its flaws.
 pub(super) struct FlawedStore(pub(super) StoreDisk);
 
 impl FlawedStore {

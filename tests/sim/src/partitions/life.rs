@@ -3,6 +3,7 @@
 use super::flaws::FlawedStore;
 use super::recovery::{OLD_VALUE, OTHER_IDS, bootstrap_store, recover};
 use super::rollbacks::NEW_VERSION;
+use super::timing::TimedStore;
 use super::{KEYS, name_cache, named_spec, node_spec};
 use crate::node::SimNode;
 use crate::shape::PROPOSAL_TIMEOUT;
@@ -53,6 +54,12 @@ pub(crate) struct Installation {
     pub(super) is_foreign: bool,
 }
 
+impl Installation {
+    pub(super) const fn new(config: ClusterConfig) -> Installation {
+        Installation { config, is_previous_release: false, is_foreign: false }
+    }
+}
+
 impl SimNode {
     /// Reads the store, before the cores open. If the store rejects a downgrade, the operator installs the current release again.
     pub(crate) fn prepare_cluster(&mut self, rng: &mut Rng) -> Option<PreparedCluster> {
@@ -68,7 +75,11 @@ impl SimNode {
             names: name_cache(self.id),
             is_previous_release: installation.is_previous_release,
         };
-        match PreparedCluster::new(setup, installation.config.clone(), FlawedStore(store)) {
+        match PreparedCluster::new(
+            setup,
+            installation.config.clone(),
+            TimedStore::new(FlawedStore(store), &self.store_timing),
+        ) {
             Err(OpenError::Mismatch(_)) if std::mem::take(&mut installation.is_previous_release) => {
                 self.prepare_cluster(rng)
             }

@@ -14,6 +14,7 @@ mod history;
 mod lasting;
 mod learners;
 mod life;
+mod load;
 mod overlaps;
 mod ranges;
 mod recovery;
@@ -21,12 +22,15 @@ mod rollbacks;
 mod settling;
 mod store;
 mod store_loss;
+mod timing;
 mod upkeep;
 mod workload;
 
 pub use corruption::CORRUPTION_CLASSES;
 pub(crate) use life::Installation;
+pub use load::LOAD_CLASSES;
 pub(crate) use store::StoreDisk;
+pub(crate) use timing::StoreTiming;
 
 use crate::callers::Callers;
 use crate::faults::STORM;
@@ -87,6 +91,7 @@ pub const PARTITION_CLASSES: &[&str] = &[
     "store read failed",
     "store snapshot failed",
     "store panicked",
+    "storm with finite store speeds",
     "store lost unsynced writes",
     "read outlived its range",
     "partitions read on followers",
@@ -144,6 +149,8 @@ pub(crate) struct Partitions {
     rehearsals: Rehearsals,
     store_loss: Option<StoreLoss>,
     has_mixed_applications: bool,
+    /// Only the schedules of [load] have an observer.
+    observer: Option<load::Observer>,
     /// The nodes on which the operator has added a learner without asking the catalog.
     learner_hosts: BTreeSet<usize>,
     /// The running process of each node.
@@ -228,6 +235,9 @@ impl World {
         world.partitions.shared.borrow_mut().victim = has_victim.then(|| world.rng.index(3));
         let story = world.prepare_life(seed);
         world.partitions.store_loss = StoreLoss::choose(seed, story);
+        if !has_victim {
+            world.choose_storm_speeds(seed);
+        }
 
         // After a recovery, the victim might have the only copy of a partition.
         let may_be_recovered = matches!(story, Story::Plain | Story::MixedReleases | Story::Replacements);
@@ -269,7 +279,7 @@ impl World {
         let (cluster, controller) = prepared.start(handle, executor.environment());
         let cluster = Rc::new(cluster);
         executor.spawn(controller);
-        if !self.nodes[node].is_foreign() {
+        if !self.nodes[node].is_foreign() && !self.shape.scripted {
             workload::spawn(&mut executor, &cluster, &self.partitions.shared, &self.shape, &mut self.rng);
         }
         self.partitions.processes.resize_with(self.nodes.len(), || None);
@@ -290,12 +300,14 @@ impl World {
             while let Some(process) = self.partitions.processes[node].as_mut().filter(|_| !is_paused)
                 && process.executor.run(local)?
             {
+                let judgements = process.executor.take_judgements();
                 for work in process.executor.take_blocking_work() {
                     self.start_blocking_work(node, work)?;
                 }
                 if self.nodes[node].core.as_ref().is_some_and(|cores| cores.has_requests(|_| true)) {
                     self.turn_soon(node);
                 }
+                self.check_judgements(node, judgements)?;
                 self.collect_workload()?;
                 self.check_store(node)?;
             }

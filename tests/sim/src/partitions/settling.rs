@@ -72,18 +72,29 @@ impl World {
         node: usize,
         task: impl AsyncFnOnce(Task) -> T + 'static,
     ) -> Result<Option<T>, String> {
-        let (rng, shared) = (Rng::new(self.rng.next_u64()), Rc::clone(&self.partitions.shared));
-        let Some(process) = &mut self.partitions.processes[node] else { return Ok(None) };
-        let result = Rc::new(RefCell::new(None));
-        let (context, cell) = (
-            Task { cluster: Rc::clone(&process.cluster), shared, clock: process.executor.environment(), rng },
-            Rc::clone(&result),
-        );
-        process.executor.spawn(async move { drop(cell.replace(Some(task(context).await))) });
+        let result = self.spawn_task(node, task);
         while Rc::strong_count(&result) > 1 {
             self.run(self.now.after(Duration::from_millis(10)))?;
         }
         Ok(result.take())
+    }
+
+    /// Starts a task if the node runs. The task shares the cell for its result until it ends.
+    pub(super) fn spawn_task<T: 'static>(
+        &mut self,
+        node: usize,
+        task: impl AsyncFnOnce(Task) -> T + 'static,
+    ) -> Rc<RefCell<Option<T>>> {
+        let rng = Rng::new(self.rng.next_u64());
+        let result = Rc::new(RefCell::new(None));
+        let Some(process) = &mut self.partitions.processes[node] else { return result };
+
+        let shared = Rc::clone(&self.partitions.shared);
+        let context = Task { cluster: Rc::clone(&process.cluster), shared, clock: process.executor.environment(), rng };
+        let cell = Rc::clone(&result);
+        process.executor.spawn(async move { drop(cell.replace(Some(task(context).await))) });
+
+        result
     }
 
     /// Acts as the operator: adds the spare nodes, and removes a node whose disk is lost. Returns the status.

@@ -11,7 +11,7 @@ impl Task {
         while self.pause(10_000, 200_000).await && !self.set_up().await {}
         while self.pause(50_000, 900_000).await {
             match self.rng.below(100) {
-                0..35 => self.back_up().await,
+                0..35 => _ = self.back_up().await,
                 35..55 => self.verify().await,
                 55..65 => self.change_settings().await,
                 65..72 => self.set_replicas().await,

@@ -27,6 +27,8 @@ const JOINT_POLLS_MAX: usize = 600;
 pub(super) struct Shared {
     pub(super) is_over: bool,
     pub(super) history: History,
+    /// The number of clients of a heavy load that have not finished.
+    pub(super) bulk_writers: usize,
     pub(super) has_range_requests: bool,
     pub(super) deletions: Deletions,
     /// It is alive while the latest deletion runs.

@@ -95,7 +95,8 @@ pub(crate) struct Shape {
     pub(crate) needs_newest_wire: bool,
     /// `None` is the default, which the slow jobs of a storm rarely reach.
     pub(crate) engine_stall_timeout: Option<Duration>,
-    /// A drill controls this world, so failed replicas are expected and are not restarted automatically.
+    pub(crate) timeouts: Timeouts,
+    /// A script controls this world, so failed replicas are expected and are not restarted automatically.
     pub(crate) scripted: bool,
     /// Whether all groups have the option `compact_by_hand`.
     pub(crate) compacts_by_hand: bool,
@@ -104,6 +105,14 @@ pub(crate) struct Shape {
     pub(crate) cluster: Option<ClusterConfig>,
     /// Whether that cluster has fewer heartbeats, clients and operations. See [`Shape::make_small`].
     pub(crate) is_small: bool,
+}
+
+/// The intervals and timeouts of the cores.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Timeouts {
+    pub(crate) heartbeat: Duration,
+    pub(crate) election_min: Duration,
+    pub(crate) snapshot: Duration,
 }
 
 /// Maximum number of cores per node.
@@ -170,6 +179,11 @@ impl Shape {
             reported_term: None,
             needs_newest_wire: false,
             engine_stall_timeout: None,
+            timeouts: Timeouts {
+                heartbeat: Duration::from_millis(50),
+                election_min: ELECTION_TIMEOUT_MIN,
+                snapshot: Duration::from_secs(1),
+            },
             scripted: false,
             compacts_by_hand: false,
             ledger: Ledger::default(),
@@ -185,6 +199,7 @@ impl Shape {
     /// Reduces a `Cluster` to four nodes with one core each, and to a few partitions that only the operators split.
     pub(crate) fn make_small(&mut self) {
         self.is_small = true;
+        self.timeouts.heartbeat *= 2;
         self.spares = 1;
         self.options.cores = 1;
         self.stresses_restarts = false;
@@ -206,8 +221,8 @@ impl Shape {
 
     fn settings(&self) -> Settings {
         Settings {
-            election_timeout_min: ELECTION_TIMEOUT_MIN,
-            election_timeout_max: Duration::from_millis(600),
+            election_timeout_min: self.timeouts.election_min,
+            election_timeout_max: self.timeouts.election_min * 2,
             append_bytes_max: 2_000,
             inflight_appends_max: self.inflight_appends_max,
             uncommitted_bytes_max: self.uncommitted_bytes_max,
@@ -237,7 +252,7 @@ impl Shape {
             retain_bytes,
             retain_entries,
             snapshots_max: 1 + usize::from(self.groups > 2 || self.cluster.is_some() || self.saturation.is_some()),
-            snapshot_timeout: Duration::from_secs(1),
+            snapshot_timeout: self.timeouts.snapshot,
             leader_handovers_per_second: if self.rebalances_leaders { 100 } else { 0 },
             // A storm causes more faults per node than years of production would, so the pause must be short.
             handover_pause: Duration::from_secs(1),
@@ -252,7 +267,7 @@ impl Shape {
             peers: if self.discoverable.is_some() { Vec::new() } else { others.collect() },
             directory,
             raft: self.settings(),
-            heartbeat_interval: Duration::from_millis(if self.is_small { 100 } else { 50 }),
+            heartbeat_interval: self.timeouts.heartbeat,
             proposal_timeout: PROPOSAL_TIMEOUT,
             entry_bytes_max: options.entry_bytes_max,
             log_bytes_max: self.log_bytes_max.unwrap_or(defaults.log_bytes_max),
