@@ -167,4 +167,6 @@ pub enum Bug {
     UnitDivided = 263,
     ImportNotInstalled = 280,
     CancelledImportKept = 281,
+    BusyNodeLags = 290,
+    InstallationHangs = 291,
 }

@@ -207,8 +207,10 @@ fn bugs(seeds: &Range<u64>, only: &[u32]) -> ExitCode {
         Bug::UnsyncedCompacted as u32..=Bug::NeighbourForgotten as u32,
         Bug::UpgradeSkipsDownNode as u32..=Bug::BootstrapWithoutAsking as u32,
         Bug::ReadNotRevalidated as u32..=Bug::NoDetour as u32,
-        Bug::ScanFollowsRoute as u32..=Bug::UnitDivided as u32,
+        Bug::ScanFollowsRoute as u32..=Bug::CancelledImportKept as u32,
     ];
+    /// The bugs that mistake load for a failure.
+    const OF_LOAD: std::ops::RangeInclusive<u32> = Bug::BusyNodeLags as u32..=Bug::InstallationHangs as u32;
     /// Maximum number of seeds for a bug that a test finds anyway. Storms reach some of these bugs very rarely.
     const SEEDS_WITH_TEST_MAX: u64 = 100;
     let mut missed = 0;
@@ -230,7 +232,7 @@ fn bugs(seeds: &Range<u64>, only: &[u32]) -> ExitCode {
             drills: false,
             compare: false,
             corruption: false,
-            load: false,
+            load: OF_LOAD.contains(&number),
             partitions: OF_PARTITIONS.iter().any(|range| range.contains(&number)),
         };
         let campaign = campaign(kind, seeds.start..end, None, cpus(), false, &ProgressBar::hidden());

@@ -367,6 +367,10 @@ registry! {
     ImportNotInstalled: simulator,
     /// The cancellation of a restore keeps the data that was installed.
     CancelledImportKept: simulator,
+    /// A node whose replicas fall behind counts as failed, although it advances.
+    BusyNodeLags: simulator,
+    /// An installation counts as hung after the time limit of a small batch.
+    InstallationHangs: simulator,
 }
 
 #[cfg(test)]
