@@ -1,6 +1,6 @@
 //! Runs a small number of simulator schedules. `scripts/sim.sh` runs many more.
 
-use raftyard_sim::{Coverage, Report, compare_shortcuts, run, run_corruption, run_drill, run_partitions};
+use raftyard_sim::{Coverage, Report, compare_shortcuts, run, run_corruption, run_drill, run_load, run_partitions};
 use std::ops::Range;
 
 /// Runs the seeds on two threads, and panics on the first violation.
@@ -81,6 +81,15 @@ fn corruption_is_contained_and_repaired_in_a_few_storms() {
     }
 
     assert!(coverage.count("replica outvoted") > 0 && coverage.count("backup checked") > 0);
+}
+
+/// Fourteen consecutive seeds cover each kind of work.
+#[test]
+fn load_and_the_clusters_own_work_cause_no_verdict_of_failure() {
+    for seed in 14..28 {
+        let report = run_load(seed, false).unwrap_or_else(|violation| panic!("{violation}"));
+        assert!(report.coverage.count("judgement checked") > 0);
+    }
 }
 
 /// In this schedule, a partition grows while one member has an older disk and the store of another member hangs.
