@@ -258,7 +258,8 @@ impl Judge {
             current.extend(unresponsive.map(|(node, group)| Complaint::Unresponsive(*node, *group)));
         }
 
-        behind.retain(|node, _| !self.is_busy(*node, fresh));
+        // The copies of other nodes are no excuse, or the repair of a lagging node would clear that node.
+        behind.retain(|node, _| !(self.is_busy(*node, fresh) && self.advances.has_own_progress(*node)));
         let lags = |(node, count): &(NodeId, u64)| count.saturating_mul(2) > fresh[node].followers.max(1);
         current.extend(behind.into_iter().filter(lags).map(|(node, _)| Complaint::Lag(node)));
         let first_seen = |complaint| (complaint, self.complaints.get(&complaint).copied().unwrap_or(now));

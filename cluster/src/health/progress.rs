@@ -14,6 +14,8 @@ const DEGRADED_FACTOR: u64 = 8;
 pub(super) struct Advances {
     /// When each replica has last advanced.
     replicas: BTreeMap<(NodeId, GroupId), Duration>,
+    /// When each node has last done some of that work itself, instead of waiting for the copies of other nodes.
+    nodes: BTreeMap<NodeId, Duration>,
     catching_up: BTreeSet<NodeId>,
 }
 
@@ -30,7 +32,14 @@ impl Advances {
 
             self.replicas.extend(filling.chain(&report.advancing).map(|replica| (*replica, now)));
         }
-        self.replicas.retain(|_, at| now < *at + poll_interval * COMPLAINTS_COUNT_AFTER);
+
+        let advancing = reports().flat_map(|report| &report.advancing).map(|(node, _)| node);
+        let active = fresh.keys().filter(|node| holds(node, |own| own.is_copying || own.is_busy));
+        self.nodes.extend(advancing.chain(active).map(|node| (*node, now)));
+
+        let is_recent = |at: Duration| now < at + poll_interval * COMPLAINTS_COUNT_AFTER;
+        self.replicas.retain(|_, at| is_recent(*at));
+        self.nodes.retain(|_, at| is_recent(*at));
 
         let behind = fresh.values().flat_map(|vitals| &vitals.progress.behind).copied();
         self.catching_up = behind.filter(|node| self.groups_on(*node).next().is_some()).collect();
@@ -42,6 +51,10 @@ impl Advances {
 
     pub(super) fn contains(&self, node: NodeId, group: GroupId) -> bool {
         self.replicas.contains_key(&(node, group))
+    }
+
+    pub(super) fn has_own_progress(&self, node: NodeId) -> bool {
+        self.nodes.contains_key(&node)
     }
 
     /// Whether a node advances, and some of its voters are behind.

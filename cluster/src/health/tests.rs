@@ -283,6 +283,20 @@ fn a_replica_without_data_advances_while_the_copies_before_it_do() {
 }
 
 #[test]
+fn the_copies_of_other_nodes_do_not_excuse_a_node_whose_replicas_do_not_respond() {
+    for (copying, is_down) in [(1, true), (5, false)] {
+        let mut rig = Rig::new();
+        rig.node(1).behind = vec![(NodeId(5), 20)];
+        rig.node(1).progress.behind.insert(NodeId(5));
+        rig.node(1).progress.filling = vec![(NodeId(5), GroupId(7))];
+        rig.node(copying).progress.is_copying = true;
+
+        rig.run(45);
+        assert_eq!(rig.is_down(5), is_down, "node {copying}");
+    }
+}
+
+#[test]
 fn a_saturated_store_is_slow_only_if_all_other_stores_are_far_faster() {
     let mut rig = Rig::new();
     rig.node(5).progress.is_saturated = true;
