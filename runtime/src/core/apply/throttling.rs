@@ -48,11 +48,15 @@ impl Throttling {
         let period = cx.now.since(self.started);
         let Some(gauge) = cx.jobs.gauge().filter(|_| period >= cx.stall_timeout()) else { return };
 
+        // The time for which the core was idle must not lower a peer's rate.
+        let period_max = cx.stall_timeout().saturating_mul(2);
+        let period = period.min(period_max);
+
         self.started = cx.now;
         let earlier = std::mem::take(&mut self.groups);
         let known = earlier.keys().filter_map(|(group, _)| replicas.index.get(group));
         let rows: BTreeSet<Row> = known.chain(active).copied().collect();
-        replicas.lagging.start_period(cx.now.after(cx.stall_timeout().saturating_mul(2)));
+        replicas.lagging.start_period(cx.now.after(period_max));
 
         for row in rows {
             let raft = &replicas[row].raft;
