@@ -33,7 +33,15 @@ fn cost(fixed_millis: u64, nanos_per_byte: u64) -> BatchCost {
 
 #[test]
 fn an_idle_store_accepts_a_burst_that_fits_into_one_batch() {
-    for (splits, cost) in [("", cost(300, 200)), ("", cost(500, 0)), ("bcdefgh", cost(500, 0))] {
+    let cases = [
+        ("", cost(300, 200)),
+        ("", cost(500, 0)),
+        ("bcdefgh", cost(500, 0)),
+        ("", cost(800, 0)),
+        ("bcdefghij", cost(300, 0)),
+    ];
+
+    for (splits, cost) in cases {
         let (simulation, node) = start(splits);
 
         for state in ["fresh", "after a pause"] {
@@ -44,7 +52,7 @@ fn an_idle_store_accepts_a_burst_that_fits_into_one_batch() {
 
 #[test]
 fn a_store_that_has_become_too_slow_for_a_burst_rejects_the_excess() {
-    for slow in [cost(300, 10_000), cost(0, 20_000)] {
+    for slow in [cost(300, 10_000), cost(0, 20_000), cost(800, 3_000), cost(1100, 0)] {
         let (simulation, node) = start("");
         errors_of_burst(&simulation, &node, cost(300, 0));
 

@@ -25,6 +25,15 @@ pub(super) struct CallCost {
     committable: u64,
 }
 
+/// The limits within which the work in flight must complete.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Allowance {
+    pub(super) ticks: u32,
+    pub(super) call_units_max: u64,
+    /// The number of busy leaders that share the calls.
+    pub(super) leaders: usize,
+}
+
 #[derive(Debug, Default)]
 struct Call {
     ended_at: Tick,
@@ -62,9 +71,16 @@ impl CallCost {
         self.committable = self.committable.max(committable);
     }
 
-    /// The units that each of the busy `leaders` may have in flight, if the calls may have a fixed cost.
-    /// A call has at most `call_units_max` units.
-    pub(super) fn window(&self, now: Tick, targets: &Targets, call_units_max: u32, leaders: usize) -> Option<u64> {
+    /// The ticks for the running call and the next call, if recent calls of different sizes have taken the same time.
+    pub(super) fn fixed_latency(&self, now: Tick, targets: &Targets) -> Option<u32> {
+        let latency = u32::try_from(self.ticks.max * 2).ok().filter(|latency| *latency <= targets.latency_max)?;
+        let is_recent = now.since(self.latest.ended_at) < latency;
+
+        (is_recent && !targets.is_fast(self.ticks.min as u32) && self.have_sizes_differed()).then_some(latency)
+    }
+
+    /// The units that each busy leader may have in flight, if the calls may have a fixed cost.
+    pub(super) fn window(&self, now: Tick, targets: &Targets, allowance: Allowance) -> Option<u64> {
         let ticks = self.ticks;
         let is_recent = u64::from(now.since(self.latest.ended_at)) < ticks.max;
         if !is_recent || targets.is_fast(ticks.min as u32) {
@@ -73,13 +89,13 @@ impl CallCost {
 
         // The first call after a pause must be followed by a larger call, or there would be nothing to compare.
         let units = self.units();
-        let have_sizes_differed = units.width() * 2 >= units.min;
+        let have_sizes_differed = self.have_sizes_differed();
         if !have_sizes_differed && !self.latest.follows_pause {
             return None;
         }
 
         // A proposal waits for the running call, and then for its own call.
-        let allowed = u64::from(targets.latency_max);
+        let allowed = u64::from(allowance.ticks);
         let spare = allowed.checked_sub(ticks.max * 2)? / 2;
         let calls_max = allowed / ticks.max - 1;
 
@@ -92,9 +108,21 @@ impl CallCost {
             (units.width().min(latest) * spare / ticks.width().max(1)).min(latest * EXTRAPOLATION_MAX)
         };
 
-        let capacity = (latest + additional).min(calls_max * u64::from(call_units_max));
-        let leaders = leaders.max(1) as u64;
-        Some((capacity / (leaders + u64::from(self.followers))).min(self.committable / leaders))
+        // A late proposal has only the other half of the spare time for its commit.
+        let committable = if allowance.ticks < targets.latency_max {
+            self.committable.saturating_mul(spare) / (u64::from(targets.latency) * 2)
+        } else {
+            self.committable
+        };
+
+        let capacity = (latest + additional).min(calls_max.saturating_mul(allowance.call_units_max));
+        let leaders = allowance.leaders.max(1) as u64;
+        Some((capacity / (leaders + u64::from(self.followers))).min(committable / leaders))
+    }
+
+    fn have_sizes_differed(&self) -> bool {
+        let units = self.units();
+        units.width() * 2 >= units.min
     }
 
     fn units(&self) -> Span {

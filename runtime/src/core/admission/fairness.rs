@@ -10,6 +10,7 @@
 //! exceed a [window](super::waiting_time).
 
 use super::backlog::Deferred;
+use super::late_burst::{self, Prospect};
 use super::proposals::{ProposeReply, append_proposal};
 use super::remaining_time::would_be_late;
 use super::waiting_time::{Window, exceeded_window, time_needed};
@@ -184,11 +185,18 @@ impl Admission {
             let row = view.replicas.index.get(&group).copied().filter(serves);
             let units = units_of(next.data.len());
             let leader = row.filter(|row| view.replicas[*row].raft.role() == Role::Leader);
-            let is_blocked = leader.is_some_and(|row| exceeded_window(view.cx, view.replicas, row, units).is_some());
+            let mut is_blocked =
+                leader.is_some_and(|row| exceeded_window(view.cx, view.replicas, row, units).is_some());
             // Reviews may be too rare to find a proposal that has too little time left.
             let needed =
                 leader.map_or(0, |row| time_needed(view.cx, view.replicas[row].throughput().target(&view.cx.targets)));
-            let is_late = view.cx.now.after(duration_of(needed)) >= next.expires;
+            let mut is_late = view.cx.now.after(duration_of(needed)) >= next.expires;
+            if is_late && let Some(row) = leader {
+                let prospect = late_burst::judge(view.cx, view.replicas, row, next);
+                is_blocked |= prospect == Prospect::Undecided;
+                is_late = prospect == Prospect::TooLate;
+            }
+
             let misses_deadline = self.backlog.is_abandoned(next, view.cx.now)
                 || view.cx.is_early(next.deadline.at, next.expires)
                     && leader.is_some_and(|row| would_be_late(view.cx, view.replicas, row, 0, next.deadline.at));

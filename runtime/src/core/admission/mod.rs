@@ -5,6 +5,7 @@ mod accounts;
 mod backlog;
 mod backpressure;
 pub(super) mod fairness;
+mod late_burst;
 pub(super) mod proposals;
 mod remaining_time;
 mod waiting_time;

@@ -12,6 +12,7 @@
 //! rejected, and the group or the core counts as *overloaded*. While that lasts, proposals beyond the window are rejected at once.
 
 use super::backlog::Backlog;
+use super::late_burst;
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::group::replica::Replica;
@@ -172,7 +173,7 @@ fn reject_late(
     wait: impl Fn(u64) -> u64,
 ) -> bool {
     let (group, now): (GroupId, _) = (replica.raft.group(), cx.now);
-    let needed = u64::from(time_needed(cx, target));
+    let needed = u64::from(time_needed(cx, target).min(late_burst::time_needed(cx, replica).unwrap_or(u32::MAX)));
     let why = overloaded(cx, replica);
     let late = backlog
         .remove_where(group, |deferred, ahead| u64::from(ticks_of(deferred.expires.since(now))) < needed + wait(ahead));

@@ -1,7 +1,7 @@
 //! The proposals that a replica has appended and not yet answered, and the measurement of how fast they complete.
 
 use super::Replica;
-use crate::core::call_cost::CallCost;
+use crate::core::call_cost::{Allowance, CallCost};
 use crate::core::context::Context;
 use crate::core::machine::engine::EngineWork;
 use crate::core::throughput::{Bounds, GroupThroughput, Sample, Tick, units_of};
@@ -172,20 +172,30 @@ impl Replica {
         let targets = cx.targets;
         let units = work.entries.iter().map(|entry| units_of(entry.data.len())).sum();
 
+        // An engine serves only one group, so no other leader uses its capacity.
+        let is_follower = cx.jobs.has_store() && !work.needs_responses;
+
         if let Some(cost) = self.call_cost_mut(cx) {
-            cost.note_job(now, &targets, ticks, units, !work.needs_responses);
+            cost.note_job(now, &targets, ticks, units, is_follower);
         }
     }
 
     /// The window that a fixed cost per call allows, while `leaders` groups of the core are busy.
     #[inline(never)]
     pub(in crate::core) fn burst_window(&self, cx: &Context, leaders: usize) -> Option<u64> {
+        let call_units_max = units_of(cx.config.apply_bytes_max).into();
+        let allowance = Allowance { ticks: cx.targets.latency_max, call_units_max, leaders };
+
+        self.call_cost(cx)?.window(Tick::of(cx.now), &cx.targets, allowance)
+    }
+
+    /// The measurements of the engine's calls. An overloaded group must not rely on them.
+    pub(in crate::core) fn call_cost<'a>(&'a self, cx: &'a Context) -> Option<&'a CallCost> {
         if self.throughput.is_overloaded() || self.throughput.has_timed_out() {
             return None;
         }
 
-        let cost = self.engine()?.call_cost.as_deref().unwrap_or(&cx.store_cost);
-        cost.window(Tick::of(cx.now), &cx.targets, units_of(cx.config.apply_bytes_max), leaders)
+        Some(self.engine()?.call_cost.as_deref().unwrap_or(&cx.store_cost))
     }
 
     fn call_cost_mut<'a>(&'a mut self, cx: &'a mut Context) -> Option<&'a mut CallCost> {
