@@ -33,7 +33,7 @@ impl Advances {
             self.replicas.extend(filling.chain(&report.advancing).map(|replica| (*replica, now)));
         }
 
-        let advancing = reports().flat_map(|report| &report.advancing).map(|(node, _)| node);
+        let advancing = fresh.values().flat_map(|vitals| &vitals.progress.advancing).map(|(node, _)| node);
         let active = fresh.keys().filter(|node| holds(node, |own| own.is_copying || own.is_busy));
         self.nodes.extend(advancing.chain(active).map(|node| (*node, now)));
 
