@@ -296,7 +296,9 @@ fn progress_of_replicas(mut behind: Vec<Behind>, trailing: &[GroupStatus]) -> Pr
         }
     }
 
-    let nodes = behind.iter().chain(&filling).filter(|replica| replica.is_voter).map(|replica| replica.node).collect();
+    // A learner that applies its backlog looks stalled to its leader, as a voter does.
+    let catching_up = behind.iter().chain(&filling).filter(|replica| replica.is_voter || replica.has_advanced);
+    let nodes = catching_up.map(|replica| replica.node).collect();
     behind.retain(|replica| replica.has_advanced);
 
     let list = |mut replicas: Vec<Behind>| {
@@ -304,4 +306,18 @@ fn progress_of_replicas(mut behind: Vec<Behind>, trailing: &[GroupStatus]) -> Pr
         replicas.iter().take(PROGRESS_MAX).map(|replica| (replica.node, replica.group)).collect()
     };
     Progress { behind: nodes, advancing: list(behind), filling: list(filling), ..Progress::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_catches_up_while_its_learner_applies_a_backlog() {
+        let learner =
+            |node, has_advanced| Behind { node: NodeId(node), group: GroupId(2), is_voter: false, has_advanced };
+
+        let progress = progress_of_replicas(vec![learner(1, true), learner(2, false)], &[]);
+        assert_eq!(Vec::from_iter(progress.behind), [NodeId(1)]);
+    }
 }

@@ -57,7 +57,7 @@ impl Advances {
         self.nodes.contains_key(&node)
     }
 
-    /// Whether a node advances, and some of its voters are behind.
+    /// Whether a node advances, and some of its replicas are behind.
     pub(super) fn is_catching_up(&self, node: NodeId) -> bool {
         self.catching_up.contains(&node)
     }
