@@ -21,6 +21,8 @@ pub(crate) struct Activity {
     pub(crate) parent: Option<GroupId>,
     /// Whether the replica has failed on a merge whose source it lacks, or on an import whose data it lacks.
     pub(crate) lacks_source: bool,
+    /// Offers of snapshots are deferred until this time.
+    pub(super) snapshots_from: Duration,
     /// The requests per second in the last window.
     pub(crate) load: u64,
     /// Whether the size or the load may have changed since they were measured.
@@ -170,6 +172,10 @@ impl Activities {
 
     pub(crate) fn note_adopted(&mut self, group: GroupId) {
         self.groups.entry(group).and_modify(|activity| activity.parent = None);
+    }
+
+    pub(crate) fn defer_snapshots(&mut self, group: GroupId, until: Duration) {
+        self.groups.entry(group).and_modify(|activity| activity.snapshots_from = until);
     }
 
     pub(super) fn count(&mut self, loads: impl IntoIterator<Item = Load>) {

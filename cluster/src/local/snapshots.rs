@@ -71,6 +71,10 @@ pub(super) fn offer(local: &Arc<Local>, group: GroupId, header: &[u8]) -> io::Re
 
     let range = &record.descriptor.range;
     local.routes().learn_record(&record);
+    if local.monitor.now() < local.activities().get(group).snapshots_from {
+        return Ok(Offer::Later);
+    }
+
     // The lock comes first, because an installation moves its range from the reservations to the table.
     let mut reservations = lock(&local.reservations);
     if !can_install(local, &record) || !may_drop_keys_after(local, &record) {

@@ -27,6 +27,8 @@ use std::time::Duration;
 const JOIN_AFTER: u32 = 8;
 /// The number of poll intervals after which an empty replica is removed if the catalog does not list its group.
 const UNLISTED_AFTER: u32 = 40;
+/// The number of poll intervals in which a leader finds the position of a reopened replica.
+const PROBED_AFTER: u32 = 8;
 /// How long the parent's leader campaigns for the child. After that, the election timeouts take over.
 const CAMPAIGN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two restarts doubles at most this many times.
@@ -287,7 +289,20 @@ impl Replicas {
     /// Handles a replica that has joined, and whose data has then arrived through the parent's split. Reopening it
     /// keeps its term and its vote.
     async fn reopen_with_data(&self, status: &GroupStatus) -> Work {
-        if status.last_index == LogIndex(0) { self.reopen(status.group).await } else { Work::Pending }
+        if status.last_index > LogIndex(0) {
+            return Work::Pending;
+        }
+
+        // The leader offers snapshots until its next probe shows that the replica needs only the log.
+        let defer_snapshots = || {
+            let until = self.router.now() + self.router.poll_interval() * PROBED_AFTER;
+            self.router.local().activities().defer_snapshots(status.group, until);
+        };
+
+        defer_snapshots();
+        let work = self.reopen(status.group).await;
+        defer_snapshots();
+        work
     }
 
     /// Makes a running replica read its position from the store again.

@@ -67,6 +67,17 @@ fn a_snapshot_that_skips_a_split_waits_until_the_child_has_a_leader() {
 }
 
 #[test]
+fn a_replica_that_was_reopened_over_its_data_defers_snapshots() {
+    let record = only_partition();
+    let local = node_with(1, &[&record]);
+    local.open(record.group()).unwrap();
+    assert!(!is_deferred(&local, &record));
+
+    local.activities().defer_snapshots(record.group(), std::time::Duration::from_secs(1));
+    assert!(is_deferred(&local, &record));
+}
+
+#[test]
 fn a_snapshot_that_skips_two_merges_releases_the_pinned_source() {
     let [left, rest] = split(&only_partition(), "h", 3);
     let [middle, right] = split(&rest, "p", 4);
