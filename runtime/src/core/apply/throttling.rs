@@ -17,20 +17,26 @@ const LOSING_PERIODS_MIN: u32 = 2;
 const SLOWDOWN_MAX: u64 = 8;
 /// The writers leave one in this many parts of a peer's rate unused, so that the peer catches up.
 const HEADROOM_DIVISOR: u64 = 8;
+/// A peer may advance in rare, large steps, for example if many groups share a slow link. A measurement waits at most
+/// this many periods for the next step of a peer that responds.
+const PERIODS_MAX: u64 = 8;
 /// A group may always append this many entries per period.
 const ENTRIES_MIN: u64 = 4;
 
-/// The state of the active groups that a core leads, at the start of the current period.
+/// The state of the active groups that a core leads, at the start of their current measurements.
 #[derive(Debug, Default)]
 pub(super) struct Throttling {
     started: Instant,
     groups: BTreeMap<(GroupId, Term), Sample>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Sample {
     commit: LogIndex,
     positions: Vec<(ReplicaId, LogIndex)>,
+    /// The number of periods that have ended since.
+    periods: u64,
+    is_catching_up: bool,
     limiter: Limiter,
 }
 
@@ -40,6 +46,8 @@ struct Limiter {
     losing_periods: u32,
     /// The entries per period before the throttle has started.
     unthrottled: u64,
+    /// How many entries the group may append per period, or `None` if there is no limit.
+    quota: Option<u64>,
 }
 
 impl Throttling {
@@ -53,7 +61,7 @@ impl Throttling {
         let period = period.min(period_max);
 
         self.started = cx.now;
-        let earlier = std::mem::take(&mut self.groups);
+        let mut earlier = std::mem::take(&mut self.groups);
         let known = earlier.keys().filter_map(|(group, _)| replicas.index.get(group));
         let rows: BTreeSet<Row> = known.chain(active).copied().collect();
         replicas.lagging.start_period(cx.now.after(period_max));
@@ -66,21 +74,20 @@ impl Throttling {
 
             let key = (raft.group(), raft.term());
             let last = raft.last().index;
-            let mut sample = Sample::of(replicas, row);
+            let responds = |id| raft.peers().any(|peer| peer.member.replica == id && cx.now.since(peer.acked) < period);
 
-            if let Some(before) = earlier.get(&key) {
-                let committed = sample.commit.0.saturating_sub(before.commit.0);
-                let advances = sample.advances_since(before);
-                if !advances.is_empty() {
-                    replicas.lagging.note_catching_up(row);
-                } else if committed == 0 {
-                    continue;
-                }
+            let current = Sample::of(replicas, row);
+            let next = match earlier.remove(&key) {
+                Some(before) => before.end_period(current, responds),
+                None => Some(current),
+            };
+            let Some(sample) = next else { continue };
 
-                sample.limiter = before.limiter;
-                if let Some(entries) = sample.limiter.next_quota(committed, &advances) {
-                    replicas.lagging.throttle(row, Throttle { since: cx.now, last, entries, period });
-                }
+            if sample.is_catching_up {
+                replicas.lagging.note_catching_up(row);
+            }
+            if let Some(entries) = sample.limiter.quota {
+                replicas.lagging.throttle(row, Throttle { since: cx.now, last, entries, period });
             }
             self.groups.insert(key, sample);
         }
@@ -96,38 +103,54 @@ impl Sample {
         };
 
         let positions = raft.peers().filter(|peer| !peer.needs_snapshot).map(position).collect();
-        Sample { commit: raft.commit(), positions, limiter: Limiter::default() }
+        Sample { commit: raft.commit(), positions, ..Sample::default() }
     }
 
-    /// For each peer that advances but lags by more than a period, the number of entries by which it has advanced.
-    fn advances_since(&self, before: &Sample) -> Vec<u64> {
-        let lagging = self.positions.iter().filter(|(_, position)| *position < before.commit);
-        let advances = lagging.filter_map(|(replica, position)| {
-            let (_, earlier) = before.positions.iter().find(|(other, _)| other == replica)?;
-            (position > earlier).then(|| position.0 - earlier.0)
-        });
+    /// Returns the sample for the next period, or `None` if the group is idle.
+    fn end_period(mut self, current: Sample, responds: impl Fn(ReplicaId) -> bool) -> Option<Sample> {
+        self.periods += 1;
+        let is_between_steps = self.lagging(&current).any(|(replica, entries)| entries == 0 && responds(replica));
+        if is_between_steps && self.periods < PERIODS_MAX {
+            return Some(self);
+        }
 
-        advances.collect()
+        let committed = current.commit.0.saturating_sub(self.commit.0).div_ceil(self.periods);
+        let rates = self.lagging(&current).map(|(_, entries)| entries.div_ceil(self.periods));
+        let advances: Vec<u64> = rates.filter(|entries| *entries > 0).collect();
+        self.limiter.update(committed, &advances);
+
+        let is_catching_up = !advances.is_empty();
+        (is_catching_up || committed > 0).then_some(Sample { is_catching_up, limiter: self.limiter, ..current })
+    }
+
+    /// The peers that still lack entries of this sample, each with the number of entries by which it has advanced.
+    fn lagging(&self, current: &Sample) -> impl Iterator<Item = (ReplicaId, u64)> {
+        let lagging = current.positions.iter().filter(|(_, position)| *position < self.commit);
+
+        lagging.filter_map(|(replica, position)| {
+            let (_, earlier) = self.positions.iter().find(|(other, _)| other == replica)?;
+            Some((*replica, position.0.saturating_sub(earlier.0)))
+        })
     }
 }
 
 impl Limiter {
-    /// Returns how many entries the group may append in the next period, or `None` if there is no limit.
-    fn next_quota(&mut self, committed: u64, advances: &[u64]) -> Option<u64> {
-        let is_throttled = self.losing_periods >= LOSING_PERIODS_MIN;
+    /// The arguments are the entries per period of the group, and of its lagging peers.
+    fn update(&mut self, committed: u64, advances: &[u64]) {
+        let is_throttled = self.quota.is_some();
         if !is_throttled {
             self.unthrottled = committed;
         }
 
         let sound = advances.iter().copied().filter(|entries| entries.saturating_mul(SLOWDOWN_MAX) >= self.unthrottled);
         let Some(slowest) = sound.min().filter(|entries| is_throttled || *entries <= committed) else {
-            self.losing_periods = 0;
-            return None;
+            *self = Limiter::default();
+            return;
         };
 
         // The rate at most halves, because the peer may have failed during the period.
         let quota = (slowest - slowest / HEADROOM_DIVISOR).max(committed / 2).max(ENTRIES_MIN);
         self.losing_periods = self.losing_periods.saturating_add(1);
-        (self.losing_periods >= LOSING_PERIODS_MIN).then_some(quota)
+        self.quota = (self.losing_periods >= LOSING_PERIODS_MIN).then_some(quota);
     }
 }
