@@ -93,7 +93,7 @@ pub(crate) struct Progress {
     pub(crate) is_saturated: bool,
     /// The speed at which the store applies commands.
     pub(crate) bytes_per_second: Option<u64>,
-    /// The nodes with a voter that is behind or needs a snapshot.
+    /// The nodes with a voter that is behind or needs a snapshot, or with a learner that is behind and advances.
     pub(crate) behind: BTreeSet<NodeId>,
     /// Some of the replicas that are behind, and have advanced.
     pub(crate) advancing: Vec<(NodeId, GroupId)>,

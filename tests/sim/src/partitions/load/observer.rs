@@ -141,7 +141,8 @@ impl Observer {
                 }
             }
             PartitionEvent::Removed { partition, .. } => {
-                if self.copies.remove(&(node, partition.group())) == Some(false) {
+                let has_voted = self.copies.remove(&(node, partition.group()));
+                if has_voted == Some(false) {
                     self.check_excused(node, partition.group(), "a copy is removed before it has voted")?;
                 }
             }
