@@ -28,6 +28,10 @@ const SPEED_SAMPLE_BYTES: u64 = 256 << 10;
 /// A copy is this many times as fast as the writes, which the new replica must apply afterwards.
 const COPY_LEAD: f64 = 2.0;
 
+/// After an installation that has stopped all writes for longer than this, the store rests as long, up to a limit.
+const LONG_INSTALLATION: Duration = Duration::from_millis(250);
+const REST_MAX: Duration = Duration::from_secs(5);
+
 /// The number of some requests since the node's start, and the sum of their latencies.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Latencies {
@@ -42,6 +46,8 @@ pub(crate) struct ClientWork {
     pub(crate) written_bytes: u64,
     pub(crate) proposals: Latencies,
     pub(crate) batches: Latencies,
+    /// Whether committed entries are waiting for the store at this moment.
+    pub(crate) has_backlog: bool,
 }
 
 #[derive(Debug)]
@@ -51,6 +57,9 @@ pub(crate) struct Pacer {
     resumes_at: Duration,
     /// Whether any background work has run since the last review.
     has_worked: bool,
+    has_clients: bool,
+    /// When the store has rested, if the last installation has stopped its writes for long.
+    rests_until: Option<Duration>,
 
     reviewed: ClientWork,
     reviewed_at: Duration,
@@ -86,6 +95,8 @@ impl Default for Pacer {
             share: 1.0,
             resumes_at: Duration::ZERO,
             has_worked: false,
+            has_clients: false,
+            rests_until: None,
             reviewed: ClientWork::default(),
             reviewed_at: Duration::ZERO,
             queries: Latencies::default(),
@@ -103,16 +114,20 @@ impl Pacer {
         let before = std::mem::replace(&mut self.reviewed, work);
         let elapsed = now.saturating_sub(std::mem::replace(&mut self.reviewed_at, now));
         let has_worked = std::mem::take(&mut self.has_worked);
-        let has_clients = work.requests > before.requests;
 
-        let mut is_hurting = false;
+        // A store that is blocked completes no request, but its clients have not left.
+        let has_served = work.requests > before.requests;
+        let is_blocked = self.has_clients && work.has_backlog && !has_served;
+        self.has_clients = has_served || is_blocked;
+
+        let mut is_hurting = is_blocked;
         for (signal, latencies) in self.signals.iter_mut().zip([work.proposals, work.batches, self.queries]) {
-            if let Some(mean) = signal.take_mean(latencies).filter(|_| has_clients) {
+            if let Some(mean) = signal.take_mean(latencies).filter(|_| has_served) {
                 is_hurting |= signal.exceeds_usual(mean, has_worked);
             }
         }
 
-        let share = match (has_clients, has_worked, is_hurting) {
+        let share = match (self.has_clients, has_worked, is_hurting) {
             (false, ..) => 1.0,
             (true, false, _) => 0.0,
             (true, true, true) => self.share / 2.0,
@@ -155,6 +170,16 @@ impl Pacer {
 
         self.senders_write_rate = self.senders_write_rate.max(senders_write_rate as f64);
         self.has_worked = true;
+    }
+
+    /// Accounts for an installation that has excluded all other writes.
+    pub(crate) fn note_exclusive_installation(&mut self, time: Duration, now: Duration) {
+        self.rests_until = (time > LONG_INSTALLATION).then(|| now + time.min(REST_MAX));
+    }
+
+    /// Whether the store may start to receive a snapshot. Long installations in a row would leave no time for writes.
+    pub(crate) fn accepts_snapshot(&self, now: Duration, is_receiving: bool) -> bool {
+        !self.has_clients || self.rests_until.is_none_or(|until| now >= until && !is_receiving)
     }
 
     pub(crate) fn note_query(&mut self, time: Duration) {
@@ -282,6 +307,24 @@ mod tests {
 
         node.pacer.note_query(millis(3));
         assert_eq!(node.copy(1, millis(2)), 8 * MIB);
+    }
+
+    #[test]
+    fn a_blocked_store_rests_between_long_installations() {
+        let mut node = Node::loaded();
+        assert!(node.pacer.accepts_snapshot(node.now, true));
+
+        node.work.has_backlog = true;
+        assert_ne!(node.idle(), u64::MAX, "the clients are waiting");
+        node.pacer.note_exclusive_installation(SECOND, node.now);
+
+        assert!(!node.pacer.accepts_snapshot(node.now, false));
+        assert!(!node.pacer.accepts_snapshot(node.now + SECOND, true));
+        assert!(node.pacer.accepts_snapshot(node.now + SECOND, false));
+
+        node.work.has_backlog = false;
+        node.idle();
+        assert!(node.pacer.accepts_snapshot(node.now, true), "the clients have left");
     }
 
     #[test]

@@ -52,9 +52,13 @@ impl PartitionSink for MeteredSink {
 
     fn finish(mut self: Box<Self>, replaced: &KeyRange, records: &[RecordChange]) -> io::Result<()> {
         self.local.monitor.note_received(self.outcome.bytes);
-        self.sink.finish(replaced, records)?;
-        self.outcome.is_installed = true;
-        Ok(())
+        let (result, time) = self.local.timed(|| self.sink.finish(replaced, records));
+        if !self.local.writer.accepts_concurrent_batches() {
+            self.local.pacer().note_exclusive_installation(time, self.local.monitor.now());
+        }
+
+        self.outcome.is_installed = result.is_ok();
+        result
     }
 }
 

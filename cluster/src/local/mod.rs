@@ -57,7 +57,7 @@ use aux_state::AuxStates;
 use bytes::Bytes;
 use captures::Captures;
 use catalog_replica::CatalogReplica;
-use gate::Scope;
+use gate::{Gate, Permit, Scope};
 use integrity::Integrity;
 use monitor::{Monitor, Work};
 use raftyard_node::entries::{LogIndex, LogPosition};
@@ -102,6 +102,7 @@ pub(crate) struct Local {
     is_withdrawing: AtomicBool,
     monitor: Monitor,
     pacer: Mutex<Pacer>,
+    long_writes: Gate,
     sampler: Sampler,
     syncs: Syncs,
     /// Whether a write has completed since the last fsync started.
@@ -178,6 +179,7 @@ impl Local {
             is_withdrawing: AtomicBool::new(false),
             monitor: Monitor::default(),
             pacer: Mutex::default(),
+            long_writes: Gate::default(),
             sampler: Sampler::default(),
             syncs: Syncs::default(),
             has_unsynced: AtomicBool::new(false),
@@ -371,10 +373,17 @@ impl Local {
     /// A full or corrupt store may accept only the batches that clear a range, and thus reject the separate write of
     /// shared records. The second attempt excludes all other writes, so that its only batch can include those records.
     fn remove_group(&self, group: GroupId, remove: impl Fn(&mut Transaction<'_>) -> io::Result<()>) -> io::Result<()> {
+        let _turn = self.wait_for_long_write();
+
         match self.write_group(group, &remove) {
             Err(_) if self.writer.accepts_concurrent_batches() => self.write(remove),
             result => result,
         }
+    }
+
+    /// If writes cannot overlap, installations and removals take turns, so that a batch waits for only one of them.
+    fn wait_for_long_write(&self) -> Option<Permit<'_>> {
+        (!self.writer.accepts_concurrent_batches()).then(|| self.long_writes.enter(Scope::Node))
     }
 
     fn write_in<T>(

@@ -83,6 +83,11 @@ pub(super) fn offer(local: &Arc<Local>, group: GroupId, header: &[u8]) -> io::Re
     if reservations.ranges.values().any(|(other, reserved)| *other != group && reserved.overlaps(range)) {
         return Ok(Offer::Later);
     }
+    let is_receiving = reservations.ranges.values().any(|(other, _)| *other != group);
+    if !local.pacer().accepts_snapshot(local.monitor.now(), is_receiving) {
+        return Ok(Offer::Later);
+    }
+
     let number = reservations.next;
     reservations.next += 1;
     reservations.ranges.insert(number, (group, range.clone()));
@@ -230,6 +235,8 @@ impl StoreSink for Sink {
         let Some((record, data)) = self.partition.take() else {
             return local.write_group(CATALOG, |transaction| install_catalog(transaction, prefix, base));
         };
+
+        let _turn = local.wait_for_long_write();
         let scope = || scope_of(&local.table(), &record);
         local.write_in(&scope, |transaction| install(transaction, record.clone(), prefix, data, base))
     }
