@@ -50,14 +50,16 @@ impl PartitionSink for MeteredSink {
         result
     }
 
-    fn finish(mut self: Box<Self>, replaced: &KeyRange, records: &[RecordChange]) -> io::Result<()> {
-        self.local.monitor.note_received(self.outcome.bytes);
-        let (result, time) = self.local.timed(|| self.sink.finish(replaced, records));
-        if !self.local.writer.accepts_concurrent_batches() {
-            self.local.pacer().note_exclusive_installation(time, self.local.monitor.now());
+    fn finish(self: Box<Self>, replaced: &KeyRange, records: &[RecordChange]) -> io::Result<()> {
+        let MeteredSink { local, sink, mut outcome, .. } = *self;
+        local.monitor.note_received(outcome.bytes);
+
+        let (result, time) = local.timed(|| sink.finish(replaced, records));
+        if !local.writer.accepts_concurrent_batches() {
+            local.pacer().note_exclusive_installation(time, local.monitor.now());
         }
 
-        self.outcome.is_installed = result.is_ok();
+        outcome.is_installed = result.is_ok();
         result
     }
 }
