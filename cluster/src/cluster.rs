@@ -427,8 +427,8 @@ impl Cluster {
         self.jobs.list()
     }
 
-    /// Cancels the backup with this [id](JobStatus::id), and returns whether it runs on this node. Its operation deletes
-    /// the partial file and fails with [`BackupError::Cancelled`], unless it has already written everything.
+    /// Cancels the backup with this [id](JobStatus::id), and returns whether it runs on this node. Its operation
+    /// deletes the partial file and fails with [`BackupError::Cancelled`], unless it has already written everything.
     pub fn cancel_backup(&self, id: u64) -> bool {
         self.jobs.cancel(|job| job.id == id && job.kind == JobKind::Backup)
     }

@@ -102,8 +102,8 @@ impl Captures {
         state.last_id
     }
 
-    /// Returns the record and the index of the first attempt, if a command is a repetition. A store that is slow to take
-    /// its view would otherwise take another view after each timeout.
+    /// Returns the record and the index of the first attempt, if a command is a repetition. A store that is slow to
+    /// take its view would otherwise take another view after each timeout.
     pub(super) fn note_command(
         &self,
         nonce: u64,

@@ -72,7 +72,7 @@ async fn was_imported(catalog: &CatalogClient, before: &Descriptor, attempt: u64
         return Ok(false);
     }
 
-    // An aborted merge raises the generation too, but it keeps the chunks, so the partition would accept a second chunk.
+    // An aborted merge raises the generation too, but keeps the chunks, so the partition then accepts a second chunk.
     match propose(catalog, before.group, Command::Stage { generation, attempt, number: 1, chunk: Bytes::new() }).await {
         Err(BackupError::Cluster(OperationError::Rejected(Rejection::Stale(_)))) => {
             Ok(describe(catalog, before.group).await?.descriptor == expected)
