@@ -3,14 +3,20 @@
 use super::KEYS;
 use super::history::Started;
 use super::workload::Task;
+use crate::world::World;
 use bytes::Bytes;
 use futures_lite::FutureExt;
 use raftyard_cluster::simulation::unpack_backup;
 use raftyard_cluster::testing::MemoryStore;
-use raftyard_cluster::{Backup, BackupError, OperationError, Rejection};
+use raftyard_cluster::{Backup, BackupError, Cluster, OperationError, Rejection};
 use std::io::{self, Cursor, Write};
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+/// A restore delays the storm by at most this time, and is observed at this interval meanwhile.
+const DELAY_MAX: Duration = Duration::from_secs(15);
+const STEP: Duration = Duration::from_millis(2);
 
 /// A backup that any node may continue.
 #[derive(Debug)]
@@ -38,6 +44,50 @@ impl Write for Upload {
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
+}
+
+impl World {
+    /// Few restores get far in a storm, so most of them start before it, and some nodes crash while the data is sent.
+    /// Returns the time that this took.
+    pub(super) fn restore_before_storm(&mut self) -> Result<Duration, String> {
+        let mut delay = Duration::ZERO;
+        if !self.awaits_restore() || self.rng.chance(15) {
+            return Ok(delay);
+        }
+
+        let mut crashes_left = 1 + self.rng.below(4);
+        let waits_for_end = self.rng.chance(60);
+
+        self.net.is_steady = true;
+        while self.awaits_restore() && delay < DELAY_MAX && (crashes_left > 0 || waits_for_end) {
+            self.run(self.now.after(STEP))?;
+            delay += STEP;
+
+            if crashes_left > 0 && self.is_restore_sending() && self.rng.chance(3) {
+                let node = self.rng.index(self.nodes.len());
+                let loses_power = self.rng.chance(70);
+
+                crashes_left -= 1;
+                self.coverage.record("crash during an import");
+                self.crash(node, loses_power);
+            }
+        }
+        self.net.is_steady = false;
+
+        Ok(delay)
+    }
+
+    fn awaits_restore(&self) -> bool {
+        self.partitions.shared.borrow().backup.is_some()
+    }
+
+    fn is_restore_sending(&self) -> bool {
+        self.partitions.processes.iter().flatten().any(|process| is_sending(&process.cluster))
+    }
+}
+
+fn is_sending(cluster: &Cluster) -> bool {
+    cluster.jobs().iter().any(|job| job.bytes_done > 0 && job.partitions_done < job.partitions)
 }
 
 impl Task {
@@ -97,7 +147,7 @@ impl Task {
     /// Returns whether the restore is complete.
     pub(super) async fn restore(&mut self, backup: Vec<u8>) -> bool {
         // A call takes over from any earlier call, so most operators wait.
-        if self.shared.borrow().restores.upgrade().is_some() && !self.rng.chance(2) {
+        if self.shared.borrow().restores.upgrade().is_some() && !self.rng.one_in(200) {
             return false;
         }
         let running = Rc::new(());
@@ -130,7 +180,7 @@ impl Task {
         let interrupts = self.rng.chance(50);
 
         while interrupts && self.pause(1_000, 30_000).await {
-            if self.cluster.jobs().iter().any(|job| job.bytes_done > 0) && self.rng.chance(40) {
+            if is_sending(&self.cluster) && self.rng.chance(20) {
                 return Err(BackupError::Cancelled);
             }
         }

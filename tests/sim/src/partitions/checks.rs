@@ -238,7 +238,7 @@ impl World {
             (
                 descriptor.clone(),
                 members.clone(),
-                [*owns_keys, *is_frozen, *is_idle],
+                [*owns_keys, *is_frozen, *is_idle, partition.has_uncommitted_data],
                 (partition.quarantine, partition.is_unchecked_copy),
             )
         };

@@ -116,6 +116,7 @@ pub const PARTITION_CLASSES: &[&str] = &[
     "cluster restored",
     "restore interrupted",
     "restore cancelled",
+    "crash during an import",
     "backup resumed",
     "backup cancelled",
     "partition verified",
@@ -246,7 +247,7 @@ impl World {
     }
 
     pub(crate) fn run_partition_phases(&mut self) -> Result<(), String> {
-        let delay = self.delay_storm()?;
+        let delay = self.restore_before_storm()? + self.delay_storm()?;
 
         // Without a calm start, many storms would end before the first partition has a leader.
         self.after(Duration::from_millis(600), Event::Fault);

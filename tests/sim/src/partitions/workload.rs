@@ -222,6 +222,11 @@ impl Task {
 
     async fn run_operator(mut self, nodes: u64, pause_max_micros: u64) {
         while self.pause(20_000, pause_max_micros).await {
+            // A restore would never get its ranges against so many splits and merges.
+            if self.shared.borrow().backup.is_some() && self.rng.chance(95) {
+                continue;
+            }
+
             let (key, node) = (self.any_key(), NodeId(1 + self.rng.below(nodes)));
             let (left, right) = (self.cluster.route(&[key - 1]), self.cluster.route(&[key]));
             // The descriptors may become outdated meanwhile.
