@@ -23,7 +23,7 @@ SCANNERS = 4
 PAIRS_PER_SCAN = 64
 
 CLIENTS = 32
-REGISTERS = 8192
+REGISTERS = 2048
 REGISTER_BYTES = 100
 READ_SHARE = 0.2
 
@@ -110,6 +110,8 @@ class Register:
     rejected: set[int] = field(default_factory=set)
     # A write with an unknown outcome may take effect at any later time, so no other write may follow it.
     is_in_doubt: bool = False
+    # The number of disruptions before the last read.
+    checked_after: int = 0
 
     def check(self, version: int, oldest: int) -> None:
         if not oldest <= version <= self.sent or version in self.rejected:
@@ -136,6 +138,8 @@ class Load:
         self.registers = [Register(f"{key_of(keys * number // REGISTERS)}-{number}") for number in range(REGISTERS)]
         # The clients spread over these ports, like those of a load balancer.
         self.ports: list[int] = []
+        # The number of nodes that have been killed or stopped.
+        self.disruptions = 0
         self.tally = Tally()
         self.failure: Exception | None = None
 
@@ -192,7 +196,9 @@ class Load:
                 self.failure = failure
 
     def write(self, connection: Connection, register: Register, due: float) -> None:
-        if register.is_in_doubt:
+        # A write would hide the loss of its predecessor, so the first access after a disruption is a read.
+        if register.is_in_doubt or register.checked_after < self.disruptions:
+            self.read(connection, register)
             return
 
         register.sent += 1
@@ -211,6 +217,7 @@ class Load:
 
     def read(self, connection: Connection, register: Register) -> None:
         oldest = register.seen
+        disruptions = self.disruptions
         reply = connection.send(f"get {register.key}")
         if not is_ok(reply) and "key does not exist" not in reply:
             self.tally.errors.append(reply)
@@ -218,6 +225,7 @@ class Load:
 
         version = int(reply[3:]) if is_ok(reply) else 0
         register.check(version, oldest)
+        register.checked_after = disruptions
         self.note_seen(register, version)
 
     def note_seen(self, register: Register, version: int) -> None:

@@ -6,6 +6,8 @@ nodes, and measures their peak load. At half of that load, it adds a fifth node,
 nodes in turn, and takes a backup. It restores the backup into five new nodes, removes one of them to measure how
 quickly an idle cluster copies replicas, and reads all data.
 
+Compare the added memory with that of a run with `--mib 500`, to see whether it depends on the size of the data.
+
 The run needs free space of six times the data, and the disk must stay less than 85% full. The exit code is 1 if a
 result is wrong, a node crashes or a step does not finish, and 3 if only a target is missed.
 """
@@ -35,6 +37,8 @@ PEAK_SECONDS = 8
 BASELINE_SECONDS = 15
 # A cluster that has stayed settled for longer than its policy interval has no further plans.
 QUIET_SECONDS = 6
+# A removal waits this long for a replacement before it copies.
+REMOVAL_DELAY_SECONDS = 4
 
 COPY = re.compile(r"(?:installed|discarded) a snapshot.* bytes=(\d+)")
 VERDICT = re.compile(r"node (\d+) does not work, because it is (\w+)")
@@ -65,7 +69,7 @@ class Step:
         writes = [self.rate(), self.p99_ms(), self.tally.percentile_ms(1), len(self.tally.errors)]
 
         cells = [self.name, f"{self.seconds:.0f}"]
-        cells += [f"{figure:,.0f}" if self.tally.write_seconds else "-" for figure in writes]
+        cells += [f"{figure:,.0f}" if any(writes) else "-" for figure in writes]
         cells += [f"{self.copied_mib:,.0f}", f"{self.memory_mib:,.0f}"]
         return f"| {' | '.join(cells)} |"
 
@@ -214,6 +218,7 @@ class Run:
         self.absences.append(dead.id)
         self.route_clients()
         dead.kill()
+        self.load.disruptions += 1
         shutil.rmtree(dead.directory)
 
         self.join(NODES + 1)
@@ -228,6 +233,7 @@ class Run:
             time.sleep(STATUS_SECONDS)
 
             node.shut_down()
+            self.load.disruptions += 1
             node.start(*self.flags[node])
             self.settle(1)
 
@@ -316,11 +322,15 @@ def targets(steps: dict[str, Step], data_mib: float) -> list[tuple[str, float, s
     names = ["Add a node", "Kill and replace a node", "Restart all nodes", "Back up", "Restore", "Settle"]
     minimum_mib = 2 * data_mib * REPLICAS / NODES
     rows.append(("Data copied / minimum", sum(steps[name].copied_mib for name in names) / minimum_mib, "≤", 1.2))
-    rows.append(("Added memory of a node (MiB)", max(steps[name].memory_mib for name in names), "≤", 256))
 
     removal = steps["Remove a node, idle"]
+    memory_mib = max(removal.memory_mib, *(steps[name].memory_mib for name in names))
+    rows.append(("Added memory of a node (MiB)", memory_mib, "≤", 256))
+
     if removal.copied_mib:
-        ratio = (data_mib / steps["Restore"].seconds) / (removal.copied_mib / removal.seconds)
+        # Both rates count the bytes that stores receive.
+        copy_rate = removal.copied_mib / max(removal.seconds - REMOVAL_DELAY_SECONDS, STATUS_SECONDS)
+        ratio = data_mib * REPLICAS / steps["Restore"].seconds / copy_rate
         rows.append(("Rate of the restore / rate of copying", ratio, "≥", 0.5))
 
     rows.append(("Healthy nodes reported as failed", sum(len(step.wrong_verdicts) for step in steps.values()), "≤", 0))
