@@ -31,8 +31,13 @@ pub(super) struct Slot<'a> {
 impl Slots {
     /// Waits until the nodes that have `key` can take part in another copy, and returns the lowest free slot.
     pub(super) async fn acquire(&self, router: &Router, key: &[u8]) -> Slot<'_> {
+        self.acquire_on(|| router.local().routes().locate_key(key).map(|to| to.nodes.to_vec()).unwrap_or_default())
+            .await
+    }
+
+    async fn acquire_on(&self, find_nodes: impl Fn() -> Vec<NodeId>) -> Slot<'_> {
         loop {
-            let nodes = router.local().routes().locate_key(key).map(|to| to.nodes).unwrap_or_default();
+            let nodes = find_nodes();
             let result = lock(&self.0).try_acquire(&nodes);
 
             match result {
@@ -59,10 +64,43 @@ impl State {
     }
 }
 
+impl<'a> Slot<'a> {
+    /// Exchanges the slot unless it counts on all of `nodes`. Transfers could otherwise wait for each other's sinks.
+    pub(super) async fn covering(self, nodes: Vec<NodeId>) -> Slot<'a> {
+        let slots = self.slots;
+        let counted = lock(&slots.0).used[usize::from(self.number)].clone().unwrap_or_default();
+        if nodes.iter().all(|node| counted.contains(node)) {
+            return self;
+        }
+
+        drop(self);
+        slots.acquire_on(|| nodes.clone()).await
+    }
+}
+
 impl Drop for Slot<'_> {
     fn drop(&mut self) {
         let mut state = lock(&self.slots.0);
         state.used[usize::from(self.number)] = None;
         state.waiting.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt;
+
+    #[test]
+    fn a_transfer_waits_for_the_sink_of_a_member_that_its_route_lacks() {
+        let slots = Slots::default();
+        let acquire = |node| slots.acquire_on(move || vec![NodeId(node)]).now_or_never().unwrap();
+        let others = [9; STREAMS_PER_NODE].map(acquire);
+
+        let mut waiting = Box::pin(acquire(1).covering(vec![NodeId(1), NodeId(9)]));
+        assert!(waiting.as_mut().now_or_never().is_none());
+
+        drop(others);
+        assert!(waiting.now_or_never().is_some());
     }
 }

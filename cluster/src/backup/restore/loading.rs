@@ -60,7 +60,7 @@ impl Load<'_> {
         let router = catalog.router();
         let range = &self.part.range;
 
-        let _slot = slots.acquire(router, &range.start).await;
+        let mut slot = slots.acquire(router, &range.start).await;
         let mut record = locate(catalog, &range.start).await?;
 
         for attempt in 0..ATTEMPTS_MAX {
@@ -75,6 +75,7 @@ impl Load<'_> {
                 }
             } else {
                 router.sleep(router.poll_interval() * attempt as u32).await;
+                slot = slot.covering(receivers.iter().map(|member| member.node).collect()).await;
                 self.transfer(&record, import, receivers).await?;
             }
             record = describe(catalog, record.group()).await?;
