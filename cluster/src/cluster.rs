@@ -470,8 +470,9 @@ impl Cluster {
         self.change_nodes(NodeChange::SetState(node, NodeState::Leaving))
     }
 
-    /// Starts to move leaders and replicas away from a node, without removing it. It keeps the replicas that no other node can take
-    /// without reducing their spread over zones. This does not undo [`remove_node`](Cluster::remove_node).
+    /// Starts to move leaders and replicas away from a node, without removing it. It keeps the replicas that no other
+    /// node can take without reducing their spread over zones. This does not undo
+    /// [`remove_node`](Cluster::remove_node).
     ///
     /// # Errors
     /// Returns a [`Rejection`] if no active node would remain.

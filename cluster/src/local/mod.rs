@@ -408,7 +408,8 @@ impl Local {
         })
     }
 
-    /// Waits until the catalog's replica has applied commands, which [`store_catalog`](Local::store_catalog) must write.
+    /// Waits until the catalog's replica has applied commands, which [`store_catalog`](Local::store_catalog) must
+    /// write.
     pub(crate) async fn catalog_applied(&self) {
         self.catalog.applied().await;
     }

@@ -234,8 +234,8 @@ impl Command {
         (session == NONE).then_some((key, data))
     }
 
-    /// Returns the child if these bytes encode a `Split`, or the source if they encode a `CommitMerge`. No other command
-    /// changes a second partition.
+    /// Returns the child if these bytes encode a `Split`, or the source if they encode a `CommitMerge`. No other
+    /// command changes a second partition.
     pub(crate) fn other_partition(bytes: &[u8]) -> Option<GroupId> {
         let is_candidate = starts_with_variant(bytes, 1) || starts_with_variant(bytes, 4);
 

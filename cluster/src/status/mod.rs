@@ -151,8 +151,8 @@ impl ClusterStatus {
     /// [maintenance](crate::Cluster::set_maintenance) first if other operators may be stopping nodes too.
     ///
     /// # Errors
-    /// Returns [`Rejection::NodeNeeded`] if a partition or the catalog might have no caught-up majority without the node, and
-    /// [`Rejection::UnknownNode`] if the node is not part of the cluster.
+    /// Returns [`Rejection::NodeNeeded`] if a partition or the catalog might have no caught-up majority without the
+    /// node, and [`Rejection::UnknownNode`] if the node is not part of the cluster.
     pub fn may_stop(&self, node: NodeId) -> Result<(), Rejection> {
         self.nodes.iter().find(|listed| listed.spec.id == node).ok_or(Rejection::UnknownNode(node))?;
         // Without a diagnosis, a node that reports any missing replica may be missing all of them.

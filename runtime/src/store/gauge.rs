@@ -68,8 +68,8 @@ impl Gauge {
         group == self.exempt
     }
 
-    /// Returns the size of a group's next job, or `None` if the store needs no limit. `size_within` returns the size that
-    /// the job would have under a limit.
+    /// Returns the size of a group's next job, or `None` if the store needs no limit. `size_within` returns the size
+    /// that the job would have under a limit.
     ///
     /// The jobs get equal shares. A job counts only as far as it uses its share, so small jobs do not starve a backlog.
     pub(crate) fn claim(&self, group: GroupId, size_within: impl FnOnce(usize) -> Option<usize>) -> Option<usize> {

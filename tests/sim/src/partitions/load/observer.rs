@@ -1,5 +1,5 @@
-//! Checks that load and the cluster's own work never cause a verdict of failure, an outage or a discarded copy, and that
-//! no move lowers the spread over zones. It sees every judgement, every configuration and every copy.
+//! Checks that load and the cluster's own work never cause a verdict of failure, an outage or a discarded copy, and
+//! that no move lowers the spread over zones. It sees every judgement, every configuration and every copy.
 
 use super::{STALL_TIMEOUT, TIMEOUTS};
 use crate::partitions::node_spec;
