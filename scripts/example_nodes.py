@@ -8,6 +8,7 @@ import subprocess
 import time
 from collections.abc import Callable
 from pathlib import Path
+from typing import cast
 
 TARGET = Path(__file__).resolve().parent.parent / "target"
 WAIT_MAX_SECONDS = 120
@@ -33,7 +34,7 @@ class Connection:
             if not self.stream:
                 with socket.create_connection(("127.0.0.1", self.port), self.timeout_seconds) as link:
                     link.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                    self.stream = link.makefile("rwb", BUFFER_BYTES)
+                    self.stream = cast(io.BufferedRWPair, link.makefile("rwb", BUFFER_BYTES))
 
             self.stream.write(f"{request}\n".encode())
             self.stream.flush()
