@@ -1,4 +1,4 @@
-//! What the local replicas have done recently, and which of them need the controller's attention. None of this is stored.
+//! The recent activity of the local replicas, and the groups that the controller must check. None of this is stored.
 
 use raftyard_node::GroupId;
 use rustc_hash::FxHashMap;
@@ -81,7 +81,7 @@ impl Activities {
         self.groups.keys().copied()
     }
 
-    /// Asks the controller to look at a group.
+    /// Asks the controller to check a group.
     pub(crate) fn wake(&mut self, group: GroupId) {
         self.woken.insert(group);
         self.controller.take().into_iter().for_each(Waker::wake);
@@ -161,7 +161,7 @@ impl Activities {
         self.groups.entry(group).and_modify(|activity| activity.is_unsplittable = is_unsplittable);
     }
 
-    /// The load before a split says nothing about either half. If the split has failed, the partition is measured again.
+    /// The load before a split applies to neither half. If the split has failed, the partition is measured again.
     pub(crate) fn note_split_attempt(&mut self, group: GroupId, is_done: bool) {
         self.catch_up();
         self.groups.entry(group).and_modify(|activity| match is_done {

@@ -350,7 +350,7 @@ impl Applying<'_, '_> {
         }
     }
 
-    /// Checks what a step needs from the other partitions on this node. If that is missing, only this replica can be at fault.
+    /// Checks that this node has the state that a step depends on. If not, only this replica can be at fault.
     fn check_local_state(&self, command: &Command) -> Result<(), String> {
         let (record, phase_of) =
             (&self.hosted.record, |group| self.transaction.get(group).map(|other| other.record.phase));
@@ -451,7 +451,7 @@ impl Applying<'_, '_> {
         let range = self.hosted.record.descriptor.range.clone();
         self.transaction.timer.set_bulk();
         let mut sink = self.transaction.local.store.restore(&range)?;
-        // An empty snapshot has no chunks, so the staged chunks may be those of another attempt.
+        // An empty snapshot has no chunks, so the staged chunks may belong to another attempt.
         staged.into_iter().take(chunks as usize).try_for_each(|chunk| sink.write(&chunk))?;
         let mut record = Record::clone(&self.hosted.record);
         record.descriptor.generation += 1;

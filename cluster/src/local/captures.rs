@@ -81,7 +81,7 @@ enum View {
 
 struct Chunks {
     source: Box<dyn SnapshotSource + Send>,
-    /// What is left of a chunk that was larger than requested.
+    /// The remainder of a chunk that was larger than requested.
     rest: Bytes,
     /// The last chunk, whose reply may have been lost.
     last: Option<Bytes>,

@@ -47,7 +47,7 @@ impl Local {
     }
 
     /// Whether the current owners of a local partition's keys have leaders, as far as they have members here. `lagging` is exempt,
-    /// because an obsolete replica never hears from its leader again.
+    /// because the leader never contacts an obsolete replica again.
     fn owners_have_leaders(&self, stored: &Descriptor, lagging: GroupId) -> bool {
         let mut next = Some(stored.range.start.clone());
         while let Some(key) = next.filter(|key| stored.range.contains(key)) {

@@ -1,4 +1,4 @@
-//! What this node knows about the cluster that it belongs to, and what it has promised to that cluster.
+//! This node's stored copy of the cluster's manifest, and the versions that the node has promised to support.
 
 use crate::catalog::{Manifest, Versions};
 use crate::identity::ClusterId;

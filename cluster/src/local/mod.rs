@@ -121,7 +121,7 @@ pub(crate) struct Remembered {
 }
 
 impl Local {
-    /// Reads the records. Also returns what the node has stored about its cluster.
+    /// Reads the records. Also returns the node's stored information about its cluster.
     pub(crate) fn load(
         own: NodeId,
         has_catalog: bool,
@@ -556,7 +556,7 @@ impl Store for Local {
     fn destroy(&self, group: GroupId) -> io::Result<()> {
         self.remove_group(group, |transaction| {
             self.activities().note_destroyed(group);
-            // The record of a merged source stays until the removal is durable, because only this record says to repeat it.
+            // A merged source keeps its record until the removal is durable, so that a restart repeats the removal.
             let is_merged = self.hosted(group).is_some_and(|hosted| hosted.record.phase == Phase::Merged);
             if is_merged || self.table().is_pinned(group) {
                 transaction.detach(group);

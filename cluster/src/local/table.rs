@@ -45,7 +45,7 @@ impl Table {
         self.block(block_of(group))?[offset_of(group)].as_ref()
     }
 
-    /// Returns copies of several partitions, and loads what a command needs from their records into the cache.
+    /// Returns copies of several partitions, and loads the fields that a command needs into the cache.
     pub(super) fn get_many(&self, groups: impl Iterator<Item = GroupId>) -> Vec<Option<Hosted>> {
         let found: Vec<Option<&Hosted>> = groups.map(|group| self.get(group)).collect();
         // The cache misses overlap in this loop. The atomic increments of the clones would make each wait for the previous one.
