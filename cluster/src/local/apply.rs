@@ -109,7 +109,7 @@ fn scope_of(local: &Local, batch: &[GroupBatch<'_>]) -> Scope {
     Scope::of(&local.table(), groups, None)
 }
 
-#[inline]
+#[inline(always)]
 fn new_members(part: &GroupBatch<'_>) -> Option<Members> {
     let change = part.membership()?;
     Some(Members { configuration: Arc::new(change.configuration), index: part.position().index })

@@ -2,11 +2,12 @@
 //!
 //! A write to hundreds of partitions would otherwise change dozens of [blocks](super::positions), or hundreds of
 //! records if it runs concurrently with others. After a number of deltas, a *checkpoint* stores their positions in the
-//! usual records, and deletes them. A delta's number is used again only by a write that begins after that checkpoint
-//! has completed, so a checkpoint may overlap with other writes.
+//! usual records, and deletes them. A delta's number is used again only by a write that starts after that checkpoint
+//! has completed, so a checkpoint may overlap with other writes. If a store's writes never overlap, a routine
+//! checkpoint leaves the deltas for the next writes to overwrite, which saves one deletion per write.
 //!
-//! A partition's position is the highest that any record has for it. A checkpoint must therefore accompany or precede
-//! a write that deletes a partition or lowers its position.
+//! A partition's position is the highest that any record has for it. A checkpoint that deletes the deltas must
+//! therefore accompany or precede a write that deletes a partition or lowers its position.
 //!
 //! Deltas belong to format 2, so a store gets them only when no earlier release can open it.
 
@@ -36,8 +37,9 @@ pub(super) type Delta = Vec<(GroupId, LogIndex, Term)>;
 #[derive(Debug, Default)]
 pub(super) struct Deltas {
     is_allowed: bool,
-    /// The lowest number that has never been used, and the lower numbers that have no record and are not reserved.
+    /// No stored or reserved delta has this number or a higher one.
     next: u32,
+    /// The lower numbers that are not reserved, and whose records are deleted or obsolete.
     free: Vec<u32>,
     /// The deltas whose writes have completed since the last checkpoint began.
     recent: Coverage,
@@ -67,8 +69,12 @@ impl Coverage {
         }
     }
 
+    /// The partitions, in ascending order.
     fn groups(&self) -> impl Iterator<Item = GroupId> {
-        self.blocks.iter().flat_map(|(block, bits)| {
+        let mut blocks: Vec<_> = self.blocks.iter().collect();
+        blocks.sort_unstable();
+
+        blocks.into_iter().flat_map(|(block, bits)| {
             let offsets = (0..BLOCK_GROUPS).filter(move |offset| bits & 1 << offset != 0);
             offsets.map(move |offset| GroupId(block * BLOCK_GROUPS + offset))
         })
@@ -126,25 +132,33 @@ impl Deltas {
 
     /// Turns an exclusive write into a checkpoint, by adding the partitions of the deltas to its `changes`, which must
     /// be sorted. `table` has the state before the write.
-    pub(super) fn include_checkpoint(&mut self, table: &Table, changes: &mut Vec<Change>, records: &mut Changes) {
-        self.begin_checkpoint(records);
+    pub(super) fn include_checkpoint(&mut self, table: &Table, changes: &mut Vec<Change>) {
+        self.begin_checkpoint();
+        self.covered.add_partitions(changes.iter().map(|(group, _)| *group));
 
-        let is_unchanged = |group: &GroupId| changes.binary_search_by_key(group, |(changed, _)| *changed).is_err();
-        let unchanged = self.covered.groups().filter(is_unchanged);
-        let added: Vec<Change> =
-            unchanged.filter_map(|group| Some((group, Some(table.get(group)?.position)))).collect();
-        changes.extend(added);
-        changes.sort_unstable_by_key(|(group, _)| *group);
+        let mut own = std::mem::replace(changes, Vec::with_capacity(self.covered.partitions)).into_iter().peekable();
+        self.covered.groups().for_each(|group| {
+            let unchanged = || Some((group, Some(table.get(group)?.position)));
+            changes.extend(own.next_if(|(changed, _)| *changed == group).or_else(unchanged));
+        });
 
         // If the write fails, the records are reloaded before any other write.
         self.end_checkpoint(None);
+    }
+
+    /// Deletes all deltas, in a write that [includes a checkpoint](Deltas::include_checkpoint).
+    pub(super) fn delete_all(&mut self, records: &mut Changes) {
+        delete(0..self.next, records);
+        self.next = 0;
+        self.free.clear();
     }
 
     /// Returns the records of a checkpoint that may overlap with other writes. It moves the position of `unpacked` to
     /// that partition's own record, and changes the record of no other partition.
     pub(super) fn separate_checkpoint(&mut self, table: &Table, unpacked: Option<GroupId>) -> Changes {
         let mut records = Changes::new();
-        self.begin_checkpoint(&mut records);
+        self.begin_checkpoint();
+        delete(self.covered.numbers.iter().copied(), &mut records);
 
         if let Some(hosted) = unpacked.and_then(|group| table.get(group)) {
             records.insert(Key::Position(hosted.record.group()), Some(encode_position(hosted.position)));
@@ -170,12 +184,10 @@ impl Deltas {
         self.unpacked.remove(&group);
     }
 
-    fn begin_checkpoint(&mut self, records: &mut Changes) {
+    fn begin_checkpoint(&mut self) {
         let failed = std::mem::replace(&mut self.covered, std::mem::take(&mut self.recent));
         self.covered.add_partitions(failed.groups());
         self.covered.numbers.extend(failed.numbers);
-
-        records.extend(self.covered.numbers.iter().map(|number| (Key::Delta(*number), None)));
     }
 }
 
@@ -184,4 +196,8 @@ pub(super) fn store(number: u32, changes: &[Change], records: &mut Changes) {
     let mut delta = Delta::with_capacity(changes.len());
     delta.extend(changes.iter().filter_map(|(group, new)| new.map(|new| (*group, new.index, new.term))));
     records.insert(Key::Delta(number), Some(encode(&delta)));
+}
+
+fn delete(numbers: impl Iterator<Item = u32>, records: &mut Changes) {
+    records.extend(numbers.map(|number| (Key::Delta(number), None)));
 }

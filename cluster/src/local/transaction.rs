@@ -85,10 +85,11 @@ impl<'a> Transaction<'a> {
         })
     }
 
-    /// Prepares a concurrent batch for storing the positions of this many partitions. The store's batch must begin
+    /// Prepares for storing the positions of this many partitions. A concurrent batch of the store must start
     /// afterwards, or it could overlap with the checkpoint that has freed the number of its delta.
     #[inline]
     pub(super) fn reserve_delta(&mut self, partitions: usize) -> io::Result<()> {
+        self.positions.reserve(partitions);
         if self.access != Access::Batch {
             return Ok(());
         }
@@ -117,7 +118,7 @@ impl<'a> Transaction<'a> {
         if self.batch.is_none() && self.records.is_empty() && self.partitions.is_empty() && self.positions.is_empty() {
             return Ok(());
         }
-        let batch = self.take_batch()?;
+        let batch = self.batch.take().map_or_else(|| self.begin_batch(), Ok)?;
         self.write(|records| batch.commit(records))
     }
 
@@ -127,12 +128,8 @@ impl<'a> Transaction<'a> {
         self.write(write)
     }
 
-    #[inline]
-    fn take_batch(&mut self) -> io::Result<Box<dyn WriteBatch + 'a>> {
-        if let Some(batch) = self.batch.take() {
-            return Ok(batch);
-        }
-
+    #[inline(never)]
+    fn begin_batch(&mut self) -> io::Result<Box<dyn WriteBatch + 'a>> {
         self.store_shared_records()?;
         self.local.store.begin()
     }
@@ -185,10 +182,10 @@ impl<'a> Transaction<'a> {
         }
 
         let is_exclusive = self.access == Access::Exclusive;
+        let has_decrease = self.positions[advanced..].iter().any(|change| positions::decreases(&table, change));
         let mut is_checkpoint = false;
         if is_exclusive {
             let mut deltas = writer.deltas();
-            let has_decrease = self.positions[advanced..].iter().any(|change| positions::decreases(&table, change));
             is_checkpoint = has_decrease || deltas.is_checkpoint_due(writer.accepts_concurrent_batches());
             self.delta = if is_checkpoint { None } else { deltas.reserve(self.positions.len()) };
         }
@@ -199,7 +196,13 @@ impl<'a> Transaction<'a> {
         self.positions.sort_unstable_by_key(|(group, _)| *group);
         assert!(self.positions.is_sorted_by(|left, right| left.0 < right.0), "a write has one position per partition");
         if is_checkpoint {
-            writer.deltas().include_checkpoint(&table, &mut self.positions, &mut self.records);
+            let mut deltas = writer.deltas();
+            deltas.include_checkpoint(&table, &mut self.positions);
+
+            // A separate checkpoint deletes only the deltas that it covers, so it must find no obsolete deltas.
+            if has_decrease || writer.accepts_concurrent_batches() {
+                deltas.delete_all(&mut self.records);
+            }
         }
         positions::store(&table, &self.positions, is_exclusive, &mut self.records);
     }
@@ -256,9 +259,12 @@ impl<'a> Transaction<'a> {
         self.positions.push((group, Some(position)));
     }
 
+    #[inline(always)]
     pub(super) fn batch(&mut self) -> io::Result<&mut (dyn WriteBatch + 'a)> {
-        let batch = self.take_batch()?;
-        Ok(&mut **self.batch.insert(batch))
+        if self.batch.is_none() {
+            self.batch = Some(self.begin_batch()?);
+        }
+        Ok(self.batch.as_deref_mut().expect("a batch is open"))
     }
 
     pub(super) fn get(&self, group: GroupId) -> Option<Hosted> {

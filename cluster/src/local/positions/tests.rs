@@ -118,6 +118,28 @@ fn in_format_2_most_writes_change_one_record_and_the_records_do_not_accumulate()
 }
 
 #[test]
+fn a_routine_checkpoint_deletes_the_deltas_only_if_writes_can_overlap() {
+    for is_concurrent in [false, true] {
+        let mut partitions = Partitions::new();
+        partitions.upgrade();
+        if is_concurrent {
+            partitions.local = Local::load(NodeId(1), false, Box::new(Concurrent::of(&partitions.store))).unwrap().0;
+        }
+
+        let mut record_counts = Vec::new();
+        for index in 2..300 {
+            partitions.write([(2, Some(index)), (3, Some(index))]);
+            record_counts.push(partitions.store.records().unwrap().len());
+        }
+        assert_eq!(record_counts.is_sorted(), !is_concurrent);
+
+        partitions.local.forget(GroupId(2)).unwrap();
+        partitions.write([(2, Some(1))]);
+        assert_eq!(partitions.stored_indexes(), [(2, 1), (3, 299)].into());
+    }
+}
+
+#[test]
 fn a_write_to_many_partitions_changes_one_record_per_block() {
     let (partitions, groups) = (Partitions::new(), BLOCK_GROUPS..4 * BLOCK_GROUPS);
     partitions.write(groups.clone().map(|group| (group, Some(1))));
