@@ -1,0 +1,74 @@
+//! The newest manifest that this node has seen, and the credentials and restrictions that follow from it.
+
+use super::Local;
+use crate::catalog::Manifest;
+use crate::identity::ClusterId;
+use crate::lock::lock;
+use raftyard_node::service::{Conflict, Credentials};
+use raftyard_node::{Configuration, GroupId, NodeId};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+impl Local {
+    pub(crate) fn manifest(&self) -> Option<Arc<Manifest>> {
+        lock(&self.manifest).clone()
+    }
+
+    /// Adopts a manifest from the catalog, and rejects the nodes that it excludes from now on.
+    pub(crate) fn set_manifest(&self, manifest: Arc<Manifest>) {
+        if let Some(affiliation) = self.affiliation.get() {
+            let (identity, version_min) = (manifest.identity.get(), manifest.versions.application);
+            affiliation.set_credentials(Credentials { identity, version_min, ..affiliation.credentials() });
+        }
+        self.is_restoring.store(manifest.is_restoring(), Ordering::Relaxed);
+        self.integrity.follow_manifest(&manifest);
+        let old = lock(&self.manifest).replace(Arc::clone(&manifest));
+
+        // The marked replicas may now have something to report.
+        if old.is_none_or(|old| old.versions != manifest.versions || old.differing != manifest.differing) {
+            let listed = manifest.differing.iter().map(|(group, _)| *group);
+            for group in listed.chain(self.marked_partitions()) {
+                self.activities().wake(group);
+            }
+        }
+    }
+
+    /// Whether all nodes understand the commands that compare and quarantine replicas.
+    pub(crate) fn has_integrity_format(&self) -> bool {
+        lock(&self.manifest).as_deref().is_some_and(Manifest::has_integrity_format)
+    }
+
+    /// Whether the node has promised a higher application version than it runs. It opens no partition meanwhile.
+    pub(crate) fn is_withdrawing(&self) -> bool {
+        self.is_withdrawing.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn set_withdrawing(&self, is_withdrawing: bool) {
+        self.is_withdrawing.store(is_withdrawing, Ordering::SeqCst);
+    }
+
+    pub(crate) fn is_restoring(&self) -> bool {
+        self.is_restoring.load(Ordering::Relaxed)
+    }
+
+    /// The identity from the manifest, the log directory or the settings.
+    pub(crate) fn identity(&self) -> Option<ClusterId> {
+        ClusterId::new(self.affiliation.get()?.credentials().identity)
+    }
+
+    /// Sets the credentials for the handshakes. Call this before the node starts.
+    pub(crate) fn set_credentials(&self, credentials: Credentials) {
+        self.affiliation.get_or_init(Arc::default).set_credentials(credentials);
+    }
+
+    /// The peers whose handshakes with this node have failed.
+    pub(crate) fn conflicts(&self) -> BTreeMap<NodeId, Conflict> {
+        self.affiliation.get().map(|affiliation| affiliation.conflicts()).unwrap_or_default()
+    }
+
+    /// The nodes whose replica has differed in a comparison before format 3.
+    pub(crate) fn differing_nodes(&self, group: GroupId, members: &Configuration) -> Vec<NodeId> {
+        self.manifest().map(|manifest| manifest.differing_nodes(group, members)).unwrap_or_default()
+    }
+}
