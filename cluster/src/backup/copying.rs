@@ -8,7 +8,7 @@ use super::file::Writer;
 use super::job::Tally;
 use super::slots::Slots;
 use super::{BackupError, Blocking, Job, Output};
-use crate::codec::{decode, encode};
+use crate::codec::{decode, encode, encode_extended};
 use crate::controller::{Capture, CatalogClient, Lease, Message};
 use crate::local::{Fingerprint, SnapshotHasher};
 use crate::partition::{Content, Query, Reply};
@@ -143,12 +143,17 @@ impl<'a> Copier<'a> {
     async fn copy_unchecked(&self, task: &mut Task<'_>) -> Attempted<Copied> {
         let router = self.catalog.router();
         let start = &task.range.start;
-        let query = encode(&match task.range.end {
+        let query = match task.range.end {
             Some(_) => Query::ExportRange(task.range.clone()),
             None => Query::Export { start: start.clone() },
-        });
+        };
+        let query = encode_extended(&query, Some(router.environment().nonce()));
 
-        match router.attempts(router.request_timeout(), true).query(start, ReadMode::Index, &query).await? {
+        let request = || async {
+            let mut attempts = router.attempts(router.request_timeout(), true);
+            attempts.query(start, ReadMode::Index, &query).await
+        };
+        match self.catalog.repeat_while_slow(start, request).await? {
             Reply::Export { node, export, range } => {
                 let end = range.end.clone();
                 let lease = Lease::of_views(router, [node].into(), export);

@@ -98,8 +98,25 @@ impl CatalogClient {
         self.is_current() && self.view().verdicts.memory.troubled.is_empty()
     }
 
+    /// Repeats a request that waits for a store's work on the partition of `key`, for as long as a majority works. The
+    /// request must have a nonce. Before format 3, it is not repeated, because version 0.1.4 would restart that work.
+    pub(crate) async fn repeat_while_slow<T, F: Future<Output = Result<T, RequestError>>>(
+        &self,
+        key: &[u8],
+        request: impl Fn() -> F,
+    ) -> Result<T, RequestError> {
+        let may_complete = || self.router.local().has_integrity_format() && self.majority_works(key);
+
+        loop {
+            match request().await {
+                Err(error) if error.may_be_slowness() && may_complete() => {}
+                result => return result,
+            }
+        }
+    }
+
     /// Like `all_nodes_work`, but only for this node and a majority of the voters that have `key`.
-    pub(super) fn majority_works(&self, key: &[u8]) -> bool {
+    fn majority_works(&self, key: &[u8]) -> bool {
         let voters = self.router.local().routes().locate_key(key).map(|to| to.nodes).unwrap_or_default();
         let works = |node: NodeId| !self.view().is_troubled(node);
         let working = voters.iter().filter(|node| works(**node)).count();

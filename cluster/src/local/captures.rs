@@ -2,11 +2,10 @@
 
 use super::{Local, Symptom};
 use crate::lock::lock;
-use crate::partition::{Content, Record, capture_id};
+use crate::partition::{Content, Record, Reply, capture_id};
 use crate::range::KeyRange;
 use crate::store_error::StoreErrorKind;
 use bytes::Bytes;
-use raftyard_node::entries::LogIndex;
 use raftyard_node::machine::{Checksum, SnapshotSource};
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
@@ -17,7 +16,7 @@ use xxhash_rust::xxh3::Xxh3;
 /// Maximum numbers of open snapshots and checksums. Another view replaces the view that was used least recently.
 const SNAPSHOTS_MAX: usize = 16;
 const CHECKSUMS_MAX: usize = 256;
-/// The numbers of commands and of closed views that the node remembers.
+/// The numbers of replies and of closed views that the node remembers.
 const REMEMBERED_MAX: usize = 64;
 /// The number of steps of a checksum that one call of [`Captures::hash`] runs.
 const STEPS_PER_CALL: usize = 16;
@@ -60,8 +59,8 @@ struct State {
     /// The capture that was used last is at the end.
     open: Vec<Capture>,
     last_id: u64,
-    /// The nonce, the record and the index of the latest commands.
-    commands: VecDeque<(u64, Arc<Record>, LogIndex)>,
+    /// The replies to the latest requests that have taken a view, with the nonces of those requests.
+    replies: VecDeque<(u64, Reply)>,
     /// A view may be in use when it is closed, or a lagging replica may not have opened it yet.
     closed: VecDeque<u64>,
 }
@@ -102,23 +101,21 @@ impl Captures {
         state.last_id
     }
 
-    /// Returns the record and the index of the first attempt, if a command is a repetition. A store that is slow to
-    /// take its view would otherwise take another view after each timeout.
-    pub(super) fn note_command(
-        &self,
-        nonce: u64,
-        record: &Arc<Record>,
-        index: LogIndex,
-    ) -> Option<(Arc<Record>, LogIndex)> {
-        let mut state = lock(&self.0);
-        let Some((_, record, index)) = state.commands.iter().find(|(known, ..)| *known == nonce).cloned() else {
-            remember(&mut state.commands, (nonce, Arc::clone(record), index));
-            return None;
-        };
+    /// Returns the first reply to a repeated request, and renews its view. A store that is slow to take its view would
+    /// otherwise take another view after each timeout.
+    pub(super) fn repeat_reply(&self, nonce: u64) -> Option<Reply> {
+        let (_, reply) = lock(&self.0).replies.iter().find(|(known, _)| *known == nonce).cloned()?;
 
-        drop(state);
-        self.renew(capture_id(record.group(), index));
-        Some((record, index))
+        match &reply {
+            Reply::Captured(record, index) => self.renew(capture_id(record.group(), *index)),
+            Reply::Export { export, .. } => self.renew(*export),
+            _ => {}
+        }
+        Some(reply)
+    }
+
+    pub(super) fn note_reply(&self, nonce: u64, reply: &Reply) {
+        remember(&mut lock(&self.0).replies, (nonce, reply.clone()));
     }
 
     /// Takes a view of a partition's keys in `range`. The caller must hold the partition's scope. An error of

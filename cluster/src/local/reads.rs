@@ -6,7 +6,7 @@
 
 use super::{Local, Symptom, invalid_request, no_record};
 use crate::catalog::CATALOG;
-use crate::codec::{decode, encode, starts_with_variant};
+use crate::codec::{decode, decode_extended, encode, starts_with_variant};
 use crate::error::Rejection;
 use crate::partition::{Content, PageQuery, PageWriter, Query, Record, Reply};
 use crate::range::KeyRange;
@@ -46,8 +46,8 @@ pub(super) fn is_long(query: &[u8]) -> bool {
         .any(|variant| starts_with_variant(query, variant))
 }
 
-pub(super) fn read(local: &Local, group: GroupId, query: &[u8]) -> io::Result<Reply> {
-    let Some(query) = decode::<Query>(query).ok().filter(|_| group != CATALOG) else { return Ok(invalid_request()) };
+pub(super) fn read(local: &Local, group: GroupId, encoded: &[u8]) -> io::Result<Reply> {
+    let Some(query) = decode::<Query>(encoded).ok().filter(|_| group != CATALOG) else { return Ok(invalid_request()) };
     let hosted = local.hosted(group).ok_or_else(|| no_record(group))?;
     let record = Arc::clone(&hosted.record);
 
@@ -81,21 +81,36 @@ pub(super) fn read(local: &Local, group: GroupId, query: &[u8]) -> io::Result<Re
         }
         Query::Page(page) => Ok(run_query(local, &record, key, |local| read_page(local, page, range))),
         // The group applies nothing during the other queries, and no other group can change its keys.
-        Query::Export { .. } => export(local, &record, &KeyRange { start: key.clone(), end: None }),
-        Query::ExportRange(wanted) => export(local, &record, wanted),
-        _ => {
-            // A restore replaces the range, so it must not rely on an estimate.
-            let note = |error: &_| local.note_store_error(&record.descriptor, error, None);
-            let has_data = finds_data(&*local.store, range).inspect_err(note)?;
-            Ok(Reply::Inspected(record, has_data))
+        Query::Export { .. } => {
+            run_once(local, encoded, || export(local, &record, &KeyRange { start: key.clone(), end: None }))
         }
+        Query::ExportRange(wanted) => run_once(local, encoded, || export(local, &record, wanted)),
+        _ => run_once(local, encoded, || inspect(local, &record)),
     }
+}
+
+/// Runs a long query unless it is a repetition. The first attempt ran within the same call of the sender, so its reply
+/// is linearizable too. Version 0.1.4 sends no nonce.
+fn run_once(local: &Local, query: &[u8], run: impl FnOnce() -> io::Result<Reply>) -> io::Result<Reply> {
+    let Ok((_, Some(nonce))) = decode_extended::<Query, u64>(query) else { return run() };
+    if let Some(reply) = local.captures.repeat_reply(nonce) {
+        return Ok(reply);
+    }
+
+    run().inspect(|reply| local.captures.note_reply(nonce, reply))
+}
+
+fn inspect(local: &Local, record: &Arc<Record>) -> io::Result<Reply> {
+    // A restore replaces the range, so it must not rely on an estimate.
+    let note = |error: &_| local.note_store_error(&record.descriptor, error, None);
+    let has_data = finds_data(&*local.store, &record.descriptor.range).inspect_err(note)?;
+    Ok(Reply::Inspected(Arc::clone(record), has_data))
 }
 
 fn export(local: &Local, record: &Arc<Record>, wanted: &KeyRange) -> io::Result<Reply> {
     let Some(range) = wanted.intersection(&record.descriptor.range) else { return Ok(invalid_request()) };
 
-    local.write_group(record.group(), |_| {
+    local.view_group(record.group(), |_| {
         let export = local.captures.next_id();
         local.captures.open(local, export, record, &range, Content::Snapshot);
         Ok(Reply::Export { node: local.own, export, range })

@@ -168,6 +168,7 @@ pub(crate) enum Content {
     Snapshot,
 }
 
+/// `Export`, `ExportRange` and `Inspect` may be extended by a nonce (`u64`), which identifies their repetitions.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Query {
     Read {

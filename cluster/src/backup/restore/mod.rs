@@ -112,7 +112,7 @@ async fn check_empty(catalog: &CatalogClient) -> Result<(), BackupError> {
     let mut next = Some(Bytes::new());
 
     while let Some(key) = next {
-        let partition = inspect(catalog.router(), &key).await?;
+        let partition = inspect(catalog, &key).await?;
         if partition.has_data {
             return Err(Rejection::NotEmpty.into());
         }
@@ -187,7 +187,7 @@ impl Restorer<'_> {
 
     /// Call this just before each installation of a range. `expects_empty` is true until the first installation.
     async fn check_unwritten(&self, range: &KeyRange, expects_empty: &mut bool) -> Result<(), BackupError> {
-        let request = || inspect(self.catalog.router(), &range.start);
+        let request = || inspect(self.catalog, &range.start);
         if !std::mem::take(expects_empty) || !persist(self.catalog, request).await?.has_data {
             return Ok(());
         }

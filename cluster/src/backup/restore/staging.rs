@@ -67,7 +67,7 @@ async fn was_imported(catalog: &CatalogClient, before: &Descriptor, attempt: u64
     let generation = before.generation + 1;
     let expected = Descriptor { generation, ..before.clone() };
 
-    let found = inspect(catalog.router(), &before.range.start).await?;
+    let found = inspect(catalog, &before.range.start).await?;
     if !found.has_data || found.record.descriptor != expected {
         return Ok(false);
     }

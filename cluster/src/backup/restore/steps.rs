@@ -2,7 +2,7 @@
 
 use crate::backup::BackupError;
 use crate::catalog::{Amendment, Restore};
-use crate::codec::encode;
+use crate::codec::{encode, encode_extended};
 use crate::controller::CatalogClient;
 use crate::error::{OperationError, RequestError};
 use crate::partition::{Command, Import, ImportStep, Query, Record, Reply};
@@ -123,12 +123,16 @@ pub(super) async fn locate_once(router: &Router, key: &[u8]) -> Result<Arc<Recor
     }
 }
 
-/// Checks whether the partition of `key` has data. If the partition is large, every attempt may time out.
-pub(super) async fn inspect(router: &Router, key: &Bytes) -> Result<Inspection, OperationError> {
-    let query = encode(&Query::Inspect { key: key.clone() });
-    let mut attempts = router.attempts(router.request_timeout(), true);
+/// Checks whether the partition of `key` has data.
+pub(super) async fn inspect(catalog: &CatalogClient, key: &Bytes) -> Result<Inspection, OperationError> {
+    let router = catalog.router();
+    let query = encode_extended(&Query::Inspect { key: key.clone() }, Some(router.environment().nonce()));
 
-    match attempts.send_to_key(key, || Payload::Read(ReadMode::Index, query.clone())).await? {
+    let request = || async {
+        let mut attempts = router.attempts(router.request_timeout(), true);
+        attempts.send_to_key(key, || Payload::Read(ReadMode::Index, query.clone())).await
+    };
+    match catalog.repeat_while_slow(key, request).await? {
         Reply::Inspected(record, has_data) => {
             router.local().routes().learn_record(&record);
             Ok(Inspection { record, has_data })

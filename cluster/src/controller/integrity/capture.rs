@@ -42,17 +42,13 @@ impl<'a> Capture<'a> {
         let started = router.now();
         let command = encode(&Command::Capture { range: range.clone(), content, nonce: router.environment().nonce() });
 
-        let (record, index) = loop {
+        let request = || async {
             let mut attempts = router.attempts(timeout, true);
             attempts.is_urgent = true;
-
-            match attempts.send_to_key(&range.start, || Payload::Propose(command.clone())).await {
-                Ok(Reply::Captured(record, index)) => break (record, index),
-                Ok(other) => return Err(unexpected(&other)),
-                Err(error) if error.may_be_slowness() && catalog.majority_works(&range.start) => {}
-                Err(error) => return Err(error),
-            }
+            attempts.send_to_key(&range.start, || Payload::Propose(command.clone())).await
         };
+        let reply = catalog.repeat_while_slow(&range.start, request).await?;
+        let Reply::Captured(record, index) = reply else { return Err(unexpected(&reply)) };
 
         let duration = router.now().saturating_sub(started);
         let lease = Lease::of_views(router, record.members.nodes(), capture_id(record.group(), index));

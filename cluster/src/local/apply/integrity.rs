@@ -20,8 +20,8 @@ impl Applying<'_, '_> {
         if !record.owns(&range.start) || content == Content::Snapshot && !record.is_serving() {
             return Reply::Elsewhere(Arc::clone(record));
         }
-        if let Some((record, index)) = local.captures.note_command(nonce, record, index) {
-            return Reply::Captured(record, index);
+        if let Some(reply) = local.captures.repeat_reply(nonce) {
+            return reply;
         }
 
         let mark = local.mark_of(record);
@@ -33,7 +33,9 @@ impl Applying<'_, '_> {
             local.captures.open(local, capture_id(record.group(), index), record, range, content);
         }
 
-        Reply::Captured(Arc::clone(record), index)
+        let reply = Reply::Captured(Arc::clone(record), index);
+        local.captures.note_reply(nonce, &reply);
+        reply
     }
 
     /// Applies this node's ruling to the partition's part of `range`.
