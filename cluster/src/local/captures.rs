@@ -2,7 +2,7 @@
 
 use super::{Local, Symptom};
 use crate::lock::lock;
-use crate::partition::{Content, Record, Reply, capture_id};
+use crate::partition::{Content, Phase, Record, Reply, capture_id};
 use crate::range::KeyRange;
 use crate::store_error::StoreErrorKind;
 use bytes::Bytes;
@@ -29,7 +29,7 @@ pub(crate) enum Digest {
     /// The checksum of the store.
     Value(u64),
     Snapshot(Fingerprint),
-    /// The store has no checksums.
+    /// The store has no checksums, or the replica still waits for the data of an import.
     Unsupported,
     /// The store has returned this error, without naming its kind.
     Failed(String),
@@ -123,6 +123,7 @@ impl Captures {
     pub(super) fn open(&self, local: &Local, id: u64, record: &Arc<Record>, range: &KeyRange, content: Content) {
         let Some(range) = range.intersection(&record.descriptor.range) else { return };
         let view = local.catch_panic(|local| match content {
+            Content::Checksum if matches!(record.phase, Phase::Importing(_)) => Ok(View::Checksum(None)),
             Content::Checksum => local.monitor.time_bulk(|| local.store.checksum(&range)).map(View::Checksum),
             Content::Snapshot => {
                 local.monitor.time_bulk(|| local.store.snapshot(&range)).map(Chunks::new).map(View::Snapshot)

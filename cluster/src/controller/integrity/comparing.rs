@@ -79,7 +79,9 @@ impl Auditor {
     /// Returns whether a recent comparison meets a requirement. Otherwise, it requests another comparison.
     pub(super) fn require_comparison(&self, group: GroupId, is_enough: impl FnOnce(&Comparison) -> bool) -> bool {
         let now = self.router.now();
-        let is_met = self.with_case(group, |case| case.recent_comparison(now).is_some_and(is_enough));
+        let import = self.router.local().hosted(group).and_then(|hosted| hosted.record.import());
+        let is_usable = |comparison: &Comparison| comparison.import == import && is_enough(comparison);
+        let is_met = self.with_case(group, |case| case.recent_comparison(now).is_some_and(is_usable));
 
         if !is_met {
             self.request_comparison(group);
@@ -122,7 +124,8 @@ impl Auditor {
         let listed = router.local().differing_nodes(group, &capture.record.members.configuration);
         let members = capture.record.members.configuration.members();
         let readings = join_all(members.iter().map(|member| read(catalog, &capture, *member, limit))).await;
-        let comparison = Comparison::new(capture.version(), readings);
+        let mut comparison = Comparison::new(capture.version(), readings);
+        comparison.import = capture.record.import();
 
         let differing = summarise(&comparison).differing;
         if !differing.is_empty() {

@@ -5,6 +5,7 @@
 //! no checksum wins, they are all disputed, and nothing is deleted.
 
 use crate::local::Digest;
+use crate::partition::Import;
 use crate::quarantine::{DataVersion, Mark, QuarantineReason, Ruling};
 use raftyard_node::{Member, NodeId, ReplicaId};
 use std::collections::BTreeSet;
@@ -30,6 +31,8 @@ pub(super) enum Finding {
 #[derive(Debug)]
 pub(super) struct Comparison {
     version: DataVersion,
+    /// The import that was in progress. A replica may then agree although it lacks the data.
+    pub(super) import: Option<Import>,
     findings: Vec<(Reading, Finding)>,
     /// Whether the absent voters could not change the result.
     is_conclusive: bool,
@@ -50,6 +53,7 @@ impl Comparison {
 
         Comparison {
             version,
+            import: None,
             findings: readings.into_iter().zip(findings).collect(),
             is_conclusive: tally.is_conclusive,
         }

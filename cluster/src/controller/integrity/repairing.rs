@@ -233,7 +233,11 @@ impl Auditor {
         let is_lost = |voter: Member| {
             catalog.view().is_lost(voter.node) || is_down_for(status, voter, catalog.settings().down_after)
         };
-        self.require_comparison(status.group, |comparison| comparison.allows_exchange(&promoted, &removed, is_lost))
+        self.require_comparison(status.group, |comparison| {
+            // An entry that is not applied yet may commit the import, and its majority may need the removed voters.
+            let may_be_outdated = comparison.import.is_some() && status.applied_index < status.last_index;
+            !may_be_outdated && comparison.allows_exchange(&promoted, &removed, is_lost)
+        })
     }
 }
 

@@ -26,7 +26,7 @@ impl Applying<'_, '_> {
 
         let mark = local.mark_of(record);
         let is_needed = match content {
-            Content::Checksum => !mark.has_store_failed() && !record.has_uncommitted_data(),
+            Content::Checksum => !mark.has_store_failed(),
             Content::Snapshot => !mark.is_quarantined() && record.members.possible_leaders().contains(&local.own),
         };
         if is_needed {
