@@ -14,6 +14,9 @@ const DECISIONS_MAX: usize = 5;
 /// Maximum number of a key's bytes that are shown.
 const KEY_BYTES_SHOWN: usize = 40;
 
+const RESTORE_ADVICE: &str = " It serves no requests until the restore ends. If the call was interrupted, call restore \
+    again with the same backup on any node, or call cancel_restore.";
+
 /// A table of plain text.
 pub(super) struct Table {
     pub(super) headings: Vec<&'static str>,
@@ -45,9 +48,11 @@ impl fmt::Display for Table {
 pub(super) fn headline(status: &ClusterStatus) -> String {
     let state = match (problems(status).is_empty(), status.is_settled) {
         (false, _) => "needs attention",
+        (true, _) if status.is_restoring => "is restoring a backup",
         (true, true) => "is healthy and settled",
         (true, false) => "is healthy, but has not settled yet",
     };
+    let restore = if status.is_restoring { RESTORE_ADVICE } else { "" };
     let paused = if status.is_balancing_paused { " Balancing is paused." } else { "" };
     let (nodes, partitions) = (status.nodes.len(), status.partitions.len());
     let replicas = match status.replicas {
@@ -57,7 +62,7 @@ pub(super) fn headline(status: &ClusterStatus) -> String {
     let identity = status.identity.map(|identity| format!(" Identity: {identity}.")).unwrap_or_default();
     let counts = format!("Nodes: {nodes}, partitions: {partitions}, replicas of each: {replicas}.");
     let versions = format!("Format: {}, application version: {}.", status.format, status.application_version);
-    format!("The cluster {state}. {counts}{identity}{paused} {versions}")
+    format!("The cluster {state}.{restore} {counts}{identity}{paused} {versions}")
 }
 
 /// One sentence for each problem.
