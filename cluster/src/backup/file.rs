@@ -62,7 +62,7 @@ pub(super) struct Part {
     offset: u64,
 }
 
-/// What a file has, as far as it was written or scanned.
+/// The snapshots in the part of a file that was written or scanned.
 #[derive(Debug, Default)]
 pub(super) struct Contents {
     pub(super) header: Header,

@@ -6,7 +6,7 @@ use futures_lite::FutureExt;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-/// What a job does.
+/// The kind of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum JobKind {
@@ -22,7 +22,7 @@ pub enum JobKind {
 pub struct JobStatus {
     /// Identifies the job on its node. A later job has a higher id.
     pub id: u64,
-    /// What the job does.
+    /// Whether the job is a backup or a restore.
     pub kind: JobKind,
     /// The number of partitions that are complete.
     pub partitions_done: usize,

@@ -14,7 +14,7 @@ const SUFFIX: &str = ".raftyard.partial";
 /// The file is fsynced after this many bytes. One large fsync would delay the log if both are on the same disk.
 const UNSYNCED_BYTES_MAX: usize = 4 << 20;
 
-/// What a call does with the partial file of an earlier call.
+/// How a call treats the partial file of an earlier call.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Earlier {
     Replace,

@@ -44,7 +44,7 @@ struct Stream {
     changed: flume::Sender<()>,
 }
 
-/// What the task of a stream needs.
+/// The arguments of the task that receives a stream.
 struct Opened {
     id: u64,
     target: ImportTarget,

@@ -59,7 +59,7 @@ impl ImportSink {
 }
 
 impl Local {
-    /// Returns a partition if it has begun this import, and has not ended it.
+    /// Returns a partition while this import is in progress.
     pub(crate) fn importing(&self, group: GroupId, import: Import) -> Option<Hosted> {
         self.hosted(group).filter(|hosted| hosted.record.import() == Some(import))
     }

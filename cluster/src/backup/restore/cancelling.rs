@@ -1,4 +1,4 @@
-//! Cancels a restore, and deletes what it has installed. Like a restore, a later call takes over.
+//! Cancels a restore, and deletes the installed data. As with a restore, a later call takes over.
 
 use super::steps::{amend, announce, current_state, locate, retry, step_import};
 use crate::backup::{BackupError, JobKind, Jobs};
