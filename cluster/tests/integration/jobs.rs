@@ -3,11 +3,12 @@
 use crate::simulated::{Driver, Simulation, WaitOn, delay_job};
 use crate::{config, route};
 use futures_util::FutureExt;
+use raftyard_cluster::admin::{Admin, HttpRequest};
 use raftyard_cluster::simulation::{pack_backup, unpack_backup};
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{
-    Backup, BackupError, Cluster, ClusterConfig, JobKind, JobStatus, KeyRange, Operation, PartitionSink,
-    PartitionStore, RecordChange, Request, Size, WriteBatch,
+    Backup, BackupError, Cluster, ClusterConfig, JobKind, JobStatus, KeyRange, Operation, OperationError,
+    PartitionSink, PartitionStore, RecordChange, Rejection, Request, Size, WriteBatch,
 };
 use raftyard_node::machine::{Checksum, SnapshotSource};
 use raftyard_node::testing::TestCluster;
@@ -40,8 +41,8 @@ struct Counts {
     open: usize,
     open_max: usize,
     rejects_data: bool,
-    /// Whether measuring the key `a`, or taking its snapshot, needs [`SLOW_CALL`].
-    is_slow: bool,
+    /// The time for measuring the key `a`, and for taking its snapshot.
+    delay: Duration,
     /// Each snapshot ends with this byte, which its receiver ignores.
     salt: Option<u8>,
 }
@@ -63,8 +64,9 @@ impl CountingStore {
     }
 
     fn delay_if_slow(&self, range: &KeyRange) {
-        if self.counts().is_slow && range.contains(b"a") && self.inner.pairs().contains_key(&b"a"[..]) {
-            delay_job(SLOW_CALL);
+        let delay = self.counts().delay;
+        if !delay.is_zero() && range.contains(b"a") && self.inner.pairs().contains_key(&b"a"[..]) {
+            delay_job(delay);
         }
     }
 
@@ -231,7 +233,7 @@ impl Fixture {
 
     fn slow_down(&self) {
         for store in &self.stores {
-            store.counts().is_slow = true;
+            store.counts().delay = SLOW_CALL;
         }
     }
 
@@ -278,6 +280,19 @@ fn a_restore_of_oversized_partitions_resumes_after_a_crash_of_its_node_without_r
     fixture.simulation.settled(&fixture.nodes[0], "the splits", |status| status.partitions.len() == 2 * KEYS.len());
     fixture.expect_three_copies();
     assert_eq!(fixture.total(|counts| counts.installations), 3 * KEYS.len());
+}
+
+#[test]
+fn the_status_explains_how_to_end_an_interrupted_restore() {
+    let fixture = Fixture::empty(1);
+    let request = HttpRequest::new("POST", "/command", b"status");
+    let status = || Admin::read_only().respond(&fixture.nodes[0], request).wait_on(&fixture.simulation).body;
+
+    fixture.run_halfway(&mut fixture.nodes[0].restore_from(backup()));
+    assert!(status().contains("call restore again"), "{}", status());
+
+    fixture.restore_on(0).unwrap();
+    assert!(!status().contains("restore"), "{}", status());
 }
 
 #[test]
@@ -506,9 +521,48 @@ fn a_restore_is_cancelled_although_measuring_a_complete_partition_is_slow() {
 fn a_restore_fails_on_a_cluster_whose_data_is_slow_to_measure() {
     let fixture = Fixture::empty(1);
     fixture.nodes[0].propose_exactly_once("a", "kept").wait_on(&fixture.simulation).unwrap();
+    fixture.stores[0].counts().delay = fixture.config.partitions.request_timeout * 2 / 3;
+
+    let error = fixture.restore_on(0).unwrap_err();
+    assert!(matches!(error, BackupError::Cluster(OperationError::Rejected(Rejection::NotEmpty))), "{error}");
+}
+
+#[test]
+fn an_unchecked_backup_waits_for_a_slow_snapshot() {
+    let fixture = Fixture::with_format_2();
+    fixture.restore_on(0).unwrap();
     fixture.slow_down();
 
-    fixture.restore_on(0).unwrap_err();
+    let backup = fixture.nodes[0].backup_to(io::sink()).wait_on(&fixture.simulation).unwrap();
+    assert!(!backup.is_checked());
+    assert_eq!(backup.partitions, KEYS.len());
+}
+
+#[test]
+fn a_node_is_removed_while_some_or_all_replicas_have_the_data_of_an_interrupted_restore() {
+    for rejecting_nodes in [0, 2] {
+        let mut fixture = Fixture::empty(4);
+        let leaving = fixture.stores.pop().unwrap();
+        let Fixture { simulation, nodes, stores, .. } = &fixture;
+        for store in &stores[..rejecting_nodes] {
+            store.counts().rejects_data = true;
+        }
+
+        let mut restore = nodes[0].restore_from(backup());
+        simulation.wait_until("an installation", || {
+            (&mut restore).now_or_never().is_none() && leaving.counts().installations > 0
+        });
+        drop(restore);
+        for store in stores {
+            store.counts().rejects_data = false;
+        }
+
+        nodes[0].remove_node(NodeId(4)).wait_on(simulation).unwrap();
+        simulation.settled(&nodes[0], "the removal", |status| status.nodes.len() == 3);
+
+        fixture.restore_on(1).unwrap();
+        fixture.expect_three_copies();
+    }
 }
 
 #[test]
