@@ -40,7 +40,7 @@ pub struct ClusterStatus {
     /// 0.1.4, and 3 from then on.
     pub format: u32,
     /// Whether a [restore](crate::Cluster::restore) has started and not completed. The cluster serves no requests meanwhile.
-    /// If no node lists its [job](crate::Cluster::jobs), repeat the call or [cancel](crate::Cluster::cancel_restore) it.
+    /// If no node lists its [job](crate::Cluster::jobs), call `restore` again, or call `cancel_restore`.
     pub is_restoring: bool,
     /// The most urgent operations that run or wait. The list has at most 100 in each state.
     pub operations: Vec<OperationStatus>,
