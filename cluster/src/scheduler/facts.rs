@@ -1,4 +1,4 @@
-//! What the scheduler knows about the nodes and the settings at one moment.
+//! The scheduler's input for one round: the state of the nodes, and the settings.
 
 use crate::catalog::{CATALOG, Head, NodeState};
 use crate::controls::Boundaries;

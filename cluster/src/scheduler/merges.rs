@@ -27,7 +27,8 @@ pub(super) struct Merges {
     /// When each partition was first seen or last split. A merge does not restart this time, or empty partitions could only be halved
     /// once per `merge_after`.
     born: FxHashMap<GroupId, Duration>,
-    /// Two earlier versions of the catalog with their times, the older one first. They tell a new scheduler the ages of the entries.
+    /// Two earlier versions of the catalog with their times, in ascending order. A new scheduler derives the ages of
+    /// the entries from these versions.
     pub(super) versions: Vec<(u64, Duration)>,
     /// The partitions that may be able to absorb their neighbours, each with the time at which that is checked.
     candidates: BTreeSet<(Duration, GroupId)>,
@@ -151,7 +152,7 @@ fn deadline(group: GroupId, bytes: u64, Situation { facts, operations, now, .. }
 }
 
 /// Whether the source's move would fill a node or crowd a zone, or the target waits for a node while the source could
-/// be repaired or drained by itself.
+/// be repaired or drained separately.
 fn is_blocked(target: &Entry, source: &Entry, situation: Situation<'_>) -> bool {
     let Situation { facts, operations, .. } = situation;
     let voters = voters_of(source);

@@ -151,7 +151,7 @@ impl Scheduler {
             let replaced = self.board.inventory.learn(entry, &self.board.facts.policy, now);
             self.merges.note_entry(group, &replaced, self.board.situation());
             self.unexamined.extend(replaced.iter().map(|old| old.descriptor.group).chain([group]));
-            // The source of a cancelled merge may be on its way to the target's nodes.
+            // The source of a cancelled merge may still be moving to the target's nodes.
             let sources = replaced.iter().filter_map(|old| old.absorbs);
             self.unexamined.extend(sources.chain(source.filter(|_| self.merges.running.contains_key(&group))));
             self.review_at.get_or_insert(now + self.board.facts.policy.policy_interval);

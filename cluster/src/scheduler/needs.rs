@@ -17,7 +17,7 @@ pub(super) struct Need {
     working: usize,
 }
 
-/// Returns what a group on these nodes needs most.
+/// Returns the most urgent need of a group on these nodes.
 pub(super) fn need_of(group: GroupId, nodes: &[NodeId], facts: &Facts) -> Option<Need> {
     let copies = facts.copies(group);
     let reason = if nodes.iter().filter(|node| !facts.is_lost(**node, group)).count() < copies {

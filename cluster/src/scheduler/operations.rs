@@ -1,4 +1,4 @@
-//! The operations that run, the share of each node that they occupy, and the memory of those that have failed.
+//! Tracks the running operations, their use of each node's budget, and the backoffs after failed operations.
 
 use super::facts::{Facts, Host, Policy};
 use super::inventory::{Inventory, bytes_of, voters_of};
@@ -51,7 +51,7 @@ pub(super) struct Operations {
     inherited: FxHashMap<NodeId, Duration>,
 }
 
-/// What the running operations occupy of one node.
+/// The budget and the space that the running operations use on one node.
 #[derive(Clone, Copy, Debug, Default)]
 struct Share {
     receiving: Traffic,

@@ -56,7 +56,7 @@ pub struct OperationStatus {
     pub group: GroupId,
     /// Why the operation is needed.
     pub reason: OperationReason,
-    /// Whether it runs, or what it waits for.
+    /// Whether the operation is running, or why it is waiting.
     pub state: OperationState,
     /// The nodes that receive a copy or the leadership. It is empty until the operation runs.
     pub targets: Vec<NodeId>,
