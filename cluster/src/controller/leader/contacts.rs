@@ -118,7 +118,15 @@ impl Contacts {
 
         // The format rises first, because an older release may be unable to withdraw a promise.
         let running = self.running_versions(head, now).filter(|running| running.format == manifest.versions.format);
-        manifest.versions.highest(running.unwrap_or_default())
+        let mut requested = running.unwrap_or_default();
+
+        // A promise would be final, so only an upgrade that a leader of version 0.1.4 has started continues.
+        if !manifest.has_withdrawals() {
+            let promises = head.nodes.keys().filter_map(|node| Some(self.presence(*node)?.promised));
+            requested = requested.lowest(promises.fold(manifest.versions, Versions::highest));
+        }
+
+        manifest.versions.highest(requested)
     }
 
     /// The versions that all nodes have promised, if those versions allow a manifest.
@@ -271,6 +279,19 @@ mod tests {
 
             assert_eq!(contacts.requested_promise(&head, Some(&manifest), NOW), new, "{name}");
             assert_eq!(contacts.next_raise(&head, &manifest, last_withdrawal, NOW).is_some(), raises, "{name}");
+        }
+    }
+
+    #[test]
+    fn no_final_promise_is_requested_unless_a_node_has_already_made_it() {
+        let new = Versions { format: 2, application: 1 };
+
+        for promised in [versions(2), new] {
+            let current = Presence { supported: Versions { format: 3, ..new }, ..presence(3, 2) };
+            let previous = Presence { supported: new, promised, ..presence(2, 2) };
+            let contacts = two_nodes(current, previous, NOW);
+
+            assert_eq!(contacts.requested_promise(&head(&[1, 2]), Some(&manifest(7, 2)), NOW), promised);
         }
     }
 
