@@ -163,7 +163,7 @@ impl Operations {
             self.ledger.note_arrival(node, operation.bytes, now);
             self.blamed.entry(node).and_modify(|backoff| backoff.failures = 0);
         }
-        operation.removed.into_iter().for_each(|node| self.ledger.note_departure(node, operation.bytes));
+        operation.removed.into_iter().for_each(|node| self.ledger.note_departure(node, operation.bytes, now));
     }
 
     /// Ends an operation that is no longer wanted.

@@ -25,9 +25,9 @@ struct Account {
     totals: SpaceAccount,
     /// When each recent copy has finished, and its size.
     arrivals: VecDeque<(Duration, u64)>,
-    /// When the store has started to owe the `unfreed` bytes.
-    unfreed_since: Duration,
-    /// Whether the bytes in flight are still those of the previous scheduler.
+    /// When each recent replica has left, and its size. The `unfreed` bytes belong to the latest of these replicas.
+    departures: VecDeque<(Duration, u64)>,
+    /// Whether the bytes in flight were counted by the previous scheduler.
     is_inherited: bool,
 }
 
@@ -35,14 +35,17 @@ impl Ledger {
     pub(super) fn new(inherited: &[(NodeId, SpaceAccount, Duration)], now: Duration) -> Ledger {
         let resume = |&(node, totals, age): &(NodeId, SpaceAccount, Duration)| {
             let arrivals = [(now, totals.arrived)].into();
-            (node, Account { totals, arrivals, unfreed_since: now.saturating_sub(age), is_inherited: true })
+            let departures = [(now.saturating_sub(age), totals.unfreed)].into();
+            (node, Account { totals, arrivals, departures, is_inherited: true })
         };
         Ledger { accounts: inherited.iter().map(resume).collect() }
     }
 
     pub(super) fn handover(&self, now: Duration) -> Vec<(NodeId, SpaceAccount, Duration)> {
+        let age = |account: &Account| account.departures.back().map_or(Duration::ZERO, |(at, _)| now - *at);
+
         let open = self.accounts.iter().filter(|(_, account)| account.is_open());
-        open.map(|(node, account)| (*node, account.totals, now - account.unfreed_since)).collect()
+        open.map(|(node, account)| (*node, account.totals, age(account))).collect()
     }
 
     /// Sets the sizes of the replicas that are moving to and from a node.
@@ -53,7 +56,7 @@ impl Ledger {
         if std::mem::take(&mut account.is_inherited) {
             // The missing moves have probably finished during the election.
             account.note_arrival(account.totals.incoming.saturating_sub(incoming), now);
-            account.note_departure(account.totals.outgoing.saturating_sub(outgoing));
+            account.note_departure(account.totals.outgoing.saturating_sub(outgoing), now);
         }
 
         let totals = &mut account.totals;
@@ -66,8 +69,8 @@ impl Ledger {
         self.accounts.entry(node).and_modify(|account| account.note_arrival(bytes, now));
     }
 
-    pub(super) fn note_departure(&mut self, node: NodeId, bytes: u64) {
-        self.accounts.entry(node).and_modify(|account| account.note_departure(bytes));
+    pub(super) fn note_departure(&mut self, node: NodeId, bytes: u64, now: Duration) {
+        self.accounts.entry(node).and_modify(|account| account.note_departure(bytes, now));
     }
 
     /// Reads the reports of all nodes. Returns whether an expectation has expired.
@@ -126,10 +129,11 @@ impl Account {
         self.arrivals.push_back((now, bytes));
     }
 
-    fn note_departure(&mut self, bytes: u64) {
+    fn note_departure(&mut self, bytes: u64, now: Duration) {
         if bytes > 0 {
             self.totals.unfreed = self.totals.unfreed.saturating_add(bytes);
             self.totals.used_min = self.totals.used;
+            self.departures.push_back((now, bytes));
         }
     }
 
@@ -141,10 +145,14 @@ impl Account {
             self.totals.arrived = self.totals.arrived.saturating_sub(bytes);
         }
 
-        if self.totals.unfreed == 0 || now >= self.unfreed_since + policy.policy_interval * FREED_WITHIN {
-            self.totals.unfreed = 0;
-            self.unfreed_since = now;
+        let freed_within = policy.policy_interval * FREED_WITHIN;
+        let overdue = self.departures.partition_point(|(at, _)| *at + freed_within <= now);
+        if overdue > 0 {
+            self.departures.drain(..overdue);
+            let awaited = self.departures.iter().map(|(_, bytes)| *bytes).fold(0, u64::saturating_add);
+            self.totals.unfreed = self.totals.unfreed.min(awaited);
         }
+
         self.totals != before
     }
 
