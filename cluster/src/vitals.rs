@@ -133,10 +133,13 @@ pub(crate) struct Handover {
     pub(crate) versions: Vec<(u64, Duration)>,
     /// The nodes that neither work nor have a replica.
     pub(crate) vacant: Vec<NodeId>,
-    /// The nodes whose free space may not show their moves yet, each with the age of its `unfreed` bytes. The list
+    /// The nodes whose free space may not show their moves yet, each with the age of its last departure. The list
     /// travels as an extension, which version 0.1.4 ignores.
     #[serde(skip)]
     pub(crate) accounts: Vec<(NodeId, SpaceAccount, Duration)>,
+    /// The nodes that the balancer is filling. They travel in the same extension.
+    #[serde(skip)]
+    pub(crate) filling: BTreeSet<NodeId>,
 }
 
 /// How the moves change the used space of a node, in bytes.

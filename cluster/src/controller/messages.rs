@@ -27,7 +27,7 @@ pub(crate) enum Message {
     Confirm(Attempt, Confirmation),
     /// Asks the catalog's leader for the changes after `version`, and shows that the sender is alive. The reply is a
     /// [`PollReply`]. Since format 2, the call is extended by a [`Presence`], and the reply by [`Notes`]. Since
-    /// format 3, [`Vitals::progress`] follows the presence, and both end with the accounts of the scheduler.
+    /// format 3, [`Vitals::progress`] follows the presence, and both end with the rest of the scheduler's handover.
     Poll { version: u64, cores: u16, replicas_missing: usize },
     /// Asks the leader of a group to resolve a mismatch with the sender. The reply is empty.
     Mismatch(GroupId, Mismatch),
@@ -153,13 +153,15 @@ impl Presence {
 
     /// The presence in a poll, followed by the fields that version 0.1.4 ignores.
     pub(super) fn with_extensions(&self) -> impl Serialize {
-        (self, &self.vitals.progress, &self.vitals.remembered.handover.accounts)
+        let handover = &self.vitals.remembered.handover;
+        (self, &self.vitals.progress, &handover.accounts, &handover.filling)
     }
 
     pub(super) fn read_extensions(&mut self, poll: &[u8]) {
-        if let Ok((_, Some((progress, accounts)))) = decode_extended::<(Message, Presence), _>(poll) {
+        if let Ok((_, Some((progress, accounts, filling)))) = decode_extended::<(Message, Presence), _>(poll) {
             self.vitals.progress = progress;
             self.vitals.remembered.handover.accounts = accounts;
+            self.vitals.remembered.handover.filling = filling;
         }
     }
 }
@@ -208,16 +210,18 @@ pub(super) enum PollReply {
 impl PollReply {
     pub(super) fn encode(&self, notes: Option<&Notes>) -> Bytes {
         let Some(notes) = notes else { return encode(self) };
-        encode_extended(&(self, notes), notes.verdicts.as_ref().map(|verdicts| &verdicts.memory.handover.accounts))
+        let handover = notes.verdicts.as_ref().map(|verdicts| &verdicts.memory.handover);
+        encode_extended(&(self, notes), handover.map(|handover| (&handover.accounts, &handover.filling)))
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<(PollReply, Option<Notes>)> {
-        let Ok(((reply, mut notes), accounts)) = decode_extended::<(PollReply, Notes), _>(bytes) else {
+        let Ok(((reply, mut notes), extension)) = decode_extended::<(PollReply, Notes), _>(bytes) else {
             return decode_extended(bytes).ok();
         };
 
-        if let Some((verdicts, accounts)) = notes.verdicts.as_mut().zip(accounts) {
+        if let Some((verdicts, (accounts, filling))) = notes.verdicts.as_mut().zip(extension) {
             verdicts.memory.handover.accounts = accounts;
+            verdicts.memory.handover.filling = filling;
         }
         Some((reply, Some(notes)))
     }
@@ -359,10 +363,11 @@ mod tests {
     use crate::vitals::SpaceAccount;
 
     #[test]
-    fn the_accounts_travel_to_a_node_and_back_as_an_extension() {
+    fn the_extension_of_the_handover_travels_to_a_node_and_back() {
         let accounts = vec![(NodeId(2), SpaceAccount { unfreed: 7, ..SpaceAccount::default() }, Duration::ZERO)];
         let mut verdicts = Verdicts::default();
         verdicts.memory.handover.accounts = accounts.clone();
+        verdicts.memory.handover.filling.insert(NodeId(3));
         let notes = Notes { verdicts: Some(verdicts), ..Notes::default() };
 
         let reply = PollReply::NotLeader(None).encode(Some(&notes));
@@ -377,5 +382,6 @@ mod tests {
         let mut received = decode_extended::<Message, Presence>(&poll).unwrap().1.unwrap();
         received.read_extensions(&poll);
         assert_eq!(received.vitals.remembered.handover.accounts, accounts);
+        assert_eq!(received.vitals.remembered.handover.filling, BTreeSet::from([NodeId(3)]));
     }
 }

@@ -8,6 +8,7 @@ use super::rule::{FILL_MARGIN, check_move, fill_percent};
 use super::traffic::Pace;
 use super::{Board, Situation};
 use crate::catalog::{Entry, NodeState};
+use crate::vitals::Handover;
 use raftyard_node::{GroupId, NodeId};
 use rustc_hash::FxHashMap;
 use std::collections::BTreeSet;
@@ -20,13 +21,13 @@ const OVERSHOOT_DIVISOR: u64 = 8;
 pub(super) const SEARCHED_MAX: usize = 32;
 const CANDIDATES_MAX: usize = 8;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Balancer {
     /// The partition at which the last search on each node has stopped.
     cursors: FxHashMap<NodeId, GroupId>,
     /// The nodes that are being filled. Any other node gets a replica only if the errors of the sizes cannot explain
     /// its deficit.
-    filling: BTreeSet<NodeId>,
+    pub(super) filling: BTreeSet<NodeId>,
 }
 
 /// When the balancer should run again if nothing changes.
@@ -45,6 +46,10 @@ struct Means {
 }
 
 impl Balancer {
+    pub(super) fn new(handover: &Handover) -> Balancer {
+        Balancer { cursors: FxHashMap::default(), filling: handover.filling.clone() }
+    }
+
     /// Starts moves until all suitable targets are busy. `queued` has the first groups that wait for a target.
     pub(super) fn balance(&mut self, board: &mut Board, queued: &[GroupId]) -> Again {
         let running = board.operations.running.values().filter(|own| own.reason == OperationReason::Balance);
@@ -59,7 +64,7 @@ impl Balancer {
         }
 
         if again != Again::NextRound && !board.operations.moves_data() {
-            self.filling.clear();
+            self.filling.retain(|node| is_interrupted(*node, board.situation()));
         }
         again
     }
@@ -161,6 +166,12 @@ impl Balancer {
         let (entry, nodes) = moves.take(CANDIDATES_MAX).min_by_key(|(entry, _)| rank(entry))?;
         Some((entry.descriptor.group, nodes))
     }
+}
+
+/// Whether a temporary obstacle may be the reason why a node gets no further replicas.
+fn is_interrupted(node: NodeId, Situation { facts, operations, now, .. }: Situation<'_>) -> bool {
+    let Some(host) = facts.host(node).filter(|host| host.has_share()) else { return false };
+    !host.accepts_replicas() || operations.avoids(node, now) || facts.is_unsettled() || facts.policy.is_paused
 }
 
 fn may_give(host: &Host, reason: OperationReason, Situation { facts, operations, .. }: Situation<'_>) -> bool {

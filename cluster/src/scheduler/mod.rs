@@ -83,20 +83,19 @@ pub(crate) struct Page {
 
 impl Scheduler {
     pub(crate) fn new(facts: Facts, handover: &Handover, now: Duration) -> Scheduler {
-        let (queue, balancer, leaders, unconfirmed, unexamined) = Default::default();
-        let (board, merges) = (Board::new(facts, handover, now + EPOCH), Merges::new(handover, now + EPOCH));
-        let review_at = Some(board.now);
+        let now = now + EPOCH;
+
         Scheduler {
-            board,
-            queue,
+            board: Board::new(facts, handover, now),
+            queue: Queue::default(),
             queue_cursor: None,
-            balancer,
-            leaders,
-            merges,
+            balancer: Balancer::new(handover),
+            leaders: Leaders::default(),
+            merges: Merges::new(handover, now),
             version: 0,
-            unconfirmed,
-            unexamined,
-            review_at,
+            unconfirmed: Vec::new(),
+            unexamined: BTreeSet::new(),
+            review_at: Some(now),
         }
     }
 
@@ -235,6 +234,7 @@ impl Scheduler {
                 .collect(),
             versions: self.merges.versions.iter().map(|(version, at)| (*version, *now - *at)).collect(),
             accounts: operations.ledger.handover(*now),
+            filling: self.balancer.filling.clone(),
             vacant: facts.hosts.iter().filter(is_vacant).map(|host| host.id).collect(),
         }
     }
