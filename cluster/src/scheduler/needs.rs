@@ -5,7 +5,7 @@ use super::facts::{Facts, Host};
 use super::inventory::voters_of;
 use super::overview::{OperationReason, OperationState};
 use super::rule::{check_move, check_target, has_started, without_surplus, worst_first};
-use super::traffic::Pace;
+use super::traffic::{Pace, is_growth};
 use crate::catalog::{CATALOG, Entry, NodeState};
 use raftyard_node::{GroupId, NodeId};
 
@@ -201,8 +201,11 @@ impl Choice<'_> {
         let zones: Vec<usize> = others.filter_map(|node| facts.zone_of(*node)).collect();
         let sender = facts.host(self.sender).expect("the sender works");
         let pace = Pace::of(entry, reason, facts);
-        let is_repair = reason == OperationReason::Repair;
-        let may_wait = !is_repair || has_leaving_voter(entry, facts);
+
+        // A growing partition that leaves a node must keep that node's zone, as in any other removal.
+        let is_leaving = has_leaving_voter(entry, facts);
+        let is_repair = reason == OperationReason::Repair && !(is_leaving && is_growth(entry, facts));
+        let may_wait = !is_repair || pace != Pace::Repair || is_leaving;
 
         let mut excluded = voters_of(entry);
         excluded.retain(|node| facts.is_lost(*node, entry.descriptor.group));

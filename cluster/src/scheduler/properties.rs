@@ -130,6 +130,35 @@ fn a_fifth_node_gets_its_share_with_few_copies_and_leader_moves() {
 }
 
 #[test]
+fn a_new_node_gets_its_share_despite_interruptions_between_its_copies() {
+    let interruptions: [fn(&mut Model); 4] = [
+        |_| {},
+        |model| model.host(1).is_working = false,
+        |model| model.host(4).is_slow = true,
+        |model| model.policy.is_paused = true,
+    ];
+
+    for (case, interrupt) in interruptions.into_iter().enumerate() {
+        let mut model = settled(3, 0, 40);
+        model.add_node(4, 0);
+
+        for _ in 0..12 {
+            model.run_grace();
+            model.elect();
+            interrupt(&mut model);
+            model.run(2);
+
+            model.hosts.values_mut().for_each(|host| *host = Host::new(host.id, None));
+            model.policy.is_paused = false;
+        }
+
+        model.settle_or_fail();
+        assert!(model.voters_on(4) >= 29, "case {case}: {}", model.voters_on(4));
+        assert!(model.scheduler.handover().filling.is_empty(), "case {case}");
+    }
+}
+
+#[test]
 fn replacing_a_dead_node_copies_its_data_once_in_either_order() {
     for adds_first in [true, false] {
         for mut lab in Lab::of_all_sizes(5, 200) {
@@ -226,6 +255,22 @@ fn a_removal_waits_for_a_zone_mate_and_only_the_last_removal_gives_up_the_zone()
     model.set_state(3, NodeState::Leaving);
     model.settle_or_fail();
     assert_eq!((model.catalog.head.nodes.len(), model.zones_min()), (4, 2));
+}
+
+#[test]
+fn a_removal_keeps_its_zone_while_the_replica_count_rises() {
+    let mut model = settled(8, 3, 8);
+    model.host(3).is_working = false;
+    model.set_state(6, NodeState::Leaving);
+    model.apply(Command::Node(NodeChange::SetReplicas(5)));
+    model.run(100);
+    assert_eq!(model.zones_min(), 3);
+
+    model.host(3).is_working = true;
+    model.set_state(3, NodeState::Drained);
+    model.settle_or_fail();
+    assert_eq!([3, 6].map(|id| model.voters_on(id)), [8, 0]);
+    assert!(model.catalog.entries.values().all(|entry| voters_of(entry).len() == 5));
 }
 
 #[test]
@@ -332,6 +377,28 @@ fn space_that_is_never_freed_is_not_awaited_permanently() {
 }
 
 #[test]
+fn the_space_of_each_replica_is_awaited_from_its_own_departure() {
+    for (used, elects, copies) in [(3500, false, 3), (3500, true, 3), (3700, false, 5)] {
+        let mut model = settled(4, 0, 48);
+        model.policy.policy_interval = model.policy.poll_interval;
+        model.set_used(4, 3600 * MIB, 3800 * MIB);
+        model.run(FREED_WITHIN as usize * 3 / 4);
+
+        model.set_used(4, 3700 * MIB, 3800 * MIB);
+        model.run(10);
+        assert_eq!(model.copies.len(), 3);
+
+        // The first two replicas are freed or become overdue, but the third replica still has time.
+        model.set_used(4, used * MIB, 3800 * MIB);
+        if elects {
+            model.elect();
+        }
+        model.run(FREED_WITHIN as usize / 2);
+        assert_eq!(model.copies.len(), copies, "{used} MiB, election: {elects}");
+    }
+}
+
+#[test]
 fn a_stopped_node_blocks_only_the_moves_of_its_partitions() {
     let mut model = settled(6, 0, 36);
     model.start_filling(7, 20 * MIB);
@@ -381,6 +448,26 @@ fn voluntary_copies_are_few_and_leave_the_whole_budget_to_repairs() {
         model.run(5);
         assert!(model.copies_to(4).len() >= 8 && model.discarded == 0);
     }
+}
+
+#[test]
+fn a_higher_replica_count_leaves_the_budget_of_repairs_to_repairs() {
+    let mut model = settled(6, 0, 60);
+    let copies_max = |model: &Model| (1..=6).map(|id| model.copies_to(id).len()).max().unwrap();
+
+    model.rate = Some(MIB);
+    model.hosts.values_mut().for_each(|host| host.is_busy = true);
+    model.apply(Command::Node(NodeChange::SetReplicas(5)));
+    model.run(10);
+    assert_eq!(copies_max(&model), 1);
+
+    model.set_down(NodeId(6), true);
+    model.run(5);
+    assert!(copies_max(&model) >= 8);
+
+    model.rate = Some(100 * MIB);
+    model.settle_or_fail();
+    assert_eq!([1, 2, 3, 4, 5].map(|id| model.voters_on(id)), [60; 5]);
 }
 
 #[test]

@@ -8,7 +8,7 @@ use super::facts::{Host, Policy};
 use super::inventory::{bytes_of, voters_of};
 use super::operations::Running;
 use super::overview::{OperationReason, OperationState};
-use super::traffic::Pace;
+use super::traffic::{Pace, is_growth};
 use crate::catalog::{Entry, NodeState};
 use raftyard_node::{GroupId, NodeId};
 use std::cmp::Reverse;
@@ -30,7 +30,12 @@ pub(super) fn check_move(
     if operation.blockers(entry.descriptor.group, facts).next().is_some() {
         return Err(OperationState::MemberFailed);
     }
-    if reason != OperationReason::Repair && !keeps_spread(entry, wanted, situation) {
+
+    let suits_zones = match reason {
+        OperationReason::Repair => !is_growth(entry, facts) || growth_keeps_spread(entry, wanted, situation),
+        _ => keeps_spread(entry, wanted, situation),
+    };
+    if !suits_zones {
         return Err(OperationState::NoTarget);
     }
 
@@ -111,6 +116,17 @@ pub(super) fn keeps_spread(entry: &Entry, wanted: &[NodeId], situation: Situatio
     crowding <= facts.crowding(&nodes)
 }
 
+/// Like [`keeps_spread`], but the additional replicas may be in any zone.
+fn growth_keeps_spread(entry: &Entry, wanted: &[NodeId], situation: Situation<'_>) -> bool {
+    let mut nodes = wanted.to_vec();
+
+    for _ in entry.members.configuration.voters().count()..wanted.len() {
+        let crowded = nodes.iter().copied().max_by_key(|node| situation.facts.zone_mates(*node, &nodes));
+        nodes.retain(|node| Some(*node) != crowded);
+    }
+    keeps_spread(entry, &nodes, situation)
+}
+
 /// The voters that a group keeps if it has too many.
 pub(super) fn without_surplus(entry: &Entry, situation: Situation<'_>) -> Vec<NodeId> {
     let group = entry.descriptor.group;
@@ -129,10 +145,15 @@ pub(super) fn worst_first(group: GroupId, nodes: &[NodeId], situation: Situation
     let mut sorted = nodes.to_vec();
 
     sorted.sort_by_key(|&node| {
+        // A drained node that has stopped may return, so it still represents its zone.
+        let is_leaving = facts.state_of(node) == NodeState::Leaving;
+        let is_gone = facts.is_gone(node, group);
+
         Reverse((
-            facts.is_gone(node, group),
+            facts.is_lost(node, group) || is_gone && is_leaving,
             facts.zone_mates(node, nodes),
-            facts.state_of(node) == NodeState::Leaving,
+            is_gone,
+            is_leaving,
             facts.state_of(node) == NodeState::Drained,
             !facts.is_working(node, group),
             situation.inventory.weight(node, &facts.policy),

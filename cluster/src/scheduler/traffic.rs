@@ -2,18 +2,20 @@
 
 use super::facts::{Facts, Host, Policy};
 use super::overview::OperationReason;
-use crate::catalog::Entry;
+use crate::catalog::{CATALOG, Entry};
 
 /// A node receives this many empty replicas at a time. For repairs, that is about an eighth as many of full size.
 const COPIES_MAX: u64 = 32;
 /// A voluntary copy starts only if the copies in flight have fewer bytes than this many empty replicas weigh. That is
 /// the size of one full partition.
 const VOLUNTARY_WEIGHTS_MAX: u64 = 8;
+/// A group with fewer voters tolerates no failure.
+const TOLERANT_VOTERS_MIN: usize = 3;
 
 /// Which budget a copy uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Pace {
-    /// The group lacks a working replica. The copy waits only for other repairs.
+    /// The group has lost a voter, or needs more voters to tolerate a failure. The copy waits only for other repairs.
     Repair,
     /// A voluntary copy of which one may always run, because a disk could fill up during a long repair or drain.
     Relief,
@@ -31,14 +33,26 @@ pub(super) struct Traffic {
 
 impl Pace {
     pub(super) fn of(entry: &Entry, reason: OperationReason, facts: &Facts) -> Pace {
+        let group = entry.descriptor.group;
         let mut voters = entry.members.configuration.voters();
+
         match reason {
-            OperationReason::Repair => Pace::Repair,
-            _ if voters.any(|voter| facts.is_gone(voter.node, entry.descriptor.group)) => Pace::Repair,
+            OperationReason::Repair if !is_growth(entry, facts) => Pace::Repair,
+            _ if voters.any(|voter| facts.is_gone(voter.node, group)) => Pace::Repair,
             OperationReason::Space => Pace::Relief,
             _ => Pace::Voluntary,
         }
     }
+}
+
+/// Whether a repair only serves a higher replica count, in a partition that already tolerates a failure.
+pub(super) fn is_growth(entry: &Entry, facts: &Facts) -> bool {
+    let group = entry.descriptor.group;
+    let voters = || entry.members.configuration.voters();
+
+    group != CATALOG
+        && voters().count() >= TOLERANT_VOTERS_MIN
+        && !voters().any(|voter| facts.is_lost(voter.node, group))
 }
 
 impl Traffic {
