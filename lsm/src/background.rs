@@ -1,8 +1,8 @@
-//! The threads that flush, compact and collect garbage.
+//! The threads that flush, compact, collect garbage and empty the trash.
 
-use crate::collector;
 use crate::engine::{BACKLOG_MAX, Engine, State};
 use crate::tables::{Backlog, COMPACTION_TABLES, TABLE_BYTES};
+use crate::{collector, trash};
 use std::io;
 use std::sync::Arc;
 use std::thread::{Builder, JoinHandle};
@@ -13,7 +13,9 @@ pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(if cfg!(test) { 2
 const COLLECTION_INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 20 } else { 5000 });
 /// After a collection or a failed attempt, a thread rests for at least this many times as long as it has worked.
 const REST_FACTOR: u32 = 4;
-/// A compaction waits for this many tables if they are small, because it rewrites the next level.
+/// The pause between two steps of emptying the trash.
+const TRASH_PAUSE: Duration = Duration::from_millis(25);
+/// A compaction rewrites the next level, so it waits for this many tables if they are small or a snapshot is arriving.
 const SMALL_TABLES_MAX: usize = 16;
 
 /// Dropping this value stops the threads, and flushes the store.
@@ -29,6 +31,7 @@ impl Background {
         background.spawn("lsm-flush", |engine| repeat(engine, "flush", State::needs_flush, Engine::flush))?;
         background.spawn("lsm-compact", |engine| repeat(engine, "compact", should_compact, Engine::compact))?;
         background.spawn("lsm-collect", collect_at_intervals)?;
+        background.spawn("lsm-trash", |engine| empty_trash(engine))?;
         Ok(background)
     }
 
@@ -65,9 +68,22 @@ fn repeat(engine: &Engine, verb: &str, is_needed: fn(&State) -> bool, work: fn(&
 }
 
 fn should_compact(state: &State) -> bool {
+    let small_bytes = if state.is_staging() { BACKLOG_MAX.bytes / 4 } else { TABLE_BYTES };
     let can_wait =
-        |Backlog { tables, bytes }| (COMPACTION_TABLES..SMALL_TABLES_MAX).contains(&tables) && bytes < TABLE_BYTES;
+        |Backlog { tables, bytes }| (COMPACTION_TABLES..SMALL_TABLES_MAX).contains(&tables) && bytes < small_bytes;
+
     state.pending_compaction().is_some_and(|backlog| !can_wait(backlog))
+}
+
+fn empty_trash(engine: &Engine) {
+    while engine.wait_until(|_| !engine.tables.trash().is_empty()) {
+        let deleted = engine.tables.trash().take_deleted();
+        if let Some(table) = deleted {
+            while trash::shrink(&table) && engine.pause(TRASH_PAUSE) {}
+        }
+
+        engine.pause(TRASH_PAUSE);
+    }
 }
 
 fn collect_at_intervals(engine: &Arc<Engine>) {

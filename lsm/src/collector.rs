@@ -78,7 +78,7 @@ fn collect_span(engine: &Arc<Engine>, span: &Span, deletions: &Deletions) -> io:
 fn is_worth_evacuating(engine: &Engine, span: &Span, deletions: &Deletions) -> io::Result<bool> {
     engine.state().check_running()?;
 
-    let live = engine.tables.live_keys().within(span);
+    let live = engine.tables.filters.live_keys().within(span);
     let has_tombstones = deletions.tombstones.as_ref().is_some_and(|deleted| keys::overlap(deleted, span));
     if (live.first() == Some(span) && !has_tombstones) || engine.state().is_staging_in(span) {
         return Ok(false);

@@ -24,6 +24,8 @@ use std::time::Duration;
 const MEMTABLE_BYTES: u64 = 32 << 20;
 /// Writers wait for a compaction while level 0 exceeds one of these limits. The tests lower the size.
 pub(crate) const BACKLOG_MAX: Backlog = Backlog { tables: 64, bytes: if cfg!(test) { 16 << 20 } else { 512 << 20 } };
+/// Compactions do not rest while level 0 exceeds one of these limits.
+const BACKLOG_URGENT: Backlog = Backlog { tables: BACKLOG_MAX.tables / 2, bytes: BACKLOG_MAX.bytes / 2 };
 /// The limit for commits that replace a span, which a failing compaction may need. The manifest allows 255 tables.
 const BACKLOG_MAX_REPLACING: Backlog = Backlog { tables: 192, bytes: u64::MAX };
 /// Maximum size of a commit that is accepted on a full disk, if it replaces a span and so frees space.
@@ -244,6 +246,7 @@ impl Engine {
     pub(crate) fn refresh(&self) {
         let mut state = self.state();
         state.backlog = self.tables.backlog();
+        self.tables.filters.set_urgent(state.is_stopping || state.is_backlogged(BACKLOG_URGENT));
         self.publish(&state);
         drop(state);
 
@@ -265,6 +268,7 @@ impl Engine {
 
     pub(crate) fn stop(&self) {
         self.state().is_stopping = true;
+        self.tables.filters.set_urgent(true);
         self.changed.notify_all();
     }
 
@@ -337,7 +341,7 @@ impl Engine {
         }
 
         journal.restart(epoch);
-        self.tables.set_live_keys(live);
+        self.tables.filters.set_live_keys(live);
         self.state().needs_compaction |= !sealed.is_empty();
         self.refresh();
         Ok(())
@@ -391,6 +395,10 @@ impl State {
 
     pub(crate) fn has_corrupt_table(&self) -> bool {
         self.compaction_failure.as_ref().is_some_and(is_corrupt)
+    }
+
+    pub(crate) const fn is_staging(&self) -> bool {
+        !self.staged.is_empty()
     }
 
     pub(crate) fn is_staging_in(&self, stored: &Span) -> bool {

@@ -28,6 +28,7 @@ mod directory;
 mod engine;
 mod error;
 mod estimate;
+mod filter;
 mod journal;
 mod keys;
 mod layout;
@@ -39,6 +40,8 @@ mod tables;
 mod tests;
 mod transaction;
 mod transfer;
+mod trash;
+mod writeback;
 
 pub use keys::KEY_BYTES_MAX;
 pub use store::{LsmConfig, LsmStore};

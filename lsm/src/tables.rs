@@ -3,13 +3,15 @@
 //! A table is never changed, and becomes part of the tree only after its fsync. A failed attempt can therefore be
 //! repeated with new files, without trusting a file whose fsync has failed.
 
+use crate::changes::entry_bytes;
 use crate::directory::{checked_manifest_id, entries};
 use crate::error::classify;
+use crate::filter::Filters;
 use crate::keys::{self, Span};
-use crate::layout::LiveKeys;
 use crate::lock;
-use lsm_tree::compaction::filter::Context;
-use lsm_tree::compaction::{CompactionFilter, Factory, ItemAccessor, Leveled, Verdict};
+use crate::trash::Trash;
+use crate::writeback::Writeback;
+use lsm_tree::compaction::Leveled;
 use lsm_tree::config::{BlockSizePolicy, CompressionPolicy, PinningPolicy};
 use lsm_tree::file::TABLES_FOLDER;
 use lsm_tree::{AbstractTree, AnyTree, Cache, Config, Memtable, SeqNo, SequenceNumberCounter, Table, TableId, Tree};
@@ -17,7 +19,7 @@ use std::collections::HashSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::{fs, io};
 
 /// With this size, the indexes have about 0.2% of the data.
@@ -38,7 +40,8 @@ pub(crate) struct Backlog {
 
 pub(crate) struct Tables {
     pub(crate) tree: Tree,
-    filters: Arc<Filters>,
+    pub(crate) filters: Arc<Filters>,
+    trash: Mutex<Trash>,
     /// The tables that have been part of the tree. Readers may still use them, and the engine deletes them.
     registered: Mutex<HashSet<TableId>>,
     /// Held for reading while files are written, and for writing while the files of failed attempts are deleted.
@@ -53,7 +56,7 @@ pub(crate) struct Tables {
 
 impl Tables {
     pub(crate) fn open(path: &Path, seqnos: SequenceNumberCounter, cache_bytes: u64) -> io::Result<Tables> {
-        let filters = Arc::new(Filters(Mutex::new(Arc::new(LiveKeys::all()))));
+        let filters = Arc::new(Filters::new());
 
         // The estimates need indexes that consist of one block, and blocks that are as large as their data.
         let config = Config::new(path, seqnos, SequenceNumberCounter::default())
@@ -72,6 +75,7 @@ impl Tables {
             registered: Mutex::new(tree.current_version().iter_tables().map(Table::id).collect()),
             tree,
             filters,
+            trash: Mutex::default(),
             writing: RwLock::default(),
             removing: Mutex::default(),
             is_broken: AtomicBool::new(false),
@@ -102,13 +106,8 @@ impl Tables {
         Backlog { tables: version.l0().table_count(), bytes: version.l0().size() }
     }
 
-    pub(crate) fn live_keys(&self) -> Arc<LiveKeys> {
-        Arc::clone(&lock(&self.filters.0))
-    }
-
-    /// Allows the deletion of all other keys. The layout must be durable, or a crash could bring those keys back.
-    pub(crate) fn set_live_keys(&self, live: LiveKeys) {
-        *lock(&self.filters.0) = Arc::new(live);
+    pub(crate) fn trash(&self) -> MutexGuard<'_, Trash> {
+        lock(&self.trash)
     }
 
     /// Replaces the oldest sealed memtable with durable tables, in one atomic step.
@@ -118,6 +117,11 @@ impl Tables {
         let latest = memtable.iter().filter(|entry| {
             let key = &entry.key.user_key;
             previous.replace(key.clone()).as_ref() != Some(key)
+        });
+
+        let mut writeback = self.writeback();
+        let latest = latest.inspect(|entry| {
+            writeback.note_entry(entry_bytes(&entry.key.user_key, &entry.value));
         });
 
         self.change(|| {
@@ -139,9 +143,10 @@ impl Tables {
         let strategy =
             Leveled::default().with_l0_threshold(COMPACTION_TABLES as u8).with_table_target_size(TABLE_BYTES);
 
-        let _removing = lock(&self.removing);
         let before = self.tree.current_version().id();
-        self.change(|| {
+        self.remove_tables(|| {
+            self.filters.prepare_compaction(self.writeback());
+
             let result = self.tree.compact(Arc::new(strategy), oldest_seqno);
             lock(&self.registered).extend(self.tree.current_version().iter_tables().map(Table::id));
             result
@@ -155,10 +160,9 @@ impl Tables {
 
     /// Removes the tables that contain only garbage, without reading them.
     pub(crate) fn drop_garbage(&self) -> io::Result<()> {
-        for gap in self.live_keys().gaps() {
+        for gap in self.filters.live_keys().gaps() {
             if self.overlapping(&gap).iter().any(|table| keys::covers(&gap, &span_of(table))) {
-                let _removing = lock(&self.removing);
-                self.change(|| self.tree.drop_range(gap))?;
+                self.remove_tables(|| self.tree.drop_range(gap))?;
             }
         }
 
@@ -170,6 +174,23 @@ impl Tables {
         if let Err(error) = self.tree.get_version_history_lock().maintenance(self.path(), oldest_seqno) {
             tracing::warn!(%error, "cannot delete an old manifest of the store");
         }
+    }
+
+    fn writeback(&self) -> Writeback {
+        Writeback::new(self.path().join(TABLES_FOLDER), self.tree.table_id_counter.clone())
+    }
+
+    /// Makes a change, and moves the tables that it has removed to the trash.
+    fn remove_tables(&self, change: impl FnOnce() -> lsm_tree::Result<()>) -> io::Result<()> {
+        let _removing = lock(&self.removing);
+        let before = self.tree.current_version();
+        self.change(change)?;
+
+        let remaining: HashSet<_> = self.tree.current_version().iter_tables().map(Table::id).collect();
+        for table in before.iter_tables().filter(|table| !remaining.contains(&table.id())) {
+            self.trash().add(&table.path);
+        }
+        Ok(())
     }
 
     fn change(&self, change: impl FnOnce() -> lsm_tree::Result<()>) -> io::Result<()> {
@@ -219,25 +240,4 @@ impl Tables {
 pub(crate) fn span_of(table: &Table) -> Span {
     let range = &table.metadata.key_range;
     range.min().clone()..keys::successor(range.max())
-}
-
-/// Makes each compaction discard the garbage of the last durable layout.
-struct Filters(Mutex<Arc<LiveKeys>>);
-
-impl Factory for Filters {
-    fn name(&self) -> &str {
-        "raftyard"
-    }
-
-    fn make_filter(&self, _: &Context) -> Box<dyn CompactionFilter> {
-        Box::new(Filter(Arc::clone(&lock(&self.0))))
-    }
-}
-
-struct Filter(Arc<LiveKeys>);
-
-impl CompactionFilter for Filter {
-    fn filter_item(&mut self, item: ItemAccessor<'_>, _: &Context) -> lsm_tree::Result<Verdict> {
-        Ok(if self.0.contains(item.key()) { Verdict::Keep } else { Verdict::Destroy })
-    }
 }

@@ -64,8 +64,11 @@ fn views_and_snapshots_keep_their_data_while_it_is_collected() {
     store.engine.refresh();
     assert!(snapshot.next(usize::MAX).unwrap().unwrap().ends_with(&value(199)));
 
+    wait_until("the trash has the table", || !store.engine.tables.trash().is_empty());
+
     drop(snapshot);
     wait_until("the space is free", || table_bytes(&directory) < 40 * VALUE_BYTES);
+    wait_until("the trash is empty", || store.engine.tables.trash().is_empty());
 }
 
 #[test]
