@@ -35,6 +35,8 @@ func DefaultPebbleOptions() *pebble.Options {
 		MemTableStopWritesThreshold: 6,
 		// An ingestion fsyncs the log, which is quick only if most of the log is already on the disk.
 		WALBytesPerSync: 1 << 20,
+		// Deleting many tables at once can delay the fsyncs of the Raft log.
+		TargetByteDeletionRate: 128 << 20,
 
 		MaxConcurrentCompactions: func() int { return compactions },
 		// A corrupt table blocks compactions, and its repair needs writes.

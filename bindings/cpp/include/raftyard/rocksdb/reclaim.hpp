@@ -4,6 +4,7 @@
 
 #include "keys.hpp"
 #include "properties.hpp"
+#include "trash.hpp"
 
 #include <rocksdb/table_properties.h>
 #include <rocksdb/utilities/table_properties_collectors.h>
@@ -49,11 +50,11 @@ inline void compact_tables_with_deletions(rocksdb::Options &options) {
     collectors.push_back(rocksdb::NewCompactOnDeletionCollectorFactory(WINDOW, WINDOW / 2, SHARE));
 }
 
-// A thread that flushes the memtables when their deletions would free enough space.
+// A thread that flushes the memtables when their deletions would free enough space, and sets the pace of the trash.
 class Reclaimer {
 public:
-    Reclaimer(rocksdb::DB &db, rocksdb::ColumnFamilyHandle *records)
-        : db_(db), records_(records), thread_(&Reclaimer::run, this, stop_.get_future()) {}
+    Reclaimer(rocksdb::DB &db, rocksdb::ColumnFamilyHandle *records, Trash trash)
+        : db_(db), records_(records), trash_(std::move(trash)), thread_(&Reclaimer::run, this, stop_.get_future()) {}
 
     ~Reclaimer() {
         stop_.set_value();
@@ -80,13 +81,16 @@ private:
     static constexpr uint64_t SCATTERED_BYTES_MIN = 32 << 20;
 
     void run(std::future<void> stopped) {
-        for (auto pause = CHECK_INTERVAL; stopped.wait_for(pause) == std::future_status::timeout;) {
-            pause = CHECK_INTERVAL;
+        auto next_flush = std::chrono::steady_clock::now();
+
+        while (stopped.wait_for(CHECK_INTERVAL) == std::future_status::timeout) {
+            trash_.adapt_rate();
+            if (std::chrono::steady_clock::now() < next_flush) continue;
 
             uint64_t range_bytes = range_bytes_;
             if ((range_bytes >= RECLAIMED_BYTES_MIN || has_many_deleted_keys()) && flush()) {
                 range_bytes_ -= range_bytes;
-                pause = FLUSH_INTERVAL_MIN;
+                next_flush = std::chrono::steady_clock::now() + FLUSH_INTERVAL_MIN;
             }
         }
     }
@@ -119,6 +123,7 @@ private:
     rocksdb::DB &db_;
     rocksdb::ColumnFamilyHandle *const data_ = db_.DefaultColumnFamily();
     rocksdb::ColumnFamilyHandle *const records_;
+    const Trash trash_;
     // The size of the ranges that were deleted since this thread's last flush.
     std::atomic<uint64_t> range_bytes_{0};
     std::promise<void> stop_;
