@@ -29,6 +29,8 @@ const BISECTIONS_MAX: usize = 24;
 const IDS_PER_ALLOCATION: u32 = 64;
 /// A sweep over the sizes of all partitions takes at least this many policy intervals.
 const SWEEP_WINDOWS_MIN: u32 = 16;
+/// A partition that is being copied may grow to this many times `split_bytes`.
+const GROWTH_WHILE_COPYING_MAX: u64 = 2;
 
 pub(crate) struct Splitter {
     catalog: Arc<CatalogClient>,
@@ -145,6 +147,11 @@ impl Splitter {
             self.reporter.report(record, Some(measured));
         }
 
+        if waits_for_copy(record, bytes, &settings) {
+            router.local().activities().note_outdated_report(group);
+            return Work::Done;
+        }
+
         let may_split = !is_merging || activity.needs_measuring;
         let Some(key) = key.filter(|key| may_split && check_split(router.local(), &record.descriptor, key).is_ok())
         else {
@@ -157,6 +164,15 @@ impl Splitter {
         router.local().activities().note_split_attempt(group, result.is_ok());
         Work::Pending
     }
+}
+
+/// Whether a split for size waits for a learner. Both halves would inherit the move, so a growing partition could pass
+/// one move on to all of its descendants.
+fn waits_for_copy(record: &Record, bytes: u64, settings: &SharedSettings) -> bool {
+    let has_learner = record.members.configuration.learners().next().is_some();
+    let bytes_max = settings.split_bytes.saturating_mul(GROWTH_WHILE_COPYING_MAX);
+
+    has_learner && bytes > settings.split_bytes && bytes <= bytes_max
 }
 
 /// Returns the size of a range, and the key at which it should be split.

@@ -12,6 +12,7 @@ mod creation;
 mod deadlines;
 mod detours;
 mod faulty;
+mod growth;
 mod handover;
 mod identity;
 mod isolation;
