@@ -43,7 +43,7 @@ impl PartitionSink for MeteredSink {
     }
 
     fn write(&mut self, chunk: &[u8]) -> io::Result<()> {
-        let (result, time) = self.local.timed(|| self.local.monitor.time_chunk(|| self.sink.write(chunk)));
+        let (result, time) = self.local.monitor.measure_chunk(|| self.sink.write(chunk));
 
         self.local.pacer().note_chunk(chunk.len(), time, self.senders_write_rate);
         self.outcome.bytes += chunk.len() as u64;
@@ -54,9 +54,11 @@ impl PartitionSink for MeteredSink {
         let MeteredSink { local, sink, mut outcome, .. } = *self;
         local.monitor.note_received(outcome.bytes);
 
-        let (result, time) = local.timed(|| sink.finish(replaced, records));
+        let started = local.monitor.now();
+        let result = sink.finish(replaced, records);
         if !local.writer.accepts_concurrent_batches() {
-            local.pacer().note_exclusive_installation(time, local.monitor.now());
+            let now = local.monitor.now();
+            local.pacer().note_exclusive_installation(now.saturating_sub(started), now);
         }
 
         outcome.is_installed = result.is_ok();

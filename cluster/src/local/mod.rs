@@ -68,7 +68,6 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
-use std::time::Duration;
 use syncs::Syncs;
 use writer::Writer;
 
@@ -227,13 +226,6 @@ impl Local {
 
     pub(crate) fn pacer(&self) -> MutexGuard<'_, Pacer> {
         lock(&self.pacer)
-    }
-
-    /// Returns the result of a call, and the time that it has taken.
-    fn timed<T>(&self, call: impl FnOnce() -> T) -> (T, Duration) {
-        let started = self.monitor.now();
-        let result = call();
-        (result, self.monitor.now().saturating_sub(started))
     }
 
     pub(crate) fn table(&self) -> MutexGuard<'_, Table> {

@@ -42,6 +42,7 @@ struct State {
 pub(super) struct Timer<'a> {
     monitor: &'a Monitor,
     number: u64,
+    started: Duration,
     has_commands: bool,
     /// Whether the call counts as a failed write if it ends now.
     pub(super) would_fail: bool,
@@ -124,10 +125,12 @@ impl Monitor {
     }
 
     pub(super) fn time(&self, work: Work) -> Timer<'_> {
-        let number = lock(&self.state).timing.begin(work, self.now());
+        let mut state = lock(&self.state);
+        let started = self.now();
+        let number = state.timing.begin(work, started);
         let would_fail = matches!(work, Work::Batch | Work::Transaction);
 
-        Timer { monitor: self, number, has_commands: false, would_fail }
+        Timer { monitor: self, number, started, has_commands: false, would_fail }
     }
 
     /// Times a call whose time may depend on the size of a partition.
@@ -138,8 +141,14 @@ impl Monitor {
 
     /// Times one step in reading, writing or hashing a copy.
     pub(crate) fn time_chunk<T>(&self, call: impl FnOnce() -> T) -> T {
-        let _timer = self.time(Work::Chunk);
-        call()
+        self.measure_chunk(call).0
+    }
+
+    /// Like [`time_chunk`](Monitor::time_chunk), but also returns the time that the step has taken.
+    pub(super) fn measure_chunk<T>(&self, call: impl FnOnce() -> T) -> (T, Duration) {
+        let timer = self.time(Work::Chunk);
+        let result = call();
+        (result, self.now().saturating_sub(timer.started))
     }
 
     /// Notes that the store has accepted a write. A transaction without changes does not reach the store, and so proves nothing.

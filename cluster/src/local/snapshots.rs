@@ -177,7 +177,7 @@ impl Guarded {
 impl SnapshotSource for Guarded {
     fn next(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
         let note = |error: &_| self.local.note_store_error(&self.record.descriptor, error, Some(Symptom::Snapshot));
-        let (chunk, time) = self.local.timed(|| self.local.monitor.time_chunk(|| self.data.next(bytes_max)));
+        let (chunk, time) = self.local.monitor.measure_chunk(|| self.data.next(bytes_max));
         let chunk = chunk.inspect_err(note)?;
         self.local.pacer().note_chunk(chunk.as_ref().map_or(0, Bytes::len), time, 0);
 
