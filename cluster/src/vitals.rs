@@ -122,6 +122,17 @@ pub(crate) struct Memory {
     /// How much longer the cluster waits after an outage.
     pub(crate) outage_for: Duration,
     pub(crate) handover: Handover,
+    /// The nodes that are known never to have polled. The list travels as an extension, which version 0.1.4 ignores.
+    #[serde(skip)]
+    pub(crate) unstarted: Vec<NodeId>,
+}
+
+/// The fields of a [`Memory`] that version 0.1.4 lacks.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct MemoryExtension {
+    accounts: Vec<(NodeId, SpaceAccount, Duration)>,
+    filling: BTreeSet<NodeId>,
+    unstarted: Vec<NodeId>,
 }
 
 /// The scheduler's part of the [`Memory`].
@@ -165,6 +176,22 @@ impl Vitals {
     /// Version 0.1.3 reports nothing. Its number of replicas is unknown, so no number of lagging replicas is most of them.
     pub(crate) fn of_previous_release() -> Vitals {
         Vitals { followers: u64::MAX, ..Vitals::default() }
+    }
+}
+
+impl Memory {
+    pub(crate) fn extension(&self) -> MemoryExtension {
+        MemoryExtension {
+            accounts: self.handover.accounts.clone(),
+            filling: self.handover.filling.clone(),
+            unstarted: self.unstarted.clone(),
+        }
+    }
+
+    pub(crate) fn set_extension(&mut self, extension: MemoryExtension) {
+        self.handover.accounts = extension.accounts;
+        self.handover.filling = extension.filling;
+        self.unstarted = extension.unstarted;
     }
 }
 

@@ -27,7 +27,7 @@ pub(crate) enum Message {
     Confirm(Attempt, Confirmation),
     /// Asks the catalog's leader for the changes after `version`, and shows that the sender is alive. The reply is a
     /// [`PollReply`]. Since format 2, the call is extended by a [`Presence`], and the reply by [`Notes`]. Since
-    /// format 3, [`Vitals::progress`] follows the presence, and both end with the rest of the scheduler's handover.
+    /// format 3, [`Vitals::progress`] follows the presence, and both end with the extension of the leader's memory.
     Poll { version: u64, cores: u16, replicas_missing: usize },
     /// Asks the leader of a group to resolve a mismatch with the sender. The reply is empty.
     Mismatch(GroupId, Mismatch),
@@ -153,15 +153,13 @@ impl Presence {
 
     /// The presence in a poll, followed by the fields that version 0.1.4 ignores.
     pub(super) fn with_extensions(&self) -> impl Serialize {
-        let handover = &self.vitals.remembered.handover;
-        (self, &self.vitals.progress, &handover.accounts, &handover.filling)
+        (self, &self.vitals.progress, self.vitals.remembered.extension())
     }
 
     pub(super) fn read_extensions(&mut self, poll: &[u8]) {
-        if let Ok((_, Some((progress, accounts, filling)))) = decode_extended::<(Message, Presence), _>(poll) {
+        if let Ok((_, Some((progress, memory)))) = decode_extended::<(Message, Presence), _>(poll) {
             self.vitals.progress = progress;
-            self.vitals.remembered.handover.accounts = accounts;
-            self.vitals.remembered.handover.filling = filling;
+            self.vitals.remembered.set_extension(memory);
         }
     }
 }
@@ -210,18 +208,16 @@ pub(super) enum PollReply {
 impl PollReply {
     pub(super) fn encode(&self, notes: Option<&Notes>) -> Bytes {
         let Some(notes) = notes else { return encode(self) };
-        let handover = notes.verdicts.as_ref().map(|verdicts| &verdicts.memory.handover);
-        encode_extended(&(self, notes), handover.map(|handover| (&handover.accounts, &handover.filling)))
+        encode_extended(&(self, notes), notes.verdicts.as_ref().map(|verdicts| verdicts.memory.extension()))
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<(PollReply, Option<Notes>)> {
-        let Ok(((reply, mut notes), extension)) = decode_extended::<(PollReply, Notes), _>(bytes) else {
+        let Ok(((reply, mut notes), memory)) = decode_extended::<(PollReply, Notes), _>(bytes) else {
             return decode_extended(bytes).ok();
         };
 
-        if let Some((verdicts, (accounts, filling))) = notes.verdicts.as_mut().zip(extension) {
-            verdicts.memory.handover.accounts = accounts;
-            verdicts.memory.handover.filling = filling;
+        if let Some((verdicts, memory)) = notes.verdicts.as_mut().zip(memory) {
+            verdicts.memory.set_extension(memory);
         }
         Some((reply, Some(notes)))
     }
@@ -363,10 +359,11 @@ mod tests {
     use crate::vitals::SpaceAccount;
 
     #[test]
-    fn the_extension_of_the_handover_travels_to_a_node_and_back() {
+    fn the_extension_of_the_memory_travels_to_a_node_and_back() {
         let accounts = vec![(NodeId(2), SpaceAccount { unfreed: 7, ..SpaceAccount::default() }, Duration::ZERO)];
         let mut verdicts = Verdicts::default();
         verdicts.memory.handover.accounts = accounts.clone();
+        verdicts.memory.unstarted = vec![NodeId(3)];
         verdicts.memory.handover.filling.insert(NodeId(3));
         let notes = Notes { verdicts: Some(verdicts), ..Notes::default() };
 
@@ -382,6 +379,7 @@ mod tests {
         let mut received = decode_extended::<Message, Presence>(&poll).unwrap().1.unwrap();
         received.read_extensions(&poll);
         assert_eq!(received.vitals.remembered.handover.accounts, accounts);
+        assert_eq!(received.vitals.remembered.unstarted, [NodeId(3)]);
         assert_eq!(received.vitals.remembered.handover.filling, BTreeSet::from([NodeId(3)]));
     }
 }

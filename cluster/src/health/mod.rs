@@ -79,8 +79,10 @@ pub(crate) struct Judge {
     /// When each current complaint was first seen.
     complaints: BTreeMap<Complaint, Duration>,
     advances: Advances,
-    /// The nodes that were listed at the election, or have polled since. No other node can have data.
+    /// The nodes that may have polled this leader or an earlier leader. No other node can have data.
     started: BTreeSet<NodeId>,
+    /// Whether the cluster has never had another judge.
+    is_first: bool,
     outage_until: Duration,
     inherited: Handover,
 }
@@ -116,8 +118,8 @@ enum Complaint {
 type Fresh<'a> = BTreeMap<NodeId, &'a Vitals>;
 
 impl Judge {
-    pub(crate) fn new(poll_interval: Duration, now: Duration) -> Judge {
-        Judge { poll_interval, since: now + EPOCH, ..Judge::default() }
+    pub(crate) fn new(poll_interval: Duration, is_first: bool, now: Duration) -> Judge {
+        Judge { poll_interval, is_first, since: now + EPOCH, ..Judge::default() }
     }
 
     pub(crate) fn judge(&mut self, evidence: Evidence<'_>) -> Judgement {
@@ -127,7 +129,7 @@ impl Judge {
         let fresh = head.nodes.keys().filter_map(|node| Some((*node, &polls.get(node).filter(is_fresh)?.vitals)));
         let (fresh, is_new): (Fresh<'_>, _) = (fresh.collect(), now < self.since + fresh_for);
 
-        if self.started.is_empty() {
+        if self.started.is_empty() && !self.is_first {
             self.started.extend(head.nodes.keys());
         }
         self.started.extend(fresh.keys());
@@ -173,6 +175,7 @@ impl Judge {
                 .collect(),
             outage_for: self.outage_until.saturating_sub(now),
             handover,
+            unstarted: head.nodes.keys().copied().filter(|node| !self.started.contains(node)).collect(),
         };
         let verdicts = Verdicts {
             memory,
@@ -355,7 +358,9 @@ impl Judge {
     }
 
     /// Continues the times of the previous leader, as far as this leader's own evidence agrees.
-    fn inherit(&mut self, memory: &Memory, Evidence { controls, now, .. }: Evidence<'_>) {
+    fn inherit(&mut self, memory: &Memory, Evidence { controls, polls, now, .. }: Evidence<'_>) {
+        self.started.retain(|node| polls.contains_key(node) || !memory.unstarted.contains(node));
+
         for (node, lasted) in &memory.troubled {
             if !controls.maintenance.contains(node) && memory.troubled.contains(&(*node, Duration::ZERO)) {
                 continue;

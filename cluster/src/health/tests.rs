@@ -21,7 +21,7 @@ impl Rig {
         let node = |id: u16| NodeSpec::new(NodeId(id.into()), ([127, 0, 0, 1], id).into());
         let head = bootstrap(&ClusterConfig::new((1..=5).map(node))).head;
         let vitals = head.nodes.keys().map(|node| (*node, Vitals { followers: 20, ..Vitals::default() })).collect();
-        let (judge, now) = (Judge::new(INTERVAL, Duration::ZERO), Duration::ZERO);
+        let (judge, now) = (Judge::new(INTERVAL, false, Duration::ZERO), Duration::ZERO);
         let mut rig =
             Rig { judge, head, controls: Controls::default(), vitals, polls: BTreeMap::new(), handover: None, now };
         rig.run(5);
@@ -41,7 +41,7 @@ impl Rig {
     }
 
     fn elect(&mut self) {
-        (self.judge, self.polls) = (Judge::new(INTERVAL, self.now), BTreeMap::new());
+        (self.judge, self.polls) = (Judge::new(INTERVAL, false, self.now), BTreeMap::new());
     }
 
     fn run(&mut self, seconds: u32) -> Judgement {
@@ -380,4 +380,24 @@ fn other_copies_excuse_no_replica_that_is_cut_off_or_was_given_up() {
         rig.node(1).progress.is_copying = true;
         assert_eq!(rig.run(7).hosts[4].broken, [GroupId(7)].into());
     }
+}
+
+#[test]
+fn an_initial_node_counts_towards_an_outage_only_after_it_has_started() {
+    let mut rig = Rig::new();
+    rig.judge = Judge::new(INTERVAL, true, rig.now);
+    (4..=5).for_each(|id| rig.silence(id));
+    rig.polls.clear();
+    rig.run(5);
+
+    rig.silence(3);
+    assert!(!rig.run(10).is_outage);
+    rig.elect();
+    assert!(!rig.run(10).is_outage);
+
+    rig.node(4);
+    rig.run(1);
+    rig.silence(4);
+    rig.elect();
+    assert!(rig.run(10).is_outage);
 }

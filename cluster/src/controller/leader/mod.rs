@@ -16,6 +16,7 @@ use crate::config::FRESH_FOR;
 use crate::health::{Diagnosis, Evidence, Judge, Judgement};
 use crate::local::Local;
 use crate::lock::lock;
+use crate::partition::INITIAL_POSITION;
 use crate::scheduler::{Facts, Overview, Plan, Policy, Scheduler};
 use futures_util::future::{join, join_all};
 use raftyard_node::NodeId;
@@ -88,6 +89,7 @@ impl CatalogLeader {
         let router = self.catalog.router();
         let interval = router.poll_interval();
         let mut current = None;
+        let mut has_judged = false;
         let mut working = BTreeSet::new();
 
         loop {
@@ -102,9 +104,12 @@ impl CatalogLeader {
                 continue;
             };
 
+            let is_first = !has_judged && self.is_in_first_term().await;
+            has_judged = true;
+
             // The polls since the election count, although this loop notices the election later.
             let start = now.saturating_sub(interval);
-            let (since, judge) = current.get_or_insert_with(|| (start, Judge::new(interval, start)));
+            let (since, judge) = current.get_or_insert_with(|| (start, Judge::new(interval, is_first, start)));
             let judgement = self.judge(judge, &head, manifest.as_ref(), now);
 
             // A deposed leader serves no polls, so it would mark all nodes as down. It may have missed its deposition.
@@ -220,6 +225,12 @@ impl CatalogLeader {
     fn leads(&self) -> bool {
         let leads = self.catalog.router().local().activities().get(CATALOG).leads;
         leads && self.catalog.is_current()
+    }
+
+    /// Whether the catalog cannot have had an earlier leader.
+    async fn is_in_first_term(&self) -> bool {
+        let status = self.catalog.router().node().group(CATALOG).status().await;
+        status.is_ok_and(|status| status.term.0 == INITIAL_POSITION.term.0 + 1)
     }
 
     async fn core_leads(&self) -> bool {
