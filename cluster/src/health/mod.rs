@@ -136,10 +136,14 @@ impl Judge {
 
         self.advances.update(&fresh, self.poll_interval, now);
         self.collect_complaints(&fresh, now);
+
+        let memories = || fresh.values().filter(|_| is_new).map(|vitals| &vitals.remembered);
+        memories().for_each(|memory| self.inherit_accusations(memory, evidence));
         let diagnoses: BTreeMap<_, _> =
             head.nodes.keys().map(|node| (*node, self.diagnose(*node, &fresh, evidence))).collect();
         self.time_troubles(&diagnoses, is_new, evidence);
-        fresh.values().filter(|_| is_new).for_each(|vitals| self.inherit(&vitals.remembered, evidence));
+        memories().for_each(|memory| self.inherit(memory, evidence));
+
         let (is_complete, handover) =
             (fresh.len() == head.nodes.len() || !is_new, evidence.handover.unwrap_or(&self.inherited).clone());
 
@@ -357,22 +361,23 @@ impl Judge {
         });
     }
 
+    /// Continues the troubles of the nodes that are still accused. This precedes the diagnosis, which decides whether
+    /// such a node works.
+    fn inherit_accusations(&mut self, memory: &Memory, evidence: Evidence<'_>) {
+        for (node, since) in inherited_troubles(memory, evidence) {
+            if self.cut_from(node).next().is_some() || self.complaints.contains_key(&Complaint::Lag(node)) {
+                self.troubles.entry(node).or_insert(Trouble { since, ..Trouble::default() });
+            }
+        }
+    }
+
     /// Continues the times of the previous leader, as far as this leader's own evidence agrees.
-    fn inherit(&mut self, memory: &Memory, Evidence { controls, polls, now, .. }: Evidence<'_>) {
+    fn inherit(&mut self, memory: &Memory, evidence: Evidence<'_>) {
+        let Evidence { polls, now, .. } = evidence;
         self.started.retain(|node| polls.contains_key(node) || !memory.unstarted.contains(node));
 
-        for (node, lasted) in &memory.troubled {
-            if !controls.maintenance.contains(node) && memory.troubled.contains(&(*node, Duration::ZERO)) {
-                continue;
-            }
-
-            let is_accused =
-                self.cut_from(*node).next().is_some() || self.complaints.contains_key(&Complaint::Lag(*node));
-            let since = now.saturating_sub(*lasted);
-            if is_accused {
-                self.troubles.entry(*node).or_insert(Trouble { since, ..Trouble::default() });
-            }
-            self.troubles.entry(*node).and_modify(|trouble| trouble.backdate(since));
+        for (node, since) in inherited_troubles(memory, evidence) {
+            self.troubles.entry(node).and_modify(|trouble| trouble.backdate(since));
         }
         for (node, other) in &memory.cuts {
             self.complaints.entry(Complaint::Cut(*node, *other)).and_modify(|since| *since = Duration::ZERO);
@@ -438,6 +443,15 @@ impl Judge {
         };
         head.nodes.iter().map(host).collect()
     }
+}
+
+/// The nodes that the previous leader has found in trouble, each with the start of its trouble.
+fn inherited_troubles(memory: &Memory, Evidence { controls, now, .. }: Evidence<'_>) -> Vec<(NodeId, Duration)> {
+    let has_left_maintenance =
+        |node: &NodeId| !controls.maintenance.contains(node) && memory.troubled.contains(&(*node, Duration::ZERO));
+
+    let lasting = memory.troubled.iter().filter(|(node, _)| !has_left_maintenance(node));
+    lasting.map(|(node, lasted)| (*node, now.saturating_sub(*lasted))).collect()
 }
 
 impl Trouble {

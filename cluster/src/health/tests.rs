@@ -401,3 +401,17 @@ fn an_initial_node_counts_towards_an_outage_only_after_it_has_started() {
     rig.elect();
     assert!(rig.run(10).is_outage);
 }
+
+#[test]
+fn an_election_just_after_a_restart_does_not_condemn_the_node() {
+    let mut rig = Rig::new();
+    rig.silence(5);
+    rig.node(1).behind = vec![(NodeId(5), 20)];
+    rig.run(29);
+
+    rig.node(5);
+    rig.run(2);
+    rig.elect();
+    rig.run(1);
+    assert!(!rig.is_down(5));
+}
