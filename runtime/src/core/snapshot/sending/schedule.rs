@@ -3,7 +3,7 @@
 use super::frames::{abort_transfer, resume_transfer, send_chunks};
 use super::holding::is_compacted_past;
 use super::requests::BerthRequest;
-use super::{BACKOFF_MAX, CHECKED_MAX, Outgoing, Receiver, WaitingPeer, needs_snapshot, still_leads};
+use super::{BACKOFF_MAX, CHECKED_MAX, Outgoing, Receiver, WaitingPeer, blocks_commits, needs_snapshot, still_leads};
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::group::state::ReplicaState;
@@ -95,9 +95,11 @@ impl Snapshots {
         true
     }
 
-    /// Whether the state machine cannot provide a snapshot for this peer yet. The peer then waits without a berth.
+    /// Whether a snapshot for this peer cannot start yet. The peer then waits without a berth.
     pub(super) fn must_wait(&self, replicas: &ReplicaTable, receiver: Receiver) -> bool {
-        self.stalls.contains(replicas, receiver.row) || awaits_addition(&replicas[receiver.row].raft, receiver.to)
+        self.stalls.contains(replicas, receiver.row)
+            || awaits_addition(&replicas[receiver.row].raft, receiver.to)
+            || awaits_successor(replicas, receiver)
     }
 
     fn advance_transfer(&mut self, view: &mut SnapshotView<'_>, mut out: Outgoing) {
@@ -137,4 +139,9 @@ fn awaits_addition(raft: &Raft, member: ReplicaId) -> bool {
     let is_committed = raft.committed_configuration().0.node_of(member).is_some();
     (is_committed || raft.configuration().is_learner(member))
         && raft.base_at(raft.applied()).is_some_and(|base| base.configuration.node_of(member).is_none())
+}
+
+/// Whether a leadership transfer is in progress that would abort the snapshot, and does not depend on it.
+fn awaits_successor(replicas: &ReplicaTable, receiver: Receiver) -> bool {
+    replicas[receiver.row].raft.transferee().is_some_and(|to| to != receiver.to) && !blocks_commits(replicas, receiver)
 }

@@ -238,6 +238,24 @@ fn snapshot_for_a_new_learner_waits_until_its_addition_is_applied() {
 }
 
 #[test]
+fn snapshot_does_not_start_during_a_leadership_transfer_to_another_peer() {
+    for (successor, started) in [(2, 1), (3, 0)] {
+        let mut host = TestHost::new();
+        host.lead_group(1, &[1, 2, 3], &[]);
+        let last = host.replicas[0].raft.last().index;
+        host.receive_message(0, 3, 1, Body::AppendAccepted { matched: last });
+        host.settle(0);
+
+        let now = host.cx.now;
+        host.replicas[0].raft.compact(last).expect("it is applied");
+        host.replicas[0].raft.transfer_leadership(now, ReplicaId(successor)).expect("it is a voter");
+
+        let (mut snapshots, mut host) = request_snapshot(host);
+        assert_eq!(send(&mut snapshots, &mut host).0.len(), started);
+    }
+}
+
+#[test]
 fn new_voter_gets_a_snapshot_so_that_its_addition_can_commit() {
     let (mut snapshots, mut host) = leader_that_adds(MemberChange::AddVoter);
     assert_eq!(send(&mut snapshots, &mut host).0.len(), 1);
