@@ -106,12 +106,12 @@ impl View {
     /// Whether the catalog or its leader wants a node to hand over its leaders.
     pub(super) fn should_drain(&self, node: NodeId) -> bool {
         let is_inactive = |head: &Head| head.nodes.get(&node).is_none_or(|node| node.state != NodeState::Active);
-        self.head.as_ref().is_some_and(is_inactive) || self.is_slow_or_down(node)
+        self.head.as_ref().is_some_and(is_inactive) || self.is_down(node) || self.verdicts.slow.contains(&node)
     }
 
-    pub(super) fn is_slow_or_down(&self, node: NodeId) -> bool {
+    pub(super) fn is_down(&self, node: NodeId) -> bool {
         let record = self.head.as_ref().and_then(|head| head.nodes.get(&node));
-        record.is_some_and(|record| record.is_down) || self.verdicts.slow.contains(&node)
+        record.is_some_and(|record| record.is_down)
     }
 }
 

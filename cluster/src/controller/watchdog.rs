@@ -252,7 +252,10 @@ impl Watchdog {
         let monitor = router.local().monitor();
 
         loop {
-            monitor.gauge().set_busy(monitor.progress().is_busy);
+            // One job can take long although each of its chunks is quick.
+            let Progress { is_busy, is_copying, .. } = monitor.progress();
+            monitor.gauge().set_busy(is_busy || is_copying);
+
             router.sleep(router.poll_interval()).await;
         }
     }
@@ -266,8 +269,8 @@ impl Watchdog {
 
         loop {
             let is_unwanted = self.catalog.view().should_drain(own);
-            let is_unfit = self.catalog.view().is_slow_or_down(own);
-            let is_urgent = is_unfit
+            let is_down = self.catalog.view().is_down(own);
+            let is_urgent = is_down
                 || self.auditor.needs_draining()
                 || router.local().manifest().is_some_and(|manifest| manifest.controls.maintenance.contains(&own))
                 || !self.storage_condition().0.is_working();

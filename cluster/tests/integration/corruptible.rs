@@ -44,6 +44,8 @@ pub(crate) struct Faults {
     pub(crate) slow_checksum_steps: usize,
     pub(crate) slow_checksums_started: usize,
     pub(crate) queries: usize,
+    /// Runs at the start of each batch.
+    pub(crate) on_batch: Option<Box<dyn Fn() + Send>>,
 }
 
 pub(crate) fn corruption() -> io::Error {
@@ -203,6 +205,9 @@ impl PartitionStore for CorruptibleStore {
     }
 
     fn begin(&self) -> io::Result<Box<dyn WriteBatch + '_>> {
+        if let Some(on_batch) = &self.faults().on_batch {
+            on_batch();
+        }
         Ok(Box::new(Batch { store: self, inner: self.inner.begin()? }))
     }
 

@@ -33,6 +33,7 @@ mod recovery;
 mod repair;
 mod replicas;
 mod rollbacks;
+mod senders;
 mod sessions;
 mod settings;
 mod simulated;

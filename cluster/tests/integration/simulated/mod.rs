@@ -230,6 +230,12 @@ impl Simulation {
         self.clock.advance(duration);
     }
 
+    /// Returns a function with which a store's call can [stall the host](Simulation::stall_host).
+    pub(crate) fn host_stall(&self, duration: Duration) -> Box<dyn Fn() + Send> {
+        let clock = Arc::clone(&self.clock);
+        Box::new(move || clock.advance(duration))
+    }
+
     pub(crate) fn run_for(&self, duration: Duration) {
         self.finish(self.clock.sleep(duration));
     }

@@ -158,7 +158,8 @@ impl ApplyTracker {
             return None;
         }
         // The next leader would have to send the snapshot again.
-        if view.cx.jobs.is_store_busy() && view.replicas.has_snapshot_receiver(view.cx, row) {
+        let completes_jobs = view.cx.jobs.gauge().is_some() && backlog.hung_for(now) < view.cx.stall_timeout();
+        if (completes_jobs || view.cx.jobs.is_store_busy()) && view.replicas.has_snapshot_receiver(view.cx, row) {
             return None;
         }
         // Until their reports arrive, a new leader would mistake all its followers for current.
