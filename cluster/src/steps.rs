@@ -187,6 +187,15 @@ pub(crate) fn has_only_voters_on(members: &Configuration, nodes: &[NodeId]) -> b
         && members.voters().filter(|voter| nodes.contains(&voter.node)).count() == nodes.len()
 }
 
+/// Whether a group has exchanged a wanted voter for an unwanted node since the configuration `listed`. Its leader has
+/// then completed a move before it learned of the move's cancellation.
+pub(crate) fn has_missed_cancellation(listed: &Configuration, current: &Configuration, wanted: &[NodeId]) -> bool {
+    let lacks = |members: &Configuration, node: NodeId| members.voters().all(|voter| voter.node != node);
+
+    current.voters().any(|voter| !wanted.contains(&voter.node) && lacks(listed, voter.node))
+        && listed.voters().any(|voter| wanted.contains(&voter.node) && lacks(current, voter.node))
+}
+
 /// Whether a leader sees a member as healthy. The leader is not among its own peers, and counts as healthy.
 pub(crate) fn is_healthy(status: &GroupStatus, replica: ReplicaId) -> bool {
     status.peers.iter().all(|peer| peer.replica != replica || peer.is_healthy())

@@ -20,6 +20,7 @@ use crate::identity::ClusterId;
 use crate::partition::Members;
 use crate::range::Descriptor;
 use crate::range_map::{RangeMap, Versioned};
+use crate::steps::has_missed_cancellation;
 use bytes::Bytes;
 use raftyard_node::entries::{LogIndex, LogPosition};
 use raftyard_node::{GroupId, NodeId};
@@ -109,7 +110,8 @@ pub(crate) enum Command {
     SetAddress(NodeId, SocketAddr, Option<String>),
     /// Updates the address of a node that still has this name.
     Resolved(NodeId, SocketAddr, String),
-    /// Replaces `Report` in format 3. The child of a split also inherits its parent's move.
+    /// Replaces `Report` in format 3. The child of a split also inherits its parent's move, and a move that has
+    /// completed despite its cancellation stays in effect.
     ReportWithMoves(Vec<Report>),
 }
 
@@ -187,8 +189,7 @@ impl Report {
 impl Entry {
     /// The entry of a new partition, which should stay where it is.
     fn new(descriptor: Descriptor, members: Members) -> Entry {
-        let mut wanted: Vec<NodeId> = members.configuration.voters().map(|voter| voter.node).collect();
-        wanted.sort_by_key(|node| Some(*node) != members.configuration.preferred_leader());
+        let wanted = current_nodes(&members);
         Entry { descriptor, members, wanted, usage: None, absorbs: None, version: 0 }
     }
 
@@ -202,6 +203,13 @@ impl Entry {
             self.wanted.clone_from(&parent.wanted);
         }
     }
+}
+
+/// The nodes of a group's voters, its preferred leader first.
+fn current_nodes(members: &Members) -> Vec<NodeId> {
+    let mut nodes: Vec<NodeId> = members.configuration.voters().map(|voter| voter.node).collect();
+    nodes.sort_by_key(|node| Some(*node) != members.configuration.preferred_leader());
+    nodes
 }
 
 impl Catalog {
@@ -375,6 +383,14 @@ impl Catalog {
         if entry.version() < known.version() {
             return;
         }
+
+        if with_moves
+            && has_missed_cancellation(&known.members.configuration, &entry.members.configuration, &known.wanted)
+            && !Catalog::is_merging(&self.entries, &known)
+        {
+            entry.wanted = current_nodes(&entry.members);
+        }
+
         if entry.descriptor.range != known.descriptor.range || entry.descriptor.next != known.descriptor.next {
             // A split or a merge ends the merges that were requested for the old range.
             (entry.usage, entry.absorbs) = (usage, None);

@@ -120,6 +120,10 @@ impl Placement {
         matches!(self, Placement::Listed { members, .. } if members.configuration.node_of(replica).is_some())
     }
 
+    pub(super) fn wants(&self, node: NodeId) -> bool {
+        matches!(self, Placement::Listed { wanted, .. } if wanted.contains(&node))
+    }
+
     pub(super) fn has_voter_on(&self, node: NodeId) -> bool {
         let Placement::Listed { members, .. } = self else { return false };
         members.configuration.voters().any(|voter| voter.node == node)

@@ -262,7 +262,7 @@ impl Model {
     }
 }
 
-const fn member(node: NodeId) -> Member {
+pub(super) const fn member(node: NodeId) -> Member {
     Member { replica: ReplicaId(node.0), node }
 }
 

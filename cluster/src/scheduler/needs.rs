@@ -187,7 +187,7 @@ impl Choice<'_> {
     /// Returns the best node for a new replica that replaces `instead`. Waits for a busy node if only worse zones are free.
     ///
     /// A repair after a failure uses all free nodes. Any other move waits for the emptiest node, to which the balancer
-    /// would otherwise copy the data a second time.
+    /// would otherwise copy the data a second time. A repair keeps a learner in any zone, because its copy ends first.
     fn best_target(
         &mut self,
         instead: Option<NodeId>,
@@ -221,11 +221,12 @@ impl Choice<'_> {
             }
 
             let has_started = has_started(entry, host, situation);
+            let is_filling = has_started && entry.members.configuration.learners().any(|own| own.node == host.id);
             let is_last_resort = !has_started && !host.accepts_replicas();
             let is_free = has_started || operations.may_receive(host, pace, policy);
             let is_free_soon = is_free || may_wait && operations.is_worth_awaiting(host.id, policy, now);
             let rank = (
-                is_repair && is_last_resort,
+                is_repair.then_some((is_last_resort, !is_filling)),
                 zones.iter().filter(|zone| Some(**zone) == host.zone).count(),
                 (is_last_resort, !has_started, !is_free_soon),
                 inventory.weight(host.id, policy),

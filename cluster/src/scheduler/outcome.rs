@@ -90,5 +90,6 @@ pub(super) fn can_resume(entry: &Entry, reason: OperationReason, situation: Situ
         && !entry.wanted.iter().any(|node| facts.is_lost(*node, group))
         && !operation.added.iter().any(|node| operations.avoids(*node, now))
         && !operations.is_backing_off(group, OperationReason::Merge, now)
+        && (reason == OperationReason::Repair || keeps_spread(entry, &entry.wanted, situation))
         && outcome_of(&operation, entry, situation).is_none()
 }

@@ -1,12 +1,13 @@
 //! Checks that voluntary moves make nothing worse, in models whose copies take time.
 
 use super::inventory::{bytes_of, voters_of};
-use super::model::Model;
+use super::model::{Model, member};
 use super::space::FREED_WITHIN;
 use super::tests::{MIB, settled};
 use super::*;
 use crate::catalog::Report;
 use crate::vitals::Space;
+use raftyard_node::Configuration;
 use raftyard_testkit::Rng;
 use std::collections::BTreeMap;
 
@@ -503,6 +504,42 @@ fn a_slow_copy_survives_load_elections_restarts_and_splits() {
         model.settle_or_fail();
         assert!(model.copies.contains(&(child, NodeId(4))) && model.discarded == 0, "seed {seed}");
     }
+}
+
+#[test]
+fn a_repair_keeps_the_copy_of_a_voluntary_move_and_then_restores_the_spread() {
+    let mut model = settled(6, 3, 1);
+    model.rate = Some(10 * MIB);
+    model.set_state(1, NodeState::Drained);
+    model.run(4);
+    assert!(model.received[&(GroupId(2), NodeId(4))] > 0);
+
+    model.set_down(NodeId(2), true);
+    model.settle_or_fail();
+    assert_eq!((model.discarded, model.zones_min(), model.copied_bytes), (0, 3, 200 * MIB));
+}
+
+#[test]
+fn a_move_that_completes_despite_its_cancellation_is_not_reversed() {
+    let mut model = settled(4, 0, 1);
+    let Entry { descriptor, mut members, .. } = model.entry(GroupId(2));
+    let voters = [1, 2, 4].map(|id| member(NodeId(id)));
+    members.configuration = Configuration::new(voters.into()).unwrap().into();
+    members.index = members.index.next();
+
+    model.apply(Command::ReportWithMoves(vec![Report { descriptor, members, usage: None }]));
+    assert_eq!(model.entry(GroupId(2)).wanted, [1, 2, 4].map(NodeId));
+}
+
+#[test]
+fn a_move_that_would_crowd_a_zone_is_not_resumed() {
+    let mut model = settled(4, 3, 1);
+    model.rate = Some(10 * MIB);
+    model.set_state(2, NodeState::Drained);
+
+    model.apply(Command::Assign(vec![(GroupId(2), [1, 3, 4].map(NodeId).to_vec())]));
+    model.run(30);
+    assert_eq!(model.zones_min(), 3);
 }
 
 /// A node may return to version 0.1.4 just after the format has risen. Its replica of the catalog must not diverge.

@@ -11,7 +11,7 @@ use crate::controller::view::Placement;
 use crate::controller::work::Work;
 use crate::partition::{Command, Phase, Record};
 use crate::router::Router;
-use crate::steps::{Group, Step, has_only_voters_on};
+use crate::steps::{Group, Step, has_missed_cancellation, has_only_voters_on};
 use raftyard_node::requests::MemberChange;
 use raftyard_node::status::{GroupStatus, PeerStatus, RoleName};
 use raftyard_node::{GroupId, Member, NodeId, ReplicaId};
@@ -78,7 +78,10 @@ impl GroupLeader {
 
         let work = match (&self.cluster, placement) {
             (None, _) => Work::Done,
-            (Some(cluster), Placement::Listed { wanted, .. }) if cluster.catalog.is_current() => {
+            (Some(cluster), Placement::Listed { members, wanted })
+                if cluster.catalog.is_current()
+                    && !has_missed_cancellation(&members.configuration, &status.configuration, wanted) =>
+            {
                 // A merge waits too, because it would combine the faulty replicas of both partitions.
                 let moves = self.move_replicas(cluster, status, wanted, visit).await.max(doubts);
                 match record.filter(|_| !is_aborting) {

@@ -268,6 +268,11 @@ impl Replicas {
             return if may_be_created { Work::Pending } else { Work::Done };
         };
 
+        if members.configuration.is_learner(member.replica) && !placement.wants(member.node) {
+            // The leader is about to remove this learner, and would abort its copy.
+            return Work::Pending;
+        }
+
         let range = local.routes().descriptor(group).map(|descriptor| descriptor.range.clone());
         let may_split_here = range.is_some_and(|range| local.table().overlapping(&range).next().is_some());
         if !may_split_here || self.waited(visit) >= self.router.poll_interval() * JOIN_AFTER {
