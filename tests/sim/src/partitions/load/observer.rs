@@ -40,6 +40,8 @@ pub(in crate::partitions) struct Observer {
     copies: BTreeMap<(NodeId, GroupId), bool>,
     /// The learners whose own node or whose leader was stopping.
     excused: BTreeSet<(NodeId, GroupId)>,
+    /// The former voters whose nodes have not become members again.
+    replaced: BTreeSet<(NodeId, GroupId)>,
 }
 
 impl Observer {
@@ -53,6 +55,7 @@ impl Observer {
             groups: BTreeMap::new(),
             copies: BTreeMap::new(),
             excused: BTreeSet::new(),
+            replaced: BTreeSet::new(),
         }
     }
 
@@ -98,6 +101,9 @@ impl Observer {
         }
 
         let Some((before, _)) = self.groups.insert(group, (members.clone(), leader)) else { return Ok(()) };
+        self.replaced.extend(before.voters().map(|voter| (voter.node, group)));
+        self.replaced.retain(|(node, own)| *own != group || members.member_on(*node).is_none());
+
         self.excuse_interrupted_copies();
         self.check_spread(group, &before, members)
     }
@@ -160,6 +166,14 @@ impl Observer {
         self.groups.get(&group).is_some_and(|(members, _)| members.voters().any(|voter| voter.node == node))
     }
 
+    /// A voter must catch up for as long as it votes, but the move that replaces it must not wait for its snapshot.
+    fn check_abort(&self, node: NodeId, group: GroupId) -> Result<(), String> {
+        if self.replaced.contains(&(node, group)) {
+            return Ok(());
+        }
+        self.check_excused(node, group, "a transfer is aborted")
+    }
+
     fn check_excused(&self, node: NodeId, group: GroupId, problem: &str) -> Result<(), String> {
         let is_unwanted = [self.leaving, self.drained].contains(&Some(node));
         let is_excused = is_unwanted || self.excused.contains(&(node, group));
@@ -202,7 +216,7 @@ impl World {
                 StoreEvent::Installed(time) => self.record_installation(time),
                 StoreEvent::Aborted(range) => {
                     let group = self.partitions.ownership.group_at(&range.start).ok_or("a copy has no partition")?;
-                    self.observer().check_excused(id, group, "a transfer is aborted")?;
+                    self.observer().check_abort(id, group)?;
                 }
                 // A restore may move an empty partition before it fills that partition.
                 StoreEvent::Partition(PartitionEvent::Replaced { partition, .. })
