@@ -81,6 +81,24 @@ TEST_F(DiskSpace, SendingAndDeletingTablesCausesNoBurstOnTheDisk) {
     eventually([&] { return disk->truncations > 0; });
 }
 
+TEST_F(DiskSpace, CompactionsAreLimitedUntilLevelZeroGrows) {
+    rocksdb::Options tuning;
+    tuning.disable_auto_compactions = true;
+    ScriptStore store(local.directory(1), tuning);
+    auto limiter = store.db().GetOptions().rate_limiter;
+    int64_t usual_rate = limiter->GetBytesPerSecond();
+
+    for (int table = 0; table < 10; ++table) {
+        store.put({{"a", incompressible(10'000)}});
+        ASSERT_TRUE(store.db().Flush({}).ok());
+    }
+    eventually([&] { return limiter->GetBytesPerSecond() > usual_rate; });
+
+    ASSERT_TRUE(compact_into(store.db(), 1 << 20).ok());
+    EXPECT_GE(limiter->GetTotalBytesThrough(), 100'000);
+    eventually([&] { return limiter->GetBytesPerSecond() == usual_rate; });
+}
+
 // While it is full, an append writes half of its data and fails.
 struct SmallDisk : rocksdb::FileSystemWrapper {
     struct File : rocksdb::FSWritableFileOwnerWrapper {

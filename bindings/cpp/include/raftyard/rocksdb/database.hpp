@@ -85,11 +85,11 @@ public:
         if (options.max_total_wal_size == 0) options.max_total_wal_size = 4 * options.write_buffer_size;
 
         check_nothing_is_lost(directory + "/db", options, *synced_);
-        Trash trash(options);
+        Pacer pacer(options);
         open(directory + "/db", options);
         check_version(directory);
         synced_->forget_obsolete(first_needed_log(*db_));
-        reclaimer_ = std::make_unique<Reclaimer>(*db_, records(), trash);
+        reclaimer_ = std::make_unique<Reclaimer>(*db_, records(), pacer);
         disk_->set_enabled(true);
     }
 
