@@ -17,6 +17,8 @@ const REST_FACTOR: u32 = 4;
 const TRASH_PAUSE: Duration = Duration::from_millis(25);
 /// A compaction rewrites the next level, so it waits for this many tables if they are small or a snapshot is arriving.
 const SMALL_TABLES_MAX: usize = 16;
+/// The size of level 0 at which a compaction no longer waits for an arriving snapshot. Writers must not wait earlier.
+const STAGING_BACKLOG_BYTES: u64 = if cfg!(test) { BACKLOG_MAX.bytes } else { 128 << 20 };
 
 /// Dropping this value stops the threads, and flushes the store.
 pub(crate) struct Background {
@@ -68,7 +70,7 @@ fn repeat(engine: &Engine, verb: &str, is_needed: fn(&State) -> bool, work: fn(&
 }
 
 fn should_compact(state: &State) -> bool {
-    let small_bytes = if state.is_staging() { BACKLOG_MAX.bytes / 4 } else { TABLE_BYTES };
+    let small_bytes = if state.is_staging() { STAGING_BACKLOG_BYTES } else { TABLE_BYTES };
     let can_wait =
         |Backlog { tables, bytes }| (COMPACTION_TABLES..SMALL_TABLES_MAX).contains(&tables) && bytes < small_bytes;
 

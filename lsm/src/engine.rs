@@ -472,6 +472,9 @@ impl Drop for StagedArea {
         let mut state = self.engine.state();
         state.staged.retain(|area| *area != self.area);
         state.note_deletion(None);
+
+        // A compaction may have waited for this area.
+        self.engine.changed.notify_all();
     }
 }
 
