@@ -39,7 +39,7 @@ def damage_file(store: Path, choices: random.Random) -> str:
     """Chooses a kind of file first, so that the only manifest is not hidden among many tables."""
     kinds: dict[str, list[Path]] = {}
     for path in sorted(store.rglob("*")):
-        if path.is_file():
+        if path.is_file() and path.suffix != ".trash":
             kinds.setdefault(re.sub(r"\d+", "", str(path.relative_to(store))), []).append(path)
     if not kinds:
         raise Failure(f"{store} has no files")

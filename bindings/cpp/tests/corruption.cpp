@@ -49,7 +49,12 @@ struct Corruption : Fixture {
     // Does what the cluster does with a corrupt replica.
     void replace(Range range) {
         EXPECT_OUTCOME(drain(store->checksum(range)), "corrupt");
+
+        auto limiter = store->db().GetOptions().rate_limiter;
+        int64_t limited_bytes = limiter->GetTotalBytesThrough();
         store->clear(range);
+        EXPECT_EQ(limiter->GetTotalBytesThrough(), limited_bytes) << "a purge must not be paced";
+
         install(range);
     }
 

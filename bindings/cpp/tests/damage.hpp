@@ -29,7 +29,8 @@ inline void flip_bit(const fs::path &path, uintmax_t offset, uint64_t bit = 0) {
 inline std::vector<fs::path> files_named(const fs::path &directory, const std::string &part) {
     std::vector<fs::path> found;
     for (const auto &entry : fs::recursive_directory_iterator(directory)) {
-        if (!entry.is_directory() && contains(entry.path().filename(), part)) found.push_back(entry);
+        if (entry.is_directory() || entry.path().extension() == ".trash") continue;
+        if (contains(entry.path().filename(), part)) found.push_back(entry);
     }
 
     std::sort(found.begin(), found.end());

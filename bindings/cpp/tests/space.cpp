@@ -86,17 +86,20 @@ TEST_F(DiskSpace, CompactionsAreLimitedUntilLevelZeroGrows) {
     tuning.disable_auto_compactions = true;
     ScriptStore store(local.directory(1), tuning);
     auto limiter = store.db().GetOptions().rate_limiter;
-    int64_t usual_rate = limiter->GetBytesPerSecond();
+    auto is_limited = [&] { return limiter->IsRateLimited(rocksdb::RateLimiter::OpType::kRead); };
+
+    store.put({{"a", incompressible(1 << 20)}});
+    ASSERT_TRUE(compact_into(store.db(), 1 << 20).ok());
+    EXPECT_GE(limiter->GetTotalBytesThrough(), 1 << 20);
 
     for (int table = 0; table < 10; ++table) {
-        store.put({{"a", incompressible(10'000)}});
+        store.put({{"a", "1"}});
         ASSERT_TRUE(store.db().Flush({}).ok());
     }
-    eventually([&] { return limiter->GetBytesPerSecond() > usual_rate; });
+    eventually([&] { return !is_limited(); });
 
     ASSERT_TRUE(compact_into(store.db(), 1 << 20).ok());
-    EXPECT_GE(limiter->GetTotalBytesThrough(), 100'000);
-    eventually([&] { return limiter->GetBytesPerSecond() == usual_rate; });
+    eventually(is_limited);
 }
 
 // While it is full, an append writes half of its data and fails.

@@ -85,11 +85,11 @@ public:
         if (options.max_total_wal_size == 0) options.max_total_wal_size = 4 * options.write_buffer_size;
 
         check_nothing_is_lost(directory + "/db", options, *synced_);
-        Pacer pacer(options);
+        pacer_.emplace(options);
         open(directory + "/db", options);
         check_version(directory);
         synced_->forget_obsolete(first_needed_log(*db_));
-        reclaimer_ = std::make_unique<Reclaimer>(*db_, records(), pacer);
+        reclaimer_ = std::make_unique<Reclaimer>(*db_, records(), *pacer_);
         disk_->set_enabled(true);
     }
 
@@ -111,7 +111,10 @@ public:
         check_space(batch.GetDataSize());
 
         auto needs_purge = [&](const Bounds &bounds) { return !corrupt_tables(bounds).empty(); };
-        if (std::any_of(cleared.begin(), cleared.end(), needs_purge)) return purger_.write(*db_, batch, cleared);
+        if (std::any_of(cleared.begin(), cleared.end(), needs_purge)) {
+            auto unlimited = pacer_->lift_limit();
+            return purger_.write(*db_, batch, cleared);
+        }
 
         check(db_->Write({}, &batch));
     }
@@ -222,6 +225,7 @@ private:
     std::shared_ptr<CorruptTables> corrupt_;
     mutable Purger purger_;
     std::unique_ptr<rocksdb::Env> env_;
+    std::optional<Pacer> pacer_;
     std::unique_ptr<rocksdb::DB> db_;
     std::unique_ptr<rocksdb::ColumnFamilyHandle> data_, records_;
     std::unique_ptr<Reclaimer> reclaimer_;

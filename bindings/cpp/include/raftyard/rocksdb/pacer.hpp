@@ -1,12 +1,13 @@
 // Spreads RocksDB's compactions and deletions over time. Their bursts would delay the fsyncs of the Raft log.
 #pragma once
 
+#include "compaction_limiter.hpp"
 #include "properties.hpp"
 
-#include <rocksdb/rate_limiter.h>
 #include <rocksdb/sst_file_manager.h>
 
 #include <algorithm>
+#include <optional>
 
 namespace raftyard::rocks::detail {
 
@@ -14,12 +15,7 @@ class Pacer {
 public:
     // Keeps the application's own `rate_limiter` and `sst_file_manager`.
     explicit Pacer(rocksdb::Options &options) {
-        if (!options.rate_limiter) {
-            // Only the reads of compactions count. A limit on writes would also slow down the flushes.
-            auto mode = rocksdb::RateLimiter::Mode::kReadsOnly;
-            compactions_.reset(rocksdb::NewGenericRateLimiter(COMPACTION_RATE, REFILL_MICROSECONDS, FAIRNESS, mode));
-            options.rate_limiter = compactions_;
-        }
+        if (!options.rate_limiter) options.rate_limiter = compactions_;
 
         if (!options.sst_file_manager) {
             deletions_.reset(rocksdb::NewSstFileManager(options.env, nullptr, "", DELETION_RATE_MIN, true, nullptr,
@@ -28,9 +24,13 @@ public:
         }
     }
 
-    // Keeps up with writes of any speed. Call this about once per second.
-    void adapt_rates(rocksdb::DB &db) const {
-        if (compactions_) compactions_->SetBytesPerSecond(is_lagging(db) ? UNLIMITED_RATE : COMPACTION_RATE);
+    // For a caller that waits for compactions.
+    CompactionLimiter::Lifted lift_limit() const { return CompactionLimiter::Lifted(*compactions_); }
+
+    // Keeps up with writes of any speed. One thread calls this about once per second.
+    void adapt_rates(rocksdb::DB &db, rocksdb::ColumnFamilyHandle *records) {
+        if (is_lagging(db, db.DefaultColumnFamily()) || is_lagging(db, records)) catching_up_.emplace(*compactions_);
+        else catching_up_.reset();
 
         if (deletions_) {
             auto needed = static_cast<int64_t>(deletions_->GetTotalTrashSize() / TRASH_SECONDS);
@@ -39,14 +39,9 @@ public:
     }
 
 private:
-    // The rates are in bytes per second.
-    static constexpr int64_t COMPACTION_RATE = 32 << 20;
-    static constexpr int64_t UNLIMITED_RATE = int64_t{100} << 30;
-    static constexpr int64_t REFILL_MICROSECONDS = 10'000;
-    // This is RocksDB's default.
-    static constexpr int32_t FAIRNESS = 10;
     static constexpr uint64_t PENDING_BYTES_MAX = uint64_t{4} << 30;
 
+    // This rate is in bytes per second.
     static constexpr int64_t DELETION_RATE_MIN = 128 << 20;
     static constexpr uint64_t DELETION_STEP_BYTES = 4 << 20;
     static constexpr uint64_t TRASH_SECONDS = 4;
@@ -54,16 +49,20 @@ private:
     static constexpr double TRASH_RATIO_MAX = 2;
 
     // Whether the compactions are at least halfway to slowing down the writes, or have much work left.
-    static bool is_lagging(rocksdb::DB &db) {
+    static bool is_lagging(rocksdb::DB &db, rocksdb::ColumnFamilyHandle *family) {
         using Names = rocksdb::DB::Properties;
-        auto *data = db.DefaultColumnFamily();
+        rocksdb::Options options = db.GetOptions(family);
 
-        int tables = static_cast<int>(property(db, data, Names::kNumFilesAtLevelPrefix + "0"));
-        return tables >= db.GetOptions().level0_slowdown_writes_trigger / 2 ||
-               property(db, data, Names::kEstimatePendingCompactionBytes) > PENDING_BYTES_MAX;
+        int tables = static_cast<int>(property(db, family, Names::kNumFilesAtLevelPrefix + "0"));
+        if (tables >= options.level0_slowdown_writes_trigger / 2) return true;
+
+        uint64_t pending = property(db, family, Names::kEstimatePendingCompactionBytes);
+        uint64_t slowdown = options.soft_pending_compaction_bytes_limit;
+        return pending > PENDING_BYTES_MAX || (slowdown > 0 && pending > slowdown / 2);
     }
 
-    std::shared_ptr<rocksdb::RateLimiter> compactions_;
+    const std::shared_ptr<CompactionLimiter> compactions_ = std::make_shared<CompactionLimiter>();
+    std::optional<CompactionLimiter::Lifted> catching_up_;
     std::shared_ptr<rocksdb::SstFileManager> deletions_;
 };
 

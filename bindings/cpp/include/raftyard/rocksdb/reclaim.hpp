@@ -53,8 +53,8 @@ inline void compact_tables_with_deletions(rocksdb::Options &options) {
 // A thread that flushes the memtables when their deletions would free enough space, and drives the pacer.
 class Reclaimer {
 public:
-    Reclaimer(rocksdb::DB &db, rocksdb::ColumnFamilyHandle *records, Pacer pacer)
-        : db_(db), records_(records), pacer_(std::move(pacer)), thread_(&Reclaimer::run, this, stop_.get_future()) {}
+    Reclaimer(rocksdb::DB &db, rocksdb::ColumnFamilyHandle *records, Pacer &pacer)
+        : db_(db), records_(records), pacer_(pacer), thread_(&Reclaimer::run, this, stop_.get_future()) {}
 
     ~Reclaimer() {
         stop_.set_value();
@@ -84,7 +84,7 @@ private:
         auto next_flush = std::chrono::steady_clock::now();
 
         while (stopped.wait_for(CHECK_INTERVAL) == std::future_status::timeout) {
-            pacer_.adapt_rates(db_);
+            pacer_.adapt_rates(db_, records_);
             if (std::chrono::steady_clock::now() < next_flush) continue;
 
             uint64_t range_bytes = range_bytes_;
@@ -123,7 +123,7 @@ private:
     rocksdb::DB &db_;
     rocksdb::ColumnFamilyHandle *const data_ = db_.DefaultColumnFamily();
     rocksdb::ColumnFamilyHandle *const records_;
-    const Pacer pacer_;
+    Pacer &pacer_;
     // The size of the ranges that were deleted since this thread's last flush.
     std::atomic<uint64_t> range_bytes_{0};
     std::promise<void> stop_;
