@@ -115,7 +115,8 @@ impl Splitter {
         }
 
         let is_oversized = usage.is_some_and(|usage| usage.bytes > settings.split_bytes);
-        if usage.is_some() && !activity.needs_measuring && (!is_oversized || is_merging) {
+        let is_waiting = usage.is_some_and(|usage| waits_for_copy(record, usage.bytes, &settings));
+        if usage.is_some() && !activity.needs_measuring && (!is_oversized || is_merging || is_waiting) {
             // An earlier leader may have reported a load that has ended since.
             if usage.is_some_and(|usage| is_worth_reporting(&settings, usage, Usage { load: activity.load, ..usage })) {
                 router.local().activities().note_outdated_report(group);
@@ -148,7 +149,10 @@ impl Splitter {
         }
 
         if waits_for_copy(record, bytes, &settings) {
-            router.local().activities().note_outdated_report(group);
+            // Once the catalog lists the partition as oversized, the first visit after the copy splits it.
+            if !is_oversized || is_merging {
+                router.local().activities().note_outdated_report(group);
+            }
             return Work::Done;
         }
 

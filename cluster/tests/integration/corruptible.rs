@@ -1,7 +1,7 @@
 //! A store whose data a test can corrupt, and a cluster of such stores.
 
 use crate::config;
-use crate::simulated::{Driver, Simulation, WaitOn};
+use crate::simulated::{Driver, Simulation, WaitOn, delay_job};
 use futures_lite::future::block_on;
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{
@@ -44,6 +44,9 @@ pub(crate) struct Faults {
     pub(crate) slow_checksum_steps: usize,
     pub(crate) slow_checksums_started: usize,
     pub(crate) queries: usize,
+    pub(crate) measurements: usize,
+    /// The simulated time of each measurement.
+    pub(crate) measuring_time: Duration,
     /// Runs at the start of each batch.
     pub(crate) on_batch: Option<Box<dyn Fn() + Send>>,
 }
@@ -246,6 +249,8 @@ impl PartitionStore for CorruptibleStore {
     }
 
     fn measure(&self, range: &KeyRange) -> io::Result<Size> {
+        self.faults().measurements += 1;
+        delay_job(self.faults().measuring_time);
         self.inner.measure(range)
     }
 

@@ -26,8 +26,9 @@ pub(super) struct Case {
     available: Vec<ReplicaId>,
     /// The faulty replica that is next to be replaced, and since when that has been possible.
     replaceable: Option<(ReplicaId, Duration)>,
-    /// The last comparison, and when it expires.
-    comparison: Option<(Comparison, Duration)>,
+    /// The last comparison, and when it expires. The first visit after the comparison sets that time.
+    comparison: Option<Comparison>,
+    expires_at: Option<Duration>,
     /// The number of comparisons since anything has changed, and the earliest time of the next comparison.
     attempts: u32,
     retry_at: Duration,
@@ -67,9 +68,15 @@ impl Case {
             self.note_mark(member, &mark);
         }
 
-        self.comparison = result.map(|comparison| (comparison, now + interval * COMPARISON_VALID_FOR));
+        self.comparison = result;
+        self.expires_at = None;
         self.retry_at = now + interval * (1 << self.attempts);
         self.attempts = COMPARISON_BACKOFF_MAX.min(self.attempts + 1);
+    }
+
+    /// Starts the lifetime of a new comparison. The previous visit may have spent longer than that on a measurement.
+    pub(super) fn note_visit(&mut self, now: Duration, interval: Duration) {
+        self.expires_at.get_or_insert(now + interval * COMPARISON_VALID_FOR);
     }
 
     pub(super) fn forget_failed_copies(&mut self) {
@@ -111,7 +118,7 @@ impl Case {
     }
 
     pub(super) fn recent_comparison(&self, now: Duration) -> Option<&Comparison> {
-        self.comparison.as_ref().filter(|(_, expires)| now < *expires).map(|(comparison, _)| comparison)
+        self.comparison.as_ref().filter(|_| self.expires_at.is_none_or(|expires_at| now < expires_at))
     }
 
     /// Returns the number of earlier attempts, if the next comparison may start.

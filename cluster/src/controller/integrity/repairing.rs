@@ -82,6 +82,7 @@ impl Auditor {
         let available: Vec<ReplicaId> = members.filter(|replica| is_healthy(status, *replica)).collect();
 
         let (has_quarantined, has_undecided) = self.with_case(status.group, |case| {
+            case.note_visit(self.router.now(), self.router.poll_interval());
             case.note(local.node_id(), &own);
             case.note_members(&status.configuration, &available);
             (case.quarantined().next().is_some(), case.has_undecided_voter(&status.configuration))

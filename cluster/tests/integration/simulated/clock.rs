@@ -1,21 +1,23 @@
 //! The time and the random numbers of all simulated nodes.
 
-use super::STEP;
-use futures_util::FutureExt;
+use super::{JOB_DELAY, STEP};
 use raftyard_cluster::simulation::{BoxFuture, Environment};
 use raftyard_raft::Instant;
 use raftyard_testkit::Rng;
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-#[derive(Default)]
+/// Dropping a sender ends its sleep.
+type Sleepers = BTreeMap<Duration, Vec<flume::Sender<()>>>;
+
+/// Clones share their state.
+#[derive(Clone, Default)]
 pub(super) struct Clock {
-    now_nanos: AtomicU64,
-    nonces: AtomicU64,
-    /// Dropping a sender ends its sleep.
-    sleeping: Mutex<BTreeMap<Duration, Vec<flume::Sender<()>>>>,
+    now_nanos: Arc<AtomicU64>,
+    nonces: Arc<AtomicU64>,
+    sleeping: Arc<Mutex<Sleepers>>,
 }
 
 impl Clock {
@@ -53,6 +55,18 @@ impl Environment for Clock {
     }
 
     fn unblock(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<()> {
-        Box::pin(self.sleep(STEP).map(|()| work()))
+        let clock = self.clone();
+        let start = self.sleep(STEP);
+
+        Box::pin(async move {
+            start.await;
+            JOB_DELAY.take();
+            work();
+
+            let delay = JOB_DELAY.take();
+            if !delay.is_zero() {
+                clock.sleep(delay).await;
+            }
+        })
     }
 }

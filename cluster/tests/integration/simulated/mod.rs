@@ -53,7 +53,7 @@ thread_local! {
     static JOB_DELAY: Cell<Duration> = const { Cell::new(Duration::ZERO) };
 }
 
-/// A store calls this to delay the result of the command or query that it is working on.
+/// A store calls this to delay the result of the command, query or measurement that it is working on.
 pub(crate) fn delay_job(delay: Duration) {
     JOB_DELAY.set(JOB_DELAY.get() + delay);
 }
