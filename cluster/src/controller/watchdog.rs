@@ -11,10 +11,11 @@ use crate::config::FRESH_FOR;
 use crate::lag::{Behind, LagSample};
 use crate::local::Local;
 use crate::lock::lock;
+use crate::partition::Phase;
 use crate::router::Router;
 use crate::vitals::{Memory, NodeCondition, Progress, Space, Vitals};
 use futures_util::future::{join_all, join4};
-use raftyard_node::health::Health;
+use raftyard_node::health::{Health, PeerHealth};
 use raftyard_node::status::{GroupStatus, RoleName};
 use raftyard_node::{GroupId, NodeId};
 use std::sync::{Arc, Mutex};
@@ -152,8 +153,15 @@ impl Watchdog {
             router.reach().doubt(doubted.map(|peer| peer.node));
 
             let is_partly_down = peers.iter().any(|peer| peer.replicas_down > 0 && self.is_running(peer.node));
-            let unresponsive = if is_partly_down { self.unresponsive_voters().await } else { Vec::new() };
-            let behind = peers.iter().map(|peer| (peer.node, peer.replicas_down + peer.replicas_stalled));
+            let unhealthy = match is_partly_down {
+                true => router.node().unhealthy_groups().await.unwrap_or_default(),
+                false => Vec::new(),
+            };
+
+            // A node deletes its replica of a merge's source as soon as it has applied the merge.
+            let (sources, others): (Vec<_>, _) = unhealthy.into_iter().partition(|status| self.is_source(status.group));
+            let unresponsive = self.unresponsive_voters(&others);
+            let behind = peers.iter().map(|peer| (peer.node, replicas_behind(peer, &sources)));
 
             let trailing = router.node().trailing_groups().await.unwrap_or_default();
             let earlier = std::mem::replace(&mut lags, LagSample::new(router.node_id(), &trailing));
@@ -206,11 +214,17 @@ impl Watchdog {
         !self.catalog.router().reach().is_unreachable(node) || self.catalog.view().alive.contains(&node)
     }
 
-    async fn unresponsive_voters(&self) -> Vec<(NodeId, GroupId)> {
+    /// Whether a merge has frozen or absorbed a partition.
+    fn is_source(&self, group: GroupId) -> bool {
+        let hosted = self.catalog.router().local().hosted(group);
+        hosted.is_some_and(|hosted| matches!(hosted.record.phase, Phase::Frozen(_) | Phase::Merged))
+    }
+
+    fn unresponsive_voters(&self, statuses: &[GroupStatus]) -> Vec<(NodeId, GroupId)> {
         let down_after = self.catalog.settings().down_after;
         let mut found = Vec::new();
 
-        for status in self.catalog.router().node().unhealthy_groups().await.unwrap_or_default() {
+        for status in statuses {
             let silent = status.peers.iter().filter(|peer| peer.down_for >= Some(down_after));
             let voters =
                 silent.filter(|peer| status.configuration.is_voter(peer.replica) && self.is_running(peer.node));
@@ -286,6 +300,14 @@ impl Watchdog {
             router.sleep(router.poll_interval()).await;
         }
     }
+}
+
+/// The number of a peer's replicas that are stalled, or that are down in other groups than the `excused` groups.
+fn replicas_behind(peer: &PeerHealth, excused: &[GroupStatus]) -> u64 {
+    let replicas = excused.iter().flat_map(|status| &status.peers).filter(|replica| replica.node == peer.node);
+    let absent = replicas.filter(|replica| replica.down_for.is_some()).count() as u64;
+
+    peer.replicas_down.saturating_sub(absent) + peer.replicas_stalled
 }
 
 fn progress_of_replicas(mut behind: Vec<Behind>, trailing: &[GroupStatus]) -> Progress {

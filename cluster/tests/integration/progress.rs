@@ -2,8 +2,10 @@
 
 use crate::config;
 use crate::simulated::{Driver, Simulation, WaitOn};
+use futures_util::FutureExt;
+use raftyard_cluster::simulation::stored_partitions;
 use raftyard_cluster::testing::MemoryStore;
-use raftyard_cluster::{Cluster, NodeCondition, Rejection};
+use raftyard_cluster::{Cluster, NodeCondition, PartitionStore, Rejection};
 use raftyard_node::NodeId;
 use std::time::Duration;
 
@@ -64,4 +66,26 @@ fn a_degraded_or_hung_follower_does_not_slow_down_the_writers() {
         write(&simulation, &nodes[0], 600);
         assert!(simulation.now() < started + Duration::from_secs(16));
     }
+}
+
+#[test]
+fn a_node_that_completes_a_merge_long_before_the_others_is_not_lagging() {
+    let simulation = Simulation::default();
+    let (nodes, stores) = simulation.open_all(3, &config(3, "h"));
+    simulation.settled(&nodes[0], "the start", |status| status.partitions[0].leader == Some(NodeId(1)));
+
+    let has_frozen_source = |store: &MemoryStore| {
+        stored_partitions(store.records().unwrap()).unwrap().iter().any(|partition| partition.is_frozen)
+    };
+    let [target, source] = [b"a", b"h"].map(|key| nodes[0].route(key).unwrap());
+    let mut merge = nodes[0].merge(&target, &source);
+    simulation
+        .wait_until("the freeze", || (&mut merge).now_or_never().is_none() && stores.iter().all(has_frozen_source));
+
+    (2..=3).for_each(|id| simulation.slow_down_batches(id, Duration::from_secs(60)));
+    simulation.run_for(Duration::from_secs(5));
+    assert_eq!(Vec::from_iter(stores.iter().map(has_frozen_source)), [false, true, true]);
+
+    let status = nodes[0].status().wait_on(&simulation).unwrap();
+    assert_eq!(status.nodes[0].condition, NodeCondition::Healthy);
 }
