@@ -2,6 +2,7 @@ package pebblestore
 
 import (
 	"errors"
+	"time"
 
 	"github.com/cockroachdb/pebble/objstorage/objstorageprovider"
 	"github.com/cockroachdb/pebble/vfs"
@@ -20,6 +21,12 @@ func readahead() objstorageprovider.ReadaheadConfig {
 type compactionInput struct {
 	*tableFile
 	openedEpoch uint64
+	pacer       *pacer
+}
+
+func (f compactionInput) ReadAt(data []byte, offset int64) (int, error) {
+	time.Sleep(f.pacer.restAfter(int64(len(data))))
+	return f.tableFile.ReadAt(data, offset)
 }
 
 func (f compactionInput) Close() error {

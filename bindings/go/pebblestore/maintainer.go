@@ -9,7 +9,7 @@ import (
 
 const maintenanceInterval = time.Second
 
-// A maintainer repairs tables and frees space in the background. The tasks have separate goroutines, so that a long
+// A maintainer paces compactions, repairs tables and frees space. The tasks have separate goroutines, so that a long
 // compaction does not delay a repair.
 type maintainer struct {
 	cancel      context.CancelFunc
@@ -21,7 +21,16 @@ func startMaintainer(db *database, reclaimer *reclaimer) *maintainer {
 	ctx, cancel := context.WithCancel(context.Background())
 	m := &maintainer{cancel: cancel, repairIsDue: make(chan struct{}, 1)}
 
-	m.tasks.Add(2)
+	m.tasks.Add(3)
+	go func() {
+		m.repeat(ctx, nil, func() error {
+			db.tables.pacer.review(db)
+			return nil
+		})
+
+		// Closing the store waits for the running compactions.
+		db.tables.pacer.isEnabled.Store(false)
+	}()
 	go m.repeat(ctx, nil, func() error { return reclaimer.reclaim(ctx) })
 	go m.repeat(ctx, m.repairIsDue, func() (err error) {
 		for _, fault := range db.tables.faults.list() {

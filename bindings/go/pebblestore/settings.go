@@ -24,7 +24,7 @@ const (
 func DefaultPebbleOptions() *pebble.Options {
 	compactions := min(max(runtime.GOMAXPROCS(0)/2, 1), 4)
 
-	return &pebble.Options{
+	options := &pebble.Options{
 		FS:     vfs.Default,
 		Logger: logger{pebble.DefaultLogger},
 		Levels: []pebble.LevelOptions{{FilterPolicy: bloom.FilterPolicy(10)}},
@@ -44,6 +44,10 @@ func DefaultPebbleOptions() *pebble.Options {
 		// Each range deletion in a memtable slows down all reads.
 		FlushDelayDeleteRange: time.Second,
 	}
+
+	// With scattered small writes, such a compaction can rewrite the whole store to drop one range.
+	options.Experimental.MultiLevelCompactionHeuristic = pebble.NoMultiLevel{}
+	return options
 }
 
 func checkSettings(options *pebble.Options) error {

@@ -5,6 +5,7 @@ import (
 	"strconv"
 	"testing"
 
+	"github.com/cockroachdb/pebble"
 	"github.com/cockroachdb/pebble/vfs"
 
 	"raftyard"
@@ -101,4 +102,50 @@ func usedBytes(disk vfs.FS) (total int64) {
 		}
 	}
 	return total
+}
+
+func TestCompactionsArePacedUntilLevelZeroGrows(t *testing.T) {
+	s := newStore(t, vfs.NewMem(), withoutCompactions)
+	pacer := &s.db.tables.pacer
+	overwrite := func(times int) {
+		for ; times > 0; times-- {
+			fill(s, 0, 10, noise)
+			check(s.db.Flush())
+		}
+	}
+
+	eventually(t, "the pacer starts", pacer.isEnabled.Load)
+	overwrite(2)
+	check(s.db.Compact(allKeys.start, allKeys.end, false))
+	if pacer.readBytes.Load() == 0 || pacer.restAfter(compactionStepBytes) != compactionRest {
+		t.Error("the compaction was not paced")
+	}
+
+	overwrite(8)
+	eventually(t, "the pacer stops", func() bool { return pacer.restAfter(compactionStepBytes) == 0 })
+}
+
+func TestNoCompactionSpansThreeLevels(t *testing.T) {
+	const pairs = 4000
+	s := newStore(t, vfs.NewMem(), withSmallMemtables, func(options *pebble.Options) {
+		options.LBaseMaxBytes = 256 << 10
+		options.Levels[0].TargetFileSize = 16 << 10
+	})
+
+	for first := 0; first < pairs; first += 20 {
+		fill(s, first, first+20, noise)
+	}
+	for first := 0; first < pairs/2; first += pairs / 16 {
+		for number := 0; number < pairs; number += 40 {
+			fill(s, number, number+1, nil)
+		}
+
+		keys := between(first, first+pairs/20)
+		clearRange(s, keys)
+		check(s.db.Compact(dataSpan(keys).start, dataSpan(keys).end, true))
+	}
+
+	if count := s.db.Metrics().Compact.MultiLevelCount; count > 0 {
+		t.Errorf("%d compactions have spanned three levels", count)
+	}
 }

@@ -27,6 +27,7 @@ const (
 type tableFS struct {
 	vfs.FS
 	faults faults
+	pacer  pacer
 	// Pebble repeats a failed background task at once. mustPause delays the next table that is opened or created.
 	mustPause atomic.Bool
 	// lastNumber is the highest number of any log or table. Pebble takes both kinds of number from one sequence.
@@ -68,7 +69,7 @@ func (f *tableFS) Open(path string, options ...vfs.OpenOption) (vfs.File, error)
 
 	table := &tableFile{File: file, path: path, faults: &f.faults}
 	if isForCompaction {
-		return compactionInput{table, f.faults.epoch.Load()}, nil
+		return compactionInput{table, f.faults.epoch.Load(), &f.pacer}, nil
 	}
 	return table, nil
 }
