@@ -29,8 +29,6 @@ const BISECTIONS_MAX: usize = 24;
 const IDS_PER_ALLOCATION: u32 = 64;
 /// A sweep over the sizes of all partitions takes at least this many policy intervals.
 const SWEEP_WINDOWS_MIN: u32 = 16;
-/// A partition that is being copied may grow to this many times `split_bytes`.
-const GROWTH_WHILE_COPYING_MAX: u64 = 2;
 
 pub(crate) struct Splitter {
     catalog: Arc<CatalogClient>,
@@ -115,8 +113,7 @@ impl Splitter {
         }
 
         let is_oversized = usage.is_some_and(|usage| usage.bytes > settings.split_bytes);
-        let is_waiting = usage.is_some_and(|usage| waits_for_copy(record, usage.bytes, &settings));
-        if usage.is_some() && !activity.needs_measuring && (!is_oversized || is_merging || is_waiting) {
+        if usage.is_some() && !activity.needs_measuring && (!is_oversized || is_merging) {
             // An earlier leader may have reported a load that has ended since.
             if usage.is_some_and(|usage| is_worth_reporting(&settings, usage, Usage { load: activity.load, ..usage })) {
                 router.local().activities().note_outdated_report(group);
@@ -148,14 +145,6 @@ impl Splitter {
             self.reporter.report(record, Some(measured));
         }
 
-        if waits_for_copy(record, bytes, &settings) {
-            // Once the catalog lists the partition as oversized, the first visit after the copy splits it.
-            if !is_oversized || is_merging {
-                router.local().activities().note_outdated_report(group);
-            }
-            return Work::Done;
-        }
-
         let may_split = !is_merging || activity.needs_measuring;
         let Some(key) = key.filter(|key| may_split && check_split(router.local(), &record.descriptor, key).is_ok())
         else {
@@ -168,15 +157,6 @@ impl Splitter {
         router.local().activities().note_split_attempt(group, result.is_ok());
         Work::Pending
     }
-}
-
-/// Whether a split for size waits for a learner. Both halves would inherit the move, so a growing partition could pass
-/// one move on to all of its descendants.
-fn waits_for_copy(record: &Record, bytes: u64, settings: &SharedSettings) -> bool {
-    let has_learner = record.members.configuration.learners().next().is_some();
-    let bytes_max = settings.split_bytes.saturating_mul(GROWTH_WHILE_COPYING_MAX);
-
-    has_learner && bytes > settings.split_bytes && bytes <= bytes_max
 }
 
 /// Returns the size of a range, and the key at which it should be split.

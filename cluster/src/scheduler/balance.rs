@@ -155,12 +155,13 @@ impl Balancer {
         let inventory = situation.inventory;
         let cursor = self.cursors.entry(source).or_default();
         let searched = inventory.groups_after(source, *cursor).take(SEARCHED_MAX).inspect(|group| *cursor = *group);
-        let candidates = searched.filter_map(|group| inventory.get(group)).filter(|entry| helps(bytes_of(entry)));
+        let candidates =
+            searched.filter_map(|group| inventory.get(group)).filter(|entry| helps(expected_bytes(entry, situation)));
 
         let rank = |entry: &Entry| {
             let group = entry.descriptor.group;
             let cores = inventory.core_load(target.id, group) as i64 - inventory.core_load(source, group) as i64;
-            (cores, entry.wanted[0] == source)
+            (may_keep_splitting(entry, situation), cores, entry.wanted[0] == source)
         };
         let moves = candidates.filter_map(|entry| Some((entry, plan_move(entry, source, target, reason, situation)?)));
         let (entry, nodes) = moves.take(CANDIDATES_MAX).min_by_key(|(entry, _)| rank(entry))?;
@@ -181,6 +182,21 @@ fn may_give(host: &Host, reason: OperationReason, Situation { facts, operations,
         _ => !policy.is_paused,
     };
     has_reason && host.is_working && host.state == NodeState::Active && !policy.is_outage
+}
+
+/// Whether ascending keys would arrive in this partition: it has been split more often than its right neighbour. If it
+/// splits faster than it is copied, all of its descendants inherit its move, and most of those copies are useless.
+fn may_keep_splitting(entry: &Entry, Situation { inventory, .. }: Situation<'_>) -> bool {
+    let neighbours_generation = inventory.right_of(entry).map_or(1, |right| right.descriptor.generation);
+    entry.descriptor.generation > neighbours_generation
+}
+
+/// Allows for growth, so that a partition is not chosen only because it has just been halved.
+fn expected_bytes(entry: &Entry, situation: Situation<'_>) -> u64 {
+    let bytes = bytes_of(entry);
+    let grown = (2 * bytes).min(situation.facts.policy.settings.split_bytes);
+
+    if may_keep_splitting(entry, situation) { grown.max(bytes) } else { bytes }
 }
 
 /// Whether a queued group may move to a node, which would then get its share without the balancer.

@@ -44,7 +44,6 @@ pub(crate) struct Faults {
     pub(crate) slow_checksum_steps: usize,
     pub(crate) slow_checksums_started: usize,
     pub(crate) queries: usize,
-    pub(crate) measurements: usize,
     /// The simulated time of each measurement.
     pub(crate) measuring_time: Duration,
     /// Runs at the start of each batch.
@@ -249,7 +248,6 @@ impl PartitionStore for CorruptibleStore {
     }
 
     fn measure(&self, range: &KeyRange) -> io::Result<Size> {
-        self.faults().measurements += 1;
         delay_job(self.faults().measuring_time);
         self.inner.measure(range)
     }
