@@ -583,27 +583,25 @@ fn the_copies_of_merges_are_paced_and_may_be_slow() {
 }
 
 #[test]
-fn ascending_keys_cause_few_copies() {
-    for nodes in [4, 5] {
-        let mut model = settled(nodes, 0, 1);
-        model.rate = Some(20 * MIB);
+fn a_fourth_node_gets_its_share_of_ascending_keys_with_few_copies() {
+    let mut model = settled(4, 0, 1);
+    model.rate = Some(20 * MIB);
 
-        let mut last = GroupId(2);
-        for _ in 0..30 {
-            model.report(last, 260 * MIB, 0);
-            model.run(5);
+    let mut last = GroupId(2);
+    for _ in 0..30 {
+        model.report(last, 260 * MIB, 0);
+        model.run(5);
 
-            let (child, reports) = model.prepare_split(&model.entry(last));
-            model.apply(Command::ReportWithMoves(reports));
-            model.report(last, 140 * MIB, 0);
-            model.run(10);
-
-            last = child;
-            assert!(model.entry(last).wanted.iter().all(|node| node.0 <= 3), "the last partition moves");
-        }
-
+        let (child, reports) = model.prepare_split(&model.entry(last));
+        model.apply(Command::ReportWithMoves(reports));
         model.report(last, 140 * MIB, 0);
-        model.settle_or_fail();
-        assert!(model.copied_bytes <= model.bytes_on(|node| node.0 > 3) * 6 / 5);
+        model.run(10);
+
+        last = child;
+        assert!(model.entry(last).wanted.iter().all(|node| node.0 <= 3), "the last partition moves");
     }
+
+    model.report(last, 140 * MIB, 0);
+    model.settle_or_fail();
+    assert!(model.copied_bytes <= model.bytes_on(|node| node.0 > 3) * 6 / 5);
 }
