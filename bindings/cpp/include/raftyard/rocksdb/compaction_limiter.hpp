@@ -41,7 +41,7 @@ public:
     }
 
 private:
-    static constexpr int64_t BYTES_PER_SECOND = 32 << 20;
+    static constexpr int64_t BYTES_PER_SECOND = 16 << 20;
     static constexpr int64_t REFILL_MICROSECONDS = 10'000;
 
     const std::unique_ptr<RateLimiter> inner_{rocksdb::NewGenericRateLimiter(BYTES_PER_SECOND, REFILL_MICROSECONDS)};

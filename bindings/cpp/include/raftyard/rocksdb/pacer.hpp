@@ -21,6 +21,9 @@ public:
             deletions_.reset(rocksdb::NewSstFileManager(options.env, nullptr, "", DELETION_RATE_MIN, true, nullptr,
                                                         TRASH_RATIO_MAX, DELETION_STEP_BYTES));
             options.sst_file_manager = deletions_;
+
+            // Closing a file would free the rest of its preallocated space at once.
+            options.allow_fallocate = false;
         }
     }
 
@@ -42,9 +45,9 @@ private:
     static constexpr uint64_t PENDING_BYTES_MAX = uint64_t{4} << 30;
 
     // This rate is in bytes per second.
-    static constexpr int64_t DELETION_RATE_MIN = 128 << 20;
+    static constexpr int64_t DELETION_RATE_MIN = 32 << 20;
     static constexpr uint64_t DELETION_STEP_BYTES = 4 << 20;
-    static constexpr uint64_t TRASH_SECONDS = 4;
+    static constexpr uint64_t TRASH_SECONDS = 30;
     // RocksDB deletes files at once while the trash is this many times as large as the tables.
     static constexpr double TRASH_RATIO_MAX = 2;
 
