@@ -196,8 +196,9 @@ impl Tally {
         let wins_by_default =
             marks().any(Mark::has_store_failed) && marks().any(|mark| mark.reason == Some(QuarantineReason::Disputed));
 
-        let is_conclusive = is_unanimous && !wins_by_default || incomparable * 2 > voters().count();
         let shares_dispute = voters().any(|reading| reading.checksum().is_some() && reading.is_quarantined());
+        let is_mostly_incomparable = incomparable * 2 > voters().count();
+        let is_conclusive = is_unanimous && !wins_by_default || is_mostly_incomparable && !shares_dispute;
         if shares_dispute && !is_conclusive {
             // A voter that has missed the dispute has the same data as a disputed voter, so it must not serve either.
             return Tally { reference: None, is_disputed: true, is_conclusive };

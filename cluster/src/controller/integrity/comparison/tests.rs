@@ -49,6 +49,7 @@ fn only_a_majority_of_independent_copies_decides() {
         ("an equal checksum releases a differing replica", "1d 1 1", "ok ok ok"),
         ("an equal checksum does not disprove corruption", "1c 1 1", "corrupt ok ok"),
         ("a store without checksums", "n nu -", "ok ok"),
+        ("voters without checksums end no dispute", "1? - n n n", "disputed ok ok ok"),
     ] {
         let describe = |(_, mark): (Member, Mark)| match mark.reason {
             Some(reason) => reason.to_string(),
