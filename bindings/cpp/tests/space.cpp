@@ -34,39 +34,21 @@ TEST_F(DiskSpace, AnIdleStoreFreesTheTablesAndTheLogsOfDeletedPairs) {
     }
 }
 
-// Counts the fsyncs of outgoing snapshots, and the files that shrink before their deletion.
+// Counts the files that shrink before their deletion.
 struct CountingDisk : rocksdb::FileSystemWrapper {
-    struct File : rocksdb::FSWritableFileOwnerWrapper {
-        File(FilePointer file, CountingDisk &owner) : FSWritableFileOwnerWrapper(std::move(file)), disk(owner) {}
-
-        IOStatus Sync(const IOOptions &options, IODebugContext *debug) override {
-            ++disk.outgoing_syncs;
-            return target()->Sync(options, debug);
-        }
-
-        CountingDisk &disk;
-    };
-
     CountingDisk() : FileSystemWrapper(FileSystem::Default()) {}
     const char *Name() const override { return "CountingDisk"; }
 
-    IOStatus NewWritableFile(const std::string &path, const rocksdb::FileOptions &options, FilePointer *file,
-                             IODebugContext *debug) override {
-        IOStatus status = target()->NewWritableFile(path, options, file, debug);
-        if (status.ok() && contains(path, "outgoing")) *file = std::make_unique<File>(std::move(*file), *this);
-        return status;
-    }
     IOStatus ReopenWritableFile(const std::string &path, const rocksdb::FileOptions &options, FilePointer *file,
                                 IODebugContext *debug) override {
         truncations += contains(path, ".trash");
         return target()->ReopenWritableFile(path, options, file, debug);
     }
 
-    std::atomic<int> outgoing_syncs{0};
     std::atomic<int> truncations{0};
 };
 
-TEST_F(DiskSpace, SendingAndDeletingTablesCausesNoBurstOnTheDisk) {
+TEST_F(DiskSpace, AnObsoleteTableIsFreedInSteps) {
     auto disk = std::make_shared<CountingDisk>();
     auto env = rocksdb::NewCompositeEnv(disk);
     rocksdb::Options tuning;
@@ -74,9 +56,6 @@ TEST_F(DiskSpace, SendingAndDeletingTablesCausesNoBurstOnTheDisk) {
 
     ScriptStore store(local.directory(1), tuning);
     store.put({{"a", incompressible(6 << 20)}});
-    EXPECT_GT(stream_of(*store.snapshot({})).size(), 6U << 20);
-    EXPECT_EQ(disk->outgoing_syncs, 0);
-
     ASSERT_TRUE(compact_into(store.db(), 1 << 20).ok());
     eventually([&] { return disk->truncations > 0; });
 }

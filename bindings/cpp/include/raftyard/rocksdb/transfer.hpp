@@ -3,7 +3,6 @@
 
 #include "cursor.hpp"
 #include "file_stream.hpp"
-#include "scratch_files.hpp"
 
 #include <rocksdb/sst_file_writer.h>
 
@@ -61,18 +60,12 @@ private:
     std::string file_path() const { return directory_.path_of(file_name()); }
 
     Chunk write_table() {
-        if (!writer_) start_table();
+        if (!writer_) writer_.emplace(database_->GetOptions(), file_path());
         copy_pairs();
         if (cursor_.is_valid() && steps_ % STEPS_PER_TABLE != 0) return Pending{};
 
         finish_table();
         return start_sending();
-    }
-
-    void start_table() {
-        rocksdb::Options options = database_->GetOptions();
-        options.env = scratch_env_.get();
-        writer_.emplace(options, file_path());
     }
 
     // The stream may become a backup, so an encrypted file is sent as it is on the disk.
@@ -114,8 +107,6 @@ private:
 
     const Database &database_;
     rocksdb::Env &env_;
-    const std::unique_ptr<rocksdb::Env> scratch_env_ =
-        rocksdb::NewCompositeEnv(std::make_shared<ScratchFiles>(env_.GetFileSystem()));
     const bool decrypts_;
     Cursor cursor_;
     const TransferDirectory directory_;
