@@ -9,7 +9,7 @@ const (
 	// A paced compaction rests after each step of its reads, which limits it to about 32 MiB per second.
 	compactionStepBytes = 256 << 10
 	compactionRest      = 6 * time.Millisecond
-	// Compactions lag from this estimate of their remaining work on, or from this share of L0StopWritesThreshold.
+	// Compactions lag if this much work is pending, or if level 0 has this share of L0StopWritesThreshold.
 	laggingDebtBytes     = 1 << 30
 	laggingSublevelShare = 0.125
 )

@@ -45,7 +45,7 @@ func DefaultPebbleOptions() *pebble.Options {
 		FlushDelayDeleteRange: time.Second,
 	}
 
-	// With scattered small writes, such a compaction can rewrite the whole store to drop one range.
+	// After scattered writes, a compaction across three levels can rewrite the whole store to drop one range.
 	options.Experimental.MultiLevelCompactionHeuristic = pebble.NoMultiLevel{}
 	return options
 }

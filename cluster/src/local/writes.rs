@@ -101,8 +101,9 @@ impl Local {
         })
     }
 
-    /// Makes a durable write before the node starts. The next transaction reads the records again, because it runs when the node has
-    /// locked its directory. Until then, a node that is stopping in the background may still apply commands to the same store.
+    /// Makes a durable write before the node starts. The next transaction reads the records again, because it runs when
+    /// the node has locked its directory. Until then, a node that is stopping in the background may still apply
+    /// commands to the same store.
     pub(crate) fn prepare(&self, bootstrap: impl FnOnce(&mut Transaction<'_>)) -> io::Result<()> {
         self.write(|transaction| {
             bootstrap(transaction);
