@@ -21,7 +21,9 @@ impl Rig {
         let node = |id: u16| NodeSpec::new(NodeId(id.into()), ([127, 0, 0, 1], id).into());
         let head = bootstrap(&ClusterConfig::new((1..=5).map(node))).head;
         let vitals = head.nodes.keys().map(|node| (*node, Vitals { followers: 20, ..Vitals::default() })).collect();
-        let (judge, now) = (Judge::new(INTERVAL, false, Duration::ZERO), Duration::ZERO);
+        let now = Duration::ZERO;
+        let judge = Judge::new(INTERVAL, false, now);
+
         let mut rig =
             Rig { judge, head, controls: Controls::default(), vitals, polls: BTreeMap::new(), handover: None, now };
         rig.run(5);

@@ -18,7 +18,8 @@ impl Local {
     /// Adopts a manifest from the catalog, and rejects the nodes that it excludes from now on.
     pub(crate) fn set_manifest(&self, manifest: Arc<Manifest>) {
         if let Some(affiliation) = self.affiliation.get() {
-            let (identity, version_min) = (manifest.identity.get(), manifest.versions.application);
+            let identity = manifest.identity.get();
+            let version_min = manifest.versions.application;
             affiliation.set_credentials(Credentials { identity, version_min, ..affiliation.credentials() });
         }
         self.is_restoring.store(manifest.is_restoring(), Ordering::Relaxed);
