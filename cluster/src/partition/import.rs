@@ -2,7 +2,7 @@
 
 use super::{Phase, Record};
 use crate::error::Rejection;
-use raftyard_node::ReplicaId;
+use raftyard_node::{Member, ReplicaId};
 use serde::{Deserialize, Serialize};
 
 /// One attempt to replace a partition's data.
@@ -57,7 +57,7 @@ impl Record {
             ImportStep::Begin => Phase::Importing(import),
 
             ImportStep::Commit(_) | ImportStep::Abort if !is_current => return Ok(None),
-            ImportStep::Commit(confirmed) if !self.has_majority_in(confirmed) => {
+            ImportStep::Commit(confirmed) if !self.may_commit_with(confirmed) => {
                 return Err(Rejection::Conflict(self.group()));
             }
             ImportStep::Commit(_) | ImportStep::Abort => Phase::Serving,
@@ -66,6 +66,16 @@ impl Record {
         let mut record = self.with_phase(phase);
         record.descriptor.generation += 1;
         Ok(Some(record))
+    }
+
+    /// Whether the partition stays available if only the `confirmed` replicas have the data. The leader may already
+    /// have decided to exchange voters for learners, so the majority must also survive that exchange.
+    pub(crate) fn may_commit_with(&self, confirmed: &[ReplicaId]) -> bool {
+        let configuration = &self.members.configuration;
+        let is_empty = |member: &Member| !confirmed.contains(&member.replica);
+        let empty = configuration.voters().chain(configuration.learners()).filter(is_empty).count();
+
+        self.has_majority_in(confirmed) && empty * 2 < configuration.voters().count()
     }
 
     pub(crate) fn has_majority_in(&self, replicas: &[ReplicaId]) -> bool {
@@ -78,19 +88,25 @@ mod tests {
     use super::*;
     use crate::partition::Members;
     use crate::range::{Descriptor, KeyRange};
-    use raftyard_node::{Configuration, GroupId, Member, NodeId};
+    use raftyard_node::{Configuration, GroupId, NodeId};
 
     const IMPORT: Import = Import { generation: 1, bytes: 10 };
 
     fn importing() -> Record {
-        let voters = (1..=3).map(|id| Member { replica: ReplicaId(id), node: NodeId(id) }).collect();
+        importing_with_learners(&[])
+    }
+
+    fn importing_with_learners(learners: &[u64]) -> Record {
+        let members =
+            |ids: &[u64]| ids.iter().map(|id| Member { replica: ReplicaId(*id), node: NodeId(*id) }).collect();
+        let configuration = Configuration::with_learners(members(&[1, 2, 3]), members(learners)).unwrap();
         let descriptor = Descriptor { group: GroupId(2), range: KeyRange::default(), generation: 1, next: None };
-        let serving = Record::new(descriptor, Members::initial(Configuration::new(voters).unwrap()), 1);
+        let serving = Record::new(descriptor, Members::initial(configuration), 1);
 
         serving.after_import_step(IMPORT, &ImportStep::Begin).unwrap().unwrap()
     }
 
-    fn commit(replicas: [u64; 2]) -> ImportStep {
+    fn commit<const COUNT: usize>(replicas: [u64; COUNT]) -> ImportStep {
         ImportStep::Commit(replicas.map(ReplicaId).to_vec())
     }
 
@@ -107,5 +123,16 @@ mod tests {
     #[test]
     fn a_commit_needs_a_majority_of_the_current_voters() {
         assert_eq!(importing().after_import_step(IMPORT, &commit([1, 4])), Err(Rejection::Conflict(GroupId(2))));
+    }
+
+    #[test]
+    fn a_commit_needs_a_majority_that_survives_the_promotion_of_the_learners() {
+        let accepts = |learners, step| importing_with_learners(learners).after_import_step(IMPORT, &step).is_ok();
+
+        assert!(!accepts(&[4], commit([1, 2])));
+        assert!(!accepts(&[4, 5], commit([1, 2, 3])));
+
+        assert!(accepts(&[4], commit([1, 2, 3])));
+        assert!(accepts(&[4], commit([1, 2, 4])));
     }
 }

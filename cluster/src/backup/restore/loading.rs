@@ -63,12 +63,13 @@ impl Load<'_> {
         let mut slot = slots.acquire(router, &range.start).await;
         let mut record = locate(catalog, &range.start).await?;
 
-        for attempt in 0..ATTEMPTS_MAX {
+        let mut attempt = 0;
+        while attempt < ATTEMPTS_MAX {
             let Some(import) = record.import() else { return Ok(()) };
             self.restorer.check_claim().await?;
 
             let receivers = self.receivers(&record);
-            if record.has_majority_in(&self.confirmed) && (receivers.is_empty() || attempt >= ATTEMPTS_FOR_ALL) {
+            if record.may_commit_with(&self.confirmed) && (receivers.is_empty() || attempt >= ATTEMPTS_FOR_ALL) {
                 match self.commit(&record, import).await {
                     Err(error) if is_conflict(&error) => self.last_failure = error.to_string(),
                     result => return result,
@@ -79,10 +80,25 @@ impl Load<'_> {
                 self.transfer(&record, import, receivers).await?;
             }
             record = describe(catalog, record.group()).await?;
+
+            if attempt == 0 || !self.waits_for_learner(&record) {
+                attempt += 1;
+            }
         }
 
         let details = format!("cannot restore the partition {range}: {}", self.last_failure);
         Err(router.unavailable_or_failed(Problem::new(Cause::Interrupted, details)).into())
+    }
+
+    /// A learner cannot confirm before its copy has arrived. The scheduler limits the time for that copy.
+    fn waits_for_learner(&self, record: &Record) -> bool {
+        let view = self.restorer.catalog.view();
+        let is_awaited =
+            |learner: Member| !self.confirmed.contains(&learner.replica) && !view.is_troubled(learner.node);
+
+        record.has_majority_in(&self.confirmed)
+            && !record.may_commit_with(&self.confirmed)
+            && record.members.configuration.learners().any(is_awaited)
     }
 
     /// The members that lack the data. Those on dead nodes are included only if the majority needs them.
@@ -92,7 +108,7 @@ impl Load<'_> {
 
         let is_alive = |member: &Member| view.alive.contains(&member.node) || !view.is_troubled(member.node);
         let alive: Vec<_> = members.clone().filter(is_alive).map(|member| member.replica).collect();
-        let needs_all = !record.has_majority_in(&alive);
+        let needs_all = !record.may_commit_with(&alive);
 
         members.filter(|member| !self.confirmed.contains(&member.replica) && (needs_all || is_alive(member))).collect()
     }

@@ -112,7 +112,7 @@ impl<'a> Transfer<'a> {
     fn has_majority(&self) -> bool {
         let mut replicas = self.confirmed.clone();
         replicas.extend(self.receivers.iter().map(|member| member.replica));
-        self.record.has_majority_in(&replicas)
+        self.record.may_commit_with(&replicas)
     }
 
     fn are_troubled(&self, members: &[Member]) -> bool {

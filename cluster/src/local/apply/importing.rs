@@ -11,7 +11,7 @@ impl Applying<'_, '_> {
     /// Whether a step commits data that this replica has not installed.
     pub(super) fn lacks_imported_data(&self, import: Import, step: &ImportStep) -> bool {
         let record = &self.hosted.record;
-        let commits = matches!(step, ImportStep::Commit(confirmed) if record.has_majority_in(confirmed));
+        let commits = matches!(step, ImportStep::Commit(confirmed) if record.may_commit_with(confirmed));
 
         commits && record.phase == Phase::Importing(import)
     }
