@@ -18,14 +18,16 @@ const CANDIDATES_MAX: usize = 4;
 
 #[derive(Default)]
 pub(crate) struct Reach {
-    /// Whether any node is unreachable. Every request checks this.
-    has_unreachable: AtomicBool,
+    /// Whether any node is unreachable or disconnected. Every request checks this.
+    has_avoided: AtomicBool,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
     doubted: BTreeSet<NodeId>,
+    /// The nodes whose connection has closed since their last ping.
+    disconnected: BTreeSet<NodeId>,
     /// The unreachable nodes, each with its bridge.
     unreachable: BTreeMap<NodeId, Option<NodeId>>,
     /// The nodes of the cluster, which can pass on requests and calls.
@@ -36,7 +38,17 @@ struct State {
 
 impl Reach {
     pub(crate) fn is_unreachable(&self, node: NodeId) -> bool {
-        self.has_unreachable.load(Ordering::Relaxed) && lock(&self.state).unreachable.contains_key(&node)
+        self.has_avoided.load(Ordering::Relaxed) && lock(&self.state).unreachable.contains_key(&node)
+    }
+
+    /// Whether a request for this node would probably have to wait for a connection.
+    pub(super) fn is_avoided(&self, node: NodeId) -> bool {
+        if !self.has_avoided.load(Ordering::Relaxed) {
+            return false;
+        }
+
+        let state = lock(&self.state);
+        state.disconnected.contains(&node) || state.unreachable.contains_key(&node)
     }
 
     pub(crate) fn unreachable(&self) -> Vec<NodeId> {
@@ -45,6 +57,17 @@ impl Reach {
 
     pub(crate) fn doubt(&self, nodes: impl IntoIterator<Item = NodeId>) {
         lock(&self.state).doubted.extend(nodes);
+    }
+
+    pub(crate) fn note_disconnection(&self, node: NodeId) {
+        let mut state = lock(&self.state);
+
+        // A node without a catalog has no peers, and sends no ping that would end the avoidance.
+        if state.peers.contains(&node) {
+            state.disconnected.insert(node);
+            state.doubted.insert(node);
+            self.has_avoided.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Returns the nodes that should be pinged now.
@@ -61,7 +84,9 @@ impl Reach {
             Err(CallError::NotHandled(NotHandled::QueueFull { .. } | NotHandled::Unavailable(_))) => {}
             _ => _ = state.unreachable.remove(&node),
         }
-        self.has_unreachable.store(!state.unreachable.is_empty(), Ordering::Relaxed);
+
+        state.disconnected.remove(&node);
+        self.has_avoided.store(!state.unreachable.is_empty() || !state.disconnected.is_empty(), Ordering::Relaxed);
     }
 
     pub(crate) fn set_peers(&self, peers: Vec<NodeId>) {

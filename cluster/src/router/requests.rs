@@ -79,7 +79,7 @@ impl Router {
             return None;
         }
         let (group, leader) = self.local.routes().leader_of(key_of_request(encoded))?;
-        (self.is_confirmed(leader) && !self.reach.is_unreachable(leader)).then_some((group, leader))
+        (self.is_confirmed(leader) && !self.reach.is_avoided(leader)).then_some((group, leader))
     }
 
     async fn retry(

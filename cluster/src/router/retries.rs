@@ -289,7 +289,10 @@ impl Attempts<'_> {
         let node = leader.or_else(|| voters.clone().find(has_path)).or(voters.clone().next())?;
 
         if !router.reach.is_unreachable(node) {
-            Some((node, None))
+            // A node that has just shut down has handed over its leaders, and the other voters know the successor.
+            let is_skipped = (self.turn == 0 || leader.is_none()) && router.reach.is_avoided(node);
+            let connected = voters.clone().find(|voter| is_skipped && !router.reach.is_avoided(*voter));
+            Some((connected.unwrap_or(node), None))
         } else if let Some(bridge) = router.reach.bridge(node) {
             Some((node, Some(bridge)))
         } else if router.may_relay() {

@@ -1,7 +1,8 @@
-//! Requests reach a leader on the other side of a partial partition.
+//! Requests reach a leader on the other side of a partial partition, and avoid a node that has stopped.
 
 use crate::config;
 use crate::simulated::{Driver, Simulation, WaitOn};
+use futures_util::future::try_join_all;
 use raftyard_cluster::{Cluster, Direction, KeyRange};
 use raftyard_node::ReadMode;
 use std::time::Duration;
@@ -63,4 +64,28 @@ fn commands_pass_a_voter_without_a_leader_and_are_applied_once() {
         let status = node.status().wait_on(&simulation).unwrap();
         assert!(status.nodes.iter().all(|node| node.is_alive));
     }
+}
+
+#[test]
+fn no_request_waits_for_a_leader_that_has_handed_over_and_stopped() {
+    let simulation = Simulation::default();
+    let (nodes, _) = simulation.open_all(5, &config(5, "bcde"));
+    for node in &nodes {
+        simulation.settled(node, "the cluster has started", |_| true);
+    }
+
+    let write_through_other_nodes = || {
+        let writes = nodes[..4].iter().flat_map(|node| KEYS.map(|key| node.propose(key, "x")));
+        try_join_all(writes).wait_on(&simulation).unwrap();
+    };
+    write_through_other_nodes();
+
+    nodes[4].node().set_draining(true);
+    simulation.run_for(Duration::from_millis(100));
+    simulation.kill(5);
+    simulation.run_for(Duration::from_millis(5));
+
+    let started = simulation.now();
+    write_through_other_nodes();
+    assert!(simulation.now() - started < Duration::from_millis(50), "{:?}", simulation.now() - started);
 }

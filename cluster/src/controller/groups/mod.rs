@@ -77,8 +77,8 @@ pub(super) async fn visit_groups(router: &Router, replicas: &Replicas) {
     poll_fn(step).await;
 }
 
-/// Wakes all groups at startup, and later those that fail. Also notices deposed leaders, of which a hung or failed
-/// store is not notified.
+/// Wakes all groups at startup, and later those that fail. Also notices closed connections, and deposed leaders, of
+/// which a hung or failed store is not notified.
 pub(super) async fn watch_events(router: &Router) {
     let local = router.local();
     let mut events = router.node().events();
@@ -104,6 +104,7 @@ pub(super) async fn watch_events(router: &Router) {
             Some(Event::LeaderChanged { group, leader, .. }) => {
                 local.activities().note_role(group, leader == Some(local.node_id()))
             }
+            Some(Event::PeerUnreachable { node, .. }) => router.reach().note_disconnection(node),
             Some(Event::Missed { .. }) => may_have_missed = true,
             Some(_) => {}
             None => return,
