@@ -7,7 +7,9 @@ older than any version that was acknowledged or read before the read started.
 
 import base64
 import concurrent.futures
+import itertools
 import random
+import statistics
 import threading
 import time
 from collections.abc import Callable
@@ -128,6 +130,12 @@ class Tally:
     def percentile_ms(self, share: float) -> float:
         ordered = sorted(self.write_seconds)
         return 1000 * ordered[int(share * (len(ordered) - 1))] if ordered else 0
+
+    def median_percentile_ms(self, share: float, periods: int) -> float:
+        """Divides the writes into consecutive periods, and returns the median of their percentiles."""
+        bounds = [len(self.write_seconds) * number // periods for number in range(periods + 1)]
+        parts = [Tally(self.write_seconds[start:end]) for start, end in itertools.pairwise(bounds)]
+        return statistics.median(part.percentile_ms(share) for part in parts)
 
 
 class Load:

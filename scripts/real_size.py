@@ -6,6 +6,9 @@ nodes, and measures their peak load. At half of that load, it adds a fifth node,
 nodes in turn, and takes a backup. It restores the backup into five new nodes, removes one of them to measure how
 quickly an idle cluster copies replicas, and reads all data.
 
+The typical p99 is the median over a step's periods of 15 seconds. If the p99 is much higher, then a few stalls have
+caused it, and not a lasting slowdown. The targets apply to the p99 of the whole step.
+
 Compare the added memory with that of a run with `--mib 500`, to see whether it depends on the size of the data.
 
 The run needs free space of six times the data, and the disk must stay less than 85% full. The exit code is 1 if a
@@ -55,8 +58,9 @@ class Step:
     wrong_verdicts: list[str]
 
     HEADER = (
-        "| Step | Time (s) | Writes/s | p99 (ms) | Longest (ms) | Errors | Copied (MiB) | Added memory (MiB) |\n"
-        "|---|--:|--:|--:|--:|--:|--:|--:|"
+        "| Step | Time (s) | Writes/s | p99 (ms) | Typical p99 (ms) | Longest (ms) | Errors | Copied (MiB) "
+        "| Added memory (MiB) |\n"
+        "|---|--:|--:|--:|--:|--:|--:|--:|--:|"
     )
 
     def rate(self) -> float:
@@ -65,8 +69,12 @@ class Step:
     def p99_ms(self) -> float:
         return self.tally.percentile_ms(0.99)
 
+    def typical_p99_ms(self) -> float:
+        return self.tally.median_percentile_ms(0.99, max(1, int(self.seconds // BASELINE_SECONDS)))
+
     def row(self) -> str:
-        writes = [self.rate(), self.p99_ms(), self.tally.percentile_ms(1), len(self.tally.errors)]
+        latencies = [self.p99_ms(), self.typical_p99_ms(), self.tally.percentile_ms(1)]
+        writes = [self.rate(), *latencies, len(self.tally.errors)]
 
         cells = [self.name, f"{self.seconds:.0f}"]
         cells += [f"{figure:,.0f}" if any(writes) else "-" for figure in writes]
