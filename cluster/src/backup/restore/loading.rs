@@ -16,7 +16,7 @@ use futures_util::stream::{self, TryStreamExt};
 use raftyard_node::errors::Cause;
 use raftyard_node::{Member, ReplicaId};
 
-/// Maximum number of transfers and commits for one range.
+/// Maximum number of transfers and commits for one range. Those that only a learner needs do not count.
 const ATTEMPTS_MAX: usize = 10;
 /// After this many transfers, a majority is enough even if the other members' nodes work.
 const ATTEMPTS_FOR_ALL: usize = 2;
@@ -90,15 +90,9 @@ impl Load<'_> {
         Err(router.unavailable_or_failed(Problem::new(Cause::Interrupted, details)).into())
     }
 
-    /// A learner cannot confirm before its copy has arrived. The scheduler limits the time for that copy.
+    /// This wait needs no limit, because the scheduler promotes or removes every learner.
     fn waits_for_learner(&self, record: &Record) -> bool {
-        let view = self.restorer.catalog.view();
-        let is_awaited =
-            |learner: Member| !self.confirmed.contains(&learner.replica) && !view.is_troubled(learner.node);
-
-        record.has_majority_in(&self.confirmed)
-            && !record.may_commit_with(&self.confirmed)
-            && record.members.configuration.learners().any(is_awaited)
+        record.has_majority_in(&self.confirmed) && !record.may_commit_with(&self.confirmed)
     }
 
     /// The members that lack the data. Those on dead nodes are included only if the majority needs them.

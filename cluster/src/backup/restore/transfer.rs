@@ -112,7 +112,7 @@ impl<'a> Transfer<'a> {
     fn has_majority(&self) -> bool {
         let mut replicas = self.confirmed.clone();
         replicas.extend(self.receivers.iter().map(|member| member.replica));
-        self.record.may_commit_with(&replicas)
+        self.record.has_majority_in(&replicas)
     }
 
     fn are_troubled(&self, members: &[Member]) -> bool {
