@@ -62,7 +62,7 @@ impl Reach {
     pub(crate) fn note_disconnection(&self, node: NodeId) {
         let mut state = lock(&self.state);
 
-        // A node without a catalog has no peers, and sends no ping that would end the avoidance.
+        // The pings of a node that has left the cluster would never end.
         if state.peers.contains(&node) {
             state.disconnected.insert(node);
             state.doubted.insert(node);

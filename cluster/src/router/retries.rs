@@ -107,7 +107,7 @@ impl Attempts<'_> {
             let mut miss = match result {
                 Ok(response) => {
                     // A follower that has served a read is a better guess than none, because the other voters may be down.
-                    let is_news = self.turn > 0 || self.needs_leader && hint.is_none();
+                    let is_news = self.turn > 0 || self.needs_leader && hint != Some(node);
                     if is_news && (self.needs_leader || hint.is_none() && node != router.node.id()) {
                         router.local.routes().set_leader(group, Some(node));
                     }
