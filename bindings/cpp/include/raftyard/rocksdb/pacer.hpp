@@ -53,13 +53,10 @@ private:
 
     // Whether the compactions are at least halfway to slowing down the writes, or have much work left.
     static bool is_lagging(rocksdb::DB &db, rocksdb::ColumnFamilyHandle *family) {
-        using Names = rocksdb::DB::Properties;
         rocksdb::Options options = db.GetOptions(family);
+        if (level_zero_tables(db, family) >= options.level0_slowdown_writes_trigger / 2) return true;
 
-        int tables = static_cast<int>(property(db, family, Names::kNumFilesAtLevelPrefix + "0"));
-        if (tables >= options.level0_slowdown_writes_trigger / 2) return true;
-
-        uint64_t pending = property(db, family, Names::kEstimatePendingCompactionBytes);
+        uint64_t pending = property(db, family, rocksdb::DB::Properties::kEstimatePendingCompactionBytes);
         uint64_t slowdown = options.soft_pending_compaction_bytes_limit;
         return pending > PENDING_BYTES_MAX || (slowdown > 0 && pending > slowdown / 2);
     }

@@ -17,12 +17,16 @@ inline uint64_t memtable_bytes(rocksdb::DB &db, rocksdb::ColumnFamilyHandle *fam
     return property(db, family, rocksdb::DB::Properties::kCurSizeAllMemTables);
 }
 
+inline int level_zero_tables(rocksdb::DB &db, rocksdb::ColumnFamilyHandle *family) {
+    return static_cast<int>(property(db, family, rocksdb::DB::Properties::kNumFilesAtLevelPrefix + "0"));
+}
+
 // Whether level 0 is close to stalling the writes, and a compaction will change that.
 inline bool is_crowded(rocksdb::DB &db, rocksdb::ColumnFamilyHandle *family) {
     rocksdb::Options options = db.GetOptions(family);
     if (options.disable_auto_compactions) return false;
 
-    int tables = static_cast<int>(property(db, family, rocksdb::DB::Properties::kNumFilesAtLevelPrefix + "0"));
+    int tables = level_zero_tables(db, family);
     return tables >= options.level0_file_num_compaction_trigger &&
            tables + LEVEL_ZERO_MARGIN >= options.level0_slowdown_writes_trigger;
 }
