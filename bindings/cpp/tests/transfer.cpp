@@ -115,6 +115,31 @@ TEST_F(Transfer, AStoreInMemoryCreatesNoFileOnTheDisk) {
     EXPECT_FALSE(fs::exists(local.directory(1)) || fs::exists(local.directory(2)));
 }
 
+TEST_F(Transfer, TwoSnapshotsAtATimeKeepTheirTablesOffTheDisk) {
+    ScriptStore sender(local.directory(1));
+    ScriptStore receiver(local.directory(2));
+    sender.put(large);
+
+    std::vector<std::unique_ptr<Source>> sources;
+    std::string header;
+    auto start_and_count_files = [&] {
+        header = std::get<std::string>(sources.emplace_back(sender.snapshot({}))->next(1));
+        return files_named(local.directory(1) + "/outgoing-snapshots", ".sst").size();
+    };
+
+    // A backup also opens snapshots that it never reads.
+    auto unread = sender.snapshot({});
+    EXPECT_EQ(start_and_count_files(), 0U);
+    EXPECT_EQ(start_and_count_files(), 0U);
+    EXPECT_EQ(start_and_count_files(), 1U);
+
+    receiver.install(*string_source(header + stream_of(*sources.back())), {}, {});
+    EXPECT_TRUE(receiver.content() == large);
+
+    sources.front().reset();
+    EXPECT_EQ(start_and_count_files(), 0U);
+}
+
 TEST_F(Transfer, TheEncryptedStreamOfAnEarlierReleaseIsAccepted) {
     encrypt();
     ScriptStore receiver(local.directory(1), tuning);

@@ -69,7 +69,7 @@ public:
 
     std::unique_ptr<Source> snapshot(Range range) override {
         std::string directory = outgoing_ + "/" + std::to_string(snapshots_++);
-        return std::make_unique<detail::TableSource>(database_, range, directory, decrypts_snapshots());
+        return std::make_unique<detail::TableSource>(database_, memory_files_, range, directory, decrypts_snapshots());
     }
     std::unique_ptr<Sink> restore(Range range) override {
         return std::make_unique<detail::TableSink>(database_, range, incoming_ + "/" + std::to_string(snapshots_++));
@@ -114,6 +114,7 @@ private:
     const Query query_;
     const UnitLength unit_;
     detail::Database database_;
+    std::atomic<size_t> memory_files_{0};
     std::atomic<uint64_t> snapshots_{0};
 };
 

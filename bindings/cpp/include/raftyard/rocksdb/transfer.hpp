@@ -2,7 +2,7 @@
 #pragma once
 
 #include "cursor.hpp"
-#include "file_stream.hpp"
+#include "scratch.hpp"
 
 #include <rocksdb/sst_file_writer.h>
 
@@ -39,9 +39,10 @@ struct TableWriter : rocksdb::SstFileWriter {
 // Writes and sends one table at a time.
 class TableSource : public Source {
 public:
-    TableSource(const Database &database, Range range, std::string directory, bool decrypts)
-        : database_(database), env_(*database->GetEnv()), decrypts_(decrypts), cursor_(database, range, uncached()),
-          directory_(env_, std::move(directory)) {}
+    TableSource(const Database &database, std::atomic<size_t> &memory_files, Range range, std::string directory,
+                bool decrypts)
+        : database_(database), cursor_(database, range, uncached()),
+          scratch_(*database->GetEnv(), memory_files, std::move(directory), decrypts) {}
 
     Chunk next(size_t bytes_max) override {
         if (reader_) return send_file(std::clamp<size_t>(bytes_max, 1, STEP_BYTES_MAX));
@@ -51,16 +52,16 @@ public:
         if (cursor_.is_valid()) return write_table();
 
         is_complete_ = true;
-        check_transfer(WriteStringToFile(&env_, summary(cursor_.bounds, tables_), file_path()));
+        scratch_.start_file(file_name());
+        check_transfer(WriteStringToFile(&scratch_.env(), summary(cursor_.bounds, tables_), scratch_.path()));
         return start_sending();
     }
 
 private:
     std::string file_name() const { return is_complete_ ? SUMMARY_FILE : table_name(tables_); }
-    std::string file_path() const { return directory_.path_of(file_name()); }
 
     Chunk write_table() {
-        if (!writer_) writer_.emplace(database_->GetOptions(), file_path());
+        if (!writer_) start_table();
         copy_pairs();
         if (cursor_.is_valid() && steps_ % STEPS_PER_TABLE != 0) return Pending{};
 
@@ -68,12 +69,16 @@ private:
         return start_sending();
     }
 
-    // The stream may become a backup, so an encrypted file is sent as it is on the disk.
-    std::string start_sending() {
-        std::string path = file_path();
-        bool is_verbatim = !decrypts_ && is_encrypted(env_, path);
+    void start_table() {
+        scratch_.start_file(file_name());
 
-        reader_.emplace(is_verbatim ? *rocksdb::Env::Default() : env_, path);
+        rocksdb::Options options = database_->GetOptions();
+        options.env = &scratch_.env();
+        writer_.emplace(options, scratch_.path());
+    }
+
+    std::string start_sending() {
+        reader_.emplace(scratch_.read_file());
         return file_header(file_name(), reader_->remaining());
     }
 
@@ -81,7 +86,7 @@ private:
         std::string chunk = reader_->read(bytes_max);
         if (reader_->remaining() == 0) {
             reader_.reset();
-            check_transfer(env_.DeleteFile(file_path()));
+            scratch_.delete_file();
             ++tables_;
         }
         return chunk;
@@ -106,10 +111,8 @@ private:
     }
 
     const Database &database_;
-    rocksdb::Env &env_;
-    const bool decrypts_;
     Cursor cursor_;
-    const TransferDirectory directory_;
+    Scratch scratch_;
     std::string table_start_ = cursor_.bounds.start;
     std::optional<TableWriter> writer_;
     std::optional<FileReader> reader_;
