@@ -6,6 +6,7 @@ use super::faults::ReplicaFaults;
 use super::integrity::Auditor;
 use super::messages::Message;
 use super::throttle::review_pace;
+use super::view::Placement;
 use crate::codec::encode;
 use crate::config::FRESH_FOR;
 use crate::lag::{Behind, LagSample};
@@ -16,7 +17,7 @@ use crate::router::Router;
 use crate::vitals::{Memory, NodeCondition, Progress, Space, Vitals};
 use futures_util::future::{join_all, join4};
 use raftyard_node::health::{Health, PeerHealth};
-use raftyard_node::status::{GroupStatus, RoleName};
+use raftyard_node::status::{GroupStatus, PeerStatus, RoleName};
 use raftyard_node::{GroupId, NodeId};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -161,7 +162,12 @@ impl Watchdog {
             // A node deletes its replica of a merge's source as soon as it has applied the merge.
             let (sources, others): (Vec<_>, _) = unhealthy.into_iter().partition(|status| self.is_source(status.group));
             let unresponsive = self.unresponsive_voters(&others);
-            let behind = peers.iter().map(|peer| (peer.node, replicas_behind(peer, &sources)));
+
+            let mut excused: Vec<&PeerStatus> = sources.iter().flat_map(|status| &status.peers).collect();
+            for status in &others {
+                excused.extend(unlisted_learners(status, &self.catalog.view().placement(status.group)));
+            }
+            let behind = peers.iter().map(|peer| (peer.node, replicas_behind(peer, &excused)));
 
             let trailing = router.node().trailing_groups().await.unwrap_or_default();
             let earlier = std::mem::replace(&mut lags, LagSample::new(router.node_id(), &trailing));
@@ -302,9 +308,14 @@ impl Watchdog {
     }
 }
 
-/// The number of a peer's replicas that are stalled, or that are down in other groups than the `excused` groups.
-fn replicas_behind(peer: &PeerHealth, excused: &[GroupStatus]) -> u64 {
-    let replicas = excused.iter().flat_map(|status| &status.peers).filter(|replica| replica.node == peer.node);
+/// A node creates a learner only when the catalog lists it. The leader's own store can delay that report for long.
+fn unlisted_learners<'a>(status: &'a GroupStatus, placement: &Placement) -> impl Iterator<Item = &'a PeerStatus> {
+    status.peers.iter().filter(|peer| status.configuration.is_learner(peer.replica) && !placement.lists(peer.replica))
+}
+
+/// The number of a peer's replicas that are stalled, or that are down and not `excused`.
+fn replicas_behind(peer: &PeerHealth, excused: &[&PeerStatus]) -> u64 {
+    let replicas = excused.iter().filter(|replica| replica.node == peer.node);
     let absent = replicas.filter(|replica| replica.down_for.is_some()).count() as u64;
 
     peer.replicas_down.saturating_sub(absent) + peer.replicas_stalled
@@ -336,6 +347,18 @@ fn progress_of_replicas(mut behind: Vec<Behind>, trailing: &[GroupStatus]) -> Pr
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::partition::Members;
+    use crate::steps::tests::status;
+    use raftyard_node::Configuration;
+
+    #[test]
+    fn only_a_learner_that_the_catalog_does_not_list_is_excused() {
+        let listed = Configuration::clone(&status(&[1, 2], &[4], 0).configuration);
+        let placement = Placement::Listed { members: Members::initial(listed), wanted: Vec::new() };
+
+        let current = status(&[1, 2, 3], &[4, 5], 0);
+        assert!(unlisted_learners(&current, &placement).map(|peer| peer.node).eq([NodeId(5)]));
+    }
 
     #[test]
     fn a_node_catches_up_while_its_learner_applies_a_backlog() {
