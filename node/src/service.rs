@@ -11,6 +11,7 @@ pub use raftyard_runtime::cause::{io_cause, io_error};
 pub use raftyard_runtime::deadline::Deadline;
 pub use raftyard_runtime::driver::{address_of_core, clock};
 pub use raftyard_runtime::store::{ConcurrentReads, Gauge, Isolation, direct};
+pub use raftyard_runtime::sync;
 pub use raftyard_runtime::wire::Refusal;
 
 /// Background work that lives as long as its node. Dropping it stops the work and waits for it, but saves nothing.

@@ -3,10 +3,12 @@
 //! The setting `cluster` is fixed when a data directory is created. The credentials in this module can change while the node runs, so
 //! that a cluster can choose its identity by consensus. The partition layer uses them. This is not part of the supported API.
 
+use crate::sync::lock;
 use crate::wire::Refusal;
 use raftyard_raft::NodeId;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard};
 
 /// Maximum number of nodes whose last handshake is remembered.
 const HANDSHAKES_MAX: usize = 1024;
@@ -41,7 +43,11 @@ pub enum Conflict {
 
 /// A node's credentials, and the conflicts that its cores have found. All cores of the node share it.
 #[derive(Debug, Default)]
-pub struct Affiliation(Mutex<State>);
+pub struct Affiliation {
+    state: Mutex<State>,
+    /// A copy of the identity in the credentials, which every forwarded request reads.
+    identity: AtomicU64,
+}
 
 #[derive(Debug, Default)]
 struct State {
@@ -82,7 +88,16 @@ impl Affiliation {
 
     /// Changes this node's credentials. Established connections stay open.
     pub fn set_credentials(&self, own: Credentials) {
-        self.state().own = own;
+        let mut state = self.state();
+        state.own = own;
+        self.identity.store(own.identity, Ordering::Release);
+    }
+
+    /// Returns the identity in this node's credentials, without taking a lock.
+    #[inline]
+    #[must_use]
+    pub fn identity(&self) -> u64 {
+        self.identity.load(Ordering::Acquire)
     }
 
     /// Returns the nodes with which a handshake has failed, and to which no connection has been established since.
@@ -120,7 +135,7 @@ impl Affiliation {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 }
 

@@ -10,19 +10,19 @@ use crate::core::port::CoreId;
 use crate::mailbox::{Mailbox, SendError};
 use crate::request::{Request, Unavailable};
 use crate::subscription::Publisher;
+use crate::sync::{GroupMap, Published, lock};
 use raftyard_raft::GroupId;
-use rustc_hash::FxHashMap;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 /// The mailboxes of all cores of a node.
 pub struct Cores {
     mailboxes: Vec<Arc<Mailbox>>,
     /// The groups that are not on the default core for their id.
-    moved: RwLock<FxHashMap<GroupId, CoreId>>,
-    /// Whether `moved` contains any group. While it is empty, lookups skip the lock.
+    moved: Published<GroupMap<CoreId>>,
+    /// Whether `moved` contains any group. While it is empty, lookups skip it.
     any: AtomicBool,
     events: Arc<Publisher>,
     inbox: Inbox,
@@ -38,11 +38,11 @@ impl MovedGroups {
     /// Takes the groups that have moved so far.
     #[must_use]
     pub fn take(&self) -> BTreeSet<GroupId> {
-        std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut lock(&self.0))
     }
 
     fn note(&self, group: GroupId) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(group);
+        lock(&self.0).insert(group);
     }
 }
 
@@ -56,7 +56,7 @@ impl Cores {
         assert!(!mailboxes.is_empty(), "a node has a core");
         Cores {
             mailboxes,
-            moved: RwLock::default(),
+            moved: Published::default(),
             any: AtomicBool::new(false),
             events: Arc::default(),
             inbox: Inbox::default(),
@@ -104,12 +104,13 @@ impl Cores {
     /// The core that hosts a group, or would host it if it were created.
     #[must_use]
     pub fn core_of(&self, group: GroupId) -> CoreId {
-        let moved = if self.any.load(Ordering::Acquire) {
-            self.moved.read().unwrap_or_else(PoisonError::into_inner).get(&group).copied()
-        } else {
-            None
-        };
+        let moved = if self.any.load(Ordering::Acquire) { self.moved_to(group) } else { None };
         moved.unwrap_or_else(|| core_of(group, self.count()))
+    }
+
+    #[inline(never)]
+    fn moved_to(&self, group: GroupId) -> Option<CoreId> {
+        self.moved.load().get(group).copied()
     }
 
     /// The mailbox of the core that hosts a group.
@@ -170,18 +171,23 @@ impl Cores {
     }
 
     fn watches(&self) -> MutexGuard<'_, Vec<Weak<MovedGroups>>> {
-        self.watches.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.watches)
     }
 
     /// Records that a core hosts a group.
     pub fn place(&self, group: GroupId, core: CoreId) {
-        let mut moved = self.moved.write().unwrap_or_else(PoisonError::into_inner);
-        if core_of(group, self.count()) == core {
-            moved.remove(&group);
-        } else {
-            moved.insert(group, core);
+        if self.core_of(group) == core {
+            return;
         }
-        self.any.store(!moved.is_empty(), Ordering::Release);
+
+        self.moved.update(|moved| {
+            if core_of(group, self.count()) == core {
+                moved.remove(group);
+            } else {
+                moved.insert(group, core);
+            }
+            self.any.store(!moved.is_empty(), Ordering::Release);
+        });
     }
 }
 

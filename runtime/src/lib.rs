@@ -30,6 +30,8 @@ pub mod request;
 pub mod session;
 pub mod store;
 pub mod subscription;
+#[doc(hidden)]
+pub mod sync;
 mod threads;
 pub mod trace;
 mod undelivered;

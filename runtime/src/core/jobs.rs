@@ -8,6 +8,7 @@ use super::machine::engine::{EngineCell, EngineWork};
 use super::machine::store::{apply_together, runs_alone};
 use super::machine::{MachineFailed, OpenedMachine, contain};
 use crate::store::{ConcurrentReads, Gauge, SharedStore};
+use crate::sync::work_for;
 use bytes::Bytes;
 use raftyard_raft::{Base, Entry, GroupId};
 use raftyard_storage::prefetch::prefetch;
@@ -136,6 +137,7 @@ impl Job {
     /// Panics if a job has no [`batch_bytes`](Job::batch_bytes).
     #[must_use]
     pub fn run_batch(jobs: Vec<Job>) -> Vec<Done> {
+        let _core = jobs.first().map(|job| work_for(job.core));
         let work_of = |job: Job| match job.work {
             Work::Store { work, .. } => work,
             Work::Call(_) | Work::Read(_) | Work::Engine(_) | Work::Alone(_) => {
