@@ -250,7 +250,7 @@ impl Cluster {
     /// If it has only sent follower reads, it may return another voter.
     #[must_use]
     pub fn leader_of(&self, key: &[u8]) -> Option<NodeId> {
-        self.router.local().routes().leader_of(key).map(|(_, leader)| leader)
+        self.router.local().leader_of(key).map(|(_, leader)| leader)
     }
 
     /// Returns the partitions whose data is on this node, in the order of their keys.

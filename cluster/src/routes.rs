@@ -1,24 +1,68 @@
 //! This node's best knowledge of where each key is served. It may be outdated, because a partition checks every request.
 
 mod index;
+mod shared;
+
+pub(crate) use shared::{LockedRoutes, SharedRoutes};
 
 use crate::partition::{Members, Record};
 use crate::range::Descriptor;
-use crate::range_map::{RangeMap, Versioned};
-use index::LeaderIndex;
+use crate::range_map::{RangeMap, Versioned, head_of};
+use index::RouteIndex;
 use raftyard_node::entries::LogIndex;
 use raftyard_node::{GroupId, NodeId};
 use rustc_hash::FxHashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+/// One version of a partition. Only its leader changes in place, so that an election copies nothing.
 #[derive(Debug)]
-struct Route {
-    descriptor: Descriptor,
+pub(crate) struct Route {
+    pub(crate) descriptor: Descriptor,
+    pub(crate) nodes: Arc<[NodeId]>,
     members_index: LogIndex,
-    nodes: Arc<[NodeId]>,
+    /// The [head](head_of) of the range's end.
+    end_head: u128,
+    last_leader: AtomicU64,
+    has_leader: AtomicBool,
 }
 
-impl Versioned for Route {
+impl Route {
+    fn new(descriptor: &Descriptor, members: &Members) -> Route {
+        Route {
+            descriptor: descriptor.clone(),
+            nodes: members.possible_leaders().into_iter().collect(),
+            members_index: members.index,
+            end_head: descriptor.range.end.as_deref().map_or(u128::MAX, head_of),
+            last_leader: AtomicU64::new(0),
+            has_leader: AtomicBool::new(false),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn leader(&self) -> Option<NodeId> {
+        self.has_leader.load(Ordering::Acquire).then(|| NodeId(self.last_leader.load(Ordering::Relaxed)))
+    }
+
+    fn set_leader(&self, leader: Option<NodeId>) {
+        if let Some(leader) = leader {
+            self.last_leader.store(leader.0, Ordering::Relaxed);
+        }
+        self.has_leader.store(leader.is_some(), Ordering::Release);
+    }
+
+    fn start(&self) -> &[u8] {
+        &self.descriptor.range.start
+    }
+
+    /// Whether the range ends after `key`, whose head is `head`.
+    #[inline]
+    fn ends_after(&self, key: &[u8], head: u128) -> bool {
+        head < self.end_head || self.descriptor.range.end.as_deref().is_none_or(|end| key < end)
+    }
+}
+
+impl Versioned for Arc<Route> {
     fn descriptor(&self) -> &Descriptor {
         &self.descriptor
     }
@@ -38,9 +82,10 @@ pub(crate) struct Destination {
 
 #[derive(Debug, Default)]
 pub(crate) struct Routes {
-    partitions: RangeMap<Route>,
+    partitions: RangeMap<Arc<Route>>,
+    /// This includes the groups that have no route, such as the catalog.
     leaders: FxHashMap<GroupId, NodeId>,
-    index: LeaderIndex,
+    index: RouteIndex,
 }
 
 impl Routes {
@@ -53,22 +98,26 @@ impl Routes {
         if self.partitions.get(descriptor.group).is_some_and(|known| known.version() >= version) {
             return;
         }
-        self.index.clear();
-        let nodes = members.possible_leaders().into_iter().collect();
-        let replaced =
-            self.partitions.insert(Route { descriptor: descriptor.clone(), members_index: members.index, nodes });
-        for merged in replaced.into_iter().flatten().filter(|old| old.descriptor.group != descriptor.group) {
+
+        let route = Arc::new(Route::new(descriptor, members));
+        route.set_leader(self.leaders.get(&descriptor.group).copied());
+        let Some(replaced) = self.partitions.insert(Arc::clone(&route)) else { return };
+
+        for merged in replaced.iter().filter(|old| old.descriptor.group != descriptor.group) {
             self.leaders.remove(&merged.descriptor.group);
+            self.index.set(merged.start(), None);
         }
+        self.index.set(&descriptor.range.start, Some(route));
     }
 
     pub(crate) fn set_leader(&mut self, group: GroupId, leader: Option<NodeId>) {
-        let old = match leader {
+        match leader {
             Some(leader) => self.leaders.insert(group, leader),
             None => self.leaders.remove(&group),
         };
-        if old != leader {
-            self.index.clear();
+
+        if let Some(route) = self.partitions.get(group) {
+            route.set_leader(leader);
         }
     }
 
@@ -94,24 +143,9 @@ impl Routes {
 
     /// If no known partition has the key, it is probably in an unknown child of the preceding partition, on the same nodes.
     pub(crate) fn locate_key(&self, key: &[u8]) -> Option<Destination> {
-        let Route { descriptor, nodes, .. } = self.partitions.floor(key)?;
+        let Route { descriptor, nodes, .. } = &**self.partitions.floor(key)?;
         let group = if descriptor.range.contains(key) { descriptor.group } else { descriptor.next? };
         Some(self.destination(group, Arc::clone(nodes)))
-    }
-
-    /// The partition that has `key` and its leader, if both are known.
-    pub(crate) fn leader_of(&mut self, key: &[u8]) -> Option<(GroupId, NodeId)> {
-        if self.index.count_lookup(self.partitions.len()) {
-            let descriptors = self.partitions.values().map(Versioned::descriptor);
-            self.index.build(descriptors.map(|descriptor| (descriptor, self.leaders.get(&descriptor.group).copied())));
-        }
-        self.index.find(key).or_else(|| self.search_leader(key))
-    }
-
-    fn search_leader(&self, key: &[u8]) -> Option<(GroupId, NodeId)> {
-        let Descriptor { group, range, .. } = &self.partitions.floor(key)?.descriptor;
-        let leader = *self.leaders.get(group)?;
-        range.end.as_deref().is_none_or(|end| key < end).then_some((*group, leader))
     }
 
     pub(crate) fn locate_group(&self, group: GroupId) -> Option<Destination> {
@@ -174,11 +208,47 @@ mod tests {
                     _ => routes.learn(&all[index], &members),
                 }
                 for key in (0..20).map(|_| random_key(&mut rng)) {
-                    assert_eq!(routes.leader_of(&key), routes.search_leader(&key), "seed {seed}");
+                    let indexed = routes.index.find(&key).map(|route| (&route.descriptor, route.leader()));
+                    let expected = routes.descriptor_of(&key).map(|own| (own, routes.leaders.get(&own.group).copied()));
+                    assert_eq!(indexed, expected, "seed {seed}");
                     found += usize::from(routes.index.find(&key).is_some());
                 }
             }
         }
         assert!(found > 10_000, "the index has served only {found} lookups");
+    }
+
+    #[test]
+    fn a_change_copies_few_routes_and_leaves_earlier_snapshots_intact() {
+        const COUNT: u64 = 5000;
+
+        let voter = Member { replica: ReplicaId(1), node: NodeId(1) };
+        let members = Members::initial(Configuration::new(vec![voter]).unwrap());
+        let key = |number: u64| u128::from(number).to_be_bytes().to_vec();
+        let partition = |start, end, generation| {
+            let range = KeyRange::new(key(start), key(end));
+            Descriptor { group: GroupId(start), range, generation, next: Some(GroupId(end)) }
+        };
+
+        let shared = SharedRoutes::new(Routes::default());
+        let mut routes = shared.locked();
+        for number in (0..COUNT).map(|step| (step * 7 + 100) % COUNT) {
+            routes.learn(&partition(number, number + 1, 1), &members);
+        }
+
+        let old = routes.index.clone();
+        let references = |routes: &Routes| routes.partitions.values().map(Arc::strong_count).sum::<usize>();
+        let before = references(&routes);
+        routes.learn(&partition(10, 11, 2), &members);
+        assert!(references(&routes) < before + 200);
+
+        routes.learn(&partition(10, 4000, 3), &members);
+        drop(routes);
+
+        for number in 0..COUNT {
+            let owner = if (10..4000).contains(&number) { 10 } else { number };
+            assert_eq!(shared.with_route(&key(number), |route| route.descriptor.group), Some(GroupId(owner)));
+            assert_eq!(old.find(&key(number)).unwrap().descriptor.group, GroupId(number));
+        }
     }
 }

@@ -281,7 +281,7 @@ fn check_identities(
     };
     let is_initial = |position| position == INITIAL_POSITION;
     let has_run = metadata.manifest.is_some()
-        || !local.table().values().all(|hosted| is_initial(hosted.position))
+        || !local.table().values().all(|hosted| is_initial(hosted.position()))
         || local.state_of(CATALOG).is_some_and(|(position, _)| !is_initial(position));
     // A node promises the manifest's format first, then labels its log directory, and then stores the manifest.
     let is_foreign = match (stored, logged) {

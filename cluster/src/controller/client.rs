@@ -12,7 +12,7 @@ use crate::local::Local;
 use crate::lock::lock;
 use crate::problem::Problem;
 use crate::router::{OUT_OF_CONTACT, Payload, Router, decode_reply, uncertain};
-use crate::routes::Routes;
+use crate::routes::SharedRoutes;
 use crate::settings::SharedSettings;
 use raftyard_node::errors::Cause;
 use raftyard_node::{GroupId, NodeId};
@@ -201,7 +201,7 @@ impl CatalogClient {
                 continue;
             };
 
-            let locate = |routes: &Routes| Some(routes.destination(CATALOG, Arc::clone(&nodes)));
+            let locate = |routes: &SharedRoutes| Some(routes.locked().destination(CATALOG, Arc::clone(&nodes)));
             let reply = attempts.send(&locate, &|_| Payload::Propose(encoded.clone())).await?;
             let result: Result<u64, Rejection> = decode_reply(&reply)?;
             self.router.request_refresh();
@@ -283,6 +283,11 @@ impl CatalogClient {
             }
             view.head = Some(head);
         }
+
+        let mut routes = local.routes();
+        entries.iter().for_each(|entry| routes.learn(&entry.descriptor, &entry.members));
+        drop(routes);
+
         for entry in entries {
             insert_entry(&mut view, local, entry, &mut affected);
         }
@@ -316,7 +321,6 @@ impl CatalogClient {
 
 fn insert_entry(view: &mut View, local: &Local, entry: Entry, affected: &mut BTreeSet<GroupId>) {
     let group = entry.descriptor.group;
-    local.routes().learn(&entry.descriptor, &entry.members);
 
     // A group that is stored here may have been merged away, although this copy has never listed it.
     affected.extend(local.table().overlapping(&entry.descriptor.range));

@@ -86,7 +86,7 @@ fn apply_together(local: &Local, batch: &mut [GroupBatch<'_>]) -> io::Result<()>
         transaction.reserve_delta(batch.len())?;
 
         // No part can change another part's record, so one visit to the table is enough.
-        let all = local.table().get_many(batch.iter().map(GroupBatch::group));
+        let all = local.partitions().get_many(batch.iter().map(GroupBatch::group));
         for (part, hosted) in batch.iter_mut().zip(all) {
             apply_part(&mut transaction, part, hosted, &mut scratch)?;
         }

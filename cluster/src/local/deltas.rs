@@ -11,7 +11,7 @@
 //!
 //! Deltas belong to format 2, so a store gets them only when no earlier release can open it.
 
-use super::Table;
+use super::Partitions;
 use super::aux_state::Changes;
 use super::positions::{self, BLOCK_GROUPS, Change, block_of, encode_position, offset_of};
 use super::records::Key;
@@ -132,13 +132,13 @@ impl Deltas {
 
     /// Turns an exclusive write into a checkpoint, by adding the partitions of the deltas to its `changes`, which must
     /// be sorted. `table` has the state before the write.
-    pub(super) fn include_checkpoint(&mut self, table: &Table, changes: &mut Vec<Change>) {
+    pub(super) fn include_checkpoint(&mut self, table: &Partitions, changes: &mut Vec<Change>) {
         self.begin_checkpoint();
         self.covered.add_partitions(changes.iter().map(|(group, _)| *group));
 
         let mut own = std::mem::replace(changes, Vec::with_capacity(self.covered.partitions)).into_iter().peekable();
         self.covered.groups().for_each(|group| {
-            let unchanged = || Some((group, Some(table.get(group)?.position)));
+            let unchanged = || Some((group, Some(table.get(group)?.position())));
             changes.extend(own.next_if(|(changed, _)| *changed == group).or_else(unchanged));
         });
 
@@ -155,13 +155,13 @@ impl Deltas {
 
     /// Returns the records of a checkpoint that may overlap with other writes. It moves the position of `unpacked` to
     /// that partition's own record, and changes the record of no other partition.
-    pub(super) fn separate_checkpoint(&mut self, table: &Table, unpacked: Option<GroupId>) -> Changes {
+    pub(super) fn separate_checkpoint(&mut self, table: &Partitions, unpacked: Option<GroupId>) -> Changes {
         let mut records = Changes::new();
         self.begin_checkpoint();
         delete(self.covered.numbers.iter().copied(), &mut records);
 
         if let Some(hosted) = unpacked.and_then(|group| table.get(group)) {
-            records.insert(Key::Position(hosted.record.group()), Some(encode_position(hosted.position)));
+            records.insert(Key::Position(hosted.record.group()), Some(encode_position(hosted.position())));
         }
 
         let mut omitted = self.unpacked.clone();

@@ -3,7 +3,6 @@
 use super::Local;
 use crate::catalog::Manifest;
 use crate::identity::ClusterId;
-use crate::lock::lock;
 use raftyard_node::service::{Conflict, Credentials};
 use raftyard_node::{Configuration, GroupId, NodeId};
 use std::collections::BTreeMap;
@@ -12,7 +11,13 @@ use std::sync::atomic::Ordering;
 
 impl Local {
     pub(crate) fn manifest(&self) -> Option<Arc<Manifest>> {
-        lock(&self.manifest).clone()
+        Option::clone(&self.manifest.load())
+    }
+
+    /// Reads the manifest without changing its reference count, which all cores share.
+    #[inline]
+    pub(crate) fn with_manifest<T>(&self, read: impl FnOnce(Option<&Manifest>) -> T) -> T {
+        read(self.manifest.load().as_deref())
     }
 
     /// Adopts a manifest from the catalog, and rejects the nodes that it excludes from now on.
@@ -24,7 +29,7 @@ impl Local {
         }
         self.is_restoring.store(manifest.is_restoring(), Ordering::Relaxed);
         self.integrity.follow_manifest(&manifest);
-        let old = lock(&self.manifest).replace(Arc::clone(&manifest));
+        let old = self.manifest.update(|known| known.replace(Arc::clone(&manifest)));
 
         // The marked replicas may now have something to report.
         if old.is_none_or(|old| old.versions != manifest.versions || old.differing != manifest.differing) {
@@ -37,7 +42,7 @@ impl Local {
 
     /// Whether all nodes understand the commands that compare and quarantine replicas.
     pub(crate) fn has_integrity_format(&self) -> bool {
-        lock(&self.manifest).as_deref().is_some_and(Manifest::has_integrity_format)
+        self.with_manifest(|manifest| manifest.is_some_and(Manifest::has_integrity_format))
     }
 
     /// Whether the node has promised a higher application version than it runs. It opens no partition meanwhile.
@@ -55,7 +60,7 @@ impl Local {
 
     /// The identity from the manifest, the log directory or the settings.
     pub(crate) fn identity(&self) -> Option<ClusterId> {
-        ClusterId::new(self.affiliation.get()?.credentials().identity)
+        ClusterId::new(self.affiliation.get()?.identity())
     }
 
     /// Sets the credentials for the handshakes. Call this before the node starts.

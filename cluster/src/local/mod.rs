@@ -42,16 +42,16 @@ pub(crate) use integrity::Symptom;
 pub(crate) use metadata::NodeMetadata;
 pub(crate) use records::{Loaded, load as load_records};
 pub(crate) use samples::Samples;
-pub(crate) use table::{Hosted, Table};
+pub(crate) use table::{Hosted, Row, Table};
 pub(crate) use transaction::Transaction;
 
 use crate::catalog::{CATALOG, Catalog, Head, Manifest};
 use crate::error::Rejection;
-use crate::lock::lock;
+use crate::lock::{Published, Snapshot, lock};
 use crate::names::NameTexts;
 use crate::pacing::Pacer;
 use crate::partition::{Members, PAGE_BYTES_MAX, Reply};
-use crate::routes::Routes;
+use crate::routes::{LockedRoutes, Route, Routes, SharedRoutes};
 use crate::store::PartitionStore;
 use aux_state::AuxStates;
 use captures::Captures;
@@ -65,10 +65,12 @@ use raftyard_node::{GroupId, NodeId};
 use samples::Sampler;
 use snapshots::Reservations;
 use std::io;
+use std::ops::Deref;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use syncs::Syncs;
+use table::{Partitions, SharedTable};
 use writer::Writer;
 
 pub(crate) struct Local {
@@ -77,13 +79,13 @@ pub(crate) struct Local {
     /// Whether the routes eventually include every partition.
     has_catalog: bool,
     writer: Writer,
-    table: Mutex<Table>,
+    table: SharedTable,
     catalog: CatalogReplica,
     reservations: Mutex<Reservations>,
     activities: Mutex<Activities>,
-    routes: Mutex<Routes>,
+    routes: SharedRoutes,
     /// The newest manifest that this node has seen. The cluster has committed it, but the store may not have it yet.
-    manifest: Mutex<Option<Arc<Manifest>>>,
+    manifest: Published<Option<Arc<Manifest>>>,
     /// The credentials for the handshakes. Only a `Cluster` has them.
     affiliation: OnceLock<Arc<Affiliation>>,
     captures: Captures,
@@ -157,12 +159,12 @@ impl Local {
             ),
             store,
             has_catalog,
-            table: Mutex::new(loaded.table),
+            table: SharedTable::new(loaded.table),
             catalog: CatalogReplica::new(loaded.catalog),
             reservations: Mutex::default(),
             activities: Mutex::default(),
-            routes: Mutex::new(routes),
-            manifest: Mutex::new(loaded.metadata.manifest.clone()),
+            routes: SharedRoutes::new(routes),
+            manifest: Published::new(loaded.metadata.manifest.clone()),
             affiliation: OnceLock::new(),
             captures: Captures::default(),
             integrity: Integrity::new(loaded.marks),
@@ -228,8 +230,16 @@ impl Local {
         lock(&self.pacer)
     }
 
-    pub(crate) fn table(&self) -> MutexGuard<'_, Table> {
-        lock(&self.table)
+    /// Locks the table. A steady request uses [`partitions`](Local::partitions) instead.
+    #[cfg_attr(debug_assertions, track_caller)]
+    pub(crate) fn table(&self) -> impl Deref<Target = Table> {
+        self.table.locked()
+    }
+
+    /// Returns the local partitions, without taking a lock.
+    #[inline]
+    pub(crate) fn partitions(&self) -> Snapshot<Partitions> {
+        self.table.partitions()
     }
 
     pub(crate) fn catalog(&self) -> MutexGuard<'_, Option<Catalog>> {
@@ -240,8 +250,26 @@ impl Local {
         lock(&self.activities)
     }
 
-    pub(crate) fn routes(&self) -> MutexGuard<'_, Routes> {
-        lock(&self.routes)
+    /// Locks the routes. A steady request uses [`with_route`](Local::with_route) instead.
+    #[cfg_attr(debug_assertions, track_caller)]
+    pub(crate) fn routes(&self) -> LockedRoutes<'_> {
+        self.routes.locked()
+    }
+
+    pub(crate) const fn shared_routes(&self) -> &SharedRoutes {
+        &self.routes
+    }
+
+    /// Reads the route of the partition that has `key`, without taking a lock.
+    #[inline]
+    pub(crate) fn with_route<T>(&self, key: &[u8], read: impl FnOnce(&Route) -> T) -> Option<T> {
+        self.routes.with_route(key, read)
+    }
+
+    /// The partition that has `key` and its leader, if both are known.
+    #[inline]
+    pub(crate) fn leader_of(&self, key: &[u8]) -> Option<(GroupId, NodeId)> {
+        self.with_route(key, |route| Some((route.descriptor.group, route.leader()?)))?
     }
 
     /// Keeps the pages of scans small enough to forward them. Half of a reply is left for a boundary and the headers.
@@ -258,7 +286,7 @@ impl Local {
     }
 
     pub(crate) fn hosted(&self, group: GroupId) -> Option<Hosted> {
-        self.table().get(group).cloned()
+        self.partitions().get(group).map(Row::to_hosted)
     }
 
     /// The position and the members of a partition or of the catalog, if this node has its data.
@@ -266,7 +294,7 @@ impl Local {
         if group == CATALOG {
             return self.catalog().as_ref().map(|catalog| (catalog.position, catalog.head.members.clone()));
         }
-        self.table().get(group).map(|hosted| (hosted.position, hosted.record.members.clone()))
+        self.partitions().get(group).map(|row| (row.position(), row.record.members.clone()))
     }
 
     /// Runs `work` outside of the apply threads, and turns a panic of the store into an error.

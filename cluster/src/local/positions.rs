@@ -10,7 +10,7 @@
 //!
 //! In format 2, most writes store a [delta](super::deltas) instead.
 
-use super::Table;
+use super::Partitions;
 use super::aux_state::Changes;
 use super::deltas::Delta;
 use super::records::Key;
@@ -34,7 +34,7 @@ pub(super) type Change = (GroupId, Option<LogPosition>);
 
 /// Adds the records that store the positions in `changes`. The changes are sorted, and `table` has the
 /// state before them. `may_pack` is false for a concurrent write, which lowers only unpacked positions.
-pub(super) fn store(table: &Table, changes: &[Change], may_pack: bool, records: &mut Changes) {
+pub(super) fn store(table: &Partitions, changes: &[Change], may_pack: bool, records: &mut Changes) {
     for changes in changes.chunk_by(|(left, _), (right, _)| block_of(*left) == block_of(*right)) {
         let has_decrease = changes.iter().any(|change| decreases(table, change));
         let packs = may_pack && changes.len() >= PACKED_MIN;
@@ -48,15 +48,15 @@ pub(super) fn store(table: &Table, changes: &[Change], may_pack: bool, records: 
 }
 
 /// Adds the record of a block. The `changes` are sorted, and belong to that block.
-pub(super) fn store_block(table: &Table, number: u64, changes: &[Change], records: &mut Changes) {
+pub(super) fn store_block(table: &Partitions, number: u64, changes: &[Change], records: &mut Changes) {
     let block = pack(table, number, changes);
     records.insert(Key::Positions(number), (!block.is_empty()).then(|| encode(&block)));
 }
 
 /// Whether a change deletes a partition or lowers its position in `table`.
-pub(super) fn decreases(table: &Table, &(group, new): &Change) -> bool {
+pub(super) fn decreases(table: &Partitions, &(group, new): &Change) -> bool {
     let order = |position: LogPosition| (position.index, position.term);
-    new.is_none_or(|new| table.get(group).is_some_and(|old| order(new) < order(old.position)))
+    new.is_none_or(|new| table.get(group).is_some_and(|old| order(new) < order(old.position())))
 }
 
 pub(super) fn encode_position(position: LogPosition) -> Bytes {
@@ -72,13 +72,13 @@ pub(super) const fn offset_of(group: GroupId) -> usize {
 }
 
 /// Returns the positions of a block after `changes`, which are sorted and belong to that block.
-fn pack(table: &Table, number: u64, changes: &[Change]) -> Block {
+fn pack(table: &Partitions, number: u64, changes: &[Change]) -> Block {
     let (mut changes, stored) = (changes.iter().peekable(), table.block(number));
     let entry = |offset: u64| {
         let group = GroupId(number * BLOCK_GROUPS + offset);
         let position = match changes.next_if(|(changed, _)| *changed == group) {
             Some((_, new)) => (*new)?,
-            None => stored?[offset as usize].as_ref()?.position,
+            None => stored?[offset as usize].as_ref()?.position(),
         };
         Some((offset as u8, position.index, position.term))
     };

@@ -138,7 +138,7 @@ fn run_query(
         local.note_store_error(&record.descriptor, error, None);
     }
 
-    if !local.table().still_serves(&record.descriptor) {
+    if !local.partitions().still_serves(&record.descriptor) {
         return Reply::Elsewhere(Arc::clone(record));
     }
     if local.is_quarantined(record) {

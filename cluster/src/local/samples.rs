@@ -1,12 +1,11 @@
 //! Samples the keys of a busy partition's requests, to find out whether a split would divide its load.
 
-use crate::lock::lock;
+use crate::lock::{GroupMap, Published, lock, try_lock};
 use bytes::Bytes;
 use raftyard_node::GroupId;
-use rustc_hash::FxHashMap;
 use std::cmp::Ordering;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
 use xxhash_rust::xxh3::xxh3_64;
 
 const SAMPLES_MAX: usize = 64;
@@ -16,9 +15,9 @@ const SHARE_DIVISOR: usize = 5;
 /// The samples of the busy partitions that this node leads.
 #[derive(Debug, Default)]
 pub(crate) struct Sampler {
-    /// Has the [`bit_of`] each sampled partition, so that most other requests take no lock.
+    /// Has the [`bit_of`] each sampled partition, so that most other requests need no lookup.
     filter: AtomicU64,
-    samples: Mutex<FxHashMap<GroupId, Samples>>,
+    samples: Published<GroupMap<Arc<Mutex<Samples>>>>,
 }
 
 impl Sampler {
@@ -29,20 +28,31 @@ impl Sampler {
         }
     }
 
-    /// Skips the request if another thread is sampling, so that concurrent batches never wait for each other here.
+    /// Skips the request if another thread is sampling the partition, so that requests never wait here.
     #[cold]
     fn sample(&self, group: GroupId, key: &[u8]) {
-        if let Ok(mut samples) = self.samples.try_lock() {
-            samples.entry(group).and_modify(|samples| samples.add(key));
+        if let Some(mut samples) = self.samples.load().get(group).and_then(|samples| try_lock(samples)) {
+            samples.add(key);
         }
     }
 
     /// If the partition is busy, returns its samples so far and starts new ones. Otherwise stops sampling it.
     pub(crate) fn restart(&self, group: GroupId, is_busy: bool) -> Option<Samples> {
-        let mut samples = lock(&self.samples);
-        let old = if is_busy { samples.insert(group, Samples::default()) } else { samples.remove(&group) };
-        self.filter.store(samples.keys().fold(0, |filter, group| filter | bit_of(*group)), Relaxed);
-        old.filter(|_| is_busy)
+        match self.samples.load().get(group) {
+            Some(samples) if is_busy => return Some(std::mem::take(&mut lock(samples))),
+            None if !is_busy => return None,
+            _ => {}
+        }
+
+        self.samples.update(|samples| {
+            if is_busy {
+                samples.insert(group, Arc::default());
+            } else {
+                samples.remove(group);
+            }
+            self.filter.store(samples.iter().fold(0, |filter, (group, _)| filter | bit_of(group)), Relaxed);
+        });
+        None
     }
 }
 

@@ -1,6 +1,6 @@
 //! Decodes a node's records, for the simulator's checks.
 
-use super::Hosted;
+use super::Row;
 use super::records::{Key, load};
 use crate::catalog::Head;
 use crate::codec::{decode, encode};
@@ -74,11 +74,11 @@ pub fn has_stored_identity(records: &[(Bytes, Bytes)]) -> bool {
 /// Decodes the partitions in a node's records.
 pub fn stored_partitions(records: Vec<(Bytes, Bytes)>) -> io::Result<Vec<StoredPartition>> {
     let loaded = load(records)?;
-    let describe = |Hosted { record, position, .. }: &Hosted| StoredPartition {
+    let describe = |row @ Row { record, .. }: &Row| StoredPartition {
         descriptor: record.descriptor.clone(),
         next: record.descriptor.next,
         members: Arc::clone(&record.members.configuration),
-        position: *position,
+        position: row.position(),
         owns_keys: record.phase != Phase::Merged,
         is_frozen: matches!(record.phase, Phase::Frozen(_)),
         is_idle: record.phase == Phase::Serving,

@@ -1,16 +1,20 @@
 //! The records of the local partitions, as they were last committed to the store.
+//!
+//! Requests read an immutable snapshot of the rows. Only the applied index of a row changes in place, so a batch of
+//! commands publishes no new snapshot unless it has the first command of a term.
 
-use super::positions::{BLOCK_GROUPS, block_of, offset_of};
+use super::positions::BLOCK_GROUPS;
+use crate::lock::{GroupMap, Published, Snapshot, lock};
 use crate::partition::{Phase, Record};
 use crate::range::{Descriptor, KeyRange};
 use bytes::Bytes;
 use raftyard_node::GroupId;
-use raftyard_node::entries::LogPosition;
-use rustc_hash::FxHashMap;
+use raftyard_node::entries::{LogIndex, LogPosition, Term};
 use std::collections::BTreeMap;
 use std::hint::black_box;
-use std::ops::Bound;
-use std::sync::Arc;
+use std::ops::{Bound, Deref};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 
 /// A partition whose data is on this node.
 #[derive(Clone, Debug)]
@@ -21,57 +25,136 @@ pub(crate) struct Hosted {
     pub(crate) is_detached: bool,
 }
 
-impl Hosted {
-    fn serves(&self, partition: &Descriptor) -> bool {
-        self.record.is_serving() && self.record.descriptor.generation == partition.generation
+/// A [`Hosted`] partition in the table. Only a transaction that holds the partition's scope changes or replaces it.
+#[derive(Debug)]
+pub(crate) struct Row {
+    pub(crate) record: Arc<Record>,
+    pub(crate) is_detached: bool,
+    term: Term,
+    index: AtomicU64,
+}
+
+impl Row {
+    fn new(Hosted { record, position, is_detached }: Hosted) -> Arc<Row> {
+        Arc::new(Row { record, is_detached, term: position.term, index: AtomicU64::new(position.index.0) })
+    }
+
+    #[inline]
+    pub(crate) fn position(&self) -> LogPosition {
+        LogPosition { index: LogIndex(self.index.load(Ordering::Acquire)), term: self.term }
+    }
+
+    #[inline]
+    pub(super) fn to_hosted(&self) -> Hosted {
+        Hosted { record: Arc::clone(&self.record), position: self.position(), is_detached: self.is_detached }
     }
 }
 
 /// The partitions with the group ids of one [block](super::positions).
-pub(super) type Block = [Option<Hosted>; BLOCK_GROUPS as usize];
+pub(super) type Block = [Option<Arc<Row>>; BLOCK_GROUPS as usize];
 
-#[derive(Debug, Default)]
-pub(crate) struct Table {
-    /// No block is empty.
-    blocks: FxHashMap<u64, Box<Block>>,
-    /// The partitions that a write is taking out of service or is giving another generation. They stay here if the write fails.
+/// The part of the table that requests use.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Partitions {
+    rows: GroupMap<Arc<Row>>,
+    /// The partitions that a write is taking out of service or is giving another generation. They stay here if the
+    /// write fails.
     changing: Vec<GroupId>,
-    /// The partitions that own keys, by their first key.
-    owners: BTreeMap<Bytes, GroupId>,
 }
 
-impl Table {
-    pub(crate) fn get(&self, group: GroupId) -> Option<&Hosted> {
-        self.block(block_of(group))?[offset_of(group)].as_ref()
+impl Partitions {
+    #[inline]
+    pub(crate) fn get(&self, group: GroupId) -> Option<&Row> {
+        self.rows.get(group).map(|row| &**row)
     }
 
     /// Returns copies of several partitions, and loads the fields that a command needs into the cache.
     pub(super) fn get_many(&self, groups: impl Iterator<Item = GroupId>) -> Vec<Option<Hosted>> {
-        let found: Vec<Option<&Hosted>> = groups.map(|group| self.get(group)).collect();
+        let found: Vec<Option<&Row>> = groups.map(|group| self.get(group)).collect();
         // The cache misses overlap in this loop. The atomic increments of the clones would make each wait for the previous one.
-        for Hosted { record, .. } in found.iter().flatten() {
+        for Row { record, .. } in found.iter().flatten() {
             let KeyRange { start, end } = &record.descriptor.range;
             let bounds = [Some(start), end.as_ref()].map(|bound| bound?.first().copied());
             black_box((Arc::strong_count(record), record.is_serving(), record.descriptor.generation, bounds));
         }
-        found.into_iter().map(Option::<&Hosted>::cloned).collect()
+        found.into_iter().map(|row| row.map(Row::to_hosted)).collect()
     }
 
     pub(super) fn block(&self, number: u64) -> Option<&Block> {
-        self.blocks.get(&number).map(|block| &**block)
+        self.rows.block(number)
     }
 
-    fn get_mut(&mut self, group: GroupId) -> Option<&mut Hosted> {
-        self.blocks.get_mut(&block_of(group))?[offset_of(group)].as_mut()
+    /// Whether this version of a partition serves, and no write can have changed that yet. To validate a read, load the
+    /// snapshot after that read.
+    pub(super) fn still_serves(&self, partition: &Descriptor) -> bool {
+        !self.changing.contains(&partition.group)
+            && self.get(partition.group).is_some_and(|now| serves(&now.record, partition))
     }
 
+    /// Changes a position in place. Returns false if that needs [`Table::set_position`], because the term differs.
+    #[inline]
+    pub(super) fn try_set_position(&self, group: GroupId, position: LogPosition) -> bool {
+        let row = self.get(group).filter(|row| row.term == position.term);
+        row.inspect(|row| row.index.store(position.index.0, Ordering::Release)).is_some()
+    }
+}
+
+fn serves(record: &Record, partition: &Descriptor) -> bool {
+    record.is_serving() && record.descriptor.generation == partition.generation
+}
+
+/// The table, and its latest snapshot.
+pub(super) struct SharedTable {
+    table: Mutex<Table>,
+    partitions: Published<Partitions>,
+}
+
+impl SharedTable {
+    pub(super) fn new(table: Table) -> SharedTable {
+        SharedTable { partitions: Published::new(table.partitions.clone()), table: Mutex::new(table) }
+    }
+
+    #[inline]
+    pub(super) fn partitions(&self) -> Snapshot<Partitions> {
+        self.partitions.load()
+    }
+
+    #[cfg_attr(debug_assertions, track_caller)]
+    pub(super) fn locked(&self) -> impl Deref<Target = Table> {
+        lock(&self.table)
+    }
+
+    /// Changes the table, and publishes all changes at once.
+    pub(super) fn change(&self, change: impl FnOnce(&mut Table)) {
+        let mut table = lock(&self.table);
+        change(&mut table);
+        self.partitions.store(table.partitions.clone());
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Table {
+    partitions: Partitions,
+    /// The partitions that own keys, by their first key.
+    owners: BTreeMap<Bytes, GroupId>,
+}
+
+impl Deref for Table {
+    type Target = Partitions;
+
+    fn deref(&self) -> &Partitions {
+        &self.partitions
+    }
+}
+
+impl Table {
     /// All partitions, in no particular order.
-    pub(crate) fn values(&self) -> impl Iterator<Item = &Hosted> {
-        self.blocks.values().flat_map(|block| block.iter().flatten())
+    pub(crate) fn values(&self) -> impl Iterator<Item = &Row> {
+        self.rows.iter().map(|(_, row)| &**row)
     }
 
     /// The partitions that own keys, in the order of their keys.
-    pub(crate) fn owners(&self) -> impl Iterator<Item = &Hosted> {
+    pub(crate) fn owners(&self) -> impl Iterator<Item = &Row> {
         self.owners.values().filter_map(|group| self.get(*group))
     }
 
@@ -95,47 +178,44 @@ impl Table {
         self.get(attempt.source).map(|source| &source.record.descriptor)
     }
 
-    /// Whether this version of a partition serves, and no write can have changed that yet.
-    pub(super) fn still_serves(&self, partition: &Descriptor) -> bool {
-        !self.changing.contains(&partition.group) && self.get(partition.group).is_some_and(|now| now.serves(partition))
-    }
-
     /// Announces a call of [`set`](Table::set), before the change is written to the store.
     pub(super) fn prepare(&mut self, group: GroupId, new: Option<&Hosted>) {
-        if self.get(group).is_some_and(|old| !new.is_some_and(|new| new.serves(&old.record.descriptor))) {
-            self.changing.push(group);
+        if self.get(group).is_some_and(|old| !new.is_some_and(|new| serves(&new.record, &old.record.descriptor))) {
+            self.partitions.changing.push(group);
         }
     }
 
     pub(super) fn set_position(&mut self, group: GroupId, position: LogPosition) {
-        self.get_mut(group).into_iter().for_each(|hosted| hosted.position = position);
+        if !self.try_set_position(group, position)
+            && let Some(old) = self.get(group).map(Row::to_hosted)
+        {
+            self.partitions.rows.insert(group, Row::new(Hosted { position, ..old }));
+        }
     }
 
     /// Replaces or removes a partition. Returns whether anything but its position and its horizon has changed.
     pub(super) fn set(&mut self, group: GroupId, hosted: Option<Hosted>) -> bool {
-        self.changing.retain(|other| *other != group);
-        if let (Some(old), Some(new)) = (self.get_mut(group), &hosted)
+        self.partitions.changing.retain(|other| *other != group);
+
+        let new = hosted.map(Row::new);
+        let old = match &new {
+            Some(new) => self.partitions.rows.insert(group, Arc::clone(new)),
+            None => self.partitions.rows.remove(group),
+        };
+
+        if let (Some(old), Some(new)) = (&old, &new)
             && old.is_detached == new.is_detached
-            && (Arc::ptr_eq(&old.record, &new.record)
-                || (&old.record.descriptor, &old.record.members, old.record.phase)
-                    == (&new.record.descriptor, &new.record.members, new.record.phase))
+            && (&old.record.descriptor, &old.record.members, old.record.phase)
+                == (&new.record.descriptor, &new.record.members, new.record.phase)
         {
-            old.clone_from(new);
             return false;
         }
-        let block = self.blocks.entry(block_of(group)).or_default();
-        if let Some(old) = block[offset_of(group)].take()
-            && self.owners.get(&old.record.descriptor.range.start) == Some(&group)
-        {
+
+        if let Some(old) = old.filter(|old| self.owners.get(&old.record.descriptor.range.start) == Some(&group)) {
             self.owners.remove(&old.record.descriptor.range.start);
         }
-        if let Some(hosted) = hosted {
-            if hosted.record.phase != Phase::Merged {
-                self.owners.insert(hosted.record.descriptor.range.start.clone(), group);
-            }
-            block[offset_of(group)] = Some(hosted);
-        } else if block.iter().all(Option::is_none) {
-            self.blocks.remove(&block_of(group));
+        if let Some(new) = new.filter(|new| new.record.phase != Phase::Merged) {
+            self.owners.insert(new.record.descriptor.range.start.clone(), group);
         }
         true
     }

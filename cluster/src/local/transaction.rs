@@ -142,7 +142,7 @@ impl<'a> Transaction<'a> {
         }
 
         for change in self.partitions.iter().map(position_change) {
-            if positions::decreases(&self.local.table(), &change) {
+            if positions::decreases(&self.local.partitions(), &change) {
                 self.local.writer.unpack(self.local, change.0)?;
                 self.effects.push(Effect::Pack(change.0));
             }
@@ -175,11 +175,17 @@ impl<'a> Transaction<'a> {
         let advanced = self.positions.len();
         self.positions.extend(self.partitions.iter().map(position_change));
 
-        let writer = &self.local.writer;
-        let mut table = self.local.table();
-        for (group, hosted) in &self.partitions {
-            table.prepare(*group, hosted.as_ref());
+        if !self.partitions.is_empty() {
+            self.local.table.change(|table| {
+                for (group, hosted) in &self.partitions {
+                    table.prepare(*group, hosted.as_ref());
+                }
+            });
         }
+
+        // A write that is not exclusive uses only the rows in its scope, so the snapshot cannot become outdated.
+        let table = self.local.partitions();
+        let writer = &self.local.writer;
 
         let is_exclusive = self.access == Access::Exclusive;
         let has_decrease = self.positions[advanced..].iter().any(|change| positions::decreases(&table, change));
@@ -208,18 +214,7 @@ impl<'a> Transaction<'a> {
     }
 
     fn publish_partitions(&mut self) {
-        let mut table = self.local.table();
-        for (group, position) in &self.positions {
-            position.iter().for_each(|position| table.set_position(*group, *position));
-        }
-
-        let mut changed = Vec::new();
-        while let Some((group, hosted)) = self.partitions.pop_first() {
-            if table.set(group, hosted.clone()) {
-                changed.push((group, hosted));
-            }
-        }
-        drop(table);
+        let changed = if self.try_publish_in_place() { Vec::new() } else { self.publish_snapshot() };
 
         if let Some(number) = self.delta.take() {
             self.local.writer.deltas().note_written(number, self.positions.iter().map(|(group, _)| *group));
@@ -230,6 +225,34 @@ impl<'a> Transaction<'a> {
             hosted.iter().for_each(|hosted| self.local.routes().learn_record(&hosted.record));
             self.local.activities().wake(group);
         }
+    }
+
+    /// Returns whether the write has changed only applied indexes, which need no new snapshot of the table.
+    fn try_publish_in_place(&self) -> bool {
+        let table = self.local.partitions();
+        let try_set = |&(group, new): &Change| new.is_some_and(|new| table.try_set_position(group, new));
+
+        self.partitions.is_empty() && self.positions.iter().all(try_set)
+    }
+
+    /// Returns the partitions whose changes matter to the routes and to the controller.
+    #[cold]
+    fn publish_snapshot(&mut self) -> Vec<(GroupId, Option<Hosted>)> {
+        let mut changed = Vec::new();
+
+        self.local.table.change(|table| {
+            // The rows are replaced first, so that no reader sees an old record with a new position.
+            while let Some((group, hosted)) = self.partitions.pop_first() {
+                if table.set(group, hosted.clone()) {
+                    changed.push((group, hosted));
+                }
+            }
+
+            for (group, position) in &self.positions {
+                position.iter().for_each(|position| table.set_position(*group, *position));
+            }
+        });
+        changed
     }
 
     fn publish_effects(&mut self) {
@@ -255,7 +278,10 @@ impl<'a> Transaction<'a> {
 
     /// Stores the position of a partition that has no other change, and that is not used again before the next commit.
     pub(super) fn set_position(&mut self, group: GroupId, position: LogPosition) {
-        debug_assert!(!positions::decreases(&self.local.table(), &(group, Some(position))), "a command moves forward");
+        debug_assert!(
+            !positions::decreases(&self.local.partitions(), &(group, Some(position))),
+            "a command moves forward"
+        );
         self.positions.push((group, Some(position)));
     }
 

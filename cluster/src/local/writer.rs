@@ -8,16 +8,16 @@ use super::aux_state::{AuxStates, Changes};
 use super::deltas::Deltas;
 use super::gate::{Gate, Permit, Scope};
 use super::monitor::Work;
-use super::{Hosted, Local, Table, records};
+use super::{Local, Row, Table, records};
 use crate::codec::encode;
 use crate::events::PartitionEvent;
-use crate::lock::lock;
+use crate::lock::{lock, try_lock};
 use crate::partition::Phase;
 use crate::store::RecordChange;
 use raftyard_node::GroupId;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, TryLockError};
+use std::sync::{Mutex, MutexGuard};
 
 /// The state that only transactions use.
 pub(super) struct Writer {
@@ -138,7 +138,7 @@ impl Writer {
         let groups: Vec<GroupId> = loaded.table.values().map(|hosted| hosted.record.group()).collect();
         loaded.table.values().for_each(|hosted| local.routes().learn_record(&hosted.record));
         let events = missed_events(&local.table(), &loaded.table);
-        *local.table() = loaded.table;
+        local.table.change(|table| *table = loaded.table);
         groups.into_iter().for_each(|group| local.activities().wake(group));
 
         self.is_dirty.store(false, Ordering::Relaxed);
@@ -166,9 +166,9 @@ impl Writer {
     /// Writes a checkpoint, unless another transaction is writing shared records.
     #[cold]
     pub(super) fn try_checkpoint(&self, local: &Local) -> io::Result<()> {
-        match self.shared_records.try_lock() {
-            Err(TryLockError::WouldBlock) => Ok(()),
-            _guard => self.checkpoint(local, None),
+        match try_lock(&self.shared_records) {
+            None => Ok(()),
+            Some(_guard) => self.checkpoint(local, None),
         }
     }
 
@@ -180,6 +180,7 @@ impl Writer {
     }
 
     fn checkpoint(&self, local: &Local, unpacked: Option<GroupId>) -> io::Result<()> {
+        // The lock keeps the rows from being replaced, so they have the positions of all deltas that are covered.
         let table = local.table();
         let records = self.deltas().separate_checkpoint(&table, unpacked);
         drop(table);
@@ -225,16 +226,16 @@ pub(super) fn write_records(
 
 /// Returns the events for a write that has taken effect although it has failed.
 fn missed_events(before: &Table, after: &Table) -> Vec<PartitionEvent> {
-    let state_in = |table: &Table, hosted: &Hosted| {
+    let state_in = |table: &Table, hosted: &Row| {
         let found = table.get(hosted.record.group()).filter(|found| found.record.phase != Phase::Merged);
-        found.map(|found| (found.record.descriptor.generation, found.position))
+        found.map(|found| (found.record.descriptor.generation, found.position()))
     };
-    let partition = |hosted: &Hosted| hosted.record.descriptor.clone();
+    let partition = |hosted: &Row| hosted.record.descriptor.clone();
     let removed = before.owners().filter(|old| state_in(after, old).is_none());
     let replaced = after.owners().filter(|new| state_in(before, new) != state_in(after, new));
     let removed = removed.map(|old| PartitionEvent::Removed { partition: partition(old) });
     removed
-        .chain(replaced.map(|new| PartitionEvent::Replaced { partition: partition(new), position: new.position }))
+        .chain(replaced.map(|new| PartitionEvent::Replaced { partition: partition(new), position: new.position() }))
         .collect()
 }
 

@@ -49,7 +49,7 @@ pub(super) fn read_tails(log_dir: &Path, loaded: &Loaded) -> Result<Tails, Recov
     if loaded.owner != Some(stopped.node()) || stored.is_some() && stored != logged {
         return Err(failed(&"the directory belongs to another node or cluster than the store"));
     }
-    let positions = loaded.table.owners().map(|hosted| (hosted.record.group(), hosted.position)).collect();
+    let positions = loaded.table.owners().map(|hosted| (hosted.record.group(), hosted.position())).collect();
     let entries = stopped.entries_after(&positions).map_err(|error| failed(&error))?;
     let mut tails: Tails = entries.into_iter().map(|(group, entries)| (group, Tail::new(entries))).collect();
     let replicas = stopped.replicas().map_err(|error| failed(&error))?;

@@ -4,7 +4,7 @@ use super::logs::{Tails, read_tails};
 use super::{RecoveryError, checksum, seal, unseal};
 use crate::codec::encode;
 use crate::identity::ClusterId;
-use crate::local::{Hosted, Loaded, load_records};
+use crate::local::{Loaded, Row, load_records};
 use crate::partition::{Members, Phase};
 use crate::range::Descriptor;
 use crate::store::PartitionStore;
@@ -123,7 +123,7 @@ impl Survivor {
         let mut evidence = Vec::new();
         for (replica, hosted) in inventory.replicas.iter_mut().zip(loaded.table.owners()) {
             let tail = tails.get(&hosted.record.group());
-            let end = tail.and_then(|tail| tail.replayable.last()).map_or(hosted.position, Entry::position);
+            let end = tail.and_then(|tail| tail.replayable.last()).map_or(hosted.position(), Entry::position);
             replica.applied = end.index;
             details.ends.push(LogEnd {
                 term: end.term,
@@ -172,10 +172,10 @@ impl StoredReplica {
 impl Inventory {
     /// Returns `None` if the store is empty.
     pub(super) fn new(new_id: NodeId, loaded: &Loaded) -> Option<Inventory> {
-        let describe = |Hosted { record, position, .. }: &Hosted| StoredReplica {
+        let describe = |row @ Row { record, .. }: &Row| StoredReplica {
             descriptor: record.descriptor.clone(),
             members: record.members.clone(),
-            applied: position.index,
+            applied: row.position().index,
         };
         let replicas: Vec<StoredReplica> = loaded.table.owners().map(describe).collect();
         let heads = loaded.seen_head.iter().chain(loaded.catalog.as_ref().map(|catalog| &catalog.head));

@@ -29,7 +29,7 @@ use crate::config::{FRESH_FOR, PartitionConfig};
 use crate::environment::{Backoff, BoxFuture, Environment};
 use crate::error::RequestError;
 use crate::local::Local;
-use crate::lock::lock;
+use crate::lock::{Published, lock};
 use crate::partition::Reply;
 use crate::problem::Problem;
 use bytes::Bytes;
@@ -43,6 +43,7 @@ use request_ids::KnownEpochs;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeSet;
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use waiting::WaitingRequests;
@@ -65,7 +66,9 @@ pub(crate) struct Router {
     config: PartitionConfig,
     /// A message makes the node poll the catalog now.
     refresh: (flume::Sender<()>, flume::Receiver<()>),
-    membership: Mutex<Membership>,
+    membership: Published<Membership>,
+    /// Whether the membership has ever been a permanent failure. Until then, a request need not load it.
+    may_have_failed: AtomicBool,
     manifest_expected_until: Mutex<Duration>,
     /// The nodes that are known to belong to this node's cluster. The set matters only until the cluster has an identity.
     confirmed: Mutex<BTreeSet<NodeId>>,
@@ -114,7 +117,8 @@ impl Router {
             environment,
             config,
             refresh: flume::bounded(1),
-            membership: Mutex::default(),
+            membership: Published::default(),
+            may_have_failed: AtomicBool::new(false),
             manifest_expected_until: Mutex::default(),
             confirmed: Mutex::default(),
             clients,
@@ -204,18 +208,22 @@ impl Router {
     }
 
     pub(crate) fn membership(&self) -> Membership {
-        lock(&self.membership).clone()
+        Membership::clone(&self.membership.load())
     }
 
     /// Records that the node was removed or has stopped, whatever its state was.
     pub(crate) fn end_membership(&self, last: Membership) {
-        *lock(&self.membership) = last;
+        self.change_membership(|_| Some(last));
     }
 
     /// Returns the reason why no request can succeed, if this node has stopped or knows that it was removed.
     pub(crate) fn permanent_failure(&self) -> Option<Problem> {
+        if !self.may_have_failed.load(Ordering::Acquire) {
+            return None;
+        }
+
         let own = self.local.node_id();
-        match &*lock(&self.membership) {
+        match &**self.membership.load() {
             Membership::Member | Membership::OutOfContact | Membership::Waiting(_) => None,
             Membership::Refused(reason) => Some(Problem::new(Cause::WrongData, reason)),
             Membership::Removed => Some(Problem::new(
@@ -233,24 +241,31 @@ impl Router {
 
     /// Records a state, unless the node is in a state that ends only with a restart or with [`withdraw_refusal`](Router::withdraw_refusal).
     pub(crate) fn note_membership(&self, new: Membership) {
-        let mut membership = lock(&self.membership);
-        match (&*membership, &new) {
-            (Membership::Removed | Membership::Stopped, _) => {}
-            (Membership::Refused(_), Membership::Member | Membership::OutOfContact | Membership::Waiting(_)) => {}
-            _ => *membership = new,
-        }
+        self.change_membership(|old| match (old, &new) {
+            (Membership::Removed | Membership::Stopped, _) => None,
+            (Membership::Refused(_), Membership::Member | Membership::OutOfContact | Membership::Waiting(_)) => None,
+            _ => Some(new),
+        });
     }
 
     pub(crate) fn withdraw_refusal(&self) {
-        let mut membership = lock(&self.membership);
-        if matches!(*membership, Membership::Refused(_)) {
-            *membership = Membership::OutOfContact;
-        }
+        self.change_membership(|old| matches!(old, Membership::Refused(_)).then_some(Membership::OutOfContact));
+    }
+
+    fn change_membership(&self, next: impl FnOnce(&Membership) -> Option<Membership>) {
+        self.membership.update(|membership| {
+            let Some(new) = next(membership) else { return };
+
+            if !matches!(new, Membership::Member | Membership::OutOfContact | Membership::Waiting(_)) {
+                self.may_have_failed.store(true, Ordering::Release);
+            }
+            *membership = new;
+        });
     }
 
     /// Returns what the operator can do if this node has no contact with a catalog.
     pub(crate) fn advice(&self) -> Option<String> {
-        match &*lock(&self.membership) {
+        match &**self.membership.load() {
             Membership::OutOfContact => Some(OUT_OF_CONTACT.to_owned()),
             Membership::Waiting(reason) => Some(reason.clone()),
             _ => None,

@@ -5,7 +5,7 @@
 //! peers. A peer that gets a reply is the node's *bridge*. A dead node has no bridge.
 
 use super::Router;
-use crate::lock::lock;
+use crate::lock::{Published, lock};
 use bytes::Bytes;
 use raftyard_node::NodeId;
 use raftyard_node::errors::{CallError, NoReply, NotHandled};
@@ -20,7 +20,15 @@ const CANDIDATES_MAX: usize = 4;
 pub(crate) struct Reach {
     /// Whether any node is unreachable or disconnected. Every request checks this.
     has_avoided: AtomicBool,
+    avoided: Published<Avoided>,
     state: Mutex<State>,
+}
+
+/// The part of the state that requests read. A node may stay down for long, so they must not take the lock meanwhile.
+#[derive(Default)]
+struct Avoided {
+    disconnected: BTreeSet<NodeId>,
+    unreachable: BTreeSet<NodeId>,
 }
 
 #[derive(Default)]
@@ -38,7 +46,7 @@ struct State {
 
 impl Reach {
     pub(crate) fn is_unreachable(&self, node: NodeId) -> bool {
-        self.has_avoided.load(Ordering::Relaxed) && lock(&self.state).unreachable.contains_key(&node)
+        self.has_avoided.load(Ordering::Relaxed) && self.avoided.load().unreachable.contains(&node)
     }
 
     /// Whether a request for this node would probably have to wait for a connection.
@@ -47,8 +55,8 @@ impl Reach {
             return false;
         }
 
-        let state = lock(&self.state);
-        state.disconnected.contains(&node) || state.unreachable.contains_key(&node)
+        let avoided = self.avoided.load();
+        avoided.disconnected.contains(&node) || avoided.unreachable.contains(&node)
     }
 
     pub(crate) fn unreachable(&self) -> Vec<NodeId> {
@@ -66,7 +74,7 @@ impl Reach {
         if state.peers.contains(&node) {
             state.disconnected.insert(node);
             state.doubted.insert(node);
-            self.has_avoided.store(true, Ordering::Relaxed);
+            self.publish(&state);
         }
     }
 
@@ -86,6 +94,12 @@ impl Reach {
         }
 
         state.disconnected.remove(&node);
+        self.publish(&state);
+    }
+
+    fn publish(&self, state: &State) {
+        let unreachable = state.unreachable.keys().copied().collect();
+        self.avoided.store(Avoided { disconnected: state.disconnected.clone(), unreachable });
         self.has_avoided.store(!state.unreachable.is_empty() || !state.disconnected.is_empty(), Ordering::Relaxed);
     }
 

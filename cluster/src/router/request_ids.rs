@@ -116,7 +116,7 @@ impl Router {
     /// Returns a fence that may be outdated, but is never ahead of its partition.
     fn known_fence(&self, key: &[u8]) -> Option<Fence> {
         let (group, generation) =
-            self.local.routes().descriptor_of(key).map(|route| (route.group, route.generation))?;
+            self.local.with_route(key, |route| (route.descriptor.group, route.descriptor.generation))?;
         let epoch = self.epochs.learn(group, self.local.session_epoch(group).unwrap_or(0));
 
         Some(Fence { group, generation, epoch })

@@ -78,7 +78,7 @@ impl Router {
         if mode == Some(ReadMode::Follower) || self.local.is_restoring() || self.permanent_failure().is_some() {
             return None;
         }
-        let (group, leader) = self.local.routes().leader_of(key_of_request(encoded))?;
+        let (group, leader) = self.local.leader_of(key_of_request(encoded))?;
         (self.is_confirmed(leader) && !self.reach.is_avoided(leader)).then_some((group, leader))
     }
 

@@ -8,7 +8,7 @@ use crate::environment::Backoff;
 use crate::error::{OperationError, RequestError};
 use crate::partition::{QueryFailure, Record, Reply};
 use crate::problem::Problem;
-use crate::routes::{Destination, Routes};
+use crate::routes::{Destination, SharedRoutes};
 use bytes::Bytes;
 use futures_lite::FutureExt;
 use raftyard_node::errors::Cause;
@@ -21,7 +21,7 @@ use std::time::Duration;
 const UNKNOWN_GROUP: GroupId = GroupId(0);
 
 // These are trait objects, because each generic caller would compile its own copy of the large retry loop.
-type Locate<'a> = &'a (dyn Fn(&Routes) -> Option<Destination> + Sync);
+type Locate<'a> = &'a (dyn Fn(&SharedRoutes) -> Option<Destination> + Sync);
 type MakePayload<'a> = &'a (dyn Fn(NodeId) -> Payload + Sync);
 
 /// The attempts of one request.
@@ -155,7 +155,7 @@ impl Attempts<'_> {
             if let Some(problem) = router.permanent_failure() {
                 return Err(if self.may_be_applied { problem.into_unknown() } else { problem.into_failed() });
             }
-            let destination = locate(&router.local.routes());
+            let destination = locate(router.local.shared_routes());
             let chosen = destination.and_then(|to| Some((to.group, to.leader, self.choose_node(&to)?)));
             let Some((group, hint, (node, peer))) = chosen else {
                 self.pause(Problem::new(
@@ -262,7 +262,7 @@ impl Attempts<'_> {
         payload: impl Fn(NodeId) -> Payload + Sync,
     ) -> Result<Arc<Record>, OperationError> {
         self.is_urgent = true;
-        let response = self.send(&|routes| routes.locate_group(group), &payload).await?;
+        let response = self.send(&|routes| routes.locked().locate_group(group), &payload).await?;
         match decode_reply(&response)? {
             Reply::Record(record) => {
                 self.router.local.routes().learn_record(&record);

@@ -62,7 +62,7 @@ fn a_request_continues_at_once_if_an_election_ends_during_a_retry() {
     };
     let mut attempts = router.attempts(Duration::from_secs(1), true);
     let send = async {
-        let result = attempts.send(&|routes| Some(routes.destination(group, [own].into())), &payload).await;
+        let result = attempts.send(&|routes| Some(routes.locked().destination(group, [own].into())), &payload).await;
         panic!("the request has ended with {result:?}");
     };
     let three_attempts = async {

@@ -60,8 +60,9 @@ impl Bootstrap {
 
         // Requests can be routed before the bootstrap has finished.
         if let Some(plan) = state.plan().filter(|_| state.stage() == Stage::Waiting) {
+            let mut routes = local.routes();
             for entry in plan.catalog(&config.initial_splits).entries.into_values() {
-                local.routes().learn(&entry.descriptor, &entry.members);
+                routes.learn(&entry.descriptor, &entry.members);
             }
         }
 

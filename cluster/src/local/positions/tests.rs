@@ -62,7 +62,7 @@ impl Partitions {
 
     fn stored_indexes(&self) -> BTreeMap<u64, u64> {
         let table = load_records(self.store.records().unwrap()).unwrap().table;
-        table.values().map(|hosted| (hosted.record.group().0, hosted.position.index.0)).collect()
+        table.values().map(|hosted| (hosted.record.group().0, hosted.position().index.0)).collect()
     }
 }
 
