@@ -5,6 +5,7 @@ pub mod direct;
 mod gauge;
 mod isolation;
 mod journal;
+mod progress;
 mod shared;
 mod snapshot;
 

@@ -1,22 +1,22 @@
 //! Runs a [`Store`] as the engines of a node, and tracks which positions have been fsynced.
 
+use super::progress::{Durable, Progress, Writing};
 use super::snapshot::{OfferedSink, WithHeader};
 use super::{ConcurrentReads, Gauge, GroupBatch, Isolation, Store};
 use crate::consistency::Checksum;
 use crate::core::machine::contain;
 use crate::engine::{Engine, EngineFactory, EngineSink};
 use crate::group::{Commands, Responses, SnapshotSource};
+use crate::sync::lock;
 use bytes::Bytes;
 use raftyard_raft::{Base, Configuration, EntryKind, GroupId, LogIndex, LogPosition, NodeId, Term};
-use rustc_hash::{FxHashMap, FxHashSet};
+use rustc_hash::FxHashSet;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 /// Maximum number of apply threads that compactions may occupy: one that syncs, and one that waits for the next sync.
 const COMPACTIONS_MAX: usize = 2;
-/// Maximum length of [`Progress::applied`].
-const APPLIED_MAX: usize = 16 << 10;
 
 /// A store, and the progress of its fsyncs.
 pub(crate) struct SharedStore {
@@ -33,46 +33,11 @@ pub(crate) struct SharedStore {
     /// The groups for which a background sync is queued.
     requested: Mutex<FxHashSet<GroupId>>,
     has_failed_in_background: AtomicBool,
-    progress: Mutex<Progress>,
+    progress: Progress,
+    /// The number of threads that sync for a compaction, or wait to do so.
+    compactions: Mutex<usize>,
     /// The placeholder for members that the store does not report.
     no_members: Arc<Configuration>,
-}
-
-#[derive(Default)]
-struct Progress {
-    durable: FxHashMap<GroupId, LogPosition>,
-    /// The positions that were applied since the last sync started, apart from those in `applied`.
-    unsynced: FxHashMap<GroupId, LogPosition>,
-    /// The positions that have not been added to `unsynced` yet, oldest first. Adding many at once causes fewer cache misses.
-    applied: Vec<(GroupId, LogPosition)>,
-    /// Whether no write has finished since the last sync started. This is false at first, because a killed process may have left
-    /// unsynced writes behind.
-    is_clean: bool,
-    /// The number of writes in progress, which may already be visible.
-    writes: usize,
-    /// The number of threads that sync for a compaction, or wait to do so.
-    compactions: usize,
-}
-
-impl Progress {
-    fn unsynced(&mut self) -> &mut FxHashMap<GroupId, LogPosition> {
-        self.applied.drain(..).for_each(|(group, position)| _ = self.unsynced.insert(group, position));
-        &mut self.unsynced
-    }
-}
-
-/// Marks a write as in progress. A write that fails or panics may still have taken effect.
-pub(super) struct Writing<'a>(&'a Mutex<Progress>);
-
-impl Drop for Writing<'_> {
-    fn drop(&mut self) {
-        let mut progress = lock(self.0);
-        (progress.writes, progress.is_clean) = (progress.writes - 1, false);
-    }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl SharedStore {
@@ -88,7 +53,8 @@ impl SharedStore {
             syncing: Mutex::default(),
             requested: Mutex::default(),
             has_failed_in_background: AtomicBool::new(false),
-            progress: Mutex::default(),
+            progress: Progress::default(),
+            compactions: Mutex::default(),
             no_members,
         }
     }
@@ -140,33 +106,29 @@ impl SharedStore {
     }
 
     fn apply_batch(&self, batch: &mut [GroupBatch<'_>]) -> io::Result<()> {
-        let _writing = self.begin_write();
+        let writing = self.begin_write();
         self.store.apply(batch)?;
         let positions = batch.iter().filter(|part| part.result.is_ok()).map(|part| (part.group, part.position()));
-        let mut progress = lock(&self.progress);
-        progress.applied.extend(positions);
-        if progress.applied.len() >= APPLIED_MAX {
-            progress.unsynced();
-        }
+        writing.note_applied(positions);
         Ok(())
     }
 
     pub(super) fn begin_write(&self) -> Writing<'_> {
-        lock(&self.progress).writes += 1;
-        Writing(&self.progress)
+        self.progress.begin_write()
     }
 
     /// Syncs so that a group's log can be compacted. Many logs become due together, and one sync serves all of them. If the sync is
     /// skipped because others are waiting, the core asks again later.
     pub(crate) fn sync_for(&self, group: GroupId) -> io::Result<()> {
-        let mut progress = lock(&self.progress);
-        if progress.compactions >= COMPACTIONS_MAX {
+        let mut compactions = lock(&self.compactions);
+        if *compactions >= COMPACTIONS_MAX {
             return Ok(());
         }
-        progress.compactions += 1;
-        drop(progress);
+        *compactions += 1;
+        drop(compactions);
+
         let result = self.sync_if_needed([group]);
-        lock(&self.progress).compactions -= 1;
+        *lock(&self.compactions) -= 1;
         result
     }
 
@@ -190,8 +152,9 @@ impl SharedStore {
 
     fn sync_if_needed(&self, groups: impl IntoIterator<Item = GroupId>) -> io::Result<()> {
         let failure = self.begin_sync();
-        let is_unsynced = |group| lock(&self.progress).unsynced().contains_key(&group);
-        let is_needed = failure.is_some() || groups.into_iter().any(is_unsynced);
+        let unsynced = self.progress.unsynced();
+        let is_needed = failure.is_some() || groups.into_iter().any(|group| unsynced.positions.contains_key(&group));
+        drop(unsynced);
 
         if is_needed { self.sync_with(failure) } else { Ok(()) }
     }
@@ -205,12 +168,12 @@ impl SharedStore {
     fn begin_sync(&self) -> MutexGuard<'_, Option<String>> {
         let failure = lock(&self.syncing);
 
-        if let Some((group, position)) = self.resident().zip(self.store.resident_position()) {
-            let mut progress = lock(&self.progress);
-            if progress.durable.get(&group) != Some(&position) {
-                progress.unsynced().insert(group, position);
-                progress.is_clean = false;
-            }
+        if let Some((group, position)) = self.resident().zip(self.store.resident_position())
+            && self.progress.durable(group) != Some(position)
+        {
+            let mut unsynced = self.progress.unsynced();
+            unsynced.positions.insert(group, position);
+            unsynced.is_clean = false;
         }
         failure
     }
@@ -219,17 +182,19 @@ impl SharedStore {
         if let Some(error) = &*failure {
             return Err(io::Error::other(format!("an fsync of the store has failed, so restart the node: {error}")));
         }
-        let mut progress = lock(&self.progress);
-        if std::mem::replace(&mut progress.is_clean, true) && progress.writes == 0 {
+
+        let mut unsynced = self.progress.unsynced();
+        if std::mem::replace(&mut unsynced.is_clean, true) {
             return Ok(());
         }
-        let covered = std::mem::take(progress.unsynced());
-        drop(progress);
+        let covered = std::mem::take(&mut unsynced.positions);
+        drop(unsynced);
+
         *failure = Some("the store panicked".to_owned());
         let result = self.store.sync();
         *failure = result.as_ref().err().map(io::Error::to_string);
         result?;
-        lock(&self.progress).durable.extend(covered);
+        self.progress.set_durable(covered);
         self.durable_version.fetch_add(1, Ordering::Release);
         Ok(())
     }
@@ -238,18 +203,18 @@ impl SharedStore {
     pub(crate) fn destroy(&self, group: GroupId) -> io::Result<()> {
         let writing = self.begin_write();
         // The group may be created again, and must not inherit a position.
-        lock(&self.progress).unsynced().remove(&group);
+        self.progress.unsynced().positions.remove(&group);
         let destroyed = self.store.destroy(group);
         drop(writing);
         let synced = self.sync();
-        lock(&self.progress).durable.remove(&group);
+        self.progress.forget_durable(group);
         destroyed.and(synced)
     }
 
     /// Returns the engine of a group whose data is durable up to `base`. No earlier position of the group may await a sync.
     pub(super) fn engine(self: &Arc<Self>, group: GroupId, base: Base) -> Box<dyn Engine> {
-        lock(&self.progress).durable.insert(group, base.position);
-        Box::new(StoreEngine { shared: Arc::clone(self), group, opened: base })
+        let durable = self.progress.open(group, base.position);
+        Box::new(StoreEngine { shared: Arc::clone(self), group, opened: base, durable })
     }
 }
 
@@ -266,7 +231,7 @@ impl EngineFactory for StoreEngines {
                 (base.configuration, base.configuration_index) = (Arc::new(members), index);
             }
             shared.sync()?;
-        } else if lock(&shared.progress).durable.contains_key(&group) {
+        } else if shared.progress.durable(group).is_some() {
             // The group has lost its data while it was closed. A later sync must not report its old position as durable.
             shared.sync()?;
         }
@@ -279,16 +244,18 @@ struct StoreEngine {
     shared: Arc<SharedStore>,
     group: GroupId,
     opened: Base,
+    durable: Durable,
 }
 
 impl Engine for StoreEngine {
     fn durable(&self) -> io::Result<Option<Base>> {
-        let position = lock(&self.shared.progress).durable.get(&self.group).copied();
+        let position = *lock(&self.durable);
+        if position == self.opened.position {
+            return Ok(Some(self.opened.clone()));
+        }
+
         // The members are needed only when the replica opens.
-        Ok(Some(match position.filter(|position| *position != self.opened.position) {
-            Some(position) => Base { position, ..Base::initial(Arc::clone(&self.shared.no_members)) },
-            None => self.opened.clone(),
-        }))
+        Ok(Some(Base { position, ..Base::initial(Arc::clone(&self.shared.no_members)) }))
     }
 
     fn apply(&mut self, _: Commands<'_>, _: &mut Responses) -> io::Result<()> {
