@@ -11,6 +11,10 @@
 //!
 //! Deltas belong to format 2, so a store gets them only when no earlier release can open it.
 
+mod shared;
+
+pub(super) use shared::SharedDeltas;
+
 use super::Partitions;
 use super::aux_state::Changes;
 use super::positions::{self, BLOCK_GROUPS, Change, block_of, encode_position, offset_of};
@@ -28,6 +32,8 @@ const DELTAS_MAX: usize = 32;
 const CONCURRENT_DELTAS_MAX: usize = 256;
 /// The number of partitions in the deltas after which a checkpoint is due. It limits the size of the checkpoint.
 const PENDING_MAX: usize = 16 << 10;
+/// A delta saves records only if a write has at least this many partitions.
+const PARTITIONS_MIN: usize = 2;
 /// No delta has this number or a higher one.
 const NUMBERS_MAX: u32 = 1 << 16;
 
@@ -108,7 +114,7 @@ impl Deltas {
 
     /// Returns the number of a delta for a write to this many partitions, if a delta saves records.
     pub(super) fn reserve(&mut self, partitions: usize) -> Option<u32> {
-        if !self.is_allowed || partitions < 2 {
+        if !self.is_allowed || partitions < PARTITIONS_MIN {
             return None;
         }
 

@@ -1,16 +1,18 @@
 //! Watches how long the store's calls take, and whether they fail. Safety never depends on it.
 
+mod batches;
 mod timing;
 
 pub(super) use timing::Work;
 
 use crate::catalog::CATALOG;
 use crate::environment::Environment;
-use crate::lock::lock;
+use crate::lock::{Sharded, lock};
 use crate::store_error::StoreErrorKind;
 use crate::vitals::{NodeCondition, Progress};
+use batches::CoreBatches;
 use raftyard_node::service::Gauge;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 use std::{fmt, io};
 use timing::{REMEMBERED_FOR, SMALL_BYTES, Timing};
@@ -24,12 +26,16 @@ pub(crate) struct Monitor {
     /// Nothing is timed without a clock.
     clock: OnceLock<Arc<dyn Environment>>,
     gauge: Arc<Gauge>,
+    /// It is locked before the batches of a core.
     state: Mutex<State>,
+    cores: Sharded<Mutex<CoreBatches>>,
 }
 
 #[derive(Default)]
 struct State {
     timing: Timing,
+    /// The total time of the batches that a core need not report at once. No call of this length is slow.
+    unreported_max: Duration,
     failed_writes: u32,
     last_write: Duration,
     has_failed_sync: bool,
@@ -38,26 +44,50 @@ struct State {
     error: String,
 }
 
+impl State {
+    fn note_write(&mut self, at: Duration) {
+        self.failed_writes = 0;
+        self.last_write = self.last_write.max(at);
+    }
+}
+
+/// Where a call in flight is recorded.
+#[derive(Clone, Copy)]
+enum Entry<'a> {
+    Core(&'a Mutex<CoreBatches>),
+    Shared(u64),
+}
+
 /// A call in flight. It ends when this value is dropped.
 pub(super) struct Timer<'a> {
     monitor: &'a Monitor,
-    number: u64,
+    entry: Entry<'a>,
     started: Duration,
     has_commands: bool,
+    has_unreported_write: bool,
     /// Whether the call counts as a failed write if it ends now.
     pub(super) would_fail: bool,
 }
 
 impl Default for Monitor {
     fn default() -> Monitor {
-        Monitor { clock: OnceLock::new(), gauge: Arc::new(Gauge::new(CATALOG, SMALL_BYTES)), state: Mutex::default() }
+        Monitor {
+            clock: OnceLock::new(),
+            gauge: Arc::new(Gauge::new(CATALOG, SMALL_BYTES)),
+            state: Mutex::default(),
+            cores: Sharded::default(),
+        }
     }
 }
 
 impl Monitor {
     pub(crate) fn start(&self, environment: Arc<dyn Environment>, poll_interval: Duration, slow_after: Duration) {
-        lock(&self.state).timing.configure(poll_interval, slow_after, environment.now());
+        let mut state = lock(&self.state);
         let _ = self.clock.set(environment);
+        self.collect_batches(&mut state);
+
+        state.unreported_max = poll_interval.min(slow_after) / 2;
+        state.timing.configure(poll_interval, slow_after, self.now());
     }
 
     pub(crate) const fn gauge(&self) -> &Arc<Gauge> {
@@ -77,7 +107,7 @@ impl Monitor {
     /// Whether the last write has failed, is older than `idle_max`, or was one of several long batches. A small write
     /// then shows whether the store works.
     pub(crate) fn needs_probe(&self, idle_max: Duration) -> bool {
-        let state = lock(&self.state);
+        let state = self.complete_state();
         let now = self.now();
         let is_in_doubt = state.failed_writes > 0 || now.saturating_sub(state.last_write) > idle_max;
 
@@ -86,13 +116,13 @@ impl Monitor {
 
     /// Whether the last write has succeeded, and no ordinary write has been in flight for longer than `limit`.
     pub(crate) fn completes_writes_within(&self, limit: Duration) -> bool {
-        let state = lock(&self.state);
+        let state = self.complete_state();
         state.failed_writes == 0 && state.timing.oldest_write(self.now()).is_none_or(|age| age <= limit)
     }
 
     /// Returns the store's part of the node's progress.
     pub(crate) fn progress(&self) -> Progress {
-        let timing = &lock(&self.state).timing;
+        let timing = &self.complete_state().timing;
         let now = self.now();
 
         Progress {
@@ -107,7 +137,7 @@ impl Monitor {
     /// Returns the store's condition, and its last error unless it is healthy.
     pub(crate) fn condition(&self, poll_interval: Duration) -> (NodeCondition, String) {
         let Some(environment) = self.clock.get() else { return Default::default() };
-        let state = lock(&self.state);
+        let state = self.complete_state();
         let now = environment.now();
         let is_recent = |at: Duration| now < at + poll_interval * REMEMBERED_FOR;
 
@@ -125,12 +155,28 @@ impl Monitor {
     }
 
     pub(super) fn time(&self, work: Work) -> Timer<'_> {
-        let mut state = lock(&self.state);
-        let started = self.now();
-        let number = state.timing.begin(work, started);
+        let (entry, started) = self.begin(work);
         let would_fail = matches!(work, Work::Batch | Work::Transaction);
 
-        Timer { monitor: self, number, started, has_commands: false, would_fail }
+        Timer { monitor: self, entry, started, has_commands: false, has_unreported_write: false, would_fail }
+    }
+
+    /// Reads the clock under the lock that records the call, so that [`start`](Monitor::start) finds every call that
+    /// has started without a clock.
+    fn begin(&self, work: Work) -> (Entry<'_>, Duration) {
+        if work == Work::Batch {
+            let own = self.cores.own();
+            let mut batches = lock(own);
+            let started = self.now();
+
+            if batches.try_begin(started) {
+                return (Entry::Core(own), started);
+            }
+        }
+
+        let mut state = lock(&self.state);
+        let started = self.now();
+        (Entry::Shared(state.timing.begin(work, started)), started)
     }
 
     /// Times a call whose time may depend on the size of a partition.
@@ -149,12 +195,6 @@ impl Monitor {
         let timer = self.time(Work::Chunk);
         let result = call();
         (result, self.now().saturating_sub(timer.started))
-    }
-
-    /// Notes that the store has accepted a write. A transaction without changes does not reach the store, and so proves nothing.
-    pub(super) fn note_write(&self) {
-        let mut state = lock(&self.state);
-        (state.failed_writes, state.last_write) = (0, self.now());
     }
 
     pub(super) fn note_failed_sync(&self, error: &dyn fmt::Display) {
@@ -194,6 +234,19 @@ impl Monitor {
         lock(&self.state).rejected_snapshots = 0;
     }
 
+    /// Locks the state, and adds the batches of all cores to it.
+    fn complete_state(&self) -> MutexGuard<'_, State> {
+        let mut state = lock(&self.state);
+        self.collect_batches(&mut state);
+        state
+    }
+
+    fn collect_batches(&self, state: &mut State) {
+        for core in self.cores.iter() {
+            lock(core).report(state);
+        }
+    }
+
     pub(super) fn now(&self) -> Duration {
         self.clock.get().map_or(Duration::ZERO, |environment| environment.now())
     }
@@ -203,23 +256,96 @@ impl Timer<'_> {
     /// Notes the number and the size of the log entries that a write applies.
     pub(super) fn set_size(&mut self, commands: usize, bytes: usize) {
         self.has_commands = commands > 0;
-        lock(&self.monitor.state).timing.set_size(self.number, commands, bytes);
+
+        if !matches!(self.entry, Entry::Core(own) if lock(own).try_set_size(commands, bytes)) {
+            let (mut state, number) = self.report();
+            state.timing.set_size(number, commands, bytes);
+        }
     }
 
     /// Notes that the time of a transaction may depend on the size of a partition.
     pub(super) fn set_bulk(&self) {
-        lock(&self.monitor.state).timing.set_work(self.number, Work::Bulk);
+        let (mut state, number) = self.report();
+        state.timing.set_work(number, Work::Bulk);
+    }
+
+    /// Notes that the store has accepted a write. A transaction without changes does not reach the store, and so proves
+    /// nothing.
+    pub(super) fn note_write(&mut self) {
+        match self.entry {
+            Entry::Core(_) => self.has_unreported_write = true,
+            Entry::Shared(_) => lock(&self.monitor.state).note_write(self.monitor.now()),
+        }
+    }
+
+    /// Locks the shared state, and returns it with the number that this call has there.
+    fn report(&self) -> (MutexGuard<'_, State>, u64) {
+        let mut state = lock(&self.monitor.state);
+        let number = match self.entry {
+            Entry::Core(own) => lock(own).report(&mut state).expect("the batch is in flight"),
+            Entry::Shared(number) => number,
+        };
+        (state, number)
+    }
+
+    /// Ends the call in the shared state, and returns the size of the next batch.
+    fn end_reported(&self, now: Duration) -> usize {
+        let (mut state, number) = self.report();
+
+        // A long or failed call must be judged after the earlier batches, and it may have blocked the running ones.
+        if self.would_fail || now.saturating_sub(self.started) > state.unreported_max {
+            self.monitor.collect_batches(&mut state);
+        }
+
+        if self.has_unreported_write {
+            state.note_write(now);
+        }
+        state.failed_writes = state.failed_writes.saturating_add(self.would_fail.into());
+        state.timing.end(number, now);
+
+        if let Entry::Core(own) = self.entry {
+            // The budget follows every batch until the store's speed is known.
+            lock(own).end_reported(state.timing.bytes_per_second().map(|_| state.unreported_max));
+        }
+        state.timing.budget_bytes()
     }
 }
 
 impl Drop for Timer<'_> {
     fn drop(&mut self) {
-        let mut state = lock(&self.monitor.state);
-        state.failed_writes = state.failed_writes.saturating_add(self.would_fail.into());
-        state.timing.end(self.number, self.monitor.now());
+        let now = self.monitor.now();
+        let has_succeeded = self.has_unreported_write && !self.would_fail;
+        let is_unreported = has_succeeded && matches!(self.entry, Entry::Core(own) if lock(own).try_end(now));
+        let budget = (!is_unreported).then(|| self.end_reported(now));
 
         if self.has_commands && self.monitor.clock.get().is_some() {
-            self.monitor.gauge.renew_budget(state.timing.budget_bytes());
+            match budget {
+                Some(bytes) => self.monitor.gauge.renew_budget(bytes),
+                None => self.monitor.gauge.repeat_budget(),
+            }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unreported_batch_ends_only_the_failures_before_it() {
+        let monitor = Monitor::default();
+        let succeed = || {
+            let mut timer = monitor.time(Work::Batch);
+            timer.note_write();
+            timer.would_fail = false;
+        };
+        (0..40).for_each(|_| succeed());
+
+        drop(monitor.time(Work::Transaction));
+        assert!(!monitor.completes_writes_within(Duration::MAX));
+
+        drop(monitor.time(Work::Batch));
+        succeed();
+        assert!(monitor.completes_writes_within(Duration::MAX));
     }
 }

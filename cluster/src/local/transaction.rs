@@ -94,10 +94,8 @@ impl<'a> Transaction<'a> {
             return Ok(());
         }
 
-        let mut deltas = self.local.writer.deltas();
-        self.delta = deltas.reserve(partitions);
-        let is_due = deltas.is_checkpoint_due(true);
-        drop(deltas);
+        let (delta, is_due) = self.local.writer.shared_deltas().reserve(partitions);
+        self.delta = delta;
 
         if is_due { self.local.writer.try_checkpoint(self.local) } else { Ok(()) }
     }
@@ -160,7 +158,7 @@ impl<'a> Transaction<'a> {
 
         let marks = if self.access == Access::Exclusive { local.integrity.begin_write() } else { None };
         write_records(local, std::mem::take(&mut self.records), marks, write)?;
-        local.monitor.note_write();
+        self.timer.note_write();
 
         self.publish_partitions();
         if !self.effects.is_empty() {
@@ -217,7 +215,11 @@ impl<'a> Transaction<'a> {
         let changed = if self.try_publish_in_place() { Vec::new() } else { self.publish_snapshot() };
 
         if let Some(number) = self.delta.take() {
-            self.local.writer.deltas().note_written(number, self.positions.iter().map(|(group, _)| *group));
+            let groups = self.positions.iter().map(|(group, _)| *group);
+            match self.access {
+                Access::Batch => self.local.writer.shared_deltas().note_written(number, groups),
+                Access::Exclusive | Access::Groups => self.local.writer.deltas().note_written(number, groups),
+            }
         }
         self.positions.clear();
 

@@ -5,7 +5,7 @@
 //! excludes all others, or by a short write without data. Such a write stores only facts from completed writes.
 
 use super::aux_state::{AuxStates, Changes};
-use super::deltas::Deltas;
+use super::deltas::{Deltas, SharedDeltas};
 use super::gate::{Gate, Permit, Scope};
 use super::monitor::Work;
 use super::{Local, Row, Table, records};
@@ -30,7 +30,7 @@ pub(super) struct Writer {
     accepts_concurrent_batches: bool,
     aux_states: AuxStates,
     /// It is locked after the table.
-    deltas: Mutex<Deltas>,
+    deltas: SharedDeltas,
     /// Whether the store has been written to.
     has_owner: AtomicBool,
     /// Whether memory may differ from the store, because a transaction has not ended normally.
@@ -58,7 +58,7 @@ impl Writer {
             events: Mutex::default(),
             accepts_concurrent_batches,
             aux_states,
-            deltas: deltas.into(),
+            deltas: SharedDeltas::new(deltas),
             has_owner: has_owner.into(),
             is_dirty: false.into(),
         }
@@ -73,7 +73,11 @@ impl Writer {
     }
 
     pub(super) fn deltas(&self) -> MutexGuard<'_, Deltas> {
-        lock(&self.deltas)
+        self.deltas.collect()
+    }
+
+    pub(super) const fn shared_deltas(&self) -> &SharedDeltas {
+        &self.deltas
     }
 
     pub(super) fn is_store_new(&self) -> bool {

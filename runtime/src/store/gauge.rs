@@ -50,9 +50,14 @@ impl Gauge {
         self.drains_patiently.store(is_patient, Relaxed);
     }
 
-    /// Sets the size of the next batch. Call this after each batch.
+    /// Sets the size of the next batch. Call this or [`repeat_budget`](Gauge::repeat_budget) after each batch.
     pub fn renew_budget(&self, bytes: usize) {
         self.budget_bytes.store(bytes, Relaxed);
+        self.repeat_budget();
+    }
+
+    /// Gives the next batch the same size as the last batch.
+    pub fn repeat_budget(&self) {
         self.previous_weight.store(self.weight.swap(0, Relaxed), Relaxed);
     }
 
