@@ -5,9 +5,10 @@ use crate::shutdown::{record_await, record_blocking_wait};
 use crate::{CoreLost, Node, NodeConfig, Pending};
 use futures_timer::Delay;
 use raftyard_runtime::request::Request;
+use raftyard_runtime::sync::lock;
 use std::fmt;
 use std::pin::Pin;
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
@@ -144,7 +145,7 @@ impl Node {
     }
 
     fn lock_drain(&self) -> MutexGuard<'_, Drain> {
-        self.drain.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.drain)
     }
 }
 

@@ -2,10 +2,11 @@
 
 use crate::files::sync_parent;
 use crate::offline::StoppedNode;
+use raftyard_runtime::sync::lock;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 const FILE_NAME: &str = "cluster-identity";
 /// The first line of the file, which includes the format's version.
@@ -74,10 +75,6 @@ impl Label {
         fs::rename(temporary, &path)?;
         sync_parent(&path)
     }
-}
-
-pub(crate) fn lock(state: &Mutex<Provenance>) -> MutexGuard<'_, Provenance> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -8,11 +8,12 @@ use raftyard_runtime::cause::{Cause, io_error};
 use raftyard_runtime::core::port::CoreId;
 use raftyard_runtime::cores::Cores;
 use raftyard_runtime::driver::{CoreLost, CoreRunning, CoreStarting};
+use raftyard_runtime::sync::lock;
 use std::cell::Cell;
 use std::io;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -113,7 +114,7 @@ fn spawn(work: impl FnOnce() + Send + 'static) -> Option<JoinHandle<()>> {
 fn spawn_or_run(thread: thread::Builder, work: impl FnOnce() + Send + 'static) -> Option<JoinHandle<()>> {
     let work = Arc::new(Mutex::new(Some(work)));
     let run = move || {
-        let work = work.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let work = lock(&work).take();
         work.into_iter().for_each(|work| work());
     };
     thread.spawn(run.clone()).map_err(|_| run()).ok()
@@ -148,7 +149,7 @@ pub(crate) fn must_not_block() -> bool {
 
 /// Registers the thread on which a dropped node shuts down.
 pub(crate) fn register_background_shutdown(thread: JoinHandle<()>) {
-    let mut threads = BACKGROUND_SHUTDOWNS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut threads = lock(&BACKGROUND_SHUTDOWNS);
     threads.retain(|earlier| !earlier.is_finished());
     threads.push(thread);
 }
@@ -158,8 +159,8 @@ pub(crate) fn wait_for_background_shutdowns() {
     // A caller that finds the list empty must not continue while another caller still waits for the threads that it
     // took from the list.
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-    let _guard = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
-    let threads = std::mem::take(&mut *BACKGROUND_SHUTDOWNS.lock().unwrap_or_else(PoisonError::into_inner));
+    let _guard = lock(&ONE_AT_A_TIME);
+    let threads = std::mem::take(&mut *lock(&BACKGROUND_SHUTDOWNS));
     threads.into_iter().for_each(|thread| drop(thread.join()));
 }
 

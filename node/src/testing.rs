@@ -6,11 +6,12 @@
 
 use crate::cores::CoreId;
 use crate::errors::{OpenError, StartError};
-use crate::label::{Provenance, lock};
+use crate::label::Provenance;
 use crate::machine::StateMachineFactory;
 use crate::settings::{NodeConfig, NodeOptions};
 use crate::{Configuration, GroupConfig, GroupId, Member, Node, NodeBuilder, NodeId, ReplicaId};
 use raftyard_runtime::driver::memory::{Network, NodeSettings};
+use raftyard_runtime::sync::lock;
 use raftyard_storage::incarnations::Incarnations;
 use raftyard_storage::wal::StoreId;
 use std::collections::BTreeMap;
@@ -18,7 +19,7 @@ use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::panic::{AssertUnwindSafe, RefUnwindSafe, UnwindSafe};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 pub use raftyard_runtime::engine::{EngineJournal, JournaledEngines};
@@ -299,10 +300,10 @@ impl Simulation {
     }
 
     pub(crate) fn provenance(&self, node: NodeId) -> Arc<Mutex<Provenance>> {
-        Arc::clone(self.labels.lock().unwrap_or_else(PoisonError::into_inner).entry(node).or_default())
+        Arc::clone(lock(&self.labels).entry(node).or_default())
     }
 
     fn erasures(&self) -> MutexGuard<'_, BTreeMap<NodeId, u64>> {
-        self.erasures.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.erasures)
     }
 }

@@ -30,11 +30,12 @@ use crate::core::port::Aggregate;
 #[cfg(feature = "executor")]
 use crate::driver::local;
 use crate::request::{Limit, Overload, Request};
+use crate::sync::lock;
 use crossbeam_queue::ArrayQueue;
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering, fence};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::Wake;
 use std::time::Duration;
 
@@ -276,7 +277,7 @@ impl Mailbox {
         if self.closed.load(Ordering::Acquire) {
             return Err(request);
         }
-        self.urgent.lock().unwrap_or_else(PoisonError::into_inner).push_back(request);
+        lock(&self.urgent).push_back(request);
         self.is_urgent.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);
         if self.closed.load(Ordering::Relaxed) {
@@ -289,7 +290,7 @@ impl Mailbox {
 
     /// Queues the results of jobs, or drops them if the core has stopped. The caller must [wake](Wake::wake) the core soon.
     pub(crate) fn push_results(&self, new: impl IntoIterator<Item = Done>) {
-        let mut results = self.results.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut results = lock(&self.results);
         // `close` takes the lock after it has set the flag.
         if self.closed.load(Ordering::Relaxed) {
             drop(results);
@@ -303,7 +304,7 @@ impl Mailbox {
     #[cfg(any(feature = "driver", test))]
     pub(crate) fn take_results(&self, empty: &mut VecDeque<Done>) {
         if self.has_results.load(Ordering::Relaxed) {
-            let mut results = self.results.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut results = lock(&self.results);
             self.has_results.store(false, Ordering::Relaxed);
             std::mem::swap(&mut *results, empty);
         }
@@ -332,7 +333,7 @@ impl Mailbox {
         if !self.has_results.load(Ordering::Relaxed) {
             return None;
         }
-        let mut results = self.results.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut results = lock(&self.results);
         self.has_results.store(results.len() > 1, Ordering::Relaxed);
         results.pop_front()
     }
@@ -342,7 +343,7 @@ impl Mailbox {
         if !self.is_urgent.load(Ordering::Relaxed) {
             return None;
         }
-        let mut waiting = self.urgent.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = lock(&self.urgent);
         let request = waiting.pop_front();
         self.is_urgent.store(!waiting.is_empty(), Ordering::Relaxed);
         request
@@ -405,8 +406,8 @@ impl Mailbox {
         while let Some(request) = self.pop() {
             drop(request);
         }
-        let urgent = std::mem::take(&mut *self.urgent.lock().unwrap_or_else(PoisonError::into_inner));
-        let results = std::mem::take(&mut *self.results.lock().unwrap_or_else(PoisonError::into_inner));
+        let urgent = std::mem::take(&mut *lock(&self.urgent));
+        let results = std::mem::take(&mut *lock(&self.results));
         drop((urgent, results));
     }
 }

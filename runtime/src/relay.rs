@@ -2,8 +2,9 @@
 //! or drops the reply, and needs no task. It must not block.
 
 use crate::request::Reply;
+use crate::sync::lock;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Wake, Waker};
 
 /// Returns a reply channel. `receive` gets the reply, or `None` if the channel is dropped.
@@ -19,7 +20,7 @@ struct Relay<T, F>(Mutex<Option<(oneshot::AsyncReceiver<T>, F)>>);
 impl<T: Send + 'static, F: FnOnce(Option<T>) + Send + 'static> Wake for Relay<T, F> {
     fn wake(self: Arc<Self>) {
         let waker = Waker::from(Arc::clone(&self));
-        let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = lock(&self.0);
         let Some((receiver, _)) = waiting.as_mut() else { return };
         let Poll::Ready(result) = Pin::new(receiver).poll(&mut Context::from_waker(&waker)) else { return };
         if let Some((_, receive)) = waiting.take() {

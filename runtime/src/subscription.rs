@@ -1,11 +1,12 @@
 //! Distributes a node's events. Each subscriber has a separate queue, and cores never wait for a subscriber.
 
 use crate::event::Event;
+use crate::sync::lock;
 use std::collections::VecDeque;
 use std::fmt;
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::task::{Context, Poll, Waker};
 
 /// Maximum number of events queued per subscriber. If the queue overflows, the subscriber loses the oldest events.
@@ -143,11 +144,6 @@ impl Backlog {
             events => Poll::Ready(Some(Event::Missed { events })),
         }
     }
-}
-
-/// Poisoning is ignored, because no code that holds these locks can leave the data partially updated.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -4,9 +4,10 @@ use super::{HostPort, NameCache};
 use crate::NodeId;
 use crate::cores::CoreId;
 use raftyard_runtime::driver::{Resolver, address_of_core};
+use raftyard_runtime::sync::lock;
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 /// A [`Resolver`] whose addresses can have host names, and can change while the node runs.
 ///
@@ -38,7 +39,7 @@ impl AddressBook {
     }
 
     fn peers(&self) -> MutexGuard<'_, BTreeMap<NodeId, HostPort>> {
-        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.peers)
     }
 }
 

@@ -4,10 +4,11 @@
 //! A dispatcher starts these threads, because a thread that a core starts would inherit the core's CPU.
 
 use super::HostPort;
+use raftyard_runtime::sync::lock;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::panic::{RefUnwindSafe, UnwindSafe};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak, mpsc};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, Weak, mpsc};
 use std::time::{Duration, Instant};
 use std::{fmt, io, thread};
 
@@ -185,7 +186,7 @@ impl Shared {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 }
 

@@ -7,6 +7,7 @@
 use super::Snapshot;
 use crate::Bytes;
 use crate::machine::SnapshotSource;
+use raftyard_runtime::sync::lock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, TryLockError};
@@ -15,7 +16,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -152,7 +153,7 @@ impl Staging {
     }
 
     fn id_of(&self, path: &Path, may_read: bool) -> io::Result<Option<FileId>> {
-        let (mut file, ids) = (File::open(path)?, || self.ids.lock().unwrap_or_else(PoisonError::into_inner));
+        let (mut file, ids) = (File::open(path)?, || lock(&self.ids));
         let status = file.metadata()?;
         let key = [status.dev(), status.ino(), status.len(), status.mtime() as u64, status.mtime_nsec() as u64];
         let known = ids().get(&key).copied();

@@ -2,11 +2,12 @@
 
 use super::Response;
 use super::serving::Responder;
+use crate::sync::lock;
 use bytes::Bytes;
 use raftyard_raft::{Instant, NodeId};
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 /// The receiver of the calls that are sent to this node's application. Get it from `Node::calls`.
@@ -91,7 +92,7 @@ pub(crate) struct Inbox(Mutex<Option<(flume::Sender<Call>, Weak<Queue>)>>);
 
 impl Inbox {
     pub(crate) fn open(&self) -> Calls {
-        let mut open = self.lock();
+        let mut open = self.locked();
         let queue = open.as_ref().and_then(|(_, queue)| queue.upgrade()).unwrap_or_else(|| {
             // The cores limit the calls that they serve, and thereby the length of this queue.
             let (sender, receiver) = flume::unbounded();
@@ -104,21 +105,21 @@ impl Inbox {
 
     /// Makes the receivers return `None` once they have taken the queued calls.
     pub(crate) fn close(&self) {
-        let open = self.lock().take();
+        let open = self.locked().take();
         drop(open);
     }
 
     pub(super) fn deliver(&self, data: Bytes, deadline: Instant, responder: Responder) {
         // The strong reference ensures that the queue's `drop` runs after the send, and so finds this call.
-        let open = self.lock().as_ref().and_then(|(sender, queue)| Some((sender.clone(), queue.upgrade()?)));
+        let open = self.locked().as_ref().and_then(|(sender, queue)| Some((sender.clone(), queue.upgrade()?)));
         match open {
             Some((sender, _queue)) => drop(sender.send(Call { data, deadline, responder })),
             None => responder.respond(Response::NoReceiver),
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<(flume::Sender<Call>, Weak<Queue>)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn locked(&self) -> MutexGuard<'_, Option<(flume::Sender<Call>, Weak<Queue>)>> {
+        lock(&self.0)
     }
 }
 

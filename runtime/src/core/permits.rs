@@ -2,8 +2,9 @@
 //! takes a ticket and asks again in a later turn. Tickets are served in order, so a core with a long backlog cannot
 //! starve the other cores.
 
+use crate::sync::lock;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 /// A pool of permits for snapshot transfers. Clones share the pool.
 #[derive(Clone, Debug)]
@@ -37,7 +38,7 @@ impl Permits {
 
     /// Takes a permit if it is the caller's turn, and consumes `ticket`. Otherwise leaves a ticket in `ticket`.
     pub(super) fn take_or_wait(&self, ticket: &mut Option<Ticket>) -> Option<Permit> {
-        let mut pool = self.lock();
+        let mut pool = self.locked();
         let own = ticket.as_ref().map(|ticket| ticket.1);
         let ahead = pool.waiting.iter().take_while(|number| Some(**number) != own).count();
         if ahead < pool.free {
@@ -55,20 +56,20 @@ impl Permits {
         None
     }
 
-    fn lock(&self) -> MutexGuard<'_, Pool> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn locked(&self) -> MutexGuard<'_, Pool> {
+        lock(&self.0)
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.0.lock().free += 1;
+        self.0.locked().free += 1;
     }
 }
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        self.0.lock().waiting.retain(|number| *number != self.1);
+        self.0.locked().waiting.retain(|number| *number != self.1);
     }
 }
 

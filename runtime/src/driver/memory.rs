@@ -9,6 +9,7 @@ use crate::group::StateMachineFactory;
 use crate::mailbox::Mailbox;
 use crate::off_core::OpeningThread;
 use crate::request::Answer;
+use crate::sync::lock;
 use raftyard_raft::NodeId;
 use raftyard_storage::io::IoId;
 use raftyard_storage::sim::SimDisk;
@@ -81,10 +82,6 @@ enum Event {
     Bytes(LinkId, Vec<u8>),
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Inbox {
     fn push(&self, event: Event) {
         lock(&self.events).waiting.push_back(event);
@@ -138,7 +135,7 @@ impl Network {
         let node = config.node;
         let (inbox, network) = (Arc::new(Inbox::default()), self.clone());
         let disk = {
-            let mut state = self.lock();
+            let mut state = self.locked();
             assert!(!state.running.contains_key(&node), "node {node} runs already");
             state.running.insert(node, Arc::clone(&inbox));
             state.disks.remove(&node)
@@ -179,7 +176,7 @@ impl Network {
 
     /// Partitions a node from all other nodes in both directions, or heals the partition.
     pub fn cut_off(&self, node: NodeId, cut_off: bool) {
-        let mut state = self.lock();
+        let mut state = self.locked();
         if cut_off {
             state.cut_off.insert(node);
             state.disconnect(|one, _| one == node);
@@ -190,7 +187,7 @@ impl Network {
 
     /// Partitions two nodes from each other in both directions, or heals the partition.
     pub fn cut_link(&self, one: NodeId, other: NodeId, is_cut: bool) {
-        let (mut state, link) = (self.lock(), (one.min(other), one.max(other)));
+        let (mut state, link) = (self.locked(), (one.min(other), one.max(other)));
         if is_cut {
             state.cut_links.insert(link);
             state.disconnect(|one, other| (one, other) == link);
@@ -204,25 +201,25 @@ impl Network {
     /// # Panics
     /// Panics if the node is running.
     pub fn erase_disk(&self, node: NodeId) {
-        let mut state = self.lock();
+        let mut state = self.locked();
         assert!(!state.running.contains_key(&node), "stop node {node} before you erase its disk");
         state.disks.remove(&node);
     }
 
     /// Stops a node immediately, as in a power failure. Its disk keeps only the data that was fsynced.
     pub fn lose_power(&self, node: NodeId) {
-        if let Some(inbox) = self.lock().running.get(&node) {
+        if let Some(inbox) = self.locked().running.get(&node) {
             lock(&inbox.events).killed = true;
             inbox.wake();
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn locked(&self) -> MutexGuard<'_, State> {
         lock(&self.0)
     }
 
     fn end(&self, node: NodeId, disk: SimDisk) {
-        let mut state = self.lock();
+        let mut state = self.locked();
         state.running.remove(&node);
         state.disconnect(|one, _| one == node);
         state.disks.insert(node, disk);
@@ -326,7 +323,7 @@ impl Runner {
             }
             Output::Dial { link, node, .. } => self.dial(link, node),
             Output::Send { link, buffer } => {
-                let state = self.network.lock();
+                let state = self.network.locked();
                 if let Some(&(node, other)) = state.ends.get(&(self.node, link)) {
                     state.notify(node, Event::Bytes(other, buffer.clone()));
                 }
@@ -334,7 +331,7 @@ impl Runner {
                 self.core.handle(clock::now(), Input::Sent { link, buffer });
             }
             Output::Close(link) => {
-                let mut state = self.network.lock();
+                let mut state = self.network.locked();
                 if let Some((node, other)) = state.ends.remove(&(self.node, link)) {
                     state.ends.remove(&(node, other));
                     state.notify(node, Event::Down(other));
@@ -357,7 +354,7 @@ impl Runner {
     }
 
     fn dial(&mut self, link: LinkId, node: NodeId) {
-        let mut state = self.network.lock();
+        let mut state = self.network.locked();
         if !state.connects(self.node, node) {
             drop(state);
             return self.core.handle(clock::now(), Input::LinkDown(link));
@@ -385,7 +382,7 @@ impl Runner {
 
 impl fmt::Debug for Network {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let state = self.lock();
+        let state = self.locked();
         f.debug_struct("Network").field("running", &state.running.keys()).field("cut_off", &state.cut_off).finish()
     }
 }

@@ -1,8 +1,9 @@
 //! Tracks which group a starting core is opening, so that the node does not wait forever for an engine that hangs.
 
 use super::StartError;
+use crate::sync::lock;
 use raftyard_raft::GroupId;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 /// Shared by the core's thread and the thread that starts the node.
@@ -21,7 +22,7 @@ impl Opening {
     /// Records that the core starts to open `group`, or with `None` that it has opened all groups.
     pub(super) fn note(&self, group: Option<GroupId>) {
         if self.timeout.is_some() {
-            *self.current.lock().unwrap_or_else(PoisonError::into_inner) = group.map(|group| (group, Instant::now()));
+            *lock(&self.current) = group.map(|group| (group, Instant::now()));
         }
     }
 
@@ -31,7 +32,7 @@ impl Opening {
     /// Fails if opening the current group has exceeded the timeout.
     pub(super) fn time_left(&self) -> Result<Duration, StartError> {
         let timeout = self.timeout.unwrap_or(Duration::MAX);
-        let Some((group, since)) = *self.current.lock().unwrap_or_else(PoisonError::into_inner) else {
+        let Some((group, since)) = *lock(&self.current) else {
             return Ok(timeout);
         };
         timeout.checked_sub(since.elapsed()).ok_or_else(|| StartError::engine_timed_out(group, timeout))

@@ -9,6 +9,7 @@ use crate::core::Core;
 use crate::core::port::{Input, Notice, Output};
 use crate::mailbox::Mailbox;
 use crate::request::{Answer, Request};
+use crate::sync::lock;
 use raftyard_raft::Instant;
 use raftyard_storage::device::{IoDriver, UringDisk};
 use raftyard_storage::incarnations::Incarnations;
@@ -16,7 +17,7 @@ use raftyard_storage::io::IoOp;
 use std::collections::VecDeque;
 use std::io;
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 /// Maximum number of requests taken per turn. The rest wait for the next turn, so that a flood of requests cannot delay
@@ -392,7 +393,7 @@ enum After {
 /// stopping.
 fn mark_directory_outdated(data_dir: &Path, io_driver: IoDriver, met: u64) {
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-    let _alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+    let _alone = lock(&ONE_AT_A_TIME);
     let disk = UringDisk::open_with(data_dir.to_owned(), 1, io_driver).map_err(|error| error.to_string());
     let outdated =
         disk.and_then(|mut disk| Incarnations::mark_outdated(&mut disk, met).map_err(|error| error.to_string()));

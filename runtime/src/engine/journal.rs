@@ -3,12 +3,13 @@
 use super::{Engine, EngineFactory, EngineSink};
 use crate::consistency::Checksum;
 use crate::group::{Command, Commands, GroupOptions, Responses, SnapshotSource};
+use crate::sync::lock;
 use bytes::Bytes;
 use raftyard_raft::{Base, Configuration, Entry, EntryKind, GroupId, LogIndex, NodeId, Term};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 /// Records the writes to one node's engines in memory, so that a test can simulate a power failure.
 ///
@@ -28,7 +29,7 @@ impl EngineJournal {
     /// Returns the errors of the engines. Also returns an error if an engine does not start and end at the positions that
     /// were recorded.
     pub fn recover<F: EngineFactory>(&self, engines: F) -> io::Result<JournaledEngines<F>> {
-        for (group, history) in self.lock().iter_mut() {
+        for (group, history) in self.locked().iter_mut() {
             history.forget_unsynced();
             history.replay(*group, &engines)?;
         }
@@ -38,11 +39,11 @@ impl EngineJournal {
     /// Returns the number of commands that a power failure would lose now. An in-memory engine loses all of its commands.
     #[must_use]
     pub fn unsynced(&self) -> usize {
-        self.lock().values().map(History::unsynced).sum()
+        self.locked().values().map(History::unsynced).sum()
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, History>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn locked(&self) -> MutexGuard<'_, BTreeMap<GroupId, History>> {
+        lock(&self.0)
     }
 }
 
@@ -177,7 +178,7 @@ struct Recorder {
 
 impl Recorder {
     fn update(&self, change: impl FnOnce(&mut History)) {
-        change(self.journal.lock().entry(self.group).or_default());
+        change(self.journal.locked().entry(self.group).or_default());
     }
 
     fn record(&self, call: Call) {

@@ -20,10 +20,11 @@ use crate::cores::Cores;
 use crate::group::{GroupConfig, Joining};
 use crate::relay::on_reply;
 use crate::request::{CreateGroupError, Reply, Request, Unavailable};
+use crate::sync::lock;
 use bytes::Bytes;
 use decision::{Decision, Reports, decide, founders};
 use raftyard_raft::{ConfigurationError, GroupId, NodeId, ReplicaId};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// Maximum time to wait for the report of another node.
@@ -201,7 +202,7 @@ impl Survey {
         // A majority does not end the wait, because the slowest node may be the only one that has the group.
         let is_from_leader =
             matches!(&report, Ok(Presence::Hosted(known)) if known.leads && !known.configuration.is_empty());
-        let complete = self.0.lock().unwrap_or_else(PoisonError::into_inner).take_if(|(attempt, reports)| {
+        let complete = lock(&self.0).take_if(|(attempt, reports)| {
             reports.insert(node, report);
             is_from_leader || reports.len() == attempt.wanted.nodes.len()
         });

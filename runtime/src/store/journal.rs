@@ -3,11 +3,12 @@
 use super::{GroupBatch, Offer, Snapshot, Store, StoreSink};
 use crate::consistency::Checksum;
 use crate::group::Responses;
+use crate::sync::lock;
 use bytes::Bytes;
 use raftyard_raft::{Base, Configuration, Entry, GroupId, LogIndex, LogPosition, NodeId};
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 /// Records the writes to one node's [`Store`] in memory, so that a test can simulate a power failure.
 ///
@@ -61,7 +62,7 @@ impl StoreJournal {
     /// Returns the errors of the store. Also returns an error if the store does not behave as it did before: it opens a group at
     /// another position, or does not accept a snapshot.
     pub fn recover<S: Store>(&self, store: S) -> io::Result<JournaledStore<S>> {
-        let Calls { all, synced, failed } = &mut *self.lock();
+        let Calls { all, synced, failed } = &mut *self.locked();
         failed.clear();
         all.truncate(*synced);
         all.iter().try_for_each(|(group, call)| call.replay(*group, &store))?;
@@ -71,17 +72,17 @@ impl StoreJournal {
     /// Returns the number of writes that a power failure would lose now. Each group of a batch counts as one write.
     #[must_use]
     pub fn unsynced(&self) -> usize {
-        let calls = self.lock();
+        let calls = self.locked();
         calls.all[calls.synced..].iter().filter(|(_, call)| !matches!(call, Call::Open(_))).count()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Calls> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn locked(&self) -> MutexGuard<'_, Calls> {
+        lock(&self.0)
     }
 
     /// Holds the lock during the write, so that a sync cannot miss a write that is already visible.
     fn record(&self, group: GroupId, call: Call, write: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        let mut calls = self.lock();
+        let mut calls = self.locked();
         calls.failed.insert(group, call);
         write().inspect(|()| calls.record_success(group))
     }
@@ -146,7 +147,7 @@ impl<S> JournaledStore<S> {
 
 impl<S: Store> Store for JournaledStore<S> {
     fn open(&self, group: GroupId) -> io::Result<LogPosition> {
-        let mut calls = self.journal.lock();
+        let mut calls = self.journal.locked();
         self.store.open(group).inspect(|position| calls.record_open(group, *position))
     }
 
@@ -155,7 +156,7 @@ impl<S: Store> Store for JournaledStore<S> {
     }
 
     fn apply(&self, batch: &mut [GroupBatch<'_>]) -> io::Result<()> {
-        let mut calls = self.journal.lock();
+        let mut calls = self.journal.locked();
         calls.failed.extend(batch.iter().map(|part| (part.group, Call::Apply(part.entries.to_vec()))));
         self.store.apply(batch)?;
         batch.iter().filter(|part| part.result.is_ok()).for_each(|part| calls.record_success(part.group));
@@ -163,9 +164,9 @@ impl<S: Store> Store for JournaledStore<S> {
     }
 
     fn sync(&self) -> io::Result<()> {
-        let covered = self.journal.lock().all.len();
+        let covered = self.journal.locked().all.len();
         self.store.sync()?;
-        let mut calls = self.journal.lock();
+        let mut calls = self.journal.locked();
         calls.synced = calls.synced.max(covered);
         Ok(())
     }
@@ -189,7 +190,7 @@ impl<S: Store> Store for JournaledStore<S> {
     }
 
     fn destroy(&self, group: GroupId) -> io::Result<()> {
-        if self.journal.lock().failed.contains_key(&group) {
+        if self.journal.locked().failed.contains_key(&group) {
             // The failed write may have had effects that outlive the group, and only the group's position reveals them.
             let _ = self.open(group);
         }

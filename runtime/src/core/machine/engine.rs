@@ -6,12 +6,13 @@ use super::{Contained, MachineFailed, contain};
 use crate::engine::Engine;
 use crate::group::{Responses, SnapshotSource};
 use crate::store::SharedStore;
+use crate::sync::{lock, try_lock};
 use bytes::Bytes;
 use raftyard_raft::{Base, Entry, GroupId, Instant, LogIndex, NodeId, Term};
 use raftyard_storage::prefetch::{prefetch, prefetch_start};
 use std::io;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 /// The number of a job's commands that are prefetched, and the number of bytes of each.
 const PREFETCHED_COMMANDS_MAX: usize = 16;
@@ -24,12 +25,12 @@ pub(in crate::core) struct EngineCell(Arc<Mutex<Option<Contained<dyn Engine>>>>)
 impl EngineCell {
     /// Locks the engine. Call it only from a job of the group's lane, or while the core has no jobs running.
     pub(in crate::core) fn open(&self) -> MutexGuard<'_, Option<Contained<dyn Engine>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     /// Whether a job is calling the engine at this moment. Never blocks.
     pub(in crate::core) fn is_in_use(&self) -> bool {
-        matches!(self.0.try_lock(), Err(TryLockError::WouldBlock))
+        try_lock(&self.0).is_none()
     }
 
     /// Whether this is the only reference to the cell.
@@ -134,7 +135,7 @@ impl EngineWork {
 
     /// Prefetches the engine and its commands. The job must be the first of its lane.
     pub(in crate::core) fn prefetch_arguments(&self) {
-        if let Some(Ok(engine)) = self.cell.as_ref().map(|cell| cell.0.try_lock()) {
+        if let Some(engine) = self.cell.as_ref().and_then(|cell| try_lock(&cell.0)) {
             engine.iter().for_each(|engine| prefetch_start(&**engine));
         }
         for Entry { data, .. } in self.entries.iter().take(PREFETCHED_COMMANDS_MAX) {

@@ -9,18 +9,15 @@ use crate::core::machine::{Contained, MachineFailed, contain};
 use crate::engine::EngineSink;
 use crate::group::{SnapshotSink, SnapshotSource};
 use crate::store::Declined;
+use crate::sync::lock;
 use bytes::Bytes;
 use raftyard_raft::{Base, GroupId};
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 /// The number of chunks that one job reads ahead.
 const CHUNKS_AHEAD: usize = 4;
-
-fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// The snapshot of an engine.
 pub(super) struct EngineSource {

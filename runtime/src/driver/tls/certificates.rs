@@ -1,5 +1,6 @@
 //! A node's certificates. A certificate authenticates the node whose [name](NodeTls::name) it contains.
 
+use crate::sync::lock;
 use raftyard_raft::NodeId;
 use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
 use rustls::crypto::{CryptoProvider, ring};
@@ -10,7 +11,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
 use rustls::{CipherSuite, ClientConfig, ClientConnection, Connection, RootCertStore, ServerConfig, ServerConnection};
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use xxhash_rust::xxh3::xxh3_128;
 
 /// Whether a node uses and requires TLS on connections with its peers.
@@ -107,7 +108,7 @@ impl NodeTls {
     /// # Errors
     /// Returns an error if the current certificate is not valid for that node.
     pub fn bind(&self, cluster: u64, node: NodeId) -> Result<(), CertificateError> {
-        let mut shared = self.lock();
+        let mut shared = self.locked();
         shared.owner = Some((cluster, node));
         shared.configs.check_owner(cluster, node)
     }
@@ -119,7 +120,7 @@ impl NodeTls {
     /// an error, the old certificates remain in use.
     pub fn replace(&self, authorities: &[u8], certificate: &[u8], key: &[u8]) -> Result<(), CertificateError> {
         let configs = Configs::new(authorities, certificate, key)?;
-        let mut shared = self.lock();
+        let mut shared = self.locked();
         if let Some((cluster, node)) = shared.owner {
             configs.check_owner(cluster, node)?;
         }
@@ -128,17 +129,17 @@ impl NodeTls {
     }
 
     pub(super) fn dial(&self, cluster: u64, node: NodeId) -> Result<Connection, rustls::Error> {
-        let config = Arc::clone(&self.lock().configs.client);
+        let config = Arc::clone(&self.locked().configs.client);
         ClientConnection::new(config, server_name(cluster, node)).map(Connection::Client)
     }
 
     pub(super) fn accept(&self) -> Result<Connection, rustls::Error> {
-        let config = Arc::clone(&self.lock().configs.server);
+        let config = Arc::clone(&self.locked().configs.server);
         ServerConnection::new(config).map(Connection::Server)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Shared> {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+    fn locked(&self) -> MutexGuard<'_, Shared> {
+        lock(&self.shared)
     }
 }
 
