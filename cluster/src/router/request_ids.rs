@@ -88,7 +88,7 @@ impl Router {
     }
 
     fn is_within_current_epoch_length(&self, limit: TimeLimit) -> bool {
-        let is_in_contact = *lock(&self.membership) == Membership::Member;
+        let is_in_contact = self.membership() == Membership::Member;
         let manifest = self.local.manifest().filter(|_| is_in_contact);
 
         manifest.is_some_and(|manifest| {

@@ -9,7 +9,7 @@ use crate::engine::{Engine, EngineFactory, EngineSink};
 use crate::group::{Commands, Responses, SnapshotSource};
 use crate::sync::lock;
 use bytes::Bytes;
-use raftyard_raft::{Base, Configuration, EntryKind, GroupId, LogIndex, LogPosition, NodeId, Term};
+use raftyard_raft::{Base, Configuration, EntryKind, GroupId, LogIndex, NodeId, Term};
 use rustc_hash::FxHashSet;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -292,7 +292,7 @@ impl Engine for StoreEngine {
 mod tests {
     use super::*;
     use crate::store::{Offer, Snapshot};
-    use raftyard_raft::Entry;
+    use raftyard_raft::{Entry, LogPosition};
 
     /// Sorts its batch by group, and responds to each command with its data.
     struct Sorting;
