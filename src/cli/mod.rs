@@ -33,7 +33,7 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Benchmark an in-process cluster or running nodes, verify the replies, and print the results.
+    /// Benchmark a cluster in this process, on separate hosts or in a running server, and verify the replies.
     Bench(Box<BenchCommand>),
     /// Run or query a beacon: a small cluster that agrees on a leader and on one configuration.
     #[cfg(all(feature = "beacon", feature = "cli"))]

@@ -1,5 +1,6 @@
 //! End-to-end tests of `raftyard bench`: short runs, cleanup and invalid arguments.
 
+mod hosts;
 mod mock_target;
 #[cfg(feature = "serve")]
 mod server_target;
@@ -75,6 +76,24 @@ fn all_paths_are_verified_and_traced_while_their_logs_are_compacted() {
         assert_eq!(number(&report, "/verified/stale_reads"), 0.0);
         assert!(number(&report, "/stages/apply/count") > 0.0, "{report:#}");
     }
+}
+
+#[cfg(feature = "lsm")]
+#[test]
+fn a_mix_reads_preloaded_records_from_the_ready_made_store() {
+    let scratch = scratch_dir();
+    let report = report_of(scratch.path(), "--mix c --records 300 --groups 4 --nodes 2");
+
+    let settings = ["path", "store", "popularity"].map(|name| report["config"][name].as_str().unwrap());
+    assert_eq!(settings, ["cluster", "lsm", "zipfian"]);
+    assert_eq!((number(&report, "/config/reads_percent"), number(&report, "/config/value_bytes")), (100.0, 1000.0));
+    assert!(report["verified"]["stale_reads"] == 0 && report["verified"]["acknowledged_applied_once"] == true);
+    assert_eq!(entries(scratch.path()).len(), 1, "the stores are removed");
+
+    assert!(error_line("--mix a --path store", 2).contains("use --path cluster"));
+    assert!(error_line("--mix a --reads 10", 2).contains("--reads"));
+    assert!(error_line("--store lsm --records 10", 2).contains("raise --records"));
+    assert!(error_line("--records 5000", 2).contains("add --store lsm"));
 }
 
 #[test]

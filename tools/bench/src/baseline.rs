@@ -69,6 +69,7 @@ pub(super) struct BaselineMeter {
     /// The duration of each of the eight measurements that are taken at a time.
     time: Duration,
     pooled: [Samples; 4],
+    moments: Vec<Probes>,
     usage: Usage,
 }
 
@@ -76,12 +77,20 @@ impl BaselineMeter {
     /// Creates a meter for a load that lasts `duration`. A short run gets short baseline measurements.
     pub(super) fn new(directory: PathBuf, own: Via, writers: u16, duration: Duration) -> BaselineMeter {
         let time = (duration / 64).clamp(Duration::from_millis(10), Duration::from_millis(250));
-        BaselineMeter { directory, own, writers, time, pooled: Default::default(), usage: Usage::default() }
+        BaselineMeter {
+            directory,
+            own,
+            writers,
+            time,
+            pooled: Default::default(),
+            moments: Vec::new(),
+            usage: Usage::default(),
+        }
     }
 
     /// Call this only while no load is running. A baseline that the load has inflated would make every ratio look
     /// better than it is.
-    pub(super) fn measure(&mut self, interrupt: &Interrupt) -> Result<Probes, BenchError> {
+    pub(super) fn measure(&mut self, interrupt: &Interrupt) -> Result<(), BenchError> {
         wait_until_idle();
         let started_at = Usage::now();
         let mut samples = <[Samples; 4]>::default();
@@ -98,12 +107,17 @@ impl BaselineMeter {
         let mut usage = Usage::default();
         usage.add_since(started_at);
         self.usage.add_since(started_at);
-        Ok(Probes::of(samples, usage))
+        self.moments.push(Probes::of(samples, usage));
+        Ok(())
     }
 
-    pub(super) fn finish(self, before: Probes, amid: Option<Probes>, after: Probes) -> Baseline {
+    pub(super) fn finish(self) -> Baseline {
         let pooled = Probes::of(self.pooled, self.usage);
-        Baseline { pooled, writers: Some(self.writers), before: Some(before), amid, after: Some(after) }
+        let mut moments = self.moments.into_iter();
+        let before = moments.next();
+        let after = moments.next_back();
+
+        Baseline { pooled, writers: Some(self.writers), before, amid: moments.next(), after }
     }
 }
 

@@ -1,43 +1,44 @@
-//! The cluster under test: all its nodes in this process, on loopback sockets and real files.
+//! The nodes of the cluster under test that run in this process, on real sockets and files.
 
+use super::BenchError;
 use super::cpus::NodeCpus;
 use super::data_dir::DataDir;
 use super::ledger::Ledger;
+use super::nodes::{ELECTION_WAIT_MAX, IN_FLIGHT_MAX, LogEnd, Nodes, POLL_INTERVAL, Readiness};
 use super::options::{BenchArgs, DurabilityArg, PathArg, ReadModeArg};
 #[cfg(feature = "cluster")]
 use super::partitions::{self, RecordingPartitions};
-use super::ports;
+#[cfg(feature = "cluster")]
+use super::routes::Route;
 use super::storage::{RecordingEngine, RecordingStore};
 #[cfg(feature = "cluster")]
-use raftyard_cluster::{ClusterStatus, OpenError};
+use raftyard_cluster::OpenError;
 #[cfg(not(feature = "cluster"))]
 use raftyard_node::errors::OpenError;
 use raftyard_node::errors::{CoreLost, CreateGroupError};
 use raftyard_node::settings::{Durability, NodeConfig, NodeOptions};
-use raftyard_node::status::{GroupStatus, Trace};
+use raftyard_node::status::Trace;
 use raftyard_node::{Configuration, GroupConfig, GroupHandle, GroupId, Member, Node, NodeBuilder, NodeId, ReplicaId};
 use raftyard_terminal::interrupt::Interrupt;
-use raftyard_terminal::progress::Progress;
-use rustc_hash::FxHashMap;
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-/// Maximum number of creations and status queries in flight. This is enough to fill a core's batches, but fits in any
-/// mailbox.
-const IN_FLIGHT_MAX: usize = 256;
-/// Maximum time to wait for all groups to elect a leader.
-const ELECTION_WAIT_MAX: Duration = Duration::from_secs(60);
-/// The polling interval while groups have no leader or replicas are lagging.
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// The polling interval while a `Cluster` starts. Each poll lists all partitions.
-#[cfg(feature = "cluster")]
-const STATUS_INTERVAL: Duration = Duration::from_millis(100);
+/// Where the nodes of a cluster run.
+pub(super) struct Layout {
+    /// The address of every node's first core.
+    pub(super) addresses: Vec<SocketAddr>,
+    /// The zero-based indexes of the nodes in this process.
+    pub(super) local: Range<u16>,
+    pub(super) pin: bool,
+}
 
-/// The nodes, and a handle to every replica.
+/// The nodes in this process, and a handle to each of their replicas.
 pub(super) struct Cluster {
     nodes: Vec<Host>,
+    layout: Layout,
     groups: u32,
     /// Indexed by node, then by group. Partitions have no handles.
     handles: Vec<GroupHandle>,
@@ -84,6 +85,10 @@ pub(crate) enum ClusterError {
     #[cfg(feature = "tls")]
     #[error("--tls: {0}")]
     Certificates(#[from] raftyard_server::CertsError),
+    /// The ready-made store could not be opened.
+    #[cfg(feature = "lsm")]
+    #[error(transparent)]
+    Store(std::io::Error),
     /// A node failed to start.
     #[error("node {node} failed to start: {source}")]
     Open {
@@ -111,7 +116,6 @@ pub(crate) enum ClusterError {
         groups: u32,
     },
     /// A `Cluster` did not place and measure its partitions in time.
-    #[cfg(feature = "cluster")]
     #[error("the partitions did not settle, and have made no progress for {} s; lower --groups", ELECTION_WAIT_MAX.as_secs())]
     Unsettled,
     /// A core stopped unexpectedly.
@@ -128,17 +132,17 @@ pub(crate) enum ClusterError {
 }
 
 impl Cluster {
-    /// Opens all nodes of a fresh cluster, one after the other.
+    /// Opens the local nodes of a fresh cluster, one after the other.
     pub(super) fn open(
         args: &BenchArgs,
-        pin: bool,
+        layout: Layout,
         data: &DataDir,
         ledger: &Arc<Ledger>,
         trace: Option<&Trace>,
         interrupt: &Interrupt,
     ) -> Result<Cluster, ClusterError> {
-        let listen = ports::free_runs(args.nodes, args.cores_per_node).map_err(ClusterError::Ports)?;
-        let addresses = (1..).map(NodeId).zip(listen).collect::<BTreeMap<_, _>>();
+        let pin = layout.pin;
+        let addresses = (1..).map(NodeId).zip(layout.addresses.iter().copied()).collect::<BTreeMap<_, _>>();
         let mut options = NodeOptions::default();
         options.trace = trace.cloned();
         options.retain_bytes_per_core = args.retain_bytes_per_core();
@@ -149,7 +153,7 @@ impl Cluster {
             options.tls = Some(raftyard_server::ephemeral_node_tls(args.seed)?);
         }
         let mut nodes = Vec::with_capacity(addresses.len());
-        for (&node, &listen) in &addresses {
+        for (&node, &listen) in addresses.iter().skip(layout.local.start.into()).take(layout.local.len()) {
             if interrupt.is_set() {
                 return Err(ClusterError::Interrupted);
             }
@@ -170,68 +174,47 @@ impl Cluster {
                 ..NodeConfig::default()
             };
             let cpus = pin.then(|| NodeCpus::of(args, nodes.len()));
-            nodes.push(
-                open_node(config, cpus, options.clone(), args, Arc::clone(ledger))
-                    .map_err(|source| ClusterError::Open { node, source })?,
-            );
+            let builder = NodeBuilder::from_settings(config, options.clone());
+            let ledger = Arc::clone(ledger);
+
+            #[cfg(feature = "lsm")]
+            if args.store == super::options::StoreArg::Lsm {
+                let store =
+                    super::lsm::RecordedLsm::open(&data.of_store(node.0), ledger, node).map_err(ClusterError::Store)?;
+                nodes.push(open_pinned(node, cpus, || open_partitions(builder, args, store))?);
+                continue;
+            }
+
+            nodes.push(open_pinned(node, cpus, || open_node(builder, args, ledger))?);
         }
         let groups = (1..=if args.path.has_partitions() { 0 } else { args.groups.into() }).map(GroupId);
         let handles = nodes.iter().flat_map(|host| groups.clone().map(|group| host.node().group(group))).collect();
-        Ok(Cluster { nodes, groups: args.groups, handles })
-    }
-
-    /// Creates every group on every node. The preferred leaders are spread evenly and are created last, because they
-    /// campaign immediately and the other voters must exist by then. The groups are created in small batches, so that
-    /// the other replicas do not time out and campaign first.
-    pub(super) fn create_groups(&self, progress: &mut Progress, interrupt: &Interrupt) -> Result<(), ClusterError> {
-        progress.phase("creating groups", self.groups.into());
-        for first in (0..self.groups).step_by(IN_FLIGHT_MAX) {
-            if interrupt.is_set() {
-                return Err(ClusterError::Interrupted);
-            }
-            let end = self.groups.min(first + IN_FLIGHT_MAX as u32);
-            self.create_replicas(first..end, false)?;
-            self.create_replicas(first..end, true)?;
-            let now = Instant::now();
-            if progress.is_due(now) {
-                progress.draw(now, end.into(), format!("{end}"));
-            }
-        }
-        Ok(())
-    }
-
-    /// Creates the preferred leaders of these groups, or all their other replicas.
-    fn create_replicas(&self, groups: Range<u32>, leaders: bool) -> Result<(), ClusterError> {
-        let replicas = groups.flat_map(|group| (0..self.nodes.len()).map(move |node| (group, node)));
-        let in_flight = replicas
-            .filter(|&(group, node)| (usize::from(self.preferred(group)) == node) == leaders)
-            .map(|(group, node)| (group, node, self.nodes[node].node().create_group(self.config_of(group))))
-            .collect::<Vec<_>>();
-        in_flight.into_iter().try_for_each(|(group, node, creation)| self.finish_creation(group, node, creation))
+        Ok(Cluster { nodes, layout, groups: args.groups, handles })
     }
 
     fn finish_creation(
         &self,
         group: u32,
-        node: usize,
+        node: u16,
         creation: raftyard_node::requests::CreateGroup,
     ) -> Result<(), ClusterError> {
         let mut result = creation.wait();
         while matches!(result, Err(CreateGroupError::Overloaded)) {
             std::thread::sleep(POLL_INTERVAL);
-            result = self.nodes[node].node().create_group(self.config_of(group)).wait();
+            result = self.host(node).node().create_group(self.config_of(group)).wait();
         }
-        let (group, node) = (GroupId(u64::from(group) + 1), NodeId(node as u64 + 1));
+        let group = GroupId(u64::from(group) + 1);
+        let node = NodeId(u64::from(node) + 1);
         result.map_err(|source| ClusterError::Create { group, node, source })
     }
 
     fn preferred(&self, group: u32) -> u16 {
-        (group as usize % self.nodes.len()) as u16
+        (group as usize % self.layout.addresses.len()) as u16
     }
 
     fn config_of(&self, group: u32) -> GroupConfig {
         let member = |n| Member { replica: ReplicaId(n), node: NodeId(n) };
-        let voters = (1..=self.nodes.len() as u64).map(member).collect();
+        let voters = (1..=self.layout.addresses.len() as u64).map(member).collect();
         GroupConfig {
             group: GroupId(u64::from(group) + 1),
             configuration: Configuration::new(voters).expect("distinct nodes, fewer than a group may have"),
@@ -239,65 +222,18 @@ impl Cluster {
         }
     }
 
-    /// Waits until every group has a leader. Returns the zero-based node index of each group's leader.
-    pub(super) fn wait_for_leaders(
-        &self,
-        progress: &mut Progress,
-        interrupt: &Interrupt,
-    ) -> Result<Vec<u16>, ClusterError> {
-        progress.phase("waiting for leaders", u64::from(self.groups));
-        let started_at = Instant::now();
-        let mut leaders = vec![None; self.groups as usize];
-        loop {
-            let leaderless = (0..self.groups).filter(|group| leaders[*group as usize].is_none()).collect::<Vec<_>>();
-            for groups in leaderless.chunks(IN_FLIGHT_MAX) {
-                let asked = groups.iter().map(|group| self.handle(self.preferred(*group), *group).status());
-                for (group, status) in groups.iter().zip(asked.collect::<Vec<_>>()) {
-                    leaders[*group as usize] = status.wait().ok().and_then(|s| s.leader).map(|n| (n.0 - 1) as u16);
-                }
-            }
-            let known = leaders.iter().flatten().count();
-            let now = Instant::now();
-            progress.draw(now, known as u64, format!("{known}"));
-            if let Some(leaders) = leaders.iter().copied().collect() {
-                return Ok(leaders);
-            }
-            if interrupt.is_set() {
-                return Err(ClusterError::Interrupted);
-            }
-            if now.duration_since(started_at) > ELECTION_WAIT_MAX {
-                return Err(ClusterError::NoLeader { leaderless: leaders.len() - known, groups: self.groups });
-            }
-            std::thread::sleep(POLL_INTERVAL);
-        }
+    fn host(&self, node: u16) -> &Host {
+        &self.nodes[usize::from(node - self.layout.local.start)]
     }
 
-    /// Waits until every partition is in place and has been measured by its leader.
-    #[cfg(feature = "cluster")]
-    pub(super) fn wait_for_partitions(
-        &self,
-        progress: &mut Progress,
-        interrupt: &Interrupt,
-    ) -> Result<ClusterStatus, ClusterError> {
-        progress.phase("waiting for partitions", u64::from(self.groups));
-        let (mut ready_max, mut since) = (0, Instant::now());
-        while since.elapsed() < ELECTION_WAIT_MAX {
-            if interrupt.is_set() {
-                return Err(ClusterError::Interrupted);
-            }
-            if let Ok(status) = self.partitions(0).status().wait() {
-                let ready = status.partitions.iter().filter(|partition| partition.usage.is_some()).count();
-                if status.is_settled && status.identity.is_some() && ready == self.groups as usize {
-                    return Ok(status);
-                }
-                if ready > ready_max {
-                    (ready_max, since) = (ready, Instant::now());
-                }
-                progress.draw(Instant::now(), ready as u64, format!("{ready}"));
-            }
-            std::thread::sleep(STATUS_INTERVAL);
+    /// Asks a node for the current leader of a partition. All indexes are zero-based.
+    #[cfg_attr(not(feature = "cluster"), expect(unused_variables))]
+    pub(super) fn leader_of(&self, node: u16, partition: u32) -> Option<u16> {
+        match self.host(node) {
+            Host::Groups(_) => None,
+            #[cfg(feature = "cluster")]
+            Host::Partitions(cluster) => cluster.leader_of(&partitions::key_of(partition)).map(index_of),
         }
-        Err(ClusterError::Unsettled)
     }
 
     pub(super) fn nodes(&self) -> impl Iterator<Item = &Node> {
@@ -307,7 +243,7 @@ impl Cluster {
     /// Returns the `Cluster` of a node, whose index is zero-based.
     #[cfg(feature = "cluster")]
     pub(super) fn partitions(&self, node: u16) -> &raftyard_cluster::Cluster {
-        match &self.nodes[usize::from(node)] {
+        match self.host(node) {
             Host::Partitions(cluster) => cluster,
             Host::Groups(_) => unreachable!("only the paths with partitions send requests by key"),
         }
@@ -315,38 +251,7 @@ impl Cluster {
 
     /// Returns the handle of a group's replica on a node. Both indexes are zero-based.
     pub(super) fn handle(&self, node: u16, group: u32) -> &GroupHandle {
-        &self.handles[usize::from(node) * self.groups as usize + group as usize]
-    }
-
-    /// Waits until every replica has applied its whole log, and all logs of a group have the same length. Only then is
-    /// the state final, because a command may be applied long after its caller got an unknown outcome. Stops waiting if
-    /// no replica has applied anything for `patience`. The verification then checks whatever was applied.
-    pub(super) fn wait_for_replicas(&self, patience: Duration, interrupt: &Interrupt) {
-        let (mut applied, mut since) = (None, Instant::now());
-        while since.elapsed() < patience && !interrupt.is_set() {
-            let statuses = self.nodes().map(|node| node.statuses().wait().unwrap_or_default()).collect::<Vec<_>>();
-            if self.have_applied_all(&statuses) {
-                return;
-            }
-            let now = statuses.iter().flatten().map(|status| status.applied_index.0).sum::<u64>();
-            if applied.replace(now) != Some(now) {
-                since = Instant::now();
-            }
-            std::thread::sleep(POLL_INTERVAL);
-        }
-    }
-
-    /// Whether `statuses`, indexed by node, covers all replicas, and no replica has entries left to apply or receive.
-    /// The statuses may be from different moments. That is safe because proposals have stopped, so any entry that could
-    /// still be applied is already in one of these logs.
-    fn have_applied_all(&self, statuses: &[Vec<GroupStatus>]) -> bool {
-        let catalogs = usize::from(!matches!(self.nodes.first(), Some(Host::Groups(_))));
-        let mut ends = FxHashMap::default();
-        statuses.iter().all(|replicas| replicas.len() == self.groups as usize + catalogs)
-            && statuses.iter().flatten().all(|replica| {
-                let end = *ends.entry(replica.group).or_insert(replica.last_index);
-                (replica.last_index, replica.applied_index) == (end, end)
-            })
+        &self.handles[usize::from(node - self.layout.local.start) * self.groups as usize + group as usize]
     }
 
     /// Shuts down all nodes in order. No proposal is in flight at this point.
@@ -360,44 +265,111 @@ impl Cluster {
     }
 }
 
+impl Nodes for Cluster {
+    fn create_replicas(&self, groups: Range<u32>, leaders: bool) -> Result<(), BenchError> {
+        let replicas = groups.flat_map(|group| self.layout.local.clone().map(move |node| (group, node)));
+        let in_flight = replicas
+            .filter(|&(group, node)| (self.preferred(group) == node) == leaders)
+            .map(|(group, node)| (group, node, self.host(node).node().create_group(self.config_of(group))))
+            .collect::<Vec<_>>();
+        in_flight.into_iter().try_for_each(|(group, node, creation)| self.finish_creation(group, node, creation))?;
+        Ok(())
+    }
+
+    fn leaders(&self, groups: &[u32]) -> Result<Vec<(u32, u16)>, BenchError> {
+        let mut leaders = Vec::new();
+
+        for groups in groups.chunks(IN_FLIGHT_MAX) {
+            let local = groups.iter().filter(|group| self.layout.local.contains(&self.preferred(**group)));
+            let asked = local.map(|&group| (group, self.handle(self.preferred(group), group).status()));
+
+            for (group, status) in asked.collect::<Vec<_>>() {
+                let leader = status.wait().ok().and_then(|status| status.leader);
+                leaders.extend(leader.map(|leader| (group, index_of(leader))));
+            }
+        }
+
+        Ok(leaders)
+    }
+
+    fn readiness(&self) -> Result<Readiness, BenchError> {
+        #[cfg(feature = "cluster")]
+        if let Host::Partitions(cluster) = &self.nodes[0]
+            && let Ok(status) = cluster.status().wait()
+        {
+            let measured = status.partitions.iter().filter(|partition| partition.usage.is_some()).count() as u32;
+            if !status.is_settled || status.identity.is_none() || measured != self.groups {
+                return Ok(Readiness::Measured(measured));
+            }
+
+            let routes = status.partitions.iter().map(|partition| Route {
+                group: partition.descriptor.group().0,
+                leader: partition.wanted.first().copied().map_or(0, index_of),
+            });
+            return Ok(Readiness::Settled(routes.collect()));
+        }
+
+        Ok(Readiness::Measured(0))
+    }
+
+    fn log_ends(&self) -> Result<Vec<Vec<LogEnd>>, BenchError> {
+        let statuses = self.nodes().map(|node| node.statuses().wait().unwrap_or_default());
+        Ok(statuses.map(|replicas| replicas.iter().map(LogEnd::of).collect()).collect())
+    }
+}
+
+fn index_of(node: NodeId) -> u16 {
+    (node.0 - 1) as u16
+}
+
 /// Opens one node, pinned to dedicated CPUs. A node uses the first CPUs in the opening thread's affinity mask, which
 /// would otherwise be the same for all nodes in this process.
-fn open_node(
-    config: NodeConfig,
+fn open_pinned(
+    node: NodeId,
     cpus: Option<NodeCpus>,
-    options: NodeOptions,
-    args: &BenchArgs,
-    ledger: Arc<Ledger>,
-) -> Result<Host, OpenError> {
-    let node = config.node;
+    open: impl FnOnce() -> Result<Host, OpenError> + Send,
+) -> Result<Host, ClusterError> {
     let open = || {
         cpus.iter().for_each(NodeCpus::pin_this_thread);
-        let builder = NodeBuilder::from_settings(config, options);
-        let opened = match args.path {
-            PathArg::Machine => builder.open(move |group| ledger.machine(node, group)),
-            PathArg::Engine => builder.open_engines(move |group| Ok(RecordingEngine(ledger.machine(node, group)))),
-            PathArg::Store => builder.open_store(Arc::new(RecordingStore { ledger, node })),
-            #[cfg(feature = "cluster")]
-            PathArg::Cluster | PathArg::Forwarded => {
-                let config = partitions::config(args, builder.config());
-                let store = RecordingPartitions::new(ledger, node);
-                return raftyard_cluster::Cluster::open(builder, config, store).map(Host::Partitions);
-            }
-            #[cfg(not(feature = "cluster"))]
-            PathArg::Cluster | PathArg::Forwarded => unreachable!("this build rejects the paths with partitions"),
-        };
-        Ok(Host::Groups(opened?))
+        open().map_err(|source| ClusterError::Open { node, source })
     };
     std::thread::scope(|scope| scope.spawn(open).join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+fn open_node(builder: NodeBuilder, args: &BenchArgs, ledger: Arc<Ledger>) -> Result<Host, OpenError> {
+    let node = builder.config().node;
+    let opened = match args.path {
+        PathArg::Machine => builder.open(move |group| ledger.machine(node, group)),
+        PathArg::Engine => builder.open_engines(move |group| Ok(RecordingEngine(ledger.machine(node, group)))),
+        PathArg::Store => builder.open_store(Arc::new(RecordingStore { ledger, node })),
+        #[cfg(feature = "cluster")]
+        PathArg::Cluster | PathArg::Forwarded => {
+            return open_partitions(builder, args, RecordingPartitions::new(ledger, node));
+        }
+        #[cfg(not(feature = "cluster"))]
+        PathArg::Cluster | PathArg::Forwarded => unreachable!("this build rejects the paths with partitions"),
+    };
+    Ok(Host::Groups(opened?))
+}
+
+#[cfg(feature = "cluster")]
+fn open_partitions(
+    builder: NodeBuilder,
+    args: &BenchArgs,
+    store: impl raftyard_cluster::PartitionStore,
+) -> Result<Host, OpenError> {
+    let config = partitions::config(args, builder.config());
+    raftyard_cluster::Cluster::open(builder, config, store).map(Host::Partitions)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{nodes, ports};
     use raftyard_node::errors::ProposeError;
     use raftyard_node::machine::StateMachineFactory;
     use raftyard_node::{Commands, Responses, StateMachine};
-    use std::net::SocketAddr;
+    use raftyard_terminal::progress::Progress;
     use std::sync::Barrier;
 
     const SERVES: GroupId = GroupId(1);
@@ -445,10 +417,11 @@ mod tests {
         };
         let nodes = peers.iter().map(open).collect::<Vec<_>>();
         let handles = nodes.iter().flat_map(|node| [SERVES, HOLDS_UP].map(|group| node.group(group))).collect();
-        let cluster = Cluster { nodes: nodes.into_iter().map(Host::Groups).collect(), groups: 2, handles };
+        let layout = Layout { addresses: peers.into_values().collect(), local: 0..2, pin: false };
+        let args = BenchArgs { nodes: 2, groups: 2, ..BenchArgs::default() };
+        let cluster = Cluster { nodes: nodes.into_iter().map(Host::Groups).collect(), layout, groups: 2, handles };
         let (mut progress, interrupt) = (Progress::new(), Interrupt::listen().expect("signals"));
-        cluster.create_groups(&mut progress, &interrupt).expect("created");
-        let leaders = cluster.wait_for_leaders(&mut progress, &interrupt).expect("elected");
+        let leaders = nodes::prepare(&cluster, &args, &mut progress, &interrupt).expect("elected").leaders();
 
         let served_by_first = || cluster.handle(0, 0).status().wait().is_ok_and(|it| it.leader == Some(NodeId(1)));
         while !served_by_first() {
@@ -461,7 +434,7 @@ mod tests {
             assert!(matches!(answer, Err(ProposeError::Unknown(_))), "{answer:?}");
         }
         barrier.wait();
-        cluster.wait_for_replicas(ELECTION_WAIT_MAX, &interrupt);
+        nodes::wait_for_replicas(&cluster, &args, ELECTION_WAIT_MAX, &interrupt).expect("no node was lost");
         let applied = ledger.take().iter().map(|sequence| sequence.operations.len()).collect::<Vec<_>>();
         assert_eq!(applied, [10, 10]);
         cluster.shutdown().expect("no core was lost");

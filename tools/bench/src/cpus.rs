@@ -3,6 +3,11 @@
 use super::options::BenchArgs;
 use rustix::thread::{CpuSet, sched_setaffinity};
 
+/// Returns the number of CPUs that this process may use.
+pub(super) fn available() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
+}
+
 /// The CPUs of one node.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct NodeCpus(CpuSet);

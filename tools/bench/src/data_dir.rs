@@ -62,6 +62,12 @@ impl DataDir {
         self.path.join(format!("node-{node}"))
     }
 
+    /// The directory of one node's store.
+    #[cfg(feature = "lsm")]
+    pub(super) fn of_store(&self, node: u64) -> PathBuf {
+        self.path.join(format!("store-{node}"))
+    }
+
     /// Creates a directory next to the nodes' directories, for measuring the disk baseline.
     pub(super) fn make_for_baseline(&self) -> Result<PathBuf, DataDirError> {
         let path = self.path.join("floor");

@@ -115,12 +115,12 @@ impl Ledger {
     }
 
     /// Arranges the result of [`take`](Self::take) by group.
-    pub(super) fn by_group<'a>(&self, taken: &'a [AppliedSequence]) -> Vec<GroupReplicas<'a>> {
+    pub(super) fn by_group(taken: &[AppliedSequence], groups: usize) -> Vec<GroupReplicas<'_>> {
         let replicas_of = |group: usize| {
-            let positions = (group..taken.len()).step_by(self.groups);
+            let positions = (group..taken.len()).step_by(groups);
             (1..).map(NodeId).zip(positions.map(|position| &taken[position])).collect()
         };
-        (0..self.groups)
+        (0..groups)
             .map(|group| GroupReplicas { group: GroupId(group as u64 + 1), replicas: replicas_of(group) })
             .collect()
     }
@@ -219,7 +219,7 @@ mod tests {
         let machine = ledger.machine(NodeId(2), GroupId(2));
         ledger.record(machine.position).sequence.push(LogIndex(5), b"operation");
         let taken = ledger.take();
-        let groups = ledger.by_group(&taken);
+        let groups = Ledger::by_group(&taken, 2);
         let counts =
             |group: usize| groups[group].replicas.iter().map(|(n, s)| (n.0, s.operations.len())).collect::<Vec<_>>();
         assert_eq!(counts(0), [(1, 0), (2, 0), (3, 0)]);

@@ -1,4 +1,5 @@
-//! `raftyard bench`: applies load to an in-process cluster or to running nodes, and measures and verifies the results.
+//! `raftyard bench`: applies load to a cluster, and measures and verifies the results. The nodes run in this process,
+//! on separate hosts, or in an existing server.
 //!
 //! The benchmark uses only the library's public API. It owns the data directory of the run, and removes the directory
 //! however the run ends.
@@ -15,10 +16,15 @@ mod data_dir;
 mod disk;
 mod environment;
 mod histogram;
+mod hosts;
 mod ledger;
 mod load;
 mod local;
 mod long_run;
+#[cfg(feature = "lsm")]
+mod lsm;
+mod meters;
+mod nodes;
 mod options;
 mod paced_baseline;
 #[cfg(feature = "cluster")]
@@ -27,7 +33,12 @@ mod ports;
 #[cfg(test)]
 mod ports_tests;
 mod random;
+mod read_check;
+#[cfg(feature = "lsm")]
+mod records;
 mod report;
+mod requests;
+mod routes;
 mod run;
 mod slots;
 mod stages;
@@ -39,7 +50,8 @@ pub mod verify;
 
 use bounded::Findings;
 use cluster::ClusterError;
-use data_dir::{DataDir, DataDirError};
+use data_dir::DataDirError;
+use hosts::HostError;
 pub use options::BenchCommand;
 use options::{BenchArgs, ReportArgs, Tool};
 use raftyard_node::floor::FloorError;
@@ -68,6 +80,12 @@ pub(crate) enum BenchError {
     /// Running nodes can't be measured.
     #[error(transparent)]
     Target(#[from] TargetError),
+    /// A run on separate hosts failed.
+    #[error(transparent)]
+    Host(HostError),
+    /// The records could not be written.
+    #[error("the cluster stopped accepting writes after {0} records; check its free disk space, or lower --records")]
+    Preload(u32),
     /// The range of value sizes is empty.
     #[error("--value-bytes-max {max} is less than --value-bytes {min}; raise --value-bytes-max or lower --value-bytes")]
     ValueRange { min: u32, max: u32 },
@@ -128,6 +146,15 @@ impl From<ClusterError> for BenchError {
     }
 }
 
+impl From<HostError> for BenchError {
+    fn from(error: HostError) -> BenchError {
+        match error {
+            HostError::Interrupted => BenchError::Interrupted,
+            error => BenchError::Host(error),
+        }
+    }
+}
+
 impl BenchError {
     fn exit_code(&self) -> u8 {
         match self {
@@ -150,6 +177,7 @@ impl BenchError {
 pub fn run(command: BenchCommand) -> Result<(), CommandError> {
     let result = match command.tool {
         Some(Tool::Report(args)) => compare(&args),
+        Some(Tool::Node(args)) => hosts::serve(&args),
         None => measure(command.args),
     };
     result.map_err(|error| CommandError::new(&error, error.exit_code()))
@@ -173,10 +201,10 @@ fn measure(mut args: BenchArgs) -> Result<(), BenchError> {
     if let Some(max) = args.value_bytes_max.filter(|max| *max < args.value_bytes) {
         return Err(BenchError::ValueRange { min: args.value_bytes, max });
     }
+    args.apply_implied();
     if let Some(contradiction) = args.contradiction() {
         return Err(BenchError::Contradiction(contradiction));
     }
-    args.apply_long_defaults();
     files::prepare(&args)?;
     let topology = (!args.target.is_empty()).then(|| Topology::discover(&args)).transpose()?;
     if let Some(topology) = &topology {
@@ -185,18 +213,17 @@ fn measure(mut args: BenchArgs) -> Result<(), BenchError> {
         (args.durability, args.tls) = (topology.durability, args.tls_ca.is_some());
     }
     let interrupt = Interrupt::listen().map_err(BenchError::Signals)?;
-    let data = DataDir::make(args.data_dir.as_deref())?;
-    let machine_cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let config = Config { pinned: topology.is_none() && args.cores() <= machine_cores, machine_cores, args };
+    let machine_cores = cpus::available();
+    let config = Config { pinned: args.is_in_process() && args.cores() <= machine_cores, machine_cores, args };
     print(&config.introduction()).map_err(BenchError::Stdout)?;
     let mut progress = Progress::new();
-    let run = Run { config: &config, data: &data, progress: &mut progress, interrupt: &interrupt };
+    let run = Run { config: &config, progress: &mut progress, interrupt: &interrupt };
     let measured = match &topology {
         Some(topology) => run.on_target(topology),
-        None => run.in_process(),
+        None if config.args.is_in_process() => run.in_process(),
+        None => run.on_hosts(),
     };
     progress.clear();
-    drop(data);
     let FinishedRun { report, findings, failure } = measured?;
     BenchError::check(&interrupt)?;
     // Write the files first, so that they are complete even if printing the table blocks or fails.

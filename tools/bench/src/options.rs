@@ -16,17 +16,21 @@ use std::time::Duration;
 pub(super) const VALUE_BYTES_MIN: usize = 8;
 /// Maximum size of a value for a `Cluster`, whose entries also contain a key and a header.
 const PARTITION_VALUE_BYTES_MAX: u32 = 8_000_000;
-/// Maximum number of in-process nodes.
+/// Maximum number of nodes.
 pub(super) const NODES_MAX: usize = 9;
 /// Maximum rate of an open loop. It is more than one client thread can send.
 pub(super) const RATE_MAX: u32 = 10_000_000;
+/// The number of records in the ready-made store, unless `--records` is given.
+const RECORDS_DEFAULT: u32 = 100_000;
+/// The port of `raftyard bench node`, unless its address has one.
+const HOST_PORT_DEFAULT: u16 = 7400;
 /// Maximum number of runs in a comparison, which equals the number of colours in the HTML report.
 const RUNS_MAX: usize = 9;
 /// By default, the groups on one core retain this many bytes in total during a long run. With the library's default,
 /// the logs of 1,000 groups could grow by tens of gigabytes before the first compaction.
 const LONG_RETAIN_BYTES_PER_CORE: u64 = 64 << 20;
 
-/// `raftyard bench`: a run, or a report of earlier ones.
+/// `raftyard bench`: a run, one node of a run, or a report of earlier runs.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, mut_args = allow_negative_numbers)]
 pub struct BenchCommand {
@@ -41,6 +45,22 @@ pub(super) enum Tool {
     /// Show earlier runs side by side. Each run is compared with the first run. A run is not compared if its hardware
     /// baseline (disk and network latency) differs from the first run's by more than --floor-tolerance.
     Report(ReportArgs),
+    /// Run one node for `raftyard bench --hosts`, which sends all other settings. The node exits after one run. It does
+    /// not authenticate its client, so use it only on a trusted network.
+    Node(NodeArgs),
+}
+
+#[derive(Debug, Args)]
+pub(super) struct NodeArgs {
+    /// The address on which to wait for the client. Each core also uses one of the following ports. The default port is
+    /// 7400
+    #[arg(long, value_name = "HOST[:PORT]", value_parser = host)]
+    pub(super) listen: String,
+
+    /// Directory for the node's data. It must be new or empty, and it is deleted afterwards [default: a new directory
+    /// inside the current one]
+    #[arg(long, value_name = "DIR")]
+    pub(super) data_dir: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]
@@ -75,11 +95,12 @@ pub(crate) struct BenchArgs {
     pub(super) groups: u32,
 
     /// The interface through which commands are proposed and applied
-    #[arg(long, value_enum, default_value_t = PathArg::Machine, conflicts_with = "target")]
+    #[arg(long, value_enum, default_value_t = PathArg::Machine, conflicts_with = "target",
+          default_value_if("mix", IsPresent, "cluster"), default_value_if("store", "lsm", "cluster"))]
     pub(super) path: PathArg,
 
     /// Size of each value. The first 8 bytes identify the operation
-    #[arg(long, value_name = "BYTES", default_value_t = 128,
+    #[arg(long, value_name = "BYTES", default_value_t = 128, default_value_if("mix", IsPresent, "1000"),
           value_parser = Unit::Bytes.flag(VALUE_BYTES_MIN as u32..=8 << 20))]
     pub(super) value_bytes: u32,
 
@@ -88,17 +109,18 @@ pub(crate) struct BenchArgs {
     pub(super) value_bytes_max: Option<u32>,
 
     /// Percentage of operations that are linearizable reads
-    #[arg(long, value_name = "PERCENT", default_value_t = 0, value_parser = integer_in::<u32>(0..=100))]
+    #[arg(long, value_name = "PERCENT", default_value_t = 0, value_parser = integer_in::<u32>(0..=100),
+          group = "reading", default_value_ifs([("mix", "a", "50"), ("mix", "b", "95"), ("mix", "c", "100")]))]
     #[serde(rename = "reads_percent")]
     pub(super) reads: u32,
 
     /// How reads are served
-    #[arg(long, value_enum, value_name = "MODE", default_value_t = ReadModeArg::Index, requires = "reads")]
+    #[arg(long, value_enum, value_name = "MODE", default_value_t = ReadModeArg::Index, requires = "reading")]
     pub(super) read_mode: ReadModeArg,
 
-    /// How operations are spread over the groups
+    /// How operations are spread over the groups, or over the records of --store lsm
     #[arg(long, value_enum, default_value_t = Popularity::Uniform,
-          default_value_if("zipf_exponent", IsPresent, "zipfian"))]
+          default_value_ifs([("zipf_exponent", IsPresent, "zipfian"), ("mix", IsPresent, "zipfian")]))]
     pub(super) popularity: Popularity,
 
     /// Exponent of the zipfian distribution [default: 0.99]
@@ -168,7 +190,7 @@ pub(crate) struct BenchArgs {
     pub(super) io_driver: IoDriver,
 
     /// Use TLS between the in-process nodes, with temporary certificates
-    #[cfg_attr(feature = "tls", arg(long, conflicts_with = "target"))]
+    #[cfg_attr(feature = "tls", arg(long, conflicts_with_all = ["target", "hosts"]))]
     #[cfg_attr(not(feature = "tls"), arg(skip))]
     pub(super) tls: bool,
 
@@ -238,6 +260,52 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "BYTES", conflicts_with = "target",
           value_parser = Unit::Bytes.flag(1..=NodeConfig::RETAIN_MAX))]
     pub(super) retain_bytes: Option<u64>,
+
+    /// Where a `Cluster` keeps the values. With lsm, --path defaults to cluster
+    #[arg(long, value_enum, default_value_t = StoreArg::None, conflicts_with_all = ["target", "mix"],
+          default_value_if("mix", IsPresent, "lsm"))]
+    pub(super) store: StoreArg,
+
+    /// Number of records in --store lsm. All of them are written before the load starts [default: 100000]
+    #[arg(long, value_name = "N", value_parser = integer_in::<u32>(1..=100_000_000))]
+    pub(super) records: Option<u32>,
+
+    /// Run a mix like that of YCSB on --store lsm. By default, it has zipfian keys and values of 1000 bytes
+    #[arg(long, value_enum, group = "reading", conflicts_with = "target")]
+    pub(super) mix: Option<Mix>,
+
+    /// Run one node on each of these hosts, and only the client in this process. Start `raftyard bench node` on each
+    /// host first
+    #[arg(long, value_name = "HOST[:PORT],..", value_delimiter = ',', value_parser = host,
+          conflicts_with_all = ["nodes", "target", "long", "data_dir"])]
+    pub(super) hosts: Vec<String>,
+
+    /// How long to wait for a host to start listening, and for a host that is silent during the load
+    #[arg(long, value_name = "TIME", default_value = "15s", value_parser = positive_duration, requires = "hosts")]
+    #[serde(skip)]
+    pub(super) host_timeout: Duration,
+}
+
+/// `--store`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum StoreArg {
+    /// The values are verified, but not stored
+    None,
+    /// The ready-made `LsmStore`, with its default settings
+    Lsm,
+}
+
+/// `--mix`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Mix {
+    /// 50% reads and 50% updates
+    A,
+    /// 95% reads and 5% updates
+    B,
+    /// Only reads
+    C,
 }
 
 /// `--path`.
@@ -276,9 +344,9 @@ pub(crate) enum Arrivals {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Popularity {
-    /// Every group is equally likely
+    /// Every group or record is equally likely
     Uniform,
-    /// The k-th group is chosen with a probability proportional to 1 / k^S, where S is --zipf-exponent
+    /// The k-th group or record is chosen with a probability proportional to 1 / k^S, where S is --zipf-exponent
     Zipfian,
 }
 
@@ -344,11 +412,23 @@ impl BenchArgs {
         if self.zipf_exponent.is_some() && self.popularity == Popularity::Uniform {
             Some("--zipf-exponent has no effect with --popularity uniform; remove one of them")
         } else if self.read_mode == ReadModeArg::Follower && self.nodes == 1 {
-            Some("--read-mode follower needs a follower; raise --nodes")
+            Some("--read-mode follower needs a follower; raise --nodes, or list more --hosts")
+        } else if self.hosts.len() > NODES_MAX {
+            Some("every host has a replica of every group, so --hosts allows at most 9 hosts; list fewer")
+        } else if self.store == StoreArg::Lsm && !cfg!(feature = "lsm") {
+            Some("--store lsm and --mix need the ready-made store, which this build lacks; build with --features lsm")
+        } else if self.store == StoreArg::Lsm && !self.path.has_partitions() {
+            Some("--store lsm and --mix need a Cluster; use --path cluster or --path forwarded")
+        } else if self.records.is_some() && self.store != StoreArg::Lsm {
+            Some("--records needs a store that keeps values; add --store lsm or --mix")
+        } else if self.keys() < self.groups {
+            Some("every group needs a record; raise --records or lower --groups")
         } else if self.path.has_partitions() && !cfg!(feature = "cluster") {
             Some("this --path needs Cluster, which this build lacks; build with --features cli")
         } else if self.path == PathArg::Forwarded && self.nodes == 1 {
-            Some("--path forwarded needs another node to forward to; raise --nodes, or use --path cluster")
+            Some(
+                "--path forwarded needs another node to forward to; raise --nodes, list more --hosts, or use --path cluster",
+            )
         } else if self.path.has_partitions()
             && self.value_bytes_max.unwrap_or(self.value_bytes) > PARTITION_VALUE_BYTES_MAX
         {
@@ -362,9 +442,36 @@ impl BenchArgs {
         }
     }
 
-    /// Fills in the settings that `--long` implies, so that the report shows them.
-    pub(super) fn apply_long_defaults(&mut self) {
+    /// Fills in the settings that other flags imply, so that the report shows them.
+    pub(super) fn apply_implied(&mut self) {
         self.no_pause |= self.long;
+
+        if self.store == StoreArg::Lsm {
+            self.records.get_or_insert(RECORDS_DEFAULT);
+        }
+        if !self.hosts.is_empty() {
+            self.nodes = self.hosts.len() as u16;
+        }
+    }
+
+    /// The number of keys that the load uses. Key `k` belongs to the zero-based group `k % groups`.
+    pub(super) fn keys(&self) -> u32 {
+        self.records.unwrap_or(self.groups)
+    }
+
+    /// Maximum number of requests in flight. The records are preloaded concurrently, whatever the load is.
+    pub(super) fn slots(&self) -> usize {
+        const PRELOAD_SLOTS_MAX: u32 = 256;
+        const PRELOAD_BYTES_MAX: u32 = 4 << 20;
+
+        let value_bytes = self.value_bytes_max.unwrap_or(self.value_bytes).max(1);
+        let preload = self.records.map_or(0, |_| PRELOAD_SLOTS_MAX.min(PRELOAD_BYTES_MAX / value_bytes));
+        self.concurrency.max(preload) as usize
+    }
+
+    /// Whether the nodes run in the client's process.
+    pub(super) fn is_in_process(&self) -> bool {
+        self.target.is_empty() && self.hosts.is_empty()
     }
 
     /// The retention budget of each core. A long run has a budget, unless `--retain-bytes` asks for more than the default.
@@ -405,6 +512,16 @@ fn integer_in<N: TryFrom<u64> + PartialOrd + Display + Clone>(
 fn target(text: &str) -> Result<String, &'static str> {
     let address = value::host_and_port(text, 6379);
     if address.starts_with(':') || address.contains(['"', '\'', '@']) { Err("expected HOST:PORT") } else { Ok(address) }
+}
+
+fn host(text: &str) -> Result<String, &'static str> {
+    let address = value::host_and_port(text, HOST_PORT_DEFAULT);
+
+    // The ports of up to 64 cores follow this port.
+    match address.rsplit_once(':').map(|(host, port)| (host, port.parse::<u16>())) {
+        Some((host, Ok(1..=65_000))) if !host.is_empty() => Ok(address),
+        _ => Err("expected HOST or HOST:PORT, with a port from 1 to 65000"),
+    }
 }
 
 fn exponent(text: &str) -> Result<f64, &'static str> {

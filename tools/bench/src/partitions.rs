@@ -1,13 +1,12 @@
 //! The paths `cluster` and `forwarded`, on which each group is a partition of a `Cluster`.
 //!
-//! Each partition has one key, which is its zero-based number. Partitions never split or merge. The store records commands in the
+//! Each partition starts at a key that is its zero-based number. Partitions never split or merge. The store records commands in the
 //! [ledger](super::ledger), and responds with log indexes, because a `Cluster` does not return them.
 
 use super::ledger::{Ledger, Staging};
-use super::options::{BenchArgs, PathArg};
+use super::options::BenchArgs;
 use raftyard_cluster::{
-    ClusterConfig, ClusterStatus, KeyRange, NodeSpec, PartitionSink, PartitionStore, RecordChange, Request, Size,
-    WriteBatch,
+    ClusterConfig, KeyRange, NodeSpec, PartitionSink, PartitionStore, RecordChange, Request, Size, WriteBatch,
 };
 use raftyard_node::entries::{LogIndex, LogPosition};
 use raftyard_node::machine::{SnapshotSink, SnapshotSource};
@@ -17,10 +16,8 @@ use rustc_hash::FxHashMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The client asks for a partition's leader before one request in this many.
-const REQUESTS_PER_LOOKUP: u32 = 64;
-/// No partition reaches this many requests per second.
-const SPLIT_LOAD: u64 = 1 << 40;
+/// No partition reaches this many requests per second, or this many bytes.
+const SPLIT_THRESHOLD: u64 = 1 << 40;
 
 /// Returns the settings of a cluster in which every node has a replica of every partition.
 pub(super) fn config(args: &BenchArgs, own: &NodeConfig) -> ClusterConfig {
@@ -30,16 +27,18 @@ pub(super) fn config(args: &BenchArgs, own: &NodeConfig) -> ClusterConfig {
     let mut config = ClusterConfig::new(addresses.iter().map(|(node, address)| NodeSpec::new(*node, *address)));
     config.initial_splits = (1..args.groups).map(key_of).collect();
     config.replicas = args.nodes.into();
-    (config.split_load, config.merge_bytes) = (SPLIT_LOAD, 0);
+    config.split_load = SPLIT_THRESHOLD;
+    config.split_bytes = SPLIT_THRESHOLD;
+    config.merge_bytes = 0;
     config.partitions.read_mode = args.read_mode.into();
     config
 }
 
-fn key_of(partition: u32) -> Bytes {
+pub(super) fn key_of(partition: u32) -> Bytes {
     partition.to_be_bytes().to_vec().into()
 }
 
-/// Returns the ledger's id for the partition that starts at a key.
+/// Returns the ledger's id for the partition that contains a key.
 fn ledger_group(key: &[u8]) -> GroupId {
     GroupId(key.first_chunk().map_or(0, |number| u64::from(u32::from_be_bytes(*number))) + 1)
 }
@@ -51,61 +50,6 @@ fn response_of(index: LogIndex) -> Bytes {
 /// Decodes a response of the store. An invalid response gives an index that fails the verification.
 pub(super) fn index_of(response: &[u8]) -> LogIndex {
     LogIndex(response.try_into().map_or(0, u64::from_le_bytes))
-}
-
-/// The client's knowledge of the partitions.
-pub(super) struct Routes {
-    partitions: Vec<Route>,
-    forwards: bool,
-    requests: u32,
-}
-
-struct Route {
-    key: Bytes,
-    group: GroupId,
-    /// The zero-based index of the leader's node.
-    leader: u16,
-}
-
-impl Routes {
-    pub(super) fn new(path: PathArg, status: &ClusterStatus) -> Routes {
-        let partitions = (0..).zip(&status.partitions).map(|(number, partition)| Route {
-            key: key_of(number),
-            group: partition.descriptor.group(),
-            leader: partition.wanted.first().map_or(0, |node| (node.0 - 1) as u16),
-        });
-        Routes { partitions: partitions.collect(), forwards: path == PathArg::Forwarded, requests: 0 }
-    }
-
-    pub(super) fn leaders(&self) -> Vec<u16> {
-        self.partitions.iter().map(|route| route.leader).collect()
-    }
-
-    /// Whether all requests go to the first node.
-    pub(super) fn forwards(&self) -> bool {
-        self.forwards
-    }
-
-    pub(super) fn group(&self, partition: u32) -> GroupId {
-        self.partitions[partition as usize].group
-    }
-
-    /// Returns a partition's key, and the node for its next request. `leader_of` asks a node for the leader of a key.
-    pub(super) fn next(
-        &mut self,
-        partition: u32,
-        leader_of: impl FnOnce(u16, &[u8]) -> Option<NodeId>,
-    ) -> (Bytes, u16) {
-        let route = &mut self.partitions[partition as usize];
-        self.requests = self.requests.wrapping_add(1);
-        if !self.forwards
-            && self.requests.is_multiple_of(REQUESTS_PER_LOOKUP)
-            && let Some(leader) = leader_of(route.leader, &route.key)
-        {
-            route.leader = (leader.0 - 1) as u16;
-        }
-        (route.key.clone(), if self.forwards { 0 } else { route.leader })
-    }
 }
 
 /// An in-memory store that claims to be durable. Clones share their data.
@@ -126,6 +70,11 @@ impl RecordingPartitions {
     }
 
     fn write_records(&self, changes: &[RecordChange]) {
+        // The concurrent batches of the ready-made store must not share this lock.
+        if changes.is_empty() {
+            return;
+        }
+
         let mut records = self.lock_records();
         for RecordChange { key, value } in changes {
             match value {

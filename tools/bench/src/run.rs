@@ -2,23 +2,20 @@
 //! results.
 
 use super::BenchError;
-use super::baseline::{Baseline, BaselineMeter};
 use super::bounded::{Findings, SharedOutcomes};
-use super::cluster::Cluster;
+use super::cluster::{Cluster, ClusterError, Layout};
 use super::data_dir::DataDir;
-use super::disk::{DiskMeter, Written};
-use super::environment::{self, Environment};
+use super::disk::Written;
+use super::hosts::{Hosts, Remote};
 use super::ledger::Ledger;
-use super::load::{Backend, Client, History, Measurement, Plan};
+use super::load::{self, Backend, Client, History, Measurement, Plan};
 use super::local::Local;
-use super::long_run::{LongRun, Monitor};
-use super::paced_baseline::{PacedBaseline, PacedMeter};
+use super::long_run::LongRun;
+use super::meters::{LocalMeters, Meters, Readings};
 use super::report::{Config, Report, Verified};
 use super::sweep::{Step, Sweep};
 use super::target::{Target, TargetError, Topology};
-use super::verify;
-use raftyard_node::floor::{FloorError, Via};
-use raftyard_node::settings::IoDriver;
+use super::{nodes, ports, verify};
 use raftyard_node::status::Trace;
 use raftyard_terminal::interrupt::Interrupt;
 use raftyard_terminal::memory::resident_bytes;
@@ -35,33 +32,20 @@ const STEP_WARMUP_MAX: Duration = Duration::from_millis(200);
 /// The context that all steps of a run share.
 pub(super) struct Run<'a> {
     pub(super) config: &'a Config,
-    pub(super) data: &'a DataDir,
     pub(super) progress: &'a mut Progress,
     pub(super) interrupt: &'a Interrupt,
 }
 
-/// The measurements from an in-process cluster or from running nodes.
+/// The measurements of the load.
 #[derive(Default)]
 pub(super) struct Measured {
     /// None for a closed loop.
     pub(super) rate: Option<u32>,
     pub(super) load: Measurement,
     pub(super) sweep: Option<Sweep>,
-    pub(super) floor: Baseline,
-    pub(super) environment: Environment,
-    pub(super) rss_bytes: u64,
-    /// None for a closed loop.
-    pub(super) paced_floor: Option<PacedBaseline>,
     /// The bytes that were written during the load and its warm-ups. They are unknown for running nodes.
     pub(super) written: Option<Written>,
     pub(super) long_run: Option<LongRun>,
-}
-
-/// The measurements that are possible only if the nodes run in this process.
-struct Probe<'a> {
-    disk: DiskMeter<'a>,
-    ledger: &'a Ledger,
-    io_driver: Option<IoDriver>,
 }
 
 /// A finished run and its report.
@@ -79,39 +63,64 @@ impl Run<'_> {
         let settled = args.long.then(Arc::<SharedOutcomes>::default);
         let ledger = Ledger::new(args.nodes, args.groups, settled.clone());
         let trace = NonZeroU32::new(args.stages).map(Trace::new);
+        let data = DataDir::make(args.data_dir.as_deref())?;
+        let addresses = ports::free_runs(args.nodes, args.cores_per_node).map_err(ClusterError::Ports)?;
+        let layout = Layout { addresses, local: 0..args.nodes, pin: self.config.pinned };
         // Open the cluster first, because a node reports unmet host requirements in one clear line.
-        let cluster = Cluster::open(args, self.config.pinned, self.data, &ledger, trace.as_ref(), self.interrupt)?;
-        let mut backend = Local::new(args, &cluster);
+        let cluster = Cluster::open(args, layout, &data, &ledger, trace.as_ref(), self.interrupt)?;
 
         let without_groups = resident_bytes();
-        let leaders = backend.prepare(self.progress, self.interrupt)?;
+        let routes = nodes::prepare(&cluster, args, self.progress, self.interrupt)?;
         let growth = resident_bytes().saturating_sub(without_groups);
 
-        let mut client = Client::new(args, backend, leaders, trace);
-        if let Some(settled) = settled {
-            client.history = History::bounded(args.groups, settled);
-        }
-        let disk = DiskMeter::new(cluster.nodes(), (1..=args.nodes).map(|node| self.data.of_node(node.into())));
-        // If locked memory is scarce, only some nodes may have fallen back.
-        let drivers = cluster.nodes().filter_map(|node| node.io_driver());
-        let io_driver = drivers.min_by_key(|driver| *driver == IoDriver::IoUring);
-        let measured = self.measure(&mut client, Some(Probe { disk, ledger: &ledger, io_driver }))?;
-        let (mut history, stale_reads) = (client.history, client.backend.stale_reads());
+        let leaders = routes.leaders();
+        let history = settled.map_or_else(History::default, |settled| History::bounded(args.groups, settled));
+        let mut client = self.start_client(Local::new(args, &cluster, routes), leaders, history, trace)?;
+        let mut meters = LocalMeters::new(args, self.config.pinned, &data, Some((&cluster, &ledger)))?;
+        let measured = self.measure(&mut client, &mut meters)?;
+        let readings = meters.finish();
+        let stale_reads = client.backend.check.stale_reads();
+        let mut history = client.history;
 
         self.progress.phase("verifying", 1);
-        cluster.wait_for_replicas(CATCH_UP_TIMEOUT, self.interrupt);
+        nodes::wait_for_replicas(&cluster, args, CATCH_UP_TIMEOUT, self.interrupt)?;
         cluster.shutdown()?;
         let findings = match history.expected.take() {
             Some(expected) => expected.verify(&history.writes, ledger.take_folded()),
-            None => verify::verify(&history.writes, &ledger.by_group(&ledger.take())).into(),
+            None => verify::verify(&history.writes, &Ledger::by_group(&ledger.take(), args.groups as usize)).into(),
         };
-        let verified = Verified {
-            replicas_equal: Some(findings.replicas_equal()),
-            acknowledged_applied_once: Some(findings.acknowledged_applied_once()),
-            stale_reads,
-        };
-        let mut report = Report::new(self.config.clone(), measured, &history, verified);
+
+        let verified = Verified::of(&findings, stale_reads);
+        let mut report = Report::new(self.config.clone(), measured, readings, &history, verified);
         report.rss_bytes_per_replica = (!args.path.has_partitions()).then(|| growth as f64 / args.replicas() as f64);
+        Ok(FinishedRun { report, findings, failure: None })
+    }
+
+    /// Runs against a new cluster whose nodes are `raftyard bench node` processes.
+    pub(super) fn on_hosts(mut self) -> Result<FinishedRun, BenchError> {
+        let args = &self.config.args;
+        self.progress.phase("waiting for the hosts", 1);
+        let hosts = Hosts::start(args, self.interrupt)?;
+        let routes = nodes::prepare(&hosts, args, self.progress, self.interrupt)?;
+
+        // This trace receives no events. It selects the same writes as the traces of the hosts.
+        let trace = NonZeroU32::new(args.stages).map(Trace::new);
+        let leaders = routes.leaders();
+        let mut client = self.start_client(Remote::new(args, &hosts, routes), leaders, History::default(), trace)?;
+        let measured = self.measure(&mut client, &mut &hosts)?;
+
+        self.progress.phase("verifying", 1);
+        nodes::wait_for_replicas(&hosts, args, CATCH_UP_TIMEOUT, self.interrupt)?;
+        let (readings, sequences) = hosts.finish(args.groups)?;
+        let findings =
+            verify::verify(&client.history.writes, &Ledger::by_group(&sequences, args.groups as usize)).into();
+
+        let verified = Verified::of(&findings, client.backend.check.stale_reads());
+        let config = Config { pinned: readings.iter().all(|host| host.pinned), ..self.config.clone() };
+        let combined = Readings::combine(&readings);
+        let summaries = client.backend.summarise(&args.hosts, readings, &measured.load);
+        let mut report = Report::new(config, measured, combined, &client.history, verified);
+        report.hosts = summaries;
         Ok(FinishedRun { report, findings, failure: None })
     }
 
@@ -119,17 +128,20 @@ impl Run<'_> {
     pub(super) fn on_target(mut self, topology: &Topology) -> Result<FinishedRun, BenchError> {
         let args = &self.config.args;
         let mut client = Client::new(args, Target::new(topology, args.connections), topology.leaders.clone(), None);
-        let measured = self.measure(&mut client, None);
+        let data = DataDir::make(args.data_dir.as_deref())?;
+        let mut meters = LocalMeters::new(args, false, &data, None)?;
+        let measured = self.measure(&mut client, &mut meters);
         self.progress.phase("verifying", 1);
         // Run this even after an interruption, because it deletes the keys.
         let finished = client.backend.finish();
-        let mut measured = match measured {
+        let measured = match measured {
             Ok(measured) => measured,
             Err(error) => return Err(finished.err().map_or(error, BenchError::from)),
         };
-        measured.environment.insert("target_version".to_owned(), topology.version.clone());
+        let mut readings = meters.finish();
+        readings.environment.insert("target_version".to_owned(), topology.version.clone());
         let verified = Verified { stale_reads: Some(client.backend.stale_reads()), ..Verified::default() };
-        let mut report = Report::new(self.config.clone(), measured, &client.history, verified);
+        let mut report = Report::new(self.config.clone(), measured, readings, &client.history, verified);
         report
             .notes
             .extend(client.backend.last_error.map(|error| format!("the last error returned by a node: {error:.200}")));
@@ -137,16 +149,28 @@ impl Run<'_> {
         Ok(FinishedRun { report, findings: Findings::default(), failure: finished.err() })
     }
 
+    /// Preloads the records, if there are any, and creates the client.
+    fn start_client<B: Backend>(
+        &mut self,
+        mut backend: B,
+        leaders: Vec<u16>,
+        mut history: History,
+        trace: Option<Trace>,
+    ) -> Result<Client<B>, BenchError> {
+        let args = &self.config.args;
+        load::preload(args, &mut backend, &mut history, self.progress, self.interrupt)?;
+
+        let mut client = Client::new(args, backend, leaders, trace);
+        client.history = history;
+        Ok(client)
+    }
+
     fn measure(
         &mut self,
         client: &mut Client<impl Backend>,
-        mut probe: Option<Probe<'_>>,
+        meters: &mut dyn Meters<'_>,
     ) -> Result<Measured, BenchError> {
         let args = &self.config.args;
-        let directory = self.data.make_for_baseline()?;
-        let io_driver = probe.as_ref().and_then(|probe| probe.io_driver);
-        let mut environment = environment::describe(&directory);
-        environment.extend(io_driver.map(|driver| ("io_driver".to_owned(), driver.to_string())));
 
         // By default the kernel may wake the client 50 us late. If this call fails, the delay counts as latency.
         let _ = rustix::thread::set_current_timer_slack(NonZeroU64::new(1));
@@ -154,35 +178,21 @@ impl Run<'_> {
         let rate = sweep.as_ref().map(Sweep::half_rate).or(args.rate);
         let plan = Plan { rate, warmup: args.warmup, duration: args.duration / if args.no_pause { 1 } else { 2 } };
 
-        let paced = rate.map(|rate| PacedMeter::new(&directory, args, self.config.pinned, rate));
-        let mut paced = paced.transpose().map_err(FloorError::from)?.flatten();
-        let own = match io_driver {
-            Some(IoDriver::IoUring) => Via::IoUring,
-            Some(IoDriver::Epoll) => Via::Epoll,
-            Some(IoDriver::EpollBuffered) => Via::EpollBuffered,
-            _ => Via::Runtime,
-        };
-        let mut meter = BaselineMeter::new(directory, own, args.nodes, args.duration);
-        let mut floor = |run: &mut Self| {
-            run.progress.phase("measuring the baseline", 1);
-            let probes = meter.measure(run.interrupt)?;
-            paced.as_mut().map(PacedMeter::measure).transpose().map_err(FloorError::from)?;
-            Ok::<_, BenchError>(probes)
-        };
-        let (mut measured, mut amid) = (Measured { rate, sweep, environment, ..Measured::default() }, None);
-        let before = floor(self)?;
-        self.probed_load("load", client, plan, probe.as_mut(), &mut measured)?;
+        let mut measured = Measured { rate, sweep, ..Measured::default() };
+        self.measure_baseline(meters, rate)?;
+        self.probed_load("load", client, plan, meters, &mut measured)?;
         if !args.no_pause {
-            amid = Some(floor(self)?);
-            self.probed_load("load, second half", client, plan, probe.as_mut(), &mut measured)?;
+            self.measure_baseline(meters, rate)?;
+            self.probed_load("load, second half", client, plan, meters, &mut measured)?;
         }
-        measured.rss_bytes = resident_bytes();
-        let after = floor(self)?;
-        Ok(Measured {
-            floor: meter.finish(before, amid, after),
-            paced_floor: paced.map(PacedMeter::finish),
-            ..measured
-        })
+        self.measure_baseline(meters, rate)?;
+
+        Ok(measured)
+    }
+
+    fn measure_baseline(&mut self, meters: &mut dyn Meters<'_>, rate: Option<u32>) -> Result<(), BenchError> {
+        self.progress.phase("measuring the baseline", 1);
+        meters.measure_baseline(rate, self.interrupt)
     }
 
     /// Runs one phase of the measured load, and records how much the nodes write during it.
@@ -191,16 +201,16 @@ impl Run<'_> {
         phase: &'static str,
         client: &mut Client<impl Backend>,
         plan: Plan,
-        probe: Option<&mut Probe<'_>>,
+        meters: &mut dyn Meters<'_>,
         into: &mut Measured,
     ) -> Result<(), BenchError> {
-        let Some(Probe { disk, ledger, .. }) = probe else { return self.load(phase, client, plan, &mut into.load) };
         // Discard the writes of the baseline and the sweep.
-        disk.take();
-        let written = into.written.get_or_insert_default();
-        if self.config.args.long {
-            let acknowledged = Arc::clone(&client.acknowledged);
-            let monitor = Monitor { disk, ledger, acknowledged: &acknowledged };
+        meters.take_written()?;
+
+        let acknowledged = Arc::clone(&client.acknowledged);
+        if self.config.args.long
+            && let Some(monitor) = meters.monitor(&acknowledged)
+        {
             let (loaded, sampled) = std::thread::scope(|scope| {
                 let (stop, stopped) = mpsc::channel();
                 let monitor = scope.spawn(move || monitor.run(plan, &stopped));
@@ -209,11 +219,15 @@ impl Run<'_> {
                 (loaded, monitor.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
             });
             loaded?;
-            (into.long_run, *written) = (Some(sampled.0), sampled.1);
+            into.long_run = Some(sampled.0);
+            into.written = Some(sampled.1);
         } else {
             self.load(phase, client, plan, &mut into.load)?;
         }
-        *written += disk.take();
+
+        if let Some(written) = meters.take_written()? {
+            *into.written.get_or_insert_default() += written;
+        }
         Ok(())
     }
 
@@ -234,6 +248,7 @@ impl Run<'_> {
     ) -> Result<(), BenchError> {
         self.progress.phase(phase, (plan.warmup + plan.duration).as_millis() as u64);
         client.run(plan, into, self.progress, self.interrupt);
-        BenchError::check(self.interrupt)
+        BenchError::check(self.interrupt)?;
+        client.backend.check_health()
     }
 }

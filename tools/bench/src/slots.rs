@@ -34,7 +34,14 @@ struct Woken {
     /// Invariant: a slot is queued at most once, which its `rung` flag ensures. The queue has capacity for all slots,
     /// so it never overflows.
     queue: ArrayQueue<usize>,
-    sleeper: Thread,
+    sleeper: Sleeper,
+}
+
+/// How the polling thread is woken.
+#[derive(Debug)]
+enum Sleeper {
+    Parked(Thread),
+    Custom(Waker),
 }
 
 #[derive(Debug)]
@@ -54,7 +61,10 @@ impl Wake for SlotWaker {
         // flag with the same ordering before the poll.
         if !self.rung.swap(true, Ordering::AcqRel) {
             self.woken.queue.push(self.slot).expect("a slot is queued at most once");
-            self.woken.sleeper.unpark();
+            match &self.woken.sleeper {
+                Sleeper::Parked(thread) => thread.unpark(),
+                Sleeper::Custom(waker) => waker.wake_by_ref(),
+            }
         }
     }
 }
@@ -62,12 +72,26 @@ impl Wake for SlotWaker {
 impl<F: Future + Unpin> Slots<F> {
     /// Creates `count` empty slots for the calling thread.
     pub(super) fn new(count: usize) -> Slots<F> {
-        let woken = Arc::new(Woken { queue: ArrayQueue::new(count), sleeper: std::thread::current() });
+        Slots::with_sleeper(count, Sleeper::Parked(std::thread::current()))
+    }
+
+    /// Creates slots for a thread that waits for `waker` instead of calling [`sleep`](Self::sleep).
+    pub(super) fn with_waker(count: usize, waker: Waker) -> Slots<F> {
+        Slots::with_sleeper(count, Sleeper::Custom(waker))
+    }
+
+    fn with_sleeper(count: usize, sleeper: Sleeper) -> Slots<F> {
+        let woken = Arc::new(Woken { queue: ArrayQueue::new(count), sleeper });
         let slot = |slot| {
             let slot_waker = Arc::new(SlotWaker { slot, rung: AtomicBool::new(false), woken: Arc::clone(&woken) });
             TaskSlot { future: None, waker: Waker::from(Arc::clone(&slot_waker)), slot_waker }
         };
         Slots { slots: (0..count).map(slot).collect(), woken, fresh: VecDeque::with_capacity(count) }
+    }
+
+    /// Whether the slot exists and has no future.
+    pub(super) fn is_free(&self, slot: usize) -> bool {
+        self.slots.get(slot).is_some_and(|slot| slot.future.is_none())
     }
 
     /// Puts a future into an empty slot and schedules its first poll.

@@ -3,15 +3,18 @@
 //! The stages follow the critical path, so they add up to the latency exactly. That path leads through the follower whose
 //! acknowledgement completed the majority. The leader writes its own log meanwhile, and only the time by which that write
 //! outlasts the replication is a stage.
+//!
+//! Separate hosts have separate clocks, whose offsets are only estimates. An offset therefore decides only how a round
+//! trip is divided between its two directions. It changes neither their sum nor any other stage.
 
 use super::histogram::{Latency, Recorder};
-use super::options::NODES_MAX;
+use super::options::{BenchArgs, NODES_MAX};
 use raftyard_node::entries::LogIndex;
 use raftyard_node::status::{Trace, TraceEvent, TracePoint};
 use raftyard_node::{GroupId, NodeId};
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 /// The stages in order, as the JSON names them.
 pub(super) const STAGES: [&str; 9] =
@@ -30,6 +33,23 @@ pub(super) struct Timelines {
     /// Followers that make a majority with the leader.
     followers_needed: u32,
     open: FxHashMap<(GroupId, LogIndex), Timeline>,
+    /// The acknowledged writes whose events are still on other hosts. None if the nodes run in this process.
+    waiting: Option<VecDeque<WaitingWrite>>,
+}
+
+struct WaitingWrite {
+    entry: (GroupId, LogIndex),
+    client: ClientTimes,
+    is_measured: bool,
+}
+
+/// Trace events from other hosts, each on the clock of its host. No event precedes the proposal of its entry.
+pub(super) struct TraceBatch {
+    pub(super) events: Vec<TraceEvent>,
+    /// A write that was acknowledged before this time on the client's clock has no stage in a later batch.
+    pub(super) complete_until: u64,
+    /// By node: the nanoseconds to add to its clock to get the client's.
+    pub(super) offsets: Vec<i64>,
 }
 
 /// The client's timestamps of a write.
@@ -57,8 +77,12 @@ struct Timeline {
 }
 
 impl Timelines {
-    pub(super) fn new(trace: Trace, nodes: u16) -> Timelines {
-        Timelines { trace, followers_needed: u32::from(nodes / 2), open: FxHashMap::default() }
+    pub(super) fn new(trace: Trace, args: &BenchArgs) -> Timelines {
+        // Discard the events of the preloaded records.
+        while trace.poll_event().is_some() {}
+
+        let waiting = (!args.is_in_process()).then(VecDeque::new);
+        Timelines { trace, followers_needed: u32::from(args.nodes / 2), open: FxHashMap::default(), waiting }
     }
 
     /// Handles an acknowledged write. Records its stages if the write was traced and falls within the measurement.
@@ -72,10 +96,37 @@ impl Timelines {
         if !self.trace.samples(group, index) {
             return;
         }
+        if let Some(waiting) = &mut self.waiting {
+            waiting.push_back(WaitingWrite { entry: (group, index), client, is_measured: into.is_some() });
+            return;
+        }
+
         while let Some(event) = self.trace.poll_event() {
             self.handle_event(event);
         }
-        let (timeline, Some(into)) = (self.open.remove(&(group, index)), into) else { return };
+
+        let timeline = self.open.remove(&(group, index));
+        if let Some(into) = into {
+            self.record(timeline, client, into);
+        }
+    }
+
+    /// Records the stages of the writes that a batch completes.
+    pub(super) fn handle_batch(&mut self, batch: TraceBatch, into: &mut StageRecorders) {
+        batch.events.into_iter().for_each(|event| self.handle_event(event));
+
+        while let Some(waiting) = &mut self.waiting
+            && let Some(write) = waiting.pop_front_if(|write| write.client.answered <= batch.complete_until)
+        {
+            let timeline = self.open.remove(&write.entry);
+            if write.is_measured {
+                let aligned = timeline.map(|timeline| timeline.align(write.client, &batch.offsets));
+                self.record(aligned, write.client, into);
+            }
+        }
+    }
+
+    fn record(&self, timeline: Option<Timeline>, client: ClientTimes, into: &mut StageRecorders) {
         match timeline.and_then(|timeline| timeline.cut(client, self.followers_needed > 0)) {
             Some((stages, leader_write)) => into.record(stages, client.answered - client.due, leader_write),
             None => into.incomplete += 1,
@@ -117,6 +168,20 @@ impl Timelines {
 }
 
 impl Timeline {
+    /// Converts the timestamps of the critical path to the client's clock.
+    fn align(mut self, client: ClientTimes, offsets: &[i64]) -> Timeline {
+        let written = &mut self.durable[self.leader];
+        let leader = [&mut self.proposed, &mut self.turn_ended, written, &mut self.acknowledged, &mut self.applied];
+        shift_between(leader, offsets[self.leader], client.submitted, client.answered);
+
+        if self.acknowledged != 0 {
+            let follower = [&mut self.received[self.follower], &mut self.durable[self.follower]];
+            shift_between(follower, offsets[self.follower], self.turn_ended, self.acknowledged);
+        }
+
+        self
+    }
+
     /// Returns the stages and the total duration of the leader's write, or `None` if a timestamp is missing or out of
     /// order.
     fn cut(&self, client: ClientTimes, replicated: bool) -> Option<(StageNanos, u64)> {
@@ -131,6 +196,18 @@ impl Timeline {
             [due, submitted, *proposed, *turn_ended, received, durable, acknowledged, both, *applied, answered];
         let stages = points.is_sorted().then(|| std::array::from_fn(|stage| points[stage + 1] - points[stage]));
         stages.zip(written.checked_sub(self.turn_ended))
+    }
+}
+
+/// Adds `offset` to the timestamps of one host. The offset is corrected if the first timestamp would precede its
+/// `cause`, or if the last timestamp would follow its `effect`.
+fn shift_between<const N: usize>(times: [&mut u64; N], offset: i64, cause: u64, effect: u64) {
+    let lowest = cause.wrapping_sub(*times[0]).cast_signed();
+    let highest = effect.wrapping_sub(*times[N - 1]).cast_signed();
+    let offset = offset.max(lowest).min(highest);
+
+    for time in times.into_iter().filter(|time| **time != 0) {
+        *time = time.saturating_add_signed(offset);
     }
 }
 
@@ -213,7 +290,8 @@ mod tests {
 
     /// The stages of a write that node 1 leads, given events by node and microsecond.
     fn stages(nodes: u16, events: &[(u64, TracePoint, u64)]) -> Option<[u64; 9]> {
-        let mut timelines = Timelines::new(Trace::new(std::num::NonZeroU32::MIN), nodes);
+        let mut timelines =
+            Timelines::new(Trace::new(std::num::NonZeroU32::MIN), &BenchArgs { nodes, ..BenchArgs::default() });
         let (group, index, mut recorders) = (GroupId(1), LogIndex(2), StageRecorders::new());
         for &(node, point, at) in [(1, Proposed, 4), (1, TurnEnded, 7), (1, Applied, 90)].iter().chain(events) {
             timelines.handle_event(TraceEvent { group, index, node: NodeId(node), point, at_nanos: at * 1000 });
@@ -240,6 +318,42 @@ mod tests {
         ];
         assert_eq!(stages(3, &events), Some([1, 2, 3, 5, 18, 6, 14, 40, 9]));
         assert_eq!(stages(5, &events), Some([1, 2, 3, 3, 50, 10, 0, 20, 9]));
+    }
+
+    #[test]
+    fn a_wrong_clock_offset_only_moves_time_between_the_directions_of_a_round_trip() {
+        let args = BenchArgs { hosts: vec![String::new(); 3], ..BenchArgs::default() };
+        let group = GroupId(1);
+        let index = LogIndex(2);
+        let events = [
+            (1, Proposed, 5004),
+            (1, TurnEnded, 5007),
+            (2, Received, 9012),
+            (2, Durable, 9030),
+            (1, Acknowledged(NodeId(2)), 5036),
+            (1, Durable, 5050),
+            (1, Applied, 5090),
+        ];
+        let events =
+            events.map(|(node, point, at)| TraceEvent { group, index, node: NodeId(node), point, at_nanos: at * 1000 });
+
+        for (offsets, expected) in [
+            ([-5_000_000, -9_000_000], [1, 2, 3, 5, 18, 6, 14, 40, 9]),
+            ([-6_000_000, 0], [1, 0, 3, 11, 18, 0, 14, 40, 11]),
+        ] {
+            let mut timelines = Timelines::new(Trace::new(std::num::NonZeroU32::MIN), &args);
+            let mut recorders = StageRecorders::new();
+            let client = ClientTimes { due: 1000, submitted: 2000, answered: 99_000 };
+            timelines.finish(group, index, client, Some(&mut recorders));
+
+            for (events, complete_until) in [(&events[..2], 50_000), (&events[2..], 100_000)] {
+                let batch = TraceBatch { events: events.to_vec(), complete_until, offsets: offsets.to_vec() };
+                timelines.handle_batch(batch, &mut recorders);
+            }
+
+            let (stages, _) = recorders.summary();
+            assert_eq!(STAGES.map(|name| stages[name].latency.mean as u64), expected);
+        }
     }
 
     #[test]

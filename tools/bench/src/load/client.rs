@@ -62,6 +62,7 @@ struct InFlight {
     /// None for a read.
     write: Option<OperationId>,
     value_bytes: u32,
+    key: u32,
     group: u32,
     due: u64,
     /// The time of the last attempt, if stages are measured.
@@ -103,7 +104,7 @@ impl<B: Backend> Client<B> {
             workload: Workload::new(args),
             arrivals: args.arrivals,
             random: Random::new(!args.seed),
-            timelines: trace.map(|trace| Timelines::new(trace, args.nodes)),
+            timelines: trace.map(|trace| Timelines::new(trace, args)),
             leaders,
             in_flight: vec![InFlight::default(); slots],
             free: (0..slots).rev().collect(),
@@ -115,7 +116,7 @@ impl<B: Backend> Client<B> {
     pub(crate) fn run(&mut self, plan: Plan, into: &mut Measurement, progress: &mut Progress, interrupt: &Interrupt) {
         let (mut phase, started_at) = self.prepare(plan, into);
         let mut shown = (started_at, self.history.acknowledged);
-        while !interrupt.is_set() {
+        while !interrupt.is_set() && self.backend.check_health().is_ok() {
             let now = self.backend.now_nanos();
             phase.window.advance(now);
             self.resume_waiting(&mut phase, now);
@@ -131,8 +132,21 @@ impl<B: Backend> Client<B> {
             }
             let sleep = if self.process_replies(&mut phase) { 0 } else { self.sleep_nanos(&phase, now) };
             self.backend.wait(Duration::from_nanos(sleep));
+            self.process_trace(&mut phase);
         }
         self.count_remaining(&mut phase, interrupt);
+
+        self.backend.synchronise();
+        self.process_trace(&mut phase);
+        phase.window.add_cpu(|span| self.backend.count_remote_cpu(span));
+    }
+
+    fn process_trace(&mut self, phase: &mut LoadPhase<'_>) {
+        while let Some(batch) = self.backend.poll_trace() {
+            if let (Some(timelines), Some(stages)) = (&mut self.timelines, &mut phase.window.measurement.stages) {
+                timelines.handle_batch(batch, stages);
+            }
+        }
     }
 
     /// Counts the operations that got no reply and the operations that were never sent. An operation without a reply
@@ -186,10 +200,11 @@ impl<B: Backend> Client<B> {
             };
             self.free.pop();
             phase.paced_until = now + PACE_NANOS_MIN;
-            let group = self.workload.next_group();
+            let key = self.workload.next_key();
+            let group = key % self.leaders.len() as u32;
             let write = (!self.workload.next_is_read()).then(|| self.history.start(GroupId(u64::from(group) + 1)));
             let value_bytes = self.workload.next_value_bytes();
-            self.in_flight[slot] = InFlight { write, value_bytes, group, due, submitted: due, asked: 0 };
+            self.in_flight[slot] = InFlight { write, value_bytes, key, group, due, submitted: due, asked: 0 };
             self.attempt(slot);
         }
     }
@@ -201,7 +216,7 @@ impl<B: Backend> Client<B> {
         if self.timelines.is_some() {
             operation.submitted = self.backend.now_nanos();
         }
-        self.backend.submit(slot, operation.asked, operation.group, value);
+        self.backend.submit(slot, operation.asked, operation.key, value);
     }
 
     /// Processes the available replies, and returns whether there were any.

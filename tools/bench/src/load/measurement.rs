@@ -26,7 +26,7 @@ pub(crate) struct Interval {
     pub(crate) length: Duration,
     /// The latencies of the operations that were acknowledged in this interval.
     pub(crate) latencies: Recorder,
-    /// CPUs that the process kept busy.
+    /// CPUs that the nodes and the client kept busy.
     pub(crate) cpus: f64,
 }
 
@@ -112,6 +112,17 @@ impl<'a> Window<'a> {
         if now >= self.span.end {
             self.next_tick = u64::MAX;
             self.measurement.usage.add_since(started_at);
+        }
+    }
+
+    /// Adds the CPU time of other processes, which `used_in` returns for each interval.
+    pub(super) fn add_cpu(&mut self, mut used_in: impl FnMut(std::ops::Range<u64>) -> Duration) {
+        let starts = self.span.clone().step_by(self.interval_nanos as usize);
+
+        for (interval, start) in self.measurement.intervals[self.first..].iter_mut().zip(starts) {
+            let used = used_in(start..start + self.interval_nanos);
+            interval.cpus += used.div_duration_f64(interval.length);
+            self.measurement.usage.process += used;
         }
     }
 

@@ -134,3 +134,25 @@ fn operations_without_a_reply_count_as_unfinished() {
     let (measurement, _) = run(Some(100), |_, _, value| (DONE, if id(&value) == 50 { 60_000_000 } else { 100 }));
     assert_eq!((measurement.writes.count(), measurement.unfinished.count()), (40, 60));
 }
+
+#[test]
+fn preloading_repeats_a_failed_write_with_a_new_id() {
+    let args = BenchArgs { groups: 4, records: Some(300), ..BenchArgs::default() };
+    let mut loaded = HashSet::new();
+    let serve = |_, record, value: Vec<u8>| match id(&value) {
+        3 => (Answer::Unknown("unknown"), 1),
+        4 => (Answer::Refused("unavailable", Retry::Later), 1),
+        _ => {
+            loaded.insert(record);
+            (DONE, 1)
+        }
+    };
+
+    let mut backend = Queue { serve, now: 0, answers: VecDeque::new() };
+    let mut history = History::default();
+    let interrupt = Interrupt::listen().expect("signals");
+    preload(&args, &mut backend, &mut history, &mut Progress::new(), &interrupt).expect("preloaded");
+
+    assert_eq!(loaded, (0..300).collect::<HashSet<_>>());
+    assert_eq!((history.writes.len(), history.unknown), (302, 1));
+}

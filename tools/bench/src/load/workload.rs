@@ -1,4 +1,4 @@
-//! Chooses operations: their group, whether they read or write, and their value.
+//! Chooses operations: their key, whether they read or write, and their value.
 
 use crate::options::{BenchArgs, VALUE_BYTES_MIN};
 use crate::random::Random;
@@ -10,8 +10,8 @@ const POOL_OFFSETS: u64 = 4093;
 /// The stream of operations that a seed generates.
 pub(super) struct Workload {
     random: Random,
-    groups: u32,
-    /// For each group, the weight of all groups up to it. Empty if all are equally popular.
+    keys: u32,
+    /// For each key, the weight of all keys up to it. Empty if all are equally popular.
     cumulative: Vec<f64>,
     reads_percent: u32,
     value_bytes_min: u32,
@@ -25,14 +25,14 @@ impl Workload {
         let value_bytes_max = args.value_bytes_max.unwrap_or(args.value_bytes);
         let mut pool = vec![0; value_bytes_max as usize + POOL_OFFSETS as usize];
         random.fill(&mut pool);
-        let (ranks, exponent) = args.skew().map_or((0, 0.0), |exponent| (args.groups, exponent));
+        let (ranks, exponent) = args.skew().map_or((0, 0.0), |exponent| (args.keys(), exponent));
         let cumulative = (1..=ranks).scan(0.0, |sum, rank| {
             *sum += f64::from(rank).powf(-exponent);
             Some(*sum)
         });
         Workload {
             random,
-            groups: args.groups,
+            keys: args.keys(),
             cumulative: cumulative.collect(),
             reads_percent: args.reads,
             value_bytes_min: args.value_bytes,
@@ -41,8 +41,8 @@ impl Workload {
         }
     }
 
-    pub(super) fn next_group(&mut self) -> u32 {
-        let Some((all, others)) = self.cumulative.split_last() else { return self.random.below(self.groups) };
+    pub(super) fn next_key(&mut self) -> u32 {
+        let Some((all, others)) = self.cumulative.split_last() else { return self.random.below(self.keys) };
         let drawn = fraction(&mut self.random) * all;
         others.partition_point(|sum| *sum <= drawn) as u32
     }
@@ -78,7 +78,7 @@ mod tests {
         let args =
             BenchArgs { groups: 4, popularity: Popularity::Zipfian, zipf_exponent: Some(1.0), ..BenchArgs::default() };
         let (mut workload, mut counts) = (Workload::new(&args), [0_u32; 4]);
-        (0..25_000).for_each(|_| counts[workload.next_group() as usize] += 1);
+        (0..25_000).for_each(|_| counts[workload.next_key() as usize] += 1);
         assert!(counts.iter().zip([12_000, 6000, 4000, 3000]).all(|(a, b)| a.abs_diff(b) < 250), "{counts:?}");
     }
 

@@ -17,7 +17,7 @@ impl Config {
     /// The lines before the table.
     pub(crate) fn introduction(&self) -> String {
         let mut text = format!("raftyard bench: {}\n", super::table::printable(&self.description()));
-        if !self.pinned && self.args.target.is_empty() {
+        if !self.pinned && self.args.is_in_process() {
             let (cores, machine) = (self.args.cores(), counted(self.machine_cores as u32, "CPU"));
             text +=
                 &format!("unpinned: the cluster has {cores} cores in total, but this process may use only {machine}\n");
@@ -27,9 +27,10 @@ impl Config {
 
     pub(super) fn description(&self) -> String {
         let args = &self.args;
+        let noun = if args.hosts.is_empty() { "node" } else { "remote node" };
         let nodes = match args.target.first() {
             Some(target) => format!("{} at {target}", counted(args.nodes, "node")),
-            None => format!("{} of {}", counted(args.nodes, "node"), counted(args.cores_per_node, "core")),
+            None => format!("{} of {}", counted(args.nodes, noun), counted(args.cores_per_node, "core")),
         };
         let up_to = args.value_bytes_max.map(|max| format!(" to {max}")).unwrap_or_default();
         let arrivals = if args.arrivals == Arrivals::Fixed { "fixed" } else { "Poisson" };
@@ -40,6 +41,8 @@ impl Config {
                 PathArg::Engine | PathArg::Store | PathArg::Cluster => Some(format!("applied by {:?}", args.path)),
                 PathArg::Forwarded => Some("applied by Cluster, forwarded by node 1".to_owned()),
             },
+            args.records.map(|records| format!("{} records in LsmStore", thousands(records.into()))),
+            args.mix.map(|mix| format!("mix {mix:?}")),
             args.tls.then(|| "TLS".to_owned()),
             (args.busy_poll_us > 0).then(|| format!("busy-polling for {} us", args.busy_poll_us)),
             args.skew().map(|exponent| format!("zipfian {exponent}")),

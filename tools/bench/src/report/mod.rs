@@ -5,6 +5,7 @@ mod chart;
 mod compare;
 mod config;
 pub(super) mod files;
+mod hosts;
 mod long_run;
 mod page;
 mod sections;
@@ -12,13 +13,16 @@ pub(super) mod table;
 
 pub(super) use compare::Comparison;
 pub(super) use config::Config;
+pub(super) use hosts::HostSummary;
 
 use super::baseline::{Baseline, Pair};
+use super::bounded::Findings;
 use super::disk::Written;
 use super::environment::Environment;
 use super::histogram::Latency;
 use super::load::{History, Interval};
 use super::long_run::LongRun;
+use super::meters::Readings;
 use super::paced_baseline::PacedBaseline;
 use super::run::Measured;
 use super::stages::{Stage, StageRecorders, Traced};
@@ -36,7 +40,7 @@ pub(super) struct Report {
     latency_us: Latency,
     /// The user and system CPU time of all nodes and the client. It is unknown for running nodes.
     cpu_us_per_op: Option<f64>,
-    /// The resident memory of the whole process at the end of the load.
+    /// The resident memory of the processes with nodes at the end of the load.
     rss_bytes: u64,
     /// The memory that creating the groups and electing their leaders added, per replica. It is unknown for running
     /// nodes, and for a `Cluster`, which creates its partitions while it starts.
@@ -85,6 +89,9 @@ pub(super) struct Report {
     written: Option<Written>,
     device_bytes_per_batch_byte: Option<f64>,
     long_run: Option<LongRun>,
+    /// Empty unless the nodes ran on separate hosts.
+    #[serde(default)]
+    pub(super) hosts: Vec<HostSummary>,
 }
 
 /// The results of the verification. A field is `None` if that check was not performed.
@@ -93,6 +100,16 @@ pub(super) struct Verified {
     pub(super) replicas_equal: Option<bool>,
     pub(super) acknowledged_applied_once: Option<bool>,
     pub(super) stale_reads: Option<u64>,
+}
+
+impl Verified {
+    pub(super) fn of(findings: &Findings, stale_reads: Option<u64>) -> Verified {
+        Verified {
+            replicas_equal: Some(findings.replicas_equal()),
+            acknowledged_applied_once: Some(findings.acknowledged_applied_once()),
+            stale_reads,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -118,8 +135,15 @@ struct Point {
 
 impl Report {
     /// Summarises a run.
-    pub(super) fn new(config: Config, measured: Measured, history: &History, verified: Verified) -> Report {
-        let Measured { rate, load, sweep, floor, environment, rss_bytes, paced_floor, written, long_run } = measured;
+    pub(super) fn new(
+        config: Config,
+        measured: Measured,
+        readings: Readings,
+        history: &History,
+        verified: Verified,
+    ) -> Report {
+        let Measured { rate, load, sweep, written, long_run } = measured;
+        let Readings { floor, paced_floor, environment, rss_bytes, .. } = readings;
         let (acknowledged, latency_us) = (load.acknowledged(), load.latencies().summary());
         let per_op = |cpu: Duration| ratio(cpu.as_secs_f64() * 1e6, acknowledged as f64).unwrap_or(0.0);
         let mixed = load.reads.count() > 0 && load.writes.count() > 0;
@@ -164,6 +188,7 @@ impl Report {
             written,
             device_bytes_per_batch_byte: written.and_then(Written::ratio),
             long_run,
+            hosts: Vec::new(),
         };
         report.divide_by_baseline();
         report
@@ -226,7 +251,8 @@ mod tests {
         let config = Config { args: BenchArgs::default(), pinned: false, machine_cores: 2 };
         let verified =
             Verified { replicas_equal: Some(true), acknowledged_applied_once: Some(true), stale_reads: None };
-        let report = Report::new(config, Measured { load, floor, ..Measured::default() }, &history, verified);
+        let readings = Readings { floor, ..Readings::default() };
+        let report = Report::new(config, Measured { load, ..Measured::default() }, readings, &history, verified);
         Report { rss_bytes_per_replica: Some(1700.0), ..report }
     }
 
@@ -246,8 +272,13 @@ mod tests {
             served += 1;
             (Answer::Done(LogIndex(1)), if served == 500 { 2_000_000 } else { 1000 })
         });
-        let report =
-            Report::new(sample().config, Measured { load, ..Measured::default() }, &history, Verified::default());
+        let report = Report::new(
+            sample().config,
+            Measured { load, ..Measured::default() },
+            Readings::default(),
+            &history,
+            Verified::default(),
+        );
         assert!(report.warnings().concat().contains("an operation took 2,007 ms"), "{:?}", report.warnings());
     }
 

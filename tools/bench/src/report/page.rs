@@ -88,6 +88,7 @@ pub(super) fn render(comparison: Comparison<'_>) -> String {
     page += &section("Long run", &each(|run| table(&run.long_run_rows())));
     page += &section("Stages", &each(stages));
     page += &section("Sweep", &each(|run| table(&run.sweep_rows())));
+    page += &section("Hosts", &each(|run| table(&run.host_rows())));
     page += &section("Hardware baseline", &each(|run| table(&run.baseline_rows()) + &table(&run.ratio_rows())));
     page += &section("Operations", &each(operations));
     page += &section("Environment", &each(environment));

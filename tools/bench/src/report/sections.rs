@@ -123,7 +123,7 @@ impl Report {
     }
 
     fn writers(&self) -> String {
-        match self.config.args.nodes {
+        match self.floor.writers.unwrap_or(self.config.args.nodes) {
             1 => "1 writer".to_owned(),
             writers => format!("{writers} writers"),
         }
@@ -154,7 +154,7 @@ impl Report {
         let own = [
             ("durability", self.config.args.durability.description().to_owned()),
             ("version", self.raftyard_version.clone()),
-            ("host CPUs", self.config.machine_cores.to_string()),
+            (if self.hosts.is_empty() { "host CPUs" } else { "client CPUs" }, self.config.machine_cores.to_string()),
         ];
         let others = self.environment.iter().map(|(name, fact)| (name.as_str(), fact.clone()));
         own.into_iter().chain(others).map(|(name, fact)| (name.replace('_', " "), fact)).collect()
@@ -183,6 +183,11 @@ impl Report {
                 !args.target.is_empty(),
                 "the hardware baseline, steal time, CPU usage and environment describe the client's host, not the \
                  target nodes",
+            ),
+            (
+                !self.hosts.is_empty(),
+                "latencies include the round trip from the client to a node; the baseline and the environment are those \
+                 of the host with the median disk, and the baseline's round trip uses its loopback interface",
             ),
             (
                 unfinished > 0,

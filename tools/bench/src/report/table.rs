@@ -28,7 +28,10 @@ pub(crate) fn of_run(report: &Report) -> String {
     let facts = report.facts().into_iter().map(|(name, fact)| row(&name, [format!("{fact:WIDTH$}")])).collect();
     let (sweep, stages, floor) = (report.sweep_rows(), report.stage_rows(), report.baseline_rows());
     let (long_run, ratios) = (report.long_run_rows(), report.ratio_rows());
-    lay_out(&[facts, sweep, summary, long_run, stages, floor, ratios, report.outcome_rows()], &report.warnings())
+    lay_out(
+        &[facts, sweep, summary, long_run, stages, report.host_rows(), floor, ratios, report.outcome_rows()],
+        &report.warnings(),
+    )
 }
 
 pub(crate) fn of_comparison(comparison: Comparison<'_>) -> String {
