@@ -23,9 +23,17 @@ check_gofmt() {
     gofmt -d "$1" | diff /dev/null -
 }
 
-rival_sources_checksum() {
-    find "$rivals" -name target -prune -o \( -name "*.go" -o -name "*.rs" -o -name "go.*" -o -name "Cargo.*" \) -print0 |
-        LC_ALL=C sort -z | xargs -0 sha256sum | sha256sum | cut -d " " -f 1
+# lint_rivals EXTENSION MANIFEST COMMAND.. runs a linter, unless it has passed with the current sources of that language.
+lint_rivals() {
+    local record=$rivals/linted-$1.sha256 checksum
+    checksum=$(find "$rivals" -name target -prune -o \( -name "*.$1" -o -name "$2.*" \) -print0 |
+        LC_ALL=C sort -z | xargs -0 sha256sum | sha256sum | cut -d " " -f 1)
+
+    if [[ $checksum != "$(cat "$record" 2>/dev/null)" ]]; then
+        step "${@:3}"
+        echo "$checksum" >"$record"
+        echo "== the rivals have passed; commit $record"
+    fi
 }
 
 # Checks that the ignore file excludes no tracked file from the image build. Git interprets its patterns in the same way.
@@ -52,11 +60,6 @@ step check_gofmt "$rivals"
 
 # The next two linters compile the rivals and all their dependencies, which takes about eight minutes of CPU time. The rivals use
 # no code of this workspace, so the linters run only if the rivals' sources differ from those that last passed.
-checksum=$(rival_sources_checksum)
-if [[ $checksum != "$(cat "$rivals/linted.sha256" 2>/dev/null)" ]]; then
-    step cargo clippy --locked --manifest-path "$rivals/openraft/Cargo.toml" --target-dir "$tools/cargo" -- -D warnings
-    CGO_ENABLED=0 step go -C "$rivals" vet ./...
-    echo "$checksum" >"$rivals/linted.sha256"
-    echo "== the rivals have passed; commit $rivals/linted.sha256"
-fi
+lint_rivals rs Cargo cargo clippy --locked --manifest-path "$rivals/openraft/Cargo.toml" --target-dir "$tools/cargo" -- -D warnings
+lint_rivals go go env CGO_ENABLED=0 go -C "$rivals" vet ./...
 echo "== lints passed"

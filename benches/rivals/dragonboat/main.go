@@ -132,6 +132,29 @@ func (c *cluster) Write(group int, value []byte) error {
 	return nil
 }
 
+func (c *cluster) Read(group int) (uint64, error) {
+	host, err := c.leader(group)
+	if err != nil {
+		return 0, err
+	}
+
+	// SyncRead would cost a context and a timer for each operation.
+	request, err := host.ReadIndex(uint64(group+1), load.AnswerTimeout)
+	if err != nil {
+		return 0, err
+	}
+	defer request.Release()
+	if result := <-request.AppliedC(); !result.Completed() {
+		return 0, errors.New("the read was dropped or timed out")
+	}
+
+	applied, err := host.ReadLocalNode(request, nil)
+	if err != nil {
+		return 0, err
+	}
+	return applied.(uint64), nil
+}
+
 func (c *cluster) Applied() (int, error) {
 	sum := 0
 	for group := range c.groups {
@@ -151,7 +174,7 @@ func (c *counter) Update(statemachine.Entry) (statemachine.Result, error) {
 	return statemachine.Result{Value: c.applied.Add(1)}, nil
 }
 
-func (*counter) Lookup(any) (any, error) { return nil, errors.ErrUnsupported }
+func (c *counter) Lookup(any) (any, error) { return c.applied.Load(), nil }
 
 func (*counter) SaveSnapshot(io.Writer, statemachine.ISnapshotFileCollection, <-chan struct{}) error {
 	return errors.ErrUnsupported

@@ -3,12 +3,10 @@
 package load
 
 import (
-	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"flag"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"slices"
 	"strconv"
@@ -30,6 +28,7 @@ const (
 type Options struct {
 	DataDir       string
 	Groups        int
+	ReadsPercent  int
 	Concurrencies []int
 	Warmup        time.Duration
 	Duration      time.Duration
@@ -50,14 +49,17 @@ type report struct {
 	CPU               float64            `json:"cpu_us_per_op"`
 	AcknowledgedInAll int                `json:"acknowledged_in_all"`
 	Unknown           int                `json:"unknown"`
+	writes            outcomes
 }
+
+type outcomes struct{ acknowledged, unknown int }
 
 // tally holds the results of one client. Only the latencies are limited to the measured window.
 type tally struct {
-	latencies    []time.Duration
-	acknowledged int
-	unknown      int
-	lastError    error
+	latencies []time.Duration
+	reads     outcomes
+	writes    outcomes
+	lastError error
 }
 
 // Main starts a cluster and prints one line of JSON for each concurrency.
@@ -79,14 +81,21 @@ func run(start func(Options) (Cluster, error)) error {
 	if err != nil {
 		return err
 	}
+	work, err := newWorkload(cluster, options)
+	if err != nil {
+		return err
+	}
 	acknowledged, unknown := 0, 0
 	for _, concurrency := range options.Concurrencies {
-		result, err := measure(cluster, options, concurrency)
+		result, err := measure(work, options, concurrency)
 		if err != nil {
 			return err
 		}
-		acknowledged += result.AcknowledgedInAll
-		unknown += result.Unknown
+		if stale := work.staleReads.Load(); stale > 0 {
+			return fmt.Errorf("%d reads missed a write that was acknowledged before they started", stale)
+		}
+		acknowledged += result.writes.acknowledged
+		unknown += result.writes.unknown
 		applied, err := cluster.Applied()
 		if err != nil {
 			return err
@@ -105,6 +114,7 @@ func parseOptions() (Options, error) {
 	var options Options
 	flag.StringVar(&options.DataDir, "data-dir", "", "an empty directory, which the caller removes")
 	flag.IntVar(&options.Groups, "groups", 1, "Raft groups")
+	flag.IntVar(&options.ReadsPercent, "reads", 0, "percentage of operations that are linearizable reads")
 	concurrencies := flag.String("concurrency", "64", "operations in flight; each value gets one window, for example 64,1024")
 	warmup := flag.Uint("warmup-ms", 1000, "load before each window")
 	duration := flag.Uint("duration-ms", 1000, "length of each window")
@@ -124,13 +134,13 @@ func parseOptions() (Options, error) {
 	return options, nil
 }
 
-func measure(cluster Cluster, options Options, concurrency int) (report, error) {
+func measure(work *workload, options Options, concurrency int) (report, error) {
 	from := time.Now().Add(options.Warmup)
 	until := from.Add(options.Duration)
 	tallies := make([]tally, concurrency)
 	var clients sync.WaitGroup
 	for client := range tallies {
-		clients.Go(func() { tallies[client] = drive(cluster, options.Groups, from, until) })
+		clients.Go(func() { tallies[client] = drive(work, from, until) })
 	}
 	cores, err := coresUsed(from, until)
 	clients.Wait()
@@ -142,8 +152,10 @@ func measure(cluster Cluster, options Options, concurrency int) (report, error) 
 	var latencies []time.Duration
 	for _, tally := range tallies {
 		latencies = append(latencies, tally.latencies...)
-		result.AcknowledgedInAll += tally.acknowledged
-		result.Unknown += tally.unknown
+		result.AcknowledgedInAll += tally.reads.acknowledged + tally.writes.acknowledged
+		result.Unknown += tally.reads.unknown + tally.writes.unknown
+		result.writes.acknowledged += tally.writes.acknowledged
+		result.writes.unknown += tally.writes.unknown
 	}
 	if len(latencies) == 0 {
 		return result, fmt.Errorf("no response within the window; last error: %v", tallies[0].lastError)
@@ -157,29 +169,25 @@ func measure(cluster Cluster, options Options, concurrency int) (report, error) 
 }
 
 // drive runs one client. An operation is measured if it completes within the window.
-func drive(cluster Cluster, groups int, from, until time.Time) tally {
+func drive(work *workload, from, until time.Time) tally {
 	var seen tally
 	for began := time.Now(); began.Before(until); began = time.Now() {
-		if err := cluster.Write(rand.IntN(groups), randomValue()); err != nil {
-			seen.unknown++
+		isRead, err := work.runOne()
+		counts := &seen.writes
+		if isRead {
+			counts = &seen.reads
+		}
+		if err != nil {
+			counts.unknown++
 			seen.lastError = err
 			// A client that spins on errors would take the CPU that an election needs.
 			time.Sleep(time.Millisecond)
 			continue
 		}
-		seen.acknowledged++
+		counts.acknowledged++
 		if now := time.Now(); now.After(from) && now.Before(until) {
 			seen.latencies = append(seen.latencies, now.Sub(began))
 		}
 	}
 	return seen
-}
-
-// randomValue returns incompressible bytes, so that every log writes the full value.
-func randomValue() []byte {
-	value := make([]byte, 0, ValueBytes)
-	for len(value) < ValueBytes {
-		value = binary.LittleEndian.AppendUint64(value, rand.Uint64())
-	}
-	return value
 }

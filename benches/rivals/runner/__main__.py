@@ -7,7 +7,7 @@ import tempfile
 import time
 from argparse import Namespace
 from collections.abc import Sequence
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from pathlib import Path
 
 from . import install, syncs, table
@@ -25,6 +25,7 @@ def main() -> int:
     install.TARGET.mkdir(parents=True, exist_ok=True)
     programs = [] if options.check_syncs else _prepare_ours(options)
     programs += [*map(_prepare_rival, options.rivals), *options.extra]
+    programs = [replace(program, reads=options.reads) for program in programs]
     if options.install_only:
         return 0
     with tempfile.TemporaryDirectory(prefix="run-", dir=options.data_dir) as scratch:
@@ -67,7 +68,8 @@ def _compare(programs: Sequence[Program], options: Namespace, scratch: Path) -> 
 def _report(programs: Sequence[Program], options: Namespace, window: Window, results: Results) -> None:
     cases = {case: table.summarize(programs, case, results) for case in options.cases}
     date, kernel = time.strftime("%Y-%m-%d"), platform.release()
-    workload = f"durable, 128 B, --path {options.path}; rounds: {options.rounds} of {options.seconds:g} s"
+    workload = f"durable, 128 B, {options.reads}% reads, --path {options.path}"
+    workload += f"; rounds: {options.rounds} of {options.seconds:g} s"
     print(f"\n{date}, Linux {kernel}, {CPUS} CPUs; {workload}\n")
     print(table.render([program.name for program in programs], cases))
     for failure in results.failures:
@@ -76,7 +78,12 @@ def _report(programs: Sequence[Program], options: Namespace, window: Window, res
         document = {
             "date": date,
             "machine": {"kernel": kernel, "cpus": CPUS},
-            "config": {"rounds": options.rounds, "path": options.path, **asdict(window)},
+            "config": {
+                "rounds": options.rounds,
+                "path": options.path,
+                "reads_percent": options.reads,
+                **asdict(window),
+            },
             "versions": {program.name: program.version for program in programs},
             "cases": [{**case._asdict(), "programs": summaries} for case, summaries in cases.items()],
             "failures": results.failures,

@@ -8,7 +8,7 @@ import shutil
 from pathlib import Path
 
 from . import install
-from .programs import BASELINE, OURS, PATH, PATHS, RIVALS, Case, Program
+from .programs import BASELINE, OURS, PATH, PATHS, READING_RIVALS, RIVALS, Case, Program
 
 CASES = "1000x64,1000x1024,48x64,48x1024,10000x64,10000x1024"
 
@@ -18,12 +18,13 @@ def parse() -> argparse.Namespace:
         prog="scripts/rivals.sh", description="Measures Raftyard and its rivals in interleaved rounds, all durable."
     )
     add = parser.add_argument
-    add("--rivals", type=_rivals, default=",".join(RIVALS), help="some of %(default)s, or none (default: all)")
+    add("--rivals", type=_rivals, help=f"some of {','.join(RIVALS)}, or none (default: all that can run the load)")
     add("--cases", type=_cases, default=CASES, help="each is GROUPSxCONCURRENCY (default: %(default)s)")
     add("--rounds", type=count, default=5, help="how often each case runs (default: %(default)s)")
     add("--seconds", type=seconds, default=1.0, help="length of a window (default: %(default)s)")
     add("--warmup", type=seconds, default=0.3, help="seconds of load before each window (default: %(default)s)")
     add("--path", choices=PATHS, default=PATH, help="the --path of raftyard bench (default: %(default)s)")
+    add("--reads", type=_percent, default=0, metavar="PERCENT", help="the share of linearizable reads (default: 0)")
     add("--raftyard", type=_executable, metavar="PATH", help="a prebuilt raftyard (default: build this tree)")
     add("--baseline", type=_executable, metavar="PATH", help="an earlier raftyard, as one more column")
     add("--extra", type=_extra, action="append", default=[], metavar="NAME=COMMAND", help="a rival of your own")
@@ -33,6 +34,13 @@ def parse() -> argparse.Namespace:
     mode("--install-only", action="store_true", help="build and install, but measure nothing")
     mode("--check-syncs", action="store_true", help="only check that each rival syncs before it responds")
     options = parser.parse_args()
+    able = READING_RIVALS if options.reads else RIVALS
+    if options.rivals is None:
+        options.rivals = list(able)
+    if not set(options.rivals) <= set(able):
+        parser.error(f"--reads: only {', '.join(able)} can run reads; remove the others from --rivals")
+    if options.reads and options.check_syncs:
+        parser.error("--check-syncs checks writes; remove --reads")
     names = [OURS, BASELINE, *options.rivals, *(extra.name for extra in options.extra)]
     if len(set(names)) < len(names):
         parser.error("--rivals and --extra: every column needs a unique name")
@@ -57,6 +65,12 @@ def _cases(text: str) -> list[Case]:
 def count(text: str) -> int:
     if not text.isdecimal() or int(text) < 1:
         raise argparse.ArgumentTypeError(f"{text!r} is not a whole number above 0")
+    return int(text)
+
+
+def _percent(text: str) -> int:
+    if not text.isdecimal() or int(text) > 100:
+        raise argparse.ArgumentTypeError(f"{text!r} is not a whole number from 0 to 100")
     return int(text)
 
 

@@ -14,6 +14,8 @@ from .processes import RunError, run
 OURS = "raftyard"
 BASELINE = "baseline"
 RIVALS = ("dragonboat", "openraft", "etcd", "nats", "redis")
+# These rivals can also run linearizable reads.
+READING_RIVALS = ("dragonboat",)
 PATHS = ("machine", "engine", "store", "cluster", "forwarded")
 # The state machines of the other libraries may block, so Raftyard uses a path on which its own may block too.
 PATH = "store"
@@ -56,6 +58,9 @@ class Program:
     version: str
     # Only Raftyard has paths.
     path: str = PATH
+    # The percentage of reads. A rival always uses ReadIndex on the leader.
+    reads: int = 0
+    read_mode: str = "index"
 
     @property
     def is_raftyard(self) -> bool:
@@ -84,6 +89,7 @@ class Program:
         flags = ["--groups", str(case.groups), "--concurrency", str(case.concurrency), "--json", "report.json"]
         flags += ["--warmup", f"{window.warmup_ms}ms", "--duration", f"{window.duration_ms}ms"]
         flags += ["--nodes", "3", "--value-bytes", "128", "--durability", "sync", "--data-dir", "data"]
+        flags += ["--reads", str(self.reads), "--read-mode", self.read_mode] if self.reads else []
         with tempfile.TemporaryDirectory(dir=scratch) as directory:
             # Measure one continuous window, as the rivals do. Earlier versions have no --no-pause flag.
             usage = run([*self.command, "bench", "--help"], Path(directory), install.environment(), 10)
@@ -100,11 +106,13 @@ class Program:
         """Starts one cluster, and returns the report of every window."""
         flags = ["--groups", str(cases[0].groups), "--concurrency", ",".join(str(case.concurrency) for case in cases)]
         flags += ["--warmup-ms", str(window.warmup_ms), "--duration-ms", str(window.duration_ms)]
+        flags += ["--reads", str(self.reads)] if self.reads else []
         env = go_environment(self.name)
         if cases[0].groups > HUGE_PAGES_GROUPS_MAX:
             env["MIMALLOC_ALLOW_THP"] = "0"
         with tempfile.TemporaryDirectory(dir=scratch) as directory:
-            Path(directory, "dragonboat-soft-settings.json").write_text(json.dumps(_dragonboat_settings(max(cases))))
+            settings = _dragonboat_settings(max(cases), has_reads=self.reads > 0)
+            Path(directory, "dragonboat-soft-settings.json").write_text(json.dumps(settings))
             command = [*self.command, "--data-dir", directory, *flags]
             lines = run(command, Path(directory), env, _timeout_s(window, len(cases))).splitlines()
         reports = [json.loads(line) for line in lines if line.startswith("{")]
@@ -118,13 +126,13 @@ def go_environment(rival: str) -> dict[str, str]:
     return {**install.environment(), "GOMAXPROCS": str(slots), "GOGC": "400"}
 
 
-def _dragonboat_settings(case: Case) -> dict[str, int]:
+def _dragonboat_settings(case: Case, *, has_reads: bool) -> dict[str, int]:
     """Returns queue sizes for the load. dragonboat reads them only from a file in its working directory."""
     queue_length = 64 + 4 * case.concurrency // case.groups
     return {
         "IncomingProposalQueueLength": queue_length,
         "ReceiveQueueLength": queue_length,
-        "IncomingReadIndexQueueLength": 16,
+        "IncomingReadIndexQueueLength": queue_length if has_reads else 16,
         "PendingProposalShards": 1,
         "StreamConnections": 1,
         "SendQueueLength": 16384,

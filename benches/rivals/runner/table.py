@@ -88,7 +88,7 @@ def _rows(columns: Sequence[Summary | None]) -> list[list[str]]:
             ["  ours/theirs", *(str(column.ours_over_theirs.get(key, "")) if column else "" for column in columns)]
         )
     unknown = [sum(report["unknown"] for report in column.rounds.values()) if column else 0 for column in columns]
-    rows.append(["failed writes", *(f"{count:,}" if count else "" for count in unknown)])
+    rows.append(["failed ops", *(f"{count:,}" if count else "" for count in unknown)])
     return [row for row in rows if any(row[1:])]
 
 
