@@ -14,7 +14,7 @@ from runner.processes import RunError, supervise
 from . import host as hosts
 from .host import TARGET, Host, Step
 from .results import Origin, Results
-from .subjects import SUBJECTS, render
+from .subjects import SUBJECTS, from_other_runs, render
 
 INTERRUPTED = 130
 # A program may fail, and its output may lack a figure or be malformed.
@@ -25,7 +25,7 @@ def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="scripts/figures.sh",
         description="Regenerates the tables of docs/performance.md, the chart and the README's headline. "
-        "With the defaults, the measurements take about 16 minutes on two cores.",
+        "Without arguments, it measures all subjects with one build. The defaults are chosen to fit into an hour.",
     )
     add = parser.add_argument
     add("subjects", nargs="*", metavar="SUBJECT", help=f"some of {', '.join(SUBJECTS)} (default: all)")
@@ -101,11 +101,15 @@ def measure_subjects(plans: dict[str, list[Step]], options: argparse.Namespace) 
             if results.failures:
                 failed.append(name)
     log(f"== the measurements took {time.monotonic() - started:.0f} s")
+    if others := from_other_runs(origin):
+        log(f"the page mixes several runs; complete it with: scripts/figures.sh {' '.join(others)}")
     return failed
 
 
 def run_rounds(steps: Sequence[Step], rounds: int, host: Host, origin: Origin) -> Results:
-    results, (stolen_before, total_before) = Results(origin, rounds), hosts.cpu_ticks()
+    results = Results(origin, rounds, divides_medians=True)
+    stolen_before, total_before = hosts.cpu_ticks()
+    subject_started = time.monotonic()
     for number in range(1, rounds + 1):
         # Every other round runs in reverse order, so that drift in the host's speed favours no case.
         for step in steps if number % 2 else reversed(steps):
@@ -122,6 +126,7 @@ def run_rounds(steps: Sequence[Step], rounds: int, host: Host, origin: Origin) -
                 log(f"FAILED: {error}")
     stolen, total = hosts.cpu_ticks()
     results.steal = round((stolen - stolen_before) / max(total - total_before, 1), 3)
+    results.elapsed_s = round(time.monotonic() - subject_started)
     return results
 
 

@@ -4,7 +4,7 @@ import json
 from typing import Any
 
 from .host import Host, Step
-from .markdown import number, table, with_spread
+from .markdown import number, quotient, ratio, table, with_spread
 from .results import Results, Sample
 
 PATHS = {
@@ -19,6 +19,15 @@ DRIVER_LOADS = [1, 64, 1024]
 GROUP_COUNTS = [1000, 10_000, 100_000]
 CLOSED_LOOPS = [f"--path {path} --concurrency 1" for path in PATHS if path != "engine"]
 OPEN_LOOPS = ["--path store --rate 500 --nodes 1", "--path store --rate 5000"]
+MIX_GROUPS = 48
+MIX_CLIENTS = 1024
+# The flags and the label of each load on the ready-made store.
+MIXES = {
+    "writes": ("--store lsm", "Only writes, of 128 bytes to uniform keys"),
+    "a": ("--mix a", "A: 50% reads"),
+    "b": ("--mix b", "B: 95% reads"),
+    "c": ("--mix c", "C: only reads"),
+}
 
 
 def sample_of(report: dict[str, Any]) -> Sample:
@@ -40,8 +49,8 @@ def _step(case: str, flags: str) -> Step:
         report = json.loads((host.scratch / "report.json").read_text())
         sample, paced = sample_of(report), report["paced_floor"]
         sample["baseline_p50_us"] = sample["p50_us"] / report["p50_over_paced_floor" if paced else "p50_over_floor"]
-        sample["p50_ratio"] = sample["p50_us"] / sample["baseline_p50_us"]
-        sample["p99_ratio"] = report["p99_over_paced_floor" if paced else "p99_over_contended_floor"]
+        p99_ratio = report["p99_over_paced_floor" if paced else "p99_over_contended_floor"]
+        sample["baseline_p99_us"] = sample["p99_us"] / p99_ratio
         return {case: sample}
 
     return Step(flags, measure)
@@ -53,12 +62,26 @@ def path_steps() -> list[Step]:
 
 def path_table(results: Results) -> str:
     def row(path: str) -> list[str]:
-        cpu, ratio = results.median(path, "cpu_us"), results.ratio(path, "machine", "cpu_us")
+        cpu = results.median(path, "cpu_us")
+        relative = ratio(results, path, "machine", "cpu_us")
         latencies = (number(results.median(path, figure), 1e-3) for figure in ("p50_us", "p99_us"))
-        return [PATHS[path], with_spread(results, path, "rate"), number(cpu), number(ratio), *latencies]
+        return [PATHS[path], with_spread(results, path, "rate"), number(cpu), number(relative), *latencies]
 
     headings = ["Path", "Writes per second", "CPU per write (µs)", "Relative CPU", "p50 (ms)", "p99 (ms)"]
     return table(headings, map(row, PATHS))
+
+
+def mix_steps() -> list[Step]:
+    load = f"--groups {MIX_GROUPS} --concurrency {MIX_CLIENTS}"
+    return [_step(mix, f"{flags} {load}") for mix, (flags, _) in MIXES.items()]
+
+
+def mix_table(results: Results) -> str:
+    def row(mix: str) -> list[str]:
+        latencies = (number(results.median(mix, figure), 1e-3) for figure in ("p50_us", "p99_us"))
+        return [MIXES[mix][1], with_spread(results, mix, "rate"), number(results.median(mix, "cpu_us")), *latencies]
+
+    return table(["Mix", "Operations per second", "CPU per operation (µs)", "p50 (ms)", "p99 (ms)"], map(row, MIXES))
 
 
 def driver_steps() -> list[Step]:
@@ -72,10 +95,13 @@ def driver_steps() -> list[Step]:
 def driver_table(results: Results) -> str:
     def row(load: int, driver: str) -> list[str]:
         case = f"{driver} {load}"
-        ratios = (results.ratio(case, f"io_uring {load}", figure) for figure in ("rate", "p50_us", "cpu_us"))
-        return [f"`{driver}`", f"{load:,}", with_spread(results, case, "rate"), *map(number, ratios)]
+        figures = [ratio(results, case, f"io_uring {load}", figure) for figure in ("rate", "p50_us", "cpu_us")]
+        if results.divides_medians:
+            figures[1:] = [results.median(case, figure) for figure in ("p50_us", "cpu_us")]
+        return [f"`{driver}`", f"{load:,}", with_spread(results, case, "rate"), *map(number, figures)]
 
-    headings = ["Driver", "In flight", "Writes per second", "Relative throughput", "Relative p50", "Relative CPU"]
+    headings = ["Driver", "In flight", "Writes per second", "Relative throughput"]
+    headings += ["p50 (µs)", "CPU per write (µs)"] if results.divides_medians else ["Relative p50", "Relative CPU"]
     return table(headings, (row(load, driver) for load in DRIVER_LOADS for driver in DRIVERS))
 
 
@@ -84,18 +110,21 @@ def latency_steps() -> list[Step]:
 
 
 def latency_table(results: Results) -> str:
-    figures = {
-        "p50_us": "p50 (µs)",
-        "p99_us": "p99 (µs)",
-        "baseline_p50_us": "Baseline p50 (µs)",
-        "p50_ratio": "Ratio at p50",
-        "p99_ratio": "Ratio at p99",
-    }
-    rows = (
-        [f"`{flags}`", *(number(results.median(flags, figure)) for figure in figures)]
-        for flags in CLOSED_LOOPS + OPEN_LOOPS
-    )
-    return table(["Flags", *figures.values()], rows)
+    columns = {"p50_us": "p50 (µs)", "p99_us": "p99 (µs)", "baseline_p50_us": "Baseline p50 (µs)"}
+    if results.divides_medians:
+        columns["baseline_p99_us"] = "Baseline p99 (µs)"
+
+    def over_baseline(flags: str, percentile: str) -> float | None:
+        if not results.divides_medians:
+            return results.median(flags, f"{percentile}_ratio")
+        return quotient(results.median(flags, f"{percentile}_us"), results.median(flags, f"baseline_{percentile}_us"))
+
+    def row(flags: str) -> list[str]:
+        figures = [results.median(flags, figure) for figure in columns]
+        figures += [over_baseline(flags, percentile) for percentile in ("p50", "p99")]
+        return [f"`{flags}`", *map(number, figures)]
+
+    return table(["Flags", *columns.values(), "Ratio at p50", "Ratio at p99"], map(row, CLOSED_LOOPS + OPEN_LOOPS))
 
 
 def group_steps() -> list[Step]:
@@ -104,8 +133,9 @@ def group_steps() -> list[Step]:
 
 def group_table(results: Results) -> str:
     def row(case: str) -> list[str]:
-        ratio, cpu = results.ratio(case, str(GROUP_COUNTS[0]), "rate"), results.median(case, "cpu_us")
-        return [f"{int(case):,}", with_spread(results, case, "rate"), number(ratio), number(cpu)]
+        relative = ratio(results, case, str(GROUP_COUNTS[0]), "rate")
+        cpu = results.median(case, "cpu_us")
+        return [f"{int(case):,}", with_spread(results, case, "rate"), number(relative), number(cpu)]
 
     headings = ["Groups", "Writes per second", "Relative throughput", "CPU per write (µs)"]
     return table(headings, (row(str(groups)) for groups in GROUP_COUNTS), labels=0)

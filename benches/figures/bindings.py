@@ -9,7 +9,7 @@ from runner.programs import Case, Program, Window, go_environment
 
 from .bench import sample_of
 from .host import REPOSITORY, TARGET, TIMEOUT_S, Host, Step
-from .markdown import number, table, with_spread
+from .markdown import number, ratio, table, with_spread
 from .results import Results, Sample
 
 PROGRAMS = TARGET / "bindings" / "bench"
@@ -68,7 +68,7 @@ def full_table(results: Results) -> str:
     def row(name: str, path: str, groups: int) -> list[str]:
         case = _case(name, path, groups)
         others = [_case("rust", path, groups), _case("dragonboat", "", groups)]
-        ratios = (results.ratio(case, other, "rate") for other in others)
+        ratios = (ratio(results, case, other, "rate") for other in others)
         figures = [with_spread(results, case, "rate"), number(results.median(case, "cpu_us"))]
         return [NAMES[name], path.title(), f"{groups:,}", *figures, *(number(each) if each else "" for each in ratios)]
 

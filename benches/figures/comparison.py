@@ -5,10 +5,10 @@ from collections.abc import Iterator
 from runner import install
 from runner.programs import FIXED_GROUPS, OURS, RIVALS, Case, Program, Window
 
-from . import chart
-from .bench import sample_of
+from . import chart, reads
+from .bench import MIX_CLIENTS, MIX_GROUPS, sample_of
 from .host import Host, Step
-from .markdown import number, table, with_spread
+from .markdown import MISSING, number, ratio, table, with_spread
 from .results import Results, Sample
 
 NAMES = {
@@ -73,20 +73,42 @@ def full_table(results: Results) -> str:
     return table(headings, (row(name, groups) for name, groups in _systems()))
 
 
-def headline(results: Results) -> str:
-    def row(groups: int, clients: int) -> list[str]:
-        cases = [_case(name, groups, clients) for name in LIBRARIES]
-        rates = (number(results.median(case, "rate")) for case in cases)
-        return [f"{groups:,}", f"{clients:,}", *rates, number(results.ratio(cases[0], cases[1], "rate"))]
-
+def headline(results: Results, mixes: Results | None, read_results: Results | None) -> str:
+    """The rows for a real store and for reads appear only if the headline's build and host have measured them."""
     headings = ["Groups", "Clients", *(NAMES[name] for name in LIBRARIES), "Raftyard / dragonboat"]
-    rows = (row(groups, clients) for groups in GROUP_COUNTS for clients in CLIENT_COUNTS)
-    return (
-        f"{table(headings, rows, labels=0)}\n\n"
-        "The figures are durable writes of 128 bytes per second, on three replicas whose state machines may block but "
-        "store nothing.\n"
-        f"{results.origin.build} uses a `Store`. All nodes and clients share {results.origin.hardware}."
-    )
+    rows = [
+        _headline_row(results, groups, clients, [_case(name, groups, clients) for name in LIBRARIES])
+        for groups in GROUP_COUNTS
+        for clients in CLIENT_COUNTS
+    ]
+
+    others = []
+    if read_results and read_results.origin == results.origin:
+        groups = reads.GROUP_COUNTS[0]
+        cases = [reads.case(name, groups) for name in ("store", reads.RIVAL)]
+        others.append(["Linearizable reads", *_headline_row(read_results, groups, reads.CLIENTS, cases)])
+    if mixes and mixes.origin == results.origin:
+        others.append(["Writes, `Cluster` on `LsmStore`", *_headline_row(mixes, MIX_GROUPS, MIX_CLIENTS, ["writes"])])
+
+    if others:
+        text = table(["Load", *headings], [*(["Writes", *row] for row in rows), *others]) + (
+            "\n\nThe figures are operations per second on three replicas. Writes are durable and have 128 bytes. "
+            "Unless a row names a store, the state machines may block but store nothing, and"
+        )
+    else:
+        text = table(headings, rows, labels=0) + (
+            "\n\nThe figures are durable writes of 128 bytes per second, on three replicas whose state machines may "
+            "block but store nothing."
+        )
+    return f"{text}\n{results.origin.build} uses a `Store`. All nodes and clients share {results.origin.hardware}."
+
+
+def _headline_row(results: Results, groups: int, clients: int, cases: list[str]) -> list[str]:
+    """The cases belong to the first of LIBRARIES."""
+    rates = [number(results.median(case, "rate")) for case in cases]
+    rates += [MISSING] * (len(LIBRARIES) - len(cases))
+    relative = ratio(results, cases[0], cases[1], "rate") if len(cases) > 1 else None
+    return [f"{groups:,}", f"{clients:,}", *rates, number(relative)]
 
 
 def draw_chart(results: Results) -> str | None:

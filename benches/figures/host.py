@@ -47,7 +47,7 @@ class Step:
 
 def build() -> None:
     command = ["cargo", "build", "--release", "--locked", "--no-default-features"]
-    command += ["--features", "raftyard/cli,raftyard-benches/nodes"]
+    command += ["--features", "raftyard/cli,raftyard/lsm,raftyard-benches/nodes"]
     command += [f"--package={package}" for package in PACKAGES] + [f"--bin={program}" for program in PROGRAMS]
     if subprocess.run(command, cwd=REPOSITORY, check=False).returncode:
         raise RunError("the build failed")

@@ -16,6 +16,21 @@ def number(value: float | None, scale: float = 1) -> str:
     return f"{rounded:,.{(rounded < 100) + (rounded < 10)}f}"
 
 
+def quotient(above: float | None, below: float | None) -> float | None:
+    """Divides two figures as `number` prints them, so that a reader gets the same result."""
+    if above is None or below is None:
+        return None
+    dividend, divisor = (float(number(value).replace(",", "")) for value in (above, below))
+    return dividend / divisor if divisor else None
+
+
+def ratio(results: Results, case: str, other: str, figure: str) -> float | None:
+    """Compares a figure of two cases. The table must show that figure for both."""
+    if not results.divides_medians:
+        return results.ratio_within_rounds(case, other, figure)
+    return quotient(results.median(case, figure), results.median(other, figure))
+
+
 def with_spread(results: Results, case: str, figure: str) -> str:
     """Formats a median, and half of the range of the rounds."""
     values, median = results.values(case, figure).values(), results.median(case, figure)

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from runner.processes import RunError
 
 from .host import REPOSITORY, Host, Step
-from .markdown import number, table, with_spread
+from .markdown import number, ratio, table, with_spread
 from .results import Results, Sample
 
 # The labels that ranges-bench prints, and those of the table.
@@ -40,6 +40,12 @@ IDLE_FIGURES = [
     ("taken_over_p99_ms", "Failover after a node is killed, p99 (s)", 1e-3),
     ("all_back_seconds", "Recovery after all nodes are killed (s)", 1),
 ]
+# The options of `pressure retries`, and their labels.
+RETRY_SETUPS = {
+    "": "None (6 partitions)",
+    "--partitions 300": "`--partitions 300`",
+    "--drop-only": "`--drop-only` (the clients pass no deadline)",
+}
 # The pattern in the output of `pressure overload`, and the heading of each figure.
 OVERLOAD_FIGURES = [
     (r"^peak before +(\d+)", "Peak writes per second"),
@@ -68,7 +74,7 @@ def ranges_steps() -> list[Step]:
 
 def ranges_table(results: Results) -> str:
     rows = (
-        [label, with_spread(results, setup, "rate"), number(results.ratio("Cluster", setup, "rate"))]
+        [label, with_spread(results, setup, "rate"), number(ratio(results, "Cluster", setup, "rate"))]
         for setup, label in RANGES_SETUPS.items()
     )
     return table(["Setup", "Writes per second", "`Cluster` / this setup"], rows)
@@ -151,7 +157,7 @@ def core_steps() -> list[Step]:
 
 def core_table(results: Results) -> str:
     rows = (
-        [setup, with_spread(results, setup, "rate"), number(results.ratio(setup, CORE_SETUPS[0], "rate"))]
+        [setup, with_spread(results, setup, "rate"), number(ratio(results, setup, CORE_SETUPS[0], "rate"))]
         for setup in CORE_SETUPS
     )
     return table(["Node", "Writes per second", "Relative throughput"], rows)
@@ -191,6 +197,22 @@ def overload_steps() -> list[Step]:
 def overload_table(results: Results) -> str:
     headings = [heading for _, heading in OVERLOAD_FIGURES]
     return table(headings, [[number(results.median("CPU", heading)) for heading in headings]], labels=0)
+
+
+def retry_steps() -> list[Step]:
+    def step(options: str) -> Step:
+        def measure(host: Host) -> dict[str, Sample]:
+            [seconds] = _find(r"^From (\d+) s after the pause", host.run("pressure", "retries", *options.split()))
+            return {options: {"seconds": seconds}}
+
+        return Step(f"pressure retries {options}", measure)
+
+    return [step(options) for options in RETRY_SETUPS]
+
+
+def retry_table(results: Results) -> str:
+    rows = ([label, number(results.median(options, "seconds"))] for options, label in RETRY_SETUPS.items())
+    return table(["Options", "Seconds after the pause until every new request succeeds at its first try"], rows)
 
 
 def _links_step(arguments: str, labels: int) -> Step:

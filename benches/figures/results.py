@@ -28,6 +28,9 @@ class Results:
     # Keyed by case, and then by the number of the round.
     samples: dict[str, dict[str, Sample]] = field(default_factory=dict)
     failures: list[str] = field(default_factory=list)
+    # Earlier results were published with the median of each round's ratio, and lack some of the divided figures.
+    divides_medians: bool = False
+    elapsed_s: int = 0
 
     def values(self, case: str, figure: str) -> dict[str, float]:
         """Returns a figure by round. Failed rounds are missing."""
@@ -38,7 +41,7 @@ class Results:
         values = self.values(case, figure)
         return statistics.median(values.values()) if values else None
 
-    def ratio(self, case: str, other: str, figure: str) -> float | None:
+    def ratio_within_rounds(self, case: str, other: str, figure: str) -> float | None:
         """Returns the median of the ratios within a round."""
         above, below = self.values(case, figure), self.values(other, figure)
         ratios = [value / below[number] for number, value in above.items() if below.get(number)]

@@ -6,7 +6,7 @@ import tempfile
 from runner.processes import run
 
 from .host import REPOSITORY, TARGET, Host, Step
-from .markdown import number, table
+from .markdown import number, quotient, table
 from .results import Results, Sample
 
 PROGRAMS = TARGET / "bindings" / "bench"
@@ -47,7 +47,12 @@ def _step(store: str) -> Step:
 
 
 def full_table(results: Results) -> str:
+    def figure(store: str, name: str) -> float | None:
+        if name == "throughput_ratio" and results.divides_medians:
+            return quotient(results.median(store, "node_per_s"), results.median(store, "engine_per_s"))
+        return results.median(store, name)
+
     def row(name: str) -> list[str]:
-        return [*FIGURES[name], *(number(results.median(store, name)) for store in STORES)]
+        return [*FIGURES[name], *(number(figure(store, name)) for store in STORES)]
 
     return table(["Figure", "Goal", *STORES.values()], map(row, FIGURES))

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from runner.processes import RunError
 
-from . import bench, bindings, comparison, programs, stores
+from . import bench, bindings, comparison, programs, reads, stores
 from .host import REPOSITORY, Step
 from .markdown import replace_regions
 from .results import Origin, Results
@@ -32,6 +32,8 @@ SUBJECTS = {
     "paths": Subject(bench.path_steps, bench.path_table),
     "drivers": Subject(bench.driver_steps, bench.driver_table),
     "rivals": Subject(comparison.steps, comparison.full_table),
+    "reads": Subject(reads.steps, reads.full_table),
+    "mixes": Subject(bench.mix_steps, bench.mix_table),
     "bindings": Subject(bindings.steps, bindings.full_table),
     "groups": Subject(bench.group_steps, bench.group_table),
     "ranges": Subject(programs.ranges_steps, programs.ranges_table),
@@ -43,6 +45,7 @@ SUBJECTS = {
     "rest": Subject(programs.rest_steps, programs.rest_table, has_rounds=False),
     "idle": Subject(programs.idle_steps, programs.idle_table, has_rounds=False),
     "overload": Subject(programs.overload_steps, programs.overload_table, has_rounds=False),
+    "retries": Subject(programs.retry_steps, programs.retry_table, has_rounds=False),
     "networks": Subject(programs.network_steps, programs.network_table, has_rounds=False),
     "bottlenecks": Subject(programs.bottleneck_steps, programs.bottleneck_table, has_rounds=False),
 }
@@ -55,12 +58,30 @@ def render() -> dict[Path, str]:
         return {}
     [(usual, _)] = Counter(results.origin for results in stored.values()).most_common(1)
     regions = {name: f"{SUBJECTS[name].table(each)}\n\n{_caption(each, usual)}" for name, each in stored.items()}
-    files = {PAGE: _replace(PAGE, {**regions, "origin": f"The figures were measured {_describe(usual)}."})}
+    files = {PAGE: _replace(PAGE, {**regions, "origin": _method(list(stored.values()), usual)})}
     if rivals := stored.get("rivals"):
-        files[README] = _replace(README, {"headline": comparison.headline(rivals)})
+        files[README] = _replace(
+            README, {"headline": comparison.headline(rivals, stored.get("mixes"), stored.get("reads"))}
+        )
         if chart := comparison.draw_chart(rivals):
             files[CHART] = chart
     return files
+
+
+def from_other_runs(origin: Origin) -> list[str]:
+    """Returns the subjects that have no results from this build, host and day."""
+    return [name for name in SUBJECTS if not (results := Results.load(name)) or results.origin != origin]
+
+
+def _method(stored: list[Results], usual: Origin) -> str:
+    sentences = [f"The figures were measured {_describe(usual)}."]
+    if not from_other_runs(usual):
+        sentences.append(f"The measurements took {sum(results.elapsed_s for results in stored) / 60:.0f} minutes.")
+    if all(results.divides_medians for results in stored):
+        sentences.append("Each ratio divides the medians that its table shows.")
+    else:
+        sentences.append("A ratio may be the median of the ratios within a round.")
+    return " ".join(sentences)
 
 
 def _replace(page: Path, regions: dict[str, str]) -> str:
@@ -84,5 +105,5 @@ def _caption(results: Results, usual: Origin) -> str:
         sentences.append(f"Runs that failed and are missing: {len(results.failures)}.")
     for case in results.samples:
         if unknown := sum(results.values(case, "unknown").values()):
-            sentences.append(f"Writes with an unknown outcome in `{case}`: {unknown:,}.")
+            sentences.append(f"Operations with an unknown outcome in `{case}`: {unknown:,}.")
     return " ".join(sentences)
