@@ -33,6 +33,8 @@ const REQUESTS_MAX: usize = 1 << 14;
 const INDIVIDUAL_MAX: usize = 4096;
 /// A group whose appends wait for a bulk connection sends individual heartbeats in only one of this many intervals.
 const BULK_INTERVALS: u64 = 10;
+/// Up to this number of pairings, comparing each of them is faster than hashing.
+const COMPARED_PAIRINGS_MAX: usize = 4;
 
 /// The state of the heartbeat pairing with one peer core.
 #[derive(Debug)]
@@ -71,6 +73,8 @@ pub(in crate::core) struct HeartbeatPairing {
     pub(super) requests_to_send: Vec<CoalescedGroup>,
     /// Coalescing requests that were received in this turn.
     requests_received: Vec<CoalescedGroup>,
+    /// Whether the pairing is in [`Heartbeats::unanswered`].
+    is_unanswered: bool,
     pub(super) digests: Digests,
     pub(super) notices: Notices,
     /// The peer process that the pairing is with.
@@ -82,13 +86,31 @@ pub(in crate::core) struct HeartbeatPairing {
 }
 
 impl Heartbeats {
+    #[inline]
     pub(super) fn find(&self, node: NodeId, core: CoreId) -> Option<usize> {
+        if self.pairings.len() > COMPARED_PAIRINGS_MAX {
+            return self.find_by_hash(node, core);
+        }
+
         self.pairings.iter().position(|pairing| pairing.node == node && pairing.core == core)
+    }
+
+    #[inline(never)]
+    fn find_by_hash(&self, node: NodeId, core: CoreId) -> Option<usize> {
+        self.by_core.get(&(node, core)).copied()
+    }
+
+    /// Makes the end of this turn visit a pairing.
+    fn queue_response(&mut self, pairing_index: usize) {
+        if !std::mem::replace(&mut self.pairings[pairing_index].is_unanswered, true) {
+            self.unanswered.push(pairing_index);
+        }
     }
 
     fn find_or_begin(&mut self, now: Instant, node: NodeId, core: CoreId) -> usize {
         self.find(node, core).unwrap_or_else(|| {
             let own = self.next_number();
+            self.by_core.insert((node, core), self.pairings.len());
             self.pairings.push(HeartbeatPairing {
                 node,
                 core,
@@ -110,6 +132,7 @@ impl Heartbeats {
                 revocations: Vec::new(),
                 requests_to_send: Vec::new(),
                 requests_received: Vec::new(),
+                is_unanswered: false,
                 digests: Digests::default(),
                 notices: Notices::default(),
                 boot: 0,
@@ -334,6 +357,7 @@ impl Liveness<'_> {
                     pairing.notices.is_supported = self.links.supports(from.node, NOTICES_VERSION);
                 }
                 self.apply_heartbeat(now, pairing_index, heartbeat);
+                self.heartbeats.queue_response(pairing_index);
             }
         }
     }
@@ -367,6 +391,7 @@ impl Liveness<'_> {
             let heard = pairing.requests_received.len();
             pairing.requests_received.extend(groups.into_iter().take(room));
             pairing.digests.receive_buckets(buckets);
+            self.heartbeats.queue_response(pairing_index);
             for at in heard..self.heartbeats.pairings[pairing_index].requests_received.len() {
                 if (at - heard).is_multiple_of(PREFETCH_MAX) {
                     self.replicas.prefetch_groups(
@@ -443,7 +468,9 @@ impl Liveness<'_> {
     /// Responds to this turn's coalescing requests. Runs at the end of the turn, when the state of all replicas is known.
     pub(in crate::core) fn respond_to_requests(&mut self) {
         let stalled = self.is_stalled;
-        for pairing_index in 0..self.heartbeats.pairings.len() {
+        while let Some(pairing_index) = self.heartbeats.unanswered.pop() {
+            self.heartbeats.pairings[pairing_index].is_unanswered = false;
+
             let mut agreed = std::mem::take(&mut self.heartbeats.pairings[pairing_index].requests_received);
             let mut witnessed = Vec::new();
             agreed.retain(|request| {

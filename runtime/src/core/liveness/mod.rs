@@ -23,6 +23,7 @@ use heartbeats::HeartbeatPairing;
 use idling::IdleCheck;
 use raftyard_raft::{GroupId, Instant, NodeId};
 use raftyard_storage::wal::BatchSeq;
+use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, VecDeque};
 
 /// The coalesced heartbeats of a core.
@@ -30,6 +31,10 @@ use std::collections::{BTreeMap, VecDeque};
 struct Heartbeats {
     key: ProtocolKey,
     pairings: Vec<HeartbeatPairing>,
+    /// The position in `pairings` for each peer core.
+    by_core: FxHashMap<(NodeId, CoreId), usize>,
+    /// The pairings that have received a heartbeat or a request in this turn, each at most once.
+    unanswered: Vec<usize>,
     /// On the first core only: the heartbeats for the node's next frames. Each core submits one list per interval.
     submitted: Vec<HeartbeatPart>,
     /// The most recently allocated pairing id or sequence number.
@@ -59,6 +64,8 @@ impl Heartbeats {
         Heartbeats {
             key,
             pairings: Vec::new(),
+            by_core: FxHashMap::default(),
+            unanswered: Vec::new(),
             submitted: Vec::new(),
             number: boot >> 1,
             generation: 0,

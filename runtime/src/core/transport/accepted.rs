@@ -25,7 +25,7 @@ pub(in crate::core) struct Received {
 impl Links {
     /// Whether this core has an accepted connection for messages from that core.
     pub(in crate::core) fn receives_from(&self, node: NodeId, core: CoreId) -> bool {
-        self.accepted.keys().any(|&link| self.message_sender(link) == Some((node, core)))
+        self.senders.contains_key(&(node, core))
     }
 
     /// Whether that core has a connection to this core that may carry bulk data.
@@ -38,8 +38,8 @@ impl Links {
 
     /// The bytes received over the newest message connection from that core.
     pub(in crate::core) fn received_from(&self, node: NodeId, core: CoreId) -> Option<Received> {
-        let newest = self.accepted.iter().rev().find(|&(&link, _)| self.message_sender(link) == Some((node, core)));
-        newest.map(|(_, accepted)| accepted.received)
+        let newest = self.senders.get(&(node, core))?.last()?;
+        self.accepted.get(newest).map(|accepted| accepted.received)
     }
 
     /// Counts bytes received over a connection.
@@ -100,5 +100,25 @@ impl Links {
         if let Some(accepted) = self.accepted.get_mut(&link) {
             accepted.state = state;
         }
+
+        if let Some(sender) = self.message_sender(link) {
+            let links = self.senders.entry(sender).or_default();
+            if let Err(position) = links.binary_search(&link) {
+                links.insert(position, link);
+            }
+        }
+    }
+
+    pub(super) fn remove_accepted(&mut self, link: LinkId) {
+        if let Some(sender) = self.message_sender(link)
+            && let Some(links) = self.senders.get_mut(&sender)
+        {
+            links.retain(|other| *other != link);
+            if links.is_empty() {
+                self.senders.remove(&sender);
+            }
+        }
+
+        self.accepted.remove(&link);
     }
 }

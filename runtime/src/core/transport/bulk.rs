@@ -147,7 +147,7 @@ impl Links {
             self.out[index].note_append(group, offer.bytes);
             return Pace::Send(if route == BulkRoute::Shared { Channel::Express } else { Channel::Bulk });
         }
-        self.has_paused = true;
+        self.saturated.insert(index);
         Pace::Pause
     }
 
@@ -168,14 +168,14 @@ impl Links {
 
     /// Whether leaders may be waiting for a link.
     #[inline]
-    pub(in crate::core) const fn has_paused(&self) -> bool {
-        self.has_paused
+    pub(in crate::core) fn has_paused(&self) -> bool {
+        !self.saturated.is_empty()
     }
 
     /// Whether [`next_resumed`](Links::next_resumed) would return a leader.
     #[inline]
     pub(in crate::core) fn can_resume(&self) -> bool {
-        self.has_paused && self.link_to_resume().is_some()
+        self.has_paused() && self.link_to_resume().is_some()
     }
 
     /// Returns the next leader whose appends may continue. That leader's next append on the link does not wait for other groups,
@@ -183,7 +183,7 @@ impl Links {
     pub(in crate::core) fn next_resumed(&mut self) -> Option<Paused> {
         self.resumed = self.link_to_resume();
         if self.resumed.is_none() {
-            self.has_paused = self.out.iter().any(|out| !out.paused.is_empty());
+            self.saturated.retain(|&index| !self.out[index].paused.is_empty());
         }
         self.out[self.resumed?].paused.pop()
     }
@@ -206,7 +206,7 @@ impl Links {
     }
 
     fn link_to_resume(&self) -> Option<usize> {
-        (0..self.out.len()).find(|&index| {
+        self.saturated.iter().copied().find(|&index| {
             let out = &self.out[index];
             !out.paused.is_empty() && (!out.is_up() || self.has_space_for_appends(index))
         })
@@ -256,11 +256,16 @@ impl Links {
 
     /// Adapts the windows, and sends the receipts that have had no data to travel with. Runs with each heartbeat.
     pub(in crate::core) fn adapt_windows(&mut self) {
-        for out in self.out.iter_mut().filter(|out| out.traffic == Traffic::Messages && out.is_up()) {
+        for (index, out) in self.out.iter_mut().enumerate() {
+            if out.traffic != Traffic::Messages || !out.is_up() {
+                continue;
+            }
+
             out.usage.end_interval();
             let position = out.position();
             if let Some(receipt) = out.window.end_interval(position).filter(|_| out.uses_receipts()) {
                 out.put_receipt(receipt);
+                out.queue_flush(index, &mut self.unflushed);
             }
         }
     }

@@ -86,6 +86,7 @@ impl Links {
             return false;
         }
         push_batched(&mut out.call_batch, frame);
+        out.queue_flush(index, &mut self.unflushed);
         if out.call_batch.len() >= BATCH_BYTES {
             out.finish_call_batch();
         }

@@ -67,6 +67,7 @@ impl Links {
 
     fn close_except(&mut self, kept: Option<Purpose>, outputs: &mut VecDeque<Output>) {
         self.retain_dialled(|out| Some(out.traffic.purpose()) == kept, outputs);
+        self.senders.clear();
         let closed = self.accepted.extract_if(.., |_, accepted| Some(accepted.purpose) != kept);
         outputs.extend(closed.map(|(link, _)| Output::Close(link)));
     }
@@ -78,7 +79,12 @@ impl Links {
         self.resumed = None;
         self.out_by_place.clear();
         self.routes.fill_with(Default::default);
+        self.unflushed.clear();
+        self.saturated.clear();
+
         for (index, out) in self.out.iter().enumerate() {
+            self.unflushed.extend(out.is_unflushed.then_some(index));
+            self.saturated.extend((!out.paused.is_empty()).then_some(index));
             self.out_by_place.insert((out.node, out.core, out.traffic), index);
             if let Some(by_link) = self.out_by_link.get_mut(&out.link) {
                 *by_link = index;

@@ -44,6 +44,7 @@ impl Links {
         for out in self.out.iter_mut().filter(|out| out.node == node) {
             if let DialState::BackingOff { until } = &mut out.state {
                 *until = now.min(*until);
+                self.deadline = self.deadline.min(*until);
                 out.backoff = BACKOFF_MIN;
             }
         }
@@ -118,6 +119,7 @@ impl Links {
             layout: MessageLayout::Plain,
             buffer: Vec::new(),
             call_batch: Vec::new(),
+            is_unflushed: false,
             spare: None,
             sent_bytes: 0,
             sending_bytes: 0,
@@ -135,7 +137,9 @@ impl Links {
         let link = LinkId::dialled(self.dialled);
         let out = &mut self.out[index];
         (out.link, out.version, out.layout) = (link, 0, MessageLayout::Plain);
-        out.state = DialState::Handshaking { until: now.after(HANDSHAKE_TIMEOUT) };
+        let until = now.after(HANDSHAKE_TIMEOUT);
+        out.state = DialState::Handshaking { until };
+        self.deadline = self.deadline.min(until);
         out.dialled_at = now;
         out.next_clock_sample = Instant::NEVER;
         (out.spare, out.sent_bytes) = (Some(Vec::new()), 0);
@@ -160,7 +164,9 @@ impl Links {
             _ => false,
         };
         out.window.restart();
-        out.state = DialState::BackingOff { until: now.after(pause.unwrap_or(out.backoff)) };
+        let until = now.after(pause.unwrap_or(out.backoff));
+        out.state = DialState::BackingOff { until };
+        self.deadline = self.deadline.min(until);
         out.backoff = (out.backoff * 2).min(BACKOFF_MAX);
         out.decoder = Decoder::default();
         out.writer.abandon();

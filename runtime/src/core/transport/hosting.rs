@@ -4,7 +4,7 @@
 use super::{DialState, Links, Traffic};
 use crate::core::ids::CoreId;
 use crate::core::placement::core_of;
-use raftyard_raft::{GroupId, NodeId};
+use raftyard_raft::{GroupId, Instant, NodeId};
 
 /// The number of nodes whose routes are cached. Nodes that share a row replace each other.
 const ROUTE_ROWS: usize = 256;
@@ -99,8 +99,11 @@ impl Links {
     pub(super) fn link_to(&mut self, node: NodeId, core: CoreId, traffic: Traffic) -> usize {
         match self.out_by_place.get(&(node, core, traffic)) {
             Some(&index) => index,
-            // Dialled at the next deadline.
-            None => self.out_link(node, core, traffic),
+            None => {
+                // The new connection is dialled at the next deadline, which is due at once.
+                self.deadline = Instant(0);
+                self.out_link(node, core, traffic)
+            }
         }
     }
 

@@ -112,6 +112,8 @@ struct OutLink {
     layout: MessageLayout,
     /// Bytes that wait to be sent.
     buffer: Vec<u8>,
+    /// Whether the connection is in [`Links::unflushed`].
+    is_unflushed: bool,
     /// The second buffer; `None` while the driver is sending it.
     spare: Option<Vec<u8>>,
     /// Bytes handed to the driver since the connection was dialled.
@@ -201,9 +203,16 @@ pub(super) struct Links {
     /// connection or a peer's number of cores changes.
     routes: Routes,
     accepted: BTreeMap<LinkId, InLink>,
+    /// The established message connections in `accepted`, by the core that dialled them, oldest first. No list is
+    /// empty.
+    senders: FxHashMap<(NodeId, CoreId), Vec<LinkId>>,
     dialled: u64,
-    /// False only if no connection has paused leaders.
-    has_paused: bool,
+    /// The connections in `out` that may have data for the driver, each at most once.
+    unflushed: Vec<usize>,
+    /// No back-off ends and no handshake times out before this time.
+    deadline: Instant,
+    /// Contains every connection in `out` that has paused leaders.
+    saturated: BTreeSet<usize>,
     /// The message connection whose next bulk append does not wait, because its leader has just left the queue.
     resumed: Option<usize>,
     /// Groups of this core whose replica on another node was moved away from the core that the group's id determines.
@@ -272,8 +281,11 @@ impl Links {
             out_by_link: FxHashMap::default(),
             routes: Box::new(std::array::from_fn(|_| Default::default())),
             accepted: BTreeMap::new(),
+            senders: FxHashMap::default(),
             dialled: 0,
-            has_paused: false,
+            unflushed: Vec::new(),
+            deadline: Instant::NEVER,
+            saturated: BTreeSet::new(),
             resumed: None,
             moved: FxHashMap::default(),
             followed_up: FxHashSet::default(),
@@ -329,7 +341,10 @@ impl Links {
                 outputs.push_back(Output::Close(link));
                 return;
             }
-            let state = Accepted::Silent { until: now.after(HANDSHAKE_TIMEOUT) };
+            let until = now.after(HANDSHAKE_TIMEOUT);
+            self.deadline = self.deadline.min(until);
+
+            let state = Accepted::Silent { until };
             let purpose = Purpose::Messages;
             let received = Received { bytes: 0, at: now };
             let accepted =
@@ -343,13 +358,14 @@ impl Links {
         let mut body = Vec::new();
         hello.write(&mut body);
         put_frame(out, FrameKind::Hello, &introduction, &body);
+        out.queue_flush(index, &mut self.unflushed);
     }
 
     /// Handles a closed connection. If the connection was up and carried outgoing messages, returns the node that became
     /// unreachable.
     pub(super) fn handle_down(&mut self, now: Instant, link: LinkId) -> Option<NodeId> {
         if link.is_accepted() {
-            self.accepted.remove(&link);
+            self.remove_accepted(link);
             return None;
         }
         let index = *self.out_by_link.get(&link)?;
@@ -367,7 +383,7 @@ impl Links {
     ) -> Option<NodeId> {
         outputs.push_back(Output::Close(link));
         if link.is_accepted() {
-            self.accepted.remove(&link);
+            self.remove_accepted(link);
             return None;
         }
         let index = *self.out_by_link.get(&link)?;
@@ -404,6 +420,10 @@ impl Links {
 
     /// Dials the connections whose back-off has ended, and closes those whose handshake has timed out.
     pub(super) fn handle_deadline(&mut self, now: Instant, outputs: &mut VecDeque<Output>) {
+        if now < self.deadline {
+            return;
+        }
+
         for index in 0..self.out.len() {
             match self.out[index].state {
                 DialState::BackingOff { until } if until <= now => self.dial(index, now, outputs),
@@ -421,10 +441,17 @@ impl Links {
             }
             !silent
         });
+
+        self.deadline = self.earliest_timer().unwrap_or(Instant::NEVER);
     }
 
-    /// When [`handle_deadline`](Links::handle_deadline) is due.
+    /// When [`handle_deadline`](Links::handle_deadline) is due. It may then find that a timer is no longer needed.
+    #[inline]
     pub(super) fn next_deadline(&self) -> Option<Instant> {
+        Some(self.deadline).filter(|deadline| *deadline != Instant::NEVER)
+    }
+
+    fn earliest_timer(&self) -> Option<Instant> {
         let out = self.out.iter().filter_map(|out| match out.state {
             DialState::BackingOff { until } | DialState::Handshaking { until } => Some(until),
             DialState::Up { .. } => None,

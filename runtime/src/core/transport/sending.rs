@@ -72,7 +72,9 @@ impl Links {
         {
             return false;
         }
-        if open > 0 && open + bytes > self.frame_bytes_max {
+        if open == 0 {
+            out.queue_flush(index, &mut self.unflushed);
+        } else if open + bytes > self.frame_bytes_max {
             out.writer.finish(&mut out.buffer);
         }
         match <Head>::of(identity, message).filter(|_| out.layout >= MessageLayout::Heads) {
@@ -95,6 +97,7 @@ impl Links {
     pub(in crate::core) fn send_snapshot(&mut self, link: LinkId, kind: FrameKind, payload: &[u8], body: &[u8]) {
         if let Some(&index) = self.out_by_link.get(&link) {
             put_frame(&mut self.out[index], kind, payload, body);
+            self.out[index].queue_flush(index, &mut self.unflushed);
         }
     }
 
@@ -153,6 +156,7 @@ impl Links {
             part.write(&mut body);
         }
         put_frame(out, FrameKind::Heartbeats, &mark, &body);
+        out.queue_flush(index, &mut self.unflushed);
     }
 
     pub(super) fn put_in_order(&mut self, index: usize, kind: FrameKind, payload: &[u8], body: &[u8]) -> bool {
@@ -166,6 +170,7 @@ impl Links {
         }
         out.writer.finish(&mut out.buffer);
         put_frame(out, kind, payload, body);
+        out.queue_flush(index, &mut self.unflushed);
         true
     }
 
@@ -178,7 +183,9 @@ impl Links {
                 |of: &LinkId| outputs.iter().any(|output| matches!(output, Output::Send { link, .. } if link == of));
             self.shared.retain(|link, _| is_queued(link));
         }
-        for out in &mut self.out {
+        for &index in &self.unflushed {
+            let out = &mut self.out[index];
+            out.is_unflushed = false;
             out.finish_call_batch();
             if let Some(mut spare) = out.spare.take_if(|_| !out.buffer.is_empty()) {
                 out.writer.finish(&mut out.buffer);
@@ -197,6 +204,7 @@ impl Links {
                 outputs.push_back(Output::Send { link: out.link, buffer });
             }
         }
+        self.unflushed.clear();
     }
 
     /// Leaves entries of at least `bytes_min` bytes out of the send buffers from now on.
@@ -217,12 +225,26 @@ impl Links {
         if buffer.capacity() > BUFFER_KEPT_BYTES {
             buffer = Vec::new();
         }
-        self.out[index].spare = Some(buffer);
+
+        let out = &mut self.out[index];
+        out.spare = Some(buffer);
+        if !out.buffer.is_empty() {
+            out.queue_flush(index, &mut self.unflushed);
+        }
+
         self.note_sent(index);
     }
 }
 
 impl OutLink {
+    /// Makes the next flush visit this connection, which is at `index`. Call this whenever a frame is started.
+    #[inline(always)]
+    pub(super) fn queue_flush(&mut self, index: usize, unflushed: &mut Vec<usize>) {
+        if !std::mem::replace(&mut self.is_unflushed, true) {
+            unflushed.push(index);
+        }
+    }
+
     /// Adds a message of about `bytes` bytes with a wide head, or else in its rkyv form.
     #[inline(never)]
     fn put_wide_or_archived(
