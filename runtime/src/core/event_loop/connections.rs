@@ -2,7 +2,7 @@
 
 use super::Core;
 use crate::core::context::Phase;
-use crate::core::ids::LinkId;
+use crate::core::ids::{CoreId, LinkId};
 use crate::core::port::{Notice, Output};
 use crate::core::transport::error::LinkError;
 use crate::core::transport::handshake::PeerCheck;
@@ -42,8 +42,22 @@ impl Core {
         };
         self.host.links.affiliation.iter().for_each(|affiliation| affiliation.note_connected(node));
         self.host.links.note_boot(link, welcome.boot);
+
+        let has_new_routes = self.host.links.cores_of(node) != Some(welcome.cores);
         self.host.learn_cores(node, welcome.cores);
-        if known {
+        self.host.links.connect_counterpart(node);
+        self.host.links.finish_probe(link, &mut self.host.cx.outputs);
+        if has_new_routes {
+            self.host.links.drop_unneeded(&self.host.replicas, &mut self.host.cx.outputs);
+        }
+
+        if self.host.links.dialled_peer(link).is_none() {
+            // Groups on the node's other cores must not depend on the counterpart, whose log may have failed.
+            if has_new_routes {
+                self.leadership.retry_campaigns();
+                self.resume_replication(node, None);
+            }
+        } else if known {
             self.handle_dial_established(now, link, node);
         }
         Ok(())
@@ -70,6 +84,11 @@ impl Core {
             node,
             core,
         );
+        self.resume_replication(node, core);
+    }
+
+    /// Makes leaders send to the replicas on `core` of a node, and to the replicas on cores that were never dialled.
+    fn resume_replication(&mut self, node: NodeId, core: Option<CoreId>) {
         for row in self.host.replicas.rows() {
             let group = self.host.replicas[row].raft.group();
             let hosting = self.host.links.core_hosting(node, group);

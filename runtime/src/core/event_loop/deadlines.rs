@@ -34,6 +34,7 @@ impl Core {
         }
         self.retry_disk(now);
         self.snapshots.handle_transfer_deadline(&mut self.host.snapshot_view(), now);
+        self.host.links.drop_unneeded(&self.host.replicas, &mut self.host.cx.outputs);
         self.host.links.handle_deadline(now, &mut self.host.cx.outputs);
         if heartbeat {
             let (watch, mut view) = self.host.watch_and_view();

@@ -116,6 +116,7 @@ impl Links {
             links.retain(|other| *other != link);
             if links.is_empty() {
                 self.senders.remove(&sender);
+                self.disconnected.insert(sender);
             }
         }
 

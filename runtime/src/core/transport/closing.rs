@@ -72,7 +72,7 @@ impl Links {
         outputs.extend(closed.map(|(link, _)| Output::Close(link)));
     }
 
-    fn retain_dialled(&mut self, stays: impl Fn(&OutLink) -> bool, outputs: &mut VecDeque<Output>) {
+    pub(super) fn retain_dialled(&mut self, stays: impl Fn(&OutLink) -> bool, outputs: &mut VecDeque<Output>) {
         let closed = self.out_by_link.extract_if(|_, index| !stays(&self.out[*index]));
         outputs.extend(closed.map(|(link, _)| Output::Close(link)));
         self.out.retain(stays);

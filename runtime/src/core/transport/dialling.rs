@@ -13,8 +13,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 impl Links {
-    /// Dials the first core of every peer, whose handshake reports how many cores that node has. The core that multiplexes
-    /// heartbeats dials a second connection for them.
+    /// Dials the first core of every peer. This node's first core keeps a connection for messages and a connection for
+    /// heartbeats, and any other core only [probes](super::topology) the peer.
     pub(in crate::core) fn dial_all(&mut self, now: Instant, outputs: &mut VecDeque<Output>) {
         let nodes: Vec<NodeId> = self.peers.keys().copied().collect();
         nodes.into_iter().for_each(|node| self.dial_node(node, now, outputs));
@@ -22,7 +22,7 @@ impl Links {
 
     fn dial_node(&mut self, node: NodeId, now: Instant, outputs: &mut VecDeque<Output>) {
         let carries = self.hello.core == MULTIPLEXER;
-        let kinds: &[Traffic] = if carries { &[Traffic::Messages, Traffic::Heartbeats] } else { &[Traffic::Messages] };
+        let kinds: &[Traffic] = if carries { &[Traffic::Messages, Traffic::Heartbeats] } else { &[Traffic::Probe] };
         for &traffic in kinds {
             let index = self.out_link(node, CoreId(0), traffic);
             self.dial(index, now, outputs);
@@ -172,6 +172,13 @@ impl Links {
         out.writer.abandon();
         (out.buffer, out.call_batch, out.call_bytes) = (Vec::new(), Vec::new(), 0);
         out.spare = None;
-        (was_up && out.traffic == Traffic::Messages).then_some(out.node)
+
+        if !was_up {
+            self.handle_failed_dial(index);
+            return None;
+        }
+
+        self.disconnected.insert((out.node, out.core));
+        (out.traffic == Traffic::Messages).then_some(out.node)
     }
 }

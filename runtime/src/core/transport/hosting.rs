@@ -29,12 +29,6 @@ impl Links {
         moved.unwrap_or_else(|| core_of(group, cores))
     }
 
-    /// Whether the connection to the first core of a node is up. Unlike the others, that connection is always dialled.
-    pub(in crate::core) fn is_connected(&self, node: NodeId) -> bool {
-        let index = self.out_by_place.get(&(node, CoreId(0), Traffic::Messages));
-        index.is_some_and(|&index| matches!(self.out[index].state, DialState::Up { .. }))
-    }
-
     /// The core of another node that hosts a group, if messages can be sent to it now. Otherwise that core is dialled.
     pub(in crate::core) fn connected_core(&mut self, node: NodeId, group: GroupId) -> Option<CoreId> {
         let index = self.route(node, group, Traffic::Messages)?;
@@ -126,6 +120,9 @@ impl Links {
         if peer.cores.replace(cores) != Some(cores) {
             self.moved.retain(|(of, _), _| *of != node);
             self.forget_routes(node);
+
+            let dialled = self.out.iter().filter(|out| out.node == node);
+            self.disconnected.extend(dialled.map(|out| (node, out.core)));
         }
     }
 }

@@ -19,6 +19,7 @@ mod routing;
 mod sending;
 #[cfg(test)]
 mod tests;
+mod topology;
 mod unresolved;
 mod usage;
 mod window;
@@ -78,6 +79,8 @@ enum Traffic {
     Bulk,
     Snapshots,
     Heartbeats,
+    /// Only a handshake, which reports the peer's number of cores.
+    Probe,
 }
 
 impl Traffic {
@@ -86,7 +89,8 @@ impl Traffic {
         match self {
             Traffic::Messages => Purpose::Messages,
             Traffic::Bulk | Traffic::Snapshots => Purpose::Snapshots,
-            Traffic::Heartbeats => Purpose::Heartbeats,
+            // No release dials back for this purpose, and a first core accepts it even after its log has failed.
+            Traffic::Heartbeats | Traffic::Probe => Purpose::Heartbeats,
         }
     }
 }
@@ -206,6 +210,8 @@ pub(super) struct Links {
     /// The established message connections in `accepted`, by the core that dialled them, oldest first. No list is
     /// empty.
     senders: FxHashMap<(NodeId, CoreId), Vec<LinkId>>,
+    /// The cores that may no longer need to be dialled. The next deadline decides.
+    disconnected: FxHashSet<(NodeId, CoreId)>,
     dialled: u64,
     /// The connections in `out` that may have data for the driver, each at most once.
     unflushed: Vec<usize>,
@@ -282,6 +288,7 @@ impl Links {
             routes: Box::new(std::array::from_fn(|_| Default::default())),
             accepted: BTreeMap::new(),
             senders: FxHashMap::default(),
+            disconnected: FxHashSet::default(),
             dialled: 0,
             unflushed: Vec::new(),
             deadline: Instant::NEVER,

@@ -52,8 +52,8 @@ impl Links {
     }
 
     /// Forgets the nodes that were absent in this sweep and the previous sweep, and that are not members of any group on this
-    /// core. Each core decides independently. A core that still needs another node dials that node's first core, which dials
-    /// back, so heartbeats are re-established.
+    /// core. Each core decides independently. The first core adds a node again when another core has a heartbeat for
+    /// that node.
     ///
     /// A configured peer is kept until it has accepted this process once. Only a peer's rejection shows a node that it runs on an
     /// empty data directory or an older copy, and the groups that contain that peer may be exactly the groups that were lost.
@@ -138,6 +138,17 @@ mod tests {
         });
         // One connection is for messages, the other for heartbeats.
         assert!(told.eq([(NodeId(9), None), (NodeId(9), None), (NodeId(9), Some(CoreId(1)))]));
+    }
+
+    #[test]
+    fn first_core_dials_a_forgotten_node_for_which_another_core_has_heartbeats() {
+        let mut host = TestHost::new();
+        let parts = &mut host.parts;
+        parts.links.forget(NodeId(2), &mut parts.cx.outputs);
+
+        parts.links.send_heartbeats_to(NodeId(2), Default::default(), &[]);
+        parts.links.resolve_pending_peers(&mut parts.cx);
+        assert!(parts.links.knows(NodeId(2), CoreId(0)));
     }
 
     #[test]

@@ -142,7 +142,10 @@ impl Links {
     /// Sends the heartbeats of this node's cores to another node, in one frame if they fit. They are dropped if the previous
     /// heartbeats are still in the send buffer, because the next interval repeats them.
     pub(in crate::core) fn send_heartbeats_to(&mut self, node: NodeId, mark: LogMark, parts: &[HeartbeatPart]) {
-        let Some(&index) = self.out_by_place.get(&(node, MULTIPLEXER, Traffic::Heartbeats)) else { return };
+        let Some(&index) = self.out_by_place.get(&(node, MULTIPLEXER, Traffic::Heartbeats)) else {
+            // This core has forgotten a node that another core still needs.
+            return self.unresolved.add(node);
+        };
         let out = &mut self.out[index];
         if !matches!(out.state, DialState::Up { .. }) || !out.buffer.is_empty() {
             return;

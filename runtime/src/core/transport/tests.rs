@@ -7,7 +7,8 @@ use raftyard_raft::{Body, LogIndex, Message, ReplicaId, Term};
 fn links() -> (Links, VecDeque<Output>, LinkId) {
     let config = CoreConfig { core: CoreId(1), cores: 2, peers: vec![NodeId(2)], ..CoreConfig::default() };
     let (mut links, mut outputs) = (Links::new(&config, &[], Default::default()), VecDeque::new());
-    links.dial_all(Instant(0), &mut outputs);
+    links.link_to(NodeId(2), CoreId(0), Traffic::Messages);
+    links.handle_deadline(Instant(0), &mut outputs);
     let link = dialled(&mut outputs).expect("it dials at once");
     (links, outputs, link)
 }

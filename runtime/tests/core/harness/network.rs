@@ -51,6 +51,12 @@ impl Network {
         self.connections.extract_if(.., |(local, _), _| local.0 == node).collect()
     }
 
+    /// The cores whose open connections a core has accepted, with one item for each connection.
+    pub(crate) fn accepted_by(&self, addr: CoreAddr) -> Vec<CoreAddr> {
+        let accepted = self.connections.iter().filter(|((local, link), _)| *local == addr && link.is_accepted());
+        accepted.map(|(_, (remote, _))| *remote).collect()
+    }
+
     /// Whether a send is waiting on a [saturated](Network::saturated) connection.
     pub(crate) fn has_unsent(&self) -> bool {
         !self.unsent.is_empty()

@@ -3,3 +3,4 @@
 mod data_directories;
 mod delayed_calls;
 mod handshake;
+mod topology;
