@@ -22,7 +22,7 @@
 //! other requests by a quarter, so that a flood of one kind of request does not make the mailbox reject the rarer kinds.
 //!
 //! Heartbeats from other cores of the node have a separate queue, so that a flood of requests can't delay them and
-//! cause elections. So do the results of jobs. They wake the core, but do not end a hold.
+//! cause elections. So do the results of jobs, which wake the core but do not end a hold.
 
 use crate::call::Operation;
 use crate::core::jobs::Done;
@@ -75,6 +75,8 @@ pub struct Mailbox {
     /// The delay suggested to rejected senders, in nanoseconds.
     retry_after: AtomicU64,
     aggregates: ArrayQueue<Aggregate>,
+    /// Whether `aggregates` must be emptied before the core sleeps.
+    has_urgent_aggregate: AtomicBool,
     /// [`AWAKE`], [`ASLEEP`] or [`HOLDING`]. The core sets it before it sleeps.
     state: AtomicU8,
     /// Set once, when the core stops.
@@ -119,6 +121,7 @@ impl Mailbox {
             others: AtomicUsize::new(0),
             retry_after: AtomicU64::new(RETRY_AFTER_AT_FIRST.as_nanos() as u64),
             aggregates: ArrayQueue::new(AGGREGATES_MAX),
+            has_urgent_aggregate: AtomicBool::new(false),
             state: AtomicU8::new(ASLEEP),
             closed: AtomicBool::new(false),
             urgent: Mutex::new(VecDeque::new()),
@@ -242,20 +245,29 @@ impl Mailbox {
     }
 
     /// For other cores of the node: queues heartbeat data for this core. The data is dropped if the queue is full.
+    ///
+    /// Most heartbeats do not wake the core, because it wakes in every interval anyway. The core must therefore take
+    /// the [data](Mailbox::aggregate) whenever it wakes, before any other input.
     pub fn leave(&self, aggregate: Aggregate) {
-        // Outgoing heartbeats are sent when the core next wakes for its own heartbeat, so only incoming heartbeats wake
-        // the core.
-        let urgent = matches!(aggregate, Aggregate::Heard { .. });
-        if self.aggregates.push(aggregate).is_ok() && urgent {
+        let is_urgent = aggregate.revokes_groups() || self.aggregates.len() >= AGGREGATES_MAX / 2;
+
+        if self.aggregates.push(aggregate).is_ok() && is_urgent {
+            self.has_urgent_aggregate.store(true, Ordering::Release);
             fence(Ordering::SeqCst);
             self.wake_if_asleep();
         }
     }
 
-    /// For the core: the next heartbeat data from another core.
+    /// For the core: the next heartbeat data from another core. Call this until it returns `None`.
     #[must_use]
     pub fn aggregate(&self) -> Option<Aggregate> {
-        self.aggregates.pop()
+        if self.has_urgent_aggregate.load(Ordering::Relaxed) {
+            // Unlike a store, the swap makes the data visible for which the flag was set.
+            self.has_urgent_aggregate.swap(false, Ordering::Acquire);
+        }
+
+        // A failed `pop` costs a fence.
+        if self.aggregates.is_empty() { None } else { self.aggregates.pop() }
     }
 
     /// Asks the core to complete its in-flight work and stop. The receiver gets a reply once the core has stopped, or
@@ -382,7 +394,7 @@ impl Mailbox {
     /// Like [`has_input`](Mailbox::has_input), but the results of jobs do not count.
     pub(crate) fn has_requests(&self, holds: bool) -> bool {
         let has_requests = if holds { self.ends_hold() } else { !self.queue.is_empty() };
-        has_requests || !self.aggregates.is_empty() || self.is_urgent.load(Ordering::Relaxed)
+        has_requests || self.has_urgent_aggregate.load(Ordering::Relaxed) || self.is_urgent.load(Ordering::Relaxed)
     }
 
     /// For the core: closes the mailbox when the core stops. This drops the queued requests, which notifies their
@@ -476,6 +488,36 @@ mod tests {
     use std::sync::Arc;
     use std::sync::atomic::AtomicU64;
     use std::thread;
+
+    #[test]
+    fn heartbeats_wake_the_core_only_for_a_revocation_or_a_filling_queue() {
+        use crate::core::port::{CoreId, LinkId};
+        use crate::wire::{CoalescedGroup, CoreHeartbeat, HeartbeatPart};
+        use raftyard_raft::{Instant, LogIndex, NodeId, ReplicaId, Sender, Term};
+
+        let heard = |groups| {
+            let from = Sender { node: NodeId(2), keeps_promises: true };
+            let beat = CoreHeartbeat { groups, ..CoreHeartbeat::default() };
+            let parts = vec![HeartbeatPart { node: from.node, from: CoreId(1), to: CoreId(1), beat }];
+            Aggregate::Heard { link: LinkId::accepted(1), from, parts, mark: Default::default(), at: Instant(1) }
+        };
+        let revocation =
+            CoalescedGroup { group: GroupId(1), replica: ReplicaId(1), term: Term(1), number: 1, last: LogIndex(0) };
+
+        for (routine, last) in [(1, vec![revocation]), (AGGREGATES_MAX / 2, Vec::new())] {
+            let (wake, wakes) = std::sync::mpsc::channel();
+            let mailbox = Mailbox::new(1, 1, move || wake.send(()).unwrap());
+
+            (0..routine).for_each(|_| mailbox.leave(heard(Vec::new())));
+            assert!(wakes.try_recv().is_err() && mailbox.may_sleep());
+
+            mailbox.leave(heard(last));
+            assert!(wakes.try_recv().is_ok() && !mailbox.may_sleep());
+
+            assert_eq!(std::iter::from_fn(|| mailbox.aggregate()).count(), routine + 1);
+            assert!(mailbox.may_sleep());
+        }
+    }
 
     #[test]
     fn flood_of_proposals_or_reads_leaves_a_reserve_for_rarer_requests() {

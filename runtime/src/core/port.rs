@@ -35,6 +35,13 @@ pub enum Aggregate {
     Wrote(u64),
 }
 
+impl Aggregate {
+    /// Whether a peer revokes groups, whose replicas then have work.
+    pub(crate) fn revokes_groups(&self) -> bool {
+        matches!(self, Aggregate::Heard { parts, .. } if parts.iter().any(|part| !part.beat.groups.is_empty()))
+    }
+}
+
 /// An event that the driver reports to the core.
 #[derive(Debug)]
 pub enum Input<'a> {

@@ -153,6 +153,7 @@ impl Driver {
 
     /// Passes all waiting inputs to the core, except bytes from sockets: `receive` has done that already.
     fn gather(&mut self, now: Instant) {
+        self.take_aggregates(|| now);
         self.ring.disk_completions(|id, result| {
             self.batching.handle_completion(id);
             self.polling.handle_input(now);
@@ -166,9 +167,6 @@ impl Driver {
         mailbox.stay_awake();
         while let Some(call) = core.poll_call() {
             cores.serve(*id, call);
-        }
-        while let Some(aggregate) = mailbox.aggregate() {
-            core.handle(now, Input::Aggregate(aggregate));
         }
         mailbox.take_results(results);
         if !results.is_empty() {
@@ -207,6 +205,14 @@ impl Driver {
                 continue;
             }
             core.handle(now, Input::Mail(request));
+        }
+    }
+
+    /// Passes the heartbeat data of other cores to the core. It may have arrived during the sleep, so it must precede
+    /// received messages and deadlines.
+    fn take_aggregates(&mut self, now: impl Fn() -> Instant) {
+        while let Some(aggregate) = self.mailbox.aggregate() {
+            self.core.handle(now(), Input::Aggregate(aggregate));
         }
     }
 
@@ -284,6 +290,7 @@ impl Driver {
         let (mut sleep, mut received) = (sleep, 0);
         loop {
             self.ring.wait(sleep)?;
+            self.take_aggregates(clock::now);
             let Driver { core, ring, links, .. } = self;
             let mut full_buffers = 0;
             // Read the clock only after all of these events have arrived. If the thread stalled after an earlier

@@ -249,7 +249,7 @@ impl Core {
                 self.host.cx.outputs.push_back(Output::Close(link));
             }
             Input::Mail(request) => self.handle_request(now, request),
-            Input::Aggregate(aggregate) => self.host.handle_aggregate(now, aggregate),
+            Input::Aggregate(aggregate) => self.host.handle_aggregate(aggregate),
             Input::LinkUp(link) => self.host.links.handle_up(now, link, &mut self.host.cx.outputs),
             Input::Bytes { link, bytes } => self.handle_bytes(now, link, None, bytes),
             Input::Behind => self.host.cx.behind = true,

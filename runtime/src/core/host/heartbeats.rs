@@ -22,12 +22,13 @@ impl Host {
     }
 
     /// Handles heartbeat data from another core of this node.
-    pub(in crate::core) fn handle_aggregate(&mut self, now: Instant, aggregate: Aggregate) {
+    pub(in crate::core) fn handle_aggregate(&mut self, aggregate: Aggregate) {
         match aggregate {
             Aggregate::Said(parts) => self.liveness().take_submitted(parts),
-            Aggregate::Heard { link, from, parts, mark, .. } => {
+            Aggregate::Heard { link, from, parts, mark, at } => {
                 self.links.note_mark(from.node, mark);
-                self.liveness().receive_heartbeats(now, link, from, parts);
+                // The heartbeats may have waited while this core slept, which must not delay the detection of a failure.
+                self.liveness().receive_heartbeats(at, link, from, parts);
             }
             Aggregate::Carried => self.liveness().note_multiplexer_alive(),
             Aggregate::Wrote(batches) => self.log.note_other_log(batches),

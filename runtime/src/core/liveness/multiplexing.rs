@@ -127,8 +127,7 @@ mod tests {
             host.send_heartbeats(now);
         }
         assert!(host.cx.now.since(began) < timeout, "the followers would time out");
-        let now = host.cx.now;
-        host.handle_aggregate(now, Aggregate::Carried);
+        host.handle_aggregate(Aggregate::Carried);
         assert!(host.liveness().is_multiplexed());
     }
 }

@@ -59,7 +59,7 @@ fn cores_reconnect_only_while_they_share_a_group() {
     let at_home = senders(&mut cluster, ONE);
 
     for (core, expected) in [(0, vec![vec![0, 0], vec![0, 1]]), (1, at_home)] {
-        cluster.move_replica(TWO, group, CoreId(core));
+        cluster.move_group(TWO, group, CoreId(core));
         cluster.advance(Duration::from_millis(200));
 
         cluster.isolate(TWO);

@@ -100,12 +100,17 @@ impl NodeCores {
         while let Some(call) = self.cores[core].poll_call() {
             self.mailboxes.serve(id(core), call);
         }
-        while let Some(aggregate) = self.mailboxes.mailbox(id(core)).aggregate() {
-            self.cores[core].handle(now, Input::Aggregate(aggregate));
-        }
+        self.take_aggregates(core, now);
         while let Some(request) = self.mailboxes.mailbox(id(core)).receive() {
             observe(&request);
             self.cores[core].handle(now, Input::Mail(request));
+        }
+    }
+
+    /// Delivers the heartbeat data that has arrived while a core slept.
+    pub(crate) fn take_aggregates(&mut self, core: usize, now: Instant) {
+        while let Some(aggregate) = self.mailboxes.mailbox(id(core)).aggregate() {
+            self.cores[core].handle(now, Input::Aggregate(aggregate));
         }
     }
 

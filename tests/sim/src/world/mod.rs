@@ -168,6 +168,7 @@ impl World {
         let local = self.nodes[node].local(self.now);
         if let Some(cores) = &mut self.nodes[node].core {
             cores.wake(core);
+            cores.take_aggregates(core, local);
             // The frames are small, so the limit is low. A shorter rest is copied.
             if let Input::Bytes { link, bytes } = input
                 && let Some(mut frame) = cores.cores[core].lend_frame(link, 24)
