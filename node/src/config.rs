@@ -333,12 +333,12 @@ impl NodeConfig {
         self
     }
 
-    /// Returns the maximum number of file descriptors that this node needs. Opening the node raises
-    /// the process's limit (`ulimit -n`) to this number. If your program opens additional files, set a higher limit
-    /// yourself.
+    /// Returns the number of file descriptors that this node needs with its [`peers`](NodeConfig::peers). Moved groups
+    /// and peers with other numbers of cores need more. Opening the node therefore raises the process's limit
+    /// (`ulimit -n`) to the hard limit, or to about a million if that is lower and sufficient.
     #[must_use]
     pub fn descriptors_max(&self) -> u64 {
-        descriptors_needed(self.cores)
+        descriptors_needed(self.cores, self.peers.len())
     }
 
     /// Checks that every setting is within its range. Opening a node also checks this.

@@ -108,8 +108,15 @@ const MEMLOCK_BYTES_PER_CORE: u64 = 192 * 1024;
 
 /// The number of file descriptors that a process needs in addition to the descriptors of its cores.
 const DESCRIPTORS: u64 = 128;
-/// Maximum number of file descriptors that a core uses for its connections, rings and segments.
+/// Maximum number of file descriptors that a core uses for its rings, its segments and unidentified connections.
 const DESCRIPTORS_PER_CORE: u64 = 512;
+/// Two cores have up to three connections in each direction.
+const DESCRIPTORS_PER_CORE_PAIR: u64 = 6;
+/// Two nodes have a connection for heartbeats in each direction.
+const DESCRIPTORS_PER_PEER: u64 = 2;
+/// The soft limit is raised further only if the node needs it. Some containers allow a billion files, and a child
+/// process may try to close each of them.
+const DESCRIPTORS_AMPLE: u64 = 1 << 20;
 
 const LOCK_FILE: &str = "lock";
 
@@ -168,22 +175,38 @@ fn raise_memlock_limit(cores: u16) -> Result<(), PreflightError> {
     }
 }
 
-/// Maximum number of file descriptors for a node with `cores` cores, not counting the application's own files.
-pub(crate) fn descriptors_needed(cores: u16) -> u64 {
-    DESCRIPTORS + u64::from(cores) * DESCRIPTORS_PER_CORE
+/// The number of file descriptors for a node whose cores each share groups with one core of each peer, not counting the
+/// application's own files.
+pub(crate) fn descriptors_needed(cores: u16, peers: usize) -> u64 {
+    let cores = u64::from(cores);
+    let per_peer = DESCRIPTORS_PER_PEER + cores * DESCRIPTORS_PER_CORE_PAIR;
+
+    DESCRIPTORS + cores * DESCRIPTORS_PER_CORE + peers as u64 * per_peer
 }
 
-/// Raises the limit for open files to the maximum that the node needs. Otherwise a flood of connections could leave no
-/// descriptor for the log's next segment.
-pub(crate) fn raise_descriptor_limit(cores: u16) -> Result<(), PreflightError> {
-    let needed = descriptors_needed(cores);
-    let limit = getrlimit(Resource::Nofile);
-    if limit.current.is_none_or(|current| current >= needed) {
-        return Ok(());
+/// Raises the limit for open files as far as possible, because peers may be added later. Otherwise the connections
+/// could leave no descriptor for the log's next segment.
+pub(crate) fn raise_descriptor_limit(cores: u16, peers: usize) -> Result<(), PreflightError> {
+    let needed = descriptors_needed(cores, peers);
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+    let wanted = needed.max(DESCRIPTORS_AMPLE).min(maximum.unwrap_or(u64::MAX));
+
+    // If a sandbox forbids the change, the current limit may still be sufficient.
+    let mut limit = current.unwrap_or(u64::MAX);
+    if limit < wanted && setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum }).is_ok() {
+        limit = wanted;
     }
-    let raised = Rlimit { current: Some(needed), maximum: limit.maximum };
-    let rejected = PreflightError::Descriptors { limit: limit.maximum.unwrap_or(u64::MAX), needed };
-    setrlimit(Resource::Nofile, raised).map_err(|_| rejected)
+
+    let shortage = PreflightError::Descriptors { limit, needed };
+    if limit < descriptors_needed(cores, 0) {
+        return Err(shortage);
+    }
+
+    // Most connections are opened on demand, so the node may never reach the limit.
+    if limit < needed {
+        tracing::warn!(target: LOG_TARGET, peers, "{shortage}");
+    }
+    Ok(())
 }
 
 /// Checks that each core can have a dedicated CPU, and returns these CPUs.
@@ -280,6 +303,19 @@ fn lock(path: &Path) -> Result<DataDirLock, PreflightError> {
 #[cfg(test)]
 mod tests {
     use super::{create_dir_durably, lock_data_dir};
+
+    #[test]
+    fn file_limit_has_capacity_for_peers_that_are_added_later() {
+        use super::{Resource, Rlimit, descriptors_needed, getrlimit, raise_descriptor_limit, setrlimit};
+
+        let maximum = getrlimit(Resource::Nofile).maximum;
+        setrlimit(Resource::Nofile, Rlimit { current: Some(1024), maximum }).expect("the hard limit is higher");
+        raise_descriptor_limit(1, 0).expect("the hard limit is sufficient");
+
+        let needed = descriptors_needed(1, 255);
+        assert!(needed > 255 * 8);
+        assert!(getrlimit(Resource::Nofile).current >= Some(needed));
+    }
 
     #[test]
     fn lock_is_released_even_if_a_child_process_still_has_its_descriptor() {

@@ -135,7 +135,7 @@ pub(crate) fn start(
     // Check the CPUs before the limit for locked memory. Too many cores also exceed that limit, but the number of cores
     // is the setting that the user must change.
     let cpus = if config.pin { Some(preflight::cpus(config.cores)?) } else { None };
-    preflight::raise_descriptor_limit(config.cores)?;
+    preflight::raise_descriptor_limit(config.cores, config.peers.len())?;
     let selection = Selection::for_host(options.io_driver, needs_executor(&*machines), config.cores)?;
 
     let (mut lock, mut directories) = preflight::prepare_data_dir(&config.data_dir, config.durability)?;
