@@ -9,7 +9,8 @@ use crate::GroupId;
 pub use raftyard_runtime::block_on;
 pub use raftyard_runtime::core::port::CoreId;
 
-/// Returns the core that hosts `group` on any node with `cores` cores, unless the group was moved.
+/// Returns the core that hosts `group` on any node with `cores` cores, unless the group was moved or the node has
+/// set [`placement_cores`](crate::NodeBuilder::placement_cores).
 ///
 /// The result depends only on the arguments, so a program can use it to plan the placement of groups on other nodes.
 /// [`Node::core_of`](crate::Node::core_of) returns the current core of a group on a running node.

@@ -7,6 +7,7 @@ use raftyard_raft::Settings;
 use raftyard_runtime::core::{CoreConfig, Permits};
 use raftyard_runtime::driver::CoreOptions;
 use raftyard_storage::device::IoDriver;
+use raftyard_storage::manifest::Manifest;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -112,6 +113,13 @@ pub struct NodeOptions {
     /// [`NodeConfig::heartbeat_interval`], a core that has peers may therefore never sleep. Zero disables polling.
     /// Default: 0 ns.
     pub busy_poll: Duration,
+    /// The number of cores of the nodes with which this node aligns its groups. Set it if this node's number of
+    /// [`cores`](NodeConfig::cores) differs from theirs. Each core then shares groups with only a few cores of each
+    /// peer, instead of needing connections to all of them. `None` means this node's own number of cores.
+    ///
+    /// Existing groups stay on their cores until the number of cores changes. Before you downgrade to a release without
+    /// this setting, start the node once with `None`. Default: None.
+    pub placement_cores: Option<u16>,
     /// How the cores perform their I/O. `Auto` uses the driver in the environment variable `RAFTYARD_IO_DRIVER`. If
     /// that is not set, it prefers io_uring, and logs a warning if it has to fall back. With `IoUring`, the node fails
     /// to start instead. `Epoll` becomes `EpollBuffered` on a filesystem without direct I/O. Default: Auto.
@@ -149,6 +157,7 @@ impl Default for NodeOptions {
             replay_on_open: false,
             start_closed: false,
             busy_poll: Duration::ZERO,
+            placement_cores: None,
             io_driver: IoDriver::Auto,
             wal_dirs: Vec::new(),
             trace: None,
@@ -184,6 +193,7 @@ impl NodeOptions {
             ("inflight_bytes_max", self.inflight_bytes_max, NodeConfig::SEND_BUFFER_BYTES_MAX),
             ("apply_bytes_max", self.apply_bytes_max, NodeConfig::LOG_BYTES_MAX),
             ("apply_stack_bytes", self.apply_stack_bytes.unwrap_or(1), 1 << 30),
+            ("placement_cores", self.placement_cores.map_or(1, usize::from), Manifest::WALS_MAX),
             ("snapshot_transfers_max", self.snapshot_transfers_max, usize::MAX),
             ("retain_bytes_per_core", self.retain_bytes_per_core.map_or(1, saturating_usize), usize::MAX),
             ("wal_index_bytes_max", self.wal_index_bytes_max.map_or(1, saturating_usize), usize::MAX),
@@ -230,6 +240,7 @@ impl NodeOptions {
         options.engine_stall_timeout = self.engine_stall_timeout;
         options.engine_open_timeout = Some(self.engine_open_timeout);
         options.busy_poll = self.busy_poll;
+        options.placement_cores = self.placement_cores;
         options.io_driver = self.io_driver;
         options.trace.clone_from(&self.trace);
         #[cfg(feature = "tls")]
@@ -283,6 +294,7 @@ impl fmt::Debug for NodeOptions {
             .field("replay_on_open", &self.replay_on_open)
             .field("start_closed", &self.start_closed)
             .field("busy_poll", &self.busy_poll)
+            .field("placement_cores", &self.placement_cores)
             .field("io_driver", &self.io_driver)
             .field("wal_dirs", &self.wal_dirs)
             .finish_non_exhaustive()

@@ -9,7 +9,7 @@ use crate::wal_dirs::WalDirs;
 use raftyard_raft::NodeId;
 use raftyard_runtime::cause::{Cause, io_cause};
 use raftyard_runtime::core::port::CoreId;
-use raftyard_runtime::core::{CoreConfig, Directory, core_of};
+use raftyard_runtime::core::{CoreConfig, CoreLayout, Directory};
 use raftyard_runtime::cores::Cores;
 use raftyard_runtime::driver::{self, CoreRunning, CoreStart, CoreStarting, StartError, address_of_core};
 use raftyard_runtime::group::StateMachineFactory;
@@ -155,12 +155,11 @@ pub(crate) fn start(
     wal_dirs.create(config.cores, config.durability, listed, random()? as u64)?;
     wal_dirs.lock(&mut lock)?;
     wal_dirs.stamp()?;
-    let found =
-        found.map(|manifest| redistribute_if_needed(&mut disk, manifest, config, options.io_driver)).transpose()?;
+    let found = found.map(|manifest| redistribute_if_needed(&mut disk, manifest, config, options)).transpose()?;
     wal_dirs.remove_unused(config.cores)?;
     let starts = Incarnations::load(&mut disk).map_err(|error| OpenError::Starts { path: path.clone(), error })?;
     let found = match found {
-        Some(manifest) if starts.outdated => Some(discard_replicas(&manifest, config, options.io_driver)?),
+        Some(manifest) if starts.outdated => Some(discard_replicas(&manifest, config, options)?),
         found => found,
     };
     let start = record_startup(&mut disk, starts, &path)?;
@@ -240,7 +239,7 @@ fn redistribute_if_needed(
     disk: &mut UringDisk,
     manifest: Manifest,
     config: &NodeConfig,
-    io_driver: IoDriver,
+    options: &NodeOptions,
 ) -> Result<Manifest, OpenError> {
     let (path, cores) = (config.data_dir.clone(), config.cores);
     let failed = |error| OpenError::Redistribute { path: path.clone(), cores, error };
@@ -254,7 +253,7 @@ fn redistribute_if_needed(
         cores,
         "the number of cores has changed; redistributing the groups, which may take a while"
     );
-    with_logs(config, io_driver, |disk, plan| redistribute(disk, &manifest, plan))
+    with_logs(config, options, |disk, plan| redistribute(disk, &manifest, plan))
 }
 
 /// Gives this startup a random name, and appends the name to the record of earlier startups.
@@ -265,30 +264,31 @@ fn record_startup(disk: &mut UringDisk, starts: Incarnations, path: &Path) -> Re
 }
 
 /// Discards the replicas of a data directory that is an older copy.
-fn discard_replicas(manifest: &Manifest, config: &NodeConfig, io_driver: IoDriver) -> Result<Manifest, OpenError> {
+fn discard_replicas(manifest: &Manifest, config: &NodeConfig, options: &NodeOptions) -> Result<Manifest, OpenError> {
     tracing::warn!(
         target: LOG_TARGET,
         data_dir = %config.data_dir.display(),
         "the data directory is an older copy of this node's data; the node discards its replicas and receives their \
          data again from the other nodes"
     );
-    with_logs(config, io_driver, |disk, plan| forget(disk, manifest, plan))
+    with_logs(config, options, |disk, plan| forget(disk, manifest, plan))
 }
 
 /// Changes the logs of a node while none of its cores is running.
 fn with_logs(
     config: &NodeConfig,
-    io_driver: IoDriver,
+    options: &NodeOptions,
     change: impl FnOnce(&mut UringDisk, &Plan<'_>) -> Result<Manifest, RedistributeError>,
 ) -> Result<Manifest, OpenError> {
     let (path, cores) = (config.data_dir.clone(), config.cores);
     // Use a separate device, so that dropping it closes all files that are opened here.
-    let disk = UringDisk::open_with(path.clone(), MANIFEST_RING_ENTRIES, io_driver);
+    let disk = UringDisk::open_with(path.clone(), MANIFEST_RING_ENTRIES, options.io_driver);
     let mut disk = disk.map_err(|error| OpenError::Disk { path: path.clone(), error })?;
+    let layout = CoreLayout::new(cores, options.placement_cores);
     let plan = Plan {
         logs: cores,
         config: &|wal, initialised| config.wal(CoreId(wal.0), initialised),
-        home: &|group| WalId(core_of(group, cores).0),
+        home: &|group| WalId(layout.core_of(group).0),
         seed: random()? as u64,
     };
     change(&mut disk, &plan).map_err(|error| OpenError::Redistribute { path, cores, error })

@@ -143,7 +143,7 @@ impl TestCluster {
     ///
     /// An in-memory node has one core, and no files or sockets. It ignores these settings:
     ///
-    /// - `cores`, `pin` and `busy_poll`
+    /// - `cores`, `placement_cores`, `pin` and `busy_poll`
     /// - `listen`, the addresses in `peers`, `resolver`, `tls`, `connect_timeout` and `wal_dirs`
     /// - `engine_open_timeout` and `engine_close_timeout`
     ///

@@ -5,7 +5,7 @@
 //! date: a core forwards requests for a group that has moved away.
 
 use crate::call::{Calls, Inbox, IncomingCall};
-use crate::core::core_of;
+use crate::core::CoreLayout;
 use crate::core::port::CoreId;
 use crate::mailbox::{Mailbox, SendError};
 use crate::request::{Request, Unavailable};
@@ -20,6 +20,7 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 /// The mailboxes of all cores of a node.
 pub struct Cores {
     mailboxes: Vec<Arc<Mailbox>>,
+    layout: CoreLayout,
     /// The groups that are not on the default core for their id.
     moved: Published<GroupMap<CoreId>>,
     /// Whether `moved` contains any group. While it is empty, lookups skip it.
@@ -54,7 +55,10 @@ impl Cores {
     #[must_use]
     pub fn new(mailboxes: Vec<Arc<Mailbox>>) -> Cores {
         assert!(!mailboxes.is_empty(), "a node has a core");
+        let count = u16::try_from(mailboxes.len()).expect("a node has at most 1024 logs");
+
         Cores {
+            layout: CoreLayout::new(count, None),
             mailboxes,
             moved: Published::default(),
             any: AtomicBool::new(false),
@@ -62,6 +66,12 @@ impl Cores {
             inbox: Inbox::default(),
             watches: Mutex::default(),
         }
+    }
+
+    /// Uses the layout that the cores [use](crate::Core::set_layout).
+    #[must_use]
+    pub fn with_layout(self, layout: CoreLayout) -> Cores {
+        Cores { layout, ..self }
     }
 
     /// The number of cores.
@@ -105,7 +115,7 @@ impl Cores {
     #[must_use]
     pub fn core_of(&self, group: GroupId) -> CoreId {
         let moved = if self.any.load(Ordering::Acquire) { self.moved_to(group) } else { None };
-        moved.unwrap_or_else(|| core_of(group, self.count()))
+        moved.unwrap_or_else(|| self.layout.core_of(group))
     }
 
     #[inline(never)]
@@ -181,7 +191,7 @@ impl Cores {
         }
 
         self.moved.update(|moved| {
-            if core_of(group, self.count()) == core {
+            if self.layout.core_of(group) == core {
                 moved.remove(group);
             } else {
                 moved.insert(group, core);

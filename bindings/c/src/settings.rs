@@ -63,6 +63,7 @@ setters!(fn set_node {
         snapshot_timeout, engine_open_timeout, engine_close_timeout;
     boolean => pin, leases, replay_on_open, start_closed;
     optional(size::<u64>) => retain_bytes_per_core, wal_index_bytes_max;
+    optional(count::<u16>) => placement_cores;
     optional(duration) => engine_stall_timeout;
     listen_address => listen;
     thread_count => apply_threads;

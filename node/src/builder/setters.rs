@@ -118,6 +118,9 @@ impl NodeBuilder {
         /// Sets how long a core keeps polling after its last input, before it sleeps. Default: 0 ns.
         busy_poll: Duration,
 
+        /// Aligns this node's groups with peers that have this number of cores. Default: None.
+        placement_cores: impl Into<Option<u16>>,
+
         /// Requires io_uring or epoll, instead of choosing automatically. Default: Auto.
         io_driver: IoDriver,
     }

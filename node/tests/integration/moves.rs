@@ -220,3 +220,25 @@ fn a_group_that_was_moved_and_removed_returns_to_its_default_core_with_its_id_us
         assert_eq!(cluster.node(1).core_of(GROUP), home);
     }
 }
+
+#[test]
+fn alignment_applies_to_new_groups_and_stored_groups_stay_on_their_cores() {
+    let mut cluster = start(2);
+    let stored = [1, 2, 3, 4].map(GroupId);
+    let new = [5, 6, 7, 8].map(GroupId);
+    cluster.create_groups(&stored.map(|group| group_config(group, &[1], &[2])));
+
+    cluster.stop(2);
+    cluster.options_mut(2).placement_cores = Some(3);
+    cluster.start(2);
+    cluster.create_groups(&new.map(|group| group_config(group, &[1], &[2])));
+
+    // A learner does not campaign, so its leader has to find it.
+    for group in stored.into_iter().chain(new) {
+        eventually("contact with the leader", || cluster.group(2, group).status().wait().ok()?.leader);
+    }
+
+    let is_on_default_core = |group: &GroupId| cluster.node(2).core_of(*group) == default_core_of(*group, 2);
+    assert!(stored.iter().all(is_on_default_core));
+    assert!(!new.iter().all(is_on_default_core));
+}

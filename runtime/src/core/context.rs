@@ -5,6 +5,7 @@ use super::config::CoreConfig;
 use super::counters::Counters;
 use super::ids::MULTIPLEXER;
 use super::jobs::Jobs;
+use super::placement::CoreLayout;
 use super::port::Output;
 use super::throughput::{CoreThroughput, Targets};
 use super::tracer::Tracer;
@@ -47,6 +48,7 @@ pub(super) struct Latencies {
 /// A core's configuration, its clock reading, its counters, and its outputs.
 pub(super) struct Context {
     pub(super) config: CoreConfig,
+    pub(super) layout: CoreLayout,
     pub(super) machines: Arc<dyn StateMachineFactory>,
     /// The only source of randomness.
     pub(super) seed: u64,
@@ -86,6 +88,7 @@ pub(super) struct Context {
 impl Context {
     pub(super) fn new(config: CoreConfig, machines: Arc<dyn StateMachineFactory>, seed: u64, now: Instant) -> Context {
         Context {
+            layout: CoreLayout::new(config.cores, None),
             settings: Arc::new(config.raft.clone()),
             jobs: Jobs::new(config.core, machines.apply_threads().and_then(|threads| threads.store())),
             throughput: CoreThroughput::default(),

@@ -21,7 +21,7 @@ const BASE: &[(&str, &[&str])] = &[
     ("call_cost", &["throughput"]),
     ("jobs", &["ids", "machine"]),
     ("port", &["ids", "jobs"]),
-    ("context", &["ids", "counters", "tracer", "config", "throughput", "call_cost", "jobs", "port"]),
+    ("context", &["ids", "counters", "tracer", "placement", "config", "throughput", "call_cost", "jobs", "port"]),
 ];
 
 /// The other parts, from the lowest to the highest, each with the parts that it imports in addition to [`BASE`].

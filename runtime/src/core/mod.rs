@@ -47,6 +47,6 @@ pub use event_loop::{Core, LoadSnapshot, OpenError};
 pub use group::handoff::CoreMessage;
 pub use machine::opening::MachineError;
 pub use permits::Permits;
-pub use placement::{core_of, preferred_leaders};
+pub use placement::{CoreLayout, core_of, preferred_leaders};
 #[cfg(feature = "tls")]
 pub(crate) use transport::handshake::HANDSHAKE_BYTES_MAX;

@@ -1,22 +1,93 @@
 //! Which core of a node hosts a group, and which node should lead it. The core follows from the group's id and the
-//! number of cores, so every node can compute it for every other.
+//! node's [`CoreLayout`], so every node can compute it for every other.
 
 use super::ids::CoreId;
 use raftyard_raft::{Configuration, GroupId, NodeId};
 
-/// The core that hosts `group` on a node with `cores` cores, unless the group was moved.
+/// The core that hosts `group` on a node with `cores` cores, unless the group was moved or the node has another
+/// [`CoreLayout`].
 ///
 /// # Panics
 /// If `cores` is 0.
 #[must_use]
 pub fn core_of(group: GroupId, cores: u16) -> CoreId {
-    assert!(cores > 0, "a node has a core");
-    if cores == 1 {
-        return CoreId(0);
+    CoreLayout::new(cores, None).core_of(group)
+}
+
+/// How a node assigns groups to its cores.
+///
+/// A hash divides the groups into *slices*, normally one per core. With another number of slices, each core takes an
+/// equal, contiguous part of the sequence of slices. If nodes with `n` and `m` cores have the same number of slices,
+/// fewer than `n + m` pairs of their cores share groups. Otherwise, up to `n * m` pairs do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CoreLayout {
+    cores: u16,
+    slices: u16,
+}
+
+impl CoreLayout {
+    /// The layout of a node with `cores` cores that aligns its groups with nodes that have `placement_cores` cores.
+    ///
+    /// # Panics
+    /// If either number is 0.
+    #[must_use]
+    #[inline]
+    pub fn new(cores: u16, placement_cores: Option<u16>) -> CoreLayout {
+        let slices = placement_cores.unwrap_or(cores);
+        assert!(cores > 0 && slices > 0, "a node has a core");
+
+        CoreLayout { cores, slices }
     }
-    // Fibonacci hashing: consecutive ids spread evenly, and the high bits depend on the whole id.
-    let mixed = group.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
-    CoreId((mixed as u32 % u32::from(cores)) as u16)
+
+    /// The core that hosts `group`, unless the group was moved.
+    #[must_use]
+    #[inline]
+    pub fn core_of(self, group: GroupId) -> CoreId {
+        if self.cores == 1 {
+            return CoreId(0);
+        }
+
+        // Fibonacci hashing: consecutive ids spread evenly, and the high bits depend on the whole id.
+        let hash = group.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
+        let slice = hash as u32 % u32::from(self.slices);
+        if self.slices == self.cores {
+            return CoreId(slice as u16);
+        }
+
+        // Each slice has `cores` parts, and each core takes `slices` consecutive parts.
+        let part_in_slice = (hash * u64::from(self.cores)) >> 32;
+        let part = slice * u32::from(self.cores) + part_in_slice as u32;
+        CoreId((part / u32::from(self.slices)) as u16)
+    }
+
+    pub(super) const fn cores(self) -> u16 {
+        self.cores
+    }
+
+    pub(super) const fn slices(self) -> u16 {
+        self.slices
+    }
+
+    /// A core of `peer` that is likely to share groups with `core` of this node.
+    pub(super) fn counterpart(self, core: CoreId, peer: CoreLayout) -> CoreId {
+        if self.slices != peer.slices {
+            return CoreId(core.0 % peer.cores);
+        }
+
+        CoreId((u32::from(core.0) * u32::from(peer.cores) / u32::from(self.cores)) as u16)
+    }
+
+    /// Whether the same number of slices would save many connections between this node and `peer`.
+    pub(super) fn is_misaligned_with(self, peer: CoreLayout) -> bool {
+        let is_nested = self.slices.is_multiple_of(peer.slices) || peer.slices.is_multiple_of(self.slices);
+        !is_nested && self.cores.min(peer.cores) >= 4
+    }
+}
+
+impl Default for CoreLayout {
+    fn default() -> CoreLayout {
+        CoreLayout::new(1, None)
+    }
 }
 
 /// The nodes that should lead a group, most preferred first. The configuration's preferred leader comes first, if one is set. The
@@ -94,6 +165,26 @@ mod tests {
         let renewed = trio().changed(&renewed).expect("a replacement").left();
         for group in (1..=100).map(GroupId) {
             assert!(preferred_leaders(group, &trio()).eq(preferred_leaders(group, &renewed)));
+        }
+    }
+
+    #[test]
+    fn aligned_nodes_spread_groups_evenly_over_few_pairs_of_cores() {
+        for (cores, peer_cores) in [(15, 16), (24, 16), (3, 32), (7, 1)] {
+            let own = CoreLayout::new(cores, Some(peer_cores));
+            let peer = CoreLayout::new(peer_cores, None);
+
+            let mut counts = vec![0u32; usize::from(cores)];
+            let mut pairs = std::collections::BTreeSet::new();
+            for group in (1..=1_000 * u64::from(cores)).map(GroupId) {
+                counts[usize::from(own.core_of(group).0)] += 1;
+                pairs.insert((own.core_of(group), peer.core_of(group)));
+            }
+
+            assert!(counts.iter().all(|count| (900..1_100).contains(count)), "{own:?}: {counts:?}");
+            assert!(pairs.len() < usize::from(cores + peer_cores), "{own:?}: {pairs:?}");
+            assert!((0..cores).map(CoreId).all(|core| pairs.contains(&(core, own.counterpart(core, peer)))));
+            assert_eq!(own.core_of(GroupId(0)), CoreId(0), "the application's calls go to the first core");
         }
     }
 

@@ -38,6 +38,7 @@ mod yielding;
 pub use error::{CoreLost, StartError};
 
 use crate::core::CoreConfig;
+use crate::core::CoreLayout;
 use crate::core::port::CoreId;
 use crate::cores::Cores;
 use crate::group::StateMachineFactory;
@@ -47,6 +48,7 @@ use crate::trace::Trace;
 use opening::Opening;
 use raftyard_raft::NodeId;
 use raftyard_storage::device::IoDriver;
+use raftyard_storage::io::WalId;
 use raftyard_storage::wal::{Places, Settled, WalConfig};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -130,6 +132,8 @@ pub struct CoreOptions {
     pub engine_open_timeout: Option<Duration>,
     /// How long the core keeps polling after its last input before it sleeps. Zero disables busy-polling.
     pub busy_poll: Duration,
+    /// See [`CoreLayout::new`]. All cores of a node must have the same value.
+    pub placement_cores: Option<u16>,
     /// The core's I/O driver. `Auto` falls back only if the core cannot create its ring.
     pub io_driver: IoDriver,
     /// The certificates for connections with other nodes.
@@ -163,6 +167,7 @@ pub struct CoreStarting {
     /// Accepts requests as soon as the core is open. The core processes them when it serves.
     mailbox: Option<Arc<Mailbox>>,
     opening: Arc<Opening>,
+    layout: CoreLayout,
     thread: JoinHandle<Result<(), CoreLost>>,
 }
 
@@ -225,12 +230,13 @@ pub fn start_with(start: CoreStart, options: CoreOptions) -> Result<CoreStarting
     let name = format!("raftyard-{}-{}", start.config.node, start.config.core.0);
     let opening = Arc::new(Opening::new(start.machines.apply_threads().and(options.engine_open_timeout)));
     let shared = Arc::clone(&opening);
+    let layout = CoreLayout::new(start.config.cores, options.placement_cores);
     let opening_thread = OpeningThread::start(&start.machines, start.config.core.0).map_err(StartError::Thread)?;
     let thread = std::thread::Builder::new()
         .name(name)
         .spawn(move || opening_thread.serve(|| thread::run(start, options, shared, &reporter, &gone)))
         .map_err(StartError::Thread)?;
-    Ok(CoreStarting { report, go, mailbox: None, opening, thread })
+    Ok(CoreStarting { report, go, mailbox: None, opening, layout, thread })
 }
 
 /// Waits until all cores of a node are open. The logs are opened and compared first, so that each group is on exactly one
@@ -249,7 +255,8 @@ pub fn opened(cores: &mut [CoreStarting]) -> Result<bool, StartError> {
             logs.push(places);
         }
     }
-    let settled = Arc::new(Settled::compare(&logs));
+    let home = |group| WalId(cores[0].layout.core_of(group).0);
+    let settled = Arc::new(Settled::compare(&logs).with_displaced(&logs, &home));
     for core in cores.iter() {
         // If the thread has exited, it has reported the reason or panicked.
         let _ = core.go.send(StartupCommand::Settled(Arc::clone(&settled)));
@@ -272,7 +279,7 @@ pub fn opened(cores: &mut [CoreStarting]) -> Result<bool, StartError> {
 #[must_use]
 pub fn cores(starting: &[CoreStarting]) -> Arc<Cores> {
     let mailboxes = starting.iter().map(|core| Arc::clone(core.mailbox.as_ref().expect("all cores must be open")));
-    Arc::new(Cores::new(mailboxes.collect()))
+    Arc::new(Cores::new(mailboxes.collect()).with_layout(starting[0].layout))
 }
 
 impl CoreStarting {

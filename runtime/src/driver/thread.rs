@@ -14,7 +14,7 @@ use super::tasks;
 use super::tls::Tls;
 use super::yielding::Yielding;
 use super::{CoreLost, CoreOptions, CoreStart, Ready, Stage, StartError, StartupCommand, clock, socket};
-use crate::core::{Core, core_of};
+use crate::core::{Core, CoreLayout};
 use crate::cores::Cores;
 use crate::engine::ApplyThreads;
 use crate::group::StateMachineFactory;
@@ -59,11 +59,12 @@ pub(super) fn run(
     let _threads = machines.apply_threads().map(ApplyThreads::begin_use);
     #[cfg(feature = "tls")]
     let tls = options.tls.clone().map(|certificates| Box::new(Tls::new(certificates, start.config.cluster)));
+    let layout = CoreLayout::new(start.config.cores, options.placement_cores);
     // The caller may have abandoned the startup. Sending a report then fails, here or below, and the thread exits.
     let opened = read(start, options.io_driver).and_then(|read| {
         let reported = report.send(Ok(Stage::Read(read.wal.places())));
         match reported.is_ok().then(|| go.recv()) {
-            Some(Ok(StartupCommand::Settled(settled))) => read.open(&settled, opening).map(Some),
+            Some(Ok(StartupCommand::Settled(settled))) => read.open(&settled, layout, opening).map(Some),
             _ => Ok(None),
         }
     });
@@ -149,10 +150,9 @@ fn read(start: CoreStart, io_driver: IoDriver) -> Result<Read, StartError> {
 
 impl Read {
     /// Opens the groups that are on this core, according to the logs of all cores together.
-    fn open(self, settled: &Settled, opening: Arc<Opening>) -> Result<Opened, StartError> {
+    fn open(self, settled: &Settled, layout: CoreLayout, opening: Arc<Opening>) -> Result<Opened, StartError> {
         let Read { mut wal, mut recovered, mut disk, socket, notifier, start } = self;
-        let cores = start.config.cores;
-        let home = |group| WalId(core_of(group, cores).0);
+        let home = |group| WalId(layout.core_of(group).0);
         let lost = wal.settle_moves(&mut disk, &mut recovered, settled, &home).map_err(StartError::Wal)?;
         let id = start.config.core;
         let now = clock::now();
@@ -169,6 +169,7 @@ impl Read {
         #[cfg(not(feature = "executor"))]
         let (core, disk) = open();
         let mut core = core.map_err(StartError::Core)?;
+        core.set_layout(layout);
         core.measure_with(clock::now);
         if !lost.is_empty() {
             tracing::error!(

@@ -44,6 +44,9 @@ pub const CLASSES: &[&str] = &[
     // Restarts and changes to a data directory.
     "startup interrupted",
     "core count changed",
+    "alignment changed",
+    "mixed core counts",
+    "mixed cores and releases",
     "core change interrupted",
     "core change reverted",
     "limits changed",

@@ -43,8 +43,8 @@ impl Core {
         self.host.links.affiliation.iter().for_each(|affiliation| affiliation.note_connected(node));
         self.host.links.note_boot(link, welcome.boot);
 
-        let has_new_routes = self.host.links.cores_of(node) != Some(welcome.cores);
-        self.host.learn_cores(node, welcome.cores);
+        let layout = self.host.links.read_layout(node, welcome.cores, payload);
+        let has_new_routes = self.host.learn_layout(node, layout);
         self.host.links.connect_counterpart(node);
         self.host.links.finish_probe(link, &mut self.host.cx.outputs);
         if has_new_routes {

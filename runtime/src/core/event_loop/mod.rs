@@ -34,6 +34,7 @@ use crate::core::lifecycle::commits::CommitRecords;
 use crate::core::lifecycle::departure::announce_moved_groups;
 use crate::core::lifecycle::restoring::SnapshotLoader;
 use crate::core::machine::opening::MachineError;
+use crate::core::placement::CoreLayout;
 use crate::core::port::{Input, LinkId, Output};
 use crate::core::readers::following::Following;
 use crate::core::snapshot::Snapshots;
@@ -175,6 +176,21 @@ impl Core {
         announce_moved_groups(&mut core.host.cx, &core.host.replicas);
         core.host.links.dial_all(now, &mut core.host.cx.outputs);
         Ok(core)
+    }
+
+    /// Sets how the node assigns groups to its cores. Call it before the first input, with the layout for which the
+    /// node's logs were settled.
+    ///
+    /// # Panics
+    /// Panics if the layout is for another number of cores.
+    pub fn set_layout(&mut self, layout: CoreLayout) {
+        assert_eq!(layout.cores(), self.host.cx.config.cores, "the layout is for this node");
+
+        if std::mem::replace(&mut self.host.cx.layout, layout) != layout {
+            self.host.links.core_layout = layout;
+            self.host.cx.outputs.retain(|output| !matches!(output, Output::Placed(_)));
+            announce_moved_groups(&mut self.host.cx, &self.host.replicas);
+        }
     }
 
     /// Makes the core behave on the wire like an older release, for tests of mixed-version clusters. Call it before the

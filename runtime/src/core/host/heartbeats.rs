@@ -27,7 +27,7 @@ impl Host {
             Aggregate::Said(parts) => self.liveness().take_submitted(parts),
             Aggregate::Heard { link, from, parts, mark, at } => {
                 self.links.note_mark(from.node, mark);
-                // The heartbeats may have waited while this core slept, which must not delay the detection of a failure.
+                // The heartbeats may have waited while this core slept, which must not delay failure detection.
                 self.liveness().receive_heartbeats(at, link, from, parts);
             }
             Aggregate::Carried => self.liveness().note_multiplexer_alive(),

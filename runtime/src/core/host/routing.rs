@@ -3,6 +3,7 @@
 
 use super::Host;
 use crate::core::ids::CoreId;
+use crate::core::placement::CoreLayout;
 use crate::core::transport::accepted::RemoteCore;
 use crate::wire::Redirect;
 use raftyard_raft::{GroupId, NodeId};
@@ -11,31 +12,42 @@ impl Host {
     /// Notes that the core which sent a group's message hosts that group.
     pub(in crate::core) fn note_hosting_core(&mut self, remote: RemoteCore, group: GroupId) {
         if remote.cores > 1 {
-            self.learn_core_of(remote.from.node, remote.cores, group, remote.core);
+            self.learn_core_of(remote.from.node, group, remote.core);
         }
     }
 
     /// Notes which core of another node hosts a group. If this core assumed a different core, it drops its agreement with that
     /// core and sends it a revocation. The revocation is needed because the new information may be stale. The old core may then still
     /// host the group, and its replica would keep relying on heartbeats that no longer cover it.
-    fn learn_core_of(&mut self, node: NodeId, cores: u16, group: GroupId, core: CoreId) {
+    fn learn_core_of(&mut self, node: NodeId, group: GroupId, core: CoreId) {
         if self.links.core_hosting(node, group) == Some(core) {
             return;
         }
         if let Some(&row) = self.replicas.index.get(&group) {
             self.liveness().leave_core(row, node);
         }
-        self.links.learn_core_of(node, cores, group, core);
+        self.links.learn_core_of(node, group, core);
     }
 
-    /// Notes how many cores a node has. If the node restarted with a different number, its groups are on other cores, and the
+    /// Notes the layout of a node. If the node restarted with another layout, its groups are on other cores, and the
     /// agreements with the old cores are void. The pairings end first, while the old mapping of groups to cores is still known.
-    pub(in crate::core) fn learn_cores(&mut self, node: NodeId, cores: u16) {
-        let known = self.links.cores_of(node);
-        if known.is_some_and(|known| known != cores) {
+    /// Returns whether the layout is new.
+    pub(in crate::core) fn learn_layout(&mut self, node: NodeId, layout: CoreLayout) -> bool {
+        let known = self.links.layout_of(node);
+        if known.is_some_and(|known| known != layout) {
             self.liveness().end_pairings_with(node);
         }
-        self.links.set_cores(node, cores);
+        self.links.set_layout_of(node, layout);
+
+        let is_new = known != Some(layout);
+        if is_new && self.cx.is_multiplexer() && self.cx.layout.is_misaligned_with(layout) {
+            tracing::warn!(
+                %node, here = self.cx.layout.slices(), there = layout.slices(),
+                "a peer places its groups for another number of cores, so each core needs connections to many of the \
+                 peer's cores; give both nodes the same `cores` or the same `placement_cores`"
+            );
+        }
+        is_new
     }
 
     /// Handles a redirect: a message reached a core that doesn't host its group. The leader tries the other core at
@@ -43,10 +55,12 @@ impl Host {
     pub(in crate::core) fn handle_redirect(&mut self, node: NodeId, redirect: Redirect, asks: bool) {
         let Redirect { group, core } = redirect;
         let row = self.replicas.index.get(&group).copied();
-        let Some(cores) = self.links.cores_of(node) else { return };
+        if self.links.layout_of(node).is_none() {
+            return;
+        }
         // A node that has lost its replica needs the group's leader to replace it.
         if row.is_some() || asks {
-            self.learn_core_of(node, cores, group, core);
+            self.learn_core_of(node, group, core);
         }
         let Some(row) = row else { return };
         if !self.links.may_follow_up(node, group) {

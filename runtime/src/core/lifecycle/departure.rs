@@ -27,7 +27,6 @@ use crate::core::log::Log;
 use crate::core::log::disk::Loss;
 use crate::core::log::durable::Waiting;
 use crate::core::operations::engines::resume_engine;
-use crate::core::placement::core_of;
 use crate::core::port::Output;
 use crate::core::transport::Links;
 use crate::request::{Answer, Limit, MoveError, Request, Unavailable, Unknown};
@@ -574,8 +573,7 @@ fn is_drained(replicas: &ReplicaTable, log: &Log, row: Row) -> bool {
 /// Announces the groups that are here although their ids map to another core. Removed groups are not announced, because several
 /// logs may have their removal. Startup has returned them to their default cores, where peers look for them.
 pub(in crate::core) fn announce_moved_groups(cx: &mut Context, replicas: &ReplicaTable) {
-    let (core, cores) = (cx.config.core, cx.config.cores);
-    let elsewhere = replicas.index.keys().copied().filter(|group| core_of(*group, cores) != core);
+    let elsewhere = replicas.index.keys().copied().filter(|group| cx.layout.core_of(*group) != cx.config.core);
     cx.outputs.extend(elsewhere.map(Output::Placed));
 }
 

@@ -27,7 +27,6 @@ use crate::core::context::{Context, Phase};
 use crate::core::group::ReplicaTable;
 use crate::core::ids::{CoreId, Row};
 use crate::core::operations::identity::identity_payload;
-use crate::core::placement::core_of;
 use crate::core::port::Output;
 use crate::core::transport::Links;
 use crate::core::transport::outbox::Outbox;
@@ -140,7 +139,7 @@ impl Lifecycle {
             // redirects peers to this core.
             let request = Request::Missed { group, replica };
             cx.outputs.push_back(Output::ToCore { core: CoreId(wal.0), mail: request });
-        } else if core_of(group, cx.config.cores) == cx.config.core {
+        } else if cx.layout.core_of(group) == cx.config.core {
             self.seek_missing_replica(cx, replicas, wal, group, replica);
         }
     }

@@ -57,7 +57,7 @@ impl Links {
     /// The core that dialled an accepted connection.
     pub(in crate::core) fn remote(&self, link: LinkId, from: Sender) -> RemoteCore {
         let core = self.accepted.get(&link).map_or(CoreId(0), |accepted| accepted.core);
-        let cores = self.peers.get(&from.node).and_then(|peer| peer.cores);
+        let cores = self.layout_of(from.node).map(|layout| layout.cores());
         RemoteCore { from, core, cores: cores.unwrap_or(0) }
     }
 

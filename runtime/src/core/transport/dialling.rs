@@ -32,7 +32,7 @@ impl Links {
     /// Adds a node to the peers, with its recorded identity, and dials it.
     pub(super) fn add_peer(&mut self, node: NodeId, now: Instant, outputs: &mut VecDeque<Output>) {
         let peer = self.remembered.remove(&node).unwrap_or_default();
-        self.peers.insert(node, Peer { cores: None, ..peer });
+        self.peers.insert(node, Peer { layout: None, ..peer });
         self.forget_routes(node);
         self.swept.1.remove(&node);
         self.dial_node(node, now, outputs);

@@ -9,6 +9,7 @@ use crate::core::context::Context;
 use crate::core::ids::LinkId;
 use crate::core::log::Log;
 use crate::core::log::durable::Waiting;
+use crate::core::placement::CoreLayout;
 use crate::core::port::Output;
 use crate::wire::{FrameKind, Hello, Refusal, finish_frame, start_frame};
 use raftyard_raft::NodeId;
@@ -21,6 +22,10 @@ pub(crate) const HANDSHAKE_BYTES_MAX: usize = 256;
 /// Maximum size of a frame from an accepted peer. It fits the largest entry that any node can be configured for. A log may
 /// contain entries from another node, or from a time when the limit was higher, and every member needs those entries.
 pub(in crate::core) const RECEIVED_BYTES_MAX: usize = WalConfig::SEGMENT_BYTES_MAX as usize;
+
+/// From this wire version on, the introduction in a handshake is followed by the slices of the node's [`CoreLayout`].
+const LAYOUT_VERSION: u8 = 10;
+const LAYOUT_BYTES: usize = size_of::<u16>();
 
 /// The result of comparing a peer's identity with the record in this core's log.
 pub(in crate::core) enum PeerCheck {
@@ -58,9 +63,17 @@ impl Links {
         Ok(())
     }
 
+    /// The layout of a peer with `cores` cores, according to the payload of its welcome.
+    pub(in crate::core) fn read_layout(&self, node: NodeId, cores: u16, payload: &[u8]) -> CoreLayout {
+        let rest = payload.get(self.introduction.len()..).filter(|_| self.supports(node, LAYOUT_VERSION));
+        let slices = rest.and_then(|rest| rest.first_chunk()).map(|bytes| u16::from_le_bytes(*bytes));
+
+        CoreLayout::new(cores, slices.filter(|slices| *slices > 0))
+    }
+
     /// Checks the credentials at the end of a handshake's payload, if this node has an [affiliation](crate::affiliation).
     pub(in crate::core) fn check_credentials(&self, node: NodeId, payload: &[u8]) -> Result<(), Refusal> {
-        let presented = payload.get(self.introduction.len()..).and_then(Credentials::decode);
+        let presented = payload.get(self.introduction.len() + LAYOUT_BYTES..).and_then(Credentials::decode);
         self.affiliation.as_ref().map_or(Ok(()), |affiliation| affiliation.admit(node, presented))
     }
 

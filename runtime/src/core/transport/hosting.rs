@@ -3,30 +3,30 @@
 
 use super::{DialState, Links, Traffic};
 use crate::core::ids::CoreId;
-use crate::core::placement::core_of;
+use crate::core::placement::CoreLayout;
 use raftyard_raft::{GroupId, Instant, NodeId};
 
 /// The number of nodes whose routes are cached. Nodes that share a row replace each other.
 const ROUTE_ROWS: usize = 256;
 
-/// The cached routes: for each row a node, and the connection to each of that node's cores.
-pub(super) type Routes = Box<[(NodeId, Vec<Option<usize>>); ROUTE_ROWS]>;
+/// The cached routes: for each row a node, its layout, and the connection to each of that node's cores.
+pub(super) type Routes = Box<[(NodeId, CoreLayout, Vec<Option<usize>>); ROUTE_ROWS]>;
 
 impl Links {
     /// The core of another node that hosts a group, as far as this core knows.
     #[inline]
     pub(in crate::core) fn core_hosting(&self, node: NodeId, group: GroupId) -> Option<CoreId> {
-        let cores = match &self.routes[route_row(node)] {
-            (known, by_core) if *known == node && !by_core.is_empty() => by_core.len() as u16,
-            _ => self.peers.get(&node)?.cores?,
+        let layout = match &self.routes[route_row(node)] {
+            (known, layout, by_core) if *known == node && !by_core.is_empty() => *layout,
+            _ => self.layout_of(node)?,
         };
-        Some(self.core_among(node, group, cores))
+        Some(self.core_among(node, group, layout))
     }
 
     #[inline]
-    fn core_among(&self, node: NodeId, group: GroupId, cores: u16) -> CoreId {
+    fn core_among(&self, node: NodeId, group: GroupId, layout: CoreLayout) -> CoreId {
         let moved = if self.moved.is_empty() { None } else { self.moved.get(&(node, group)).copied() };
-        moved.unwrap_or_else(|| core_of(group, cores))
+        moved.unwrap_or_else(|| layout.core_of(group))
     }
 
     /// The core of another node that hosts a group, if messages can be sent to it now. Otherwise that core is dialled.
@@ -38,24 +38,24 @@ impl Links {
     /// The connection for a group's messages to a node.
     #[inline(always)]
     pub(super) fn message_route(&mut self, node: NodeId, group: GroupId) -> Option<usize> {
-        let (known, by_core) = &self.routes[route_row(node)];
+        let (known, _, by_core) = &self.routes[route_row(node)];
         let cached = match **by_core {
             _ if *known != node => None,
             [only] => only,
-            _ => self.cached_route(node, group, by_core),
+            _ => self.cached_route(node, group),
         };
         cached.or_else(|| self.cache_route(node, group))
     }
 
-    fn cached_route(&self, node: NodeId, group: GroupId, by_core: &[Option<usize>]) -> Option<usize> {
-        let cores = u16::try_from(by_core.len()).ok().filter(|cores| *cores > 0)?;
-        *by_core.get(usize::from(self.core_among(node, group, cores).0))?
+    fn cached_route(&self, node: NodeId, group: GroupId) -> Option<usize> {
+        let (_, layout, by_core) = &self.routes[route_row(node)];
+        *by_core.get(usize::from(self.core_among(node, group, *layout).0))?
     }
 
     /// The connection for messages to a core, if it is cached.
     #[inline]
     pub(super) fn cached_link(&self, node: NodeId, core: CoreId) -> Option<usize> {
-        let (known, by_core) = &self.routes[route_row(node)];
+        let (known, _, by_core) = &self.routes[route_row(node)];
         *by_core.get(usize::from(core.0)).filter(|_| *known == node)?
     }
 
@@ -67,8 +67,11 @@ impl Links {
     #[cold]
     fn cache_route(&mut self, node: NodeId, group: GroupId) -> Option<usize> {
         let index = self.route(node, group, Traffic::Messages)?;
-        let cores = self.peers.get(&node)?.cores?;
-        let (known, by_core) = &mut self.routes[route_row(node)];
+        let layout = self.layout_of(node)?;
+        let cores = layout.cores();
+
+        let (known, cached_layout, by_core) = &mut self.routes[route_row(node)];
+        *cached_layout = layout;
         if std::mem::replace(known, node) != node || by_core.len() != usize::from(cores) {
             // The list keeps its memory, because two nodes that share a row replace each other frequently.
             by_core.clear();
@@ -102,22 +105,27 @@ impl Links {
     }
 
     /// Notes which core of another node hosts a group.
-    pub(in crate::core) fn learn_core_of(&mut self, node: NodeId, cores: u16, group: GroupId, core: CoreId) {
-        if core_of(group, cores) == core {
+    pub(in crate::core) fn learn_core_of(&mut self, node: NodeId, group: GroupId, core: CoreId) {
+        let Some(layout) = self.layout_of(node) else { return };
+        if layout.core_of(group) == core {
             if !self.moved.is_empty() {
                 self.moved.remove(&(node, group));
             }
-        } else if core.0 < cores {
+        } else if core.0 < layout.cores() {
             self.moved.insert((node, group), core);
         }
     }
 
-    /// Notes the number of cores from a node's `Welcome` frame. If the number has changed, the node's groups are on other cores
-    /// now.
+    #[cfg(test)]
     pub(in crate::core) fn set_cores(&mut self, node: NodeId, cores: u16) {
+        self.set_layout_of(node, CoreLayout::new(cores, None));
+    }
+
+    /// Notes the layout from a node's `Welcome` frame. If it has changed, the node's groups are on other cores now.
+    pub(in crate::core) fn set_layout_of(&mut self, node: NodeId, layout: CoreLayout) {
         let Some(peer) = self.peers.get_mut(&node) else { return };
         peer.has_welcomed = true;
-        if peer.cores.replace(cores) != Some(cores) {
+        if peer.layout.replace(layout) != Some(layout) {
             self.moved.retain(|(of, _), _| *of != node);
             self.forget_routes(node);
 

@@ -28,6 +28,7 @@ use crate::affiliation::Affiliation;
 use crate::core::config::CoreConfig;
 use crate::core::fair_queue::FairQueue;
 use crate::core::ids::{CoreId, LinkId};
+use crate::core::placement::CoreLayout;
 use crate::core::port::Output;
 use crate::wire::{
     BatchReader, BatchWriter, Decoder, FrameKind, Hello, Introduction, LARGE_APPEND_BYTES, Purpose, SharedEntries,
@@ -226,7 +227,8 @@ pub(super) struct Links {
     /// Replicas for which a redirect was followed since the last heartbeat. At most `FOLLOWED_UP_MAX`.
     followed_up: FxHashSet<(NodeId, GroupId)>,
     hello: Hello,
-    /// The payload of every handshake frame.
+    pub(super) core_layout: CoreLayout,
+    /// The start of the payload of every handshake frame.
     introduction: Vec<u8>,
     pub(super) affiliation: Option<Arc<Affiliation>>,
     /// The newest wire version that this core uses.
@@ -297,6 +299,7 @@ impl Links {
             moved: FxHashMap::default(),
             followed_up: FxHashSet::default(),
             hello,
+            core_layout: CoreLayout::new(config.cores, None),
             introduction: Introduction::new(config.start, config.names, opened_at).encode(),
             affiliation: None,
             wire_version: WIRE_VERSION_NEWEST,
@@ -313,7 +316,8 @@ impl Links {
     /// The payload of a handshake frame.
     fn introduction(&self) -> Vec<u8> {
         let credentials = self.affiliation.iter().flat_map(|affiliation| affiliation.credentials().encode().concat());
-        self.introduction.iter().copied().chain(credentials).collect()
+        let slices = self.core_layout.slices().to_le_bytes();
+        self.introduction.iter().copied().chain(slices).chain(credentials).collect()
     }
 
     /// Whether both this node and `node` support a wire version. False until a handshake with `node` has succeeded.

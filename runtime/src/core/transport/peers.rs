@@ -5,6 +5,7 @@ use crate::core::context::{Context, Phase};
 use crate::core::group::ReplicaTable;
 use crate::core::group::state::ReplicaState;
 use crate::core::ids::CoreId;
+use crate::core::placement::CoreLayout;
 use crate::core::port::Output;
 use crate::request::Request;
 use raftyard_raft::NodeId;
@@ -17,8 +18,8 @@ const SWEEP_TIMEOUTS: u32 = 5;
 /// This core's knowledge of another node.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::core) struct Peer {
-    /// How many cores it has, from its handshake.
-    pub(in crate::core) cores: Option<u16>,
+    /// Its cores, from its welcome.
+    pub(in crate::core) layout: Option<CoreLayout>,
     /// The random name of the process that last connected.
     pub(in crate::core) boot: u64,
     /// Its data directory, and the batch of this core's log that records it.

@@ -8,7 +8,7 @@ use super::Links;
 use super::accepted::RemoteCore;
 use crate::core::context::Context;
 use crate::core::ids::CoreId;
-use crate::core::placement::core_of;
+use crate::core::placement::CoreLayout;
 use crate::wire::{FrameKind, Redirect};
 use raftyard_raft::{GroupId, NodeId};
 use raftyard_storage::wal::Wal;
@@ -20,16 +20,16 @@ const FOLLOWED_UP_MAX: usize = 1 << 14;
 impl Links {
     /// Redirects a core that sent a message for a group which this core doesn't host.
     pub(in crate::core) fn redirect(&mut self, cx: &Context, wal: &Wal, remote: RemoteCore, group: GroupId) {
-        let home = core_of(group, cx.config.cores);
+        let home = cx.layout.core_of(group);
         let moved = wal.moved_to(group).map(|wal| CoreId(wal.0));
         let Some(core) = moved.or((home != cx.config.core).then_some(home)) else { return };
         let body = Redirect { group, core }.encode();
         self.send_to_core(remote.from.node, remote.core, FrameKind::Redirect, &[], &body);
     }
 
-    /// The number of cores of a node, if it is known.
-    pub(in crate::core) fn cores_of(&self, node: NodeId) -> Option<u16> {
-        self.peers.get(&node)?.cores
+    /// How a node assigns groups to its cores, if that is known.
+    pub(in crate::core) fn layout_of(&self, node: NodeId) -> Option<CoreLayout> {
+        self.peers.get(&node)?.layout
     }
 
     /// Whether a redirect may be followed immediately. That is allowed once per replica and heartbeat interval.
@@ -46,6 +46,7 @@ impl Links {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::core::placement::core_of;
     use crate::core::testing::TestHost;
     use raftyard_raft::Sender;
 

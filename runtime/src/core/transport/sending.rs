@@ -135,7 +135,7 @@ impl Links {
 
     /// The message connection to a core, if the node is known to have that core.
     pub(super) fn link_to_core(&mut self, node: NodeId, core: CoreId) -> Option<usize> {
-        let known = self.peers.get(&node).and_then(|peer| peer.cores).is_some_and(|cores| core.0 < cores);
+        let known = self.layout_of(node).is_some_and(|layout| core.0 < layout.cores());
         known.then(|| self.link_to(node, core, Traffic::Messages))
     }
 

@@ -162,7 +162,7 @@ fn moved_groups_are_forgotten_when_a_peers_core_count_changes() {
     let group = (1..).map(GroupId).find(|group| core_of(*group, 3) == third).expect("a third of them");
     links.set_cores(node, 2);
     let other = CoreId(1 - core_of(group, 2).0);
-    links.learn_core_of(node, 2, group, other);
+    links.learn_core_of(node, group, other);
     links.set_cores(node, 2);
     assert_eq!(links.core_hosting(node, group), Some(other));
     links.set_cores(node, 3);

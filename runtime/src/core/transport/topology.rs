@@ -1,6 +1,6 @@
 //! Decides to which cores of a peer this core stays connected.
 //!
-//! A core always dials one core of each peer, its *counterpart*, which hosts the same groups as far as possible. Through
+//! A core always dials one core of each peer, its *counterpart*, which hosts the same groups if possible. Through
 //! that connection, every core learns the peer's identity, wire version and log mark, even before they share a group.
 //! Any other core is dialled when there is something to send to it, or when it has dialled this core.
 //!
@@ -22,7 +22,7 @@ impl Links {
             return Some(MULTIPLEXER);
         }
 
-        self.hello.core.0.checked_rem(self.cores_of(node)?).map(CoreId)
+        Some(self.core_layout.counterpart(self.hello.core, self.layout_of(node)?))
     }
 
     /// Whether the connection to this core's counterpart on a node is up.

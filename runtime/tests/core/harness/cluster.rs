@@ -5,7 +5,7 @@ use super::echo::EchoMachines;
 use super::network::{Endpoint, Network};
 use super::spec::{CoreSetup, Spec, config};
 use raftyard_raft::{GroupId, Instant, NodeId};
-use raftyard_runtime::core::core_of;
+use raftyard_runtime::core::CoreLayout;
 use raftyard_runtime::core::jobs::Job;
 use raftyard_runtime::core::port::{CoreId, Input, Notice, Output};
 use raftyard_runtime::event::Event;
@@ -78,6 +78,8 @@ pub(crate) struct SimCluster {
     /// The number of writes that all cores have submitted.
     pub(super) disk_writes: usize,
 
+    /// A node's `placement_cores`, from its next startup on.
+    pub(crate) placement_cores: BTreeMap<NodeId, u16>,
     /// The default state machines.
     pub(crate) echo: Arc<EchoMachines>,
     /// The options of a node's default state machines, from its next startup on.
@@ -130,6 +132,7 @@ impl SimCluster {
             faulty_disks: BTreeSet::new(),
             replaced_disks: BTreeSet::new(),
             disk_writes: 0,
+            placement_cores: BTreeMap::new(),
             echo: Arc::default(),
             options: BTreeMap::new(),
             factories: BTreeMap::new(),
@@ -167,8 +170,11 @@ impl SimCluster {
             let (wal, recovered) = Wal::open(self.disks.entry(addr).or_default(), wal, 7).expect("the log opens");
             logs.push((addr, config, seed, wal, recovered));
         }
-        let settled = Settled::compare(&logs.iter().map(|(.., wal, _)| wal.places()).collect::<Vec<_>>());
-        let home = |group| WalId(core_of(group, cores).0);
+        let placement_cores = self.placement_cores.get(&node).copied();
+        let layout = CoreLayout::new(cores, placement_cores);
+        let home = |group| WalId(layout.core_of(group).0);
+        let places: Vec<_> = logs.iter().map(|(.., wal, _)| wal.places()).collect();
+        let settled = Settled::compare(&places).with_displaced(&places, &home);
         let default_machines = || self.echo.factory(node, self.options.get(&node).copied().unwrap_or_default());
         let machines = self.factories.get(&node).cloned().unwrap_or_else(default_machines);
         let (now, mut lost) = (self.now, Vec::new());
@@ -176,8 +182,11 @@ impl SimCluster {
             let disk = self.disk(addr);
             lost.extend(wal.settle_moves(disk, &mut recovered, &settled, &home).expect("the disk has no faults"));
             let mut load = |wal: &Wal, group| wal.load_snapshot(disk, group);
+            let configured_cores = config.cores;
             let core = Core::open(config, wal, recovered, Arc::clone(&machines), &mut load, now, seed);
-            self.cores.insert(addr, core.expect("the stored data is readable"));
+            let mut core = core.expect("the stored data is readable");
+            core.set_layout(CoreLayout::new(configured_cores, placement_cores));
+            self.cores.insert(addr, core);
             self.awake.insert(addr);
         }
         lost

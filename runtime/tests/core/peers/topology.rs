@@ -1,8 +1,10 @@
 //! Which cores of two nodes are connected.
 
-use crate::harness::{SimCluster, Spec, group_on_core};
-use raftyard_raft::NodeId;
+use crate::harness::{SimCluster, Spec, group_config, group_on_core};
+use raftyard_raft::{GroupId, NodeId};
+use raftyard_runtime::core::CoreLayout;
 use raftyard_runtime::core::port::CoreId;
+use raftyard_runtime::request::Request;
 use std::time::Duration;
 
 const ONE: NodeId = NodeId(1);
@@ -66,5 +68,58 @@ fn cores_reconnect_only_while_they_share_a_group() {
         cluster.network.isolated.clear();
         assert_eq!(senders(&mut cluster, ONE), expected);
         assert!(cluster.leader(group).is_some());
+    }
+}
+
+fn groups() -> impl Iterator<Item = GroupId> {
+    (1..=40).map(GroupId)
+}
+
+/// Starts a node with four cores and a node with three cores, and creates groups on both.
+fn start_mixed(placement_cores: Option<u16>, wire_version: u8) -> SimCluster {
+    let mut cluster = SimCluster::stopped(Spec::new(2));
+    cluster.placement_cores.extend(placement_cores.map(|cores| (TWO, cores)));
+    cluster.start_with_cores(ONE, 4);
+    cluster.start_with_cores(TWO, 3);
+    cluster.cores_of(ONE).for_each(|core| core.limit_wire_version(wire_version));
+
+    for (node, layout) in [(ONE, CoreLayout::new(4, None)), (TWO, CoreLayout::new(3, placement_cores))] {
+        for group in groups() {
+            let config = group_config(group.0, &[1, 2]);
+            drop(cluster.request((node, layout.core_of(group)), |reply| Request::CreateGroup { config, reply }));
+        }
+    }
+
+    cluster.advance(Duration::from_secs(1));
+    assert!(groups().all(|group| cluster.leader(group).is_some()));
+    cluster
+}
+
+#[test]
+fn aligned_nodes_with_different_numbers_of_cores_need_no_full_mesh() {
+    assert_eq!(senders(&mut start_mixed(None, 10), TWO)[1], [0, 1, 2, 3]);
+    assert_eq!(senders(&mut start_mixed(Some(4), 10), TWO), [vec![0, 0, 1], vec![1, 2], vec![2, 3]]);
+}
+
+#[test]
+fn an_earlier_release_finds_the_groups_of_an_aligned_node() {
+    start_mixed(Some(4), 9);
+}
+
+#[test]
+fn stored_groups_are_found_after_the_alignment_has_changed() {
+    for (before, after) in [(None, Some(4)), (Some(4), None)] {
+        let mut cluster = start_mixed(before, 10);
+        cluster.kill(TWO);
+        cluster.placement_cores = after.map(|cores| (TWO, cores)).into_iter().collect();
+        assert_eq!(cluster.start_with_cores(TWO, 3), []);
+
+        let layout = CoreLayout::new(3, after);
+        let ask = |group| cluster.request((TWO, layout.core_of(group)), |reply| Request::Status { group, reply });
+        let statuses: Vec<_> = groups().map(ask).collect();
+
+        cluster.advance(Duration::from_secs(1));
+        assert!(statuses.iter().all(|status| matches!(status.try_recv(), Ok(Ok(_)))));
+        assert!(groups().all(|group| cluster.raft(TWO, group).is_some_and(|raft| raft.leader().is_some())));
     }
 }

@@ -257,6 +257,21 @@ impl Settled {
         Settled { groups: outcomes.collect(), logs, peers, first_log_end }
     }
 
+    /// Also locates the groups that never moved but are outside their `home` log, because they were created under
+    /// another assignment of groups to logs. Their home logs then record where they are, as if they had moved.
+    #[must_use]
+    pub fn with_displaced(mut self, logs: &[Places], home: &dyn Fn(GroupId) -> WalId) -> Settled {
+        for log in logs {
+            for &Known { group, replica, epoch, at } in &log.known {
+                if at == At::Here && home(group) != log.wal {
+                    self.groups.entry(group).or_insert(Outcome::At(Placement { replica, epoch, wal: log.wal }));
+                }
+            }
+        }
+
+        self
+    }
+
     pub(super) fn peers(&self) -> impl Iterator<Item = (NodeId, StoreId)> {
         self.peers.iter().map(|(node, store)| (*node, *store))
     }

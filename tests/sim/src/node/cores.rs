@@ -4,8 +4,8 @@
 use raftyard_raft::{GroupId, Instant, Raft};
 use raftyard_runtime::Core;
 use raftyard_runtime::call::Calls;
-use raftyard_runtime::core::Counters;
 use raftyard_runtime::core::port::{Aggregate, CoreId, Input};
+use raftyard_runtime::core::{CoreLayout, Counters};
 use raftyard_runtime::cores::Cores;
 use raftyard_runtime::mailbox::{Mailbox, SendError};
 use raftyard_runtime::request::Request;
@@ -40,10 +40,10 @@ pub(crate) struct NodeCores {
 }
 
 impl NodeCores {
-    pub(crate) fn new(cores: Vec<Core>, mailbox_max: usize, mailbox_bytes_max: usize) -> NodeCores {
+    pub(crate) fn new(cores: Vec<Core>, layout: CoreLayout, mailbox_max: usize, mailbox_bytes_max: usize) -> NodeCores {
         let mailbox = |_| Arc::new(Mailbox::new(mailbox_max, mailbox_bytes_max, || ()));
         let mailboxes = cores.iter().map(mailbox).collect();
-        NodeCores { cores, mailboxes: Arc::new(Cores::new(mailboxes)), woken: CoreSet::ALL }
+        NodeCores { cores, mailboxes: Arc::new(Cores::new(mailboxes).with_layout(layout)), woken: CoreSet::ALL }
     }
 
     pub(crate) fn mailboxes(&self) -> Arc<Cores> {

@@ -8,7 +8,7 @@ use crate::shape::{CLUSTER, CORES_MAX, Shape};
 use crate::world::{Event, TICK, World};
 use raftyard_raft::{GroupId, Instant};
 use raftyard_runtime::Core;
-use raftyard_runtime::core::core_of;
+use raftyard_runtime::core::CoreLayout;
 use raftyard_runtime::core::port::CoreId;
 use raftyard_runtime::engine::ApplyThreads;
 use raftyard_runtime::group::{GroupOptions, StateMachineFactory};
@@ -27,6 +27,7 @@ const EIO: i32 = 5;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Options {
     pub(crate) cores: u16,
+    pub(crate) placement_cores: Option<u16>,
     pub(crate) segment_bytes: u64,
     pub(crate) batch_bytes_max: usize,
     pub(crate) entry_bytes_max: usize,
@@ -181,7 +182,8 @@ impl SimNode {
 
     fn open(&self, disk: &mut dyn Disk, shape: &Shape, now: Instant, rng: &mut Rng) -> Result<NodeCores, StartError> {
         let cores = self.options.cores;
-        let home = |group| WalId(core_of(group, cores).0);
+        let layout = CoreLayout::new(cores, self.options.placement_cores);
+        let home = |group| WalId(layout.core_of(group).0);
         let config = |wal: WalId, initialised| shape.wal(&self.options, wal, initialised);
         let mut plan = || Plan { logs: cores, config: &config, home: &home, seed: rng.next_u64() };
         let found = match Manifest::load(disk)? {
@@ -210,7 +212,8 @@ impl SimNode {
         }
         let mut places: Vec<_> = logs.iter().map(|(wal, _)| (wal.config().wal, wal.places())).collect();
         places.sort_unstable_by_key(|(wal, _)| *wal);
-        let settled = Settled::compare(&places.into_iter().map(|(_, places)| places).collect::<Vec<_>>());
+        let places: Vec<_> = places.into_iter().map(|(_, places)| places).collect();
+        let settled = Settled::compare(&places).with_displaced(&places, &home);
         let (mut lost, mut opened) = (false, Vec::new());
         let factory = self.state_machine_factory(shape, rng);
         for (mut wal, mut recovered) in logs {
@@ -221,6 +224,7 @@ impl SimNode {
             let mut load = |wal: &Wal, group| wal.load_snapshot(disk, group);
             let open = Core::open(config, wal, recovered, factory, &mut load, self.local(now), rng.next_u64());
             let mut opened_core = open.map_err(|error| StartError::Core(error.to_string()))?;
+            opened_core.set_layout(layout);
             if let Some(timeout) = shape.engine_stall_timeout {
                 opened_core.set_engine_stall_timeout(timeout);
             }
@@ -277,7 +281,7 @@ impl SimNode {
             opened.iter_mut().for_each(Core::forget);
         }
         opened.iter_mut().for_each(Core::note_damage);
-        let cores = NodeCores::new(opened, shape.mailbox_max, shape.mailbox_bytes_max);
+        let cores = NodeCores::new(opened, layout, shape.mailbox_max, shape.mailbox_bytes_max);
         cores.duplicate_replica().map_or(Ok(cores), |group| Err(StartError::DuplicateReplica(group)))
     }
 }
@@ -286,6 +290,7 @@ impl World {
     /// Starts a node, and creates the replicas that it lacks.
     pub(crate) fn start(&mut self, node: usize) -> Result<(), String> {
         let before = self.nodes[node].options;
+        self.choose_layout(node);
         self.choose_options(node);
         if self.nodes[node].old
             && self.nodes[node].incarnation > 0
@@ -323,6 +328,32 @@ impl World {
         self.coverage.record("node upgraded");
         self.log(|_| format!("node {} is upgraded", node + 1));
         self.nodes[node].old = false;
+    }
+
+    /// Gives a new node its own number of cores, and sometimes changes how a node aligns its groups.
+    fn choose_layout(&mut self, node: usize) {
+        if !self.shape.mixes_cores {
+            return;
+        }
+
+        let SimNode { options, incarnation, .. } = &mut self.nodes[node];
+        if *incarnation == 0 {
+            options.cores = 1 + self.rng.below(CORES_MAX) as u16;
+        }
+        if self.rng.chance(50) {
+            options.placement_cores = [None, Some(3), Some(4)][self.rng.index(3)];
+        }
+    }
+
+    fn record_layout_coverage(&mut self, node: usize, before: &Options) {
+        let own = &self.nodes[node];
+        if own.incarnation > 1 && own.options.cores > 1 && own.options.placement_cores != before.placement_cores {
+            self.coverage.record("alignment changed");
+        }
+
+        for peer in self.nodes.iter().filter(|peer| peer.core.is_some() && peer.options.cores != own.options.cores) {
+            self.coverage.record(if peer.old == own.old { "mixed core counts" } else { "mixed cores and releases" });
+        }
     }
 
     /// Sometimes changes the node's options before it starts.
@@ -383,7 +414,8 @@ impl World {
             Some(_) if core_change_interrupted => self.coverage.record("core change reverted"),
             _ => {}
         }
-        if (Options { cores: options.cores, ..*before }) != options {
+        self.record_layout_coverage(node, before);
+        if (Options { cores: options.cores, placement_cores: options.placement_cores, ..*before }) != options {
             self.coverage.record("limits changed");
         }
         self.log(|_| format!("node {} starts: {options:?}", node + 1));

@@ -222,6 +222,7 @@ impl World {
         shape.choose_stall_timeout(&mut features);
         shape.choose_log_limits(&mut features);
         shape.choose_overlaps(&mut rng);
+        shape.mixes_cores = seed % 11 == 10;
         if has_victim && !seed.is_multiple_of(corruption::SEEDS_PER_LARGE_CLUSTER) {
             shape.make_small();
         }

@@ -61,6 +61,8 @@ pub(crate) struct Shape {
     pub(crate) index_limit: Option<u64>,
     /// The options of each node's first start.
     pub(crate) options: Options,
+    /// Whether each node chooses its own number of cores and its own alignment.
+    pub(crate) mixes_cores: bool,
     /// Whether nodes restart with different options, crash during startup, and host single-replica groups that move between cores
     /// often.
     pub(crate) stresses_restarts: bool,
@@ -128,6 +130,7 @@ impl Shape {
         let is_single_node = stresses_restarts && rng.chance(60);
         let options = Options {
             cores: if stresses_restarts { 1 + rng.below(CORES_MAX) as u16 } else { 1 + rng.below(2) as u16 },
+            placement_cores: None,
             segment_bytes: 256 << 10,
             batch_bytes_max: 16 << 10,
             entry_bytes_max: 4 << 10,
@@ -156,6 +159,7 @@ impl Shape {
             retention_budget: None,
             index_limit: None,
             options,
+            mixes_cores: false,
             stresses_restarts,
             late_writes: rng.chance(30),
             copies_on_write: rng.chance(30),
@@ -202,6 +206,7 @@ impl Shape {
         self.timeouts.heartbeat *= 2;
         self.spares = 1;
         self.options.cores = 1;
+        self.mixes_cores = false;
         self.stresses_restarts = false;
 
         let config = self.cluster.as_mut().expect("the nodes run a cluster");

@@ -88,6 +88,7 @@ impl World {
         shape.choose_previous_release(&mut platform);
         shape.choose_store(&mut platform);
         shape.choose_opening(&mut platform);
+        shape.mixes_cores = platform.chance(20);
         let callers = Callers::choose(&shape, features);
         let mut world = World::with_shape(shape, rng, tracing)?;
         world.has_turnover = seed % 3 == 2 && world.shape.nodes > 1;

@@ -114,7 +114,7 @@ fn request_from_a_core_that_the_leader_has_left_is_rejected() {
     let mut pair = Pair::revoked();
     let request = pair.request();
     pair.follower.links.set_cores(LEADER, 2);
-    pair.follower.links.learn_core_of(LEADER, 2, GroupId(1), CoreId(1));
+    pair.follower.links.learn_core_of(LEADER, GroupId(1), CoreId(1));
     assert!(!pair.follower_agrees_to(request));
 }
 
