@@ -166,9 +166,10 @@ impl Cluster {
     ///
     /// # Errors
     /// After any error, it is safe to start another call within that time of the first call. If a call is delayed until the
-    /// partition may have forgotten the id, it fails with [`RequestError::Unknown`] and is not applied again. The error is
-    /// [`RequestError::Unavailable`] while the partition's ids and responses exceed `session_bytes_max`, or while the cluster
-    /// has no identity.
+    /// partition may have forgotten the id, it fails with [`RequestError::Unknown`] and is not applied again. The same
+    /// holds for a repetition whose response was evicted because of
+    /// [`session_bytes_max`](ClusterConfig::session_bytes_max). The error is [`RequestError::Unavailable`] while the
+    /// partition's ids exceed 32 times that size, or while the cluster has no identity.
     pub fn propose_with_id(
         &self,
         id: impl Into<Bytes>,

@@ -5,9 +5,9 @@
 //! which older releases ignore. A command must never be extended.
 
 use bytes::Bytes;
-use postcard::ser_flavors::Size;
-use serde::Serialize;
+use postcard::ser_flavors::{Flavor, Size};
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize, Serializer};
 use std::io;
 
 const VERSION: u8 = 1;
@@ -15,6 +15,48 @@ const VERSION: u8 = 1;
 pub(crate) const FIRST_VARIANT: &[u8] = &[VERSION, 0];
 /// An `Option` without a value.
 pub(crate) const NONE: &[u8] = &[0];
+
+/// A borrowed byte string. It has the same encoding as a slice, which serde would write one byte at a time.
+#[derive(Clone, Copy, Deserialize)]
+pub(crate) struct ByteString<'a>(pub(crate) &'a [u8]);
+
+impl Serialize for ByteString<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(self.0)
+    }
+}
+
+struct Appending<'a>(&'a mut Vec<u8>);
+
+impl Flavor for Appending<'_> {
+    type Output = ();
+
+    #[inline]
+    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+        self.0.push(byte);
+        Ok(())
+    }
+
+    #[inline]
+    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+        self.0.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    fn finalize(self) -> postcard::Result<()> {
+        Ok(())
+    }
+}
+
+/// Appends a value without a version.
+pub(crate) fn append(bytes: &mut Vec<u8>, value: &impl Serialize) {
+    postcard::serialize_with_flavor(value, Appending(bytes)).expect("all values have a known length");
+}
+
+/// The start of an enum's variant with this number, which must be below 128.
+pub(crate) const fn variant(number: u8) -> [u8; 2] {
+    [VERSION, number]
+}
 
 pub(crate) fn encode(value: &impl Serialize) -> Bytes {
     // Most values are positions, record keys, short commands and replies. An exact copy of those needs only one allocation.
@@ -26,7 +68,8 @@ pub(crate) fn encode(value: &impl Serialize) -> Bytes {
     let length = postcard::serialize_with_flavor(value, Size::default()).expect("all values have a known length");
     let mut bytes = Vec::with_capacity(1 + length);
     bytes.push(VERSION);
-    postcard::to_extend(value, bytes).expect("all values have a known length").into()
+    append(&mut bytes, value);
+    bytes.into()
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
@@ -53,7 +96,7 @@ pub(crate) fn take<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<(T, &[u8])> 
 
 /// Whether the bytes start like an enum's variant with this number, which must be below 128.
 pub(crate) fn starts_with_variant(bytes: &[u8], number: u8) -> bool {
-    bytes.starts_with(&[VERSION, number])
+    bytes.starts_with(&variant(number))
 }
 
 /// If the bytes encode the first variant of an enum, and that variant starts with a byte string, returns the string and the rest.

@@ -184,7 +184,8 @@ pub struct ClusterConfig {
     /// [`Cluster::application_version`](crate::Cluster::application_version). Default: 0.
     pub application_version: u64,
     /// Maximum size of the keys and responses that a partition remembers for `propose_exactly_once`. The same limit applies separately
-    /// to `propose_with_id`. Default: 8 MiB.
+    /// to the responses of `propose_with_id` that exceed 32 bytes. The ids, with their keys and shorter responses, may
+    /// use 32 times as much. Default: 8 MiB.
     pub session_bytes_max: u64,
     /// A partition remembers the response to an exactly-once command for at least this long, and for about twice as long at most.
     /// Default: 1 min.

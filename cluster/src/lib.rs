@@ -113,8 +113,8 @@ pub mod simulation {
     pub use crate::backup::simulation::{pack_backup, unpack_backup};
     pub use crate::environment::{BoxFuture, Environment};
     pub use crate::local::simulation::{
-        ApplicationVersions, StoredPartition, has_stored_identity, stored_application_versions, stored_catalog_members,
-        stored_partitions,
+        ApplicationVersions, DedupTables, StoredPartition, has_stored_identity, stored_application_versions,
+        stored_catalog_members, stored_partitions,
     };
     pub use crate::scheduler::model::Model;
     pub use crate::startup::{NodeSetup, PreparedCluster};

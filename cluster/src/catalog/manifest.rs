@@ -121,7 +121,7 @@ impl Manifest {
         self.has_integrity_format()
     }
 
-    /// Whether all nodes know the commands `WriteFenced` and `EndEpoch`.
+    /// Whether all nodes know the commands `WriteUnique` and `EndEpoch`.
     pub(crate) const fn has_fences(&self) -> bool {
         self.has_integrity_format()
     }

@@ -27,7 +27,12 @@ pub(super) async fn expire_sessions(catalog: &CatalogClient) {
         router.sleep(PAUSE_MAX.min(catalog.settings().session_timeout / CHECKS_PER_TIMEOUT)).await;
 
         let Some(manifest) = router.local().manifest() else { continue };
-        let Ok(mut epochs) = router.unblock(|local| Ok(local.session_epochs())).await else { continue };
+        let survey = |local: &Local| {
+            // The monitor reports a failed write, and the next check tries again.
+            let _ = local.trim_journal();
+            Ok(local.session_epochs())
+        };
+        let Ok(mut epochs) = router.unblock(survey).await else { continue };
         epochs.retain(|(group, _)| router.local().activities().get(*group).leads);
 
         let now = router.now();

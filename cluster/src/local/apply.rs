@@ -13,7 +13,7 @@ use crate::codec::{decode, encode, is_stray};
 use crate::error::Rejection;
 use crate::events::PartitionEvent;
 use crate::partition::{
-    Attempt, ClientId, Command, EPOCHS_KEPT, Fence, LastCommand, Members, Phase, Record, Reply, Ticket, Verdict,
+    Attempt, ClientId, Command, EPOCHS_KEPT, LastCommand, Members, Phase, Record, Reply, Ticket, Token, Verdict,
 };
 use crate::store::Request;
 use bytes::Bytes;
@@ -25,12 +25,30 @@ use std::hint::black_box;
 use std::io;
 use std::sync::Arc;
 
+/// The store gets data of at least this size as a slice of its entry.
+const SLICED_BYTES_MIN: usize = 16 << 10;
+
 /// The state that the parts of a batch share.
 struct Scratch {
     loads: Vec<Load>,
-    /// The key and the data of the last write. They are copies, so that a store that keeps a key does not keep its whole entry.
+    /// The key and the data of the last write. Except for large data, they are copies, so that a store that keeps them
+    /// does not keep a much larger buffer.
     key: Bytes,
     data: Bytes,
+}
+
+impl Scratch {
+    /// Returns the key and the data for the store. Both arguments are parts of `entry`.
+    #[inline(always)]
+    fn arguments(&mut self, entry: &Bytes, key: &[u8], data: &[u8]) -> (&Bytes, &Bytes) {
+        if data.len() >= SLICED_BYTES_MIN {
+            self.data = entry.slice_ref(data);
+        } else {
+            overwrite(&mut self.data, data);
+        }
+
+        (overwrite(&mut self.key, key), &self.data)
+    }
 }
 
 pub(super) fn apply(local: &Local, batch: &mut [GroupBatch<'_>]) -> io::Result<()> {
@@ -81,6 +99,7 @@ fn apply_together(local: &Local, batch: &mut [GroupBatch<'_>]) -> io::Result<()>
 
     let mut scratch = Scratch { loads: Vec::with_capacity(batch.len()), key: Bytes::new(), data: Bytes::new() };
     transaction.timer.set_size(commands, bytes + commands * size_of::<Entry>());
+    transaction.trim_journal();
 
     if has_only_writes {
         transaction.reserve_delta(batch.len())?;
@@ -132,8 +151,18 @@ fn apply_part(
         let position = LogPosition { index: command.index, term: command.term };
         if let Some((key, data)) = Command::decode_plain_write(command.data) {
             (requests, bytes) = (requests + 1, bytes + command.data.len() as u64);
-            let (key, data) = (overwrite(&mut scratch.key, key), overwrite(&mut scratch.data, data));
+            let (key, data) = scratch.arguments(command.data, key, data);
             let reply = partition.write_if_new(key, data, Verdict::New, position)?;
+            partition.respond(part, reply);
+            partition.hosted.position = position;
+            continue;
+        }
+        if let Some((key, data, token)) = Command::decode_unique_write(command.data) {
+            requests += 1;
+            bytes += command.data.len() as u64;
+
+            let (key, data) = scratch.arguments(command.data, key, data);
+            let reply = partition.write_unique(key, data, &token, position)?;
             partition.respond(part, reply);
             partition.hosted.position = position;
             continue;
@@ -145,12 +174,7 @@ fn apply_part(
             }
             Ok(Command::WriteOnce { key, data, ticket }) => {
                 (requests, bytes) = (requests + 1, bytes + command.data.len() as u64);
-                partition.write_once(&key, &data, &ticket, None, position)?
-            }
-            Ok(Command::WriteFenced { key, data, ticket, fence }) => {
-                requests += 1;
-                bytes += command.data.len() as u64;
-                partition.write_once(&key, &data, &ticket, Some(fence), position)?
+                partition.write_once(&key, &data, &ticket, position)?
             }
             Ok(Command::Expire { epoch }) => partition.expire(epoch, 1),
             Ok(Command::EndEpoch { epoch }) => partition.expire(epoch, EPOCHS_KEPT),
@@ -207,18 +231,18 @@ pub(super) fn replay(transaction: &mut Transaction<'_>, group: GroupId, entries:
                 drop(partition.write(&key, &data, session, entry.position())?)
             }
             Some(Command::WriteOnce { key, data, ticket }) => {
-                drop(partition.write_once(&key, &data, &ticket, None, entry.position())?)
+                drop(partition.write_once(&key, &data, &ticket, entry.position())?)
             }
-            Some(Command::WriteFenced { key, data, ticket, fence }) => {
-                drop(partition.write_once(&key, &data, &ticket, Some(fence), entry.position())?)
+            Some(Command::WriteUnique { key, data, token }) => {
+                drop(partition.write_unique(&key, &data, &token, entry.position())?)
             }
             Some(Command::Expire { epoch }) => drop(partition.expire(epoch, 1)),
             Some(Command::EndEpoch { epoch }) => drop(partition.expire(epoch, EPOCHS_KEPT)),
             Some(Command::Judge { range, rulings }) => drop(partition.judge(&range, &rulings, entry.index)),
-            Some(Command::DeleteRange { range, ticket }) => {
+            Some(Command::DeleteRange { range, token }) => {
                 partition.save();
                 partition.transaction.commit()?;
-                partition.delete_range(&range, &ticket, entry.position())?;
+                partition.delete_range(&range, &token, entry.position())?;
             }
             _ => {}
         }
@@ -282,23 +306,23 @@ impl Applying<'_, '_> {
         Ok(reply)
     }
 
-    fn write_once(
-        &mut self,
-        key: &Bytes,
-        data: &Bytes,
-        ticket: &Ticket,
-        fence: Option<Fence>,
-        position: LogPosition,
-    ) -> io::Result<Reply> {
+    #[inline(never)]
+    fn write_unique(&mut self, key: &Bytes, data: &Bytes, token: &Token, position: LogPosition) -> io::Result<Reply> {
+        let descriptor = &self.hosted.record.descriptor;
+        let group = descriptor.group;
+        let verdict = self.transaction.with_aux_state(group, |aux_state, _| aux_state.check(token, descriptor));
+        let is_new = matches!(verdict, Verdict::New);
+
+        let reply = self.write_if_new(key, data, verdict, position)?;
+        if is_new && let Reply::Response(response) = &reply {
+            self.transaction.record_response(group, token, key, response);
+        }
+        Ok(reply)
+    }
+
+    fn write_once(&mut self, key: &Bytes, data: &Bytes, ticket: &Ticket, position: LogPosition) -> io::Result<Reply> {
         let group = self.hosted.record.group();
-        let generation = self.hosted.record.descriptor.generation;
-        let verdict = self.transaction.with_aux_state(group, |aux_state, _| {
-            let current = Fence { group, generation, epoch: aux_state.sessions.horizons().epoch };
-            match aux_state.sessions.check(ticket) {
-                Verdict::New | Verdict::Full if fence.is_some_and(|fence| fence != current) => Verdict::Fenced(current),
-                verdict => verdict,
-            }
-        });
+        let verdict = self.transaction.with_aux_state(group, |aux_state, _| aux_state.check_ticket(ticket));
 
         let (is_new, reply) = (verdict == Verdict::New, self.write_if_new(key, data, verdict, position)?);
         if let (true, Reply::Response(response)) = (is_new, &reply) {
@@ -333,7 +357,7 @@ impl Applying<'_, '_> {
     /// A frozen source must not change, because the replicas of its target absorb it at different positions of its log.
     fn expire(&mut self, epoch: u64, kept: u64) -> Reply {
         let (group, is_serving) = (self.hosted.record.group(), self.hosted.record.is_serving());
-        if is_serving && self.transaction.with_aux_state(group, |aux_state, _| aux_state.sessions.expire(epoch, kept)) {
+        if is_serving && self.transaction.with_aux_state(group, |aux_state, _| aux_state.expire(epoch, kept)) {
             self.limit_legacy_sessions(0);
         }
         Reply::Record(Arc::clone(&self.hosted.record))
@@ -421,10 +445,10 @@ impl Applying<'_, '_> {
                 return Ok(self.capture(&range, content, nonce, position.index));
             }
             Command::Judge { range, rulings } => return Ok(self.judge(&range, &rulings, position.index)),
-            Command::DeleteRange { range, ticket } => return self.delete_range(&range, &ticket, position),
+            Command::DeleteRange { range, token } => return self.delete_range(&range, &token, position),
             Command::Write { .. }
             | Command::WriteOnce { .. }
-            | Command::WriteFenced { .. }
+            | Command::WriteUnique { .. }
             | Command::Expire { .. }
             | Command::EndEpoch { .. } => {
                 unreachable!("the caller applies the commands that can share a batch")
@@ -467,9 +491,9 @@ impl Applying<'_, '_> {
     fn create_child(&mut self, child: Record) -> io::Result<()> {
         let (parent, group, local) = (self.hosted.record.group(), child.group(), self.transaction.local);
         let range = &child.descriptor.range;
-        let (legacy, sessions) = self
-            .transaction
-            .with_aux_state(parent, |aux_state, _| (aux_state.legacy.to_vec(), aux_state.sessions.split_off(range)));
+        let (legacy, sessions, dedup) = self.transaction.with_aux_state(parent, |aux_state, _| {
+            (aux_state.legacy.to_vec(), aux_state.sessions.split_off(range), aux_state.dedup.rewrite().split_off(range))
+        });
         // A new member of the parent may replay a split that happened before it was added.
         let is_member = child.members.configuration.member_on(local.own).is_some();
         if self.transaction.get(group).is_some() || !is_member {
@@ -479,6 +503,7 @@ impl Applying<'_, '_> {
         self.transaction.with_aux_state(group, |aux_state, records| {
             aux_state.add_legacy(group, legacy, records);
             aux_state.sessions = sessions;
+            *aux_state.dedup.rewrite() = dedup;
         });
         local.routes().set_leader(group, child.members.configuration.preferred_leader());
         local.activities().note_split(parent, group);

@@ -16,6 +16,7 @@ mod fixtures;
 mod gate;
 mod imports;
 mod integrity;
+mod journal;
 mod manifest;
 mod marks;
 mod metadata;
@@ -152,7 +153,7 @@ impl Local {
         let local = Arc::new_cyclic(|this| Local {
             own,
             writer: Writer::new(
-                AuxStates::new(loaded.aux_states),
+                AuxStates::new(loaded.aux_states, loaded.journal),
                 loaded.deltas,
                 loaded.owner.is_some(),
                 store.accepts_concurrent_batches(),
@@ -311,7 +312,7 @@ impl Local {
         epochs
     }
 
-    /// Returns the epoch of a local replica's sessions, unless a batch is using them. This never waits for the store.
+    /// Returns the epoch of a local replica's sessions. This takes no lock.
     pub(crate) fn session_epoch(&self, group: GroupId) -> Option<u64> {
         self.writer.aux_states().epoch(group)
     }

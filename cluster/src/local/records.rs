@@ -2,6 +2,7 @@
 
 use super::aux_state::AuxState;
 use super::deltas::Deltas;
+use super::journal::{Journal, JournalReader};
 use super::marks::Marks;
 use super::positions::StoredPositions;
 use super::{Hosted, NodeMetadata, Table};
@@ -53,8 +54,14 @@ pub(crate) enum Key {
     Replayed,
     /// The positions that one write has changed, as `deltas.rs` describes.
     Delta(u32),
-    /// `(KeyRange, Mark)`, as `marks.rs` describes. This record belongs to format 3.
+    /// `(KeyRange, Mark)`, as `marks.rs` describes. This and all later records belong to format 3.
     Mark(u64),
+    /// The head of a partition's deduplication tables, as `journal.rs` describes.
+    DedupHead(GroupId),
+    /// `Bytes`: a page of request ids (0) or of their long responses (1).
+    DedupPage(GroupId, u8, u64),
+    /// `Bytes`: the exactly-once commands of one write.
+    Journal(u64),
 }
 
 #[derive(Default)]
@@ -63,6 +70,7 @@ pub(crate) struct Loaded {
     pub(crate) table: Table,
     pub(crate) marks: Marks,
     pub(super) aux_states: BTreeMap<GroupId, AuxState>,
+    pub(super) journal: Journal,
     pub(super) deltas: Deltas,
     pub(crate) catalog: Option<Catalog>,
     pub(crate) seen_head: Option<Head>,
@@ -81,6 +89,7 @@ impl Loaded {
 pub(crate) fn load(records: Vec<(Bytes, Bytes)>) -> io::Result<Loaded> {
     let (mut loaded, mut positions) = (Loaded::default(), StoredPositions::default());
     let (mut partitions, mut head, mut entries, mut manifest) = (Vec::new(), None, Vec::new(), None);
+    let mut journal = JournalReader::default();
     for (key, value) in records {
         match decode(&key)? {
             Key::Owner => loaded.owner = Some(decode(&value)?),
@@ -91,6 +100,9 @@ pub(crate) fn load(records: Vec<(Bytes, Bytes)>) -> io::Result<Loaded> {
             Key::Session(group, id) => loaded.aux_state(group).sessions.insert(id, decode(&value)?),
             Key::Horizons(group) => loaded.aux_state(group).sessions.set_horizons(decode(&value)?),
             Key::Staged(group, number) => _ = loaded.aux_state(group).staged.insert(number, decode(&value)?),
+            Key::DedupHead(group) => journal.heads.push((group, value)),
+            Key::DedupPage(group, kind, number) => _ = journal.pages.insert((group, kind, number), value),
+            Key::Journal(number) => _ = journal.records.insert(number, value),
             Key::CatalogHead => head = Some(decode(&value)?),
             Key::CatalogEntry(_) => entries.push(decode(&value)?),
             Key::SeenHead => {
@@ -110,6 +122,7 @@ pub(crate) fn load(records: Vec<(Bytes, Bytes)>) -> io::Result<Loaded> {
         }
     }
     loaded.aux_states.values_mut().for_each(|aux_state| drop(aux_state.sessions.take_changes()));
+    loaded.journal = journal.finish(&mut loaded.aux_states)?;
     for (record, is_detached) in partitions {
         let group = record.group();
         loaded.table.set(group, Some(Hosted { record, position: positions.get(group)?, is_detached }));

@@ -1,10 +1,11 @@
 //! Decodes a node's records, for the simulator's checks.
 
 use super::Row;
+use super::aux_state::AuxState;
 use super::records::{Key, load};
 use crate::catalog::Head;
 use crate::codec::{decode, encode};
-use crate::partition::Phase;
+use crate::partition::{Dedup, Phase};
 use crate::quarantine::QuarantineReason;
 use crate::range::Descriptor;
 use bytes::Bytes;
@@ -38,7 +39,15 @@ pub struct StoredPartition {
     pub quarantine: Option<QuarantineReason>,
     /// Whether the data has come from a snapshot, and has not passed a comparison.
     pub is_unchecked_copy: bool,
+    /// The exactly-once commands that it remembers.
+    pub dedup: DedupTables,
+    /// Whether some of those commands are only in the journal.
+    pub uses_journal: bool,
 }
+
+/// Tables that must be equal on all replicas at one position.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DedupTables(Arc<Dedup>);
 
 /// The application versions in a node's records.
 #[derive(Clone, Copy, Debug)]
@@ -73,7 +82,8 @@ pub fn has_stored_identity(records: &[(Bytes, Bytes)]) -> bool {
 
 /// Decodes the partitions in a node's records.
 pub fn stored_partitions(records: Vec<(Bytes, Bytes)>) -> io::Result<Vec<StoredPartition>> {
-    let loaded = load(records)?;
+    let mut loaded = load(records)?;
+    let take_tables = |mut state: AuxState| DedupTables(Arc::new(std::mem::take(state.dedup.rewrite())));
     let describe = |row @ Row { record, .. }: &Row| StoredPartition {
         descriptor: record.descriptor.clone(),
         next: record.descriptor.next,
@@ -86,6 +96,8 @@ pub fn stored_partitions(records: Vec<(Bytes, Bytes)>) -> io::Result<Vec<StoredP
         has_uncommitted_data: record.has_uncommitted_data(),
         quarantine: loaded.marks.of(&record.descriptor.range).reason,
         is_unchecked_copy: loaded.marks.of(&record.descriptor.range).is_unchecked_copy,
+        uses_journal: loaded.aux_states.get(&record.group()).is_some_and(|state| state.dedup.uses_journal()),
+        dedup: take_tables(loaded.aux_states.remove(&record.group()).unwrap_or_default()),
     };
     Ok(loaded.table.values().map(describe).collect())
 }

@@ -3,7 +3,7 @@
 //! If the store accepts concurrent batches, a transaction excludes only those whose [`Scope`] it shares. With any other
 //! store, it excludes all transactions. `docs/internals/partitions.md` explains why the overlaps are safe.
 
-use super::aux_state::{AuxState, Changes, SharedAuxState};
+use super::aux_state::{AuxState, AuxWrite, Changes};
 use super::gate::{Permit, Scope};
 use super::monitor::{Timer, Work};
 use super::positions::{self, Change};
@@ -15,7 +15,7 @@ use crate::codec::{encode, encode_extended};
 use crate::events::PartitionEvent;
 use crate::lock::lock;
 use crate::names::NameTexts;
-use crate::partition::{INITIAL_POSITION, Phase, Record};
+use crate::partition::{INITIAL_POSITION, Phase, Record, Token};
 use crate::quarantine::Mark;
 use crate::range::{Descriptor, KeyRange};
 use crate::store::{RecordChange, WriteBatch};
@@ -34,8 +34,8 @@ pub(crate) struct Transaction<'a> {
     records: Changes,
     /// The number of the delta that the next commit writes.
     delta: Option<u32>,
-    /// The auxiliary state that was used last. Its next command then shares no lock with other batches.
-    aux_state: Option<(GroupId, SharedAuxState)>,
+    /// Plain writes do not need this.
+    aux: Option<Box<AuxWrite>>,
     effects: Vec<Effect>,
     access: Access,
     /// If this is set, a failure causes no reload, which would make all writes wait for the longest write in flight.
@@ -76,7 +76,7 @@ impl<'a> Transaction<'a> {
             positions: Vec::new(),
             records: Changes::new(),
             delta: None,
-            aux_state: None,
+            aux: None,
             effects: Vec::new(),
             access,
             is_read_only: false,
@@ -113,6 +113,7 @@ impl<'a> Transaction<'a> {
 
     /// Writes the changes so far, and starts a new batch.
     pub(super) fn commit(&mut self) -> io::Result<()> {
+        self.store_aux_states();
         if self.batch.is_none() && self.records.is_empty() && self.partitions.is_empty() && self.positions.is_empty() {
             return Ok(());
         }
@@ -122,6 +123,7 @@ impl<'a> Transaction<'a> {
 
     /// Like [`commit`](Transaction::commit), but `write` stores the changed records. No batch may be open.
     pub(super) fn commit_with(&mut self, write: impl FnOnce(&[RecordChange]) -> io::Result<()>) -> io::Result<()> {
+        self.store_aux_states();
         self.store_shared_records()?;
         self.write(write)
     }
@@ -159,6 +161,9 @@ impl<'a> Transaction<'a> {
         let marks = if self.access == Access::Exclusive { local.integrity.begin_write() } else { None };
         write_records(local, std::mem::take(&mut self.records), marks, write)?;
         self.timer.note_write();
+        if let Some(aux) = self.aux.take() {
+            aux.confirm(local.writer.aux_states());
+        }
 
         self.publish_partitions();
         if !self.effects.is_empty() {
@@ -350,9 +355,7 @@ impl<'a> Transaction<'a> {
         if group == CATALOG {
             self.replace_catalog(None);
         } else if let Some(Hosted { record, .. }) = self.get(group) {
-            self.with_aux_state(group, |aux_state, records| aux_state.clear(group, records));
-            self.aux_state = None;
-            self.local.writer.aux_states().remove(group);
+            self.aux.get_or_insert_default().delete(self.local.writer.aux_states(), group, &mut self.records);
 
             // The deletion must be known when the batch begins, because the position leaves the shared records first.
             self.records.insert(Key::Partition(group), None);
@@ -373,24 +376,49 @@ impl<'a> Transaction<'a> {
         group: GroupId,
         change: impl FnOnce(&mut AuxState, &mut Changes) -> T,
     ) -> T {
-        self.aux_state.take_if(|(last, _)| *last != group);
-        let (_, shared) = self.aux_state.get_or_insert_with(|| (group, self.local.writer.aux_states().of(group)));
+        let states = self.local.writer.aux_states();
+        let aux = self.aux.get_or_insert_default();
+        aux.with(states, group, &mut self.records, |state, _, records| change(state, records))
+    }
 
-        let mut aux_state = lock(shared);
-        let result = change(&mut aux_state, &mut self.records);
-        aux_state.store_sessions(group, &mut self.records);
-        result
+    /// Remembers the response to an exactly-once command.
+    pub(super) fn record_response(&mut self, group: GroupId, token: &Token, key: &[u8], response: &[u8]) {
+        let states = self.local.writer.aux_states();
+        let aux = self.aux.get_or_insert_default();
+        aux.with(states, group, &mut self.records, |state, journal, _| {
+            journal.record(group, state, token, key, response)
+        });
+    }
+
+    /// Deletes obsolete journal records. No batch may be open, or it could overlap with the writes that released them.
+    #[inline]
+    pub(super) fn trim_journal(&mut self) {
+        let journal = self.local.writer.aux_states().journal();
+        if journal.has_obsolete() {
+            assert!(self.batch.is_none(), "the batch begins afterwards");
+            journal.delete_obsolete(&mut self.records);
+        }
+    }
+
+    #[inline]
+    fn store_aux_states(&mut self) {
+        if let Some(aux) = &mut self.aux {
+            aux.store(self.local.writer.aux_states(), &mut self.records);
+        }
     }
 
     /// Adds the sessions of a merge's source to its target.
     pub(super) fn merge_sessions(&mut self, target: GroupId, source: GroupId, index: LogIndex) {
         // The source's records are deleted with the source.
         let absorbed = self.local.writer.aux_states().of(source);
-        let absorbed = lock(&absorbed);
+        let absorbed = lock(&absorbed.state);
 
         self.with_aux_state(target, |aux_state, records| {
             aux_state.add_legacy(target, absorbed.legacy.to_vec(), records);
             aux_state.sessions.absorb(&absorbed.sessions, index);
+
+            let epoch = aux_state.epoch();
+            aux_state.dedup.rewrite().absorb(absorbed.dedup.tables(), epoch);
         });
     }
 

@@ -133,7 +133,7 @@ impl Writer {
         let mut timer = local.monitor.time(Work::Transaction);
         let loaded = records::load(local.store.records()?)?;
 
-        self.aux_states.replace(loaded.aux_states);
+        self.aux_states.replace(loaded.aux_states, loaded.journal);
         *self.deltas() = loaded.deltas;
         self.has_owner.store(loaded.owner.is_some(), Ordering::Relaxed);
         local.integrity.absorb(loaded.marks);

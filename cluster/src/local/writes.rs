@@ -83,6 +83,18 @@ impl Local {
         })
     }
 
+    /// Deletes obsolete journal records, which would otherwise stay until the next batch.
+    pub(crate) fn trim_journal(&self) -> io::Result<()> {
+        if !self.writer.aux_states().journal().has_obsolete() {
+            return Ok(());
+        }
+
+        self.write_group(CATALOG, |transaction| {
+            transaction.trim_journal();
+            Ok(())
+        })
+    }
+
     /// Waits until the catalog's replica has applied commands, which [`store_catalog`](Local::store_catalog) must
     /// write.
     pub(crate) async fn catalog_applied(&self) {

@@ -1,11 +1,13 @@
 //! The replicated state of one partition, and the commands that change it. This module performs no I/O.
 
+mod dedup;
 mod import;
 mod legacy_sessions;
 mod pages;
 mod query_failure;
 mod sessions;
 
+pub(crate) use dedup::{Dedup, PAGE_BYTES, PageQueue, Stamp, Summary, Token, key_prefix};
 pub(crate) use import::{Import, ImportStep};
 pub(crate) use legacy_sessions::{ClientId, LastCommand, LegacySessions};
 pub use pages::Page;
@@ -14,7 +16,7 @@ pub(crate) use query_failure::QueryFailure;
 pub(crate) use sessions::{EPOCHS_KEPT, Fence, Horizons, Session, SessionId, Sessions, Ticket, Verdict, epoch_length};
 
 use crate::buffers::Buffers;
-use crate::codec::{FIRST_VARIANT, NONE, decode, first_field, length_of, starts_with_variant};
+use crate::codec::{FIRST_VARIANT, NONE, decode, first_field, length_of, starts_with_variant, variant};
 use crate::error::Rejection;
 use crate::quarantine::Ruling;
 use crate::range::{Descriptor, KeyRange};
@@ -29,6 +31,10 @@ use std::sync::Arc;
 pub(crate) const INITIAL_POSITION: LogPosition = LogPosition { index: LogIndex(1), term: Term(1) };
 /// Maximum length of a split key. Two such keys must fit into the header of a snapshot.
 pub(crate) const KEY_BYTES_MAX: usize = 4096;
+/// The number of the variant [`Command::WriteUnique`].
+const WRITE_UNIQUE: u8 = 14;
+/// Maximum size of an encoded [`Token`].
+const TOKEN_BYTES_MAX: usize = 64;
 
 /// The members of a group, and the index of the entry that contains them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -142,12 +148,11 @@ pub(crate) enum Command {
         range: KeyRange,
         rulings: Vec<(NodeId, Ruling)>,
     },
-    /// Like `WriteOnce`, but an unknown id is applied only if `fence` is current.
-    WriteFenced {
+    /// Replaces `WriteOnce`, and uses the tables of [`Dedup`].
+    WriteUnique {
         key: Bytes,
         data: Bytes,
-        ticket: Ticket,
-        fence: Fence,
+        token: Token,
     },
     /// Like `Expire`, but keeps the sessions of [`EPOCHS_KEPT`] epochs.
     EndEpoch {
@@ -156,7 +161,7 @@ pub(crate) enum Command {
     /// Deletes the keys from the start of `range` up to its end or the partition's end, at most once.
     DeleteRange {
         range: KeyRange,
-        ticket: Ticket,
+        token: Token,
     },
     StepImport(Import, ImportStep),
 }
@@ -219,6 +224,8 @@ pub(crate) enum Reply {
     Withheld(GroupId),
     /// The partition does not know the request's id, but may have forgotten it. This attempt has had no effect.
     Fenced(Fence),
+    /// The request's id has been applied before, but the partition no longer has the response.
+    ResponseEvicted,
 }
 
 impl Command {
@@ -235,6 +242,20 @@ impl Command {
         (session == NONE).then_some((key, data))
     }
 
+    pub(crate) fn encode_unique_write(buffers: &Buffers, key: &[u8], data: &[u8], token: &Token) -> Bytes {
+        let mut encoded = [0; TOKEN_BYTES_MAX];
+        let token = postcard::to_slice(token, &mut encoded).expect("every token fits");
+
+        let [key_length, data_length] = &mut <[_; 2]>::default();
+        let start = variant(WRITE_UNIQUE);
+        buffers.concat([&start, length_of(key, key_length), key, length_of(data, data_length), data, token])
+    }
+
+    /// Returns the key, the data and the token if these bytes encode a `WriteUnique`.
+    pub(crate) fn decode_unique_write(bytes: &[u8]) -> Option<(&[u8], &[u8], Token)> {
+        postcard::from_bytes(bytes.strip_prefix(&variant(WRITE_UNIQUE))?).ok()
+    }
+
     /// Returns the child if these bytes encode a `Split`, or the source if they encode a `CommitMerge`. No other
     /// command changes a second partition.
     pub(crate) fn other_partition(bytes: &[u8]) -> Option<GroupId> {
@@ -249,7 +270,7 @@ impl Command {
 
     /// Whether these bytes encode an application's command or the end of an epoch, which affect no other partition.
     pub(crate) fn is_write(bytes: &[u8]) -> bool {
-        [0, 8, 9, 14, 15].into_iter().any(|number| starts_with_variant(bytes, number))
+        [0, 8, 9, WRITE_UNIQUE, 15].into_iter().any(|number| starts_with_variant(bytes, number))
     }
 }
 
@@ -283,6 +304,7 @@ impl Verdict {
             Verdict::New => None,
             Verdict::Duplicate(response) => Some(Reply::Response(response)),
             Verdict::Expired(horizon) => Some(Reply::Expired(horizon)),
+            Verdict::ResponseEvicted => Some(Reply::ResponseEvicted),
             Verdict::Full => Some(Reply::SessionsFull),
             Verdict::Fenced(current) => Some(Reply::Fenced(current)),
         }
@@ -453,9 +475,22 @@ mod tests {
 
     #[test]
     fn the_commands_of_sessions_count_as_writes() {
-        let ticket = Ticket { id: [0; 16], stamp: None, sessions_max: 1, bytes_max: 1 };
-        let fenced = Command::WriteFenced { key: Bytes::new(), data: Bytes::new(), ticket, fence: Fence::default() };
-        assert!([fenced, Command::EndEpoch { epoch: 0 }].iter().all(|command| Command::is_write(&encode(command))));
+        let token = Token::Id { id: [0; 16], fence: Fence::default(), bytes_max: 1 };
+        let unique = Command::WriteUnique { key: Bytes::new(), data: Bytes::new(), token };
+        assert!([unique, Command::EndEpoch { epoch: 0 }].iter().all(|command| Command::is_write(&encode(command))));
+    }
+
+    #[test]
+    fn writes_with_the_longest_tokens_have_the_bytes_of_the_codec() {
+        let fence = Fence { group: GroupId(!0), generation: !0, epoch: !0 };
+        let client = ([7; 8], !0);
+        let stamp = Stamp { node: NodeId(!0), client, number: !0, window: !0, sessions_max: !0, bytes_max: !0 };
+
+        for token in [Token::Client(stamp), Token::Id { id: [7; 16], fence, bytes_max: !0 }] {
+            let write = encode(&Command::WriteUnique { key: "key".into(), data: "data".into(), token });
+            assert_eq!(Command::encode_unique_write(&Buffers::default(), b"key", b"data", &token), write);
+            assert_eq!(Command::decode_unique_write(&write), Some((&b"key"[..], &b"data"[..], token)));
+        }
     }
 
     #[test]

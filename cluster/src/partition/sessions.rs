@@ -1,14 +1,13 @@
-//! The responses that a partition remembers, so that a repeated command is applied once. Nothing here depends on a clock.
+//! The epochs of a partition, and its sessions of format 2. In format 3, new commands use [`Dedup`](super::Dedup).
 //!
 //! Each session has the key of its command, and follows that key through splits and merges. There are two kinds:
 //!
 //! - A *client* belongs to a node, and has one command in flight. Its session may be evicted at any time, because the partition then
 //!   rejects all commands of that node up to the session's stamp.
 //! - A *named* request has an id from the application, and may be repeated through any node. Nothing could recognise it after an
-//!   eviction, so its session stays until it expires, and a full table rejects new requests. A [`Fence`] rejects the
-//!   attempts that arrive after that.
+//!   eviction, so its session stays until it expires, and a full table rejects new requests.
 
-use super::KEY_BYTES_MAX;
+use super::key_prefix;
 use crate::range::KeyRange;
 use bytes::Bytes;
 use raftyard_node::entries::LogIndex;
@@ -76,6 +75,8 @@ pub(crate) enum Verdict {
     Duplicate(Bytes),
     /// A command with at most this stamp may have been applied, but its response is gone.
     Expired(u64),
+    /// The request id is known, but its response is gone.
+    ResponseEvicted,
     /// There is no space for another named request.
     Full,
     /// The request may have been forgotten. This is the current fence.
@@ -114,6 +115,15 @@ impl Sessions {
         self.by_id.iter().map(|(id, session)| (*id, session))
     }
 
+    /// Returns the verdict on a request id if it is known.
+    pub(crate) fn find_id(&self, id: &SessionId) -> Option<Verdict> {
+        self.by_id.get(id).map(|known| Verdict::Duplicate(known.response.clone()))
+    }
+
+    pub(crate) fn has_changes(&self) -> bool {
+        self.have_horizons_changed || !self.changed.is_empty()
+    }
+
     pub(crate) fn check(&self, ticket: &Ticket) -> Verdict {
         let horizon = |node| self.horizons.stamps.get(&node).copied().unwrap_or(0);
         match (self.by_id.get(&ticket.id), ticket.stamp) {
@@ -130,7 +140,7 @@ impl Sessions {
     /// This replaces the session of the client's previous command without raising a horizon. That is safe because a node never uses
     /// a client again if an attempt of its command may still be in flight.
     pub(crate) fn record(&mut self, ticket: &Ticket, key: &[u8], response: Bytes, index: LogIndex) {
-        let key = Bytes::copy_from_slice(&key[..key.len().min(KEY_BYTES_MAX)]);
+        let key = Bytes::copy_from_slice(key_prefix(key));
         self.insert(ticket.id, Session { stamp: ticket.stamp, key, response, arrival: (self.horizons.epoch, index) });
         while (self.clients.len() > ticket.sessions_max as usize || self.client_bytes > ticket.bytes_max)
             && let Some(&(_, oldest)) = self.clients.first()

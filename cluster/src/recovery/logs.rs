@@ -75,14 +75,14 @@ impl Tail {
     fn new(mut entries: Vec<Entry>) -> Tail {
         let is_command = |entry: &Entry| entry.kind == EntryKind::Command && !is_stray(&entry.data);
         let keeps_range = |entry: &Entry| {
-            use Command::{AbortMerge, BeginMerge, EndEpoch, EndMerge, Expire, Write, WriteFenced, WriteOnce};
+            use Command::{AbortMerge, BeginMerge, EndEpoch, EndMerge, Expire, Write, WriteOnce, WriteUnique};
             let command = decode(&entry.data);
             matches!(command, Ok(Command::Capture { .. } | Command::Judge { .. } | Command::DeleteRange { .. }))
                 || matches!(
                     command,
                     Ok(Write { .. }
                         | WriteOnce { .. }
-                        | WriteFenced { .. }
+                        | WriteUnique { .. }
                         | Expire { .. }
                         | EndEpoch { .. }
                         | BeginMerge { .. }

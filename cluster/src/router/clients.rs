@@ -2,49 +2,107 @@
 
 use crate::lock::lock;
 use crate::partition::{ClientId, SessionId};
+use raftyard_node::service::sync::Sharded;
+use std::collections::BTreeSet;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
-/// Lends a client to each command in flight. Clients are reused, because each of them occupies a session in its partitions.
+/// One in this many commands looks for the oldest unfinished command.
+const SEARCH_INTERVAL: u64 = 16;
+/// Each advance makes the partitions visit their sessions, so it must cover this fraction of the open stamps.
+const ADVANCE_FRACTION: u64 = 4;
+
+/// Lends a client to each command in flight. Clients are reused, so that the sessions stay few even while an old
+/// command is unfinished.
 pub(super) struct Clients {
     nonce: u64,
-    state: Mutex<State>,
+    created: AtomicU32,
+    /// The highest stamp that was used or has expired.
+    stamp: AtomicU64,
+    /// No command in flight has a lower stamp.
+    finished_below: AtomicU64,
+    shards: Sharded<Shard>,
+}
+
+/// The clients that one thread has taken.
+#[derive(Default)]
+struct Shard {
+    pool: Mutex<Pool>,
+    /// A lower bound of the stamps in flight, or zero if there are none.
+    oldest: AtomicU64,
 }
 
 #[derive(Default)]
-struct State {
-    created: u32,
+struct Pool {
     idle: Vec<u32>,
-    /// The highest stamp that was used or has expired.
-    stamp: u64,
+    /// The first stamp of each command in flight.
+    unfinished: BTreeSet<u64>,
 }
 
 /// A client that is lent to one command.
 pub(super) struct Client<'a> {
     pub(super) id: ClientId,
-    /// Whether no attempt of the command can still be in flight. Any other client is never used again, so that its session stays
-    /// until an eviction raises the horizon.
+    pub(super) stamp: u64,
+    /// Whether no attempt of the command can still be in flight. Any other client is never used again, so that its
+    /// session stays until an eviction raises the horizon.
     pub(super) is_reusable: bool,
-    clients: &'a Clients,
+    first_stamp: u64,
+    shard: &'a Shard,
 }
 
 impl Clients {
-    pub(super) fn new(nonce: u64) -> Clients {
-        Clients { nonce, state: Mutex::default() }
+    /// The stamps start after `timestamp`, which only spares a restarted node the rejection of its first command.
+    pub(super) fn new(nonce: u64, timestamp: u64) -> Clients {
+        Clients {
+            nonce,
+            created: AtomicU32::new(0),
+            stamp: AtomicU64::new(timestamp),
+            finished_below: AtomicU64::new(timestamp + 1),
+            shards: Sharded::default(),
+        }
     }
 
     pub(super) fn take(&self) -> Client<'_> {
-        let mut state = lock(&self.state);
-        let number = state.idle.pop().unwrap_or_else(|| {
-            state.created = state.created.wrapping_add(1);
-            state.created
-        });
-        Client { id: (self.nonce, number), is_reusable: false, clients: self }
+        let shard = self.shards.own();
+        let mut pool = lock(&shard.pool);
+        let number = pool.idle.pop().unwrap_or_else(|| self.created.fetch_add(1, Ordering::Relaxed).wrapping_add(1));
+
+        // The bound is published first, so that every thread with a later stamp sees it.
+        if pool.unfinished.is_empty() {
+            shard.oldest.store(self.stamp.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
+        }
+        let stamp = self.next_stamp();
+        pool.unfinished.insert(stamp);
+        drop(pool);
+
+        if stamp.is_multiple_of(SEARCH_INTERVAL) {
+            self.advance(stamp);
+        }
+        Client { id: (self.nonce, number), stamp, is_reusable: false, first_stamp: stamp, shard }
     }
 
-    pub(super) fn next_stamp(&self, after: u64) -> u64 {
-        let mut state = lock(&self.state);
-        state.stamp = state.stamp.max(after) + 1;
-        state.stamp
+    /// Gives a command a stamp above `after`. None of its attempts may have been applied or be in flight.
+    pub(super) fn renew(&self, client: &mut Client<'_>, after: u64) {
+        self.stamp.fetch_max(after, Ordering::AcqRel);
+        client.stamp = self.next_stamp();
+    }
+
+    pub(super) fn finished_below(&self) -> u64 {
+        self.finished_below.load(Ordering::Relaxed)
+    }
+
+    fn next_stamp(&self) -> u64 {
+        self.stamp.fetch_add(1, Ordering::AcqRel) + 1
+    }
+
+    fn advance(&self, newest: u64) {
+        let bounds = self.shards.iter().map(|shard| shard.oldest.load(Ordering::Relaxed));
+        let oldest = bounds.filter(|bound| *bound != 0).fold(newest, u64::min);
+
+        let known = self.finished_below();
+        if oldest > known + newest.saturating_sub(known) / ADVANCE_FRACTION {
+            self.finished_below.fetch_max(oldest, Ordering::Relaxed);
+        }
     }
 }
 
@@ -56,8 +114,32 @@ impl Client<'_> {
 
 impl Drop for Client<'_> {
     fn drop(&mut self) {
+        let mut pool = lock(&self.shard.pool);
         if self.is_reusable {
-            lock(&self.clients.state).idle.push(self.id.1);
+            pool.idle.push(self.id.1);
         }
+
+        pool.unfinished.remove(&self.first_stamp);
+        self.shard.oldest.store(pool.unfinished.first().copied().unwrap_or(0), Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_command_of_another_thread_counts_as_finished_only_when_it_has_ended() {
+        let clients = Clients::new(0, 1000);
+        let run_commands = || (0..100).for_each(|_| drop(clients.take()));
+
+        run_commands();
+        let slow = std::thread::scope(|scope| scope.spawn(|| clients.take()).join().unwrap());
+        run_commands();
+        assert!((1080..=slow.stamp).contains(&clients.finished_below()));
+
+        drop(slow);
+        run_commands();
+        assert!(clients.finished_below() > 1280);
     }
 }

@@ -108,7 +108,7 @@ impl Router {
         proposal_timeout: Duration,
     ) -> Router {
         let nonce = environment.nonce();
-        let clients = Clients::new(nonce);
+        let clients = Clients::new(nonce, environment.timestamp());
         local.captures().start_ids_after(nonce);
 
         Router {

@@ -1,26 +1,31 @@
 //! Commands that are retried although an attempt may have been applied.
+//!
+//! As with [plain requests](super::requests), the state for retries is allocated only after the first attempt has failed.
 
+use super::clients::Client;
 use super::patience::Awaited;
+use super::retries::Attempted;
 use super::{Payload, Router, TimeLimit, response};
+use crate::catalog::Manifest;
 use crate::codec::encode;
 use crate::environment::Operation;
 use crate::error::RequestError;
-use crate::partition::{Command, Reply, SessionId, Ticket};
+use crate::partition::{Command, Reply, SessionId, Stamp, Ticket, Token};
 use crate::problem::Problem;
 use crate::range::KeyRange;
-use crate::settings::SharedSettings;
 use bytes::Bytes;
-use futures_lite::FutureExt;
+use futures_lite::future::or;
+use futures_util::future::{Either, FutureExt};
 use raftyard_node::NodeId;
 use raftyard_node::errors::Cause;
+use raftyard_raft::Instant;
 use std::sync::Arc;
 
 /// What a command does at its key.
-#[derive(Clone)]
 pub(super) enum Change {
     /// Applies this command of the application.
     Write(Bytes),
-    /// Deletes the range that starts at the key and has this end. This needs a manifest.
+    /// Deletes the range that starts at the key and has this end. This needs format 3.
     DeleteUpTo(Option<Bytes>),
 }
 
@@ -33,6 +38,29 @@ impl Change {
     }
 }
 
+/// The format and the limits of a call. All its attempts have the same format, because each has its own sessions.
+#[derive(Clone, Copy)]
+pub(super) struct Rules {
+    /// Whether the cluster has format 3.
+    pub(super) has_tokens: bool,
+    sessions_max: u32,
+    pub(super) bytes_max: u64,
+}
+
+impl Rules {
+    pub(super) const fn of(manifest: &Manifest) -> Rules {
+        Rules {
+            has_tokens: manifest.has_fences(),
+            sessions_max: manifest.settings.sessions_max,
+            bytes_max: manifest.settings.session_bytes_max,
+        }
+    }
+
+    pub(super) const fn ticket(self, id: SessionId, stamp: Option<(NodeId, u64)>) -> Ticket {
+        Ticket { id, stamp, sessions_max: self.sessions_max, bytes_max: self.bytes_max }
+    }
+}
+
 impl Router {
     /// Applies a command once. Without an `id`, only the attempts of this call are recognised as repetitions.
     pub(crate) fn write_once(
@@ -42,19 +70,58 @@ impl Router {
         data: Bytes,
         limit: Option<TimeLimit>,
     ) -> Operation<Result<Bytes, RequestError>> {
+        if let Some(id) = id {
+            return self.write_with_id(&id, key, data, limit);
+        }
+
+        let change = Change::Write(data);
         Operation::new(async move {
-            let limit = self.limit_or_default(limit, self.instant());
+            let now = self.instant();
+            let limit = self.limit_or_default(limit, now);
             let awaited = Awaited::new(&self, limit.started);
 
-            let result = match id {
-                None => self.send_exactly_once(key, Change::Write(data), limit).await,
-                Some(id) if self.local.has_catalog() => self.send_with_id(&id, key, data, limit).await,
-                Some(_) => Err(Problem::new(Cause::InvalidRequest, "request ids need a Cluster").into_failed()),
+            let result = match self.local.with_manifest(|manifest| manifest.map(Rules::of)) {
+                None => Box::pin(self.send_exactly_once(key, change, limit)).await,
+                rules => {
+                    let mut client = self.clients.take();
+                    let command = self.encode_change(&key, &change, &client, rules);
+
+                    match self.first_proposal(&key, command, limit, now).await {
+                        Ok(response) => {
+                            client.is_reusable = true;
+                            Ok(response)
+                        }
+                        Err(first) => Box::pin(self.send_as(client, rules, &key, &change, limit, first)).await,
+                    }
+                }
             };
 
             awaited.complete();
             result
         })
+    }
+
+    /// Sends a command to the known leader, and returns the application's response. The error has any other result.
+    pub(super) fn first_proposal(
+        &self,
+        key: &[u8],
+        command: Bytes,
+        limit: TimeLimit,
+        now: Instant,
+    ) -> impl Future<Output = Result<Bytes, Option<Box<Attempted>>>> {
+        let Some((group, node)) = self.known_leader(key).filter(|_| now < limit.deadline) else {
+            return Either::Left(std::future::ready(Err(None)));
+        };
+
+        let attempt = self.attempt_proposal(group, node, command, self.attempt_limit(limit, now, true));
+        Either::Right(attempt.map(move |result| {
+            let result = match result.map(Reply::into_response) {
+                Ok(Ok(response)) => return Ok(response),
+                Ok(Err(reply)) => Ok(reply),
+                Err(miss) => Err(miss),
+            };
+            Err(Some(Box::new(Attempted { group, hint: Some(node), node, election: None, result })))
+        }))
     }
 
     pub(super) async fn send_exactly_once(
@@ -67,34 +134,36 @@ impl Router {
             self.environment.sleep(limit.deadline.since(self.instant()) / 2).await;
             None
         };
-        // All attempts must have the same format, because each format has its own sessions.
-        let settings = self.expected_manifest().or(half_time).await.map(|manifest| manifest.settings);
+        let rules = or(self.expected_manifest(), half_time).await.as_deref().map(Rules::of);
 
         let mut client = self.clients.take();
-        // A legacy session stays on both sides of a split, so it still rejects the client's earlier commands.
-        client.is_reusable = settings.is_none();
+        if rules.is_none() {
+            // A legacy session stays on both sides of a split, so it still rejects the client's earlier commands.
+            client.is_reusable = true;
+            // All nodes share one horizon, so their stamps should be close.
+            self.clients.renew(&mut client, self.environment.timestamp());
+        }
+        self.send_as(client, rules, &key, &change, limit, None).await
+    }
+
+    async fn send_as(
+        &self,
+        mut client: Client<'_>,
+        rules: Option<Rules>,
+        key: &Bytes,
+        change: &Change,
+        limit: TimeLimit,
+        first: Option<Box<Attempted>>,
+    ) -> Result<Bytes, RequestError> {
         let mut attempts = self.request_attempts(limit, change.bytes(), true);
-        let mut horizon = 0;
+        attempts.unhandled = first;
+
         let result = loop {
-            // The time of day only spares a restarted node the rejection of its first command.
-            let stamp = self.clients.next_stamp(self.environment.timestamp().max(horizon));
-            let command = encode(&{
-                let key = key.clone();
-                let ticket = |settings| ticket(client.session_id(), Some((self.local.node_id(), stamp)), settings);
+            let command = self.encode_change(key, change, &client, rules);
 
-                match (change.clone(), settings.as_ref().map(ticket)) {
-                    (Change::Write(data), Some(ticket)) => Command::WriteOnce { key, data, ticket },
-                    (Change::Write(data), None) => Command::Write { key, data, session: Some((client.id, stamp)) },
-                    (Change::DeleteUpTo(end), ticket) => {
-                        let ticket = ticket.expect("the caller has waited for the manifest");
-                        Command::DeleteRange { range: KeyRange { start: key, end }, ticket }
-                    }
-                }
-            });
-
-            match attempts.send_request(&key, || Payload::Propose(command.clone())).await {
+            match attempts.send_request(key, || Payload::Propose(command.clone())).await {
                 Ok(Reply::Expired(_)) if attempts.may_be_applied => {
-                    let remedy = match settings {
+                    let remedy = match rules {
                         Some(_) => "; raise sessions_max, session_bytes_max or session_timeout with change_settings",
                         None => " because more than sessions_max clients use it",
                     };
@@ -105,7 +174,7 @@ impl Router {
                 Ok(Reply::Expired(expired)) => {
                     let problem = Problem::new(Cause::SessionLimit, "too many sessions are in use");
                     match attempts.pause_without_refresh(problem).await {
-                        Ok(()) => horizon = expired,
+                        Ok(()) => self.clients.renew(&mut client, self.environment.timestamp().max(expired)),
                         Err(error) => break Err(error),
                     }
                 }
@@ -115,8 +184,35 @@ impl Router {
         client.is_reusable |= !attempts.may_be_applied;
         result
     }
-}
 
-pub(super) const fn ticket(id: SessionId, stamp: Option<(NodeId, u64)>, settings: &SharedSettings) -> Ticket {
-    Ticket { id, stamp, sessions_max: settings.sessions_max, bytes_max: settings.session_bytes_max }
+    fn encode_change(&self, key: &Bytes, change: &Change, client: &Client<'_>, rules: Option<Rules>) -> Bytes {
+        match (change, rules) {
+            (Change::Write(data), Some(rules)) if rules.has_tokens => {
+                Command::encode_unique_write(&self.buffers, key, data, &self.token_of(client, rules))
+            }
+            (Change::Write(data), Some(rules)) => {
+                let ticket = rules.ticket(client.session_id(), Some((self.node_id(), client.stamp)));
+                encode(&Command::WriteOnce { key: key.clone(), data: data.clone(), ticket })
+            }
+            (Change::Write(data), None) => {
+                let session = Some((client.id, client.stamp));
+                encode(&Command::Write { key: key.clone(), data: data.clone(), session })
+            }
+            (Change::DeleteUpTo(end), rules) => {
+                let token = self.token_of(client, rules.expect("the caller has waited for the manifest"));
+                encode(&Command::DeleteRange { range: KeyRange { start: key.clone(), end: end.clone() }, token })
+            }
+        }
+    }
+
+    fn token_of(&self, client: &Client<'_>, rules: Rules) -> Token {
+        Token::Client(Stamp {
+            node: self.node_id(),
+            client: (client.id.0.to_le_bytes(), client.id.1),
+            number: client.stamp,
+            window: client.stamp.saturating_sub(self.clients.finished_below()),
+            sessions_max: rules.sessions_max,
+            bytes_max: rules.bytes_max,
+        })
+    }
 }

@@ -5,85 +5,162 @@
 //! Each attempt carries a [`Fence`] that this node knew within that time, and is applied only if the partition has
 //! forgotten no id since then. It does not matter how long the attempt is delayed.
 
-use super::once::ticket;
-use super::retries::Attempts;
+use super::once::Rules;
+use super::patience::Awaited;
+use super::retries::{Attempted, Attempts};
 use super::{Membership, Payload, Router, TimeLimit, response};
 use crate::catalog::Manifest;
 use crate::codec::encode;
+use crate::environment::Operation;
 use crate::error::{Rejection, RequestError};
-use crate::lock::lock;
-use crate::partition::{Command, EPOCHS_KEPT, Fence, Reply, Ticket, epoch_length};
+use crate::partition::{Command, EPOCHS_KEPT, Fence, Reply, SessionId, Token, epoch_length};
 use crate::problem::Problem;
 use bytes::Bytes;
 use raftyard_node::GroupId;
 use raftyard_node::errors::Cause;
-use rustc_hash::FxHashMap;
-use std::sync::{Arc, Mutex};
+use raftyard_raft::Instant;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use xxhash_rust::xxh3::xxh3_128;
 
 /// Maximum number of partitions whose epochs a node caches. A missing epoch costs one rejected attempt.
-const EPOCHS_MAX: usize = 1 << 16;
+const EPOCH_SLOTS: u64 = 1 << 16;
+/// A partition may use this many consecutive slots.
+const SLOTS_PER_PARTITION: u64 = 4;
 
-/// The last epoch that this node has seen of each partition.
+/// The last epoch that this node has seen of each partition. A slot has a group id and an epoch of 32 bits each.
 #[derive(Default)]
-pub(super) struct KnownEpochs(Mutex<FxHashMap<GroupId, u64>>);
+pub(super) struct KnownEpochs(OnceLock<Box<[AtomicU64]>>);
 
 impl KnownEpochs {
-    /// Returns the newest known epoch, which is at least `seen`.
-    fn learn(&self, group: GroupId, seen: u64) -> u64 {
-        let mut epochs = lock(&self.0);
-        if epochs.len() >= EPOCHS_MAX {
-            epochs.clear();
+    fn get(&self, group: GroupId) -> Option<u64> {
+        let mut values = slots_of(self.0.get()?, group).iter().map(|slot| slot.load(Ordering::Relaxed));
+        values.find(|value| value >> 32 == group.0).map(|value| value & u64::from(u32::MAX))
+    }
+
+    /// A race between two calls may lose either epoch.
+    fn learn(&self, group: GroupId, epoch: u64) {
+        if group.0.max(epoch) > u32::MAX.into() || epoch <= self.get(group).unwrap_or(0) {
+            return;
         }
 
-        let epoch = epochs.entry(group).or_default();
-        *epoch = seen.max(*epoch);
-        *epoch
+        let all = self.0.get_or_init(|| (0..EPOCH_SLOTS).map(|_| AtomicU64::new(0)).collect());
+        let slots = slots_of(all, group);
+        let usable = slots.iter().find(|slot| [0, group.0].contains(&(slot.load(Ordering::Relaxed) >> 32)));
+        let evicted = &slots[epoch as usize % slots.len()];
+        usable.unwrap_or(evicted).store(group.0 << 32 | epoch, Ordering::Relaxed);
     }
 }
 
+fn slots_of(all: &[AtomicU64], group: GroupId) -> &[AtomicU64] {
+    let first = group.0.wrapping_mul(SLOTS_PER_PARTITION) % EPOCH_SLOTS;
+    &all[first as usize..][..SLOTS_PER_PARTITION as usize]
+}
+
+/// One call of the application.
+struct Call {
+    id: SessionId,
+    key: Bytes,
+    data: Bytes,
+    rules: Rules,
+    fence: Fence,
+    remembered_until: Instant,
+}
+
 impl Router {
-    pub(super) async fn send_with_id(
-        &self,
+    pub(super) fn write_with_id(
+        self: Arc<Self>,
         id: &[u8],
+        key: Bytes,
+        data: Bytes,
+        limit: Option<TimeLimit>,
+    ) -> Operation<Result<Bytes, RequestError>> {
+        // An id belongs to its key, so its meaning does not depend on where the partitions are split.
+        let id = xxh3_128(&encode(&(id, &key))).to_le_bytes();
+
+        Operation::new(async move {
+            if !self.local.has_catalog() {
+                return Err(Problem::new(Cause::InvalidRequest, "request ids need a Cluster").into_failed());
+            }
+
+            let limit = self.limit_or_default(limit, self.instant());
+            let awaited = Awaited::new(&self, limit.started);
+            let result = self.send_with_id(id, key, data, limit).await;
+            awaited.complete();
+            result
+        })
+    }
+
+    async fn send_with_id(
+        &self,
+        id: SessionId,
         key: Bytes,
         data: Bytes,
         limit: TimeLimit,
     ) -> Result<Bytes, RequestError> {
-        let mut attempts = self.request_attempts(limit, data.len(), true);
-        let manifest = self.wait_for_manifest(&mut attempts).await?;
-
-        // An id belongs to its key, so its meaning does not depend on where the partitions are split.
-        let id = xxh3_128(&encode(&(id, &key))).to_le_bytes();
-        let ticket = ticket(id, None, &manifest.settings);
-        let remembered_until = limit.started.after(epoch_length(manifest.settings.session_timeout));
-
-        if !manifest.has_fences() {
-            // Until all nodes are upgraded, only the deadline keeps an attempt from outliving its id.
-            attempts.end_by(remembered_until);
-            return response(self.send_named(&mut attempts, &key, &data, ticket, None).await?);
-        }
+        let terms = |manifest: &Manifest| {
+            (Rules::of(manifest), limit.started.after(epoch_length(manifest.settings.session_timeout)))
+        };
+        let (rules, remembered_until) = match self.local.with_manifest(|manifest| manifest.map(terms)) {
+            Some(terms) => terms,
+            None => {
+                let mut attempts = Box::new(self.request_attempts(limit, data.len(), true));
+                terms(&*Box::pin(self.wait_for_manifest(&mut attempts)).await?)
+            }
+        };
 
         // The clock is read after the fence, so a pause of this thread cannot make a late fence look early.
-        let mut fence = self.known_fence(&key).filter(|_| self.instant() < remembered_until).unwrap_or_default();
+        let fence = self.known_fence(&key);
+        let now = self.instant();
+        let fence = fence.filter(|_| now < remembered_until).unwrap_or_default();
+        let call = Call { id, key, data, rules, fence, remembered_until };
+
+        let mut first = None;
+        if rules.has_tokens {
+            match self.first_proposal(&call.key, self.encode_call(&call), limit, now).await {
+                Ok(response) => return Ok(response),
+                Err(attempted) => first = attempted,
+            }
+        }
+        Box::pin(self.retry_with_id(call, limit, first)).await
+    }
+
+    async fn retry_with_id(
+        &self,
+        mut call: Call,
+        limit: TimeLimit,
+        first: Option<Box<Attempted>>,
+    ) -> Result<Bytes, RequestError> {
+        let mut attempts = self.request_attempts(limit, call.data.len(), true);
+        attempts.unhandled = first;
+        if !call.rules.has_tokens {
+            // Until all nodes are upgraded, only the deadline keeps an attempt from outliving its id.
+            attempts.end_by(call.remembered_until);
+        }
+
         loop {
-            let current = match self.send_named(&mut attempts, &key, &data, ticket, Some(fence)).await? {
+            let current = match self.send_named(&mut attempts, &call).await? {
                 Reply::Fenced(current) => current,
+                Reply::ResponseEvicted => {
+                    let details = "the request has been applied once, but the partition has evicted its response; read \
+                                   the key to learn the result, and raise session_bytes_max to keep more responses";
+                    return Err(Problem::new(Cause::SessionLimit, details).into_unknown());
+                }
                 reply => return response(reply),
             };
             self.epochs.learn(current.group, current.epoch);
 
             // `session_timeout` may have been lowered meanwhile. A gap in the epochs may also come from an outdated fence,
             // so it counts only if this node cannot learn the current setting.
-            let has_gap = current.group == fence.group && current.epoch > fence.epoch + EPOCHS_KEPT;
+            let has_gap = current.group == call.fence.group && current.epoch > call.fence.epoch + EPOCHS_KEPT;
             let is_outlived = attempts.may_be_applied && has_gap && !self.is_within_current_epoch_length(limit);
-            if is_outlived || self.instant() >= remembered_until {
+            if is_outlived || self.instant() >= call.remembered_until {
                 let details = "the request is older than the ids that the partition remembers, so it was not applied again; \
                                read the key to learn the outcome, and raise session_timeout to outlast such outages";
                 return Err(Problem::new(Cause::SessionExpired, details).into_unknown());
             }
 
-            fence = current;
+            call.fence = current;
         }
     }
 
@@ -117,27 +194,27 @@ impl Router {
     fn known_fence(&self, key: &[u8]) -> Option<Fence> {
         let (group, generation) =
             self.local.with_route(key, |route| (route.descriptor.group, route.descriptor.generation))?;
-        let epoch = self.epochs.learn(group, self.local.session_epoch(group).unwrap_or(0));
+        let epoch = self.epochs.get(group).max(self.local.session_epoch(group)).unwrap_or(0);
 
         Some(Fence { group, generation, epoch })
     }
 
+    fn encode_call(&self, call: &Call) -> Bytes {
+        if !call.rules.has_tokens {
+            let ticket = call.rules.ticket(call.id, None);
+            return encode(&Command::WriteOnce { key: call.key.clone(), data: call.data.clone(), ticket });
+        }
+
+        let token = Token::Id { id: call.id, fence: call.fence, bytes_max: call.rules.bytes_max };
+        Command::encode_unique_write(&self.buffers, &call.key, &call.data, &token)
+    }
+
     /// Sends the command until the partition has space for its id.
-    async fn send_named(
-        &self,
-        attempts: &mut Attempts<'_>,
-        key: &Bytes,
-        data: &Bytes,
-        ticket: Ticket,
-        fence: Option<Fence>,
-    ) -> Result<Reply, RequestError> {
-        let command = encode(&match fence {
-            Some(fence) => Command::WriteFenced { key: key.clone(), data: data.clone(), ticket, fence },
-            None => Command::WriteOnce { key: key.clone(), data: data.clone(), ticket },
-        });
+    async fn send_named(&self, attempts: &mut Attempts<'_>, call: &Call) -> Result<Reply, RequestError> {
+        let command = self.encode_call(call);
 
         loop {
-            let reply = attempts.send_request(key, || Payload::Propose(command.clone())).await?;
+            let reply = attempts.send_request(&call.key, || Payload::Propose(command.clone())).await?;
             if !matches!(reply, Reply::SessionsFull) {
                 return Ok(reply);
             }
@@ -147,5 +224,22 @@ impl Router {
             let problem = Problem::new(Cause::SessionLimit, details);
             attempts.pause(problem.with_retry_after(Some(self.config.poll_interval))).await?;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn partitions_that_share_slots_never_get_the_epoch_of_another_partition() {
+        let epochs = KnownEpochs::default();
+        let group = |number| GroupId(2 + number * EPOCH_SLOTS);
+        (1..10).for_each(|number| epochs.learn(group(number), number));
+        epochs.learn(group(9), 1);
+        epochs.learn(GroupId(group(9).0 + (1 << 32)), 100);
+
+        assert_eq!(epochs.get(group(9)), Some(9));
+        assert!((1..10).all(|number| epochs.get(group(number)).is_none_or(|epoch| epoch == number)));
     }
 }

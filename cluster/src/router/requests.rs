@@ -50,7 +50,10 @@ impl Router {
             let awaited = mode.is_none().then(|| Awaited::new(&self, limit.started));
 
             let mut first = None;
-            if let Some((group, node)) = self.known_leader(mode, &encoded).filter(|_| now < limit.deadline) {
+            if let Some((group, node)) = self
+                .known_leader(key_of_request(&encoded))
+                .filter(|_| mode != Some(ReadMode::Follower) && now < limit.deadline)
+            {
                 let attempt = self.attempt_limit(limit, now, mode.is_none());
                 let result = match mode {
                     None => self.attempt_proposal(group, node, encoded.clone(), attempt).await,
@@ -74,11 +77,11 @@ impl Router {
     }
 
     /// Returns the partition of a request and its leader, if the request can go there at once.
-    fn known_leader(&self, mode: Option<ReadMode>, encoded: &[u8]) -> Option<(GroupId, NodeId)> {
-        if mode == Some(ReadMode::Follower) || self.local.is_restoring() || self.permanent_failure().is_some() {
+    pub(super) fn known_leader(&self, key: &[u8]) -> Option<(GroupId, NodeId)> {
+        if self.local.is_restoring() || self.permanent_failure().is_some() {
             return None;
         }
-        let (group, leader) = self.local.leader_of(key_of_request(encoded))?;
+        let (group, leader) = self.local.leader_of(key)?;
         (self.is_confirmed(leader) && !self.reach.is_avoided(leader)).then_some((group, leader))
     }
 

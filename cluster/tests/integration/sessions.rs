@@ -50,15 +50,48 @@ fn sessions_are_bounded_in_bytes_are_not_multiplied_by_splits_and_expire() {
 fn request_ids_are_never_evicted_early_and_a_raised_limit_takes_effect() {
     let simulation = Simulation::default();
     let mut config = config(1, "");
-    (config.session_bytes_max, config.partitions.request_timeout) = (100, Duration::from_secs(2));
+    (config.session_bytes_max, config.partitions.request_timeout) = (1, Duration::from_secs(2));
     let cluster = simulation.open(1, &config, &MemoryStore::default());
     simulation.settled(&cluster, "an identity", |_| true);
-    let first = cluster.propose_with_id("1", "a", vec![7; 100]).wait_on(&simulation).unwrap();
+    let first = cluster.propose_with_id("1", "a", vec![7; 32]).wait_on(&simulation).unwrap();
     let error = cluster.propose_with_id("2", "b", "y").wait_on(&simulation).unwrap_err();
     assert!(error.is_retryable() && error.to_string().contains("raise session_bytes_max"), "{error}");
     assert_eq!(cluster.propose_with_id("1", "a", "another command").wait_on(&simulation).unwrap(), first);
     cluster.change_settings(|settings| settings.session_bytes_max = 1000).wait_on(&simulation).unwrap();
     assert_eq!(cluster.propose_with_id("2", "b", "y").wait_on(&simulation).unwrap(), "y");
+}
+
+#[test]
+fn long_responses_block_no_id_and_an_id_without_its_response_is_not_applied_again() {
+    let simulation = Simulation::default();
+    let mut config = config(1, "");
+    config.session_bytes_max = 5000;
+    let store = MemoryStore::default();
+    let cluster = simulation.open(1, &config, &store);
+    simulation.settled(&cluster, "an identity", |_| true);
+
+    let write = |key: u8| cluster.propose_with_id("id", vec![key], vec![7; 1000]).wait_on(&simulation);
+    (1..=30).chain([26]).for_each(|key| assert_eq!(write(key).unwrap().len(), 1000));
+    assert!(record_bytes(&store) < 15_000, "{}", record_bytes(&store));
+
+    let error = write(1).unwrap_err();
+    assert!(matches!(error, RequestError::Unknown(_)) && error.root_cause() == Cause::SessionLimit, "{error}");
+    assert_eq!(cluster.read(vec![1], "").wait_on(&simulation).unwrap().len(), 1000);
+}
+
+#[test]
+fn later_commands_drop_the_sessions_of_a_finished_burst() {
+    let simulation = Simulation::default();
+    let store = MemoryStore::default();
+    let cluster = simulation.open(1, &config(1, ""), &store);
+    simulation.settled(&cluster, "an identity", |_| true);
+
+    let burst: Vec<_> = (1..=50).map(|key| cluster.propose_exactly_once(vec![key], vec![7; 1000]).start()).collect();
+    burst.into_iter().for_each(|write| drop(write.wait_on(&simulation).unwrap()));
+    assert!(record_bytes(&store) > 50_000);
+
+    (0..20).for_each(|_| drop(cluster.propose_exactly_once("z", "").wait_on(&simulation).unwrap()));
+    assert!(record_bytes(&store) < 5_000, "{}", record_bytes(&store));
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use super::Applying;
 use crate::codec::encode;
-use crate::partition::{Reply, Ticket};
+use crate::partition::{Reply, Token};
 use crate::range::KeyRange;
 use raftyard_node::entries::LogPosition;
 use std::io;
@@ -13,19 +13,14 @@ impl Applying<'_, '_> {
     ///
     /// The response is the end of the deleted part. The session keeps it, so a repeated attempt reports the same
     /// part even if the partition has been split or merged since.
-    pub(super) fn delete_range(
-        &mut self,
-        range: &KeyRange,
-        ticket: &Ticket,
-        position: LogPosition,
-    ) -> io::Result<Reply> {
+    pub(super) fn delete_range(&mut self, range: &KeyRange, token: &Token, position: LogPosition) -> io::Result<Reply> {
         let record = Arc::clone(&self.hosted.record);
         let group = record.group();
         let Some(part) = range.intersection(&record.descriptor.range).filter(|_| record.serves(&range.start)) else {
             return Ok(Reply::Elsewhere(record));
         };
 
-        let verdict = self.transaction.with_aux_state(group, |aux_state, _| aux_state.sessions.check(ticket));
+        let verdict = self.transaction.with_aux_state(group, |aux_state, _| aux_state.check(token, &record.descriptor));
         if let Some(reply) = verdict.into_reply() {
             return Ok(reply);
         }
@@ -37,9 +32,7 @@ impl Applying<'_, '_> {
         cleared.inspect_err(|error| self.note_failed_command(error, position.index))?;
 
         let response = encode(&part.end);
-        self.transaction.with_aux_state(group, |aux_state, _| {
-            aux_state.sessions.record(ticket, &range.start, response.clone(), position.index);
-        });
+        self.transaction.record_response(group, token, &range.start, &response);
 
         self.hosted.position = position;
         self.save();

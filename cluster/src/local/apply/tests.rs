@@ -124,3 +124,16 @@ fn no_epoch_ends_in_a_partition_that_does_not_serve() {
     replica.step(RIGHT, Command::Unfreeze(attempt));
     assert_eq!(replica.local.session_epochs(), [(LEFT, 0), (RIGHT, 0)]);
 }
+
+#[test]
+fn only_large_data_shares_the_memory_of_its_entry() {
+    let mut scratch = Scratch { loads: Vec::new(), key: Bytes::new(), data: Bytes::new() };
+
+    for length in [SLICED_BYTES_MIN, SLICED_BYTES_MIN - 1] {
+        let entry = Bytes::from(vec![7; 1 + length]);
+        let (key, data) = scratch.arguments(&entry, &entry[..1], &entry[1..]);
+
+        assert!(key.is_unique() && *data == entry[1..]);
+        assert_eq!(data.as_ptr() == entry[1..].as_ptr(), length == SLICED_BYTES_MIN);
+    }
+}

@@ -5,7 +5,7 @@ use super::flaws::is_hidden;
 use super::store::Unchecked;
 use crate::world::World;
 use bytes::Bytes;
-use raftyard_cluster::simulation::{StoredPartition, stored_catalog_members, stored_partitions};
+use raftyard_cluster::simulation::{DedupTables, StoredPartition, stored_catalog_members, stored_partitions};
 use raftyard_cluster::{Descriptor, KeyRange, PartitionStore};
 use raftyard_raft::{GroupId, LogIndex, NodeId, Raft, ReplicaId, Role, Term};
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,6 +22,7 @@ pub(super) struct Ownership {
     ranges: BTreeMap<(GroupId, u64), KeyRange>,
     /// The data of each partition at each position, before and after the installation of an import.
     data: BTreeMap<(GroupId, LogIndex, bool), Pairs>,
+    dedup: BTreeMap<(GroupId, LogIndex), DedupTables>,
     leaders: BTreeMap<(GroupId, Term), ReplicaId>,
     /// The partitions in each node's store at the last check.
     hosted: BTreeMap<usize, BTreeMap<GroupId, StoredPartition>>,
@@ -146,6 +147,7 @@ impl World {
                 return Err(format!("node {}: {:?} overlaps {:?}", node + 1, partition.descriptor, other.descriptor));
             }
             self.check_merge_was_confirmed(node, partition)?;
+            self.check_dedup(partition)?;
             self.partitions
                 .ownership
                 .observe(partition, pairs.extract_if(.., |key, _| range.contains(key)).collect())?;
@@ -161,6 +163,23 @@ impl World {
         // A rehearsal expects the newest copy of each key, which may be quarantined.
         let has_victim = self.partitions.shared.borrow().victim.is_some();
         if has_victim { Ok(()) } else { self.maybe_rehearse_recovery(node) }
+    }
+
+    /// Checks that the records of all replicas yield the same exactly-once commands at one position.
+    fn check_dedup(&mut self, partition: &StoredPartition) -> Result<(), String> {
+        // A flawed store returns other responses.
+        if self.partitions.shared.borrow().victim.is_some() {
+            return Ok(());
+        }
+        self.coverage.record_many("sessions read from the journal", partition.uses_journal.into());
+
+        let group = partition.descriptor.group();
+        let index = partition.position.index;
+        let known = self.partitions.ownership.dedup.entry((group, index)).or_insert_with(|| partition.dedup.clone());
+        if *known != partition.dedup {
+            return Err(format!("two replicas of partition {group} remember different commands at index {index}"));
+        }
+        Ok(())
     }
 
     /// If `node` is the first to commit a merge, checks that the target's other members have the source.

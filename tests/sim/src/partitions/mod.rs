@@ -125,6 +125,7 @@ pub const PARTITION_CLASSES: &[&str] = &[
     "replica count changed",
     "request id repeated",
     "request id outlived",
+    "sessions read from the journal",
     "partition request cancelled",
     "partition request expired",
     "settled during a storm",
