@@ -111,6 +111,19 @@ impl Raft {
         Ok(ReadTicket { term, wants: Wants::Request { id: requests.join() } })
     }
 
+    /// Checks whether [`read_index`](Raft::read_index) would succeed now.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error that `read_index` would return.
+    pub fn may_read_index(&self) -> Result<(), ReadError> {
+        match self.state {
+            State::Leader(_) if !self.knows_commit() => Err(ReadError::NoCommitYet),
+            _ if self.leader == NO_REPLICA => Err(ReadError::NotLeader { leader: None }),
+            _ => Ok(()),
+        }
+    }
+
     /// Returns the state of a pending read.
     #[must_use]
     pub fn read_state(&self, ticket: &ReadTicket) -> ReadState {

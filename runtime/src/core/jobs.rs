@@ -3,10 +3,11 @@
 
 use super::ids::{CoreId, Row};
 use super::machine::checksum::Progress;
-use super::machine::claim::Claim;
+use super::machine::claim::{Claim, ReadReply};
 use super::machine::engine::{EngineCell, EngineWork};
+use super::machine::query::QueryWork;
 use super::machine::store::{apply_together, runs_alone};
-use super::machine::{MachineFailed, OpenedMachine, contain};
+use super::machine::{MachineFailed, OpenedMachine};
 use crate::store::{ConcurrentReads, Gauge, SharedStore};
 use crate::sync::work_for;
 use bytes::Bytes;
@@ -20,7 +21,7 @@ use std::fmt;
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// Maximum number of unused [`EngineWork`] values that a core keeps.
+/// Maximum number of unused [`EngineWork`] values that a core keeps, and of unused [`QueryWork`] values.
 const SPARE_MAX: usize = 2048;
 /// An [`EngineWork`] that has had more entries than this is not kept.
 const SPARE_ENTRIES_MAX: usize = 64;
@@ -38,6 +39,10 @@ impl Lane {
     pub(crate) const fn of(group: GroupId) -> Lane {
         Lane(group)
     }
+
+    pub(crate) const fn group(self) -> GroupId {
+        self.0
+    }
 }
 
 /// A unit of work that may block or take a long time.
@@ -50,7 +55,7 @@ pub struct Job {
 enum Work {
     Call(Box<dyn FnOnce() -> Done + Send>),
     /// A read that runs concurrently with the other jobs of its group.
-    Read(Box<dyn FnOnce() -> Done + Send>),
+    Read(Box<QueryWork>),
     Engine(Box<EngineWork>),
     /// Work for a store that must not be part of a batch.
     Alone(Box<EngineWork>),
@@ -79,7 +84,12 @@ impl Job {
     #[must_use]
     pub fn run(self) -> Done {
         match self.work {
-            Work::Call(call) | Work::Read(call) => call(),
+            Work::Call(call) => call(),
+            Work::Read(mut work) => {
+                let _core = work_for(self.core);
+                work.run();
+                Done(Finished::Read(work))
+            }
             Work::Engine(mut work) => {
                 work.finish();
                 Done(Finished::Work(work))
@@ -159,10 +169,11 @@ impl fmt::Debug for Job {
 /// The result of a job, for the core that submitted it.
 pub struct Done(pub(super) Finished);
 
-/// Both kinds of result are boxed to keep mailbox entries small.
+/// All kinds of result are boxed to keep mailbox entries small.
 pub(super) enum Finished {
     /// An engine has processed a batch of work.
     Work(Box<EngineWork>),
+    Read(Box<QueryWork>),
     Other(Box<Outcome>),
 }
 
@@ -190,8 +201,6 @@ impl Done {
 }
 
 pub(super) enum Outcome {
-    /// A concurrent read has completed. It has no response if it has failed or was cancelled.
-    Read { row: Row, claim: Claim, response: Option<Bytes> },
     /// An engine has installed a snapshot. On success, `result` is its durable position.
     Installed { row: Row, engine: EngineCell, result: Result<Option<Base>, MachineFailed> },
     /// An engine was opened, or failed to open.
@@ -220,12 +229,14 @@ struct Queue {
     reads: (u64, u64),
     #[expect(clippy::vec_box, reason = "the allocations are reused")]
     spare: Vec<Box<EngineWork>>,
+    #[expect(clippy::vec_box, reason = "the allocations are reused")]
+    spare_reads: Vec<Box<QueryWork>>,
 }
 
 impl Jobs {
     pub(super) fn new(core: CoreId, store: Option<Arc<SharedStore>>) -> Jobs {
-        let (elsewhere, waiting, reads, spare) = Default::default();
-        Jobs(Rc::new(RefCell::new(Queue { core, store, elsewhere, waiting, count: 0, reads, spare })))
+        let (elsewhere, waiting, reads, spare, spare_reads) = Default::default();
+        Jobs(Rc::new(RefCell::new(Queue { core, store, elsewhere, waiting, count: 0, reads, spare, spare_reads })))
     }
 
     /// The store that serves all groups, if the node has one.
@@ -301,20 +312,24 @@ impl Jobs {
         true
     }
 
-    /// Submits a [concurrent read](ConcurrentReads) to the store.
-    pub(super) fn read(&self, row: Row, group: GroupId, query: Bytes, claim: Claim) {
-        let store = self.store();
-        let mut queue = self.0.borrow_mut();
+    /// Submits a [concurrent read](ConcurrentReads) to the store. Returns its claim, which holds `reply`.
+    pub(super) fn read(&self, row: Row, group: GroupId, query: Bytes, reply: Option<ReadReply>) -> Claim {
+        let queue = &mut *self.0.borrow_mut();
+        let store = queue.store.as_ref().expect("only a store has concurrent reads");
+
+        let mut work = queue.spare_reads.pop().unwrap_or_else(|| Box::new(QueryWork::new(Arc::clone(store))));
+        work.row = row;
+        work.group = group;
+        work.data = Some(query);
+        work.claim.renew(reply);
+        let claim = work.claim.clone();
+
+        queue.count += 1;
         queue.reads.0 += 1;
         // Each read gets a lane that is very unlikely to be in use. If the lane is in use, the read only waits longer.
         let lane = Lane(GroupId(!(u64::from(queue.core.0) << 48) ^ queue.reads.0));
-        drop(queue);
-        let read = move || {
-            let response =
-                store.filter(|_| claim.start()).and_then(|shared| contain(|| shared.store.read(group, &query)).ok());
-            Done::of(Outcome::Read { row, claim, response })
-        };
-        self.push(lane, Work::Read(Box::new(read)));
+        queue.waiting.push_back(Job { lane, core: queue.core, work: Work::Read(work) });
+        claim
     }
 
     /// The number of concurrent reads whose results have not arrived, including those that have timed out.
@@ -323,8 +338,13 @@ impl Jobs {
         (submitted - done) as usize
     }
 
-    pub(super) fn note_read_done(&self) {
-        self.0.borrow_mut().reads.1 += 1;
+    /// Notes that a concurrent read has ended, and keeps its allocations. Its response must have been taken.
+    pub(super) fn finish_read(&self, work: Box<QueryWork>) {
+        let mut queue = self.0.borrow_mut();
+        queue.reads.1 += 1;
+        if queue.spare_reads.len() < SPARE_MAX {
+            queue.spare_reads.push(work);
+        }
     }
 
     pub(super) fn concurrent_reads(&self) -> Option<ConcurrentReads> {

@@ -35,6 +35,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("readers", &["group", "log", "transport", "liveness"]),
     ("apply", &["group", "log", "transport", "liveness"]),
     ("requests", &["group", "transport", "liveness", "operations"]),
+    ("read_checks", &["group", "transport", "liveness", "operations"]),
     ("admission", &["group", "transport", "liveness", "operations"]),
     ("consistency", &["group", "transport", "liveness", "operations"]),
     ("identity", &["group", "transport", "liveness", "operations"]),

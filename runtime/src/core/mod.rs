@@ -31,6 +31,7 @@ mod operations;
 mod permits;
 mod placement;
 pub mod port;
+mod read_checks;
 mod readers;
 mod requests;
 mod snapshot;

@@ -5,9 +5,9 @@ use super::context::Context;
 use super::group::control::ChangeReply;
 use super::group::reads::{ReadReply, Wait};
 use super::ids::Row;
-use super::liveness::replicas::{Replicas, SyncedReplica};
+use super::liveness::replicas::Replicas;
 use super::operations::limits::row_for_proposal;
-use super::operations::reads::needs_snapshot;
+use super::operations::reads::{needs_snapshot, serve_confirmed, track_reads};
 use super::transport::Links;
 use crate::request::{
     Answer, CampaignError, ChangeIfError, Changed, ForceError, Limit, NotChanged, NotProposed, ReadError, ReadMode,
@@ -39,7 +39,33 @@ impl Requests<'_> {
         query: Option<Bytes>,
         reply: ReadReply,
     ) {
-        self.handle_read_with(now, deadline, group, query, reply, |replica| begin_read(replica.raft_mut(), now, mode));
+        let row = match self.row_for_read(group) {
+            Ok(row) => row,
+            Err(error) => return self.cx.answer(Answer::Read(reply, Err(error))),
+        };
+        if mode == ReadMode::Lease {
+            // The pending heartbeats extend the lease.
+            self.replicas.update(self.cx, self.links, row, |_, _| false);
+        }
+
+        let round = self.replicas.next_read_round.number;
+        let replica = &mut self.replicas[row];
+        let wait = match begin_read(&replica.raft, now, mode, round) {
+            Ok(wait) => wait,
+            Err(error) => return self.cx.answer(Answer::Read(reply, Err(read_refused(error)))),
+        };
+        let has_joined = replica.reads.has_joined_round(round);
+        replica.reads.push(wait, query, self.cx.proposal_deadline(now), deadline, reply);
+
+        if mode != ReadMode::Lease {
+            self.replicas.next_read_round.rows.extend((!has_joined).then_some(row));
+            track_reads(self.replicas, row);
+        } else if replica.reads.len() == 1 {
+            serve_confirmed(self.cx, self.replicas, self.links, row);
+        } else {
+            // One poll serves all reads. Checking the earlier reads for each new read would take quadratic time.
+            self.replicas.update(self.cx, self.links, row, |_, _| ());
+        }
     }
 
     /// Handles a read that must observe everything committed more than `staleness_max` ago.
@@ -52,45 +78,32 @@ impl Requests<'_> {
         query: Bytes,
         reply: ReadReply,
     ) {
-        self.handle_read_with(now, deadline, group, Some(query), reply, |replica| {
-            let (raft, reads) = replica.raft_and_reads();
-            reads.begin_stale_read(raft, now, staleness_max)
-        });
-    }
-
-    fn handle_read_with(
-        &mut self,
-        now: Instant,
-        deadline: Option<Instant>,
-        group: GroupId,
-        query: Option<Bytes>,
-        reply: ReadReply,
-        begin: impl FnOnce(&mut SyncedReplica<'_>) -> Result<Wait, raftyard_raft::ReadError>,
-    ) {
         let row = match self.row_for_read(group) {
             Ok(row) => row,
-            Err(error) => return self.cx.answer(Answer::Read(reply, Err(error.into()))),
+            Err(error) => return self.cx.answer(Answer::Read(reply, Err(error))),
         };
-        let begin = |replica: &mut SyncedReplica<'_>| match replica.is_witness() {
-            true => Err(raftyard_raft::ReadError::NotLeader { leader: replica.other_leader() }),
-            false => begin(replica),
-        };
-        self.replicas.update(self.cx, self.links, row, |replica, cx| match begin(replica) {
-            Ok(wait) => {
-                replica.reads.push(wait, query, cx.proposal_deadline(now), deadline, reply);
-                true
+
+        self.replicas.update(self.cx, self.links, row, |replica, cx| {
+            let (raft, reads) = replica.raft_and_reads();
+            let begun = reads.begin_stale_read(raft, now, staleness_max);
+
+            match begun {
+                Ok(wait) => reads.push(wait, Some(query), cx.proposal_deadline(now), deadline, reply),
+                Err(error) => cx.answer(Answer::Read(reply, Err(read_refused(error)))),
             }
-            Err(error) => {
-                cx.answer(Answer::Read(reply, Err(read_refused(error))));
-                false
-            }
+            begun.is_ok()
         });
     }
 
-    fn row_for_read(&self, group: GroupId) -> Result<Row, Unavailable> {
+    fn row_for_read(&self, group: GroupId) -> Result<Row, ReadError> {
         let row = self.replicas.available(self.cx, group)?;
         if self.replicas.reads.max(self.cx.jobs.reads()) >= self.cx.config.reads_max {
-            return Err(Unavailable::Overloaded(self.cx.overload(Limit::Reads)));
+            return Err(Unavailable::Overloaded(self.cx.overload(Limit::Reads)).into());
+        }
+
+        let replica = &self.replicas[row];
+        if replica.is_witness() {
+            return Err(ReadError::NotLeader { leader: replica.other_leader().map(|leader| leader.node) });
         }
         Ok(row)
     }
@@ -245,13 +258,15 @@ impl Requests<'_> {
     }
 }
 
-fn begin_read(raft: &mut Raft, now: Instant, mode: ReadMode) -> Result<Wait, raftyard_raft::ReadError> {
+fn begin_read(raft: &Raft, now: Instant, mode: ReadMode, round: u64) -> Result<Wait, raftyard_raft::ReadError> {
     match mode {
         ReadMode::Lease => raft.lease_read(now).map(Wait::Applied),
         ReadMode::Index if raft.role() != Role::Leader => {
             Err(raftyard_raft::ReadError::NotLeader { leader: raft.leader() })
         }
-        ReadMode::Index | ReadMode::Follower => raft.read_index(now).map(Wait::Ticket),
+        ReadMode::Index | ReadMode::Follower => {
+            raft.may_read_index().map(|()| Wait::Check { round, term: raft.term(), ticket: None })
+        }
     }
 }
 

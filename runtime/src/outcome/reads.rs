@@ -9,7 +9,7 @@ use raftyard_raft::{LogIndex, NodeId};
 /// Every mode is linearizable: a read observes every write that was acknowledged before the read was requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ReadMode {
-    /// The leader serves the read after a round of heartbeats confirms that it is still the leader. This is the
+    /// The leader serves the read after a majority has confirmed that it is still the leader. This is the
     /// ReadIndex protocol (Raft thesis, section 6.4).
     Index,
     /// The leader serves the read immediately, because a majority has promised not to elect another leader yet (Raft

@@ -13,6 +13,7 @@ mod frame;
 mod handshake;
 mod heartbeat;
 mod pool;
+pub(crate) mod read_check;
 mod receipt;
 mod redirect;
 mod replacement;

@@ -62,6 +62,9 @@ impl Core {
             self.lifecycle.expire_discards(&mut self.host.cx, &mut self.host.replicas, now);
             self.lifecycle.expire_moves(&mut self.host.cx, &mut self.host.replicas, now);
             self.calls.handle_heartbeat(&mut self.host.call_view());
+            if !self.read_checks.is_empty() {
+                self.read_checks.handle_heartbeat(&mut self.host.read_check_view());
+            }
             self.commits.handle_heartbeat(&self.host.replicas);
             let appended = self.host.log.meter.appended_entries();
             self.host.batching.handle_heartbeat(self.host.cx.config.heartbeat_interval, appended);

@@ -9,6 +9,7 @@ use crate::core::transport::error::LinkError;
 use crate::core::transport::handshake::{HANDSHAKE_BYTES_MAX, RECEIVED_BYTES_MAX};
 use crate::core::transport::{Accepted, DialState};
 use crate::identity::GroupIdentity;
+use crate::wire::read_check::{self, RoundId};
 use crate::wire::{
     BULK_VERSION, Batch, BatchReader, Frame, FrameBuffer, FrameKind, Hello, PartialFrame, Purpose, RECEIPT_KIND,
     Receipt, Redirect, Refusal, ReplacementAnswer, ReplacementRequest, SnapshotAnswer, SnapshotBegin, SnapshotChunk,
@@ -158,7 +159,12 @@ impl Core {
                 Ok(self.checks.handle_frame(&mut self.host.check_view(), remote, frame)?)
             }
             FrameKind::CoalesceRequest | FrameKind::CoalesceAnswer => {
-                self.host.liveness().handle_coalescing(now, remote, frame)
+                match RoundId::read(frame).filter(|_| self.host.links.uses(read_check::VERSION)) {
+                    Some(id) => {
+                        Ok(self.read_checks.handle_frame(&mut self.host.read_check_view(), remote, id, frame)?)
+                    }
+                    None => self.host.liveness().handle_coalescing(now, remote, frame),
+                }
             }
             kind => Err(LinkError::OutOfPlace(kind)),
         }

@@ -36,6 +36,7 @@ use crate::core::lifecycle::restoring::SnapshotLoader;
 use crate::core::machine::opening::MachineError;
 use crate::core::placement::CoreLayout;
 use crate::core::port::{Input, LinkId, Output};
+use crate::core::read_checks::ReadChecks;
 use crate::core::readers::following::Following;
 use crate::core::snapshot::Snapshots;
 use crate::core::status::StatusQueries;
@@ -91,6 +92,7 @@ pub struct Core {
     snapshot_loader: SnapshotLoader,
     commits: CommitRecords,
     calls: Calls,
+    read_checks: ReadChecks,
     conflicts: Conflicts,
     pub(super) checks: Checks,
     pub(super) queries: StatusQueries,
@@ -151,6 +153,7 @@ impl Core {
             lifecycle: Lifecycle::default(),
             commits: CommitRecords::default(),
             calls: Calls::default(),
+            read_checks: ReadChecks::default(),
             conflicts: Conflicts::default(),
             checks: Checks::default(),
             queries: StatusQueries::default(),
@@ -339,6 +342,7 @@ impl Core {
         let wal = &self.host.log.wal;
         let runs = matches!(self.host.cx.phase, Phase::Running | Phase::Stopping) && !self.is_flushing;
         let may_go_on = self.can_poll()
+            || !self.host.replicas.next_read_round.rows.is_empty()
             || self.admission.has_work() && wal.has_room_in(Share::Entries)
             || self.lifecycle.has_work(&self.host.replicas, wal)
             || self.snapshots.has_work(wal);
@@ -441,9 +445,10 @@ impl Core {
     /// handle them.
     pub fn prefetch_requests<'a>(&self, requests: impl Iterator<Item = &'a Request>) {
         self.host.replicas.prefetch_groups(requests.take(Self::PREFETCH_MAX).filter_map(|request| match request {
-            Request::Propose { group, .. } | Request::ProposeUntil { group, .. } | Request::Read { group, .. } => {
-                Some(*group)
-            }
+            Request::Propose { group, .. }
+            | Request::ProposeUntil { group, .. }
+            | Request::Read { group, .. }
+            | Request::ReadBarrier { group, .. } => Some(*group),
             _ => None,
         }));
     }

@@ -9,6 +9,7 @@ use crate::core::lifecycle::creation::restore_replica;
 use crate::core::lifecycle::departure::{Departure, PendingStep, send_to_core_of_node};
 use crate::core::machine::{Contained, Machine, NoMachine, OpenedMachine};
 use crate::core::operations::engines::resume_engine;
+use crate::core::operations::reads::confirm_by_heartbeats;
 use crate::core::port::Output;
 use crate::outcome::MoveError;
 use crate::request::{Answer, Unknown};
@@ -94,6 +95,8 @@ impl Core {
             }
             return;
         }
+        // A paused replica ignores the answers to its read checks.
+        confirm_by_heartbeats(&mut self.host.cx, &mut self.host.replicas, &self.host.links, row);
         let requests = self.snapshots.take_requests(row).into_iter();
         let waiting = requests.chain(self.admission.take(group)).collect();
         self.lifecycle.pause_to_move(&mut self.host.departure_view(), group, waiting);
@@ -131,6 +134,10 @@ impl Core {
         // The requester of the snapshot stayed on the other core.
         hosted.drop_engine_snapshot(&self.host.cx.jobs);
         let row = self.host.replicas.take_free_row();
+        if hosted.reads.len() > 0 {
+            hosted.reads.restart_checks(self.host.replicas.next_read_round.number);
+            self.host.replicas.next_read_round.rows.push(row);
+        }
         self.host.replicas.index.insert(group, row);
         self.put(row, hosted);
         self.host.replicas.update(&mut self.host.cx, &self.host.links, row, |replica, _| {

@@ -4,6 +4,7 @@ use super::Core;
 use crate::core::jobs::{Done, Finished, Outcome};
 use crate::core::machine::MachineFailed;
 use crate::core::machine::engine::EngineWork;
+use crate::core::machine::query::QueryWork;
 use raftyard_raft::Instant;
 use raftyard_storage::prefetch::prefetch;
 use std::collections::VecDeque;
@@ -32,6 +33,7 @@ impl Core {
         self.host.cx.jobs.note_done();
         let mut work = match finished {
             Finished::Work(work) => work,
+            Finished::Read(work) => return self.handle_read_result(work),
             Finished::Other(outcome) => return self.handle_outcome(*outcome),
         };
         if !work.cell.as_ref().is_some_and(|cell| self.host.replicas.expects_result_from(work.row, cell)) {
@@ -44,13 +46,15 @@ impl Core {
     }
 
     #[inline(never)]
+    fn handle_read_result(&mut self, mut work: Box<QueryWork>) {
+        self.host.replicas[work.row].handle_read_result(&work.claim, work.data.take(), &mut self.host.cx.outputs);
+        self.host.replicas.count_waiting(work.row);
+        self.host.cx.jobs.finish_read(work);
+    }
+
+    #[inline(never)]
     fn handle_outcome(&mut self, outcome: Outcome) {
         match outcome {
-            Outcome::Read { row, claim, response } => {
-                self.host.cx.jobs.note_read_done();
-                self.host.replicas[row].handle_read_result(&claim, response, &mut self.host.cx.outputs);
-                self.host.replicas.count_waiting(row);
-            }
             Outcome::Installed { row, engine, result } => {
                 if self.host.replicas.expects_result_from(row, &engine)
                     && self.snapshots.engine_installed(&mut self.host.snapshot_view(), row, result)

@@ -49,6 +49,9 @@ impl Core {
         if matches!(self.host.cx.phase, Phase::Running | Phase::Stopping) {
             // A shutdown must not wait for other leaders to stop sending entries.
             if !self.is_flushing {
+                if !self.host.replicas.next_read_round.rows.is_empty() {
+                    self.read_checks.send_round(&mut self.host.read_check_view());
+                }
                 self.run_steps_that_record();
                 self.admission.serve_blocked(&mut self.host.admission_view());
                 self.snapshots.send_snapshots(&mut self.host.snapshot_view());

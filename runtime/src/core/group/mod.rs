@@ -27,6 +27,7 @@ use lagging::LaggingFollowers;
 use protocol::ProtocolKey;
 use raftyard_raft::{GroupId, Instant, LogIndex};
 use raftyard_storage::wal::BatchSeq;
+use reads::NextRound;
 use removed::Removed;
 use replica::Replica;
 use rustc_hash::FxHashMap;
@@ -107,6 +108,7 @@ pub(super) struct ReplicaTable {
     pub(super) log_bytes: usize,
     /// Total number of waiting reads.
     pub(super) reads: usize,
+    pub(super) next_read_round: NextRound,
     /// Total number of waiting proposals.
     pub(super) proposals: usize,
     pub(super) first_proposals: FirstProposals,

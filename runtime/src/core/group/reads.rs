@@ -2,10 +2,11 @@
 //! has applied every entry that the read must observe.
 
 use super::freshness::Freshness;
+use crate::core::ids::Row;
 use crate::group::StateMachine;
 use crate::request::{Answer, ReadAnswer, ReadError, Reply, Unavailable};
 use bytes::Bytes;
-use raftyard_raft::{Instant, LogIndex, Raft, ReadState, ReadTicket};
+use raftyard_raft::{Instant, LogIndex, Raft, ReadState, ReadTicket, Term};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
@@ -15,10 +16,30 @@ pub(in crate::core) type ReadReply = Reply<Result<ReadAnswer, ReadError>>;
 /// What a read waits for.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::core) enum Wait {
+    /// For the read check of this round or of a later round. If the read has a ticket, that may confirm it first.
+    Check { round: u64, term: Term, ticket: Option<ReadTicket> },
     /// For the protocol to confirm the read.
     Ticket(ReadTicket),
     /// For the state machine to apply the entry at this index.
     Applied(LogIndex),
+}
+
+/// The round of read checks that a core sends at the end of its turn.
+#[derive(Debug, Default)]
+pub(in crate::core) struct NextRound {
+    pub(in crate::core) number: u64,
+    /// The replicas with new reads.
+    pub(in crate::core) rows: Vec<Row>,
+}
+
+impl Wait {
+    const fn round(&self) -> Option<u64> {
+        if let Wait::Check { round, .. } = self { Some(*round) } else { None }
+    }
+
+    const fn lacks_ticket(&self) -> bool {
+        matches!(self, Wait::Check { ticket: None, .. })
+    }
 }
 
 #[derive(Debug)]
@@ -90,6 +111,57 @@ impl Reads {
         self.waiting.insert(position, WaitingRead { wait, query, expires, has_deadline: deadline.is_some(), reply });
     }
 
+    /// Whether the replica is known to be in the next round, which has this number. A second listing is harmless.
+    pub(in crate::core) fn has_joined_round(&self, number: u64) -> bool {
+        self.waiting.last().is_some_and(|read| read.wait.round() == Some(number))
+    }
+
+    /// Whether the round with this number can confirm a read.
+    pub(in crate::core) fn awaits_round(&self, number: u64) -> bool {
+        self.waiting.iter().any(|read| read.wait.round().is_some_and(|round| round <= number))
+    }
+
+    /// Confirms the reads that have arrived before the round with this number was sent.
+    pub(in crate::core) fn confirm_round(&mut self, number: u64, index: LogIndex) {
+        for read in &mut self.waiting {
+            if read.wait.round().is_some_and(|round| round <= number) {
+                read.wait = Wait::Applied(index);
+            }
+        }
+    }
+
+    /// Renumbers the reads of a replica that comes from another core, so that no round in flight confirms them.
+    /// `next_round` must then be sent for this replica.
+    pub(in crate::core) fn restart_checks(&mut self, next_round: u64) {
+        for read in &mut self.waiting {
+            if let Wait::Check { round, .. } = &mut read.wait {
+                *round = next_round;
+            }
+        }
+    }
+
+    /// Whether a read depends on its check alone.
+    pub(in crate::core) fn needs_ticket(&self) -> bool {
+        self.waiting.iter().any(|read| read.wait.lacks_ticket())
+    }
+
+    /// Gives a new ticket to the reads that depend on their checks alone, or fails them if there is no ticket.
+    pub(in crate::core) fn give_ticket(&mut self, new: Option<ReadTicket>, answers: &mut impl Extend<Answer>) {
+        for read in &mut self.waiting {
+            if let Wait::Check { ticket: ticket @ None, .. } = &mut read.wait {
+                *ticket = new;
+            }
+        }
+
+        let lost = self.waiting.extract_if(.., |read| read.wait.lacks_ticket());
+        answers.extend(lost.map(|read| Answer::Read(read.reply, Err(ReadError::LeaderChanged))));
+    }
+
+    /// Whether a read no longer waits for its confirmation.
+    pub(in crate::core) fn has_confirmed(&self) -> bool {
+        self.waiting.iter().any(|read| matches!(read.wait, Wait::Applied(_)))
+    }
+
     pub(super) fn queries(&self) -> impl Iterator<Item = &Bytes> {
         self.waiting.iter().filter_map(|read| read.query.as_ref())
     }
@@ -115,7 +187,7 @@ impl Reads {
         });
         for read in ended {
             let result = match (read.wait, &panicked) {
-                (Wait::Ticket(_), _) => Err(ReadError::LeaderChanged),
+                (Wait::Check { .. } | Wait::Ticket(_), _) => Err(ReadError::LeaderChanged),
                 (Wait::Applied(_), Some(_)) => Err(Unavailable::GroupFailed.into()),
                 (Wait::Applied(_), None) => {
                     let answered = catch_unwind(AssertUnwindSafe(|| {
@@ -155,7 +227,7 @@ impl Reads {
         }
     }
 
-    /// Removes and returns the reads that an engine can serve now. `is_ready` decides that from a confirmed read's
+    /// Passes the reads that an engine can serve now to `serve`. `is_ready` decides that from a confirmed read's
     /// index and query. Fails the reads that can no longer be confirmed, and the ready reads past their deadline.
     pub(super) fn take_ready(
         &mut self,
@@ -163,13 +235,13 @@ impl Reads {
         raft: &Raft,
         is_ready: impl Fn(LogIndex, &Bytes) -> bool,
         answers: &mut impl Extend<Answer>,
-    ) -> Vec<ReadyRead> {
+        mut serve: impl FnMut(ReadyRead),
+    ) {
         let ended = self.waiting.extract_if(.., |read| match state(raft, &mut read.wait) {
             ReadState::Waiting => false,
             ReadState::Ready(index) => read.query.as_ref().is_some_and(|query| is_ready(index, query)),
             ReadState::Lost => true,
         });
-        let mut ready = Vec::new();
         for WaitingRead { wait, query, expires, has_deadline, reply } in ended {
             match wait {
                 // A busy core handles its timers late.
@@ -177,15 +249,16 @@ impl Reads {
                     answers.extend([Answer::Read(reply, Err(ReadError::TimedOut))]);
                 }
                 Wait::Applied(_) => {
-                    ready.push(ReadyRead { query: query.unwrap_or_default(), expires, has_deadline, reply });
+                    serve(ReadyRead { query: query.unwrap_or_default(), expires, has_deadline, reply });
                 }
-                Wait::Ticket(_) => answers.extend([Answer::Read(reply, Err(ReadError::LeaderChanged))]),
+                Wait::Check { .. } | Wait::Ticket(_) => {
+                    answers.extend([Answer::Read(reply, Err(ReadError::LeaderChanged))])
+                }
             }
         }
         if self.waiting.is_empty() {
             self.waiting = Vec::new();
         }
-        ready
     }
 
     /// Fails the reads that have timed out.
@@ -207,14 +280,17 @@ impl Reads {
 
 /// The state of a read. Once it is confirmed it no longer depends on the leader, only on the applied index.
 fn state(raft: &Raft, wait: &mut Wait) -> ReadState {
-    if let Wait::Ticket(ticket) = wait {
-        match raft.read_state(ticket) {
-            ReadState::Ready(index) => *wait = Wait::Applied(index),
-            other => return other,
-        }
+    let state = match wait {
+        Wait::Applied(index) => return ReadState::Ready(*index),
+        Wait::Ticket(ticket) | Wait::Check { ticket: Some(ticket), .. } => raft.read_state(ticket),
+        Wait::Check { term, .. } if *term == raft.term() && raft.has_leader() => ReadState::Waiting,
+        Wait::Check { .. } => ReadState::Lost,
+    };
+
+    if let ReadState::Ready(index) = state {
+        *wait = Wait::Applied(index);
     }
-    let Wait::Applied(index) = *wait else { return ReadState::Waiting };
-    ReadState::Ready(index)
+    state
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use crate::core::leadership::HandoverView;
 use crate::core::leadership::campaigns::CampaignView;
 use crate::core::lifecycle::{CreationView, DepartureView};
 use crate::core::liveness::Liveness;
+use crate::core::read_checks::ReadCheckView;
 use crate::core::requests::Requests;
 use crate::core::snapshot::views::{CompactionView, SnapshotView};
 use crate::core::status::StatusView;
@@ -50,6 +51,12 @@ impl Host {
     pub(in crate::core) fn check_view(&mut self) -> CheckView<'_> {
         let Host { cx, replicas, links, .. } = self;
         CheckView { cx, replicas, links: links.outbox() }
+    }
+
+    #[inline]
+    pub(in crate::core) fn read_check_view(&mut self) -> ReadCheckView<'_> {
+        let Host { cx, replicas, links, .. } = self;
+        ReadCheckView { cx, replicas, links: links.outbox() }
     }
 
     #[inline]

@@ -4,7 +4,7 @@ use crate::request::{ReadAnswer, ReadError, Reply};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-type ReadReply = Reply<Result<ReadAnswer, ReadError>>;
+pub(in crate::core) type ReadReply = Reply<Result<ReadAnswer, ReadError>>;
 
 /// Identifies a submitted read. Its job takes the claim to start the read, or the core takes it to cancel the read.
 #[derive(Clone, Default)]
@@ -21,6 +21,16 @@ impl Claim {
     /// Returns a claim that holds the read's reply channel, so that the job can see whether the caller has left.
     pub(in crate::core) fn with_reply(reply: ReadReply) -> Claim {
         Claim(Arc::new(State { is_taken: AtomicBool::new(false), reply: Some(Mutex::new(Some(reply))) }))
+    }
+
+    /// Turns this into the claim of a new read, and keeps the allocation if the earlier read has ended.
+    pub(in crate::core) fn renew(&mut self, reply: Option<ReadReply>) {
+        let new = State { is_taken: AtomicBool::new(false), reply: reply.map(|reply| Mutex::new(Some(reply))) };
+
+        match Arc::get_mut(&mut self.0) {
+            Some(state) => *state = new,
+            None => self.0 = Arc::new(new),
+        }
     }
 
     /// Takes the claim for the job. Returns false if the job must skip the read.

@@ -8,6 +8,7 @@ pub(super) mod envelope;
 pub(crate) mod feed;
 pub(super) mod opening;
 mod position;
+pub(super) mod query;
 pub(super) mod store;
 pub(super) mod witness;
 

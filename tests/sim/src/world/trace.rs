@@ -60,6 +60,7 @@ impl World {
                 }
                 FrameKind::CoalesceRequest | FrameKind::CoalesceAnswer => match NoticeHead::read(&frame) {
                     Some(head) => format!("{head:?}, {len} B"),
+                    None if frame.body.len() == 16 => format!("read checks ({kind:?}), {len} B"),
                     None => {
                         describe_heartbeat(&format!("{kind:?}"), &CoreHeartbeat::read(frame.body).unwrap_or_default())
                     }

@@ -305,23 +305,10 @@ impl Replica {
         }
         reads.note_age(raft);
         engine.is_quiet = false;
-        let concurrent = if reads.len() > 0 { jobs.concurrent_reads() } else { None };
-        let is_concurrent = |query: &Bytes| concurrent.as_ref().is_some_and(|reads| (reads.selects)(query));
         if reads.len() > 0 {
-            reads.pass_barriers(raft, engine.applied, answers);
+            self.serve_outside_lane(now, row, config, jobs, answers);
         }
-        if let Some(ConcurrentReads { timed_out, .. }) = concurrent.as_ref().filter(|_| engine.quiesced.is_none()) {
-            let is_ready = |index, query: &Bytes| index <= engine.applied && is_concurrent(query);
-            for ReadyRead { query, expires, has_deadline, reply } in reads.take_ready(now, raft, is_ready, answers) {
-                let timed_out = ReadAnswer { index: engine.applied, response: timed_out.clone() };
-                let (claim, reply) =
-                    if has_deadline { (Claim::with_reply(reply), None) } else { (Claim::default(), Some(reply)) };
-                jobs.read(row, raft.group(), query, claim.clone());
-
-                let stage = Stage::new(now, expires, config.proposal_timeout);
-                engine.claimed_reads.push(SubmittedRead { claim, stage, expires, reply, timed_out });
-            }
-        }
+        let Some(engine) = &mut self.engine else { return };
         if !engine.takes_job() || engine.quiesced.is_some() {
             // A leader change that was not submitted is detected again by the next call.
             return;
@@ -341,12 +328,14 @@ impl Replica {
         let mut queries = Vec::new();
         let mut claimed_queries = Vec::new();
         if reads.len() > 0 {
+            let concurrent = jobs.concurrent_reads();
+            let is_concurrent = |query: &Bytes| concurrent.as_ref().is_some_and(|reads| (reads.selects)(query));
             let is_ready = |index, query: &Bytes| index <= raft.applied() && !is_concurrent(query);
-            for ReadyRead { query, expires, has_deadline, reply } in reads.take_ready(now, raft, is_ready, answers) {
+            reads.take_ready(now, raft, is_ready, answers, |ReadyRead { query, expires, has_deadline, reply }| {
                 if has_deadline {
                     let claim = engine.claimed_reads.push_in_lane(raft.applied(), expires, reply);
                     claimed_queries.push((claim, Some(query)));
-                    continue;
+                    return;
                 }
 
                 queries.push(query);
@@ -354,7 +343,7 @@ impl Replica {
                 let expires = engine.reads.back().map_or(expires, |(previous, _)| expires.max(*previous));
                 engine.reads.push_back((expires, Some(reply)));
                 engine.awaited += 1;
-            }
+            });
         }
         let mut makes_snapshot = false;
         if matches!(engine.snapshot, EngineSnapshot::Wanted)
@@ -379,6 +368,34 @@ impl Replica {
             let other = OtherWork { leader, queries, claimed_queries, makes_snapshot, ..OtherWork::default() };
             self.submit(now, row, jobs, jobs.new_work(), Some(other));
         }
+    }
+
+    /// Resolves the barriers and submits the concurrent reads whose index the engine has applied.
+    pub(in crate::core) fn serve_outside_lane(
+        &mut self,
+        now: Instant,
+        row: Row,
+        config: &CoreConfig,
+        jobs: &Jobs,
+        answers: &mut impl Extend<Answer>,
+    ) {
+        let Replica { raft, reads, engine: Some(engine), .. } = self else { return };
+        reads.pass_barriers(raft, engine.applied, answers);
+        if reads.len() == 0 || engine.quiesced.is_some() {
+            return;
+        }
+
+        let Some(ConcurrentReads { selects: is_concurrent, timed_out }) = jobs.concurrent_reads() else { return };
+        let is_ready = |index, query: &Bytes| index <= engine.applied && is_concurrent(query);
+        reads.take_ready(now, raft, is_ready, answers, |ReadyRead { query, expires, has_deadline, reply }| {
+            let mut reply = Some(reply);
+            let claim = jobs.read(row, raft.group(), query, reply.take_if(|_| has_deadline));
+            let timed_out = ReadAnswer { index: engine.applied, response: timed_out.clone() };
+            let stage = Stage::new(now, expires, config.proposal_timeout);
+
+            engine.claimed_reads.push(SubmittedRead { claim, stage, expires, reply, timed_out });
+            engine.is_quiet = false;
+        });
     }
 
     /// Like [`feed_engine`](Replica::feed_engine), for a [steady](Replica::is_steady) replica whose engine is quiet. Returns whether

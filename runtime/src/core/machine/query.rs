@@ -1,0 +1,29 @@
+//! The input and the result of a job that runs a [concurrent read](crate::store::ConcurrentReads).
+
+use super::claim::Claim;
+use super::contain;
+use crate::store::SharedStore;
+use bytes::Bytes;
+use raftyard_raft::GroupId;
+use std::sync::Arc;
+
+/// A core reuses these values, so that a read needs no allocation and no reference count that the cores share.
+pub(in crate::core) struct QueryWork {
+    store: Arc<SharedStore>,
+    pub(in crate::core) row: u32,
+    pub(in crate::core) group: GroupId,
+    pub(in crate::core) claim: Claim,
+    /// The job replaces the query with its response, or with `None` if the read has failed or was cancelled.
+    pub(in crate::core) data: Option<Bytes>,
+}
+
+impl QueryWork {
+    pub(in crate::core) fn new(store: Arc<SharedStore>) -> QueryWork {
+        QueryWork { store, row: 0, group: GroupId(0), claim: Claim::default(), data: None }
+    }
+
+    pub(in crate::core) fn run(&mut self) {
+        let query = self.data.take().filter(|_| self.claim.start());
+        self.data = query.and_then(|query| contain(|| self.store.store.read(self.group, &query)).ok());
+    }
+}
