@@ -6,10 +6,12 @@ mod journal;
 pub use journal::{EngineJournal, JournaledEngines};
 
 use crate::consistency::Checksum;
-use crate::core::jobs::{Job, Lane};
+use crate::core::core_of;
+use crate::core::jobs::{Done, Job, Lane};
 use crate::group::{Commands, GroupOptions, Responses, SnapshotSource, StateMachine, StateMachineFactory};
 use crate::mailbox::Mailbox;
 use crate::store::{SharedStore, Store, StoreEngines};
+use crate::threads::readers::{Query, Readers};
 use crate::threads::{Task, Threads};
 use bytes::Bytes;
 use raftyard_raft::{Base, Configuration, GroupId, LogIndex, NodeId, Term};
@@ -19,7 +21,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::task::{Wake, Waker};
 
-/// A store with concurrent reads gets this many threads for them per apply thread. A few long scans then do not delay other reads.
+/// Each core may start this many threads for concurrent reads per apply thread. A few long scans then do not delay
+/// other reads.
 const READERS_PER_THREAD: usize = 4;
 
 /// A state machine whose methods may block and may fail. Typically, it is a storage engine or one partition of a
@@ -333,9 +336,10 @@ pub struct ApplyThreads {
     engines: Arc<dyn EngineFactory>,
     /// The store that all engines share, if there is one.
     store: Option<Arc<SharedStore>>,
-    threads: Threads<Submitted>,
-    /// The threads for the concurrent reads of a store.
-    readers: Threads<Submitted>,
+    /// One pool, or one per core. A group's id selects its pool, so that its lane stays in order when the group moves.
+    threads: Vec<Threads<Submitted>>,
+    /// Each core's threads for the concurrent reads of a store. The list is empty if the reads run on the cores.
+    readers: io::Result<Vec<Readers<Submitted>>>,
     /// The thread for the resident group of a store.
     resident: Threads<Submitted>,
     stack_bytes: Option<usize>,
@@ -399,8 +403,8 @@ impl ApplyThreads {
         ApplyThreads {
             engines: Arc::new(engines),
             store: None,
-            threads: Threads::new("apply", threads, stack_bytes),
-            readers: Threads::new("read", 0, None),
+            threads: vec![Threads::new("apply", threads, stack_bytes)],
+            readers: Ok(Vec::new()),
             resident: Threads::new("meta", 0, None),
             stack_bytes,
             users: AtomicUsize::new(0),
@@ -419,14 +423,29 @@ impl ApplyThreads {
     /// Like [`with_store`](ApplyThreads::with_store), for `NodeBuilder::apply_stack_bytes`. This is not part of the supported API.
     #[doc(hidden)]
     pub fn with_store_and_stacks(threads: usize, stack_bytes: Option<usize>, store: Arc<dyn Store>) -> ApplyThreads {
+        ApplyThreads::with_store_per_core(threads, 1, stack_bytes, store)
+    }
+
+    /// Gives each core its own threads for concurrent reads, and its own `threads` apply threads if the store accepts
+    /// concurrent batches. This is not part of the supported API.
+    #[doc(hidden)]
+    pub fn with_store_per_core(
+        threads: usize,
+        cores: u16,
+        stack_bytes: Option<usize>,
+        store: Arc<dyn Store>,
+    ) -> ApplyThreads {
         let store = Arc::new(SharedStore::new(store));
-        let readers = store.concurrent_reads.as_ref().map_or(0, |_| threads.saturating_mul(READERS_PER_THREAD));
-        let readers = Threads::new("read", readers, stack_bytes);
+        let pools = if threads > 0 && store.accepts_concurrent_batches() { usize::from(cores.max(1)) } else { 1 };
+        let read_pools = if threads > 0 && store.concurrent_reads.is_some() { cores } else { 0 };
+        let readers_max = threads.saturating_mul(READERS_PER_THREAD);
+
         ApplyThreads {
             store: Some(Arc::clone(&store)),
-            readers,
+            threads: (0..pools).map(|_| Threads::new("apply", threads, stack_bytes).one_of(pools)).collect(),
+            readers: (0..read_pools).map(|_| Readers::start(readers_max, stack_bytes)).collect(),
             resident: Threads::new("meta", store.resident().map_or(0, |_| threads.min(1)), stack_bytes),
-            ..ApplyThreads::with_stacks(threads, stack_bytes, StoreEngines(store))
+            ..ApplyThreads::with_stacks(0, stack_bytes, StoreEngines(store))
         }
     }
 
@@ -471,12 +490,12 @@ impl ApplyThreads {
     /// Configures the opening thread of a core. Returns `None` if the engines run on the cores.
     #[cfg(feature = "driver")]
     pub(crate) fn opening_thread(&self, core: u16) -> io::Result<Option<std::thread::Builder>> {
-        if self.threads.has_failed() || self.readers.has_failed() || self.resident.has_failed() {
+        if self.threads.iter().any(Threads::has_failed) || self.readers.is_err() || self.resident.has_failed() {
             return Err(io::Error::other(
                 "the apply threads cannot be started; raise the limits for threads and memory, or lower apply_stack_bytes",
             ));
         }
-        Ok((self.threads.count() > 0).then(|| crate::threads::engine_thread("open", core.into(), self.stack_bytes)))
+        Ok((self.threads[0].count() > 0).then(|| crate::threads::engine_thread("open", core.into(), self.stack_bytes)))
     }
 
     pub(crate) fn note_lifecycle_job(&self) {
@@ -498,7 +517,8 @@ impl ApplyThreads {
     /// Takes the jobs of a core's turn, runs them, and passes their results to the core's mailbox.
     #[cfg_attr(not(feature = "driver"), expect(dead_code, reason = "only the driver has jobs done"))]
     pub(crate) fn run(&self, jobs: &mut Vec<Job>, mailbox: &Arc<Mailbox>) {
-        let is_per_core = self.store.as_ref().is_some_and(|store| store.accepts_concurrent_batches());
+        let is_per_core =
+            self.threads.len() == 1 && self.store.as_ref().is_some_and(|store| store.accepts_concurrent_batches());
         let isolation = self.store.as_ref().and_then(|store| store.isolation.as_ref());
         let submitted = |job: Job| {
             let batch_queue = if is_per_core { job.core().0 } else { 0 };
@@ -507,8 +527,11 @@ impl ApplyThreads {
                 Submitted { job, batch_queue, is_isolating: isolation.is_some(), mailbox: Arc::clone(mailbox) },
             )
         };
-        if jobs.iter().any(Job::is_concurrent_read) {
-            self.readers.run_all(jobs.extract_if(.., |job| job.is_concurrent_read()).map(submitted));
+        if let Ok(pools @ [_, ..]) = self.readers.as_deref()
+            && let Some(core) = jobs.iter().find(|job| job.is_concurrent_read()).map(Job::core)
+        {
+            let reads = jobs.extract_if(.., |job| job.is_concurrent_read());
+            pools[usize::from(core.0) % pools.len()].run_all(reads.map(|job| submitted(job).1));
         }
         if let Some(lane) = isolation.and_then(|isolation| isolation.resident).map(Lane::of)
             && jobs.iter().any(|job| job.lane() == lane)
@@ -516,15 +539,17 @@ impl ApplyThreads {
             let own = jobs.extract_if(.., |job| job.lane() == lane).map(submitted);
             self.resident.run_all(own.map(|(lane, task)| (lane, Submitted { is_isolating: false, ..task })));
         }
-        if !jobs.is_empty() {
-            self.threads.run_all(jobs.drain(..).map(submitted));
+
+        let pool_of = |job: &Job| usize::from(core_of(job.lane().group(), self.threads.len() as u16).0);
+        while let Some(pool) = jobs.first().map(pool_of) {
+            self.threads[pool].run_all(jobs.extract_if(.., |job| pool_of(job) == pool).map(submitted));
         }
     }
 
     /// Drops the queued jobs of engines whose core has already stopped, and waits for the jobs that are running.
     pub(crate) fn stop(&self) {
-        self.threads.stop();
-        self.readers.stop();
+        self.threads.iter().for_each(Threads::stop);
+        self.readers.iter().flatten().for_each(Readers::stop);
         self.resident.stop();
     }
 }
@@ -566,6 +591,24 @@ impl Task for Submitted {
         for same_core in mailboxes.chunk_by(Arc::ptr_eq) {
             same_core[0].push_results(results.by_ref().take(same_core.len()));
             same_core[0].wake_by_ref();
+        }
+    }
+}
+
+impl Query for Submitted {
+    type Result = (Arc<Mailbox>, Done);
+
+    fn run(self) -> Self::Result {
+        (self.mailbox, self.job.run())
+    }
+
+    fn deliver(results: impl Iterator<Item = Self::Result>) {
+        let mut results = results.peekable();
+
+        while let Some(mailbox) = results.peek().map(|(mailbox, _)| Arc::clone(mailbox)) {
+            let same_core = std::iter::from_fn(|| results.next_if(|(other, _)| Arc::ptr_eq(other, &mailbox)));
+            mailbox.push_results(same_core.map(|(_, done)| done));
+            mailbox.wake();
         }
     }
 }

@@ -11,8 +11,10 @@
 //! thread would inherit the core's CPU.
 
 mod capacity;
+pub(crate) mod readers;
 
 use crate::core::jobs::Lane;
+use crate::sync::lock;
 use capacity::Capacity;
 use rustc_hash::{FxHashMap, FxHashSet};
 use std::collections::VecDeque;
@@ -135,10 +137,16 @@ impl<T: Task> Threads<T> {
 
         let started = (0..count).take_while(|number| queue.start_thread(*number)).count();
         if started < count {
-            queue.lock().capacity.remove_threads(count - started);
+            lock(&queue.state).capacity.remove_threads(count - started);
             tracing::warn!(wanted = count, started, "the operating system could not start all {purpose} threads");
         }
         Threads { queue, count: started, has_failed: count > 0 && started == 0 }
+    }
+
+    /// Gives this pool its share of the node's long jobs.
+    pub(crate) fn one_of(self, pools: usize) -> Threads<T> {
+        lock(&self.queue.state).capacity.share_long_jobs(pools);
+        self
     }
 
     #[cfg(feature = "driver")]
@@ -156,7 +164,7 @@ impl<T: Task> Threads<T> {
         if self.count == 0 {
             return tasks.filter_map(|(_, task)| task.run()).for_each(Waker::wake);
         }
-        let mut state = self.queue.lock();
+        let mut state = lock(&self.queue.state);
         for (lane, task) in tasks {
             if state.lanes.insert(lane) {
                 state.schedule(lane, task);
@@ -169,13 +177,13 @@ impl<T: Task> Threads<T> {
 
     /// Drops the jobs that have not started, and waits for the running jobs to finish.
     pub(crate) fn stop(&self) {
-        let forgotten = self.queue.lock().take_queued();
+        let forgotten = lock(&self.queue.state).take_queued();
         // Another caller may be waiting for a lane that no longer exists.
         self.queue.idle.notify_all();
         // Drop the jobs outside the lock, because dropping a job may also drop the values that it owns, such as an
         // engine.
         drop(forgotten);
-        let mut state = self.queue.lock();
+        let mut state = lock(&self.queue.state);
         while !state.lanes.is_empty() {
             state.is_stopping = true;
             state = self.queue.idle.wait(state).unwrap_or_else(PoisonError::into_inner);
@@ -185,14 +193,8 @@ impl<T: Task> Threads<T> {
 
 impl<T> Drop for Threads<T> {
     fn drop(&mut self) {
-        self.queue.lock().ended = true;
+        lock(&self.queue.state).ended = true;
         self.queue.news.notify_all();
-    }
-}
-
-impl<T> Queue<T> {
-    fn lock(&self) -> MutexGuard<'_, State<T>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -205,7 +207,7 @@ impl<T: Task> Queue<T> {
 
     /// The main loop of a worker thread.
     fn serve(self: &Arc<Self>) {
-        let (mut state, mut now) = (self.lock(), Instant::now());
+        let (mut state, mut now) = (lock(&self.state), Instant::now());
         loop {
             match state.ready.pop_front() {
                 Some(Ready::Job(lane, task)) if task.is_long() => {
@@ -221,7 +223,7 @@ impl<T: Task> Queue<T> {
                     self.unlock(state, wakers);
                     let waker = task.run();
                     now = Instant::now();
-                    state = self.lock();
+                    state = lock(&self.state);
                     let new = waker.filter(|waker| !state.wakers.iter().any(|known| known.will_wake(waker)));
                     state.wakers.extend(new);
                     state.advance(lane);
@@ -231,7 +233,7 @@ impl<T: Task> Queue<T> {
                     self.unlock(state, wakers);
                     T::run_batch(batch);
                     now = Instant::now();
-                    state = self.lock();
+                    state = lock(&self.state);
                     lanes.into_iter().for_each(|lane| state.advance(lane));
                     state.batch_queues[number].has_batch = false;
                     state.schedule_batch(number);
@@ -239,7 +241,7 @@ impl<T: Task> Queue<T> {
                 None if !state.wakers.is_empty() => {
                     let wakers = state.take_wakers(now);
                     self.unlock(state, wakers);
-                    state = self.lock();
+                    state = lock(&self.state);
                 }
                 None if state.ended || state.capacity.has_surplus(now) => return state.capacity.remove_threads(1),
                 None => {
@@ -272,12 +274,12 @@ impl<T: Task> Queue<T> {
         let wakers = state.take_wakers(now);
         self.unlock(state, wakers);
         if added.is_some_and(|number| !self.start_thread(number)) {
-            self.lock().capacity.remove_threads(1);
+            lock(&self.state).capacity.remove_threads(1);
         }
 
         task.run().into_iter().for_each(Waker::wake);
 
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         state.capacity.end_long_job();
         if let Some(next) = state.deferred.pop_front() {
             state.ready.push_front(next);
@@ -452,7 +454,7 @@ mod tests {
     fn a_result_is_announced_although_later_jobs_of_its_turn_block() {
         for (threads, blocking, is_short) in [(1, 1, true), (3, 2, true), (1, 2, false)] {
             let (threads, (_release, blocks)) = (Threads::new("apply", threads, None), flume::unbounded());
-            threads.queue.lock().woken_at += Duration::from_secs(3600);
+            lock(&threads.queue.state).woken_at += Duration::from_secs(3600);
             let (notifier, woken) = flume::unbounded();
             let waker = Waker::from(Arc::new(Notifier(notifier)));
             let task =
@@ -607,17 +609,17 @@ mod tests {
         threads.count = 1;
         let (threads, [running, queued]) = (Arc::new(threads), [1, 2].map(|group| Lane::of(GroupId(group))));
         threads.run(running, Box::new(|| ()));
-        threads.queue.lock().ready.clear();
+        lock(&threads.queue.state).ready.clear();
         let (first, (stopped, has_stopped)) = (Arc::clone(&threads), mpsc::channel());
         std::thread::spawn(move || {
             first.stop();
             stopped.send(())
         });
-        while !threads.queue.lock().is_stopping {
+        while !lock(&threads.queue.state).is_stopping {
             std::thread::yield_now();
         }
         threads.run(queued, Box::new(|| ()));
-        threads.queue.lock().advance(running);
+        lock(&threads.queue.state).advance(running);
 
         threads.stop();
         assert_eq!(has_stopped.recv_timeout(std::time::Duration::from_secs(30)), Ok(()));

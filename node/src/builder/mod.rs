@@ -140,11 +140,8 @@ impl NodeBuilder {
     /// Returns the same errors as [`open_engines`](NodeBuilder::open_engines).
     pub fn open_store(self, store: Arc<impl Store>) -> Result<Node, OpenError> {
         self.validate()?;
-        // With concurrent batches, each further core gets a further thread, so that batches cannot occupy all threads.
-        let is_concurrent = self.apply_threads > 0 && store.accepts_concurrent_batches();
-        let added = if is_concurrent { self.config.cores.saturating_sub(1) } else { 0 };
-        let count = self.apply_threads.saturating_add(added.into());
-        let threads = ApplyThreads::with_store_and_stacks(count, self.options.apply_stack_bytes, store);
+        let stack_bytes = self.options.apply_stack_bytes;
+        let threads = ApplyThreads::with_store_per_core(self.apply_threads, self.config.cores, stack_bytes, store);
         self.open(threads)
     }
 

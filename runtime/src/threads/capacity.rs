@@ -4,6 +4,8 @@ use std::time::{Duration, Instant};
 
 /// Maximum number of long jobs that run at once. Further long jobs wait without occupying a thread.
 pub(super) const LONG_JOBS_MAX: usize = 64;
+/// The pools of a node divide that limit, but each pool may run this many long jobs.
+const LONG_JOBS_MIN: usize = 8;
 /// No thread exits for this long after the pool has grown.
 const SURPLUS_KEPT_FOR: Duration = Duration::from_secs(5);
 
@@ -12,16 +14,21 @@ pub(super) struct Capacity {
     wanted: usize,
     threads: usize,
     long_jobs: usize,
+    long_jobs_max: usize,
     grown_at: Instant,
 }
 
 impl Capacity {
     pub(super) const fn new(threads: usize, now: Instant) -> Capacity {
-        Capacity { wanted: threads, threads, long_jobs: 0, grown_at: now }
+        Capacity { wanted: threads, threads, long_jobs: 0, long_jobs_max: LONG_JOBS_MAX, grown_at: now }
+    }
+
+    pub(super) fn share_long_jobs(&mut self, pools: usize) {
+        self.long_jobs_max = LONG_JOBS_MIN.max(LONG_JOBS_MAX / pools);
     }
 
     pub(super) const fn admits_long_job(&self) -> bool {
-        self.long_jobs < LONG_JOBS_MAX
+        self.long_jobs < self.long_jobs_max
     }
 
     /// Returns the number of the thread that the caller must start, if the pool needs another thread.
