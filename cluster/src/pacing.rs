@@ -46,6 +46,8 @@ pub(crate) struct ClientWork {
     pub(crate) written_bytes: u64,
     pub(crate) proposals: Latencies,
     pub(crate) batches: Latencies,
+    /// A sample of the queries.
+    pub(crate) queries: Latencies,
     /// Whether committed entries are waiting for the store at this moment.
     pub(crate) has_backlog: bool,
 }
@@ -63,7 +65,6 @@ pub(crate) struct Pacer {
 
     reviewed: ClientWork,
     reviewed_at: Duration,
-    queries: Latencies,
     /// The proposals, the store's batches and the sampled queries.
     signals: [Signal; 3],
 
@@ -99,7 +100,6 @@ impl Default for Pacer {
             rests_until: None,
             reviewed: ClientWork::default(),
             reviewed_at: Duration::ZERO,
-            queries: Latencies::default(),
             signals: Default::default(),
             speed: CopySpeed { bytes: 0, time: Duration::ZERO, bytes_per_second: COPY_RATE_MAX },
             write_rate: 0.0,
@@ -121,7 +121,7 @@ impl Pacer {
         self.has_clients = has_served || is_blocked;
 
         let mut is_hurting = is_blocked;
-        for (signal, latencies) in self.signals.iter_mut().zip([work.proposals, work.batches, self.queries]) {
+        for (signal, latencies) in self.signals.iter_mut().zip([work.proposals, work.batches, work.queries]) {
             if let Some(mean) = signal.take_mean(latencies).filter(|_| has_served) {
                 is_hurting |= signal.exceeds_usual(mean, has_worked);
             }
@@ -180,11 +180,6 @@ impl Pacer {
     /// Whether the store may start to receive a snapshot. Long installations in a row would leave no time for writes.
     pub(crate) fn accepts_snapshot(&self, now: Duration, is_receiving: bool) -> bool {
         !self.has_clients || self.rests_until.is_none_or(|until| now >= until && !is_receiving)
-    }
-
-    pub(crate) fn note_query(&mut self, time: Duration) {
-        self.queries.count += 1;
-        self.queries.sum += time;
     }
 }
 
@@ -302,10 +297,10 @@ mod tests {
     #[test]
     fn slower_queries_slow_down_a_copy() {
         let mut node = Node::loaded();
-        node.pacer.note_query(millis(1));
+        node.work.queries = Latencies { count: 1, sum: millis(1) };
         node.copy(20, millis(2));
 
-        node.pacer.note_query(millis(3));
+        node.work.queries = Latencies { count: 2, sum: millis(4) };
         assert_eq!(node.copy(1, millis(2)), 8 * MIB);
     }
 

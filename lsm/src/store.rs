@@ -20,6 +20,7 @@ use std::{fmt, io};
 
 type Apply = dyn Fn(Request<'_>, &mut Transaction<'_>) -> io::Result<Bytes> + Send + Sync;
 type Query = dyn Fn(Request<'_>, &View<'_>) -> io::Result<Bytes> + Send + Sync;
+type IsShort = dyn Fn(&[u8], &[u8]) -> bool + Send + Sync;
 type UnitLength = dyn Fn(&[u8]) -> Option<usize> + Send + Sync;
 
 /// The settings of an [`LsmStore`]. They may differ between nodes and between starts.
@@ -43,6 +44,7 @@ pub struct LsmStore {
     pub(crate) engine: Arc<Engine>,
     apply: Arc<Apply>,
     query: Arc<Query>,
+    is_short: Arc<IsShort>,
     unit_length: Arc<UnitLength>,
     _background: Arc<Background>,
 }
@@ -90,8 +92,16 @@ impl LsmStore {
             engine,
             apply: Arc::new(apply),
             query: Arc::new(query),
+            is_short: Arc::new(|_, _| false),
             unit_length: Arc::new(|_| None),
         })
+    }
+
+    /// Selects the [short queries](PartitionStore::is_short_query) by their keys and their data. They run on the caller's
+    /// thread, which waits for the disk if their data is not cached.
+    #[must_use]
+    pub fn with_short_queries(self, is_short: impl Fn(&[u8], &[u8]) -> bool + Send + Sync + 'static) -> LsmStore {
+        LsmStore { is_short: Arc::new(is_short), ..self }
     }
 
     /// Keeps the keys of each unit in one partition. [`PartitionStore::unit_length`] has the rules for the function.
@@ -136,6 +146,10 @@ impl PartitionStore for LsmStore {
 
         let result = (self.query)(query, &view);
         view.finish(result)
+    }
+
+    fn is_short_query(&self, key: &[u8], query: &[u8]) -> bool {
+        (self.is_short)(key, query)
     }
 
     fn scan_pairs(&self, range: &KeyRange, direction: Direction, visit: &mut PairVisitor<'_>) -> io::Result<()> {

@@ -10,8 +10,9 @@ pub(super) fn review_pace(catalog: &CatalogClient, cores: &[CoreHealth]) {
     let (requests, written_bytes) = router.local().activities().totals();
     let proposals = total(cores.iter().map(|core| &core.proposal_latency));
     let batches = total(cores.iter().map(|core| &core.apply_latency));
+    let queries = router.local().loads().query_latencies();
     let has_backlog = cores.iter().any(|core| core.apply.lag_entries_max > 0);
-    let work = ClientWork { requests, written_bytes, proposals, batches, has_backlog };
+    let work = ClientWork { requests, written_bytes, proposals, batches, queries, has_backlog };
 
     let is_repairing = is_repairing(catalog);
     let limit = router.local().pacer().review(router.now(), work, is_repairing);

@@ -1,8 +1,10 @@
 //! The recent activity of the local replicas, and the groups that the controller must check. None of this is stored.
 
+use super::loads::Loads;
 use raftyard_node::GroupId;
 use rustc_hash::FxHashMap;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
@@ -41,23 +43,16 @@ pub(crate) struct Activity {
     is_written: bool,
 }
 
-/// The number and the size of some requests to one group.
-pub(super) type Load = (GroupId, u64, u64);
-
-/// Maximum length of [`Activities::uncounted`].
-const UNCOUNTED_MAX: usize = 4096;
-
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct Activities {
     groups: FxHashMap<GroupId, Activity>,
     /// The groups that had requests in this window or in the last one.
     busy: BTreeSet<GroupId>,
-    /// The requests that have not been added to their groups yet. Adding many at once causes fewer cache misses.
-    uncounted: Vec<Load>,
+    /// The requests that have not been added to their groups yet.
+    uncounted: Arc<Loads>,
     /// The counted requests of all groups since the start, and the bytes that they have written.
     requests: u64,
     written: u64,
-    queries: u64,
     /// The groups that the current sweep has not measured yet, and the fraction of a group that is due.
     unswept: Vec<GroupId>,
     sweep_due: f64,
@@ -68,6 +63,10 @@ pub(crate) struct Activities {
 }
 
 impl Activities {
+    pub(super) fn new(uncounted: Arc<Loads>) -> Activities {
+        Activities { uncounted, ..Activities::default() }
+    }
+
     pub(crate) fn get(&self, group: GroupId) -> Activity {
         self.groups.get(&group).copied().unwrap_or_default()
     }
@@ -178,20 +177,6 @@ impl Activities {
         self.groups.entry(group).and_modify(|activity| activity.snapshots_from = until);
     }
 
-    pub(super) fn count(&mut self, loads: impl IntoIterator<Item = Load>) {
-        self.uncounted.extend(loads);
-        if self.uncounted.len() >= UNCOUNTED_MAX {
-            self.catch_up();
-        }
-    }
-
-    /// Returns the number of queries since the start.
-    pub(super) fn count_query(&mut self, group: GroupId) -> u64 {
-        self.count([(group, 1, 0)]);
-        self.queries += 1;
-        self.queries
-    }
-
     /// Returns the number of requests since the start, and the bytes that they have written.
     pub(crate) fn totals(&mut self) -> (u64, u64) {
         self.catch_up();
@@ -200,7 +185,7 @@ impl Activities {
 
     /// Adds the uncounted requests to their groups. This must precede any use of `requests` or `written`.
     fn catch_up(&mut self) {
-        for (group, requests, bytes) in self.uncounted.drain(..).filter(|(_, requests, _)| *requests > 0) {
+        for (group, requests, bytes) in self.uncounted.take().into_iter().filter(|(_, requests, _)| *requests > 0) {
             self.requests += requests;
             self.written += bytes;
 

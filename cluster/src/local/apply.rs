@@ -4,8 +4,8 @@ mod deletion;
 mod importing;
 mod integrity;
 
-use super::activity::Load;
 use super::gate::Scope;
+use super::loads::Load;
 use super::monitor::Work;
 use super::{Hosted, Local, Transaction, invalid_request, no_record, unknown_command};
 use crate::catalog::CATALOG;
@@ -115,7 +115,7 @@ fn apply_together(local: &Local, batch: &mut [GroupBatch<'_>]) -> io::Result<()>
             apply_part(&mut transaction, part, hosted, &mut scratch)?;
         }
     }
-    local.activities().count(scratch.loads);
+    local.loads.count(scratch.loads);
     transaction.end()
 }
 

@@ -17,6 +17,7 @@ mod gate;
 mod imports;
 mod integrity;
 mod journal;
+mod loads;
 mod manifest;
 mod marks;
 mod metadata;
@@ -41,6 +42,7 @@ pub(crate) use captures::{Digest, Fingerprint, SnapshotHasher};
 pub(crate) use imports::ImportSink;
 pub(crate) use integrity::Symptom;
 pub(crate) use metadata::NodeMetadata;
+pub(crate) use reads::ShortQuery;
 pub(crate) use records::{Loaded, load as load_records};
 pub(crate) use samples::Samples;
 pub(crate) use table::{Hosted, Row, Table};
@@ -59,6 +61,7 @@ use captures::Captures;
 use catalog_replica::CatalogReplica;
 use gate::Gate;
 use integrity::Integrity;
+use loads::Loads;
 use monitor::Monitor;
 use raftyard_node::entries::LogPosition;
 use raftyard_node::service::Affiliation;
@@ -68,7 +71,7 @@ use snapshots::Reservations;
 use std::io;
 use std::ops::Deref;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use syncs::Syncs;
 use table::{Partitions, SharedTable};
@@ -84,6 +87,9 @@ pub(crate) struct Local {
     catalog: CatalogReplica,
     reservations: Mutex<Reservations>,
     activities: Mutex<Activities>,
+    loads: Arc<Loads>,
+    /// The number of times that a replica has started to open. A short query that overlaps an opening is discarded.
+    openings: AtomicU64,
     routes: SharedRoutes,
     /// The newest manifest that this node has seen. The cluster has committed it, but the store may not have it yet.
     manifest: Published<Option<Arc<Manifest>>>,
@@ -150,6 +156,7 @@ impl Local {
         }
         let mut routes = Routes::default();
         loaded.table.values().for_each(|hosted| routes.learn_record(&hosted.record));
+        let loads = Arc::<Loads>::default();
         let local = Arc::new_cyclic(|this| Local {
             own,
             writer: Writer::new(
@@ -163,7 +170,9 @@ impl Local {
             table: SharedTable::new(loaded.table),
             catalog: CatalogReplica::new(loaded.catalog),
             reservations: Mutex::default(),
-            activities: Mutex::default(),
+            activities: Mutex::new(Activities::new(Arc::clone(&loads))),
+            loads,
+            openings: AtomicU64::new(0),
             routes: SharedRoutes::new(routes),
             manifest: Published::new(loaded.metadata.manifest.clone()),
             affiliation: OnceLock::new(),
@@ -221,6 +230,10 @@ impl Local {
 
     pub(crate) const fn monitor(&self) -> &Monitor {
         &self.monitor
+    }
+
+    pub(crate) fn loads(&self) -> &Loads {
+        &self.loads
     }
 
     pub(crate) const fn sampler(&self) -> &Sampler {

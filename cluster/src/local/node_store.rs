@@ -3,7 +3,6 @@
 use super::monitor::Work;
 use super::{Hosted, Local, Symptom, apply, reads, snapshots};
 use crate::catalog::CATALOG;
-use crate::codec::encode;
 use crate::events::PartitionEvent;
 use crate::partition::{Command, Phase};
 use bytes::Bytes;
@@ -24,6 +23,8 @@ impl Store for Local {
         if group == CATALOG && self.catalog.has_panicked() {
             self.writer.invalidate();
         }
+
+        self.openings.fetch_add(1, Ordering::SeqCst);
 
         // Beginning a transaction reloads the records at the start, and after a failed write.
         self.write_group(group, |transaction| {
@@ -60,7 +61,7 @@ impl Store for Local {
     }
 
     fn read(&self, group: GroupId, query: &Bytes) -> io::Result<Bytes> {
-        reads::read(self, group, query).map(|reply| encode(&reply))
+        reads::read(self, group, query).map(|reply| reads::encode_reply(&reply))
     }
 
     fn concurrent_reads(&self) -> Option<ConcurrentReads> {

@@ -4,9 +4,9 @@
 //! its read index, and sees one state of the store, which consists of committed entries. That is linearizable as long as the partition owns
 //! the range. A read is therefore discarded if a write may have changed the range meanwhile.
 
-use super::{Local, Symptom, invalid_request, no_record};
+use super::{Hosted, Local, Symptom, invalid_request, no_record};
 use crate::catalog::CATALOG;
-use crate::codec::{decode, decode_extended, encode, starts_with_variant};
+use crate::codec::{FIRST_VARIANT, decode, decode_extended, encode, first_field, length_of, starts_with_variant};
 use crate::error::Rejection;
 use crate::partition::{Content, PageQuery, PageWriter, Query, Record, Reply};
 use crate::range::KeyRange;
@@ -16,8 +16,8 @@ use bytes::Bytes;
 use raftyard_node::GroupId;
 use raftyard_node::service::ConcurrentReads;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, LazyLock};
 
 /// The numbers of some variants of [`Query`].
 const READ_VARIANT: u8 = 0;
@@ -25,17 +25,36 @@ const EXPORT_VARIANT: u8 = 2;
 const INSPECT_VARIANT: u8 = 3;
 const PAGE_VARIANT: u8 = 5;
 const EXPORT_RANGE_VARIANT: u8 = 6;
-/// The pacer learns the latency of one in this many queries.
-const QUERIES_PER_SAMPLE: u64 = 16;
+
+/// A query that runs on its caller's thread, after a read barrier.
+pub(crate) struct ShortQuery {
+    openings: u64,
+}
+
+impl ShortQuery {
+    /// Call this before requesting the barrier.
+    pub(crate) fn begin(local: &Local) -> ShortQuery {
+        ShortQuery { openings: local.openings.load(Ordering::SeqCst) }
+    }
+
+    /// Returns `None` if the data may belong to another replica than the one that has passed the barrier.
+    pub(crate) fn run(self, local: &Local, group: GroupId, encoded: &Bytes) -> Option<Reply> {
+        let reply = read(local, group, encoded).ok()?;
+        (local.openings.load(Ordering::SeqCst) == self.openings).then_some(reply)
+    }
+}
 
 pub(super) fn concurrent_reads() -> ConcurrentReads {
-    let problem =
-        "the store did not finish the query within proposal_timeout; read less at a time, or raise that setting";
-    let timed_out = encode(&Reply::Rejected(Rejection::Invalid(problem.to_owned())));
+    // Each read clones the response, and static bytes have no reference count for the cores to share.
+    static TIMED_OUT: LazyLock<Bytes> = LazyLock::new(|| {
+        let problem =
+            "the store did not finish the query within proposal_timeout; read less at a time, or raise that setting";
+        encode(&Reply::Rejected(Rejection::Invalid(problem.to_owned())))
+    });
 
     ConcurrentReads {
         selects: |query| starts_with_variant(query, READ_VARIANT) || starts_with_variant(query, PAGE_VARIANT),
-        timed_out,
+        timed_out: Bytes::from_static(&TIMED_OUT),
     }
 }
 
@@ -46,10 +65,25 @@ pub(super) fn is_long(query: &[u8]) -> bool {
         .any(|variant| starts_with_variant(query, variant))
 }
 
-pub(super) fn read(local: &Local, group: GroupId, encoded: &[u8]) -> io::Result<Reply> {
-    let Some(query) = decode::<Query>(encoded).ok().filter(|_| group != CATALOG) else { return Ok(invalid_request()) };
-    let hosted = local.hosted(group).ok_or_else(|| no_record(group))?;
-    let record = Arc::clone(&hosted.record);
+/// Like [`encode`], but copies a response only once.
+pub(super) fn encode_reply(reply: &Reply) -> Bytes {
+    match reply {
+        Reply::Response(response) => [FIRST_VARIANT, length_of(response, &mut [0; 10]), response].concat().into(),
+        other => encode(other),
+    }
+}
+
+/// Like [`decode`], but does not copy the key and the data of a read.
+fn decode_query(encoded: &Bytes) -> Option<Query> {
+    let Some((key, rest)) = first_field(encoded) else { return decode(encoded).ok() };
+    let data = postcard::from_bytes(rest).ok()?;
+
+    Some(Query::Read { key: encoded.slice_ref(key), data: encoded.slice_ref(data) })
+}
+
+pub(super) fn read(local: &Local, group: GroupId, encoded: &Bytes) -> io::Result<Reply> {
+    let Some(query) = decode_query(encoded).filter(|_| group != CATALOG) else { return Ok(invalid_request()) };
+    let Hosted { record, position, .. } = local.hosted(group).ok_or_else(|| no_record(group))?;
 
     let routing_key;
     let key = match &query {
@@ -76,7 +110,7 @@ pub(super) fn read(local: &Local, group: GroupId, encoded: &[u8]) -> io::Result<
 
     match &query {
         Query::Read { data, .. } => {
-            let request = Request::of(key, data, &record.descriptor, hosted.position);
+            let request = Request::of(key, data, &record.descriptor, position);
             Ok(run_query(local, &record, key, |local| local.store.read(request).map(Reply::Response)))
         }
         Query::Page(page) => Ok(run_query(local, &record, key, |local| read_page(local, page, range))),
@@ -125,13 +159,13 @@ fn run_query(
     read: impl FnOnce(&Local) -> io::Result<Reply>,
 ) -> Reply {
     let group = record.group();
-    let is_timed = local.activities().count_query(group).is_multiple_of(QUERIES_PER_SAMPLE);
+    let is_timed = local.loads.count_query(group);
     local.sampler.note_request(group, key);
 
     let started = is_timed.then(|| local.monitor.now());
     let result = local.catch_panic(read);
     if let Some(started) = started {
-        local.pacer().note_query(local.monitor.now().saturating_sub(started));
+        local.loads.note_query_time(local.monitor.now().saturating_sub(started));
     }
 
     if let Err(error) = &result {

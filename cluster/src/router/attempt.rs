@@ -84,6 +84,20 @@ impl Router {
         self.within(limit, node, MissKind::Temporary, result)
     }
 
+    /// Waits until a read of the local replica is linearizable.
+    pub(super) fn attempt_barrier(
+        &self,
+        group: GroupId,
+        mode: ReadMode,
+        limit: AttemptLimit,
+    ) -> impl Future<Output = Result<(), Miss>> {
+        let node = self.local.node_id();
+        let sent = self.node.group(group).until(limit.deadline).read_barrier(mode);
+
+        let result = sent.map_ok(drop).map_err(move |error| self.read_missed(ForwardError::Failed { node, error }));
+        self.within(limit, node, MissKind::Temporary, result)
+    }
+
     fn doubt_target<E>(&self, error: &ForwardError<E>) {
         if let ForwardError::NotHandled(NotHandled::Unreachable(node))
         | ForwardError::NoReply(NoReply::TimedOut(node) | NoReply::ConnectionLost(node)) = error

@@ -8,8 +8,10 @@ use super::patience::Awaited;
 use super::queries::query_response;
 use super::retries::Attempted;
 use super::{Payload, Router, TimeLimit, response};
+use crate::codec::encode;
 use crate::environment::Operation;
 use crate::error::RequestError;
+use crate::local::ShortQuery;
 use crate::partition::{Command, Query, Reply, key_of_request};
 use bytes::Bytes;
 use raftyard_node::{GroupId, NodeId, ReadMode};
@@ -32,8 +34,45 @@ impl Router {
         data: &[u8],
         limit: Option<TimeLimit>,
     ) -> Operation<Result<Bytes, RequestError>> {
-        let (mode, encoded) = (self.config.read_mode, Query::encode_read(&self.buffers, key, data));
-        Operation::new(self.request(Some(mode), encoded, limit))
+        let encoded = Query::encode_read(&self.buffers, key, data);
+        let mode = self.config.read_mode;
+        let store = self.local.store();
+
+        if store.is_short_query(key, data) && store.accepts_concurrent_reads() {
+            Operation::new(self.short_read(mode, encoded, limit))
+        } else {
+            Operation::new(self.request(Some(mode), encoded, limit))
+        }
+    }
+
+    /// Runs a query on the thread that polls it, if the first attempt goes to this node's replica.
+    async fn short_read(
+        self: Arc<Self>,
+        mode: ReadMode,
+        encoded: Bytes,
+        limit: Option<TimeLimit>,
+    ) -> Result<Bytes, RequestError> {
+        let now = self.instant();
+        let limit = self.limit_or_default(limit, now);
+        let target = self.first_target(Some(mode), key_of_request(&encoded));
+        let Some((group, node)) = target.filter(|(_, node)| *node == self.local.node_id() && now < limit.deadline)
+        else {
+            return Box::pin(self.request(Some(mode), encoded, Some(limit))).await;
+        };
+
+        let query = ShortQuery::begin(&self.local);
+        let barrier = self.attempt_barrier(group, mode, self.attempt_limit(limit, now, false)).await;
+
+        // After this node has stopped, a successor may change the store.
+        let is_running = || self.permanent_failure().is_none();
+        let run = |()| is_running().then(|| query.run(&self.local, group, &encoded))?.filter(|_| is_running());
+        let result = match barrier.map(run).transpose() {
+            Some(Ok(Reply::Response(response))) => return Ok(response),
+            other => other.map(|result| result.map(|reply| encode(&reply))),
+        };
+
+        let first = result.map(|result| Box::new(Attempted { group, hint: Some(node), node, election: None, result }));
+        Box::pin(self.retry(Some(mode), &encoded, limit, first)).await
     }
 
     /// Sends a query if `mode` is set, and otherwise a command.
@@ -50,9 +89,8 @@ impl Router {
             let awaited = mode.is_none().then(|| Awaited::new(&self, limit.started));
 
             let mut first = None;
-            if let Some((group, node)) = self
-                .known_leader(key_of_request(&encoded))
-                .filter(|_| mode != Some(ReadMode::Follower) && now < limit.deadline)
+            if let Some((group, node)) =
+                self.first_target(mode, key_of_request(&encoded)).filter(|_| now < limit.deadline)
             {
                 let attempt = self.attempt_limit(limit, now, mode.is_none());
                 let result = match mode {
@@ -76,7 +114,24 @@ impl Router {
         }
     }
 
-    /// Returns the partition of a request and its leader, if the request can go there at once.
+    /// Returns the partition of a request and the node for its first attempt, if the request can go there at once.
+    #[inline]
+    fn first_target(&self, mode: Option<ReadMode>, key: &[u8]) -> Option<(GroupId, NodeId)> {
+        let (group, leader) = self.known_leader(key)?;
+        let is_local = mode == Some(ReadMode::Follower) && self.has_voter(group);
+
+        Some((group, if is_local { self.local.node_id() } else { leader }))
+    }
+
+    /// Whether this node has the data of one of the partition's voters.
+    fn has_voter(&self, group: GroupId) -> bool {
+        self.local.partitions().get(group).is_some_and(|row| {
+            !row.is_detached
+                && row.record.members.configuration.voters().any(|voter| voter.node == self.local.node_id())
+        })
+    }
+
+    /// Returns the partition of a key and its leader, if a request can go there at once.
     pub(super) fn known_leader(&self, key: &[u8]) -> Option<(GroupId, NodeId)> {
         if self.local.is_restoring() || self.permanent_failure().is_some() {
             return None;

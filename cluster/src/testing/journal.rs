@@ -143,6 +143,10 @@ impl<S: PartitionStore> PartitionStore for Journaled<S> {
         self.store.read(query)
     }
 
+    fn is_short_query(&self, key: &[u8], query: &[u8]) -> bool {
+        self.store.is_short_query(key, query)
+    }
+
     fn accepts_concurrent_reads(&self) -> bool {
         self.store.accepts_concurrent_reads()
     }

@@ -18,6 +18,7 @@ pub(crate) struct ObservedStore {
     pub(crate) inner: MemoryStore,
     pub(crate) gate: Arc<RwLock<()>>,
     pub(crate) has_serial_reads: bool,
+    pub(crate) has_short_queries: bool,
     pub(crate) has_concurrent_batches: bool,
     /// Whether the keys that are equal up to their first slash form a unit.
     pub(crate) has_units: bool,
@@ -30,6 +31,8 @@ pub(crate) struct ObservedStore {
 pub(crate) struct Calls {
     /// The data of each query that has started.
     pub(crate) queries: Vec<Bytes>,
+    /// The thread of the last query.
+    pub(crate) reader: Option<std::thread::ThreadId>,
     /// The key, the partition, the generation and the index of each command.
     pub(crate) commands: Vec<(Bytes, GroupId, u64, u64)>,
     /// The number of commits of the command "slow" that have started.
@@ -66,6 +69,7 @@ impl PartitionStore for ObservedStore {
 
     fn read(&self, query: Request<'_>) -> io::Result<Bytes> {
         self.calls().queries.push(query.data.clone());
+        self.calls().reader = Some(std::thread::current().id());
         match &query.data[..] {
             b"scan" => drop(self.gate.read()),
             b"error" => return Err(io::Error::other("a block is corrupt")),
@@ -80,6 +84,10 @@ impl PartitionStore for ObservedStore {
         self.calls().queries.push("page".into());
         drop(self.gate.read());
         self.inner.scan_pairs(range, direction, visit)
+    }
+
+    fn is_short_query(&self, _: &[u8], _: &[u8]) -> bool {
+        self.has_short_queries
     }
 
     fn accepts_concurrent_reads(&self) -> bool {

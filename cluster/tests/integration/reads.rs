@@ -60,8 +60,9 @@ fn a_query_whose_partition_splits_meanwhile_runs_again_on_the_new_range() {
 
 #[test]
 fn a_query_on_which_the_store_fails_runs_once_and_stops_no_replica() {
-    for has_serial_reads in [false, true] {
-        let (network, store) = (patient_network(1), ObservedStore { has_serial_reads, ..ObservedStore::default() });
+    for (has_serial_reads, has_short_queries) in [(false, false), (true, false), (false, true)] {
+        let network = patient_network(1);
+        let store = ObservedStore { has_serial_reads, has_short_queries, ..ObservedStore::default() };
         let cluster = store.open(&network, 1, &config(1, ""));
         cluster.propose("a", "1").wait().unwrap();
         for (query, cause) in [("error", "a block is corrupt"), ("panic", "the store panicked")] {
@@ -153,4 +154,80 @@ fn a_node_without_a_replica_learns_the_leader_from_a_successful_first_attempt() 
     route(&nodes[1], "a");
     nodes[1].propose("a", "y").wait().unwrap();
     assert_eq!(nodes[1].leader_of(b"a"), Some(NodeId(1)));
+}
+
+fn store_with_short_queries() -> ObservedStore {
+    ObservedStore { has_short_queries: true, ..ObservedStore::default() }
+}
+
+#[test]
+fn a_short_query_sees_the_last_write_on_the_callers_thread_of_every_voter() {
+    let network = TestCluster::new(3);
+    let mut config = config(3, "");
+    config.partitions.read_mode = ReadMode::Follower;
+    let stores = [(); 3].map(|()| store_with_short_queries());
+    let nodes: Vec<_> = (1..).zip(&stores).map(|(id, store)| store.open(&network, id, &config)).collect();
+
+    let mut expected = String::new();
+    for (node, store) in nodes.iter().zip(&stores) {
+        // A read during an election is retried on a read thread.
+        wait_until("a read on this thread", || {
+            nodes[0].propose_exactly_once("a", "x").wait().unwrap();
+            expected.push('x');
+            assert_eq!(node.read("a", "").wait().unwrap(), expected);
+            store.calls().reader == Some(std::thread::current().id())
+        });
+    }
+}
+
+#[test]
+fn a_store_without_concurrent_reads_has_no_short_queries() {
+    let network = patient_network(1);
+    let store = ObservedStore { has_serial_reads: true, ..store_with_short_queries() };
+    let cluster = store.open(&network, 1, &config(1, ""));
+
+    cluster.propose("a", "1").wait().unwrap();
+    assert_eq!(cluster.read("a", "").wait().unwrap(), "1");
+    assert_ne!(store.calls().reader, Some(std::thread::current().id()));
+}
+
+#[test]
+fn a_short_query_is_discarded_if_its_range_or_its_replica_may_have_changed() {
+    // A split of the other partition only opens a replica.
+    for split_key in ["c", "x"] {
+        let network = patient_network(1);
+        let store = store_with_short_queries();
+        let cluster = store.open(&network, 1, &config(1, "m"));
+        cluster.propose("a", "left").wait().unwrap();
+        cluster.propose("n", "other").wait().unwrap();
+
+        std::thread::scope(|scope| {
+            let gate = store.gate.write().unwrap();
+            let scan = scope.spawn(|| cluster.read("a", "scan").wait());
+            wait_until("the scan to run", || store.calls().queries.len() == 1);
+
+            cluster.split(&route(&cluster, split_key), split_key).wait().unwrap();
+            cluster.propose(split_key, "right").wait().unwrap();
+            drop(gate);
+            assert_eq!(scan.join().unwrap().unwrap(), "left");
+        });
+        assert_eq!(store.calls().queries.len(), 2);
+    }
+}
+
+#[test]
+fn a_short_query_fails_if_its_node_stops_meanwhile() {
+    let network = patient_network(1);
+    let store = store_with_short_queries();
+    let cluster = store.open(&network, 1, &config(1, ""));
+    cluster.propose("a", "1").wait().unwrap();
+
+    let gate = store.gate.write().unwrap();
+    let scan = cluster.read("a", "scan");
+    let scan = std::thread::spawn(|| scan.wait());
+    wait_until("the scan to run", || store.calls().queries.len() == 1);
+
+    cluster.shutdown().unwrap();
+    drop(gate);
+    assert_eq!(scan.join().unwrap().unwrap_err().root_cause(), Cause::Stopped);
 }

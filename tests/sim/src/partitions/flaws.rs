@@ -136,6 +136,10 @@ impl PartitionStore for FlawedStore {
         })
     }
 
+    fn is_short_query(&self, key: &[u8], query: &[u8]) -> bool {
+        self.0.is_short_query(key, query)
+    }
+
     fn accepts_concurrent_reads(&self) -> bool {
         self.0.accepts_concurrent_reads()
     }

@@ -322,6 +322,11 @@ impl PartitionStore for StoreDisk {
         pause(Point::AfterView)
     }
 
+    /// Each key is read in both ways over time. A short query runs outside of a fiber, so it does not pause.
+    fn is_short_query(&self, _: &[u8], _: &[u8]) -> bool {
+        self.lock().writes.is_multiple_of(3)
+    }
+
     fn accepts_concurrent_reads(&self) -> bool {
         !self.lock().has_serial_reads
     }

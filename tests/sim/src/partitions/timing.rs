@@ -158,6 +158,10 @@ impl PartitionStore for TimedStore {
         self.store.scan_pairs(range, direction, visit)
     }
 
+    fn is_short_query(&self, key: &[u8], query: &[u8]) -> bool {
+        self.store.is_short_query(key, query)
+    }
+
     fn accepts_concurrent_reads(&self) -> bool {
         self.store.accepts_concurrent_reads()
     }
