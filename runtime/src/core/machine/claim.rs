@@ -1,8 +1,9 @@
 //! Decides whether a query that waits in a job still runs.
 
 use crate::request::{ReadAnswer, ReadError, Reply};
+use crate::sync::lock;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 pub(in crate::core) type ReadReply = Reply<Result<ReadAnswer, ReadError>>;
 
@@ -58,6 +59,6 @@ impl Claim {
     }
 
     fn reply(&self) -> Option<MutexGuard<'_, Option<ReadReply>>> {
-        Some(self.0.reply.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner))
+        Some(lock(self.0.reply.as_ref()?))
     }
 }
