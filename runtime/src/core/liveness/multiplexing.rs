@@ -16,7 +16,6 @@ use crate::core::transport::error::LinkError;
 use crate::wire::{Frame, FrameKind, HeartbeatPart};
 use raftyard_raft::{Instant, Sender};
 use raftyard_storage::incarnations::LogMark;
-use std::collections::BTreeMap;
 
 impl Liveness<'_> {
     /// Hands this core's heartbeats of an interval to the first core.
@@ -42,13 +41,17 @@ impl Liveness<'_> {
             let others = (0..self.cx.config.cores).map(CoreId).filter(|core| *core != MULTIPLEXER);
             self.cx.outputs.extend(others.map(|core| Output::Aggregate { core, aggregate: Aggregate::Carried }));
         }
-        let mut by_node = BTreeMap::<_, Vec<HeartbeatPart>>::new();
-        for part in self.heartbeats.submitted.drain(..) {
-            by_node.entry(part.node).or_default().push(part);
+
+        // The sort is stable, so two heartbeats of one pairing keep their order.
+        let submitted = &mut self.heartbeats.submitted;
+        if !submitted.is_sorted_by_key(|part| part.node) {
+            submitted.sort_by_cached_key(|part| part.node);
         }
-        for (node, parts) in by_node {
-            self.links.send_heartbeats_to(node, mark, &parts);
+
+        for parts in submitted.chunk_by(|one, next| one.node == next.node) {
+            self.links.send_heartbeats_to(parts[0].node, mark, parts);
         }
+        submitted.clear();
     }
 
     /// On the first core: takes the heartbeats that another core has submitted.
@@ -74,11 +77,18 @@ impl Liveness<'_> {
         }
         let mark = LogMark::decode(frame.payload);
         self.links.note_mark(from.node, mark);
-        let mut by_core = BTreeMap::<CoreId, Vec<HeartbeatPart>>::new();
-        for part in HeartbeatPart::read_all(from.node, frame.body)? {
-            by_core.entry(part.to).or_default().push(part);
+
+        let mut received = HeartbeatPart::read_all(from.node, frame.body)?;
+        if !received.is_sorted_by_key(|part| part.to) {
+            received.sort_by_cached_key(|part| part.to);
         }
-        for (core, parts) in by_core {
+
+        while let Some(core) = received.last().map(|part| part.to) {
+            let parts = match received.partition_point(|part| part.to < core) {
+                0 => std::mem::take(&mut received),
+                first => received.split_off(first),
+            };
+
             if core == self.cx.config.core {
                 self.receive_heartbeats(now, link, from, parts);
             } else if core.0 < self.cx.config.cores {

@@ -150,7 +150,10 @@ impl Links {
         if !matches!(out.state, DialState::Up { .. }) || !out.buffer.is_empty() {
             return;
         }
-        let (mark, mut body) = (mark.encode(), Vec::new());
+
+        let mark = mark.encode();
+        let bytes: usize = parts.iter().map(HeartbeatPart::bytes).sum();
+        let mut body = Vec::with_capacity(bytes.min(self.frame_bytes_max));
         for part in parts {
             if !body.is_empty() && HEADER_BYTES + mark.len() + body.len() + part.bytes() > self.frame_bytes_max {
                 put_frame(out, FrameKind::Heartbeats, &mark, &body);
