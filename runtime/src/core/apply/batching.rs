@@ -11,7 +11,8 @@ use raftyard_raft::{Body, DiskLoss, Instant, Message};
 use std::time::Duration;
 
 /// A core is busy if its log has received this many entries per second during the last heartbeat interval.
-const BUSY_ENTRIES_PER_SECOND: f64 = 10_000.0;
+/// A single client reaches this rate, and each of its entries would wake an apply thread and the core on each follower.
+const BUSY_ENTRIES_PER_SECOND: f64 = 500.0;
 /// Maximum number of committed entries that a follower collects.
 const ENTRIES_MAX: u64 = 12;
 /// A follower that has more bytes of entries in memory does not wait for further entries.

@@ -40,7 +40,7 @@ impl Follower {
     }
 
     fn busy() -> Follower {
-        Follower::after_entries(1000)
+        Follower::after_entries(50)
     }
 
     /// Receives appends that each commit the previous entry. Returns the number of collected entries after each of them.
@@ -61,7 +61,7 @@ impl Follower {
 
 #[test]
 fn a_follower_collects_entries_only_while_its_core_is_busy() {
-    assert_eq!(Follower::after_entries(900).append(3, b"x"), [0, 0, 0]);
+    assert_eq!(Follower::after_entries(45).append(3, b"x"), [0, 0, 0]);
     let mut follower = Follower::busy();
     assert_eq!(follower.append(3, b"x"), [1, 2, 3]);
     follower.sim.advance(HEARTBEAT_INTERVAL);
