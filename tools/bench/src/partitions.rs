@@ -102,6 +102,10 @@ impl PartitionStore for RecordingPartitions {
         Ok(response_of(self.ledger.last_index(self.node, ledger_group(query.key))))
     }
 
+    fn is_short_query(&self, _: &[u8], _: &[u8]) -> bool {
+        true
+    }
+
     fn snapshot(&self, range: &KeyRange) -> io::Result<Box<dyn SnapshotSource + Send>> {
         Ok(Box::new(self.ledger.replica(self.node, ledger_group(&range.start)).capture()))
     }
