@@ -35,6 +35,8 @@ mod rollbacks;
 mod senders;
 mod sessions;
 mod settings;
+#[cfg(debug_assertions)]
+mod shared_locks;
 mod simulated;
 mod slow_measurements;
 mod slow_stores;

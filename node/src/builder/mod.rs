@@ -139,6 +139,15 @@ impl NodeBuilder {
     /// # Errors
     /// Returns the same errors as [`open_engines`](NodeBuilder::open_engines).
     pub fn open_store(self, store: Arc<impl Store>) -> Result<Node, OpenError> {
+        if self.config.cores > 1 && !store.accepts_concurrent_batches() {
+            tracing::warn!(
+                target: "raftyard::startup",
+                cores = self.config.cores,
+                "the store applies one batch at a time, so all cores together write at most as fast as one thread \
+                 applies, and a slow batch delays all of them; return true from accepts_concurrent_batches if it is safe"
+            );
+        }
+
         self.validate()?;
         let stack_bytes = self.options.apply_stack_bytes;
         let threads = ApplyThreads::with_store_per_core(self.apply_threads, self.config.cores, stack_bytes, store);
