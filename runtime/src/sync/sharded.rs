@@ -12,7 +12,8 @@ use std::sync::{Mutex, MutexGuard, OnceLock};
 const SHARDS_MAX: usize = u64::BITS as usize;
 
 thread_local! {
-    static OWN_SHARD: Cell<Option<usize>> = const { Cell::new(None) };
+    static CORE_SHARD: Cell<Option<usize>> = const { Cell::new(None) };
+    static THREAD_SHARD: usize = next_thread_shard();
 }
 
 /// One `T` for each core and each calling thread, created on first use. Two threads may get the same shard, so
@@ -33,21 +34,21 @@ struct Padded<T>(T);
 #[derive(Debug)]
 #[must_use]
 pub struct WorkingFor {
-    previous: Option<usize>,
     _on_this_thread: PhantomData<*const ()>,
 }
 
 /// Makes this thread use the shards of `core`.
 #[inline]
 pub fn work_for(core: CoreId) -> WorkingFor {
-    let previous = OWN_SHARD.replace(Some(usize::from(core.0) % SHARDS_MAX));
-    WorkingFor { previous, _on_this_thread: PhantomData }
+    CORE_SHARD.set(Some(usize::from(core.0) % SHARDS_MAX));
+    WorkingFor { _on_this_thread: PhantomData }
 }
 
 impl Drop for WorkingFor {
     #[inline]
     fn drop(&mut self) {
-        OWN_SHARD.set(self.previous);
+        // The simulator's fibers drop their guards in any order, so restoring a previous core could leave it selected.
+        CORE_SHARD.set(None);
     }
 }
 
@@ -55,7 +56,7 @@ impl<T: Default> Sharded<T> {
     /// The shard of the core that this thread [works for](work_for), and otherwise the shard of this thread.
     #[inline]
     pub fn own(&self) -> &T {
-        self.shard(OWN_SHARD.get().unwrap_or_else(assign_shard))
+        self.shard(CORE_SHARD.get().unwrap_or_else(|| THREAD_SHARD.with(|number| *number)))
     }
 
     /// All shards that were used before this call.
@@ -111,12 +112,10 @@ impl<T> fmt::Debug for Sharded<T> {
 }
 
 #[cold]
-fn assign_shard() -> usize {
+fn next_thread_shard() -> usize {
     static THREADS: AtomicUsize = AtomicUsize::new(0);
 
-    let number = SHARDS_MAX + THREADS.fetch_add(1, Ordering::Relaxed) % SHARDS_MAX;
-    OWN_SHARD.set(Some(number));
-    number
+    SHARDS_MAX + THREADS.fetch_add(1, Ordering::Relaxed) % SHARDS_MAX
 }
 
 #[cfg(test)]
@@ -129,8 +128,9 @@ mod tests {
         for core in [63, 1, 65] {
             lock(sharded.own()).push(0);
 
-            let _core = work_for(CoreId(core));
+            let guards = [work_for(CoreId(7)), work_for(CoreId(core))];
             lock(sharded.own()).push(core);
+            drop(guards);
         }
 
         let contents: Vec<_> = sharded.lock_all().iter().map(|shard| shard.to_vec()).collect();
