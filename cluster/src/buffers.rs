@@ -4,6 +4,7 @@
 //! allocator. Small arguments therefore share chunks, and a chunk is reused when all of its copies have been dropped.
 //! One entry in the log of a lagging group keeps a whole chunk alive, so the number of chunks is limited.
 
+use crate::lock::{Sharded, try_lock};
 use bytes::{Bytes, BytesMut};
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -13,10 +14,10 @@ const CHUNKS_MAX: usize = 128;
 /// The allocation of a larger argument costs little compared with its copies and checksums.
 const SHARED_BYTES_MAX: usize = 2 << 10;
 
-/// The chunks of one node. The last chunk is being filled, and the first one was filled the longest time ago. The C library
-/// uses this type too, but it is not part of the supported API.
+/// The chunks of each calling thread. The last chunk is being filled, and the first one was filled the longest time
+/// ago. The C library uses this type too, but it is not part of the supported API.
 #[derive(Debug, Default)]
-pub struct Buffers(Mutex<VecDeque<BytesMut>>);
+pub struct Buffers(Sharded<Mutex<VecDeque<BytesMut>>>);
 
 impl Buffers {
     /// Like [`Bytes::copy_from_slice`]. It never waits for another thread.
@@ -29,7 +30,7 @@ impl Buffers {
     pub(crate) fn concat<const N: usize>(&self, parts: [&[u8]; N]) -> Bytes {
         let bytes = parts.iter().map(|part| part.len()).sum();
         if (1..=SHARED_BYTES_MAX).contains(&bytes)
-            && let Ok(mut chunks) = self.0.try_lock()
+            && let Some(mut chunks) = try_lock(self.0.own())
             && let Some(chunk) = chunk_for(bytes, &mut chunks)
         {
             parts.iter().for_each(|part| chunk.extend_from_slice(part));
@@ -73,7 +74,7 @@ mod tests {
                 assert!(!copy.is_unique(), "command {number} was allocated");
             }
         }
-        assert!(lock(&buffers.0).len() < CHUNKS_MAX / 4);
+        assert!(lock(buffers.0.own()).len() < CHUNKS_MAX / 4);
     }
 
     #[test]
@@ -82,7 +83,7 @@ mod tests {
         let copies = (0..100_000).map(|number| (number, buffers.copy(&command(number))));
         let kept: Vec<_> = copies.filter(|(number, _)| number % 20 == 0).collect();
         assert!(kept.iter().all(|(number, copy)| *copy == command(*number)));
-        assert_eq!(lock(&buffers.0).len(), CHUNKS_MAX);
+        assert_eq!(lock(buffers.0.own()).len(), CHUNKS_MAX);
         assert!(kept.last().unwrap().1.is_unique());
         drop(kept);
         assert!(!buffers.copy(&command(7)).is_unique());
