@@ -29,8 +29,9 @@ use tempfile::TempDir;
 const ROUNDS: usize = 40;
 /// A mutex is busy if it is taken this often. Periodic work, and work that is done once for many batches, stay below.
 const BUSY_MIN: usize = ROUNDS * 3 / 4;
-/// Each mutex in these files belongs to one request, so its address is soon reused.
-const PER_REQUEST: [&str; 2] = ["runtime/src/relay.rs", "runtime/src/core/machine/claim.rs"];
+/// Each mutex in the first two files belongs to one request, so its address is soon reused. The last file is the store.
+const EXEMPT_FILES: [&str; 3] =
+    ["runtime/src/relay.rs", "runtime/src/core/machine/claim.rs", "cluster/src/testing/memory.rs"];
 
 /// The texts that indicate an uncounted lock, each with the modules that may contain it. No steady request reaches these
 /// locks. A channel has a lock inside.
@@ -217,7 +218,7 @@ fn busy_locks(round: &dyn Fn()) -> BTreeMap<usize, Usage> {
     let mut mutexes = BTreeMap::<usize, Usage>::new();
     for (acquisition, count) in count_during(&mut || (0..ROUNDS).for_each(|_| round())) {
         let is_background = acquisition.thread == "raftyard-cluster" || acquisition.thread.starts_with("blocking");
-        if !is_background && !PER_REQUEST.contains(&acquisition.caller.file()) {
+        if !is_background && !EXEMPT_FILES.contains(&acquisition.caller.file()) {
             let usage = mutexes.entry(acquisition.mutex).or_default();
             usage.count += count;
             usage.callers.insert(acquisition.caller.to_string());
