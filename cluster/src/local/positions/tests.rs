@@ -202,3 +202,27 @@ fn checkpoints_and_deletions_overlap_with_a_write_that_lowers_a_position() {
     assert_eq!(partitions.stored_indexes(), [(2, 1), (3, 1000), (4, 1000), (5, 10)].into());
     assert!(partitions.store.records().unwrap().len() < 300, "the deltas accumulate");
 }
+
+#[test]
+fn lowering_a_position_deletes_a_delta_that_its_core_has_not_reported() {
+    let mut partitions = Partitions::new();
+    partitions.upgrade();
+    partitions.write([(2, Some(9)), (3, Some(9))]);
+    partitions.local = Local::load(NodeId(1), false, Box::new(Concurrent::of(&partitions.store))).unwrap().0;
+
+    let groups = [2, 3].map(GroupId);
+    let at = |index| LogPosition { index: LogIndex(index), term: Term(1) };
+    let batch = |transaction: &mut Transaction<'_>| {
+        groups.into_iter().for_each(|group| transaction.set_position(group, at(10)));
+        transaction.reserve_delta(groups.len())
+    };
+    partitions.local.write_in(&|| Scope::Batch(groups.to_vec()), batch).unwrap();
+
+    let lower = |transaction: &mut Transaction<'_>| {
+        transaction.advance(Hosted { position: at(1), ..transaction.get(GroupId(2)).unwrap() });
+        Ok(())
+    };
+    partitions.local.write_group(GroupId(2), lower).unwrap();
+
+    assert_eq!(partitions.stored_indexes(), [(2, 1), (3, 10)].into());
+}
