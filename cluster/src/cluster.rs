@@ -2,7 +2,7 @@
 
 use crate::backup::{self, Backup, BackupError, Earlier, JobKind, JobStatus, Jobs, OpenInput};
 use crate::catalog::{Amendment, Catalog, Command, Head, NodeChange, NodeState};
-use crate::config::{ClusterConfig, NodeSpec};
+use crate::config::{ClusterConfig, NodeSpec, RETAIN_BYTES_PER_CORE};
 use crate::controller::{self, Handles, Survey, Verification, View};
 use crate::controls::Boundaries;
 #[cfg(feature = "simulation")]
@@ -65,6 +65,7 @@ impl Cluster {
     /// Returns [`OpenError::Mismatch`] if the store or the log directory belongs to another cluster, or if the node is too old for it.
     /// A node with an empty store and a used log copies its replicas, and returns that error if no other node has any.
     pub fn open(builder: NodeBuilder, config: ClusterConfig, store: impl PartitionStore) -> Result<Cluster, OpenError> {
+        let builder = builder.with_default_retention(RETAIN_BYTES_PER_CORE);
         builder.validate().map_err(|error| OpenError::Config(error.to_string()))?;
         config.partitions.check_node(&builder).map_err(OpenError::Config)?;
         let stack_bytes = builder.options().apply_stack_bytes;

@@ -20,6 +20,8 @@ pub(crate) const NODES_MAX: usize = 256;
 pub(crate) const REPLICAS_MAX: usize = Configuration::MEMBERS_MAX / 2;
 /// Maximum length of a zone's name.
 pub(crate) const ZONE_BYTES_MAX: usize = 128;
+/// The retention budget of a node whose program has not chosen its retention.
+pub(crate) const RETAIN_BYTES_PER_CORE: u64 = 256 << 20;
 
 /// A node of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -52,7 +52,8 @@ pub struct NodeOptions {
     /// **The recommended setting for log retention.** It is the approximate total size of the applied entries that all groups
     /// of one core retain for lagging followers. Start with 256 MiB. Above this budget, the core compacts the oldest entries.
     /// However, the core keeps entries that a lagging member still needs, until the in-memory index of the write-ahead log
-    /// alone reaches this size. `None` means no budget. Default: None.
+    /// alone reaches this size. `None` means no budget, except that a `Cluster` then uses 256 MiB unless you have raised
+    /// `retain_bytes` or `retain_entries`. `Some(u64::MAX)` always means no budget. Default: None.
     ///
     /// Five other settings refine the budget. Most programs leave them at their defaults:
     ///
@@ -250,16 +251,21 @@ impl NodeOptions {
 
     /// Returns the effective limit for the index of each core's log, or `None` if there is no limit.
     fn wal_index_limit(&self, config: &NodeConfig) -> Option<u64> {
-        let defaults = NodeConfig::default();
-        let has_explicit_retention = config.retain_bytes > defaults.retain_bytes
-            || config.retain_entries > defaults.retain_entries
-            || self.retain_bytes_per_core.is_some();
         match self.wal_index_bytes_max {
             Some(u64::MAX) => None,
             Some(bytes) => Some(bytes),
-            None if has_explicit_retention => None,
+            None if self.has_explicit_retention(config) => None,
             None => Some(WAL_INDEX_BYTES_DEFAULT),
         }
+    }
+
+    /// Whether the program has set a budget, or has asked each group to retain more than the default.
+    pub(crate) fn has_explicit_retention(&self, config: &NodeConfig) -> bool {
+        let defaults = NodeConfig::default();
+
+        config.retain_bytes > defaults.retain_bytes
+            || config.retain_entries > defaults.retain_entries
+            || self.retain_bytes_per_core.is_some()
     }
 
     /// Returns the settings that all cores of a node share in addition to their [`NodeConfig`].

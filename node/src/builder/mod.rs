@@ -242,6 +242,15 @@ impl NodeBuilder {
         }
     }
 
+    /// Sets `retain_bytes_per_core`, unless the program has chosen its retention. This is not part of the supported API.
+    #[doc(hidden)]
+    pub fn with_default_retention(mut self, bytes_per_core: u64) -> NodeBuilder {
+        if !self.options.has_explicit_retention(&self.config) {
+            self.options.retain_bytes_per_core = Some(bytes_per_core);
+        }
+        self
+    }
+
     pub(crate) fn new(node: NodeId, data_dir: PathBuf) -> NodeBuilder {
         NodeBuilder::from_settings(NodeConfig { node, data_dir, ..NodeConfig::default() }, NodeOptions::default())
     }

@@ -294,7 +294,7 @@ impl NodeBuilder {
         snapshot_transfers_max: usize,
 
         /// Sets the approximate size of the applied entries that all groups of one core retain. This is the
-        /// recommended setting for log retention. `None` means no limit. Default: None.
+        /// recommended setting for log retention. `None` means no limit, or 256 MiB for a `Cluster`. Default: None.
         retain_bytes_per_core: impl Into<Option<u64>>,
 
         /// Sets the maximum size of each core's in-memory log index. `None` means 512 MiB, or no limit if you have

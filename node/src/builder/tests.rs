@@ -189,3 +189,15 @@ fn test_cluster_uses_the_settings_of_its_builder() {
     let result = create_group(&cluster, &node).propose(vec![0; 11]).wait();
     assert!(matches!(result, Err(ProposeError::NotProposed(NotProposed::TooLarge { .. }))), "{result:?}");
 }
+
+#[test]
+fn a_default_retention_never_overrides_the_choice_of_the_program() {
+    let new = || NodeBuilder::new(NodeId(1), "data".into());
+    let budget = |builder: NodeBuilder| builder.with_default_retention(7).options().retain_bytes_per_core;
+
+    assert_eq!(budget(new()), Some(7));
+    assert_eq!(budget(new().retain_entries(10)), Some(7));
+    assert_eq!(budget(new().retain_bytes_per_core(u64::MAX)), Some(u64::MAX));
+    assert_eq!(budget(new().retain_bytes(1 << 30)), None);
+    assert_eq!(budget(new().retain_entries(1 << 30)), None);
+}
