@@ -7,7 +7,7 @@ const LAYERS: &[&[&str]] = &[
     // Values and pure functions.
     &["codec", "controls", "identity", "lock", "placement", "problem", "range", "reconcile"],
     &["buffers", "names", "pacing", "quarantine", "settings", "steps", "store_error", "vitals"],
-    &["addresses", "environment", "error", "events", "lag", "range_map"],
+    &["addresses", "core_balance", "environment", "error", "events", "lag", "range_map"],
     &["partition"],
     &["config", "routes", "scan", "store"],
     &["catalog", "testing", "units"],
@@ -32,7 +32,7 @@ const CONTROLLER_LAYERS: &[&[&str]] = &[
     &["lease", "merging", "presync", "view", "write_behind"],
     // The access to the catalog, and the parts that need little else.
     &["client"],
-    &["compat", "throttle"],
+    &["compat", "core_mover", "throttle"],
     &["integrity", "mismatches", "naming", "reporter", "requested_merges", "rollback"],
     &["importer", "relocation", "splitter", "survey", "watchdog"],
     // The main tasks, which do not know each other.

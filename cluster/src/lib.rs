@@ -48,6 +48,7 @@ mod codec;
 mod config;
 mod controller;
 mod controls;
+mod core_balance;
 #[cfg_attr(not(feature = "simulation"), allow(unreachable_pub))]
 mod environment;
 mod error;

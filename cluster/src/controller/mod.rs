@@ -9,6 +9,7 @@ mod calls;
 mod client;
 mod compat;
 mod conflicts;
+mod core_mover;
 mod discovery;
 mod expiring;
 mod faults;
@@ -153,7 +154,8 @@ pub(crate) fn for_cluster(router: &Arc<Router>, prepared: PreparedCluster) -> (H
             bootstrap.run(&warnings).await;
             join(follower.run(&watchdog), writer.run(&warnings)).await;
         };
-        let measuring = join(splitter.measure_load(policy_interval), watchdog.run());
+        let balancing = core_mover::balance_cores(&catalog, policy_interval);
+        let measuring = join3(splitter.measure_load(policy_interval), watchdog.run(), balancing);
         let upkeep = async {
             if !compat::imitates_format_1(supported) {
                 let moving = OptionFuture::from(relocation.as_ref().map(|relocation| relocation.run(&naming)));

@@ -91,6 +91,11 @@ impl Activities {
         self.groups.iter().filter(|(_, activity)| activity.leads).map(|(group, _)| *group).collect()
     }
 
+    /// The requests per second of the groups that had requests in the last window.
+    pub(crate) fn recent_loads(&self) -> Vec<(GroupId, u64)> {
+        self.busy.iter().map(|group| (*group, self.get(*group).load)).collect()
+    }
+
     pub(crate) fn wake_leaders(&mut self) {
         self.led().into_iter().for_each(|group| self.wake(group));
     }

@@ -7,6 +7,7 @@ mod applying;
 mod backups;
 mod bursts;
 mod conformance;
+mod cores;
 mod corruptible;
 mod creation;
 mod deadlines;
