@@ -1170,6 +1170,9 @@ void raftyard_node_free(struct raftyard_node *node);
 // port.
 uint16_t raftyard_node_port(const struct raftyard_node *node);
 
+// Returns the number of the node's cores, or 0 if `node` is null.
+uint16_t raftyard_node_cores(const struct raftyard_node *node);
+
 // Adds or changes the `HOST:PORT` of another node, for all later connections. This call waits at most a second for a
 // new name, which need not resolve yet.
 raftyard_code raftyard_node_set_peer(const struct raftyard_node *node, uint64_t peer, raftyard_string address);

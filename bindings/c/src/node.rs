@@ -16,6 +16,7 @@ use crate::storage::{Callbacks, Foreign};
 use crate::values::{Slice, Text, give};
 use crate::{lock, logging};
 use futures_util::StreamExt;
+use crossbeam_utils::sync::ShardedLock;
 use raftyard_cluster::admin::Admin;
 use raftyard_cluster::{Buffers, Cluster};
 use raftyard_node::requests::Handover;
@@ -23,7 +24,7 @@ use raftyard_node::settings::NodeTls;
 use raftyard_node::{Bytes, NodeBuilder, NodeId};
 use std::ffi::c_void;
 use std::mem::MaybeUninit;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 /// A shutdown looks this often for requests that were sent concurrently with it.
@@ -39,7 +40,8 @@ pub struct Node {
     pub(crate) calls: Arc<OpenCalls>,
     pub(crate) group_options: Arc<Mutex<GroupTable>>,
     buffers: Buffers,
-    running: RwLock<Option<Running>>,
+    /// Each request of a cluster reads this, and only the shutdown writes it.
+    running: ShardedLock<Option<Running>>,
     addresses: Arc<Addresses>,
     port: u16,
     tls: Option<NodeTls>,
@@ -173,6 +175,12 @@ pub extern "C" fn raftyard_node_port(node: Option<&Node>) -> u16 {
     node.map_or(0, |node| node.port)
 }
 
+/// Returns the number of the node's cores, or 0 if `node` is null.
+#[unsafe(no_mangle)]
+pub extern "C" fn raftyard_node_cores(node: Option<&Node>) -> u16 {
+    node.map_or(0, |node| node.requests.cores())
+}
+
 /// Adds or changes the `HOST:PORT` of another node, for all later connections. This call waits at most a second for a
 /// new name, which need not resolve yet.
 #[unsafe(no_mangle)]
@@ -297,7 +305,7 @@ unsafe fn open<T: Callbacks>(
                 calls: Arc::default(),
                 group_options,
                 buffers: Buffers::default(),
-                running: RwLock::new(Some(running)),
+                running: ShardedLock::new(Some(running)),
                 addresses,
                 tls,
                 ending: Mutex::new(releaser.take().zip(Some(unstopped))),

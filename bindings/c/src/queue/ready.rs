@@ -1,27 +1,22 @@
-//! The tasks that a queue must poll, and the eventfd that announces them. Cores use only this part of a queue.
+//! The tasks that a queue must poll, and the eventfd that announces them. Cores use only this part of a queue,
+//! so it has no lock.
 
 use crate::codes::RAFTYARD_HOST;
 use crate::error::{Error, Result};
-use crate::lock;
-use std::collections::VecDeque;
+use crossbeam_queue::SegQueue;
 use std::ffi::c_int;
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::fd::{AsRawFd, FromRawFd, RawFd};
-use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::time::Duration;
 
 pub(super) struct ReadyList {
-    state: Mutex<State>,
-    eventfd: File,
-}
-
-#[derive(Default)]
-struct State {
     /// A key may be outdated, which only causes a needless poll.
-    keys: VecDeque<usize>,
+    keys: SegQueue<usize>,
     /// Whether the eventfd has been written, or is about to be.
-    is_signalled: bool,
+    is_signalled: AtomicBool,
+    eventfd: File,
 }
 
 impl ReadyList {
@@ -32,33 +27,33 @@ impl ReadyList {
             return Err(Error::new(RAFTYARD_HOST, format!("cannot create an eventfd: {}", io::Error::last_os_error())));
         }
         // SAFETY: the descriptor is new, so it has no other owner.
-        Ok(ReadyList { state: Mutex::default(), eventfd: unsafe { File::from_raw_fd(fd) } })
+        let eventfd = unsafe { File::from_raw_fd(fd) };
+        Ok(ReadyList { keys: SegQueue::new(), is_signalled: AtomicBool::new(false), eventfd })
     }
 
     pub(super) fn push(&self, key: usize) {
-        let mut state = lock(&self.state);
-        state.keys.push_back(key);
-        let was_signalled = std::mem::replace(&mut state.is_signalled, true);
-        drop(state);
-        if !was_signalled {
+        self.keys.push(key);
+
+        // Either this thread sees the cleared flag, or `reset_signal` sees the key.
+        fence(Ordering::SeqCst);
+        if !self.is_signalled.load(Ordering::Relaxed) {
             self.signal();
         }
     }
 
     /// Moves the oldest keys to `taken`.
     pub(super) fn take(&self, count_max: usize, taken: &mut Vec<usize>) {
-        let keys = &mut lock(&self.state).keys;
-        taken.extend(keys.drain(..keys.len().min(count_max)));
+        taken.extend(std::iter::from_fn(|| self.keys.pop()).take(count_max));
     }
 
     /// Makes the eventfd unreadable until a task becomes ready. Returns true if that has already happened.
     pub(super) fn reset_signal(&self) -> bool {
         // The read fails if the counter is zero.
         let _ = (&self.eventfd).read(&mut [0; 8]);
-        let mut state = lock(&self.state);
-        let is_ready = !state.keys.is_empty();
-        state.is_signalled = is_ready;
-        drop(state);
+        self.is_signalled.store(false, Ordering::Release);
+        fence(Ordering::SeqCst);
+
+        let is_ready = !self.keys.is_empty();
         if is_ready {
             self.signal();
         }
@@ -74,6 +69,10 @@ impl ReadyList {
     }
 
     fn signal(&self) {
+        if self.is_signalled.swap(true, Ordering::AcqRel) {
+            return;
+        }
+
         // The write fails only if the counter is full, and the descriptor is then readable.
         let _ = (&self.eventfd).write(&1_u64.to_ne_bytes());
     }
@@ -82,5 +81,33 @@ impl ReadyList {
 impl AsRawFd for ReadyList {
     fn as_raw_fd(&self) -> RawFd {
         self.eventfd.as_raw_fd()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_poller_misses_no_key_of_concurrent_threads() {
+        const THREADS: usize = 4;
+        const KEYS: usize = 20_000;
+        let list = &ReadyList::new().unwrap();
+        let mut taken = Vec::new();
+
+        std::thread::scope(|scope| {
+            for first in 0..THREADS {
+                scope.spawn(move || (first..KEYS).step_by(THREADS).for_each(|key| list.push(key)));
+            }
+
+            while taken.len() < KEYS {
+                list.wait(None);
+                list.take(7, &mut taken);
+                list.reset_signal();
+            }
+        });
+
+        taken.sort_unstable();
+        assert!(taken.into_iter().eq(0..KEYS));
     }
 }
