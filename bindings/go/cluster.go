@@ -75,7 +75,8 @@ func (c *Cluster) Create(ctx context.Context, nodes []Peer) (uint64, error) {
 // Propose applies a command at most once, in the partition that has key, and returns the response. It retries for up to
 // "request_timeout" while that is safe, and until ctx ends.
 func (c *Cluster) Propose(ctx context.Context, key, command []byte) ([]byte, error) {
-	return asData.wait(ctx, func(to receiver, l *limits) error { return c.propose(to, l, key, command) })
+	start := func(to receiver, l *limits) error { return proposeByKey(c.shards.ofKey(key), to, l, key, command) }
+	return asData.wait(ctx, start)
 }
 
 // ProposeAsync is like Propose, but returns at once. Commands that are in flight together may be applied in any order,
@@ -84,23 +85,25 @@ func (c *Cluster) Propose(ctx context.Context, key, command []byte) ([]byte, err
 // Limit the number of commands in flight. While a partition is unavailable, each stays in memory for up to
 // "request_timeout".
 func (c *Cluster) ProposeAsync(key, command []byte, done func(response []byte, err error)) error {
-	return c.propose(dataCompletion(done), nil, key, command)
+	return proposeByKey(c.shards.ofKey(key).async, dataCompletion(done), nil, key, command)
 }
 
 // ProposeAsyncContext is like ProposeAsync, but the request ends with ctx. If ctx has already ended, it returns an error
 // and does not call done.
 func (c *Cluster) ProposeAsyncContext(ctx context.Context, key, command []byte, done func([]byte, error)) error {
-	start := func(to receiver, l *limits) error { return c.propose(to, l, key, command) }
+	start := func(to receiver, l *limits) error {
+		return proposeByKey(c.shards.ofKey(key).async, to, l, key, command)
+	}
 	return startAsync(ctx, dataCompletion(done), start)
 }
 
-func (c *Cluster) propose(to receiver, l *limits, key, command []byte) error {
-	return c.outbox.add(to, l, C.bridge_proposal{is_routed: true}, key, command)
+func proposeByKey(s *shard, to receiver, l *limits, key, command []byte) error {
+	return s.propose(to, l, C.bridge_proposal{is_routed: true}, key, command)
 }
 
 // ProposeExactlyOnce is like Propose, but also retries after a leader has failed, without applying the command twice.
 func (c *Cluster) ProposeExactlyOnce(ctx context.Context, key, command []byte) ([]byte, error) {
-	return asData.await(ctx, &c.host, func(n *C.raftyard_node, r C.raftyard_reply) {
+	return asData.awaitOn(ctx, c.shards.ofKey(key), func(n *C.raftyard_node, r C.raftyard_reply) {
 		C.raftyard_cluster_propose_exactly_once(n, cBytes(key), cBytes(command), r)
 	})
 }
@@ -108,21 +111,21 @@ func (c *Cluster) ProposeExactlyOnce(ctx context.Context, key, command []byte) (
 // ProposeWithID applies a command once, however often it is proposed with the same id and key through any node within
 // "session_timeout". A repetition returns the first response. Use it if your own clients retry.
 func (c *Cluster) ProposeWithID(ctx context.Context, id, key, command []byte) ([]byte, error) {
-	return asData.await(ctx, &c.host, func(n *C.raftyard_node, r C.raftyard_reply) {
+	return asData.awaitOn(ctx, c.shards.ofKey(key), func(n *C.raftyard_node, r C.raftyard_reply) {
 		C.raftyard_cluster_propose_with_id(n, cBytes(id), cBytes(key), cBytes(command), r)
 	})
 }
 
 // Read performs a linearizable read in the partition that has key.
 func (c *Cluster) Read(ctx context.Context, key, query []byte) ([]byte, error) {
-	return asData.await(ctx, &c.host, func(n *C.raftyard_node, r C.raftyard_reply) {
+	return asData.awaitOn(ctx, c.shards.ofKey(key), func(n *C.raftyard_node, r C.raftyard_reply) {
 		C.raftyard_cluster_read(n, cBytes(key), cBytes(query), r)
 	})
 }
 
 // Route returns the partition that has key, without asking another node.
 func (c *Cluster) Route(ctx context.Context, key []byte) (Route, error) {
-	return asRoute.await(ctx, &c.host, func(n *C.raftyard_node, r C.raftyard_reply) {
+	return asRoute.awaitOn(ctx, c.shards.ofKey(key), func(n *C.raftyard_node, r C.raftyard_reply) {
 		C.raftyard_cluster_route(n, cBytes(key), r)
 	})
 }

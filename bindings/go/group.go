@@ -142,46 +142,49 @@ func (g Group) SetOption(name, value string) error {
 
 // Propose replicates and applies a command. This node must be the leader.
 func (g Group) Propose(ctx context.Context, command []byte) (Result, error) {
-	return asResult.wait(ctx, func(to receiver, l *limits) error { return g.propose(to, l, command) })
+	return asResult.wait(ctx, func(to receiver, l *limits) error { return g.propose(g.shard(), to, l, command) })
 }
 
 // ProposeAsync is like Propose, but returns at once. The commands that one goroutine proposes to a group are applied in
 // that order, unless they fail.
 //
-// It returns an error only if the node is closed. Otherwise done, which may be nil, is called exactly once, on the
-// goroutine that completes all of the node's requests. That function may call ProposeAsync, but must not block, wait for
-// a request or close the node.
+// It returns an error only if the node is closed. Otherwise done, which may be nil, is called exactly once. One goroutine
+// makes all of these calls for a node, unless you set [Config.ConcurrentCompletions]. The function may call ProposeAsync,
+// but must not block, wait for a request or close the node.
 func (g Group) ProposeAsync(command []byte, done func(Result, error)) error {
-	return g.propose(completion(done), nil, command)
+	return g.propose(g.shard().async, completion(done), nil, command)
 }
 
 // ProposeAsyncContext is like ProposeAsync, but the request ends with ctx. If ctx has already ended, it returns an error
 // and does not call done.
 func (g Group) ProposeAsyncContext(ctx context.Context, command []byte, done func(Result, error)) error {
-	return startAsync(ctx, completion(done), func(to receiver, l *limits) error { return g.propose(to, l, command) })
+	start := func(to receiver, l *limits) error { return g.propose(g.shard().async, to, l, command) }
+	return startAsync(ctx, completion(done), start)
 }
 
-func (g Group) propose(to receiver, l *limits, command []byte) error {
-	return g.host.outbox.add(to, l, C.bridge_proposal{group: g.id}, nil, command)
+func (g Group) shard() *shard { return g.host.shards.ofGroup(g.id) }
+
+func (g Group) propose(s *shard, to receiver, l *limits, command []byte) error {
+	return s.propose(to, l, C.bridge_proposal{group: g.id}, nil, command)
 }
 
 // ProposeOn is like Propose, but forwards the command to the node target, or to the [Leader].
 func (g Group) ProposeOn(ctx context.Context, target uint64, command []byte) (Result, error) {
-	return asResult.await(ctx, g.host, func(n *C.raftyard_node, r C.raftyard_reply) {
+	return asResult.awaitOn(ctx, g.shard(), func(n *C.raftyard_node, r C.raftyard_reply) {
 		C.raftyard_group_propose_on(n, g.id, u64(target), cBytes(command), r)
 	})
 }
 
 // Read passes a query to the Read method of this node's storage.
 func (g Group) Read(ctx context.Context, mode ReadMode, query []byte) (Result, error) {
-	return asResult.await(ctx, g.host, func(n *C.raftyard_node, r C.raftyard_reply) {
+	return asResult.awaitOn(ctx, g.shard(), func(n *C.raftyard_node, r C.raftyard_reply) {
 		C.raftyard_group_read(n, g.id, C.uint32_t(mode), cBytes(query), r)
 	})
 }
 
 // ReadOn is like Read, but forwards the query to the node target, or to the [Leader].
 func (g Group) ReadOn(ctx context.Context, target uint64, mode ReadMode, query []byte) (Result, error) {
-	return asResult.await(ctx, g.host, func(n *C.raftyard_node, r C.raftyard_reply) {
+	return asResult.awaitOn(ctx, g.shard(), func(n *C.raftyard_node, r C.raftyard_reply) {
 		C.raftyard_group_read_on(n, g.id, u64(target), C.uint32_t(mode), cBytes(query), r)
 	})
 }
@@ -191,7 +194,7 @@ func (g Group) ReadStale(ctx context.Context, stalenessMax time.Duration, query 
 	if stalenessMax < 0 {
 		return Result{}, negative("stalenessMax")
 	}
-	return asResult.await(ctx, g.host, func(n *C.raftyard_node, r C.raftyard_reply) {
+	return asResult.awaitOn(ctx, g.shard(), func(n *C.raftyard_node, r C.raftyard_reply) {
 		C.raftyard_group_read_stale(n, g.id, cMicroseconds(stalenessMax), cBytes(query), r)
 	})
 }
@@ -199,7 +202,7 @@ func (g Group) ReadStale(ctx context.Context, stalenessMax time.Duration, query 
 // ReadBarrier waits until this node has applied every write that was acknowledged before the call, and returns the index.
 // You can then read your storage on your own goroutine.
 func (g Group) ReadBarrier(ctx context.Context, mode ReadMode) (uint64, error) {
-	return asIndex.await(ctx, g.host, func(n *C.raftyard_node, r C.raftyard_reply) {
+	return asIndex.awaitOn(ctx, g.shard(), func(n *C.raftyard_node, r C.raftyard_reply) {
 		C.raftyard_group_read_barrier(n, g.id, C.uint32_t(mode), r)
 	})
 }

@@ -17,15 +17,11 @@ const httpBodyBytesMax = 1 << 20
 
 // host owns the library's node, and has the methods that Node and Cluster share.
 type host struct {
-	// mutex is held for reading during each use of handle. The handle is nil once the node is closed.
-	mutex  sync.RWMutex
+	// Only Close uses the handle directly. All other methods borrow it from a shard.
 	handle *C.raftyard_node
+	shards shards
 
-	port      int
-	queue     *queue
-	inFlight  inFlight
-	outbox    outbox
-	delivered chan struct{}
+	port int
 	// lifetime ends the subscriptions.
 	lifetime    context.Context
 	endLifetime context.CancelFunc
@@ -41,22 +37,22 @@ func (h *host) open(config *Config, peersOption string, storage callee, open ope
 	if err != nil {
 		return err
 	}
-	if h.queue, err = newQueue(); err != nil {
-		return err
-	}
 
 	relayOnce.Do(startRelay)
 
 	var handle *C.raftyard_node
 	state := register(storage, callSettings{surviveGoexit: config.SurviveGoexit, reuseBuffers: config.ReuseBuffers})
 	if err := check(func() C.raftyard_code { return open(options, state, &handle) }); err != nil {
-		h.queue.free()
 		return err
 	}
-	h.handle, h.port, h.delivered = handle, int(C.raftyard_node_port(handle)), make(chan struct{})
+
+	h.handle = handle
+	h.port = int(C.raftyard_node_port(handle))
 	h.lifetime, h.endLifetime = context.WithCancel(context.Background())
-	h.outbox.open(handle, h.queue.handle, &h.inFlight)
-	go h.inFlight.deliver(h.queue, h.delivered)
+
+	if err := h.shards.open(handle, config.ConcurrentCompletions); err != nil {
+		return errors.Join(err, h.Close())
+	}
 	return nil
 }
 
@@ -66,20 +62,16 @@ func (h *host) open(config *Config, peersOption string, storage callee, open ope
 // After [ErrEngineTimedOut], a callback is still running. It is safe to exit the process.
 func (h *host) Close() error {
 	h.closeOnce.Do(func() {
-		h.mutex.Lock()
-		handle := h.handle
-		h.handle = nil
-		h.mutex.Unlock()
-		if handle == nil {
+		if h.handle == nil {
 			return
 		}
-		h.outbox.close()
-		h.closeError = check(func() C.raftyard_code { return C.raftyard_node_shutdown(handle) })
+
+		h.shards.stop()
+		h.closeError = check(func() C.raftyard_code { return C.raftyard_node_shutdown(h.handle) })
 		h.endLifetime()
-		h.queue.interrupt()
-		<-h.delivered
-		h.queue.free()
-		C.raftyard_node_free(handle)
+
+		h.shards.free()
+		C.raftyard_node_free(h.handle)
 	})
 	return h.closeError
 }
@@ -199,29 +191,17 @@ func (h *host) ServeHTTP(w http.ResponseWriter, request *http.Request) {
 
 // use is like check, for a function that needs the node.
 func (h *host) use(function func(*C.raftyard_node) C.raftyard_code, texts ...string) error {
-	h.mutex.RLock()
-	defer h.mutex.RUnlock()
-	if h.handle == nil {
-		return closedError(false)
-	}
-	return check(func() C.raftyard_code { return function(h.handle) }, texts...)
+	return h.shards.first().use(function, texts...)
 }
 
+// send starts an infrequent request, which may depend on the earlier proposals for any group.
 func (h *host) send(to receiver, l *limits, send sender, texts []string) error {
 	if err := checkStrings(texts); err != nil {
 		return err
 	}
-	// A request must not overtake the proposals that its goroutine has made.
-	h.outbox.flush()
-	h.mutex.RLock()
-	defer h.mutex.RUnlock()
-	if h.handle == nil {
-		return closedError(false)
-	}
 
-	reply := l.wrap(C.raftyard_reply{queue: h.queue.handle, token: h.inFlight.add(to)})
-	send(h.handle, reply)
-	return nil
+	h.shards.flush()
+	return h.shards.first().send(to, l, send)
 }
 
 // await waits for a request that returns no value.

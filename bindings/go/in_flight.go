@@ -13,7 +13,7 @@ type receiver interface {
 	preload() int
 }
 
-// inFlight holds the receivers of a node's requests. A token is an index of the list.
+// inFlight holds the receivers of a shard's requests. A token is an index of the list.
 type inFlight struct {
 	mutex     sync.Mutex
 	receivers []receiver

@@ -6,6 +6,7 @@ import "C"
 import (
 	"runtime"
 	"sync"
+	"sync/atomic"
 )
 
 // A proposer flushes the outbox itself once it has reached one of these limits.
@@ -25,6 +26,8 @@ type outbox struct {
 	mutex   sync.Mutex
 	isOpen  bool
 	waiting proposals
+	// unsent counts the batches that are waiting or being flushed, so that an empty outbox needs no lock.
+	unsent atomic.Int32
 
 	// flushing keeps the batches in order, and is locked before mutex.
 	flushing sync.Mutex
@@ -63,8 +66,11 @@ func (o *outbox) add(to receiver, l *limits, proposal C.bridge_proposal, key, co
 	w := &o.waiting
 	w.list, w.receivers = append(w.list, proposal), append(w.receivers, to)
 	w.data = append(append(w.data, key...), command...)
-	if len(w.list) == 1 && len(o.wake) == 0 {
-		o.wake <- struct{}{}
+	if len(w.list) == 1 {
+		o.unsent.Add(1)
+		if len(o.wake) == 0 {
+			o.wake <- struct{}{}
+		}
 	}
 	isFull := len(w.list) >= outboxProposalsMax || len(w.data) >= outboxBytesMax
 	o.mutex.Unlock()
@@ -75,6 +81,10 @@ func (o *outbox) add(to receiver, l *limits, proposal C.bridge_proposal, key, co
 }
 
 func (o *outbox) flush() {
+	if o.unsent.Load() == 0 {
+		return
+	}
+
 	o.flushing.Lock()
 	defer o.flushing.Unlock()
 	o.mutex.Lock()
@@ -85,6 +95,7 @@ func (o *outbox) flush() {
 		o.inFlight.addAll(batch.receivers, batch.list)
 		clear(batch.receivers)
 		C.bridge_propose(o.node, o.queue, &batch.list[0], cLen(batch.list), cData(batch.data), clock())
+		o.unsent.Add(-1)
 	}
 	if cap(batch.data) > 4*outboxBytesMax {
 		batch.data = nil

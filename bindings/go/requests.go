@@ -39,6 +39,11 @@ func (k *resultKind[T]) await(ctx context.Context, h *host, send sender, texts .
 	return k.wait(ctx, func(to receiver, l *limits) error { return h.send(to, l, send, texts) })
 }
 
+// awaitOn is like await, for a frequent request that concerns only one group or key.
+func (k *resultKind[T]) awaitOn(ctx context.Context, s *shard, send sender) (T, error) {
+	return k.wait(ctx, func(to receiver, l *limits) error { return s.send(to, l, send) })
+}
+
 func (k *resultKind[T]) wait(ctx context.Context, start starter) (T, error) {
 	var none T
 	if err := ctx.Err(); err != nil {
