@@ -65,6 +65,10 @@ pub(super) struct Timing {
     bytes: f64,
     seconds: f64,
     batches: u32,
+    /// The lowest speed of the recent long batches, and the time until which it counts. Commands differ in their cost,
+    /// so cheap batches since then do not show that the next batch is cheap too.
+    loaded_speed: f64,
+    loaded_until: Duration,
     /// The time that even a small write takes.
     overhead: Duration,
     last_small_write: Duration,
@@ -145,6 +149,10 @@ impl Timing {
             self.overhead = self.overhead.min(took);
             self.slow_batches = if is_long { self.slow_batches.saturating_add(1) } else { 0 };
 
+            if is_long {
+                self.loaded_speed = self.lowest_speed(now).min(call.bytes.max(1) as f64 / took.as_secs_f64());
+                self.loaded_until = now + self.poll_interval * CALL_HANGS_AFTER;
+            }
             if self.slow_batches >= SLOW_CALLS_MIN {
                 self.saturated_until = self.remembered_until(now);
             }
@@ -249,7 +257,7 @@ impl Timing {
             return self.slow_after.checked_mul(batch.commands.unwrap_or(0).try_into().ok()?);
         }
 
-        Duration::try_from_secs_f64(batch.bytes as f64 * PREDICTION_FACTOR / self.speed()).ok()
+        Duration::try_from_secs_f64(batch.bytes as f64 * PREDICTION_FACTOR / self.lowest_speed(batch.started)).ok()
     }
 
     /// Whether an fsync may have to write a copy or many long batches.
@@ -273,6 +281,10 @@ impl Timing {
     /// The bytes per second. The result is positive, and may be infinite.
     fn speed(&self) -> f64 {
         self.bytes.max(1.0) / self.seconds
+    }
+
+    fn lowest_speed(&self, now: Duration) -> f64 {
+        if now < self.loaded_until { self.speed().min(self.loaded_speed) } else { self.speed() }
     }
 
     fn remembered_until(&self, now: Duration) -> Duration {
@@ -345,6 +357,19 @@ mod tests {
                 now = run_batch(&mut timing, now, commands, overhead + commands * 4);
             }
             assert!(expected.contains(&(timing.budget_bytes() / 100)), "{timing:?}");
+        }
+    }
+
+    #[test]
+    fn cheap_batches_do_not_shorten_the_time_that_expensive_commands_have_recently_needed() {
+        for (pause, is_hung) in [(1, false), (100, true)] {
+            let mut timing = timing();
+            let expensive = run_batch(&mut timing, at(0), 2, 400);
+            let now = (0..40).fold(expensive + at(pause), |now, _| run_batch(&mut timing, now, 40, 1));
+
+            let number = timing.begin(Work::Batch, now);
+            timing.set_size(number, 40, 4000);
+            assert_eq!(timing.is_hung(now + at(8)), is_hung);
         }
     }
 
