@@ -239,10 +239,16 @@ impl Judge {
         fresh.get(&node).is_some_and(|vitals| vitals.progress.is_busy || self.advances.is_catching_up(node))
     }
 
-    /// A replica that was given up gets no excuse, because the copy may be its own replacement.
-    fn waits_for_copy(&self, node: NodeId, group: GroupId, now: Duration) -> bool {
-        let complaint = self.complaints.get(&Complaint::Unresponsive(node, group));
-        self.advances.contains(node, group) && complaint.is_none_or(|since| !self.has_lasted(*since, now))
+    /// A replica that was given up gets no excuse, because the work on its node may be its own replacement.
+    fn is_given_up(&self, node: NodeId, group: GroupId, now: Duration) -> bool {
+        self.complaints.get(&Complaint::Unresponsive(node, group)).is_some_and(|since| self.has_lasted(*since, now))
+    }
+
+    /// Whether a replica that does not respond to `reporter` may be waiting for a copy or for its busy store. The
+    /// replica of a new partition exists only after that store has applied the split and has opened the replica.
+    fn waits_for_work(&self, node: NodeId, group: GroupId, reporter: &Vitals, fresh: &Fresh<'_>) -> bool {
+        let waits_for_store = fresh[&node].progress.is_busy && !reporter.unreachable.contains(&node);
+        waits_for_store || self.advances.contains(node, group)
     }
 
     fn collect_complaints(&mut self, fresh: &Fresh<'_>, now: Duration) {
@@ -258,11 +264,11 @@ impl Judge {
             {
                 *behind.entry(*node).or_default() += count;
             }
-            let unresponsive = vitals
-                .unresponsive
-                .iter()
-                .filter(|(node, group)| is_witness(node) && !self.waits_for_copy(*node, *group, now));
-            current.extend(unresponsive.map(|(node, group)| Complaint::Unresponsive(*node, *group)));
+            for &(node, group) in vitals.unresponsive.iter().filter(|(node, _)| is_witness(node)) {
+                if self.is_given_up(node, group, now) || !self.waits_for_work(node, group, vitals, fresh) {
+                    current.push(Complaint::Unresponsive(node, group));
+                }
+            }
         }
 
         // The copies of other nodes are no excuse, or the repair of a lagging node would clear that node.

@@ -200,6 +200,17 @@ fn a_single_replica_that_stays_unresponsive_is_given_up() {
 }
 
 #[test]
+fn a_replica_is_not_given_up_while_it_may_wait_for_its_busy_store() {
+    let mut rig = Rig::new();
+    rig.node(1).unresponsive = vec![(NodeId(5), GroupId(7))];
+    rig.node(5).progress.is_busy = true;
+    assert!(rig.run(20).hosts[4].broken.is_empty());
+
+    rig.node(5).progress.is_busy = false;
+    assert_eq!(rig.run(7).hosts[4].broken, [GroupId(7)].into());
+}
+
+#[test]
 fn a_new_leader_continues_the_hold_after_an_outage() {
     let mut rig = Rig::new();
     (3..=5).for_each(|id| rig.silence(id));
