@@ -350,6 +350,8 @@ impl Judge {
                     .or_insert(Trouble { since, ..Trouble::default() })
                     .works_since
                     .get_or_insert(now);
+            } else if is_new && self.was_only_awaited(*node) {
+                self.troubles.remove(node);
             } else if let Some(trouble) = self.troubles.get_mut(node) {
                 trouble.works_since.get_or_insert(now);
             }
@@ -365,6 +367,11 @@ impl Judge {
             let may_lag = self.complaints.contains_key(&Complaint::Lag(*node));
             diagnoses.contains_key(node) && (may_lag || trouble.works_since.is_none_or(|since| now < since + probation))
         });
+    }
+
+    /// Whether a node's only trouble is that it had not polled this new leader yet. Such a node needs no probation.
+    fn was_only_awaited(&self, node: NodeId) -> bool {
+        self.troubles.get(&node).is_some_and(|trouble| trouble.silent_since.is_some() && trouble.since >= self.since)
     }
 
     /// Continues the troubles of the nodes that are still accused. This precedes the diagnosis, which decides whether

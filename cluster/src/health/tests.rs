@@ -223,6 +223,20 @@ fn a_new_leader_continues_the_hold_after_an_outage() {
 }
 
 #[test]
+fn a_late_first_poll_causes_a_probation_only_after_an_earlier_silence() {
+    for (silent_for, is_on_probation) in [(0, false), (5, true)] {
+        let mut rig = Rig::new();
+        rig.silence(5);
+        rig.run(silent_for);
+
+        rig.elect();
+        rig.run(1);
+        rig.node(5);
+        assert_eq!(rig.run(2).verdicts.memory.troubled.len(), usize::from(is_on_probation));
+    }
+}
+
+#[test]
 fn a_new_leader_knows_a_cut_link() {
     let mut rig = Rig::new();
     rig.node(1).unreachable = vec![NodeId(5)];
