@@ -17,6 +17,8 @@ use std::time::Duration;
 const COMPLAINTS_COUNT_AFTER: u32 = 20;
 /// A node in maintenance is replaced after this many times `down_after`.
 const MAINTENANCE_FACTOR: u32 = 12;
+/// A busy store excuses a replica that does not respond for at most this many times `down_after`.
+const BUSY_FACTOR: u32 = 12;
 /// A node must work for `down_after` divided by this number before its trouble is forgotten.
 const PROBATION_DIVISOR: u32 = 5;
 /// The probation of a node that keeps lagging doubles at most this many times.
@@ -111,6 +113,8 @@ enum Complaint {
     /// The second node cannot reach the first one.
     Cut(NodeId, NodeId),
     Lag(NodeId),
+    /// A replica does not respond, whether or not it has an excuse.
+    Awaited(NodeId, GroupId),
     Unresponsive(NodeId, GroupId),
 }
 
@@ -135,7 +139,7 @@ impl Judge {
         self.started.extend(fresh.keys());
 
         self.advances.update(&fresh, self.poll_interval, now);
-        self.collect_complaints(&fresh, now);
+        self.collect_complaints(&fresh, evidence);
 
         let memories = || fresh.values().filter(|_| is_new).map(|vitals| &vitals.remembered);
         memories().for_each(|memory| self.inherit_accusations(memory, evidence));
@@ -244,14 +248,14 @@ impl Judge {
         self.complaints.get(&Complaint::Unresponsive(node, group)).is_some_and(|since| self.has_lasted(*since, now))
     }
 
-    /// Whether a replica that does not respond to `reporter` may be waiting for a copy or for its busy store. The
-    /// replica of a new partition exists only after that store has applied the split and has opened the replica.
-    fn waits_for_work(&self, node: NodeId, group: GroupId, reporter: &Vitals, fresh: &Fresh<'_>) -> bool {
-        let waits_for_store = fresh[&node].progress.is_busy && !reporter.unreachable.contains(&node);
-        waits_for_store || self.advances.contains(node, group)
+    /// The replica of a new partition exists only after a busy store has applied the split and has opened the replica.
+    fn may_wait_for_store(&self, node: NodeId, group: GroupId, fresh: &Fresh<'_>, evidence: Evidence<'_>) -> bool {
+        let since = self.complaints.get(&Complaint::Awaited(node, group)).copied().unwrap_or(evidence.now);
+        fresh[&node].progress.is_busy && evidence.now < since + evidence.down_after * BUSY_FACTOR
     }
 
-    fn collect_complaints(&mut self, fresh: &Fresh<'_>, now: Duration) {
+    fn collect_complaints(&mut self, fresh: &Fresh<'_>, evidence: Evidence<'_>) {
+        let now = evidence.now;
         let (mut current, mut behind) = (Vec::new(), BTreeMap::<NodeId, u64>::new());
         for (reporter, vitals) in fresh {
             let unreachable = vitals.unreachable.iter().filter(|node| fresh.contains_key(node));
@@ -265,7 +269,11 @@ impl Judge {
                 *behind.entry(*node).or_default() += count;
             }
             for &(node, group) in vitals.unresponsive.iter().filter(|(node, _)| is_witness(node)) {
-                if self.is_given_up(node, group, now) || !self.waits_for_work(node, group, vitals, fresh) {
+                let is_excused = self.advances.contains(node, group)
+                    || !vitals.unreachable.contains(&node) && self.may_wait_for_store(node, group, fresh, evidence);
+
+                current.push(Complaint::Awaited(node, group));
+                if !is_excused || self.is_given_up(node, group, now) {
                     current.push(Complaint::Unresponsive(node, group));
                 }
             }
@@ -378,6 +386,8 @@ impl Judge {
     /// such a node works.
     fn inherit_accusations(&mut self, memory: &Memory, evidence: Evidence<'_>) {
         for (node, since) in inherited_troubles(memory, evidence) {
+            self.troubles.entry(node).and_modify(|trouble| trouble.backdate(since));
+
             if self.cut_from(node).next().is_some() || self.complaints.contains_key(&Complaint::Lag(node)) {
                 self.troubles.entry(node).or_insert(Trouble { since, ..Trouble::default() });
             }

@@ -206,8 +206,8 @@ fn a_replica_is_not_given_up_while_it_may_wait_for_its_busy_store() {
     rig.node(5).progress.is_busy = true;
     assert!(rig.run(20).hosts[4].broken.is_empty());
 
-    rig.node(5).progress.is_busy = false;
-    assert_eq!(rig.run(7).hosts[4].broken, [GroupId(7)].into());
+    let patience = (DOWN_AFTER * BUSY_FACTOR).as_secs() as u32;
+    assert_eq!(rig.run(patience).hosts[4].broken, [GroupId(7)].into(), "a lasting load does not prevent the repair");
 }
 
 #[test]

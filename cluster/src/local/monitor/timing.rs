@@ -150,8 +150,7 @@ impl Timing {
             self.slow_batches = if is_long { self.slow_batches.saturating_add(1) } else { 0 };
 
             if is_long {
-                self.loaded_speed = self.lowest_speed(now).min(call.bytes.max(1) as f64 / took.as_secs_f64());
-                self.loaded_until = now + self.poll_interval * CALL_HANGS_AFTER;
+                self.note_loaded_speed(call.bytes.max(1) as f64 / took.as_secs_f64(), now);
             }
             if self.slow_batches >= SLOW_CALLS_MIN {
                 self.saturated_until = self.remembered_until(now);
@@ -164,6 +163,14 @@ impl Timing {
             if self.has_long_batches(now) && now.saturating_sub(call.unblocked) > self.slow_after {
                 self.slow_until = self.remembered_until(now);
             }
+        }
+    }
+
+    /// A much faster batch neither replaces nor renews a recent measurement.
+    fn note_loaded_speed(&mut self, speed: f64, now: Duration) {
+        if now >= self.loaded_until || speed <= self.loaded_speed * 2.0 {
+            self.loaded_speed = speed;
+            self.loaded_until = now + self.poll_interval * CALL_HANGS_AFTER;
         }
     }
 
@@ -371,6 +378,17 @@ mod tests {
             timing.set_size(number, 40, 4000);
             assert_eq!(timing.is_hung(now + at(8)), is_hung);
         }
+    }
+
+    #[test]
+    fn one_stall_is_forgotten_although_large_batches_stay_long() {
+        let mut timing = timing();
+        let stalled = run_batch(&mut timing, at(0), 1, 1000);
+        let now = (0..40).fold(stalled, |now, _| run_batch(&mut timing, now + at(30), 100_000, 300));
+
+        let number = timing.begin(Work::Batch, now);
+        timing.set_size(number, 640, 64_000);
+        assert!(timing.is_hung(now + at(6)));
     }
 
     #[test]
