@@ -75,8 +75,7 @@ func (c *Cluster) Create(ctx context.Context, nodes []Peer) (uint64, error) {
 // Propose applies a command at most once, in the partition that has key, and returns the response. It retries for up to
 // "request_timeout" while that is safe, and until ctx ends.
 func (c *Cluster) Propose(ctx context.Context, key, command []byte) ([]byte, error) {
-	start := func(to receiver, l *limits) error { return proposeByKey(c.shards.ofKey(key), to, l, key, command) }
-	return asData.wait(ctx, start)
+	return asData.wait(ctx, func(to receiver, l *limits) error { return c.propose(to, l, key, command) })
 }
 
 // ProposeAsync is like Propose, but returns at once. Commands that are in flight together may be applied in any order,
@@ -85,20 +84,18 @@ func (c *Cluster) Propose(ctx context.Context, key, command []byte) ([]byte, err
 // Limit the number of commands in flight. While a partition is unavailable, each stays in memory for up to
 // "request_timeout".
 func (c *Cluster) ProposeAsync(key, command []byte, done func(response []byte, err error)) error {
-	return proposeByKey(c.shards.ofKey(key).async, dataCompletion(done), nil, key, command)
+	return c.propose(dataCompletion(done), nil, key, command)
 }
 
 // ProposeAsyncContext is like ProposeAsync, but the request ends with ctx. If ctx has already ended, it returns an error
 // and does not call done.
 func (c *Cluster) ProposeAsyncContext(ctx context.Context, key, command []byte, done func([]byte, error)) error {
-	start := func(to receiver, l *limits) error {
-		return proposeByKey(c.shards.ofKey(key).async, to, l, key, command)
-	}
+	start := func(to receiver, l *limits) error { return c.propose(to, l, key, command) }
 	return startAsync(ctx, dataCompletion(done), start)
 }
 
-func proposeByKey(s *shard, to receiver, l *limits, key, command []byte) error {
-	return s.propose(to, l, C.bridge_proposal{is_routed: true}, key, command)
+func (c *Cluster) propose(to receiver, l *limits, key, command []byte) error {
+	return c.shards.ofKey(key).outbox.add(to, l, C.bridge_proposal{is_routed: true}, key, command)
 }
 
 // ProposeExactlyOnce is like Propose, but also retries after a leader has failed, without applying the command twice.

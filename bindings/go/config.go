@@ -46,8 +46,8 @@ type Config struct {
 	// SurviveGoexit treats runtime.Goexit in a callback, and therefore t.Fatal, like a panic. Go otherwise ends the process.
 	// Every callback then runs on a new goroutine, which costs two thread switches, so this is meant for tests.
 	SurviveGoexit bool
-	// ConcurrentCompletions lets the callbacks of ProposeAsync run on one goroutine per core, so that no goroutine and no
-	// lock limits a large node. The callbacks for one group, or for one key of a [Cluster], still run one at a time.
+	// ConcurrentCompletions gives the node one queue of requests per core, so that no single goroutine or lock limits a
+	// large node. The callbacks of ProposeAsync then run concurrently, except for one group or one key of a [Cluster].
 	ConcurrentCompletions bool
 }
 

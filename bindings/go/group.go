@@ -142,30 +142,29 @@ func (g Group) SetOption(name, value string) error {
 
 // Propose replicates and applies a command. This node must be the leader.
 func (g Group) Propose(ctx context.Context, command []byte) (Result, error) {
-	return asResult.wait(ctx, func(to receiver, l *limits) error { return g.propose(g.shard(), to, l, command) })
+	return asResult.wait(ctx, func(to receiver, l *limits) error { return g.propose(to, l, command) })
 }
 
 // ProposeAsync is like Propose, but returns at once. The commands that one goroutine proposes to a group are applied in
 // that order, unless they fail.
 //
-// It returns an error only if the node is closed. Otherwise done, which may be nil, is called exactly once. One goroutine
-// makes all of these calls for a node, unless you set [Config.ConcurrentCompletions]. The function may call ProposeAsync,
-// but must not block, wait for a request or close the node.
+// It returns an error only if the node is closed. Otherwise done, which may be nil, is called exactly once, on the
+// goroutine that completes all of the node's requests. That function may call ProposeAsync, but must not block, wait for
+// a request or close the node. With [Config.ConcurrentCompletions], the node has several such goroutines.
 func (g Group) ProposeAsync(command []byte, done func(Result, error)) error {
-	return g.propose(g.shard().async, completion(done), nil, command)
+	return g.propose(completion(done), nil, command)
 }
 
 // ProposeAsyncContext is like ProposeAsync, but the request ends with ctx. If ctx has already ended, it returns an error
 // and does not call done.
 func (g Group) ProposeAsyncContext(ctx context.Context, command []byte, done func(Result, error)) error {
-	start := func(to receiver, l *limits) error { return g.propose(g.shard().async, to, l, command) }
-	return startAsync(ctx, completion(done), start)
+	return startAsync(ctx, completion(done), func(to receiver, l *limits) error { return g.propose(to, l, command) })
 }
 
 func (g Group) shard() *shard { return g.host.shards.ofGroup(g.id) }
 
-func (g Group) propose(s *shard, to receiver, l *limits, command []byte) error {
-	return s.propose(to, l, C.bridge_proposal{group: g.id}, nil, command)
+func (g Group) propose(to receiver, l *limits, command []byte) error {
+	return g.shard().outbox.add(to, l, C.bridge_proposal{group: g.id}, nil, command)
 }
 
 // ProposeOn is like Propose, but forwards the command to the node target, or to the [Leader].

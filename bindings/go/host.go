@@ -50,7 +50,11 @@ func (h *host) open(config *Config, peersOption string, storage callee, open ope
 	h.port = int(C.raftyard_node_port(handle))
 	h.lifetime, h.endLifetime = context.WithCancel(context.Background())
 
-	if err := h.shards.open(handle, config.ConcurrentCompletions); err != nil {
+	count := 1
+	if config.ConcurrentCompletions {
+		count = int(C.raftyard_node_cores(handle))
+	}
+	if err := h.shards.open(handle, count); err != nil {
 		return errors.Join(err, h.Close())
 	}
 	return nil

@@ -20,46 +20,22 @@ type shard struct {
 	inFlight  inFlight
 	outbox    outbox
 	delivered chan struct{}
-
-	// async sends the asynchronous proposals for the groups and keys of this shard. It may be this shard.
-	async *shard
 }
 
-// shards spreads requests by their group or key, over as many shards as the node has cores.
+// shards spreads requests by their group or key.
 type shards struct {
 	all []*shard
-	// hashed omits the shard that only runs the callbacks, if there is such a shard.
-	hashed []*shard
 }
 
 // unopened rejects the requests of a Node or a Cluster that was never opened.
-var unopened = newShard()
-
-func newShard() *shard {
-	s := &shard{delivered: make(chan struct{})}
-	s.async = s
-	return s
-}
+var unopened shard
 
 // open starts the shards. Even after an error, the caller must call stop and free.
-func (s *shards) open(node *C.raftyard_node, concurrentCompletions bool) error {
-	cores := int(C.raftyard_node_cores(node))
-	for len(s.all) < cores {
+func (s *shards) open(node *C.raftyard_node, count int) error {
+	for len(s.all) < count {
 		if err := s.add(node); err != nil {
 			return err
 		}
-	}
-
-	s.hashed = s.all
-	if cores == 1 || concurrentCompletions {
-		return nil
-	}
-
-	if err := s.add(node); err != nil {
-		return err
-	}
-	for _, hashed := range s.hashed {
-		hashed.async = s.all[cores]
 	}
 	return nil
 }
@@ -70,9 +46,7 @@ func (s *shards) add(node *C.raftyard_node) error {
 		return err
 	}
 
-	added := newShard()
-	added.node = node
-	added.queue = queue
+	added := &shard{node: node, queue: queue, delivered: make(chan struct{})}
 	added.outbox.open(node, queue.handle, &added.inFlight)
 	go added.inFlight.deliver(queue, added.delivered)
 
@@ -82,26 +56,26 @@ func (s *shards) add(node *C.raftyard_node) error {
 
 func (s *shards) first() *shard {
 	if len(s.all) == 0 {
-		return unopened
+		return &unopened
 	}
 	return s.all[0]
 }
 
 func (s *shards) ofGroup(id u64) *shard {
-	if len(s.hashed) <= 1 {
+	if len(s.all) <= 1 {
 		return s.first()
 	}
 
 	// The multiplication also spreads ids that are multiples of the number of shards.
 	mixed := uint64(id) * 0x9e3779b97f4a7c15 >> 32
-	return s.hashed[mixed%uint64(len(s.hashed))]
+	return s.all[mixed%uint64(len(s.all))]
 }
 
 func (s *shards) ofKey(key []byte) *shard {
-	if len(s.hashed) <= 1 {
+	if len(s.all) <= 1 {
 		return s.first()
 	}
-	return s.hashed[maphash.Bytes(keySeed, key)%uint64(len(s.hashed))]
+	return s.all[maphash.Bytes(keySeed, key)%uint64(len(s.all))]
 }
 
 // flush passes all waiting proposals to the library.
@@ -144,7 +118,7 @@ func (s *shard) use(function func(*C.raftyard_node) C.raftyard_code, texts ...st
 
 func (s *shard) send(to receiver, l *limits, send sender) error {
 	// A request must not overtake the proposals that its goroutine has made.
-	s.async.outbox.flush()
+	s.outbox.flush()
 
 	s.mutex.RLock()
 	defer s.mutex.RUnlock()
@@ -155,13 +129,4 @@ func (s *shard) send(to receiver, l *limits, send sender) error {
 	reply := l.wrap(C.raftyard_reply{queue: s.queue.handle, token: s.inFlight.add(to)})
 	send(s.node, reply)
 	return nil
-}
-
-func (s *shard) propose(to receiver, l *limits, proposal C.bridge_proposal, key, command []byte) error {
-	// Proposals keep their order only within one outbox.
-	if s.async != s {
-		s.async.outbox.flush()
-	}
-
-	return s.outbox.add(to, l, proposal, key, command)
 }

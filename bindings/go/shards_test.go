@@ -1,7 +1,6 @@
 package raftyard_test
 
 import (
-	"sync"
 	"testing"
 
 	"raftyard"
@@ -31,36 +30,22 @@ func TestASteadyRequestTakesOnlyTheLocksOfItsShard(t *testing.T) {
 	equal(t, must(group.Read(ctx, raftyard.ReadIndex, nil)).Index, written)
 }
 
-func TestCallbacksRunOneAtATimeAndProposalsKeepTheirOrderOnSeveralCores(t *testing.T) {
+func TestANodeWithSeveralCoresHasOneShardByDefault(t *testing.T) {
 	t.Parallel()
-	node := startThreeCores(t, false)
-	groups := []raftyard.Group{lead(t, node, 1), lead(t, node, 2), lead(t, node, 3), lead(t, node, 4)}
+	equal(t, raftyard.LockOtherShards(startThreeCores(t, false).Group(1), t.Cleanup), 0)
+}
 
-	// The race detector reports concurrent callbacks through this variable.
-	completions := 0
-	const rounds = 20
+func TestAProposalCompletesAfterTheEarlierCallbacksOfItsGroup(t *testing.T) {
+	t.Parallel()
+	node := startThreeCores(t, true)
+	groups := []raftyard.Group{lead(t, node, 1), lead(t, node, 2), lead(t, node, 3)}
 
-	var clients sync.WaitGroup
-	propose := func(group raftyard.Group) {
-		defer clients.Done()
-		first := make(chan uint64, 1)
+	for round := 0; round < 30; round++ {
+		group := groups[round%len(groups)]
 
-		for round := 0; round < rounds; round++ {
-			check(group.ProposeAsync(nil, func(result raftyard.Result, _ error) {
-				completions++
-				first <- result.Index
-			}))
-
-			if second := must(group.Propose(ctx, nil)).Index; second != <-first+1 {
-				t.Errorf("entry %d of group %d has overtaken an earlier proposal", second, group.ID())
-			}
-		}
+		var first uint64
+		check(group.ProposeAsync(nil, func(result raftyard.Result, _ error) { first = result.Index }))
+		second := must(group.Propose(ctx, nil)).Index
+		equal(t, second, first+1)
 	}
-
-	for _, group := range groups {
-		clients.Add(1)
-		go propose(group)
-	}
-	clients.Wait()
-	equal(t, completions, rounds*len(groups))
 }
