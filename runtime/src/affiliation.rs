@@ -56,6 +56,8 @@ struct State {
 }
 
 impl Credentials {
+    pub(crate) const BYTES: usize = 24;
+
     /// Returns why a peer with these credentials must be rejected. A peer of an older release has none.
     #[must_use]
     pub fn conflict_with(self, peer: Option<Credentials>) -> Option<Conflict> {

@@ -13,7 +13,7 @@ pub const WIRE_VERSION: u8 = 5;
 
 /// The newest version that this build supports. Features added after [`WIRE_VERSION`] are used only with peers that
 /// also support them ([`Introduction`](super::Introduction)).
-pub const WIRE_VERSION_NEWEST: u8 = 10;
+pub const WIRE_VERSION_NEWEST: u8 = 11;
 
 /// Bytes of a frame's header.
 pub const HEADER_BYTES: usize = 20;

@@ -5,7 +5,7 @@ use crate::identity::GroupIdentity;
 use raftyard_raft::{GroupId, LogIndex, ReplicaId, Term};
 
 /// The first wire version with read checks.
-pub(crate) const VERSION: u8 = 10;
+pub(crate) const VERSION: u8 = 11;
 /// The frames share their kinds with those for coalescing, whose bodies are always longer.
 pub(crate) const QUESTIONS_KIND: FrameKind = FrameKind::CoalesceRequest;
 pub(crate) const ANSWERS_KIND: FrameKind = FrameKind::CoalesceAnswer;

@@ -23,9 +23,8 @@ pub(crate) const HANDSHAKE_BYTES_MAX: usize = 256;
 /// contain entries from another node, or from a time when the limit was higher, and every member needs those entries.
 pub(in crate::core) const RECEIVED_BYTES_MAX: usize = WalConfig::SEGMENT_BYTES_MAX as usize;
 
-/// From this wire version on, the introduction in a handshake is followed by the slices of the node's [`CoreLayout`].
-const LAYOUT_VERSION: u8 = 10;
-const LAYOUT_BYTES: usize = size_of::<u16>();
+/// From this wire version on, the slices of the node's [`CoreLayout`] follow the introduction and any credentials.
+const LAYOUT_VERSION: u8 = 11;
 
 /// The result of comparing a peer's identity with the record in this core's log.
 pub(in crate::core) enum PeerCheck {
@@ -66,14 +65,15 @@ impl Links {
     /// The layout of a peer with `cores` cores, according to the payload of its welcome.
     pub(in crate::core) fn read_layout(&self, node: NodeId, cores: u16, payload: &[u8]) -> CoreLayout {
         let rest = payload.get(self.introduction.len()..).filter(|_| self.supports(node, LAYOUT_VERSION));
+        let rest = rest.map(|rest| rest.get(Credentials::BYTES..).unwrap_or(rest));
         let slices = rest.and_then(|rest| rest.first_chunk()).map(|bytes| u16::from_le_bytes(*bytes));
 
         CoreLayout::new(cores, slices.filter(|slices| *slices > 0))
     }
 
-    /// Checks the credentials at the end of a handshake's payload, if this node has an [affiliation](crate::affiliation).
+    /// Checks the credentials in a handshake's payload, if this node has an [affiliation](crate::affiliation).
     pub(in crate::core) fn check_credentials(&self, node: NodeId, payload: &[u8]) -> Result<(), Refusal> {
-        let presented = payload.get(self.introduction.len() + LAYOUT_BYTES..).and_then(Credentials::decode);
+        let presented = payload.get(self.introduction.len()..).and_then(Credentials::decode);
         self.affiliation.as_ref().map_or(Ok(()), |affiliation| affiliation.admit(node, presented))
     }
 

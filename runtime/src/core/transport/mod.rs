@@ -317,7 +317,7 @@ impl Links {
     fn introduction(&self) -> Vec<u8> {
         let credentials = self.affiliation.iter().flat_map(|affiliation| affiliation.credentials().encode().concat());
         let slices = self.core_layout.slices().to_le_bytes();
-        self.introduction.iter().copied().chain(slices).chain(credentials).collect()
+        self.introduction.iter().copied().chain(credentials).chain(slices).collect()
     }
 
     /// Whether both this node and `node` support a wire version. False until a handshake with `node` has succeeded.

@@ -1,4 +1,5 @@
 use super::*;
+use crate::affiliation::Credentials;
 use crate::core::placement::core_of;
 use crate::core::testing::TestHost;
 use raftyard_raft::{Body, LogIndex, Message, ReplicaId, Term};
@@ -313,4 +314,19 @@ fn confirmation_of_bytes_that_were_dropped_with_their_connection_is_ignored() {
     links.handle_down(Instant(0), link);
     links.handle_receipt(NodeId(2), CoreId(0), crate::wire::Receipt { marker: 0, confirmed: 10_000 });
     assert_eq!(links.out[0].window.in_flight(links.out[0].position()), 0);
+}
+
+#[test]
+fn a_handshake_has_its_credentials_where_version_10_expects_them() {
+    let (mut links, ..) = links();
+    let credentials = Credentials { identity: 7, version: 8, version_min: 0 };
+    links.affiliation.insert(Arc::default()).set_credentials(credentials);
+
+    let released = [links.introduction.clone(), credentials.encode().concat()].concat();
+    assert!(links.introduction().starts_with(&released));
+    assert_eq!(links.check_credentials(NodeId(2), &released), Ok(()));
+
+    links.core_layout = CoreLayout::new(2, Some(3));
+    links.peers.get_mut(&NodeId(2)).unwrap().wire_version = WIRE_VERSION_NEWEST;
+    assert_eq!(links.read_layout(NodeId(2), 2, &links.introduction()), links.core_layout);
 }

@@ -13,7 +13,7 @@ pub(super) const ROLLING: Scenario = Scenario { name: "rolling upgrade", prepare
 
 fn prepare(shape: &mut Shape, rng: &mut Rng) {
     shape.old_nodes = NODES.to_vec();
-    shape.old_release = if rng.chance(50) { Release::OLDEST } else { Release::PREVIOUS };
+    shape.old_release = [Release::OLDEST, Release::BEFORE_PREVIOUS, Release::PREVIOUS][rng.index(3)];
 }
 
 fn rolling(drill: &mut Drill) -> Result<(), String> {

@@ -19,7 +19,8 @@ pub(crate) struct Release {
 
 impl Release {
     pub(crate) const OLDEST: Release = Release { wire_version: 6, frame_kind_max: FrameKind::Redirect };
-    pub(crate) const PREVIOUS: Release = Release { wire_version: 9, frame_kind_max: FrameKind::CallReply };
+    pub(crate) const PREVIOUS: Release = Release { wire_version: 10, frame_kind_max: FrameKind::CallReply };
+    pub(crate) const BEFORE_PREVIOUS: Release = Release { wire_version: 9, frame_kind_max: FrameKind::CallReply };
 
     /// Whether the release understands a kind of frame on a connection that was dialled for `purpose`.
     pub(crate) fn accepts(self, kind: u8, purpose: Purpose) -> bool {
@@ -29,7 +30,7 @@ impl Release {
             Purpose::Messages => is_any_of(&[FrameKind::Heartbeats]),
             Purpose::Heartbeats => false,
         };
-        kind <= self.frame_kind_max as u8 && !is_misplaced
+        kind <= self.frame_kind_max as u8 && (self.wire_version >= 10 || !is_misplaced)
     }
 }
 
@@ -68,7 +69,7 @@ impl Shape {
     /// Sometimes starts nodes with the previous release, unless some already start with the oldest one.
     pub(crate) fn choose_previous_release(&mut self, rng: &mut Rng) {
         if rng.chance(15) && self.old_nodes.is_empty() {
-            self.old_release = Release::PREVIOUS;
+            self.old_release = if rng.chance(50) { Release::PREVIOUS } else { Release::BEFORE_PREVIOUS };
             self.old_nodes = (0..self.node_count()).filter(|_| rng.chance(60)).collect();
         }
     }
