@@ -517,8 +517,7 @@ impl ApplyThreads {
     /// Takes the jobs of a core's turn, runs them, and passes their results to the core's mailbox.
     #[cfg_attr(not(feature = "driver"), expect(dead_code, reason = "only the driver has jobs done"))]
     pub(crate) fn run(&self, jobs: &mut Vec<Job>, mailbox: &Arc<Mailbox>) {
-        let is_per_core =
-            self.threads.len() == 1 && self.store.as_ref().is_some_and(|store| store.accepts_concurrent_batches());
+        let is_per_core = self.store.as_ref().is_some_and(|store| store.accepts_concurrent_batches());
         let isolation = self.store.as_ref().and_then(|store| store.isolation.as_ref());
         let submitted = |job: Job| {
             let batch_queue = if is_per_core { job.core().0 } else { 0 };
