@@ -316,7 +316,9 @@ impl Links {
     /// The payload of a handshake frame.
     fn introduction(&self) -> Vec<u8> {
         let credentials = self.affiliation.iter().flat_map(|affiliation| affiliation.credentials().encode().concat());
-        let slices = self.core_layout.slices().to_le_bytes();
+        let alignment = Some(self.core_layout.slices()).filter(|slices| *slices != self.core_layout.cores());
+        let slices = alignment.into_iter().flat_map(u16::to_le_bytes);
+
         self.introduction.iter().copied().chain(credentials).chain(slices).collect()
     }
 

@@ -189,6 +189,9 @@ impl Links {
                 |of: &LinkId| outputs.iter().any(|output| matches!(output, Output::Send { link, .. } if link == of));
             self.shared.retain(|link, _| is_queued(link));
         }
+
+        // The order of the sends must not depend on which group was polled first.
+        self.unflushed.sort_unstable();
         for &index in &self.unflushed {
             let out = &mut self.out[index];
             out.is_unflushed = false;

@@ -323,10 +323,12 @@ fn a_handshake_has_its_credentials_where_version_10_expects_them() {
     links.affiliation.insert(Arc::default()).set_credentials(credentials);
 
     let released = [links.introduction.clone(), credentials.encode().concat()].concat();
-    assert!(links.introduction().starts_with(&released));
+    assert_eq!(links.introduction(), released);
     assert_eq!(links.check_credentials(NodeId(2), &released), Ok(()));
 
     links.core_layout = CoreLayout::new(2, Some(3));
+    assert!(links.introduction().starts_with(&released));
+
     links.peers.get_mut(&NodeId(2)).unwrap().wire_version = WIRE_VERSION_NEWEST;
     assert_eq!(links.read_layout(NodeId(2), 2, &links.introduction()), links.core_layout);
 }
