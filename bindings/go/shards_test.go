@@ -1,14 +1,28 @@
 package raftyard_test
 
 import (
+	"net/netip"
 	"testing"
 
 	"raftyard"
+	"raftyard/internal/loopback"
 )
+
+// consecutivePorts returns the first of several free addresses whose ports follow each other.
+func consecutivePorts(count int) string {
+	port := func(address string) int { return int(netip.MustParseAddrPort(address).Port()) }
+
+	for {
+		addresses := must(loopback.Addresses(count))
+		if port(addresses[count-1]) == port(addresses[0])+count-1 {
+			return addresses[0]
+		}
+	}
+}
 
 func startThreeCores(t *testing.T, concurrentCompletions bool) *raftyard.Node {
 	config := configs(t, 1)[0]
-	config.Listen = "127.0.0.1:0"
+	config.Listen = consecutivePorts(3)
 	config.Peers = nil
 	config.Options["cores"] = "3"
 	config.ConcurrentCompletions = concurrentCompletions

@@ -4,14 +4,16 @@ use crate::{config, route, settled};
 use raftyard_cluster::Cluster;
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_node::{CoreId, Node, NodeId};
-use raftyard_testkit::wait_until;
+use raftyard_testkit::{free_port_ranges, wait_until};
 
 #[test]
 fn two_busy_partitions_on_one_core_are_separated_while_they_serve() {
     let directory = tempfile::tempdir().unwrap();
-    let builder = Node::builder(NodeId(1), directory.path()).listen(([127, 0, 0, 1], 0).into()).cores(2);
+    let address = free_port_ranges(1, 2)[0];
+    let builder = Node::builder(NodeId(1), directory.path()).listen(address).cores(2);
 
     let mut config = config(1, "b");
+    config.initial_nodes[0].address = address;
     config.split_load = 4;
     let cluster = Cluster::open(builder.segment_bytes(4 << 20), config, MemoryStore::default()).unwrap();
     settled(&cluster, "the start", |status| status.identity.is_some());
