@@ -34,6 +34,11 @@ impl World {
             self.crash(absent, false);
             // Cancel the automatic restart, which belongs to the previous incarnation.
             self.nodes[absent].incarnation += 1;
+
+            // A node rejects the creation of a replica if it has never found one of the members.
+            if self.has_uncreated_voter() {
+                self.nodes[absent].set_discoverable(true);
+            }
         } else {
             let others = (0..self.nodes.len()).filter(|&other| other != absent);
             self.net.blocked.extend(others.flat_map(|other| [(absent, other), (other, absent)]));
@@ -43,6 +48,17 @@ impl World {
         self.log(|_| format!("node {} is back", absent + 1));
         self.unblock();
         if is_killed { self.start(absent) } else { Ok(()) }
+    }
+
+    /// Whether a running node lacks its replica of a group that has never had an election.
+    fn has_uncreated_voter(&self) -> bool {
+        self.operator.groups().into_iter().any(|group| {
+            let unstarted = self.replicas(group).filter(|(_, raft)| raft.term().0 == 0);
+            let voters = unstarted.flat_map(|(_, raft)| raft.configuration().voters());
+            let mut hosts = voters.filter_map(|voter| self.nodes[voter.node.0 as usize - 1].core.as_ref());
+
+            hosts.any(|cores| cores.replica(group).is_none())
+        })
     }
 
     pub(crate) fn write_to_all(&mut self, absent: usize) -> Result<(), String> {
