@@ -417,7 +417,7 @@ mod tests {
         let mut bytes = introduction.encode();
         assert_eq!(
             hex(&bytes),
-            format!("0a 0201000000000000 0605 0403 {} 0700000000000000", "00".repeat(92)).replace(' ', "")
+            format!("0b 0201000000000000 0605 0403 {} 0700000000000000", "00".repeat(92)).replace(' ', "")
         );
         bytes.push(9);
         assert_eq!(Introduction::read(&bytes), Ok(introduction));

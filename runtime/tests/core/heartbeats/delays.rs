@@ -177,8 +177,8 @@ pub(crate) fn a_promise_is_timed_from_the_arrival_of_the_heartbeat() {
         cluster.delays.start(addr(LEADER, core), addr(FOLLOWER, core), Traffic::Messages);
     }
     cluster.advance(ms(110));
-    // A request makes the core update the replica with the results of coalesced heartbeats.
-    let _ = cluster.read(LEADER, group, ReadMode::Index);
+    // A lease read makes the core update the replica with the results of coalesced heartbeats.
+    let _ = cluster.read(LEADER, group, ReadMode::Lease);
     let leader = cluster.cores[&addr(LEADER, 1)].replica(group).expect("the node is the leader");
     let acked = leader.peers().find(|peer| peer.member.node == FOLLOWER).expect("a follower").acked;
     let (reply, response) = oneshot::channel();
