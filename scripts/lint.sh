@@ -23,7 +23,8 @@ check_gofmt() {
     gofmt -d "$1" | diff /dev/null -
 }
 
-# lint_rivals EXTENSION MANIFEST COMMAND.. runs a linter, unless it has passed with the current sources of that language.
+# lint_rivals EXTENSION MANIFEST COMMAND.. runs a linter, unless it has passed with the current sources of that
+# language.
 lint_rivals() {
     local record=$rivals/linted-$1.sha256 checksum
     checksum=$(find "$rivals" -name target -prune -o \( -name "*.$1" -o -name "$2.*" \) -print0 |

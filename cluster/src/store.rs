@@ -47,10 +47,12 @@ pub trait PartitionStore: Send + Sync + 'static {
     }
 
     /// Returns whether [`read`](PartitionStore::read) serves this query within microseconds, as it does a lookup in
-    /// memory. If the caller's node serves such a query, the query runs on the thread that polls the request, which saves
-    /// two switches between threads. It is still linearizable, but it blocks that thread, and no timeout interrupts it.
+    /// memory. If the caller's node serves such a query, the query runs on the thread that polls the request, which
+    /// saves two switches between threads. It is still linearizable, but it blocks that thread, and no timeout
+    /// interrupts it.
     ///
-    /// This method must not block. It has no effect unless the store accepts concurrent reads. The default returns false.
+    /// This method must not block. It has no effect unless the store accepts concurrent reads. The default returns
+    /// false.
     fn is_short_query(&self, key: &[u8], query: &[u8]) -> bool {
         let _ = (key, query);
         false

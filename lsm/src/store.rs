@@ -97,8 +97,8 @@ impl LsmStore {
         })
     }
 
-    /// Selects the [short queries](PartitionStore::is_short_query) by their keys and their data. They run on the caller's
-    /// thread, which waits for the disk if their data is not cached.
+    /// Selects the [short queries](PartitionStore::is_short_query) by their keys and their data. They run on the
+    /// caller's thread, which waits for the disk if their data is not cached.
     #[must_use]
     pub fn with_short_queries(self, is_short: impl Fn(&[u8], &[u8]) -> bool + Send + Sync + 'static) -> LsmStore {
         LsmStore { is_short: Arc::new(is_short), ..self }

@@ -52,8 +52,8 @@ pub struct NodeOptions {
     /// **The recommended setting for log retention.** It is the approximate total size of the applied entries that all groups
     /// of one core retain for lagging followers. Start with 256 MiB. Above this budget, the core compacts the oldest entries.
     /// However, the core keeps entries that a lagging member still needs, until the in-memory index of the write-ahead log
-    /// alone reaches this size. `None` means no budget, except that a `Cluster` then uses 256 MiB unless you have raised
-    /// `retain_bytes` or `retain_entries`. `Some(u64::MAX)` always means no budget. Default: None.
+    /// alone reaches this size. `None` means no budget, except that a `Cluster` then uses 256 MiB unless you have
+    /// raised `retain_bytes` or `retain_entries`. `Some(u64::MAX)` always means no budget. Default: None.
     ///
     /// Five other settings refine the budget. Most programs leave them at their defaults:
     ///

@@ -1,8 +1,8 @@
 //! Obtains a read index by asking the members for their terms. Unlike a heartbeat, such a *read check* changes no
 //! replica, so the caller can combine the checks of many groups. A follower needs only one round trip.
 //!
-//! A check may fail for any reason, and the caller then uses [`Raft::read_index`]. docs/internals/reads.md has the safety
-//! argument.
+//! A check may fail for any reason, and the caller then uses [`Raft::read_index`]. docs/internals/reads.md has the
+//! safety argument.
 
 use crate::raft::{Raft, State};
 use crate::reads::ReadState;

@@ -207,7 +207,8 @@ impl<T: Task> Queue<T> {
 
     /// The main loop of a worker thread.
     fn serve(self: &Arc<Self>) {
-        let (mut state, mut now) = (lock(&self.state), Instant::now());
+        let mut state = lock(&self.state);
+        let mut now = Instant::now();
         loop {
             match state.ready.pop_front() {
                 Some(Ready::Job(lane, task)) if task.is_long() => {

@@ -1,6 +1,7 @@
 //! Commands that are retried although an attempt may have been applied.
 //!
-//! As with [plain requests](super::requests), the state for retries is allocated only after the first attempt has failed.
+//! As with [plain requests](super::requests), the state for retries is allocated only after the first attempt has
+//! failed.
 
 use super::clients::Client;
 use super::patience::Awaited;

@@ -33,8 +33,8 @@ const BUSY_MIN: usize = ROUNDS * 3 / 4;
 const EXEMPT_FILES: [&str; 3] =
     ["runtime/src/relay.rs", "runtime/src/core/machine/claim.rs", "cluster/src/testing/memory.rs"];
 
-/// The texts that indicate an uncounted lock, each with the modules that may contain it. No steady request reaches these
-/// locks. A channel has a lock inside.
+/// The texts that indicate an uncounted lock, each with the modules that may contain it. No steady request reaches
+/// these locks. A channel has a lock inside.
 const UNCOUNTED: &[(&str, &[&str])] = &[
     (".lock()", &["runtime::sync*"]),
     ("Mutex::lock", &[]),

@@ -242,7 +242,8 @@ impl NodeBuilder {
         }
     }
 
-    /// Sets `retain_bytes_per_core`, unless the program has chosen its retention. This is not part of the supported API.
+    /// Sets `retain_bytes_per_core`, unless the program has chosen its retention. This is not part of the supported
+    /// API.
     #[doc(hidden)]
     pub fn with_default_retention(mut self, bytes_per_core: u64) -> NodeBuilder {
         if !self.options.has_explicit_retention(&self.config) {

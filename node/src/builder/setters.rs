@@ -126,7 +126,8 @@ impl NodeBuilder {
     }
 
     /// Sets the number of threads on which [`open_engines`](NodeBuilder::open_engines) runs the engines. All cores share
-    /// these threads. A store also runs on them, and gets this many per core if it accepts concurrent batches. Default: 4.
+    /// these threads. A store also runs on them, and gets this many per core if it accepts concurrent batches.
+    /// Default: 4.
     ///
     /// If every thread is occupied by a blocked engine, all other engines wait. With 0 threads, engines run directly on
     /// their cores, which is faster for engines that never block.

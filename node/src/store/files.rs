@@ -153,7 +153,8 @@ impl Staging {
     }
 
     fn id_of(&self, path: &Path, may_read: bool) -> io::Result<Option<FileId>> {
-        let (mut file, ids) = (File::open(path)?, || lock(&self.ids));
+        let mut file = File::open(path)?;
+        let ids = || lock(&self.ids);
         let status = file.metadata()?;
         let key = [status.dev(), status.ino(), status.len(), status.mtime() as u64, status.mtime_nsec() as u64];
         let known = ids().get(&key).copied();

@@ -1,7 +1,7 @@
 //! Confirms all reads of a turn with one frame to each peer core, and answers the frames of peers.
 //!
-//! The reads wait in their replicas, and carry the number of the next *round*. A round must never confirm a read that has
-//! arrived after the round was sent. If a check fails or is slow, the group's own heartbeats confirm its reads.
+//! The reads wait in their replicas, and carry the number of the next *round*. A round must never confirm a read that
+//! has arrived after the round was sent. If a check fails or is slow, the group's own heartbeats confirm its reads.
 //! docs/internals/reads.md has the safety argument.
 
 use super::context::Context;
@@ -110,7 +110,8 @@ impl ReadChecks {
         Ok(())
     }
 
-    /// Handles the rounds whose frames may be lost. Their answers still count for a while, as the link may only be slow.
+    /// Handles the rounds whose frames may be lost. Their answers still count for a while, as the link may only be
+    /// slow.
     pub(super) fn handle_heartbeat(&mut self, view: &mut ReadCheckView<'_>) {
         self.rounds.retain(|_, round| {
             let age = view.cx.now.since(round.sent_at);

@@ -187,7 +187,8 @@ impl Network {
 
     /// Partitions two nodes from each other in both directions, or heals the partition.
     pub fn cut_link(&self, one: NodeId, other: NodeId, is_cut: bool) {
-        let (mut state, link) = (self.locked(), (one.min(other), one.max(other)));
+        let mut state = self.locked();
+        let link = (one.min(other), one.max(other));
         if is_cut {
             state.cut_links.insert(link);
             state.disconnect(|one, other| (one, other) == link);

@@ -52,8 +52,8 @@ impl Progress {
         Writing(own)
     }
 
-    /// Collects the writes of all cores at one instant. A group's writes may be in several shards, and a later sync must
-    /// not find an earlier position.
+    /// Collects the writes of all cores at one instant. A group's writes may be in several shards, and a later sync
+    /// must not find an earlier position.
     pub(super) fn unsynced(&self) -> MutexGuard<'_, Unsynced> {
         let mut unsynced = lock(&self.unsynced);
         let mut taken = Vec::new();

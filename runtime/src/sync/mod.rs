@@ -1,8 +1,8 @@
 //! The means by which the threads of a node share state. This is not part of the supported API.
 //!
 //! A steady request takes no lock that the cores share. State that requests only read is therefore [`Published`], and
-//! state that they change is [`Sharded`]. Every mutex is taken through [`lock`] or [`try_lock`], so that a test can
-//! count the acquisitions.
+//! state that they change is [`Sharded`]. Every mutex of a steady request is taken through [`lock`] or [`try_lock`], so
+//! that a test can count the acquisitions.
 
 #[cfg(debug_assertions)]
 pub mod counting;

@@ -1,7 +1,7 @@
 //! The paths `cluster` and `forwarded`, on which each group is a partition of a `Cluster`.
 //!
-//! Each partition starts at a key that is its zero-based number. Partitions never split or merge. The store records commands in the
-//! [ledger](super::ledger), and responds with log indexes, because a `Cluster` does not return them.
+//! Each partition starts at a key that is its zero-based number. Partitions never split or merge. The store records
+//! commands in the [ledger](super::ledger), and responds with log indexes, because a `Cluster` does not return them.
 
 use super::ledger::{Ledger, Staging};
 use super::options::BenchArgs;
