@@ -1,0 +1,108 @@
+// Package layout names the logs of a server, and finds their directories. It never changes a file.
+// docs/internals/disks.md describes the layout.
+package layout
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+)
+
+// The names of files and directories. A home is the directory of one log.
+const (
+	// MarkerName is the file in a raft's directory that names its log.
+	MarkerName = "RAFTYARD"
+	// RootName is the directory of a disk that contains the homes.
+	RootName = ".raftyard"
+	// IDName is the file in a home that has the log's [Identity]. A plain log has no such file.
+	IDName = "LOG"
+	// PlainName is the home in DataDir for rafts with members of version 0.1.4, unless DataDir's own log is plain.
+	PlainName = "plain"
+)
+
+// ErrNoMarker reports that a directory does not belong to any log.
+var ErrNoMarker = errors.New("the directory has no file " + MarkerName)
+
+// Identity is the content of the file IDName.
+type Identity struct{ ID uint64 }
+
+// ReadID returns the id of the log in a home, or 0 for a plain log.
+func ReadID(home string) (uint64, error) {
+	if _, err := os.Stat(filepath.Join(home, "log")); err != nil {
+		return 0, err
+	}
+
+	var identity Identity
+	err := readJSON(filepath.Join(home, IDName), &identity)
+	if errors.Is(err, fs.ErrNotExist) {
+		return 0, nil
+	}
+	return identity.ID, err
+}
+
+// Find returns the home and the id of the log that the marker in a raft's directory names. The id of a plain log is 0.
+func Find(dir, dataDir string) (home string, log uint64, err error) {
+	var marker struct {
+		Log  uint64
+		Home string
+	}
+	if err := readJSON(filepath.Join(dir, MarkerName), &marker); errors.Is(err, fs.ErrNotExist) {
+		return "", 0, ErrNoMarker
+	} else if err != nil {
+		return "", 0, err
+	}
+
+	// The disk may be mounted elsewhere by now, so the stored path is the last choice.
+	homes := []string{dataDir, filepath.Join(dataDir, PlainName)}
+	remedy := "use the right DataDir"
+	if filepath.Base(filepath.Dir(marker.Home)) == RootName {
+		homes = append(homesAbove(dir, filepath.Base(marker.Home)), marker.Home)
+		remedy = "restore " + marker.Home
+	}
+
+	var unreadable error
+	for _, home := range homes {
+		id, err := ReadID(home)
+		if err == nil && id == marker.Log {
+			return home, id, nil
+		}
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			unreadable = err
+		}
+	}
+
+	if unreadable != nil {
+		return "", 0, unreadable
+	}
+	return "", 0, fmt.Errorf("%s belongs to a log that is missing; %s, or delete the directory and the state "+
+		"machine's data", dir, remedy)
+}
+
+// homesAbove lists the possible paths of a home in dir and its ancestors.
+func homesAbove(dir, name string) (homes []string) {
+	if resolved, err := filepath.EvalSymlinks(dir); err == nil {
+		dir = resolved
+	}
+
+	for ; ; dir = filepath.Dir(dir) {
+		homes = append(homes, filepath.Join(dir, RootName, name))
+		if dir == filepath.Dir(dir) {
+			return homes
+		}
+	}
+}
+
+func readJSON(path string, value any) error {
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return err
+	}
+
+	if err := json.Unmarshal(text, value); err != nil {
+		return fmt.Errorf("%s is corrupt; restore it, or replace its replicas: %w", path, err)
+	}
+	return nil
+}
