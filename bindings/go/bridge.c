@@ -329,6 +329,22 @@ raftyard_code bridge_open_cluster(const raftyard_options *options, uint64_t flag
     return raftyard_open_cluster(options, &table, (void *)handle, node);
 }
 
+static raftyard_code stream_read(void *state, uint64_t offset, size_t bytes_max, raftyard_output *output) {
+    return CALL(state, OP_READ, .in = &offset, .count = bytes_max);
+}
+
+void bridge_stream(const raftyard_node *node, bool is_restore, uintptr_t handle, raftyard_reply reply) {
+    raftyard_stream_callbacks table = {
+        .size = sizeof table, .release = release, .write = sink_write, .read = stream_read,
+    };
+
+    if (is_restore) {
+        raftyard_cluster_restore_from(node, &table, (void *)handle, reply);
+    } else {
+        raftyard_cluster_backup_to(node, &table, (void *)handle, reply);
+    }
+}
+
 static raftyard_code fixture_open(void *state, raftyard_string directory, raftyard_output *output) {
     bridge_storage opened;
     raftyard_code code = CALL(state, OP_OPEN, .in = directory, .out = &opened);

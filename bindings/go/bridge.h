@@ -75,6 +75,7 @@ raftyard_code bridge_open_store(const raftyard_options *options, uint64_t flags,
 raftyard_code bridge_open_cluster(const raftyard_options *options, uint64_t flags, uintptr_t handle, raftyard_node **node);
 void bridge_fill_source(raftyard_source *source, uintptr_t handle);
 void bridge_fill_sink(raftyard_sink *sink, uintptr_t handle);
+void bridge_stream(const raftyard_node *node, bool is_restore, uintptr_t handle, raftyard_reply reply);
 
 typedef enum { STORAGE_PARTITIONS, STORAGE_STORE, STORAGE_ENGINES } bridge_storage_kind;
 

@@ -18,26 +18,6 @@ type Route struct {
 	Leader uint64
 }
 
-// A BackupReport describes a backup that was written.
-type BackupReport struct {
-	// Bytes is the size of the data.
-	Bytes      uint64
-	Partitions int
-	// CheckedPartitions is the number of partitions whose data a second replica has confirmed.
-	CheckedPartitions int
-	// Checked reports that all partitions were checked.
-	Checked bool
-}
-
-var asBackupReport = resultsAs(func(r *C.raftyard_result) BackupReport {
-	return BackupReport{
-		Bytes:             uint64(r.number),
-		Partitions:        int(r.backup.partitions),
-		CheckedPartitions: int(r.backup.checked_partitions),
-		Checked:           bool(r.backup.is_checked),
-	}
-})
-
 var (
 	asText       = resultsAs(func(r *C.raftyard_result) string { return string(borrow(r.data)) })
 	asRoute      = resultsAs(func(r *C.raftyard_result) Route { return Route{goPartition(*r.partitions), uint64(r.node)} })
@@ -217,26 +197,4 @@ func (c *Cluster) Command(ctx context.Context, command string) (string, error) {
 	return asText.await(ctx, &c.host, func(n *C.raftyard_node, r C.raftyard_reply) {
 		C.raftyard_cluster_command(n, cString(command), r)
 	}, command)
-}
-
-// Backup writes the whole cluster to a new file on this host while the cluster keeps serving. It returns the size of the
-// data.
-func (c *Cluster) Backup(ctx context.Context, path string) (uint64, error) {
-	report, err := c.BackupWithReport(ctx, path)
-	return report.Bytes, err
-}
-
-// BackupWithReport is like Backup, but also reports whether a second replica has confirmed the data.
-func (c *Cluster) BackupWithReport(ctx context.Context, path string) (BackupReport, error) {
-	return asBackupReport.await(ctx, &c.host, func(n *C.raftyard_node, r C.raftyard_reply) {
-		C.raftyard_cluster_backup(n, cString(path), r)
-	}, path)
-}
-
-// Restore loads a backup into a new cluster, which serves no requests meanwhile, and returns the size of the data. Repeat
-// the call if it is interrupted.
-func (c *Cluster) Restore(ctx context.Context, path string) (uint64, error) {
-	return asNumber.await(ctx, &c.host, func(n *C.raftyard_node, r C.raftyard_reply) {
-		C.raftyard_cluster_restore(n, cString(path), r)
-	}, path)
 }

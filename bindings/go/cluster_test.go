@@ -40,6 +40,13 @@ func startCluster(t *testing.T, config raftyard.Config, store raftyard.Partition
 	return closing(t, must(raftyard.OpenCluster(config, store)))
 }
 
+// startAlone starts a cluster of one node, and waits until it has its identity and its final versions.
+func startAlone(t *testing.T, config raftyard.Config) *raftyard.Cluster {
+	cluster := startCluster(t, config, newMapStore())
+	awaitCluster(t, cluster, func(s raftyard.ClusterStatus) bool { return s.Format >= 3 && s.ApplicationVersion == 4 })
+	return cluster
+}
+
 func (s *mapStore) within(keys raftyard.Range) map[string]string {
 	data := maps.Clone(s.current.Load().data)
 	maps.DeleteFunc(data, func(key, _ string) bool { return !keys.Contains([]byte(key)) })

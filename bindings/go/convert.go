@@ -77,6 +77,19 @@ func goList[From, To any](first *From, count C.size_t, convert func(From) To) []
 	return convertAll(unsafe.Slice(first, count), convert)
 }
 
+func goIDs(first *u64, count C.size_t) []uint64 {
+	return goList(first, count, func(id u64) uint64 { return uint64(id) })
+}
+
+func goOptional[From, To any](item *From, convert func(*From) To) *To {
+	if item == nil {
+		return nil
+	}
+
+	converted := convert(item)
+	return &converted
+}
+
 func convertAll[From, To any](items []From, convert func(From) To) []To {
 	converted := make([]To, len(items))
 	for i, item := range items {

@@ -35,7 +35,7 @@ func (e *Error) Error() string { return "raftyard: " + e.Message }
 // Is reports whether target is the error's code.
 func (e *Error) Is(target error) bool { return target == e.Code }
 
-// Unwrap returns the error of the context that has ended the wait, or nil.
+// Unwrap returns the error of the context that has ended the wait, the error of a backup's stream, or nil.
 func (e *Error) Unwrap() error { return e.cause }
 
 // IsRetryable reports whether repeating a failed request is safe and may succeed.

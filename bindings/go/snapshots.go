@@ -219,12 +219,7 @@ func (c call) returnSink(sink Sink, err error) error {
 func (s *sinkCallee) handle(c call) error {
 	switch c.args.op {
 	case C.OP_WRITE:
-		chunk := borrow(*(*C.raftyard_bytes)(c.args.in))
-		count, err := s.Writer.Write(chunk)
-		if err == nil && count < len(chunk) {
-			return io.ErrShortWrite
-		}
-		return err
+		return c.writeChunk(s.Writer)
 	case C.OP_FINISH:
 		i := (*C.raftyard_install)(c.args.in)
 		return s.Finish(&Install{
@@ -237,4 +232,14 @@ func (s *sinkCallee) handle(c call) error {
 		}
 	}
 	return nil
+}
+
+func (c call) writeChunk(writer io.Writer) error {
+	chunk := borrow(*(*C.raftyard_bytes)(c.args.in))
+
+	count, err := writer.Write(chunk)
+	if err == nil && count < len(chunk) {
+		return io.ErrShortWrite
+	}
+	return err
 }

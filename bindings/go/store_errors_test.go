@@ -92,5 +92,7 @@ func TestACorruptSnapshotQuarantinesTheOnlyReplicaUntilItIsTrusted(t *testing.T)
 	equal(t, string(retry(t, func() ([]byte, error) { return cluster.Read(ctx, key, nil) })), "a")
 
 	report := must(cluster.BackupWithReport(ctx, filepath.Join(t.TempDir(), "backup")))
-	equal(t, report, raftyard.BackupReport{Bytes: report.Bytes, Partitions: 1})
+	equal(t, report.Partitions, 1)
+	equal(t, report.CheckedPartitions, 0)
+	equal(t, report.Checked, false)
 }

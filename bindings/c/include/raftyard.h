@@ -92,6 +92,36 @@
 // The node is removed as soon as it hosts no replica. Its id can never be used again.
 #define RAFTYARD_NODE_LEAVING 2
 
+// Nothing is known to be wrong.
+#define RAFTYARD_CONDITION_HEALTHY 1
+
+// The store advances, but its load or a copy makes other work wait. This is not a fault.
+#define RAFTYARD_CONDITION_BUSY 2
+
+// Some of the node's voters are behind their leaders, and advance. This is not a fault.
+#define RAFTYARD_CONDITION_CATCHING_UP 3
+
+// The store is slow, and its load does not explain that.
+#define RAFTYARD_CONDITION_SLOW 4
+
+// The store has rejected the latest snapshots.
+#define RAFTYARD_CONDITION_FULL 5
+
+// The node does not contact the catalog's leader.
+#define RAFTYARD_CONDITION_SILENT 6
+
+// Most other nodes cannot connect to the node.
+#define RAFTYARD_CONDITION_UNREACHABLE 7
+
+// Most of the node's replicas do not keep up, and the node makes no progress.
+#define RAFTYARD_CONDITION_LAGGING 8
+
+// The store or the log fails to write.
+#define RAFTYARD_CONDITION_FAILING 9
+
+// A call to the store does not return.
+#define RAFTYARD_CONDITION_HUNG 10
+
 // The checksums of the replicas disagree, and no checksum has a majority.
 #define RAFTYARD_QUARANTINE_DISPUTED 1
 
@@ -103,6 +133,51 @@
 
 // The replica's store has reported `RAFTYARD_STORE_CORRUPT`.
 #define RAFTYARD_QUARANTINE_CORRUPT 4
+
+// A copy is missing, or is on a node that is down.
+#define RAFTYARD_REASON_REPAIR 1
+
+// A replica is on a node that is drained or is being removed.
+#define RAFTYARD_REASON_DRAIN 2
+
+// The partition has more replicas than it should have.
+#define RAFTYARD_REASON_SURPLUS 3
+
+// The replicas can be spread over more zones.
+#define RAFTYARD_REASON_ZONES 4
+
+// A node is running out of space.
+#define RAFTYARD_REASON_SPACE 5
+
+// A node has more data than the others.
+#define RAFTYARD_REASON_BALANCE 6
+
+// Another voter should lead. No data is copied.
+#define RAFTYARD_REASON_LEADER 7
+
+// The partition absorbs its right neighbour.
+#define RAFTYARD_REASON_MERGE 8
+
+// The operation has started.
+#define RAFTYARD_OPERATION_RUNNING 1
+
+// The nodes are busy with other copies, or a node was added or removed a moment ago.
+#define RAFTYARD_OPERATION_QUEUED 2
+
+// The operation waits after a failed attempt.
+#define RAFTYARD_OPERATION_BACKING_OFF 3
+
+// A working replica stays, because another replica of the partition does not work.
+#define RAFTYARD_OPERATION_MEMBER_FAILED 4
+
+// Too few of the partition's voters work to change its members.
+#define RAFTYARD_OPERATION_NO_MAJORITY 5
+
+// No other node is healthy and has space in a suitable zone.
+#define RAFTYARD_OPERATION_NO_TARGET 6
+
+// At least half of the nodes have failed, so the cluster waits for them.
+#define RAFTYARD_OPERATION_OUTAGE 7
 
 // An event that only its `text` describes.
 #define RAFTYARD_EVENT_OTHER 0
@@ -363,6 +438,19 @@ typedef struct raftyard_node_info {
     bool is_busy;
     // Whether some voters of the node are behind their leaders, and advance. The node is then not reported as busy.
     bool is_catching_up;
+    // A `RAFTYARD_CONDITION_` constant.
+    uint32_t condition;
+    // The number of the node's replicas that have failed or lack their data. It is 0 unless the node is alive.
+    size_t replicas_missing;
+    // The node's `application_version`. It is unknown and 0 if `release` is empty.
+    uint64_t application_version;
+    // The shared settings for which the node was started with another value than the one in effect, with commas.
+    raftyard_string differing_settings;
+    // The size and the free space of the node's store. Both are 0 if they are unknown.
+    uint64_t capacity_bytes;
+    uint64_t free_bytes;
+    // The node's `NAME:PORT` if it was given a host name, or an empty string.
+    raftyard_string name;
 } raftyard_node_info;
 
 // A replica that serves no read, snapshot, backup or response, because its data may be wrong. This struct can grow.
@@ -373,6 +461,25 @@ typedef struct raftyard_quarantine_info {
     // The store's error, or an empty string.
     raftyard_string error;
 } raftyard_quarantine_info;
+
+// A repair, a move or a merge that runs or waits. This struct can grow.
+typedef struct raftyard_operation_info {
+    // The partition's group, or 1 for the catalog.
+    uint64_t group;
+    // A `RAFTYARD_REASON_` constant.
+    uint32_t reason;
+    // A `RAFTYARD_OPERATION_` constant.
+    uint32_t state;
+    // The reason and the state in words, with the remedy if the operation is stuck.
+    raftyard_string text;
+    // The nodes that receive a copy or the leadership. The list is empty until the operation runs.
+    const uint64_t *targets;
+    size_t target_count;
+    // The time in microseconds until a running operation is retried unless it makes progress, or 0.
+    uint64_t remaining_us;
+    // The number of earlier attempts that have failed.
+    uint32_t failures;
+} raftyard_operation_info;
 
 // The state of a partition. This struct can grow.
 typedef struct raftyard_partition_info {
@@ -394,7 +501,42 @@ typedef struct raftyard_partition_info {
     bool has_no_sound_copy;
     const struct raftyard_quarantine_info *const *quarantined;
     size_t quarantined_count;
+    // The nodes that the partition is on or is moving to, its preferred leader first.
+    const uint64_t *wanted;
+    size_t wanted_count;
+    // The nodes whose voters do not work, do not respond to the leader, or need a snapshot.
+    const uint64_t *unavailable;
+    size_t unavailable_count;
+    // The nodes whose voters work, but are behind.
+    const uint64_t *catching_up;
+    size_t catching_up_count;
+    // The partition's operation if it is among the cluster's `operations`, or null.
+    const struct raftyard_operation_info *operation;
+    // Whether automatic merges keep the boundary at the partition's start.
+    bool is_kept;
 } raftyard_partition_info;
+
+// The shared settings that are in effect. docs/configuration.md describes them. This struct can grow.
+typedef struct raftyard_shared_settings {
+    uint64_t split_bytes;
+    uint64_t split_load;
+    uint64_t merge_bytes;
+    uint64_t merge_after_us;
+    uint64_t down_after_us;
+    uint64_t sessions_max;
+    uint64_t session_bytes_max;
+    uint64_t session_timeout_us;
+    uint64_t verify_interval_us;
+    uint64_t verify_bytes_per_second;
+    uint64_t fill_percent_max;
+} raftyard_shared_settings;
+
+// The number of all operations in one state.
+typedef struct raftyard_operation_count {
+    // A `RAFTYARD_OPERATION_` constant.
+    uint32_t state;
+    size_t count;
+} raftyard_operation_count;
 
 // The state of a cluster. This struct can grow.
 typedef struct raftyard_cluster_info {
@@ -411,6 +553,19 @@ typedef struct raftyard_cluster_info {
     bool is_settled;
     bool is_restoring;
     bool is_balancing_paused;
+    // Whether at least half of the nodes with data have recently failed. The cluster then moves no data.
+    bool is_waiting_for_nodes;
+    // The format of Raftyard's commands and records. It rises when an upgrade is complete.
+    uint32_t format;
+    // The highest `application_version` that every node supports.
+    uint64_t application_version;
+    const struct raftyard_shared_settings *settings;
+    // The most urgent operations, at most 100 in each state.
+    const struct raftyard_operation_info *const *operations;
+    size_t operation_count;
+    // The number of all operations in each state. A state without operations may be missing.
+    const struct raftyard_operation_count *operation_counts;
+    size_t operation_state_count;
 } raftyard_cluster_info;
 
 // The result of comparing the checksums of replicas. They are all equal if both lists of nodes are empty. This struct
@@ -436,13 +591,19 @@ typedef struct raftyard_event {
     raftyard_string text;
 } raftyard_event;
 
-// Describes a backup that was written. This struct can grow.
+// Describes a complete backup. This struct can grow.
 typedef struct raftyard_backup_info {
     size_t partitions;
     // The number of partitions whose data a second replica has confirmed.
     size_t checked_partitions;
     // Whether all partitions were checked.
     bool is_checked;
+    // The size of the data.
+    uint64_t bytes;
+    // The identity of the cluster that was copied, or 0 if it had none.
+    uint64_t identity;
+    // A cluster needs at least this `application_version` to restore the backup.
+    uint64_t application_version;
 } raftyard_backup_info;
 
 // A field of a log line, such as `group` with the value `7`. This struct can grow.
@@ -852,6 +1013,22 @@ typedef struct raftyard_change {
     // `node`.
     uint64_t replica;
 } raftyard_change;
+
+// The callbacks of a streamed backup or restore. They may block, and never overlap. A failure ends the request with
+// `RAFTYARD_STORAGE`.
+typedef struct raftyard_stream_callbacks {
+    // Set this to `sizeof(raftyard_stream_callbacks)`.
+    size_t size;
+    // Optional. The last callback, which must not call the library. It runs exactly once if `size` is valid, even if
+    // the request is rejected. A blocking request waits for it, also beyond its deadline. With a queue, the last
+    // callbacks may run after the result has arrived.
+    void (*release)(void *state);
+    // For a backup. Appends the whole chunk.
+    raftyard_code (*write)(void *state, struct raftyard_bytes chunk, struct raftyard_output *output);
+    // For a restore. Writes at most `bytes_max` of the backup's bytes from `offset` to `output`. Writing nothing means
+    // that the backup ends before `offset`. Many reads are small, so cache remote data in blocks.
+    raftyard_code (*read)(void *state, uint64_t offset, size_t bytes_max, struct raftyard_output *output);
+} raftyard_stream_callbacks;
 
 // Describes your storage to `raftyard_check_storage`. Only `open` is required. The calls never overlap.
 typedef struct raftyard_fixture {
@@ -1480,37 +1657,42 @@ raftyard_code raftyard_cluster_command(const struct raftyard_node *node,
                                        raftyard_string command,
                                        struct raftyard_reply reply);
 
-// Writes a backup of the whole cluster to a new file on this host, while the cluster keeps serving. Sets `number` to
-// the size of the data, and `backup`.
-raftyard_code raftyard_cluster_backup(const struct raftyard_node *node,
-                                      raftyard_string path,
-                                      struct raftyard_reply reply);
+// Starts or ends the maintenance of the node `id`, for a restart or an upgrade. The node hands over its leaders, and
+// keeps its data even if it is down for up to 12 times `down_after`.
+raftyard_code raftyard_cluster_set_maintenance(const struct raftyard_node *node,
+                                               uint64_t id,
+                                               bool is_in_maintenance,
+                                               struct raftyard_reply reply);
 
-// Continues an interrupted backup from its partial file, or starts a backup if there is no such file. The backup
-// contains the writes that were acknowledged before its first call. After an error, the partial file stays. Sets the
-// same fields as `raftyard_cluster_backup`.
-raftyard_code raftyard_cluster_resume_backup(const struct raftyard_node *node,
-                                             raftyard_string path,
-                                             struct raftyard_reply reply);
+// Succeeds if the node `id` may be stopped now. Fails with `RAFTYARD_CONFLICT` if a partition or the catalog might
+// have no caught-up majority without it. Nodes in maintenance count as stopped. The node may still have leaders, so
+// stop it with `raftyard_node_shutdown_gracefully`.
+raftyard_code raftyard_cluster_may_stop(const struct raftyard_node *node, uint64_t id, struct raftyard_reply reply);
 
-// Restores a backup into a new cluster, which serves no requests meanwhile. Repeat the call if it is interrupted. Sets
-// `number` to the size of the data.
-raftyard_code raftyard_cluster_restore(const struct raftyard_node *node,
-                                       raftyard_string path,
-                                       struct raftyard_reply reply);
+// Changes the `HOST:PORT` at which the other nodes connect to the node `id`, before or after it restarts there.
+raftyard_code raftyard_cluster_set_node_address(const struct raftyard_node *node,
+                                                uint64_t id,
+                                                raftyard_string address,
+                                                struct raftyard_reply reply);
 
-// Sets `jobs` and `count` to the backups and restores that run on this node. This request and the next one never wait.
-raftyard_code raftyard_cluster_jobs(const struct raftyard_node *node, struct raftyard_reply reply);
+// Changes the number of replicas of each partition, to a number from 1 to 16. A LOWER NUMBER DELETES COPIES.
+raftyard_code raftyard_cluster_set_replicas(const struct raftyard_node *node,
+                                            size_t replicas,
+                                            struct raftyard_reply reply);
 
-// Cancels a backup, whose request then deletes its partial file and fails with `RAFTYARD_INTERRUPTED`. Sets `number`
-// to 1 if a backup with this id runs on this node, and otherwise to 0.
-raftyard_code raftyard_cluster_cancel_backup(const struct raftyard_node *node,
-                                             uint64_t job,
-                                             struct raftyard_reply reply);
+// Pauses or resumes automatic merges, and the moves that only improve the balance. The cluster still repairs, drains
+// and splits.
+raftyard_code raftyard_cluster_pause_balancing(const struct raftyard_node *node,
+                                               bool is_paused,
+                                               struct raftyard_reply reply);
 
-// Cancels a restore that runs on any node or was interrupted, and deletes all data of the cluster. It deletes nothing
-// if no restore has started, and fails if the restore has completed. Repeat the call if it is interrupted.
-raftyard_code raftyard_cluster_cancel_restore(const struct raftyard_node *node, struct raftyard_reply reply);
+// Sets whether automatic merges keep the boundaries at these keys. Fails with `RAFTYARD_CONFLICT`, and changes
+// nothing, unless a partition starts at each key.
+raftyard_code raftyard_cluster_keep_boundaries(const struct raftyard_node *node,
+                                               const struct raftyard_bytes *keys,
+                                               size_t count,
+                                               bool keeps,
+                                               struct raftyard_reply reply);
 
 // Reads the first page of `range` with the callback `scan_pairs`, and sets `page`. The page has at most `limit` pairs,
 // so pass `SIZE_MAX` for no limit. It has at most 256 KiB, unless its only pair is larger. To continue, pass the
@@ -1532,6 +1714,57 @@ raftyard_code raftyard_cluster_scan_page(const struct raftyard_node *node,
 raftyard_code raftyard_cluster_delete_range(const struct raftyard_node *node,
                                             struct raftyard_range range,
                                             struct raftyard_reply reply);
+
+// Writes a backup of the whole cluster to a new file on this host, while the cluster keeps serving. Sets `number` to
+// the size of the data, and `backup`.
+raftyard_code raftyard_cluster_backup(const struct raftyard_node *node,
+                                      raftyard_string path,
+                                      struct raftyard_reply reply);
+
+// Continues an interrupted backup from its partial file, or starts a backup if there is no such file. The backup
+// contains the writes that were acknowledged before its first call. After an error, the partial file stays. Sets the
+// same fields as `raftyard_cluster_backup`.
+raftyard_code raftyard_cluster_resume_backup(const struct raftyard_node *node,
+                                             raftyard_string path,
+                                             struct raftyard_reply reply);
+
+// Restores a backup into a new cluster, which serves no requests meanwhile. Repeat the call if it is interrupted. Sets
+// the same fields as `raftyard_cluster_backup`.
+raftyard_code raftyard_cluster_restore(const struct raftyard_node *node,
+                                       raftyard_string path,
+                                       struct raftyard_reply reply);
+
+// Like `raftyard_cluster_backup`, but passes the backup to the stream's `write`. Afterwards, make the data durable
+// yourself. After an error, the data that was written is recognised as incomplete.
+raftyard_code raftyard_cluster_backup_to(const struct raftyard_node *node,
+                                         const struct raftyard_stream_callbacks *callbacks,
+                                         void *state,
+                                         struct raftyard_reply reply);
+
+// Like `raftyard_cluster_restore`, but gets the backup from the stream's `read`. The backup is read once to check it,
+// and then again to load it.
+raftyard_code raftyard_cluster_restore_from(const struct raftyard_node *node,
+                                            const struct raftyard_stream_callbacks *callbacks,
+                                            void *state,
+                                            struct raftyard_reply reply);
+
+// Reads a whole backup of a cluster, and verifies its checksums. It needs no node, and blocks. Unless `report` is
+// null, it receives null after an error, and otherwise a result with `backup`, which you free with
+// `raftyard_result_free`.
+raftyard_code raftyard_check_backup(raftyard_string path, struct raftyard_result **report);
+
+// Sets `jobs` and `count` to the backups and restores that run on this node. This request and the next one never wait.
+raftyard_code raftyard_cluster_jobs(const struct raftyard_node *node, struct raftyard_reply reply);
+
+// Cancels a backup, whose request then deletes its partial file and fails with `RAFTYARD_INTERRUPTED`. Sets `number`
+// to 1 if a backup with this id runs on this node, and otherwise to 0.
+raftyard_code raftyard_cluster_cancel_backup(const struct raftyard_node *node,
+                                             uint64_t job,
+                                             struct raftyard_reply reply);
+
+// Cancels a restore that runs on any node or was interrupted, and deletes all data of the cluster. It deletes nothing
+// if no restore has started, and fails if the restore has completed. Repeat the call if it is interrupted.
+raftyard_code raftyard_cluster_cancel_restore(const struct raftyard_node *node, struct raftyard_reply reply);
 
 // Sends a message to your program on another node, over Raftyard's connections. Sets `data` to the response. A timeout
 // of 0 selects `proposal_timeout`.

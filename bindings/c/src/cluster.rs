@@ -14,7 +14,7 @@ use crate::status::Comparison;
 use crate::values::{Slice, Text, id_or_zero};
 use futures_util::{FutureExt, TryFutureExt};
 use raftyard_cluster::admin::{Admin, HttpRequest};
-use raftyard_cluster::{Backup, Cluster, ClusterId, Descriptor, NodeSpec, Operation, RequestError};
+use raftyard_cluster::{Cluster, ClusterId, Descriptor, NodeSpec, Operation, RequestError};
 use raftyard_node::{Bytes, NodeId};
 
 /// The node gets its share of the replicas and the leaders.
@@ -23,17 +23,6 @@ pub const RAFTYARD_NODE_ACTIVE: u32 = 0;
 pub const RAFTYARD_NODE_DRAINED: u32 = 1;
 /// The node is removed as soon as it hosts no replica. Its id can never be used again.
 pub const RAFTYARD_NODE_LEAVING: u32 = 2;
-
-/// Describes a backup that was written. This struct can grow.
-#[derive(Debug)]
-#[repr(C)]
-pub struct BackupInfo {
-    partitions: usize,
-    /// The number of partitions whose data a second replica has confirmed.
-    checked_partitions: usize,
-    /// Whether all partitions were checked.
-    is_checked: bool,
-}
 
 /// Creates a cluster of running nodes that were started with the option `join` and with empty stores. `nodes` is
 /// written like the option `initial_nodes`. Call this once, on any of them. A repeated call fails with
@@ -258,29 +247,7 @@ pub extern "C" fn raftyard_cluster_command(node: Option<&Node>, command: Text, r
     })
 }
 
-/// Writes a backup of the whole cluster to a new file on this host, while the cluster keeps serving. Sets `number` to
-/// the size of the data, and `backup`.
-#[unsafe(no_mangle)]
-pub extern "C" fn raftyard_cluster_backup(node: Option<&Node>, path: Text, reply: Reply) -> Code {
-    deliver(node, reply, |cluster| Ok(cluster.backup(path.path("path")?).map_ok(|backup| written(&backup))))
-}
-
-/// Continues an interrupted backup from its partial file, or starts a backup if there is no such file. The backup
-/// contains the writes that were acknowledged before its first call. After an error, the partial file stays. Sets the
-/// same fields as `raftyard_cluster_backup`.
-#[unsafe(no_mangle)]
-pub extern "C" fn raftyard_cluster_resume_backup(node: Option<&Node>, path: Text, reply: Reply) -> Code {
-    deliver(node, reply, |cluster| Ok(cluster.resume_backup(path.path("path")?).map_ok(|backup| written(&backup))))
-}
-
-/// Restores a backup into a new cluster, which serves no requests meanwhile. Repeat the call if it is interrupted. Sets
-/// `number` to the size of the data.
-#[unsafe(no_mangle)]
-pub extern "C" fn raftyard_cluster_restore(node: Option<&Node>, path: Text, reply: Reply) -> Code {
-    deliver(node, reply, |cluster| Ok(cluster.restore(path.path("path")?).map_ok(|backup| backup.bytes)))
-}
-
-fn deliver<T: Into<Outcome>, E: Into<Error>, F>(
+pub(crate) fn deliver<T: Into<Outcome>, E: Into<Error>, F>(
     node: Option<&Node>,
     reply: Reply,
     start: impl FnOnce(&Cluster) -> Result<F>,
@@ -299,21 +266,11 @@ fn deliver_routed(
     reply.deliver_results(node, |node| node.with_cluster(|cluster| send(node, cluster).map(Results::Routed)))
 }
 
-fn route(cluster: &Cluster, key: &[u8]) -> Result<Descriptor> {
+pub(crate) fn route(cluster: &Cluster, key: &[u8]) -> Result<Descriptor> {
     let problem = "this node has not learned which partition has the key; try again soon";
     cluster.route(key).ok_or_else(|| Error::new(RAFTYARD_PARTITION_CHANGING, problem).retryable_if(true))
 }
 
 fn partitions(descriptors: impl AsRef<[Descriptor]>) -> Outcome {
     Outcome::new(|fields, arena| (fields.partitions, fields.count) = arena.list(descriptors.as_ref(), Partition::new))
-}
-
-fn written(backup: &Backup) -> Outcome {
-    let info = BackupInfo {
-        partitions: backup.partitions,
-        checked_partitions: backup.checked_partitions,
-        is_checked: backup.is_checked(),
-    };
-
-    Outcome::from(backup.bytes).with(|fields, arena| fields.backup = arena.one(info))
 }

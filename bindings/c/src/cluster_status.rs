@@ -2,9 +2,32 @@
 
 use crate::cluster::{RAFTYARD_NODE_ACTIVE, RAFTYARD_NODE_DRAINED, RAFTYARD_NODE_LEAVING};
 use crate::membership::Membership;
-use crate::values::{Arena, Range, Text, id_or_zero};
+use crate::operations::{OperationCount, OperationStatus};
+use crate::values::{Arena, Range, Text, id_or_zero, microseconds};
 use raftyard_cluster::{ClusterId, Descriptor, NodeCondition, NodeState, PartitionProblem, QuarantineReason};
 use raftyard_node::entries::LogIndex;
+use std::ptr;
+
+/// Nothing is known to be wrong.
+pub const RAFTYARD_CONDITION_HEALTHY: u32 = 1;
+/// The store advances, but its load or a copy makes other work wait. This is not a fault.
+pub const RAFTYARD_CONDITION_BUSY: u32 = 2;
+/// Some of the node's voters are behind their leaders, and advance. This is not a fault.
+pub const RAFTYARD_CONDITION_CATCHING_UP: u32 = 3;
+/// The store is slow, and its load does not explain that.
+pub const RAFTYARD_CONDITION_SLOW: u32 = 4;
+/// The store has rejected the latest snapshots.
+pub const RAFTYARD_CONDITION_FULL: u32 = 5;
+/// The node does not contact the catalog's leader.
+pub const RAFTYARD_CONDITION_SILENT: u32 = 6;
+/// Most other nodes cannot connect to the node.
+pub const RAFTYARD_CONDITION_UNREACHABLE: u32 = 7;
+/// Most of the node's replicas do not keep up, and the node makes no progress.
+pub const RAFTYARD_CONDITION_LAGGING: u32 = 8;
+/// The store or the log fails to write.
+pub const RAFTYARD_CONDITION_FAILING: u32 = 9;
+/// A call to the store does not return.
+pub const RAFTYARD_CONDITION_HUNG: u32 = 10;
 
 /// The checksums of the replicas disagree, and no checksum has a majority.
 pub const RAFTYARD_QUARANTINE_DISPUTED: u32 = 1;
@@ -42,6 +65,36 @@ pub struct ClusterStatus {
     is_settled: bool,
     is_restoring: bool,
     is_balancing_paused: bool,
+    /// Whether at least half of the nodes with data have recently failed. The cluster then moves no data.
+    is_waiting_for_nodes: bool,
+    /// The format of Raftyard's commands and records. It rises when an upgrade is complete.
+    format: u32,
+    /// The highest `application_version` that every node supports.
+    application_version: u64,
+    settings: *const SharedSettings,
+    /// The most urgent operations, at most 100 in each state.
+    operations: *const *const OperationStatus,
+    operation_count: usize,
+    /// The number of all operations in each state. A state without operations may be missing.
+    operation_counts: *const OperationCount,
+    operation_state_count: usize,
+}
+
+/// The shared settings that are in effect. docs/configuration.md describes them. This struct can grow.
+#[derive(Debug)]
+#[repr(C)]
+pub struct SharedSettings {
+    split_bytes: u64,
+    split_load: u64,
+    merge_bytes: u64,
+    merge_after_us: u64,
+    down_after_us: u64,
+    sessions_max: u64,
+    session_bytes_max: u64,
+    session_timeout_us: u64,
+    verify_interval_us: u64,
+    verify_bytes_per_second: u64,
+    fill_percent_max: u64,
 }
 
 /// The state of a node of a cluster. This struct can grow.
@@ -66,6 +119,19 @@ pub struct NodeStatus {
     is_busy: bool,
     /// Whether some voters of the node are behind their leaders, and advance. The node is then not reported as busy.
     is_catching_up: bool,
+    /// A `RAFTYARD_CONDITION_` constant.
+    condition: u32,
+    /// The number of the node's replicas that have failed or lack their data. It is 0 unless the node is alive.
+    replicas_missing: usize,
+    /// The node's `application_version`. It is unknown and 0 if `release` is empty.
+    application_version: u64,
+    /// The shared settings for which the node was started with another value than the one in effect, with commas.
+    differing_settings: Text,
+    /// The size and the free space of the node's store. Both are 0 if they are unknown.
+    capacity_bytes: u64,
+    free_bytes: u64,
+    /// The node's `NAME:PORT` if it was given a host name, or an empty string.
+    name: Text,
 }
 
 /// The state of a partition. This struct can grow.
@@ -90,6 +156,19 @@ pub struct PartitionStatus {
     has_no_sound_copy: bool,
     quarantined: *const *const QuarantinedReplica,
     quarantined_count: usize,
+    /// The nodes that the partition is on or is moving to, its preferred leader first.
+    wanted: *const u64,
+    wanted_count: usize,
+    /// The nodes whose voters do not work, do not respond to the leader, or need a snapshot.
+    unavailable: *const u64,
+    unavailable_count: usize,
+    /// The nodes whose voters work, but are behind.
+    catching_up: *const u64,
+    catching_up_count: usize,
+    /// The partition's operation if it is among the cluster's `operations`, or null.
+    operation: *const OperationStatus,
+    /// Whether automatic merges keep the boundary at the partition's start.
+    is_kept: bool,
 }
 
 /// A replica that serves no read, snapshot, backup or response, because its data may be wrong. This struct can grow.
@@ -122,6 +201,11 @@ impl ClusterStatus {
     pub(crate) fn lend(status: &raftyard_cluster::ClusterStatus, arena: &mut Arena) -> *const ClusterStatus {
         let (nodes, node_count) = arena.list(&status.nodes, NodeStatus::new);
         let (partitions, partition_count) = arena.list(&status.partitions, PartitionStatus::new);
+        let (operations, operation_count) = arena.list(&status.operations, OperationStatus::new);
+        let counts = status.operation_counts.iter().map(OperationCount::new).collect();
+        let (operation_counts, operation_state_count) = arena.array(counts);
+        let settings = arena.one(SharedSettings::new(&status.settings));
+
         arena.one(ClusterStatus {
             identity: status.identity.map_or(0, ClusterId::get),
             replicas: status.replicas,
@@ -132,7 +216,33 @@ impl ClusterStatus {
             is_settled: status.is_settled,
             is_restoring: status.is_restoring,
             is_balancing_paused: status.is_balancing_paused,
+            is_waiting_for_nodes: status.is_waiting_for_nodes,
+            format: status.format,
+            application_version: status.application_version,
+            settings,
+            operations,
+            operation_count,
+            operation_counts,
+            operation_state_count,
         })
+    }
+}
+
+impl SharedSettings {
+    fn new(settings: &raftyard_cluster::SharedSettings) -> SharedSettings {
+        SharedSettings {
+            split_bytes: settings.split_bytes,
+            split_load: settings.split_load,
+            merge_bytes: settings.merge_bytes,
+            merge_after_us: microseconds(Some(settings.merge_after)),
+            down_after_us: microseconds(Some(settings.down_after)),
+            sessions_max: settings.sessions_max.into(),
+            session_bytes_max: settings.session_bytes_max,
+            session_timeout_us: microseconds(Some(settings.session_timeout)),
+            verify_interval_us: microseconds(Some(settings.verify_interval)),
+            verify_bytes_per_second: settings.verify_bytes_per_second,
+            fill_percent_max: settings.fill_percent_max,
+        }
     }
 }
 
@@ -156,6 +266,13 @@ impl NodeStatus {
             is_in_maintenance: node.is_in_maintenance,
             is_busy: node.condition == NodeCondition::Busy,
             is_catching_up: node.condition == NodeCondition::CatchingUp,
+            condition: condition_constant(node.condition),
+            replicas_missing: node.replicas_missing,
+            application_version: node.application_version.unwrap_or(0),
+            differing_settings: arena.text(node.differing_settings.join(",")),
+            capacity_bytes: node.space.map_or(0, |space| space.capacity),
+            free_bytes: node.space.map_or(0, |space| space.free),
+            name: arena.text(node.name.as_deref().unwrap_or_default()),
         }
     }
 }
@@ -164,6 +281,10 @@ impl PartitionStatus {
     fn new(status: &raftyard_cluster::PartitionStatus, arena: &mut Arena) -> PartitionStatus {
         let usage = status.usage.unwrap_or_default();
         let (quarantined, quarantined_count) = arena.list(&status.quarantined, QuarantinedReplica::new);
+        let (wanted, wanted_count) = arena.nodes(&status.wanted);
+        let (unavailable, unavailable_count) = arena.nodes(&status.unavailable);
+        let (catching_up, catching_up_count) = arena.nodes(&status.catching_up);
+        let operation = status.operation.as_ref().map(|operation| OperationStatus::new(operation, arena));
 
         PartitionStatus {
             partition: Partition::lend(&status.descriptor, arena),
@@ -177,6 +298,14 @@ impl PartitionStatus {
             has_no_sound_copy: status.problem == Some(PartitionProblem::NoSoundCopy),
             quarantined,
             quarantined_count,
+            wanted,
+            wanted_count,
+            unavailable,
+            unavailable_count,
+            catching_up,
+            catching_up_count,
+            operation: operation.map_or(ptr::null(), |operation| arena.one(operation)),
+            is_kept: status.is_kept,
         }
     }
 }
@@ -192,5 +321,21 @@ impl QuarantinedReplica {
         };
 
         QuarantinedReplica { node: replica.node.0, reason, error: arena.text(&replica.error) }
+    }
+}
+
+const fn condition_constant(condition: NodeCondition) -> u32 {
+    match condition {
+        NodeCondition::Healthy => RAFTYARD_CONDITION_HEALTHY,
+        NodeCondition::Busy => RAFTYARD_CONDITION_BUSY,
+        NodeCondition::CatchingUp => RAFTYARD_CONDITION_CATCHING_UP,
+        NodeCondition::Slow => RAFTYARD_CONDITION_SLOW,
+        NodeCondition::Full => RAFTYARD_CONDITION_FULL,
+        NodeCondition::Silent => RAFTYARD_CONDITION_SILENT,
+        NodeCondition::Unreachable => RAFTYARD_CONDITION_UNREACHABLE,
+        NodeCondition::Lagging => RAFTYARD_CONDITION_LAGGING,
+        NodeCondition::Failing => RAFTYARD_CONDITION_FAILING,
+        NodeCondition::Hung => RAFTYARD_CONDITION_HUNG,
+        _ => 0,
     }
 }

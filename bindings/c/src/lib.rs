@@ -34,8 +34,12 @@ pub mod requests;
 
 pub mod cluster;
 pub mod cluster_status;
-pub mod jobs;
+pub mod maintenance;
+pub mod operations;
 pub mod ranges;
+
+pub mod backups;
+pub mod jobs;
 
 pub mod calls;
 pub mod events;
@@ -45,6 +49,8 @@ pub mod status;
 pub mod storage;
 
 mod addresses;
+#[cfg(test)]
+mod coverage;
 mod last_error;
 mod sender;
 mod settings;

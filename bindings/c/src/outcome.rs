@@ -1,9 +1,9 @@
 //! The result of a request.
 
-use crate::cluster::BackupInfo;
+use crate::backups::BackupInfo;
 use crate::cluster_status::{ClusterStatus, Partition};
 use crate::codes::Code;
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::events::Event;
 use crate::jobs::JobInfo;
 use crate::log_line::LogLine;
@@ -14,6 +14,8 @@ use crate::values::{Arena, Slice, Text, free, id_or_zero, microseconds};
 use raftyard_node::Bytes;
 use raftyard_node::entries::{LogIndex, LogPosition};
 use raftyard_node::requests::{Applied, Changed, ReadAnswer};
+use std::mem::MaybeUninit;
+use std::ptr;
 
 /// The result of a request, or one item of a subscription. Each function names the fields that it sets, and the other
 /// fields are zero, null or empty. This struct can grow.
@@ -72,6 +74,20 @@ unsafe impl Send for Outcome {}
 pub unsafe extern "C" fn raftyard_result_free(result: *mut Fields) {
     // SAFETY: the caller passes null, or the pointer to a boxed outcome that `Reply::deliver` has stored.
     free((!result.is_null()).then(|| unsafe { Box::from_raw(result.cast::<Outcome>()) }));
+}
+
+/// Stores the result of a function that is not a request in its optional output argument, or null if `run` fails.
+pub(crate) fn give_result(
+    output: Option<&mut MaybeUninit<*mut Fields>>,
+    run: impl FnOnce() -> Result<Outcome>,
+) -> Result<()> {
+    let output = output.map(|output| output.write(ptr::null_mut()));
+    let outcome = run()?;
+
+    if let Some(output) = output {
+        *output = Box::into_raw(Box::new(outcome)).cast();
+    }
+    Ok(())
 }
 
 impl Outcome {

@@ -69,19 +69,30 @@ impl Reply {
         self.deliver(node, |node| Ok(std::future::ready(get(node).map(T::into))))
     }
 
+    /// Whether the request's function waits for the result.
+    pub(crate) fn is_blocking(&self) -> bool {
+        let receiver = if self.has_receiver() { Ok(self) } else { self.limits().map(|limits| &limits.reply) };
+        receiver.is_ok_and(|reply| reply.blocks)
+    }
+
     const fn has_receiver(&self) -> bool {
         self.blocks || !self.queue.is_null()
+    }
+
+    /// Returns the limits of a reply that has no receiver.
+    fn limits(&self) -> Result<&Limits> {
+        if self.token != LIMITS_TOKEN {
+            return required("the queue of reply", None);
+        }
+
+        // SAFETY: the caller has passed null or live limits to `raftyard_within`.
+        required("limits", unsafe { self.result.cast::<Limits>().as_ref() })
     }
 
     #[inline(never)]
     fn deliver_within_limits(self, node: Option<&Node>, start: impl FnOnce(&Sender<'_>) -> Result<Results>) -> Code {
         guard(|| {
-            if self.token != LIMITS_TOKEN {
-                return required("the queue of reply", None);
-            }
-
-            // SAFETY: the caller has passed null or live limits to `raftyard_within`.
-            let limits = required("limits", unsafe { self.result.cast::<Limits>().as_ref() })?;
+            let limits = self.limits()?;
             if !limits.reply.has_receiver() {
                 return Err(Error::argument("limits->reply must be raftyard_wait, or raftyard_notify with a queue"));
             }

@@ -279,6 +279,64 @@ static void scans_and_deletions_cross_partitions(void) {
     raftyard_node_free(node);
 }
 
+typedef struct {
+    uint8_t data[1 << 16];
+    size_t size;
+    atomic_int releases;
+    // If this is set, a write cancels its own request.
+    raftyard_canceller *canceller;
+} archive;
+
+static raftyard_code write_archive(void *state, raftyard_bytes chunk, raftyard_output *output) {
+    archive *self = state;
+    check_thread();
+    if (self->canceller) {
+        OK(raftyard_canceller_cancel(self->canceller));
+        // The pause only gives a faulty library the time to return too early.
+        usleep(100000);
+    }
+
+    if (chunk.size > sizeof self->data - self->size) return raftyard_output_fail(output, "the archive is full");
+    memcpy(self->data + self->size, chunk.data, chunk.size);
+    self->size += chunk.size;
+    return RAFTYARD_OK;
+}
+
+// Returns only one byte at a time.
+static raftyard_code read_archive(void *state, uint64_t offset, size_t bytes_max, raftyard_output *output) {
+    archive *self = state;
+    return raftyard_output_write(output, raftyard_bytes_of(self->data + offset, offset < self->size));
+}
+
+static void release_archive(void *state) { ((archive *)state)->releases++; }
+
+static void a_backup_is_streamed_and_its_stream_is_always_released(void) {
+    static database states[2];
+    static archive copy, full = {.size = sizeof full.data}, cancelled;
+    raftyard_stream_callbacks stream = {sizeof stream, release_archive, write_archive, read_archive};
+    raftyard_node *node = start(1, 1, &states[0]), *restored = start(2, 2, &states[1]);
+    OK(raftyard_cluster_propose(node, raftyard_text("a"), raftyard_text(""), keep()));
+
+    OK(raftyard_cluster_backup_to(node, &stream, &copy, keep()));
+    CHECK(last->backup->partitions == 1 && last->backup->identity != 0 && copy.releases == 1);
+    FAILS(raftyard_cluster_backup_to(node, &stream, &full, keep()), RAFTYARD_STORAGE, "the archive is full");
+    FAILS(raftyard_cluster_backup_to(NULL, &stream, &full, keep()), RAFTYARD_INVALID_ARGUMENT, "null");
+    CHECK(full.releases == 2);
+
+    OK(raftyard_canceller_new(&cancelled.canceller));
+    raftyard_limits limits = {.reply = keep(), .canceller = cancelled.canceller};
+    CHECK(raftyard_cluster_backup_to(node, &stream, &cancelled, raftyard_within(&limits)) == RAFTYARD_INTERRUPTED);
+    CHECK(cancelled.releases == 1);
+    raftyard_canceller_free(cancelled.canceller);
+
+    FAILS(raftyard_cluster_restore_from(restored, &stream, &cancelled, keep()), RAFTYARD_STORAGE, "incomplete");
+    OK(raftyard_cluster_restore_from(restored, &stream, &copy, keep()));
+    CHECK(value_of(restored, "a") == 1 && copy.releases == 2);
+
+    raftyard_node_free(node);
+    raftyard_node_free(restored);
+}
+
 static void *create_with_a_missing_node(void *node) {
     FORMAT(nodes, "1=%s,2=%s", address_of(1), address_of(2));
     CHECK(raftyard_cluster_create(node, nodes, raftyard_wait(NULL)) != RAFTYARD_OK);
@@ -405,6 +463,7 @@ int main(void) {
     RUN(the_kit_accepts_the_store_unless_it_never_clears);
     RUN(a_cluster_splits_merges_grows_restarts_and_is_restored);
     RUN(scans_and_deletions_cross_partitions);
+    RUN(a_backup_is_streamed_and_its_stream_is_always_released);
     RUN(a_shutdown_ends_a_blocking_request);
     RUN(expired_and_cancelled_requests_are_never_applied);
     raftyard_staging_free(staging);

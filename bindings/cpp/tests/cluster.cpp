@@ -1,6 +1,8 @@
 // Nodes of a `Cluster` on the RocksDB store.
 #include "script_store.hpp"
 
+#include <fstream>
+
 namespace {
 
 struct KeyValueStore : rocks::Store {
@@ -40,6 +42,14 @@ struct Clusters : Fixture {
         auto opened = std::make_shared<KeyValueStore>(local.directory(id) + "/data");
         store = opened;
         return {settings, opened};
+    }
+
+    // Also waits until the cluster has its identity and its final versions.
+    Cluster open_ready(uint64_t id) {
+        Cluster cluster = open(id);
+        eventually([&] { return cluster.status()->cluster->format >= 3; });
+        eventually([&] { return cluster.application_version()->number == 7; });
+        return cluster;
     }
 
     static void split(const Cluster &cluster, const char *key) {
@@ -120,6 +130,47 @@ TEST_F(Clusters, APartitionOfSeveralTablesReachesANewNodeAndABackup) {
     Cluster restored = open(3);
     eventually([&] { return restored.restore(backup).ok(); });
     for (auto *key : {"k10", "k44"}) EXPECT_EQ(restored.read(key, "").data().size(), 1U << 20);
+}
+
+TEST_F(Clusters, ABackupIsStreamedIntoAnotherCluster) {
+    Cluster first = open_ready(1);
+    first.propose_exactly_once("x", "large");
+
+    auto fail = [](std::string_view) { throw std::runtime_error("the upload has failed"); };
+    EXPECT_PRED2(contains, error_of([&] { first.backup_to(fail, RequestLimits(2min)); }).what(), "the upload has");
+
+    std::string copy;
+    Result written = first.backup_to([&](std::string_view chunk) { copy += chunk; });
+    std::string path = local.directory(1) + "/backup";
+    std::ofstream(path) << copy;
+    EXPECT_EQ(check_backup(path)->backup->bytes, written->backup->bytes);
+
+    Cluster restored = open_ready(2);
+    Queue queue;
+    auto read_copy = [copy](uint64_t offset, size_t bytes_max) { return copy.substr(offset, bytes_max); };
+    restored.restore_from(read_copy, queue.then(&Result::check));
+    queue.poll();
+    EXPECT_EQ(restored.read("x", "").data().size(), 1U << 20);
+}
+
+TEST_F(Clusters, TheStatusShowsTheEffectsOfMaintenanceCalls) {
+    Cluster cluster = open_ready(1);
+    split(cluster, "m");
+    eventually([&] { return cluster.status()->cluster->partition_count == 2; });
+
+    cluster.keep_boundaries({"m"}, true);
+    cluster.pause_balancing(true);
+    cluster.set_replicas(2);
+    cluster.set_maintenance(1, true);
+    EXPECT_EQ(error_of([&] { cluster.may_stop(1); }).code, RAFTYARD_CONFLICT);
+    EXPECT_EQ(error_of([&] { cluster.set_node_address(2, local.address(2)); }).code, RAFTYARD_UNKNOWN_NODE);
+
+    Result status = cluster.status();
+    EXPECT_TRUE(status->cluster->partitions[1]->is_kept);
+    EXPECT_TRUE(status->cluster->is_balancing_paused);
+    EXPECT_TRUE(status->cluster->nodes[0]->is_in_maintenance);
+    EXPECT_EQ(status->cluster->replicas, 2U);
+    EXPECT_EQ(status->cluster->settings->fill_percent_max, 100U);
 }
 
 } // namespace

@@ -7,18 +7,18 @@ use super::store::{ForeignStore, StoreCallbacks};
 use super::{Callbacks, Foreign, demand, release, table};
 use crate::codes::{Code, RAFTYARD_MACHINE_FAILED};
 use crate::error::{Error, Result, guard, required};
-use crate::outcome::{Fields, Outcome};
+use crate::outcome::{Fields, Outcome, give_result};
 use crate::values::{Arena, Slice, Text};
 use raftyard_cluster::conformance::{Fixture, Storage};
 use raftyard_node::Bytes;
 use std::ffi::c_void;
+use std::io;
 use std::mem::MaybeUninit;
 use std::os::unix::ffi::OsStrExt;
 use std::panic::resume_unwind;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{io, ptr};
 
 /// A flag of a fixture whose store always opens empty, so that `raftyard_check_storage` does not restart it.
 pub const RAFTYARD_FIXTURE_IN_MEMORY: u64 = 1;
@@ -69,21 +69,17 @@ pub unsafe extern "C" fn raftyard_check_storage(
     seed: u64,
     report: Option<&mut MaybeUninit<*mut Fields>>,
 ) -> Code {
-    guard(|| {
-        let report = report.map(|report| report.write(ptr::null_mut()));
+    let check = || {
         // SAFETY: the caller passes a valid table.
         let foreign = unsafe { adopt(required("fixture", (!fixture.is_null()).then_some(fixture))?, state) }?;
         let passed = convert(&foreign).check(seed).map_err(|broken| Error::new(RAFTYARD_MACHINE_FAILED, broken))?;
 
-        if let Some(report) = report {
-            let outcome = Outcome::new(|fields, arena| {
-                fields.message = arena.text(passed.to_string());
-                fields.number = passed.skipped.len() as u64;
-            });
-            *report = Box::into_raw(Box::new(outcome)).cast();
-        }
-        Ok(())
-    })
+        Ok(Outcome::new(|fields, arena| {
+            fields.message = arena.text(passed.to_string());
+            fields.number = passed.skipped.len() as u64;
+        }))
+    };
+    guard(|| give_result(report, check))
 }
 
 /// Returns a partition store from a fixture's `open`. The arguments are those of `raftyard_open_cluster`.

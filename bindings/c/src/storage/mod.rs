@@ -7,6 +7,7 @@ pub mod partitions;
 pub(crate) mod release;
 pub mod snapshots;
 pub mod store;
+pub mod stream;
 pub mod visitor;
 
 use crate::error::{Error, Result, required};
@@ -52,11 +53,11 @@ macro_rules! notify {
 
 /// Implements `Callbacks`, given the names of the required callbacks and a function that checks the rest.
 macro_rules! table {
-    ($table:ty: $($name:ident),+; $check:expr) => {
+    ($table:ty: $($name:ident),*; $check:expr) => {
         // SAFETY: each table starts with its size, and has only integers and optional function pointers.
         unsafe impl $crate::storage::Callbacks for $table {
             fn check(&self) -> $crate::error::Result<()> {
-                $($crate::error::required(concat!("the callback ", stringify!($name)), self.$name)?;)+
+                $($crate::error::required(concat!("the callback ", stringify!($name)), self.$name)?;)*
                 $check(self)
             }
 

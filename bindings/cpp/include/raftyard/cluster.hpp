@@ -1,6 +1,7 @@
 // A node of a cluster that places, routes, splits and merges its partitions automatically.
 #pragma once
 
+#include "backups.hpp"
 #include "node.hpp"
 #include "partition_store.hpp"
 #include "scan.hpp"
@@ -63,6 +64,13 @@ public:
     template <class Reply = Wait> auto merge(std::string_view key, Reply reply = {}) const {
         return reply.send(raftyard_cluster_merge, handle(), bytes(key));
     }
+    template <class Reply = Wait>
+    auto keep_boundaries(const std::vector<std::string> &keys, bool keeps, Reply reply = {}) const {
+        std::vector<raftyard_bytes> lent;
+        for (const auto &key : keys) lent.push_back(bytes(key));
+
+        return reply.send(raftyard_cluster_keep_boundaries, handle(), lent.data(), lent.size(), keeps);
+    }
     template <class Reply = Wait> auto verify(std::string_view key, Reply reply = {}) const {
         return reply.send(raftyard_cluster_verify, handle(), bytes(key));
     }
@@ -85,6 +93,17 @@ public:
     template <class Reply = Wait> auto set_node_state(uint64_t id, uint32_t state, Reply reply = {}) const {
         return reply.send(raftyard_cluster_set_node_state, handle(), id, state);
     }
+    template <class Reply = Wait>
+    auto set_node_address(uint64_t id, const std::string &address, Reply reply = {}) const {
+        return reply.send(raftyard_cluster_set_node_address, handle(), id, detail::text(address));
+    }
+    template <class Reply = Wait> auto set_maintenance(uint64_t id, bool is_in_maintenance, Reply reply = {}) const {
+        return reply.send(raftyard_cluster_set_maintenance, handle(), id, is_in_maintenance);
+    }
+    // Fails with RAFTYARD_CONFLICT while the cluster needs the node.
+    template <class Reply = Wait> auto may_stop(uint64_t id, Reply reply = {}) const {
+        return reply.send(raftyard_cluster_may_stop, handle(), id);
+    }
 
     // Administration.
     template <class Reply = Wait> auto status(Reply reply = {}) const {
@@ -97,14 +116,28 @@ public:
     auto set_option(const std::string &name, const std::string &value, Reply reply = {}) const {
         return reply.send(raftyard_cluster_set_option, handle(), detail::text(name), detail::text(value));
     }
+    template <class Reply = Wait> auto set_replicas(size_t replicas, Reply reply = {}) const {
+        return reply.send(raftyard_cluster_set_replicas, handle(), replicas);
+    }
+    template <class Reply = Wait> auto pause_balancing(bool is_paused, Reply reply = {}) const {
+        return reply.send(raftyard_cluster_pause_balancing, handle(), is_paused);
+    }
     template <class Reply = Wait> auto command(const std::string &line, Reply reply = {}) const {
         return reply.send(raftyard_cluster_command, handle(), detail::text(line));
     }
+
+    // Backups.
     template <class Reply = Wait> auto backup(const std::string &path, Reply reply = {}) const {
         return reply.send(raftyard_cluster_backup, handle(), detail::text(path));
     }
     template <class Reply = Wait> auto restore(const std::string &path, Reply reply = {}) const {
         return reply.send(raftyard_cluster_restore, handle(), detail::text(path));
+    }
+    template <class Reply = Wait> auto backup_to(BackupWriter writer, Reply reply = {}) const {
+        return reply.send(detail::backup_to, handle(), &writer);
+    }
+    template <class Reply = Wait> auto restore_from(BackupReader reader, Reply reply = {}) const {
+        return reply.send(detail::restore_from, handle(), &reader);
     }
     template <class Reply = Wait> auto resume_backup(const std::string &path, Reply reply = {}) const {
         return reply.send(raftyard_cluster_resume_backup, handle(), detail::text(path));

@@ -15,6 +15,9 @@ namespace raftyard {
 // `->` gives access to the fields of raftyard_result, whose pointers are valid while this object exists.
 class Result {
 public:
+    // Takes the ownership of a result that a function of raftyard.h has stored.
+    static Result adopt(raftyard_result *fields) { return {fields, fields}; }
+
     bool ok() const { return fields_->code == RAFTYARD_OK; }
     // Throws the `Error` of a failed request.
     void check() const {
@@ -28,7 +31,6 @@ public:
     const raftyard_result *operator->() const { return fields_; }
 
 private:
-    friend struct Wait;
     friend class Queue;
     Result(const raftyard_result *fields, raftyard_result *owned) : fields_(fields), owned_(owned) {}
 
@@ -41,7 +43,7 @@ struct Wait {
     template <class Function, class... Arguments> Result send(Function function, Arguments... arguments) const {
         raftyard_result *fields = nullptr;
         function(arguments..., raftyard_wait(&fields));
-        Result result(fields, fields);
+        Result result = Result::adopt(fields);
         result.check();
         return result;
     }
