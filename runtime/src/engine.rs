@@ -449,6 +449,12 @@ impl ApplyThreads {
         }
     }
 
+    /// Implements `NodeBuilder::apply_threads_max`. This is not part of the supported API.
+    #[doc(hidden)]
+    pub fn grow_to(&self, threads_max: usize) {
+        self.threads.iter().for_each(|pool| pool.grow_to(threads_max));
+    }
+
     /// Runs each engine on its group's core, using glommio instead of a thread pool. This is intended for
     /// thread-per-core engines with async I/O.
     ///

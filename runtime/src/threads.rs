@@ -8,7 +8,7 @@
 //! leaves jobs in the queue wakes the next thread, and the cores are woken only once for a run of short jobs.
 //!
 //! A thread that takes a long job first starts another thread in its place. A core never starts a thread, because that
-//! thread would inherit the core's CPU.
+//! thread would inherit the core's CPU. If any job may block, a watcher thread starts the replacements instead.
 
 mod capacity;
 pub(crate) mod readers;
@@ -33,6 +33,8 @@ const BATCH_JOBS_MAX: usize = 256;
 const WAKE_INTERVAL: Duration = Duration::from_micros(500);
 /// A thread prefetches for the ready jobs at these positions. Each step follows the pointers that the step before it has loaded.
 const PREFETCHED_POSITIONS: [usize; 3] = [4, 2, 0];
+/// A job counts as blocked if it runs during a whole interval of this length.
+const WATCH_INTERVAL: Duration = Duration::from_millis(10);
 /// Raftyard's own calls need part of a thread's stack.
 const STACK_BYTES_MIN: usize = 256 << 10;
 
@@ -149,6 +151,18 @@ impl<T: Task> Threads<T> {
         self
     }
 
+    /// Replaces the threads whose jobs block, up to a total of `threads_max`. It does not watch batches.
+    pub(crate) fn grow_to(&self, threads_max: usize) {
+        if self.count == 0 || threads_max <= self.count {
+            return;
+        }
+
+        let queue = Arc::clone(&self.queue);
+        if let Err(error) = engine_thread("watch", 0, None).spawn(move || queue.watch(threads_max)) {
+            tracing::warn!(%error, "apply_threads_max has no effect, because a thread could not be started");
+        }
+    }
+
     #[cfg(feature = "driver")]
     pub(crate) const fn count(&self) -> usize {
         self.count
@@ -205,6 +219,31 @@ impl<T: Task> Queue<T> {
         engine_thread(self.purpose, number, self.stack_bytes).spawn(move || queue.serve()).is_ok()
     }
 
+    /// The main loop of the watcher thread.
+    fn watch(self: &Arc<Self>, threads_max: usize) {
+        loop {
+            std::thread::sleep(WATCH_INTERVAL);
+
+            let mut state = lock(&self.state);
+            if state.ended {
+                return;
+            }
+
+            let now = Instant::now();
+            let waiting = state.ready.len();
+            let added = state.capacity.end_interval(waiting, threads_max, now);
+            if state.sleeping > 0 && state.capacity.has_surplus(now) {
+                self.news.notify_one();
+            }
+            drop(state);
+
+            let failed = added.filter(|number| !self.start_thread(*number)).count();
+            if failed > 0 {
+                lock(&self.state).capacity.remove_threads(failed);
+            }
+        }
+    }
+
     /// The main loop of a worker thread.
     fn serve(self: &Arc<Self>) {
         let mut state = lock(&self.state);
@@ -221,10 +260,12 @@ impl<T: Task> Queue<T> {
                         || !task.is_short()
                         || now.duration_since(state.woken_at) >= WAKE_INTERVAL;
                     let wakers = if is_due { state.take_wakers(now) } else { Vec::new() };
+                    let interval = state.capacity.start_job();
                     self.unlock(state, wakers);
                     let waker = task.run();
                     now = Instant::now();
                     state = lock(&self.state);
+                    state.capacity.end_job(interval);
                     let new = waker.filter(|waker| !state.wakers.iter().any(|known| known.will_wake(waker)));
                     state.wakers.extend(new);
                     state.advance(lane);
@@ -575,6 +616,23 @@ mod tests {
 
         drop(release);
         assert!((0..2).all(|_| next_is_long()));
+    }
+
+    #[test]
+    fn a_growing_pool_runs_jobs_that_wait_for_each_other() {
+        const JOBS: usize = 9;
+        let threads = Threads::<Work>::new("apply", 1, None);
+        threads.grow_to(JOBS);
+        let barrier = Arc::new(std::sync::Barrier::new(JOBS));
+        let (report, finished) = flume::unbounded();
+
+        for lane in 0..JOBS as u64 {
+            let barrier = Arc::clone(&barrier);
+            let report = report.clone();
+            threads.run(Lane::of(GroupId(lane)), Box::new(move || drop(report.send(barrier.wait()))));
+        }
+
+        assert!((0..JOBS).all(|_| finished.recv_timeout(Duration::from_secs(30)).is_ok()));
     }
 
     #[test]

@@ -67,6 +67,7 @@ setters!(fn set_node {
     optional(duration) => engine_stall_timeout;
     listen_address => listen;
     thread_count => apply_threads;
+    count => apply_threads_max;
     io_driver => io_driver;
     list(|path| Ok(path.to_owned())) => wal_dirs;
     choice([("sync", Durability::Sync), ("none", Durability::None)]) => durability;

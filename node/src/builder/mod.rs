@@ -53,6 +53,7 @@ pub struct NodeBuilder {
     /// The peers that have host names. The settings have only placeholders for them.
     peer_names: BTreeMap<NodeId, HostPort>,
     apply_threads: usize,
+    apply_threads_max: usize,
     group_options: Option<AdjustOptions>,
     /// Whether the program chose these limits. If it did not, they follow `segment_bytes`.
     has_batch_bytes_max: bool,
@@ -130,6 +131,7 @@ impl NodeBuilder {
     pub fn open_engines(self, engines: impl EngineFactory + 'static) -> Result<Node, OpenError> {
         self.validate()?;
         let threads = ApplyThreads::with_stacks(self.apply_threads, self.options.apply_stack_bytes, engines);
+        threads.grow_to(self.apply_threads_max);
         self.open(threads)
     }
 
@@ -215,6 +217,7 @@ impl NodeBuilder {
             options,
             peer_names: BTreeMap::new(),
             apply_threads: APPLY_THREADS_DEFAULT,
+            apply_threads_max: 0,
             group_options: None,
             simulation: None,
         }
@@ -267,6 +270,7 @@ impl fmt::Debug for NodeBuilder {
             .field("config", &self.config)
             .field("options", &self.options)
             .field("apply_threads", &self.apply_threads)
+            .field("apply_threads_max", &self.apply_threads_max)
             .finish_non_exhaustive()
     }
 }

@@ -135,6 +135,14 @@ impl NodeBuilder {
         self.apply_threads = threads;
         self
     }
+
+    /// Lets [`open_engines`](NodeBuilder::open_engines) add threads while engines block, up to this total. A call
+    /// counts as blocked after about 10 ms. The setting has no effect on a store, or unless it is above a non-zero
+    /// [`apply_threads`](NodeBuilder::apply_threads). Default: 0.
+    pub fn apply_threads_max(mut self, threads: usize) -> NodeBuilder {
+        self.apply_threads_max = threads;
+        self
+    }
 }
 
 /// # Write-ahead log
