@@ -254,6 +254,15 @@ func (g Group) FirstIndex(ctx context.Context) (uint64, error) {
 	})
 }
 
+// LastPosition returns the position of this replica's last entry, which may be uncommitted. Use it to choose the
+// replica for [Group.ForceMembership].
+func (g Group) LastPosition(ctx context.Context) (Position, error) {
+	result, err := asResult.await(ctx, g.host, func(n *C.raftyard_node, r C.raftyard_reply) {
+		C.raftyard_group_last_position(n, g.id, r)
+	})
+	return result.Position, err
+}
+
 // Compact discards the log up to and including index, which must be applied and durable. Compaction is automatic unless
 // the group has the option "compact_by_hand".
 func (g Group) Compact(ctx context.Context, index uint64) error {

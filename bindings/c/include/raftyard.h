@@ -1544,6 +1544,12 @@ raftyard_code raftyard_group_entries(const struct raftyard_node *node,
 // Sets `index` to the first index that the log has not compacted.
 raftyard_code raftyard_group_first_index(const struct raftyard_node *node, uint64_t group, struct raftyard_reply reply);
 
+// Sets `index` and `term` to the position of this replica's last entry, which may be uncommitted. Use it to choose the
+// replica for `raftyard_group_force_membership`.
+raftyard_code raftyard_group_last_position(const struct raftyard_node *node,
+                                           uint64_t group,
+                                           struct raftyard_reply reply);
+
 // Discards the log up to and including `index`, which must be applied and durable. Compaction is automatic unless the
 // group has the option `compact_by_hand`.
 raftyard_code raftyard_group_compact(const struct raftyard_node *node,

@@ -133,6 +133,13 @@ pub extern "C" fn raftyard_group_first_index(node: Option<&Node>, group: u64, re
     reply.deliver(node, |node| Ok(node.group(group)?.first_index()))
 }
 
+/// Sets `index` and `term` to the position of this replica's last entry, which may be uncommitted. Use it to choose the
+/// replica for `raftyard_group_force_membership`.
+#[unsafe(no_mangle)]
+pub extern "C" fn raftyard_group_last_position(node: Option<&Node>, group: u64, reply: Reply) -> Code {
+    reply.deliver(node, |node| Ok(node.group(group)?.last_position()))
+}
+
 /// Discards the log up to and including `index`, which must be applied and durable. Compaction is automatic unless the
 /// group has the option `compact_by_hand`.
 #[unsafe(no_mangle)]

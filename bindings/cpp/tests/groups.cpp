@@ -161,6 +161,7 @@ TEST_P(Groups, ANewMemberCatchesUpFromASnapshot) {
     std::string value(300'000, 'v');
     uint64_t index = group.propose(value)->index;
     eventually([&] { return group.compact(index).ok() && group.first_index()->index > index; });
+    eventually([&] { return group.last_position()->index >= index; });
     auto copy = std::make_shared<Registers>();
     Node second = open(2, copy);
     Group learner = second.group(1);

@@ -100,6 +100,11 @@ public:
     template <class Reply = Wait> auto first_index(Reply reply = {}) const {
         return reply.send(raftyard_group_first_index, node_, id_);
     }
+
+    /// Sets `index` and `term` to the position of this replica's last entry, which may be uncommitted.
+    template <class Reply = Wait> auto last_position(Reply reply = {}) const {
+        return reply.send(raftyard_group_last_position, node_, id_);
+    }
     template <class Reply = Wait> auto compact(uint64_t index, Reply reply = {}) const {
         return reply.send(raftyard_group_compact, node_, id_, index);
     }
