@@ -78,15 +78,16 @@ type Config struct {
 	// RetainLogs is the number of entries that Truncate keeps. DefaultConfig sets it to 20,000.
 	RetainLogs uint64
 
-	// These settings have no effect. Pre-vote is always enabled.
+	// ReqBufferSize has no effect.
 	ReqBufferSize int
-	PreVote       bool
+	// PreVote affects only Status.State, because pre-vote is always enabled.
+	PreVote bool
 }
 
 // RaftConfig describes this node's replica of a raft.
 type RaftConfig struct {
 	ID uint64
-	// Term has no effect, because only an election starts a term.
+	// Term makes Leader take over an existing raft too, unless the replica has seen a later term.
 	Term uint64
 	// Leader is the node that starts the first election of a new raft, or NoLeader.
 	Leader uint64

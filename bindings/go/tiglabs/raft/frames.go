@@ -21,6 +21,8 @@ const (
 	frameBlock
 	// frameEnd ends a list of entries or blocks.
 	frameEnd
+	// frameAbort ends a transfer whose snapshot the sender cannot read.
+	frameAbort
 
 	frameHeaderBytes = 17
 )
@@ -63,12 +65,6 @@ func (r frameReader) next(kind byte) (frame, error) {
 		err = io.EOF
 	}
 	return frame{raw[0], binary.BigEndian.Uint64(raw[1:]), raw[frameHeaderBytes:end]}, err
-}
-
-// hasEmptyLists reports whether the next two frames both end a list. It consumes nothing.
-func (r frameReader) hasEmptyLists() bool {
-	ahead, err := r.input.Peek(frameHeaderBytes + crc32.Size + 1)
-	return err == nil && ahead[0] == frameEnd && ahead[len(ahead)-1] == frameEnd
 }
 
 // extend allocates in steps, because the size is not verified yet.

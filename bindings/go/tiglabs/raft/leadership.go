@@ -4,6 +4,8 @@ package raft
 
 import (
 	"context"
+	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -15,6 +17,8 @@ var processStart = time.Now()
 // reign is a leader and its term.
 type reign struct {
 	leader, term uint64
+	// ctx ends with the reign.
+	ctx context.Context
 	// isAnnounced is set once HandleLeaderChange has returned.
 	isAnnounced atomic.Bool
 	// confirmed is the time since processStart at which this node, as the leader, last reached a majority.
@@ -25,42 +29,111 @@ type reign struct {
 type leadership struct {
 	current atomic.Pointer[reign]
 	notices serial
+	// mu keeps an older status from replacing a newer status.
+	mu sync.Mutex
 	// endReign cancels the context of the current reign.
 	endReign context.CancelFunc
 	// announced is the argument of the last HandleLeaderChange. Only the notices use it.
 	announced uint64
+
+	// yields is set for a restarted replica with a MemoryStorage until it knows a leader. In tiglabs/raft, such a
+	// replica has an empty log, and so never leads first.
+	yields atomic.Bool
+	// isDeparting hides the successor of a leader that is removing itself.
+	isDeparting atomic.Bool
+	// victories counts the reigns of this replica.
+	victories atomic.Uint64
+	candidacy atomic.Pointer[candidacy]
 }
 
-// update stores a new leader or term, and queues the calls of HandleLeaderChange. Only one goroutine may call it.
+// refresh reads the status, and updates the leader from it.
+func (l *leadership) refresh(r *replica) (raftyard.GroupStatus, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	status, err := r.status()
+	if err != nil || status.Role == raftyard.RoleFailed {
+		status.Leader = NoLeader
+		status.Term = l.current.Load().term
+	}
+
+	leader := status.Leader
+	if status.Role == raftyard.RoleLeader && l.yields.Load() || l.hasLeft(r, status) {
+		leader = NoLeader
+	}
+
+	l.update(r, leader, status.Term)
+	return status, err
+}
+
+// hasLeft reports whether this replica follows a leader only to receive its own removal.
+func (l *leadership) hasLeft(r *replica, status raftyard.GroupStatus) bool {
+	if status.Leader == NoLeader || status.Role == raftyard.RoleLeader {
+		return false
+	}
+
+	demoted := raftyard.Member{Node: r.host.config.NodeID, Replica: status.Replica, Kind: raftyard.MemberLearner}
+	return l.isDeparting.Load() || slices.Contains(status.Membership.Members, demoted)
+}
+
+// update stores a new leader or term, and queues the calls of HandleLeaderChange.
 func (l *leadership) update(r *replica, leader, term uint64) {
-	old, next := l.current.Load(), &reign{leader: leader, term: term}
-	if old.leader == leader && old.term == term {
+	if old := l.current.Load(); old.leader == leader && old.term == term {
 		return
 	}
-	next.confirmed.Store(uint64(time.Since(processStart)))
-	l.current.Store(next)
 	if l.endReign != nil {
 		l.endReign()
 	}
-	ctx, cancel := context.WithCancel(r.ctx)
-	l.endReign = cancel
+
+	next := &reign{leader: leader, term: term}
+	next.ctx, l.endReign = context.WithCancel(r.ctx)
+	next.confirmed.Store(uint64(time.Since(processStart)))
+
+	leads := leader == r.host.config.NodeID
+	release := func() {}
+	if leads {
+		// No command of this term may be applied before HandleLeaderChange is called.
+		release = r.proposals.hold()
+		l.victories.Add(1)
+	}
+	l.current.Store(next)
+
 	l.notices.add(func() {
-		if l.announced == leader {
-			// Another node may have led between the two terms.
-			l.announce(r, NoLeader)
-		}
-		if leader != r.host.config.NodeID || awaitEarlierTerms(ctx, r) {
+		// There was an election between any two leaders.
+		l.announce(r, NoLeader)
+
+		isCurrent := !leads || awaitEarlierTerms(next.ctx, r)
+		release()
+		if isCurrent {
 			l.announce(r, leader)
 			next.isAnnounced.Store(true)
 		}
 	})
 }
 
+// awaitAnnouncement lets a follower's state machine learn of its leader before it receives that leader's data. The
+// wait is bounded, because HandleLeaderChange may be waiting for that data.
+func (l *leadership) awaitAnnouncement(r *replica, term uint64) {
+	if current := l.current.Load(); current.term < term || current.leader == NoLeader {
+		l.refresh(r)
+	}
+
+	current := l.current.Load()
+	if current.leader == NoLeader || current.leader == r.host.config.NodeID || current.isAnnounced.Load() {
+		return
+	}
+
+	ctx, cancel := context.WithTimeout(r.ctx, r.host.config.electionTimeout())
+	defer cancel()
+	l.notices.add(cancel)
+	<-ctx.Done()
+}
+
 func (l *leadership) announce(r *replica, leader uint64) {
 	if l.announced != leader {
 		l.announced = leader
 		defer r.host.delayStop()()
-		r.guard(func() { r.config.StateMachine.HandleLeaderChange(leader) })
+		r.exclusion.run(r, func() { r.config.StateMachine.HandleLeaderChange(leader) })
 	}
 }
 
@@ -68,9 +141,12 @@ func (l *leadership) announce(r *replica, leader uint64) {
 // Applications load their caches in HandleLeaderChange, and serve reads as soon as IsLeader is true.
 func awaitEarlierTerms(ctx context.Context, r *replica) bool {
 	return retry(ctx, func() error {
-		if _, err := r.group.ReadBarrier(ctx, raftyard.ReadIndex); err != nil {
+		index, err := r.group.ReadBarrier(ctx, raftyard.ReadIndex)
+		if err != nil {
 			return raftyard.ErrNotReady
 		}
+
+		raise(&r.machine.applied, index)
 		return nil
 	}) == nil
 }

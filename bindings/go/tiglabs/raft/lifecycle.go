@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"time"
 
@@ -19,9 +20,6 @@ type lifecycle struct {
 	*replica
 	slot   *slot
 	exists bool
-	// yields is set for a restarted replica with a MemoryStorage until it knows a leader. In tiglabs/raft, such a
-	// replica has an empty log, and so never leads first.
-	yields bool
 	// leaderless is the time at which the leader was lost, or zero.
 	leaderless time.Time
 	// failedTicks counts how long the group has been failed. The library recovers from some failures automatically.
@@ -52,6 +50,7 @@ func (l *lifecycle) run(opened chan<- error) {
 		return
 	}
 	opened <- nil
+	opening{l.replica, l.slot}.resume()
 	for isTick := true; l.ctx.Err() == nil; {
 		l.inspect(isTick)
 		isTick = false
@@ -68,12 +67,22 @@ func (l *lifecycle) run(opened chan<- error) {
 
 func (l *lifecycle) open() (err error) {
 	defer l.host.delayStop()()
+	if err := l.forcing.load(); err != nil {
+		return err
+	}
+
+	l.machine.replayEnd.Store(math.MaxUint64)
 	if l.exists, err = (opening{l.replica, l.slot}).open(); err != nil {
 		return err
 	}
 	l.isOpen.Store(true)
-	l.yields = l.exists && l.dir == ""
+	l.leadership.yields.Store(l.exists && l.dir == "")
+	l.machine.replayEnd.Store(0)
 	handle.Bind(l.handle, l.logState)
+
+	if l.config.Leader == l.host.config.NodeID && l.config.Term > 0 && l.config.Term >= l.describe().Term {
+		l.tryToLead()
+	}
 	if node := l.host.config.NodeID; l.config.Leader != node || !slices.Equal(l.nodes(), []uint64{node}) {
 		return nil
 	}
@@ -164,19 +173,15 @@ func (l *lifecycle) inspect(isTick bool) {
 	if isTick && !l.exists {
 		l.create()
 	}
-	status, err := l.status()
-	if l.yields && status.Leader != NoLeader {
-		l.yields = false
+	status, err := l.leadership.refresh(l.replica)
+	if l.leadership.yields.Load() && status.Leader != NoLeader {
 		if i := slices.IndexFunc(status.Peers, isInContact); i >= 0 {
 			// If the transfer fails, this replica can safely lead.
 			l.handOver(l.ctx, status.Peers[i].Node)
-			status, err = l.status()
 		}
+		l.leadership.yields.Store(false)
+		status, err = l.leadership.refresh(l.replica)
 	}
-	if err != nil || status.Role == raftyard.RoleFailed {
-		status.Leader, status.Term = NoLeader, l.leadership.current.Load().term
-	}
-	l.leadership.update(l.replica, status.Leader, status.Term)
 	if status.Leader != NoLeader {
 		l.leaderless = time.Time{}
 	} else if l.leaderless.IsZero() {
@@ -187,11 +192,21 @@ func (l *lifecycle) inspect(isTick bool) {
 	} else if l.ctx.Err() == nil {
 		l.handleFailure(status.Failure, isTick)
 	}
-	if isTick && status.Role == raftyard.RoleLeader {
+	if err == nil {
 		l.membership.maintain(status)
+		l.stopWaitingIfAlone(status)
 	}
 	if isTick {
+		l.membership.invite(status)
 		l.report(status)
+	}
+}
+
+// stopWaitingIfAlone lets a replica that has received nothing start a new log, once all others were removed by force.
+func (l *lifecycle) stopWaitingIfAlone(status raftyard.GroupStatus) {
+	isEmpty := status.LastIndex == 0 && len(status.Membership.Members) == 0 && status.Leader == NoLeader
+	if isEmpty && l.peers.hasAbandoned() && slices.Equal(l.nodes(), []uint64{l.host.config.NodeID}) {
+		l.exists = removeGroup(l.host.ctx, l.group) != nil
 	}
 }
 
@@ -233,9 +248,7 @@ func (l *lifecycle) report(status raftyard.GroupStatus) {
 func (l *lifecycle) reportStop() {
 	id := l.config.ID
 	l.host.running.remove(l.replica)
-	if l.config.Monitor != nil {
-		l.config.Monitor.RemovePartition(id, l.peers.list())
-	}
+	l.reportRemoval()
 	if cause := context.Cause(l.ctx); cause != ErrStopped {
 		l.config.StateMachine.HandleFatalEvent(&FatalError{id, fmt.Errorf("raft %d has stopped: %w", id, cause)})
 	}

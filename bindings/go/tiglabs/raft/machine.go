@@ -4,13 +4,18 @@ package raft
 
 import (
 	"errors"
+	"fmt"
 	"io"
+	"math"
 	"sync/atomic"
 
 	"raftyard"
 	"raftyard/tiglabs/raft/logger"
 	"raftyard/tiglabs/raft/proto"
 )
+
+// unknownTerm stands for a term that may be later than the announced term.
+const unknownTerm = math.MaxUint64
 
 // machine presents a StateMachine as an engine. The library may open it several times, and then replays entries that
 // the state machine already has.
@@ -30,6 +35,13 @@ type machine struct {
 	hasFailedTransfer atomic.Bool
 	// isIncomplete is set while the state may be a part of a snapshot.
 	isIncomplete atomic.Bool
+	// replayEnd is the last index that CreateRaft replays, and is 0 afterwards. Until then, the application has no
+	// handle for its raft, and expects only Apply and ApplyMemberChange.
+	replayEnd atomic.Uint64
+	// term is the last term whose leader was announced before a command.
+	term atomic.Uint64
+	// owesSnapshot is set if the replica opens only after CreateRaft has returned. Only the lifecycle uses it.
+	owesSnapshot bool
 }
 
 func (m *machine) reset(index uint64) {
@@ -55,6 +67,9 @@ func (m *machine) OnOpen(_ raftyard.Position, members *raftyard.Membership, _ ui
 
 func (m *machine) Apply(commands []*raftyard.Command) error {
 	for _, command := range commands {
+		if command.Term != m.term.Load() {
+			m.enterTerm(command.Term)
+		}
 		if err := m.deliver(command.Index, command.Data); err != nil {
 			return err
 		}
@@ -62,7 +77,17 @@ func (m *machine) Apply(commands []*raftyard.Command) error {
 	return nil
 }
 
+func (m *machine) enterTerm(term uint64) {
+	if !m.isReplaying() {
+		m.term.Store(term)
+		m.replica.leadership.awaitAnnouncement(m.replica, term)
+	}
+}
+
+func (m *machine) isReplaying() bool { return m.replayEnd.Load() > 0 }
+
 func (m *machine) ApplyMembership(members *raftyard.Membership) error {
+	m.enterTerm(unknownTerm)
 	m.replica.peers.setMembers(members)
 	op, _ := decode(members.Context) // deliver reports an error.
 	if op.change != nil && op.change.Type == proto.ConfAddNode && members.Index > m.delivered.Load() {
@@ -88,11 +113,18 @@ func (m *machine) deliver(index uint64, data []byte) error {
 	if future := m.replica.proposals.take(op.nonce, op.sequence); future != nil {
 		defer func() { future.resolve(value, result) }()
 	}
-	return m.replica.guard(func() {
+	err = m.replica.guard(func() {
 		m.delivered.Store(index)
 		value, result = m.execute(index, op)
 		raise(&m.applied, index)
 	})
+
+	if err == nil && result != nil && index <= m.replayEnd.Load() {
+		// No caller would learn that the state lacks this entry.
+		err = fmt.Errorf("the state machine cannot replay entry %d: %w", index, result)
+		m.replica.stop(err)
+	}
+	return err
 }
 
 func (m *machine) execute(index uint64, op operation) (any, error) {
@@ -107,7 +139,7 @@ func (m *machine) execute(index uint64, op operation) (any, error) {
 	r.peers.record(kind, peer)
 	if kind != proto.ConfRemoveNode {
 		go r.host.addresses.update(peer.ID)
-	} else if r.config.Monitor != nil && err == nil {
+	} else if r.config.Monitor != nil && err == nil && !m.isReplaying() {
 		r.config.Monitor.RemovePeer(r.config.ID, peer)
 	}
 	return value, err
@@ -128,6 +160,10 @@ func (m *machine) replayTail() error {
 }
 
 func (m *machine) Snapshot() (raftyard.Source, error) {
+	if m.isReplaying() {
+		return raftyard.Source{}, raftyard.ErrDeclined
+	}
+
 	source := &snapshotSource{machine: m}
 	m.sending.Add(1)
 	if err := source.open(); err != nil {
@@ -135,13 +171,18 @@ func (m *machine) Snapshot() (raftyard.Source, error) {
 		logger.Warn("raft %d: a snapshot is postponed: %v", m.replica.config.ID, err)
 		return raftyard.Source{}, raftyard.ErrDeclined
 	}
-	return raftyard.Source{Reader: source, Close: source.close}, nil
+	return source.start(), nil
 }
 
 // Restore spools the stream, because ApplySnapshot destroys the live data and a transfer can be abandoned.
 func (m *machine) Restore() (raftyard.Sink, error) {
+	if m.isReplaying() {
+		return raftyard.Sink{}, raftyard.ErrDeclined
+	}
+
+	var end streamEnd
 	sink, err := raftyard.Spool(m.replica.host.config.DataDir, func(stream io.Reader, at *raftyard.Install) error {
-		err := installSnapshot(m, newFrameReader(stream), at)
+		err := installSnapshot(m, newFrameReader(stream), end, at)
 		m.hasFailedTransfer.Store(err != nil)
 		return err
 	})
@@ -150,6 +191,7 @@ func (m *machine) Restore() (raftyard.Sink, error) {
 		return sink, raftyard.ErrDeclined
 	}
 	m.receiving.Add(1)
+	sink.Writer = io.MultiWriter(sink.Writer, &end)
 	closeSpool := sink.Close
 	sink.Close = func() {
 		closeSpool()

@@ -4,108 +4,263 @@ package raft
 
 import (
 	"context"
-	"errors"
 	"slices"
-	"sync"
 
 	"raftyard"
 	"raftyard/tiglabs/raft/logger"
 	"raftyard/tiglabs/raft/proto"
 )
 
-// membership proposes the membership changes of one replica.
+// membership turns the application's changes into the library's changes. Each step is an ordinary change of Raft.
+//
+// In tiglabs/raft, a new member votes as soon as the old members have committed its addition, and the application may
+// create it much later. In the library, a new voter already counts for the entry that adds it. So a new member votes
+// at once if the number of voters is even, because the majority then keeps its size. Otherwise it catches up first,
+// which costs no availability: every majority with the newcomer includes a majority of an odd number of old voters.
 type membership struct {
-	replica          *replica
-	changes, invites serial
-	// abandoned has the replica ids that RemoveRaftForce has named.
-	abandoned sync.Map
+	replica *replica
+	// chores runs the steps for which no caller waits.
+	chores, invites serial
 }
 
+// request keeps the order of changes and commands. The future resolves once the right members vote.
 func (m *membership) request(change proto.ConfChange, future *Future) {
-	r, data := m.replica, encodeChange(&change)
-	r.proposals.register(data, future)
-	m.changes.add(func() {
-		r.proposals.fail(future, retry(r.ctx, func() error { return m.propose(change, data) }))
-		m.dismiss()
+	r := m.replica
+	data := encodeChange(&change)
+	applied := newFuture()
+	r.proposals.register(data, applied)
+
+	completed := make(chan struct{})
+	r.proposals.backlog.add(func() {
+		defer close(completed)
+		r.proposals.fail(applied, m.execute(change, data))
 	})
+
+	go func() {
+		value, err := applied.Response()
+		<-completed
+		future.resolve(value, err)
+	}()
+}
+
+// serve executes the change with which the previous leader removes itself.
+func (m *membership) serve(data []byte) error {
+	op, err := decode(data)
+	if err != nil || op.change == nil {
+		return errEnvelope
+	}
+
+	m.replica.leadership.refresh(m.replica)
+	return m.execute(*op.change, data)
+}
+
+func (m *membership) execute(change proto.ConfChange, data []byte) error {
+	r := m.replica
+	ctx, cancel := context.WithTimeoutCause(r.ctx, 8*r.host.config.electionTimeout(), ErrRetryLater)
+	defer cancel()
+
+	if err := retry(ctx, func() error { return m.propose(change, data) }); err != nil {
+		return err
+	}
+
+	if status, err := r.status(); err == nil && status.Role == raftyard.RoleLeader {
+		// After an error, the next chore repeats the promotion.
+		m.promote(status)
+		m.invite(status)
+	}
+	return nil
 }
 
 // propose sends a change that leaves the members as they are as a command, so that the state machines still see it.
 func (m *membership) propose(change proto.ConfChange, data []byte) error {
-	r, peer := m.replica, change.Peer
+	r := m.replica
 	status, err := r.status()
-	if err != nil {
+	switch {
+	case err != nil:
 		return err
-	}
-	if status.Role == raftyard.RoleLeader && slices.ContainsFunc(status.Membership.Members, isLeaving) {
-		m.dismiss()
+	case status.Role != raftyard.RoleLeader:
+		return ErrNotLeader
+	case m.hasChores(status):
+		m.maintain(status)
 		return raftyard.ErrInProgress
 	}
-	isMember := hasNode(status.Membership, peer.ID)
-	namesOtherReplica := areDifferentReplicas(r.peers.peer(peer.ID), peer)
+
+	node := change.Peer.ID
+	isMember := hasNode(status.Membership, node)
+	isRemovable := isMember && len(status.Membership.Members) > 1 && !areDifferentReplicas(r.peers.peer(node), change.Peer)
+
 	switch {
 	case change.Type == proto.ConfAddNode && !isMember:
-		// A voter would count towards the majority at once, but the application may create it only after this change.
-		r.host.addresses.update(peer.ID)
-		return m.change(data, raftyard.Change{Kind: raftyard.ChangeAddVoterWhenCaughtUp, Node: peer.ID})
-	case change.Type == proto.ConfRemoveNode && isMember && !namesOtherReplica:
-		others := slices.DeleteFunc(status.Membership.Members, func(m raftyard.Member) bool { return m.Node == peer.ID })
-		if len(others) > 0 && !slices.ContainsFunc(others, votes) {
-			return ErrRetryLater
-		}
-		kind := raftyard.ChangeRemove
-		if slices.ContainsFunc(status.Peers, func(p raftyard.PeerStatus) bool { return p.Node == peer.ID && isInContact(p) }) {
-			// A removed member receives no entries, but its state machine expects this one.
-			kind = raftyard.ChangeDemote
-		}
-		return m.change(data, raftyard.Change{Kind: kind, Node: peer.ID})
+		return m.add(status, node, data)
+	case change.Type == proto.ConfRemoveNode && isRemovable && node == r.host.config.NodeID:
+		return m.leave(status, data)
+	case change.Type == proto.ConfRemoveNode && isRemovable:
+		return m.remove(status, node, data)
 	}
 	return r.proposals.propose(data)
 }
 
-func (m *membership) change(data []byte, changes ...raftyard.Change) error {
-	_, err := m.replica.group.ChangeMembers(m.replica.ctx, raftyard.MembershipChange{Changes: changes, Context: data})
+func (m *membership) add(status raftyard.GroupStatus, node uint64, data []byte) error {
+	kind := raftyard.ChangeAddVoterWhenCaughtUp
+	if countVoters(status.Membership.Members)%2 == 0 {
+		kind = raftyard.ChangeAddVoter
+	}
+
+	m.replica.host.addresses.update(node)
+	return m.change(status, data, raftyard.Change{Kind: kind, Node: node})
+}
+
+func (m *membership) remove(status raftyard.GroupStatus, node uint64, data []byte) error {
+	kind := raftyard.ChangeRemove
+	if slices.ContainsFunc(status.Peers, func(p raftyard.PeerStatus) bool { return p.Node == node && isInContact(p) }) {
+		// A removed member receives no entries, but its state machine expects this one.
+		kind = raftyard.ChangeDemote
+	}
+
+	return m.change(status, data, raftyard.Change{Kind: kind, Node: node})
+}
+
+// leave lets a successor remove this leader. If the leader committed its own removal, the others would learn of that
+// only after an election timeout.
+func (m *membership) leave(status raftyard.GroupStatus, data []byte) error {
+	r := m.replica
+	if countVoters(status.Membership.Members) == 1 {
+		return raftyard.ErrNotReady
+	}
+
+	r.leadership.isDeparting.Store(true)
+	defer offer(r.changed, struct{}{})
+	defer r.leadership.isDeparting.Store(false)
+
+	if successor := resign(r, status); successor == NoLeader {
+		err := m.change(status, data, raftyard.Change{Kind: raftyard.ChangeDemote, Node: r.host.config.NodeID})
+		if err != ErrNotLeader {
+			return err
+		}
+	} else if reply, _ := call(r.host, successor, callChange, status.Group, 0, data...); reply == replyNo {
+		return ErrNotLeader
+	}
+
+	return m.awaitOwnRemoval(data)
+}
+
+// awaitOwnRemoval returns nil once the change has reached this replica's state machine.
+func (m *membership) awaitOwnRemoval(data []byte) error {
+	r := m.replica
+	op, _ := decode(data)
+	ctx, cancel := context.WithTimeout(r.ctx, 4*r.host.config.electionTimeout())
+	defer cancel()
+
+	return retry(r.ctx, func() error {
+		isApplying := r.describe().AppQueue > 0
+		switch {
+		case !r.proposals.isPending(op.nonce, op.sequence):
+			return nil
+		case isApplying || ctx.Err() == nil:
+			return raftyard.ErrNotReady
+		}
+		return ErrNotLeader
+	})
+}
+
+// change fails with a transient error if the members are no longer those of the status. It returns at the latest when
+// this replica loses its leadership.
+func (m *membership) change(status raftyard.GroupStatus, data []byte, changes ...raftyard.Change) error {
+	r := m.replica
+	current := r.leadership.current.Load()
+	if current.term != status.Term || current.leader != r.host.config.NodeID {
+		return raftyard.ErrNotReady
+	}
+
+	expected := status.Membership.Index
+	_, err := r.group.ChangeMembers(current.ctx, raftyard.MembershipChange{Changes: changes, Context: data, ExpectedIndex: &expected})
+	if err != nil && current.ctx.Err() != nil {
+		return ErrNotLeader
+	}
+
+	if isAny(err, raftyard.ErrConflict) {
+		if latest, err := r.status(); err == nil && latest.Membership.Index != expected {
+			return raftyard.ErrInProgress
+		}
+	}
 	return err
 }
 
-// dismiss removes a demoted member once it knows that its demotion is committed, or after an election timeout.
-func (m *membership) dismiss() {
-	r := m.replica
-	status, err := r.status()
-	if err != nil || status.Role != raftyard.RoleLeader {
-		return
+// hasChores reports whether a change is incomplete. An earlier leader may have started it.
+func (m *membership) hasChores(status raftyard.GroupStatus) bool {
+	if m.replica.peers.hasAbandoned() {
+		return true
 	}
-	i := slices.IndexFunc(status.Membership.Members, isLeaving)
-	if i < 0 {
-		return
-	}
-	member := status.Membership.Members[i]
-	call(r.host, member.Node, callAwaitCommit, status.Group, status.Membership.Index)
-	if err := m.change(nil, raftyard.Change{Kind: raftyard.ChangeRemove, Node: member.Node, Replica: member.Replica}); err != nil {
-		logger.Info("raft %d: the removal of node %d will be completed later: %v", status.Group, member.Node, err)
-	}
+
+	return status.Role == raftyard.RoleLeader &&
+		(nextVoter(status.Membership.Members) != nil || slices.ContainsFunc(status.Membership.Members, isLeaving))
 }
 
-// maintain does the periodic work of a leader, which includes the removals that an earlier leader has started.
 func (m *membership) maintain(status raftyard.GroupStatus) {
-	if m.changes.isIdle() && slices.ContainsFunc(status.Membership.Members, isLeaving) {
-		m.changes.add(m.dismiss)
+	// The second chore has not started yet, and will see the current state.
+	if !m.hasChores(status) || m.chores.pending.Load() >= 2 {
+		return
 	}
-	if m.invites.isIdle() {
-		m.invite(status)
+
+	m.chores.add(func() {
+		if err := m.takeStep(); err != nil && m.replica.ctx.Err() == nil {
+			logger.Info("raft %d: a membership change will be completed later: %v", status.Group, err)
+		}
+	})
+}
+
+// takeStep makes one change. Applying that change wakes the lifecycle, which then starts the next step.
+func (m *membership) takeStep() error {
+	status, err := m.replica.status()
+	if err != nil {
+		return err
 	}
+
+	members := status.Membership.Members
+	leaving := slices.IndexFunc(members, isLeaving)
+
+	switch {
+	case status.Role != raftyard.RoleLeader || m.replica.peers.hasAbandoned() && leaving < 0:
+		return m.replica.forcing.takeStep(status)
+	case nextVoter(members) != nil:
+		return m.promote(status)
+	case leaving >= 0:
+		return m.dismiss(status, members[leaving])
+	}
+	return nil
+}
+
+func (m *membership) promote(status raftyard.GroupStatus) error {
+	if member := nextVoter(status.Membership.Members); member != nil {
+		return m.change(status, nil, changeOf(raftyard.ChangePromote, *member))
+	}
+	return nil
+}
+
+// dismiss removes a demoted member once it knows that its demotion is committed, or after an election timeout.
+func (m *membership) dismiss(status raftyard.GroupStatus, member raftyard.Member) error {
+	if wasForced, err := m.replica.forcing.restoreVoters(status); wasForced || err != nil {
+		return err
+	}
+
+	call(m.replica.host, member.Node, callAwaitCommit, status.Group, status.Membership.Index)
+	return m.change(status, nil, changeOf(raftyard.ChangeRemove, member))
 }
 
 // invite reconciles the replica ids of the leader's silent members, because the application knows only node ids. A
 // node without the expected replica creates it. If a node has deleted that replica, its new replica takes the place.
 func (m *membership) invite(status raftyard.GroupStatus) {
+	if !m.invites.isIdle() {
+		return
+	}
+
 	for _, peer := range status.Peers {
 		if peer := peer; isSilent(peer) && peer.Reachable && hasNode(status.Membership, peer.Node) {
 			m.invites.add(func() {
 				waiting, err := call(m.replica.host, peer.Node, callInvite, status.Group, peer.Replica)
 				if waiting > peer.Replica {
 					id := max(waiting, status.Membership.HighestReplica+1)
-					err = m.change(nil, raftyard.Change{Kind: raftyard.ChangeRemove, Node: peer.Node, Replica: peer.Replica},
+					err = m.change(status, nil, raftyard.Change{Kind: raftyard.ChangeRemove, Node: peer.Node, Replica: peer.Replica},
 						raftyard.Change{Kind: raftyard.ChangeAddVoterWhenCaughtUp, Node: peer.Node, Replica: id})
 				}
 				if err != nil {
@@ -114,41 +269,37 @@ func (m *membership) invite(status raftyard.GroupStatus) {
 			})
 		}
 	}
+
+	if status.Role != raftyard.RolePreCandidate || status.Membership.Index == 0 {
+		return
+	}
+
+	// The election may need the vote of the newest member.
+	for _, member := range status.Membership.Members {
+		if member := member; member.Replica == status.Membership.HighestReplica && member.Replica != status.Replica {
+			m.invites.add(func() { call(m.replica.host, member.Node, callInvite, status.Group, member.Replica) })
+		}
+	}
 }
 
-// force waits long enough for a lost leader to time out.
-func (m *membership) force(node uint64) error {
-	r := m.replica
-	ctx, cancel := context.WithTimeoutCause(r.ctx, 8*r.host.config.electionTimeout(),
-		errors.New("another node leads, or a change is in progress; call ChangeMember on the leader"))
-	defer cancel()
-	return retry(ctx, func() error {
-		status, err := r.status()
-		if err != nil || !hasNode(status.Membership, node) {
-			return err
+// nextVoter returns a new member whose vote would not enlarge the majority, or nil.
+func nextVoter(members []raftyard.Member) *raftyard.Member {
+	i := slices.IndexFunc(members, func(m raftyard.Member) bool { return m.Kind == raftyard.MemberCatchingUp })
+	if i < 0 || countVoters(members)%2 != 0 {
+		return nil
+	}
+	return &members[i]
+}
+
+func countVoters(members []raftyard.Member) (count int) {
+	for _, member := range members {
+		if votes(member) {
+			count++
 		}
-		hasSurvivors := false
-		for _, member := range status.Membership.Members {
-			if member.Node == node {
-				m.abandoned.Store(member.Replica, true)
-			}
-			if _, isLost := m.abandoned.Load(member.Replica); !isLost && member.Replica != status.Replica {
-				hasSurvivors = hasSurvivors || !isLeaving(member)
-			}
-		}
-		switch {
-		case status.Role == raftyard.RoleLeader:
-			err = m.change(nil, raftyard.Change{Kind: raftyard.ChangeRemove, Node: node})
-		case node == r.host.config.NodeID || hasSurvivors:
-			return errors.New("other members remain; call it on the leader, or for each of the other members")
-		case status.Leader != NoLeader:
-			return raftyard.ErrNotReady
-		default:
-			_, err = r.group.ForceMembership(ctx, nil)
-		}
-		if raftyard.IsRetryable(err) || raftyard.IsOutcomeUnknown(err) {
-			return raftyard.ErrNotReady
-		}
-		return err
-	})
+	}
+	return count
+}
+
+func changeOf(kind raftyard.ChangeKind, member raftyard.Member) raftyard.Change {
+	return raftyard.Change{Kind: kind, Node: member.Node, Replica: member.Replica}
 }

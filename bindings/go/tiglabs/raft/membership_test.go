@@ -95,7 +95,10 @@ func TestLeaderCompletesAnInterruptedRemoval(t *testing.T) {
 	c := newCluster(t, 2, 1, calm).createAll()
 	c.grow()
 	r := c.nodes[0].host.(*host).replica(testID)
-	c.must(retry(r.ctx, func() error { return r.membership.change(nil, raftyard.Change{Kind: raftyard.ChangeDemote, Node: 2}) }))
+	c.must(retry(r.ctx, func() error {
+		status, _ := r.status()
+		return r.membership.change(status, nil, raftyard.Change{Kind: raftyard.ChangeDemote, Node: 2})
+	}))
 	c.equal(len(r.describe().Replicas), 1)
 	c.until(func() bool { status, err := r.status(); return err == nil && len(status.Membership.Members) == 1 })
 }
@@ -132,11 +135,10 @@ func TestRemoveRaftForceRecoversTheLastReplica(t *testing.T) {
 	c.nodes[2].Stop()
 	c.until(func() bool { return n.Status(testID).Leader == NoLeader })
 	n.RemoveRaftForce(testID, &proto.ConfChange{Type: proto.ConfRemoveNode, Peer: c.peers[1]})
-	c.equal(n.GetPeers(testID), []uint64{1, 2, 3})
-	c.until(func() bool {
-		n.RemoveRaftForce(testID, &proto.ConfChange{Type: proto.ConfRemoveNode, Peer: c.peers[2]})
-		return n.IsLeader(testID)
-	})
+	c.equal(n.GetPeers(testID), []uint64{1, 3})
+	n.start()
+	n.create(journalState{})
+	n.force(3)
 	c.submit("b")
 	n.awaits("a", "b")
 	c.equal([]any{n.GetPeers(testID), len(n.journal.state().changes)}, []any{[]uint64{1}, 0})

@@ -3,9 +3,7 @@
 package raft
 
 import (
-	"errors"
 	"fmt"
-	"math"
 	"slices"
 
 	"raftyard"
@@ -40,6 +38,7 @@ func (o opening) open() (exists bool, err error) {
 	case adopts:
 		return o.adopt()
 	}
+	o.rewind(0)
 	return false, nil
 }
 
@@ -65,9 +64,6 @@ func (o opening) claim() (exists, adopts bool, err error) {
 	case adopts && !o.host.config.AdoptLogs:
 		err = fmt.Errorf("%s has log files of tiglabs/raft; to continue from them, stop all old nodes and set "+
 			"Config.AdoptLogs or RAFTYARD_ADOPT_LOGS=1", o.dir)
-	case !adopts && o.config.Applied > 0:
-		err = fmt.Errorf("its Storage has no log, but Applied is %d; restore the directory, or start with an empty "+
-			"state machine", o.config.Applied)
 	case exists:
 		err = o.slot.delete(o.host.ctx)
 	default:
@@ -80,33 +76,6 @@ func (o opening) claim() (exists, adopts bool, err error) {
 		return false, adopts, o.slot.bind(o.dir, o.slot.Token)
 	}
 	return false, adopts, o.slot.bind(o.dir, o.proposals.nonce|1)
-}
-
-// reopen returns once the state machine has the entries that the log knows to be committed.
-func (o opening) reopen() error {
-	if err := repeatEmptySnapshot(&o.machine); err != nil {
-		return err
-	}
-	if err := o.machine.replayTail(); err != nil {
-		return err
-	}
-	err := o.group.Restart(o.host.ctx)
-	if err != nil && !isAny(err, raftyard.ErrNotReopened) {
-		return err
-	}
-	o.isOpen.Store(true)
-	commit := uint64(math.MaxUint64)
-	return retry(o.ctx, func() error {
-		status, err := o.status()
-		switch commit = min(commit, status.CommitIndex, status.DurableIndex); {
-		case status.Role == raftyard.RoleFailed && o.machine.hasFailedTransfer.Load():
-		case status.Role == raftyard.RoleFailed:
-			return errors.New(status.Failure)
-		case status.AppliedIndex < commit:
-			return raftyard.ErrNotReady
-		}
-		return err
-	})
 }
 
 // adopt continues after the last command of the old log. The tail file gets the commands after Applied, so the replicas

@@ -28,7 +28,6 @@ func TestCreateRaftReplaysFromAppliedWithoutALeader(t *testing.T) {
 	for _, stop := range []func(){n.start, func() { n.RemoveRaft(testID) }} {
 		stop()
 		c.equal(n.Status(testID).Stopped, true)
-		c.fails(n.CreateRaft(n.raftConfig(journalState{index: 1000})), "1000")
 		n.create(stored)
 		state := n.journal.state()
 		c.equal([]any{state.commands, state.faults, len(state.changes) > 0}, []any{[]string{"a", "b"}, 0, true})

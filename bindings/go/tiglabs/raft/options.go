@@ -49,6 +49,8 @@ func (c *Config) nodeOptions() (raftyard.Options, error) {
 		"engine_close_timeout":        text(stopTimeout),
 		"leader_handovers_per_second": "0",
 		"apply_threads":               fmt.Sprint(max(4, runtime.GOMAXPROCS(0))),
+		"apply_threads_max":           "4096",
+		"engine_stall_timeout":        "1m",
 		"pin":                         "false",
 	}
 	maps.Copy(options, c.Options)

@@ -67,7 +67,7 @@ func TestEntriesBeyondTheSnapshotAreAppliedOnce(t *testing.T) {
 		stream = f.appendTo(stream)
 	}
 	m, at := &n.host.(*host).replica(testID).machine, &raftyard.Install{Position: raftyard.Position{Index: 2}}
-	c.must(installSnapshot(m, newFrameReader(bytes.NewReader(stream)), at))
+	c.must(installSnapshot(m, newFrameReader(bytes.NewReader(stream)), stream, at))
 	c.must(m.deliver(3, command))
 	n.awaits("a", "b")
 }

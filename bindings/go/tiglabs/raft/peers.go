@@ -3,6 +3,7 @@
 package raft
 
 import (
+	"maps"
 	"slices"
 	"sync"
 
@@ -15,10 +16,12 @@ type peerTable struct {
 	mu      sync.Mutex
 	members []raftyard.Member
 	details map[uint64]proto.Peer
+	// abandoned maps the node of each pending forced removal to the highest replica id that the removal affects.
+	abandoned map[uint64]uint64
 }
 
 func newPeerTable(peers []proto.Peer) *peerTable {
-	table := &peerTable{details: map[uint64]proto.Peer{}}
+	table := &peerTable{details: map[uint64]proto.Peer{}, abandoned: map[uint64]uint64{}}
 	table.describe(peers...)
 	for node := range table.details {
 		table.members = append(table.members, raftyard.Member{Node: node})
@@ -71,7 +74,7 @@ func (t *peerTable) list() (peers []proto.Peer) {
 }
 
 func (t *peerTable) nodes() []uint64 {
-	return t.where(func(m raftyard.Member) bool { return !isLeaving(m) })
+	return t.where(func(m raftyard.Member) bool { return !isLeaving(m) && !t.isAbandonedLocked(m) })
 }
 
 func (t *peerTable) voters() []uint64 { return t.where(votes) }
@@ -86,6 +89,43 @@ func (t *peerTable) where(matches func(raftyard.Member) bool) (nodes []uint64) {
 	}
 	slices.Sort(nodes)
 	return slices.Compact(nodes)
+}
+
+// abandon records a forced removal, or forgets it if highest is 0. It returns whether the table has changed.
+func (t *peerTable) abandon(node, highest uint64) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	previous := t.abandoned[node]
+	if highest == 0 {
+		delete(t.abandoned, node)
+	} else {
+		t.abandoned[node] = highest
+	}
+	return previous != highest
+}
+
+func (t *peerTable) listAbandoned() map[uint64]uint64 {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return maps.Clone(t.abandoned)
+}
+
+func (t *peerTable) hasAbandoned() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return len(t.abandoned) > 0
+}
+
+func (t *peerTable) isAbandoned(member raftyard.Member) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.isAbandonedLocked(member)
+}
+
+func (t *peerTable) isAbandonedLocked(member raftyard.Member) bool {
+	highest, isNamed := t.abandoned[member.Node]
+	return isNamed && member.Replica <= highest
 }
 
 // firstLeader returns the requested node if it is a member, or else the member with the highest priority above 0.
@@ -111,7 +151,8 @@ func votes(member raftyard.Member) bool {
 	return member.Kind == raftyard.MemberVoter || member.Kind == raftyard.MemberOutgoing
 }
 
-// isLeaving reports whether the application has removed the member. Nothing else makes a member a plain learner.
+// isLeaving reports whether the application has removed the member. The only other plain learners are the
+// survivors in a forced membership, until forcing.restoreVoters promotes them.
 func isLeaving(member raftyard.Member) bool { return member.Kind == raftyard.MemberLearner }
 
 func hasNode(membership *raftyard.Membership, node uint64) bool {

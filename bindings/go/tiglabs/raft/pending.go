@@ -28,15 +28,23 @@ func (l *pendingList) push(future *Future) uint64 {
 	return l.sequence
 }
 
-// take removes and returns the future that has this number, or returns nil.
-func (l *pendingList) take(sequence uint64) *Future {
+// find returns the future that has this number, or nil.
+func (l *pendingList) find(sequence uint64) *Future {
 	for future := l.first; future != nil && future.link.sequence <= sequence; future = future.link.next {
 		if future.link.sequence == sequence {
-			l.remove(future)
 			return future
 		}
 	}
 	return nil
+}
+
+// take is like find, and also removes the future.
+func (l *pendingList) take(sequence uint64) *Future {
+	future := l.find(sequence)
+	if future != nil {
+		l.remove(future)
+	}
+	return future
 }
 
 // remove returns false if the future has already left the list.

@@ -82,8 +82,10 @@ type proposals struct {
 	group  raftyard.Group
 	own    budget
 	shared *budget
-	// backlog has the commands that the library has rejected as overloaded, and those submitted after them.
+	// backlog has the work that later commands must not overtake, such as membership changes, and those commands.
 	backlog serial
+	// isOverloaded is set from a rejection by the library until the backlog is empty.
+	isOverloaded atomic.Bool
 }
 
 func (p *proposals) submit(data []byte, future *Future) {
@@ -92,18 +94,41 @@ func (p *proposals) submit(data []byte, future *Future) {
 		return
 	}
 	p.register(data, future)
-	var err error
+
 	switch {
 	case p.isStopped.Load():
-		err = ErrStopped
-	case !p.backlog.isIdle():
-		err = raftyard.ErrOverloaded
+		p.complete(data, future, ErrStopped)
+	case p.backlog.isIdle():
+		p.send(data, future)
 	default:
-		err = p.group.ProposeAsync(data, func(_ raftyard.Result, err error) { p.complete(data, future, err) })
+		p.backlog.add(func() { p.sendQueued(data, future) })
 	}
-	if err != nil {
+}
+
+func (p *proposals) send(data []byte, future *Future) {
+	if err := p.group.ProposeAsync(data, func(_ raftyard.Result, err error) { p.complete(data, future, err) }); err != nil {
 		p.complete(data, future, err)
 	}
+}
+
+// sendQueued sends one command at a time during an overload, because another rejection would reorder the commands.
+func (p *proposals) sendQueued(data []byte, future *Future) {
+	switch {
+	case p.isStopped.Load():
+		p.complete(data, future, ErrStopped)
+	case p.isOverloaded.Load():
+		p.complete(data, future, p.propose(data))
+		p.isOverloaded.Store(p.backlog.pending.Load() > 1)
+	default:
+		p.send(data, future)
+	}
+}
+
+// hold delays later commands and changes until release is called, or until the replica stops.
+func (p *proposals) hold() (release func()) {
+	ctx, release := context.WithCancel(p.ctx)
+	p.backlog.add(func() { <-ctx.Done() })
+	return release
 }
 
 // reserve returns false if the replica stops before both budgets have capacity.
@@ -120,7 +145,8 @@ func (p *proposals) reserve(size int) bool {
 
 func (p *proposals) complete(data []byte, future *Future, err error) {
 	if isAny(err, raftyard.ErrOverloaded) {
-		p.backlog.add(func() { p.complete(data, future, p.propose(data)) })
+		p.isOverloaded.Store(true)
+		p.backlog.add(func() { p.sendQueued(data, future) })
 		return
 	}
 	p.own.release(len(data))
@@ -148,6 +174,12 @@ func (p *proposals) take(nonce, sequence uint64) *Future {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.futures.take(sequence)
+}
+
+func (p *proposals) isPending(nonce, sequence uint64) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return nonce == p.nonce && p.futures.find(sequence) != nil
 }
 
 // fail does nothing if err is nil, because the state machine then resolves the future.
@@ -188,7 +220,7 @@ func translate(ctx context.Context, err error) error {
 	case isAny(err, raftyard.ErrCompacted):
 		return ErrCompacted
 	case raftyard.IsOutcomeUnknown(err), isAny(err, raftyard.ErrNotLeader, raftyard.ErrNoLeader,
-		raftyard.ErrLeaderChanged, raftyard.ErrReplicaStopped, raftyard.ErrNoSuchGroup):
+		raftyard.ErrLeaderChanged, raftyard.ErrInProgress, raftyard.ErrReplicaStopped, raftyard.ErrNoSuchGroup):
 		return ErrNotLeader
 	}
 	return err

@@ -10,7 +10,6 @@ import (
 	"runtime/debug"
 	"slices"
 	"sync/atomic"
-	"time"
 
 	"raftyard"
 	"raftyard/tiglabs/raft/internal/handle"
@@ -40,7 +39,11 @@ type replica struct {
 
 	peers      *peerTable
 	membership membership
+	forcing    forcing
 	truncation truncation
+	exclusion  exclusion
+	// isRemovalReported is set once a goroutine has taken on the call of Monitor.RemovePartition.
+	isRemovalReported atomic.Bool
 
 	// These channels wake the lifecycle.
 	changed, ticks chan struct{}
@@ -71,6 +74,7 @@ func newReplica(h *host, config RaftConfig) (*replica, error) {
 	r.machine = machine{replica: r, app: config.StateMachine, tail: h.registry.tail(config.ID)}
 	r.machine.reset(config.Applied)
 	r.membership.replica, r.truncation.replica = r, r
+	r.forcing.replica = r
 	r.leadership.current.Store(&reign{})
 	return r, nil
 }
@@ -81,6 +85,24 @@ func (r *replica) stop(cause error) {
 	r.proposals.isStopped.Store(true)
 	r.host.running.remove(r)
 	r.proposals.failAll()
+}
+
+// remove serves RemoveRaft.
+func (r *replica) remove() {
+	reports := !r.isRemovalReported.Swap(true)
+	r.stop(ErrStopped)
+	r.exclusion.drain()
+
+	if reports && r.config.Monitor != nil {
+		r.config.Monitor.RemovePartition(r.config.ID, r.peers.list())
+	}
+}
+
+// reportRemoval notifies the monitor of a replica that has stopped without RemoveRaft.
+func (r *replica) reportRemoval() {
+	if !r.isRemovalReported.Swap(true) && r.config.Monitor != nil {
+		r.config.Monitor.RemovePartition(r.config.ID, r.peers.list())
+	}
 }
 
 // guard is contain, but skips the call if the replica has stopped.
@@ -136,9 +158,9 @@ func (r *replica) changeMember(change proto.ConfChange, future *Future) {
 	}
 }
 
-func (r *replica) forceRemoval(node uint64) {
-	if err := r.membership.force(node); err != nil {
-		logger.Error("raft %d: RemoveRaftForce has not removed node %d: %v", r.config.ID, node, err)
+func (r *replica) forceRemoval(peer proto.Peer) {
+	if !areDifferentReplicas(r.peers.peer(peer.ID), peer) {
+		r.forcing.request(peer.ID, anyReplica)
 	}
 }
 
@@ -153,30 +175,6 @@ func (r *replica) readIndex() (any, error) {
 	}
 	_, err := fetch(r.ctx, func(ctx context.Context) (uint64, error) { return r.group.ReadBarrier(ctx, raftyard.ReadIndex) })
 	return nil, translate(r.ctx, err)
-}
-
-func (r *replica) tryToLead() (any, error) {
-	go func() {
-		status, err := r.status()
-		if err != nil || status.Role == raftyard.RoleLeader {
-			return
-		}
-		if status.Leader != NoLeader {
-			if _, err := call(r.host, status.Leader, callHandOver, r.config.ID, 0); err == nil {
-				return
-			}
-		}
-		if err := r.group.Campaign(r.ctx); err != nil {
-			logger.Info("raft %d: no election was started: %v", r.config.ID, err)
-		}
-	}()
-	return nil, nil
-}
-
-func (r *replica) handOver(ctx context.Context, node uint64) {
-	if err := retry(ctx, func() error { return r.group.TransferLeadership(r.ctx, node) }); err != nil {
-		logger.Info("raft %d: the leadership was not transferred to node %d: %v", r.config.ID, node, err)
-	}
 }
 
 func (r *replica) entries(first, bytesMax uint64) (any, error) {
@@ -246,47 +244,9 @@ func (r *replica) isSettled(status raftyard.GroupStatus) bool {
 	current := r.leadership.current.Load()
 	return status.Leader != NoLeader && status.Leader == current.leader && status.Term == current.term &&
 		status.Failure == "" && status.AppliedIndex <= r.appliedIndex() &&
-		!slices.ContainsFunc(status.Peers, isSilent) && !slices.ContainsFunc(status.Membership.Members, isLeaving)
+		!slices.ContainsFunc(status.Peers, isSilent) && !r.membership.hasChores(status)
 }
 
 func isInContact(peer raftyard.PeerStatus) bool { return peer.Reachable && peer.DownFor == 0 }
 
 func isSilent(peer raftyard.PeerStatus) bool { return peer.DownFor > 0 || peer.MatchIndex == 0 }
-
-func (r *replica) describe() *Status {
-	group, _ := r.status() // A replica that is still being created is an empty follower.
-	applied := r.appliedIndex()
-	commit := max(group.CommitIndex, applied)
-	status := &Status{
-		ID: r.config.ID, NodeID: r.host.config.NodeID, Leader: group.Leader, Term: group.Term, State: "StateFollower",
-		Index: max(group.LastIndex, commit), Commit: commit, Applied: applied,
-		PendQueue: r.proposals.count(), AppQueue: int(commit - applied),
-		Stopped: r.ctx.Err() != nil, RestoringSnapshot: r.machine.receiving.Load() > 0,
-	}
-	switch group.Role {
-	case raftyard.RolePreCandidate, raftyard.RoleCandidate:
-		status.State = "StateCandidate"
-	case raftyard.RoleLeader:
-		status.State, status.Replicas = "StateLeader", map[uint64]*ReplicaStatus{}
-		for _, peer := range append(group.Peers, raftyard.PeerStatus{Node: status.NodeID, MatchIndex: status.Index}) {
-			if hasNode(group.Membership, peer.Node) {
-				status.Replicas[peer.Node] = describePeer(peer, commit)
-			}
-		}
-	}
-	return status
-}
-
-func describePeer(peer raftyard.PeerStatus, commit uint64) *ReplicaStatus {
-	status := &ReplicaStatus{
-		Match: peer.MatchIndex, Commit: min(peer.MatchIndex, commit), Next: peer.MatchIndex + 1,
-		State: "ReplicaStateReplicate", Snapshoting: peer.NeedsSnapshot, Paused: peer.NeedsSnapshot || peer.DownFor > 0,
-		Active: peer.DownFor == 0, LastActive: time.Now().Add(-peer.DownFor),
-	}
-	if peer.NeedsSnapshot {
-		status.State = "ReplicaStateSnapshot"
-	} else if isSilent(peer) {
-		status.State = "ReplicaStateProbe"
-	}
-	return status
-}

@@ -166,7 +166,6 @@ func TestInvalidInputIsRejected(t *testing.T) {
 		"use wal.NewStorage": func(c *RaftConfig) { c.Storage = struct{ storage.Storage }{c.Storage} },
 		"incomplete":         func(c *RaftConfig) { c.StateMachine = nil },
 		"IDs above 0":        func(c *RaftConfig) { c.Peers = []proto.Peer{{}} },
-		"Applied is 5":       func(c *RaftConfig) { c.Applied = 5 },
 	} {
 		config := n.raftConfig(journalState{})
 		spoil(config)

@@ -2,7 +2,6 @@ package raft
 
 import (
 	"errors"
-	"time"
 
 	"raftyard/tiglabs/raft/proto"
 )
@@ -22,10 +21,10 @@ type backend interface {
 }
 
 type instance interface {
-	stop(cause error)
+	remove()
 	submit(command []byte, future *Future)
 	changeMember(proto.ConfChange, *Future)
-	forceRemoval(node uint64)
+	forceRemoval(proto.Peer)
 	readIndex() (any, error)
 	tryToLead() (any, error)
 	entries(first, bytesMax uint64) (any, error)
@@ -36,6 +35,7 @@ type instance interface {
 	isRestoring() bool
 	nodes() []uint64
 	describe() *Status
+	downReplicas() []DownReplica
 }
 
 // NewRaftServer opens the log and starts to listen. Each raft stays stopped until you call CreateRaft.
@@ -59,6 +59,7 @@ func NewRaftServer(config *Config) (*RaftServer, error) {
 func (s *RaftServer) Stop() { s.host.close() }
 
 // CreateRaft starts a raft, and applies the entries after Applied that are known to be committed before it returns.
+// It fails if the state machine returns an error for one of these entries.
 // A new replica is created in the background, once a majority of the peers or a node that has the raft responds.
 func (s *RaftServer) CreateRaft(config *RaftConfig) error {
 	if err := config.check(); err != nil {
@@ -67,19 +68,20 @@ func (s *RaftServer) CreateRaft(config *RaftConfig) error {
 	return s.host.create(*config)
 }
 
-// RemoveRaft stops a raft and keeps its log. It does not wait for the state machine, which may therefore call it.
+// RemoveRaft stops a raft and keeps its log. It waits up to a minute for a running Snapshot, ApplySnapshot or
+// HandleLeaderChange, but not for Apply. Every method of the state machine may call it.
 func (s *RaftServer) RemoveRaft(id uint64) error {
 	if r := s.host.find(id); r != nil {
-		r.stop(ErrStopped)
+		r.remove()
 	}
 	return nil
 }
 
-// RemoveRaftForce removes change.Peer without calling ApplyMemberChange. It takes effect on the leader, and on a replica
-// once it has been called for all other members. The latter CAN LOSE ACKNOWLEDGED COMMANDS. A failure is logged.
+// RemoveRaftForce removes change.Peer in the background, without calling ApplyMemberChange. Call it on any replica. If
+// the raft has lost its majority, a majority of the remaining members continues, which CAN LOSE ACKNOWLEDGED COMMANDS.
 func (s *RaftServer) RemoveRaftForce(id uint64, change *proto.ConfChange) {
 	if r := s.host.find(id); r != nil && change != nil {
-		r.forceRemoval(change.Peer.ID)
+		r.forceRemoval(change.Peer)
 	}
 }
 
@@ -89,7 +91,7 @@ func (s *RaftServer) Submit(id uint64, command []byte) *Future {
 	return s.request(id, func(r instance, future *Future) { r.submit(command, future) })
 }
 
-// ChangeMember adds, removes or updates a member. A new member votes once it has caught up.
+// ChangeMember adds, removes or updates a member. Changes and commands take effect in the order of the calls.
 func (s *RaftServer) ChangeMember(id uint64, kind proto.ConfChangeType, peer proto.Peer, context []byte) *Future {
 	change := proto.ConfChange{Type: kind, Peer: peer, Context: context}
 	return s.request(id, func(r instance, future *Future) { r.changeMember(change, future) })
@@ -152,28 +154,22 @@ func (s *RaftServer) Status(id uint64) *Status {
 }
 
 // GetDownReplicas returns the members that do not respond. Only the leader knows them.
-func (s *RaftServer) GetDownReplicas(id uint64) (down []DownReplica) {
-	for node, replica := range s.Status(id).Replicas {
-		if !replica.Active {
-			down = append(down, DownReplica{node, int(time.Since(replica.LastActive).Seconds())})
-		}
-	}
-	return down
+func (s *RaftServer) GetDownReplicas(id uint64) []DownReplica {
+	return query(s, id, instance.downReplicas, nil)
 }
 
 // GetUnreachable returns the nodes of GetDownReplicas.
-func (s *RaftServer) GetUnreachable(id uint64) []uint64 {
-	return s.nodesWhere(id, func(replica *ReplicaStatus) bool { return !replica.Active })
+func (s *RaftServer) GetUnreachable(id uint64) (nodes []uint64) {
+	for _, replica := range s.GetDownReplicas(id) {
+		nodes = append(nodes, replica.NodeID)
+	}
+	return nodes
 }
 
 // GetPendingReplica returns the nodes that need a snapshot. Only the leader knows them.
-func (s *RaftServer) GetPendingReplica(id uint64) []uint64 {
-	return s.nodesWhere(id, func(replica *ReplicaStatus) bool { return replica.Snapshoting })
-}
-
-func (s *RaftServer) nodesWhere(id uint64, matches func(*ReplicaStatus) bool) (nodes []uint64) {
+func (s *RaftServer) GetPendingReplica(id uint64) (nodes []uint64) {
 	for node, replica := range s.Status(id).Replicas {
-		if matches(replica) {
+		if replica.Snapshoting {
 			nodes = append(nodes, node)
 		}
 	}

@@ -4,13 +4,24 @@ package raft
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"time"
 
 	"raftyard"
+	"raftyard/tiglabs/raft/logger"
 	"raftyard/tiglabs/raft/proto"
+)
+
+const (
+	chunkBytes = 256 * KB
+	// chunksAheadMax is the number of chunks that a sender reads in advance.
+	chunksAheadMax = 8
+	// chunkWaitMax is how long the sender's commands wait for a chunk.
+	chunkWaitMax = 5 * time.Millisecond
 )
 
 // snapshotSource streams a frameStart, a list of entries and a list of blocks. The library needs the state at the
@@ -31,7 +42,7 @@ func (s *snapshotSource) open() (err error) {
 	if m.isIncomplete.Load() {
 		return ErrSnapping
 	}
-	stopped := r.guard(func() {
+	stopped := r.exclusion.tryRun(r, func() {
 		var snapshot proto.Snapshot
 		if snapshot, err = m.app.Snapshot(); err == nil {
 			s.sent, s.snapshot = snapshot.ApplyIndex(), snapshot
@@ -55,14 +66,47 @@ func (s *snapshotSource) open() (err error) {
 	return err
 }
 
-func (s *snapshotSource) Read(chunk []byte) (int, error) {
-	for s.buffer.Len() < len(chunk) && s.produce != nil {
+// start reads the snapshot on a separate goroutine, so that a slow Next does not delay Apply.
+func (s *snapshotSource) start() raftyard.Source {
+	r := s.machine.replica
+	ctx, cancel := context.WithCancel(r.ctx)
+	chunks := make(chan []byte, chunksAheadMax)
+	done := r.host.delayStop()
+
+	go func() {
+		defer done()
+		defer s.close()
+
+		for s.produce != nil && ctx.Err() == nil {
+			select {
+			case chunks <- s.nextChunk(ctx):
+			case <-ctx.Done():
+			}
+		}
+
+		// An incomplete stream must never end normally.
+		if ctx.Err() == nil {
+			close(chunks)
+		}
+		<-ctx.Done()
+	}()
+	return raftyard.Source{Reader: &chunkReader{chunks: chunks}, Close: cancel}
+}
+
+// nextChunk reports an error to the receiver, because the library would stop this replica for it.
+func (s *snapshotSource) nextChunk(ctx context.Context) []byte {
+	start := time.Now()
+
+	for s.buffer.Len() < chunkBytes && s.produce != nil && ctx.Err() == nil && time.Since(start) < time.Second {
 		if err := s.produce(); err != nil {
-			s.machine.hasFailedTransfer.Store(true)
-			return 0, fmt.Errorf("the snapshot cannot be read: %v", err)
+			logger.Warn("raft %d: a snapshot cannot be read, and will be taken again: %v", s.machine.replica.config.ID, err)
+			s.add(frame{kind: frameAbort})
+			s.produce = nil
 		}
 	}
-	return s.buffer.Read(chunk)
+
+	defer s.buffer.Reset()
+	return bytes.Clone(s.buffer.Bytes())
 }
 
 func (s *snapshotSource) add(f frame) { s.buffer.Write(f.appendTo(s.buffer.AvailableBuffer())) }
@@ -118,8 +162,56 @@ func (s *snapshotSource) close() {
 	}
 }
 
+type chunkReader struct {
+	chunks <-chan []byte
+	rest   []byte
+}
+
+func (c *chunkReader) Read(buffer []byte) (int, error) {
+	if len(c.rest) == 0 {
+		select {
+		case chunk, isOpen := <-c.chunks:
+			if !isOpen {
+				return 0, io.EOF
+			}
+			c.rest = chunk
+		case <-time.After(chunkWaitMax):
+			return 0, raftyard.ErrDeclined
+		}
+	}
+
+	count := copy(buffer, c.rest)
+	c.rest = c.rest[count:]
+	return count, nil
+}
+
+// streamEnd keeps the last bytes of a transfer, which show whether the snapshot is complete and has blocks.
+type streamEnd []byte
+
+func (e *streamEnd) Write(data []byte) (int, error) {
+	const kept = 64
+
+	*e = append(*e, data[max(len(data)-kept, 0):]...)
+	*e = (*e)[max(len(*e)-kept, 0):]
+	return len(data), nil
+}
+
+// has reports whether the stream ends with empty frames of these kinds.
+func (e streamEnd) has(kinds ...byte) bool {
+	var suffix []byte
+	for _, kind := range kinds {
+		suffix = frame{kind: kind}.appendTo(suffix)
+	}
+	return bytes.HasSuffix(e, suffix)
+}
+
 // installSnapshot stores the entries first, so that the replica can reopen at any index from the snapshot's onwards.
-func installSnapshot(m *machine, frames frameReader, at *raftyard.Install) error {
+func installSnapshot(m *machine, frames frameReader, end streamEnd, at *raftyard.Install) error {
+	if !end.has(frameEnd) {
+		return errors.New("the sender could not read its snapshot, and will try again")
+	}
+	m.enterTerm(unknownTerm)
+
 	start, err := frames.next(frameStart)
 	if err != nil {
 		return err
@@ -129,7 +221,7 @@ func installSnapshot(m *machine, frames frameReader, at *raftyard.Install) error
 		return err
 	}
 	r, last := m.replica, at.Position.Index
-	if !frames.hasEmptyLists() {
+	if !end.has(frameEnd, frameEnd) {
 		start.data = nil
 	}
 	err = m.tail.write(start.index, start.data, func(visit entryVisitor) (uint64, error) {
@@ -147,7 +239,7 @@ func installSnapshot(m *machine, frames frameReader, at *raftyard.Install) error
 	r.peers.setMembers(at.Membership)
 	m.isIncomplete.Store(true)
 	blocks := &blockIterator{frames: frames}
-	stopped := r.guard(func() { err = m.app.ApplySnapshot(r.peers.list(), blocks) })
+	stopped := r.exclusion.run(r, func() { err = m.app.ApplySnapshot(r.peers.list(), blocks) })
 	if blocks.err != io.EOF && err == nil {
 		err = blocks.err
 	}
@@ -163,21 +255,31 @@ func installSnapshot(m *machine, frames frameReader, at *raftyard.Install) error
 	return err
 }
 
-// repeatEmptySnapshot advances a state machine that could not store the index of its last snapshot, because that
-// snapshot had no blocks. A newer snapshot would be empty too, and would skip the commands in between.
-func repeatEmptySnapshot(m *machine) error {
+// missingEmptySnapshot returns the closed tail file if the state machine could not store the index of its last
+// snapshot, because that snapshot had no blocks. A newer snapshot would be empty too, and would skip more commands.
+func missingEmptySnapshot(m *machine) (*openTail, error) {
 	tail, err := m.tail.read()
+	if tail == nil {
+		return nil, err
+	}
+
+	if tail.close(); len(tail.peers) == 0 || m.delivered.Load() >= tail.after {
+		return nil, nil
+	}
+	return tail, nil
+}
+
+func repeatEmptySnapshot(m *machine) error {
+	tail, err := missingEmptySnapshot(m)
 	if tail == nil {
 		return err
 	}
-	if tail.close(); len(tail.peers) == 0 || m.delivered.Load() >= tail.after {
-		return nil
-	}
+
 	var peers []proto.Peer
 	if err := json.Unmarshal(tail.peers, &peers); err != nil {
 		return err
 	}
-	stopped := m.replica.guard(func() { err = m.app.ApplySnapshot(peers, &blockIterator{err: io.EOF}) })
+	stopped := m.replica.exclusion.run(m.replica, func() { err = m.app.ApplySnapshot(peers, &blockIterator{err: io.EOF}) })
 	if err = errors.Join(stopped, err); err == nil {
 		m.reset(tail.after)
 	}

@@ -6,13 +6,14 @@ import (
 	"time"
 )
 
-// Status describes this node's replica of a raft. Vote, RecvQueue and TicketQueue are always 0.
+// Status describes this node's replica of a raft. Vote is the leader that the replica follows, or its own node while it
+// campaigns. RecvQueue and TicketQueue are always 0, because a raft has no such queues.
 type Status struct {
 	ID, NodeID, Leader, Term                    uint64
 	Index, Commit, Applied, Vote                uint64
 	PendQueue, RecvQueue, AppQueue, TicketQueue int
 	Stopped, RestoringSnapshot                  bool
-	// State is "StateLeader", "StateCandidate" or "StateFollower".
+	// State is "StateLeader", "StateCandidate" or "StateFollower", or "statePreCandidate" with Config.PreVote.
 	State string
 	// Replicas has all members by node id, including the leader. Only the leader sets it.
 	Replicas map[uint64]*ReplicaStatus
@@ -27,7 +28,7 @@ type ReplicaStatus struct {
 	Inflight                    int
 }
 
-// DownReplica is a member that has not responded for the longest election timeout.
+// DownReplica is a member that does not respond. DownSeconds is 0 until the longest election timeout has passed.
 type DownReplica struct {
 	NodeID      uint64
 	DownSeconds int

@@ -17,7 +17,7 @@ import (
 // arises when the library installs a snapshot or adopts data at a later index than the application has stored.
 //
 // The file has a frameStart with the index before the gap, the entries, and a frameEnd with the gap's last index.
-// If the gap follows a snapshot without blocks and entries, the data of the frameStart is the peers as JSON.
+// If the gap follows a snapshot without blocks, the data of the frameStart is the peers as JSON.
 type tailFile struct {
 	path string
 	mu   sync.Mutex

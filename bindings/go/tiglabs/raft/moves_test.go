@@ -1,0 +1,217 @@
+//go:build cgo && linux
+
+package raft
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+
+	"raftyard"
+	"raftyard/tiglabs/raft/proto"
+)
+
+func (n *testNode) replica() *replica { return n.host.(*host).replica(testID) }
+
+func (n *testNode) force(node uint64) {
+	n.RemoveRaftForce(testID, &proto.ConfChange{Type: proto.ConfRemoveNode, Peer: proto.Peer{ID: node}})
+}
+
+func (n *testNode) awaitsVoters(nodes ...uint64) {
+	n.c.Helper()
+	n.c.until(func() bool { return slices.Equal(n.replica().peers.voters(), nodes) })
+}
+
+func (c *cluster) replicate(command string) {
+	c.Helper()
+	c.submit(command)
+	for _, peer := range c.peers {
+		c.until(func() bool { return slices.Contains(c.nodes[peer.ID-1].journal.state().commands, command) })
+	}
+}
+
+func TestNewcomerHelpsToElectALeaderBeforeItHasCaughtUp(t *testing.T) {
+	for name, peers := range map[string][]proto.Peer{"listed": {{ID: 1}, {ID: 2}, {ID: 3}}, "unlisted": {{ID: 1}, {ID: 2}}} {
+		peers := peers
+		t.Run(name, func(t *testing.T) {
+			c := newCluster(t, 3, 2).createAll()
+			c.change(proto.ConfAddNode, proto.Peer{ID: 3})
+			c.nodes[0].truncateTo(c.submit("a"))
+
+			c.nodes[1].Stop()
+			c.until(func() bool { return c.nodes[0].Status(testID).Leader == NoLeader })
+			c.peers = peers
+			c.nodes[2].create(journalState{})
+
+			c.submit("b")
+			c.nodes[2].awaits("a", "b")
+		})
+	}
+}
+
+func TestNewcomerVotesOnceItsPredecessorIsRemoved(t *testing.T) {
+	c := newCluster(t, 3, 1, calm).createAll()
+	c.grow()
+	n := c.nodes[0]
+
+	c.change(proto.ConfAddNode, proto.Peer{ID: 4})
+	c.equal(n.replica().peers.voters(), []uint64{1, 2, 3})
+
+	c.change(proto.ConfRemoveNode, proto.Peer{ID: 3})
+	n.awaitsVoters(1, 2, 4)
+}
+
+func TestLeaderIsRemovedWithoutAnElectionTimeout(t *testing.T) {
+	c := newCluster(t, 3, 1, calm)
+	c.prepare = func(n *testNode, j *journal) {
+		j.onChange = func(change *proto.ConfChange) {
+			if change.Type == proto.ConfRemoveNode && change.Peer.ID == n.node {
+				n.RemoveRaft(testID)
+			}
+		}
+	}
+	c.createAll().grow()
+
+	for _, command := range []string{"a", "b"} {
+		n := c.leader()
+		value, err := n.ChangeMember(testID, proto.ConfRemoveNode, proto.Peer{ID: n.node}, []byte("left")).Response()
+		c.equal([]any{value, err}, []any{"left", nil})
+		c.submit(command)
+	}
+	c.equal(len(c.leader().GetPeers(testID)), 1)
+}
+
+func TestRemovalOfTheOnlyVoterWaitsForTheNewcomer(t *testing.T) {
+	c := newCluster(t, 2, 1, calm).createAll()
+	c.change(proto.ConfAddNode, proto.Peer{ID: 2})
+
+	removal := c.nodes[0].ChangeMember(testID, proto.ConfRemoveNode, c.peers[0], nil)
+	c.nodes[1].create(journalState{})
+
+	c.must(errorOf(removal))
+	c.equal(c.leader().node, uint64(2))
+}
+
+func TestCommandsDoNotOvertakeChanges(t *testing.T) {
+	c := newCluster(t, 1, 1, calm)
+	c.prepare = func(_ *testNode, j *journal) {
+		j.onApply = func(command string, _ uint64) error { j.note("call ", command); return nil }
+		j.onChange = func(change *proto.ConfChange) { j.note("call ", string(change.Context)) }
+	}
+	n := c.createAll().leader()
+
+	var want []string
+	var futures []*Future
+	for i, kind := range []proto.ConfChangeType{proto.ConfAddNode, proto.ConfUpdateNode, proto.ConfRemoveNode} {
+		futures = append(futures, n.ChangeMember(testID, kind, proto.Peer{ID: 2}, []byte(fmt.Sprint(2*i))))
+		futures = append(futures, n.Submit(testID, []byte(fmt.Sprint(2*i+1))))
+		want = append(want, fmt.Sprint("call ", 2*i), fmt.Sprint("call ", 2*i+1))
+	}
+
+	for _, future := range futures {
+		c.must(errorOf(future))
+	}
+	c.equal(n.journal.calls(), want)
+}
+
+func TestChangeFailsWhenTheLeaderLosesItsMajority(t *testing.T) {
+	c := newCluster(t, 2, 2).createAll()
+	n := c.leader()
+	c.nodes[2-n.node].Stop()
+
+	_, errs := n.ChangeMember(testID, proto.ConfAddNode, proto.Peer{ID: 3}, nil).AsyncResponse()
+	c.until(func() bool { return len(errs) > 0 })
+}
+
+func TestRemoveRaftForceOnAFollowerReachesTheLeader(t *testing.T) {
+	c := newCluster(t, 3, 1, calm).createAll()
+	c.grow()
+	c.replicate("a")
+	c.nodes[2].Stop()
+
+	c.nodes[1].force(3)
+	c.equal(c.nodes[1].GetPeers(testID), []uint64{1, 2})
+	c.nodes[0].awaitsVoters(1, 2)
+
+	c.change(proto.ConfAddNode, proto.Peer{ID: 3})
+	c.until(func() bool {
+		return len(c.nodes[1].GetPeers(testID)) == 3 && !c.nodes[1].replica().peers.hasAbandoned()
+	})
+}
+
+func TestRemoveRaftForceContinuesFromTheNewestSurvivor(t *testing.T) {
+	c := newCluster(t, 4, 4).createAll()
+	c.replicate("a")
+	lagging := c.nodes[0]
+	lagging.start()
+	c.submit("b")
+	c.nodes[2].Stop()
+	c.nodes[3].Stop()
+	c.until(func() bool { return c.nodes[1].Status(testID).Leader == NoLeader })
+
+	lagging.create(journalState{})
+	lagging.force(4)
+
+	c.submit("c")
+	lagging.awaits("a", "b", "c")
+	lagging.awaitsVoters(1, 2, 3)
+}
+
+func TestSurvivorEndorsesOneCandidateWithACurrentLog(t *testing.T) {
+	c := newCluster(t, 2, 2).createAll()
+	c.replicate("a")
+	n := c.nodes[0]
+	c.nodes[1].Stop()
+	calm(&n.config)
+	n.start()
+	n.create(journalState{})
+
+	judge := n.replica().forcing.judge
+	newer := raftyard.Position{Index: 1, Term: 1000}
+	c.equal(judge(callEndorse, 2, raftyard.Position{Index: 1000}), replyNo)
+	c.equal(judge(callCompareLogs, 3, newer), replyYes)
+	c.equal(judge(callEndorse, 2, newer), replyYes)
+	c.equal(judge(callEndorse, 3, newer), replyUnknown)
+}
+
+func TestEmptyNewcomerLeadsAfterAllOthersWereRemovedByForce(t *testing.T) {
+	c := newCluster(t, 2, 2)
+	c.nodes[1].Stop()
+	c.nodes[0].create(journalState{})
+
+	c.nodes[0].force(2)
+	c.submit("a")
+}
+
+func TestStoppedMemberIsDownBeforeAnElectionTimeout(t *testing.T) {
+	c := newCluster(t, 2, 1, calm).createAll()
+	c.grow()
+	n := c.nodes[0]
+	c.replicate("a")
+
+	members := n.Status(testID).Replicas
+	c.equal([]string{members[1].State, members[2].State}, []string{"ReplicaStateProbe", "ReplicaStateReplicate"})
+	c.equal(len(n.GetDownReplicas(testID)), 0)
+
+	c.must(c.nodes[1].RemoveRaft(testID))
+	c.equal(n.GetUnreachable(testID), []uint64{2})
+}
+
+func TestOneTryToLeaderSufficesRightAfterCreateRaft(t *testing.T) {
+	c := newCluster(t, 2, 1, calm).createAll()
+	c.change(proto.ConfAddNode, proto.Peer{ID: 2})
+	n := c.nodes[1]
+
+	n.create(journalState{})
+	c.must(errorOf(n.TryToLeader(testID)))
+	c.until(func() bool { return n.IsLeader(testID) })
+
+	first := c.nodes[0]
+	c.must(first.RemoveRaft(testID))
+	config := first.raftConfig(journalState{})
+	config.Peers = []proto.Peer{{ID: 1}, {ID: 2}}
+	config.Leader = 1
+	config.Term = 1000
+	c.must(first.CreateRaft(config))
+	c.until(func() bool { return first.IsLeader(testID) })
+}
