@@ -37,9 +37,13 @@ func TestBlockedStateMachinesDelayNoOtherRaft(t *testing.T) {
 
 func TestFollowerLearnsOfEachLeaderBeforeItsCommands(t *testing.T) {
 	c := newCluster(t, 3, 1, calm)
-	c.prepare = func(_ *testNode, j *journal) {
+	c.prepare = func(n *testNode, j *journal) {
 		j.onApply = func(command string, _ uint64) error { j.note("call ", command); return nil }
-		j.onLeader = func(leader uint64) { j.note("call ", leader) }
+		j.onLeader = func(leader uint64) {
+			if visible, _ := n.LeaderTerm(testID); visible == NoLeader {
+				j.note("call ", leader)
+			}
+		}
 	}
 	c.createAll().submit("a")
 	c.grow()
@@ -177,4 +181,21 @@ func TestLogPrevailsOverAnAppliedBeyondItsEnd(t *testing.T) {
 			n.start()
 		}
 	}
+}
+
+func TestEntriesAreMeasuredWithoutTheirEnvelopes(t *testing.T) {
+	c := newCluster(t, 1, 1, calm)
+	n := c.nodes[0]
+	config := n.raftConfig(journalState{})
+	c.must(n.CreateRaft(config))
+	first := c.submit("a", "b", "c") - 2
+
+	for bytesMax, count := range map[uint64]int{0: 1, 35: 1, 36: 2, MB: 3} {
+		served, _ := n.GetEntries(testID, first, bytesMax).Response()
+		stored, isCompacted, err := config.Storage.Entries(first, first+3, bytesMax)
+		c.equal([]any{len(stored), stored, isCompacted, err}, []any{count, served, false, nil})
+	}
+
+	term, _, err := config.Storage.Term(first)
+	c.equal([]any{term, err}, []any{n.Status(testID).Term, nil})
 }

@@ -151,15 +151,16 @@ func awaitEarlierTerms(ctx context.Context, r *replica) bool {
 	}) == nil
 }
 
-// visible hides this node's leadership until it has been announced, and after its lease has expired.
+// visible hides a leader until it has been announced, and this node's leadership after its lease has expired.
 func (l *leadership) visible(config *Config) (leader, term uint64) {
 	current := l.current.Load()
-	if current.leader == config.NodeID {
-		// With LeaseCheck, followers wait for two election timeouts.
-		expiry := time.Duration(current.confirmed.Load()) + config.electionTimeout()*3/2
-		if !current.isAnnounced.Load() || config.LeaseCheck && time.Since(processStart) > expiry {
-			return NoLeader, current.term
-		}
+
+	// With LeaseCheck, followers wait for two election timeouts.
+	expiry := time.Duration(current.confirmed.Load()) + config.electionTimeout()*3/2
+	hasExpired := current.leader == config.NodeID && config.LeaseCheck && time.Since(processStart) > expiry
+
+	if hasExpired || !current.isAnnounced.Load() {
+		return NoLeader, current.term
 	}
 	return current.leader, current.term
 }

@@ -213,5 +213,6 @@ func TestOneTryToLeaderSufficesRightAfterCreateRaft(t *testing.T) {
 	config.Leader = 1
 	config.Term = 1000
 	c.must(first.CreateRaft(config))
+	c.submit("wakes the replica")
 	c.until(func() bool { return first.IsLeader(testID) })
 }

@@ -40,7 +40,7 @@ type StateMachine interface {
 	ApplySnapshot(peers []proto.Peer, blocks proto.SnapIterator) error
 	// HandleFatalEvent reports that the raft has stopped. CreateRaft can start it again.
 	HandleFatalEvent(err *FatalError)
-	// HandleLeaderChange may run concurrently with Apply. IsLeader becomes true only after it has returned.
+	// HandleLeaderChange may run concurrently with Apply. LeaderTerm names the leader only after it has returned.
 	// A new leader receives the call once it has applied the commands of earlier terms.
 	HandleLeaderChange(leader uint64)
 }

@@ -177,47 +177,6 @@ func (r *replica) readIndex() (any, error) {
 	return nil, translate(r.ctx, err)
 }
 
-func (r *replica) entries(first, bytesMax uint64) (any, error) {
-	status, err := r.status()
-	switch {
-	case !r.leads():
-		return nil, ErrNotLeader
-	case first == 0:
-		return nil, ErrCompacted
-	case err != nil || first > r.appliedIndex():
-		return nil, translate(r.ctx, err)
-	}
-	stored, err := r.readLog(first, max(status.AppliedIndex, r.appliedIndex()), int(min(max(bytesMax, 1), nodeBytesMax)))
-	entries := make([]*proto.Entry, len(stored))
-	for i, entry := range stored {
-		op, err := decode(payload(entry))
-		if err != nil {
-			return nil, err
-		}
-		entries[i] = &proto.Entry{Term: entry.Term, Index: entry.Index, Data: op.command}
-		if op.change != nil {
-			entries[i].Type, entries[i].Data = proto.EntryConfChange, op.change.Encode()
-		}
-	}
-	return entries, translate(r.ctx, err)
-}
-
-// readLog returns at least one entry. It waits for the library to learn that the entry at first has been applied.
-func (r *replica) readLog(first, last uint64, bytesMax int) ([]raftyard.Entry, error) {
-	return fetch(r.ctx, func(ctx context.Context) ([]raftyard.Entry, error) {
-		entries, err := r.group.Entries(ctx, first, last, bytesMax)
-		if err == nil && len(entries) == 0 {
-			err = raftyard.ErrNotReady
-		}
-		return entries, err
-	})
-}
-
-func (r *replica) firstIndex() uint64 {
-	first, _ := fetch(r.ctx, r.group.FirstIndex) // A log that does not exist yet starts at 1.
-	return max(first, 1)
-}
-
 // status also advances the applied index over the entries for which the library makes no call.
 func (r *replica) status() (raftyard.GroupStatus, error) {
 	if !r.isOpen.Load() {
@@ -235,8 +194,8 @@ func (r *replica) logState() (handle.State, error) {
 	if status.Stopped {
 		return handle.State{}, ErrStopped
 	}
-	hard := proto.HardState{Term: status.Term, Commit: status.Commit}
-	return handle.State{HardState: hard, First: r.firstIndex(), Last: status.Index}, nil
+	hard := proto.HardState{Term: status.Term, Commit: status.Commit, Vote: status.Vote}
+	return handle.State{HardState: hard, First: r.firstIndex(), Last: status.Index, Entries: r.readEntries}, nil
 }
 
 // isSettled reports whether the lifecycle would have nothing to do with this status.

@@ -12,13 +12,13 @@ type Storage interface {
 	FirstIndex() (uint64, error)
 	LastIndex() (uint64, error)
 	InitialState() (proto.HardState, error)
+	Entries(first, end, bytesMax uint64) ([]*proto.Entry, bool, error)
+	Term(uint64) (uint64, bool, error)
 
 	// These methods return an error, because the server manages the log.
 	ApplySnapshot(proto.SnapshotMeta) error
-	Entries(first, end, bytesMax uint64) ([]*proto.Entry, bool, error)
 	StoreEntries([]*proto.Entry) error
 	StoreHardState(proto.HardState) error
-	Term(uint64) (uint64, bool, error)
 	Truncate(uint64) error
 
 	Close()

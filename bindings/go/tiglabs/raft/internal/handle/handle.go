@@ -9,17 +9,19 @@ import (
 )
 
 var (
-	errShared  = errors.New("raft: the server manages the log; use its methods Submit, GetEntries and Truncate")
-	errUnbound = errors.New("raft: the log is not open; call CreateRaft with this storage first")
+	errShared    = errors.New("raft: the server manages the log; use its methods Submit, GetEntries and Truncate")
+	errUnapplied = errors.New("raft: the entry has not been applied; pass an index up to AppliedIndex")
+	errUnbound   = errors.New("raft: the log is not open; call CreateRaft with this storage first")
 )
 
 // State describes the log of a running raft.
 type State struct {
 	proto.HardState
 	First, Last uint64
+	Entries     func(first, end, bytesMax uint64) ([]*proto.Entry, bool, error)
 }
 
-// Log reports the bounds of a raft's log, and rejects direct access to the entries.
+// Log reads the log of a running raft, and rejects changes.
 type Log struct {
 	read atomic.Pointer[func() (State, error)]
 }
@@ -52,11 +54,26 @@ func (l *Log) LastIndex() (uint64, error) {
 	return state.Last, err
 }
 
-// Entries returns an error. Use RaftServer.GetEntries.
-func (*Log) Entries(_, _, _ uint64) ([]*proto.Entry, bool, error) { return nil, false, errShared }
+// Entries returns up to bytesMax bytes of the applied entries before end, but at least one entry if there is any.
+func (l *Log) Entries(first, end, bytesMax uint64) (_ []*proto.Entry, isCompacted bool, _ error) {
+	state, err := l.state()
+	if err != nil {
+		return nil, false, err
+	}
+	return state.Entries(first, end, bytesMax)
+}
 
-// Term returns an error. Use RaftServer.GetEntries.
-func (*Log) Term(uint64) (uint64, bool, error) { return 0, false, errShared }
+// Term returns the term of an applied entry.
+func (l *Log) Term(index uint64) (_ uint64, isCompacted bool, _ error) {
+	entries, isCompacted, err := l.Entries(index, index+1, 0)
+	switch {
+	case isCompacted || err != nil:
+		return 0, isCompacted, err
+	case len(entries) == 0:
+		return 0, false, errUnapplied
+	}
+	return entries[0].Term, false, nil
+}
 
 // StoreEntries returns an error, because only the server writes the log.
 func (*Log) StoreEntries([]*proto.Entry) error { return errShared }
