@@ -256,6 +256,13 @@ impl GroupHandle {
         self.send(request)
     }
 
+    /// Returns about 1 MiB of the durable entries from `first` on. **They need not be committed.** The recovery of
+    /// partitions uses this method, which is not part of the supported API.
+    #[doc(hidden)]
+    pub fn log_tail(&self, first: LogIndex) -> Entries {
+        self.send(|reply| Request::LogTail { group: self.group, first, reply })
+    }
+
     /// Returns the index at which this node's log starts. All earlier entries have been compacted. If the log is empty,
     /// this is the index of its next entry. The call does not read from disk.
     pub fn first_index(&self) -> FirstIndex {

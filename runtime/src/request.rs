@@ -206,6 +206,16 @@ pub enum Request {
         /// Receives the reply.
         reply: Reply<Result<Vec<LogEntry>, EntriesError>>,
     },
+    /// Read the durable entries from `first` on, even if they are not committed.
+    #[doc(hidden)]
+    LogTail {
+        /// The group.
+        group: GroupId,
+        /// The first entry.
+        first: LogIndex,
+        /// Receives the reply.
+        reply: Reply<Result<Vec<LogEntry>, EntriesError>>,
+    },
     /// Report the first index of the log.
     FirstIndex {
         /// The group.

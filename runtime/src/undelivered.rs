@@ -22,6 +22,7 @@ impl Request {
             | Request::CloseGroup { group, .. }
             | Request::Entries { group, .. }
             | Request::Follow { group, .. }
+            | Request::LogTail { group, .. }
             | Request::FirstIndex { group, .. }
             | Request::LastPosition { group, .. }
             | Request::TransferLeadership { group, .. }
@@ -90,7 +91,9 @@ impl Request {
             Request::Read { reply, .. } | Request::ReadStale { reply, .. } | Request::ReadBarrier { reply, .. } => {
                 Answer::Read(reply, Err(ReadError::Unavailable(why)))
             }
-            Request::Entries { reply, .. } | Request::Follow { reply, .. } => Answer::Entries(reply, Err(why.into())),
+            Request::Entries { reply, .. } | Request::Follow { reply, .. } | Request::LogTail { reply, .. } => {
+                Answer::Entries(reply, Err(why.into()))
+            }
             Request::FirstIndex { reply, .. } => Answer::FirstIndex(reply, Err(why)),
             Request::LastPosition { reply, .. } => Answer::LastPosition(reply, Err(why)),
             Request::TransferLeadership { reply, .. } => Answer::Transfer(reply, Err(why.into())),

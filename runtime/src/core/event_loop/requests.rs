@@ -81,6 +81,7 @@ impl Core {
             | Request::ReadStale { .. }
             | Request::Entries { .. }
             | Request::Follow { .. }
+            | Request::LogTail { .. }
             | Request::FirstIndex { .. }
             | Request::LastPosition { .. } => self.handle_read_request(now, None, request),
             Request::ChangeMembership { .. }
@@ -197,11 +198,12 @@ impl Core {
                     &mut self.host.cx,
                     &self.host.replicas,
                     &mut WalReader::new(&mut self.host.log.wal),
-                    Query { group, first, last, bytes_max, wait, reply },
+                    Query { group, first, last, bytes_max, wait, is_tail: false, reply },
                 );
             }
             Request::Follow { group, first, bytes_max, pin, reply } => {
-                let query = Query { group, first, last: LogIndex(u64::MAX), bytes_max, wait: true, reply };
+                let query =
+                    Query { group, first, last: LogIndex(u64::MAX), bytes_max, wait: true, is_tail: false, reply };
                 self.following.handle_follow(
                     &mut self.host.cx,
                     &self.host.replicas,
@@ -209,6 +211,14 @@ impl Core {
                     &mut self.host.readers,
                     query,
                     pin,
+                );
+            }
+            Request::LogTail { group, first, reply } => {
+                self.host.readers.handle_entries(
+                    &mut self.host.cx,
+                    &self.host.replicas,
+                    &mut WalReader::new(&mut self.host.log.wal),
+                    Query::tail(group, first, reply),
                 );
             }
             Request::FirstIndex { group, reply } => self.host.requests().handle_first_index(group, reply),

@@ -36,6 +36,8 @@ pub(super) struct Query {
     pub(super) bytes_max: usize,
     /// Whether the caller waits until there is an entry.
     pub(super) wait: bool,
+    /// Whether the caller also wants the durable entries that have not been applied, and may not be committed.
+    pub(super) is_tail: bool,
     pub(super) reply: Reply<Result<Vec<LogEntry>, EntriesError>>,
 }
 
@@ -123,9 +125,19 @@ impl Readers {
     }
 }
 
+impl Query {
+    pub(super) fn tail(group: GroupId, first: LogIndex, reply: Reply<Result<Vec<LogEntry>, EntriesError>>) -> Query {
+        let last = LogIndex(u64::MAX);
+        Query { group, first, last, bytes_max: RESPONSE_BYTES_MAX, wait: false, is_tail: true, reply }
+    }
+}
+
 impl From<Query> for Request {
     fn from(query: Query) -> Request {
-        let Query { group, first, last, bytes_max, wait, reply } = query;
+        let Query { group, first, last, bytes_max, wait, is_tail, reply } = query;
+        if is_tail {
+            return Request::LogTail { group, first, reply };
+        }
         Request::Entries { group, first, last, bytes_max, wait, reply }
     }
 }
@@ -187,7 +199,9 @@ impl Readers {
 fn find_entries(cx: &Context, replicas: &ReplicaTable, query: &Query) -> Result<EntryLookup, EntriesError> {
     let row = replicas.available(cx, query.group)?;
     let raft = &replicas[row].raft;
-    let (base, last) = (raft.base().position.index, query.last.min(replicas[row].applied_index()));
+    let base = raft.base().position.index;
+    let last = query.last.min(if query.is_tail { raft.durable() } else { replicas[row].applied_index() });
+
     if query.first <= base {
         return Err(EntriesError::Compacted { first: base.next() });
     }
@@ -292,7 +306,7 @@ mod tests {
             &mut host.parts.cx,
             &host.parts.replicas,
             &mut WalReader::new(&mut host.parts.log.wal),
-            Query { group: GroupId(1), first, last, bytes_max, wait, reply },
+            Query { group: GroupId(1), first, last, bytes_max, wait, is_tail: false, reply },
         );
         host.deliver();
         answer
@@ -326,7 +340,7 @@ mod tests {
                 &mut host.parts.cx,
                 &host.parts.replicas,
                 &mut WalReader::new(&mut host.parts.log.wal),
-                Query { group, first, last, bytes_max, wait, reply },
+                Query { group, first, last, bytes_max, wait, is_tail: false, reply },
             );
         }
         host.readers.reset_budget();
