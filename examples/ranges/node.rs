@@ -4,14 +4,15 @@ mod demo;
 
 use clap::{Args, Parser, Subcommand};
 use raftyard_cluster::admin::Admin;
-use raftyard_cluster::{Cluster, ClusterConfig, NodeSpec};
+use raftyard_cluster::{Cluster, ClusterConfig, NodeSpec, recovery};
 use raftyard_node::settings::{HostPort, listen_address};
 use raftyard_node::{Node, NodeId};
 use raftyard_ranges_example::{admin, convert, protocol, shared::SharedCluster, store};
 use signal_hook::{consts::SIGTERM, iterator::Signals};
 use std::error::Error;
+use std::ffi::OsString;
 use std::net::{SocketAddr, TcpListener};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -26,6 +27,15 @@ struct Arguments {
 enum Command {
     /// Run one node
     Node(NodeArguments),
+    /// Rebuild a cluster from the directories of its stopped nodes. `recover help` lists the steps
+    Recover {
+        /// The node's directory. Write it before the step
+        #[arg(long, default_value = ".")]
+        dir: PathBuf,
+        /// The step (inspect, plan, apply or help) and its arguments
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        step: Vec<OsString>,
+    },
     /// Convert the database of a stopped node back to the format of release 0.1.4
     Downgrade {
         /// The node's directory
@@ -80,10 +90,21 @@ struct NodeArguments {
 fn main() -> ExitCode {
     let result = match Arguments::parse().command {
         Some(Command::Node(arguments)) => run_node(arguments),
+        Some(Command::Recover { dir, step }) => return recover(&dir, step),
         Some(Command::Downgrade { dir }) => convert::downgrade(&dir.join("data")).map_err(Into::into),
         None => demo::run(),
     };
     result.inspect_err(|error| eprintln!("error: {error}")).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+}
+
+fn recover(dir: &Path, step: Vec<OsString>) -> ExitCode {
+    let data = dir.join("data");
+    let open_store = || match data.is_dir() {
+        true => store::open(&data),
+        false => Err(std::io::Error::other(format!("{} does not exist; check --dir", data.display()))),
+    };
+
+    recovery::run_command(open_store, dir.join("log"), step).print().into()
 }
 
 fn run_node(arguments: NodeArguments) -> Result<(), Box<dyn Error>> {

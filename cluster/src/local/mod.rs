@@ -129,7 +129,7 @@ impl Local {
     ) -> io::Result<(Arc<Local>, Remembered)> {
         let loaded = records::load(store.records()?)?;
         if loaded.is_replayed {
-            return Err(io::Error::other("a recovery of this store was interrupted; call apply_with_log again"));
+            return Err(io::Error::other("a recovery of this store was interrupted; apply the same plan again"));
         }
         Local::new(own, has_catalog, store, loaded)
     }

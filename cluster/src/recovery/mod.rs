@@ -1,7 +1,8 @@
 //! Builds a new cluster from the stores that are left of an old one. Use it if a partition or the catalog has permanently lost its
 //! majority, or to restore copies of the stores. **It can lose acknowledged writes.**
 //!
-//! The procedure runs while all nodes are stopped:
+//! Call `run_command` from your program to give operators the whole procedure as a command. It takes these steps while
+//! all nodes are stopped:
 //!
 //! 1. On each surviving node, call [`Survivor::inspect_with_log`] with a new node id, and collect the results in one place.
 //! 2. Call [`RecoveryPlan::new`] once, and read the plan. It chooses the newest sound copy of every key.
@@ -11,12 +12,16 @@
 //! For a store whose log is gone, use [`Survivor::inspect`] and [`RecoveryPlan::apply`] instead. `docs/runbooks/partitions.md` has the whole procedure and an example.
 
 mod choice;
+#[cfg(feature = "metrics")]
+mod command;
 mod coverage;
 mod logs;
 mod plan;
 mod survivor;
 
 pub use choice::Condition;
+#[cfg(feature = "metrics")]
+pub use command::{CommandOutput, run_command};
 pub use plan::{RecoveredRange, RecoveryPlan};
 pub use survivor::Survivor;
 
@@ -44,7 +49,7 @@ pub enum RecoveryError {
     #[error("two of the stores belong to the old node {0}; use only one store of each node")]
     DuplicateStore(NodeId),
     /// The store has never been used by a node.
-    #[error("the store is empty; check the directory, and add empty nodes with add_node after the recovery")]
+    #[error("the store is empty; check the directory, and add empty nodes after the recovery")]
     EmptyStore,
     /// The stores of these two old nodes belong to different clusters.
     #[error(

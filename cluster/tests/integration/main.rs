@@ -30,6 +30,8 @@ mod quarantine_limits;
 mod ranges;
 mod reads;
 mod recovery;
+#[cfg(feature = "metrics")]
+mod recovery_command;
 mod repair;
 mod replicas;
 mod rollbacks;
