@@ -13,6 +13,7 @@ use crate::identity::ClusterId;
 use crate::partition::Page;
 use crate::partitioned_node::PartitionedNode;
 use crate::range::{Descriptor, Direction, KeyRange};
+use crate::recovery::PartialRecovery;
 use crate::requests::Requests;
 use crate::router::{Membership, Router, check_split};
 use crate::scan::Scan;
@@ -349,6 +350,39 @@ impl Cluster {
         let partition = partition.clone();
 
         Operation::new(async move { verifier.trust_replica(&partition, node).await })
+    }
+
+    /// Returns the ranges that [`recover_partitions`](Cluster::recover_partitions) would recover now, and what they
+    /// may lose. Nothing is changed.
+    ///
+    /// # Errors
+    /// Returns a [`Rejection`] if a `lost` node responds or another node does not, if the catalog has lost its
+    /// majority, during a restore, or while a node may run a release before 0.1.5.
+    pub fn plan_recovery(
+        &self,
+        lost: impl IntoIterator<Item = NodeId>,
+    ) -> Operation<Result<PartialRecovery, OperationError>> {
+        let catalog = Arc::clone(&self.parts.catalog);
+        let lost = lost.into_iter().collect();
+
+        Operation::new(async move { controller::plan_recovery(&catalog, &lost).await })
+    }
+
+    /// **Permanently bans the `lost` nodes,** and recovers the partitions that have no majority without them. Each such
+    /// range continues from its newest surviving copy, or starts empty, so **it can lose acknowledged writes.** All
+    /// other partitions keep serving. The cluster then replicates the recovered ranges in the background.
+    ///
+    /// # Errors
+    /// Returns the errors of [`plan_recovery`](Cluster::plan_recovery). After [`RequestError::Unknown`], or if the call
+    /// is interrupted, repeat it on any node. The result of that call omits the ranges that are already recovered.
+    pub fn recover_partitions(
+        &self,
+        lost: impl IntoIterator<Item = NodeId>,
+    ) -> Operation<Result<PartialRecovery, OperationError>> {
+        let catalog = Arc::clone(&self.parts.catalog);
+        let lost = lost.into_iter().collect();
+
+        Operation::new(async move { controller::recover_partitions(&catalog, &lost).await })
     }
 
     /// Writes a backup of the whole cluster to a new file on this host. The cluster keeps serving. The backup contains every write that

@@ -34,7 +34,7 @@ const CONTROLLER_LAYERS: &[&[&str]] = &[
     &["client"],
     &["compat", "core_mover", "throttle"],
     &["integrity", "mismatches", "naming", "reporter", "requested_merges", "rollback"],
-    &["importer", "relocation", "splitter", "survey", "watchdog"],
+    &["importer", "recovering", "relocation", "splitter", "survey", "watchdog"],
     // The main tasks, which do not know each other.
     &["bootstrap", "expiring", "follower", "groups", "leader", "verifier"],
     &["calls", "discovery"],

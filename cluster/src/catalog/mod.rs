@@ -43,7 +43,7 @@ pub(crate) struct Head {
     pub(crate) next_group: u64,
     pub(crate) replicas: usize,
     pub(crate) nodes: BTreeMap<NodeId, NodeRecord>,
-    /// The ids that are never used again.
+    /// The ids that are never used again. A node that a recovery has expelled may still be in `nodes` too.
     pub(crate) removed: BTreeSet<NodeId>,
     /// The members of the catalog's group.
     pub(crate) members: Members,
@@ -255,8 +255,8 @@ impl Catalog {
                 self.head.version += 1;
                 self.head.unreviewed = Some(self.head.version);
                 if let Some(Manifest { controls, .. }) = &mut self.manifest {
-                    controls.maintenance.retain(|node| self.head.nodes.contains_key(node));
-                    controls.names.retain(|node, _| self.head.nodes.contains_key(node));
+                    controls.maintenance.retain(|node| !self.head.removed.contains(node));
+                    controls.names.retain(|node, _| !self.head.removed.contains(node));
                 }
             }
             Command::Reviewed(version) => {

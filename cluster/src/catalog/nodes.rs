@@ -44,6 +44,8 @@ pub(crate) enum NodeChange {
     /// Completes the removal of a leaving node, if it hosts nothing.
     Retire(NodeId),
     SetReplicas(usize),
+    /// Bans lost nodes at once. They stay listed as leaving until they host nothing. This needs format 3.
+    Expel(BTreeSet<NodeId>),
 }
 
 impl NodeRecord {
@@ -115,6 +117,8 @@ impl Head {
         match change {
             NodeChange::Add(spec) => self.add(spec)?,
             NodeChange::SetState(node, NodeState::Leaving) if self.removed.contains(&node) => {}
+            NodeChange::SetState(node, _) if self.removed.contains(&node) => return Err(Rejection::UnknownNode(node)),
+            NodeChange::SetDown(node, _) if self.removed.contains(&node) => {}
             // A leaving node is already being drained.
             NodeChange::SetState(node, NodeState::Drained)
                 if self.nodes.get(&node).is_some_and(|node| node.state == NodeState::Leaving) => {}
@@ -138,6 +142,7 @@ impl Head {
                     self.removed.insert(node);
                 }
             }
+            NodeChange::Expel(lost) => self.expel(lost)?,
             NodeChange::SetReplicas(replicas) => {
                 check_replicas(replicas).map_err(Rejection::Invalid)?;
                 self.replicas = replicas;
@@ -146,8 +151,43 @@ impl Head {
         Ok(())
     }
 
+    /// The listed nodes that are neither `lost` nor were expelled earlier.
+    pub(crate) fn survivors(&self, lost: &BTreeSet<NodeId>) -> impl Iterator<Item = NodeId> {
+        self.nodes.keys().copied().filter(|node| !lost.contains(node) && !self.removed.contains(node))
+    }
+
+    pub(crate) fn check_expulsion(&self, lost: &BTreeSet<NodeId>) -> Result<(), Rejection> {
+        if let Some(unknown) = lost.iter().find(|node| !self.knows(**node)) {
+            return Err(Rejection::UnknownNode(*unknown));
+        }
+
+        let members = &self.members.configuration;
+        if !members.has_quorum(|voter| self.survivors(lost).any(|node| members.node_of(voter) == Some(node))) {
+            let remedy = "bring one of them back, or rebuild the cluster (docs/runbooks/recovery.md)";
+            return Err(Rejection::Invalid(format!("the catalog has no majority without these nodes; {remedy}")));
+        }
+        Ok(())
+    }
+
+    fn expel(&mut self, lost: BTreeSet<NodeId>) -> Result<(), Rejection> {
+        self.check_expulsion(&lost)?;
+
+        for node in self.nodes.values_mut().filter(|node| lost.contains(&node.spec.id)) {
+            node.state = NodeState::Leaving;
+            node.is_down = true;
+        }
+        self.removed.extend(lost);
+        Ok(())
+    }
+
+    /// The nodes whose addresses no other node may have. An expelled node has given up its address.
+    fn address_holders(&self) -> impl Iterator<Item = &NodeRecord> {
+        self.nodes.values().filter(|node| !self.removed.contains(&node.spec.id))
+    }
+
     pub(super) fn set_address(&mut self, node: NodeId, address: SocketAddr) -> Result<(), Rejection> {
-        if let Some(other) = self.nodes.values().find(|other| other.spec.id != node && other.spec.address == address) {
+        if let Some(other) = self.address_holders().find(|other| other.spec.id != node && other.spec.address == address)
+        {
             return Err(Rejection::AddressInUse(other.spec.id));
         }
         self.nodes.get_mut(&node).ok_or(Rejection::UnknownNode(node))?.spec.address = address;
@@ -160,7 +200,7 @@ impl Head {
             return Ok(());
         } else if spec.id.0 == 0 || self.nodes.contains_key(&spec.id) || self.removed.contains(&spec.id) {
             return Err(Rejection::NodeExists(spec.id));
-        } else if let Some(other) = self.nodes.values().find(|other| other.spec.address == spec.address) {
+        } else if let Some(other) = self.address_holders().find(|other| other.spec.address == spec.address) {
             return Err(Rejection::AddressInUse(other.spec.id));
         } else if self.nodes.len() >= NODES_MAX {
             return Err(Rejection::Invalid(format!("a cluster can have at most {NODES_MAX} nodes")));

@@ -6,6 +6,7 @@ use super::importer::Importer;
 use super::integrity::Auditor;
 use super::leader::{CatalogLeader, Contact};
 use super::messages::{Briefing, Message, Presence};
+use super::recovering::Participant;
 use super::verifier::Verifier;
 use super::{compat, merging, mismatches, presync, survey};
 use crate::codec::{decode_extended, encode};
@@ -39,6 +40,7 @@ pub(super) struct ClusterCalls {
     bootstrap: Arc<Bootstrap>,
     leader: Arc<CatalogLeader>,
     verifier: Arc<Verifier>,
+    recovery: Participant,
 }
 
 impl CallServer {
@@ -147,6 +149,7 @@ impl ClusterCalls {
             bootstrap: Arc::clone(bootstrap),
             leader: Arc::clone(leader),
             verifier: Arc::clone(verifier),
+            recovery: Participant::new(catalog),
         }
     }
 
@@ -166,6 +169,7 @@ impl ClusterCalls {
                 mismatches::resolve(&self.catalog, group, sender, mismatch).await;
                 encode(&())
             }
+            Message::Recovery(call) => self.recovery.serve(call).await,
             Message::Verify(group, timeout) => encode(&self.verifier.compare(group, timeout).await),
             Message::Discard(group, replica) => encode(&self.verifier.discard(group, replica).await),
             Message::Chunk { export, number, bytes_max } => {

@@ -9,6 +9,7 @@ use crate::partition::{Attempt, Import};
 use crate::quarantine::Mark;
 use crate::range::{Descriptor, KeyRange};
 use crate::reconcile::Mismatch;
+use crate::recovery::{ReplicaReport, Source};
 use crate::scheduler::Overview;
 use crate::settings::SharedSettings;
 use crate::vitals::{NodeCondition, Verdicts, Vitals};
@@ -28,7 +29,11 @@ pub(crate) enum Message {
     /// Asks the catalog's leader for the changes after `version`, and shows that the sender is alive. The reply is a
     /// [`PollReply`]. Since format 2, the call is extended by a [`Presence`], and the reply by [`Notes`]. Since
     /// format 3, [`Vitals::progress`] follows the presence, and both end with the extension of the leader's memory.
-    Poll { version: u64, cores: u16, replicas_missing: usize },
+    Poll {
+        version: u64,
+        cores: u16,
+        replicas_missing: usize,
+    },
     /// Asks the leader of a group to resolve a mismatch with the sender. The reply is empty.
     Mismatch(GroupId, Mismatch),
     /// Asks a node to fsync its store. The reply is `true`, and the call is dropped if the fsync fails. A node that has
@@ -43,11 +48,17 @@ pub(crate) enum Message {
     Discard(GroupId, ReplicaId),
     /// Reads a snapshot that `Query::Export` or `Command::Capture` has opened. The reply is a `Result<Option<Bytes>,
     /// String>`.
-    Chunk { export: u64, number: u64, bytes_max: usize },
+    Chunk {
+        export: u64,
+        number: u64,
+        bytes_max: usize,
+    },
     /// The reply is empty.
     Ping,
     /// Asks for the groups that a node leads, after this id. `survey.rs` has the reply.
-    Led { after: GroupId },
+    Led {
+        after: GroupId,
+    },
     /// Asks the catalog's leader for the health of the nodes and for its operations. The reply is an
     /// `Option<Briefing>`.
     Brief,
@@ -57,6 +68,7 @@ pub(crate) enum Message {
     Import(u64, ImportCall),
     /// Asks a member to compact a partition's log. The reply is empty.
     Compact(GroupId),
+    Recovery(RecoveryCall),
 }
 
 impl Message {
@@ -322,6 +334,24 @@ pub(crate) enum ImportReply {
     /// The replica has not begun the import.
     Absent,
     Failed(String),
+}
+
+/// A step of a recovery in a running cluster. Each reply is a `Result` whose error is a `String`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum RecoveryCall {
+    /// Bans the lost nodes, and ends all earlier rounds. The reply has the new round's token.
+    Begin { lost: BTreeSet<NodeId> },
+    /// The reply has a [`ReplicaPage`]. A dry run has no token.
+    List { token: Option<u64>, lost: BTreeSet<NodeId>, after: GroupId },
+    /// Creates partitions of which the receiver is the only voter. The reply has no value.
+    Replace { token: u64, source: Option<Source>, successors: Vec<Descriptor> },
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct ReplicaPage {
+    /// In the order of their groups.
+    pub(super) replicas: Vec<ReplicaReport>,
+    pub(super) is_last: bool,
 }
 
 /// What a replica reports about itself.

@@ -26,6 +26,7 @@ mod messages;
 mod mismatches;
 mod naming;
 mod presync;
+mod recovering;
 mod relocation;
 mod reporter;
 mod requested_merges;
@@ -47,6 +48,7 @@ pub(crate) use integrity::{Capture, publish};
 pub(crate) use lease::Lease;
 pub(crate) use messages::{ImportCall, ImportReply, ImportTarget, Message};
 pub(crate) use presync::sync_and_split;
+pub(crate) use recovering::{plan_recovery, recover_partitions};
 #[cfg(test)]
 pub(crate) use requested_merges::merge_outcome;
 pub(crate) use requested_merges::request_merge;

@@ -222,7 +222,6 @@ fn overwrite<'a>(buffer: &'a mut Bytes, data: &[u8]) -> &'a Bytes {
 
 /// Applies only the commands that affect the application's data and its sessions. A recovery replaces all other state.
 pub(super) fn replay(transaction: &mut Transaction<'_>, group: GroupId, entries: &[Entry]) -> io::Result<()> {
-    transaction.mark_replayed();
     let hosted = transaction.get(group).ok_or_else(|| no_record(group))?;
     let mut partition = Applying { transaction, hosted, has_new_record: false };
     for entry in entries {
@@ -424,6 +423,8 @@ impl Applying<'_, '_> {
             }
             Command::Freeze(attempt) => record.freeze(attempt),
             Command::Unfreeze(attempt) => Ok(record.unfreeze(attempt)),
+            Command::Thaw { attempt, generation } => record.thaw(attempt, generation),
+            Command::Relink { generation, next } => record.relink(generation, next),
             Command::CommitMerge(attempt) if phase == Phase::Merging(attempt) => Ok(self.absorb(attempt, position)),
             Command::AbortMerge(attempt) if phase == Phase::Merging(attempt) => {
                 Ok(record.with_phase(Phase::Aborting(attempt)))
@@ -490,21 +491,15 @@ impl Applying<'_, '_> {
 
     fn create_child(&mut self, child: Record) -> io::Result<()> {
         let (parent, group, local) = (self.hosted.record.group(), child.group(), self.transaction.local);
-        let range = &child.descriptor.range;
-        let (legacy, sessions, dedup) = self.transaction.with_aux_state(parent, |aux_state, _| {
-            (aux_state.legacy.to_vec(), aux_state.sessions.split_off(range), aux_state.dedup.rewrite().split_off(range))
-        });
+        let sessions = self.transaction.with_aux_state(parent, |own, _| own.split_off(&child.descriptor.range));
+
         // A new member of the parent may replay a split that happened before it was added.
         let is_member = child.members.configuration.member_on(local.own).is_some();
         if self.transaction.get(group).is_some() || !is_member {
             self.transaction.notify(PartitionEvent::Removed { partition: child.descriptor.clone() });
             return self.transaction.clear(&child.descriptor.range);
         }
-        self.transaction.with_aux_state(group, |aux_state, records| {
-            aux_state.add_legacy(group, legacy, records);
-            aux_state.sessions = sessions;
-            *aux_state.dedup.rewrite() = dedup;
-        });
+        self.transaction.with_aux_state(group, |own, records| own.inherit(group, sessions, records));
         local.routes().set_leader(group, child.members.configuration.preferred_leader());
         local.activities().note_split(parent, group);
         self.transaction.create(child);

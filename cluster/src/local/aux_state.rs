@@ -7,7 +7,7 @@ use crate::lock::lock;
 use crate::partition::{
     ClientId, Dedup, Fence, Horizons, LastCommand, LegacySessions, Session, SessionId, Sessions, Ticket, Token, Verdict,
 };
-use crate::range::Descriptor;
+use crate::range::{Descriptor, KeyRange};
 use bytes::Bytes;
 use raftyard_node::GroupId;
 use raftyard_node::service::sync::{GroupMap, Published};
@@ -31,6 +31,13 @@ pub(super) struct AuxState {
     pub(super) sessions: Sessions,
     pub(super) dedup: StoredDedup,
     pub(super) staged: Staged,
+}
+
+/// The sessions with which a new partition starts.
+pub(super) struct Inheritance {
+    legacy: Vec<(ClientId, LastCommand)>,
+    sessions: Sessions,
+    dedup: Dedup,
 }
 
 impl AuxState {
@@ -80,6 +87,21 @@ impl AuxState {
                 records.insert(Key::LegacySession(group, client), Some(value));
             }
         }
+    }
+
+    /// Takes the sessions of the keys in `range`. Legacy sessions have no keys, so they are copied.
+    pub(super) fn split_off(&mut self, range: &KeyRange) -> Inheritance {
+        Inheritance {
+            legacy: self.legacy.to_vec(),
+            sessions: self.sessions.split_off(range),
+            dedup: self.dedup.rewrite().split_off(range),
+        }
+    }
+
+    pub(super) fn inherit(&mut self, group: GroupId, inheritance: Inheritance, records: &mut Changes) {
+        self.add_legacy(group, inheritance.legacy, records);
+        self.sessions = inheritance.sessions;
+        *self.dedup.rewrite() = inheritance.dedup;
     }
 
     /// Evicts the legacy sessions beyond the limit. Returns the newest evicted stamp.

@@ -31,6 +31,7 @@ mod samples;
 #[cfg(feature = "simulation")]
 pub(crate) mod simulation;
 mod snapshots;
+mod succession;
 mod syncs;
 mod table;
 mod transaction;

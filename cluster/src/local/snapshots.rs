@@ -31,6 +31,13 @@ pub(super) struct Reservations {
     next: u64,
 }
 
+impl Local {
+    /// Whether a snapshot of the partition may still be installed.
+    pub(crate) fn is_receiving(&self, group: GroupId) -> bool {
+        lock(&self.reservations).ranges.values().any(|(receiver, _)| *receiver == group)
+    }
+}
+
 pub(super) fn of_catalog(catalog: &Catalog) -> Snapshot {
     let entries: Vec<_> = catalog.entries.values().collect();
     let state = encode_extended(&(&catalog.head, entries), catalog.manifest.as_ref());

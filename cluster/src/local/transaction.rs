@@ -355,11 +355,7 @@ impl<'a> Transaction<'a> {
         if group == CATALOG {
             self.replace_catalog(None);
         } else if let Some(Hosted { record, .. }) = self.get(group) {
-            self.aux.get_or_insert_default().delete(self.local.writer.aux_states(), group, &mut self.records);
-
-            // The deletion must be known when the batch begins, because the position leaves the shared records first.
-            self.records.insert(Key::Partition(group), None);
-            self.partitions.insert(group, None);
+            self.delete_records(group);
 
             if record.phase != Phase::Merged {
                 self.clear(&record.descriptor.range)?;
@@ -368,6 +364,15 @@ impl<'a> Transaction<'a> {
         }
         self.local.activities().note_deleted(group);
         Ok(())
+    }
+
+    /// Deletes the records of a partition. The same write must delete its keys, or give them another owner.
+    pub(super) fn delete_records(&mut self, group: GroupId) {
+        self.aux.get_or_insert_default().delete(self.local.writer.aux_states(), group, &mut self.records);
+
+        // The deletion must be known when the batch begins, because the position leaves the shared records first.
+        self.records.insert(Key::Partition(group), None);
+        self.partitions.insert(group, None);
     }
 
     /// Gives access to a partition's auxiliary state, and stores the changes of its sessions.

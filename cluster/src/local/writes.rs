@@ -10,7 +10,7 @@ use raftyard_raft::Entry;
 use std::io;
 
 /// The number of entries that a recovery applies in one write.
-const REPLAY_BATCH: usize = 256;
+pub(super) const REPLAY_BATCH: usize = 256;
 
 impl Local {
     /// Runs `change` as one atomic write that excludes all others. A healthy node that serves must not do this.
@@ -127,9 +127,12 @@ impl Local {
 
     /// Applies the writes among a stopped partition's entries, for a recovery.
     pub(crate) fn replay(&self, group: GroupId, entries: &[Entry]) -> io::Result<()> {
-        entries
-            .chunks(REPLAY_BATCH)
-            .try_for_each(|batch| self.write(|transaction| apply::replay(transaction, group, batch)))
+        entries.chunks(REPLAY_BATCH).try_for_each(|batch| {
+            self.write(|transaction| {
+                transaction.mark_replayed();
+                apply::replay(transaction, group, batch)
+            })
+        })
     }
 
     /// Changes the node's own records or makes the first write to a store, and then fsyncs the store.

@@ -164,6 +164,16 @@ pub(crate) enum Command {
         token: Token,
     },
     StepImport(Import, ImportStep),
+    /// Ends a freeze whose target has lost its majority. The generation outranks the merge, which may have committed.
+    Thaw {
+        attempt: Attempt,
+        generation: u64,
+    },
+    /// A recovery has replaced the right neighbour of this generation by `next`.
+    Relink {
+        generation: u64,
+        next: GroupId,
+    },
 }
 
 /// The kind of view that a capture takes.
@@ -436,6 +446,29 @@ impl Record {
         }
         record.descriptor.generation = record.descriptor.generation.max(attempt.generation + 1);
         record
+    }
+
+    pub(crate) fn thaw(&self, attempt: Attempt, generation: u64) -> Result<Record, Rejection> {
+        if self.phase != Phase::Frozen(attempt) {
+            return Err(Rejection::Stale(self.group()));
+        }
+
+        let mut record = self.unfreeze(attempt);
+        record.descriptor.generation = record.descriptor.generation.max(generation);
+        Ok(record)
+    }
+
+    /// This also ends an aborted merge, whose source will never acknowledge an `Unfreeze`.
+    pub(crate) fn relink(&self, generation: u64, next: GroupId) -> Result<Record, Rejection> {
+        if generation != self.descriptor.generation {
+            return Err(Rejection::Stale(self.group()));
+        }
+        if !matches!(self.phase, Phase::Serving | Phase::Aborting(_)) {
+            return Err(Rejection::Conflict(self.group()));
+        }
+
+        let descriptor = Descriptor { generation: generation + 1, next: Some(next), ..self.descriptor.clone() };
+        Ok(Record { descriptor, ..self.with_phase(Phase::Serving) })
     }
 
     pub(crate) fn absorb(&self, source: &Record) -> Record {

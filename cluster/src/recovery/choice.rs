@@ -29,8 +29,8 @@ pub enum Condition {
 }
 
 /// A partition of the recovered cluster. See [`RecoveredRange`](super::RecoveredRange) for the fields.
-#[derive(Debug)]
-pub(super) struct Choice {
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Choice {
     pub(super) range: KeyRange,
     pub(super) nodes: Vec<NodeId>,
     pub(super) condition: Condition,
@@ -49,6 +49,12 @@ struct Candidate<'a> {
 
 /// A choice, and the copy that has its data.
 type Chosen<'a> = (Choice, &'a Candidate<'a>);
+
+impl Choice {
+    pub(super) const fn new(range: KeyRange, nodes: Vec<NodeId>, condition: Condition) -> Choice {
+        Choice { range, nodes, condition, commands_skipped: 0, differs: false, has_newer_quarantined_copy: false }
+    }
+}
 
 impl Candidate<'_> {
     const fn group(&self) -> GroupId {
@@ -86,14 +92,8 @@ pub(super) fn choose_copies(survivors: &[Survivor], ring: &[NodeSpec], replicas:
     }
     note_merges(&mut chosen);
 
-    let lost = unclaimed.into_ranges().enumerate().map(|(index, range)| Choice {
-        range,
-        nodes: round_robin(ring, index, replicas),
-        condition: Condition::Lost,
-        commands_skipped: 0,
-        differs: false,
-        has_newer_quarantined_copy: false,
-    });
+    let start_empty = |(index, range)| Choice::new(range, round_robin(ring, index, replicas), Condition::Lost);
+    let lost = unclaimed.into_ranges().enumerate().map(start_empty);
 
     let mut choices: Vec<Choice> = chosen.into_iter().map(|(choice, _)| choice).chain(lost).collect();
     choices.sort_by(|left, right| left.range.start.cmp(&right.range.start));

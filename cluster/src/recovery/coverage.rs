@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 /// Disjoint ranges, by their first keys.
+#[derive(Clone)]
 pub(super) struct Unclaimed(BTreeMap<Bytes, KeyRange>);
 
 impl Unclaimed {
@@ -15,9 +16,7 @@ impl Unclaimed {
 
     /// Claims `range`, and returns those parts of it that were unclaimed.
     pub(super) fn claim(&mut self, range: &KeyRange) -> Vec<KeyRange> {
-        let before = self.0.range::<[u8], _>((Bound::Unbounded, Bound::Excluded(&range.start[..]))).next_back();
-        let candidates = before.into_iter().chain(self.0.range::<[u8], _>(range.bounds())).map(|(_, part)| part);
-        let mut parts: Vec<KeyRange> = candidates.filter(|part| part.overlaps(range)).cloned().collect();
+        let mut parts: Vec<KeyRange> = self.overlapping(range).cloned().collect();
         for part in &mut parts {
             self.0.remove(&part.start);
             if part.start < range.start {
@@ -31,8 +30,18 @@ impl Unclaimed {
         parts
     }
 
+    pub(super) fn overlaps(&self, range: &KeyRange) -> bool {
+        self.overlapping(range).next().is_some()
+    }
+
     pub(super) fn into_ranges(self) -> impl Iterator<Item = KeyRange> {
         self.0.into_values()
+    }
+
+    fn overlapping(&self, range: &KeyRange) -> impl Iterator<Item = &KeyRange> {
+        let before = self.0.range::<[u8], _>((Bound::Unbounded, Bound::Excluded(&range.start[..]))).next_back();
+        let candidates = before.into_iter().chain(self.0.range::<[u8], _>(range.bounds())).map(|(_, part)| part);
+        candidates.filter(|part| part.overlaps(range))
     }
 
     fn insert(&mut self, range: KeyRange) {

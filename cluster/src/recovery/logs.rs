@@ -9,6 +9,8 @@ use crate::codec::{decode, is_stray};
 use crate::local::Loaded;
 use crate::partition::{Command, Members};
 use crate::quarantine::Ruling;
+use bytes::Bytes;
+use raftyard_node::entries::{EntryContent, LogEntry};
 use raftyard_node::errors::PreflightError;
 use raftyard_node::files::lock_data_dir;
 use raftyard_node::label::Label;
@@ -23,7 +25,7 @@ use std::path::Path;
 pub(crate) struct Tail {
     pub(crate) replayable: Vec<Entry>,
     /// The number of commands after those entries.
-    pub(super) skipped: u64,
+    pub(crate) skipped: u64,
     /// The end of the log, if it is after the stored position.
     pub(super) last: Option<(Term, LogIndex)>,
     /// The last members that the entries list. They need not be committed.
@@ -31,7 +33,7 @@ pub(crate) struct Tail {
     /// The log's replica, if the log still shows everything that this replica has acknowledged.
     pub(super) intact_replica: Option<ReplicaId>,
     /// The nodes whose replicas the entries quarantine, each with the index of the last such entry.
-    pub(super) quarantines: BTreeMap<NodeId, LogIndex>,
+    pub(crate) quarantines: BTreeMap<NodeId, LogIndex>,
 }
 
 pub(super) type Tails = BTreeMap<GroupId, Tail>;
@@ -72,6 +74,15 @@ pub(super) fn read_tails(log_dir: &Path, loaded: &Loaded) -> Result<Tails, Recov
 }
 
 impl Tail {
+    /// A running replica reports its members itself, so only the commands matter here.
+    pub(crate) fn of_running(entries: Vec<LogEntry>) -> Tail {
+        let convert = |LogEntry { index, term, content }| match content {
+            EntryContent::Command(data) => Entry { term, index, kind: EntryKind::Command, data },
+            _ => Entry { term, index, kind: EntryKind::Empty, data: Bytes::new() },
+        };
+        Tail::new(entries.into_iter().map(convert).collect())
+    }
+
     fn new(mut entries: Vec<Entry>) -> Tail {
         let is_command = |entry: &Entry| entry.kind == EntryKind::Command && !is_stray(&entry.data);
         let keeps_range = |entry: &Entry| {

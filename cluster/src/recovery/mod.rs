@@ -1,5 +1,7 @@
-//! Builds a new cluster from the stores that are left of an old one. Use it if a partition or the catalog has permanently lost its
-//! majority, or to restore copies of the stores. **It can lose acknowledged writes.**
+//! Recovers from the permanent loss of a majority. **A recovery can lose acknowledged writes.**
+//!
+//! If the catalog still has its majority, use [`Cluster::recover_partitions`](crate::Cluster::recover_partitions).
+//! Otherwise, or to restore copies of the stores, this module builds a new cluster from the stores that are left.
 //!
 //! Call `run_command` from your program to give operators the whole procedure as a command. It takes these steps while
 //! all nodes are stopped:
@@ -9,19 +11,24 @@
 //! 3. On each node, call [`RecoveryPlan::apply_with_log`]. This is the only step that changes anything.
 //! 4. Start each node with its new id and an empty log directory. The cluster then replicates the partitions again.
 //!
-//! For a store whose log is gone, use [`Survivor::inspect`] and [`RecoveryPlan::apply`] instead. `docs/runbooks/partitions.md` has the whole procedure and an example.
+//! For a store whose log is gone, use [`Survivor::inspect`] and [`RecoveryPlan::apply`] instead.
+//! `docs/runbooks/recovery.md` has the whole procedure and an example.
 
 mod choice;
 #[cfg(feature = "metrics")]
 mod command;
 mod coverage;
 mod logs;
+mod partial;
 mod plan;
 mod survivor;
 
 pub use choice::Condition;
 #[cfg(feature = "metrics")]
 pub use command::{CommandOutput, run_command};
+pub(crate) use logs::Tail;
+pub use partial::PartialRecovery;
+pub(crate) use partial::{Assessment, Census, LogReport, Replacement, ReplicaReport, Source, StoredCopy};
 pub use plan::{RecoveredRange, RecoveryPlan};
 pub use survivor::Survivor;
 

@@ -72,7 +72,7 @@ struct Plan {
 pub struct RecoveredRange<'a> {
     /// The partition's keys.
     pub range: &'a KeyRange,
-    /// The new ids of the nodes that keep their copy of the keys. All other nodes delete their copies.
+    /// The nodes that keep their copy of the keys, with any new ids. All other nodes delete their copies.
     pub nodes: &'a [NodeId],
     /// How much of the old partition has survived.
     pub condition: Condition,
@@ -273,25 +273,33 @@ impl fmt::Display for RecoveryPlan {
                 "\nA majority has all acknowledged writes only if it had a leader and was then shut down cleanly"
             )?;
         }
-        for RecoveredRange { range, .. } in self.ranges().filter(|partition| partition.differs) {
+        write_losses(f, &Vec::from_iter(self.ranges()))
+    }
+}
+
+/// Starts a new line for each possible loss.
+pub(super) fn write_losses(f: &mut fmt::Formatter<'_>, ranges: &[RecoveredRange<'_>]) -> fmt::Result {
+    for RecoveredRange { range, .. } in ranges.iter().filter(|partition| partition.differs) {
+        write!(
+            f,
+            "\n{range} may have wrong data, and stays quarantined, because all of its copies were damaged or \
+             differed from the other replicas"
+        )?;
+    }
+    for RecoveredRange { range, .. } in ranges.iter().filter(|partition| partition.has_newer_quarantined_copy) {
+        write!(f, "\n{range} uses an older copy, because its newest copy is quarantined")?;
+    }
+    ranges.iter().try_for_each(|&RecoveredRange { range, condition, commands_skipped, .. }| match condition {
+        Condition::Majority | Condition::Minority if commands_skipped > 0 => {
             write!(
                 f,
-                "\n{range} may have wrong data, and stays quarantined, because all of its copies were damaged or \
-                 differed from the other replicas"
-            )?;
+                "\n{range} may lose acknowledged writes, and skips {commands_skipped} commands that cannot be replayed"
+            )
         }
-        for RecoveredRange { range, .. } in self.ranges().filter(|partition| partition.has_newer_quarantined_copy) {
-            write!(f, "\n{range} uses an older copy, because its newest copy is quarantined")?;
-        }
-        self.ranges().try_for_each(|RecoveredRange { range, condition, commands_skipped, .. }| match condition {
-            Condition::Majority | Condition::Minority if commands_skipped > 0 => {
-                write!(f, "\n{range} may lose acknowledged writes, and skips {commands_skipped} commands that cannot be replayed")
-            }
-            Condition::Majority => Ok(()),
-            Condition::Minority => write!(f, "\n{range} may lose acknowledged writes"),
-            Condition::Lost => write!(f, "\n{range} loses all of its data"),
-        })
-    }
+        Condition::Majority => Ok(()),
+        Condition::Minority => write!(f, "\n{range} may lose acknowledged writes"),
+        Condition::Lost => write!(f, "\n{range} loses all of its data"),
+    })
 }
 
 /// Checks the ids of the survivors, which are sorted. Returns the ids of the old cluster.

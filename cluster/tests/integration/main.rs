@@ -17,6 +17,7 @@ mod handover;
 mod identity;
 mod isolation;
 mod jobs;
+mod lost_majority;
 mod lost_stores;
 mod names;
 mod nodes;

@@ -15,7 +15,8 @@ impl Peers {
     /// Returns whether the nodes or the catalog's placement have changed.
     pub(super) fn handle_head(&mut self, own: NodeId, head: &Head) -> bool {
         let old = self.applied.as_ref();
-        if old.is_some_and(|old| old.nodes == head.nodes && old.members == head.members && old.wanted == head.wanted) {
+        let has_same_nodes = |old: &Head| old.nodes == head.nodes && old.removed == head.removed;
+        if old.is_some_and(|old| has_same_nodes(old) && old.members == head.members && old.wanted == head.wanted) {
             return false;
         }
 

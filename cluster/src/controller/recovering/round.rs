@@ -1,0 +1,236 @@
+//! One round of a recovery: it surveys the survivors, and carries out what they show. Each error is a reason to retry.
+
+use crate::catalog::{Amendment, CATALOG, Command as CatalogCommand, Head, NodeState};
+use crate::codec::{decode, encode};
+use crate::controller::client::CatalogClient;
+use crate::controller::messages::{Message, RecoveryCall, ReplicaPage};
+use crate::controller::view::View;
+use crate::controls::Boundaries;
+use crate::error::OperationError;
+use crate::partition::Command;
+use crate::range::{Descriptor, KeyRange};
+use crate::recovery::{Assessment, Census, Replacement, ReplicaReport};
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use futures_util::stream::{self, StreamExt};
+use raftyard_node::{GroupId, NodeId};
+use serde::de::DeserializeOwned;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Maximum number of partitions on which a round works concurrently.
+const STEPS_MAX: usize = 32;
+
+/// The group that starts at each key.
+type Starts = BTreeMap<Bytes, GroupId>;
+
+pub(super) struct Round<'a> {
+    catalog: &'a CatalogClient,
+    /// This includes the nodes of an earlier recovery that are still listed.
+    lost: BTreeSet<NodeId>,
+    survivors: Vec<NodeId>,
+    /// The token of each survivor. A dry run has none.
+    tokens: BTreeMap<NodeId, u64>,
+}
+
+impl<'a> Round<'a> {
+    /// Starts a round that can change nothing.
+    pub(super) async fn observe(catalog: &'a CatalogClient, lost: &BTreeSet<NodeId>) -> Result<Round<'a>, String> {
+        let head = catalog.with_current_view(|_, head| head.clone()).await.map_err(catalog_failure)?;
+        let expelled = head.nodes.keys().filter(|node| head.removed.contains(node));
+
+        Ok(Round {
+            catalog,
+            lost: expelled.chain(lost).copied().collect(),
+            survivors: head.survivors(lost).collect(),
+            tokens: BTreeMap::new(),
+        })
+    }
+
+    /// Makes all survivors ban the lost nodes, and ends all earlier rounds.
+    pub(super) async fn begin(catalog: &'a CatalogClient, lost: &BTreeSet<NodeId>) -> Result<Round<'a>, String> {
+        let mut round = Round::observe(catalog, lost).await?;
+
+        let begin = |node: &NodeId| round.call::<u64>(*node, RecoveryCall::Begin { lost: round.lost.clone() });
+        let tokens = try_join_all(round.survivors.iter().map(begin)).await?;
+
+        round.tokens = round.survivors.iter().copied().zip(tokens).collect();
+        Ok(round)
+    }
+
+    /// One census could miss a partition that is created or moved meanwhile, so a second census must confirm any work.
+    pub(super) async fn assess(&self, is_patient: bool) -> Result<Assessment, String> {
+        let first = self.assess_once(is_patient).await?;
+        if !first.has_work() {
+            return Ok(first);
+        }
+
+        let second = self.assess_once(is_patient).await?;
+        if second.agrees_with(&first) { Ok(second) } else { Err("the partitions are still changing".to_owned()) }
+    }
+
+    async fn assess_once(&self, is_patient: bool) -> Result<Assessment, String> {
+        let mut assessment = Assessment::new(&self.take_census().await?);
+        let reason_to_wait = assessment.reason_to_wait.take().filter(|_| is_patient);
+
+        assessment.obstacle.take().or(reason_to_wait).map_or(Ok(assessment), Err)
+    }
+
+    async fn take_census(&self) -> Result<Census, String> {
+        let reports = try_join_all(self.survivors.iter().map(|node| self.list_replicas(*node))).await?;
+
+        let read = |view: &View, head: &Head| (head.clone(), view.entries.values().cloned().collect());
+        let (head, entries) = self.catalog.with_current_view(read).await.map_err(catalog_failure)?;
+        if self.survivors.is_empty() || !head.survivors(&self.lost).eq(self.survivors.iter().copied()) {
+            return Err("a node was added or removed".to_owned());
+        }
+        if let Some(node) = self.catalog.view().alive.iter().find(|node| self.lost.contains(node)) {
+            return Err(format!("node {node} is still in contact with the catalog"));
+        }
+
+        let is_suitable = |node: &NodeId| head.nodes[node].state == NodeState::Active && !head.nodes[node].is_down;
+        let suitable: Vec<NodeId> = self.survivors.iter().copied().filter(is_suitable).collect();
+        let hosts = if suitable.is_empty() { self.survivors.clone() } else { suitable };
+
+        Ok(Census { survivors: self.survivors.iter().copied().zip(reports).collect(), entries, hosts })
+    }
+
+    async fn list_replicas(&self, node: NodeId) -> Result<Vec<ReplicaReport>, String> {
+        let token = self.tokens.get(&node).copied();
+        let mut replicas = Vec::<ReplicaReport>::new();
+
+        loop {
+            let after = replicas.last().map_or(CATALOG, |last| last.group);
+            let page: ReplicaPage =
+                self.call(node, RecoveryCall::List { token, lost: self.lost.clone(), after }).await?;
+
+            replicas.extend(page.replicas);
+            if page.is_last {
+                return Ok(replicas);
+            }
+        }
+    }
+
+    /// A live partition may be unable to commit until another range is replaced, so its failure stops no other step.
+    pub(super) async fn carry_out(&self, assessment: &Assessment) -> Result<(), String> {
+        let generation = assessment.generation;
+        let thaws = assessment
+            .thaws
+            .iter()
+            .map(|&(attempt, _)| self.step(attempt.source, Command::Thaw { attempt, generation }));
+        let thawed = run_all(thaws.collect()).await;
+
+        let replaced = self.replace_all(assessment).await;
+
+        let relink = |(left, next): &(Descriptor, GroupId)| {
+            self.step(left.group, Command::Relink { generation: left.generation, next: *next })
+        };
+        let relinked = run_all(assessment.relinks.iter().map(relink).collect()).await;
+
+        replaced.and(thawed).and(relinked)
+    }
+
+    async fn replace_all(&self, assessment: &Assessment) -> Result<(), String> {
+        let Assessment { replacements, generation, .. } = assessment;
+        if replacements.is_empty() {
+            return Ok(());
+        }
+
+        let mut starts = self.allocate_groups(replacements).await.map_err(catalog_failure)?;
+        self.keep_boundaries(&starts).await;
+        starts.extend(assessment.live.clone());
+
+        let (urgent, others) = replacements.split_at(replacements.partition_point(Replacement::is_urgent));
+        for replacement in urgent {
+            self.replace(replacement, &starts, *generation).await?;
+        }
+        run_all(others.iter().map(|replacement| self.replace(replacement, &starts, *generation)).collect()).await
+    }
+
+    async fn allocate_groups(&self, replacements: &[Replacement]) -> Result<Starts, OperationError> {
+        let keys: BTreeSet<Bytes> =
+            replacements.iter().flat_map(Replacement::ranges).map(|range| range.start.clone()).collect();
+
+        let allocate = CatalogCommand::Allocate(keys.len() as u32);
+        let first = self.catalog.command(&allocate, self.catalog.router().request_timeout()).await?;
+        Ok(keys.into_iter().zip((first..).map(GroupId)).collect())
+    }
+
+    /// The catalog names a kept boundary by the group that starts there.
+    async fn keep_boundaries(&self, new: &Starts) {
+        let Some(manifest) = self.catalog.router().local().manifest() else { return };
+        let is_kept = |key: &Bytes| {
+            let view = self.catalog.view();
+            let old = view.entries.floor(key).map(|entry| &entry.descriptor);
+            old.is_some_and(|old| old.range.start == key && manifest.controls.kept.contains(old.group))
+        };
+
+        let kept = Boundaries::new(new.iter().filter(|(key, _)| is_kept(key)).map(|(_, group)| *group));
+        if kept.runs() > 0
+            && let Err(error) = self.catalog.amend(Amendment::Keep(kept, true)).await
+        {
+            tracing::warn!(%error, "cannot keep the boundaries of the recovered ranges; run the command keep for them");
+        }
+    }
+
+    async fn replace(&self, replacement: &Replacement, starts: &Starts, generation: u64) -> Result<(), String> {
+        let describe = |range: &KeyRange| {
+            let next = match &range.end {
+                Some(end) => Some(*starts.get(end)?),
+                None => None,
+            };
+            Some(Descriptor { group: starts[&range.start], range: range.clone(), generation, next })
+        };
+        let successors: Option<Vec<Descriptor>> = replacement.ranges().map(describe).collect();
+        let successors = successors.ok_or("a neighbouring partition has not applied a split yet")?;
+
+        let token = self.tokens[&replacement.node];
+        self.call(replacement.node, RecoveryCall::Replace { token, source: replacement.source.clone(), successors })
+            .await
+    }
+
+    /// Checks that every partition with a sound copy serves a linearizable read.
+    pub(super) async fn contact_leaders(&self, assessment: &Assessment) -> Result<(), String> {
+        for partitions in assessment.sound.chunks(STEPS_MAX) {
+            try_join_all(partitions.iter().map(|partition| self.contact_leader(partition))).await?;
+        }
+        Ok(())
+    }
+
+    async fn contact_leader(&self, partition: &Descriptor) -> Result<(), String> {
+        let router = self.catalog.router();
+        let group = partition.group;
+
+        match router.describe(group, router.call_timeout() * 2).await {
+            Err(error) if !router.local().routes().is_merged_away(partition) => {
+                Err(format!("partition {group} does not serve, although a majority has survived ({error})"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn step(&self, group: GroupId, command: Command) -> Result<(), String> {
+        let router = self.catalog.router();
+        let result = router.step(group, &command, router.config().merge_timeout).await;
+
+        result.map(drop).map_err(|error| format!("partition {group} has not accepted its new neighbour ({error})"))
+    }
+
+    async fn call<T: DeserializeOwned>(&self, node: NodeId, call: RecoveryCall) -> Result<T, String> {
+        let router = self.catalog.router();
+        let reply = router.call(router.request_timeout() / 2, node, encode(&Message::Recovery(call))).await;
+        let reply = reply.map_err(|error| format!("node {node} does not respond ({error})"))?;
+
+        let result: Result<T, String> = decode(&reply).unwrap_or_else(|error| Err(error.to_string()));
+        result.map_err(|error| format!("node {node} is not ready ({error})"))
+    }
+}
+
+/// Runs all steps, and returns the first error.
+async fn run_all(steps: Vec<impl Future<Output = Result<(), String>>>) -> Result<(), String> {
+    let results: Vec<_> = stream::iter(steps).buffer_unordered(STEPS_MAX).collect().await;
+    results.into_iter().collect()
+}
+
+fn catalog_failure(error: impl std::fmt::Display) -> String {
+    format!("the catalog is unavailable ({error})")
+}

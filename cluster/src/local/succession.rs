@@ -1,0 +1,78 @@
+//! Hands the data of a partition that has lost its majority to new partitions on this node.
+
+use super::gate::Scope;
+use super::writes::REPLAY_BATCH;
+use super::{Local, Transaction, apply, no_record};
+use crate::events::PartitionEvent;
+use crate::partition::{INITIAL_POSITION, Phase, Record};
+use crate::range::{Descriptor, KeyRange};
+use raftyard_node::GroupId;
+use raftyard_node::store::Store;
+use raftyard_raft::Entry;
+use std::io;
+
+impl Local {
+    /// Applies the writes at the end of a log. The group must never apply another entry itself.
+    pub(crate) fn replay_ended(&self, group: GroupId, entries: &[Entry]) -> io::Result<()> {
+        entries.chunks(REPLAY_BATCH).try_for_each(|batch| {
+            self.write_group(group, |transaction| {
+                let stored = transaction.get(group).ok_or_else(|| no_record(group))?.position;
+                if stored.index.next() != batch[0].index {
+                    return Err(has_changed());
+                }
+                apply::replay(transaction, group, batch)
+            })
+        })
+    }
+
+    /// Creates partitions in one durable write. They take their keys and sessions from `source`, whose other keys are
+    /// deleted. Without a source, there is one empty partition. `successors` must be in the order of their keys.
+    pub(crate) fn create_successors(&self, source: Option<&Descriptor>, successors: &[Record]) -> io::Result<()> {
+        let range = &source.or(successors.first().map(|first| &first.descriptor)).ok_or_else(has_changed)?.range;
+        let groups: Vec<GroupId> = successors.iter().map(Record::group).chain(source.map(Descriptor::group)).collect();
+
+        self.write_in(&|| Scope::of(&self.table(), groups.clone(), Some(range)), |transaction| {
+            let owners: Vec<GroupId> = self.table().overlapping(range).collect();
+            if !owners.into_iter().eq(source.map(Descriptor::group)) {
+                return Err(has_changed());
+            }
+
+            if let Some(source) = source {
+                hand_over(transaction, source, successors)?;
+            }
+            for successor in successors {
+                let partition = successor.descriptor.clone();
+                transaction.notify(PartitionEvent::Replaced { partition, position: INITIAL_POSITION });
+                transaction.create(successor.clone());
+            }
+            Ok(())
+        })?;
+        self.sync()
+    }
+}
+
+fn hand_over(transaction: &mut Transaction<'_>, source: &Descriptor, successors: &[Record]) -> io::Result<()> {
+    let stored = transaction.get(source.group).map(|hosted| hosted.record);
+    if stored.is_none_or(|stored| stored.descriptor != *source || stored.phase == Phase::Merged) {
+        return Err(has_changed());
+    }
+
+    for Record { descriptor, .. } in successors {
+        let sessions = transaction.with_aux_state(source.group, |own, _| own.split_off(&descriptor.range));
+        transaction.with_aux_state(descriptor.group, |own, records| own.inherit(descriptor.group, sessions, records));
+    }
+    transaction.delete_records(source.group);
+    transaction.local.activities().note_deleted(source.group);
+    transaction.notify(PartitionEvent::Removed { partition: source.clone() });
+
+    let kept = || successors.iter().map(|successor| &successor.descriptor.range);
+    let starts = std::iter::once(source.range.start.clone()).chain(kept().filter_map(|range| range.end.clone()));
+    let ends = kept().map(|range| Some(range.start.clone())).chain([source.range.end.clone()]);
+
+    let mut gaps = starts.zip(ends).filter_map(|(start, end)| KeyRange { start, end }.non_empty());
+    gaps.try_for_each(|gap| transaction.clear(&gap))
+}
+
+fn has_changed() -> io::Error {
+    io::Error::other("the node's partitions have changed during the recovery")
+}

@@ -1,0 +1,271 @@
+//! Finds the *orphaned* keys, whose partitions will never serve them again, and chooses their new partitions.
+
+use super::groups::{Census, Group, StoredCopy};
+use crate::partition::{Attempt, Phase};
+use crate::range::{Descriptor, KeyRange};
+use crate::range_map::Versioned;
+use crate::recovery::choice::{Choice, Condition};
+use crate::recovery::coverage::Unclaimed;
+use bytes::Bytes;
+use raftyard_node::entries::LogIndex;
+use raftyard_node::{GroupId, NodeId};
+use serde::{Deserialize, Serialize};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// New partitions skip this many generations, which the lost nodes may have used without reporting them.
+const GENERATIONS_SKIPPED: u64 = 1 << 16;
+
+/// What one census shows. It may be acted on only if the next census [agrees](Assessment::agrees_with).
+#[derive(Debug, Default)]
+pub(crate) struct Assessment {
+    /// The live sources of merges whose targets are lost.
+    pub(crate) thaws: Vec<(Attempt, Choice)>,
+    /// No replacement makes the source of a later replacement obsolete.
+    pub(crate) replacements: Vec<Replacement>,
+    /// The live partitions whose right neighbours were replaced, each with its new neighbour.
+    pub(crate) relinks: Vec<(Descriptor, GroupId)>,
+    /// The partitions that can still elect a leader, by their first keys.
+    pub(crate) live: BTreeMap<Bytes, GroupId>,
+    /// The live partitions that have a sound copy.
+    pub(crate) sound: Vec<Descriptor>,
+    /// The generation of the new partitions.
+    pub(crate) generation: u64,
+    /// Why it is not safe to act yet.
+    pub(crate) obstacle: Option<String>,
+    /// Why waiting may save more writes.
+    pub(crate) reason_to_wait: Option<String>,
+    /// The catalog's entries for the orphaned keys. A group that has moved during a census changes them.
+    listed: Vec<(GroupId, (u64, LogIndex))>,
+}
+
+/// One atomic write, which turns a node's copy into new partitions.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Replacement {
+    pub(crate) node: NodeId,
+    /// `None` if the partition starts empty.
+    pub(crate) source: Option<Source>,
+    /// In the order of their keys.
+    pub(super) parts: Vec<Choice>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Source {
+    pub(crate) descriptor: Descriptor,
+    /// Whether the copy's group will never apply another entry. Its log is then replayed and removed.
+    pub(crate) has_ended: bool,
+}
+
+/// The division of the keys between the live partitions and the orphaned ranges.
+struct Ownership<'a> {
+    groups: BTreeMap<GroupId, Group<'a>>,
+    /// The newest descriptor of each live partition.
+    live: BTreeMap<GroupId, &'a Descriptor>,
+    /// The groups that were merged away or replaced, although their replicas may still run.
+    superseded: BTreeSet<GroupId>,
+    orphaned: Unclaimed,
+}
+
+impl Assessment {
+    pub(crate) fn new(census: &Census) -> Assessment {
+        let ownership = Ownership::new(census);
+        let generations = ownership.groups.values().flat_map(Group::descriptors).map(Descriptor::generation);
+        let listed = census.entries.iter().filter(|entry| ownership.orphaned.overlaps(&entry.descriptor.range));
+
+        let mut assessment = Assessment {
+            live: ownership.live.values().map(|own| (own.range.start.clone(), own.group)).collect(),
+            generation: generations.max().unwrap_or(0) + GENERATIONS_SKIPPED,
+            listed: listed.map(|entry| (entry.descriptor.group, entry.version())).collect(),
+            ..Assessment::default()
+        };
+
+        for (id, group) in ownership.groups.iter().filter(|(id, _)| !ownership.superseded.contains(id)) {
+            match ownership.live.get(id) {
+                Some(newest) => assessment.examine_live(&ownership, group, newest),
+                None => assessment.examine_lost(*id, group),
+            }
+        }
+        assessment.choose_copies(&ownership, &census.hosts);
+        assessment
+    }
+
+    pub(crate) fn agrees_with(&self, other: &Assessment) -> bool {
+        self.thaws == other.thaws
+            && self.replacements == other.replacements
+            && self.relinks == other.relinks
+            && self.listed == other.listed
+    }
+
+    pub(crate) fn has_work(&self) -> bool {
+        !self.thaws.is_empty() || !self.replacements.is_empty() || !self.relinks.is_empty()
+    }
+
+    /// The ranges that may lose writes.
+    pub(super) fn choices(&self) -> impl Iterator<Item = &Choice> {
+        let replaced = self.replacements.iter().flat_map(|replacement| &replacement.parts);
+        replaced.chain(self.thaws.iter().map(|(_, choice)| choice))
+    }
+
+    fn examine_lost(&mut self, id: GroupId, group: &Group<'_>) {
+        if let Some(node) = group.active_node() {
+            self.obstacle = Some(format!("node {node} still leads, applies or receives partition {id}"));
+        }
+        if let Some(node) = group.failed_node() {
+            self.reason_to_wait = Some(format!("the replica of partition {id} on node {node} has failed"));
+        }
+    }
+
+    fn examine_live(&mut self, ownership: &Ownership<'_>, group: &Group<'_>, newest: &Descriptor) {
+        let id = newest.group;
+        let record = group.newest_record().expect("only a replica with data can be elected");
+        let is_lost = |other: GroupId| !ownership.live.contains_key(&other);
+
+        if group.copies().any(|(_, copy)| !copy.is_quarantined) {
+            self.sound.push(newest.clone());
+        }
+        if ownership.orphaned.overlaps(&record.descriptor.range) {
+            self.obstacle = Some(format!("no survivor has applied the last split of partition {id} yet"));
+        }
+
+        match record.phase {
+            // The log may already have the commit of the merge.
+            Phase::Merging(attempt) if is_lost(attempt.source) => {
+                self.obstacle = Some(format!("partition {id} has not ended its merge yet"));
+            }
+            Phase::Frozen(attempt) if is_lost(attempt.target) => {
+                let nodes = group.copies().map(|(node, _)| node).collect();
+                self.thaws.push((attempt, Choice::new(record.descriptor.range.clone(), nodes, Condition::Minority)));
+            }
+            _ if newest.next.is_some_and(is_lost) => {
+                let neighbour = newest.range.end.as_ref().and_then(|end| self.live.get(end));
+                self.relinks.extend(neighbour.map(|neighbour| (newest.clone(), *neighbour)));
+            }
+            _ => {}
+        }
+    }
+
+    /// Each copy contributes the orphaned keys that no better copy has.
+    fn choose_copies(&mut self, ownership: &Ownership<'_>, hosts: &[NodeId]) {
+        let mut copies: Vec<_> = ownership.groups.values().flat_map(Group::copies).collect();
+        copies.retain(|(_, copy)| ownership.orphaned.overlaps(copy.range()));
+        copies.sort_by_key(|(_, copy)| (copy.is_quarantined, Reverse(copy.version())));
+
+        let quarantined = &copies[copies.partition_point(|(_, copy)| !copy.is_quarantined)..];
+        let mut unclaimed = ownership.orphaned.clone();
+
+        for &(node, copy) in &copies {
+            let ranges = unclaimed.claim(copy.range());
+            if ranges.is_empty() {
+                continue;
+            }
+
+            let group = &ownership.groups[&copy.record.group()];
+            if ownership.live.contains_key(&copy.record.group()) {
+                self.note_lagging_source(copy.record.group(), group, &ranges);
+            }
+
+            let descriptor = copy.record.descriptor.clone();
+            let source = Source { descriptor, has_ended: !group.is_electable && group.active_node().is_none() };
+            let parts = ranges.into_iter().map(|range| copy.choose(node, range, group, quarantined)).collect();
+            self.replacements.push(Replacement { node, source: Some(source), parts });
+        }
+
+        for (range, &node) in unclaimed.into_ranges().zip(hosts.iter().cycle()) {
+            let parts = vec![Choice::new(range, vec![node], Condition::Lost)];
+            self.replacements.push(Replacement { node, source: None, parts });
+        }
+        self.replacements.sort_by_cached_key(Replacement::order);
+    }
+
+    /// A replica that lags behind a split may still create the child. The replacement prevents that on only one node.
+    fn note_lagging_source(&mut self, id: GroupId, group: &Group<'_>, ranges: &[KeyRange]) {
+        let lagging = group.copies().filter(|(_, copy)| ranges.iter().any(|range| range.overlaps(copy.range())));
+        let reason = if lagging.count() > 1 { &mut self.obstacle } else { &mut self.reason_to_wait };
+
+        *reason = Some(format!("a replica of partition {id} has not applied a split yet"));
+    }
+}
+
+impl Replacement {
+    pub(crate) fn ranges(&self) -> impl Iterator<Item = &KeyRange> {
+        self.parts.iter().map(|part| &part.range)
+    }
+
+    /// Whether another partition gets the source's first key, and thereby makes the source obsolete.
+    pub(crate) fn is_urgent(&self) -> bool {
+        self.source.as_ref().is_some_and(|source| source.descriptor.range.start != self.parts[0].range.start)
+    }
+
+    fn order(&self) -> impl Ord + use<> {
+        let first_key = self.source.as_ref().map(|source| source.descriptor.range.start.clone());
+        Reverse((self.is_urgent(), first_key))
+    }
+}
+
+impl<'a> Ownership<'a> {
+    /// Each key belongs to the newest descriptor that contains it.
+    fn new(census: &'a Census) -> Ownership<'a> {
+        let groups = census.groups();
+        let mut descriptors: Vec<&Descriptor> = groups.values().flat_map(Group::descriptors).collect();
+        descriptors.sort_by_key(|descriptor| Reverse(descriptor.generation));
+
+        let mut ownership =
+            Ownership { groups, live: BTreeMap::new(), superseded: BTreeSet::new(), orphaned: Unclaimed::all() };
+        let mut unclaimed = Unclaimed::all();
+        let mut visited = BTreeSet::new();
+
+        for descriptor in descriptors {
+            let owned = unclaimed.claim(&descriptor.range);
+            if !visited.insert(descriptor.group) {
+                continue;
+            }
+
+            if ownership.is_superseded(descriptor, &owned) {
+                ownership.superseded.insert(descriptor.group);
+            } else if ownership.groups[&descriptor.group].is_electable {
+                ownership.live.insert(descriptor.group, descriptor);
+                for range in &owned {
+                    ownership.orphaned.claim(range);
+                }
+            }
+        }
+        ownership
+    }
+
+    /// `owned` has the partition's keys that no newer descriptor contains. All newer descriptors have been visited.
+    fn is_superseded(&self, newest: &Descriptor, owned: &[KeyRange]) -> bool {
+        let Some(first) = owned.first().filter(|first| first.start == newest.range.start) else { return true };
+        let Some(attempt) = self.groups[&newest.group].lasting_freeze() else { return false };
+
+        // While a source is frozen, only the commit of its merge can move its keys or change its target's neighbour.
+        *first != newest.range || self.live.get(&attempt.target).is_some_and(|target| target.next != Some(newest.group))
+    }
+}
+
+impl StoredCopy {
+    fn range(&self) -> &KeyRange {
+        &self.record.descriptor.range
+    }
+
+    fn version(&self) -> impl Ord + use<> {
+        (self.record.descriptor.generation, self.replayed)
+    }
+
+    fn choose(
+        &self,
+        node: NodeId,
+        range: KeyRange,
+        group: &Group<'_>,
+        quarantined: &[(NodeId, &StoredCopy)],
+    ) -> Choice {
+        let is_newer = |other: &StoredCopy| other.range().overlaps(&range) && other.version() > self.version();
+        let equals = group.copies().filter(|(_, other)| other.version() == self.version());
+
+        Choice {
+            commands_skipped: equals.map(|(_, other)| other.commands_skipped).max().unwrap_or(0),
+            differs: self.is_quarantined,
+            has_newer_quarantined_copy: quarantined.iter().any(|(_, other)| is_newer(other)),
+            ..Choice::new(range, vec![node], Condition::Minority)
+        }
+    }
+}

@@ -1,0 +1,165 @@
+//! The states that schedules rarely reach. Nodes 1 to 3 survive, and nodes 4 and 5 are lost.
+
+use super::*;
+use crate::catalog::Entry;
+use crate::partition::{Attempt, Members, Phase, Record};
+use crate::range::{Descriptor, KeyRange};
+use raftyard_node::entries::{LogIndex, Term};
+use raftyard_node::{Configuration, GroupId, Member, NodeId, ReplicaId};
+use std::sync::Arc;
+
+const LIVE: [u64; 3] = [1, 2, 3];
+const LOST: [u64; 3] = [1, 4, 5];
+const MERGE: Attempt = Attempt { target: GroupId(2), index: LogIndex(5), source: GroupId(3), generation: 1 };
+
+fn members(nodes: [u64; 3]) -> Members {
+    let voters = nodes.map(|id| Member { replica: ReplicaId(id), node: NodeId(id) });
+    Members::initial(Configuration::new(voters.into()).unwrap())
+}
+
+/// The right neighbour has the next id.
+fn record(group: u64, range: &'static str, generation: u64, nodes: [u64; 3]) -> Record {
+    let (start, end) = range.split_once("..").unwrap();
+    let range = KeyRange { start: start.into(), end: (!end.is_empty()).then(|| end.into()) };
+    let next = range.end.is_some().then_some(GroupId(group + 1));
+
+    Record::new(Descriptor { group: GroupId(group), range, generation, next }, members(nodes), 1)
+}
+
+/// A higher generation has a longer log.
+fn census<const N: usize>(copies: [(u64, Record); N]) -> Census {
+    let survivors = LIVE.map(|node| (NodeId(node), Vec::new())).into();
+    let mut census = Census { survivors, entries: Vec::new(), hosts: vec![NodeId(3)] };
+
+    for (node, record) in copies {
+        let group = record.group();
+        let applied = LogIndex(10 * record.descriptor.generation);
+        let replayed = (Term(2), applied);
+
+        let log = LogReport { replica: ReplicaId(node), members: None, last: Some(replayed), leads: false };
+        let copy =
+            StoredCopy { record: Arc::new(record), applied, replayed, commands_skipped: 0, is_quarantined: false };
+        let report = ReplicaReport { group, copy: Some(copy), log: Some(log), is_busy: false };
+        census.survivors.get_mut(&NodeId(node)).unwrap().push(report);
+    }
+    census
+}
+
+fn entry(Record { descriptor, members, .. }: Record) -> Entry {
+    Entry { descriptor, members, wanted: Vec::new(), usage: None, absorbs: None, version: 1 }
+}
+
+fn first_report(census: &mut Census, node: u64) -> &mut ReplicaReport {
+    &mut census.survivors.get_mut(&NodeId(node)).unwrap()[0]
+}
+
+/// The replacements, in their order.
+fn replaced(census: &Census) -> Vec<String> {
+    let assessment = Assessment::new(census);
+    assert_eq!(assessment.obstacle, None);
+
+    let parts = assessment.replacements.iter().flat_map(|replacement| &replacement.parts);
+    parts.map(|part| format!("{} on {}", part.range, part.nodes[0]).replace('"', "")).collect()
+}
+
+#[test]
+fn an_old_parent_leaves_the_keys_of_a_live_child_alone() {
+    let census = census([(1, record(2, "..", 1, LOST)), (2, record(3, "h..p", 3, LIVE))]);
+    assert_eq!(replaced(&census), ["..h on 1", "p.. on 1"]);
+}
+
+#[test]
+fn an_old_copy_is_used_before_another_replacement_makes_it_obsolete() {
+    let census = census([(1, record(2, "..m", 2, LOST)), (2, record(2, "..", 1, [2, 4, 5]))]);
+    assert_eq!(replaced(&census), ["m.. on 2", "..m on 1"]);
+}
+
+#[test]
+fn the_members_in_the_longest_log_decide_whether_a_group_is_lost() {
+    let mut census = census([1, 2].map(|node| (node, record(2, "..", 1, [1, 2, 4]))));
+    assert!(replaced(&census).is_empty());
+
+    let log = first_report(&mut census, 1).log.as_mut().unwrap();
+    log.members = Some(members(LOST));
+    log.last = Some((Term(2), LogIndex(11)));
+    assert_eq!(replaced(&census), [".. on 1"]);
+
+    first_report(&mut census, 1).is_busy = true;
+    assert!(Assessment::new(&census).obstacle.is_some());
+}
+
+#[test]
+fn a_lost_source_waits_until_its_live_target_has_ended_the_merge() {
+    let source = record(3, "m..", 1, LOST).with_phase(Phase::Frozen(MERGE));
+    let with_target = |phase| census([(1, record(2, "..m", 1, LIVE).with_phase(phase)), (1, source.clone())]);
+
+    assert!(Assessment::new(&with_target(Phase::Merging(MERGE))).obstacle.is_some());
+    assert_eq!(replaced(&with_target(Phase::Aborting(MERGE))), ["m.. on 1"]);
+}
+
+#[test]
+fn the_live_neighbour_of_a_replaced_source_is_relinked_once() {
+    let target = record(2, "..m", 1, LIVE).with_phase(Phase::Aborting(MERGE));
+    let census = census([(1, target.clone()), (1, record(9, "m..", 99, LIVE))]);
+    assert_eq!(Assessment::new(&census).relinks, [(target.descriptor.clone(), GroupId(9))]);
+
+    let relinked = target.relink(1, GroupId(9)).unwrap();
+    assert_eq!((relinked.phase, relinked.descriptor.next), (Phase::Serving, Some(GroupId(9))));
+    assert!(relinked.relink(1, GroupId(8)).is_err());
+    assert!(target.with_phase(Phase::Frozen(MERGE)).relink(1, GroupId(9)).is_err());
+}
+
+#[test]
+fn a_live_source_of_a_lost_target_thaws_unless_the_merge_is_known_to_have_committed() {
+    let source = record(3, "m..", 1, LIVE).with_phase(Phase::Frozen(MERGE));
+    let merged = record(2, "..", 2, LOST);
+    let mut census = census([(1, record(2, "..m", 1, LOST)), (2, source.clone())]);
+
+    let assessment = Assessment::new(&census);
+    let thawed = source.thaw(assessment.thaws[0].0, assessment.generation).unwrap();
+    assert!(thawed.is_serving() && !merged.descriptor.supersedes(&thawed.descriptor));
+    assert_eq!(replaced(&census), ["..m on 1"]);
+
+    for proof in [merged, record(4, "t..", 3, LOST)] {
+        census.entries = vec![entry(proof)];
+        assert!(Assessment::new(&census).thaws.is_empty());
+        assert_eq!(replaced(&census), ["m.. on 2", "..m on 1"]);
+    }
+}
+
+#[test]
+fn a_lagging_replica_of_a_live_parent_is_used_only_if_no_other_replica_can_create_the_child() {
+    let lagging = record(2, "..", 1, LIVE);
+    let current = record(2, "..m", 2, LIVE);
+
+    let single = census([(1, current.clone()), (2, lagging.clone())]);
+    assert_eq!(replaced(&single), ["m.. on 2"]);
+    assert!(!Assessment::new(&single).replacements[0].source.as_ref().unwrap().has_ended);
+
+    let mut unapplied = census([(2, lagging.clone())]);
+    unapplied.entries.push(entry(current.clone()));
+    for census in [unapplied, census([(1, current), (2, lagging.clone()), (3, lagging)])] {
+        assert!(Assessment::new(&census).obstacle.is_some());
+    }
+}
+
+#[test]
+fn a_quarantined_copy_is_the_last_choice() {
+    let mut census = census([(1, record(2, "..", 2, LOST)), (2, record(2, "..m", 1, [2, 4, 5]))]);
+    first_report(&mut census, 1).copy.as_mut().unwrap().is_quarantined = true;
+    assert_eq!(replaced(&census), ["m.. on 1", "..m on 2"]);
+
+    let assessment = Assessment::new(&census);
+    let doubts = assessment.choices().map(|choice| (choice.differs, choice.has_newer_quarantined_copy));
+    assert!(doubts.eq([(true, false), (false, true)]));
+}
+
+#[test]
+fn a_partition_that_moves_past_two_censuses_is_not_replaced() {
+    let mut census = census([]);
+    census.entries.push(entry(record(2, "..", 1, LIVE)));
+    let first = Assessment::new(&census);
+
+    census.entries[0].members.index = LogIndex(7);
+    assert!(!Assessment::new(&census).agrees_with(&first));
+}

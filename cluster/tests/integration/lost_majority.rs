@@ -1,0 +1,149 @@
+//! Recovering some partitions of a running cluster. The simulator adds faults, splits and merges.
+
+use crate::simulated::{Driver, Simulation, WaitOn};
+use crate::{config, spec};
+use raftyard_cluster::recovery::{Condition, PartialRecovery};
+use raftyard_cluster::testing::MemoryStore;
+use raftyard_cluster::{Cluster, ClusterConfig, NodeSpec, Rejection};
+use raftyard_node::NodeId;
+use std::time::Duration;
+
+const KEYS: [&str; 5] = ["a", "b", "c", "d", "e"];
+const LOST: [NodeId; 2] = [NodeId(4), NodeId(5)];
+
+/// The catalog is on the nodes 1 to 3. The n-th key has its own partition, which starts at node n.
+struct Fixture {
+    simulation: Simulation,
+    config: ClusterConfig,
+    nodes: Vec<Cluster>,
+    stores: Vec<MemoryStore>,
+}
+
+impl Fixture {
+    fn new(simulation: Simulation, replicas: usize) -> Fixture {
+        let mut config = config(5, "bcde");
+        config.replicas = replicas;
+        config.partitions.request_timeout = Duration::from_secs(3);
+
+        let (nodes, stores) = simulation.open_all(5, &config);
+        simulation.settled(&nodes[0], "the start", |_| true);
+        for key in KEYS {
+            nodes[0].propose_with_id(key, key, "1").wait_on(&simulation).unwrap();
+        }
+        Fixture { simulation, config, nodes, stores }
+    }
+
+    fn lose_nodes(&self) {
+        LOST.iter().for_each(|node| self.simulation.kill(node.0));
+    }
+
+    fn recover(&self) -> PartialRecovery {
+        self.nodes[0].recover_partitions(LOST).wait_on(&self.simulation).unwrap()
+    }
+
+    fn start(&mut self, id: u64) {
+        let index = id as usize - 1;
+        self.nodes[index] = self.simulation.open(id, &self.config, &self.stores[index]);
+    }
+
+    #[track_caller]
+    fn assert_values(&self, expected: [&str; 5]) {
+        assert_eq!(KEYS.map(|key| self.nodes[1].read(key, "").wait_on(&self.simulation).unwrap()), expected);
+    }
+
+    #[track_caller]
+    fn assert_rejected(&self, lost: &[u64], text: &str) {
+        let result = self.nodes[0].recover_partitions(lost.iter().copied().map(NodeId)).wait_on(&self.simulation);
+        assert!(result.as_ref().is_err_and(|error| error.to_string().contains(text)), "{result:?}");
+    }
+}
+
+#[test]
+fn only_the_listed_ranges_are_replaced_and_they_keep_their_logs_and_request_ids() {
+    let fixture = Fixture::new(Simulation::default(), 3);
+    let Fixture { simulation, nodes, stores, .. } = &fixture;
+    let groups = || KEYS.map(|key| nodes[0].route(key.as_bytes()).unwrap().group());
+    let before = groups();
+
+    // Node 1 has this write, but does not learn of its commit.
+    simulation.kill(5);
+    nodes[3].propose("d", "2").wait_on(simulation).unwrap();
+    simulation.kill(4);
+
+    let plan = nodes[0].plan_recovery(LOST).wait_on(simulation).unwrap().to_string();
+    let losses = [r#""c".."d" may lose acknowledged writes"#, r#""d".."e" may lose acknowledged writes"#];
+    assert!(plan.lines().skip(1).eq(losses), "{plan}");
+    assert_eq!(stores[0].pairs()[&b"d"[..]], "1");
+
+    assert_eq!(fixture.recover().to_string(), plan);
+    nodes[2].propose_with_id("c", "c", "1").wait_on(simulation).unwrap();
+    fixture.assert_values(["1", "1", "1", "12", "1"]);
+    assert!(groups().iter().map(|group| before.contains(group)).eq([true, true, false, false, true]));
+
+    simulation.settled(&nodes[0], "the repair", |status| status.nodes.len() == 3);
+    assert!(stores[..3].iter().all(|store| store.pairs().len() == KEYS.len()));
+    assert_eq!(fixture.recover().ranges().count(), 0);
+
+    let [left, right] = [b"b", b"c"].map(|key| nodes[0].route(key).unwrap());
+    nodes[0].merge(&left, &right).wait_on(simulation).unwrap();
+}
+
+#[test]
+fn a_range_without_a_copy_starts_empty() {
+    let fixture = Fixture::new(Simulation::default(), 1);
+    fixture.lose_nodes();
+
+    assert!(fixture.recover().ranges().map(|range| range.condition).eq([Condition::Lost]));
+    fixture.assert_values(["1", "1", "1", "", ""]);
+}
+
+#[test]
+fn the_lost_nodes_cannot_return_even_while_they_are_still_listed() {
+    let mut fixture = Fixture::new(Simulation::default(), 4);
+    fixture.lose_nodes();
+    fixture.recover();
+
+    (1..=3).for_each(|id| fixture.simulation.kill(id));
+    (1..=5).for_each(|id| fixture.start(id));
+    let Fixture { simulation, nodes, .. } = &fixture;
+
+    for returned in &nodes[3..] {
+        let is_removed = || returned.read("d", "").wait_on(simulation).unwrap_err().to_string().contains("removed");
+        simulation.wait_until("the node knows that it was removed", is_removed);
+    }
+    assert_eq!(nodes[0].activate_node(NodeId(4)).wait_on(simulation), Err(Rejection::UnknownNode(NodeId(4)).into()));
+    assert_eq!(nodes[0].add_node(spec(4)).wait_on(simulation), Err(Rejection::NodeExists(NodeId(4)).into()));
+
+    nodes[0].add_node(NodeSpec::new(NodeId(6), spec(4).address)).wait_on(simulation).unwrap();
+    fixture.assert_values(["1"; 5]);
+}
+
+#[test]
+fn a_mistake_or_a_dry_run_bans_no_node() {
+    let mut fixture = Fixture::new(Simulation::default(), 3);
+    fixture.assert_rejected(&[], "name the nodes");
+    fixture.assert_rejected(&[9], "not part of the cluster");
+    fixture.assert_rejected(&[1], "node 1 is running");
+    fixture.assert_rejected(&[4], "node 4 is running");
+
+    fixture.lose_nodes();
+    fixture.assert_rejected(&[4], "node 5 does not respond");
+    fixture.nodes[0].plan_recovery(LOST).wait_on(&fixture.simulation).unwrap();
+
+    (2..=3).for_each(|id| fixture.simulation.kill(id));
+    fixture.assert_rejected(&[2, 3, 4, 5], "rebuild the cluster");
+
+    (2..=5).for_each(|id| fixture.start(id));
+    fixture.simulation.settled(&fixture.nodes[0], "all nodes work", |status| status.nodes.len() == 5);
+    fixture.assert_values(["1"; 5]);
+}
+
+#[test]
+fn an_incomplete_upgrade_gets_no_new_command() {
+    let mut simulation = Simulation::default();
+    simulation.has_format_2 = true;
+
+    let fixture = Fixture::new(simulation, 3);
+    fixture.lose_nodes();
+    fixture.assert_rejected(&[4, 5], "upgrade");
+}
