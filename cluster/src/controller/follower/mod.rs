@@ -109,7 +109,7 @@ impl CatalogFollower {
                 self.addresses.extend(unknown);
                 Outcome::NotLeader(hint.map(|(leader, _)| leader))
             }
-            None => Outcome::NoReply,
+            None => Outcome::NoReply(target),
         }
     }
 

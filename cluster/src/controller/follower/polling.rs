@@ -4,14 +4,21 @@ use crate::catalog::Head;
 use crate::controller::view::View;
 use crate::identity::ClusterId;
 use raftyard_node::NodeId;
+use std::collections::BTreeSet;
 use std::time::Duration;
+
+/// The number of timeouts after which a search stops preferring the members. An election is over by then, so the
+/// members that this node knows may have been replaced.
+const TIMEOUTS_MAX: usize = 4;
 
 /// Stays with the catalog's leader while it replies, and otherwise tries all nodes in turn.
 #[derive(Default)]
 pub(super) struct LeaderSearch {
     leader: Option<NodeId>,
-    /// The leader that has not replied to the last poll. A second timeout would make this node look silent.
+    /// The node that has not replied to the last poll.
     silent: Option<NodeId>,
+    /// The number of polls without a reply since a leader last replied.
+    timeouts: usize,
     turn: usize,
 }
 
@@ -25,47 +32,62 @@ pub(super) enum Outcome {
     /// The reply has come from another cluster's catalog.
     Foreign,
     NotLeader(Option<NodeId>),
-    NoReply,
+    /// This node has not replied.
+    NoReply(NodeId),
 }
 
 impl LeaderSearch {
     /// Chooses among the catalog's members first, and then among the other `known` nodes.
     pub(super) fn next_target(&self, head: Option<&Head>, known: Vec<NodeId>) -> NodeId {
-        self.leader.unwrap_or_else(|| {
-            let members = head.map(|head| head.members.nodes()).unwrap_or_default();
-            let others = known.into_iter().filter(|node| !members.contains(node));
+        let members = head.map(|head| head.members.nodes()).unwrap_or_default();
 
+        self.leader.or_else(|| self.member_after_timeout(&members)).unwrap_or_else(|| {
+            let others = known.into_iter().filter(|node| !members.contains(node));
             let nodes: Vec<NodeId> = members.iter().copied().chain(others).collect();
-            let is_skipped = self.silent == Some(nodes[self.turn % nodes.len()]);
-            nodes[(self.turn + usize::from(is_skipped)) % nodes.len()]
+            nodes[self.turn % nodes.len()]
         })
+    }
+
+    /// A second timeout in a row would make this node look silent to a new leader. Only a member is sure to know that
+    /// leader, whereas any other node may still name the silent one.
+    fn member_after_timeout(&self, members: &BTreeSet<NodeId>) -> Option<NodeId> {
+        let silent = self.silent.filter(|_| self.timeouts <= TIMEOUTS_MAX)?;
+        let mut successors = members.iter().copied().cycle().skip(self.timeouts).take(members.len());
+
+        successors.find(|member| *member != silent)
     }
 
     /// Returns the pause before the next poll, or `None` if that poll is due now.
     pub(super) fn handle_outcome(&mut self, outcome: Outcome, interval: Duration) -> Option<Duration> {
-        self.silent = self.leader.filter(|_| matches!(outcome, Outcome::NoReply));
-
         match outcome {
             Outcome::Complete(leader) | Outcome::Partial(leader) => {
-                // The next search starts with a member, because any other node would only name the same leader.
-                self.turn = 0;
-                self.leader = Some(leader);
+                *self = LeaderSearch { leader: Some(leader), ..LeaderSearch::default() };
             }
             Outcome::NotLeader(hint) => self.move_on(hint),
-            Outcome::Foreign | Outcome::NoReply => self.move_on(None),
+            Outcome::Foreign => self.move_on(None),
+            Outcome::NoReply(node) => {
+                self.move_on(None);
+                self.silent = Some(node);
+                self.timeouts += 1;
+            }
         }
 
         match outcome {
             Outcome::Partial(_) => None,
             Outcome::NotLeader(_) => Some(interval / 4),
-            Outcome::NoReply => Some(interval / 2),
+            Outcome::NoReply(_) => Some(interval / 2),
             Outcome::Complete(_) | Outcome::Foreign => Some(interval),
         }
     }
 
     const fn move_on(&mut self, hint: Option<NodeId>) {
+        // A poll that has followed a hint does not use up a turn, or the search could always skip the same nodes.
+        if self.leader.is_none() {
+            self.turn += 1;
+        }
+
         self.leader = hint;
-        self.turn += 1;
+        self.silent = None;
     }
 }
 
@@ -118,24 +140,73 @@ mod tests {
         let head = head(&[2, 3, 4]);
         let mut search = LeaderSearch::default();
         let polls = [
-            (2, Outcome::NoReply, Some(2)),
+            (2, Outcome::NoReply(NodeId(2)), Some(2)),
             (3, Outcome::NotLeader(None), Some(1)),
             (4, Outcome::Foreign, Some(4)),
             (1, Outcome::NotLeader(Some(NodeId(9))), Some(1)),
             (9, Outcome::Partial(NodeId(9)), None),
             (9, Outcome::Complete(NodeId(9)), Some(4)),
-            (9, Outcome::NoReply, Some(2)),
-            (3, Outcome::NoReply, Some(2)),
+            (9, Outcome::NoReply(NodeId(9)), Some(2)),
+            (3, Outcome::NoReply(NodeId(3)), Some(2)),
             (4, Outcome::Complete(NodeId(4)), Some(4)),
-            (4, Outcome::NoReply, Some(2)),
+            (4, Outcome::NoReply(NodeId(4)), Some(2)),
             (3, Outcome::Complete(NodeId(3)), Some(4)),
-            (3, Outcome::NoReply, Some(2)),
-            (4, Outcome::NoReply, Some(2)),
+            (3, Outcome::NoReply(NodeId(3)), Some(2)),
+            (4, Outcome::NoReply(NodeId(4)), Some(2)),
         ];
 
         for (target, outcome, pause) in polls {
             assert_eq!(search.next_target(Some(&head), ids(&[1, 2, 3, 4])), NodeId(target), "{outcome:?}");
             assert_eq!(search.handle_outcome(outcome, Duration::from_secs(4)), pause.map(Duration::from_secs));
+        }
+    }
+
+    /// Returns the targets of the polls up to the first one that a leader serves.
+    fn search_from(old_leader: NodeId, mut reply: impl FnMut(usize, NodeId) -> Outcome) -> Vec<NodeId> {
+        let head = head(&[1, 2, 3]);
+        let mut search = LeaderSearch { leader: Some(old_leader), ..LeaderSearch::default() };
+        let mut targets = Vec::new();
+
+        for poll in 0..40 {
+            let target = search.next_target(Some(&head), ids(&[1, 2, 3, 4, 5, 6]));
+            targets.push(target);
+
+            match reply(poll, target) {
+                Outcome::Complete(_) => return targets,
+                outcome => search.handle_outcome(outcome, Duration::ZERO),
+            };
+        }
+        panic!("the search does not end: {targets:?}");
+    }
+
+    #[test]
+    fn a_dead_leader_costs_at_most_one_timeout_after_the_election() {
+        for (dead, elected) in [(1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 2)].map(|(a, b)| (NodeId(a), NodeId(b))) {
+            for (election, old_hint) in (1..8).flat_map(|poll| [(poll, None), (poll, Some(dead))]) {
+                let targets = search_from(dead, |poll, target| match target {
+                    _ if target == dead => Outcome::NoReply(dead),
+                    NodeId(4..) => Outcome::NotLeader(Some(dead)),
+                    _ if poll < election => Outcome::NotLeader(old_hint),
+                    _ if target == elected => Outcome::Complete(elected),
+                    _ => Outcome::NotLeader(Some(elected)),
+                });
+
+                let timeouts = targets[election - 1..].iter().filter(|target| **target == dead).count();
+                assert!(timeouts <= 1, "the election precedes poll {election} of {targets:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_search_gets_past_nodes_that_always_name_a_dead_leader() {
+        for elected in ids(&[4, 5, 6]) {
+            let targets = search_from(NodeId(1), |_, target| match target {
+                NodeId(1) => Outcome::NoReply(target),
+                _ if target == elected => Outcome::Complete(elected),
+                _ => Outcome::NotLeader(Some(NodeId(1))),
+            });
+
+            assert_eq!(targets.last(), Some(&elected));
         }
     }
 
