@@ -49,7 +49,7 @@ pub trait PartitionStore: Send + Sync + 'static {
     /// Returns whether [`read`](PartitionStore::read) serves this query within microseconds, as it does a lookup in
     /// memory. If the caller's node serves such a query, the query runs on the thread that polls the request, which
     /// saves two switches between threads. It is still linearizable, but it blocks that thread, and no timeout
-    /// interrupts it.
+    /// interrupts it. A shutdown does not wait for it either. The request keeps the store alive, and then fails.
     ///
     /// This method must not block. It has no effect unless the store accepts concurrent reads. The default returns
     /// false.

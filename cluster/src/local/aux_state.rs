@@ -3,14 +3,13 @@
 use super::journal::{Journal, JournalWrite, StoredDedup};
 use super::records::Key;
 use crate::codec::{corrupt, encode, encode_extended, take};
-use crate::lock::lock;
+use crate::lock::{GroupMap, Published, lock};
 use crate::partition::{
     ClientId, Dedup, Fence, Horizons, LastCommand, LegacySessions, Session, SessionId, Sessions, Ticket, Token, Verdict,
 };
 use crate::range::{Descriptor, KeyRange};
 use bytes::Bytes;
 use raftyard_node::GroupId;
-use raftyard_node::service::sync::{GroupMap, Published};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::io;

@@ -1,8 +1,7 @@
 //! The clients and the stamps of this process's exactly-once commands.
 
-use crate::lock::lock;
+use crate::lock::{Sharded, lock};
 use crate::partition::{ClientId, SessionId};
-use raftyard_node::service::sync::Sharded;
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};

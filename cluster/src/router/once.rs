@@ -115,14 +115,7 @@ impl Router {
         };
 
         let attempt = self.attempt_proposal(group, node, command, self.attempt_limit(limit, now, true));
-        Either::Right(attempt.map(move |result| {
-            let result = match result.map(Reply::into_response) {
-                Ok(Ok(response)) => return Ok(response),
-                Ok(Err(reply)) => Ok(reply),
-                Err(miss) => Err(miss),
-            };
-            Err(Some(Box::new(Attempted { group, hint: Some(node), node, election: None, result })))
-        }))
+        Either::Right(attempt.map(move |result| Attempted::first(group, node, result).map_err(Some)))
     }
 
     pub(super) async fn send_exactly_once(

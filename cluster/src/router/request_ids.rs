@@ -10,7 +10,7 @@ use super::patience::Awaited;
 use super::retries::{Attempted, Attempts};
 use super::{Membership, Payload, Router, TimeLimit, response};
 use crate::catalog::Manifest;
-use crate::codec::encode;
+use crate::codec::{ByteString, encode};
 use crate::environment::Operation;
 use crate::error::{Rejection, RequestError};
 use crate::partition::{Command, EPOCHS_KEPT, Fence, Reply, SessionId, Token, epoch_length};
@@ -76,7 +76,7 @@ impl Router {
         limit: Option<TimeLimit>,
     ) -> Operation<Result<Bytes, RequestError>> {
         // An id belongs to its key, so its meaning does not depend on where the partitions are split.
-        let id = xxh3_128(&encode(&(id, &key))).to_le_bytes();
+        let id = xxh3_128(&encode(&(ByteString(id), &key))).to_le_bytes();
 
         Operation::new(async move {
             if !self.local.has_catalog() {

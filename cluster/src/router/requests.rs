@@ -3,7 +3,6 @@
 //! Almost every request succeeds with its first attempt, at the leader that this node knows. Thousands of requests may be in flight, and
 //! each byte of their futures costs cache misses, so the state for retries is allocated only after that attempt has failed.
 
-use super::attempt::Miss;
 use super::patience::Awaited;
 use super::queries::query_response;
 use super::retries::Attempted;
@@ -97,15 +96,14 @@ impl Router {
                     None => self.attempt_proposal(group, node, encoded.clone(), attempt).await,
                     Some(mode) => self.attempt_read(group, node, mode, encoded.clone(), attempt).await,
                 };
-                let result: Result<Bytes, Miss> = match result.map(Reply::into_response) {
-                    Ok(Ok(response)) => {
+
+                match Attempted::first(group, node, result) {
+                    Ok(response) => {
                         awaited.into_iter().for_each(Awaited::complete);
                         return Ok(response);
                     }
-                    Ok(Err(reply)) => Ok(reply),
-                    Err(miss) => Err(miss),
-                };
-                first = Some(Box::new(Attempted { group, hint: Some(node), node, election: None, result }));
+                    Err(attempted) => first = Some(attempted),
+                }
             }
 
             let result = Box::pin(self.retry(mode, &encoded, limit, first)).await;

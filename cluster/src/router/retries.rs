@@ -61,6 +61,20 @@ pub(super) struct Attempted {
     pub(super) result: Result<Bytes, Miss>,
 }
 
+impl Attempted {
+    /// Returns the application's response to a first attempt. The error has any other result, for the retries.
+    #[inline]
+    pub(super) fn first(group: GroupId, node: NodeId, result: Result<Bytes, Miss>) -> Result<Bytes, Box<Attempted>> {
+        let result = match result.map(Reply::into_response) {
+            Ok(Ok(response)) => return Ok(response),
+            Ok(Err(reply)) => Ok(reply),
+            Err(miss) => Err(miss),
+        };
+
+        Err(Box::new(Attempted { group, hint: Some(node), node, election: None, result }))
+    }
+}
+
 impl Router {
     pub(crate) fn attempts(&self, timeout: Duration, is_repeatable: bool) -> Attempts<'_> {
         Attempts {
