@@ -60,6 +60,10 @@ func call(h *host, node uint64, kind byte, id, argument uint64, payload ...byte)
 }
 
 func serveCall(h *host, from uint64, data []byte) []byte {
+	if len(data) > 0 && data[0] == callAdoption {
+		return serveAdoption(h, from, data[1:])
+	}
+
 	reply := make([]byte, 8)
 	if len(data) < 17 {
 		return reply

@@ -51,6 +51,7 @@ func (l *lifecycle) run(opened chan<- error) {
 	}
 	opened <- nil
 	opening{l.replica, l.slot}.resume()
+	l.adopt()
 	for isTick := true; l.ctx.Err() == nil; {
 		l.inspect(isTick)
 		isTick = false
@@ -79,6 +80,9 @@ func (l *lifecycle) open() (err error) {
 	l.leadership.yields.Store(l.exists && l.dir == "")
 	l.machine.replayEnd.Store(0)
 	handle.Bind(l.handle, l.logState)
+	if l.adoption != nil {
+		return nil
+	}
 
 	if l.config.Leader == l.host.config.NodeID && l.config.Term > 0 && l.config.Term >= l.describe().Term {
 		l.tryToLead()
@@ -93,6 +97,19 @@ func (l *lifecycle) open() (err error) {
 		}
 		return nil
 	})
+}
+
+// adopt returns once a replica with a log of tiglabs/raft has agreed with its peers, or has stopped.
+func (l *lifecycle) adopt() {
+	if l.adoption == nil {
+		return
+	}
+
+	var err error
+	l.leaderless = time.Now()
+	if l.exists, err = l.adoption.run(func() { l.report(raftyard.GroupStatus{}) }); err != nil && l.host.ctx.Err() == nil {
+		l.stop(fmt.Errorf("the log in %s cannot be adopted: %w", l.dir, err))
+	}
 }
 
 func (l *lifecycle) close() {

@@ -4,12 +4,9 @@ package raft
 
 import (
 	"fmt"
-	"slices"
 
-	"raftyard"
+	"raftyard/tiglabs/raft/internal/agreement"
 	"raftyard/tiglabs/raft/internal/oldlog"
-	"raftyard/tiglabs/raft/logger"
-	"raftyard/tiglabs/raft/proto"
 )
 
 // opening connects a replica to its log, which it reopens, adopts or prepares to create.
@@ -30,15 +27,20 @@ func (o opening) open() (exists bool, err error) {
 		o.host.addresses.update(node)
 	}
 	priority := min(o.peers.peer(o.host.config.NodeID).Priority, 254)
-	switch err = o.group.SetOption("election_priority", fmt.Sprint(priority)); {
+	if err := o.group.SetOption("election_priority", fmt.Sprint(priority)); err != nil {
+		return false, err
+	}
+
+	switch err = o.startAdoption(exists, adopts); {
 	case err != nil:
 		return false, err
 	case exists:
 		return true, o.reopen()
-	case adopts:
-		return o.adopt()
+	case o.adoption == nil:
+		o.rewind(0)
+	case o.adoption.isAlone():
+		return o.adoption.run(func() {})
 	}
-	o.rewind(0)
 	return false, nil
 }
 
@@ -50,6 +52,9 @@ func (o opening) claim() (exists, adopts bool, err error) {
 	}
 	if exists && matches {
 		return true, false, o.slot.bind(o.dir, o.slot.Token)
+	}
+	if matches && oldDir(o.dir).has(voteName) {
+		return false, true, o.slot.bind(o.dir, o.slot.Token)
 	}
 	var segments []string
 	if o.dir != "" {
@@ -75,43 +80,34 @@ func (o opening) claim() (exists, adopts bool, err error) {
 	if matches {
 		return false, adopts, o.slot.bind(o.dir, o.slot.Token)
 	}
+	if err := oldDir(o.dir).remove(voteName, fetchedName); err != nil {
+		return false, false, err
+	}
 	return false, adopts, o.slot.bind(o.dir, o.proposals.nonce|1)
 }
 
-// adopt continues after the last command of the old log. The tail file gets the commands after Applied, so the replicas
-// need not have flushed the same index.
-func (o opening) adopt() (exists bool, err error) {
-	var end raftyard.Position
-	nodes := o.nodes()
-	err = o.slot.tail.write(o.config.Applied, nil, func(visit entryVisitor) (_ uint64, err error) {
-		end.Index, end.Term, err = oldlog.Read(o.dir, o.config.Applied, func(entry proto.Entry) error {
-			if entry.Type == proto.EntryNormal {
-				return visit(entry.Index, encodeCommand(entry.Data))
-			}
-			var change proto.ConfChange
-			if change.Decode(entry.Data); change.Type != proto.ConfUpdateNode {
-				nodes = slices.DeleteFunc(nodes, func(node uint64) bool { return node == change.Peer.ID })
-			}
-			if change.Type == proto.ConfAddNode {
-				nodes = append(nodes, change.Peer.ID)
-			}
-			return visit(entry.Index, encodeChange(&change))
-		})
-		if err == nil && o.config.Applied > end.Index {
-			err = fmt.Errorf("entry %d is empty; pass %d as Applied, the index of the last command", o.config.Applied, end.Index)
-		}
-		return end.Index, err
-	})
+// startAdoption sets replica.adoption if the replica must agree with its peers before it has a group. While logs are
+// adopted, that includes a replica with an empty directory, because its peers may need it for their majority.
+func (o opening) startAdoption(exists, hasOldLog bool) error {
+	files := oldDir(o.dir)
+	vote, err := files.vote()
 	if err != nil {
-		return false, fmt.Errorf("the log in %s cannot be adopted: %w", o.dir, err)
+		return err
 	}
-	if err := o.machine.replayTail(); err != nil || end.Index == 0 {
-		return false, err
+
+	mayVote := o.host.config.AdoptLogs && o.dir != "" && !o.slot.WasDeleted || files.has(voteName)
+	if !exists && (hasOldLog || mayVote) {
+		if o.adoption, err = openAdoption(o.replica, vote); err != nil {
+			return fmt.Errorf("the log in %s cannot be adopted: %w", o.dir, err)
+		}
+	} else {
+		report := agreement.Report{Vote: vote.Vote}
+		o.exchange.publish(adoptionReport{Report: report, HasEntries: vote.HasEntries, Abstains: !vote.IsChosen})
 	}
-	for _, node := range nodes {
-		o.host.addresses.update(node)
+
+	// A full disk must not keep an existing replica from starting.
+	if err := files.fence(); !exists {
+		return err
 	}
-	config := raftyard.GroupConfig{Members: raftyard.Voters(nodes...)}
-	logger.Info("raft %d: adopting %s at index %d and term %d", o.config.ID, o.dir, end.Index, end.Term)
-	return true, retry(o.ctx, func() error { return o.group.Adopt(o.host.ctx, config, end) })
+	return nil
 }

@@ -128,10 +128,11 @@ func TestAdoptionContinuesTheIndexes(t *testing.T) {
 	for i, n := range c.nodes {
 		writeOldLog(n, 3, []string{"", "a", "b", "", ""}[:3+i]...)
 		n.create(stored[i])
-		c.equal([]any{n.journal.state().commands, n.FirstCommittedIndex(testID)}, []any{[]string{"a", "b"}, uint64(4)})
+		c.equal(n.journal.state().commands, []string{"a", "b"})
 	}
 	c.equal(c.submit("c") > 4, true)
 	for i, n := range c.nodes {
+		n.awaits("a", "b", "c")
 		n.config.AdoptLogs = false
 		n.start()
 		n.create(stored[i])
@@ -147,27 +148,13 @@ func TestUnsafeAdoptionIsRejected(t *testing.T) {
 	c.fails(create(0), "set Config.AdoptLogs")
 	n.config.AdoptLogs = true
 	n.start()
-	c.fails(create(0), "entry 2 is not known to be committed")
-	c.fails(create(3), "it ends at index 2")
+	writeOldLog(n, 3, "a", "b")
+	c.fails(create(0), "it ends at index 2")
 	c.must(os.Truncate(writeOldLog(n, 2, "a", "b"), 40))
 	c.fails(create(0), "corrupt record")
 	writeOldLog(n, 2, "a", "b")
 	c.must(create(0))
 	n.awaits("a", "b")
-}
-
-func TestReplicaThatAdoptsAnotherIndexStops(t *testing.T) {
-	c := newCluster(t, 3, 3, func(config *Config) { config.AdoptLogs = true })
-	writeOldLog(c.nodes[0], 2, "a", "b")
-	writeOldLog(c.nodes[1], 2, "a", "b")
-	writeOldLog(c.nodes[2], 1, "a")
-	c.createAll().submit("c")
-	c.until(func() bool { return c.nodes[2].journal.state().fatal != nil })
-	c.nodes[2].awaits("a")
-
-	c.nodes[2].erase()
-	c.nodes[2].create(journalState{})
-	c.nodes[2].awaits("a", "b", "c")
 }
 
 func TestReplicasAdoptTheSameMembersWhetherOrNotTheyReplayAChange(t *testing.T) {

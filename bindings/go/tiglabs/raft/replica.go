@@ -44,6 +44,9 @@ type replica struct {
 	exclusion  exclusion
 	// isRemovalReported is set once a goroutine has taken on the call of Monitor.RemovePartition.
 	isRemovalReported atomic.Bool
+	exchange          adoptionExchange
+	// adoption is set from CreateRaft until the lifecycle runs that adoption.
+	adoption *adoption
 
 	// These channels wake the lifecycle.
 	changed, ticks chan struct{}

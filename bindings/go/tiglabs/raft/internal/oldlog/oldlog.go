@@ -1,113 +1,138 @@
-// Package oldlog reads a log directory that tiglabs/raft has written, and never changes it.
+// Package oldlog reads and writes the log directories of tiglabs/raft. Reading never changes a directory.
 //
 // All numbers are big-endian. The file META has the term, the commit index and the vote, and then the index and the
-// term of the last truncated entry. A segment is a sequence of records: a type byte, a 64-bit size, the data and a
-// masked CRC-32C. The data of an entry is a type byte, the term, the index and the payload.
+// term of the last truncated entry. The other files are segments, which consist of records.
 package oldlog
 
 import (
+	"bufio"
 	"encoding/binary"
+	"errors"
 	"fmt"
-	"hash/crc32"
-	"math/bits"
+	"io"
 	"os"
 	"path/filepath"
 	"regexp"
-
-	"raftyard/tiglabs/raft/proto"
+	"strconv"
 )
 
 const (
-	recordHeaderBytes = 9
-	entryHeaderBytes  = 17
-	entryRecord       = 1
-	crcMask           = 0xa282ead8
-	remedy            = "run the old version without writes until all replicas report the same Index and Commit"
+	// MetaName is the file with a log's State.
+	MetaName = "META"
+
+	hardStateBytes = 24
+	metaBytes      = 40
 )
 
-var segmentName = regexp.MustCompile(`^[0-9a-f]{16}-[0-9a-f]{16}\.log$`)
+// A segment is named after its sequence number and a lower bound of its first index.
+var segmentName = regexp.MustCompile(`^[0-9a-f]{16}-([0-9a-f]{16})\.log$`)
+
+// Position identifies an entry, and with it all earlier entries.
+type Position struct{ Index, Term uint64 }
+
+// IsAfter reports whether a log that ends at p is more up to date than a log that ends at other.
+func (p Position) IsAfter(other Position) bool {
+	return p.Term > other.Term || p.Term == other.Term && p.Index > other.Index
+}
+
+// State is the content of META, without the vote.
+type State struct {
+	Term, Commit uint64
+	// Base is the position before the first entry.
+	Base Position
+}
 
 // Segments returns the paths of the log files in dir, from the oldest to the newest.
 func Segments(dir string) (paths []string, err error) {
 	files, err := os.ReadDir(dir)
 	for _, file := range files {
-		if segmentName.MatchString(file.Name()) {
+		if IsSegment(file.Name()) {
 			paths = append(paths, filepath.Join(dir, file.Name()))
 		}
 	}
 	return paths, err
 }
 
-// Read visits the non-empty entries after applied, and returns the position at which a new log must continue. That
-// position excludes empty entries at the end, because elections add them while the nodes stop one after another.
-func Read(dir string, applied uint64, visit func(proto.Entry) error) (index, term uint64, err error) {
-	meta, err := os.ReadFile(filepath.Join(dir, "META"))
-	if err != nil {
-		return 0, 0, err
+// IsSegment reports whether a file has the name of a log file.
+func IsSegment(name string) bool { return segmentName.MatchString(name) }
+
+// Open verifies every entry of a directory. A directory without segments has an empty log.
+func Open(dir string) (*Log, error) {
+	log := &Log{}
+	paths, err := Segments(dir)
+	if err != nil || len(paths) == 0 {
+		return log, err
 	}
-	meta = append(meta, make([]byte, 40)...)
-	commit, truncated := binary.BigEndian.Uint64(meta[8:]), binary.BigEndian.Uint64(meta[24:])
-	index, term = truncated, binary.BigEndian.Uint64(meta[32:])
-	if applied < truncated {
-		return 0, 0, fmt.Errorf("it starts after index %d, but Applied is %d; pass the data's index", truncated, applied)
+	if log.State, err = readState(dir); err != nil {
+		return nil, err
 	}
-	last := truncated
-	err = scan(dir, func(entry proto.Entry) error {
-		if entry.Index <= truncated {
-			return nil
+
+	for i, path := range paths {
+		isLast := i == len(paths)-1
+		if !isLast && firstIndexOf(paths[i+1]) <= log.Base.Index+1 {
+			continue
 		}
-		switch last++; {
-		case entry.Index != last:
-			return fmt.Errorf("entry %d is missing; replace this replica", last)
-		case len(entry.Data) == 0:
-			return nil
-		case entry.Index > max(commit, applied):
-			return fmt.Errorf("entry %d is not known to be committed; %s", entry.Index, remedy)
+
+		// A process that exits during a write leaves an incomplete record, which it has not acknowledged.
+		err := log.scan(path)
+		isTorn := isLast && errors.Is(err, errIncomplete) && log.Last().Index >= log.Commit
+		if err != nil && !isTorn {
+			return nil, err
 		}
-		if index, term = entry.Index, entry.Term; index <= applied {
-			return nil
-		}
-		return visit(entry)
-	})
-	if err == nil && last < max(commit, applied) {
-		err = fmt.Errorf("it ends at index %d, but Applied is %d and Commit is %d; %s", last, applied, commit, remedy)
 	}
-	return index, term, err
+
+	if last := log.Last().Index; last < log.Commit {
+		return nil, fmt.Errorf("it ends at index %d, but index %d was committed", last, log.Commit)
+	}
+	log.Commit = max(log.Commit, log.Base.Index)
+	log.Term = max(log.Term, log.Last().Term)
+	return log, nil
 }
 
-func scan(dir string, visit func(proto.Entry) error) error {
-	paths, err := Segments(dir)
+func readState(dir string) (State, error) {
+	data, err := os.ReadFile(filepath.Join(dir, MetaName))
+	if err != nil {
+		return State{}, err
+	}
+	if size := len(data); size != 0 && size != hardStateBytes && size < metaBytes {
+		return State{}, fmt.Errorf("%s is incomplete", MetaName)
+	}
+
+	data = append(data, make([]byte, metaBytes)...)
+	number := func(i int) uint64 { return binary.BigEndian.Uint64(data[8*i:]) }
+	return State{Term: number(0), Commit: number(1), Base: Position{number(3), number(4)}}, nil
+}
+
+func firstIndexOf(path string) uint64 {
+	digits := segmentName.FindStringSubmatch(filepath.Base(path))[1]
+	index, _ := strconv.ParseUint(digits, 16, 64) // The pattern admits only valid numbers.
+	return index
+}
+
+// scan appends the entries of a file to the log.
+func (l *Log) scan(path string) error {
+	file, err := os.Open(path)
 	if err != nil {
 		return err
 	}
-	for _, path := range paths {
-		data, err := os.ReadFile(path)
-		for err == nil && len(data) > 0 {
-			record, rest, ok := cutRecord(data)
-			if !ok || data[0] == entryRecord && len(record) < entryHeaderBytes {
-				return fmt.Errorf("%s has a corrupt record; %s", filepath.Base(path), remedy)
-			}
-			if data[0] == entryRecord {
-				term, index := binary.BigEndian.Uint64(record[1:]), binary.BigEndian.Uint64(record[9:])
-				kind := proto.EntryType(record[0])
-				err = visit(proto.Entry{Type: kind, Term: term, Index: index, Data: record[entryHeaderBytes:]})
-			}
-			data = rest
+	defer file.Close()
+
+	input := bufio.NewReader(file)
+	for offset := int64(0); ; {
+		entry, err := readEntry(input)
+		if err == io.EOF {
+			return nil
 		}
 		if err != nil {
-			return err
+			return fmt.Errorf("%s, offset %d: %w", filepath.Base(path), offset, err)
 		}
-	}
-	return nil
-}
 
-func cutRecord(data []byte) (record, rest []byte, ok bool) {
-	available := len(data) - recordHeaderBytes - crc32.Size
-	if available < 0 || binary.BigEndian.Uint64(data[1:]) > uint64(available) {
-		return nil, nil, false
+		if entry.Index > l.Base.Index {
+			if expected := l.Last().Index + 1; entry.Index != expected {
+				return fmt.Errorf("entry %d is missing", expected)
+			}
+			l.add(path, offset, entry)
+		}
+		offset += recordBytes(entry)
 	}
-	end := recordHeaderBytes + binary.BigEndian.Uint64(data[1:])
-	record = data[recordHeaderBytes:end]
-	sum := bits.RotateLeft32(binary.BigEndian.Uint32(data[end:])-crcMask, 15)
-	return record, data[end+crc32.Size:], sum == crc32.Checksum(record, crc32.MakeTable(crc32.Castagnoli))
 }
