@@ -311,6 +311,9 @@ typedef struct raftyard_queue raftyard_queue;
 // A directory in which the files of snapshots arrive. Any thread can use it.
 typedef struct raftyard_staging raftyard_staging;
 
+// The log of a stopped node. No node can start on the directory until you free this handle.
+typedef struct raftyard_stored_log raftyard_stored_log;
+
 // Receives the pairs of one `scan_pairs` callback, and is valid until that callback returns. Only one thread at a time
 // may use it.
 typedef struct raftyard_visitor raftyard_visitor;
@@ -1055,6 +1058,16 @@ typedef struct raftyard_fixture {
     // again, and should lack some or all of the writes that were not fsynced before this call.
     raftyard_code (*lose_power)(void *state, raftyard_string directory, struct raftyard_output *output);
 } raftyard_fixture;
+
+// The state of a replica in the log of a stopped node.
+typedef struct raftyard_stored_group {
+    // The position before the first entry.
+    struct raftyard_position base;
+    uint64_t last_index;
+    // Later entries may be committed too.
+    uint64_t commit_index;
+    uint64_t term;
+} raftyard_stored_group;
 
 // The call has succeeded.
 #define RAFTYARD_OK 0
@@ -1912,6 +1925,24 @@ raftyard_code raftyard_output_receive_files(struct raftyard_output *output,
 // Adds the next pair to a scan, and returns whether the scan should continue. The function copies what it needs. An
 // invalid key or value fails the scan.
 bool raftyard_visit_pair(struct raftyard_visitor *visitor, struct raftyard_bytes key, struct raftyard_bytes value);
+
+// Reads the data directory of a stopped node without changing it. Fails with `RAFTYARD_IN_USE` while the node runs.
+raftyard_code raftyard_stored_log_open(raftyard_string directory, struct raftyard_stored_log **log);
+
+// Stores the state of a group's replica. Fails with `RAFTYARD_DATA_LOST` if the replica may have lost records.
+raftyard_code raftyard_stored_log_group(const struct raftyard_stored_log *log,
+                                        uint64_t group,
+                                        struct raftyard_stored_group *state);
+
+// Sets `entries` and `count` to about 1 MiB of a group's entries from `first` onwards, including uncommitted entries.
+// Free the result with `raftyard_result_free`. It is null after an error.
+raftyard_code raftyard_stored_log_entries(const struct raftyard_stored_log *log,
+                                          uint64_t group,
+                                          uint64_t first,
+                                          struct raftyard_result **result);
+
+// Frees the handle, and unlocks the directory.
+void raftyard_stored_log_free(struct raftyard_stored_log *log);
 
 #ifdef __cplusplus
 }  // extern "C"

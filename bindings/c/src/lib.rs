@@ -47,6 +47,7 @@ pub mod log_line;
 pub mod logging;
 pub mod status;
 pub mod storage;
+pub mod stored_log;
 
 mod addresses;
 #[cfg(test)]

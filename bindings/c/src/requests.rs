@@ -157,7 +157,7 @@ fn read_mode(mode: u32) -> Result<ReadMode> {
 }
 
 impl Entry {
-    fn new(LogEntry { index, term, content }: LogEntry, arena: &mut Arena) -> Entry {
+    pub(crate) fn new(LogEntry { index, term, content }: LogEntry, arena: &mut Arena) -> Entry {
         let empty = Entry { index: index.0, term: term.0, ..Entry::default() };
         match content {
             EntryContent::Command(data) => Entry { command: arena.bytes(&data), is_command: true, ..empty },

@@ -22,6 +22,40 @@ impl Reading {
         load(&self.index, disk, wal)
     }
 
+    /// Reads a group's entries from `first` onwards, until their records have at least `bytes` bytes. The result is
+    /// empty if the log has no such entry. This call blocks.
+    ///
+    /// # Errors
+    /// The same as for [`Reading::load`].
+    pub fn load_entries(
+        &self,
+        disk: &mut dyn Disk,
+        wal: WalId,
+        group: GroupId,
+        first: LogIndex,
+        bytes: u64,
+    ) -> Result<Vec<Entry>, WalError> {
+        let mut entries = Vec::new();
+        let Some(tracked) = self.index.row(group).map(|row| self.index.at(row)) else { return Ok(entries) };
+        let mut loaded_bytes = 0;
+
+        for run in tracked.runs.between(first, tracked.last.index) {
+            // Reading ahead would mostly read the records of other groups.
+            let mut reader = SegmentReader::open(disk, path(wal, run.location.segment), BLOCK_BYTES as u64)?;
+            let read = record(&mut reader, disk, (run, group), &mut entries);
+            reader.close(disk)?;
+            read?;
+
+            loaded_bytes += u64::from(run.location.len);
+            if loaded_bytes >= bytes {
+                break;
+            }
+        }
+
+        entries.retain(|entry| entry.index >= first);
+        Ok(entries)
+    }
+
     /// Reads the state machine snapshot that the log stores for a group. The result is empty if there is no snapshot.
     /// This call blocks.
     ///
