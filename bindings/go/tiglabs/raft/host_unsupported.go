@@ -4,6 +4,10 @@ package raft
 
 import "errors"
 
-func openHost(Config) (backend, error) {
-	return nil, errors.New("raft: a server needs Linux and cgo; build the program with CGO_ENABLED=1")
-}
+var errUnsupported = errors.New("raft: a server needs Linux and cgo; build the program with CGO_ENABLED=1")
+
+func openHost(Config) (backend, error) { return nil, errUnsupported }
+
+func checkLogs([]string, func(DirReport)) error { return errUnsupported }
+
+func exportLogs(ExportConfig, func(DirReport)) error { return errUnsupported }

@@ -18,6 +18,9 @@ type opening struct {
 // open returns false if the group must still be created. It uses the host's context for requests that change the group,
 // so that none of them outlives the slot's lock.
 func (o opening) open() (exists bool, err error) {
+	if err := oldDir(o.dir).checkNoExport(); err != nil {
+		return false, err
+	}
 	exists, adopts, err := o.claim()
 	if err != nil {
 		return false, err
@@ -63,9 +66,9 @@ func (o opening) claim() (exists, adopts bool, err error) {
 	switch adopts = len(segments) > 0; {
 	case err != nil:
 	case adopts && (exists || o.slot.WasDeleted):
-		err = fmt.Errorf("%s has log files of tiglabs/raft, but this node has already run the raft; if you have "+
-			"restored all nodes from a backup, start each with an empty DataDir; otherwise, delete the directory and "+
-			"the state machine's data", o.dir)
+		err = fmt.Errorf("%s has log files of tiglabs/raft, but this node has already run the raft; after an "+
+			"interrupted export, repeat raftyard-tiglabs export; if you have restored all nodes from a backup, start each "+
+			"with an empty DataDir; otherwise, delete the directory and the state machine's data", o.dir)
 	case adopts && !o.host.config.AdoptLogs:
 		err = fmt.Errorf("%s has log files of tiglabs/raft; to continue from them, stop all old nodes and set "+
 			"Config.AdoptLogs or RAFTYARD_ADOPT_LOGS=1", o.dir)

@@ -1,0 +1,222 @@
+//go:build cgo && linux
+
+package raft
+
+import (
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"raftyard/tiglabs/raft/internal/agreement"
+	"raftyard/tiglabs/raft/internal/oldlog"
+	"raftyard/tiglabs/raft/proto"
+)
+
+func (n *testNode) export(config ExportConfig) error {
+	var reports []DirReport
+	config.DataDir = n.config.DataDir
+	if err := ExportLogs(config, func(report DirReport) { reports = append(reports, report) }); err != nil {
+		return fmt.Errorf("%w: %v", err, reports)
+	}
+	return nil
+}
+
+// exported checks that the directory has only files of tiglabs/raft, and returns their commands and changes.
+func (n *testNode) exported() (contents []string) {
+	n.c.Helper()
+	files, err := os.ReadDir(n.dir)
+	n.c.must(err)
+	for _, file := range files {
+		if name := file.Name(); name != oldlog.MetaName && !oldlog.IsSegment(name) {
+			n.c.Fatal("the export has left", name)
+		}
+	}
+
+	log, err := oldlog.Open(n.dir)
+	n.c.must(err)
+	n.c.must(log.Each(0, log.Last().Index, func(entry proto.Entry) error {
+		var change proto.ConfChange
+		if change.Decode(entry.Data); entry.Type == proto.EntryConfChange {
+			contents = append(contents, fmt.Sprint(change.Type, change.Peer.ID))
+		} else if len(entry.Data) > 0 {
+			contents = append(contents, string(entry.Data))
+		}
+		return nil
+	}))
+	return slices.Compact(contents)
+}
+
+func (c *cluster) listFiles(roots ...string) (files []string) {
+	for _, root := range roots {
+		c.must(filepath.Walk(root, func(path string, info fs.FileInfo, err error) error {
+			if err == nil && !info.IsDir() {
+				files = append(files, fmt.Sprint(path, info.Size(), info.ModTime()))
+			}
+			return err
+		}))
+	}
+	return files
+}
+
+func TestExportedLogsAreAdoptedAgain(t *testing.T) {
+	c := newCluster(t, 3, 3, adopting)
+	for i, n := range c.nodes {
+		n.hadLog(0, 0, oldCommands(1, "a", "b")[:min(1+i, 2)])
+	}
+	c.createAll().submit("c")
+	c.nodes[0].awaits("a", "b", "c")
+	c.nodes[0].Stop()
+	c.submit("d")
+
+	for _, n := range c.nodes {
+		n.Stop()
+		c.must(n.export(ExportConfig{}))
+	}
+	c.equal(c.nodes[0].exported(), []string{"a", "b", "c"})
+	c.equal(c.nodes[1].exported(), []string{"a", "b", "c", "d"})
+
+	for _, n := range c.nodes {
+		n.start()
+	}
+	c.createAll().submit("e")
+	for _, n := range c.nodes {
+		n.awaits("a", "b", "c", "d", "e")
+	}
+}
+
+func TestExportKeepsChangesAndEntriesThatAreNotKnownToBeCommitted(t *testing.T) {
+	c := newCluster(t, 2, 1, calm).createAll()
+	n := c.nodes[0]
+	large := strings.Repeat("x", MB)
+	c.grow()
+	index := c.submit(large, "a")
+
+	c.nodes[1].Stop()
+	n.Submit(testID, []byte("pending"))
+	r := n.host.(*host).replica(testID)
+	c.until(func() bool {
+		status, _ := r.status()
+		return status.DurableIndex > index
+	})
+	term := n.Status(testID).Term
+
+	// Stop would wait for the pending command.
+	c.must(r.group.Close(r.ctx))
+	n.Stop()
+
+	c.must(n.export(ExportConfig{}))
+	c.equal(n.exported(), []string{"ConfAddNode 2", large, "a", "pending"})
+	log, err := oldlog.Open(n.dir)
+	c.must(err)
+	c.equal(log.State, oldlog.State{Term: term + 1, Commit: index})
+}
+
+func TestExportOfARenamedDirectoryWithoutOldFilesStartsAtApplied(t *testing.T) {
+	c := newCluster(t, 1, 1, adopting)
+	n := c.nodes[0]
+	n.hadLog(0, 3, oldCommands(1, "a", "", "b"))
+	n.create(journalState{commands: []string{"a"}, index: 1})
+	c.submit("c")
+	n.Stop()
+
+	c.must(oldDir(n.dir).removeOldLog())
+	c.must(os.Rename(n.dir, n.dir+"-backup"))
+	n.dir += "-backup"
+	c.must(n.export(ExportConfig{}))
+	c.equal(n.exported(), []string{"b", "c"})
+}
+
+func TestInterruptedExportIsCompletedByTheNext(t *testing.T) {
+	c := newCluster(t, 1, 1, adopting)
+	n := c.nodes[0]
+	var commands []string
+
+	for done, total := 0, 1; done <= total; done++ {
+		commands = append(commands, fmt.Sprint(done))
+		c.createAll().submit(commands[done])
+		n.Stop()
+
+		first := &export{config: ExportConfig{DataDir: n.config.DataDir}, results: tally{report: func(DirReport) {}}}
+		c.must(first.prepare())
+		steps := first.steps()
+		total = len(steps)
+		for _, step := range steps[:done] {
+			c.must(step())
+		}
+		first.close()
+
+		if done > 0 && done < total {
+			n.start()
+			c.fails(n.CreateRaft(n.raftConfig(journalState{})), "repeat raftyard-tiglabs export")
+			n.Stop()
+		}
+		if !oldDir(n.dir).has(fenceName) {
+			// From here on, tiglabs/raft can run and append entries.
+			c.must(oldDir(n.dir).removeOldLog())
+			commands[done] += " and more"
+			n.hadLog(0, 0, oldCommands(1, commands...))
+		}
+
+		c.must(n.export(ExportConfig{}))
+		c.equal(n.exported(), commands)
+		n.start()
+	}
+}
+
+func TestRejectedExportAndDryRunChangeNothing(t *testing.T) {
+	c := newCluster(t, 1, 1, adopting).createAll()
+	n := c.nodes[0]
+	c.submit("a")
+	c.equal(oldDir(n.dir).has(fenceName), true)
+	c.fails(n.export(ExportConfig{SkipFailed: true}), "stop its node")
+
+	waiting := *n
+	waiting.dir += "-waiting"
+	config := waiting.raftConfig(journalState{})
+	config.ID++
+	config.Peers = []proto.Peer{{ID: 1}, {ID: 2}}
+	c.must(n.CreateRaft(config))
+	n.Stop()
+
+	before := c.listFiles(n.config.DataDir, n.dir)
+	c.must(n.export(ExportConfig{DryRun: true}))
+	c.must(writeJSON(oldDir(waiting.dir).path(voteName), agreement.Vote{Accepted: agreement.Ballot{Round: 1, Node: 2}}))
+	c.fails(n.export(ExportConfig{DryRun: true}), "its adoption is incomplete")
+	c.fails(n.export(ExportConfig{}), "1 of 2 directories have failed")
+	c.equal(c.listFiles(n.config.DataDir, n.dir), before)
+
+	c.must(n.export(ExportConfig{SkipFailed: true}))
+	c.equal(n.exported(), []string{"a"})
+	c.equal(oldDir(waiting.dir).has(fenceName), true)
+}
+
+func TestCheckListsEveryFaultyLogAndChangesNothing(t *testing.T) {
+	c := newCluster(t, 0, 0)
+	root := t.TempDir()
+	write := func(name string, commit uint64) []string {
+		n := &testNode{c: c, dir: filepath.Join(root, "disk", name)}
+		n.hadLog(0, commit, oldCommands(1, "a", "b", "c", "d", "e"))
+		segments, err := oldlog.Segments(n.dir)
+		c.must(err)
+		return segments
+	}
+	c.must(os.Truncate(write("corrupt", 1)[0], 40))
+	c.must(os.Remove(write("gap", 1)[1]))
+	write("intact", 1)
+	write("short", 6)
+	c.must(os.Symlink(root, filepath.Join(root, "loop")))
+
+	before := c.listFiles(root)
+	failures := map[string]error{}
+	err := CheckLogs([]string{root}, func(report DirReport) { failures[filepath.Base(report.Dir)] = report.Err })
+
+	c.fails(err, "3 of 4 directories")
+	c.fails(failures["corrupt"], "corrupt record")
+	c.fails(failures["gap"], "entry 3 is missing")
+	c.fails(failures["short"], "it ends at index 5")
+	c.equal(c.listFiles(root), before)
+}
