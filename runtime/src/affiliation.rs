@@ -6,7 +6,7 @@
 use crate::sync::lock;
 use crate::wire::Refusal;
 use raftyard_raft::NodeId;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
@@ -52,6 +52,7 @@ pub struct Affiliation {
 #[derive(Debug, Default)]
 struct State {
     own: Credentials,
+    banned: BTreeSet<NodeId>,
     conflicts: BTreeMap<NodeId, Conflict>,
 }
 
@@ -95,6 +96,11 @@ impl Affiliation {
         self.identity.store(own.identity, Ordering::Release);
     }
 
+    /// Rejects the handshakes of these nodes as retired. Unlike a request, this works before the cores start.
+    pub fn ban(&self, nodes: impl IntoIterator<Item = NodeId>) {
+        self.state().banned.extend(nodes);
+    }
+
     /// Returns the identity in this node's credentials, without taking a lock.
     #[inline]
     #[must_use]
@@ -110,6 +116,10 @@ impl Affiliation {
 
     /// Checks the credentials in a peer's handshake, and remembers a conflict.
     pub(crate) fn admit(&self, node: NodeId, peer: Option<Credentials>) -> Result<(), Refusal> {
+        if self.state().banned.contains(&node) {
+            return Err(Refusal::Retired);
+        }
+
         let own = self.credentials();
         let Some(conflict) = own.conflict_with(peer) else { return Ok(()) };
         self.note_conflict(node, conflict);
