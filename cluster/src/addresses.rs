@@ -193,7 +193,7 @@ impl Addresses {
             tracing::warn!(
                 "node {own} listens on {listen}, but the other nodes connect to it at {listed}. Unless that address \
                  is forwarded or the cluster is being moved, restart the node on {listed}. To change the address, \
-                 call set_node_address"
+                 run `address {own} HOST:PORT`"
             );
         }
     }

@@ -1,9 +1,9 @@
 //! A node of a cluster that places, routes, splits and merges its partitions automatically.
 
 use crate::backup::{self, Backup, BackupError, Earlier, JobKind, JobStatus, Jobs, OpenInput};
-use crate::catalog::{Amendment, Catalog, Command, Head, NodeChange, NodeState};
+use crate::catalog::{Amendment, Catalog, Command, NodeChange, NodeState};
 use crate::config::{ClusterConfig, NodeSpec, RETAIN_BYTES_PER_CORE};
-use crate::controller::{self, Handles, Survey, Verification, View};
+use crate::controller::{self, Handles, Verification, View};
 use crate::controls::Boundaries;
 #[cfg(feature = "simulation")]
 use crate::environment::BoxFuture;
@@ -20,7 +20,7 @@ use crate::scan::Scan;
 use crate::service::PartitionService;
 use crate::settings::SharedSettings;
 use crate::startup::{NodeSetup, PreparedCluster, logged_members};
-use crate::status::ClusterStatus;
+use crate::status::{ClusterStatus, Gatherer};
 use crate::store::PartitionStore;
 use bytes::Bytes;
 use raftyard_node::errors::CoreLost;
@@ -92,10 +92,11 @@ impl Cluster {
         }
 
         let addresses = Arc::clone(&prepared.addresses);
+        let jobs = Jobs::default();
         let mut created = None;
         let node = PartitionService::start(node, stack_bytes, |node, environment| {
             let router = prepared.router(node, environment);
-            let (parts, work) = controller::for_cluster(&router, prepared);
+            let (parts, work) = controller::for_cluster(&router, prepared, jobs.lister());
             created = Some((Arc::clone(&router), parts));
             (router, work)
         })?;
@@ -104,7 +105,7 @@ impl Cluster {
         if let Some(listen) = listen {
             addresses.set_listen(router.node_id(), listen);
         }
-        Cluster { router, parts, jobs: Jobs::default(), node }.check_with_peers()
+        Cluster { router, parts, jobs, node }.check_with_peers()
     }
 
     /// Creates a new cluster of `nodes`, and returns its identity. Call this once, on any of those nodes. All of them must be running
@@ -604,23 +605,18 @@ impl Cluster {
     /// # Errors
     /// Returns an error if this node cannot reach the catalog's leader within `request_timeout`, or if it has stopped or was removed.
     pub fn status(&self) -> Operation<Result<ClusterStatus, RequestError>> {
-        let catalog = Arc::clone(&self.parts.catalog);
-        let naming = self.parts.naming.clone();
+        let gatherer = Gatherer::new(&self.parts);
+        Operation::new(async move { gatherer.current().await })
+    }
 
-        Operation::new(async move {
-            let assemble = |view: &View, head: &Head, survey: Option<&Survey>| {
-                let manifest = catalog.router().local().manifest();
-                ClusterStatus::new(view, head, manifest.as_deref(), catalog.settings(), survey)
-            };
-            let mut status = controller::with_survey(&catalog, assemble).await?;
-            status.find_divided_units(catalog.router().local().store());
-
-            for node in &mut status.nodes {
-                node.spec.name = naming.name(node.spec.id);
-                node.name = node.name.take().or(node.spec.name.as_ref().map(ToString::to_string));
-            }
-            Ok(status)
-        })
+    /// Returns the [`status`](Cluster::status) if possible, and never fails. Use it for displays and health checks.
+    ///
+    /// After four seconds without the catalog's leader, it returns the nodes and the partitions that this node has last
+    /// known, with the leaders and the nodes that it can reach now. [`ClusterStatus::catalog`] has the age of that
+    /// state. A node that is not a member of a cluster returns only its [problem](ClusterStatus::problems).
+    pub fn last_known_status(&self) -> Operation<ClusterStatus> {
+        let gatherer = Gatherer::new(&self.parts);
+        Operation::new(async move { gatherer.current_or_last_known().await })
     }
 
     /// Returns the node, which stays a member until it stops. Use this to call [`Node::begin_shutdown`] or `TestCluster::lose_power`.
@@ -706,10 +702,11 @@ impl PreparedCluster {
     #[must_use]
     pub fn start(self, node: Node, environment: Arc<dyn Environment>) -> (Cluster, BoxFuture<()>) {
         let router = self.router(node.detached(), environment);
-        let (parts, work) = controller::for_cluster(&router, self);
+        let jobs = Jobs::default();
+        let (parts, work) = controller::for_cluster(&router, self, jobs.lister());
 
         let node = node.with_service(PartitionService::without_thread(Arc::clone(&router)));
-        (Cluster { router, parts, jobs: Jobs::default(), node }, work)
+        (Cluster { router, parts, jobs, node }, work)
     }
 
     fn router(&self, node: Node, environment: Arc<dyn Environment>) -> Arc<Router> {

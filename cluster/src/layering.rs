@@ -5,7 +5,7 @@ use raftyard_testkit::layers::{assert_layered, assert_module_layered, read_sourc
 /// The modules, from the lowest layer to the highest.
 const LAYERS: &[&[&str]] = &[
     // Values and pure functions.
-    &["codec", "controls", "identity", "lock", "placement", "problem", "range", "reconcile"],
+    &["codec", "controls", "display", "identity", "job_status", "lock", "placement", "problem", "range", "reconcile"],
     &["buffers", "names", "pacing", "quarantine", "settings", "steps", "store_error", "vitals"],
     &["addresses", "core_balance", "environment", "error", "events", "lag", "range_map"],
     &["partition"],
@@ -28,13 +28,14 @@ const LAYERS: &[&[&str]] = &[
 /// The parts of the controller, from the lowest layer to the highest. Only `controller/mod.rs` sees all of them.
 const CONTROLLER_LAYERS: &[&[&str]] = &[
     // Values, and small records that several parts share.
-    &["conflicts", "faults", "messages", "verification", "warnings", "work"],
+    &["conflicts", "faults", "history", "messages", "verification", "warnings", "work"],
     &["lease", "merging", "presync", "view", "write_behind"],
     // The access to the catalog, and the parts that need little else.
     &["client"],
     &["compat", "core_mover", "throttle"],
     &["integrity", "mismatches", "naming", "reporter", "requested_merges", "rollback"],
     &["importer", "recovering", "relocation", "splitter", "survey", "watchdog"],
+    &["last_known", "node_report"],
     // The main tasks, which do not know each other.
     &["bootstrap", "expiring", "follower", "groups", "leader", "verifier"],
     &["calls", "discovery"],
@@ -48,6 +49,7 @@ const PURE_MODULES: &[&str] = &[
     "follower::polling",
     "groups::action",
     "groups::schedule",
+    "history",
     "leader::contacts",
     "view",
 ];

@@ -49,12 +49,14 @@ mod config;
 mod controller;
 mod controls;
 mod core_balance;
+mod display;
 #[cfg_attr(not(feature = "simulation"), allow(unreachable_pub))]
 mod environment;
 mod error;
 mod events;
 mod health;
 mod identity;
+mod job_status;
 mod lag;
 #[cfg(test)]
 mod layering;
@@ -89,7 +91,7 @@ pub use buffers::Buffers;
 pub use catalog::{NodeState, Usage};
 pub use cluster::Cluster;
 pub use config::{ClusterConfig, NodeSpec, PartitionConfig};
-pub use controller::Verification;
+pub use controller::{ClusterEvent, Verification};
 pub use environment::Operation;
 pub use error::{OpenError, OperationError, Rejection, RequestError};
 pub use events::PartitionEvent;
@@ -102,7 +104,9 @@ pub use requests::Requests;
 pub use scan::Scan;
 pub use scheduler::{OperationReason, OperationState, OperationStatus};
 pub use settings::SharedSettings;
-pub use status::{ClusterStatus, NodeStatus, PartitionProblem, PartitionStatus};
+pub use status::{
+    CatalogStatus, ClusterProblem, ClusterStatus, NodeStatus, PartitionProblem, PartitionStatus, ProblemKind,
+};
 pub use store::{PairVisitor, PartitionSink, PartitionStore, RecordChange, Request, Size, WriteBatch, checksum_of};
 pub use store_error::StoreErrorKind;
 pub use vitals::{NodeCondition, Space};

@@ -15,7 +15,7 @@ const DELAY_SUFFIX: &str = " ms)";
 pub(crate) const UNSUPPORTED: &str = "unsupported";
 
 /// The causes that a request can have, with their labels. A [`Problem`] has the first label of its cause.
-const LABELS: [(Cause, &str); 30] = [
+pub(crate) const LABELS: [(Cause, &str); 30] = [
     (Cause::NotLeader, "not the leader"),
     (Cause::NoLeader, "no leader"),
     (Cause::LeaderChanged, "leader changed"),

@@ -291,8 +291,9 @@ fn check_identities(
     };
     let problem = if has_run && !log.is_used {
         format!(
-            "the store belongs to {}, but the log directory is new; use the node's own log directory, or empty the store and add the \
-             node under a new id. To build a cluster from stores alone, follow the recovery procedure",
+            "the store belongs to {}, but the log directory is new; use the node's own log directory, or empty both, \
+             start the node under a new id and run `replace OLD NEW`. If the majority is lost, keep the store and \
+             follow the recovery procedure",
             name(stored)
         )
     } else if is_foreign {

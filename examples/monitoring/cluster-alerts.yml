@@ -3,6 +3,20 @@
 groups:
   - name: raftyard-cluster
     rules:
+      # All other rules need at least one node that can be scraped.
+      - alert: RaftyardClusterVanished
+        expr: |
+          (
+            max by (job) (max_over_time(raftyard_partition_status_available[1d]))
+            unless max by (job) (raftyard_partition_status_available)
+          )
+          or on () absent(raftyard_partition_status_available)
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: 'No node of {{ or $labels.job "any cluster" }} reports metrics.'
+          description: "Start the nodes, or repair the network or the scrape job. See docs/runbooks/partitions.md."
+
       - alert: RaftyardCatalogUnavailable
         expr: max by (job) (raftyard_partition_status_available) == 0
         for: 1m
@@ -18,6 +32,22 @@ groups:
         annotations:
           summary: "{{ $value }} partitions of {{ $labels.job }} serve no requests."
           description: "Run raftyard partitions ADMIN status, and bring the missing nodes back. See docs/runbooks/partitions.md."
+
+      - alert: RaftyardRequestsFail
+        expr: max by (job) (raftyard_partition_status_problems{kind="requests_fail"}) > 0
+        for: 3m
+        labels: { severity: critical }
+        annotations:
+          summary: "Requests to {{ $labels.job }} keep failing."
+          description: "Follow the section Requests fail in docs/runbooks/partitions.md."
+
+      - alert: RaftyardRestoreUnfinished
+        expr: max by (job) (raftyard_partition_status_problems{kind="restoring"}) > 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }} has been restoring a backup for an hour, and serves no requests."
+          description: "If raftyard partitions ADMIN status lists no job, resume or cancel the restore."
 
       - alert: RaftyardRepairStuck
         expr: |

@@ -48,7 +48,8 @@ async fn respond(
     };
 
     let authorization = head.headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
-    let request = HttpRequest::new(head.method.as_str(), head.uri.path(), &body);
+    let target = head.uri.path_and_query().map_or("/", |target| target.as_str());
+    let request = HttpRequest::new(head.method.as_str(), target, &body);
     let response = admin.respond(&cluster, request.with_authorization(authorization.unwrap_or_default())).await;
     Response::builder().status(response.status).header(header::CONTENT_TYPE, response.content_type).body(response.body)
 }

@@ -1,7 +1,7 @@
 //! Parses and runs the operator's commands.
 
-use super::report::{self, Table};
-use super::{HttpResponse, STATUS_TIMEOUT};
+use super::report::Table;
+use super::{HttpResponse, inspection};
 use crate::catalog::Amendment;
 use crate::cluster::Cluster;
 use crate::config::NodeSpec;
@@ -10,9 +10,7 @@ use crate::environment::Operation;
 use crate::error::OperationError;
 use crate::range::Descriptor;
 use crate::status::ClusterStatus;
-use futures_lite::FutureExt;
 use raftyard_node::{GroupId, NodeId};
-use std::sync::Arc;
 
 /// Each command with its arguments, and what it does.
 const USAGE: [(&str, &str); 14] = [
@@ -101,14 +99,11 @@ impl Command {
                 );
                 return Operation::new(async move { HttpResponse::text(200, table) });
             }
-            Command::Status => return inspect(cluster, summarize),
-            Command::List => {
-                return inspect(cluster, |status| {
-                    HttpResponse::text(200, report::partitions(status.partitions.iter()))
-                });
-            }
+            Command::Status => return inspection::status(cluster, false),
+            Command::List => return inspection::list(cluster, false),
             Command::MayStop(node) => {
-                return inspect(cluster, move |status| check_stop(status, node));
+                let status = cluster.last_known_status();
+                return Operation::new(async move { check_stop(&status.await, node) });
             }
             Command::Maintenance(node, is_on) => cluster.set_maintenance(node, is_on),
             Command::Add(spec) => cluster.add_node(spec),
@@ -144,42 +139,16 @@ fn no_partition(group: GroupId) -> Operation<HttpResponse> {
     Operation::new(async move { HttpResponse::text(409, text) })
 }
 
-fn inspect(
-    cluster: &Cluster,
-    describe: impl FnOnce(&ClusterStatus) -> HttpResponse + Send + 'static,
-) -> Operation<HttpResponse> {
-    let (status, router) = (cluster.status(), Arc::clone(&cluster.router));
-    // A large cluster may need the whole `request_timeout`, but a node without a catalog can explain that sooner.
-    let explanation = async move {
-        loop {
-            router.sleep(STATUS_TIMEOUT).await;
-            if let Some(advice) = router.advice() {
-                return HttpResponse::text(503, advice);
-            }
-        }
-    };
-    let report = async { status.await.map_or_else(|error| HttpResponse::text(503, error), |status| describe(&status)) };
-    Operation::new(report.or(explanation))
-}
-
 fn check_stop(status: &ClusterStatus, node: NodeId) -> HttpResponse {
     let is_handing_over = status.nodes.iter().any(|own| own.spec.id == node && own.is_in_maintenance)
         && status.partitions.iter().any(|partition| partition.leader == Some(node));
     match status.may_stop(node) {
-        Err(rejection) => HttpResponse::text(409, rejection),
+        Err(rejection) => HttpResponse::text(if status.catalog.is_reachable { 409 } else { 503 }, rejection),
         Ok(()) if is_handing_over => {
             HttpResponse::text(409, format_args!("node {node} is still handing over its leaders; repeat the command"))
         }
         Ok(()) => HttpResponse::text(200, format_args!("node {node} may be stopped now")),
     }
-}
-
-fn summarize(status: &ClusterStatus) -> HttpResponse {
-    let problems = report::problems(status);
-    let lines = [report::headline(status)].into_iter().chain(problems.iter().map(|problem| format!("- {problem}")));
-    let tables = report::tables(status).into_iter().map(|(title, table)| format!("\n{title}\n{table}"));
-    let text = lines.map(|line| line + "\n").chain(tables).collect::<String>();
-    HttpResponse::text(if problems.is_empty() { 200 } else { 503 }, text)
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 //!
 //! | Request | Response |
 //! |---|---|
-//! | `GET /` | The status page of the cluster |
+//! | `GET /` | The status page of the cluster. `/?key=KEY` finds a partition. |
 //! | `GET /node` | The status page of this node |
 //! | `GET /metrics` | The metrics of this node and of the cluster |
 //! | `POST /command` | The output of the command in the body, such as `status` or `drain 3`. The command `help` lists them. |
@@ -30,6 +30,7 @@
 //! ```
 
 mod commands;
+mod inspection;
 mod page;
 mod report;
 
@@ -37,18 +38,13 @@ use crate::cluster::Cluster;
 use crate::environment::Operation;
 use crate::error::Rejection;
 use commands::Command;
-use futures_lite::FutureExt;
-use raftyard_node::metrics::{self, Family, Value::Gauge};
 use std::fmt;
-use std::time::Duration;
 use subtle::ConstantTimeEq;
 
 /// Maximum length of a request's body. An HTTP server need not read more than one byte beyond it.
 pub const BODY_BYTES_MAX: usize = 4096;
 /// Minimum length of a token.
 const TOKEN_BYTES_MIN: usize = 16;
-/// A page and the metrics wait this long for the cluster's status, so that they appear even while the catalog is unavailable.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The handler. It holds only the token.
 #[derive(Clone)]
@@ -78,7 +74,7 @@ pub struct HttpResponse {
 }
 
 impl<'a> HttpRequest<'a> {
-    /// Describes a request. `path` is relative to where the handler is mounted.
+    /// Describes a request. `path` is relative to where the handler is mounted, and includes the query.
     #[must_use]
     pub const fn new(method: &'a str, path: &'a str, body: &'a [u8]) -> HttpRequest<'a> {
         HttpRequest { method, path, body, authorization: "" }
@@ -118,7 +114,7 @@ impl Admin {
     pub fn respond(&self, cluster: &Cluster, request: HttpRequest<'_>) -> Operation<HttpResponse> {
         let path = request.path.split('?').next().unwrap_or_default().trim_matches('/');
         match (request.method, path) {
-            ("GET" | "HEAD", "" | "metrics" | "node") => show(cluster, path.to_owned()),
+            ("GET" | "HEAD", "" | "metrics" | "node") => inspection::show(cluster, request.path),
             ("POST", "command") => match self.authorize(request) {
                 Ok(command) => command.run(cluster),
                 Err(response) => Operation::new(async { response }),
@@ -152,38 +148,6 @@ impl Admin {
             }
         }
     }
-}
-
-fn show(cluster: &Cluster, path: String) -> Operation<HttpResponse> {
-    let (id, health, status) = (cluster.node().id(), cluster.node().health(), cluster.status());
-    let timeout = cluster.router.sleep(STATUS_TIMEOUT);
-    Operation::new(async move {
-        let health = match health.await {
-            Ok(health) => health,
-            Err(error) => return HttpResponse::text(503, error),
-        };
-        let own =
-            metrics::respond(id, &health, if path == "node" { "" } else { &path }).expect("the node has both paths");
-        if path == "node" {
-            return HttpResponse { status: 200, content_type: own.content_type, body: own.body };
-        }
-        let timed_out = async {
-            timeout.await;
-            Err("this node cannot reach the catalog's leader".to_owned())
-        };
-        let status = async { status.await.map_err(|error| error.to_string()) }.or(timed_out).await;
-        let body = if path.is_empty() {
-            page::Page { node: id, status: status.as_ref() }.to_string()
-        } else {
-            let help = "1 if this node has obtained the cluster's status.";
-            let available = Family::single("partition_status_available", help, Gauge(status.is_ok().into()));
-            let cluster = status.map(|status| status.metrics()).unwrap_or_default();
-            metrics::encode(
-                [metrics::core_families(&health), metrics::peer_families(&health), vec![available], cluster].concat(),
-            )
-        };
-        HttpResponse { status: 200, content_type: own.content_type, body }
-    })
 }
 
 impl HttpResponse {

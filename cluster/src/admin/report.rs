@@ -1,21 +1,17 @@
-//! The contents of the status, which the command line and the page share.
+//! The status as plain text, and the wording that the page shares with that text.
 
 use crate::catalog::NodeState;
-use crate::scheduler::{OperationReason, OperationState};
-use crate::status::{ClusterStatus, NodeStatus, PartitionProblem, PartitionStatus};
+use crate::display::{counted, ids, number, printable, quoted_key};
+use crate::job_status::JobStatus;
+use crate::quarantine::QuarantinedReplica;
+use crate::scheduler::{OperationState, OperationStatus};
+use crate::status::{ClusterStatus, NodeStatus, PartitionStatus};
 use raftyard_node::NodeId;
 use std::collections::BTreeMap;
 use std::fmt;
 
 /// Maximum number of rows in the tables of partitions and of operations.
 const ROWS_MAX: usize = 50;
-/// Maximum number of partitions whose decision is spelled out.
-const DECISIONS_MAX: usize = 5;
-/// Maximum number of a key's bytes that are shown.
-const KEY_BYTES_SHOWN: usize = 40;
-
-const RESTORE_ADVICE: &str = " It serves no requests until the restore ends. If the call was interrupted, call restore \
-    again with the same backup on any node, or call cancel_restore.";
 
 /// A table of plain text.
 pub(super) struct Table {
@@ -45,194 +41,216 @@ impl fmt::Display for Table {
     }
 }
 
-pub(super) fn headline(status: &ClusterStatus) -> String {
-    let state = match (problems(status).is_empty(), status.is_settled) {
+/// The output of the command `status`.
+pub(super) fn status(status: &ClusterStatus) -> String {
+    let mut text = headline(status) + "\n";
+
+    for problem in &status.problems {
+        text += &format!("- {}\n  {}\n  See {}\n", problem.text, problem.advice, problem.runbook);
+    }
+    for (title, table) in tables(status).into_iter().filter(|(_, table)| !table.rows.is_empty()) {
+        text += &format!("\n{title}\n{table}");
+    }
+    text
+}
+
+/// The output of the command `list`.
+pub(super) fn list(status: &ClusterStatus) -> String {
+    let table = partition_table(status.partitions.iter());
+
+    match status.problems.first().filter(|_| !status.catalog.is_reachable) {
+        Some(problem) => format!("{}\n\n{table}", problem.text),
+        None => table.to_string(),
+    }
+}
+
+fn headline(status: &ClusterStatus) -> String {
+    if status.nodes.is_empty() {
+        return format!("Node {} needs attention.", status.node);
+    }
+
+    let state = match (status.is_healthy(), status.is_settled) {
         (false, _) => "needs attention",
-        (true, _) if status.is_restoring => "is restoring a backup",
         (true, true) => "is healthy and settled",
         (true, false) => "is healthy, but has not settled yet",
     };
-    let restore = if status.is_restoring { RESTORE_ADVICE } else { "" };
-    let paused = if status.is_balancing_paused { " Balancing is paused." } else { "" };
-    let (nodes, partitions) = (status.nodes.len(), status.partitions.len());
-    let replicas = match status.replicas {
-        wanted if nodes < wanted => format!("{nodes} of {wanted}, until nodes are added"),
-        wanted => wanted.to_string(),
-    };
+    let nodes = status.nodes.len();
+    let partitions = status.partitions.len();
+    let counts = format!("Nodes: {nodes}, partitions: {partitions}, replicas of each: {}.", replicas(status));
+
     let identity = status.identity.map(|identity| format!(" Identity: {identity}.")).unwrap_or_default();
-    let counts = format!("Nodes: {nodes}, partitions: {partitions}, replicas of each: {replicas}.");
+    let paused = if status.is_balancing_paused { " Balancing is paused." } else { "" };
     let versions = format!("Format: {}, application version: {}.", status.format, status.application_version);
-    format!("The cluster {state}.{restore} {counts}{identity}{paused} {versions}")
+    format!("The cluster {state}. {counts}{identity}{paused} {versions}")
 }
 
-/// One sentence for each problem.
-pub(super) fn problems(status: &ClusterStatus) -> Vec<String> {
-    let mut problems = Vec::new();
-    if status.is_waiting_for_nodes {
-        problems.push("At least half of the nodes have failed, so no data is moved.".to_owned());
-    }
-    for node in &status.nodes {
-        let silent = (!node.is_alive).then_some("it does not contact the catalog's leader");
-        problems.extend(
-            node.problem.as_deref().or(silent).map(|text| format!("Node {}: {}.", node.spec.id, printable(text))),
-        );
-    }
-    let mut counts = BTreeMap::new();
-    status
-        .partitions
-        .iter()
-        .filter_map(|partition| partition.problem)
-        .for_each(|problem| *counts.entry(problem).or_insert(0) += 1);
-    problems.extend(
-        counts.into_iter().map(|(problem, count)| format!("Partitions with the problem \"{problem}\": {count}.")),
-    );
-    problems.extend(status.partitions.iter().filter_map(decision).take(DECISIONS_MAX));
-
-    let stuck = status
-        .operations
-        .iter()
-        .find(|own| own.reason <= OperationReason::Drain && own.state > OperationState::BackingOff);
-    problems
-        .extend(stuck.map(|own| format!("The operation \"{}\" of group {} is {}.", own.reason, own.group, own.state)));
-    problems
-}
-
-/// Describes what the operator must decide about a partition.
-fn decision(partition: &PartitionStatus) -> Option<String> {
-    partition.problem.filter(|problem| *problem == PartitionProblem::NoSoundCopy)?;
-    let group = partition.descriptor.group;
-
-    let first_choice = match partition.unavailable.is_empty() {
-        true => "Decide".to_owned(),
-        false => format!("Bring back the unavailable nodes ({}), or decide", ids(&partition.unavailable)),
-    };
-    Some(format!(
-        "Partition {group} has no sound copy. {first_choice} which quarantined replica (nodes {}) has the right data, \
-         and run: trust {group} NODE",
-        ids(&partition.differing)
-    ))
-}
-
-/// The tables that have rows, with their titles.
-pub(super) fn tables(status: &ClusterStatus) -> Vec<(String, Table)> {
+fn tables(status: &ClusterStatus) -> [(String, Table); 6] {
     let title = |name: &str, count: usize| match count > ROWS_MAX {
         true => format!("{name} (the first {ROWS_MAX} of {count})"),
         false => name.to_owned(),
     };
-    let mut troubled: Vec<&PartitionStatus> = status.partitions.iter().filter(|own| own.problem.is_some()).collect();
-    troubled.sort_by_key(|partition| (partition.problem != Some(PartitionProblem::NoSoundCopy), partition.problem));
-    let quarantined = quarantined_rows(&troubled);
+    let troubled = status.troubled_partitions();
+    let quarantined = quarantined(status);
+    let operations = status.operation_counts.iter().map(|(_, count)| count).sum();
 
-    let mut operations: Vec<_> = status.operations.iter().collect();
-    operations.sort_by_key(|own| (own.reason, own.state == OperationState::Queued));
-    let operations = operations.into_iter().take(ROWS_MAX).map(|own| {
-        let remaining = own.remaining.map(|time| format!("{} s", time.as_secs())).unwrap_or_default();
-        [
-            own.group.to_string(),
-            own.reason.to_string(),
-            ids(&own.targets),
-            remaining,
-            own.failures.to_string(),
-            own.state.to_string(),
-        ]
-    });
-    let tables = [
-        ("Nodes".to_owned(), nodes(status)),
-        (title("Partitions with a problem", troubled.len()), partitions(troubled.into_iter().take(ROWS_MAX))),
-        (
-            title("Quarantined replicas", quarantined.len()),
-            Table::new(["Partition", "Node", "Reason", "Error"], quarantined.into_iter().take(ROWS_MAX)),
-        ),
-        (
-            title("Operations", status.operation_counts.iter().map(|(_, count)| count).sum()),
-            Table::new(["Group", "Operation", "To", "Deadline", "Failures", "State"], operations),
-        ),
-    ];
-    tables.into_iter().filter(|(_, table)| !table.rows.is_empty()).collect()
+    [
+        ("Nodes".to_owned(), node_table(status)),
+        ("Versions".to_owned(), version_table(status)),
+        (title("Partitions with a problem", troubled.len()), partition_table(troubled.into_iter().take(ROWS_MAX))),
+        (title("Quarantined replicas", quarantined.len()), quarantine_table(&quarantined)),
+        (title("Operations", operations), operation_table(status)),
+        ("Jobs".to_owned(), job_table(status)),
+    ]
 }
 
-pub(super) fn partitions<'a>(partitions: impl Iterator<Item = &'a PartitionStatus>) -> Table {
-    let row = |own: &PartitionStatus| {
-        let (start, voters) = (&own.descriptor.range.start, own.members.voters().map(|voter| voter.node));
-        let shown = &start[..start.len().min(KEY_BYTES_SHOWN)];
-        let marks =
-            [if shown.len() < start.len() { "..." } else { "" }, if own.is_kept { " (kept)" } else { "" }].concat();
+fn node_table(status: &ClusterStatus) -> Table {
+    let row = |node: &NodeStatus| {
         [
-            own.descriptor.group.to_string(),
-            format!("\"{}\"{marks}", shown.escape_ascii()),
-            own.usage.map(|usage| size(usage.bytes)).unwrap_or_default(),
-            own.leader.map(|leader| leader.to_string()).unwrap_or_default(),
-            ids(&voters.collect::<Vec<_>>()),
-            ids(&own.unavailable),
-            own.problem.map(|problem| problem.to_string()).unwrap_or_default(),
+            node.spec.id.to_string(),
+            printable(&node.address()),
+            printable(&node.spec.zone),
+            special_state(node).unwrap_or("active").to_owned(),
+            health(status, node),
+            node.replicas.to_string(),
+            node.leaders.to_string(),
+            size(node.usage.bytes),
+            cell(node.space.map(|space| format!("{} of {}", size(space.free), size(space.capacity)))),
+            cell(catalog_role(status, node.spec.id)),
         ]
     };
+
+    let headings = ["Node", "Address", "Zone", "State", "Health", "Replicas", "Leaders", "Data", "Free", "Catalog"];
+    Table::new(headings, status.nodes.iter().map(row))
+}
+
+/// Nodes with the same versions share a row, so an incomplete upgrade stands out.
+fn version_table(status: &ClusterStatus) -> Table {
+    let mut groups = BTreeMap::<[String; 4], Vec<NodeId>>::new();
+
+    for node in &status.nodes {
+        let release = printable(node.release.as_deref().unwrap_or("unknown"));
+        let versions = [release, cell(node.format), cell(node.application_version), cell(node.io_driver)];
+        groups.entry(versions).or_default().push(node.spec.id);
+    }
+
+    let rows = groups
+        .into_iter()
+        .map(|([release, format, application, driver], nodes)| [release, format, application, driver, ids(&nodes)]);
+    Table::new(["Release", "Format", "Application", "I/O driver", "Nodes"], rows)
+}
+
+fn partition_table<'a>(partitions: impl Iterator<Item = &'a PartitionStatus>) -> Table {
+    let row = |partition: &PartitionStatus| {
+        let voters: Vec<NodeId> = partition.members.voters().map(|voter| voter.node).collect();
+        [
+            partition.descriptor.group.to_string(),
+            quoted_key(&partition.descriptor.range.start) + if partition.is_kept { " (kept)" } else { "" },
+            cell(partition.usage.map(|usage| size(usage.bytes))),
+            cell(partition.leader),
+            ids(&voters),
+            ids(&partition.unavailable),
+            cell(partition.problem),
+        ]
+    };
+
     Table::new(["Partition", "First key", "Size", "Leader", "Voters", "Unavailable", "Problem"], partitions.map(row))
 }
 
-fn quarantined_rows(partitions: &[&PartitionStatus]) -> Vec<[String; 4]> {
-    let mut rows = Vec::new();
+fn quarantine_table(replicas: &[(&PartitionStatus, &QuarantinedReplica)]) -> Table {
+    let rows = replicas.iter().take(ROWS_MAX).map(|(partition, replica)| {
+        let group = partition.descriptor.group.to_string();
+        [group, replica.node.to_string(), replica.reason.to_string(), printable(&replica.error)]
+    });
 
-    for partition in partitions {
-        for replica in &partition.quarantined {
-            let group = partition.descriptor.group.to_string();
-            rows.push([group, replica.node.to_string(), replica.reason.to_string(), printable(&replica.error)]);
-        }
-    }
-    rows
+    Table::new(["Partition", "Node", "Reason", "Error"], rows)
 }
 
-fn nodes(status: &ClusterStatus) -> Table {
-    let mut totals = BTreeMap::<NodeId, (u64, u64, u64)>::new();
-    for partition in &status.partitions {
-        for voter in partition.members.voters() {
-            let (replicas, leaders, bytes) = totals.entry(voter.node).or_default();
-            *replicas += 1;
-            *leaders += u64::from(partition.leader == Some(voter.node));
-            *bytes = bytes.saturating_add(partition.usage.unwrap_or_default().bytes);
-        }
-    }
-    let row = |node: &NodeStatus| {
-        let (replicas, leaders, bytes) = totals.get(&node.spec.id).copied().unwrap_or_default();
-        let state = match node.state {
-            NodeState::Active if node.is_in_maintenance => "maintenance",
-            NodeState::Active => "active",
-            NodeState::Drained if replicas > 0 => "draining",
-            NodeState::Drained => "drained",
-            NodeState::Leaving => "leaving",
-        };
+fn operation_table(status: &ClusterStatus) -> Table {
+    let mut operations: Vec<_> = status.operations.iter().collect();
+    operations.sort_by_key(|operation| (operation.reason, operation.state == OperationState::Queued));
+
+    let rows = operations.into_iter().take(ROWS_MAX).map(|operation| {
         [
-            node.spec.id.to_string(),
-            printable(&node.name.clone().unwrap_or(node.spec.address.to_string())),
-            printable(&node.spec.zone),
-            state.to_owned(),
-            format!("{}{}", node.condition, if node.is_down { ", down" } else { "" }),
-            replicas.to_string(),
-            leaders.to_string(),
-            size(bytes),
-            node.space.map(|space| format!("{} of {}", size(space.free), size(space.capacity))).unwrap_or_default(),
+            operation.group.to_string(),
+            operation.reason.to_string(),
+            ids(&operation.targets),
+            cell(progress(operation)),
+            cell(operation.remaining.map(|time| format!("{} s", time.as_secs()))),
+            operation.failures.to_string(),
+            operation.state.to_string(),
         ]
-    };
-    Table::new(
-        ["Node", "Address", "Zone", "State", "Health", "Replicas", "Leaders", "Data", "Free"],
-        status.nodes.iter().map(row),
-    )
+    });
+    Table::new(["Group", "Operation", "To", "Progress", "Deadline", "Failures", "State"], rows)
 }
 
-fn ids(nodes: &[NodeId]) -> String {
-    let mut nodes = nodes.to_vec();
-    nodes.sort_unstable();
-    nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ")
+fn job_table(status: &ClusterStatus) -> Table {
+    let rows = jobs(status).map(|(node, job)| {
+        [node.to_string(), job.id.to_string(), format!("{:?}", job.kind).to_lowercase(), job_progress(job)]
+    });
+
+    Table::new(["Node", "Job", "Kind", "Progress"], rows)
 }
 
-fn size(bytes: u64) -> String {
+fn cell(value: Option<impl ToString>) -> String {
+    value.map(|value| value.to_string()).unwrap_or_default()
+}
+
+pub(super) fn replicas(status: &ClusterStatus) -> String {
+    match status.nodes.len() {
+        nodes if nodes < status.replicas => format!("{nodes} of {}, until nodes are added", status.replicas),
+        _ => status.replicas.to_string(),
+    }
+}
+
+pub(super) fn health(status: &ClusterStatus, node: &NodeStatus) -> String {
+    let is_unreached = !status.catalog.is_reachable && !node.is_alive;
+    let condition = if is_unreached { "unreachable".to_owned() } else { node.condition.to_string() };
+
+    condition + if node.is_down { ", down" } else { "" }
+}
+
+/// Returns `None` for a node that is simply active.
+pub(super) const fn special_state(node: &NodeStatus) -> Option<&'static str> {
+    Some(match node.state {
+        NodeState::Active if node.is_in_maintenance => "maintenance",
+        NodeState::Active => return None,
+        NodeState::Drained if node.replicas > 0 => "draining",
+        NodeState::Drained => "drained",
+        NodeState::Leaving => "leaving",
+    })
+}
+
+pub(super) fn catalog_role(status: &ClusterStatus, node: NodeId) -> Option<&'static str> {
+    let role = if status.catalog.leader == Some(node) { "leader" } else { "voter" };
+    status.catalog.voters.contains(&node).then_some(role)
+}
+
+/// The quarantined replicas, starting with the partitions that have the most serious problems.
+pub(super) fn quarantined(status: &ClusterStatus) -> Vec<(&PartitionStatus, &QuarantinedReplica)> {
+    let partitions = status.troubled_partitions().into_iter();
+    partitions.flat_map(|partition| partition.quarantined.iter().map(move |replica| (partition, replica))).collect()
+}
+
+pub(super) fn jobs(status: &ClusterStatus) -> impl Iterator<Item = (NodeId, &JobStatus)> {
+    status.nodes.iter().flat_map(|node| node.jobs.iter().map(|job| (node.spec.id, job)))
+}
+
+pub(super) fn job_progress(job: &JobStatus) -> String {
+    if job.partitions == 0 {
+        return "preparing".to_owned();
+    }
+
+    let done = number(job.partitions_done as u64);
+    format!("{done} of {}, {} of {}", counted(job.partitions, "partition"), size(job.bytes_done), size(job.bytes))
+}
+
+pub(super) fn progress(operation: &OperationStatus) -> Option<String> {
+    (operation.bytes > 0).then(|| format!("{} of {}", size(operation.bytes_done), size(operation.bytes)))
+}
+
+pub(super) fn size(bytes: u64) -> String {
     match (bytes.max(1).ilog2() / 10).min(4) as usize {
         0 => format!("{bytes} B"),
         unit => format!("{:.1} {}iB", bytes as f64 / (1u64 << (10 * unit)) as f64, ["K", "M", "G", "T"][unit - 1]),
     }
-}
-
-/// A zone's name and a store's error must not control the terminal.
-fn printable(text: &str) -> String {
-    text.chars().map(|own| if own.is_control() { ' ' } else { own }).collect()
 }

@@ -1,38 +1,11 @@
 //! The backups and restores that run on this node, with their progress.
 
 use super::BackupError;
+use crate::job_status::{JobKind, JobStatus, ListJobs};
 use crate::lock::lock;
 use futures_lite::FutureExt;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
-
-/// The kind of a job.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum JobKind {
-    /// The job writes a backup.
-    Backup,
-    /// The job restores a backup.
-    Restore,
-}
-
-/// The progress of a backup or a restore. It includes the work of the calls that the job has resumed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct JobStatus {
-    /// Identifies the job on its node. A later job has a higher id.
-    pub id: u64,
-    /// Whether the job is a backup or a restore.
-    pub kind: JobKind,
-    /// The number of partitions that are complete.
-    pub partitions_done: usize,
-    /// The number of all partitions. A backup estimates it, and it is zero while a job checks its file.
-    pub partitions: usize,
-    /// The size of the data that was copied. It decreases if a partition has to start again.
-    pub bytes_done: u64,
-    /// The size of all data, under the same conditions as `partitions`.
-    pub bytes: u64,
-}
 
 #[derive(Clone, Default)]
 pub(crate) struct Jobs(Arc<Mutex<Listing>>);
@@ -77,6 +50,11 @@ impl Jobs {
             ..job
         };
         lock(&self.0).running.values().map(|(job, _)| correct(*job)).collect()
+    }
+
+    pub(crate) fn lister(&self) -> ListJobs {
+        let jobs = self.clone();
+        Box::new(move || jobs.list())
     }
 
     /// Returns whether any job was selected.

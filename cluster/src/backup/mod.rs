@@ -14,8 +14,8 @@ pub(crate) mod simulation;
 mod slots;
 mod writing;
 
+pub use crate::job_status::{JobKind, JobStatus};
 pub(crate) use job::{Job, Jobs};
-pub use job::{JobKind, JobStatus};
 pub(crate) use partial::{Earlier, write_file};
 pub(crate) use restore::{cancel_restore, restore};
 pub(crate) use writing::write;

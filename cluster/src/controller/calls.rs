@@ -6,6 +6,7 @@ use super::importer::Importer;
 use super::integrity::Auditor;
 use super::leader::{CatalogLeader, Contact};
 use super::messages::{Briefing, Message, Presence};
+use super::node_report::NodeReporter;
 use super::recovering::Participant;
 use super::verifier::Verifier;
 use super::{compat, merging, mismatches, presync, survey};
@@ -40,6 +41,7 @@ pub(super) struct ClusterCalls {
     bootstrap: Arc<Bootstrap>,
     leader: Arc<CatalogLeader>,
     verifier: Arc<Verifier>,
+    node_reporter: NodeReporter,
     recovery: Participant,
 }
 
@@ -143,12 +145,14 @@ impl ClusterCalls {
         bootstrap: &Arc<Bootstrap>,
         leader: &Arc<CatalogLeader>,
         verifier: &Arc<Verifier>,
+        node_reporter: NodeReporter,
     ) -> ClusterCalls {
         ClusterCalls {
             catalog: Arc::clone(catalog),
             bootstrap: Arc::clone(bootstrap),
             leader: Arc::clone(leader),
             verifier: Arc::clone(verifier),
+            node_reporter,
             recovery: Participant::new(catalog),
         }
     }
@@ -178,7 +182,9 @@ impl ClusterCalls {
                     router.unblock_paced(move |local| local.captures().read(local, export, number, bytes_max)).await;
                 encode(&chunk.map_err(|error| error.to_string()))
             }
-            Message::Led { after } => survey::list_led(router, after, self.catalog.message_bytes()).await?,
+            Message::Led { after } => {
+                survey::list_led(router, after, self.catalog.message_bytes(), || self.node_reporter.report()).await?
+            }
             Message::Brief => Briefing::encode(self.leader.briefing()),
             Message::Confirm(..) | Message::Integrity(_) | Message::Ping | Message::Sync => return None,
             Message::Import(..) | Message::Compact(_) => return None,

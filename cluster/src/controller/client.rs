@@ -277,6 +277,9 @@ impl CatalogClient {
         let mut view = lock(&self.view);
         let mut affected = BTreeSet::new();
 
+        view.history.handle_reply(leader, self.router.environment().timestamp());
+        record_events(&mut view, head.as_ref(), &alive, &notes);
+
         if let Some(head) = head {
             if view.head.as_ref().is_none_or(|old| old.members != head.members || old.wanted != head.wanted) {
                 affected.insert(CATALOG);
@@ -319,6 +322,22 @@ impl CatalogClient {
     }
 }
 
+/// Records how the reply to a poll differs from the copy, apart from the partitions.
+fn record_events(view: &mut View, head: Option<&Head>, alive: &[NodeId], notes: &Notes) {
+    if let Some(old) = view.head.as_ref().filter(|_| view.complete_at.is_some()) {
+        if notes.verdicts.is_some() {
+            view.history.handle_contacts(old, alive);
+        }
+        if let Some(new) = head {
+            view.history.handle_head(old, new);
+        }
+    }
+
+    if let Some(manifest) = &notes.manifest {
+        view.history.handle_manifest(manifest);
+    }
+}
+
 fn insert_entry(view: &mut View, local: &Local, entry: Entry, affected: &mut BTreeSet<GroupId>) {
     let group = entry.descriptor.group;
 
@@ -328,7 +347,12 @@ fn insert_entry(view: &mut View, local: &Local, entry: Entry, affected: &mut BTr
         affected.insert(group);
     }
 
-    let replaced = view.entries.insert(entry).into_iter().flatten().map(|old| old.descriptor.group);
+    let Some(replaced) = view.entries.insert(entry) else { return };
+    if let Some(entry) = view.entries.get(group).filter(|_| view.complete_at.is_some()) {
+        view.history.handle_entry(entry, &replaced);
+    }
+
+    let replaced = replaced.iter().map(|old| old.descriptor.group);
     affected.extend(replaced.filter(|old| local.activities().is_known(*old)));
 }
 

@@ -139,7 +139,7 @@ pub(super) async fn compare_in_format_2(
     }
     if !differing.is_empty() {
         let index = report.index;
-        tracing::error!(%group, %index, ?differing, "the replicas of a partition differ; call replace_replica");
+        tracing::error!(%group, %index, ?differing, "the replicas of a partition differ; run `replace-replica`");
     }
 
     let results: Vec<_> = verified.iter().map(|replica| (replica.replica, differing.contains(&replica.node))).collect();

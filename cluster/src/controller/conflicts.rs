@@ -100,7 +100,16 @@ fn describe(own: NodeId, node: NodeId, conflict: Conflict, identity: Option<Clus
             "node {node} rejects node {own}, because one of them has a release or an application_version that the other node's \
              cluster has left behind; upgrade the older node"
         ),
+        Conflict::RejectedByPeer(Refusal::Store) => emptied(own, node),
+        Conflict::RejectedHere(Refusal::Store) => emptied(node, own),
         Conflict::RejectedByPeer(refusal) => format!("node {node} rejects node {own}: {refusal}"),
         Conflict::RejectedHere(refusal) => format!("node {own} rejects node {node}: {refusal}"),
     }
+}
+
+fn emptied(node: NodeId, witness: NodeId) -> String {
+    format!(
+        "node {witness} rejects node {node}, for which it has recorded a different data directory. Mount the original \
+         volumes, or start the node empty under a new id and run `replace {node} NEW`. Do not create a cluster"
+    )
 }

@@ -90,6 +90,16 @@ impl Discovery {
         }
     }
 
+    /// When this node has started.
+    pub(crate) const fn started_at(&self) -> Duration {
+        self.started_at
+    }
+
+    /// Describes why a node and this node reject each other, if they do.
+    pub(crate) fn explain_conflict(&self, node: NodeId) -> Option<String> {
+        self.conflicts.explain(node)
+    }
+
     /// Stops or resumes serving requests, depending on whether the other nodes show that this node is misplaced.
     pub(crate) fn check_membership(&self) {
         let router = self.catalog.router();

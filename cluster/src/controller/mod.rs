@@ -17,14 +17,17 @@ mod faults;
 mod fixtures;
 mod follower;
 mod groups;
+mod history;
 mod importer;
 mod integrity;
+mod last_known;
 mod leader;
 mod lease;
 mod merging;
 mod messages;
 mod mismatches;
 mod naming;
+mod node_report;
 mod presync;
 mod recovering;
 mod relocation;
@@ -43,17 +46,21 @@ mod work;
 mod write_behind;
 
 pub(crate) use client::CatalogClient;
+pub(crate) use discovery::Discovery;
+pub use history::ClusterEvent;
 pub(crate) use importer::{STREAMS_PER_NODE, WINDOW_CHUNKS};
 pub(crate) use integrity::{Capture, publish};
+pub(crate) use last_known::survey_without_catalog;
 pub(crate) use lease::Lease;
 pub(crate) use messages::{ImportCall, ImportReply, ImportTarget, Message};
+pub(crate) use naming::Naming;
 pub(crate) use presync::sync_and_split;
 pub(crate) use recovering::{plan_recovery, recover_partitions};
 #[cfg(test)]
 pub(crate) use requested_merges::merge_outcome;
 pub(crate) use requested_merges::request_merge;
 pub(crate) use splitter::Splitter;
-pub(crate) use survey::{Survey, with_survey};
+pub(crate) use survey::{NodeReport, Survey, with_survey};
 pub use verification::Verification;
 pub(crate) use verifier::verify;
 pub(crate) use view::View;
@@ -61,20 +68,20 @@ pub(crate) use view::View;
 use crate::codec::encode;
 use crate::config::ClusterConfig;
 use crate::environment::BoxFuture;
+use crate::job_status::ListJobs;
 use crate::router::{Membership, Router};
 use crate::startup::{PreparedCluster, key_bytes_max};
 use bootstrap::{Bootstrap, History};
 use calls::{CallServer, ClusterCalls};
 use compat::FillLimit;
 use conflicts::Conflicts;
-use discovery::Discovery;
 use faults::ReplicaFaults;
 use follower::{CatalogFollower, MetadataWriter};
 use futures_util::future::{OptionFuture, join, join3, join4, join5};
 use groups::{GroupLeader, Placing, Replicas, Reporting};
 use integrity::{Auditor, investigate_symptoms};
 use leader::{CatalogLeader, PollServer};
-use naming::Naming;
+use node_report::NodeReporter;
 use relocation::Relocation;
 use reporter::Reporter;
 use std::sync::Arc;
@@ -103,7 +110,11 @@ pub(crate) fn for_partitioned_node(router: &Arc<Router>) -> BoxFuture<()> {
 }
 
 /// Returns the parts of a cluster's node, and its background work. The future runs until it is dropped.
-pub(crate) fn for_cluster(router: &Arc<Router>, prepared: PreparedCluster) -> (Handles, BoxFuture<()>) {
+pub(crate) fn for_cluster(
+    router: &Arc<Router>,
+    prepared: PreparedCluster,
+    list_jobs: ListJobs,
+) -> (Handles, BoxFuture<()>) {
     prepare_router(router, &prepared);
     let PreparedCluster { local, config, setup, addresses, supported, seen_head, metadata, former_peers, .. } =
         prepared;
@@ -125,7 +136,7 @@ pub(crate) fn for_cluster(router: &Arc<Router>, prepared: PreparedCluster) -> (H
     let history = History { is_store_new: local.is_store_new(), head: seen_head.as_ref(), former_peers };
     let bootstrap = Arc::new(Bootstrap::new(&catalog, &addresses, &conflicts, config, history));
     let discovery = Arc::new(Discovery::new(&catalog, &bootstrap, &addresses, &conflicts, &warnings));
-    let watchdog = Watchdog::new(&catalog, &auditor, &faults, policy_interval);
+    let watchdog = Arc::new(Watchdog::new(&catalog, &auditor, &faults, policy_interval));
     let writer = Arc::new(MetadataWriter::new(router, setup.label, supported, metadata));
     let mut follower = CatalogFollower::new(&catalog, &addresses, &faults, &fills, &warnings, &writer, initial_nodes);
     let polls = PollServer::new(&catalog, &addresses, &conflicts);
@@ -138,7 +149,9 @@ pub(crate) fn for_cluster(router: &Arc<Router>, prepared: PreparedCluster) -> (H
     let group_leader = GroupLeader::new(router, &auditor, Some(Placing::new(&catalog, &splitter, &fills)));
     let replicas = Replicas::new(router, &auditor, group_leader, Some(Reporting::new(&catalog, &reporter, &faults)));
 
-    let calls = CallServer::new(router, &auditor, Some(ClusterCalls::new(&catalog, &bootstrap, &leader, &verifier)));
+    let node_reporter = NodeReporter::new(&catalog, &watchdog, list_jobs);
+    let cluster_calls = ClusterCalls::new(&catalog, &bootstrap, &leader, &verifier, node_reporter);
+    let calls = CallServer::new(router, &auditor, Some(cluster_calls));
     let handles = Handles {
         config: Arc::clone(bootstrap.config()),
         catalog: Arc::clone(&catalog),

@@ -5,13 +5,15 @@ use super::client::CatalogClient;
 use super::integrity::list_quarantined;
 use super::messages::{Briefing, Message, take_message};
 use super::view::View;
-use crate::catalog::Head;
+use crate::catalog::{Head, Versions};
 use crate::codec::{decode_extended, encode};
 use crate::config::FRESH_FOR;
 use crate::error::RequestError;
+use crate::job_status::JobStatus;
 use crate::lag::LagSample;
 use crate::quarantine::QuarantinedReplica;
 use crate::router::Router;
+use crate::vitals::{NodeCondition, Space};
 use bytes::Bytes;
 use futures_util::future::{join_all, join3};
 use raftyard_node::{GroupId, NodeId};
@@ -39,6 +41,25 @@ pub(crate) struct Survey {
     /// The partitions that are too large, and whose leaders find no key at which to split them.
     pub(crate) unsplittable: BTreeSet<GroupId>,
     pub(crate) lagging: LaggingVoters,
+    /// Release 0.1.4 sends no report.
+    pub(crate) reports: BTreeMap<NodeId, NodeReport>,
+}
+
+/// What a node reports about itself. The order of the fields is part of the wire format.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct NodeReport {
+    pub(crate) release: String,
+    pub(crate) supported: Versions,
+    pub(crate) io_driver: Option<String>,
+    pub(crate) storage: NodeCondition,
+    pub(crate) space: Option<Space>,
+    /// The label of each cause with which requests have recently failed, and their number.
+    pub(crate) failures: Vec<(String, u64)>,
+    /// The bytes that have arrived of each incoming snapshot.
+    pub(crate) receiving: BTreeMap<GroupId, u64>,
+    /// The learners that have their data.
+    pub(crate) installed: Vec<GroupId>,
+    pub(crate) jobs: Vec<JobStatus>,
 }
 
 /// The voters that run, but are behind in their logs or in applying them.
@@ -60,9 +81,11 @@ impl LaggingVoters {
     }
 }
 
-/// Some of the groups that a node leads, in ascending order, and whether more follow. Since format 3, the page is
-/// extended by its unsplittable groups and by [`LaggingVoters`], all of which are on the first page.
+/// Some of the groups that a node leads, in ascending order, and whether more follow.
 type Page = (Vec<(GroupId, Vec<NodeId>)>, bool);
+
+/// Since format 3, a page is extended by its unsplittable groups. Only the first page fills the other two values.
+type Extension = (Vec<GroupId>, LaggingVoters, Option<NodeReport>);
 
 /// All pages of one node.
 #[derive(Default)]
@@ -70,6 +93,7 @@ struct Led {
     rows: Vec<(GroupId, Vec<NodeId>)>,
     unsplittable: Vec<GroupId>,
     lagging: LaggingVoters,
+    report: Option<NodeReport>,
 }
 
 /// Calls `read` with a survey, and with a copy of the catalog that includes the changes that the survey has seen.
@@ -83,7 +107,8 @@ pub(crate) async fn with_survey<T>(
     loop {
         wait_for_verdicts(catalog).await;
         let alive = catalog.view().alive.clone();
-        let survey = take_survey(catalog, &alive).await;
+        let leader = catalog.view().catalog_leader;
+        let survey = take_survey(catalog, &alive, leader).await;
         surveys += 1;
 
         // After an election or a stall during the survey, the leader lists only the first nodes that have polled it.
@@ -97,12 +122,14 @@ pub(crate) async fn with_survey<T>(
 }
 
 /// Returns `None` while a node may run a release that does not know these calls.
-async fn take_survey(catalog: &CatalogClient, nodes: &[NodeId]) -> Option<Survey> {
+pub(super) async fn take_survey(catalog: &CatalogClient, nodes: &[NodeId], leader: Option<NodeId>) -> Option<Survey> {
     let router = catalog.router();
     router.local().manifest()?;
 
     let led = join_all(nodes.iter().copied().map(|node| ask_for_led(router, node)));
-    let (led, briefing, quarantined) = join3(led, ask_for_briefing(catalog), ask_for_quarantined(catalog, nodes)).await;
+    let briefing = async { ask_for_briefing(router, leader?).await };
+    let (mut led, briefing, quarantined) = join3(led, briefing, ask_for_quarantined(catalog, nodes)).await;
+    let reports = nodes.iter().zip(&mut led).filter_map(|(node, led)| Some((*node, led.report.take()?))).collect();
 
     let mut lagging = LaggingVoters::default();
     led.iter().for_each(|led| lagging.extend(&led.lagging));
@@ -119,6 +146,7 @@ async fn take_survey(catalog: &CatalogClient, nodes: &[NodeId]) -> Option<Survey
         quarantined,
         unsplittable,
         lagging,
+        reports,
     })
 }
 
@@ -153,13 +181,14 @@ async fn ask_for_led(router: &Router, node: NodeId) -> Led {
     loop {
         let call = encode(&Message::Led { after: led.rows.last().map_or(GroupId(0), |(group, _)| *group) });
         let reply = router.call(router.call_timeout() + router.poll_interval() * CAUGHT_UP_WITHIN, node, call).await;
-        let decoded = reply.ok().and_then(|reply| decode_extended::<Page, (Vec<GroupId>, LaggingVoters)>(&reply).ok());
+        let decoded = reply.ok().and_then(|reply| decode_extended::<Page, Extension>(&reply).ok());
         let Some(((rows, has_more), extension)) = decoded else {
             led.lagging.nodes.insert(node);
             return led;
         };
 
-        let (unsplittable, lagging) = extension.unwrap_or_default();
+        let (unsplittable, lagging, report) = extension.unwrap_or_default();
+        led.report = led.report.or(report);
         led.rows.extend(rows);
         led.unsplittable.extend(unsplittable);
         led.lagging.extend(&lagging);
@@ -169,17 +198,20 @@ async fn ask_for_led(router: &Router, node: NodeId) -> Led {
     }
 }
 
-async fn ask_for_briefing(catalog: &CatalogClient) -> Option<Briefing> {
-    let router = catalog.router();
-    let leader = catalog.view().catalog_leader?;
-
+async fn ask_for_briefing(router: &Router, leader: NodeId) -> Option<Briefing> {
     let reply = router.call(router.call_timeout(), leader, encode(&Message::Brief)).await.ok()?;
     Briefing::decode(&reply)
 }
 
 /// Returns an encoded [`Page`], or `None` if the node cannot query its groups now.
-pub(super) async fn list_led(router: &Router, after: GroupId, bytes_max: usize) -> Option<Bytes> {
-    let lagging = if after == GroupId(0) { find_lagging(router, bytes_max).await? } else { LaggingVoters::default() };
+pub(super) async fn list_led(
+    router: &Router,
+    after: GroupId,
+    bytes_max: usize,
+    report: impl FnOnce() -> NodeReport,
+) -> Option<Bytes> {
+    let is_first = after == GroupId(0);
+    let lagging = if is_first { find_lagging(router, bytes_max).await? } else { LaggingVoters::default() };
 
     let unhealthy = router.node().unhealthy_groups().await.ok()?;
     let behind = unhealthy.into_iter().map(|status| {
@@ -194,7 +226,8 @@ pub(super) async fn list_led(router: &Router, after: GroupId, bytes_max: usize) 
     let unsplittable: Vec<GroupId> = rows.iter().map(|(group, _)| *group).filter(is_unsplittable).collect();
 
     let page: Page = (rows, led.peek().is_some());
-    Some(encode(&(page, unsplittable, lagging)))
+    let extension: Extension = (unsplittable, lagging, is_first.then(report));
+    Some(encode(&(page, extension)))
 }
 
 /// Waits briefly for the voters that lack committed entries, and returns those that still lack the same entries.

@@ -1,5 +1,6 @@
 //! This node's copy of the catalog, and the questions that it answers. This module performs no I/O.
 
+use super::history::History;
 use super::messages::Notes;
 use crate::catalog::{CATALOG, Entry, Head, NodeState};
 use crate::partition::Members;
@@ -25,11 +26,12 @@ pub(crate) struct View {
     pub(crate) replicas_missing: BTreeMap<NodeId, usize>,
     pub(crate) notes: Notes,
     /// The node that has served the last poll.
-    pub(super) catalog_leader: Option<NodeId>,
+    pub(crate) catalog_leader: Option<NodeId>,
     /// The last verdicts of any leader.
     pub(super) verdicts: Verdicts,
     /// Whether the verdicts are those of `catalog_leader`.
     pub(super) is_judged: bool,
+    pub(crate) history: History,
 }
 
 /// What the catalog says about a group.
@@ -94,7 +96,11 @@ impl View {
 
     /// Whether the catalog's leader has recently found that a node does not work.
     pub(crate) fn is_troubled(&self, node: NodeId) -> bool {
-        self.verdicts.memory.troubled.iter().any(|(troubled, _)| *troubled == node)
+        self.troubled_for(node).is_some()
+    }
+
+    pub(crate) fn troubled_for(&self, node: NodeId) -> Option<Duration> {
+        self.verdicts.memory.troubled.iter().find(|(troubled, _)| *troubled == node).map(|(_, time)| *time)
     }
 
     /// Whether a node has not worked for `down_after`, or does not work and is being removed.

@@ -28,6 +28,8 @@ use std::sync::Arc;
 #[derive(Debug, Default)]
 pub(super) struct Reservations {
     ranges: BTreeMap<u64, (GroupId, KeyRange)>,
+    /// The bytes that have arrived for each reservation.
+    received: BTreeMap<u64, u64>,
     next: u64,
 }
 
@@ -35,6 +37,12 @@ impl Local {
     /// Whether a snapshot of the partition may still be installed.
     pub(crate) fn is_receiving(&self, group: GroupId) -> bool {
         lock(&self.reservations).ranges.values().any(|(receiver, _)| *receiver == group)
+    }
+
+    /// Returns the bytes that have arrived of each snapshot that is being received.
+    pub(crate) fn received_bytes(&self) -> BTreeMap<GroupId, u64> {
+        let Reservations { ranges, received, .. } = &*lock(&self.reservations);
+        received.iter().filter_map(|(number, bytes)| Some((ranges.get(number)?.0, *bytes))).collect()
     }
 }
 
@@ -226,6 +234,10 @@ impl StoreSink for Sink {
             (taken, chunk) = chunk.split_at(self.missing().min(chunk.len() as u64) as usize);
             self.prefix.extend_from_slice(taken);
         }
+        if let Some(number) = self.reservation {
+            *lock(&self.local.reservations).received.entry(number).or_default() += chunk.len() as u64;
+        }
+
         match &mut self.partition {
             Some((_, data)) if !chunk.is_empty() => self.local.monitor.watch_snapshot(data.write(chunk)),
             _ => Ok(()),
@@ -251,7 +263,11 @@ impl StoreSink for Sink {
 
 impl Drop for Sink {
     fn drop(&mut self) {
-        self.reservation.inspect(|number| drop(lock(&self.local.reservations).ranges.remove(number)));
+        if let Some(number) = self.reservation {
+            let mut reservations = lock(&self.local.reservations);
+            reservations.ranges.remove(&number);
+            reservations.received.remove(&number);
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod attempt;
 mod clients;
+mod failures;
 mod once;
 mod patience;
 mod queries;
@@ -34,6 +35,7 @@ use crate::partition::Reply;
 use crate::problem::Problem;
 use bytes::Bytes;
 use clients::Clients;
+use failures::Failures;
 use futures_lite::future::or;
 use patience::Patience;
 use raftyard_node::errors::Cause;
@@ -52,8 +54,9 @@ use waiting::WaitingRequests;
 const PACED_PAUSE_INTERVALS: u32 = 2;
 
 /// The advice for the clients of a node that cannot reach the catalog.
-pub(crate) const OUT_OF_CONTACT: &str = "this node cannot reach the catalog's leader. Try another node, and check in its status that this \
-                                         node has been added and has not been removed";
+pub(crate) const OUT_OF_CONTACT: &str = "this node cannot reach the catalog's leader. Its status shows the catalog's \
+    voters and the unreachable nodes. If another node has the catalog, check in its status that this node has been \
+    added and has not been removed";
 
 /// Requests that miss their partition cause at most this many additional polls per interval.
 const REFRESHES_MAX: u32 = 25;
@@ -81,6 +84,7 @@ pub(crate) struct Router {
     patience: Patience,
     waiting: WaitingRequests,
     epochs: KnownEpochs,
+    failures: Box<Failures>,
 }
 
 /// What this node knows about its own part in a cluster.
@@ -128,6 +132,7 @@ impl Router {
             patience: Patience::default(),
             waiting: WaitingRequests::default(),
             epochs: KnownEpochs::default(),
+            failures: Box::default(),
         }
     }
 

@@ -158,7 +158,7 @@ impl Router {
             match attempts.send_request(key, || Payload::Propose(command.clone())).await {
                 Ok(Reply::Expired(_)) if attempts.may_be_applied => {
                     let remedy = match rules {
-                        Some(_) => "; raise sessions_max, session_bytes_max or session_timeout with change_settings",
+                        Some(_) => "; raise sessions_max, session_bytes_max or session_timeout with the command `set`",
                         None => " because more than sessions_max clients use it",
                     };
                     let details = format!("the partition has evicted the session{remedy}");
@@ -176,7 +176,7 @@ impl Router {
             }
         };
         client.is_reusable |= !attempts.may_be_applied;
-        result
+        result.inspect_err(|error| self.note_failure(error))
     }
 
     fn encode_change(&self, key: &Bytes, change: &Change, client: &Client<'_>, rules: Option<Rules>) -> Bytes {

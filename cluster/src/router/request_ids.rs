@@ -122,7 +122,7 @@ impl Router {
                 Err(attempted) => first = attempted,
             }
         }
-        Box::pin(self.retry_with_id(call, limit, first)).await
+        Box::pin(self.retry_with_id(call, limit, first)).await.inspect_err(|error| self.note_failure(error))
     }
 
     async fn retry_with_id(

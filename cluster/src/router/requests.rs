@@ -148,9 +148,11 @@ impl Router {
         let mut attempts = self.request_attempts(limit, encoded.len(), mode.is_some());
         attempts.unhandled = first;
         let key = key_of_request(encoded);
-        let Some(mode) = mode else {
-            return response(attempts.send_request(key, || Payload::Propose(encoded.clone())).await?);
+
+        let result = match mode {
+            None => attempts.send_request(key, || Payload::Propose(encoded.clone())).await.and_then(response),
+            Some(mode) => attempts.query(key, mode, encoded).await.and_then(query_response),
         };
-        query_response(attempts.query(key, mode, encoded).await?)
+        result.inspect_err(|error| self.note_failure(error))
     }
 }

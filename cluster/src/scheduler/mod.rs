@@ -192,6 +192,8 @@ impl Scheduler {
             targets,
             remaining: deadline.map(|deadline| deadline.saturating_sub(*now)),
             failures: operations.failures(group, reason),
+            bytes_done: 0,
+            bytes: 0,
         };
         let moves =
             operations.running.iter().filter(|(_, own)| own.reason != OperationReason::Merge).map(|(group, own)| {

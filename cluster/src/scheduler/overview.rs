@@ -64,6 +64,12 @@ pub struct OperationStatus {
     pub remaining: Option<Duration>,
     /// The number of earlier attempts that have failed.
     pub failures: u32,
+    /// The part of `bytes` that the targets have received. A target on release 0.1.4 reports no progress.
+    #[serde(skip)]
+    pub bytes_done: u64,
+    /// The estimated size of the copies of a running operation. It is zero if nothing is copied, or if it is unknown.
+    #[serde(skip)]
+    pub bytes: u64,
 }
 
 /// A summary of the scheduler's state.
@@ -102,6 +108,19 @@ impl OperationState {
             Self::Outage => "outage",
         }
     }
+
+    /// The displayed text, without its advice.
+    pub(crate) const fn description(self) -> &'static str {
+        match self {
+            Self::Running => "running",
+            Self::Queued => "waiting for other copies",
+            Self::BackingOff => "waiting after a failed attempt",
+            Self::MemberFailed => "stuck: another replica does not work",
+            Self::NoMajority => "stuck: the partition has no working majority",
+            Self::NoTarget => "stuck: no other node is healthy and has space in a suitable zone",
+            Self::Outage => "held: at least half of the nodes have failed",
+        }
+    }
 }
 
 impl fmt::Display for OperationReason {
@@ -121,14 +140,13 @@ impl fmt::Display for OperationReason {
 
 impl fmt::Display for OperationState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Running => "running",
-            Self::Queued => "waiting for other copies",
-            Self::BackingOff => "waiting after a failed attempt",
-            Self::MemberFailed => "stuck: another replica does not work; bring its node back, or add a node",
-            Self::NoMajority => "stuck: the partition has no working majority; bring its nodes back",
-            Self::NoTarget => "stuck: no other node is healthy and has space in a suitable zone; add a node",
-            Self::Outage => "held: at least half of the nodes have failed; bring them back, or remove them",
-        })
+        let advice = match self {
+            Self::Running | Self::Queued | Self::BackingOff => "",
+            Self::MemberFailed => "; bring its node back, or add a node",
+            Self::NoMajority => "; bring its nodes back",
+            Self::NoTarget => "; add a node",
+            Self::Outage => "; bring them back, or remove them",
+        };
+        write!(f, "{}{advice}", self.description())
     }
 }

@@ -1,10 +1,10 @@
 //! Combines this node's copy of the catalog with the replies of the other nodes.
 
-use super::{ClusterStatus, NodeStatus, PartitionProblem, PartitionStatus};
-use crate::catalog::{CATALOG, Entry, Head, Manifest, NodeRecord};
-use crate::controller::{Survey, View};
+use super::{CatalogStatus, ClusterStatus, NodeStatus, PartitionProblem, PartitionStatus};
+use crate::catalog::{CATALOG, Entry, Head, Manifest, NodeRecord, Usage};
+use crate::controller::{NodeReport, Survey, View};
 use crate::quarantine::{QuarantineReason, QuarantinedReplica};
-use crate::scheduler::OperationStatus;
+use crate::scheduler::{OperationReason, OperationStatus};
 use crate::settings::SharedSettings;
 use crate::steps::has_only_voters_on;
 use crate::store::PartitionStore;
@@ -13,6 +13,7 @@ use crate::vitals::NodeCondition;
 use raftyard_node::{Configuration, GroupId, NodeId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 struct Sources<'a> {
     view: &'a View,
@@ -24,65 +25,111 @@ struct Sources<'a> {
     /// The number of voters that a partition should have.
     copies: usize,
     split_bytes: u64,
+    /// Whether the catalog's leader is reachable.
+    is_current: bool,
 }
 
 impl ClusterStatus {
-    pub(crate) fn new(
-        view: &View,
-        head: &Head,
-        manifest: Option<&Manifest>,
-        settings: SharedSettings,
-        survey: Option<&Survey>,
-    ) -> ClusterStatus {
-        let briefing = survey.and_then(|survey| survey.briefing.as_ref());
-        let overview = briefing.map(|briefing| &briefing.overview);
-        let listed = overview.iter().flat_map(|overview| &overview.operations);
-        let operations = listed.clone().map(|operation| (operation.group, operation)).collect();
-        let copies = head.replicas.min(head.nodes.keys().filter(|node| head.is_staying(**node)).count());
-        let sources = Sources { view, head, manifest, survey, operations, copies, split_bytes: settings.split_bytes };
-        let partitions: Vec<PartitionStatus> = view.entries.values().map(|entry| sources.partition(entry)).collect();
-
-        let members = &head.members.configuration;
-        let mut unready = sources.unavailable(CATALOG, members);
-        unready.extend(sources.catching_up(CATALOG, members, &unready));
-        let catalog = (Arc::clone(members), unready);
-
-        let is_in_place = |own: &PartitionStatus| {
-            !own.is_merging
-                && own.unavailable.is_empty()
-                && own.catching_up.is_empty()
-                && own
-                    .problem
-                    .is_none_or(|problem| matches!(problem, PartitionProblem::Differs | PartitionProblem::TooLarge))
-                && sources.is_placed(&own.members, &own.wanted)
+    /// Returns the status of a node that knows nothing about a cluster.
+    pub(super) fn blank(node: NodeId, time: SystemTime, settings: SharedSettings) -> ClusterStatus {
+        let catalog = CatalogStatus {
+            is_reachable: false,
+            age: None,
+            leader: None,
+            voters: Vec::new(),
+            unavailable: Vec::new(),
+            catching_up: Vec::new(),
+            members: Arc::new(Configuration::joining()),
         };
-        let is_settled = head.unreviewed.is_none()
-            && (manifest.is_none() || overview.is_some_and(|overview| overview.is_settled))
-            && view.entries.is_complete()
-            && catalog.1.is_empty()
-            && sources.is_placed(&catalog.0, &head.wanted)
-            && partitions.iter().all(is_in_place);
+
         ClusterStatus {
-            replicas: head.replicas,
-            nodes: head.nodes.values().map(|node| sources.node(node)).collect(),
-            partitions,
-            is_settled,
-            identity: manifest.map(|manifest| manifest.identity),
+            replicas: 0,
+            nodes: Vec::new(),
+            partitions: Vec::new(),
+            is_settled: false,
+            identity: None,
             settings,
-            application_version: manifest.map_or(0, |manifest| manifest.versions.application),
-            format: manifest.map_or(1, |manifest| manifest.versions.format),
-            is_restoring: manifest.is_some_and(Manifest::is_restoring),
-            operations: listed.cloned().collect(),
-            operation_counts: overview.map(|overview| overview.counts.clone()).unwrap_or_default(),
-            is_balancing_paused: manifest.is_some_and(|manifest| manifest.controls.is_balancing_paused),
-            is_waiting_for_nodes: briefing.is_some_and(|briefing| briefing.is_outage),
+            application_version: 0,
+            format: 1,
+            is_restoring: false,
+            operations: Vec::new(),
+            operation_counts: Vec::new(),
+            is_balancing_paused: false,
+            is_waiting_for_nodes: false,
+            problems: Vec::new(),
             catalog,
-            has_diagnoses: briefing.is_some(),
+            events: Vec::new(),
+            node,
+            time,
+            has_diagnoses: false,
         }
     }
 
-    /// This step is separate, because the application's code must not run while the copy of the catalog is locked.
-    pub(crate) fn find_divided_units(&mut self, store: &dyn PartitionStore) {
+    /// Fills a blank status, except for its problems. `catalog.is_reachable` must already be set.
+    pub(super) fn assemble(&mut self, view: &View, head: &Head, manifest: Option<&Manifest>, survey: Option<&Survey>) {
+        let briefing = survey.and_then(|survey| survey.briefing.as_ref());
+        let listed = briefing.iter().flat_map(|briefing| &briefing.overview.operations);
+        let sources = Sources {
+            view,
+            head,
+            manifest,
+            survey,
+            operations: listed.clone().map(|operation| (operation.group, operation)).collect(),
+            copies: head.replicas.min(head.nodes.keys().filter(|node| head.is_staying(**node)).count()),
+            split_bytes: self.settings.split_bytes,
+            is_current: self.catalog.is_reachable,
+        };
+
+        self.replicas = head.replicas;
+        self.nodes = head.nodes.values().map(|node| sources.node(node)).collect();
+        self.partitions = view.entries.values().map(|entry| sources.partition(entry)).collect();
+        self.operations = listed.map(|operation| sources.with_progress(operation)).collect();
+        self.events = view.history.events();
+        sources.describe_catalog(&mut self.catalog);
+        self.add_up_replicas();
+
+        if let Some(manifest) = manifest {
+            self.identity = Some(manifest.identity);
+            self.application_version = manifest.versions.application;
+            self.format = manifest.versions.format;
+            self.is_restoring = manifest.is_restoring();
+            self.is_balancing_paused = manifest.controls.is_balancing_paused;
+        }
+        if let Some(briefing) = briefing {
+            self.operation_counts.clone_from(&briefing.overview.counts);
+            self.is_waiting_for_nodes = briefing.is_outage;
+            self.has_diagnoses = true;
+        }
+
+        self.is_settled = sources.is_current
+            && head.unreviewed.is_none()
+            && (manifest.is_none() || briefing.is_some_and(|briefing| briefing.overview.is_settled))
+            && view.entries.is_complete()
+            && self.catalog.unavailable.is_empty()
+            && self.catalog.catching_up.is_empty()
+            && sources.is_placed(&self.catalog.members, &head.wanted)
+            && self.partitions.iter().all(|partition| sources.is_in_place(partition));
+    }
+
+    fn add_up_replicas(&mut self) {
+        for partition in &self.partitions {
+            let usage = partition.usage.unwrap_or_default();
+
+            for voter in partition.members.voters() {
+                let Ok(index) = self.nodes.binary_search_by_key(&voter.node, |node| node.spec.id) else { continue };
+                let node = &mut self.nodes[index];
+
+                node.replicas += 1;
+                node.usage.bytes = node.usage.bytes.saturating_add(usage.bytes);
+                if partition.leader == Some(voter.node) {
+                    node.leaders += 1;
+                    node.usage.load = node.usage.load.saturating_add(usage.load);
+                }
+            }
+        }
+    }
+
+    pub(super) fn find_divided_units(&mut self, store: &dyn PartitionStore) {
         for partition in &mut self.partitions {
             let is_serious = partition.problem.is_some_and(|problem| problem != PartitionProblem::TooLarge);
 
@@ -94,32 +141,66 @@ impl ClusterStatus {
 }
 
 impl Sources<'_> {
+    fn describe_catalog(&self, catalog: &mut CatalogStatus) {
+        let members = &self.head.members.configuration;
+
+        catalog.leader = self.view.catalog_leader;
+        catalog.voters = members.voters().map(|voter| voter.node).collect();
+        catalog.voters.sort_unstable();
+        catalog.unavailable = self.unavailable(CATALOG, members);
+        catalog.catching_up = self.catching_up(CATALOG, members, &catalog.unavailable);
+        catalog.members = Arc::clone(members);
+    }
+
     fn node(&self, node: &NodeRecord) -> NodeStatus {
-        let (view, id) = (self.view, node.spec.id);
-        let (notes, controls) = (view.notes.nodes.get(&id), self.manifest.map(|manifest| &manifest.controls));
+        let view = self.view;
+        let id = node.spec.id;
+        let notes = view.notes.nodes.get(&id);
+        let controls = self.manifest.map(|manifest| &manifest.controls);
         let diagnosis = self.survey.and_then(|survey| survey.briefing.as_ref()?.diagnoses.get(&id));
+        let report = self.report(id);
+        let substitute = self.substitute(id);
+
         NodeStatus {
             spec: node.spec.clone(),
             state: node.state,
             is_alive: view.alive.contains(&id),
             is_down: node.is_down,
             replicas_missing: view.replicas_missing.get(&id).copied().unwrap_or(0),
-            release: notes.map(|notes| notes.release.clone()),
-            application_version: notes.map(|notes| notes.application_version),
+            release: substitute.map(|own| &own.release).or(notes.map(|notes| &notes.release)).cloned(),
+            application_version: substitute
+                .map(|own| own.supported.application)
+                .or(notes.map(|notes| notes.application_version)),
             differing_settings: SharedSettings::names(notes.map_or(0, |notes| notes.differing_settings)),
             problem: view.notes.problems.get(&id).or(diagnosis.and_then(|own| own.problem.as_ref())).cloned(),
             condition: self.condition(id),
-            space: diagnosis.and_then(|own| own.space),
+            space: diagnosis.and_then(|own| own.space).or(substitute.and_then(|own| own.space)),
             is_in_maintenance: controls.is_some_and(|controls| controls.maintenance.contains(&id)),
             name: controls.and_then(|controls| controls.names.get(&id).cloned()),
+            format: report.map(|own| own.supported.format),
+            io_driver: report.and_then(|own| own.io_driver.as_ref()?.parse().ok()),
+            jobs: report.map(|own| own.jobs.clone()).unwrap_or_default(),
+            unhealthy_for: view.troubled_for(id).filter(|_| !self.condition(id).is_working()),
+            replicas: 0,
+            leaders: 0,
+            usage: Usage::default(),
         }
+    }
+
+    fn report(&self, node: NodeId) -> Option<&NodeReport> {
+        self.survey?.reports.get(&node)
+    }
+
+    /// A node's own report, if it has to replace the knowledge of the catalog's leader.
+    fn substitute(&self, node: NodeId) -> Option<&NodeReport> {
+        if self.is_current { None } else { self.report(node) }
     }
 
     /// The list of the nodes that are alive is newer than the diagnosis.
     fn condition(&self, node: NodeId) -> NodeCondition {
         let diagnosis = self.survey.and_then(|survey| survey.briefing.as_ref()?.diagnoses.get(&node));
-        let alive = diagnosis.map_or(NodeCondition::Healthy, |own| own.condition);
-        if self.view.alive.contains(&node) { alive } else { NodeCondition::Silent }
+        let alive = diagnosis.map(|own| own.condition).or(self.substitute(node).map(|own| own.storage));
+        if self.view.alive.contains(&node) { alive.unwrap_or_default() } else { NodeCondition::Silent }
     }
 
     fn partition(&self, entry: &Entry) -> PartitionStatus {
@@ -161,9 +242,29 @@ impl Sources<'_> {
             catching_up: self.catching_up(group, members, &unavailable),
             unavailable,
             problem: problems.into_iter().find_map(|(applies, problem)| applies.then_some(problem)),
-            operation: self.operations.get(&group).map(|operation| OperationStatus::clone(operation)),
+            operation: self.operations.get(&group).map(|operation| self.with_progress(operation)),
             is_kept: self.manifest.is_some_and(|manifest| manifest.controls.kept.contains(group)),
         }
+    }
+
+    fn with_progress(&self, operation: &OperationStatus) -> OperationStatus {
+        let mut operation = operation.clone();
+        let copies_data = !matches!(operation.reason, OperationReason::Leader | OperationReason::Merge);
+        let Some(entry) = self.view.entries.get(operation.group).filter(|_| copies_data) else { return operation };
+        let size = entry.usage.unwrap_or_default().bytes;
+
+        for target in &operation.targets {
+            let report = self.report(*target);
+            let received = report.and_then(|own| own.receiving.get(&operation.group).copied());
+            let is_complete = report.is_some_and(|own| own.installed.contains(&operation.group))
+                || entry.members.configuration.voters().any(|voter| voter.node == *target);
+            let done = received.unwrap_or(if is_complete { size } else { 0 });
+
+            // A snapshot may be larger than the store's measurement.
+            operation.bytes = operation.bytes.saturating_add(size.max(done));
+            operation.bytes_done = operation.bytes_done.saturating_add(done);
+        }
+        operation
     }
 
     fn quarantined(&self, group: GroupId, members: &Configuration) -> Vec<QuarantinedReplica> {
@@ -191,6 +292,14 @@ impl Sources<'_> {
         let lags = |node: &NodeId| self.survey.is_some_and(|survey| survey.lagging.contains(group, *node));
 
         voters.map(|voter| voter.node).filter(|node| lags(node) && !unavailable.contains(node)).collect()
+    }
+
+    fn is_in_place(&self, partition: &PartitionStatus) -> bool {
+        !partition.is_merging
+            && partition.unavailable.is_empty()
+            && partition.catching_up.is_empty()
+            && matches!(partition.problem, None | Some(PartitionProblem::Differs | PartitionProblem::TooLarge))
+            && self.is_placed(&partition.members, &partition.wanted)
     }
 
     /// Whether a group has exactly its wanted voters, and their nodes report that they have the data of all their replicas.

@@ -1,39 +1,62 @@
 //! The metrics of a cluster. The number of series does not depend on the number of partitions.
 
-use super::{ClusterStatus, NodeStatus, PartitionProblem};
+use super::{ClusterStatus, NodeStatus, ProblemKind};
 use crate::scheduler::OperationState;
 use raftyard_node::metrics::{Family, Value::Gauge};
 
-const PROBLEMS: [(PartitionProblem, &str); 7] = [
-    (PartitionProblem::NoMajority, "no_majority"),
-    (PartitionProblem::NoLeader, "no_leader"),
-    (PartitionProblem::Differs, "differs"),
-    (PartitionProblem::LacksCopy, "lacks_copy"),
-    (PartitionProblem::NoSoundCopy, "no_sound_copy"),
-    (PartitionProblem::TooLarge, "too_large"),
-    (PartitionProblem::DividesUnit, "divides_unit"),
+const PARTITION_PROBLEMS: [ProblemKind; 7] = [
+    ProblemKind::NoMajority,
+    ProblemKind::NoLeader,
+    ProblemKind::Differs,
+    ProblemKind::LacksCopy,
+    ProblemKind::NoSoundCopy,
+    ProblemKind::TooLarge,
+    ProblemKind::DividesUnit,
 ];
 
 impl ClusterStatus {
-    /// Returns the cluster's metrics. Pass them to [`encode`](raftyard_node::metrics::encode) together with those of the node.
+    /// Returns the cluster's metrics. Pass them to [`encode`](raftyard_node::metrics::encode) together with those of
+    /// the node.
+    ///
+    /// A [last known state](crate::Cluster::last_known_status) has only the metrics whose names start with
+    /// `partition_status`. Alerts combine the other metrics of all nodes, and a node that is cut off would mislead them.
     #[must_use]
     pub fn metrics(&self) -> Vec<Family> {
-        let per_node = |name, help, value: &dyn Fn(&NodeStatus) -> usize| {
-            let series = |node: &NodeStatus| (vec![("node", node.spec.id.to_string())], Gauge(value(node) as u64));
-            Family::new(name, help, self.nodes.iter().map(series))
-        };
-        let differing = |node: &NodeStatus| {
-            self.partitions.iter().filter(|partition| partition.differing.contains(&node.spec.id)).count()
-        };
-        let problems = PROBLEMS.map(|(problem, name)| {
-            let count = self.partitions.iter().filter(|partition| partition.problem == Some(problem)).count();
-            (vec![("problem", name.to_owned())], Gauge(count as u64))
+        let mut families = self.problem_families();
+
+        if self.catalog.is_reachable {
+            families.extend(self.cluster_families());
+            families.extend(self.node_families());
+        }
+        families
+    }
+
+    fn problem_families(&self) -> Vec<Family> {
+        let problems = ProblemKind::ALL.iter().map(|kind| {
+            let severity = if kind.is_critical() { "critical" } else { "warning" };
+            let labels = vec![("kind", kind.name().to_owned()), ("severity", severity.to_owned())];
+            (labels, Gauge(self.problem_count(*kind)))
         });
-        let operations = OperationState::ALL.map(|state| {
-            let count =
-                self.operation_counts.iter().find(|(counted, _)| *counted == state).map_or(0, |(_, count)| *count);
-            (vec![("state", state.name().to_owned())], Gauge(count as u64))
-        });
+        let age = self.catalog.age.map(|age| (Vec::new(), Gauge(age.as_secs())));
+
+        vec![
+            Family::single("partition_status_healthy", "1 if there is no problem.", Gauge(self.is_healthy().into())),
+            Family::new("partition_status_problems", "The counts of the status's problems, by kind.", problems),
+            Family::new("partition_status_age_seconds", "The age of this node's last known state.", age),
+        ]
+    }
+
+    fn problem_count(&self, kind: ProblemKind) -> u64 {
+        let problems = self.problems.iter().filter(|problem| problem.kind == kind);
+        problems.map(|problem| problem.count as u64).fold(0, u64::saturating_add)
+    }
+
+    fn cluster_families(&self) -> Vec<Family> {
+        let problems =
+            PARTITION_PROBLEMS.map(|kind| (vec![("problem", kind.name().to_owned())], Gauge(self.problem_count(kind))));
+        let operations = OperationState::ALL
+            .map(|state| (vec![("state", state.name().to_owned())], Gauge(self.operation_count(state) as u64)));
+
         vec![
             Family::single("partitions", "Partitions in the catalog.", Gauge(self.partitions.len() as u64)),
             Family::single(
@@ -41,6 +64,26 @@ impl ClusterStatus {
                 "1 if every replica is in place and has its data.",
                 Gauge(self.is_settled.into()),
             ),
+            Family::new("partition_problems", "Partitions, by their most serious problem.", problems),
+            Family::new("partition_operations", "Operations, by their state.", operations),
+            Family::single(
+                "partition_balancing_paused",
+                "1 if the balancing is paused.",
+                Gauge(self.is_balancing_paused.into()),
+            ),
+        ]
+    }
+
+    fn node_families(&self) -> Vec<Family> {
+        let per_node = |name, help, value: &dyn Fn(&NodeStatus) -> usize| {
+            let series = |node: &NodeStatus| (vec![("node", node.spec.id.to_string())], Gauge(value(node) as u64));
+            Family::new(name, help, self.nodes.iter().map(series))
+        };
+        let differing = |node: &NodeStatus| {
+            self.partitions.iter().filter(|partition| partition.differing.contains(&node.spec.id)).count()
+        };
+
+        vec![
             per_node("partition_node_alive", "1 if the node is in contact with the catalog.", &|node| {
                 node.is_alive.into()
             }),
@@ -75,13 +118,15 @@ impl ClusterStatus {
                 "The share of the store's capacity that is in use, or 0 if it is unknown.",
                 &|node| node.space.map_or(0, |space| space.used_percent()),
             ),
-            Family::new("partition_problems", "Partitions, by their most serious problem.", problems),
-            Family::new("partition_operations", "Operations, by their state.", operations),
-            Family::single(
-                "partition_balancing_paused",
-                "1 if the balancing is paused.",
-                Gauge(self.is_balancing_paused.into()),
-            ),
+            per_node("partition_node_replicas", "Partitions with a voter on the node.", &|node| node.replicas),
+            per_node("partition_node_leaders", "Partitions that the node leads.", &|node| node.leaders),
+            per_node("partition_node_bytes", "The size of the node's voters.", &|node| node.usage.bytes as usize),
+            per_node("partition_node_load", "Requests per second at the node's leaders.", &|node| {
+                node.usage.load as usize
+            }),
+            per_node("partition_node_catalog_voter", "1 if the node has a voter of the catalog.", &|node| {
+                self.catalog.voters.contains(&node.spec.id).into()
+            }),
         ]
     }
 }

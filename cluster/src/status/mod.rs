@@ -1,21 +1,34 @@
 //! The state of a cluster, as its operator sees it.
 
 mod assembly;
+#[cfg(all(test, feature = "metrics"))]
+pub(crate) mod fixtures;
+mod gathering;
+mod json;
 #[cfg(feature = "metrics")]
 mod metrics;
+mod problems;
+mod remedies;
+
+pub(crate) use gathering::Gatherer;
+pub use problems::{ClusterProblem, ProblemKind};
 
 use crate::catalog::{CATALOG, NodeState, Usage};
 use crate::config::NodeSpec;
+use crate::controller::ClusterEvent;
 use crate::error::Rejection;
 use crate::identity::ClusterId;
+use crate::job_status::JobStatus;
 use crate::quarantine::QuarantinedReplica;
 use crate::range::Descriptor;
 use crate::scheduler::{OperationState, OperationStatus};
 use crate::settings::SharedSettings;
 use crate::vitals::{NodeCondition, Space};
+use raftyard_node::settings::IoDriver;
 use raftyard_node::{Configuration, Member, NodeId};
 use std::fmt;
 use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 /// The nodes and the partitions of a cluster, according to its catalog.
 #[derive(Clone, Debug)]
@@ -51,10 +64,39 @@ pub struct ClusterStatus {
     /// Whether at least half of the nodes with data have been silent or unreachable for a while, now or within
     /// `down_after`. The cluster then moves no data.
     pub is_waiting_for_nodes: bool,
-    /// The catalog's members, and those that do not work or are catching up.
-    catalog: (Arc<Configuration>, Vec<NodeId>),
+    /// Everything that needs attention, the most serious problem first.
+    pub problems: Vec<ClusterProblem>,
+    /// The catalog's voters, and whether this status is current.
+    pub catalog: CatalogStatus,
+    /// The latest changes that the reporting node has seen since its start, the newest first.
+    pub events: Vec<ClusterEvent>,
+    /// The node that reports this status.
+    pub node: NodeId,
+    /// When this status was created, according to the clock of the reporting node.
+    pub time: SystemTime,
     /// Whether the catalog's leader has replied with its diagnoses.
     has_diagnoses: bool,
+}
+
+/// The group that stores the lists of the nodes and the partitions. Without it, the partitions keep serving, but the
+/// cluster repairs nothing and accepts no changes.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct CatalogStatus {
+    /// Whether the status is current. Otherwise it is the [last known state](crate::Cluster::last_known_status).
+    pub is_reachable: bool,
+    /// The age of the lists. It is zero if they are current, and `None` if the reporting node has not read the catalog
+    /// since its start. A node without a replica of the catalog then lists only its own partitions.
+    pub age: Option<Duration>,
+    /// The node that leads the catalog, if it is reachable.
+    pub leader: Option<NodeId>,
+    /// The nodes that have a voter, in the order of their ids. The catalog needs a majority of them.
+    pub voters: Vec<NodeId>,
+    /// See [`PartitionStatus::unavailable`].
+    pub unavailable: Vec<NodeId>,
+    /// See [`PartitionStatus::catching_up`].
+    pub catching_up: Vec<NodeId>,
+    members: Arc<Configuration>,
 }
 
 /// A node of a cluster.
@@ -65,7 +107,8 @@ pub struct NodeStatus {
     pub spec: NodeSpec,
     /// What the operator has decided about the node.
     pub state: NodeState,
-    /// Whether the node has contacted the catalog's leader recently.
+    /// Whether the node has contacted the catalog's leader recently. In a last known state, whether it replies to the
+    /// reporting node.
     pub is_alive: bool,
     /// Whether the node has not worked for `down_after`, so that its replicas are being replaced.
     pub is_down: bool,
@@ -73,7 +116,7 @@ pub struct NodeStatus {
     /// reports this number itself, so it is zero unless the node is alive. The child of a split may count for a moment.
     pub replicas_missing: usize,
     /// The version of Raftyard on the node. It is `None` unless the node is alive, and both it and the catalog's leader run version
-    /// 0.1.4 or later.
+    /// 0.1.4 or later. A last known state also has the last known release of an unreachable node.
     pub release: Option<String>,
     /// The node's [`application_version`](crate::ClusterConfig::application_version), under the same conditions.
     pub application_version: Option<u64>,
@@ -89,6 +132,20 @@ pub struct NodeStatus {
     pub is_in_maintenance: bool,
     /// The node's address, if it was given as a host name.
     pub name: Option<String>,
+    /// The newest [format](ClusterStatus::format) that the node supports, if it is alive and runs 0.1.5 or later.
+    pub format: Option<u32>,
+    /// The node's I/O driver, under the same conditions. The nodes of a `TestCluster` have none.
+    pub io_driver: Option<IoDriver>,
+    /// The backups and restores that run on the node, under the same conditions.
+    pub jobs: Vec<JobStatus>,
+    /// How long the node has not worked, apart from short moments, according to the catalog's leader.
+    pub unhealthy_for: Option<Duration>,
+    /// The number of partitions that have a voter on the node.
+    pub replicas: usize,
+    /// The number of partitions that the node leads.
+    pub leaders: usize,
+    /// The size of the node's `replicas`, and the load of its `leaders`.
+    pub usage: Usage,
 }
 
 /// A partition of a cluster.
@@ -148,13 +205,25 @@ pub enum PartitionProblem {
 }
 
 impl ClusterStatus {
+    /// Returns whether the cluster has no [problems](ClusterStatus::problems). It may still be moving data.
+    #[must_use]
+    pub fn is_healthy(&self) -> bool {
+        self.problems.is_empty()
+    }
+
     /// Checks whether a node may be stopped now. Nodes in maintenance count as stopped, so start the node's
     /// [maintenance](crate::Cluster::set_maintenance) first if other operators may be stopping nodes too.
     ///
     /// # Errors
     /// Returns [`Rejection::NodeNeeded`] if a partition or the catalog might have no caught-up majority without the
-    /// node, and [`Rejection::UnknownNode`] if the node is not part of the cluster.
+    /// node, and [`Rejection::UnknownNode`] if the node is not part of the cluster. A last known state rejects every
+    /// node with [`Rejection::Invalid`].
     pub fn may_stop(&self, node: NodeId) -> Result<(), Rejection> {
+        if !self.catalog.is_reachable {
+            let reason = "this node cannot reach the catalog; stop no node until the status is current again";
+            return Err(Rejection::Invalid(reason.to_owned()));
+        }
+
         self.nodes.iter().find(|listed| listed.spec.id == node).ok_or(Rejection::UnknownNode(node))?;
         // Without a diagnosis, a node that reports any missing replica may be missing all of them.
         let is_stopped = |own: &&NodeStatus| own.is_in_maintenance || !self.has_diagnoses && own.replicas_missing > 0;
@@ -171,8 +240,8 @@ impl ClusterStatus {
             })
         };
         let has_survey = self.identity.is_some();
-        let catalog =
-            needs_node(&self.catalog.0, &self.catalog.1, self.has_diagnoses || !has_survey).then_some(CATALOG);
+        let unready = [&self.catalog.unavailable[..], &self.catalog.catching_up].concat();
+        let catalog = needs_node(&self.catalog.members, &unready, self.has_diagnoses || !has_survey).then_some(CATALOG);
         let partitions = self.partitions.iter().filter(|own| {
             // A quarantined replica votes, but it cannot serve, and it is about to be removed.
             let unusable = [&own.unavailable[..], &own.catching_up, &own.differing].concat();
@@ -180,6 +249,24 @@ impl ClusterStatus {
         });
         let mut needing = catalog.into_iter().chain(partitions.map(|own| own.descriptor.group));
         needing.next().map_or(Ok(()), |group| Err(Rejection::NodeNeeded { node, group, count: 1 + needing.count() }))
+    }
+
+    /// The partitions that have a problem, the most serious first.
+    pub(crate) fn troubled_partitions(&self) -> Vec<&PartitionStatus> {
+        let mut troubled: Vec<_> = self.partitions.iter().filter(|own| own.problem.is_some()).collect();
+        troubled.sort_by_key(|partition| partition.problem.map(ProblemKind::from));
+        troubled
+    }
+
+    pub(crate) fn operation_count(&self, state: OperationState) -> usize {
+        self.operation_counts.iter().find(|(counted, _)| *counted == state).map_or(0, |(_, count)| *count)
+    }
+}
+
+impl NodeStatus {
+    /// The node's host name if it has one, and otherwise its IP address, with the port.
+    pub(crate) fn address(&self) -> String {
+        self.name.clone().unwrap_or_else(|| self.spec.address.to_string())
     }
 }
 

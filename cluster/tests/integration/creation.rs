@@ -69,7 +69,7 @@ fn create_names_a_differing_setting_and_a_node_that_is_down() {
         first.create([1, 2].map(spec)).wait().err().filter(|error| !error.is_retryable())
     });
     assert_eq!(error.to_string(), "replicas is 3 on node 1 and 5 on node 2; use the same settings");
-    explains(&first, "call add_node on a member, or call create");
+    explains(&first, "run `add` or `replace` on a member. Run `create` only for a new cluster");
 }
 
 #[test]

@@ -289,7 +289,7 @@ fn the_status_explains_how_to_end_an_interrupted_restore() {
     let status = || Admin::read_only().respond(&fixture.nodes[0], request).wait_on(&fixture.simulation).body;
 
     fixture.run_halfway(&mut fixture.nodes[0].restore_from(backup()));
-    assert!(status().contains("call restore again"), "{}", status());
+    assert!(status().contains("needs attention") && status().contains("run `restore FILE` again"), "{}", status());
 
     fixture.restore_on(0).unwrap();
     assert!(!status().contains("restore"), "{}", status());

@@ -45,6 +45,8 @@ mod simulated;
 mod slow_measurements;
 mod slow_stores;
 mod stalls;
+#[cfg(feature = "metrics")]
+mod status;
 mod units;
 mod upgrades;
 mod verification;

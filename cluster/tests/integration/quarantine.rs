@@ -136,7 +136,8 @@ fn a_tie_waits_for_the_operator() {
         use raftyard_cluster::admin::{Admin, HttpRequest};
         let report =
             Admin::read_only().respond(node, HttpRequest::new("POST", "/command", b"status")).wait_on(&fixture);
-        assert!(report.body.contains("(nodes 1, 2) has the right data, and run: trust 2 NODE"), "{}", report.body);
+        assert!(report.body.contains("Quarantined: nodes 1, 2."), "{}", report.body);
+        assert!(report.body.contains("has the right data, and run `trust 2 NODE`"), "{}", report.body);
     }
 
     node.trust_replica(&partition, NodeId(2)).wait_on(&fixture).unwrap();

@@ -118,7 +118,10 @@ impl State {
     pub(super) const fn reason_to_wait(&self) -> &'static str {
         match self.former_peers {
             Some(_) => "its store was lost, and no member has contacted it yet; start the other nodes",
-            None => "no cluster lists it; call add_node on a member, or call create once on a new node",
+            None => {
+                "no member has contacted it; run `add` or `replace` on a member. Run `create` only for a new cluster, \
+                 and never after this node has lost its data"
+            }
         }
     }
 

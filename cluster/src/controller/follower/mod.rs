@@ -211,8 +211,8 @@ impl CatalogFollower {
             let names = SharedSettings::names(differences).join(", ");
             tracing::warn!(
                 ?settings,
-                "this node ignores its own values of {names}, because the cluster has other values; call \
-                 change_settings, or restart all nodes with the new values"
+                "this node ignores its own values of {names}, because the cluster has other values; run \
+                 `set NAME VALUE`, or restart all nodes with the new values"
             );
         }
     }

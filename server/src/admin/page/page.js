@@ -1,11 +1,21 @@
-// Keeps the page up to date, and says so when the node no longer answers.
+// Keeps the status page of the server or of a Cluster up to date, and shows a warning if the node does not respond.
 "use strict";
 
-const INTERVAL_MS = 2000;
-const TIMEOUT_MS = 5000;
+const INTERVAL_MS = Number(document.documentElement.dataset.intervalMs ?? 2000);
+const TIMEOUT_MS = Number(document.documentElement.dataset.timeoutMs ?? 5000);
 let updated = new Date();
 
-// Replaces only what differs, so that selections, the focus and scrolled tables stay as they are.
+/** @type {(page: Document, selector: string) => HTMLElement} */
+function element(page, selector) {
+  const found = page.querySelector(selector);
+  if (!(found instanceof HTMLElement)) throw new Error(`the page has no ${selector}`);
+  return found;
+}
+
+/**
+ * Replaces only what differs, so that selections, the focus and scrolled tables stay as they are.
+ * @type {(old: ChildNode, fresh: ChildNode) => void}
+ */
 function patch(old, fresh) {
   if (old.childNodes.length !== fresh.childNodes.length || !old.cloneNode().isEqualNode(fresh.cloneNode())) {
     old.replaceWith(fresh);
@@ -15,12 +25,12 @@ function patch(old, fresh) {
 }
 
 async function refresh() {
-  const stale = document.getElementById("stale");
+  const stale = element(document, "#stale");
   try {
     const response = await fetch(location.href, { signal: AbortSignal.timeout(TIMEOUT_MS) });
     if (!response.ok) throw new Error(response.statusText);
     const fresh = new DOMParser().parseFromString(await response.text(), "text/html");
-    patch(document.querySelector("main"), fresh.querySelector("main"));
+    patch(element(document, "main"), element(fresh, "main"));
     document.title = fresh.title;
     updated = new Date();
     stale.hidden = true;

@@ -1,0 +1,87 @@
+//! The status page of a cluster: one document without external resources, which the node renders completely.
+//!
+//! Every list and every text has a limit, so the page stays below 1 MB for any cluster. Any text that is not a literal
+//! or a number must pass through [`html::Text`]. The script only refreshes the page.
+
+mod activity;
+mod html;
+mod key_space;
+mod nodes;
+mod partitions;
+mod query;
+mod summary;
+#[cfg(test)]
+mod tests;
+
+pub(super) use query::Query;
+
+use crate::status::ClusterStatus;
+use html::Text;
+use std::fmt::{self, Formatter};
+
+const STYLE: &str = include_str!("page.css");
+/// The server's page has the same script.
+const SCRIPT: &str = include_str!("page.js");
+
+const HEAD: &str = r#"<!doctype html>
+<html lang="en" data-interval-ms="5000" data-timeout-ms="20000">
+<meta charset="utf-8">
+<meta name="viewport" content="width=device-width, initial-scale=1">
+<meta http-equiv="content-security-policy" content="default-src 'none'; style-src 'unsafe-inline';
+ script-src 'unsafe-inline'; connect-src 'self'; img-src data:; form-action 'self'; base-uri 'none'">
+<noscript><meta http-equiv="refresh" content="15"></noscript>
+<link rel="icon" href="data:,">"#;
+
+pub(super) struct Page<'a> {
+    pub(super) status: &'a ClusterStatus,
+    pub(super) query: &'a Query,
+}
+
+impl fmt::Display for Page<'_> {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        let (_, state) = summary::state(self.status);
+        writeln!(f, "{HEAD}\n<title>{state} - Raftyard</title>\n<style>\n{STYLE}</style>")?;
+
+        self.write_header(f)?;
+        f.write_str(r#"<p id="stale" role="alert" hidden></p><main>"#)?;
+        self.write_sections(f)?;
+
+        writeln!(f, "</main>\n<script>\n{SCRIPT}</script>\n</html>")
+    }
+}
+
+impl Page<'_> {
+    /// A refresh leaves the header alone, so it never disturbs the typing of a key.
+    fn write_header(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        writeln!(
+            f,
+            r#"<header><a class="brand" href="?">Raftyard</a>
+<form role="search"><input type="search" name="key" value="{}" aria-label="Key" spellcheck="false"
+ autocapitalize="off" placeholder="Find a key's partition, such as user/42 or \x00\xff"><button>Find</button></form>
+<nav><a href="node">Node {}</a> <a href="metrics">Metrics</a></nav></header>"#,
+            Text::long(&self.query.typed),
+            self.status.node
+        )
+    }
+
+    fn write_sections(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        let Page { status, query } = *self;
+        let found = query.find(&status.partitions);
+
+        summary::write_headline(f, status)?;
+        if let Some(key) = &query.key {
+            partitions::write_search_result(f, status, key, found)?;
+        }
+        summary::write_problems(f, status)?;
+        if status.nodes.is_empty() {
+            return Ok(());
+        }
+
+        let window = query.window(status.partitions.len());
+        nodes::write(f, status)?;
+        key_space::write(f, &status.partitions, window, found)?;
+        partitions::write_quarantined(f, status)?;
+        activity::write(f, status)?;
+        summary::write_footer(f, status)
+    }
+}

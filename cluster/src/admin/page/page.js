@@ -1,0 +1,1 @@
+../../../../server/src/admin/page/page.js

@@ -1,0 +1,75 @@
+//! Finds out as much as possible about the cluster while the catalog's leader is unreachable. The result may be
+//! outdated, so it is only displayed, and no decision may depend on it.
+
+use super::client::CatalogClient;
+use super::messages::Message;
+use super::survey::{Survey, take_survey};
+use super::view::View;
+use crate::catalog::Entry;
+use crate::codec::encode;
+use crate::local::Local;
+use crate::range_map::RangeMap;
+use crate::router::Router;
+use futures_util::future::join_all;
+use raftyard_node::NodeId;
+use raftyard_node::errors::{CallError, NoReply};
+use std::time::Duration;
+
+const PING_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Returns a view in which the nodes that reply to this node are alive, and a survey of those nodes.
+pub(crate) async fn survey_without_catalog(catalog: &CatalogClient) -> (View, Option<Survey>) {
+    let router = catalog.router();
+    let mut view = last_view(catalog);
+
+    let nodes: Vec<NodeId> = view.head.iter().flat_map(|head| head.nodes.keys().copied()).collect();
+    let pings = nodes.into_iter().map(async |node| replies(router, node).await.then_some(node));
+    view.alive = join_all(pings).await.into_iter().flatten().collect();
+
+    let survey = take_survey(catalog, &view.alive, None).await;
+    (view, survey)
+}
+
+fn last_view(catalog: &CatalogClient) -> View {
+    let local = catalog.router().local();
+    let known = catalog.view();
+    let mut view = View {
+        head: known.head.clone().or_else(|| known.introduced.clone()),
+        entries: known.entries.clone(),
+        complete_at: known.complete_at,
+        history: known.history.clone(),
+        ..View::default()
+    };
+    view.notes.nodes = known.notes.nodes.clone();
+    drop(known);
+
+    if view.complete_at.is_none() {
+        // The node has not read the catalog since its start, so only its store knows any partitions.
+        let replicated = local.catalog().as_ref().map(|replica| replica.entries.clone());
+        view.entries = replicated.unwrap_or_else(|| hosted_entries(local));
+    }
+    view
+}
+
+fn hosted_entries(local: &Local) -> RangeMap<Entry> {
+    let table = local.table();
+    let entries = table.owners().map(|row| Entry {
+        descriptor: row.record.descriptor.clone(),
+        members: row.record.members.clone(),
+        wanted: row.record.members.configuration.voters().map(|voter| voter.node).collect(),
+        usage: None,
+        absorbs: None,
+        version: 0,
+    });
+
+    RangeMap::restore(entries.collect())
+}
+
+async fn replies(router: &Router, node: NodeId) -> bool {
+    match router.call(PING_TIMEOUT, node, encode(&Message::Ping)).await {
+        Ok(_) => true,
+        // Release 0.1.3 drops pings.
+        Err(CallError::NoReply(NoReply::Dropped(dropper))) => dropper == node,
+        Err(_) => node == router.node_id(),
+    }
+}

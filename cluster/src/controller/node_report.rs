@@ -1,0 +1,51 @@
+//! Describes this node in its reply to a survey. The description needs neither the catalog's leader nor the store.
+
+use super::client::CatalogClient;
+use super::survey::NodeReport;
+use super::watchdog::Watchdog;
+use crate::catalog::Entry;
+use crate::job_status::ListJobs;
+use crate::vitals::Vitals;
+use raftyard_node::GroupId;
+use std::sync::Arc;
+
+/// Maximum number of jobs, and of copies in each stage, that a report lists.
+const LISTED_MAX: usize = 64;
+
+pub(super) struct NodeReporter {
+    catalog: Arc<CatalogClient>,
+    watchdog: Arc<Watchdog>,
+    list_jobs: ListJobs,
+}
+
+impl NodeReporter {
+    pub(super) fn new(catalog: &Arc<CatalogClient>, watchdog: &Arc<Watchdog>, list_jobs: ListJobs) -> NodeReporter {
+        NodeReporter { catalog: Arc::clone(catalog), watchdog: Arc::clone(watchdog), list_jobs }
+    }
+
+    pub(super) fn report(&self) -> NodeReport {
+        let router = self.catalog.router();
+        let Vitals { storage, space, .. } = self.watchdog.vitals();
+
+        NodeReport {
+            release: env!("CARGO_PKG_VERSION").to_owned(),
+            supported: self.catalog.supported(),
+            io_driver: router.node().io_driver().map(|driver| driver.name().to_owned()),
+            storage,
+            space,
+            failures: router.recent_failures(),
+            receiving: router.local().received_bytes().into_iter().take(LISTED_MAX).collect(),
+            installed: self.learners_with_data(),
+            jobs: (self.list_jobs)().into_iter().take(LISTED_MAX).collect(),
+        }
+    }
+
+    fn learners_with_data(&self) -> Vec<GroupId> {
+        let local = self.catalog.router().local();
+        let is_learner = |entry: &&Entry| entry.members.configuration.learners().any(|own| own.node == local.node_id());
+
+        let view = self.catalog.view();
+        let groups = view.entries.values().filter(is_learner).map(|entry| entry.descriptor.group);
+        groups.filter(|group| local.activities().get(*group).has_data).take(LISTED_MAX).collect()
+    }
+}

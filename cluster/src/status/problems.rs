@@ -1,0 +1,310 @@
+//! The list of a cluster's problems. The text, the JSON, the page, the metrics and the bindings only present this list.
+
+use super::remedies::{self, Remedy};
+use super::{ClusterStatus, NodeStatus, PartitionProblem, PartitionStatus};
+use crate::display::{counted, duration, ids, named_nodes, printable};
+use crate::scheduler::{OperationReason, OperationState};
+use raftyard_node::{GroupId, NodeId};
+use std::collections::BTreeMap;
+use std::fmt;
+
+/// Maximum number of partitions that a problem names.
+const NAMED_MAX: usize = 10;
+/// Maximum number of partitions without a sound copy that get a problem each.
+const DECISIONS_MAX: usize = 5;
+
+/// For each node, the labels of the causes with which its requests have failed, and the numbers of those requests.
+pub(crate) type RequestFailures = BTreeMap<NodeId, Vec<(String, u64)>>;
+
+/// Something that needs an operator's attention.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ClusterProblem {
+    /// The kind of the problem. Programs should use this field, because the wording of the texts may change.
+    pub kind: ProblemKind,
+    /// The node, if the problem concerns a single node.
+    pub node: Option<NodeId>,
+    /// The first ten partitions that have the problem. Group 1 is the catalog.
+    pub partitions: Vec<GroupId>,
+    /// The number of the partitions, listed operations or requests that have the problem. It is 1 for other kinds.
+    pub count: usize,
+    /// What is wrong, without control characters.
+    pub text: String,
+    /// What to do. The words in backticks are commands of `raftyard partitions`.
+    pub advice: String,
+    /// The section of the manual that has the procedure, as a path in Raftyard's repository.
+    pub runbook: &'static str,
+}
+
+/// The kinds of problems, from the most serious to the least serious.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum ProblemKind {
+    /// The reporting node has not entered a cluster, does not fit its cluster, was removed or has stopped.
+    NotMember,
+    /// The reporting node cannot reach the catalog's leader, so the status is its last known state.
+    NoCatalog,
+    /// A restore has not completed, so the cluster serves no requests.
+    Restoring,
+    /// See [`PartitionProblem::NoMajority`].
+    NoMajority,
+    /// See [`PartitionProblem::NoSoundCopy`].
+    NoSoundCopy,
+    /// See [`PartitionProblem::NoLeader`].
+    NoLeader,
+    /// Valid requests have failed on some node within the last 40 poll intervals. Each cause is one problem.
+    RequestsFail,
+    /// See [`ClusterStatus::is_waiting_for_nodes`].
+    Outage,
+    /// A node does not work, or has a [problem](NodeStatus::problem).
+    NodeUnhealthy,
+    /// A voter of the catalog is unavailable.
+    CatalogLacksCopy,
+    /// See [`PartitionProblem::Differs`].
+    Differs,
+    /// See [`PartitionProblem::LacksCopy`].
+    LacksCopy,
+    /// A repair or a drain cannot continue.
+    OperationStuck,
+    /// See [`PartitionProblem::TooLarge`].
+    TooLarge,
+    /// See [`PartitionProblem::DividesUnit`].
+    DividesUnit,
+}
+
+impl ProblemKind {
+    /// All kinds, in their order.
+    pub const ALL: &[ProblemKind] = &[
+        Self::NotMember,
+        Self::NoCatalog,
+        Self::Restoring,
+        Self::NoMajority,
+        Self::NoSoundCopy,
+        Self::NoLeader,
+        Self::RequestsFail,
+        Self::Outage,
+        Self::NodeUnhealthy,
+        Self::CatalogLacksCopy,
+        Self::Differs,
+        Self::LacksCopy,
+        Self::OperationStuck,
+        Self::TooLarge,
+        Self::DividesUnit,
+    ];
+
+    /// Returns the name that the JSON and the metrics use.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::NotMember => "not_member",
+            Self::NoCatalog => "no_catalog",
+            Self::Restoring => "restoring",
+            Self::NoMajority => "no_majority",
+            Self::NoSoundCopy => "no_sound_copy",
+            Self::NoLeader => "no_leader",
+            Self::RequestsFail => "requests_fail",
+            Self::Outage => "outage",
+            Self::NodeUnhealthy => "node_unhealthy",
+            Self::CatalogLacksCopy => "catalog_lacks_copy",
+            Self::Differs => "differs",
+            Self::LacksCopy => "lacks_copy",
+            Self::OperationStuck => "operation_stuck",
+            Self::TooLarge => "too_large",
+            Self::DividesUnit => "divides_unit",
+        }
+    }
+
+    /// Returns whether requests or changes to the cluster fail because of such a problem.
+    #[must_use]
+    pub fn is_critical(self) -> bool {
+        self <= Self::RequestsFail
+    }
+}
+
+impl From<PartitionProblem> for ProblemKind {
+    fn from(problem: PartitionProblem) -> ProblemKind {
+        match problem {
+            PartitionProblem::NoMajority => Self::NoMajority,
+            PartitionProblem::NoLeader => Self::NoLeader,
+            PartitionProblem::Differs => Self::Differs,
+            PartitionProblem::LacksCopy => Self::LacksCopy,
+            PartitionProblem::NoSoundCopy => Self::NoSoundCopy,
+            PartitionProblem::TooLarge => Self::TooLarge,
+            PartitionProblem::DividesUnit => Self::DividesUnit,
+        }
+    }
+}
+
+impl ClusterProblem {
+    fn new(kind: ProblemKind, text: &str, remedy: Remedy) -> ClusterProblem {
+        ClusterProblem {
+            kind,
+            node: None,
+            partitions: Vec::new(),
+            count: 1,
+            text: printable(text),
+            advice: remedy.advice.to_owned(),
+            runbook: remedy.runbook,
+        }
+    }
+
+    fn with_groups(self, groups: impl ExactSizeIterator<Item = GroupId>) -> ClusterProblem {
+        ClusterProblem { count: groups.len(), partitions: groups.take(NAMED_MAX).collect(), ..self }
+    }
+}
+
+impl fmt::Display for ClusterProblem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {} See {}", self.text, self.advice, self.runbook)
+    }
+}
+
+pub(super) fn not_member(node: NodeId, reason: &str) -> ClusterProblem {
+    let text = format!("Requests are not served here, because {reason}.");
+    ClusterProblem { node: Some(node), ..ClusterProblem::new(ProblemKind::NotMember, &text, remedies::NOT_MEMBER) }
+}
+
+/// Returns the problems of a member's status, the most serious first.
+pub(super) fn find(status: &ClusterStatus, failures: &RequestFailures) -> Vec<ClusterProblem> {
+    let mut problems = Vec::from_iter(of_catalog(status));
+
+    if status.is_restoring {
+        let text = "The cluster is restoring a backup, and serves no requests until the restore ends.";
+        problems.push(ClusterProblem::new(ProblemKind::Restoring, text, remedies::RESTORING));
+    }
+    if status.is_waiting_for_nodes {
+        let text = "At least half of the nodes have failed, so no data is moved.";
+        problems.push(ClusterProblem::new(ProblemKind::Outage, text, remedies::OUTAGE));
+    }
+
+    problems.extend(status.nodes.iter().filter_map(|node| of_node(status, node)));
+    problems.extend(of_partitions(status));
+    problems.extend(OperationState::ALL.into_iter().filter_map(|state| of_operations(status, state)));
+    problems.extend(of_requests(failures));
+
+    problems.sort_by_key(|problem| problem.kind);
+    problems
+}
+
+fn of_catalog(status: &ClusterStatus) -> Option<ClusterProblem> {
+    let catalog = &status.catalog;
+    if !catalog.is_reachable {
+        return Some(no_catalog(status));
+    }
+    if catalog.unavailable.is_empty() {
+        return None;
+    }
+
+    let unavailable = named_nodes(&catalog.unavailable);
+    let text = format!("The catalog lacks a working copy on {unavailable}. Its voters are {}.", ids(&catalog.voters));
+    Some(ClusterProblem::new(ProblemKind::CatalogLacksCopy, &text, remedies::LACKS_COPY))
+}
+
+fn no_catalog(status: &ClusterStatus) -> ClusterProblem {
+    let catalog = &status.catalog;
+    let mut text = format!("Node {} cannot reach the catalog's leader", status.node);
+
+    if status.nodes.is_empty() {
+        text += ", and has never read the catalog.";
+        return ClusterProblem::new(ProblemKind::NoCatalog, &text, remedies::CUT_OFF);
+    }
+
+    text += &match catalog.age {
+        Some(age) => format!(", and reports its last known state, which is {} old.", duration(age)),
+        None => ", and reports the state from before its restart, which may lack partitions.".to_owned(),
+    };
+    text += &format!(" The catalog's voters are {}.", ids(&catalog.voters));
+    if !catalog.unavailable.is_empty() {
+        text += &format!(" Unavailable voters: {}.", ids(&catalog.unavailable));
+    }
+
+    let has_majority = catalog.unavailable.len() * 2 < catalog.voters.len();
+    let remedy = if has_majority { remedies::CUT_OFF } else { remedies::NO_CATALOG };
+    ClusterProblem::new(ProblemKind::NoCatalog, &text, remedy)
+}
+
+fn of_node(status: &ClusterStatus, node: &NodeStatus) -> Option<ClusterProblem> {
+    let cause = match &node.problem {
+        Some(problem) => problem.clone(),
+        None if node.is_alive && (status.catalog.is_reachable || node.condition.is_working()) => return None,
+        None if node.is_alive => format!("its storage is {}", node.condition),
+        None if status.catalog.is_reachable => "it does not contact the catalog's leader".to_owned(),
+        None => format!("node {} cannot reach it at {}", status.node, node.address()),
+    };
+
+    let id = node.spec.id;
+    let remedy = remedies::for_node(node, status.catalog.is_reachable);
+    let mut problem = ClusterProblem::new(ProblemKind::NodeUnhealthy, &format!("Node {id}: {cause}."), remedy);
+
+    problem.node = Some(id);
+    problem.advice = problem.advice.replace("NODE", &id.to_string());
+    Some(problem)
+}
+
+fn of_partitions(status: &ClusterStatus) -> Vec<ClusterProblem> {
+    let mut problems = Vec::new();
+    let mut groups = BTreeMap::<PartitionProblem, Vec<GroupId>>::new();
+
+    for partition in &status.partitions {
+        match partition.problem {
+            Some(PartitionProblem::NoSoundCopy) if status.catalog.is_reachable && problems.len() < DECISIONS_MAX => {
+                problems.push(decision(partition));
+            }
+            Some(problem) => groups.entry(problem).or_default().push(partition.descriptor.group),
+            None => {}
+        }
+    }
+
+    for (problem, groups) in groups {
+        let text = format!("{} with the problem \"{problem}\".", counted(groups.len(), "partition"));
+        // A node that is cut off finds no majority anywhere, and must not suggest a recovery.
+        let remedy =
+            if status.catalog.is_reachable { remedies::for_partition(problem) } else { remedies::CATALOG_FIRST };
+
+        problems.push(ClusterProblem::new(problem.into(), &text, remedy).with_groups(groups.into_iter()));
+    }
+    problems
+}
+
+/// Describes what the operator must decide about a partition without a sound copy.
+fn decision(partition: &PartitionStatus) -> ClusterProblem {
+    let group = partition.descriptor.group;
+
+    let mut text = format!("Partition {group} has no sound copy. Quarantined: {}.", named_nodes(&partition.differing));
+    if !partition.unavailable.is_empty() {
+        text += &format!(" Unavailable: {}.", named_nodes(&partition.unavailable));
+    }
+
+    let remedy = remedies::for_partition(PartitionProblem::NoSoundCopy);
+    let mut problem = ClusterProblem::new(ProblemKind::NoSoundCopy, &text, remedy);
+    problem.advice = problem.advice.replace("PARTITION", &group.to_string());
+    problem.with_groups([group].into_iter())
+}
+
+fn of_operations(status: &ClusterStatus, state: OperationState) -> Option<ClusterProblem> {
+    let remedy = remedies::for_operation(state)?;
+    let stuck = status.operations.iter().filter(|own| own.reason <= OperationReason::Drain && own.state == state);
+    let stuck: Vec<_> = stuck.collect();
+
+    let first = stuck.first()?;
+    let text = format!("The operation \"{}\" of group {} is {}.", first.reason, first.group, state.description());
+    Some(ClusterProblem::new(ProblemKind::OperationStuck, &text, remedy).with_groups(stuck.iter().map(|own| own.group)))
+}
+
+fn of_requests(failures: &RequestFailures) -> Vec<ClusterProblem> {
+    let mut by_cause = BTreeMap::<&str, (Vec<NodeId>, usize)>::new();
+    for (node, causes) in failures {
+        for (label, count) in causes {
+            let (nodes, total) = by_cause.entry(label).or_default();
+            nodes.push(*node);
+            *total = total.saturating_add(*count as usize);
+        }
+    }
+
+    let describe = |(label, (nodes, count)): (&str, (Vec<NodeId>, usize))| {
+        let text = format!("{} failed recently on {}: {label}.", counted(count, "request"), named_nodes(&nodes));
+        let problem = ClusterProblem::new(ProblemKind::RequestsFail, &text, remedies::for_requests(label));
+        ClusterProblem { count, node: (nodes.len() == 1).then(|| nodes[0]), ..problem }
+    };
+    by_cause.into_iter().map(describe).collect()
+}
