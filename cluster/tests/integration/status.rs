@@ -143,6 +143,23 @@ fn requests_that_fail_on_one_node_are_a_problem_on_all_nodes_for_a_while() {
 }
 
 #[test]
+fn an_emptied_member_that_knows_no_node_ids_learns_why_it_is_rejected() {
+    let simulation = Simulation::default();
+    (1..=3).for_each(|id| simulation.listen(id, spec(id).address));
+    let (mut nodes, stores) = simulation.open_all(3, &join_config(&[1]));
+    nodes[0].create([1, 2, 3].map(spec)).wait_on(&simulation).unwrap();
+    simulation.settled(&nodes[0], "the start", |_| true);
+
+    simulation.kill(3);
+    simulation.erase_disk(3);
+    nodes[2] = simulation.open(3, &join_config(&[1]), &MemoryStore::default());
+
+    let fixture = Fixture { simulation, nodes, stores };
+    fixture.expect_everywhere(3, "not_member", "rejects node 3, for which it has recorded a different data directory");
+    assert!(fixture.status(1).problems.iter().any(|problem| problem.text.contains("`replace 3 NEW`")));
+}
+
+#[test]
 fn every_node_lists_the_changes_of_the_cluster() {
     let fixture = Fixture::new(3, "");
     let simulation = &fixture.simulation;

@@ -37,7 +37,10 @@ impl Core {
             PeerCheck::Known => true,
             PeerCheck::Recording => false,
             PeerCheck::Busy => return Err(LinkError::Busy { node }),
-            PeerCheck::Foreign => return Err(LinkError::Refused { node, refusal: Refusal::Store }),
+            PeerCheck::Foreign => {
+                self.host.links.refuse_welcome(&mut self.host.cx, link);
+                return Err(LinkError::Refused { node, refusal: Refusal::Store });
+            }
             PeerCheck::Outdated(_) => return Err(LinkError::Outdated { node }),
         };
         self.host.links.affiliation.iter().for_each(|affiliation| affiliation.note_connected(node));

@@ -58,6 +58,9 @@ impl Core {
                 (Some(Accepted::Silent { .. }), FrameKind::Hello) => {
                     self.handle_hello(now, link, &Hello::read(frame.body)?, frame.payload)
                 }
+                (Some(Accepted::Up { from }), FrameKind::Refusal) => {
+                    Err(LinkError::RefusedBy { node: from.node, refusal: Refusal::read(frame.body)? })
+                }
                 (Some(Accepted::Up { from }), kind) => match self.host.links.purpose(link) {
                     // A bulk connection has the same purpose as a connection for snapshots.
                     Some(Purpose::Messages | Purpose::Snapshots)

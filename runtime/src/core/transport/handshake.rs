@@ -26,6 +26,9 @@ pub(in crate::core) const RECEIVED_BYTES_MAX: usize = WalConfig::SEGMENT_BYTES_M
 /// From this wire version on, the slices of the node's [`CoreLayout`] follow the introduction and any credentials.
 const LAYOUT_VERSION: u8 = 11;
 
+/// From this wire version on, a node understands a refusal in response to its welcome.
+const REFUSED_WELCOME_VERSION: u8 = 11;
+
 /// The result of comparing a peer's identity with the record in this core's log.
 pub(in crate::core) enum PeerCheck {
     /// The identity is durable, or the peer is [provisional](super::provisional).
@@ -146,6 +149,17 @@ impl Links {
         let seq = wal.record_peer(node, store);
         peer.store = Some((store, seq));
         Some(seq)
+    }
+
+    /// Notifies a dialled node that it has a different data directory. An emptied node of a `Cluster` knows no peer
+    /// that it could dial, so it has no other way to learn that.
+    pub(in crate::core) fn refuse_welcome(&self, cx: &mut Context, link: LinkId) {
+        let Some(out) = self.out_by_link.get(&link).map(|index| &self.out[*index]) else { return };
+
+        // A connection has at most one send in flight. If that is still the hello, the next dial notifies the node.
+        if self.affiliation.is_some() && out.version >= REFUSED_WELCOME_VERSION && out.spare.is_some() {
+            self.reply(cx, link, FrameKind::Refusal, |body| Refusal::Store.write(body));
+        }
     }
 
     /// Responds to a handshake. No other frame is ever sent over an accepted connection.
