@@ -41,6 +41,8 @@ pub(crate) struct Survey {
     /// The partitions that are too large, and whose leaders find no key at which to split them.
     pub(crate) unsplittable: BTreeSet<GroupId>,
     pub(crate) lagging: LaggingVoters,
+    /// The requests per second of the groups that are not idle, by their leader.
+    pub(crate) loads: BTreeMap<(GroupId, NodeId), u64>,
     /// Release 0.1.4 sends no report.
     pub(crate) reports: BTreeMap<NodeId, NodeReport>,
 }
@@ -84,8 +86,15 @@ impl LaggingVoters {
 /// Some of the groups that a node leads, in ascending order, and whether more follow.
 type Page = (Vec<(GroupId, Vec<NodeId>)>, bool);
 
-/// Since format 3, a page is extended by its unsplittable groups. Only the first page fills the other two values.
-type Extension = (Vec<GroupId>, LaggingVoters, Option<NodeReport>);
+/// Follows a [`Page`] since format 3.
+#[derive(Default, Serialize, Deserialize)]
+struct Extension {
+    unsplittable: Vec<GroupId>,
+    /// Only the first page has the lagging voters and the report.
+    lagging: LaggingVoters,
+    report: Option<NodeReport>,
+    loads: Vec<(GroupId, u64)>,
+}
 
 /// All pages of one node.
 #[derive(Default)]
@@ -94,6 +103,7 @@ struct Led {
     unsplittable: Vec<GroupId>,
     lagging: LaggingVoters,
     report: Option<NodeReport>,
+    loads: Vec<((GroupId, NodeId), u64)>,
 }
 
 /// Calls `read` with a survey, and with a copy of the catalog that includes the changes that the survey has seen.
@@ -134,6 +144,7 @@ pub(super) async fn take_survey(catalog: &CatalogClient, nodes: &[NodeId], leade
     let mut lagging = LaggingVoters::default();
     led.iter().for_each(|led| lagging.extend(&led.lagging));
 
+    let loads = led.iter().flat_map(|led| &led.loads).copied().collect();
     let unsplittable = led.iter().flat_map(|led| &led.unsplittable).copied().collect();
     let rows = nodes.iter().zip(led).flat_map(|(node, led)| led.rows.into_iter().map(move |row| (*node, row)));
     let mut rows: Vec<_> = rows.collect();
@@ -146,6 +157,7 @@ pub(super) async fn take_survey(catalog: &CatalogClient, nodes: &[NodeId], leade
         quarantined,
         unsplittable,
         lagging,
+        loads,
         reports,
     })
 }
@@ -187,7 +199,8 @@ async fn ask_for_led(router: &Router, node: NodeId) -> Led {
             return led;
         };
 
-        let (unsplittable, lagging, report) = extension.unwrap_or_default();
+        let Extension { unsplittable, lagging, report, loads } = extension.unwrap_or_default();
+        led.loads.extend(loads.into_iter().map(|(group, load)| ((group, node), load)));
         led.report = led.report.or(report);
         led.rows.extend(rows);
         led.unsplittable.extend(unsplittable);
@@ -225,8 +238,11 @@ pub(super) async fn list_led(
     let is_unsplittable = |group: &GroupId| router.local().activities().get(*group).is_unsplittable;
     let unsplittable: Vec<GroupId> = rows.iter().map(|(group, _)| *group).filter(is_unsplittable).collect();
 
+    let loads = rows.iter().map(|(group, _)| (*group, router.local().activities().get(*group).load));
+    let loads = loads.filter(|(_, load)| *load > 0).collect();
+
     let page: Page = (rows, led.peek().is_some());
-    let extension: Extension = (unsplittable, lagging, is_first.then(report));
+    let extension = Extension { unsplittable, lagging, report: is_first.then(report), loads };
     Some(encode(&(page, extension)))
 }
 

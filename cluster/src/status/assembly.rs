@@ -123,7 +123,7 @@ impl ClusterStatus {
                 node.usage.bytes = node.usage.bytes.saturating_add(usage.bytes);
                 if partition.leader == Some(voter.node) {
                     node.leaders += 1;
-                    node.usage.load = node.usage.load.saturating_add(usage.load);
+                    node.usage.load = node.usage.load.saturating_add(partition.current_load);
                 }
             }
         }
@@ -235,6 +235,7 @@ impl Sources<'_> {
             members: Arc::clone(members),
             wanted: entry.wanted.clone(),
             usage: entry.usage,
+            current_load: leader.map_or(0, |leader| self.current_load(entry, leader)),
             is_merging: entry.absorbs.is_some(),
             differing,
             quarantined,
@@ -244,6 +245,14 @@ impl Sources<'_> {
             problem: problems.into_iter().find_map(|(applies, problem)| applies.then_some(problem)),
             operation: self.operations.get(&group).map(|operation| self.with_progress(operation)),
             is_kept: self.manifest.is_some_and(|manifest| manifest.controls.kept.contains(group)),
+        }
+    }
+
+    /// A leader of release 0.1.4 reports its load only to the catalog.
+    fn current_load(&self, entry: &Entry, leader: NodeId) -> u64 {
+        match self.survey.filter(|survey| survey.reports.contains_key(&leader)) {
+            Some(survey) => survey.loads.get(&(entry.descriptor.group, leader)).copied().unwrap_or(0),
+            None => entry.usage.unwrap_or_default().load,
         }
     }
 

@@ -27,7 +27,8 @@ impl Inputs {
         let mut survey = Survey::default();
         let mut entries: Vec<_> = catalog.entries.into_values().collect();
         for (index, entry) in (0..).zip(&mut entries) {
-            entry.usage = Some(Usage { bytes: (64 + index / 700 % 61) << 20, load: index / 900 % 17 });
+            entry.usage = Some(Usage { bytes: (64 + index / 700 % 61) << 20, load: 0 });
+            survey.loads.insert((entry.descriptor.group, entry.wanted[0]), index / 900 % 17);
             survey.leaders.insert(entry.descriptor.group, (entry.wanted[0], Vec::new()));
         }
 

@@ -190,6 +190,7 @@ fn partition(partition: &PartitionStatus) -> Value {
         "differing": partition.differing,
         "quarantined": Value::from_iter(partition.quarantined.iter().map(quarantined)),
         "usage": partition.usage,
+        "current_load": partition.current_load,
         "problem": partition.problem.map(|problem| ProblemKind::from(problem).name()),
         "operation": partition.operation.as_ref().map(operation),
         "is_merging": partition.is_merging,

@@ -144,7 +144,7 @@ pub struct NodeStatus {
     pub replicas: usize,
     /// The number of partitions that the node leads.
     pub leaders: usize,
-    /// The size of the node's `replicas`, and the load of its `leaders`.
+    /// The size of the node's `replicas`, and the current load of its `leaders`.
     pub usage: Usage,
 }
 
@@ -160,6 +160,8 @@ pub struct PartitionStatus {
     pub wanted: Vec<NodeId>,
     /// The size and the load, or `None` if the current range has not been measured yet.
     pub usage: Option<Usage>,
+    /// The requests per second at the leader in the last `policy_interval`. Unlike `usage`, it includes small changes.
+    pub current_load: u64,
     /// Whether the partition is about to absorb its right neighbour.
     pub is_merging: bool,
     /// The nodes of the [`quarantined`](PartitionStatus::quarantined) replicas.

@@ -219,6 +219,20 @@ fn the_status_has_the_progress_of_a_copy_and_the_jobs_of_other_nodes() {
 }
 
 #[test]
+fn the_status_has_a_load_that_is_too_small_for_the_catalog() {
+    let fixture = Fixture::new(1, "m");
+
+    let status = fixture.simulation.eventually("a load", || {
+        fixture.node(1).read("z", "").wait_on(&fixture.simulation).unwrap();
+        Some(fixture.status(1)).filter(|status| status.partitions[1].current_load > 0)
+    });
+    assert_eq!(status.partitions[1].usage.unwrap_or_default().load, 0);
+    assert_eq!(status.nodes[0].usage.load, status.partitions[1].current_load);
+
+    fixture.wait_for(1, "no load", |status| status.nodes[0].usage.load == 0);
+}
+
+#[test]
 fn the_json_has_the_catalog_the_versions_and_exact_keys() {
     let fixture = Fixture::new(1, "\n");
     let json: Value = serde_json::from_str(&fixture.status(1).to_json()).unwrap();

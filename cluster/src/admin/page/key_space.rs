@@ -112,6 +112,8 @@ fn write_labels(f: &mut Formatter<'_>, shown: &[PartitionStatus], per_column: us
 }
 
 fn peak(partitions: &[PartitionStatus]) -> Usage {
-    let higher = |one: Usage, other: Usage| Usage { bytes: one.bytes.max(other.bytes), load: one.load.max(other.load) };
-    partitions.iter().filter_map(|partition| partition.usage).fold(Usage::default(), higher)
+    Usage {
+        bytes: partitions.iter().filter_map(|partition| Some(partition.usage?.bytes)).max().unwrap_or(0),
+        load: partitions.iter().map(|partition| partition.current_load).max().unwrap_or(0),
+    }
 }

@@ -18,8 +18,9 @@ const HEADINGS: [&str; 6] = ["Partition", "First key", "Size", "Load", "Replicas
 pub(super) fn write_list(f: &mut Formatter<'_>, partitions: &[PartitionStatus]) -> fmt::Result {
     let mut listed: Vec<&PartitionStatus> = partitions.iter().collect();
     listed.sort_by_cached_key(|partition| {
-        let usage = partition.usage.filter(|_| partitions.len() > ROWS_MAX).unwrap_or_default();
-        (partition.problem.is_none(), partition.problem.map(ProblemKind::from), Reverse((usage.load, usage.bytes)))
+        let weight = (partition.current_load, partition.usage.unwrap_or_default().bytes);
+        let rank = (partitions.len() > ROWS_MAX).then_some(Reverse(weight));
+        (partition.problem.is_none(), partition.problem.map(ProblemKind::from), rank)
     });
 
     write_table(f, HEADINGS, listed.into_iter().take(ROWS_MAX).map(row))?;
@@ -90,7 +91,7 @@ fn row(partition: &PartitionStatus) -> [String; 6] {
         partition.descriptor.group.to_string(),
         format!("<code>{}</code>", Text::sentence(&quoted_key(&partition.descriptor.range.start))),
         partition.usage.map(|usage| size(usage.bytes)).unwrap_or_default(),
-        partition.usage.map(|usage| number(usage.load) + "/s").unwrap_or_default(),
+        number(partition.current_load) + "/s",
         members.into_iter().map(|member| replica(partition, member)).collect::<Vec<_>>().join(" "),
         state(partition),
     ]

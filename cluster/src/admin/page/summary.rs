@@ -66,8 +66,8 @@ fn write_counts(f: &mut Formatter<'_>, status: &ClusterStatus) -> fmt::Result {
 
 fn write_usage(f: &mut Formatter<'_>, status: &ClusterStatus) -> fmt::Result {
     let usages = status.partitions.iter().filter_map(|partition| partition.usage);
-    let bytes = usages.clone().map(|usage| usage.bytes).fold(0, u64::saturating_add);
-    let load = usages.map(|usage| usage.load).fold(0, u64::saturating_add);
+    let bytes = usages.map(|usage| usage.bytes).fold(0, u64::saturating_add);
+    let load = status.nodes.iter().map(|node| node.usage.load).fold(0, u64::saturating_add);
     let stored = status.nodes.iter().map(|node| node.usage.bytes).fold(0, u64::saturating_add);
 
     write_total(f, "Data", &size(bytes), &format!("{} in all replicas", size(stored)))?;
