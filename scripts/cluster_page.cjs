@@ -117,6 +117,7 @@ async function checkFailures(page, [, second, third]) {
   assert.equal(await page.locator("input:focus").inputValue(), "half a ke", "a refresh has disturbed the typing");
 
   await checkSearch(page, "\\x00", 0);
+  assert.equal(await page.evaluate(() => window.scrollY), 0, "the result is out of sight");
 }
 
 /** @type {(page: Page, nodes: ClusterNode[]) => Promise<void>} */

@@ -256,7 +256,7 @@ fn of_partitions(status: &ClusterStatus) -> Vec<ClusterProblem> {
     }
 
     for (problem, groups) in groups {
-        let text = format!("{} with the problem \"{problem}\".", counted(groups.len(), "partition"));
+        let text = describe_partitions(problem, &groups);
         // A node that is cut off finds no majority anywhere, and must not suggest a recovery.
         let remedy =
             if status.catalog.is_reachable { remedies::for_partition(problem) } else { remedies::CATALOG_FIRST };
@@ -264,6 +264,23 @@ fn of_partitions(status: &ClusterStatus) -> Vec<ClusterProblem> {
         problems.push(ClusterProblem::new(problem.into(), &text, remedy).with_groups(groups.into_iter()));
     }
     problems
+}
+
+fn describe_partitions(problem: PartitionProblem, groups: &[GroupId]) -> String {
+    let subject = match groups {
+        [group] => format!("Partition {group} has"),
+        _ => format!("{} have", counted(groups.len(), "partition")),
+    };
+    let object = match problem {
+        PartitionProblem::NoMajority => "no majority",
+        PartitionProblem::NoLeader => "no leader",
+        PartitionProblem::NoSoundCopy => "no sound copy",
+        PartitionProblem::Differs => "a quarantined replica",
+        PartitionProblem::LacksCopy => "too few working copies",
+        PartitionProblem::TooLarge => "exceeded split_bytes, and cannot be split",
+        PartitionProblem::DividesUnit => "a first key inside a unit",
+    };
+    format!("{subject} {object}.")
 }
 
 /// Describes what the operator must decide about a partition without a sound copy.

@@ -55,10 +55,10 @@ impl Page<'_> {
     fn write_header(&self, f: &mut Formatter<'_>) -> fmt::Result {
         writeln!(
             f,
-            r#"<header><a class="brand" href="?">Raftyard</a>
-<form role="search"><input type="search" name="key" value="{}" aria-label="Key" spellcheck="false"
+            r##"<header><a class="brand" href="?">Raftyard</a>
+<form role="search" action="#"><input type="search" name="key" value="{}" aria-label="Key" spellcheck="false"
  autocapitalize="off" placeholder="Find a key's partition, such as user/42 or \x00\xff"><button>Find</button></form>
-<nav><a href="node">Node {}</a> <a href="metrics">Metrics</a></nav></header>"#,
+<nav><a href="node">Node {}</a> <a href="metrics">Metrics</a></nav></header>"##,
             Text::long(&self.query.typed),
             self.status.node
         )
@@ -78,9 +78,9 @@ impl Page<'_> {
         }
 
         let window = query.window(status.partitions.len());
+        partitions::write_quarantined(f, status)?;
         nodes::write(f, status)?;
         key_space::write(f, &status.partitions, window, found)?;
-        partitions::write_quarantined(f, status)?;
         activity::write(f, status)?;
         summary::write_footer(f, status)
     }

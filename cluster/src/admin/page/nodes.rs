@@ -4,6 +4,7 @@ use super::html::{Text, Tone, badge, bar};
 use crate::admin::report::{self, size};
 use crate::display::{duration, number};
 use crate::status::{ClusterStatus, NodeStatus};
+use raftyard_node::NodeId;
 use std::collections::BTreeMap;
 use std::fmt::{self, Formatter};
 
@@ -11,6 +12,11 @@ pub(super) fn write(f: &mut Formatter<'_>, status: &ClusterStatus) -> fmt::Resul
     let mut zones = BTreeMap::<&str, Vec<&NodeStatus>>::new();
     for node in &status.nodes {
         zones.entry(&node.spec.zone).or_default().push(node);
+    }
+
+    let mut quarantined = BTreeMap::<NodeId, u64>::new();
+    for node in status.partitions.iter().flat_map(|partition| &partition.differing) {
+        *quarantined.entry(*node).or_default() += 1;
     }
 
     f.write_str(r#"<section id="nodes"><h2>Nodes</h2><div class="zones">"#)?;
@@ -24,20 +30,30 @@ pub(super) fn write(f: &mut Formatter<'_>, status: &ClusterStatus) -> fmt::Resul
         )?;
 
         nodes.sort_by_key(|node| node.condition.is_working());
-        nodes.into_iter().try_for_each(|node| write_card(f, status, node))?;
+        for node in nodes {
+            write_card(f, status, node, quarantined.get(&node.spec.id).copied())?;
+        }
         f.write_str("</div>")?;
     }
     f.write_str("</div></section>")
 }
 
-fn write_card(f: &mut Formatter<'_>, status: &ClusterStatus, node: &NodeStatus) -> fmt::Result {
+fn write_card(
+    f: &mut Formatter<'_>,
+    status: &ClusterStatus,
+    node: &NodeStatus,
+    quarantined: Option<u64>,
+) -> fmt::Result {
     let id = node.spec.id;
     let tone = tone(node);
     let since = node.unhealthy_for.map(|time| format!(" · {}", duration(time))).unwrap_or_default();
     let health = badge(tone, report::health(status, node) + &since);
 
+    let mut badges = roles(status, node);
+    badges.extend(quarantined.map(|count| badge(Tone::Warning, number(count) + " quarantined")));
+
     write!(f, r#"<article id="node-{id}" class="card {tone}"><h4>Node {id} {health}</h4>"#)?;
-    write!(f, "<p><code>{}</code> {}</p>", Text::name(&node.address()), roles(status, node).join(" "))?;
+    write!(f, "<p><code>{}</code> {}</p>", Text::name(&node.address()), badges.join(" "))?;
 
     let replicas = number(node.replicas as u64);
     let leaders = number(node.leaders as u64);

@@ -131,10 +131,12 @@ fn one_failed_partition_among_many_is_visible_and_its_column_leads_to_it() {
 fn a_card_shows_the_health_and_the_driver_of_its_node() {
     let mut inputs = Inputs::new(3, ["m"]);
     inputs.view.alive.pop();
+    quarantine(&mut inputs, 0, 3, "");
     let page = render(&inputs.status(), "");
 
     let card = |id: u64| page.lines().find(|line| line.contains(&format!("id=\"node-{id}\""))).unwrap();
     assert!(card(1).contains("card good") && card(1).contains("epoll"), "{}", card(1));
+    assert!(card(2).contains("1 quarantined"), "{}", card(2));
     assert!(card(3).contains("card critical") && card(3).contains("silent"), "{}", card(3));
 }
 
