@@ -29,6 +29,7 @@ const (
 	// callChange asks the leader to execute the change in the payload, and replies whether it has succeeded.
 	callChange
 	// callForce passes on a forced removal. The argument is a node, and the payload is the highest affected replica id.
+	// The reply is that id, or the highest id that the raft has used if that is lower.
 	callForce
 	// callCompareLogs asks whether the caller may recover the raft. Its log ends at the argument, in the payload's term.
 	callCompareLogs
@@ -84,7 +85,7 @@ func serveCall(h *host, from uint64, data []byte) []byte {
 	case kind == callChange:
 		putAnswer(reply, r != nil && r.membership.serve(data[17:]) == nil)
 	case kind == callForce && r != nil && len(data) >= 25:
-		r.forcing.request(argument, binary.BigEndian.Uint64(data[17:]))
+		binary.BigEndian.PutUint64(reply, r.forcing.request(argument, binary.BigEndian.Uint64(data[17:])))
 	case (kind == callCompareLogs || kind == callEndorse) && r != nil && len(data) >= 25:
 		last := raftyard.Position{Index: argument, Term: binary.BigEndian.Uint64(data[17:])}
 		binary.BigEndian.PutUint64(reply, r.forcing.judge(kind, from, last))

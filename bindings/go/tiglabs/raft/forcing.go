@@ -50,18 +50,22 @@ func (f *forcing) load() error {
 	return err
 }
 
-// request abandons the member on a node, unless its replica id is above highest.
-func (f *forcing) request(node, highest uint64) {
+// request abandons the member on a node, unless its replica id is above highest. It returns the bound that applies.
+func (f *forcing) request(node, highest uint64) uint64 {
 	r := f.replica
 	status, err := r.status()
+
+	isGone := false
 	if err == nil && len(status.Membership.Members) > 0 {
 		highest = min(highest, status.Membership.HighestReplica)
+		isGone = isRemoved(status, node, highest)
 	}
 
-	if r.peers.listAbandoned()[node] < highest {
+	if r.peers.listAbandoned()[node] < highest && !isGone {
 		f.record(node, highest)
 		offer(r.changed, struct{}{})
 	}
+	return highest
 }
 
 // record stores a pending removal, or deletes it if highest is 0.
@@ -88,16 +92,13 @@ func (f *forcing) record(node, highest uint64) {
 func (f *forcing) takeStep(status raftyard.GroupStatus) error {
 	r := f.replica
 	members := status.Membership.Members
-	if len(members) == 0 || status.Role == raftyard.RoleFailed {
+	if status.Role == raftyard.RoleFailed {
 		return nil
 	}
 
-	if status.Membership.Index <= status.AppliedIndex {
-		for node, highest := range r.peers.listAbandoned() {
-			isNamed := func(m raftyard.Member) bool { return m.Node == node && m.Replica <= highest }
-			if len(members) == 1 || !slices.ContainsFunc(members, isNamed) {
-				f.record(node, 0)
-			}
+	for node, highest := range r.peers.listAbandoned() {
+		if isRemoved(status, node, highest) {
+			f.record(node, 0)
 		}
 	}
 
@@ -120,7 +121,20 @@ func (f *forcing) takeStep(status raftyard.GroupStatus) error {
 func (f *forcing) forward(to uint64) {
 	r := f.replica
 	for node, highest := range r.peers.listAbandoned() {
-		call(r.host, to, callForce, r.config.ID, node, binary.BigEndian.AppendUint64(nil, highest)...)
+		bound, _ := call(r.host, to, callForce, r.config.ID, node, binary.BigEndian.AppendUint64(nil, highest)...)
+		if highest == anyReplica && bound != replyUnknown {
+			// The node may be added again later.
+			f.record(node, bound)
+		}
+	}
+}
+
+// forwardToAll serves a replica that knows only the application's Peers.
+func (f *forcing) forwardToAll() {
+	for _, node := range f.replica.nodes() {
+		if node != f.replica.host.config.NodeID {
+			f.forward(node)
+		}
 	}
 }
 
@@ -264,6 +278,14 @@ func (f *forcing) isForced(index uint64) (bool, error) {
 
 	previous, err := r.readLog(index-1, index-1, 1)
 	return err == nil && previous[0].Term < entries[0].Term, err
+}
+
+// isRemoved reports whether a forced removal has nothing left to do. The last member always remains.
+func isRemoved(status raftyard.GroupStatus, node, highest uint64) bool {
+	members := status.Membership.Members
+	isNamed := func(m raftyard.Member) bool { return m.Node == node && m.Replica <= highest }
+
+	return status.Membership.Index <= status.AppliedIndex && (len(members) == 1 || !slices.ContainsFunc(members, isNamed))
 }
 
 func isOutgoing(member raftyard.Member) bool { return member.Kind == raftyard.MemberOutgoing }

@@ -141,6 +141,9 @@ func (l *leadership) announce(r *replica, leader uint64) {
 // Applications load their caches in HandleLeaderChange, and serve reads as soon as IsLeader is true.
 func awaitEarlierTerms(ctx context.Context, r *replica) bool {
 	return retry(ctx, func() error {
+		ctx, cancel := context.WithTimeout(ctx, 8*r.host.config.electionTimeout())
+		defer cancel()
+
 		index, err := r.group.ReadBarrier(ctx, raftyard.ReadIndex)
 		if err != nil {
 			return raftyard.ErrNotReady

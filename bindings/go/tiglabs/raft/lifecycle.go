@@ -209,8 +209,8 @@ func (l *lifecycle) inspect(isTick bool) {
 	} else if l.ctx.Err() == nil {
 		l.handleFailure(status.Failure, isTick)
 	}
+	l.membership.maintain(status)
 	if err == nil {
-		l.membership.maintain(status)
 		l.stopWaitingIfAlone(status)
 	}
 	if isTick {

@@ -17,6 +17,7 @@ import (
 // create it much later. In the library, a new voter already counts for the entry that adds it. So a new member votes
 // at once if the number of voters is even, because the majority then keeps its size. Otherwise it catches up first,
 // which costs no availability: every majority with the newcomer includes a majority of an odd number of old voters.
+// That holds for only one newcomer, so it gets its vote before the next addition.
 type membership struct {
 	replica *replica
 	// chores runs the steps for which no caller waits.
@@ -101,6 +102,10 @@ func (m *membership) propose(change proto.ConfChange, data []byte) error {
 }
 
 func (m *membership) add(status raftyard.GroupStatus, node uint64, data []byte) error {
+	if i := slices.IndexFunc(status.Membership.Members, isCatchingUp); i >= 0 {
+		return m.promoteEarly(status, status.Membership.Members[i])
+	}
+
 	kind := raftyard.ChangeAddVoterWhenCaughtUp
 	if countVoters(status.Membership.Members)%2 == 0 {
 		kind = raftyard.ChangeAddVoter
@@ -108,6 +113,24 @@ func (m *membership) add(status raftyard.GroupStatus, node uint64, data []byte) 
 
 	m.replica.host.addresses.update(node)
 	return m.change(status, data, raftyard.Change{Kind: kind, Node: node})
+}
+
+// promoteEarly makes way for the next addition, and returns a transient error so that the caller repeats that addition.
+// It waits for the larger majority, which tiglabs/raft needs for the addition too.
+func (m *membership) promoteEarly(status raftyard.GroupStatus, member raftyard.Member) error {
+	responding := 1
+	for _, peer := range status.Peers {
+		if peer.Reachable && !isSilent(peer) {
+			responding++
+		}
+	}
+
+	if 2*responding > len(status.Membership.Members) {
+		if err := m.change(status, nil, changeOf(raftyard.ChangePromote, member)); err != nil {
+			return err
+		}
+	}
+	return raftyard.ErrInProgress
 }
 
 func (m *membership) remove(status raftyard.GroupStatus, node uint64, data []byte) error {
@@ -212,6 +235,10 @@ func (m *membership) maintain(status raftyard.GroupStatus) {
 // takeStep makes one change. Applying that change wakes the lifecycle, which then starts the next step.
 func (m *membership) takeStep() error {
 	status, err := m.replica.status()
+	if isAny(err, raftyard.ErrNoSuchGroup) || err == nil && len(status.Membership.Members) == 0 {
+		m.replica.forcing.forwardToAll()
+		return nil
+	}
 	if err != nil {
 		return err
 	}
@@ -284,12 +311,14 @@ func (m *membership) invite(status raftyard.GroupStatus) {
 
 // nextVoter returns a new member whose vote would not enlarge the majority, or nil.
 func nextVoter(members []raftyard.Member) *raftyard.Member {
-	i := slices.IndexFunc(members, func(m raftyard.Member) bool { return m.Kind == raftyard.MemberCatchingUp })
+	i := slices.IndexFunc(members, isCatchingUp)
 	if i < 0 || countVoters(members)%2 != 0 {
 		return nil
 	}
 	return &members[i]
 }
+
+func isCatchingUp(member raftyard.Member) bool { return member.Kind == raftyard.MemberCatchingUp }
 
 func countVoters(members []raftyard.Member) (count int) {
 	for _, member := range members {

@@ -216,3 +216,29 @@ func TestOneTryToLeaderSufficesRightAfterCreateRaft(t *testing.T) {
 	c.submit("wakes the replica")
 	c.until(func() bool { return first.IsLeader(testID) })
 }
+
+func TestAtMostOneNewcomerLacksAVote(t *testing.T) {
+	c := newCluster(t, 3, 1, calm).createAll()
+	c.grow()
+
+	c.change(proto.ConfAddNode, proto.Peer{ID: 4})
+	c.change(proto.ConfAddNode, proto.Peer{ID: 5})
+	c.equal(c.nodes[0].replica().peers.voters(), []uint64{1, 2, 3, 4, 5})
+}
+
+func TestRemoveRaftForceOnAnEmptyReplicaSparesALaterMember(t *testing.T) {
+	c := newCluster(t, 2, 1, calm).createAll()
+	c.change(proto.ConfAddNode, proto.Peer{ID: 3})
+	n := c.nodes[1]
+	n.create(journalState{})
+
+	n.force(3)
+	c.until(func() bool {
+		return len(c.nodes[0].GetPeers(testID)) == 1 && n.replica().peers.listAbandoned()[3] != anyReplica
+	})
+
+	c.change(proto.ConfAddNode, proto.Peer{ID: 2})
+	c.change(proto.ConfAddNode, proto.Peer{ID: 3})
+	n.awaitsVoters(1, 2, 3)
+	c.equal(n.GetPeers(testID), []uint64{1, 2, 3})
+}
