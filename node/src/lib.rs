@@ -16,6 +16,8 @@ pub mod label;
 pub mod machine;
 #[cfg(feature = "metrics")]
 pub mod metrics;
+#[doc(hidden)]
+pub mod notation;
 pub mod offline;
 pub mod requests;
 #[doc(hidden)]
