@@ -1,9 +1,10 @@
 //! A node of a cluster that places, routes, splits and merges its partitions automatically.
 
+use crate::audit::logged;
 use crate::backup::{self, Backup, BackupError, Earlier, JobKind, JobStatus, Jobs, OpenInput};
 use crate::catalog::{Amendment, Catalog, Command, NodeChange, NodeState};
 use crate::config::{ClusterConfig, NodeSpec, RETAIN_BYTES_PER_CORE};
-use crate::controller::{self, Handles, Verification, View};
+use crate::controller::{self, Handles, Verification, View, replacing};
 use crate::controls::Boundaries;
 #[cfg(feature = "simulation")]
 use crate::environment::BoxFuture;
@@ -22,6 +23,8 @@ use crate::settings::SharedSettings;
 use crate::startup::{NodeSetup, PreparedCluster, logged_members};
 use crate::status::{ClusterStatus, Gatherer};
 use crate::store::PartitionStore;
+#[cfg(feature = "metrics")]
+use crate::tasks::Tasks;
 use bytes::Bytes;
 use raftyard_node::errors::CoreLost;
 use raftyard_node::service::NameCache;
@@ -46,8 +49,10 @@ const TEST_CLUSTER_PORT: u16 = 1;
 /// that node.
 pub struct Cluster {
     pub(crate) router: Arc<Router>,
-    parts: Handles,
-    jobs: Jobs,
+    pub(crate) parts: Handles,
+    pub(crate) jobs: Jobs,
+    #[cfg(feature = "metrics")]
+    pub(crate) tasks: Tasks,
     pub(crate) node: Node,
 }
 
@@ -105,7 +110,7 @@ impl Cluster {
         if let Some(listen) = listen {
             addresses.set_listen(router.node_id(), listen);
         }
-        Cluster { router, parts, jobs, node }.check_with_peers()
+        Cluster::new(router, parts, jobs, node).check_with_peers()
     }
 
     /// Creates a new cluster of `nodes`, and returns its identity. Call this once, on any of those nodes. All of them must be running
@@ -120,7 +125,7 @@ impl Cluster {
         let bootstrap = Arc::clone(&self.parts.bootstrap);
         let nodes = nodes.into_iter().collect();
 
-        Operation::new(async move { bootstrap.create(nodes).await })
+        logged("create a cluster", async move { bootstrap.create(nodes).await })
     }
 
     /// Returns the highest [`application_version`](ClusterConfig::application_version) that every node supports, including the nodes
@@ -278,7 +283,7 @@ impl Cluster {
         let partition = partition.clone();
         let key = key.into();
 
-        Operation::new(async move {
+        logged(format!("split partition {}", partition.group), async move {
             check_split(catalog.router().local(), &partition, &key)?;
             let is_merging = |view: &View| {
                 view.entries.get(partition.group).is_some_and(|entry| Catalog::is_merging(&view.entries, entry))
@@ -309,7 +314,8 @@ impl Cluster {
         let left = left.clone();
         let right = right.clone();
 
-        Operation::new(async move { controller::request_merge(&catalog, &left, &right).await })
+        let change = format!("merge the partitions {} and {}", left.group, right.group);
+        logged(change, async move { controller::request_merge(&catalog, &left, &right).await })
     }
 
     /// Compares the [checksums](PartitionStore::checksum) of a partition's replicas at one log position. The partition keeps serving. A
@@ -335,7 +341,8 @@ impl Cluster {
         let verifier = Arc::clone(&self.parts.verifier);
         let partition = partition.clone();
 
-        Operation::new(async move { verifier.replace_replica(&partition, node).await })
+        let change = format!("replace the replica of partition {} on node {node}", partition.group);
+        logged(change, async move { verifier.replace_replica(&partition, node).await })
     }
 
     /// Decides that the replica on `node` has the right data, for a partition that has
@@ -350,7 +357,8 @@ impl Cluster {
         let verifier = Arc::clone(&self.parts.verifier);
         let partition = partition.clone();
 
-        Operation::new(async move { verifier.trust_replica(&partition, node).await })
+        let change = format!("trust the replica of partition {} on node {node}", partition.group);
+        logged(change, async move { verifier.trust_replica(&partition, node).await })
     }
 
     /// Returns the ranges that [`recover_partitions`](Cluster::recover_partitions) would recover now, and what they
@@ -432,7 +440,7 @@ impl Cluster {
         let catalog = Arc::clone(&self.parts.catalog);
         let job = self.jobs.start(JobKind::Backup);
 
-        Operation::new(async move { backup::write(&catalog, &job, Box::new(writer)).await })
+        logged("write a backup", async move { backup::write(&catalog, &job, Box::new(writer)).await })
     }
 
     /// Resumes a backup without a file. This is not part of the supported API.
@@ -480,7 +488,7 @@ impl Cluster {
         let catalog = Arc::clone(&self.parts.catalog);
         let jobs = self.jobs.clone();
 
-        Operation::new(async move { backup::cancel_restore(&catalog, &jobs).await })
+        logged("cancel the restore", async move { backup::cancel_restore(&catalog, &jobs).await })
     }
 
     /// Adds a node, which then receives its share of the partitions. Start it before or after this call, with an empty directory and
@@ -492,7 +500,8 @@ impl Cluster {
     /// resolve, and this node takes the second step later. If it restarts before then, repeat the call.
     pub fn add_node(&self, node: NodeSpec) -> Operation<Result<(), OperationError>> {
         let naming = self.parts.naming.clone();
-        Operation::new(async move { naming.add_node(node).await })
+        let change = format!("add node {} at {}", node.id, node.host_port());
+        logged(change, async move { naming.add_node(node).await })
     }
 
     /// Starts to move all replicas away from a node, which may be dead. The node disappears from the [`status`](Cluster::status) when
@@ -504,7 +513,21 @@ impl Cluster {
     /// # Errors
     /// Returns a [`Rejection`] if the node has a voter, and fewer nodes than replicas would remain.
     pub fn remove_node(&self, node: NodeId) -> Operation<Result<(), OperationError>> {
-        self.change_nodes(NodeChange::SetState(node, NodeState::Leaving))
+        logged(format!("remove node {node}"), self.change_nodes(NodeChange::SetState(node, NodeState::Leaving)))
+    }
+
+    /// Adds the node `new` with the address and the zone of the stopped node `old`, and starts to
+    /// [remove](Cluster::remove_node) `old`. Use this for a host that has lost its disk. Start the new node before or
+    /// after this call, with an empty directory and an empty store.
+    ///
+    /// # Errors
+    /// Returns a [`Rejection`] if `old` is running, if the id `new` was used before, if the cluster has fewer nodes
+    /// than replicas, or if it has no identity yet. After any other error, repeat the call.
+    pub fn replace_node(&self, old: NodeId, new: NodeId) -> Operation<Result<(), OperationError>> {
+        let parts = self.parts.clone();
+        let change = format!("replace node {old} with node {new}");
+
+        logged(change, async move { replacing::replace_node(&parts.catalog, &parts.naming, old, new).await })
     }
 
     /// Starts to move leaders and replicas away from a node, without removing it. It keeps the replicas that no other
@@ -514,7 +537,7 @@ impl Cluster {
     /// # Errors
     /// Returns a [`Rejection`] if no active node would remain.
     pub fn drain_node(&self, node: NodeId) -> Operation<Result<(), OperationError>> {
-        self.change_nodes(NodeChange::SetState(node, NodeState::Drained))
+        logged(format!("drain node {node}"), self.change_nodes(NodeChange::SetState(node, NodeState::Drained)))
     }
 
     /// Undoes [`drain_node`](Cluster::drain_node), or a [`remove_node`](Cluster::remove_node) that has not completed.
@@ -522,7 +545,7 @@ impl Cluster {
     /// # Errors
     /// Returns a [`Rejection`] if the node is not part of the cluster.
     pub fn activate_node(&self, node: NodeId) -> Operation<Result<(), OperationError>> {
-        self.change_nodes(NodeChange::SetState(node, NodeState::Active))
+        logged(format!("activate node {node}"), self.change_nodes(NodeChange::SetState(node, NodeState::Active)))
     }
 
     /// Starts or ends a node's maintenance, for a restart or an upgrade. The node hands over its leaders and gets no new replicas, but
@@ -531,7 +554,10 @@ impl Cluster {
     /// # Errors
     /// Returns a [`Rejection`] if the node is not part of the cluster, or if the cluster has no identity yet.
     pub fn set_maintenance(&self, node: NodeId, is_in_maintenance: bool) -> Operation<Result<(), OperationError>> {
-        self.amend(Amendment::Maintenance(node, is_in_maintenance))
+        let verb = if is_in_maintenance { "start" } else { "end" };
+        let change = format!("{verb} the maintenance of node {node}");
+
+        logged(change, self.amend(Amendment::Maintenance(node, is_in_maintenance)))
     }
 
     /// Pauses or resumes the moves that only improve the balance, and automatic merges. Copies in flight complete, and the cluster
@@ -540,7 +566,8 @@ impl Cluster {
     /// # Errors
     /// Returns a [`Rejection`] if the cluster has no identity yet.
     pub fn pause_balancing(&self, is_paused: bool) -> Operation<Result<(), OperationError>> {
-        self.amend(Amendment::PauseBalancing(is_paused))
+        let change = if is_paused { "pause the balancing" } else { "resume the balancing" };
+        logged(change, self.amend(Amendment::PauseBalancing(is_paused)))
     }
 
     /// Sets whether automatic merges keep the boundary at the start of each of these partitions. Use this after a manual split, or
@@ -554,7 +581,14 @@ impl Cluster {
         partitions: impl IntoIterator<Item = &'a Descriptor>,
         keeps: bool,
     ) -> Operation<Result<(), OperationError>> {
-        self.amend(Amendment::Keep(Boundaries::new(partitions.into_iter().map(Descriptor::group)), keeps))
+        let groups: Vec<_> = partitions.into_iter().map(Descriptor::group).collect();
+        let verb = if keeps { "keep" } else { "release" };
+        let change = match groups[..] {
+            [group] => format!("{verb} the boundary of partition {group}"),
+            _ => format!("{verb} the boundaries of {} partitions", groups.len()),
+        };
+
+        logged(change, self.amend(Amendment::Keep(Boundaries::new(groups), keeps)))
     }
 
     /// Changes the address at which the other nodes connect to a node, before or after that node restarts on it. The address is
@@ -567,7 +601,8 @@ impl Cluster {
         let naming = self.parts.naming.clone();
         let address = address.into();
 
-        Operation::new(async move { naming.set_address(node, &address).await })
+        let change = format!("move node {node} to the address {address:?}");
+        logged(change, async move { naming.set_address(node, &address).await })
     }
 
     /// Changes the number of replicas of each partition. A cluster with fewer nodes keeps one replica on each node.
@@ -575,7 +610,7 @@ impl Cluster {
     /// # Errors
     /// Returns a [`Rejection`] unless the number is from 1 to 16.
     pub fn set_replicas(&self, replicas: usize) -> Operation<Result<(), OperationError>> {
-        self.change_nodes(NodeChange::SetReplicas(replicas))
+        logged(format!("set the replicas to {replicas}"), self.change_nodes(NodeChange::SetReplicas(replicas)))
     }
 
     /// Changes the settings of all nodes. `change` receives the settings that are in effect, and only the fields that it changes are
@@ -590,11 +625,14 @@ impl Cluster {
         let config = Arc::clone(&self.parts.config);
         let catalog = Arc::clone(&self.parts.catalog);
 
-        Operation::new(async move {
+        logged("change the settings", async move {
             let old = catalog.current_manifest().await?.settings;
             let mut new = old;
             change(&mut new);
             config.check_shared(&new).map_err(Rejection::Invalid)?;
+
+            let names = SharedSettings::names(old.differences(new)).join(", ");
+            tracing::info!(?old, ?new, "changing the settings: {names}");
             catalog.amend(Amendment::Set(old.change_to(new))).await
         })
     }
@@ -645,6 +683,39 @@ impl Cluster {
         self.into_node().shutdown_gracefully(timeout)
     }
 
+    fn new(router: Arc<Router>, parts: Handles, jobs: Jobs, node: Node) -> Cluster {
+        Cluster {
+            router,
+            parts,
+            jobs,
+            #[cfg(feature = "metrics")]
+            tasks: Tasks::default(),
+            node,
+        }
+    }
+
+    /// Returns a handle that an operation can own. It does not keep the node running, and lacks `route` and
+    /// `local_partitions`.
+    #[cfg(feature = "metrics")]
+    pub(crate) fn detached(&self) -> Cluster {
+        Cluster {
+            router: Arc::clone(&self.router),
+            parts: self.parts.clone(),
+            jobs: self.jobs.clone(),
+            tasks: self.tasks.clone(),
+            node: self.node.detached(),
+        }
+    }
+
+    /// Takes only the first step of [`replace_node`](Cluster::replace_node).
+    #[cfg(feature = "metrics")]
+    pub(crate) fn add_successor(&self, old: NodeId, new: NodeSpec) -> Operation<Result<(), OperationError>> {
+        let parts = self.parts.clone();
+        let change = format!("add node {} at the address of node {old}", new.id);
+
+        logged(change, async move { replacing::add_successor(&parts.catalog, &parts.naming, old, new).await })
+    }
+
     /// Gives the other nodes a moment to show that this node must not start. The same checks continue in the background.
     fn check_with_peers(self) -> Result<Cluster, OpenError> {
         let started = Instant::now();
@@ -671,7 +742,7 @@ impl Cluster {
         let catalog = Arc::clone(&self.parts.catalog);
         let job = self.jobs.start(JobKind::Backup);
 
-        Operation::new(async move { backup::write_file(&catalog, &job, path, earlier).await })
+        logged("write a backup", async move { backup::write_file(&catalog, &job, path, earlier).await })
     }
 
     fn restore_input(&self, open: OpenInput) -> Operation<Result<Backup, BackupError>> {
@@ -679,10 +750,10 @@ impl Cluster {
         let splitter = Arc::clone(&self.parts.splitter);
         let job = self.jobs.start(JobKind::Restore);
 
-        Operation::new(async move { backup::restore(&catalog, &splitter, &job, open).await })
+        logged("restore a backup", async move { backup::restore(&catalog, &splitter, &job, open).await })
     }
 
-    pub(crate) fn amend(&self, amendment: Amendment) -> Operation<Result<(), OperationError>> {
+    fn amend(&self, amendment: Amendment) -> Operation<Result<(), OperationError>> {
         let catalog = Arc::clone(&self.parts.catalog);
         Operation::new(async move {
             catalog.current_manifest().await?;
@@ -706,7 +777,7 @@ impl PreparedCluster {
         let (parts, work) = controller::for_cluster(&router, self, jobs.lister());
 
         let node = node.with_service(PartitionService::without_thread(Arc::clone(&router)));
-        (Cluster { router, parts, jobs, node }, work)
+        (Cluster::new(router, parts, jobs, node), work)
     }
 
     fn router(&self, node: Node, environment: Arc<dyn Environment>) -> Arc<Router> {

@@ -98,11 +98,12 @@ pub enum Rejection {
     #[error("node id {0} is invalid or has been used; choose an id above 0 that the cluster has never used")]
     NodeExists(NodeId),
     /// Another node has this address.
-    #[error("node {0} has the same address; remove that node first, or use another address")]
+    #[error("node {0} has the same address; use another address, or stop that node and replace it")]
     AddressInUse(NodeId),
     /// Too few nodes would remain.
     #[error(
-        "each partition needs {replicas} nodes, but only {nodes} would remain; add a node first, or lower the number of replicas"
+        "each partition needs {replicas} nodes, but only {nodes} would remain; add a node first, replace \
+         the node, or lower the number of replicas"
     )]
     TooFewNodes {
         /// The number of nodes that would remain.
@@ -126,7 +127,7 @@ pub enum Rejection {
     )]
     UpgradeIncomplete,
     /// A node that should create a cluster already belongs to one.
-    #[error("node {0} already belongs to a cluster; use add_node to add nodes to that cluster")]
+    #[error("node {0} already belongs to a cluster; add the other nodes to that cluster with add or add_node")]
     ClusterExists(NodeId),
     /// A backup can be restored only into an empty cluster.
     #[error("the cluster has data, or is restoring another backup; restore into a new cluster")]

@@ -8,7 +8,7 @@ const LAYERS: &[&[&str]] = &[
     &["codec", "controls", "display", "identity", "job_status", "lock", "placement", "problem", "range", "reconcile"],
     &["buffers", "names", "pacing", "quarantine", "settings", "steps", "store_error", "vitals"],
     &["addresses", "core_balance", "environment", "error", "events", "lag", "range_map"],
-    &["partition"],
+    &["audit", "partition"],
     &["config", "routes", "scan", "store"],
     &["catalog", "testing", "units"],
     &["conformance"],
@@ -19,7 +19,7 @@ const LAYERS: &[&[&str]] = &[
     &["local"],
     &["recovery", "router", "startup"],
     // The background work.
-    &["controller", "requests", "service"],
+    &["controller", "requests", "service", "tasks"],
     &["backup", "partitioned_node", "status"],
     &["cluster"],
     &["admin"],
@@ -34,7 +34,7 @@ const CONTROLLER_LAYERS: &[&[&str]] = &[
     &["client"],
     &["compat", "core_mover", "throttle"],
     &["integrity", "mismatches", "naming", "reporter", "requested_merges", "rollback"],
-    &["importer", "recovering", "relocation", "splitter", "survey", "watchdog"],
+    &["importer", "recovering", "relocation", "replacing", "splitter", "survey", "watchdog"],
     &["last_known", "node_report"],
     // The main tasks, which do not know each other.
     &["bootstrap", "expiring", "follower", "groups", "leader", "verifier"],

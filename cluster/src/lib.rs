@@ -40,6 +40,7 @@ pub mod steps;
 pub mod testing;
 
 mod addresses;
+mod audit;
 mod backup;
 mod buffers;
 mod catalog;
@@ -82,6 +83,8 @@ mod startup;
 mod status;
 mod store;
 mod store_error;
+#[cfg(feature = "metrics")]
+mod tasks;
 mod units;
 mod vitals;
 

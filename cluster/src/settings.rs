@@ -6,7 +6,7 @@ use std::time::Duration;
 const DURATION_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
 /// The names of the settings, in the order in which they are stored.
-const NAMES: [&str; 11] = [
+pub(crate) const NAMES: [&str; 11] = [
     "split_bytes",
     "split_load",
     "merge_bytes",
@@ -21,7 +21,7 @@ const NAMES: [&str; 11] = [
 ];
 
 /// One number per setting. Durations are in microseconds.
-type Values = [u64; NAMES.len()];
+pub(crate) type Values = [u64; NAMES.len()];
 /// The new value of each setting that should change.
 pub(crate) type SettingsChange = [Option<u64>; NAMES.len()];
 

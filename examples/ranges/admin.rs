@@ -23,6 +23,8 @@ pub fn serve(listener: TcpListener, admin: &Admin, cluster: &SharedCluster) -> i
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             };
+            let _ = socket.set_nodelay(true);
+
             let admin = admin.clone();
             let cluster = cluster.clone();
             let service = service_fn(move |request| respond(admin.clone(), cluster.clone(), request));
@@ -39,7 +41,7 @@ async fn respond(
 ) -> hyper::http::Result<Response<String>> {
     let (head, body) = request.into_parts();
     let Ok(body) = Limited::new(body, BODY_BYTES_MAX).collect().await.map(|body| body.to_bytes()) else {
-        let text = format!("a command can have at most {BODY_BYTES_MAX} bytes\n");
+        let text = format!("a request can have at most {BODY_BYTES_MAX} bytes\n");
         return Response::builder().status(413).header(header::CONTENT_TYPE, "text/plain").body(text);
     };
     let cluster = match cluster.get() {

@@ -1,168 +1,202 @@
-//! Parses and runs the operator's commands.
+//! Runs the operator's commands.
 
-use super::report::Table;
-use super::{HttpResponse, inspection};
-use crate::catalog::Amendment;
+use super::reply::Reply;
+use super::syntax::{self, Command, Flags};
+use super::{HttpResponse, backups, inspection, partitions, polls, risks, settings};
+use crate::backup::JobKind;
+use crate::catalog::NodeState;
 use crate::cluster::Cluster;
 use crate::config::NodeSpec;
-use crate::controls::Boundaries;
 use crate::environment::Operation;
-use crate::error::OperationError;
-use crate::range::Descriptor;
-use crate::status::ClusterStatus;
-use raftyard_node::{GroupId, NodeId};
+use crate::error::{OperationError, Rejection};
+use crate::status::{ClusterStatus, ProblemKind};
+use crate::tasks::Task;
+use futures_lite::FutureExt;
+use raftyard_node::NodeId;
+use std::convert::identity;
+use std::sync::Arc;
 
-/// Each command with its arguments, and what it does.
-const USAGE: [(&str, &str); 14] = [
-    ("status", "Show the nodes, the problems and the operations. Fails if there is a problem"),
-    ("list", "List all partitions"),
-    ("may-stop NODE", "Check that every group has a majority without this node"),
-    ("maintenance NODE on|off", "Move only the leaders away from a node, or let them return"),
-    ("add NODE HOST:PORT [ZONE]", "Add a node"),
-    ("drain NODE", "Move the leaders and the replicas away from a node"),
-    ("remove NODE", "Drain a node, and then remove it permanently"),
-    ("activate NODE", "Undo drain, or a removal that has not completed"),
-    ("address NODE HOST:PORT", "Change a node's address. HOST may be a DNS name"),
-    ("replicas COUNT", "Change the number of replicas of each partition"),
-    ("balancing pause|resume", "Pause or resume the moves for balance, and automatic merges"),
-    ("keep PARTITION on|off", "Keep the boundary at the start of a partition, or let it be merged"),
-    ("trust PARTITION NODE", "Choose the replica to keep if a partition has no sound copy"),
-    ("help", "List the commands"),
-];
+const DONE: &str = "done; the command status shows what follows";
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Command {
-    Help,
-    Status,
-    List,
-    MayStop(NodeId),
-    Maintenance(NodeId, bool),
-    Add(NodeSpec),
-    Drain(NodeId),
-    Remove(NodeId),
-    Activate(NodeId),
-    Address(NodeId, String),
-    Replicas(usize),
-    PauseBalancing(bool),
-    Keep(GroupId, bool),
-    Trust(GroupId, NodeId),
-}
-
-impl Command {
-    /// Returns one line with the cause and the remedy if the text is not a command.
-    pub(super) fn parse(line: &str) -> Result<Command, String> {
-        let words: Vec<&str> = line.trim_start_matches('\u{feff}').split_whitespace().collect();
-        let name = words.first().map_or("help".to_owned(), |name| name.to_lowercase().replace('_', "-"));
-        let Some((usage, _)) = USAGE.iter().find(|(usage, _)| usage.split(' ').next() == Some(&name)) else {
-            return Err(format!("{name:?} is not a command; the command help lists them"));
-        };
-        Command::from_words(&name, words.get(1..).unwrap_or_default())
-            .ok_or_else(|| format!("write the command as: {usage}"))
+/// Runs a command that is authorised. `line` is its text, for the log.
+pub(super) fn respond(cluster: &Cluster, command: Command, flags: Flags, line: String) -> Operation<HttpResponse> {
+    match command {
+        Command::Status => return inspection::status(cluster, flags.wants_json),
+        Command::List => return inspection::list(cluster, flags.wants_json),
+        _ => {}
     }
 
-    fn from_words(name: &str, arguments: &[&str]) -> Option<Command> {
-        let node = |word: &str| word.parse().ok().map(NodeId);
-        let choice = |word: &str, yes: &str, no: &str| {
-            [no, yes].iter().position(|own| word.eq_ignore_ascii_case(own)).map(|index| index == 1)
-        };
-        Some(match (name, arguments) {
-            ("help", _) => Command::Help,
-            ("status", []) => Command::Status,
-            ("list", []) => Command::List,
-            ("may-stop", [id]) => Command::MayStop(node(id)?),
-            ("maintenance", [id, switch]) => Command::Maintenance(node(id)?, choice(switch, "on", "off")?),
-            ("add", [id, address, zone @ ..]) => {
-                Command::Add(NodeSpec::at(node(id)?, address.parse().ok()?).in_zone(zone.join(" ")))
-            }
-            ("drain", [id]) => Command::Drain(node(id)?),
-            ("remove", [id]) => Command::Remove(node(id)?),
-            ("activate", [id]) => Command::Activate(node(id)?),
-            ("address", [id, address]) => Command::Address(node(id)?, (*address).to_owned()),
-            ("replicas", [count]) => Command::Replicas(count.parse().ok()?),
-            ("balancing", [switch]) => Command::PauseBalancing(choice(switch, "pause", "resume")?),
-            ("keep", [group, switch]) => Command::Keep(GroupId(group.parse().ok()?), choice(switch, "on", "off")?),
-            ("trust", [group, id]) => Command::Trust(GroupId(group.parse().ok()?), node(id)?),
-            _ => return None,
-        })
-    }
-
-    pub(super) const fn changes_cluster(&self) -> bool {
-        !matches!(self, Command::Help | Command::Status | Command::List | Command::MayStop(_))
-    }
-
-    pub(super) fn run(self, cluster: &Cluster) -> Operation<HttpResponse> {
-        let change = match self {
-            Command::Help => {
-                let table = Table::new(
-                    ["Command", "Purpose"],
-                    USAGE.map(|(usage, purpose)| [usage, purpose].map(str::to_owned)),
-                );
-                return Operation::new(async move { HttpResponse::text(200, table) });
-            }
-            Command::Status => return inspection::status(cluster, false),
-            Command::List => return inspection::list(cluster, false),
-            Command::MayStop(node) => {
-                let status = cluster.last_known_status();
-                return Operation::new(async move { check_stop(&status.await, node) });
-            }
-            Command::Maintenance(node, is_on) => cluster.set_maintenance(node, is_on),
-            Command::Add(spec) => cluster.add_node(spec),
-            Command::Drain(node) => cluster.drain_node(node),
-            Command::Remove(node) => cluster.remove_node(node),
-            Command::Activate(node) => cluster.activate_node(node),
-            Command::Address(node, address) => cluster.set_node_address(node, address),
-            Command::Replicas(count) => cluster.set_replicas(count),
-            Command::PauseBalancing(is_paused) => cluster.pause_balancing(is_paused),
-            Command::Trust(group, node) => match find_partition(cluster, group) {
-                Some(partition) => cluster.trust_replica(&partition, node),
-                None => return no_partition(group),
-            },
-            Command::Keep(group, _) if find_partition(cluster, group).is_none() => return no_partition(group),
-            Command::Keep(group, keeps) => cluster.amend(Amendment::Keep(Boundaries::new([group]), keeps)),
-        };
-        Operation::new(async move {
-            match change.await {
-                Ok(()) => HttpResponse::text(200, "done; the command status shows what follows"),
-                Err(OperationError::Rejected(rejection)) => HttpResponse::text(409, rejection),
-                Err(error) => HttpResponse::text(503, error),
-            }
-        })
-    }
-}
-
-fn find_partition(cluster: &Cluster, group: GroupId) -> Option<Descriptor> {
-    cluster.router.local().routes().descriptor(group).cloned()
-}
-
-fn no_partition(group: GroupId) -> Operation<HttpResponse> {
-    let text = format!("{group} is not a partition; the command list shows their ids");
-    Operation::new(async move { HttpResponse::text(409, text) })
-}
-
-fn check_stop(status: &ClusterStatus, node: NodeId) -> HttpResponse {
-    let is_handing_over = status.nodes.iter().any(|own| own.spec.id == node && own.is_in_maintenance)
-        && status.partitions.iter().any(|partition| partition.leader == Some(node));
-    match status.may_stop(node) {
-        Err(rejection) => HttpResponse::text(if status.catalog.is_reachable { 409 } else { 503 }, rejection),
-        Ok(()) if is_handing_over => {
-            HttpResponse::text(409, format_args!("node {node} is still handing over its leaders; repeat the command"))
+    let cluster = cluster.detached();
+    Operation::new(async move {
+        if command.needs_token()
+            && let Err(reply) = risks::admit(&cluster, &command, flags, &line).await
+        {
+            return reply.render(flags.wants_json);
         }
-        Ok(()) => HttpResponse::text(200, format_args!("node {node} may be stopped now")),
+
+        if flags.is_client && command.is_long() {
+            return spawn(&cluster, command, flags);
+        }
+        run(&cluster, command, &Task::new()).await.unwrap_or_else(identity).render(flags.wants_json)
+    })
+}
+
+/// Handles a client's poll of its task.
+pub(super) fn respond_to_poll(cluster: &Cluster, body: &[u8]) -> Result<Operation<HttpResponse>, Reply> {
+    let altered = "the request was truncated or altered; the HTTP server must pass its body unchanged";
+    let (id, poll) = polls::decode_poll(body).ok_or_else(|| Reply::new(400, altered))?;
+
+    let unknown = "the node has restarted or has given up the command, or a load balancer has chosen another node";
+    let task = cluster.tasks.get(id).ok_or_else(|| Reply::new(410, unknown))?;
+    let router = Arc::clone(&cluster.router);
+
+    Ok(Operation::new(async move {
+        let update = task.handle_poll(&router, poll).await;
+        HttpResponse::text(200, polls::encode_update(&update))
+    }))
+}
+
+fn spawn(cluster: &Cluster, command: Command, flags: Flags) -> HttpResponse {
+    let task = Task::new();
+
+    let work = {
+        let cluster = cluster.detached();
+        let task = Arc::clone(&task);
+
+        async move {
+            let interrupted = async { Err(Reply::new(503, task.interruption(&cluster.router).await)) };
+            let result = run(&cluster, command, &task).or(interrupted).await;
+
+            let response = result.unwrap_or_else(identity).render(flags.wants_json);
+            (response.status, response.body)
+        }
+    };
+
+    match cluster.tasks.spawn(&cluster.router, task, work) {
+        Ok(id) => HttpResponse::text(202, id),
+        Err(error) => Reply::new(503, error).render(flags.wants_json),
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+async fn run(cluster: &Cluster, command: Command, task: &Arc<Task>) -> Result<Reply, Reply> {
+    let partition = |group| partitions::find(cluster, group);
 
-    #[test]
-    fn commands_are_accepted_as_people_type_them() {
-        assert_eq!(Command::parse("\u{feff} May_Stop  3\r\n"), Ok(Command::MayStop(NodeId(3))));
-        assert_eq!(Command::parse("maintenance 2 ON"), Ok(Command::Maintenance(NodeId(2), true)));
-        assert_eq!(Command::parse("balancing resume"), Ok(Command::PauseBalancing(false)));
-        assert_eq!(Command::parse(""), Ok(Command::Help));
-        assert_eq!(Command::parse("drain two"), Err("write the command as: drain NODE".to_owned()));
-        assert_eq!(Command::parse("remove 1 2"), Err("write the command as: remove NODE".to_owned()));
-        assert!(Command::parse("stop").is_err_and(|text| text.contains("help")));
+    match command {
+        Command::Help(topic) => Ok(syntax::help(topic.as_deref())),
+        Command::Status | Command::List => unreachable!("these reports have their own formats"),
+        Command::Settled => check_settled(cluster).await,
+        Command::MayStop(node) => check_stop(&current_status(cluster).await?, node),
+        Command::Settings => Ok(settings::show(current_status(cluster).await?.settings)),
+
+        Command::Create(nodes) => create(cluster, nodes).await,
+        Command::Add(spec) => add(cluster, spec).await,
+        Command::Maintenance(node, is_on) => done(cluster.set_maintenance(node, is_on).await),
+        Command::Drain(node) => done(cluster.drain_node(node).await),
+        Command::Remove(node) => done(cluster.remove_node(node).await),
+        Command::Replace { old, new } => done(cluster.replace_node(old, new).await),
+        Command::Activate(node) => done(cluster.activate_node(node).await),
+        Command::Address(node, address) => done(cluster.set_node_address(node, address).await),
+
+        Command::Replicas(count) => done(cluster.set_replicas(count).await),
+        Command::Set(change) => done(cluster.change_settings(move |shared| *shared = shared.changed(&change)).await),
+        Command::PauseBalancing(is_paused) => done(cluster.pause_balancing(is_paused).await),
+
+        Command::Keep(group, keeps) => done(cluster.keep_boundaries([&partition(group)?], keeps).await),
+        Command::Merge(group) => partitions::merge(cluster, group).await,
+        Command::Verify(Some(group)) => partitions::verify_one(cluster, group).await,
+        Command::Verify(None) => partitions::verify_all(cluster, task).await,
+        Command::ReplaceReplica(group, node) => done(cluster.replace_replica(&partition(group)?, node).await),
+        Command::Trust(group, node) => done(cluster.trust_replica(&partition(group)?, node).await),
+
+        Command::Backup => backups::transfer(cluster, task, JobKind::Backup).await,
+        Command::Restore => backups::transfer(cluster, task, JobKind::Restore).await,
+        Command::Jobs => Ok(backups::list(&cluster.jobs())),
+        Command::CancelBackup(job) => Ok(backups::cancel(cluster, job)),
+        Command::CancelRestore => done(cluster.cancel_restore().await),
     }
+}
+
+fn done(result: Result<(), impl Into<Reply>>) -> Result<Reply, Reply> {
+    result.map(|()| Reply::ok(DONE)).map_err(Into::into)
+}
+
+async fn create(cluster: &Cluster, nodes: Vec<NodeSpec>) -> Result<Reply, Reply> {
+    let identity = cluster.create(nodes).await?.to_string();
+    Ok(Reply::ok(format_args!("created the cluster {identity}")).with("identity", identity))
+}
+
+/// A host with a new disk keeps its address, so `add` may take the address of a member that has stopped.
+async fn add(cluster: &Cluster, spec: NodeSpec) -> Result<Reply, Reply> {
+    let has_replicas = |node| {
+        let view = cluster.parts.catalog.view();
+        view.head.as_ref().is_some_and(|head| !head.is_unused(node, &view.entries))
+    };
+
+    match cluster.add_node(spec.clone()).await {
+        Err(OperationError::Rejected(Rejection::AddressInUse(old))) if has_replicas(old) => {
+            cluster.add_successor(old, spec).await?;
+            Ok(Reply::ok(format_args!("done; the silent node {old} has the same address, so now run: remove {old}")))
+        }
+        result => done(result),
+    }
+}
+
+async fn current_status(cluster: &Cluster) -> Result<ClusterStatus, Reply> {
+    let status = cluster.last_known_status().await;
+    if status.catalog.is_reachable {
+        return Ok(status);
+    }
+
+    let problem = status.problems.first().map_or("The catalog is unavailable.", |problem| &problem.text);
+    Err(Reply::new(503, problem))
+}
+
+async fn check_settled(cluster: &Cluster) -> Result<Reply, Reply> {
+    // A client must not keep waiting at a node that was removed.
+    if let Some(problem) = cluster.router.permanent_failure() {
+        return Err(Reply::new(410, problem));
+    }
+
+    let status = current_status(cluster).await?;
+    let operations: usize = status.operation_counts.iter().map(|(_, count)| count).sum();
+    let reply = match obstacle(&status) {
+        Some(obstacle) => Reply::new(409, format_args!("not settled: {obstacle} (pending operations: {operations})")),
+        None => Reply::ok("the cluster is settled"),
+    };
+    Ok(reply.with("operations", operations))
+}
+
+fn obstacle(status: &ClusterStatus) -> Option<String> {
+    if let Some(stuck) = status.problems.iter().find(|problem| problem.kind == ProblemKind::OperationStuck) {
+        return Some(format!("{} {}", stuck.text, stuck.advice));
+    }
+
+    for node in &status.nodes {
+        let id = node.spec.id;
+        let replicas = node.replicas;
+
+        match node.state {
+            NodeState::Leaving => return Some(format!("node {id} is leaving, and has {replicas} replicas")),
+            NodeState::Drained if replicas > 0 => {
+                return Some(format!("node {id} still has {replicas} replicas"));
+            }
+            NodeState::Active if !node.is_alive && !node.is_down => return Some(format!("node {id} is silent")),
+            _ => {}
+        }
+    }
+
+    if status.is_restoring {
+        return Some("a restore is unfinished".to_owned());
+    }
+    (!status.is_settled).then(|| "replicas are moving, catching up or unavailable".to_owned())
+}
+
+fn check_stop(status: &ClusterStatus, node: NodeId) -> Result<Reply, Reply> {
+    status.may_stop(node)?;
+
+    let is_in_maintenance = status.nodes.iter().any(|own| own.spec.id == node && own.is_in_maintenance);
+    if is_in_maintenance && status.partitions.iter().any(|partition| partition.leader == Some(node)) {
+        return Err(Reply::new(409, format_args!("node {node} is still handing over its leaders; repeat the command")));
+    }
+    Ok(Reply::ok(format_args!("node {node} may be stopped now")))
 }

@@ -9,7 +9,10 @@
 //! | `GET /metrics` | The metrics of this node and of the cluster |
 //! | `POST /command` | The output of the command in the body, such as `status` or `drain 3`. The command `help` lists them. |
 //!
-//! A command that changes anything needs the header `Authorization: Bearer TOKEN`. Everything else needs no token, and shows the
+//! Pass bodies unchanged, because they can be binary. A backup or a restore is a series of such requests, which the
+//! [`client`] sends, so your server needs no streaming.
+//!
+//! A command that changes or copies data needs the header `Authorization: Bearer TOKEN`. Everything else needs no token, and shows the
 //! partitions' first keys, so listen only on an address that your operators alone can reach.
 //!
 //! # Examples
@@ -29,20 +32,34 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
+pub mod client;
+
+mod backups;
 mod commands;
 mod inspection;
 mod page;
+mod partitions;
+mod polls;
+mod reply;
 mod report;
+mod risks;
+mod settings;
+mod syntax;
 
 use crate::cluster::Cluster;
 use crate::environment::Operation;
 use crate::error::Rejection;
-use commands::Command;
+use reply::Reply;
 use std::fmt;
 use subtle::ConstantTimeEq;
+use syntax::Command;
 
 /// Maximum length of a request's body. An HTTP server need not read more than one byte beyond it.
-pub const BODY_BYTES_MAX: usize = 4096;
+///
+/// Only a restore or a resumed backup sends more than 4,096 bytes. They adapt to a server with a lower limit.
+pub const BODY_BYTES_MAX: usize = 512 << 10;
+/// Maximum length of a command.
+const COMMAND_BYTES_MAX: usize = 4096;
 /// Minimum length of a token.
 const TOKEN_BYTES_MIN: usize = 16;
 
@@ -115,10 +132,7 @@ impl Admin {
         let path = request.path.split('?').next().unwrap_or_default().trim_matches('/');
         match (request.method, path) {
             ("GET" | "HEAD", "" | "metrics" | "node") => inspection::show(cluster, request.path),
-            ("POST", "command") => match self.authorize(request) {
-                Ok(command) => command.run(cluster),
-                Err(response) => Operation::new(async { response }),
-            },
+            ("POST", "command") => self.post(cluster, request).unwrap_or_else(|error| Operation::new(async { error })),
             (_, "" | "metrics" | "node") => Operation::new(async { HttpResponse::text(405, "use GET for this path") }),
             (_, "command") => {
                 Operation::new(async { HttpResponse::text(405, "send the command as the body of a POST") })
@@ -127,25 +141,35 @@ impl Admin {
         }
     }
 
-    fn authorize(&self, request: HttpRequest<'_>) -> Result<Command, HttpResponse> {
-        if request.body.len() > BODY_BYTES_MAX {
-            return Err(HttpResponse::text(413, format_args!("a command can have at most {BODY_BYTES_MAX} bytes")));
+    fn post(&self, cluster: &Cluster, request: HttpRequest<'_>) -> Result<Operation<HttpResponse>, HttpResponse> {
+        if request.body.starts_with(polls::PREFIX) && request.body.len() <= BODY_BYTES_MAX {
+            let result = self.authorize(request).and_then(|()| commands::respond_to_poll(cluster, request.body));
+            return result.map_err(|reply| reply.render(false));
         }
-        let command =
-            Command::parse(&String::from_utf8_lossy(request.body)).map_err(|text| HttpResponse::text(400, text))?;
+        if request.body.len() > COMMAND_BYTES_MAX {
+            return Err(HttpResponse::text(413, format_args!("a command can have at most {COMMAND_BYTES_MAX} bytes")));
+        }
+
+        let line = String::from_utf8_lossy(request.body);
+        let (flags, words) = syntax::split(&line);
+        let command = Command::parse(&words, flags).map_err(|text| Reply::new(400, text).render(flags.wants_json))?;
+
+        if command.needs_token() {
+            self.authorize(request).map_err(|reply| reply.render(flags.wants_json))?;
+        }
+        Ok(commands::respond(cluster, command, flags, words.join(" ")))
+    }
+
+    fn authorize(&self, request: HttpRequest<'_>) -> Result<(), Reply> {
         let offered =
             request.authorization.trim().split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
+
         match (&self.token, offered) {
-            _ if !command.changes_cluster() => Ok(command),
-            (Some(token), Some((_, offered))) if offered.trim().as_bytes().ct_eq(token.as_bytes()).into() => {
-                Ok(command)
-            }
+            (Some(token), Some((_, offered))) if offered.trim().as_bytes().ct_eq(token.as_bytes()).into() => Ok(()),
             (Some(_), _) => {
-                Err(HttpResponse::text(401, "the token is missing or wrong; pass the node's token with --token-file"))
+                Err(Reply::new(401, "the token is missing or wrong; pass the node's token with --token-file"))
             }
-            (None, _) => {
-                Err(HttpResponse::text(403, "this node has no token, so it changes nothing; restart it with a token"))
-            }
+            (None, _) => Err(Reply::new(403, "this node has no token, so it changes nothing; restart it with a token")),
         }
     }
 }

@@ -10,6 +10,7 @@
 
 use super::{Backup, BackupError};
 use crate::codec::{decode, decode_extended, encode, encode_extended};
+use crate::controller::WINDOW_CHUNKS;
 use crate::identity::ClusterId;
 use crate::range::KeyRange;
 use bytes::Bytes;
@@ -52,7 +53,7 @@ pub(super) struct Header {
 }
 
 /// The snapshot of one range.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Part {
     pub(super) range: KeyRange,
     pub(super) bytes: u64,
@@ -81,17 +82,24 @@ pub(super) struct Writer<W> {
 
 pub(super) struct Reader<R> {
     input: R,
-    offset: u64,
+    pub(super) offset: u64,
     id: u64,
     pub(super) contents: Contents,
 }
 
 /// A position in a snapshot.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) struct Cursor {
     slot: u8,
     offset: u64,
     pub(super) remaining_bytes: u64,
+}
+
+/// Consecutive chunks of a snapshot, and the position after them.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Window {
+    pub(super) chunks: Vec<Bytes>,
+    pub(super) next: Cursor,
 }
 
 impl Part {
@@ -136,12 +144,20 @@ impl Contents {
             (CHUNK, Some(part)) => {
                 self.open.insert(slot, Part { bytes: part.bytes + payload.len() as u64, ..part });
             }
-            (END, Some(part)) if self.lacks(&part.range) => {
-                self.parts.insert(part.range.start.clone(), Part { is_checked: payload == CHECKED, ..part });
-                self.length = end;
-            }
+            (END, Some(part)) => self.add_part(Part { is_checked: payload == CHECKED, ..part }, end)?,
             _ => return Err(uncovered()),
         }
+        Ok(())
+    }
+
+    /// Adds a complete snapshot, after which a writer can continue at the offset `end`.
+    pub(super) fn add_part(&mut self, part: Part, end: u64) -> Result<(), BackupError> {
+        if !self.lacks(&part.range) {
+            return Err(uncovered());
+        }
+
+        self.parts.insert(part.range.start.clone(), part);
+        self.length = end;
         Ok(())
     }
 
@@ -152,7 +168,7 @@ impl Contents {
         !range.is_empty() && before.into_iter().chain(after).all(|(_, part)| !part.range.overlaps(range))
     }
 
-    fn describe(&self, application_version: u64, checked_partitions: usize) -> Result<Backup, BackupError> {
+    pub(super) fn describe(&self, application_version: u64, checked_partitions: usize) -> Result<Backup, BackupError> {
         if !self.gaps().is_empty() {
             return Err(uncovered());
         }
@@ -246,6 +262,18 @@ impl<R: Read + Seek> Reader<R> {
             self.contents.add_frame(tag, &payload, self.offset)?;
         }
         Ok(None)
+    }
+
+    /// Returns about one window of chunks of at most `bytes_max` each. There are none at the end of the snapshot.
+    pub(super) fn read_window(&mut self, mut cursor: Cursor, bytes_max: usize) -> Result<Window, BackupError> {
+        let mut chunks = Vec::new();
+
+        while (chunks.len() as u64) < WINDOW_CHUNKS
+            && let Some(stored) = self.read_chunk(&mut cursor)?
+        {
+            chunks.extend(stored.chunks(bytes_max).map(|chunk| stored.slice_ref(chunk)));
+        }
+        Ok(Window { chunks, next: cursor })
     }
 
     /// Returns `None` at the end of the snapshot.

@@ -20,7 +20,7 @@ struct Listing {
 /// A job is listed until this value is dropped.
 pub(crate) struct Job {
     jobs: Jobs,
-    id: u64,
+    pub(crate) id: u64,
     cancelled: flume::Receiver<()>,
 }
 

@@ -8,7 +8,11 @@ mod copying;
 mod file;
 mod job;
 mod partial;
+#[cfg(feature = "metrics")]
+pub(crate) mod remote;
 mod restore;
+#[cfg(feature = "metrics")]
+pub(crate) mod served;
 #[cfg(feature = "simulation")]
 pub(crate) mod simulation;
 mod slots;

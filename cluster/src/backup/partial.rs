@@ -22,9 +22,9 @@ pub(crate) enum Earlier {
 }
 
 /// The locked file of a backup in progress. Dropping it deletes the file, unless the file is kept.
-struct PartialFile {
+pub(super) struct PartialFile {
     path: PathBuf,
-    file: Arc<File>,
+    pub(super) file: Arc<File>,
     is_kept: AtomicBool,
 }
 
@@ -35,7 +35,7 @@ struct Cleanup<'a> {
     job: &'a Job,
 }
 
-struct SyncedOutput {
+pub(super) struct SyncedOutput {
     file: Arc<File>,
     unsynced_bytes: usize,
 }
@@ -78,21 +78,14 @@ async fn fill(catalog: &CatalogClient, job: &Job, file: &Arc<File>) -> Result<Ba
     let contents = writing::salvage(catalog.router(), Arc::clone(file)).await?;
     let length = contents.length;
 
-    // Without the fsync, a power failure could mix new frames with the frames that were cut off.
-    let mut file = Arc::clone(file);
-    let truncate = move |_: &_| {
-        file.set_len(length)?;
-        file.sync_all()?;
-        file.seek(SeekFrom::Start(length))?;
-        Ok(SyncedOutput { file, unsynced_bytes: 0 })
-    };
-    let output = catalog.router().unblock(truncate).await?;
+    let file = Arc::clone(file);
+    let output = catalog.router().unblock(move |_| SyncedOutput::truncate(file, length)).await?;
 
     writing::complete(catalog, job, contents, Box::new(output)).await
 }
 
 impl PartialFile {
-    fn open(target: &Path, earlier: Earlier) -> io::Result<PartialFile> {
+    pub(super) fn open(target: &Path, earlier: Earlier) -> io::Result<PartialFile> {
         let mut path = target.to_owned();
         path.as_mut_os_string().push(SUFFIX);
 
@@ -115,11 +108,15 @@ impl PartialFile {
         Ok(partial)
     }
 
-    fn publish(self, target: &Path) -> io::Result<()> {
+    pub(super) fn keep(&self) {
+        self.is_kept.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn publish(self, target: &Path) -> io::Result<()> {
         self.file.sync_all()?;
         fs::rename(&self.path, target)?;
 
-        self.is_kept.store(true, Ordering::Relaxed);
+        self.keep();
         sync_parent(target)
     }
 }
@@ -150,8 +147,19 @@ impl Drop for Cleanup<'_> {
             self.partial.is_kept.store(false, Ordering::Relaxed);
         } else if self.router.permanent_failure().is_some() && self.job.partitions_done() > 0 {
             // A shutdown loses no more progress than a crash.
-            self.partial.is_kept.store(true, Ordering::Relaxed);
+            self.partial.keep();
         }
+    }
+}
+
+impl SyncedOutput {
+    pub(super) fn truncate(mut file: Arc<File>, length: u64) -> io::Result<SyncedOutput> {
+        // Without the fsync, a power failure could mix new frames with the frames that were cut off.
+        file.set_len(length)?;
+        file.sync_all()?;
+
+        file.seek(SeekFrom::Start(length))?;
+        Ok(SyncedOutput { file, unsynced_bytes: 0 })
     }
 }
 

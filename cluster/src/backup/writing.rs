@@ -14,7 +14,7 @@ pub(crate) async fn write(catalog: &CatalogClient, job: &Job, output: Output) ->
     job.unless_cancelled(async { complete(catalog, job, new_contents(catalog.router()).await, output).await }).await
 }
 
-async fn new_contents(router: &Router) -> Contents {
+pub(super) async fn new_contents(router: &Router) -> Contents {
     router.expected_manifest().await;
 
     // While a node may run version 0.1.4, that version must be able to restore the backup.
@@ -29,10 +29,19 @@ pub(super) async fn salvage(router: &Router, earlier: impl Input) -> Result<Cont
 
     match result {
         Err(error @ BackupError::File(_)) => Err(error),
-        // Without an identity, nothing shows that the snapshots are from this cluster.
-        _ if found.parts.is_empty() || found.header.identity.is_none() => Ok(new),
-        _ if found.header.identity == new.header.identity => Ok(found),
-        _ => Err(BackupError::Invalid("its partial file is from another cluster".to_owned())),
+        _ => choose_contents(found, new),
+    }
+}
+
+/// Decides whether a backup continues with the snapshots that an earlier call has written.
+pub(super) fn choose_contents(found: Contents, new: Contents) -> Result<Contents, BackupError> {
+    // Without an identity, nothing shows that the snapshots are from this cluster.
+    if found.parts.is_empty() || found.header.identity.is_none() {
+        Ok(new)
+    } else if found.header.identity == new.header.identity {
+        Ok(found)
+    } else {
+        Err(BackupError::Invalid("its partial file is from another cluster".to_owned()))
     }
 }
 

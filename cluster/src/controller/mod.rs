@@ -31,6 +31,7 @@ mod node_report;
 mod presync;
 mod recovering;
 mod relocation;
+pub(crate) mod replacing;
 mod reporter;
 mod requested_merges;
 mod rollback;
@@ -90,6 +91,7 @@ use warnings::Warnings;
 use watchdog::Watchdog;
 
 /// The parts that the methods of `Cluster` call. No part receives this struct.
+#[derive(Clone)]
 pub(crate) struct Handles {
     pub(crate) config: Arc<ClusterConfig>,
     pub(crate) catalog: Arc<CatalogClient>,

@@ -14,7 +14,11 @@ fn nothing_changes_without_the_token() {
     crate::identity(&nodes[0]);
     let admin = Admin::with_token(&format!("\u{feff}{TOKEN}\r\n")).unwrap();
     let changes = ["drain 1", "remove 1", "activate 1", "add 2 127.0.0.1:9", "address 1 127.0.0.1:9", "replicas 5"];
-    for command in changes.into_iter().chain(["maintenance 1 on", "balancing pause", "keep 2 on"]) {
+    let copies = ["--client backup", "--client restore", "cancel-backup 1", "cancel-restore --yes", "poll 1\n"];
+    let repairs = ["create 1 a:1", "replace 1 2", "verify", "replace-replica 2 1", "merge 2", "set down_after 1s"];
+    for command in
+        changes.into_iter().chain(copies).chain(repairs).chain(["maintenance 1 on", "balancing pause", "keep 2 on"])
+    {
         let request = HttpRequest::new("POST", "/command", command.as_bytes());
         for header in ["", "Bearer", "Bearer ", "Bearer 0123456789abcde", TOKEN, "Basic 0123456789abcdef"] {
             assert_eq!(admin.respond(&nodes[0], request.with_authorization(header)).wait().status, 401, "{command}");

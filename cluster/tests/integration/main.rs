@@ -6,6 +6,8 @@ mod admin;
 mod applying;
 mod backups;
 mod bursts;
+#[cfg(feature = "metrics")]
+mod commands;
 mod conformance;
 mod cores;
 mod corruptible;

@@ -12,6 +12,7 @@ mod steps;
 mod transfer;
 
 pub(crate) use cancelling::cancel_restore;
+pub(super) use source::Archive;
 
 use super::file::{Part, Reader};
 use super::{Backup, BackupError, Blocking, Job, OpenInput};
@@ -22,6 +23,7 @@ use crate::partition::{Import, ImportStep};
 use crate::range::KeyRange;
 use bytes::Bytes;
 use futures_lite::FutureExt;
+use futures_util::future::BoxFuture;
 use source::Source;
 use steps::{amend, announce, current_state, inspect, persist, retry, step_import};
 
@@ -43,13 +45,25 @@ pub(crate) async fn restore(
     job: &Job,
     open: OpenInput,
 ) -> Result<Backup, BackupError> {
+    let reader = async {
+        let input = catalog.router().unblock(move |_| open()).await?;
+        Ok(Box::new(Blocking::new(Reader::new(input))) as Box<dyn Archive>)
+    };
+    restore_archive(catalog, splitter, job, Box::pin(reader)).await
+}
+
+pub(super) async fn restore_archive(
+    catalog: &CatalogClient,
+    splitter: &Splitter,
+    job: &Job,
+    open: BoxFuture<'_, Result<Box<dyn Archive>, BackupError>>,
+) -> Result<Backup, BackupError> {
     let router = catalog.router();
 
     let work = async {
-        let reader = Blocking::new(Reader::new(router.unblock(move |_| open()).await?));
+        let archive = open.await?;
         let before = current_state(catalog).await?;
-        let (result, contents) = reader.scan(router).await;
-        let backup = result?;
+        let (backup, contents) = archive.check(router).await?;
         job.set_totals(backup.partitions, backup.bytes);
 
         let id = contents.restore_id();
@@ -57,7 +71,7 @@ pub(crate) async fn restore(
         let claim = Claim { backup: id, round: state.next_round(), nonce: router.environment().nonce() };
         amend(catalog, Amendment::BeginRestore(claim)).await?;
 
-        let source = Source::new(catalog, reader);
+        let source = Source::new(catalog, &*archive);
         let parts = contents.parts.into_values().collect();
         let restorer =
             Restorer { catalog, splitter, job, source, parts, claim, is_first_call: state.claim().is_none() };
@@ -100,7 +114,7 @@ async fn check_cluster(
         Restore::Done(done) if done == id => Err(Rejection::AlreadyRestored.into()),
         Restore::Done(_) => Err(Rejection::NotEmpty.into()),
         Restore::Cancelling(_) => {
-            let problem = "the cancellation of a restore has not completed; call cancel_restore again";
+            let problem = "the cancellation of a restore has not completed; repeat cancel-restore or cancel_restore";
             Err(Rejection::Invalid(problem.to_owned()).into())
         }
         Restore::Never | Restore::Cancelled(_) => check_empty(catalog).await.map(|()| state),

@@ -1,37 +1,58 @@
 //! Reads the snapshots of a backup, in chunks that fit into a message.
 
-use crate::backup::file::{Cursor, Reader};
-use crate::backup::{BackupError, Blocking, Input};
-use crate::controller::{CatalogClient, WINDOW_CHUNKS};
+use crate::backup::file::{Contents, Cursor, Reader, Window};
+use crate::backup::{Backup, BackupError, Blocking, Input};
+use crate::controller::CatalogClient;
+use crate::router::Router;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
+
+/// A backup on this host or on the operator's host.
+pub(in crate::backup) trait Archive: Send + Sync {
+    /// Fails unless the whole backup is intact.
+    fn check<'a>(&'a self, router: &'a Router) -> BoxFuture<'a, Result<(Backup, Contents), BackupError>>;
+
+    /// See [`Reader::read_window`].
+    fn read<'a>(
+        &'a self,
+        router: &'a Router,
+        cursor: Cursor,
+        bytes_max: usize,
+    ) -> BoxFuture<'a, Result<Window, BackupError>>;
+}
 
 pub(super) struct Source<'a> {
     catalog: &'a CatalogClient,
-    reader: Blocking<Reader<Box<dyn Input>>>,
+    archive: &'a dyn Archive,
 }
 
 impl<'a> Source<'a> {
-    pub(super) const fn new(catalog: &'a CatalogClient, reader: Blocking<Reader<Box<dyn Input>>>) -> Source<'a> {
-        Source { catalog, reader }
+    pub(super) const fn new(catalog: &'a CatalogClient, archive: &'a dyn Archive) -> Source<'a> {
+        Source { catalog, archive }
     }
 
     /// Returns about one window of chunks. The list is empty at the end of the snapshot.
     pub(super) async fn read(&self, cursor: &mut Cursor) -> Result<Vec<Bytes>, BackupError> {
-        let bytes_max = self.catalog.message_bytes();
-        let mut next = *cursor;
+        let window = self.archive.read(self.catalog.router(), *cursor, self.catalog.message_bytes()).await?;
+        *cursor = window.next;
+        Ok(window.chunks)
+    }
+}
 
-        let read = move |reader: &mut Reader<_>| {
-            let mut chunks = Vec::new();
-            while (chunks.len() as u64) < WINDOW_CHUNKS
-                && let Some(stored) = reader.read_chunk(&mut next)?
-            {
-                chunks.extend(stored.chunks(bytes_max).map(|chunk| stored.slice_ref(chunk)));
-            }
-            Ok((chunks, next))
-        };
+impl Archive for Blocking<Reader<Box<dyn Input>>> {
+    fn check<'a>(&'a self, router: &'a Router) -> BoxFuture<'a, Result<(Backup, Contents), BackupError>> {
+        Box::pin(async {
+            let (result, contents) = self.scan(router).await;
+            Ok((result?, contents))
+        })
+    }
 
-        let (chunks, next) = self.reader.run(self.catalog.router(), read).await?;
-        *cursor = next;
-        Ok(chunks)
+    fn read<'a>(
+        &'a self,
+        router: &'a Router,
+        cursor: Cursor,
+        bytes_max: usize,
+    ) -> BoxFuture<'a, Result<Window, BackupError>> {
+        Box::pin(self.run(router, move |reader| reader.read_window(cursor, bytes_max)))
     }
 }
