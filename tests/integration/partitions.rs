@@ -51,6 +51,10 @@ fn the_command_line_prints_replies_and_maps_them_to_exit_codes() {
     run("/raft balancing pause --token-file token", 0, "done");
     run("/raft/command status", 0, "Balancing is paused");
     run("/raft may-stop 1", 1, "majority");
+    run("/raft may-stop 9 --wait", 1, "not part of the cluster");
     run("/raft drain", 2, "drain NODE");
+    run("/raft replicas 1 --token-file token", 1, "needs --yes");
+    run("/raft replicas 1 --token-file token --yes --json", 0, "\"ok\":true");
+    run("/raft drain --json", 2, "drain NODE");
     run("/other status", 1, "check the port, the path");
 }

@@ -4,8 +4,6 @@ use super::PORT_OFFSET;
 use super::status::Status;
 use crate::tls::{self, TlsError};
 use http_body_util::{BodyExt, Limited};
-use hyper::body::Bytes;
-use hyper::http::response;
 use hyper::{Request, header};
 use hyper_util::rt::TokioIo;
 use raftyard_beacon::Address;
@@ -162,18 +160,9 @@ impl Client<'_> {
 /// Returns `None` if the response is not JSON over HTTP.
 async fn get_status(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static, host: &Address) -> Option<Value> {
     let request = Request::get("/status.json").header(header::HOST, host.to_string()).body(String::new()).ok()?;
-    serde_json::from_slice(&exchange(stream, request, TIMEOUT, STATUS_BYTES_MAX).await?.1).ok()
-}
-
-/// Sends one request. Returns `None` if the response is not HTTP, or is longer than `bytes_max`.
-pub(super) async fn exchange(
-    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    request: Request<String>,
-    time_max: Duration,
-    bytes_max: usize,
-) -> Option<(response::Parts, Bytes)> {
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.ok()?;
-    tokio::spawn(timeout(time_max, connection));
-    let (head, body) = sender.send_request(request).await.ok()?.into_parts();
-    Some((head, Limited::new(body, bytes_max).collect().await.ok()?.to_bytes()))
+    tokio::spawn(timeout(TIMEOUT, connection));
+
+    let body = sender.send_request(request).await.ok()?.into_body();
+    serde_json::from_slice(&Limited::new(body, STATUS_BYTES_MAX).collect().await.ok()?.to_bytes()).ok()
 }
