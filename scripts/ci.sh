@@ -104,6 +104,7 @@ for crate in glommio-ng mimalloc cc clap indicatif hdrhistogram serde_json toml 
 done
 step cargo test --workspace --locked --no-run
 step cargo test --workspace --locked
+step python3 scripts/runbooks.py target/debug/raftyard target/debug/ranges
 # Check the metrics and the example files with the tools that read them.
 for tool in promtool systemd-analyze; do
     if command -v "$tool" >/dev/null; then

@@ -1,6 +1,6 @@
 # Runs three nodes of the ranges example. The cluster stores the pods' names, so the pods may get new IP addresses.
 # docs/runbooks/partitions.md shows how to build the image and create the cluster.
-# This example has no authentication and no TLS, so do not use it on a shared network.
+# This example does not authenticate clients and has no TLS, so do not use it on a shared network.
 apiVersion: v1
 kind: Service
 metadata: { name: ranges }
@@ -58,6 +58,7 @@ spec:
             - --listen=:7000
             - --clients=:7100
             - --admin=:7200
+            - --token-file=/secret/token
             - --join=ranges-1.ranges:7000,ranges-2.ranges:7000,ranges-3.ranges:7000
           env:
             - name: ORDINAL
@@ -72,7 +73,8 @@ spec:
             allowPrivilegeEscalation: false
             capabilities: { drop: [ALL] }
             readOnlyRootFilesystem: true
-          volumeMounts: [{ name: data, mountPath: /data }]
+          volumeMounts: [{ name: data, mountPath: /data }, { name: token, mountPath: /secret, readOnly: true }]
+      volumes: [{ name: token, secret: { secretName: ranges } }]
   volumeClaimTemplates:
     - metadata: { name: data }
       spec: { accessModes: [ReadWriteOncePod], resources: { requests: { storage: 20Gi } } }
