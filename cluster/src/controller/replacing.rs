@@ -36,7 +36,7 @@ pub(crate) async fn replace_node(
     let address = host_port(naming, &head, old)?;
     let spec = NodeSpec::at(new, address).in_zone(&head.nodes[&old].spec.zone);
 
-    let nodes = 1 + head.nodes.keys().filter(|node| ![old, new].contains(node) && head.is_staying(**node)).count();
+    let nodes = 1 + head.nodes.keys().filter(|node| **node != old && head.is_staying(**node)).count();
     if nodes < head.replicas {
         return Err(Rejection::TooFewNodes { nodes, replicas: head.replicas }.into());
     }

@@ -188,7 +188,7 @@ impl Invocation<'_> {
     fn send_to_old_node(&mut self, line: &str, is_confirmed: bool) -> io::Result<Response> {
         if !is_confirmed && line.to_lowercase().starts_with("replicas ") {
             let text = "If this count is lower than the current count, every partition loses its other copies.\n\
-                        Nothing was changed. To confirm, repeat the command with --yes.";
+                        Nothing was changed. To confirm, repeat the command with --yes.\n";
             return Ok(Response::new(NEEDS_CONFIRMATION, text.to_owned()));
         }
         self.session.post(line.as_bytes(), false)
