@@ -230,6 +230,14 @@ func (g Group) TransferLeadership(ctx context.Context, to uint64) error {
 	})
 }
 
+// Bind tells this replica which node hosts a member that is listed on a placeholder. The binding is not stored. Binding
+// one replica to two nodes CAN LOSE ACKNOWLEDGED WRITES, so read docs/library/nodes.md first.
+func (g Group) Bind(ctx context.Context, replica, node uint64) error {
+	return g.host.await(ctx, func(n *C.raftyard_node, r C.raftyard_reply) {
+		C.raftyard_group_bind(n, g.id, u64(replica), u64(node), r)
+	})
+}
+
 // Campaign starts an election. It cannot depose a leader that is in contact with a majority.
 func (g Group) Campaign(ctx context.Context) error {
 	return g.host.await(ctx, func(n *C.raftyard_node, r C.raftyard_reply) {

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
+	"syscall"
 	"time"
 )
 
@@ -48,6 +49,22 @@ func (node *Node) SetPeer(id uint64, address string) error {
 // every start.
 func (node *Node) RetirePeer(id uint64) error {
 	return node.use(func(n *C.raftyard_node) C.raftyard_code { return C.raftyard_node_retire_peer(n, u64(id)) })
+}
+
+// Accept passes a peer's TCP connection to a core of a node with the option "external_listener". You may have peeked at
+// the connection, but must not have read from it. The node duplicates the connection, so close yours afterwards.
+func (node *Node) Accept(core uint16, connection syscall.Conn) error {
+	raw, err := connection.SyscallConn()
+	if err != nil {
+		return err
+	}
+
+	closed := raw.Control(func(descriptor uintptr) {
+		err = node.use(func(n *C.raftyard_node) C.raftyard_code {
+			return C.raftyard_node_accept(n, C.uint16_t(core), C.int(descriptor))
+		})
+	})
+	return errors.Join(closed, err)
 }
 
 // Call sends a message to the handler of [Node.HandleCalls] on another node, over Raftyard's connections, and returns the

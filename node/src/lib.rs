@@ -47,6 +47,7 @@ mod preflight;
 mod propose_within;
 mod session_client;
 mod shutdown;
+mod siblings;
 mod startup;
 mod statuses;
 #[cfg(feature = "executor")]

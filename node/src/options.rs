@@ -108,6 +108,9 @@ pub struct NodeOptions {
     /// Whether the node's existing groups start as after [`close_group`](crate::Node::close_group). The node opens a group's
     /// state machine only when you [restart](crate::GroupHandle::restart) or remove the group. Default: false.
     pub start_closed: bool,
+    /// Whether your program listens in place of the node, and passes each connection to
+    /// [`Node::accept`](crate::Node::accept). Several nodes can then share a port. Default: false.
+    pub external_listener: bool,
     /// How long a core keeps polling for input after its last input, before it sleeps. Polling removes the wake-up
     /// latency from each step of a request, but a core uses its whole CPU while it polls. Enable polling only if every
     /// core has a dedicated CPU (see [`NodeConfig::pin`]). Heartbeats count as input. If this value exceeds
@@ -157,6 +160,7 @@ impl Default for NodeOptions {
             apply_stack_bytes: None,
             replay_on_open: false,
             start_closed: false,
+            external_listener: false,
             busy_poll: Duration::ZERO,
             placement_cores: None,
             io_driver: IoDriver::Auto,
@@ -241,6 +245,7 @@ impl NodeOptions {
         options.engine_stall_timeout = self.engine_stall_timeout;
         options.engine_open_timeout = Some(self.engine_open_timeout);
         options.busy_poll = self.busy_poll;
+        options.external_listener = self.external_listener;
         options.placement_cores = self.placement_cores;
         options.io_driver = self.io_driver;
         options.trace.clone_from(&self.trace);
@@ -298,6 +303,7 @@ impl fmt::Debug for NodeOptions {
             .field("engine_close_timeout", &self.engine_close_timeout)
             .field("apply_stack_bytes", &self.apply_stack_bytes)
             .field("replay_on_open", &self.replay_on_open)
+            .field("external_listener", &self.external_listener)
             .field("start_closed", &self.start_closed)
             .field("busy_poll", &self.busy_poll)
             .field("placement_cores", &self.placement_cores)

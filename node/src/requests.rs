@@ -36,6 +36,9 @@ pub type ForwardRead = Pending<Result<ReadAnswer, ForwardError<ReadError>>>;
 /// The result of [`Node::call`](crate::Node::call).
 pub type CallReply = Pending<Result<Bytes, CallError>>;
 
+/// The result of [`Node::bind_member`](crate::Node::bind_member).
+pub type BindMember = Pending<Result<(), Unavailable>>;
+
 /// The result of [`Node::close_group`](crate::Node::close_group).
 pub type CloseGroup = Pending<Result<(), Unavailable>>;
 

@@ -207,6 +207,16 @@ impl Configuration {
         Some(self.preferring(node)).filter(|configuration| configuration.preferred_position() == place)
     }
 
+    /// Moves an existing member to `member.node`, which must not have a member yet.
+    pub(crate) fn set_node(&mut self, member: Member) {
+        let (member_index, before) = self.find(member.replica).expect("the replica is a member");
+        self.members[member_index] = member;
+
+        if self.preferred == before.node {
+            self.preferred = member.node;
+        }
+    }
+
     /// Returns all members, sorted by replica id.
     #[must_use]
     pub fn members(&self) -> &[Member] {

@@ -9,6 +9,7 @@
 extern crate alloc;
 
 mod authority;
+mod binding;
 mod check;
 mod coalesced;
 mod codec;

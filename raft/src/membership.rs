@@ -239,7 +239,9 @@ impl Raft {
         }
     }
 
-    pub(crate) fn set_configuration(&mut self, index: LogIndex, configuration: Arc<Configuration>) {
+    pub(crate) fn set_configuration(&mut self, index: LogIndex, mut configuration: Arc<Configuration>) {
+        self.keep_bindings(&mut configuration);
+
         let old_index = self.own_index;
         let leading = self.leading();
         self.own_index = own_index_in(&configuration, self.replica);

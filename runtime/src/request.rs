@@ -481,6 +481,17 @@ pub enum Request {
         /// Receives the reply.
         reply: Reply<Result<(), Unavailable>>,
     },
+    /// [Bind](raftyard_raft::Raft::bind) a member to its node.
+    BindMember {
+        /// The group.
+        group: GroupId,
+        /// The member's replica id, and the node that hosts it.
+        member: Member,
+        /// Receives the reply.
+        reply: Reply<Result<(), Unavailable>>,
+    },
+    /// Serve a peer's connection that the application has accepted.
+    Accept(std::os::fd::OwnedFd),
     /// A proposal [with a deadline](Request::with_deadline). Unlike [`Request::Until`], it needs no allocation.
     ProposeUntil {
         /// The group.
@@ -582,7 +593,7 @@ pub enum Answer {
     Shutdown(Reply<()>),
     /// The reply to [`Request::Call`].
     Call(Box<CompletedCall>),
-    /// The reply to [`Request::CloseGroup`].
+    /// The reply to [`Request::CloseGroup`] and [`Request::BindMember`].
     CloseGroup(Reply<Result<(), Unavailable>>, Result<(), Unavailable>),
 }
 

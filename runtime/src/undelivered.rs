@@ -20,6 +20,7 @@ impl Request {
             | Request::ReadStale { group, .. }
             | Request::ReadBarrier { group, .. }
             | Request::CloseGroup { group, .. }
+            | Request::BindMember { group, .. }
             | Request::Entries { group, .. }
             | Request::Follow { group, .. }
             | Request::LogTail { group, .. }
@@ -55,6 +56,7 @@ impl Request {
             | Request::StatusQuery { .. }
             | Request::Core(_)
             | Request::Spawn(_)
+            | Request::Accept(_)
             | Request::Done(_)
             | Request::Served(_)
             | Request::Missed { .. }
@@ -105,7 +107,9 @@ impl Request {
             Request::Compact { reply, .. } => Answer::Compact(reply, Err(why.into())),
             Request::Export { reply, .. } => Answer::Export(reply, Err(why.into())),
             Request::Import { reply, .. } => Answer::Import(reply, Err(why.into())),
-            Request::CloseGroup { reply, .. } => Answer::CloseGroup(reply, Err(why)),
+            Request::CloseGroup { reply, .. } | Request::BindMember { reply, .. } => {
+                Answer::CloseGroup(reply, Err(why))
+            }
             Request::Restart { reply, .. } => Answer::Restart(reply, Err(why.into())),
             Request::MoveGroup { reply, .. } => Answer::MoveGroup(reply, Err(why.into())),
             Request::Status { reply, .. } => Answer::Status(reply, Err(why)),
@@ -125,6 +129,7 @@ impl Request {
             }
             Request::Core(_)
             | Request::Spawn(_)
+            | Request::Accept(_)
             | Request::Done(_)
             | Request::Served(_)
             | Request::Missed { .. }

@@ -1378,6 +1378,10 @@ raftyard_code raftyard_node_subscribe_missing_peers(const struct raftyard_node *
 // start.
 raftyard_code raftyard_node_retire_peer(const struct raftyard_node *node, uint64_t peer);
 
+// Passes a peer's TCP connection to a core of a node with the option `external_listener`. You may have peeked at the
+// connection, but must not have read from it. The node duplicates the descriptor, so close yours afterwards.
+raftyard_code raftyard_node_accept(const struct raftyard_node *node, uint16_t core, int descriptor);
+
 // Starts or stops handing all of this node's leaderships to other voters. The shutdown of a draining node waits up
 // to five seconds for that.
 raftyard_code raftyard_node_set_draining(const struct raftyard_node *node, bool is_draining);
@@ -1496,6 +1500,15 @@ raftyard_code raftyard_group_transfer_leadership(const struct raftyard_node *nod
                                                  uint64_t group,
                                                  uint64_t to,
                                                  struct raftyard_reply reply);
+
+// Tells this node's replica that `host` has the member `replica`, which is listed on the placeholder of `host`. That
+// placeholder has the same lower 32 bits, and `0x7d100000` as its upper half. The binding is not stored. Binding one
+// replica to two nodes CAN LOSE ACKNOWLEDGED WRITES, so read docs/library/nodes.md first.
+raftyard_code raftyard_group_bind(const struct raftyard_node *node,
+                                  uint64_t group,
+                                  uint64_t replica,
+                                  uint64_t host,
+                                  struct raftyard_reply reply);
 
 // Starts an election. It cannot depose a leader that is in contact with a majority.
 raftyard_code raftyard_group_campaign(const struct raftyard_node *node, uint64_t group, struct raftyard_reply reply);

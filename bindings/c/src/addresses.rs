@@ -72,7 +72,7 @@ impl Addresses {
 impl Resolver for Addresses {
     fn address(&self, node: NodeId, core: CoreId) -> Option<SocketAddr> {
         let address = self.book.address(node, core);
-        if address.is_none() {
+        if address.is_none() && !node.is_placeholder() {
             self.report(node);
         }
         address

@@ -123,6 +123,15 @@ pub extern "C" fn raftyard_group_transfer_leadership(node: Option<&Node>, group:
     reply.deliver(node, |node| Ok(node.group(group)?.transfer_leadership(NodeId(to)).map_ok(drop)))
 }
 
+/// Tells this node's replica that `host` has the member `replica`, which is listed on the placeholder of `host`. That
+/// placeholder has the same lower 32 bits, and `0x7d100000` as its upper half. The binding is not stored. Binding one
+/// replica to two nodes CAN LOSE ACKNOWLEDGED WRITES, so read docs/library/nodes.md first.
+#[unsafe(no_mangle)]
+pub extern "C" fn raftyard_group_bind(node: Option<&Node>, group: u64, replica: u64, host: u64, reply: Reply) -> Code {
+    let member = raftyard_node::Member { replica: ReplicaId(replica), node: NodeId(host) };
+    reply.deliver(node, |node| Ok(node.groups()?.bind_member(GroupId(group), member)))
+}
+
 /// Starts an election. It cannot depose a leader that is in contact with a majority.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_group_campaign(node: Option<&Node>, group: u64, reply: Reply) -> Code {

@@ -19,11 +19,13 @@ use crossbeam_utils::sync::ShardedLock;
 use futures_util::StreamExt;
 use raftyard_cluster::admin::Admin;
 use raftyard_cluster::{Buffers, Cluster};
+use raftyard_node::cores::CoreId;
 use raftyard_node::requests::Handover;
 use raftyard_node::settings::NodeTls;
 use raftyard_node::{Bytes, NodeBuilder, NodeId};
-use std::ffi::c_void;
+use std::ffi::{c_int, c_void};
 use std::mem::MaybeUninit;
+use std::os::fd::BorrowedFd;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -214,6 +216,26 @@ pub extern "C" fn raftyard_node_subscribe_missing_peers(
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_node_retire_peer(node: Option<&Node>, peer: u64) -> Code {
     guard(|| required("node", node)?.groups().map(|node| node.retire_node(NodeId(peer))))
+}
+
+/// Passes a peer's TCP connection to a core of a node with the option `external_listener`. You may have peeked at the
+/// connection, but must not have read from it. The node duplicates the descriptor, so close yours afterwards.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn raftyard_node_accept(node: Option<&Node>, core: u16, descriptor: c_int) -> Code {
+    guard(|| {
+        let node = required("node", node)?.groups()?;
+        if descriptor < 0 {
+            return Err(Error::argument(format!("descriptor is {descriptor}; pass an accepted socket")));
+        }
+
+        // SAFETY: the descriptor is not -1, and the caller keeps it open during this call.
+        let connection = unsafe { BorrowedFd::borrow_raw(descriptor) }.try_clone_to_owned();
+        let connection =
+            connection.map_err(|error| Error::argument(format!("descriptor cannot be duplicated: {error}")))?;
+
+        node.accept(CoreId(core), connection.into());
+        Ok(())
+    })
 }
 
 /// Starts or stops handing all of this node's leaderships to other voters. The shutdown of a draining node waits up

@@ -61,7 +61,7 @@ setters!(fn set_node {
     size::<usize> => apply_stack_bytes;
     duration => connect_timeout, busy_poll, election_timeout_min, election_timeout_max, heartbeat_interval, proposal_timeout,
         snapshot_timeout, engine_open_timeout, engine_close_timeout;
-    boolean => pin, leases, replay_on_open, start_closed;
+    boolean => pin, leases, replay_on_open, start_closed, external_listener;
     optional(size::<u64>) => retain_bytes_per_core, wal_index_bytes_max;
     optional(count::<u16>) => placement_cores;
     optional(duration) => engine_stall_timeout;

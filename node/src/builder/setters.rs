@@ -341,6 +341,9 @@ impl NodeBuilder {
         /// Sets whether existing groups stay closed until you restart them. Default: false.
         start_closed: bool,
 
+        /// Sets whether your program listens in place of the node, and passes connections to it. Default: false.
+        external_listener: bool,
+
         /// Sets a queue that receives timestamps for the stages of sampled proposals. Default: None.
         trace: impl Into<Option<Trace>>,
     }

@@ -181,6 +181,7 @@ impl Requests<'_> {
             | MemberChange::AddVoterWhenCaughtUp(member)
             | MemberChange::AddLearner(member) = change
                 && member.node != self.cx.config.node
+                && !member.node.is_placeholder()
                 && !self.links.can_reach(self.cx, member.node)
             {
                 return Err(NotChanged::UnknownNode(member.node));
@@ -188,6 +189,16 @@ impl Requests<'_> {
         }
         self.replicas[row].check_data_voter_remains(changes)?;
         Ok(row)
+    }
+
+    /// A placeholder has no connection and so no coalesced heartbeats, which would otherwise have to end here.
+    pub(super) fn handle_bind(&mut self, group: GroupId, member: Member, reply: Reply<Result<(), Unavailable>>) {
+        let result = self.replicas.available(self.cx, group).map(|row| {
+            self.replicas.update(self.cx, self.links, row, |replica, _| replica.raft_mut().bind(member));
+            self.replicas.update_reachable(self.cx, self.links, row, member.node);
+        });
+
+        self.cx.answer(Answer::CloseGroup(reply, result));
     }
 
     pub(super) fn handle_campaign(&mut self, now: Instant, group: GroupId, reply: Reply<Result<(), CampaignError>>) {

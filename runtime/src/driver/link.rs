@@ -94,6 +94,13 @@ const ACCEPTED_MAX: usize = 32;
 impl Driver {
     /// Accepts pending connections, and then polls the listener again.
     pub(super) fn accept(&mut self) -> io::Result<()> {
+        while let Some(connection) = self.handed_over.pop() {
+            match socket::ready(&connection) {
+                Ok(()) => self.take_accepted(connection),
+                Err(error) => self.warn_once(&format!("a connection from the application can't be used: {error}")),
+            }
+        }
+
         for _ in 0..ACCEPTED_MAX {
             let Some(listener) = &self.listener else { break };
             match socket::accept(listener) {

@@ -134,6 +134,8 @@ pub struct CoreOptions {
     pub busy_poll: Duration,
     /// See [`CoreLayout::new`]. All cores of a node must have the same value.
     pub placement_cores: Option<u16>,
+    /// Whether the core binds no port, and gets its connections through [`Accept`](crate::request::Request::Accept).
+    pub external_listener: bool,
     /// The core's I/O driver. `Auto` falls back only if the core cannot create its ring.
     pub io_driver: IoDriver,
     /// The certificates for connections with other nodes.

@@ -105,7 +105,7 @@ pub(super) fn connected(socket: &OwnedFd) -> io::Result<()> {
 
 /// Sets the options of a connection. The buffer sizes are left to the kernel. Setting them would disable autotuning,
 /// which reaches larger sizes than an unprivileged process may set.
-fn ready(socket: &OwnedFd) -> io::Result<()> {
+pub(super) fn ready(socket: &OwnedFd) -> io::Result<()> {
     rustix::net::sockopt::set_tcp_nodelay(socket, true)?;
     socket2::SockRef::from(socket).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
     // If a host vanishes or a path drops all packets, the connection closes after seconds instead of the kernel's

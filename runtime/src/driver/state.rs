@@ -40,6 +40,8 @@ pub(super) struct Driver {
     pub(super) tls: Option<Box<super::tls::Tls>>,
     /// The listening socket, or `None` once the core is stopping.
     pub(super) listener: Option<OwnedFd>,
+    /// The connections that the application has passed to the core in this turn.
+    pub(super) handed_over: Vec<OwnedFd>,
     /// Finds the addresses of peers.
     pub(super) resolver: Arc<dyn Resolver>,
     /// The state machine factory. It also owns the apply threads, if the state machines are engines.

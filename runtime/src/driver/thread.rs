@@ -20,12 +20,13 @@ use crate::engine::ApplyThreads;
 use crate::group::StateMachineFactory;
 use crate::mailbox::Mailbox;
 use crate::request::Answer;
-use raftyard_storage::device::{IoDriver, UringDisk};
+use raftyard_storage::device::UringDisk;
 use raftyard_storage::io::WalId;
 use raftyard_storage::wal::{Recovered, Settled, Wal};
 use socket2::Socket;
 use std::collections::VecDeque;
 use std::io;
+use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, mpsc};
@@ -61,7 +62,7 @@ pub(super) fn run(
     let tls = options.tls.clone().map(|certificates| Box::new(Tls::new(certificates, start.config.cluster)));
     let layout = CoreLayout::new(start.config.cores, options.placement_cores);
     // The caller may have abandoned the startup. Sending a report then fails, here or below, and the thread exits.
-    let opened = read(start, options.io_driver).and_then(|read| {
+    let opened = read(start, &options).and_then(|read| {
         let reported = report.send(Ok(Stage::Read(read.wal.places())));
         match reported.is_ok().then(|| go.recv()) {
             Some(Ok(StartupCommand::Settled(settled))) => read.open(&settled, layout, opening).map(Some),
@@ -98,7 +99,7 @@ pub(super) fn run(
 /// A core whose groups are open, before it serves.
 struct Opened {
     core: Core,
-    socket: Socket,
+    socket: Option<Socket>,
     mailbox: Arc<Mailbox>,
     ring: Ring,
     start: Parts,
@@ -112,6 +113,7 @@ struct Parts {
     resolver: Arc<dyn super::Resolver>,
     machines: Arc<dyn StateMachineFactory>,
     connect_timeout: Duration,
+    address: SocketAddr,
     wal_depth: usize,
     #[cfg(feature = "executor")]
     engines: Option<tasks::CoreEngineExecutor>,
@@ -122,7 +124,7 @@ struct Read {
     wal: Wal,
     recovered: Recovered,
     disk: UringDisk,
-    socket: Socket,
+    socket: Option<Socket>,
     notifier: Notifier,
     start: CoreStart,
 }
@@ -137,12 +139,14 @@ fn pin(core: crate::core::port::CoreId, cpu: Option<usize>) -> Result<(), StartE
     }
 }
 
-fn read(start: CoreStart, io_driver: IoDriver) -> Result<Read, StartError> {
+fn read(start: CoreStart, options: &CoreOptions) -> Result<Read, StartError> {
     // Open the device first, so that its disk threads are not confined to this core's CPU.
-    let mut disk = UringDisk::open_with(start.data_dir.clone(), RING_ENTRIES, io_driver).map_err(StartError::Ring)?;
+    let mut disk =
+        UringDisk::open_with(start.data_dir.clone(), RING_ENTRIES, options.io_driver).map_err(StartError::Ring)?;
     pin(start.config.core, start.pin)?;
     let address = start.listen;
-    let socket = socket::bind_with_retry(address, PORT_PATIENCE).map_err(|error| StartError::listen(address, error))?;
+    let socket = (!options.external_listener).then(|| socket::bind_with_retry(address, PORT_PATIENCE));
+    let socket = socket.transpose().map_err(|error| StartError::listen(address, error))?;
     let notifier = Notifier::new().map_err(StartError::Bell)?;
     let (wal, recovered) = Wal::open(&mut disk, start.wal.clone(), start.seed).map_err(StartError::Wal)?;
     Ok(Read { wal, recovered, disk, socket, notifier, start })
@@ -189,6 +193,7 @@ impl Read {
             resolver,
             machines,
             connect_timeout,
+            address: start.listen,
             wal_depth: start.wal.depth,
             #[cfg(feature = "executor")]
             engines,
@@ -212,11 +217,11 @@ fn serve(
     report: &mpsc::SyncSender<Result<Stage, StartError>>,
 ) -> Result<(), CoreLost> {
     let Opened { core, socket, mailbox, mut ring, start, .. } = opened;
-    let listening = socket.local_addr().and_then(|address| {
-        let address = address.as_socket().ok_or(io::ErrorKind::InvalidInput)?;
+    let listening = socket.map_or(Ok((None, start.address)), |socket| {
+        let address = socket.local_addr()?.as_socket().ok_or(io::ErrorKind::InvalidInput)?;
         let listener = socket::listen(socket)?;
         ring.listen(listener.try_clone()?)?;
-        Ok((listener, address))
+        io::Result::Ok((Some(listener), address))
     });
     let (listener, address) = match listening {
         Ok(listening) => listening,
@@ -234,7 +239,8 @@ fn serve(
         links: Links::default(),
         #[cfg(feature = "tls")]
         tls: opened.tls,
-        listener: Some(listener),
+        listener,
+        handed_over: Vec::new(),
         resolver: start.resolver,
         machines: start.machines,
         connect_timeout: start.connect_timeout,

@@ -197,6 +197,11 @@ impl Driver {
             match request {
                 Request::Propose { .. } | Request::ProposeUntil { .. } => self.batching.handle_proposal(),
                 Request::Shutdown { .. } => self.stop_by = Some(now.after(SHUTDOWN_MAX)),
+                Request::Accept(connection) if self.listener.is_none() => {
+                    self.handed_over.push(connection);
+                    self.accept_again = Some(now);
+                    continue;
+                }
                 _ => {}
             }
             #[cfg(feature = "executor")]

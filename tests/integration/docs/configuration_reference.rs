@@ -144,7 +144,7 @@ fn the_documented_defaults_are_the_actual_defaults() {
     let mut options = defaults!(NodeOptions::default() =>
         append_bytes_max inflight_appends_max inflight_bytes_max apply_bytes_max snapshot_transfers_max trace
         engine_stall_timeout engine_open_timeout engine_close_timeout busy_poll wal_dirs retain_bytes_per_core
-        wal_index_bytes_max apply_stack_bytes replay_on_open start_closed io_driver placement_cores
+        wal_index_bytes_max apply_stack_bytes replay_on_open start_closed io_driver placement_cores external_listener
     );
     options.insert("resolver", format!("{:?}", NodeOptions::default().resolver.map(drop)));
     #[cfg(feature = "tls")]

@@ -62,6 +62,8 @@ impl Core {
             Request::Served(call) => self.calls.handle_served(&mut self.host.call_view(), *call),
             // A driver that has an executor intercepts this request.
             Request::Spawn(task) => drop(task),
+            // A driver that has sockets intercepts this request.
+            Request::Accept(connection) => drop(connection),
             Request::Done(done) => self.handle_done(done),
             Request::CreateGroup { .. }
             | Request::AdoptGroup { .. }
@@ -87,6 +89,7 @@ impl Core {
             Request::ChangeMembership { .. }
             | Request::ChangeMembershipIf { .. }
             | Request::ForceMembership { .. }
+            | Request::BindMember { .. }
             | Request::Campaign { .. }
             | Request::Verify { .. }
             | Request::Export { .. }
@@ -238,6 +241,10 @@ impl Core {
             }
             Request::ForceMembership { group, learners, reply } => {
                 self.host.requests().handle_force(now, group, learners, reply)
+            }
+            Request::BindMember { group, member, reply } => {
+                self.host.requests().handle_bind(group, member, reply);
+                self.leadership.retry_campaigns();
             }
             Request::Campaign { group, reply } => self.host.requests().handle_campaign(now, group, reply),
             Request::Verify { group, timeout, reply } => {

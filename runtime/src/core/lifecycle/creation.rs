@@ -134,6 +134,12 @@ fn check_running(cx: &Context) -> Result<(), CreateGroupError> {
     })
 }
 
+/// The id under which a new group lists this node, if it lists this node at all.
+fn listed_as(cx: &Context, members: &Configuration) -> NodeId {
+    let node = cx.config.node;
+    if members.member_on(node).is_some() { node } else { node.placeholder() }
+}
+
 impl Lifecycle {
     pub(in crate::core) fn handle_create_groups(
         &mut self,
@@ -252,7 +258,8 @@ impl Lifecycle {
         position: LogPosition,
         requester: Requester,
     ) {
-        let (group, node) = (config.group, view.cx.config.node);
+        let group = config.group;
+        let node = listed_as(view.cx, &config.configuration);
         let configuration = config.configuration.clone();
         let configuration = match config.preferred_leader {
             Some(named) => configuration.preferring(named),
@@ -295,11 +302,14 @@ impl Lifecycle {
         config: &GroupConfig,
     ) -> Result<(), CreateGroupError> {
         let (group, configuration, node) = (config.group, &config.configuration, cx.config.node);
-        configuration.member_on(node).ok_or(CreateGroupError::NotMember { group, node })?;
+        configuration.member_on(listed_as(cx, configuration)).ok_or(CreateGroupError::NotMember { group, node })?;
         // No replica of this group could ever connect to an unknown node. A retired node is allowed, because the other members
         // may have created the group before the retirement and need this replica for their quorum.
         let known = |member: &&Member| {
-            member.node == node || links.retired.contains(member.node) || links.can_reach(cx, member.node)
+            member.node == node
+                || member.node.is_placeholder()
+                || links.retired.contains(member.node)
+                || links.can_reach(cx, member.node)
         };
         let unknown = configuration.members().iter().find(|member| !known(member));
         let unknown = unknown.map(|member| CreateGroupError::UnknownNode { group, node: member.node });

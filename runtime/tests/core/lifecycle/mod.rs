@@ -1,5 +1,6 @@
 //! Creating, removing, restarting and replacing replicas.
 
+mod binding;
 mod creation;
 pub(crate) mod data_loss;
 mod founding;
