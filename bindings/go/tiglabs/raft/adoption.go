@@ -291,9 +291,6 @@ func (a *adoption) start() (exists bool, err error) {
 			return false, err
 		}
 	}
-	for _, node := range plan.Members {
-		a.host.addresses.update(node)
-	}
 
 	if position >= 0 && a.vote.HasEntries {
 		a.machine.reset(plan.Start().Index)

@@ -153,7 +153,7 @@ func callAdopter(r *replica, node uint64, request adoptionRequest) (reply adopti
 	request.ID = r.config.ID
 	text, _ := json.Marshal(request) // These types always have an encoding.
 	data, err := fetch(ctx, func(ctx context.Context) ([]byte, error) {
-		return r.host.node.Call(ctx, node, append([]byte{callAdoption}, text...))
+		return r.host.send(ctx, node, append([]byte{callAdoption}, text...))
 	})
 	if err != nil {
 		return reply, err

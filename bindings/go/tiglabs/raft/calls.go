@@ -53,7 +53,7 @@ func call(h *host, node uint64, kind byte, id, argument uint64, payload ...byte)
 	ctx, cancel := context.WithTimeout(h.ctx, h.config.electionTimeout())
 	defer cancel()
 	request := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64([]byte{kind}, id), argument)
-	reply, err := h.node.Call(ctx, node, append(request, payload...))
+	reply, err := h.send(ctx, node, append(request, payload...))
 	if len(reply) < 8 {
 		return 0, err
 	}
@@ -63,6 +63,9 @@ func call(h *host, node uint64, kind byte, id, argument uint64, payload ...byte)
 func serveCall(h *host, from uint64, data []byte) []byte {
 	if len(data) > 0 && data[0] == callAdoption {
 		return serveAdoption(h, from, data[1:])
+	}
+	if len(data) > 0 && data[0] == callSurvey {
+		return serveSurvey(h, from, data[1:])
 	}
 
 	reply := make([]byte, 8)
@@ -75,7 +78,7 @@ func serveCall(h *host, from uint64, data []byte) []byte {
 	switch r := h.replica(id); {
 	case kind == callSweep:
 		if r == nil {
-			h.registry.sweepNow(ctx, id)
+			h.sweepNow(ctx, id)
 		}
 		binary.BigEndian.PutUint64(reply, presenceOf(h, id))
 	case kind == callHandOver:
@@ -96,6 +99,8 @@ func serveCall(h *host, from uint64, data []byte) []byte {
 		offer(r.invitations, argument)
 		if status, err := r.status(); err == nil && status.LastIndex == 0 && len(status.Membership.Members) == 0 {
 			binary.BigEndian.PutUint64(reply, status.Replica)
+		} else if r.survey.lost.Load() == argument {
+			binary.BigEndian.PutUint64(reply, r.survey.wanted.Load())
 		}
 	}
 	return reply
@@ -115,7 +120,7 @@ func presenceOf(h *host, id uint64) uint64 {
 			return presenceRunning
 		}
 	}
-	if _, err := h.node.Group(id).Status(h.ctx); isAny(err, raftyard.ErrNoSuchGroup) {
+	if h.ledger.entry(id).Log == 0 {
 		return presenceAbsent
 	}
 	return presenceUnknown

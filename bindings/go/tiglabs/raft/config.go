@@ -51,7 +51,8 @@ type Config struct {
 	TransportConfig
 	// NodeID is required, and must be unique in the cluster.
 	NodeID uint64
-	// DataDir stores the log of all rafts, and must be on a disk. Default: $RAFTYARD_DATA_DIR/node-NODEID.
+	// DataDir stores the log of the rafts on its own filesystem, and a small record of all other rafts. It must be on
+	// a disk. Default: $RAFTYARD_DATA_DIR/node-NODEID.
 	DataDir string
 	// AdoptLogs lets CreateRaft continue from the log files of tiglabs/raft. RAFTYARD_ADOPT_LOGS=1 also sets it.
 	AdoptLogs bool

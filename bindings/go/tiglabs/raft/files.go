@@ -30,6 +30,19 @@ func replaceFile(path string, produce func(*bufio.Writer) error) error {
 	return syncDir(filepath.Dir(path))
 }
 
+// makeDir creates a directory and its missing ancestors durably.
+func makeDir(path string) error {
+	if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+
+	parent := filepath.Dir(path)
+	if err := makeDir(parent); err != nil {
+		return err
+	}
+	return errors.Join(os.MkdirAll(path, 0o755), syncDir(parent))
+}
+
 func syncDir(path string) error {
 	dir, err := os.Open(path)
 	if err != nil {

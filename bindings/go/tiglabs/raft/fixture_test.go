@@ -363,8 +363,15 @@ func (n *testNode) takesOver() {
 	})
 }
 
+// mainDisk returns the log in DataDir.
+func (n *testNode) mainDisk() *disk {
+	d, _, err := n.host.(*host).disks.acquire(n.config.DataDir)
+	n.c.must(err)
+	return d
+}
+
 func (n *testNode) hasLog() bool {
-	_, err := n.host.(*host).node.Group(testID).Status(context.Background())
+	_, err := n.mainDisk().node.Group(testID).Status(context.Background())
 	return !errors.Is(err, raftyard.ErrNoSuchGroup)
 }
 

@@ -6,30 +6,31 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"raftyard"
+	"raftyard/tiglabs/raft/internal/layout"
 	"raftyard/tiglabs/raft/logger"
 )
 
 // stopTimeout is how long Stop waits for calls to the state machines.
 const stopTimeout = 10 * time.Second
 
-// host owns the node, and routes its events to the running replicas.
+// host owns the parts of a server that its disks share.
 type host struct {
-	config    Config
-	node      *raftyard.Node
-	ctx       context.Context
-	cancel    context.CancelFunc
-	addresses addresses
-	registry  *registry
-	budget    *budget
-	running   runningReplicas
-	// attached maps an id to the *replica that has claimed its log, which may already have stopped.
-	attached sync.Map
+	config  Config
+	ctx     context.Context
+	cancel  context.CancelCauseFunc
+	disks   disks
+	ledger  *ledger
+	ports   []*net.TCPListener
+	calls   rpcPeers
+	running runningReplicas
+	// strangeProtocol limits the warnings about connections from other programs.
+	strangeProtocol sync.Once
 	// closing orders CreateRaft before or after Stop.
 	closing sync.RWMutex
 	workers sync.WaitGroup
@@ -38,23 +39,22 @@ type host struct {
 	stopTimeout time.Duration
 }
 
-func openHost(config Config) (backend, error) {
-	options, err := config.nodeOptions()
+func openHost(config Config) (_ backend, err error) {
+	if !layout.IsPlain(config.NodeID) {
+		return nil, fmt.Errorf("raft: the NodeID %#x is reserved for logs; use one that does not start with 0x7d1", config.NodeID)
+	}
+
+	config.DataDir, err = filepath.Abs(config.DataDir)
 	if err = errors.Join(err, forwardLog()); err != nil {
 		return nil, err
 	}
-	h := &host{config: config, stopTimeout: stopTimeout, budget: &budget{countMax: nodeCommandsMax, bytesMax: nodeBytesMax}}
-	h.addresses.resolver = config.Resolver
-	h.node, err = raftyard.OpenEngines(raftyard.Config{
-		ID: config.NodeID, Dir: filepath.Join(config.DataDir, "log"), Listen: config.ReplicateAddr,
-		Resolve: h.addresses.resolve, Options: options, SurviveGoexit: config.SurviveGoexit,
-		GroupOptions: map[uint64]raftyard.Options{0: {"compact_by_hand": "true"}},
-	}, h.openEngine)
-	if err != nil {
-		return nil, err
-	}
-	h.addresses.node = h.node
-	h.ctx, h.cancel = context.WithCancel(context.Background())
+
+	h := &host{config: config, stopTimeout: stopTimeout, ledger: &ledger{dir: filepath.Join(config.DataDir, "ledger")}}
+	h.ctx, h.cancel = context.WithCancelCause(context.Background())
+	h.disks = disks{host: h, byHome: map[string]*diskUse{}}
+	h.calls = rpcPeers{ctx: h.ctx, config: &h.config, links: map[uint64]*link{}}
+	h.calls.handler = func(from uint64, data []byte) []byte { return serveCall(h, from, data) }
+
 	if err := h.start(); err != nil {
 		h.close()
 		return nil, err
@@ -62,42 +62,54 @@ func openHost(config Config) (backend, error) {
 	return h, nil
 }
 
-func (h *host) start() (err error) {
-	if h.registry, err = openRegistry(h.ctx, h.node, filepath.Join(h.config.DataDir, "rafts")); err != nil {
+// start opens the log in DataDir first, which checks the settings and locks that directory.
+func (h *host) start() error {
+	// The log may sweep a raft before the ledger has been read.
+	h.ledger.writing.Lock()
+	defer h.ledger.writing.Unlock()
+
+	_, _, err := h.disks.acquire(h.config.DataDir)
+	if isDiskFault(err) {
+		logger.Error("only rafts on other disks can run: %v", err)
+	} else if err != nil {
 		return err
 	}
-	events, err := h.node.Events(h.ctx)
-	if err != nil {
+	h.ledger.open()
+
+	if h.ports, err = listen(&h.config); err != nil {
 		return err
 	}
-	go h.route(events)
-	interval := min(h.config.electionTimeout(), time.Second)
-	h.every(interval, h.poll)
-	h.every(interval, h.registry.sweep)
-	h.every(interval, h.addresses.refresh)
+	for core, port := range h.ports {
+		go acceptAll(h, port, uint16(core))
+	}
+
 	if h.config.LeaseCheck {
 		h.every(h.config.electionTimeout()/4, func() { go renewLeases(h) })
 	}
-	return h.node.HandleCalls(h.ctx, func(from uint64, data []byte) []byte { return serveCall(h, from, data) })
+	return nil
 }
 
 func (h *host) close() {
 	ctx, cancel := context.WithTimeout(context.Background(), h.stopTimeout)
 	defer cancel()
+
+	// The replicas stop first, so that none of them reports the end of its log as a failure.
 	h.closing.Lock()
-	h.cancel()
-	h.closing.Unlock()
 	for _, r := range h.replicas() {
 		r.stop(ErrStopped)
 	}
-	if err := h.node.Close(); err != nil {
-		logger.Error("node %d has not stopped cleanly: %v", h.config.NodeID, err)
+	h.cancel(ErrStopped)
+	h.closing.Unlock()
+
+	for _, port := range h.ports {
+		port.Close()
 	}
+	h.calls.close()
+	h.disks.awaitClosed()
+	h.ledger.close()
+
 	h.workers.Wait()
 	for h.callers.Load() > 0 && pause(ctx, time.Millisecond) {
-	}
-	if h.registry != nil {
-		h.registry.close()
 	}
 }
 
@@ -108,10 +120,15 @@ func (h *host) delayStop() (done func()) {
 }
 
 func (h *host) create(config RaftConfig) error {
+	if h.replica(config.ID) != nil {
+		return ErrRaftExists
+	}
+
 	r, err := newReplica(h, config)
 	if err != nil {
 		return err
 	}
+
 	h.closing.RLock()
 	if h.ctx.Err() != nil {
 		err = ErrStopped
@@ -120,6 +137,7 @@ func (h *host) create(config RaftConfig) error {
 	}
 	h.closing.RUnlock()
 	if err != nil {
+		r.releaseDisk()
 		return err
 	}
 	opened := make(chan error, 1)
@@ -138,17 +156,25 @@ func (h *host) replica(id uint64) *replica { return h.running.get(id) }
 
 func (h *host) replicas() []*replica { return h.running.all() }
 
-func (h *host) openEngine(id uint64) (raftyard.Engine, error) {
-	if r, ok := h.attached.Load(id); ok {
-		return &r.(*replica).machine, nil
+// send passes a request to serveCall on another server.
+func (h *host) send(ctx context.Context, server uint64, request []byte) ([]byte, error) {
+	if server == h.config.NodeID {
+		return serveCall(h, server, request), nil
 	}
-	return detachedEngine{}, nil
+
+	reply, err := h.calls.call(ctx, server, request)
+	if err == errOldRelease {
+		return callOldPeer(ctx, h, server, request)
+	}
+	return reply, err
 }
 
-// detachedEngine lets the library remove a group that has no state machine.
-type detachedEngine struct{ raftyard.EngineDefaults }
-
-func (detachedEngine) Apply([]*raftyard.Command) error { return ErrStopped }
+// sweepNow deletes the log of a stopped raft if its directory was deleted.
+func (h *host) sweepNow(ctx context.Context, id uint64) {
+	if d := h.disks.find(h.ledger.entry(id).Log); d != nil {
+		d.registry.sweepNow(ctx, id)
+	}
+}
 
 func (h *host) every(interval time.Duration, work func()) {
 	h.workers.Add(1)
@@ -158,37 +184,4 @@ func (h *host) every(interval time.Duration, work func()) {
 			work()
 		}
 	}()
-}
-
-// route uses events only as triggers, because an event may stem from an earlier replica with the same id.
-func (h *host) route(events <-chan raftyard.Event) {
-	for event := range events {
-		switch r := h.replica(event.Group); {
-		case event.Kind == raftyard.EventPeerUnreachable:
-			h.addresses.unreachable.Store(event.Node, true)
-		case event.Kind == raftyard.EventPeerConnected:
-			h.addresses.unreachable.Delete(event.Node)
-		case event.Kind == raftyard.EventCoreFailed:
-			for _, r := range h.replicas() {
-				r.stop(fmt.Errorf("the log has failed; fix the disk and restart the node: %s", event.Text))
-			}
-		case r != nil:
-			offer(r.changed, struct{}{})
-		}
-	}
-}
-
-// poll wakes the replicas that have periodic work, or have missed an event.
-func (h *host) poll() {
-	statuses, _ := h.node.Groups(h.ctx) // After an error, every replica reads its own status.
-	settled := make(map[uint64]bool, len(statuses))
-	for _, status := range statuses {
-		r := h.replica(status.Group)
-		settled[status.Group] = r != nil && r.isSettled(status)
-	}
-	for _, r := range h.replicas() {
-		if !settled[r.config.ID] {
-			offer(r.ticks, struct{}{})
-		}
-	}
 }

@@ -82,7 +82,6 @@ func TestHighestPriorityLeadsFirst(t *testing.T) {
 		for step := 1; step <= 3; step++ {
 			n, log := c.nodes[(i+step)%3], storage.DefaultMemoryStorage()
 			c.must(n.CreateRaft(&RaftConfig{ID: id, Peers: peers, Storage: log, StateMachine: &journal{}}))
-			c.until(func() bool { _, err := n.host.(*host).replica(id).status(); return err == nil })
 		}
 		c.until(func() bool { return c.nodes[i].IsLeader(id) })
 	}

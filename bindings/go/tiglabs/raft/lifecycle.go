@@ -24,7 +24,7 @@ type lifecycle struct {
 	leaderless time.Time
 	// failedTicks counts how long the group has been failed. The library recovers from some failures automatically.
 	failedTicks int
-	// problem is the last logged reason why the group does not exist.
+	// problem is the last logged reason why the group does not exist, or cannot bind a member.
 	problem string
 	reports serial
 }
@@ -33,7 +33,10 @@ const failedTicksMax = 3
 
 // run sends the result of CreateRaft to opened, and returns when the replica has stopped.
 func (l *lifecycle) run(opened chan<- error) {
-	l.slot = l.host.registry.slot(l.config.ID)
+	defer l.releaseDisk()
+	defer context.AfterFunc(l.disk.ctx, func() { l.stop(context.Cause(l.disk.ctx)) })()
+
+	l.slot = l.disk.registry.slot(l.config.ID)
 	if !l.slot.acquire(l.ctx) {
 		opened <- ErrStopped
 		return
@@ -113,60 +116,40 @@ func (l *lifecycle) adopt() {
 }
 
 func (l *lifecycle) close() {
-	ctx := l.host.ctx
+	ctx := l.disk.ctx
 	err := retry(ctx, func() error { return l.group.Close(ctx) })
 	if err != nil && ctx.Err() == nil && !isAny(err, raftyard.ErrNoSuchGroup, raftyard.ErrReplicaStopped) {
 		logger.Error("raft %d cannot be closed: %v", l.config.ID, err)
 	}
-	l.host.attached.Delete(l.config.ID)
+	l.disk.attached.Delete(l.config.ID)
 }
 
-// create makes one attempt. A node that is not in its own Peers waits for an invitation, and never starts a new raft.
-func (l *lifecycle) create() {
-	nodes := l.nodes()
-	if !slices.Contains(nodes, l.host.config.NodeID) {
-		return
-	}
-	err := l.checkNoRemains(nodes)
-	if err == nil {
-		err = l.group.CreateOrJoin(l.host.ctx, nodes, l.peers.firstLeader(l.config.Leader))
-	}
-	l.noteCreation(err)
-}
-
-// checkNoRemains keeps this node from joining a raft that was deleted, but whose log another node has not swept yet.
-func (l *lifecycle) checkNoRemains(nodes []uint64) (err error) {
-	for _, node := range nodes {
-		if !l.slot.WasDeleted || node == l.host.config.NodeID {
-			continue
-		}
-		if presence, _ := call(l.host, node, callSweep, l.config.ID, 0); presence == presenceRunning {
-			return nil
-		} else if presence != presenceAbsent {
-			err = fmt.Errorf("node %d may have a stopped replica; call CreateRaft on that node", node)
-		}
-	}
-	return err
-}
-
-// join creates the replica that the leader expects. An older replica is left over from an earlier membership.
+// join makes way for the replica that the leader expects. An older replica is left over from an earlier membership.
 func (l *lifecycle) join(id uint64) {
 	status, err := l.status()
-	switch {
-	case err == nil && status.Replica < id && status.LastIndex > 0:
-		if !l.isLeftOver(status) {
-			return
-		}
-		err = removeGroup(l.host.ctx, l.group)
-	case l.exists || slices.Contains(l.nodes(), l.host.config.NodeID):
+	if err == nil && status.Replica < id && (status.LastIndex == 0 || l.isLeftOver(status)) {
+		l.exists = removeGroup(l.host.ctx, l.group.Group) != nil
+	}
+	l.exists = l.exists || acceptOldInvitation(l.replica, id)
+}
+
+// bind connects the replica to the logs of its members. After an error, the next tick repeats it.
+func (l *lifecycle) bind(isTick bool) {
+	status, err := fetch(l.ctx, l.group.Group.Status)
+	if err != nil || !l.exists {
 		return
-	default:
-		err = nil
 	}
-	if err == nil {
-		err = l.group.Join(l.host.ctx, id)
+
+	if err := l.bindings.checkOwner(status); err != nil {
+		l.stop(err)
+		return
 	}
-	l.noteCreation(err)
+
+	err = l.bindings.update(status, isTick)
+	if err != nil && status.Role != raftyard.RoleFailed && l.ctx.Err() == nil && err.Error() != l.problem {
+		l.problem = err.Error()
+		logger.Warn("raft %d cannot reach all members yet: %v", l.config.ID, err)
+	}
 }
 
 // isLeftOver is false for a voter of a working raft with commands, which merely has the same id as the inviting raft.
@@ -179,17 +162,21 @@ func (l *lifecycle) isLeftOver(status raftyard.GroupStatus) bool {
 		time.Since(l.leaderless) > 8*l.host.config.electionTimeout()
 }
 
+// noteCreation does not log the short wait for the peers that every new replica has.
 func (l *lifecycle) noteCreation(err error) {
-	if l.exists = err == nil; !l.exists && l.host.ctx.Err() == nil && err.Error() != l.problem {
+	isLate := !l.leaderless.IsZero() && time.Since(l.leaderless) > l.host.config.electionTimeout()
+	if l.exists = err == nil; !l.exists && isLate && l.ctx.Err() == nil && err.Error() != l.problem {
 		l.problem = err.Error()
 		logger.Warn("raft %d has not started yet: %v", l.config.ID, err)
 	}
 }
 
 func (l *lifecycle) inspect(isTick bool) {
-	if isTick && !l.exists {
-		l.create()
+	if !l.exists {
+		l.noteCreation(createGroup(l.replica))
 	}
+	l.bind(isTick)
+
 	status, err := l.leadership.refresh(l.replica)
 	if l.leadership.yields.Load() && status.Leader != NoLeader {
 		if i := slices.IndexFunc(status.Peers, isInContact); i >= 0 {
@@ -223,7 +210,7 @@ func (l *lifecycle) inspect(isTick bool) {
 func (l *lifecycle) stopWaitingIfAlone(status raftyard.GroupStatus) {
 	isEmpty := status.LastIndex == 0 && len(status.Membership.Members) == 0 && status.Leader == NoLeader
 	if isEmpty && l.peers.hasAbandoned() && slices.Equal(l.nodes(), []uint64{l.host.config.NodeID}) {
-		l.exists = removeGroup(l.host.ctx, l.group) != nil
+		l.exists = removeGroup(l.host.ctx, l.group.Group) != nil
 	}
 }
 

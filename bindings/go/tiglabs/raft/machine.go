@@ -137,9 +137,7 @@ func (m *machine) execute(index uint64, op operation) (any, error) {
 	r, kind, peer := m.replica, op.change.Type, op.change.Peer
 	value, err := m.app.ApplyMemberChange(op.change, index)
 	r.peers.record(kind, peer)
-	if kind != proto.ConfRemoveNode {
-		go r.host.addresses.update(peer.ID)
-	} else if r.config.Monitor != nil && err == nil && !m.isReplaying() {
+	if kind == proto.ConfRemoveNode && r.config.Monitor != nil && err == nil && !m.isReplaying() {
 		r.config.Monitor.RemovePeer(r.config.ID, peer)
 	}
 	return value, err
@@ -181,7 +179,7 @@ func (m *machine) Restore() (raftyard.Sink, error) {
 	}
 
 	var end streamEnd
-	sink, err := raftyard.Spool(m.replica.host.config.DataDir, func(stream io.Reader, at *raftyard.Install) error {
+	sink, err := raftyard.Spool(m.replica.disk.home, func(stream io.Reader, at *raftyard.Install) error {
 		err := installSnapshot(m, newFrameReader(stream), end, at)
 		m.hasFailedTransfer.Store(err != nil)
 		return err

@@ -111,7 +111,6 @@ func (m *membership) add(status raftyard.GroupStatus, node uint64, data []byte) 
 		kind = raftyard.ChangeAddVoter
 	}
 
-	m.replica.host.addresses.update(node)
 	return m.change(status, data, raftyard.Change{Kind: kind, Node: node})
 }
 
@@ -282,9 +281,13 @@ func (m *membership) invite(status raftyard.GroupStatus) {
 	}
 
 	for _, peer := range status.Peers {
-		if peer := peer; isSilent(peer) && peer.Reachable && hasNode(status.Membership, peer.Node) {
+		if peer := peer; isSilent(peer) && hasNode(status.Membership, peer.Node) {
 			m.invites.add(func() {
 				waiting, err := call(m.replica.host, peer.Node, callInvite, status.Group, peer.Replica)
+				if err != nil {
+					return
+				}
+
 				if waiting > peer.Replica {
 					id := max(waiting, status.Membership.HighestReplica+1)
 					err = m.change(status, nil, raftyard.Change{Kind: raftyard.ChangeRemove, Node: peer.Node, Replica: peer.Replica},

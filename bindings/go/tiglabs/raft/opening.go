@@ -25,10 +25,11 @@ func (o opening) open() (exists bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	o.host.attached.Store(o.config.ID, o.replica)
-	for _, node := range o.nodes() {
-		o.host.addresses.update(node)
+	if err := o.bindings.load(); err != nil {
+		return false, err
 	}
+
+	o.disk.attached.Store(o.config.ID, o.replica)
 	priority := min(o.peers.peer(o.host.config.NodeID).Priority, 254)
 	if err := o.group.SetOption("election_priority", fmt.Sprint(priority)); err != nil {
 		return false, err

@@ -72,16 +72,16 @@ func TestRenamedDirectoryKeepsItsLog(t *testing.T) {
 	n := c.nodes[0]
 	c.submit("a")
 	c.must(errors.Join(n.RemoveRaft(testID), os.Rename(n.dir, n.dir+"-backup")))
-	n.host.(*host).registry.sweepNow(context.Background(), testID)
+	n.mainDisk().registry.sweepNow(context.Background(), testID)
 	n.start()
-	n.host.(*host).registry.sweep()
+	n.mainDisk().registry.sweep()
 	n.dir += "-backup"
 	n.create(journalState{})
 	n.awaits("a")
 
 	n.start()
 	c.must(os.RemoveAll(n.dir))
-	n.host.(*host).registry.sweepNow(context.Background(), testID)
+	n.mainDisk().registry.sweepNow(context.Background(), testID)
 	c.equal(n.hasLog(), false)
 }
 

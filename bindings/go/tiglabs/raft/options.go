@@ -54,7 +54,7 @@ func (c *Config) nodeOptions() (raftyard.Options, error) {
 		"pin":                         "false",
 	}
 	maps.Copy(options, c.Options)
-	for _, name := range []string{"start_closed", "replay_on_open"} {
+	for _, name := range []string{"start_closed", "replay_on_open", "external_listener"} {
 		if _, isSet := options[name]; isSet {
 			return nil, fmt.Errorf("raft: CreateRaft depends on the option %s; remove it from Config.Options", name)
 		}

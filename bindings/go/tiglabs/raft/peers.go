@@ -54,7 +54,7 @@ func (t *peerTable) setMembers(membership *raftyard.Membership) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if membership != nil && len(membership.Members) > 0 {
-		t.members = membership.Members
+		t.members = membersOfServers(membership.Members)
 	}
 }
 

@@ -110,7 +110,6 @@ func TestUnrelatedRaftWithTheSameIDKeepsItsLog(t *testing.T) {
 	c.peers = []proto.Peer{{ID: 2}}
 	n.create(journalState{})
 	c.submit("mine")
-	n.host.(*host).addresses.update(1)
 	c.peers = []proto.Peer{{ID: 1}}
 	other := c.createAll().nodes[0]
 	c.until(func() bool {

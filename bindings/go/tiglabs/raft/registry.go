@@ -9,22 +9,24 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
-	"sync/atomic"
 	"syscall"
 	"time"
 
 	"raftyard"
+	"raftyard/tiglabs/raft/internal/layout"
 	"raftyard/tiglabs/raft/logger"
 )
 
 const (
 	// markerName is the file in a raft's directory. It is a copy of the raft's record.
-	markerName = "RAFTYARD"
-	// sweepGrace is how long after startup a directory may be missing, in case the application has only renamed it.
+	markerName = layout.MarkerName
+	// sweepGrace is how long after startup a directory may be missing, in case the application has only moved it.
 	sweepGrace = 24 * time.Hour
+	// unrecordedReplica is assumed as the last replica id of a deleted raft that the ledger does not know.
+	unrecordedReplica = 4096
 )
 
-// record is stored as DataDir/rafts/ID.json.
+// record is stored as rafts/ID.json in the home of a log.
 type record struct {
 	// Token identifies one log of the raft. It is 0 after that log was deleted.
 	Token uint64
@@ -33,13 +35,16 @@ type record struct {
 	Device uint64
 	// WasDeleted is set if this node has had an earlier log with the same id.
 	WasDeleted bool
+	// Log is the id of the shared log, or 0 for a plain log. Home is its last known path.
+	Log  uint64
+	Home string
 }
 
 // registry links each log to the application's directory, and deletes a log whose directory the application has
 // deleted. It must never mistake a renamed directory or an unmounted disk for a deletion.
 type registry struct {
 	ctx     context.Context
-	node    *raftyard.Node
+	disk    *disk
 	dir     string
 	started time.Time
 	// slots maps an id to its *slot.
@@ -52,24 +57,35 @@ type slot struct {
 	group raftyard.Group
 	path  string
 	tail  tailFile
-	// marker stays open, because only its link count distinguishes a deletion from a rename.
-	marker atomic.Pointer[os.File]
+	disk  *disk
+	// logsPath is the file with the replica's knownLogs.
+	logsPath string
+	marker   markerWatch
 	record
 }
 
-func openRegistry(ctx context.Context, node *raftyard.Node, dir string) (*registry, error) {
-	if err := errors.Join(os.MkdirAll(dir, 0o755), syncDir(filepath.Dir(dir))); err != nil {
+func openRegistry(d *disk) (*registry, error) {
+	g := &registry{ctx: d.ctx, disk: d, dir: filepath.Join(d.home, "rafts"), started: time.Now()}
+	if err := makeDir(g.dir); err != nil {
 		return nil, err
 	}
-	g := &registry{ctx: ctx, node: node, dir: dir, started: time.Now()}
-	groups, err := node.Groups(ctx)
+
+	// An unreadable record is reported when its raft is used.
+	readNumbered(g.dir, ".json", func(id uint64, stored record) {
+		if stored.Token == 0 {
+			d.host.ledger.assume(id, ledgerEntry{Highest: unrecordedReplica})
+		}
+	})
+
+	groups, err := d.node.Groups(d.ctx)
 	for _, status := range groups {
+		d.host.ledger.assume(status.Group, ledgerEntry{Log: d.id})
+
 		s := g.slot(status.Group)
 		if err := readJSON(s.path, &s.record); err != nil {
 			logger.Error("raft %d: %v", status.Group, err)
 		} else if s.Dir != "" {
-			marker, _ := os.Open(filepath.Join(s.Dir, markerName)) // Without it, the log is kept for sweepGrace.
-			s.watch(marker)
+			s.marker.resume(filepath.Join(s.Dir, markerName))
 		}
 	}
 	return g, err
@@ -78,7 +94,8 @@ func openRegistry(ctx context.Context, node *raftyard.Node, dir string) (*regist
 func (g *registry) slot(id uint64) *slot {
 	path := filepath.Join(g.dir, fmt.Sprint(id))
 	s, _ := g.slots.LoadOrStore(id, &slot{
-		lock: make(chan struct{}, 1), group: g.node.Group(id), path: path + ".json", tail: tailFile{path: path + ".tail"},
+		lock: make(chan struct{}, 1), group: g.disk.node.Group(id), disk: g.disk, marker: markerWatch{link: path + ".link"},
+		path: path + ".json", logsPath: path + ".logs", tail: tailFile{path: path + ".tail"},
 	})
 	return s.(*slot)
 }
@@ -109,7 +126,7 @@ func (g *registry) trustsPaths() bool { return time.Since(g.started) > sweepGrac
 
 func (g *registry) close() {
 	g.slots.Range(func(_, s any) bool {
-		s.(*slot).watch(nil)
+		s.(*slot).marker.stop()
 		return true
 	})
 }
@@ -125,19 +142,8 @@ func (s *slot) acquire(ctx context.Context) bool {
 
 func (s *slot) release() { <-s.lock }
 
-func (s *slot) watch(marker *os.File) {
-	if old := s.marker.Swap(marker); old != nil {
-		old.Close()
-	}
-}
-
 func (s *slot) sweep(ctx context.Context, trustsPath bool) {
-	isDeleted := trustsPath
-	if marker := s.marker.Load(); marker != nil {
-		info, err := marker.Stat()
-		isDeleted = err == nil && info.Sys().(*syscall.Stat_t).Nlink == 0
-	}
-	if !isDeleted || s.Dir == "" || deviceOf(s.Dir) != s.Device {
+	if !s.marker.isDeleted(trustsPath) || s.Dir == "" || deviceOf(s.Dir) != s.Device {
 		return
 	}
 	if token, err := readToken(s.Dir); err == nil && token != s.Token {
@@ -149,13 +155,17 @@ func (s *slot) sweep(ctx context.Context, trustsPath bool) {
 
 func (s *slot) delete(ctx context.Context) error {
 	logger.Info("raft %d: deleting its log, because %s no longer has its marker", s.group.ID(), s.Dir)
+	status, _ := fetch(ctx, s.group.Status) // The group may never have been created.
 	if err := removeGroup(ctx, s.group); err != nil {
 		return err
 	}
-	if err := s.tail.remove(); err != nil {
+
+	s.disk.host.ledger.recordDeletion(s.group.ID(), s.disk.id, status.Replica)
+	err := errors.Join(ignoreMissing(os.Remove(s.logsPath)), ignoreMissing(os.Remove(s.marker.link)), s.tail.remove())
+	if err != nil {
 		return err
 	}
-	s.watch(nil)
+	s.marker.stop()
 	s.record = record{WasDeleted: true}
 	return writeJSON(s.path, s.record)
 }
@@ -180,8 +190,8 @@ func (s *slot) check(ctx context.Context, dir string) (exists, matches bool, err
 	previous, _ := readToken(s.Dir) // An unreadable disk must not prevent a new replica on another disk.
 	switch {
 	case token != 0 && token != s.Token:
-		err = fmt.Errorf("%s belongs to a log that is not in this DataDir; use the right DataDir, or delete the "+
-			"directory and the state machine's data", dir)
+		err = fmt.Errorf("%s belongs to a replica that is not in %s; use the right DataDir, or delete the "+
+			"directory and the state machine's data", dir, s.disk.home)
 	case exists && (dir == "") != (s.Dir == ""):
 		err = errors.New("it was created with another kind of Storage; pass that kind, or use a new ID")
 	case exists && token == 0 && previous == s.Token:
@@ -192,24 +202,30 @@ func (s *slot) check(ctx context.Context, dir string) (exists, matches bool, err
 
 // bind writes the record before the marker, and both before the group is created.
 func (s *slot) bind(dir string, token uint64) error {
-	next, isNew := record{token, dir, deviceOf(dir), s.WasDeleted}, token != s.Token
+	next := record{Token: token, Dir: dir, Device: deviceOf(dir), WasDeleted: s.WasDeleted, Home: s.disk.home}
+	if !layout.IsPlain(s.disk.id) {
+		next.Log = s.disk.id
+	}
+
 	if next != s.record {
-		if err := writeJSON(s.path, next); err != nil {
+		// A raft whose disk is full must still open after its paths or its device number have changed.
+		err := s.store(next)
+		if err != nil && (token != s.Token || !isAny(err, syscall.ENOSPC, syscall.EDQUOT)) {
 			return err
 		}
 	}
 	if s.record = next; dir == "" {
 		return nil
 	}
-	path := filepath.Join(dir, markerName)
-	if isNew {
-		if err := errors.Join(writeJSON(path, next), syncDir(filepath.Dir(dir))); err != nil {
-			return err
-		}
+
+	return s.marker.start(filepath.Join(dir, markerName))
+}
+
+func (s *slot) store(next record) error {
+	if err := writeJSON(s.path, next); err != nil || next.Dir == "" {
+		return err
 	}
-	marker, err := os.Open(path)
-	s.watch(marker)
-	return err
+	return errors.Join(writeJSON(filepath.Join(next.Dir, markerName), next), syncDir(filepath.Dir(next.Dir)))
 }
 
 // readToken returns 0 if the directory has no marker.

@@ -28,7 +28,10 @@ type replica struct {
 	leadership leadership
 
 	config RaftConfig
-	group  raftyard.Group
+	group  group
+	disk   *disk
+	// releaseDisk allows the log to be closed.
+	releaseDisk func()
 	// dir is the directory of a wal.Storage, or empty.
 	dir    string
 	handle *handle.Log
@@ -39,6 +42,8 @@ type replica struct {
 
 	peers      *peerTable
 	membership membership
+	survey     survey
+	bindings   bindings
 	forcing    forcing
 	truncation truncation
 	exclusion  exclusion
@@ -55,7 +60,7 @@ type replica struct {
 
 func newReplica(h *host, config RaftConfig) (*replica, error) {
 	r := &replica{
-		host: h, config: config, group: h.node.Group(config.ID), peers: newPeerTable(config.Peers),
+		host: h, config: config, peers: newPeerTable(config.Peers),
 		changed: make(chan struct{}, 1), ticks: make(chan struct{}, 1), invitations: make(chan uint64, 1),
 	}
 	if log, _ := config.Storage.(*wal.Storage); log != nil {
@@ -69,12 +74,21 @@ func newReplica(h *host, config RaftConfig) (*replica, error) {
 	if err := binary.Read(rand.Reader, binary.BigEndian, &nonce); err != nil {
 		return nil, err
 	}
+
+	var err error
+	if r.disk, r.releaseDisk, err = h.disks.acquireFor(r.dir, &config); err != nil {
+		return nil, err
+	}
+	r.group = group{r.disk.node.Group(config.ID), r}
+	r.survey.replica = r
+	r.bindings.replica = r
+
 	r.ctx, r.cancel = context.WithCancelCause(context.Background())
 	r.proposals = proposals{
-		ctx: r.ctx, group: r.group, nonce: nonce,
-		own: budget{countMax: h.config.AppBufferSize, bytesMax: raftBytesMax}, shared: h.budget,
+		ctx: r.ctx, group: r.group.Group, nonce: nonce,
+		own: budget{countMax: h.config.AppBufferSize, bytesMax: raftBytesMax}, shared: r.disk.budget,
 	}
-	r.machine = machine{replica: r, app: config.StateMachine, tail: h.registry.tail(config.ID)}
+	r.machine = machine{replica: r, app: config.StateMachine, tail: r.disk.registry.tail(config.ID)}
 	r.machine.reset(config.Applied)
 	r.membership.replica, r.truncation.replica = r, r
 	r.forcing.replica = r

@@ -96,7 +96,7 @@ func TestRemoveRaftReleasesBlockedSubmitters(t *testing.T) {
 func TestRemoveRaftReleasesSubmittersThatWaitForAnotherRaft(t *testing.T) {
 	c := newCluster(t, 1, 1, calm)
 	h := c.nodes[0].host.(*host)
-	h.budget.countMax = 1
+	c.nodes[0].mainDisk().budget.countMax = 1
 	gate, open := c.gate()
 	c.prepare = func(_ *testNode, j *journal) { j.onApply = func(string, uint64) error { <-gate; return nil } }
 	n, errs := c.createAll().leader(), make(chan error, 2)

@@ -82,7 +82,7 @@ func TestOldSnapshotIsCompletedAcrossRestartsAndSenders(t *testing.T) {
 	c.nodes[2].awaits("a", "b", "c", "d")
 
 	n.truncateTo(c.submit("e"))
-	c.until(func() bool { _, err := os.Stat(n.host.(*host).registry.tail(testID).path); return os.IsNotExist(err) })
+	c.until(func() bool { _, err := os.Stat(n.mainDisk().registry.tail(testID).path); return os.IsNotExist(err) })
 }
 
 func TestFailedSnapshotsAreRepeated(t *testing.T) {

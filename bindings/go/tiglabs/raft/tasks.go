@@ -24,6 +24,42 @@ func pause(ctx context.Context, duration time.Duration) bool {
 	return ctx.Err() == nil
 }
 
+// waitFor returns false if the timeout expires before done is closed.
+func waitFor(done <-chan struct{}, timeout time.Duration) bool {
+	timer := time.NewTimer(timeout)
+	defer timer.Stop()
+
+	select {
+	case <-done:
+	case <-timer.C:
+	}
+	return isClosed(done)
+}
+
+func isClosed(done <-chan struct{}) bool {
+	select {
+	case <-done:
+		return true
+	default:
+		return false
+	}
+}
+
+// within stops waiting for work after the timeout.
+func within(timeout time.Duration, work func() error) error {
+	var err error
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		err = work()
+	}()
+
+	if !waitFor(done, timeout) {
+		return context.DeadlineExceeded
+	}
+	return err
+}
+
 // retry repeats attempt with growing pauses while it fails with a transient error.
 func retry(ctx context.Context, attempt func() error) error {
 	for delay := time.Millisecond; ; delay = min(2*delay, 100*time.Millisecond) {

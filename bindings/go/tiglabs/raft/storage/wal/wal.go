@@ -1,5 +1,5 @@
 // Package wal ties the log of a raft to a directory. The directory contains only a marker file. Deleting it after
-// RemoveRaft deletes the raft's entries from the shared log.
+// RemoveRaft deletes the raft's entries from the log that the rafts on the directory's disk share.
 package wal
 
 import (

@@ -1,0 +1,291 @@
+//go:build cgo && linux
+
+package raft
+
+import (
+	"context"
+	"errors"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"syscall"
+	"testing"
+
+	"raftyard"
+	"raftyard/tiglabs/raft/internal/layout"
+	"raftyard/tiglabs/raft/proto"
+	"raftyard/tiglabs/raft/storage/wal"
+)
+
+// newDisk returns a directory that counts as a disk.
+func (c *cluster) newDisk() string {
+	top := filepath.Join(c.TempDir(), "disk")
+	c.must(os.MkdirAll(filepath.Join(top, layout.RootName), 0o755))
+	return top
+}
+
+// useNewDisk moves the directory of the test's raft to an empty disk.
+func (n *testNode) useNewDisk() (top string) {
+	top = n.c.newDisk()
+	n.dir = filepath.Join(top, "partition", "wal")
+	return top
+}
+
+func (c *cluster) onSeparateDisks() *cluster {
+	for _, n := range c.nodes {
+		n.useNewDisk()
+	}
+	return c
+}
+
+func (n *testNode) reinstall() {
+	n.Stop()
+	n.config.DataDir = n.c.TempDir()
+	n.useNewDisk()
+	n.start()
+}
+
+// createOther starts a further raft on a disk.
+func (n *testNode) createOther(id uint64, top string, peers ...proto.Peer) *journal {
+	n.c.Helper()
+	log, err := wal.NewStorage(filepath.Join(top, "other"), nil)
+	n.c.must(err)
+
+	j := &journal{}
+	n.c.must(n.CreateRaft(&RaftConfig{ID: id, Peers: peers, Storage: log, StateMachine: j}))
+	return j
+}
+
+func (c *cluster) submitOther(id uint64, command string) {
+	c.Helper()
+	c.until(func() bool {
+		return slices.ContainsFunc(c.nodes, func(n *testNode) bool { return errorOf(n.Submit(id, []byte(command))) == nil })
+	})
+}
+
+func TestDetachedDiskStopsOnlyItsRafts(t *testing.T) {
+	c := newCluster(t, 1, 1)
+	n := c.nodes[0]
+	failing := n.useNewDisk()
+	healthy := c.newDisk()
+	c.createAll().submit("a")
+	other := n.createOther(8, healthy, c.peers...)
+
+	c.must(os.Rename(failing, failing+"-detached"))
+	c.until(func() bool { return n.journal.state().fatal != nil })
+	c.fails(n.journal.state().fatal.Err, syscall.EIO.Error())
+	c.submitOther(8, "while running")
+	c.equal(other.state().fatal, (*FatalError)(nil))
+
+	n.start()
+	other = n.createOther(8, healthy, c.peers...)
+	c.submitOther(8, "after a restart")
+	c.equal(other.state().commands, []string{"while running", "after a restart"})
+
+	// The disk returns under another path.
+	n.dir = filepath.Join(failing+"-detached", "partition", "wal")
+	n.create(journalState{})
+	n.awaits("a")
+}
+
+func TestRaftsOfADiskShareALogThatClosesAfterTheLastRaft(t *testing.T) {
+	c := newCluster(t, 1, 1)
+	n := c.nodes[0]
+	h := n.host.(*host)
+	n.createOther(8, n.useNewDisk(), c.peers...)
+	c.createAll().submit("a")
+	c.equal(len(h.disks.all()), 2)
+
+	c.must(errors.Join(n.RemoveRaft(8), n.RemoveRaft(testID)))
+	c.until(func() bool { return len(h.disks.all()) == 1 })
+
+	n.create(journalState{})
+	n.awaits("a")
+}
+
+func TestRaftsOnOtherDisksSurviveDataDir(t *testing.T) {
+	c := newCluster(t, 2, 2).onSeparateDisks().createAll()
+	n := c.nodes[0]
+	c.submit("a")
+
+	lost := n.mainDisk()
+	c.must(os.Rename(n.config.DataDir, filepath.Join(c.TempDir(), "lost")))
+	<-lost.ctx.Done()
+	c.submit("b")
+
+	n.start()
+	n.Stop()
+	c.must(os.WriteFile(filepath.Join(n.config.DataDir, layout.IDName), []byte("corrupt"), 0o644))
+	n.start()
+	n.create(journalState{})
+	c.submit("c")
+	n.awaits("a", "b", "c")
+}
+
+// Only nodes 1 and 2 have a command. Node 2 loses it, and must not form a majority with node 3.
+func TestReplicaWithoutItsLogDoesNotVote(t *testing.T) {
+	replaceDisk := func(n *testNode) {
+		n.useNewDisk()
+		n.start()
+	}
+
+	for name, test := range map[string]struct {
+		lose func(*testNode)
+		// isBound is set if node 3 has known the log of node 2.
+		isBound bool
+	}{
+		"known disk":   {replaceDisk, true},
+		"unknown disk": {replaceDisk, false},
+		"known host":   {(*testNode).reinstall, true},
+		"unknown host": {(*testNode).reinstall, false},
+	} {
+		test := test
+		t.Run(name, func(t *testing.T) {
+			c := newCluster(t, 3, 3).onSeparateDisks()
+			keeper := c.nodes[0]
+			loser := c.nodes[1]
+			laggard := c.nodes[2]
+
+			keeper.create(journalState{})
+			laggard.create(journalState{})
+			c.submit("a")
+			c.until(func() bool { return laggard.replica().survey.last(2).State == stateAbsent })
+
+			if test.isBound {
+				loser.create(journalState{})
+				c.until(func() bool { return len(laggard.replica().bindings.known().Bound) == 3 })
+				laggard.Stop()
+			} else {
+				laggard.Stop()
+				loser.create(journalState{})
+			}
+			c.submit("acknowledged")
+			keeper.Stop()
+
+			test.lose(loser)
+			laggard.start()
+			laggard.create(journalState{})
+			loser.create(journalState{})
+			c.until(func() bool { return loser.replica().survey.lost.Load() != 0 || laggard.IsLeader(testID) })
+			c.equal(loser.replica().bindings.published.Load(), uint64(0))
+
+			keeper.start()
+			keeper.create(journalState{})
+			c.submit("b")
+			for _, n := range c.nodes {
+				n.awaits("a", "acknowledged", "b")
+			}
+		})
+	}
+}
+
+func TestReinstalledHostIsAddedAgainAndHostsNewRafts(t *testing.T) {
+	c := newCluster(t, 3, 3).createAll()
+	n := c.nodes[2]
+	c.submit("a")
+	n.awaits("a")
+
+	n.reinstall()
+	c.change(proto.ConfRemoveNode, c.peers[2])
+	c.change(proto.ConfAddNode, c.peers[2])
+	n.create(journalState{})
+	n.awaits("a")
+
+	n.createOther(8, c.newDisk(), c.peers[1:]...)
+	c.nodes[1].createOther(8, c.newDisk(), c.peers[1:]...)
+	c.submitOther(8, "needs both members")
+}
+
+func TestMissingLogIsNotMistakenForAnEmptyLog(t *testing.T) {
+	c := newCluster(t, 1, 1)
+	n := c.nodes[0]
+	root := filepath.Join(n.useNewDisk(), layout.RootName)
+	c.createAll().submit("a")
+
+	n.start()
+	c.must(os.RemoveAll(root))
+	c.fails(n.CreateRaft(n.raftConfig(journalState{})), "restore "+root)
+}
+
+func TestRenamedDirectoryKeepsItsLogUntilItIsDeleted(t *testing.T) {
+	c := newCluster(t, 1, 1).createAll()
+	n := c.nodes[0]
+	c.submit("a")
+	n.Stop()
+	c.must(os.Rename(n.dir, n.dir+"-backup"))
+	n.start()
+
+	slot := n.mainDisk().registry.slot(testID)
+	slot.acquire(context.Background())
+	slot.sweep(context.Background(), true)
+	slot.release()
+	c.equal(n.hasLog(), true)
+
+	c.must(os.RemoveAll(n.dir + "-backup"))
+	c.until(func() bool { return !n.hasLog() })
+}
+
+type discardingEngine struct{ raftyard.EngineDefaults }
+
+func (discardingEngine) Apply([]*raftyard.Command) error { return nil }
+
+// Version 0.1.4 runs one node of the library, which has the NodeID and listens itself.
+func TestRaftWithAnOldReleaseContinuesAfterTheUpgrade(t *testing.T) {
+	c := newCluster(t, 2, 2).onSeparateDisks()
+	current := c.nodes[0]
+	old := c.nodes[1]
+	old.Stop()
+	old.config.DataDir = c.TempDir()
+
+	node, err := raftyard.OpenEngines(raftyard.Config{
+		ID: 2, Dir: filepath.Join(old.config.DataDir, "log"), Listen: old.config.ReplicateAddr,
+		Peers: []raftyard.Peer{{ID: 1, Address: current.config.ReplicateAddr}}, Options: old.config.Options,
+	}, func(uint64) (raftyard.Engine, error) { return discardingEngine{}, nil })
+	c.must(err)
+	defer node.Close()
+
+	c.until(func() bool { return hasOldPeer(current.host.(*host), []uint64{2}) })
+	current.create(journalState{})
+	c.until(func() bool { return node.Group(testID).CreateOrJoin(context.Background(), []uint64{1, 2}, 1) == nil })
+	c.until(func() bool {
+		node.Group(testID).TransferLeadership(context.Background(), 1)
+		return errorOf(current.Submit(testID, []byte("a"))) == nil
+	})
+	c.must(node.Close())
+
+	for _, path := range []string{filepath.Join(old.dir, markerName), filepath.Join(old.config.DataDir, "rafts", "7.json")} {
+		c.must(errors.Join(makeDir(filepath.Dir(path)), writeJSON(path, map[string]any{"Token": 1, "Dir": old.dir})))
+	}
+	old.start()
+	old.create(journalState{})
+	c.submit("b")
+	old.awaits("a", "b")
+}
+
+func TestWideNodeIDKeepsOneLog(t *testing.T) {
+	c := newCluster(t, 2, 2, func(config *Config) { config.NodeID |= config.NodeID / 2 << 40 }).onSeparateDisks()
+	wide := c.nodes[1]
+	c.peers[1].ID = wide.node
+	for _, n := range c.nodes {
+		n.create(journalState{})
+	}
+
+	c.submit("a")
+	c.equal(wide.replica().disk.home, wide.config.DataDir)
+}
+
+func TestPortClosesConnectionsThatNameNoLog(t *testing.T) {
+	c := newCluster(t, 1, 1)
+
+	for _, start := range []string{"GET / HTTP/1.1\r\n", wireMagic + "\x05\x01\x00\x00\xff\xff\xff\xff", wireMagic + "\x05\x01"} {
+		connection, err := net.Dial("tcp", c.nodes[0].config.ReplicateAddr)
+		c.must(err)
+		defer connection.Close()
+
+		_, err = connection.Write(append([]byte(start), make([]byte, 100)...))
+		c.must(err)
+		received, _ := connection.Read(make([]byte, 1))
+		c.equal(received, 0)
+	}
+}

@@ -1,0 +1,198 @@
+//go:build cgo && linux
+
+package raft
+
+import (
+	"crypto/rand"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"raftyard/tiglabs/raft/logger"
+)
+
+const (
+	// installationName is the file with this server's installation.
+	installationName = "installation.json"
+	// ledgerTimeout is how long a stalled DataDir may delay a raft on another disk.
+	ledgerTimeout = 10 * time.Second
+)
+
+// ledger remembers in DataDir/ledger which replica ids this server has used, because a lost disk takes that knowledge
+// with it. If the ledger itself is lost, the server gets a new installation, which its peers notice. A failure of the
+// ledger stops no raft. It only makes new replicas wait for more peers.
+type ledger struct {
+	dir string
+	// installation is a random number that lasts as long as the ledger is complete.
+	installation uint64
+	isBroken     atomic.Bool
+
+	// writing orders the changes. A value is stored in a map only after it has been written.
+	writing sync.Mutex
+	// rafts maps an id to its ledgerEntry, and peers maps a NodeID to the first installation seen with it.
+	rafts, peers sync.Map
+	// homes maps the id of a log outside DataDir to its path.
+	homes sync.Map
+}
+
+// ledgerEntry describes the last replica of a raft on this server.
+type ledgerEntry struct {
+	// Log is the id of the replica's log, or 0 if the replica was deleted.
+	Log uint64
+	// Highest is the highest replica id that the server has used.
+	Highest uint64
+}
+
+func (l *ledger) open() {
+	if err := l.load(); err != nil {
+		l.abandon(err)
+	}
+}
+
+func (l *ledger) load() error {
+	if err := binary.Read(rand.Reader, binary.BigEndian, &l.installation); err != nil {
+		return err
+	}
+	fresh := l.installation
+
+	path := filepath.Join(l.dir, installationName)
+	err := errors.Join(
+		makeDir(l.dir),
+		readJSON(path, &l.installation),
+		readNumbered(l.dir, ".raft", func(id uint64, entry ledgerEntry) { l.rafts.Store(id, entry) }),
+		readNumbered(l.dir, ".home", func(id uint64, home string) { l.homes.Store(id, home) }),
+		readNumbered(l.dir, ".peer", func(id, installation uint64) { l.peers.Store(id, installation) }),
+	)
+
+	if err == nil && l.installation == fresh {
+		return writeJSON(path, fresh)
+	}
+	return err
+}
+
+// readNumbered visits the JSON files whose name is a number and the suffix.
+func readNumbered[T any](dir, suffix string, visit func(uint64, T)) error {
+	files, failure := os.ReadDir(dir)
+
+	for _, file := range files {
+		number, err := strconv.ParseUint(strings.TrimSuffix(file.Name(), suffix), 10, 64)
+		if err != nil {
+			continue
+		}
+
+		var value T
+		if err := readJSON(filepath.Join(dir, file.Name()), &value); err != nil {
+			failure = err
+		} else {
+			visit(number, value)
+		}
+	}
+	return failure
+}
+
+func (l *ledger) entry(raft uint64) ledgerEntry {
+	stored, _ := l.rafts.Load(raft)
+	entry, _ := stored.(ledgerEntry)
+	return entry
+}
+
+// assume adds an entry that version 0.1.4 or an earlier installation has not recorded.
+func (l *ledger) assume(raft uint64, entry ledgerEntry) { l.rafts.LoadOrStore(raft, entry) }
+
+// recordReplica must return before any peer learns that the log has the replica.
+func (l *ledger) recordReplica(raft, log, replica uint64) {
+	l.update(raft, func(entry *ledgerEntry) {
+		entry.Log = log
+		entry.Highest = max(entry.Highest, replica)
+	})
+}
+
+// recordDeletion keeps the entry's log if the raft has moved to another disk.
+func (l *ledger) recordDeletion(raft, log, replica uint64) {
+	l.update(raft, func(entry *ledgerEntry) {
+		if entry.Log == log {
+			entry.Log = 0
+		}
+		entry.Highest = max(entry.Highest, replica)
+	})
+}
+
+func (l *ledger) update(raft uint64, change func(*ledgerEntry)) {
+	l.writing.Lock()
+	defer l.writing.Unlock()
+
+	entry := l.entry(raft)
+	if change(&entry); entry != l.entry(raft) {
+		l.write(fmt.Sprint(raft, ".raft"), entry)
+		l.rafts.Store(raft, entry)
+	}
+}
+
+// recordHome lets an export find the log.
+func (l *ledger) recordHome(log uint64, home string) {
+	l.writing.Lock()
+	defer l.writing.Unlock()
+
+	if stored, _ := l.homes.Load(log); stored != home {
+		l.write(fmt.Sprint(log, ".home"), home)
+		l.homes.Store(log, home)
+	}
+}
+
+// vouchesFor reports whether nothing indicates that a peer has lost its ledger. It records a new peer.
+func (l *ledger) vouchesFor(peer, installation uint64) bool {
+	if _, isKnown := l.peers.Load(peer); !isKnown {
+		l.recordPeer(peer, installation)
+	}
+
+	first, _ := l.peers.Load(peer)
+	return first == installation && !l.isBroken.Load()
+}
+
+func (l *ledger) recordPeer(peer, installation uint64) {
+	l.writing.Lock()
+	defer l.writing.Unlock()
+
+	if _, isKnown := l.peers.Load(peer); !isKnown {
+		l.write(fmt.Sprint(peer, ".peer"), installation)
+		l.peers.Store(peer, installation)
+	}
+}
+
+func (l *ledger) write(name string, value any) {
+	if l.isBroken.Load() {
+		return
+	}
+
+	if err := within(ledgerTimeout, func() error { return writeJSON(filepath.Join(l.dir, name), value) }); err != nil {
+		l.abandon(err)
+	}
+}
+
+// abandon deletes the installation, which needs no free space. The next start then does not claim a complete ledger.
+func (l *ledger) abandon(cause error) {
+	l.isBroken.Store(true)
+
+	err := within(ledgerTimeout, func() error {
+		return errors.Join(ignoreMissing(os.Remove(filepath.Join(l.dir, installationName))), syncDir(l.dir))
+	})
+	if err != nil {
+		logger.Error("%s is incomplete; repair its disk, and delete it before the next start: %v", l.dir, cause)
+	} else {
+		logger.Error("%s is incomplete; repair its disk, and restart the node: %v", l.dir, cause)
+	}
+}
+
+// close waits for a write in progress. Another server may own the directory afterwards.
+func (l *ledger) close() {
+	l.writing.Lock()
+	defer l.writing.Unlock()
+	l.isBroken.Store(true)
+}
