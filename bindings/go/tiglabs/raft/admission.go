@@ -83,7 +83,7 @@ func (a admission) enter(newest raftReport) (entryPlan, error) {
 		plan.isLost = log != a.own.Log
 	case own.Replica <= plan.known.Adopted:
 		plan.isLost = true
-	case own.Replica <= a.own.Highest || a.hasDoubts():
+	case own.Replica <= a.own.Highest || a.mayHaveForgotten(own.Replica):
 		// Only the other members know whether they have relied on an earlier log.
 		plan.isLost = len(missing) > 0
 	case 2*len(missing) >= len(servers) && !newest.Leads:
@@ -138,7 +138,7 @@ func (a admission) bootstrap() (entryPlan, error) {
 	}
 
 	harmless := []raftState{stateAbsent, stateWaiting}
-	if highest == 0 && !a.hasDoubts() {
+	if highest == 0 && a.hasCompleteLedgers() {
 		harmless = append(harmless, stateUnknown)
 	}
 	if nodes := a.lacking(a.peers, harmless...); len(nodes) > 0 {
@@ -175,11 +175,23 @@ func (a admission) lacking(servers []uint64, states ...raftState) []uint64 {
 	})
 }
 
-func (a admission) hasDoubts() bool {
+// mayHaveForgotten reports whether this server may have used a replica id that its ledger lacks.
+func (a admission) mayHaveForgotten(replica uint64) bool {
+	isReinstalled := false
+	isAddedSince := false
+
 	for _, peer := range a.reports {
-		if peer.HasDoubts {
-			return true
+		isReinstalled = isReinstalled || peer.HasDoubts
+		isAddedSince = isAddedSince || slices.Contains(peer.Added, addition{replica, a.own.Installation})
+	}
+	return a.own.IsForgetful || isReinstalled && !isAddedSince
+}
+
+func (a admission) hasCompleteLedgers() bool {
+	for _, peer := range a.reports {
+		if peer.HasDoubts || peer.IsForgetful {
+			return false
 		}
 	}
-	return false
+	return !a.own.IsForgetful
 }

@@ -35,18 +35,21 @@ func TestEmptyReplicaTakesOnlyAnUnusedID(t *testing.T) {
 		second, third raftReport
 		want          string
 	}{
-		"new raft":                       {0, waiting, silent, "takes 1"},
-		"new raft without a majority":    {0, absent, absent, "waits"},
-		"stopped replica":                {0, waiting, raftReport{State: stateStopped}, "waits"},
-		"lost disk and an empty peer":    {1, waiting, silent, "waits"},
-		"lost host and an empty peer":    {0, doubting(waiting), silent, "waits"},
-		"deleted raft":                   {1, waiting, raftReport{State: stateAbsent, Highest: 5}, "takes 6"},
-		"late member":                    {0, second, silent, "takes 1"},
-		"lost disk":                      {1, second, silent, "is replaced"},
-		"lost host":                      {0, doubting(second), silent, "is replaced"},
-		"lost host that never took part": {0, doubting(second), third, "takes 1"},
-		"one peer knows another log":     {0, running(2, knownLogs{Bound: []binding{{1, logOn(1, 2)}}}), third, "is replaced"},
-		"lost log of tiglabs/raft":       {0, running(2, knownLogs{Adopted: 3}), third, "is replaced"},
+		"new raft":                        {0, waiting, silent, "takes 1"},
+		"new raft without a majority":     {0, absent, absent, "waits"},
+		"stopped replica":                 {0, waiting, raftReport{State: stateStopped}, "waits"},
+		"lost disk and an empty peer":     {1, waiting, silent, "waits"},
+		"lost host and an empty peer":     {0, doubting(waiting), silent, "waits"},
+		"deleted raft":                    {1, waiting, raftReport{State: stateAbsent, Highest: 5}, "takes 6"},
+		"late member":                     {0, second, silent, "takes 1"},
+		"lost disk":                       {1, second, silent, "is replaced"},
+		"lost host":                       {0, doubting(second), silent, "is replaced"},
+		"lost host that never took part":  {0, doubting(second), third, "takes 1"},
+		"added after the reinstallation":  {0, doubting(running(2, knownLogs{Added: []addition{{1, 0}}})), silent, "takes 1"},
+		"added before the reinstallation": {0, doubting(running(2, knownLogs{Added: []addition{{1, 9}}})), silent, "is replaced"},
+		"forgetful peer of a new raft":    {0, raftReport{State: stateWaiting, IsForgetful: true}, silent, "waits"},
+		"one peer knows another log":      {0, running(2, knownLogs{Bound: []binding{{1, logOn(1, 2)}}}), third, "is replaced"},
+		"lost log of tiglabs/raft":        {0, running(2, knownLogs{Adopted: 3}), third, "is replaced"},
 	} {
 		own := raftReport{State: stateWaiting, Log: logOn(1, 1), Highest: test.used}
 		plan, err := admission{own, []uint64{1, 2, 3}, map[uint64]raftReport{2: test.second, 3: test.third}}.decide()

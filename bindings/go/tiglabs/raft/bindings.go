@@ -16,9 +16,22 @@ type knownLogs struct {
 	Bound []binding
 	// Adopted is the highest replica id whose member may have voted with a log of tiglabs/raft.
 	Adopted uint64
+	Added   []addition
 }
 
 type binding struct{ Replica, Log uint64 }
+
+// addition states that a member was added after an installation of its server had started. No earlier installation
+// can have used that replica id.
+type addition struct{ Replica, Installation uint64 }
+
+func (k *knownLogs) noteAdditions(additions ...addition) {
+	for _, added := range additions {
+		if !slices.Contains(k.Added, added) {
+			k.Added = append(slices.Clip(k.Added), added)
+		}
+	}
+}
 
 // logOf returns 0 if the member's log is unknown.
 func (k knownLogs) logOf(member raftyard.Member) uint64 {
@@ -49,6 +62,8 @@ type bindings struct {
 	stored  atomic.Pointer[knownLogs]
 	// published is the replica id that peers may bind to this log, or 0.
 	published atomic.Uint64
+	// added is the last member that this replica has added as the leader.
+	added atomic.Pointer[addition]
 	// announced is the index of the last membership that this replica has announced as the leader.
 	announced uint64
 }
@@ -69,7 +84,8 @@ func (b *bindings) load() error {
 }
 
 func (b *bindings) replace(next knownLogs) error {
-	if current := b.known(); next.Adopted == current.Adopted && slices.Equal(next.Bound, current.Bound) {
+	current := b.known()
+	if next.Adopted == current.Adopted && slices.Equal(next.Bound, current.Bound) && slices.Equal(next.Added, current.Added) {
 		return nil
 	}
 
@@ -90,7 +106,9 @@ func (b *bindings) update(status raftyard.GroupStatus, isTick bool) error {
 	}
 
 	// If the disk is full, the earlier bindings must still take effect.
+	additions := len(b.known().Added)
 	failure := b.replace(b.learn(status))
+	hasNews := status.Membership.Index != b.announced || len(b.known().Added) > additions
 
 	var unknown []uint64
 	for _, member := range status.Membership.Members {
@@ -107,7 +125,7 @@ func (b *bindings) update(status raftyard.GroupStatus, isTick bool) error {
 	}
 
 	switch {
-	case isNew || status.Role == raftyard.RoleLeader && status.Membership.Index != b.announced:
+	case isNew || status.Role == raftyard.RoleLeader && hasNews:
 		b.announced = status.Membership.Index
 		r.survey.announce(append(r.survey.servers(), serversOf(status.Membership.Members)...))
 	case isTick:
@@ -120,6 +138,9 @@ func (b *bindings) update(status raftyard.GroupStatus, isTick bool) error {
 func (b *bindings) learn(status raftyard.GroupStatus) knownLogs {
 	known := b.known()
 	known.add(status.Replica, b.replica.disk.id)
+	if added := b.added.Load(); added != nil {
+		known.noteAdditions(*added)
+	}
 
 	for _, member := range status.Membership.Members {
 		known.add(member.Replica, member.Node)
@@ -127,6 +148,7 @@ func (b *bindings) learn(status raftyard.GroupStatus) knownLogs {
 		peer := b.replica.survey.last(layout.Server(member.Node))
 		if peer.State == stateRunning && peer.Replica == member.Replica {
 			known.add(peer.Replica, peer.Log)
+			known.noteAdditions(peer.Added...)
 			known.Adopted = max(known.Adopted, peer.Adopted)
 		}
 	}

@@ -24,7 +24,7 @@ func plainHome(dataDir string) string {
 
 // hasOldPeer reports whether one of the servers is reachable, and runs version 0.1.4.
 func hasOldPeer(h *host, servers []uint64) bool {
-	ctx, cancel := context.WithTimeout(h.ctx, surveyTimeout)
+	ctx, cancel := context.WithTimeout(h.ctx, h.config.surveyTimeout())
 	defer cancel()
 
 	return slices.ContainsFunc(servers, func(server uint64) bool {

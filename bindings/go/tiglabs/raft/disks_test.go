@@ -197,6 +197,26 @@ func TestReinstalledHostIsAddedAgainAndHostsNewRafts(t *testing.T) {
 	c.submitOther(8, "needs both members")
 }
 
+func TestReinstalledNewcomerVotesAlthoughAMemberIsLost(t *testing.T) {
+	c := newCluster(t, 3, 2, calm).createAll()
+	newcomer := c.nodes[2]
+	for _, n := range c.nodes[:2] {
+		c.until(func() bool { return n.replica().survey.ask([]uint64{3})[3].State == stateAbsent })
+	}
+	newcomer.reinstall()
+
+	leader := c.leader()
+	follower := c.nodes[2-leader.node]
+	c.until(func() bool { return leader.replica().survey.ask([]uint64{3})[3].IsForgetful })
+	c.change(proto.ConfAddNode, proto.Peer{ID: 3})
+	c.until(func() bool { return len(follower.replica().bindings.known().Added) > 0 })
+	follower.Stop()
+
+	newcomer.create(journalState{})
+	c.submit("a")
+	newcomer.awaits("a")
+}
+
 func TestMissingLogIsNotMistakenForAnEmptyLog(t *testing.T) {
 	c := newCluster(t, 1, 1)
 	n := c.nodes[0]

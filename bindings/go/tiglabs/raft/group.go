@@ -66,17 +66,23 @@ func (g group) ChangeMembers(ctx context.Context, request raftyard.MembershipCha
 		return 0, err
 	}
 
+	var added *addition
 	request.Changes = slices.Clone(request.Changes)
 	for i, change := range request.Changes {
 		switch change.Kind {
 		case raftyard.ChangeAddVoter, raftyard.ChangeAddVoterWhenCaughtUp, raftyard.ChangeAddLearner:
-			request.Changes[i] = g.locate(status, change)
+			request.Changes[i], added = g.locate(status, change)
 		default:
 			request.Changes[i].Node = logOf(status, change.Node, change.Replica)
 		}
 	}
 
 	index, err := g.Group.ChangeMembers(ctx, request)
+	if err == nil && added != nil {
+		g.replica.bindings.added.Store(added)
+		offer(g.replica.changed, struct{}{})
+	}
+
 	if isAny(err, raftyard.ErrConflict) {
 		// A member may have been bound since the status was read.
 		if latest, err := g.Group.Status(ctx); err == nil && len(unboundServers(latest)) < len(unboundServers(status)) {
@@ -86,8 +92,8 @@ func (g group) ChangeMembers(ctx context.Context, request raftyard.MembershipCha
 	return index, err
 }
 
-// locate chooses the log and the replica id of a new member.
-func (g group) locate(status raftyard.GroupStatus, change raftyard.Change) raftyard.Change {
+// locate chooses the log and the replica id of a new member. A request may add only one member.
+func (g group) locate(status raftyard.GroupStatus, change raftyard.Change) (raftyard.Change, *addition) {
 	r := g.replica
 	server := change.Node
 	peer := r.survey.ask([]uint64{server})[server]
@@ -95,15 +101,16 @@ func (g group) locate(status raftyard.GroupStatus, change raftyard.Change) rafty
 	switch {
 	case peer.State == stateWaiting:
 		change.Node = peer.Log
-	case !hasOldPeer(r.host, append(r.nodes(), server)):
+	case !layout.IsPlain(r.disk.id) || !hasOldPeer(r.host, append(r.nodes(), server)):
 		change.Node = layout.Placeholder(server)
 	}
-	if peer.Highest > status.Membership.HighestReplica {
-		change.Replica = max(change.Replica, peer.Highest+1)
-	}
-
+	change.Replica = max(change.Replica, peer.Highest+1, status.Membership.HighestReplica+1)
 	r.disk.addresses.addMember(change.Node)
-	return change
+
+	if peer.State == stateUnknown || !layout.IsPlaceholder(change.Node) {
+		return change, nil
+	}
+	return change, &addition{change.Replica, peer.Installation}
 }
 
 // logOf returns the id on which a server's replica is listed. The replica 0 stands for the server's newest replica.

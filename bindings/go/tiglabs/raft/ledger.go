@@ -146,14 +146,14 @@ func (l *ledger) recordHome(log uint64, home string) {
 	}
 }
 
-// vouchesFor reports whether nothing indicates that a peer has lost its ledger. It records a new peer.
+// vouchesFor reports whether a peer still has the installation with which it was first seen. It records a new peer.
 func (l *ledger) vouchesFor(peer, installation uint64) bool {
 	if _, isKnown := l.peers.Load(peer); !isKnown {
 		l.recordPeer(peer, installation)
 	}
 
 	first, _ := l.peers.Load(peer)
-	return first == installation && !l.isBroken.Load()
+	return first == installation
 }
 
 func (l *ledger) recordPeer(peer, installation uint64) {

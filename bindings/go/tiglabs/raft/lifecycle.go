@@ -141,7 +141,12 @@ func (l *lifecycle) bind(isTick bool) {
 	}
 
 	if err := l.bindings.checkOwner(status); err != nil {
-		l.stop(err)
+		// A replica with entries may have applied another history.
+		if status.LastIndex > 0 {
+			l.stop(err)
+		} else {
+			l.exists = removeGroup(l.host.ctx, l.group.Group) != nil
+		}
 		return
 	}
 

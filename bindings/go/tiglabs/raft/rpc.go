@@ -233,7 +233,10 @@ func (s *rpcPeers) Handle(request callEnvelope, reply *[]byte) (err error) {
 	if request.To != s.config.NodeID || request.Cluster != s.cluster() {
 		return fmt.Errorf("its address belongs to node %d of cluster %s; check the resolver", s.config.NodeID, s.cluster())
 	}
-	if !s.admit(request.From) {
+
+	// A leader surveys a new member before that member's application knows the leader.
+	isSurvey := len(request.Data) > 0 && request.Data[0] == callSurvey
+	if !s.admit(request.From) && !isSurvey {
 		return errStranger
 	}
 

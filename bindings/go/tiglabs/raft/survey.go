@@ -18,8 +18,10 @@ const (
 	// callSurvey is followed by the caller's raftReport as JSON, and its reply is the other server's raftReport.
 	callSurvey byte = 16
 
-	surveyTimeout = time.Second
+	surveyTimeoutMin = time.Second
 )
+
+func (c *Config) surveyTimeout() time.Duration { return max(surveyTimeoutMin, c.electionTimeout()/4) }
 
 type raftState int
 
@@ -40,7 +42,9 @@ type raftReport struct {
 	Raft         uint64
 	State        raftState
 	Installation uint64
-	// HasDoubts is set if either of the two servers may have forgotten a replica.
+	// IsForgetful is set if the server's ledger may be incomplete.
+	IsForgetful bool
+	// HasDoubts is set if the server knows an earlier installation of the caller.
 	HasDoubts bool
 	// Highest is the highest replica id that the server has used.
 	Highest uint64
@@ -69,7 +73,7 @@ type survey struct {
 
 // ask returns a new report of each of the other servers.
 func (s *survey) ask(servers []uint64) map[uint64]raftReport {
-	ctx, cancel := context.WithTimeout(s.replica.ctx, surveyTimeout)
+	ctx, cancel := context.WithTimeout(s.replica.ctx, s.replica.host.config.surveyTimeout())
 	defer cancel()
 
 	own, _ := json.Marshal(s.report(ctx)) // This type always has an encoding.
@@ -99,7 +103,7 @@ func (s *survey) exchange(ctx context.Context, server uint64, request []byte) ra
 		return raftReport{}
 	}
 
-	peer.HasDoubts = !h.ledger.vouchesFor(server, peer.Installation) || peer.HasDoubts
+	peer.IsForgetful = !h.ledger.vouchesFor(server, peer.Installation) || peer.IsForgetful
 	s.note(server, peer)
 	return peer
 }
@@ -123,7 +127,7 @@ func (s *survey) note(server uint64, peer raftReport) {
 	stored, _ := s.reports.Swap(server, peer)
 	old, _ := stored.(raftReport)
 
-	if old.State != peer.State || old.Replica != peer.Replica || old.Index != peer.Index {
+	if old.State != peer.State || old.Replica != peer.Replica || old.Index != peer.Index || len(old.Added) != len(peer.Added) {
 		offer(s.replica.changed, struct{}{})
 	}
 }
@@ -177,6 +181,8 @@ func (s *survey) report(ctx context.Context) raftReport {
 func storedReport(h *host, id uint64) raftReport {
 	entry := h.ledger.entry(id)
 	own := raftReport{Raft: id, State: stateAbsent, Installation: h.ledger.installation, Highest: entry.Highest}
+	own.IsForgetful = h.ledger.isBroken.Load()
+
 	if entry.Log != 0 {
 		own.State = stateStopped
 	}
@@ -190,7 +196,7 @@ func serveSurvey(h *host, from uint64, data []byte) []byte {
 	}
 	isTrusted := h.ledger.vouchesFor(from, peer.Installation)
 
-	ctx, cancel := context.WithTimeout(h.ctx, surveyTimeout)
+	ctx, cancel := context.WithTimeout(h.ctx, h.config.surveyTimeout())
 	defer cancel()
 
 	var own raftReport
