@@ -34,6 +34,8 @@ type adoption struct {
 	files oldDir
 	log   *oldlog.Log
 	vote  storedVote
+	// isBlank is set if the directory has no files of tiglabs/raft.
+	isBlank bool
 	// stored is the index from which the state machine would continue after a restart.
 	stored uint64
 	// changes are the membership changes that are not known to be committed.
@@ -47,6 +49,7 @@ type adoption struct {
 // openAdoption reads the old log, and applies the entries that it knows to be committed.
 func openAdoption(r *replica, vote storedVote) (_ *adoption, err error) {
 	a := &adoption{replica: r, files: oldDir(r.dir), vote: vote, stored: r.config.Applied}
+	a.isBlank = !a.files.has(oldlog.MetaName)
 	if a.log, err = oldlog.Open(r.dir); err != nil {
 		return nil, fmt.Errorf("%w; %s", err, replaceReplica)
 	}
@@ -143,6 +146,7 @@ func (a *adoption) run(onTick func()) (exists bool, err error) {
 
 func (a *adoption) report() adoptionReport {
 	report := agreement.Report{Vote: a.vote.Vote, Last: a.log.Last(), Term: a.log.Term, Commit: a.commit()}
+	report.IsBlank = a.isBlank
 	return adoptionReport{Report: report, HasEntries: a.vote.HasEntries}
 }
 
@@ -202,7 +206,7 @@ func (a *adoption) isNew(view agreement.View, next agreement.Vote, peers map[uin
 	}
 	if next.IsChosen {
 		// A replica with an empty directory may have been a member of the group, and forgotten its votes.
-		return !a.files.has(oldlog.MetaName)
+		return a.isBlank
 	}
 
 	hasStarted := slices.ContainsFunc(view.Own.Voters, func(node uint64) bool { return peers[node].Abstains })
@@ -215,8 +219,8 @@ func (a *adoption) isNew(view agreement.View, next agreement.Vote, peers map[uin
 func (a *adoption) cast(next agreement.Vote, peers map[uint64]adoptionReport) (err error) {
 	vote := storedVote{Vote: next, HasEntries: a.vote.HasEntries}
 	if plan := next.Plan; next.IsChosen && a.commit() > plan.End.Index {
-		return fmt.Errorf("it has committed index %d, but the log of the majority ends at index %d; %s",
-			a.commit(), plan.End.Index, replaceReplica)
+		return fmt.Errorf("it has committed index %d, but the log of the majority ends at index %d; keep a copy, "+
+			"because the others have lost writes, then %s", a.commit(), plan.End.Index, replaceReplica)
 	}
 
 	if plan := next.Plan; plan != nil && (a.vote.Plan == nil || plan.End != a.vote.Plan.End) {
@@ -286,7 +290,7 @@ func (a *adoption) start() (exists bool, err error) {
 	logger.Info("raft %d: adopting %s after index %d, with the nodes %v", a.config.ID, a.dir, plan.End.Index, plan.Members)
 
 	position := slices.Index(plan.Members, a.host.config.NodeID)
-	if a.vote.HasEntries && (position >= 0 || a.files.has(oldlog.MetaName)) {
+	if a.vote.HasEntries && (position >= 0 || !a.isBlank) {
 		if err := a.catchUp(plan); err != nil {
 			return false, err
 		}
@@ -341,7 +345,8 @@ func missingMajority(voters []uint64, peers map[uint64]adoptionReport) error {
 				"still waits while they have a leader, %s", node, replaceReplica)
 		}
 	}
-	return fmt.Errorf("it needs a majority of the nodes %v; start them with AdoptLogs", voters)
+	return fmt.Errorf("it needs a majority of the nodes %v with their old logs; start them with AdoptLogs, or call "+
+		"RemoveRaftForce for those that are lost", voters)
 }
 
 func (a *adoption) warn(err error) {

@@ -202,3 +202,14 @@ func TestAdoptionIgnoresAnIncompleteLastRecord(t *testing.T) {
 	c.createAll().submit("b")
 	c.nodes[0].awaits("a", "b")
 }
+
+func TestForcedRemovalsLetTheLastReplicaAdoptItsLog(t *testing.T) {
+	c := newCluster(t, 2, 2, adopting)
+	n := c.nodes[0]
+	n.hadLog(0, 0, oldCommands(1, "a"))
+	n.create(journalState{})
+
+	n.RemoveRaftForce(testID, &proto.ConfChange{Type: proto.ConfRemoveNode, Peer: c.peers[1]})
+	c.submit("b")
+	n.awaits("a", "b")
+}

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 
 	"raftyard"
 	"raftyard/tiglabs/raft/internal/oldlog"
@@ -102,7 +103,6 @@ func (e *export) prepareRaft(home string, stored record, source exportSource) {
 
 	var summary string
 	dir, err := e.locate(stored)
-	isMounted := deviceOf(stored.Dir) == stored.Device || deviceOf(stored.Dir) == deviceOf(home) && home != e.server.dataDir
 	switch {
 	case err != nil:
 	case dir != "":
@@ -111,16 +111,30 @@ func (e *export) prepareRaft(home string, stored record, source exportSource) {
 		summary, err = e.draft(source)
 	case oldDir(stored.Dir).has(oldlog.MetaName):
 		summary = "already exported"
-	case isMounted:
-		summary = "skipped, because its directory was deleted, or moved to a place that was not searched"
 	default:
-		err = errors.New("its disk is missing; mount it, or pass the directory's new place")
+		summary = "skipped, because its directory was deleted"
+		err = checkDeleted(filepath.Join(home, "rafts", fmt.Sprint(source.id, ".link")), stored)
 	}
 
 	if err != nil {
 		err = fmt.Errorf("raft %d: %w", source.id, err)
 	}
 	e.results.add(stored.Dir, fmt.Sprintf("raft %d: %s", source.id, summary), err)
+}
+
+// checkDeleted fails if a directory that was not found may still exist. The link is a hard link to its marker, unless
+// the directory was on another filesystem than its log.
+func checkDeleted(link string, stored record) error {
+	var marker syscall.Stat_t
+	hasLink := syscall.Stat(link, &marker) == nil
+
+	switch {
+	case hasLink && marker.Nlink > 1:
+		return errors.New("its directory was moved; pass the new place too")
+	case !hasLink && deviceOf(stored.Dir) != stored.Device:
+		return errors.New("its disk is missing; mount it, or pass the directory's new place")
+	}
+	return nil
 }
 
 // locate returns the directory that has the raft's marker, or "".

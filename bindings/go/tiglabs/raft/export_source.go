@@ -5,6 +5,7 @@ package raft
 import (
 	"errors"
 	"fmt"
+	"slices"
 
 	"raftyard"
 	"raftyard/tiglabs/raft/internal/oldlog"
@@ -57,7 +58,12 @@ func (s exportSource) write(store func(name string, data []byte) error) (summary
 	if err := s.eachEntry(group, add); err != nil {
 		return "", err
 	}
-	return describeLog(state, last), writer.Finish(state.Term, state.Commit)
+
+	summary = describeLog(state, last)
+	if last == 0 {
+		summary = "empty; if this replica has lost its data, start it only once its peers have a leader"
+	}
+	return summary, writer.Finish(state.Term, state.Commit)
 }
 
 func (s exportSource) prefix(group raftyard.StoredGroup) (logPrefix, error) {
@@ -155,6 +161,7 @@ func (s exportSource) tailPrefix(base oldlog.Position) (logPrefix, error) {
 
 func (s exportSource) eachEntry(group raftyard.StoredGroup, visit func(proto.Entry) error) error {
 	pendingChanges := 0
+	var members []raftyard.Member
 
 	for next := group.Base.Index + 1; next <= group.LastIndex; {
 		entries, err := s.log.Entries(s.id, next)
@@ -173,12 +180,26 @@ func (s exportSource) eachEntry(group raftyard.StoredGroup, visit func(proto.Ent
 			if entry.Type == proto.EntryConfChange && entry.Index > group.CommitIndex {
 				pendingChanges++
 			}
+			if stored.Membership != nil {
+				members = stored.Membership.Members
+			}
 			next++
 		}
 	}
 
+	return checkMembers(members, pendingChanges)
+}
+
+// checkMembers rejects the states of a membership change from which tiglabs/raft could not continue safely.
+func checkMembers(members []raftyard.Member, pendingChanges int) error {
 	if pendingChanges > 1 {
 		return errors.New("it has several uncommitted membership changes, on which tiglabs/raft panics; " + settleFirst)
+	}
+
+	// That library lets every member vote. With one more voter, each majority still overlaps those that have committed.
+	newcomers := slices.DeleteFunc(members, func(m raftyard.Member) bool { return m.Kind != raftyard.MemberCatchingUp })
+	if len(newcomers) > 1 {
+		return errors.New("several new members lack its entries, and could outvote it; let them catch up, or remove them")
 	}
 	return nil
 }

@@ -11,7 +11,9 @@ import (
 	"strings"
 	"testing"
 
+	"raftyard"
 	"raftyard/tiglabs/raft/internal/agreement"
+	"raftyard/tiglabs/raft/internal/layout"
 	"raftyard/tiglabs/raft/internal/oldlog"
 	"raftyard/tiglabs/raft/proto"
 )
@@ -128,6 +130,40 @@ func TestExportOfARenamedDirectoryWithoutOldFilesStartsAtApplied(t *testing.T) {
 	n.dir += "-backup"
 	c.must(n.export(ExportConfig{}))
 	c.equal(n.exported(), []string{"b", "c"})
+}
+
+func TestExportWaitsForAMissingDiskAndAMovedDirectory(t *testing.T) {
+	c := newCluster(t, 1, 1, adopting)
+	n := c.nodes[0]
+	disk := filepath.Dir(n.dir)
+	c.must(os.Mkdir(filepath.Join(disk, layout.RootName), 0o755))
+	c.createAll().submit("a")
+	n.Stop()
+
+	c.must(os.Rename(disk, disk+"-unmounted"))
+	c.fails(n.export(ExportConfig{}), "mount or repair its disk")
+	c.must(os.Rename(disk+"-unmounted", disk))
+
+	moved := filepath.Join(disk, "far", "away")
+	c.must(os.Mkdir(filepath.Dir(moved), 0o755))
+	c.must(os.Rename(n.dir, moved))
+	n.dir = moved
+	c.fails(n.export(ExportConfig{}), "its directory was moved")
+	c.must(n.export(ExportConfig{Search: []string{disk}}))
+	c.equal(n.exported(), []string{"a"})
+
+	n.start()
+	c.createAll().submit("b")
+	n.awaits("a", "b")
+}
+
+func TestExportRejectsMembersThatTheOriginalWouldMishandle(t *testing.T) {
+	c := newCluster(t, 0, 0)
+	newcomer := raftyard.Member{Kind: raftyard.MemberCatchingUp}
+
+	c.must(checkMembers(append(raftyard.Voters(1), newcomer), 1))
+	c.fails(checkMembers(append(raftyard.Voters(1), newcomer, newcomer), 0), "could outvote it")
+	c.fails(checkMembers(nil, 2), "several uncommitted")
 }
 
 func TestInterruptedExportIsCompletedByTheNext(t *testing.T) {

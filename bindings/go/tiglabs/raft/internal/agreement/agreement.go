@@ -51,6 +51,8 @@ type Report struct {
 	Term uint64
 	// Commit is the highest index that the replica knows to be committed, or has applied.
 	Commit uint64
+	// IsBlank is set if the replica has no old files, so that it may have lost entries.
+	IsBlank bool
 }
 
 // View is the knowledge of one replica.
@@ -156,10 +158,24 @@ func (v View) choose(hasPromised func(Report) bool) *Plan {
 	supports := func(report Report) bool {
 		return hasPromised(report) && !report.IsChosen && !report.Last.IsAfter(own.Last) && report.Commit <= plan.End.Index
 	}
-	if plan.End.Index > 0 && supports(own) && v.HasMajority(plan.Voters, supports) {
+	if plan.End.Index > 0 && supports(own) && v.HasMajority(plan.Voters, supports) && v.isComplete(supports) {
 		return &plan
 	}
 	return nil
+}
+
+// isComplete reports whether the supporters have every committed entry that still exists. Such an entry could be
+// elsewhere if the blank supporters form a majority together with the other voters.
+func (v View) isComplete(supports func(Report) bool) bool {
+	var blank, others int
+	for _, node := range v.Own.Voters {
+		if report, ok := v.Reports[node]; !ok || !supports(report) {
+			others++
+		} else if report.IsBlank {
+			blank++
+		}
+	}
+	return others == 0 || 2*(blank+others) <= len(v.Own.Voters)
 }
 
 // isBest reports whether no known voter has a better log, or an equal log and a lower id.

@@ -68,3 +68,16 @@ func TestPlanOfAnEarlierAdoptionIsIgnored(t *testing.T) {
 		t.Fatalf("the replica has voted %v", vote)
 	}
 }
+
+func TestBlankReplicaDoesNotOutvoteAnAbsentReplica(t *testing.T) {
+	view := stoppedReplicas()[1]
+	view.Reports[3] = Report{IsBlank: true}
+	if vote := view.Next(); vote != (Vote{}) {
+		t.Fatalf("the replica has voted %v", vote)
+	}
+
+	view.Reports[1] = Report{IsBlank: true}
+	if view.Next().Promised.Node != view.Node {
+		t.Fatal("the replica waits although all voters have reported")
+	}
+}
