@@ -21,6 +21,8 @@ type (
 	Config          = raft.Config
 	RaftConfig      = raft.RaftConfig
 	Future          = raft.Future
+	DirReport       = raft.DirReport
+	ExportConfig    = raft.ExportConfig
 	StateMachine    = raft.StateMachine
 	Monitor         = raft.Monitor
 	FatalError      = raft.FatalError
@@ -35,6 +37,8 @@ type (
 
 var (
 	DefaultConfig    = raft.DefaultConfig
+	CheckLogs        = raft.CheckLogs
+	ExportLogs       = raft.ExportLogs
 	ErrNotLeader     = raft.ErrNotLeader
 	ErrStopped       = raft.ErrStopped
 	ErrRaftExists    = raft.ErrRaftExists
