@@ -34,13 +34,8 @@ func findServer(path string, further []string) (server stoppedServer, err error)
 		return server, err
 	}
 
-	paths := slices.Clone(further)
-	err = eachRecord(filepath.Join(server.dataDir, "ledger"), ".home", func(_ uint64, path string) error {
-		paths = append(paths, "")
-		return readJSON(path, &paths[len(paths)-1])
-	})
-
-	for _, path := range paths {
+	paths, err := recordedHomes(filepath.Join(server.dataDir, "ledger"))
+	for _, path := range append(paths, further...) {
 		home := filepath.Clean(path)
 		isSame := func(known string) bool { return realPath(known) == realPath(home) }
 		if filepath.Base(filepath.Dir(home)) == layout.RootName && !slices.ContainsFunc(server.diskHomes, isSame) {
@@ -48,6 +43,22 @@ func findServer(path string, further []string) (server stoppedServer, err error)
 		}
 	}
 	return server, err
+}
+
+// recordedHomes omits a missing home whose rafts were all deleted or moved, as on a disk that was decommissioned.
+func recordedHomes(ledger string) (homes []string, err error) {
+	isUsed := map[uint64]bool{}
+	if err := readNumbered(ledger, ".raft", func(_ uint64, entry ledgerEntry) { isUsed[entry.Log] = true }); err != nil {
+		return nil, ignoreMissing(err)
+	}
+
+	err = readNumbered(ledger, ".home", func(log uint64, home string) {
+		id, missing := layout.ReadID(home)
+		if isUsed[log] || missing == nil && id == log {
+			homes = append(homes, home)
+		}
+	})
+	return homes, err
 }
 
 // findDataDir also accepts the value of RAFTYARD_DATA_DIR.

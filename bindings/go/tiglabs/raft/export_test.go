@@ -13,7 +13,6 @@ import (
 
 	"raftyard"
 	"raftyard/tiglabs/raft/internal/agreement"
-	"raftyard/tiglabs/raft/internal/layout"
 	"raftyard/tiglabs/raft/internal/oldlog"
 	"raftyard/tiglabs/raft/proto"
 )
@@ -135,8 +134,7 @@ func TestExportOfARenamedDirectoryWithoutOldFilesStartsAtApplied(t *testing.T) {
 func TestExportWaitsForAMissingDiskAndAMovedDirectory(t *testing.T) {
 	c := newCluster(t, 1, 1, adopting)
 	n := c.nodes[0]
-	disk := filepath.Dir(n.dir)
-	c.must(os.Mkdir(filepath.Join(disk, layout.RootName), 0o755))
+	disk := n.useNewDisk()
 	c.createAll().submit("a")
 	n.Stop()
 
@@ -155,6 +153,22 @@ func TestExportWaitsForAMissingDiskAndAMovedDirectory(t *testing.T) {
 	n.start()
 	c.createAll().submit("b")
 	n.awaits("a", "b")
+}
+
+func TestExportIgnoresADecommissionedDisk(t *testing.T) {
+	c := newCluster(t, 1, 1)
+	n := c.nodes[0]
+	disk := n.useNewDisk()
+	c.createAll().submit("a")
+	r := n.host.(*host).replica(testID)
+
+	c.must(os.RemoveAll(n.dir))
+	c.must(n.RemoveRaft(testID))
+	c.until(func() bool { return r.host.ledger.entry(testID).Log == 0 })
+	n.Stop()
+
+	c.must(os.RemoveAll(disk))
+	c.must(n.export(ExportConfig{}))
 }
 
 func TestExportRejectsMembersThatTheOriginalWouldMishandle(t *testing.T) {
