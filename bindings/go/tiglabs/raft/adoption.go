@@ -252,7 +252,12 @@ func (a *adoption) obtain(end oldlog.Position, peers map[uint64]adoptionReport) 
 	var failure error
 	isTruncated := false
 	for node, peer := range peers {
-		if hasEntries := peer.Plan != nil && peer.Plan.End == end && peer.HasEntries; !hasEntries && peer.Last != end {
+		hasVoted := peer.Plan != nil && peer.Plan.End == end
+		if hasEntries := hasVoted && peer.HasEntries || peer.Last == end; !hasEntries {
+			// A peer with a better log may be able to send the entries once it has caught up itself.
+			if !hasVoted && peer.Last.IsAfter(a.log.Last()) && time.Now().Before(a.deadline) {
+				failure = fmt.Errorf("node %d is still catching up", node)
+			}
 			continue
 		}
 

@@ -213,3 +213,32 @@ func TestForcedRemovalsLetTheLastReplicaAdoptItsLog(t *testing.T) {
 	c.submit("b")
 	n.awaits("a", "b")
 }
+
+func TestLaggingReplicaPrefersAPeerThatIsCatchingUpToASnapshot(t *testing.T) {
+	c := newCluster(t, 2, 2, adopting, calm)
+	c.nodes[0].hadLog(2, 2, oldCommands(1, "c"))
+	c.nodes[1].hadLog(0, 1, oldCommands(1, "a"))
+
+	// The absent members keep both replicas waiting.
+	c.peers = append(c.peers, proto.Peer{ID: 3}, proto.Peer{ID: 4})
+	for _, n := range c.nodes {
+		n.create(journalState{})
+	}
+
+	log, err := oldlog.Open(c.nodes[1].dir)
+	c.must(err)
+	lagging := &adoption{replica: c.nodes[1].host.(*host).replica(testID), log: log}
+	lagging.extendDeadline()
+
+	var peers map[uint64]adoptionReport
+	c.until(func() bool {
+		_, peers = lagging.exchange.reports()
+		return len(peers) == 1
+	})
+	slower := peers[1]
+	slower.Last.Index--
+	peers[3] = slower
+
+	_, err = lagging.obtain(peers[1].Last, peers)
+	c.fails(err, "node 3 is still catching up")
+}
