@@ -151,6 +151,7 @@ func (l *lifecycle) bind(isTick bool) {
 	}
 
 	err = l.bindings.update(status, isTick)
+	l.contacts.update(l.replica, status)
 	if err != nil && status.Role != raftyard.RoleFailed && l.ctx.Err() == nil && err.Error() != l.problem {
 		l.problem = err.Error()
 		logger.Warn("raft %d cannot reach all members yet: %v", l.config.ID, err)

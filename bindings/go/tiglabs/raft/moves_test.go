@@ -242,3 +242,22 @@ func TestRemoveRaftForceOnAnEmptyReplicaSparesALaterMember(t *testing.T) {
 	n.awaitsVoters(1, 2, 3)
 	c.equal(n.GetPeers(testID), []uint64{1, 2, 3})
 }
+
+func TestFollowersElectASuccessorWithoutAnElectionTimeout(t *testing.T) {
+	c := newCluster(t, 3, 1, calm).createAll()
+	c.grow()
+	c.replicate("a")
+
+	for _, n := range c.nodes[1:] {
+		other, err := c.nodes[4-n.node].replica().status()
+		c.must(err)
+		c.until(func() bool {
+			hasReplied, _ := n.replica().contacts.greeted.Load(other.Replica)
+			status, _ := n.replica().group.Group.Status(n.replica().ctx)
+			return hasReplied == true && len(unboundServers(status)) == 0
+		})
+	}
+
+	c.must(c.nodes[0].RemoveRaft(testID))
+	c.submit("b")
+}

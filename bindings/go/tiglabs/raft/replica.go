@@ -46,6 +46,7 @@ type replica struct {
 	bindings   bindings
 	forcing    forcing
 	truncation truncation
+	contacts   contacts
 	exclusion  exclusion
 	// isRemovalReported is set once a goroutine has taken on the call of Monitor.RemovePartition.
 	isRemovalReported atomic.Bool
