@@ -47,10 +47,8 @@ pub(super) fn describe(headline: &str, backup: &Backup) -> Reply {
         identity.as_deref().unwrap_or("unknown"),
     );
     if !backup.is_checked() {
-        text += &format!(
-            "\nOnly {checked_partitions} of the partitions were checked against a second replica, so keep an older \
-             backup too."
-        );
+        let unchecked = partitions.saturating_sub(checked_partitions);
+        text += &format!("\nPartitions that no second replica has confirmed: {unchecked}. Keep an older backup too.");
     }
 
     Reply::ok(text)

@@ -12,7 +12,9 @@ use crate::catalog::{Command, Head, NodeChange, NodeState};
 use crate::config::{FRESH_FOR, NodeSpec};
 use crate::error::{OperationError, Rejection};
 use crate::names::stand_in;
+use crate::problem::Problem;
 use raftyard_node::NodeId;
+use raftyard_node::errors::Cause;
 use raftyard_node::settings::HostPort;
 
 /// The catalog's leader lists a name's address again if it finds that address free between two steps.
@@ -86,23 +88,37 @@ fn host_port(naming: &Naming, head: &Head, node: NodeId) -> Result<HostPort, Rej
 
 /// A node that has just stopped still counts as alive, and a new leader of the catalog counts no node as alive.
 /// The silence must therefore last for a while.
-async fn wait_until_silent(catalog: &CatalogClient, node: NodeId) -> Result<(), Rejection> {
+async fn wait_until_silent(catalog: &CatalogClient, node: NodeId) -> Result<(), OperationError> {
     let router = catalog.router();
     let period = router.poll_interval() * FRESH_FOR;
+    let started = router.now();
 
-    let mut seen_at = router.now();
+    let mut seen_at = started;
     let mut leader = None;
-    let is_silent = |view: &View| {
-        if node == router.node_id() || view.alive.contains(&node) || view.catalog_leader != leader {
+    let is_running = |view: &View| {
+        let is_alive = view.alive.contains(&node);
+        if node == router.node_id() || is_alive && view.complete_at > Some(started + period * 3) {
+            return Some(true);
+        }
+
+        if is_alive || view.catalog_leader != leader {
             seen_at = router.now();
             leader = view.catalog_leader;
         }
-        (view.complete_at > Some(seen_at + period / 2)).then_some(())
+        (view.complete_at > Some(seen_at + period / 2)).then_some(false)
     };
 
-    catalog.wait_for(period * 4, is_silent).await.ok_or_else(|| {
-        Rejection::Invalid(format!("node {node} is running at that address; stop it first, or use another address"))
-    })
+    match catalog.wait_for(router.request_timeout() + period * 3, is_running).await {
+        Some(false) => Ok(()),
+        Some(true) => {
+            let problem = format!("node {node} is running at that address; stop it first, or use another address");
+            Err(Rejection::Invalid(problem).into())
+        }
+        None => {
+            let problem = Problem::new(Cause::CatalogUnavailable, "the catalog has no stable leader; try again");
+            Err(router.unavailable_or_failed(problem).into())
+        }
+    }
 }
 
 async fn take_address(
