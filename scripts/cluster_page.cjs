@@ -15,7 +15,7 @@ const { PATIENCE_MS, collectFaults, freePorts, look } = require("./browser.cjs")
 const [executablePath, program, out] = process.argv.slice(2);
 const TOKEN = "0123456789abcdef";
 const ZONE = "<u>east</u>";
-const KEYS = ['"><img/src=x/onerror=console.log(1)>', "</script><u>a&amp;b+c", "größe#1"];
+const KEYS = ['"><img><script>console.log(1)</script>', "</script><u>a&amp;b+c", "größe#1"];
 
 /**
  * @param {string} home
