@@ -60,7 +60,11 @@ impl History {
         for (id, node) in &new.nodes {
             match old.nodes.get(id) {
                 Some(before) => self.handle_node(before, node),
-                None => self.note(format!("Node {id} was added.")),
+                None => {
+                    // A new node needs a moment for its first poll, which is no failure.
+                    self.silent.insert(*id);
+                    self.note(format!("Node {id} was added."));
+                }
             }
         }
         for id in old.nodes.keys().filter(|id| !new.nodes.contains_key(id)) {
@@ -196,7 +200,16 @@ fn describe_move(old: &Members, new: &Members) -> Option<String> {
 mod tests {
     use super::*;
     use crate::catalog::bootstrap;
-    use crate::controller::fixtures::config;
+    use crate::controller::fixtures::{config, head};
+
+    #[test]
+    fn a_new_node_is_not_silent_before_its_first_poll() {
+        let mut history = History::default();
+        history.handle_head(&head(&[1]), &head(&[1, 2]));
+        history.handle_contacts(&head(&[1, 2]), &[NodeId(1)]);
+
+        assert!(history.events().iter().all(|event| !event.is_warning));
+    }
 
     #[test]
     fn the_events_of_many_partitions_do_not_displace_those_of_a_node() {

@@ -6,8 +6,9 @@ use crate::catalog::{Head, Usage, bootstrap};
 use crate::config::{ClusterConfig, NodeSpec};
 use crate::controller::{NodeReport, Survey, View};
 use crate::range_map::RangeMap;
+use crate::scheduler::{OperationReason, OperationState, OperationStatus};
 use bytes::Bytes;
-use raftyard_node::NodeId;
+use raftyard_node::{GroupId, NodeId};
 use std::time::{Duration, SystemTime};
 
 /// The inputs of a status. They describe a healthy cluster until a test changes them.
@@ -51,4 +52,20 @@ impl Inputs {
         status.problems = problems::find(&status, &RequestFailures::new());
         status
     }
+}
+
+pub(crate) fn add_operations(status: &mut ClusterStatus, state: OperationState, count: usize) {
+    let operation = |index: u64| OperationStatus {
+        group: GroupId(2 + index),
+        reason: OperationReason::Repair,
+        state,
+        targets: vec![NodeId(1)],
+        remaining: None,
+        failures: (index % 2) as u32,
+        bytes_done: (index % 4 + 1) << 24,
+        bytes: 5 << 24,
+    };
+
+    status.operations.extend((0..count as u64).map(operation));
+    status.operation_counts.push((state, count));
 }

@@ -19,7 +19,7 @@ impl ClusterStatus {
     /// the node.
     ///
     /// A [last known state](crate::Cluster::last_known_status) has only the metrics whose names start with
-    /// `partition_status`. Alerts combine the other metrics of all nodes, and a node that is cut off would mislead them.
+    /// `partition_status`. Alerts combine the other metrics of all nodes, and an isolated node would mislead them.
     #[must_use]
     pub fn metrics(&self) -> Vec<Family> {
         let mut families = self.problem_families();

@@ -2,6 +2,7 @@
 
 use super::remedies::{self, Remedy};
 use super::{ClusterStatus, NodeStatus, PartitionProblem, PartitionStatus};
+use crate::catalog::NodeState;
 use crate::display::{counted, duration, ids, named_nodes, printable};
 use crate::scheduler::{OperationReason, OperationState};
 use raftyard_node::{GroupId, NodeId};
@@ -224,7 +225,11 @@ fn no_catalog(status: &ClusterStatus) -> ClusterProblem {
 }
 
 fn of_node(status: &ClusterStatus, node: &NodeStatus) -> Option<ClusterProblem> {
+    // Its replacement may have its address, and then causes conflicts that are no fault.
+    let has_left = node.state == NodeState::Leaving && !node.is_alive && status.catalog.is_reachable;
+
     let cause = match &node.problem {
+        _ if has_left => "it is silent, and is being removed".to_owned(),
         Some(problem) => problem.clone(),
         None if node.is_alive && (status.catalog.is_reachable || node.condition.is_working()) => return None,
         None if node.is_alive => format!("its storage is {}", node.condition),
@@ -233,7 +238,7 @@ fn of_node(status: &ClusterStatus, node: &NodeStatus) -> Option<ClusterProblem> 
     };
 
     let id = node.spec.id;
-    let remedy = remedies::for_node(node, status.catalog.is_reachable);
+    let remedy = if has_left { remedies::LEAVING } else { remedies::for_node(node, status.catalog.is_reachable) };
     let mut problem = ClusterProblem::new(ProblemKind::NodeUnhealthy, &format!("Node {id}: {cause}."), remedy);
 
     problem.node = Some(id);
@@ -304,7 +309,15 @@ fn of_operations(status: &ClusterStatus, state: OperationState) -> Option<Cluste
     let stuck: Vec<_> = stuck.collect();
 
     let first = stuck.first()?;
-    let text = format!("The operation \"{}\" of group {} is {}.", first.reason, first.group, state.description());
+    let mut text = format!("The operation \"{}\" of group {} is {}.", first.reason, first.group, state.description());
+
+    let limit = status.settings.fill_percent_max;
+    let is_filled = |node: &&NodeStatus| node.space.is_some_and(|space| space.used_percent() as u64 >= limit);
+    let filled: Vec<NodeId> = status.nodes.iter().filter(is_filled).map(|node| node.spec.id).collect();
+    if state == OperationState::NoTarget && !filled.is_empty() {
+        text += &format!(" The used space has reached fill_percent_max ({limit}%) on {}.", named_nodes(&filled));
+    }
+
     Some(ClusterProblem::new(ProblemKind::OperationStuck, &text, remedy).with_groups(stuck.iter().map(|own| own.group)))
 }
 
@@ -324,4 +337,34 @@ fn of_requests(failures: &RequestFailures) -> Vec<ClusterProblem> {
         ClusterProblem { count, node: (nodes.len() == 1).then(|| nodes[0]), ..problem }
     };
     by_cause.into_iter().map(describe).collect()
+}
+
+#[cfg(test)]
+#[cfg(feature = "metrics")]
+mod tests {
+    use super::*;
+    use crate::status::fixtures::{Inputs, add_operations};
+    use crate::vitals::Space;
+
+    #[test]
+    fn a_node_that_is_being_replaced_needs_no_correction() {
+        let mut inputs = Inputs::new(3, ["m"]);
+        inputs.view.alive.pop();
+        inputs.view.notes.problems.insert(NodeId(3), "a peer address is wrong".to_owned());
+        inputs.head.nodes.get_mut(&NodeId(3)).unwrap().state = NodeState::Leaving;
+
+        let problem = inputs.status().problems[0].to_string();
+        assert!(problem.starts_with("Node 3: it is silent, and is being removed. Wait until"), "{problem}");
+    }
+
+    #[test]
+    fn an_operation_without_a_target_names_the_nodes_that_are_too_full() {
+        let mut status = Inputs::new(3, ["m"]).status();
+        status.nodes[0].space = Some(Space::new(100, 50));
+        status.nodes[1].space = Some(Space::new(100, 1));
+        add_operations(&mut status, OperationState::NoTarget, 2);
+
+        let problem = find(&status, &RequestFailures::new()).remove(0);
+        assert!(problem.text.contains("fill_percent_max") && problem.text.ends_with("on node 2."), "{problem}");
+    }
 }

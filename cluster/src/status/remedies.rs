@@ -28,7 +28,8 @@ const SOUND_COPY: &str = "docs/runbooks/partitions.md#a-partition-has-no-sound-c
 pub(super) const NOT_MEMBER: Remedy = remedy(JOINING, "Only a member can report the state of a cluster.");
 pub(super) const NO_CATALOG: Remedy = remedy(
     CATALOG,
-    "Start the unavailable voters, or repair the network. Rebuild the cluster only if most voters are lost permanently.",
+    "Compare with the `status` of another node. Start the unavailable voters, or repair the network. Rebuild the \
+     cluster only if most voters are lost permanently.",
 );
 pub(super) const CUT_OFF: Remedy =
     remedy(CATALOG, "Check the logs of the voters and the network between them, and run `status` on another node.");
@@ -49,6 +50,7 @@ const NO_MAJORITY: Remedy =
 const IN_MAINTENANCE: Remedy = remedy(RESTARTS, "It is in maintenance. Start it, and run `maintenance NODE off`.");
 const REJECTED: Remedy = remedy(JOINING, "The node cannot take part until that is corrected.");
 const UNREACHED: Remedy = remedy(CATALOG, "Start the node, or repair the network.");
+pub(super) const LEAVING: Remedy = remedy(OPERATIONS, "Wait until its replicas have been copied from the other nodes.");
 
 const fn remedy(runbook: &'static str, advice: &'static str) -> Remedy {
     Remedy { advice, runbook }
@@ -147,7 +149,7 @@ mod tests {
     #[test]
     fn every_command_in_an_advice_is_in_its_runbook() {
         let mut remedies = vec![NOT_MEMBER, NO_CATALOG, CUT_OFF, CATALOG_FIRST, RESTORING];
-        remedies.extend([IN_MAINTENANCE, REJECTED, UNREACHED]);
+        remedies.extend([IN_MAINTENANCE, LEAVING, REJECTED, UNREACHED]);
         remedies.extend([Failing, Full, Lagging, Silent, Slow, Unreachable].map(for_condition));
         remedies
             .extend([Differs, DividesUnit, LacksCopy, NoLeader, NoMajority, NoSoundCopy, TooLarge].map(for_partition));

@@ -102,13 +102,13 @@ fn replica(partition: &PartitionStatus, member: Member) -> String {
     let roles = [
         (partition.differing.contains(&node), Tone::Warning, "quarantined"),
         (partition.unavailable.contains(&node), Tone::Critical, "unavailable"),
-        (partition.leader == Some(node), Tone::Good, "leads"),
+        (partition.leader == Some(node), Tone::Good, "leader"),
         (partition.members.is_learner(member.replica), Tone::Info, "joining"),
         (partition.catching_up.contains(&node), Tone::Info, "catching up"),
     ];
 
     match roles.into_iter().find(|(applies, ..)| *applies) {
-        Some((_, tone, role)) => badge(tone, format_args!("{node} {role}")),
+        Some((_, tone, role)) => badge(tone, format_args!("{node}: {role}")),
         None => format!(r#"<span class="badge">{node}</span>"#),
     }
 }

@@ -2,10 +2,9 @@ use super::{Page, Query};
 use crate::config::{NODES_MAX, ZONE_BYTES_MAX};
 use crate::controller::ClusterEvent;
 use crate::quarantine::{QuarantineReason, QuarantinedReplica};
-use crate::scheduler::{OperationReason, OperationState, OperationStatus};
+use crate::scheduler::OperationState;
 use crate::status::ClusterStatus;
-use crate::status::fixtures::Inputs;
-use raftyard_node::{GroupId, NodeId};
+use crate::status::fixtures::{Inputs, add_operations};
 
 const MARKUP: &str = r#""><xss a='&lt;"#;
 
@@ -24,22 +23,6 @@ fn quarantine(inputs: &mut Inputs, position: usize, replicas: usize, error: &str
         let replica = QuarantinedReplica { node, reason: QuarantineReason::Corrupt, error: error.to_owned() };
         inputs.survey.quarantined.insert((entry.descriptor.group, node), replica);
     }
-}
-
-fn add_operations(status: &mut ClusterStatus, state: OperationState, count: usize) {
-    let operation = |index: u64| OperationStatus {
-        group: GroupId(2 + index),
-        reason: OperationReason::Repair,
-        state,
-        targets: vec![NodeId(1)],
-        remaining: None,
-        failures: (index % 2) as u32,
-        bytes_done: (index % 4 + 1) << 24,
-        bytes: 5 << 24,
-    };
-
-    status.operations.extend((0..count as u64).map(operation));
-    status.operation_counts.push((state, count));
 }
 
 /// Fills every list, and puts `text` wherever a user, a store or another node can.
