@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Installs a debug build of libraftyard under target/, and lints and tests the bindings with it.
-# Needs a C++ compiler, CMake, pkg-config, OpenSSL's command, RocksDB (librocksdb-dev), zstd (libzstd-dev), GoogleTest and Go.
+# Needs a C++ compiler, CMake, pkg-config, OpenSSL's command, RocksDB (librocksdb-dev), zstd (libzstd-dev),
+# cpp-httplib (libcpp-httplib-dev), GoogleTest and Go.
 # Usage: bindings/test.sh [c|cpp|go]...    (default: all)
 set -euo pipefail
 cd "$(dirname "$0")/.."

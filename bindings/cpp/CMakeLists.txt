@@ -20,8 +20,13 @@ target_link_libraries(store-bench RocksDB::rocksdb-shared)
 
 add_library(database STATIC example/database.cpp example/protocol.cpp example/demo.cpp)
 target_link_libraries(database RocksDB::rocksdb-shared)
-add_executable(rocks-ranges example/main.cpp)
-target_link_libraries(rocks-ranges database)
+
+# Only the example needs cpp-httplib, so the other targets also build without it.
+find_package(PkgConfig REQUIRED)
+pkg_check_modules(httplib cpp-httplib)
+add_executable(rocks-ranges example/main.cpp example/admin.cpp)
+target_compile_options(rocks-ranges PRIVATE ${httplib_CFLAGS})
+target_link_libraries(rocks-ranges database ${httplib_LDFLAGS})
 
 if(RAFTYARD_TESTS)
     find_package(GTest REQUIRED)

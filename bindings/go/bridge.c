@@ -393,3 +393,12 @@ raftyard_fixture bridge_fixture(bool has_command, bool has_query, bool has_key, 
 raftyard_code bridge_check(const raftyard_fixture *fixture, uintptr_t handle, uint64_t seed, raftyard_result **report) {
     return raftyard_check_storage(fixture, (void *)handle, seed, report);
 }
+
+static raftyard_code recovery_open(void *state, raftyard_output *output) {
+    return fixture_open(state, "", output);
+}
+
+int bridge_recover(uintptr_t handle, raftyard_string data_dir, const raftyard_string *arguments, size_t count,
+                   raftyard_result **printed) {
+    return raftyard_recover(recovery_open, (void *)handle, data_dir, arguments, count, printed);
+}

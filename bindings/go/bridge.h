@@ -88,6 +88,8 @@ typedef struct {
 
 raftyard_fixture bridge_fixture(bool has_command, bool has_query, bool has_key, bool can_lose_power);
 raftyard_code bridge_check(const raftyard_fixture *fixture, uintptr_t handle, uint64_t seed, raftyard_result **report);
+int bridge_recover(uintptr_t handle, raftyard_string data_dir, const raftyard_string *arguments, size_t count,
+                   raftyard_result **printed);
 
 // A proposal to a group, or to a cluster if `is_routed`. Its key and its command follow those of the previous proposal.
 typedef struct {

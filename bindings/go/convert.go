@@ -5,6 +5,7 @@ import "C"
 
 import (
 	"bytes"
+	"runtime"
 	"strings"
 	"time"
 	"unsafe"
@@ -28,6 +29,16 @@ func cLen[T any](items []T) C.size_t {
 // cString returns Go memory. Pass a caller's text to checkStrings first, because C would truncate it at a null character.
 func cString(text string) *C.char {
 	return (*C.char)(unsafe.Pointer(unsafe.StringData(text + "\x00")))
+}
+
+// cStrings returns an array that C may read while the strings are pinned.
+func cStrings(texts []string, pinner *runtime.Pinner) []C.raftyard_string {
+	return convertAll(texts, func(text string) C.raftyard_string {
+		// cString may return a constant, which Go 1.21 cannot pin.
+		converted := (*C.char)(unsafe.Pointer(cData([]byte(text + "\x00"))))
+		pinner.Pin(converted)
+		return converted
+	})
 }
 
 func cMessage(err error) *C.char {

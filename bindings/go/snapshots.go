@@ -103,11 +103,7 @@ func (s *Staging) receive(output *C.raftyard_output, reusable []string) error {
 	defer runtime.KeepAlive(s.handle)
 	var pinner runtime.Pinner
 	defer pinner.Unpin()
-	paths := convertAll(reusable, func(path string) C.raftyard_string {
-		text := cString(path)
-		pinner.Pin(text)
-		return text
-	})
+	paths := cStrings(reusable, &pinner)
 	return check(func() C.raftyard_code {
 		return C.raftyard_output_receive_files(output, *s.handle, unsafe.SliceData(paths), cLen(paths))
 	}, reusable...)

@@ -1868,7 +1868,8 @@ raftyard_code raftyard_check_storage(const struct raftyard_fixture *fixture,
                                      uint64_t seed,
                                      struct raftyard_result **report);
 
-// Returns a partition store from a fixture's `open`. The arguments are those of `raftyard_open_cluster`.
+// Returns a partition store from the `open` of a fixture or of `raftyard_recover`. The arguments are those of
+// `raftyard_open_cluster`.
 raftyard_code raftyard_output_partition_store(struct raftyard_output *output,
                                               const struct raftyard_partition_callbacks *callbacks,
                                               void *state);
@@ -1913,6 +1914,24 @@ raftyard_code raftyard_output_fail_as(struct raftyard_output *output, uint32_t k
 // Stops only one group's replica, in the `apply` callback of `raftyard_store_callbacks`. Write neither its data nor
 // its position. In any other callback, this is the same as `raftyard_output_fail`.
 raftyard_code raftyard_output_fail_group(struct raftyard_output *output, uint64_t group, raftyard_string message);
+
+// Runs a step of the command that rebuilds a cluster after the loss of its majority, and returns the exit code for
+// your program: 0 after a success, 1 after a failure, and 2 for invalid arguments. Call it instead of starting the
+// node, with the node's `data_dir` and with the operator's arguments, excluding the program's name. "help" lists the
+// steps.
+//
+// If the step needs the node's store, it calls `open` once on this thread. That callback passes the store to
+// `raftyard_output_partition_store`, and should fail if the store does not exist. The store is released before this
+// function returns.
+//
+// If `printed` is null, the function prints its output. Otherwise, it stores a result that you free with
+// `raftyard_result_free`, whose `data` is for standard output and whose `message` is for standard error.
+int raftyard_recover(raftyard_code (*open)(void *state, struct raftyard_output *output),
+                     void *state,
+                     raftyard_string data_dir,
+                     const raftyard_string *arguments,
+                     size_t count,
+                     struct raftyard_result **printed);
 
 // Creates a staging directory on the filesystem of your database, and deletes the transfers that a crash has left in
 // it.

@@ -92,6 +92,10 @@ impl Text {
         }
     }
 
+    pub(crate) fn os_str(&self, name: &str) -> Result<&OsStr> {
+        self.bytes(name).map(OsStr::from_bytes)
+    }
+
     fn bytes(&self, name: &str) -> Result<&[u8]> {
         // SAFETY: the caller of the entry point passes a terminated string, and keeps it valid until the entry point
         // returns.

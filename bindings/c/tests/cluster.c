@@ -337,6 +337,39 @@ static void a_backup_is_streamed_and_its_stream_is_always_released(void) {
     raftyard_node_free(restored);
 }
 
+static raftyard_code open_stopped(void *state, raftyard_output *output) {
+    return state ? raftyard_output_partition_store(output, &CALLBACKS, state) : raftyard_output_fail(output, "no disk");
+}
+
+// Runs a step of the recovery of node 1.
+static int recover(database *state, raftyard_string *arguments) {
+    size_t count = 0;
+    while (arguments[count]) count++;
+
+    FORMAT(directory, "%s-1", current_test);
+    return raftyard_recover(open_stopped, state, directory, arguments, count, keep().result);
+}
+
+static void a_cluster_is_rebuilt_from_a_stopped_node(void) {
+    static database state;
+    raftyard_node *node = start(1, 1, &state);
+    OK(raftyard_cluster_propose(node, raftyard_text("a"), raftyard_text(""), keep()));
+    raftyard_node_free(node);
+
+    raftyard_string inspect[] = {"inspect", "--new-id=2", "--address", address_of(2), "--out=survivor", NULL};
+    CHECK(recover(NULL, inspect) == 1 && strstr(last->message, "no disk"));
+    CHECK(recover(NULL, (raftyard_string[]){"mend", NULL}) == 2);
+    CHECK(raftyard_recover(NULL, NULL, NULL, NULL, 0, keep().result) == 2 && strstr(last->message, "null"));
+
+    CHECK(recover(&state, inspect) == 0 && state.releases == 2);
+    CHECK(recover(NULL, (raftyard_string[]){"plan", "survivor", "--out=plan", NULL}) == 0 && last->data.size > 0);
+    CHECK(recover(&state, (raftyard_string[]){"apply", "plan", "--yes", NULL}) == 0 && state.releases == 3);
+
+    node = open_node(2, 2, &state);
+    CHECK(value_of(node, "a") == 1);
+    raftyard_node_free(node);
+}
+
 static void *create_with_a_missing_node(void *node) {
     FORMAT(nodes, "1=%s,2=%s", address_of(1), address_of(2));
     CHECK(raftyard_cluster_create(node, nodes, raftyard_wait(NULL)) != RAFTYARD_OK);
@@ -464,6 +497,7 @@ int main(void) {
     RUN(a_cluster_splits_merges_grows_restarts_and_is_restored);
     RUN(scans_and_deletions_cross_partitions);
     RUN(a_backup_is_streamed_and_its_stream_is_always_released);
+    RUN(a_cluster_is_rebuilt_from_a_stopped_node);
     RUN(a_shutdown_ends_a_blocking_request);
     RUN(expired_and_cancelled_requests_are_never_applied);
     raftyard_staging_free(staging);

@@ -58,3 +58,12 @@ raftyard::Options node_options(uint64_t id, const std::string &directory, uint64
 raftyard::Cluster open_node(const raftyard::Options &options, const std::string &directory) {
     return {options, std::make_shared<raftyard::rocks::Store>(directory + "/data", apply_command, serve_query)};
 }
+
+int recover_node(const std::string &directory, const std::vector<std::string> &arguments) {
+    auto open_store = [data = directory + "/data"] {
+        if (!std::filesystem::is_directory(data)) throw std::invalid_argument(data + " does not exist; check --dir");
+        return std::make_shared<raftyard::rocks::Store>(data, apply_command, serve_query);
+    };
+
+    return raftyard::recover(open_store, directory + "/log", arguments);
+}

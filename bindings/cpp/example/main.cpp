@@ -3,6 +3,7 @@
 
 #include <algorithm>
 #include <csignal>
+#include <fstream>
 #include <iostream>
 #include <map>
 #include <set>
@@ -14,11 +15,14 @@ namespace {
 constexpr char HELP[] = R"(A range-partitioned key-value database on RocksDB. Without arguments, runs a demonstration.
 
 Usage: rocks-ranges node --id ID --dir DIRECTORY --listen ADDRESS --clients ADDRESS --join ADDRESSES
+       rocks-ranges recover --dir DIRECTORY STEP ...    Rebuild a cluster. `recover help` lists the steps
 
   --id ID              The node's id. A new node waits until a request `create` or `add` names it
   --dir DIRECTORY      The directory for the log and the database
   --listen ADDRESS     The address for other nodes
   --clients ADDRESS    The IPv4 address for clients. Send `help` to it for a list of the requests
+  --admin ADDRESS      The IPv4 address for operators: the status page, the metrics and `raftyard partitions`
+  --token-file FILE    The token that operators need for changes. Without it, the admin address changes nothing
   --join ADDRESSES     The addresses of some members of the cluster, separated by commas
   --initial ADDRESSES  Instead of --join: the nodes 1, 2, 3 and so on, which create the cluster without a request
   --split-bytes BYTES  The size at which a partition is split (default: 67108864)
@@ -36,7 +40,7 @@ using Flags = std::map<std::string, std::string>;
 Flags parse_flags(const std::vector<std::string> &words) {
     if (words[0] != "node") reject("the command " + words[0] + " is unknown");
     const char *required[] = {"--id", "--dir", "--listen", "--clients"};
-    Flags flags{{"--join", ""}, {"--initial", ""}, {"--split-bytes", ""}};
+    Flags flags{{"--join", ""}, {"--initial", ""}, {"--split-bytes", ""}, {"--admin", ""}, {"--token-file", ""}};
     const std::set<std::string> switches{"--library-defaults", "--exit-with-parent"};
     for (const std::string &name : switches) flags[name] = "";
     for (const char *name : required) flags[name] = "";
@@ -57,6 +61,7 @@ Flags parse_flags(const std::vector<std::string> &words) {
         if (flags[name].empty()) reject(name + " is missing");
     }
     if (flags["--join"].empty() == flags["--initial"].empty()) reject("pass either --join or --initial");
+    if (flags["--admin"].empty() && !flags["--token-file"].empty()) reject("--token-file needs --admin");
     return flags;
 }
 
@@ -78,6 +83,12 @@ std::string with_ids(const std::string &addresses) {
         list += (id > 1 ? "," : "") + std::to_string(id) + "=" + address;
     }
     return list;
+}
+
+std::string read_file(const std::string &path) {
+    std::ifstream file(path);
+    if (!file) throw_errno("cannot read " + path);
+    return {std::istreambuf_iterator<char>(file), {}};
 }
 
 // Serves each client on a separate thread.
@@ -121,6 +132,8 @@ sigset_t block_sigterm() {
     auto options = choose_options(id, flags);
     options.set("listen", flags["--listen"]);
     options.set("join", flags["--join"]).set("initial_nodes", with_ids(flags["--initial"]));
+    if (!flags["--token-file"].empty()) options.set("admin_token", read_file(flags["--token-file"]));
+
     Socket listener;
     listener.bind(flags["--clients"]);
     if (listen(listener.fd, SOMAXCONN) != 0) throw_errno("cannot listen on " + flags["--clients"]);
@@ -132,6 +145,7 @@ sigset_t block_sigterm() {
     }
     raftyard::log_to_stderr(RAFTYARD_LOG_INFO);
     raftyard::Cluster cluster = open_node(options, flags["--dir"]);
+    if (!flags["--admin"].empty()) start_admin(cluster, flags["--admin"]);
     std::cout << "node " << id << " serves clients on " << flags["--clients"] << std::endl;
 
     const std::string backup_file = flags["--dir"] + "/backup";
@@ -139,10 +153,21 @@ sigset_t block_sigterm() {
     exit_on_signal(cluster, signals);
 }
 
+// The library parses all words after an optional --dir.
+int run_recovery(std::vector<std::string>::const_iterator word, std::vector<std::string>::const_iterator end) {
+    if (word == end || word->substr(0, word->find('=')) != "--dir") return recover_node(".", {word, end});
+    if (*word != "--dir") return recover_node(word->substr(word->find('=') + 1), {word + 1, end});
+
+    if (word + 1 == end) reject("--dir needs a value");
+    return recover_node(word[1], {word + 2, end});
+}
+
 } // namespace
 
 int main(int argc, char **argv) try {
     std::vector<std::string> words(argv + 1, argv + argc);
+    if (!words.empty() && words[0] == "recover") return run_recovery(words.begin() + 1, words.end());
+
     if (std::any_of(words.begin(), words.end(), [](const auto &word) { return word == "--help" || word == "-h"; })) {
         std::cout << HELP;
     } else if (words.empty()) {

@@ -7,3 +7,4 @@
 
 #include "raftyard/cluster.hpp"
 #include "raftyard/groups.hpp"
+#include "raftyard/recovery.hpp"

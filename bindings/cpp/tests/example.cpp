@@ -36,6 +36,20 @@ TEST_F(Example, InvalidArgumentsAreRejectedWithOneLine) {
     EXPECT_EQ(output_of("./rocks-ranges node --di 1 2>&1", 1), "error: the flag --di is unknown; see --help\n");
 }
 
+TEST_F(Example, AClusterIsRebuiltFromAStoppedNode) {
+    std::string directory = local.directory(1);
+    std::string recover = "cd '" + directory + "' && 2>&1 '" + fs::absolute("rocks-ranges").string() + "' recover ";
+    std::string inspect = "inspect --new-id 2 --out survivor --address " + local.address(2);
+    execute(open_node(options(1).set("initial_nodes", local.list(1)), directory), "put pear green");
+
+    EXPECT_PRED2(contains, output_of(recover + "--dir=typo " + inspect, 1), "typo/data does not exist");
+    output_of(recover + "--dir . " + inspect);
+    output_of(recover + "plan survivor --out plan");
+    output_of(recover + "apply plan --yes");
+
+    EXPECT_EQ(execute(open_node(options(2).set("join", local.address(2)), directory), "get pear"), "green");
+}
+
 TEST_F(Example, TheProtocolServesValidRequestsAndRejectsOthers) {
     Cluster cluster = open_node(options(1).set("join", local.address(1)), local.directory(1));
     auto send = [&](const std::string &requests) {

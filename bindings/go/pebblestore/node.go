@@ -2,6 +2,9 @@ package pebblestore
 
 import (
 	"errors"
+	"fmt"
+	"io"
+	"os"
 	"path/filepath"
 	"time"
 
@@ -35,6 +38,19 @@ func OpenCluster(config raftyard.Config, options Options) (*Node, error) {
 		return nil, closeAfterNode(store, err)
 	}
 	return &Node{Cluster: cluster, Store: store}, nil
+}
+
+// Recover is [raftyard.Recover] for the directory of a stopped node that was started with [OpenCluster].
+func Recover(dir string, options Options, arguments []string, stdout, stderr io.Writer) int {
+	data := filepath.Join(dir, "data")
+	open := func() (raftyard.PartitionStore, error) {
+		if _, err := os.Stat(data); err != nil {
+			return nil, fmt.Errorf("%w; check the node's directory", err)
+		}
+		return Open(data, options)
+	}
+
+	return raftyard.Recover(open, filepath.Join(dir, "log"), arguments, stdout, stderr)
 }
 
 // Close stops the node, and closes its store.

@@ -82,7 +82,8 @@ pub unsafe extern "C" fn raftyard_check_storage(
     guard(|| give_result(report, check))
 }
 
-/// Returns a partition store from a fixture's `open`. The arguments are those of `raftyard_open_cluster`.
+/// Returns a partition store from the `open` of a fixture or of `raftyard_recover`. The arguments are those of
+/// `raftyard_open_cluster`.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftyard_output_partition_store(
     output: Option<&mut Output>,
@@ -91,7 +92,7 @@ pub unsafe extern "C" fn raftyard_output_partition_store(
 ) -> Code {
     // SAFETY: the caller passes a valid table.
     let foreign = unsafe { adopt(callbacks, state) };
-    provide(output, foreign.map(|foreign| Storage::Partitions(Arc::new(ForeignPartitions(foreign)))))
+    update(output, |output| foreign.map(|foreign| output.rare().partition_store = Some(ForeignPartitions(foreign))))
 }
 
 /// Returns a store from a fixture's `open`. The arguments are those of `raftyard_open_store`.
@@ -134,7 +135,10 @@ fn convert(foreign: &Arc<Foreign<FixtureCallbacks>>) -> Fixture {
     let own = Arc::clone(foreign);
     let mut fixture = Fixture::new(Arc::new(move |directory| {
         let mut output = with_path(directory, |path| demand!(own.table, open(own.state.0, path)))?;
-        output.rare().storage.take().ok_or_else(|| io::Error::other("the callback open has returned no storage"))
+        let partitions = output.rare().partition_store.take().map(|store| Storage::Partitions(Arc::new(store)));
+        let storage = partitions.or(output.rare().storage.take());
+
+        storage.ok_or_else(|| io::Error::other("the callback open has returned no storage"))
     }));
 
     if table.command.is_some() {

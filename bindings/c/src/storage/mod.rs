@@ -4,6 +4,7 @@ pub mod conformance;
 pub mod engine;
 pub mod output;
 pub mod partitions;
+pub mod recovery;
 pub(crate) mod release;
 pub mod snapshots;
 pub mod store;

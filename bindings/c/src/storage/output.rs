@@ -1,5 +1,6 @@
 //! Collects what a callback returns.
 
+use super::partitions::ForeignPartitions;
 use crate::codes::{Code, RAFTYARD_DECLINED, RAFTYARD_MACHINE_FAILED, RAFTYARD_OK};
 use crate::error::{Error, Result, guard, required};
 use crate::values::{Slice, Text, array};
@@ -39,6 +40,8 @@ pub(super) struct RareResults {
     pub(super) records: Vec<(Bytes, Bytes)>,
     pub(super) file_source: Option<FileSource>,
     pub(super) file_sink: Option<FileSink>,
+    pub(super) partition_store: Option<ForeignPartitions>,
+    /// A store or a factory of engines.
     pub(super) storage: Option<Storage>,
 }
 

@@ -3,6 +3,7 @@
 //
 //	go run .               # start three nodes, fill them until they split, and add a fourth node
 //	go run . node --help   # run one node
+//	go run . recover help  # rebuild a cluster from its stopped nodes, each with "recover --dir DIRECTORY"
 //
 // With the zstd development package installed, "-tags external_libzstd" shortens the first build.
 //
@@ -30,6 +31,10 @@ import (
 )
 
 func main() {
+	if len(os.Args) > 1 && os.Args[1] == "recover" {
+		os.Exit(runRecovery(os.Args[2:], os.Stdout, os.Stderr))
+	}
+
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	if err := run(ctx, os.Args[1:]); err != nil {
@@ -44,7 +49,7 @@ func run(ctx context.Context, arguments []string) error {
 		return runDemo(ctx, ".", freeAddresses, os.Stdout)
 	}
 	if arguments[0] != "node" {
-		return errors.New(`the command is unknown; pass no arguments for a demonstration, or "node --help"`)
+		return errors.New(`the command is unknown; pass no arguments for a demonstration, "node --help" or "recover help"`)
 	}
 	settings, err := parseFlags(arguments[1:])
 	if errors.Is(err, flag.ErrHelp) {
@@ -58,6 +63,7 @@ func run(ctx context.Context, arguments []string) error {
 type settings struct {
 	raftyard.Config
 	clients         string
+	admin           string
 	libraryDefaults bool
 	exitWithParent  bool
 }
@@ -68,6 +74,7 @@ func parseFlags(arguments []string) (s settings, err error) {
 	flags.StringVar(&s.Dir, "dir", "", "The directory for the log and the database")
 	flags.StringVar(&s.Listen, "listen", "", "The address for other nodes")
 	flags.StringVar(&s.clients, "clients", "", "The address for clients")
+	flags.StringVar(&s.admin, "admin", "", "The address for the status page, the metrics and raftyard partitions")
 	flags.BoolVar(&s.libraryDefaults, "library-defaults", false, "Use no settings that suit only a small demonstration")
 	flags.BoolVar(&s.exitWithParent, "exit-with-parent", false, "Exit when standard input is closed")
 	flags.Func("initial", "The `addresses` of the initial nodes 1, 2, 3 and so on, with commas", func(list string) error {
@@ -83,6 +90,11 @@ func parseFlags(arguments []string) (s settings, err error) {
 		name, value, _ := strings.Cut(option, "=")
 		s.Options[name] = value
 		return nil
+	})
+	flags.Func("token-file", "A `file` with the token that operators need for changes", func(path string) error {
+		token, err := os.ReadFile(path)
+		s.Options["admin_token"] = string(token)
+		return err
 	})
 	flags.SetOutput(io.Discard)
 	switch err = flags.Parse(arguments); {
@@ -123,6 +135,14 @@ func runNode(ctx context.Context, s settings) error {
 	if err != nil {
 		return err
 	}
+	if s.admin != "" {
+		admin, err := n.startAdmin(s.admin)
+		if err != nil {
+			return errors.Join(err, n.close())
+		}
+		defer admin.Close()
+	}
+
 	fmt.Printf("node %d serves clients on %s\n", s.ID, listener.Addr())
 	n.serveAll(ctx, listener)
 	return n.close()

@@ -12,6 +12,8 @@ import (
 // How long a node that closes waits for other nodes to take over its leaders.
 const handoverTimeout = 5 * time.Second
 
+var storeOptions = pebblestore.Options{Apply: applyCommand, Query: serveQuery}
+
 // A node is a running member of the database.
 type node struct {
 	cluster *pebblestore.Node
@@ -29,7 +31,7 @@ func withDemoOptions(config raftyard.Config) raftyard.Config {
 
 // openNode keeps the log and the database in subdirectories of config.Dir.
 func openNode(config raftyard.Config) (*node, error) {
-	cluster, err := pebblestore.OpenCluster(config, pebblestore.Options{Apply: applyCommand, Query: serveQuery})
+	cluster, err := pebblestore.OpenCluster(config, storeOptions)
 	if err != nil {
 		return nil, err
 	}
