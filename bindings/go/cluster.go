@@ -128,6 +128,14 @@ func (c *Cluster) Status(ctx context.Context) (ClusterStatus, error) {
 	})
 }
 
+// LastKnownStatus is like Status, for displays and health checks. After four seconds without the catalog, it returns
+// this node's last known state, with the nodes and the leaders that it can reach now.
+func (c *Cluster) LastKnownStatus(ctx context.Context) (ClusterStatus, error) {
+	return asClusterStatus.await(ctx, &c.host, func(n *C.raftyard_node, r C.raftyard_reply) {
+		C.raftyard_cluster_last_known_status(n, r)
+	})
+}
+
 // Split makes a new partition start at key. It fails with [ErrExists] if a partition already starts there.
 func (c *Cluster) Split(ctx context.Context, key []byte) (left, right Partition, err error) {
 	parts, err := asPartitions.await(ctx, &c.host, func(n *C.raftyard_node, r C.raftyard_reply) {

@@ -3,7 +3,10 @@ package raftyard
 // #include "bridge.h"
 import "C"
 
-import "time"
+import (
+	"time"
+	"unsafe"
+)
 
 // ClusterStatus describes a cluster.
 type ClusterStatus struct {
@@ -28,6 +31,16 @@ type ClusterStatus struct {
 	Operations []Operation
 	// OperationCounts has the number of all operations in each state.
 	OperationCounts map[OperationState]int
+	// Jobs has the running backups and restores by their node.
+	Jobs map[uint64][]Job
+	// Problems has everything that needs attention, the most serious problem first. A healthy cluster has none.
+	Problems []Problem
+	Catalog  CatalogStatus
+	// Events has the latest changes that the reporting node has seen since its start, the newest first.
+	Events []ClusterEvent
+	// Node has reported this status at Time.
+	Node uint64
+	Time time.Time
 }
 
 // SharedSettings has the settings that are in effect on all nodes. docs/configuration.md describes them.
@@ -73,6 +86,16 @@ type NodeStatus struct {
 	CapacityBytes, FreeBytes uint64
 	// Name is the node's NAME:PORT if it was given a host name, and is otherwise empty.
 	Name string
+	// Format is the newest format that the node supports. It and IODriver are known only if the node is alive and runs
+	// release 0.1.5 or later.
+	Format   int
+	IODriver string
+	// UnhealthyFor is how long the node has not worked, or 0.
+	UnhealthyFor time.Duration
+	// Replicas counts the partitions that have a voter on the node, and Leaders counts the partitions that it leads.
+	Replicas, Leaders int
+	// Bytes is the size of the replicas, and Load is the number of the leaders' commands and queries per second.
+	Bytes, Load uint64
 }
 
 // A NodeCondition is a node's health. Later releases may add conditions.
@@ -143,6 +166,8 @@ type PartitionStatus struct {
 	Operation *Operation
 	// Kept reports that automatic merges keep the boundary at the partition's start.
 	Kept bool
+	// ProblemKind is the stable name of Problem, as in the Kind of a [Problem], or is empty.
+	ProblemKind string
 }
 
 // A QuarantinedReplica serves no read, snapshot, backup or response.
@@ -171,6 +196,11 @@ const (
 var asClusterStatus = resultsAs(func(r *C.raftyard_result) ClusterStatus { return goClusterStatus(r.cluster) })
 
 func goClusterStatus(c *C.raftyard_cluster_info) ClusterStatus {
+	jobs := map[uint64][]Job{}
+	for _, node := range unsafe.Slice(c.nodes, c.node_count) {
+		addJobs(jobs, node)
+	}
+
 	return ClusterStatus{
 		Identity:           uint64(c.identity),
 		Replicas:           int(c.replicas),
@@ -185,6 +215,19 @@ func goClusterStatus(c *C.raftyard_cluster_info) ClusterStatus {
 		Settings:           goSharedSettings(c.settings),
 		Operations:         goList(c.operations, c.operation_count, goOperation),
 		OperationCounts:    goOperationCounts(c.operation_counts, c.operation_state_count),
+		Jobs:               jobs,
+		Problems:           goList(c.problems, c.problem_count, goProblem),
+		Catalog:            goCatalogStatus(c.catalog),
+		Events:             goList(c.events, c.event_count, goClusterEvent),
+		Node:               uint64(c.node),
+		Time:               time.UnixMicro(int64(c.time_us)),
+	}
+}
+
+// addJobs keeps the jobs out of NodeStatus, which must stay comparable.
+func addJobs(jobs map[uint64][]Job, n *C.raftyard_node_info) {
+	if n.job_count > 0 {
+		jobs[uint64(n.id)] = goList(n.jobs, n.job_count, goJob)
 	}
 }
 
@@ -222,6 +265,13 @@ func goNodeStatus(n *C.raftyard_node_info) NodeStatus {
 		CapacityBytes:      uint64(n.capacity_bytes),
 		FreeBytes:          uint64(n.free_bytes),
 		Name:               C.GoString(n.name),
+		Format:             int(n.format),
+		IODriver:           C.GoString(n.io_driver),
+		UnhealthyFor:       goDuration(n.unhealthy_for_us),
+		Replicas:           int(n.replicas),
+		Leaders:            int(n.leaders),
+		Bytes:              uint64(n.bytes),
+		Load:               uint64(n.load),
 	}
 }
 
@@ -242,6 +292,7 @@ func goPartitionStatus(p *C.raftyard_partition_info) PartitionStatus {
 		CatchingUp:  goIDs(p.catching_up, p.catching_up_count),
 		Operation:   goOptional(p.operation, goOperation),
 		Kept:        bool(p.is_kept),
+		ProblemKind: C.GoString(p.problem_kind),
 	}
 }
 

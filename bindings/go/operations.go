@@ -22,6 +22,8 @@ type Operation struct {
 	Remaining time.Duration
 	// Failures is the number of earlier attempts that have failed.
 	Failures int
+	// Bytes is the estimated size of the copies of a running operation, or 0. The targets have received BytesDone.
+	Bytes, BytesDone uint64
 }
 
 // An OperationReason explains why a cluster changes a partition. Later releases may add reasons.
@@ -77,6 +79,8 @@ func goOperation(o *C.raftyard_operation_info) Operation {
 		Targets:   goIDs(o.targets, o.target_count),
 		Remaining: goDuration(o.remaining_us),
 		Failures:  int(o.failures),
+		Bytes:     uint64(o.bytes),
+		BytesDone: uint64(o.bytes_done),
 	}
 }
 

@@ -421,6 +421,18 @@ typedef struct raftyard_entry {
     bool is_command;
 } raftyard_entry;
 
+// The progress of a backup or a restore, including the work of the calls that it has resumed. This struct can grow.
+typedef struct raftyard_job_info {
+    // Identifies the job on its node. A later job has a higher id.
+    uint64_t id;
+    bool is_restore;
+    size_t partitions_done;
+    // A backup estimates this number and `bytes`. Both are 0 while a job checks its file.
+    size_t partitions;
+    uint64_t bytes_done;
+    uint64_t bytes;
+} raftyard_job_info;
+
 // The state of a node of a cluster. This struct can grow.
 typedef struct raftyard_node_info {
     uint64_t id;
@@ -454,6 +466,21 @@ typedef struct raftyard_node_info {
     uint64_t free_bytes;
     // The node's `NAME:PORT` if it was given a host name, or an empty string.
     raftyard_string name;
+    // The newest format that the node supports. This field, `io_driver` and `jobs` are 0 or empty unless the node is
+    // alive and runs release 0.1.5 or later.
+    uint32_t format;
+    raftyard_string io_driver;
+    // The backups and restores that run on the node.
+    const struct raftyard_job_info *const *jobs;
+    size_t job_count;
+    // How long the node has not worked in microseconds, or 0.
+    uint64_t unhealthy_for_us;
+    // The number of partitions that have a voter on the node, and their size.
+    size_t replicas;
+    uint64_t bytes;
+    // The number of partitions that the node leads, and their commands and queries per second.
+    size_t leaders;
+    uint64_t load;
 } raftyard_node_info;
 
 // A replica that serves no read, snapshot, backup or response, because its data may be wrong. This struct can grow.
@@ -482,6 +509,10 @@ typedef struct raftyard_operation_info {
     uint64_t remaining_us;
     // The number of earlier attempts that have failed.
     uint32_t failures;
+    // The part of `bytes` that the targets have received.
+    uint64_t bytes_done;
+    // The estimated size of the copies of a running operation, or 0.
+    uint64_t bytes;
 } raftyard_operation_info;
 
 // The state of a partition. This struct can grow.
@@ -517,6 +548,8 @@ typedef struct raftyard_partition_info {
     const struct raftyard_operation_info *operation;
     // Whether automatic merges keep the boundary at the partition's start.
     bool is_kept;
+    // The stable name of `problem`, as in the `kind` of a `raftyard_problem`, or an empty string.
+    raftyard_string problem_kind;
 } raftyard_partition_info;
 
 // The shared settings that are in effect. docs/configuration.md describes them. This struct can grow.
@@ -540,6 +573,55 @@ typedef struct raftyard_operation_count {
     uint32_t state;
     size_t count;
 } raftyard_operation_count;
+
+// Something that needs an operator's attention. This struct can grow.
+typedef struct raftyard_problem {
+    // A stable name such as "no_majority", which the JSON and the metrics use too. docs/library/status.md lists them.
+    raftyard_string kind;
+    // Whether requests or changes to the cluster fail because of the problem.
+    bool is_critical;
+    // The node if the problem concerns a single node, or 0.
+    uint64_t node;
+    // The groups of the first ten partitions that have the problem. Group 1 is the catalog.
+    const uint64_t *partitions;
+    size_t partition_count;
+    // The number of all partitions, operations or requests that have the problem. It is 1 for other kinds.
+    size_t count;
+    // What is wrong.
+    raftyard_string text;
+    // What to do. The words in backticks are commands of `raftyard partitions`.
+    raftyard_string advice;
+    // The section of the manual that has the procedure, as a path in Raftyard's repository.
+    raftyard_string runbook;
+} raftyard_problem;
+
+// The group that stores the lists of the nodes and the partitions. This struct can grow.
+typedef struct raftyard_catalog_info {
+    // Whether the status is current. Otherwise it is the last known state.
+    bool is_reachable;
+    // False if the reporting node has not read the catalog since its start.
+    bool is_age_known;
+    // The age of the lists in microseconds. It is 0 if they are current.
+    uint64_t age_us;
+    // The leader's node, or 0.
+    uint64_t leader;
+    // The nodes that have a voter. The catalog needs a majority of them.
+    const uint64_t *voters;
+    size_t voter_count;
+    // These two lists have the same meaning as those of a partition.
+    const uint64_t *unavailable;
+    size_t unavailable_count;
+    const uint64_t *catching_up;
+    size_t catching_up_count;
+} raftyard_catalog_info;
+
+// A change of the cluster that the reporting node has seen. This struct can grow.
+typedef struct raftyard_cluster_event {
+    // The Unix time in microseconds.
+    uint64_t time_us;
+    bool is_warning;
+    raftyard_string text;
+} raftyard_cluster_event;
 
 // The state of a cluster. This struct can grow.
 typedef struct raftyard_cluster_info {
@@ -569,6 +651,17 @@ typedef struct raftyard_cluster_info {
     // The number of all operations in each state. A state without operations may be missing.
     const struct raftyard_operation_count *operation_counts;
     size_t operation_state_count;
+    // Everything that needs attention, the most serious problem first. The cluster is healthy if the list is empty.
+    const struct raftyard_problem *const *problems;
+    size_t problem_count;
+    const struct raftyard_catalog_info *catalog;
+    // The latest changes that the reporting node has seen since its start, the newest first.
+    const struct raftyard_cluster_event *const *events;
+    size_t event_count;
+    // The node that reports this status.
+    uint64_t node;
+    // When this status was created, as a Unix time in microseconds.
+    uint64_t time_us;
 } raftyard_cluster_info;
 
 // The result of comparing the checksums of replicas. They are all equal if both lists of nodes are empty. This struct
@@ -640,18 +733,6 @@ typedef struct raftyard_page {
     // The part of the range that the page has not covered. It has no keys if the scan is complete.
     struct raftyard_range rest;
 } raftyard_page;
-
-// The progress of a backup or a restore, including the work of the calls that it has resumed. This struct can grow.
-typedef struct raftyard_job_info {
-    // Identifies the job on its node. A later job has a higher id.
-    uint64_t id;
-    bool is_restore;
-    size_t partitions_done;
-    // A backup estimates this number and `bytes`. Both are 0 while a job checks its file.
-    size_t partitions;
-    uint64_t bytes_done;
-    uint64_t bytes;
-} raftyard_job_info;
 
 // The result of a request, or one item of a subscription. Each function names the fields that it sets, and the other
 // fields are zero, null or empty. This struct can grow.
@@ -1631,6 +1712,10 @@ raftyard_code raftyard_cluster_application_version(const struct raftyard_node *n
 
 // Sets `cluster`. The request asks every node about the partitions that it leads.
 raftyard_code raftyard_cluster_status(const struct raftyard_node *node, struct raftyard_reply reply);
+
+// Like `raftyard_cluster_status`, for displays and health checks. After four seconds without the catalog, it sets
+// `cluster` to this node's last known state, with the nodes and the leaders that it can reach now.
+raftyard_code raftyard_cluster_last_known_status(const struct raftyard_node *node, struct raftyard_reply reply);
 
 // Splits the partition that has `key`, so that a new partition starts at `key`. Fails with `RAFTYARD_EXISTS` if one
 // already does. Sets `partitions` to both parts.

@@ -1,7 +1,7 @@
 //! The requests of a cluster.
 
 use crate::addresses::host_port;
-use crate::cluster_status::{ClusterStatus, Partition};
+use crate::cluster_status::Partition;
 use crate::codes::*;
 use crate::error::{Error, Result};
 use crate::node::{Node, parse};
@@ -132,11 +132,14 @@ pub extern "C" fn raftyard_cluster_application_version(node: Option<&Node>, repl
 /// Sets `cluster`. The request asks every node about the partitions that it leads.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_cluster_status(node: Option<&Node>, reply: Reply) -> Code {
-    deliver(node, reply, |cluster| {
-        Ok(cluster
-            .status()
-            .map_ok(|status| Outcome::new(|fields, arena| fields.cluster = ClusterStatus::lend(&status, arena))))
-    })
+    deliver(node, reply, |cluster| Ok(cluster.status()))
+}
+
+/// Like `raftyard_cluster_status`, for displays and health checks. After four seconds without the catalog, it sets
+/// `cluster` to this node's last known state, with the nodes and the leaders that it can reach now.
+#[unsafe(no_mangle)]
+pub extern "C" fn raftyard_cluster_last_known_status(node: Option<&Node>, reply: Reply) -> Code {
+    deliver(node, reply, |cluster| Ok(cluster.last_known_status().map(Result::Ok)))
 }
 
 /// Splits the partition that has `key`, so that a new partition starts at `key`. Fails with `RAFTYARD_EXISTS` if one

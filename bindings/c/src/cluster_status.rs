@@ -1,10 +1,15 @@
 //! The status of a cluster.
 
 use crate::cluster::{RAFTYARD_NODE_ACTIVE, RAFTYARD_NODE_DRAINED, RAFTYARD_NODE_LEAVING};
+use crate::jobs::JobInfo;
 use crate::membership::Membership;
 use crate::operations::{OperationCount, OperationStatus};
-use crate::values::{Arena, Range, Text, id_or_zero, microseconds};
-use raftyard_cluster::{ClusterId, Descriptor, NodeCondition, NodeState, PartitionProblem, QuarantineReason};
+use crate::outcome::Outcome;
+use crate::problems::{CatalogStatus, ClusterEvent, ClusterProblem};
+use crate::values::{Arena, Range, Text, id_or_zero, microseconds, unix_microseconds};
+use raftyard_cluster::{
+    ClusterId, Descriptor, NodeCondition, NodeState, PartitionProblem, ProblemKind, QuarantineReason,
+};
 use raftyard_node::entries::LogIndex;
 use std::ptr;
 
@@ -78,6 +83,17 @@ pub struct ClusterStatus {
     /// The number of all operations in each state. A state without operations may be missing.
     operation_counts: *const OperationCount,
     operation_state_count: usize,
+    /// Everything that needs attention, the most serious problem first. The cluster is healthy if the list is empty.
+    problems: *const *const ClusterProblem,
+    problem_count: usize,
+    catalog: *const CatalogStatus,
+    /// The latest changes that the reporting node has seen since its start, the newest first.
+    events: *const *const ClusterEvent,
+    event_count: usize,
+    /// The node that reports this status.
+    node: u64,
+    /// When this status was created, as a Unix time in microseconds.
+    time_us: u64,
 }
 
 /// The shared settings that are in effect. docs/configuration.md describes them. This struct can grow.
@@ -132,6 +148,21 @@ pub struct NodeStatus {
     free_bytes: u64,
     /// The node's `NAME:PORT` if it was given a host name, or an empty string.
     name: Text,
+    /// The newest format that the node supports. This field, `io_driver` and `jobs` are 0 or empty unless the node is
+    /// alive and runs release 0.1.5 or later.
+    format: u32,
+    io_driver: Text,
+    /// The backups and restores that run on the node.
+    jobs: *const *const JobInfo,
+    job_count: usize,
+    /// How long the node has not worked in microseconds, or 0.
+    unhealthy_for_us: u64,
+    /// The number of partitions that have a voter on the node, and their size.
+    replicas: usize,
+    bytes: u64,
+    /// The number of partitions that the node leads, and their commands and queries per second.
+    leaders: usize,
+    load: u64,
 }
 
 /// The state of a partition. This struct can grow.
@@ -169,6 +200,8 @@ pub struct PartitionStatus {
     operation: *const OperationStatus,
     /// Whether automatic merges keep the boundary at the partition's start.
     is_kept: bool,
+    /// The stable name of `problem`, as in the `kind` of a `raftyard_problem`, or an empty string.
+    problem_kind: Text,
 }
 
 /// A replica that serves no read, snapshot, backup or response, because its data may be wrong. This struct can grow.
@@ -197,14 +230,24 @@ impl Partition {
     }
 }
 
+impl From<raftyard_cluster::ClusterStatus> for Outcome {
+    fn from(status: raftyard_cluster::ClusterStatus) -> Outcome {
+        Outcome::new(|fields, arena| fields.cluster = ClusterStatus::lend(&status, arena))
+    }
+}
+
 impl ClusterStatus {
-    pub(crate) fn lend(status: &raftyard_cluster::ClusterStatus, arena: &mut Arena) -> *const ClusterStatus {
+    fn lend(status: &raftyard_cluster::ClusterStatus, arena: &mut Arena) -> *const ClusterStatus {
         let (nodes, node_count) = arena.list(&status.nodes, NodeStatus::new);
         let (partitions, partition_count) = arena.list(&status.partitions, PartitionStatus::new);
         let (operations, operation_count) = arena.list(&status.operations, OperationStatus::new);
         let counts = status.operation_counts.iter().map(OperationCount::new).collect();
         let (operation_counts, operation_state_count) = arena.array(counts);
         let settings = arena.one(SharedSettings::new(&status.settings));
+
+        let (problems, problem_count) = arena.list(&status.problems, ClusterProblem::new);
+        let catalog = CatalogStatus::lend(&status.catalog, arena);
+        let (events, event_count) = arena.list(&status.events, ClusterEvent::new);
 
         arena.one(ClusterStatus {
             identity: status.identity.map_or(0, ClusterId::get),
@@ -224,6 +267,13 @@ impl ClusterStatus {
             operation_count,
             operation_counts,
             operation_state_count,
+            problems,
+            problem_count,
+            catalog,
+            events,
+            event_count,
+            node: status.node.0,
+            time_us: unix_microseconds(status.time),
         })
     }
 }
@@ -250,6 +300,8 @@ impl NodeStatus {
     fn new(node: &raftyard_cluster::NodeStatus, arena: &mut Arena) -> NodeStatus {
         let has_problem = node.condition != NodeCondition::Healthy && !node.condition.is_busy();
         let condition = has_problem.then(|| node.condition.to_string());
+        let (jobs, job_count) = arena.list(&node.jobs, JobInfo::new);
+
         NodeStatus {
             id: node.spec.id.0,
             address: arena.text(node.spec.host_port().to_string()),
@@ -273,6 +325,15 @@ impl NodeStatus {
             capacity_bytes: node.space.map_or(0, |space| space.capacity),
             free_bytes: node.space.map_or(0, |space| space.free),
             name: arena.text(node.name.as_deref().unwrap_or_default()),
+            format: node.format.unwrap_or(0),
+            io_driver: node.io_driver.map(|driver| arena.text(driver.name())).unwrap_or_default(),
+            jobs,
+            job_count,
+            unhealthy_for_us: microseconds(node.unhealthy_for),
+            replicas: node.replicas,
+            bytes: node.usage.bytes,
+            leaders: node.leaders,
+            load: node.usage.load,
         }
     }
 }
@@ -280,6 +341,7 @@ impl NodeStatus {
 impl PartitionStatus {
     fn new(status: &raftyard_cluster::PartitionStatus, arena: &mut Arena) -> PartitionStatus {
         let usage = status.usage.unwrap_or_default();
+        let kind = status.problem.map(ProblemKind::from);
         let (quarantined, quarantined_count) = arena.list(&status.quarantined, QuarantinedReplica::new);
         let (wanted, wanted_count) = arena.nodes(&status.wanted);
         let (unavailable, unavailable_count) = arena.nodes(&status.unavailable);
@@ -306,6 +368,7 @@ impl PartitionStatus {
             catching_up_count,
             operation: operation.map_or(ptr::null(), |operation| arena.one(operation)),
             is_kept: status.is_kept,
+            problem_kind: kind.map(|kind| arena.text(kind.name())).unwrap_or_default(),
         }
     }
 }

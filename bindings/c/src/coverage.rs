@@ -22,6 +22,7 @@ const METHODS: &[(&str, Binding)] = &[
     ("change_settings", Named("raftyard_cluster_set_option")),
     ("drain_node", Named("raftyard_cluster_set_node_state")),
     ("into_node", Omitted("One handle is both the cluster and its node.")),
+    ("is_healthy", Omitted("A cluster is healthy if its list of problems is empty.")),
     ("leader_of", Named("raftyard_cluster_route")),
     ("metrics", Named("raftyard_node_metrics")),
     ("node", Omitted("One handle is both the cluster and its node.")),
@@ -32,12 +33,16 @@ const METHODS: &[(&str, Binding)] = &[
     ("scan", Named("raftyard_cluster_scan_page")),
     ("shutdown", Named("raftyard_node_shutdown")),
     ("shutdown_gracefully", Named("raftyard_node_hand_over")),
+    ("to_json", Named("raftyard_cluster_command")),
     ("with_timeout", Named("raftyard_within")),
 ];
 
 /// The Rust structs that describe a cluster, with their C structs.
 const STRUCTS: &[(&str, &str)] = &[
     ("Backup", "raftyard_backup_info"),
+    ("CatalogStatus", "raftyard_catalog_info"),
+    ("ClusterEvent", "raftyard_cluster_event"),
+    ("ClusterProblem", "raftyard_problem"),
     ("ClusterStatus", "raftyard_cluster_info"),
     ("JobStatus", "raftyard_job_info"),
     ("NodeStatus", "raftyard_node_info"),
@@ -52,6 +57,7 @@ const FIELDS: &[(&str, Binding)] = &[
     ("JobStatus::kind", Named("is_restore")),
     ("NodeStatus::space", Named("free_bytes")),
     ("NodeStatus::spec", Named("address")),
+    ("NodeStatus::usage", Named("load")),
     ("PartitionStatus::descriptor", Named("partition")),
     ("PartitionStatus::differing", Named("quarantined")),
     ("PartitionStatus::members", Named("membership")),

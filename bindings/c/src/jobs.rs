@@ -26,7 +26,7 @@ pub struct JobInfo {
 pub extern "C" fn raftyard_cluster_jobs(node: Option<&Node>, reply: Reply) -> Code {
     reply.deliver_now(node, |node| {
         let jobs = node.with_cluster(|cluster| Ok(cluster.jobs()))?;
-        Ok(Outcome::new(|fields, arena| (fields.jobs, fields.count) = arena.list(jobs, describe)))
+        Ok(Outcome::new(|fields, arena| (fields.jobs, fields.count) = arena.list(&jobs, JobInfo::new)))
     })
 }
 
@@ -45,7 +45,9 @@ pub extern "C" fn raftyard_cluster_cancel_restore(node: Option<&Node>, reply: Re
     reply.deliver(node, |node| node.with_cluster(|cluster| Ok(cluster.cancel_restore())))
 }
 
-fn describe(job: JobStatus, _: &mut Arena) -> JobInfo {
-    let JobStatus { id, kind, partitions_done, partitions, bytes_done, bytes, .. } = job;
-    JobInfo { id, is_restore: kind == JobKind::Restore, partitions_done, partitions, bytes_done, bytes }
+impl JobInfo {
+    pub(crate) fn new(job: &JobStatus, _: &mut Arena) -> JobInfo {
+        let JobStatus { id, kind, partitions_done, partitions, bytes_done, bytes, .. } = *job;
+        JobInfo { id, is_restore: kind == JobKind::Restore, partitions_done, partitions, bytes_done, bytes }
+    }
 }

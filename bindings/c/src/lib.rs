@@ -36,6 +36,7 @@ pub mod cluster;
 pub mod cluster_status;
 pub mod maintenance;
 pub mod operations;
+pub mod problems;
 pub mod ranges;
 
 pub mod backups;

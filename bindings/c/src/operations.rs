@@ -54,6 +54,10 @@ pub struct OperationStatus {
     remaining_us: u64,
     /// The number of earlier attempts that have failed.
     failures: u32,
+    /// The part of `bytes` that the targets have received.
+    bytes_done: u64,
+    /// The estimated size of the copies of a running operation, or 0.
+    bytes: u64,
 }
 
 /// The number of all operations in one state.
@@ -78,6 +82,8 @@ impl OperationStatus {
             target_count,
             remaining_us: microseconds(operation.remaining),
             failures: operation.failures,
+            bytes_done: operation.bytes_done,
+            bytes: operation.bytes,
         }
     }
 }

@@ -10,7 +10,7 @@ use std::mem::MaybeUninit;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::ptr;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 /// Maximum size of any byte string or array that you pass. Options such as `entry_bytes_max` set lower limits.
 pub const RAFTYARD_BYTES_MAX: usize = 1 << 30;
@@ -236,4 +236,8 @@ pub(crate) fn node_or_none(id: u64) -> Option<NodeId> {
 
 pub(crate) fn microseconds(duration: Option<Duration>) -> u64 {
     duration.unwrap_or_default().as_micros().try_into().unwrap_or(u64::MAX)
+}
+
+pub(crate) fn unix_microseconds(time: SystemTime) -> u64 {
+    microseconds(time.duration_since(SystemTime::UNIX_EPOCH).ok())
 }

@@ -173,4 +173,12 @@ TEST_F(Clusters, TheStatusShowsTheEffectsOfMaintenanceCalls) {
     EXPECT_EQ(status->cluster->settings->fill_percent_max, 100U);
 }
 
+TEST_F(Clusters, ANodeOutsideOfAClusterReportsThatAsAProblem) {
+    Result status = open(1, 2).last_known_status();
+
+    ASSERT_EQ(status->cluster->problem_count, 1U);
+    EXPECT_STREQ(status->cluster->problems[0]->kind, "not_member");
+    EXPECT_FALSE(status->cluster->catalog->is_reachable);
+}
+
 } // namespace

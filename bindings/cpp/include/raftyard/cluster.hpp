@@ -109,6 +109,9 @@ public:
     template <class Reply = Wait> auto status(Reply reply = {}) const {
         return reply.send(raftyard_cluster_status, handle());
     }
+    template <class Reply = Wait> auto last_known_status(Reply reply = {}) const {
+        return reply.send(raftyard_cluster_last_known_status, handle());
+    }
     template <class Reply = Wait> auto application_version(Reply reply = {}) const {
         return reply.send(raftyard_cluster_application_version, handle());
     }
