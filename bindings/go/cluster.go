@@ -200,7 +200,8 @@ func (c *Cluster) SetOption(ctx context.Context, name, value string) error {
 }
 
 // Command runs an operator's command, such as "status" or "may-stop 2", and returns the text for the operator. "help"
-// lists all commands. If the command fails or the status shows a problem, the error has that text.
+// lists all commands. If the command fails or the status shows a problem, the error has that text. A command that asks
+// for confirmation fails with [ErrConflict] until you add "--yes".
 func (c *Cluster) Command(ctx context.Context, command string) (string, error) {
 	return asText.await(ctx, &c.host, func(n *C.raftyard_node, r C.raftyard_reply) {
 		C.raftyard_cluster_command(n, cString(command), r)

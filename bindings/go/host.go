@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// Maximum size of the body of an HTTP request, which is an operator's command.
+// Maximum size of the body of an HTTP request, which is an operator's command or a chunk of a restore.
 const httpBodyBytesMax = 1 << 20
 
 // host owns the library's node, and has the methods that Node and Cluster share.

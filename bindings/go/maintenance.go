@@ -26,6 +26,14 @@ func (c *Cluster) MayStop(ctx context.Context, node uint64) error {
 	})
 }
 
+// ReplaceNode adds the node newID with the address and the zone of the stopped node oldID, and starts to remove the old
+// node. Start the new node with Join and an empty store, before or after this call.
+func (c *Cluster) ReplaceNode(ctx context.Context, oldID, newID uint64) error {
+	return c.await(ctx, func(n *C.raftyard_node, r C.raftyard_reply) {
+		C.raftyard_cluster_replace_node(n, u64(oldID), u64(newID), r)
+	})
+}
+
 // SetNodeAddress changes the HOST:PORT at which the other nodes connect to a node, before or after it restarts there.
 func (c *Cluster) SetNodeAddress(ctx context.Context, node uint64, address string) error {
 	return c.await(ctx, func(n *C.raftyard_node, r C.raftyard_reply) {

@@ -64,3 +64,27 @@ func TestADrainWaitsForANodeThatNeverStarts(t *testing.T) {
 		return isListed && s.OperationCounts[raftyard.OperationNoTarget] > 0
 	})
 }
+
+func TestANodeIsReplacedAtItsAddress(t *testing.T) {
+	t.Parallel()
+	config := configs(t, 2)[0]
+	lost := config.Peers[1]
+	config.Peers = config.Peers[:1]
+	config.Options["replicas"] = "1"
+	cluster := startAlone(t, config)
+
+	check(cluster.AddNode(ctx, lost))
+	check(cluster.ReplaceNode(ctx, 2, 3))
+
+	nodes := must(cluster.Status(ctx)).Nodes
+	equal(t, nodes[len(nodes)-1].Peer, raftyard.Peer{ID: 3, Address: lost.Address})
+}
+
+func TestARiskyCommandNeedsConfirmationUnlessOlderProgramsSendIt(t *testing.T) {
+	t.Parallel()
+	cluster := startAlone(t, configs(t, 1)[0])
+
+	must(cluster.Command(ctx, "replicas 1"))
+	failsWith(t, errorOf(cluster.Command(ctx, "set session_timeout 1s")), raftyard.ErrConflict, "--yes")
+	must(cluster.Command(ctx, "set session_timeout 1s --yes"))
+}

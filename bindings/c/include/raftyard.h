@@ -1769,7 +1769,7 @@ raftyard_code raftyard_cluster_set_option(const struct raftyard_node *node,
 
 // Runs an operator's command, such as "status", "may-stop 2", "maintenance 2 on" or "replicas 5". "help" lists all
 // commands. Sets `data` to the text for the operator. If the command fails or the status shows a problem, that text is
-// in `message`.
+// in `message`. A command that asks for confirmation fails with `RAFTYARD_CONFLICT` until you add "--yes".
 raftyard_code raftyard_cluster_command(const struct raftyard_node *node,
                                        raftyard_string command,
                                        struct raftyard_reply reply);
@@ -1785,6 +1785,13 @@ raftyard_code raftyard_cluster_set_maintenance(const struct raftyard_node *node,
 // have no caught-up majority without it. Nodes in maintenance count as stopped. The node may still have leaders, so
 // stop it with `raftyard_node_shutdown_gracefully`.
 raftyard_code raftyard_cluster_may_stop(const struct raftyard_node *node, uint64_t id, struct raftyard_reply reply);
+
+// Adds the node `new_id` with the address and the zone of the stopped node `old_id`, and starts to remove the old
+// node. Start the new node with the option `join` and an empty store, before or after this call.
+raftyard_code raftyard_cluster_replace_node(const struct raftyard_node *node,
+                                            uint64_t old_id,
+                                            uint64_t new_id,
+                                            struct raftyard_reply reply);
 
 // Changes the `HOST:PORT` at which the other nodes connect to the node `id`, before or after it restarts there.
 raftyard_code raftyard_cluster_set_node_address(const struct raftyard_node *node,
@@ -1933,8 +1940,9 @@ raftyard_code raftyard_node_statuses(const struct raftyard_node *node,
 raftyard_code raftyard_node_metrics(const struct raftyard_node *node, struct raftyard_reply reply);
 
 // Handles a request that your own HTTP server has received. "/" is a status page, and "/metrics" has the metrics. A
-// cluster also serves "/node", and "/command" for `raftyard partitions`. `authorization` is the value of that header,
-// or null. Sets `number` to the status code, `message` to the content type, and `data` to the body.
+// cluster also serves "/node", and "/command" for `raftyard partitions`. `path` includes the query, and `body` can
+// have 512 KiB. `authorization` is the value of that header, or null. Sets `number` to the status code, `message` to
+// the content type, and `data` to the body.
 raftyard_code raftyard_node_http(const struct raftyard_node *node,
                                  raftyard_string method,
                                  raftyard_string path,

@@ -232,7 +232,7 @@ pub extern "C" fn raftyard_cluster_set_option(node: Option<&Node>, name: Text, v
 
 /// Runs an operator's command, such as "status", "may-stop 2", "maintenance 2 on" or "replicas 5". "help" lists all
 /// commands. Sets `data` to the text for the operator. If the command fails or the status shows a problem, that text is
-/// in `message`.
+/// in `message`. A command that asks for confirmation fails with `RAFTYARD_CONFLICT` until you add "--yes".
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_cluster_command(node: Option<&Node>, command: Text, reply: Reply) -> Code {
     deliver(node, reply, |cluster| {
@@ -243,7 +243,7 @@ pub extern "C" fn raftyard_cluster_command(node: Option<&Node>, command: Text, r
             HttpRequest::new("POST", "command", command.read("command")?.as_bytes()).with_authorization(&authorization);
         Ok(admin.respond(cluster, request).map(|response| match response.status {
             200 => Ok(response.body),
-            409 => Err(Error::new(RAFTYARD_CONFLICT, response.body.trim_end())),
+            409 | 428 => Err(Error::new(RAFTYARD_CONFLICT, response.body.trim_end())),
             503 => Err(Error::new(RAFTYARD_NOT_READY, response.body.trim_end()).unknown_if(true)),
             _ => Err(Error::argument(response.body.trim_end())),
         }))

@@ -32,6 +32,13 @@ pub extern "C" fn raftyard_cluster_may_stop(node: Option<&Node>, id: u64, reply:
     })
 }
 
+/// Adds the node `new_id` with the address and the zone of the stopped node `old_id`, and starts to remove the old
+/// node. Start the new node with the option `join` and an empty store, before or after this call.
+#[unsafe(no_mangle)]
+pub extern "C" fn raftyard_cluster_replace_node(node: Option<&Node>, old_id: u64, new_id: u64, reply: Reply) -> Code {
+    deliver(node, reply, |cluster| Ok(cluster.replace_node(NodeId(old_id), NodeId(new_id))))
+}
+
 /// Changes the `HOST:PORT` at which the other nodes connect to the node `id`, before or after it restarts there.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_cluster_set_node_address(node: Option<&Node>, id: u64, address: Text, reply: Reply) -> Code {

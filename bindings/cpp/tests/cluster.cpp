@@ -163,6 +163,7 @@ TEST_F(Clusters, TheStatusShowsTheEffectsOfMaintenanceCalls) {
     cluster.set_replicas(2);
     cluster.set_maintenance(1, true);
     EXPECT_EQ(error_of([&] { cluster.may_stop(1); }).code, RAFTYARD_CONFLICT);
+    EXPECT_EQ(error_of([&] { cluster.replace_node(2, 3); }).code, RAFTYARD_UNKNOWN_NODE);
     EXPECT_EQ(error_of([&] { cluster.set_node_address(2, local.address(2)); }).code, RAFTYARD_UNKNOWN_NODE);
 
     Result status = cluster.status();

@@ -90,6 +90,9 @@ public:
     auto add_node(uint64_t id, const std::string &address, const std::string &zone = {}, Reply reply = {}) const {
         return reply.send(raftyard_cluster_add_node, handle(), id, detail::text(address), detail::text(zone));
     }
+    template <class Reply = Wait> auto replace_node(uint64_t old_id, uint64_t new_id, Reply reply = {}) const {
+        return reply.send(raftyard_cluster_replace_node, handle(), old_id, new_id);
+    }
     template <class Reply = Wait> auto set_node_state(uint64_t id, uint32_t state, Reply reply = {}) const {
         return reply.send(raftyard_cluster_set_node_state, handle(), id, state);
     }
