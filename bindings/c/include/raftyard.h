@@ -734,6 +734,22 @@ typedef struct raftyard_page {
     struct raftyard_range rest;
 } raftyard_page;
 
+// A range that may lose acknowledged writes in a recovery. This struct can grow.
+typedef struct raftyard_recovered_range {
+    struct raftyard_range range;
+    // The nodes whose copy is kept.
+    const uint64_t *nodes;
+    size_t node_count;
+    // The number of later commands that have survived, but cannot be replayed.
+    uint64_t commands_skipped;
+    // Whether no copy has survived, so that the range starts empty.
+    bool is_lost;
+    // Whether every surviving copy is quarantined, so that the data may be wrong.
+    bool differs;
+    // Whether an older, sound copy was preferred to a quarantined copy.
+    bool has_newer_quarantined_copy;
+} raftyard_recovered_range;
+
 // The result of a request, or one item of a subscription. Each function names the fields that it sets, and the other
 // fields are zero, null or empty. This struct can grow.
 typedef struct raftyard_result {
@@ -757,7 +773,7 @@ typedef struct raftyard_result {
     uint64_t term;
     uint64_t number;
     struct raftyard_bytes data;
-    // The length of `groups`, `partitions` or `entries`.
+    // The length of `groups`, `partitions`, `entries`, `jobs` or `recovered`.
     size_t count;
     const struct raftyard_group_info *const *groups;
     const struct raftyard_partition *const *partitions;
@@ -769,6 +785,7 @@ typedef struct raftyard_result {
     const struct raftyard_log_line *log_line;
     const struct raftyard_page *page;
     const struct raftyard_job_info *const *jobs;
+    const struct raftyard_recovered_range *const *recovered;
 } raftyard_result;
 
 // The last argument of every request, which selects how its result is delivered. Create it with `raftyard_wait`,
@@ -1889,6 +1906,21 @@ raftyard_code raftyard_cluster_cancel_backup(const struct raftyard_node *node,
 // Cancels a restore that runs on any node or was interrupted, and deletes all data of the cluster. It deletes nothing
 // if no restore has started, and fails if the restore has completed. Repeat the call if it is interrupted.
 raftyard_code raftyard_cluster_cancel_restore(const struct raftyard_node *node, struct raftyard_reply reply);
+
+// The dry run of `raftyard_cluster_recover_partitions`, which changes nothing. Sets `recovered` and `count` to the
+// ranges, and `data` to a text for the operator. Fails if a `lost` node responds or another node does not.
+raftyard_code raftyard_cluster_plan_recovery(const struct raftyard_node *node,
+                                             const uint64_t *lost,
+                                             size_t count,
+                                             struct raftyard_reply reply);
+
+// PERMANENTLY BANS THE `lost` NODES, and recovers the partitions that have no majority without them, WHICH CAN LOSE
+// ACKNOWLEDGED WRITES. The other partitions keep serving. Sets the same fields as the dry run. Repeat the call if it
+// is interrupted. If the catalog has lost its majority, use `raftyard_recover` instead.
+raftyard_code raftyard_cluster_recover_partitions(const struct raftyard_node *node,
+                                                  const uint64_t *lost,
+                                                  size_t count,
+                                                  struct raftyard_reply reply);
 
 // Sends a message to your program on another node, over Raftyard's connections. Sets `data` to the response. A timeout
 // of 0 selects `proposal_timeout`.

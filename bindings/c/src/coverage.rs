@@ -49,6 +49,7 @@ const STRUCTS: &[(&str, &str)] = &[
     ("OperationStatus", "raftyard_operation_info"),
     ("PartitionStatus", "raftyard_partition_info"),
     ("QuarantinedReplica", "raftyard_quarantine_info"),
+    ("RecoveredRange<'a>", "raftyard_recovered_range"),
     ("SharedSettings", "raftyard_shared_settings"),
 ];
 
@@ -62,6 +63,7 @@ const FIELDS: &[(&str, Binding)] = &[
     ("PartitionStatus::differing", Named("quarantined")),
     ("PartitionStatus::members", Named("membership")),
     ("PartitionStatus::usage", Named("load")),
+    ("RecoveredRange<'a>::condition", Named("is_lost")),
 ];
 
 /// The Rust enums whose variants are constants, with the prefix of those constants.
@@ -118,7 +120,8 @@ fn every_field_of_a_status_reaches_go() {
     let go = code_in("bindings/go");
 
     for (_, c_name) in STRUCTS {
-        let conversion = body_lines(&go, &format!(" *C.{c_name}) ")).join("\n");
+        // cgo prefixes a field with an underscore if its name is a keyword.
+        let conversion = body_lines(&go, &format!(" *C.{c_name}) ")).join("\n").replace("._", ".");
 
         for field in c_fields(c_name) {
             assert!(has_word(&conversion, field), "Go does not convert the field {field} of {c_name}");

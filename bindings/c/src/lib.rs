@@ -41,6 +41,7 @@ pub mod ranges;
 
 pub mod backups;
 pub mod jobs;
+pub mod partial_recovery;
 
 pub mod calls;
 pub mod events;

@@ -7,6 +7,7 @@ use crate::error::{Error, Result};
 use crate::events::Event;
 use crate::jobs::JobInfo;
 use crate::log_line::LogLine;
+use crate::partial_recovery::RecoveredRange;
 use crate::ranges::Page;
 use crate::requests::Entry;
 use crate::status::{Comparison, GroupStatus};
@@ -42,7 +43,7 @@ pub struct Fields {
     pub(crate) term: u64,
     pub(crate) number: u64,
     data: Slice,
-    /// The length of `groups`, `partitions` or `entries`.
+    /// The length of `groups`, `partitions`, `entries`, `jobs` or `recovered`.
     pub(crate) count: usize,
     pub(crate) groups: *const *const GroupStatus,
     pub(crate) partitions: *const *const Partition,
@@ -54,6 +55,7 @@ pub struct Fields {
     pub(crate) log_line: *const LogLine,
     pub(crate) page: *const Page,
     pub(crate) jobs: *const *const JobInfo,
+    pub(crate) recovered: *const *const RecoveredRange,
 }
 
 /// A result and the memory to which it points. The fields come first, so that a pointer to them is a pointer to the

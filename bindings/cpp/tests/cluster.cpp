@@ -132,6 +132,13 @@ TEST_F(Clusters, APartitionOfSeveralTablesReachesANewNodeAndABackup) {
     for (auto *key : {"k10", "k44"}) EXPECT_EQ(restored.read(key, "").data().size(), 1U << 20);
 }
 
+TEST_F(Clusters, ARecoveryRejectsAnUnknownNode) {
+    Cluster cluster = open_ready(1);
+
+    EXPECT_EQ(error_of([&] { cluster.plan_recovery({2}); }).code, RAFTYARD_UNKNOWN_NODE);
+    EXPECT_EQ(error_of([&] { cluster.recover_partitions({2}); }).code, RAFTYARD_UNKNOWN_NODE);
+}
+
 TEST_F(Clusters, ABackupIsStreamedIntoAnotherCluster) {
     Cluster first = open_ready(1);
     first.propose_exactly_once("x", "large");

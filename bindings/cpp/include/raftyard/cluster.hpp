@@ -81,6 +81,13 @@ public:
     template <class Reply = Wait> auto trust_replica(std::string_view key, uint64_t node, Reply reply = {}) const {
         return reply.send(raftyard_cluster_trust_replica, handle(), bytes(key), node);
     }
+    template <class Reply = Wait> auto plan_recovery(const std::vector<uint64_t> &lost, Reply reply = {}) const {
+        return reply.send(raftyard_cluster_plan_recovery, handle(), lost.data(), lost.size());
+    }
+    // PERMANENTLY BANS THESE NODES, AND CAN LOSE ACKNOWLEDGED WRITES. `plan_recovery` is the dry run.
+    template <class Reply = Wait> auto recover_partitions(const std::vector<uint64_t> &lost, Reply reply = {}) const {
+        return reply.send(raftyard_cluster_recover_partitions, handle(), lost.data(), lost.size());
+    }
 
     // Nodes. `nodes` is a list such as "1=10.0.0.1:7000,2=db2:7000", and `state` is a RAFTYARD_NODE_ constant.
     template <class Reply = Wait> auto create(const std::string &nodes, Reply reply = {}) const {
