@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Builds the C++ and Go examples, and runs the commands of the runbooks against them with scripts/runbooks.py.
-# RAFTYARD names a build of the raftyard command, and RAFTYARD_ARCHIVE a libraftyard_c.a. Both default to new release builds.
+# RAFTYARD names a build of the raftyard command, and RAFTYARD_ARCHIVE a libraftyard_c.a.
+# Both default to new release builds.
 # Usage: bindings/runbooks.sh [cpp|go]...    (default: both)
 set -euo pipefail
 root=$(realpath "$(dirname "$0")/..")
@@ -30,7 +31,8 @@ for language in "$@"; do
         program=$build/pebbledb
         # Go's cache ignores the header and the output of pkg-config, but not this flag.
         installation=$(sha256sum "$build/prefix/include/raftyard.h" | cksum | cut -d ' ' -f 1)
-        CGO_CPPFLAGS=-DRAFTYARD_INSTALLATION=$installation go -C "$root/bindings/go/examples/pebbledb" build -o "$program"
+        export CGO_CPPFLAGS=${CGO_CPPFLAGS:--DRAFTYARD_INSTALLATION=$installation}
+        go -C "$root/bindings/go/examples/pebbledb" build -o "$program"
     fi
 
     python3 "$root/scripts/runbooks.py" "$RAFTYARD" "$program"

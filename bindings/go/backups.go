@@ -128,6 +128,9 @@ func (s *streamCallee) read(offset int64, size int) ([]byte, error) {
 	if err != nil && err != io.EOF {
 		return nil, err
 	}
+	if err == nil && count == 0 {
+		return nil, io.ErrNoProgress
+	}
 	return chunk[:count], nil
 }
 

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"io"
 	"os"
 	"path/filepath"
 	"testing"
@@ -15,6 +16,10 @@ import (
 type writerFunc func([]byte) (int, error)
 
 func (write writerFunc) Write(chunk []byte) (int, error) { return write(chunk) }
+
+type stalledReader struct{}
+
+func (stalledReader) ReadAt([]byte, int64) (int, error) { return 0, nil }
 
 func TestABackupIsStreamedCheckedAndRestored(t *testing.T) {
 	t.Parallel()
@@ -39,6 +44,7 @@ func TestABackupIsStreamedCheckedAndRestored(t *testing.T) {
 	failsWith(t, errorOf(restored.RestoreFrom(ctx, truncated)), raftyard.ErrStorage, "incomplete")
 	check(truncated.Close())
 	failsWith(t, errorOf(restored.RestoreFrom(ctx, truncated)), os.ErrClosed, "closed")
+	failsWith(t, errorOf(restored.RestoreFrom(ctx, stalledReader{})), io.ErrNoProgress, "")
 
 	equal(t, must(restored.RestoreFrom(ctx, bytes.NewReader(backup.Bytes()))), report)
 	equal(t, string(must(restored.Read(ctx, []byte("x"), nil))), "a")

@@ -63,11 +63,12 @@ type Comparison struct {
 var (
 	asStatus     = resultsAs(func(r *C.raftyard_result) GroupStatus { return goGroupStatus(*r.groups) })
 	asStatuses   = resultsAs(func(r *C.raftyard_result) []GroupStatus { return goList(r.groups, r.count, goGroupStatus) })
-	asComparison = resultsAs(func(r *C.raftyard_result) Comparison {
-		c := r.comparison
-		return Comparison{goIDs(c.differing, c.differing_count), goIDs(c.unverified, c.unverified_count)}
-	})
+	asComparison = resultsAs(func(r *C.raftyard_result) Comparison { return goComparison(r.comparison) })
 )
+
+func goComparison(c *C.raftyard_comparison) Comparison {
+	return Comparison{goIDs(c.differing, c.differing_count), goIDs(c.unverified, c.unverified_count)}
+}
 
 func goGroupStatus(g *C.raftyard_group_info) GroupStatus {
 	return GroupStatus{

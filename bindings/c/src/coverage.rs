@@ -51,6 +51,9 @@ const STRUCTS: &[(&str, &str)] = &[
     ("QuarantinedReplica", "raftyard_quarantine_info"),
     ("RecoveredRange<'a>", "raftyard_recovered_range"),
     ("SharedSettings", "raftyard_shared_settings"),
+    ("Space", "raftyard_node_info"),
+    ("Usage", "raftyard_partition_info"),
+    ("Verification", "raftyard_comparison"),
 ];
 
 /// The fields whose name in C is neither `FIELD` nor `FIELD_us`.
@@ -64,6 +67,8 @@ const FIELDS: &[(&str, Binding)] = &[
     ("PartitionStatus::members", Named("membership")),
     ("PartitionStatus::usage", Named("load")),
     ("RecoveredRange<'a>::condition", Named("is_lost")),
+    ("Space::capacity", Named("capacity_bytes")),
+    ("Space::free", Named("free_bytes")),
 ];
 
 /// The Rust enums whose variants are constants, with the prefix of those constants.
