@@ -168,6 +168,8 @@ type PartitionStatus struct {
 	Kept bool
 	// ProblemKind is the stable name of Problem, as in the Kind of a [Problem], or is empty.
 	ProblemKind string
+	// CurrentLoad is the load that the leader has just reported. Load ignores small changes.
+	CurrentLoad uint64
 }
 
 // A QuarantinedReplica serves no read, snapshot, backup or response.
@@ -293,6 +295,7 @@ func goPartitionStatus(p *C.raftyard_partition_info) PartitionStatus {
 		Operation:   goOptional(p.operation, goOperation),
 		Kept:        bool(p.is_kept),
 		ProblemKind: C.GoString(p.problem_kind),
+		CurrentLoad: uint64(p.current_load),
 	}
 }
 

@@ -550,6 +550,8 @@ typedef struct raftyard_partition_info {
     bool is_kept;
     // The stable name of `problem`, as in the `kind` of a `raftyard_problem`, or an empty string.
     raftyard_string problem_kind;
+    // The commands and queries per second that the leader has just reported. `load` ignores small changes.
+    uint64_t current_load;
 } raftyard_partition_info;
 
 // The shared settings that are in effect. docs/configuration.md describes them. This struct can grow.

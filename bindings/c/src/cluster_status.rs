@@ -202,6 +202,8 @@ pub struct PartitionStatus {
     is_kept: bool,
     /// The stable name of `problem`, as in the `kind` of a `raftyard_problem`, or an empty string.
     problem_kind: Text,
+    /// The commands and queries per second that the leader has just reported. `load` ignores small changes.
+    current_load: u64,
 }
 
 /// A replica that serves no read, snapshot, backup or response, because its data may be wrong. This struct can grow.
@@ -369,6 +371,7 @@ impl PartitionStatus {
             operation: operation.map_or(ptr::null(), |operation| arena.one(operation)),
             is_kept: status.is_kept,
             problem_kind: kind.map(|kind| arena.text(kind.name())).unwrap_or_default(),
+            current_load: status.current_load,
         }
     }
 }

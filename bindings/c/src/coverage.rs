@@ -33,6 +33,7 @@ const METHODS: &[(&str, Binding)] = &[
     ("scan", Named("raftyard_cluster_scan_page")),
     ("shutdown", Named("raftyard_node_shutdown")),
     ("shutdown_gracefully", Named("raftyard_node_hand_over")),
+    ("summary_json", Named("raftyard_cluster_command")),
     ("to_json", Named("raftyard_cluster_command")),
     ("with_timeout", Named("raftyard_within")),
 ];
