@@ -218,6 +218,8 @@ func (a *adoption) isNew(view agreement.View, next agreement.Vote, peers map[uin
 // cast stores the entries of a vote's plan, and then the vote. It keeps the current vote if it must be called again.
 func (a *adoption) cast(next agreement.Vote, peers map[uint64]adoptionReport) (err error) {
 	vote := storedVote{Vote: next, HasEntries: a.vote.HasEntries}
+	vote.IsBystander = next.Plan != nil && !slices.Contains(next.Plan.Voters, a.host.config.NodeID)
+
 	if plan := next.Plan; next.IsChosen && a.commit() > plan.End.Index {
 		return fmt.Errorf("it has committed index %d, but the log of the majority ends at index %d; keep a copy, "+
 			"because the others have lost writes, then %s", a.commit(), plan.End.Index, replaceReplica)

@@ -92,9 +92,9 @@ func (s exportSource) prefixWithoutGroup(vote storedVote) (logPrefix, error) {
 		if prefix, err := s.adoptedPrefix(vote); err != errOldLogDeleted {
 			return prefix, err
 		}
-	case vote.Accepted.Round > 0:
+	case vote.Accepted.Round > 0 && !vote.IsBystander:
 		// Its peers may have applied entries because of this vote, which the old format cannot express.
-		return logPrefix{}, errors.New("its adoption is incomplete; " + settleFirst)
+		return logPrefix{}, errors.New("its adoption is incomplete; " + settleFirst + ", or delete it if it was removed")
 	}
 
 	log, err := oldlog.Open(string(s.dir))

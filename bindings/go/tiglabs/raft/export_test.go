@@ -171,6 +171,23 @@ func TestExportIgnoresADecommissionedDisk(t *testing.T) {
 	c.must(n.export(ExportConfig{}))
 }
 
+func TestVoteOfAFormerMemberDoesNotPreventItsExport(t *testing.T) {
+	c := newCluster(t, 2, 2, adopting)
+	n := c.nodes[0]
+	n.hadLog(0, 1, oldCommands(1, "a"))
+	n.create(journalState{})
+
+	ballot := agreement.Ballot{Round: 1, Node: 2}
+	plan := &agreement.Plan{End: oldlog.Position{Index: 1, Term: 1}, Term: 2, Voters: []uint64{2, 3}}
+	former := &adoption{replica: n.host.(*host).replica(testID), files: oldDir(n.dir)}
+	former.vote.Plan = plan
+	c.must(former.cast(agreement.Vote{Promised: ballot, Accepted: ballot, Plan: plan}, nil))
+	n.Stop()
+
+	c.must(n.export(ExportConfig{}))
+	c.equal(n.exported(), []string{"a"})
+}
+
 func TestExportRejectsMembersThatTheOriginalWouldMishandle(t *testing.T) {
 	c := newCluster(t, 0, 0)
 	newcomer := raftyard.Member{Kind: raftyard.MemberCatchingUp}

@@ -29,6 +29,8 @@ type storedVote struct {
 	agreement.Vote
 	// HasEntries is false if the replica needs a snapshot to reach the end of the plan.
 	HasEntries bool
+	// IsBystander is set if the replica is not among the plan's voters, so that its vote does not count.
+	IsBystander bool
 }
 
 // oldDir is a raft's directory, as the place of the log of tiglabs/raft. An adoption adds files, but changes none.
