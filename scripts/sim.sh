@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
 # Runs the simulator on a range of seeds, and stops at the first violation.
-# Usage: scripts/sim.sh [--partitions|--corruption|--load] [A..B] [MINUTES]
+# Usage: scripts/sim.sh [--partitions|--corruption|--load|--recovery] [A..B] [MINUTES]
 # The default is 0..50000 without a time limit, which takes about 80 minutes on two cores.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 kind=()
-if [[ ${1:-} == --partitions || ${1:-} == --corruption || ${1:-} == --load ]]; then
+if [[ ${1:-} == --partitions || ${1:-} == --corruption || ${1:-} == --load || ${1:-} == --recovery ]]; then
     kind=("$1")
     shift
 fi

@@ -255,9 +255,16 @@ impl Coverage {
 
     pub(crate) fn record_many(&mut self, class: &'static str, count: u64) {
         debug_assert!(
-            [CLASSES, STORE_CLASSES, crate::PARTITION_CLASSES, crate::CORRUPTION_CLASSES, crate::LOAD_CLASSES]
-                .iter()
-                .any(|list| list.contains(&class)),
+            [
+                CLASSES,
+                STORE_CLASSES,
+                crate::PARTITION_CLASSES,
+                crate::CORRUPTION_CLASSES,
+                crate::LOAD_CLASSES,
+                crate::RECOVERY_CLASSES
+            ]
+            .iter()
+            .any(|list| list.contains(&class)),
             "{class}"
         );
         if count > 0 {

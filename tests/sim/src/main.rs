@@ -6,8 +6,8 @@ mod planted;
 use clap::{Args, Parser, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 use raftyard_sim::{
-    CLASSES, CORRUPTION_CLASSES, Coverage, LOAD_CLASSES, PARTITION_CLASSES, Report, STORE_CLASSES, Violation,
-    compare_shortcuts, drill_name, run, run_corruption, run_drill, run_load, run_partitions,
+    CLASSES, CORRUPTION_CLASSES, Coverage, LOAD_CLASSES, PARTITION_CLASSES, RECOVERY_CLASSES, Report, STORE_CLASSES,
+    Violation, compare_shortcuts, drill_name, run, run_corruption, run_drill, run_load, run_partitions, run_recovery,
 };
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -106,6 +106,9 @@ struct Kind {
     /// Run a cluster with slow stores under load, and check that it mistakes nothing for a failure.
     #[arg(long, conflicts_with_all = ["drills", "partitions", "corruption"])]
     load: bool,
+    /// Run a cluster that permanently loses two nodes, and recovers their partitions while it serves.
+    #[arg(long, conflicts_with_all = ["drills", "partitions", "corruption", "load"])]
+    recovery: bool,
 }
 
 impl Kind {
@@ -116,6 +119,7 @@ impl Kind {
             Kind { partitions: true, .. } => run_partitions,
             Kind { corruption: true, .. } => run_corruption,
             Kind { load: true, .. } => run_load,
+            Kind { recovery: true, .. } => run_recovery,
             Kind { .. } => run,
         };
         if self.compare { compare_shortcuts(run, seed, tracing) } else { run(seed, tracing) }
@@ -127,6 +131,7 @@ impl Kind {
             (self.partitions, " --partitions"),
             (self.corruption, " --corruption"),
             (self.load, " --load"),
+            (self.recovery, " --recovery"),
             (self.compare, " --compare"),
         ];
         flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect()
@@ -139,6 +144,7 @@ impl Kind {
             Kind { partitions: true, .. } => [PARTITION_CLASSES, STORE_CLASSES].concat(),
             Kind { corruption: true, .. } => CORRUPTION_CLASSES.to_vec(),
             Kind { load: true, .. } => LOAD_CLASSES.to_vec(),
+            Kind { recovery: true, .. } => RECOVERY_CLASSES.to_vec(),
             Kind { .. } => [CLASSES, STORE_CLASSES].concat(),
         }
     }
@@ -325,7 +331,7 @@ fn simulate(
     bar.finish_and_clear();
     println!("{done} schedules in {:.1} s", start.elapsed().as_secs_f64());
     let was_hit = |class: &&str| kind.required_classes().contains(class) || coverage.count(class) > 0;
-    for classes in [CLASSES, PARTITION_CLASSES, STORE_CLASSES, CORRUPTION_CLASSES, LOAD_CLASSES]
+    for classes in [CLASSES, PARTITION_CLASSES, STORE_CLASSES, CORRUPTION_CLASSES, LOAD_CLASSES, RECOVERY_CLASSES]
         .concat()
         .into_iter()
         .filter(was_hit)

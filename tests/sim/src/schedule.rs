@@ -121,6 +121,18 @@ pub fn run_load(seed: u64, tracing: bool) -> Result<Report, Violation> {
     conclude(seed, world, outcome)
 }
 
+/// Runs a `Cluster` that permanently loses two of its five nodes, and recovers their partitions while it serves.
+///
+/// # Errors
+/// Returns the first violation or panic.
+pub fn run_recovery(seed: u64, tracing: bool) -> Result<Report, Violation> {
+    let mut world: Option<World> = None;
+    let run = || world.insert(World::with_lost_majority(seed, tracing)?).run_recovery_phases();
+
+    let outcome = catch_panics(seed, run);
+    conclude(seed, world, outcome)
+}
+
 fn conclude(
     seed: u64,
     world: Option<World>,

@@ -289,6 +289,10 @@ impl SimNode {
 impl World {
     /// Starts a node, and creates the replicas that it lacks.
     pub(crate) fn start(&mut self, node: usize) -> Result<(), String> {
+        if self.is_absent(node) {
+            return Ok(());
+        }
+
         let before = self.nodes[node].options;
         self.choose_layout(node);
         self.choose_options(node);

@@ -2,6 +2,8 @@
 
 use super::Partitions;
 use super::flaws::is_hidden;
+use super::life::Story;
+use super::lost_majority::Loss;
 use super::store::Unchecked;
 use crate::world::World;
 use bytes::Bytes;
@@ -54,9 +56,33 @@ impl Ownership {
         descriptors.filter(|own| own.range().start == start).max_by_key(|own| own.generation()).map(Descriptor::group)
     }
 
+    pub(super) fn newest(&self) -> impl Iterator<Item = &StoredPartition> {
+        self.newest.values()
+    }
+
+    /// The partitions that owned keys on each node at its last check.
+    pub(super) fn copies(&self) -> impl Iterator<Item = (usize, &StoredPartition)> {
+        let all = self.hosted.iter().flat_map(|(node, hosted)| hosted.values().map(|partition| (*node, partition)));
+        all.filter(|(_, partition)| partition.owns_keys)
+    }
+
+    pub(super) fn forget(&mut self, group: GroupId) {
+        self.newest.remove(&group);
+    }
+
+    pub(super) fn forget_data(&mut self) {
+        self.data.clear();
+        self.dedup.clear();
+    }
+
     /// Checks that every key has an owner, by following the partitions' references to their right neighbours. An owner may be frozen.
-    fn check_no_gaps(&self) -> Result<(), String> {
-        let mut owner = self.newest.values().find(|partition| partition.descriptor.range().start.is_empty());
+    fn check_no_gaps(&self, loss: &Loss) -> Result<(), String> {
+        if loss.is_unrecovered() {
+            return Ok(());
+        }
+
+        let mut current = self.newest().filter(|partition| !loss.has_replaced(&partition.descriptor));
+        let mut owner = current.find(|partition| partition.descriptor.range().start.is_empty());
         while let Some(left) = owner {
             owner = left.next.and_then(|next| self.newest.get(&next));
             // A child is observed only when one of its members has applied the split.
@@ -70,11 +96,11 @@ impl Ownership {
     }
 
     /// Checks that no key has two partitions that serve it.
-    fn check_owners(&self) -> Result<(), String> {
+    fn check_owners(&self, loss: &Loss) -> Result<(), String> {
         let mut serving: Vec<_> = self
             .newest
             .values()
-            .filter(|partition| !partition.is_frozen)
+            .filter(|partition| !partition.is_frozen && !loss.has_replaced(&partition.descriptor))
             .map(|partition| &partition.descriptor)
             .collect();
         serving.sort_by_key(|descriptor| &descriptor.range().start);
@@ -133,6 +159,7 @@ impl World {
         let records = store.records().expect("the store is in memory");
         let (hosted, mut pairs) = (partitions_of(records.clone()), store.current().pairs());
         pairs.retain(|key, _| !is_hidden(key));
+        self.check_successors(node, &hosted)?;
         self.check_deletions(node, &hosted)?;
         let is_snapshot = unchecked.is_snapshot;
         self.record_changes(node, &hosted, unchecked);
@@ -156,8 +183,8 @@ impl World {
             return Err(format!("node {}: key {key:?} belongs to none of its partitions", node + 1));
         }
         self.record_hosted(node, hosted);
-        self.partitions.ownership.check_owners()?;
-        self.partitions.ownership.check_no_gaps()?;
+        self.partitions.ownership.check_owners(&self.partitions.loss)?;
+        self.partitions.ownership.check_no_gaps(&self.partitions.loss)?;
         self.check_releases(node, &records)?;
 
         // A rehearsal expects the newest copy of each key, which may be quarantined.
@@ -214,6 +241,7 @@ impl World {
 
             if let Some(member) = deleted.members.member_on(host.id)
                 && !has_missed_import
+                && !self.partitions.loss.has_replaced(&deleted.descriptor)
                 && newest.get(group).is_some_and(|newest| !newest.is_frozen && newest.members.is_voter(member.replica))
             {
                 return Err(format!("node {} deletes a voter of partition {group}", host.id));
@@ -364,7 +392,10 @@ impl World {
         let has_bootstrapped =
             (0..3).all(|node| self.partitions.ownership.ever_hosted.iter().any(|(host, _)| *host == node));
         has_bootstrapped
-            && !matches!(self.partitions.shared.borrow().story, super::Story::Replacements | super::Story::Adopted)
+            && !matches!(
+                self.partitions.shared.borrow().story,
+                Story::Replacements | Story::Adopted | Story::LostMajority
+            )
             && self.partitions.ownership.hosted.values().flatten().all(|(_, partition)| !partition.is_importing)
             && replicas.all(is_redundant)
             && newest.iter().all(|(group, partition)| partition.is_frozen || is_created(group))

@@ -170,8 +170,8 @@ impl World {
         keys_in(partition.range()).any(|key| self.partitions.shared.borrow().flaw_of(&store, key).is_some())
     }
 
-    /// The commands that quarantine replicas need the format that comes with the identity.
-    fn wait_for_identity(&mut self) -> Result<(), String> {
+    /// Quarantines and recoveries need the format that comes with the identity.
+    pub(super) fn wait_for_identity(&mut self) -> Result<(), String> {
         let end = self.now.after(SETTLE_TIMEOUT);
         let has_identity = |disk: StoreDisk| disk.label().read().is_ok_and(|label| label.identity.is_some());
 

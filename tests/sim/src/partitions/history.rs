@@ -19,6 +19,8 @@ pub(super) struct History {
     rejected: BTreeSet<Bytes>,
     /// The keys whose silent flaw counts as correct, because no sound copy is left.
     accepted_flaws: BTreeSet<u8>,
+    /// How often a recovery has taken back writes of each key.
+    losses: BTreeMap<u8, u32>,
 }
 
 /// A request in flight.
@@ -27,6 +29,7 @@ pub(super) struct Started {
     pub(super) key: u8,
     /// The length of the longest value that had been seen.
     floor: usize,
+    losses: Option<u32>,
     pub(super) write: Option<Bytes>,
 }
 
@@ -34,6 +37,17 @@ impl History {
     /// Records a value that a key has before the clients start.
     pub(super) fn preload(&mut self, key: u8, value: Bytes) {
         self.seen.insert(key, value);
+    }
+
+    /// Continues a key's history from its recovered value. Returns whether that lacks writes that a client has seen.
+    pub(super) fn restart(&mut self, key: u8, value: Bytes) -> bool {
+        let has_lost_writes = self.seen.get(&key).is_some_and(|seen| !value.starts_with(seen));
+        if has_lost_writes {
+            *self.losses.entry(key).or_default() += 1;
+        }
+
+        self.preload(key, value);
+        has_lost_writes
     }
 
     pub(super) fn accept_flaw(&mut self, key: u8) {
@@ -47,10 +61,16 @@ impl History {
     pub(super) fn start(&mut self, key: u8, is_write: bool) -> Started {
         self.writes += u16::from(is_write);
         let write = is_write.then(|| Bytes::copy_from_slice(&self.writes.to_le_bytes()));
-        Started { key, floor: self.seen.get(&key).map_or(0, Bytes::len), write }
+        Started { key, floor: self.seen.get(&key).map_or(0, Bytes::len), losses: self.losses.get(&key).copied(), write }
     }
 
-    pub(super) fn finish(&mut self, Started { key, floor, write }: Started, value: &Bytes) -> Result<(), String> {
+    pub(super) fn finish(&mut self, started: Started, value: &Bytes) -> Result<(), String> {
+        let Started { key, floor, losses, write } = started;
+        if losses != self.losses.get(&key).copied() {
+            // The response may belong to the history before or after the recovery.
+            return Ok(());
+        }
+
         if *value == LEAKED_RESPONSE && write.is_some() && self.is_flaw_accepted(key) {
             // A session has kept this response until the operator has trusted its replica.
             return Ok(());

@@ -43,6 +43,8 @@ pub(super) enum Story {
     ForeignVoter,
     /// The first node creates the cluster alone from existing data, and the operators add the other nodes.
     Adopted,
+    /// Two nodes are [lost](super::lost_majority), so no other node may lose data or leave.
+    LostMajority,
 }
 
 /// What a node is started with. It outlives the node's disk.

@@ -15,6 +15,7 @@ mod lasting;
 mod learners;
 mod life;
 mod load;
+mod lost_majority;
 mod overlaps;
 mod ranges;
 mod recovery;
@@ -29,6 +30,7 @@ mod workload;
 pub use corruption::CORRUPTION_CLASSES;
 pub(crate) use life::Installation;
 pub use load::LOAD_CLASSES;
+pub use lost_majority::RECOVERY_CLASSES;
 pub(crate) use store::StoreDisk;
 pub(crate) use timing::StoreTiming;
 
@@ -149,6 +151,7 @@ pub(crate) struct Partitions {
     shared: Rc<RefCell<Shared>>,
     ownership: Ownership,
     rehearsals: Rehearsals,
+    loss: lost_majority::Loss,
     store_loss: Option<StoreLoss>,
     has_mixed_applications: bool,
     /// Only the schedules of [load] have an observer.
@@ -282,7 +285,10 @@ impl World {
         let (cluster, controller) = prepared.start(handle, executor.environment());
         let cluster = Rc::new(cluster);
         executor.spawn(controller);
-        if !self.nodes[node].is_foreign() && !self.shape.scripted {
+
+        // The operator keeps the clients away from the nodes that a recovery has banned.
+        let is_banned = self.nodes[node].lost && self.partitions.shared.borrow().story == Story::LostMajority;
+        if !self.nodes[node].is_foreign() && !is_banned && !self.shape.scripted {
             workload::spawn(&mut executor, &cluster, &self.partitions.shared, &self.shape, &mut self.rng);
         }
         self.partitions.processes.resize_with(self.nodes.len(), || None);
@@ -342,6 +348,7 @@ impl World {
         if self.nodes[node].machines.lock().store.crash(power, &mut self.rng) {
             self.coverage.record("store lost unsynced writes");
         }
+        self.forget_undone_successors(node);
     }
 
     /// Makes a call of a running node's store fail.

@@ -3,7 +3,7 @@
 //! During every storm, the simulator rehearses recoveries on copies of the stores, which it takes at different times and so in the
 //! middle of splits, merges and moves. Some schedules also start from a recovery, so that a recovered cluster meets all faults.
 
-use super::{KEYS, StoreDisk, name_cache, node_spec};
+use super::{KEYS, StoreDisk, Story, name_cache, node_spec};
 use crate::shape::PROPOSAL_TIMEOUT;
 use crate::world::World;
 use bytes::Bytes;
@@ -70,8 +70,9 @@ impl World {
     /// Called after a write to a node's store. Recovers copies of some stores, and checks that no key loses its newest value.
     pub(super) fn maybe_rehearse_recovery(&mut self, node: usize) -> Result<(), String> {
         let Rehearsals { rng, backups } = &mut self.partitions.rehearsals;
-        // A restore does not only append to the keys.
-        if rng.below(CHECKS_PER_REHEARSAL) > 0 || self.partitions.shared.borrow().story == super::Story::Restored {
+        // A restore or an earlier recovery does not only append to the keys.
+        let may_shrink = matches!(self.partitions.shared.borrow().story, Story::Restored | Story::LostMajority);
+        if rng.below(CHECKS_PER_REHEARSAL) > 0 || may_shrink {
             return Ok(());
         }
         let mut stores = Vec::new();

@@ -101,7 +101,7 @@ impl World {
     pub(super) fn repair_nodes(&mut self) -> Result<Option<ClusterStatus>, String> {
         let lost = self.nodes.iter().find(|node| node.lost).map(|node| node.id);
         let (node, spares) = (self.rng.index(self.nodes.len()), 4..=self.nodes.len() as u64);
-        if Some(self.nodes[node].id) == lost || Some(self.nodes[node].id) == self.partitions.shared.borrow().leaving {
+        if self.nodes[node].lost || Some(self.nodes[node].id) == self.partitions.shared.borrow().leaving {
             return Ok(None);
         }
         let repair = async move |mut task: Task| {

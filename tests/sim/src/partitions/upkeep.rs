@@ -11,6 +11,8 @@ impl Task {
         while self.pause(10_000, 200_000).await && !self.set_up().await {}
         while self.pause(50_000, 900_000).await {
             match self.rng.below(100) {
+                // A recovery may take back the writes of a backup, and five replicas would survive the loss.
+                0..35 | 65..72 if self.shared.borrow().story == Story::LostMajority => {}
                 0..35 => _ = self.back_up().await,
                 35..55 => self.verify().await,
                 55..65 => self.change_settings().await,

@@ -86,7 +86,7 @@ pub(super) fn spawn(
         rng: Rng::new(rng.next_u64()),
     };
 
-    let clients = if shape.is_small { 1 } else { 2 };
+    let clients = if shape.is_small || shared.borrow().story == Story::LostMajority { 1 } else { 2 };
     let operator_pause_max_micros = if shape.is_small { 1_500_000 } else { 500_000 };
 
     (0..clients).for_each(|_| executor.spawn(task().run_client()));
@@ -201,6 +201,14 @@ impl Task {
         self.finish(started, result)
     }
 
+    /// Returns whether the write has succeeded.
+    pub(super) async fn write_exactly_once(&self, key: u8) -> bool {
+        let started = self.shared.borrow_mut().history.start(key, true);
+        let write = started.write.clone().expect("the request is a write");
+
+        self.finish(started, self.cluster.propose_exactly_once(vec![key], write).await)
+    }
+
     /// Records a result in the history, and returns whether it is a success.
     fn finish(&self, started: Started, result: Result<Bytes, RequestError>) -> bool {
         let key = started.key;
@@ -240,7 +248,7 @@ impl Task {
                 }
                 (80..83, _, Some(partition)) => ("replica closed", self.close(&partition).await),
                 (83..88, ..) => ("cluster node drained", self.cluster.drain_node(node).await),
-                (88..90, ..) if nodes > 4 => {
+                (88..90, ..) if nodes > 4 && self.shared.borrow().story != Story::LostMajority => {
                     let leaving = *self.shared.borrow_mut().leaving.get_or_insert(node);
                     ("cluster node removed", self.cluster.remove_node(leaving).await)
                 }
