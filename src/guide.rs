@@ -33,6 +33,10 @@ struct Partitions;
 #[doc = include_str!("../docs/runbooks/partitions.md")]
 struct OperatingPartitions;
 
+#[cfg(all(feature = "cluster", feature = "metrics"))]
+#[doc = include_str!("../docs/runbooks/recovery.md")]
+struct Recovery;
+
 #[cfg(feature = "cluster")]
 #[doc = include_str!("../docs/library/ranges.md")]
 struct Ranges;
