@@ -197,6 +197,10 @@ impl Local {
             local.integrity.follow_manifest(manifest);
         }
 
+        if !loaded.banned.is_empty() {
+            local.affiliation.get_or_init(Arc::default).ban(loaded.banned);
+        }
+
         let is_recovered = loaded.recovery.is_some();
         Ok((
             local,

@@ -62,6 +62,8 @@ pub(crate) enum Key {
     DedupPage(GroupId, u8, u64),
     /// `Bytes`: the exactly-once commands of one write.
     Journal(u64),
+    /// `()`. A recovery has banned this node. The log records that too, but at an unknown later time.
+    Banned(NodeId),
 }
 
 #[derive(Default)]
@@ -76,6 +78,7 @@ pub(crate) struct Loaded {
     pub(crate) seen_head: Option<Head>,
     pub(crate) seen_names: NameTexts,
     pub(crate) recovery: Option<u32>,
+    pub(super) banned: Vec<NodeId>,
     pub(crate) metadata: NodeMetadata,
     pub(super) is_replayed: bool,
 }
@@ -110,6 +113,7 @@ pub(crate) fn load(records: Vec<(Bytes, Bytes)>) -> io::Result<Loaded> {
                 loaded.seen_head = Some(head);
                 loaded.seen_names = names.unwrap_or_default();
             }
+            Key::Banned(node) => loaded.banned.push(node),
             Key::Replayed => loaded.is_replayed = true,
             Key::NodeMetadata => {
                 loaded.metadata = decode(&value)?;

@@ -19,8 +19,8 @@ use crate::partition::{INITIAL_POSITION, Phase, Record, Token};
 use crate::quarantine::Mark;
 use crate::range::{Descriptor, KeyRange};
 use crate::store::{RecordChange, WriteBatch};
-use raftyard_node::GroupId;
 use raftyard_node::entries::{LogIndex, LogPosition};
+use raftyard_node::{GroupId, NodeId};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -447,6 +447,10 @@ impl<'a> Transaction<'a> {
 
     pub(crate) fn store_recovery(&mut self, plan_checksum: u32) {
         self.records.insert(Key::Recovery, Some(encode(&plan_checksum)));
+    }
+
+    pub(crate) fn store_ban(&mut self, node: NodeId) {
+        self.records.insert(Key::Banned(node), Some(encode(&())));
     }
 
     pub(super) fn mark_replayed(&mut self) {

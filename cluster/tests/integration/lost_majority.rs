@@ -119,6 +119,24 @@ fn the_lost_nodes_cannot_return_even_while_they_are_still_listed() {
 }
 
 #[test]
+fn a_survivor_whose_log_lacks_the_ban_rejects_a_lost_node_without_the_catalog() {
+    let mut fixture = Fixture::new(Simulation::default(), 3);
+    fixture.lose_nodes();
+    let log = fixture.simulation.copy_log(2);
+    fixture.recover();
+
+    (1..=3).for_each(|id| fixture.simulation.kill(id));
+    fixture.simulation.replace_log(2, log);
+    fixture.start(2);
+    fixture.start(4);
+    fixture.simulation.run_for(Duration::from_secs(1));
+
+    // The dry run pings node 2.
+    let error = fixture.nodes[3].plan_recovery([NodeId(2)]).wait_on(&fixture.simulation).unwrap_err();
+    assert!(!error.to_string().contains("node 2 is running"), "{error}");
+}
+
+#[test]
 fn a_mistake_or_a_dry_run_bans_no_node() {
     let mut fixture = Fixture::new(Simulation::default(), 3);
     fixture.assert_rejected(&[], "name the nodes");

@@ -4,7 +4,7 @@ use crate::catalog::CATALOG;
 use crate::codec::encode;
 use crate::controller::client::CatalogClient;
 use crate::controller::messages::{RecoveryCall, ReplicaPage};
-use crate::local::Hosted;
+use crate::local::{Hosted, Transaction};
 use crate::lock::lock;
 use crate::partition::{Members, Phase, Record};
 use crate::range::Descriptor;
@@ -38,7 +38,7 @@ impl Participant {
 
     pub(in crate::controller) async fn serve(&self, call: RecoveryCall) -> Bytes {
         match call {
-            RecoveryCall::Begin { lost } => encode_reply(self.begin_round(&lost).await),
+            RecoveryCall::Begin { lost } => encode_reply(self.begin_round(lost).await),
             RecoveryCall::List { token, lost, after } => encode_reply(self.list(token, &lost, after).await),
             RecoveryCall::Replace { token, source, successors } => {
                 encode_reply(self.replace(token, source, successors).await)
@@ -46,9 +46,9 @@ impl Participant {
         }
     }
 
-    async fn begin_round(&self, lost: &BTreeSet<NodeId>) -> CallResult<u64> {
+    async fn begin_round(&self, lost: BTreeSet<NodeId>) -> CallResult<u64> {
         let router = self.catalog.router();
-        for node in lost {
+        for node in &lost {
             router.node().retire_node(*node);
         }
 
@@ -58,8 +58,13 @@ impl Participant {
             return Err("it is still recovering a partition".into());
         }
 
-        // An earlier replacement may have taken effect despite an error. This makes it visible and durable.
-        router.unblock(|local| local.write_durably(|_| Ok(()))).await?;
+        let store_bans = move |transaction: &mut Transaction<'_>| {
+            lost.into_iter().for_each(|node| transaction.store_ban(node));
+            Ok(())
+        };
+
+        // An earlier replacement may have taken effect despite an error. This write also makes it visible and durable.
+        router.unblock(move |local| local.write_durably(store_bans)).await?;
         Ok(token)
     }
 

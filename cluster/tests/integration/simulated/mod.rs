@@ -186,6 +186,14 @@ impl Simulation {
         network.inboxes.remove(&id);
     }
 
+    pub(crate) fn copy_log(&self, id: u64) -> SimDisk {
+        self.processes.borrow()[&id].disk.files.copy()
+    }
+
+    pub(crate) fn replace_log(&self, id: u64, files: SimDisk) {
+        self.disks.borrow_mut().get_mut(&id).expect("the node has stopped").files = files;
+    }
+
     pub(crate) fn erase_disk(&self, id: u64) {
         self.disks.borrow_mut().remove(&id).expect("the node has stopped");
     }
