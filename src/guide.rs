@@ -29,10 +29,6 @@ struct OwnStore;
 #[doc = include_str!("../docs/library/partitions.md")]
 struct Partitions;
 
-#[cfg(feature = "cluster")]
-#[doc = include_str!("../docs/runbooks/partitions.md")]
-struct OperatingPartitions;
-
 #[cfg(all(feature = "cluster", feature = "metrics"))]
 #[doc = include_str!("../docs/runbooks/recovery.md")]
 struct Recovery;

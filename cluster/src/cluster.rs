@@ -391,7 +391,10 @@ impl Cluster {
         let catalog = Arc::clone(&self.parts.catalog);
         let lost = lost.into_iter().collect();
 
-        Operation::new(async move { controller::recover_partitions(&catalog, &lost).await })
+        logged(
+            "recover the partitions of lost nodes",
+            async move { controller::recover_partitions(&catalog, &lost).await },
+        )
     }
 
     /// Writes a backup of the whole cluster to a new file on this host. The cluster keeps serving. The backup contains every write that

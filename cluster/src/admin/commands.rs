@@ -2,7 +2,7 @@
 
 use super::reply::Reply;
 use super::syntax::{self, Command, Flags};
-use super::{HttpResponse, backups, inspection, partitions, polls, risks, settings};
+use super::{HttpResponse, backups, inspection, partitions, polls, recovery, risks, settings};
 use crate::backup::JobKind;
 use crate::catalog::NodeState;
 use crate::cluster::Cluster;
@@ -107,6 +107,7 @@ async fn run(cluster: &Cluster, command: Command, task: &Arc<Task>) -> Result<Re
         Command::Verify(None) => partitions::verify_all(cluster, task).await,
         Command::ReplaceReplica(group, node) => done(cluster.replace_replica(&partition(group)?, node).await),
         Command::Trust(group, node) => done(cluster.trust_replica(&partition(group)?, node).await),
+        Command::Recover(lost) => recovery::recover(cluster, lost, task).await,
 
         Command::Backup => backups::transfer(cluster, task, JobKind::Backup).await,
         Command::Restore => backups::transfer(cluster, task, JobKind::Restore).await,

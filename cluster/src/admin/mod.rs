@@ -40,6 +40,7 @@ mod inspection;
 mod page;
 mod partitions;
 mod polls;
+mod recovery;
 mod reply;
 mod report;
 mod risks;

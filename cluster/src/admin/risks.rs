@@ -1,8 +1,8 @@
 //! Decides which changes reduce safety, and describes what they will do.
 
-use super::partitions;
 use super::reply::Reply;
 use super::syntax::{Command, Flags};
+use super::{partitions, recovery};
 use crate::catalog::Head;
 use crate::cluster::Cluster;
 use crate::settings::SharedSettings;
@@ -58,6 +58,7 @@ async fn consequence(cluster: &Cluster, command: &Command) -> Result<Option<Repl
                  it, including those on nodes that are down. Copy their stores first."
             ))
         }
+        Command::Recover(ref lost) => return recovery::preview(cluster, lost).await.map(Some),
         Command::CancelRestore => Some("If a restore is unfinished, this deletes all data of the cluster.".to_owned()),
         _ => None,
     };

@@ -32,6 +32,7 @@ const USAGE: &[(&str, &str)] = &[
     ("verify [PARTITION]", "Compare the replicas of one or all partitions, and quarantine those that differ"),
     ("replace-replica PARTITION NODE", "Discard a replica, and copy it again"),
     ("trust PARTITION NODE", "Choose the replica to keep if a partition has no sound copy"),
+    ("recover NODE ...", "Ban nodes that are permanently lost, and recover the partitions that have no majority"),
     ("backup FILE [--resume]", "Write a backup to a new file on your host, or continue an interrupted backup"),
     ("check FILE", "Check a backup on your host. This needs no cluster"),
     ("restore FILE", "Load a backup from your host into a new cluster, or continue an interrupted restore"),
@@ -77,6 +78,7 @@ pub(super) enum Command {
     Verify(Option<GroupId>),
     ReplaceReplica(GroupId, NodeId),
     Trust(GroupId, NodeId),
+    Recover(Vec<NodeId>),
     Backup,
     Restore,
     Jobs,
@@ -164,6 +166,10 @@ impl Command {
             ("verify", [partition]) => Command::Verify(Some(group(partition)?)),
             ("replace-replica", [partition, id]) => Command::ReplaceReplica(group(partition)?, node(id)?),
             ("trust", [partition, id]) => Command::Trust(group(partition)?, node(id)?),
+            ("recover", [_, ..]) => {
+                let ids = arguments.iter().flat_map(|word| word.split(',')).filter(|id| !id.is_empty());
+                Command::Recover(ids.map(node).collect::<Option<_>>()?)
+            }
             ("jobs", []) => Command::Jobs,
             ("cancel-backup", [job]) => Command::CancelBackup(job.parse().ok()?),
             ("cancel-restore", []) => Command::CancelRestore,
@@ -180,7 +186,12 @@ impl Command {
     pub(super) const fn is_long(&self) -> bool {
         matches!(
             self,
-            Command::Merge(_) | Command::Verify(_) | Command::Backup | Command::Restore | Command::CancelRestore
+            Command::Merge(_)
+                | Command::Verify(_)
+                | Command::Recover(_)
+                | Command::Backup
+                | Command::Restore
+                | Command::CancelRestore
         )
     }
 }

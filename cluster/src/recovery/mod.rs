@@ -26,6 +26,8 @@ mod survivor;
 pub use choice::Condition;
 #[cfg(feature = "metrics")]
 pub use command::{CommandOutput, run_command};
+#[cfg(feature = "metrics")]
+pub(crate) use command::range_to_json;
 pub(crate) use logs::Tail;
 pub use partial::PartialRecovery;
 pub(crate) use partial::{Assessment, Census, LogReport, Replacement, ReplicaReport, Source, StoredCopy};

@@ -64,6 +64,7 @@ fn only_the_listed_ranges_are_replaced_and_they_keep_their_logs_and_request_ids(
     let Fixture { simulation, nodes, stores, .. } = &fixture;
     let groups = || KEYS.map(|key| nodes[0].route(key.as_bytes()).unwrap().group());
     let before = groups();
+    nodes[0].keep_boundaries([&nodes[0].route(b"d").unwrap()], true).wait_on(simulation).unwrap();
 
     // Node 1 has this write, but does not learn of its commit.
     simulation.kill(5);
@@ -80,7 +81,8 @@ fn only_the_listed_ranges_are_replaced_and_they_keep_their_logs_and_request_ids(
     fixture.assert_values(["1", "1", "1", "12", "1"]);
     assert!(groups().iter().map(|group| before.contains(group)).eq([true, true, false, false, true]));
 
-    simulation.settled(&nodes[0], "the repair", |status| status.nodes.len() == 3);
+    let status = simulation.settled(&nodes[0], "the repair", |status| status.nodes.len() == 3);
+    assert!(status.partitions[3].is_kept && !status.partitions[2].is_kept);
     assert!(stores[..3].iter().all(|store| store.pairs().len() == KEYS.len()));
     assert_eq!(fixture.recover().ranges().count(), 0);
 
@@ -164,4 +166,31 @@ fn an_incomplete_upgrade_gets_no_new_command() {
     let fixture = Fixture::new(simulation, 3);
     fixture.lose_nodes();
     fixture.assert_rejected(&[4, 5], "upgrade");
+}
+
+#[cfg(feature = "metrics")]
+#[test]
+fn the_command_needs_the_token_and_a_confirmation() {
+    use raftyard_cluster::admin::{Admin, HttpRequest};
+
+    let Fixture { simulation, nodes, .. } = &Fixture::new(Simulation::default(), 3);
+    LOST.iter().for_each(|node| simulation.kill(node.0));
+
+    let admin = Admin::with_token("0123456789abcdef").unwrap();
+    let token = "Bearer 0123456789abcdef";
+    let steps = [
+        ("", "recover 4 5 --yes", 401, "token"),
+        (token, "recover four", 400, "recover NODE"),
+        (token, "recover 5, 4", 428, "bans the nodes 4, 5"),
+        (token, "recover 4 5 --dry-run --yes --json", 200, r#""start":"c""#),
+        (token, "recover 4 5 --yes", 200, r#""c".."d" may lose"#),
+        (token, "recover 4 5 --dry-run --json", 200, r#""ranges":[]"#),
+        (token, "replace 4 6 --yes", 409, "add node 6 instead"),
+    ];
+
+    for (authorization, command, status, text) in steps {
+        let request = HttpRequest::new("POST", "/command", command.as_bytes()).with_authorization(authorization);
+        let response = admin.respond(&nodes[0], request).wait_on(simulation);
+        assert!(response.status == status && response.body.contains(text), "{command}: {response:?}");
+    }
 }
