@@ -85,22 +85,6 @@ impl Tail {
 
     fn new(mut entries: Vec<Entry>) -> Tail {
         let is_command = |entry: &Entry| entry.kind == EntryKind::Command && !is_stray(&entry.data);
-        let keeps_range = |entry: &Entry| {
-            use Command::{AbortMerge, BeginMerge, EndEpoch, EndMerge, Expire, Write, WriteOnce, WriteUnique};
-            let command = decode(&entry.data);
-            matches!(command, Ok(Command::Capture { .. } | Command::Judge { .. } | Command::DeleteRange { .. }))
-                || matches!(
-                    command,
-                    Ok(Write { .. }
-                        | WriteOnce { .. }
-                        | WriteUnique { .. }
-                        | Expire { .. }
-                        | EndEpoch { .. }
-                        | BeginMerge { .. }
-                        | AbortMerge(_)
-                        | EndMerge(_))
-                )
-        };
         let last = entries.last().map(|last| (last.term, last.index));
         let members = entries.iter().rfind(|entry| entry.kind == EntryKind::Configuration).and_then(|entry| {
             let configuration = ConfigurationEntry::decode(&entry.data).ok()?.configuration.into();
@@ -120,12 +104,38 @@ impl Tail {
     }
 }
 
+fn keeps_range(entry: &Entry) -> bool {
+    matches!(
+        decode(&entry.data),
+        Ok(Command::Write { .. }
+            | Command::WriteOnce { .. }
+            | Command::WriteUnique { .. }
+            | Command::DeleteRange { .. }
+            | Command::Expire { .. }
+            | Command::EndEpoch { .. }
+            | Command::Capture { .. }
+            | Command::Judge { .. }
+            | Command::BeginMerge { .. }
+            | Command::AbortMerge(_)
+            | Command::EndMerge(_)
+            | Command::Relink { .. })
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::codec::encode;
     use crate::quarantine::QuarantineReason;
     use crate::range::KeyRange;
+
+    #[test]
+    fn a_new_neighbour_does_not_end_the_replay() {
+        let data = encode(&Command::Relink { generation: 1, next: GroupId(9) });
+        let tail = Tail::new(vec![Entry { term: Term(1), index: LogIndex(7), kind: EntryKind::Command, data }]);
+
+        assert_eq!((tail.replayable.len(), tail.skipped), (1, 0));
+    }
 
     #[test]
     fn a_quarantine_that_the_store_has_not_applied_is_found() {

@@ -25,9 +25,9 @@ mod survivor;
 
 pub use choice::Condition;
 #[cfg(feature = "metrics")]
-pub use command::{CommandOutput, run_command};
-#[cfg(feature = "metrics")]
 pub(crate) use command::range_to_json;
+#[cfg(feature = "metrics")]
+pub use command::{CommandOutput, run_command};
 pub(crate) use logs::Tail;
 pub use partial::PartialRecovery;
 pub(crate) use partial::{Assessment, Census, LogReport, Replacement, ReplicaReport, Source, StoredCopy};

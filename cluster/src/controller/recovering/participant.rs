@@ -7,6 +7,7 @@ use crate::controller::messages::{RecoveryCall, ReplicaPage};
 use crate::local::{Hosted, Transaction};
 use crate::lock::lock;
 use crate::partition::{Members, Phase, Record};
+use crate::quarantine::QuarantineReason;
 use crate::range::Descriptor;
 use crate::recovery::{LogReport, ReplicaReport, Source, StoredCopy, Tail};
 use bytes::Bytes;
@@ -186,6 +187,10 @@ impl Participant {
             router.unblock(move |local| local.replay_ended(hosted.record.group(), &tail.replayable)).await?;
         }
 
+        if let Some(source) = source.as_ref().filter(|source| source.is_quarantined) {
+            self.store_quarantine(source.descriptor.group).await?;
+        }
+
         let source = source.map(|source| source.descriptor);
         let records: Vec<Record> = successors.iter().map(|new| self.first_record(new, source.as_ref())).collect();
         router.unblock(move |local| local.create_successors(source.as_ref(), &records)).await?;
@@ -198,6 +203,17 @@ impl Participant {
             let _ = router.node().remove_group_anyway(group).await;
         }
         Ok(())
+    }
+
+    /// The replay may have stopped before the ruling against a copy, and the successors inherit only stored marks.
+    async fn store_quarantine(&self, group: GroupId) -> CallResult<()> {
+        let router = self.catalog.router();
+        let local = router.local();
+
+        if let Some(hosted) = local.hosted(group).filter(|hosted| !local.is_quarantined(&hosted.record)) {
+            local.quarantine(&hosted.record.descriptor.range, QuarantineReason::Differs, &"");
+        }
+        Ok(router.unblock(|local| local.sync_with_marks()).await?)
     }
 
     /// This node is the only voter, so no other node needs the same data.

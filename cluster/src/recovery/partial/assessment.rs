@@ -54,6 +54,8 @@ pub(crate) struct Source {
     pub(crate) descriptor: Descriptor,
     /// Whether the copy's group will never apply another entry. Its log is then replayed and removed.
     pub(crate) has_ended: bool,
+    /// Whether the copy is quarantined, possibly by a ruling that only its log has.
+    pub(crate) is_quarantined: bool,
 }
 
 /// The division of the keys between the live partitions and the orphaned ranges.
@@ -165,7 +167,8 @@ impl Assessment {
             }
 
             let descriptor = copy.record.descriptor.clone();
-            let source = Source { descriptor, has_ended: !group.is_electable && group.active_node().is_none() };
+            let has_ended = !group.is_electable && group.active_node().is_none();
+            let source = Source { descriptor, has_ended, is_quarantined: copy.is_quarantined };
             let parts = ranges.into_iter().map(|range| copy.choose(node, range, group, quarantined)).collect();
             self.replacements.push(Replacement { node, source: Some(source), parts });
         }
@@ -178,9 +181,13 @@ impl Assessment {
     }
 
     /// A replica that lags behind a split may still create the child. The replacement prevents that on only one node.
+    /// It also deletes that node's copy of the parent, so the parent must have a sound copy elsewhere.
     fn note_lagging_source(&mut self, id: GroupId, group: &Group<'_>, ranges: &[KeyRange]) {
-        let lagging = group.copies().filter(|(_, copy)| ranges.iter().any(|range| range.overlaps(copy.range())));
-        let reason = if lagging.count() > 1 { &mut self.obstacle } else { &mut self.reason_to_wait };
+        let lags = |copy: &&StoredCopy| ranges.iter().any(|range| range.overlaps(copy.range()));
+        let (lagging, current): (Vec<_>, Vec<_>) = group.copies().map(|(_, copy)| copy).partition(lags);
+
+        let is_dispensable = lagging.len() == 1 && current.iter().any(|copy| !copy.is_quarantined);
+        let reason = if is_dispensable { &mut self.reason_to_wait } else { &mut self.obstacle };
 
         *reason = Some(format!("a replica of partition {id} has not applied a split yet"));
     }

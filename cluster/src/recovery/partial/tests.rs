@@ -144,6 +144,14 @@ fn a_lagging_replica_of_a_live_parent_is_used_only_if_no_other_replica_can_creat
 }
 
 #[test]
+fn the_only_sound_copy_of_a_live_parent_is_not_given_to_its_child() {
+    let mut census = census([(1, record(2, "..m", 2, LIVE)), (2, record(2, "..", 1, LIVE))]);
+    first_report(&mut census, 1).copy.as_mut().unwrap().is_quarantined = true;
+
+    assert!(Assessment::new(&census).obstacle.is_some());
+}
+
+#[test]
 fn a_quarantined_copy_is_the_last_choice() {
     let mut census = census([(1, record(2, "..", 2, LOST)), (2, record(2, "..m", 1, [2, 4, 5]))]);
     first_report(&mut census, 1).copy.as_mut().unwrap().is_quarantined = true;
@@ -152,6 +160,9 @@ fn a_quarantined_copy_is_the_last_choice() {
     let assessment = Assessment::new(&census);
     let doubts = assessment.choices().map(|choice| (choice.differs, choice.has_newer_quarantined_copy));
     assert!(doubts.eq([(true, false), (false, true)]));
+
+    let sources = assessment.replacements.iter().flat_map(|replacement| &replacement.source);
+    assert!(sources.map(|source| source.is_quarantined).eq([true, false]));
 }
 
 #[test]
