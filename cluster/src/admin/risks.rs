@@ -5,6 +5,7 @@ use super::syntax::{Command, Flags};
 use super::{partitions, recovery};
 use crate::catalog::Head;
 use crate::cluster::Cluster;
+use crate::error::Rejection;
 use crate::settings::SharedSettings;
 use crate::status::{ClusterStatus, PartitionProblem};
 use raftyard_node::NodeId;
@@ -18,7 +19,10 @@ pub(super) async fn admit(cluster: &Cluster, command: &Command, flags: Flags, li
     let risk = consequence(cluster, command).await?.map(|risk| risk.with("needs_confirmation", true));
 
     if flags.is_dry_run {
-        let harmless = || Reply::ok("This command needs no confirmation.").with("needs_confirmation", false);
+        let harmless = || {
+            Reply::ok("This command needs no confirmation, but the cluster may still reject it.")
+                .with("needs_confirmation", false)
+        };
         return Err(risk.unwrap_or_else(harmless).conclude(200, "Nothing was changed, because this is a dry run."));
     }
 
@@ -39,6 +43,7 @@ async fn consequence(cluster: &Cluster, command: &Command) -> Result<Option<Repl
     let text = match *command {
         Command::Replicas(count) => catalog.with_current_view(|_, head| fewer_replicas(head.replicas, count)).await?,
         Command::Remove(node) => catalog.with_current_view(|_, head| fewer_zones(head, node)).await?,
+        Command::Replace { old, new } if old == new => return Err(Rejection::NodeExists(new).into()),
         Command::Replace { old, .. } => needed_node(&cluster.status().await?, old),
         Command::Set(change) => {
             let old = catalog.current_manifest().await?.settings;

@@ -183,6 +183,7 @@ fn a_stopped_node_is_replaced_at_its_address_and_in_its_zone() {
     let (mut nodes, _stores) = open_all(&network, 3, &config);
     identity(&nodes[0]);
 
+    expect(&nodes[0], "replace 3 3 --dry-run", 409, "has been used");
     expect(&nodes[0], "replace 1 4", 409, "node 1 is running");
     nodes.pop().unwrap().shutdown().unwrap();
     expect(&nodes[0], "replace 3 2 --yes", 409, "has been used");

@@ -140,7 +140,11 @@ impl Invocation<'_> {
         match name {
             "help" if self.session.http.is_none() => Ok(self.client().help(words.get(1).map(String::as_str))),
             "check" => self.client().check(&file()?),
-            "backup" | "restore" if args.dry_run => self.client().run(&format!("--dry-run {name}")),
+            "backup" if args.dry_run => file().and_then(|_| self.client().run("--dry-run backup")),
+            "restore" if args.dry_run => {
+                self.client().check(&file()?)?;
+                self.client().run("--dry-run restore")
+            }
             "backup" => self.client().backup(&file()?, args.resume),
             "restore" => self.client().restore(&file()?),
             _ if args.dry_run => self.client().run(&format!("--dry-run {}", words.join(" "))),
