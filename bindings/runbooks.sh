@@ -31,7 +31,7 @@ for language in "$@"; do
         program=$build/pebbledb
         # Go's cache ignores the header and the output of pkg-config, but not this flag.
         installation=$(sha256sum "$build/prefix/include/raftyard.h" | cksum | cut -d ' ' -f 1)
-        export CGO_CPPFLAGS=${CGO_CPPFLAGS:--DRAFTYARD_INSTALLATION=$installation}
+        export CGO_CPPFLAGS=-DRAFTYARD_INSTALLATION=$installation
         go -C "$root/bindings/go/examples/pebbledb" build -o "$program"
     fi
 
