@@ -238,6 +238,7 @@ fn bugs(seeds: &Range<u64>, only: &[u32]) -> ExitCode {
             drills: false,
             compare: false,
             corruption: false,
+            recovery: false,
             load: OF_LOAD.contains(&number),
             partitions: OF_PARTITIONS.iter().any(|range| range.contains(&number)),
         };
