@@ -3,11 +3,13 @@
 package raft
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
 	"math"
 	"sync/atomic"
+	"time"
 
 	"raftyard"
 	"raftyard/tiglabs/raft/logger"
@@ -16,6 +18,9 @@ import (
 
 // unknownTerm stands for a term that may be later than the announced term.
 const unknownTerm = math.MaxUint64
+
+// deletionPoll is how often a stopped replica that waits for ApplyMemberChange checks whether it is being deleted.
+const deletionPoll = 100 * time.Millisecond
 
 // machine presents a StateMachine as an engine. The library may open it several times, and then replays entries that
 // the state machine already has.
@@ -113,11 +118,11 @@ func (m *machine) deliver(index uint64, data []byte) error {
 	if future := m.replica.proposals.take(op.nonce, op.sequence); future != nil {
 		defer func() { future.resolve(value, result) }()
 	}
-	err = m.replica.guard(func() {
-		m.delivered.Store(index)
-		value, result = m.execute(index, op)
-		raise(&m.applied, index)
-	})
+	if op.change == nil {
+		value, result, err = m.guardEntry(index, op)
+	} else {
+		value, result, err = m.guardChange(index, op)
+	}
 
 	if err == nil && result != nil && index <= m.replayEnd.Load() {
 		// No caller would learn that the state lacks this entry.
@@ -125,6 +130,43 @@ func (m *machine) deliver(index uint64, data []byte) error {
 		m.replica.stop(err)
 	}
 	return err
+}
+
+// guardEntry returns the state machine's two results, and an error if the call was skipped or has panicked.
+func (m *machine) guardEntry(index uint64, op operation) (value any, result, err error) {
+	result = ErrStopped
+	err = m.replica.guard(func() {
+		m.delivered.Store(index)
+		value, result = m.execute(index, op)
+		raise(&m.applied, index)
+	})
+	return value, result, err
+}
+
+// guardChange is guardEntry, but abandons the call if the log is being deleted, because the library deletes a log only
+// after its engine has returned. An application deletes a member while that member applies its own removal, and
+// CubeFS's ApplyMemberChange can then block permanently.
+func (m *machine) guardChange(index uint64, op operation) (any, error, error) {
+	var value any
+	var result error
+	err := ErrStopped
+	returned, finish := context.WithCancel(context.Background())
+	go func() {
+		defer finish()
+		value, result, err = m.guardEntry(index, op)
+	}()
+
+	r := m.replica
+	for pause(returned, deletionPoll) {
+		if r.ctx.Err() != nil && r.disk.registry.slot(r.config.ID).isDeleting.Load() {
+			return nil, ErrStopped, ErrStopped
+		}
+	}
+
+	if err != nil {
+		return nil, ErrStopped, err
+	}
+	return value, result, nil
 }
 
 func (m *machine) execute(index uint64, op operation) (any, error) {

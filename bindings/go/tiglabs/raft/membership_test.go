@@ -156,3 +156,26 @@ func TestRepeatedAdditionKeepsThePeerID(t *testing.T) {
 		c.equal(n.GetPeers(testID), []uint64{1})
 	}
 }
+
+func TestBlockedMemberChangeDoesNotKeepADeletedRaftAlive(t *testing.T) {
+	c := newCluster(t, 1, 1)
+	n := c.nodes[0]
+	entered, enter := c.gate()
+	testEnded, _ := c.gate()
+	c.prepare = func(_ *testNode, j *journal) {
+		j.onChange = func(*proto.ConfChange) {
+			enter()
+			<-testEnded
+		}
+	}
+
+	c.createAll().submit("old")
+	change := n.ChangeMember(testID, proto.ConfUpdateNode, proto.Peer{ID: 1}, nil)
+	<-entered
+	n.erase()
+
+	n.create(journalState{})
+	c.submit("new")
+	n.awaits("new")
+	c.equal(errorOf(change), ErrStopped)
+}

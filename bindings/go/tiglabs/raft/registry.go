@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -61,6 +62,8 @@ type slot struct {
 	// logsPath is the file with the replica's knownLogs.
 	logsPath string
 	marker   markerWatch
+	// isDeleting may be read without the lock.
+	isDeleting atomic.Bool
 	record
 }
 
@@ -154,6 +157,9 @@ func (s *slot) sweep(ctx context.Context, trustsPath bool) {
 }
 
 func (s *slot) delete(ctx context.Context) error {
+	s.isDeleting.Store(true)
+	defer s.isDeleting.Store(false)
+
 	logger.Info("raft %d: deleting its log, because %s no longer has its marker", s.group.ID(), s.Dir)
 	status, _ := fetch(ctx, s.group.Status) // The group may never have been created.
 	if err := removeGroup(ctx, s.group); err != nil {
