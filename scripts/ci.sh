@@ -44,6 +44,7 @@ run_independent_checks() {
     step nice -n 19 target/planted/release/raftyard-sim sim --partitions --seeds 0..100
     step nice -n 19 target/planted/release/raftyard-sim sim --corruption --seeds 0..60
     step nice -n 19 target/planted/release/raftyard-sim sim --load --seeds 0..200
+    step nice -n 19 target/planted/release/raftyard-sim sim --recovery --seeds 0..40
     step nice -n 19 target/planted/release/raftyard-sim sim --compare --seeds 1000..1100
 }
 
