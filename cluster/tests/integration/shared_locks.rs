@@ -70,6 +70,7 @@ const UNCOUNTED: &[(&str, &[&str])] = &[
             "cluster::router",
             "cluster::router::retries",
             "cluster::service",
+            "cluster::tasks",
         ],
     ),
 ];
