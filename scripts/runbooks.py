@@ -10,7 +10,7 @@ A comment `<!-- runbook: ACTION; ACTION -->` stands for the steps that are not c
   start N                 Start a node. `start N at M` takes the address of node M, and `from M` also its directory.
   stop N.., kill N..      Send SIGTERM or SIGKILL.
   ignore-space            Let a new cluster place replicas even if this host's disk is almost full.
-  replicas N              Raise the number of replicas, and wait for the copies.
+  replicas N              Change the number of replicas, and wait until the cluster is settled.
   data                    Check that all keys have their values.
   prints TEXT, logs TEXT  Check the output of the last block, or the logs of the nodes.
   fails, skip REASON      The next block must exit with code 1, or does not run.
@@ -169,7 +169,7 @@ class Operator:
             case ["ignore-space"]:
                 self.ignore_space()
             case ["replicas", count]:
-                self.shell(f"raftyard partitions $ADMIN replicas {count}; raftyard partitions $ADMIN settled --wait")
+                self.shell(f"raftyard partitions $ADMIN replicas {count} --yes --wait")
             case ["data"]:
                 deployment.check_data()
             case ["prints", *text]:
