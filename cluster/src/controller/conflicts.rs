@@ -48,6 +48,15 @@ impl Conflicts {
         self.explain_handshake(node).or_else(|| lock(&self.objections).get(&node).cloned())
     }
 
+    /// Like [`explain`](Conflicts::explain), but only with the conflicts that can make `node` seem silent.
+    pub(super) fn explain_silence(&self, node: NodeId) -> Option<String> {
+        let conflict = self.local.conflicts().remove(&node);
+        let own = self.local.node_id();
+
+        let handshake = conflict.and_then(|conflict| describe_silence(own, node, conflict, self.local.identity()));
+        handshake.or_else(|| lock(&self.objections).get(&node).cloned())
+    }
+
     pub(super) fn explain_handshake(&self, node: NodeId) -> Option<String> {
         let conflict = self.local.conflicts().remove(&node)?;
         Some(describe(self.local.node_id(), node, conflict, self.local.identity()))
@@ -77,6 +86,15 @@ pub(super) fn different_clusters(
     let theirs = name(theirs, "another cluster");
 
     format!("node {own} belongs to {ours}, but node {node} belongs to {theirs}; {DIFFERENT_CLUSTERS}")
+}
+
+/// A node that takes over an address rejects the connections for its predecessor. The transport remembers those
+/// rejections long after the replacement, although they say nothing about the nodes that have dialled.
+fn describe_silence(own: NodeId, node: NodeId, conflict: Conflict, identity: Option<ClusterId>) -> Option<String> {
+    match conflict {
+        Conflict::RejectedHere(Refusal::Node(reached)) if reached == own => None,
+        _ => Some(describe(own, node, conflict, identity)),
+    }
 }
 
 fn describe(own: NodeId, node: NodeId, conflict: Conflict, identity: Option<ClusterId>) -> String {
@@ -112,4 +130,19 @@ fn emptied(node: NodeId, witness: NodeId) -> String {
         "node {witness} rejects node {node}, for which it has recorded a different data directory. Mount the original \
          volumes, or start the node empty under a new id and run `replace {node} NEW`. Do not create a cluster"
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_connection_for_the_predecessor_does_not_explain_why_its_sender_is_silent() {
+        let own = NodeId(4);
+        let explain = |conflict: Conflict| describe_silence(own, NodeId(1), conflict, None);
+
+        assert_eq!(explain(Conflict::RejectedHere(Refusal::Node(own))), None);
+        assert!(explain(Conflict::RejectedByPeer(Refusal::Node(NodeId(5)))).is_some());
+        assert!(explain(Conflict::RejectedHere(Refusal::Store)).is_some());
+    }
 }

@@ -95,9 +95,9 @@ impl Discovery {
         self.started_at
     }
 
-    /// Describes why a node and this node reject each other, if they do.
+    /// Describes why a silent node and this node reject each other, if they do.
     pub(crate) fn explain_conflict(&self, node: NodeId) -> Option<String> {
-        self.conflicts.explain(node)
+        self.conflicts.explain_silence(node)
     }
 
     /// Stops or resumes serving requests, depending on whether the other nodes show that this node is misplaced.

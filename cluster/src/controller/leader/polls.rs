@@ -113,7 +113,8 @@ impl PollServer {
         let manifest = replica.manifest.as_ref();
         let absent = replica.head.nodes.keys().filter(|node| !alive.contains(node));
         let explain = |node| {
-            self.conflicts.explain(node).or_else(|| self.explain_newcomer(node, contacts.newcomer(node)?, manifest))
+            let conflict = self.conflicts.explain_silence(node);
+            conflict.or_else(|| self.explain_newcomer(node, contacts.newcomer(node)?, manifest))
         };
 
         Notes {
