@@ -142,11 +142,19 @@ class Operator:
     def run_block(self, script: str) -> None:
         if self.expected_code is not None:
             if "$PARTITION" in script:
-                listing = self.shell("raftyard partitions $ADMIN list")
-                self.variables["PARTITION"] = re.findall(r"^\d+", listing, re.M)[0]
+                self.variables["PARTITION"] = self.first_partition()
             self.output = self.shell(script, self.expected_code)
 
         self.expected_code = 0
+
+    def first_partition(self) -> str:
+        # While the catalog elects a leader, the command may fail, but its last known state still has the ids.
+        listing = self.shell("raftyard partitions $ADMIN list || (($? == 1))")
+
+        found = re.search(r"^\d+", listing, re.M)
+        if not found:
+            raise Failure(f"the list has no partition:\n{listing}")
+        return found.group()
 
     def act(self, words: list[str]) -> None:
         deployment = self.deployment
