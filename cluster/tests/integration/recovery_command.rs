@@ -1,6 +1,6 @@
 //! The command that rebuilds a cluster. Only real nodes have logs that it can read.
 
-use crate::{config, identity, join_config};
+use crate::{config, identity, join_config, spec};
 use raftyard_cluster::recovery::{CommandOutput, run_command};
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{Cluster, ClusterConfig};
@@ -69,6 +69,21 @@ fn three_steps_rebuild_a_cluster_with_the_writes_of_its_log() {
         assert_eq!(new.read("a", "").wait().unwrap(), expected);
         new.shutdown().unwrap();
     }
+}
+
+#[test]
+fn a_plan_names_the_nodes_that_have_no_file() {
+    let host = Host::new();
+    let old = host.start(1, config(1, ""));
+    identity(&old);
+    old.add_node(spec(5)).wait().unwrap();
+    old.shutdown().unwrap();
+
+    host.succeeds("inspect --new-id 2 --out ~/one");
+    assert!(host.succeeds("plan ~/one").contains("Node 5 counts as lost"));
+
+    let plan: Value = serde_json::from_str(&host.succeeds("plan ~/one --json")).unwrap();
+    assert_eq!(plan["lost_nodes"], json!([5]));
 }
 
 #[test]

@@ -19,14 +19,23 @@ pub(super) trait Contents: Serialize + DeserializeOwned {
 #[derive(Serialize, Deserialize)]
 pub(super) struct Inspection {
     pub(super) node: SurvivingNode,
-    /// A version of the old catalog, and its number of replicas.
-    pub(super) replicas: Option<(u64, usize)>,
+    pub(super) catalog: Option<OldCatalog>,
     pub(super) survivor: Bytes,
+}
+
+/// The newest state of the old catalog that one survivor has seen.
+#[derive(Serialize, Deserialize)]
+pub(super) struct OldCatalog {
+    pub(super) version: u64,
+    pub(super) replicas: usize,
+    pub(super) nodes: Vec<NodeId>,
 }
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct PlanFile {
     pub(super) nodes: Vec<SurvivingNode>,
+    /// The nodes of the old cluster for which the operator has passed no file.
+    pub(super) lost_nodes: Vec<NodeId>,
     pub(super) replicas: usize,
     pub(super) plan: Bytes,
 }

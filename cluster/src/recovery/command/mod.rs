@@ -11,7 +11,7 @@ use crate::local::{Loaded, load_records};
 use crate::store::PartitionStore;
 use arguments::{Apply, Arguments, Inspect, Plan, Step};
 use clap::Parser;
-use files::{Inspection, PlanFile, SurvivingNode};
+use files::{Inspection, OldCatalog, PlanFile, SurvivingNode};
 use raftyard_node::NodeId;
 use serde_json::{Value, json};
 use std::ffi::OsString;
@@ -126,7 +126,7 @@ fn inspect(step: &Inspect, store: &dyn PartitionStore, log_dir: &Path) -> StepRe
     let loaded = load(store)?;
     let inspection = Inspection {
         node: describe_node(step, survivor.0.old_id, &loaded)?,
-        replicas: newest_head(&loaded).map(|head| (head.version, head.replicas)),
+        catalog: newest_head(&loaded).map(describe_catalog),
         survivor: survivor.to_bytes(),
     };
     files::write(&step.out, &inspection)?;
@@ -149,6 +149,10 @@ fn newest_head(loaded: &Loaded) -> Option<&Head> {
     loaded.seen_head.iter().chain(replicated).max_by_key(|head| head.version)
 }
 
+fn describe_catalog(head: &Head) -> OldCatalog {
+    OldCatalog { version: head.version, replicas: head.replicas, nodes: head.nodes.keys().copied().collect() }
+}
+
 /// A node keeps its address and its zone, unless the operator names other values.
 fn describe_node(step: &Inspect, old_id: NodeId, loaded: &Loaded) -> StepResult<SurvivingNode> {
     let listed = newest_head(loaded).and_then(|head| head.nodes.get(&old_id)).map(|node| &node.spec);
@@ -167,23 +171,29 @@ fn describe_node(step: &Inspect, old_id: NodeId, loaded: &Loaded) -> StepResult<
 fn plan(step: &Plan) -> StepResult {
     let mut nodes = Vec::new();
     let mut survivors = Vec::new();
-    let mut old_replicas = None;
+    let mut catalogs = Vec::new();
     let mut config = ClusterConfig::new([]);
 
     for path in &step.files {
-        let Inspection { node, replicas, survivor } = files::read(path)?;
+        let Inspection { node, catalog, survivor } = files::read(path)?;
         check_distinct(&nodes, &node)?;
 
         config.initial_nodes.push(NodeSpec::at(node.new_id, node.address.parse()?).in_zone(&node.zone));
         survivors.push(Survivor::from_bytes(&survivor)?);
-        old_replicas = old_replicas.max(replicas);
+        catalogs.extend(catalog);
         nodes.push(node);
     }
     nodes.sort_by_key(|node| node.new_id);
-    config.replicas = step.replicas.or(old_replicas.map(|(_, count)| count)).unwrap_or(config.replicas);
+
+    let catalog = catalogs.into_iter().max_by_key(|catalog| catalog.version);
+    let old_replicas = catalog.as_ref().map(|catalog| catalog.replicas);
+    config.replicas = step.replicas.or(old_replicas).unwrap_or(config.replicas);
+
+    let mut lost_nodes = catalog.map(|catalog| catalog.nodes).unwrap_or_default();
+    lost_nodes.retain(|id| nodes.iter().all(|node| node.old_id != *id));
 
     let plan = RecoveryPlan::new(&config, survivors)?;
-    let file = PlanFile { nodes, replicas: config.replicas, plan: plan.to_bytes() };
+    let file = PlanFile { nodes, lost_nodes, replicas: config.replicas, plan: plan.to_bytes() };
     let mut report = describe_plan(&file, &plan);
 
     match &step.out {
@@ -212,11 +222,16 @@ fn check_distinct(earlier: &[SurvivingNode], node: &SurvivingNode) -> StepResult
 }
 
 fn describe_plan(file: &PlanFile, plan: &RecoveryPlan) -> Report {
-    let nodes: String = file.nodes.iter().map(|node| format!("{node}\n")).collect();
+    let mut nodes: String = file.nodes.iter().map(|node| format!("{node}\n")).collect();
+    for id in &file.lost_nodes {
+        nodes += &format!("Node {id} counts as lost, because the plan has no file of it\n");
+    }
+
     let text = format!("{nodes}Replicas of each partition: {}\n{plan}\n", file.replicas);
 
     let json = json!({
         "nodes": Value::from_iter(file.nodes.iter().map(SurvivingNode::to_json)),
+        "lost_nodes": Value::from_iter(file.lost_nodes.iter().map(|node| node.0)),
         "replicas": file.replicas,
         "ranges": Value::from_iter(plan.ranges().map(range_to_json)),
     });
