@@ -102,7 +102,11 @@ fn mistakes_are_rejected_with_a_remedy() {
     host.fails("inspect --new-id 3 --out ~/one", "already exists");
     host.fails("plan ~/one ~/one", "only one store of each node");
     host.fails("apply ~/one --yes", "another kind of file");
-    assert!(host.run("plan ~/absent --json").stdout.starts_with(r#"{"error":"cannot read"#));
+
+    let failure: Value = serde_json::from_str(&host.run("plan ~/absent --json").stdout).unwrap();
+    assert_eq!(failure["ok"], false);
+    assert!(failure["message"].as_str().unwrap().starts_with("cannot read"));
+
     assert!(host.succeeds("plan ~/one --out ~/plan").contains("at db.example:7000"));
 
     let old = host.start(1, config(1, ""));

@@ -101,11 +101,13 @@ impl CommandOutput {
 
 impl Report {
     fn into_output(mut self, is_json: bool) -> CommandOutput {
+        self.json["ok"] = self.error.is_none().into();
+        self.json["message"] = self.error.as_deref().unwrap_or(self.text.trim_end()).into();
+
         let mut output = CommandOutput::default();
         if let Some(error) = self.error {
             output.exit_code = FAILURE;
             output.stderr = format!("error: {error}\n");
-            self.json["error"] = error.into();
         }
 
         output.stdout = if is_json { format!("{}\n", self.json) } else { self.text };
