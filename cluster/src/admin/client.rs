@@ -78,7 +78,11 @@ impl<'a> Client<'a> {
     /// Returns the errors of the connection. The kind is `Unsupported` if the node runs release 0.1.4, which has then
     /// ignored the command.
     pub fn run(&mut self, command: &str) -> io::Result<Response> {
-        self.run_with(command, &mut |_| Err(io::Error::other("the command names no file").into()))
+        let response = self.start(command)?;
+        let Some(task) = task_of(&response) else { return Ok(response) };
+
+        let result = self.follow_or_stop(task, &mut |_| Err(io::Error::other("the command names no file").into()));
+        result.map_err(|error| with_advice(&error, "The command may be incomplete, so repeat it"))
     }
 
     /// Writes a backup to a new file on this host. With `resumes`, it continues the partial file of an earlier call.
@@ -146,7 +150,7 @@ impl<'a> Client<'a> {
             Ok(Response { status: 503, body }) if !self.wants_json => {
                 Ok(Response::new(503, format!("{}. {advice}\n", body.trim_end())))
             }
-            result => result.map_err(|error| io::Error::new(error.kind(), format!("{error}. {advice}"))),
+            result => result.map_err(|error| with_advice(&error, advice)),
         }
     }
 
@@ -164,21 +168,31 @@ impl<'a> Client<'a> {
     }
 
     fn run_with(&mut self, command: &str, server: Server<'_>) -> io::Result<Response> {
+        let response = self.start(command)?;
+
+        match task_of(&response) {
+            Some(task) => self.follow_or_stop(task, server),
+            None => Ok(response),
+        }
+    }
+
+    fn start(&mut self, command: &str) -> io::Result<Response> {
         // A flag comes first, so that release 0.1.4 rejects the line instead of taking a later flag for a zone.
         let format = if self.wants_json { "--json " } else { "" };
         let response = self.connection.post(format!("--client {format}{command}").as_bytes(), false)?;
 
-        match (response.status, response.body.trim_end().parse()) {
-            (400, _) if response.body.starts_with("\"--client\" is not a command") => {
-                let problem = "this node runs release 0.1.4, which lacks this command or flag; use an upgraded node";
-                Err(io::Error::new(io::ErrorKind::Unsupported, problem))
-            }
-            (202, Ok(task)) => self.follow(task, server).inspect_err(|_| {
-                // Without this message, the task stops after its idle time.
-                let _ = self.connection.post(&polls::encode_poll(task, &Poll::Stop), false);
-            }),
-            _ => Ok(response),
+        if response.status == 400 && response.body.starts_with("\"--client\" is not a command") {
+            let problem = "this node runs release 0.1.4, which lacks this command or flag; use an upgraded node";
+            return Err(io::Error::new(io::ErrorKind::Unsupported, problem));
         }
+        Ok(response)
+    }
+
+    fn follow_or_stop(&mut self, task: u64, server: Server<'_>) -> io::Result<Response> {
+        self.follow(task, server).inspect_err(|_| {
+            // Without this message, the task stops after its idle time.
+            let _ = self.connection.post(&polls::encode_poll(task, &Poll::Stop), false);
+        })
     }
 
     fn follow(&mut self, task: u64, server: Server<'_>) -> io::Result<Response> {
@@ -234,6 +248,15 @@ impl<'a> Client<'a> {
         }
         Ok(update)
     }
+}
+
+/// Returns the id of the task, if the response shows that the command runs as a task.
+fn task_of(response: &Response) -> Option<u64> {
+    response.body.trim_end().parse().ok().filter(|_| response.status == 202)
+}
+
+fn with_advice(error: &io::Error, advice: &str) -> io::Error {
+    io::Error::new(error.kind(), format!("{error}. {advice}"))
 }
 
 fn read_update(response: &Response) -> io::Result<Update> {

@@ -45,8 +45,11 @@ pub(super) const OUTAGE: Remedy = remedy(OPERATIONS, "Bring the nodes back, or `
 pub(super) const LACKS_COPY: Remedy =
     remedy(NODES, "Bring the unhealthy nodes back, or wait until the cluster has replaced their replicas.");
 
-const NO_MAJORITY: Remedy =
-    remedy(RECOVERY, "Bring the unavailable nodes back. Only if they are lost permanently, run `recover`.");
+const NO_MAJORITY: Remedy = remedy(
+    RECOVERY,
+    "Bring the unavailable nodes back. Only if they are lost permanently, or to complete an interrupted recovery, \
+     run `recover`.",
+);
 const IN_MAINTENANCE: Remedy = remedy(RESTARTS, "It is in maintenance. Start it, and run `maintenance NODE off`.");
 const REJECTED: Remedy = remedy(JOINING, "The node cannot take part until that is corrected.");
 const UNREACHED: Remedy = remedy(CATALOG, "Start the node, or repair the network.");

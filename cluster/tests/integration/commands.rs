@@ -154,6 +154,20 @@ fn a_backup_whose_client_stalls_can_be_cancelled_and_does_not_block_a_shutdown()
 }
 
 #[test]
+fn an_interrupted_command_asks_for_a_repetition() {
+    let (_network, node) = single_node("");
+    let mut link = Link(
+        |body: &[u8], is_poll: bool| {
+            if is_poll { Err(io::ErrorKind::Interrupted.into()) } else { Ok(post(&node, body)) }
+        },
+    );
+
+    let error = Client::new(&mut link, false).run("verify").unwrap_err();
+    assert_eq!(error.kind(), io::ErrorKind::Interrupted);
+    assert!(error.to_string().ends_with("so repeat it"), "{error}");
+}
+
+#[test]
 fn a_change_that_reduces_safety_needs_confirmation_unless_a_released_program_sends_it() {
     let (_network, node) = single_node("");
     let partition = route(&node, "a").group();
