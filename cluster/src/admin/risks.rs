@@ -6,6 +6,7 @@ use super::{partitions, recovery};
 use crate::catalog::Head;
 use crate::cluster::Cluster;
 use crate::error::Rejection;
+use crate::router::Membership;
 use crate::settings::SharedSettings;
 use crate::status::{ClusterStatus, PartitionProblem};
 use raftyard_node::NodeId;
@@ -65,9 +66,21 @@ async fn consequence(cluster: &Cluster, command: &Command) -> Result<Option<Repl
         }
         Command::Recover(ref lost) => return recovery::preview(cluster, lost).await.map(Some),
         Command::CancelRestore => Some("If a restore is unfinished, this deletes all data of the cluster.".to_owned()),
+        Command::Backup | Command::Restore => return check_membership(cluster).map(|()| None),
         _ => None,
     };
     Ok(text.map(Reply::ok))
+}
+
+/// Without a cluster, a job would only wait for its timeout.
+fn check_membership(cluster: &Cluster) -> Result<(), Reply> {
+    // A node that has just entered a cluster counts as waiting until its first poll has ended.
+    let has_cluster = cluster.router.local().manifest().is_some();
+
+    match cluster.router.membership() {
+        Membership::Waiting(reason) if !has_cluster => Err(Reply::new(503, reason)),
+        _ => Ok(()),
+    }
 }
 
 fn fewer_replicas(old: usize, new: usize) -> Option<String> {

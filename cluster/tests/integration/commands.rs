@@ -1,7 +1,7 @@
 //! The operator's commands, through the client.
 
 use crate::corruptible::corrupt;
-use crate::{config, identity, open, open_all, replicas_on, route, settled, spec};
+use crate::{config, identity, join_config, open, open_all, replicas_on, route, settled, spec};
 use raftyard_cluster::admin::client::{Client, Connection, Progress, Response};
 use raftyard_cluster::admin::{Admin, HttpRequest};
 use raftyard_cluster::{Backup, Cluster};
@@ -165,6 +165,16 @@ fn an_interrupted_command_asks_for_a_repetition() {
     let error = Client::new(&mut link, false).run("verify").unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::Interrupted);
     assert!(error.to_string().ends_with("so repeat it"), "{error}");
+}
+
+#[test]
+fn a_node_without_a_cluster_rejects_a_backup_or_a_restore_before_it_starts() {
+    let network = TestCluster::new(2);
+    let node = open(&network, 1, &join_config(&[1, 2]), &Default::default());
+    wait_until("the node's first greetings", || post(&node, b"status").body.contains("has not entered a cluster"));
+
+    expect(&node, "backup --dry-run", 503, "has not entered a cluster");
+    expect(&node, "restore --dry-run", 503, "has not entered a cluster");
 }
 
 #[test]
