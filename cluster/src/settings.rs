@@ -70,7 +70,11 @@ impl SharedSettings {
         } else if let Some((name, _)) = sizes.into_iter().find(|(_, value)| *value == 0) {
             return Err(format!("{name} must be greater than zero"));
         } else if self.merge_bytes > self.split_bytes / 2 {
-            return Err(format!("merge_bytes must be at most half of split_bytes, which is {}", self.split_bytes / 2));
+            return Err(format!(
+                "merge_bytes must be at most half of split_bytes, but they are {} and {}; lower merge_bytes or raise \
+                 split_bytes",
+                self.merge_bytes, self.split_bytes
+            ));
         } else if !(10..=100).contains(&self.fill_percent_max) {
             return Err("fill_percent_max must be from 10 to 100".to_owned());
         }
