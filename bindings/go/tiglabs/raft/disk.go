@@ -74,7 +74,7 @@ func (d *disk) open() error {
 	})
 }
 
-func (d *disk) isOutsideDataDir() bool { return filepath.Base(filepath.Dir(d.home)) == layout.RootName }
+func (d *disk) isOutsideDataDir() bool { return layout.IsDiskHome(d.home) }
 
 func (d *disk) openNode() error {
 	config := &d.host.config

@@ -86,7 +86,7 @@ func (s *disks) homeIn(root string) string {
 			return use.home
 		}
 	}
-	return filepath.Join(root, fmt.Sprintf("node-%d-%016x", s.host.config.NodeID, s.host.ledger.installation))
+	return filepath.Join(root, layout.HomeName(s.host.config.NodeID, s.host.ledger.installation))
 }
 
 // acquire opens a log if necessary, and keeps it open until release is called or the log fails.

@@ -313,3 +313,24 @@ func TestPortClosesConnectionsThatNameNoLog(t *testing.T) {
 		c.equal(received, 0)
 	}
 }
+
+// RAFTYARD_DATA_DIR=~/.raftyard gives DataDir such a path.
+func TestDataDirInsideADirectoryNamedLikeARoot(t *testing.T) {
+	c := newCluster(t, 1, 1, smallSegments)
+	n := c.nodes[0]
+	n.Stop()
+	n.config.DataDir = filepath.Join(c.newDisk(), layout.RootName, "node-1")
+	n.start()
+
+	n.dir = filepath.Join(n.config.DataDir, "..", "..", "wal")
+	c.createAll().submit("a")
+	c.equal(n.replica().disk.home, n.config.DataDir)
+
+	n.Stop()
+	moved := filepath.Join(c.TempDir(), "moved")
+	c.must(os.Rename(n.config.DataDir, moved))
+	n.config.DataDir = moved
+	n.start()
+	n.create(journalState{})
+	n.awaits("a")
+}

@@ -29,6 +29,22 @@ var ErrNoMarker = errors.New("the directory has no file " + MarkerName)
 // Identity is the content of the file IDName.
 type Identity struct{ ID uint64 }
 
+const homeFormat = "node-%d-%016x"
+
+// HomeName returns the name of a new home in a disk's root.
+func HomeName(server, installation uint64) string {
+	return fmt.Sprintf(homeFormat, server, installation)
+}
+
+// IsDiskHome reports whether a path has the form of a home outside DataDir. The parent's name does not suffice, because
+// an application may put its DataDir into a directory with that name.
+func IsDiskHome(home string) bool {
+	var server, installation uint64
+	_, err := fmt.Sscanf(filepath.Base(home), homeFormat, &server, &installation)
+
+	return err == nil && filepath.Base(home) == HomeName(server, installation) && filepath.Base(filepath.Dir(home)) == RootName
+}
+
 // ReadID returns the id of the log in a home, or 0 for a plain log.
 func ReadID(home string) (uint64, error) {
 	if _, err := os.Stat(filepath.Join(home, "log")); err != nil {
@@ -58,7 +74,7 @@ func Find(dir, dataDir string) (home string, log uint64, err error) {
 	// The disk may be mounted elsewhere by now, so the stored path is the last choice.
 	homes := []string{dataDir, filepath.Join(dataDir, PlainName)}
 	remedy := "use the right DataDir"
-	if filepath.Base(filepath.Dir(marker.Home)) == RootName {
+	if IsDiskHome(marker.Home) {
 		homes = append(homesAbove(dir, filepath.Base(marker.Home)), marker.Home)
 		remedy = "restore " + marker.Home
 	}
