@@ -14,8 +14,12 @@ import (
 	"raftyard/tiglabs/raft/internal/layout"
 )
 
-// retiredPrefix starts the name of each directory that has a server's files after an export.
-const retiredPrefix = "exported-"
+const (
+	// retiredPrefix starts the name of each directory that has a server's files after an export.
+	retiredPrefix = "exported-"
+
+	passDataDir = "pass Config.DataDir or RAFTYARD_DATA_DIR first"
+)
 
 // serverFiles lists the files of a DataDir in the order of their retirement. A repeated export needs a log as long as
 // it finds that log's rafts.
@@ -36,13 +40,29 @@ func findServer(path string, further []string) (server stoppedServer, err error)
 
 	paths, err := recordedHomes(filepath.Join(server.dataDir, "ledger"))
 	for _, path := range append(paths, further...) {
-		home := filepath.Clean(path)
+		home, isHome := asDiskHome(path)
 		isSame := func(known string) bool { return realPath(known) == realPath(home) }
-		if filepath.Base(filepath.Dir(home)) == layout.RootName && !slices.ContainsFunc(server.diskHomes, isSame) {
+		if isHome && !slices.ContainsFunc(server.diskHomes, isSame) {
 			server.diskHomes = append(server.diskHomes, home)
 		}
 	}
+
+	if err == nil && len(server.diskHomes) == 0 && !isDataDir(server.dataDir) {
+		err = notDataDir(path)
+	}
 	return server, err
+}
+
+// asDiskHome tries the path with and without its links, because the root itself may be a link.
+func asDiskHome(path string) (home string, isHome bool) {
+	absolute, _ := filepath.Abs(path) // An empty result is not a home.
+
+	for _, home := range []string{absolute, realPath(path)} {
+		if filepath.Base(filepath.Dir(home)) == layout.RootName {
+			return home, true
+		}
+	}
+	return "", false
 }
 
 // recordedHomes omits a missing home whose rafts were all deleted or moved, as on a disk that was decommissioned.
@@ -61,30 +81,52 @@ func recordedHomes(ledger string) (homes []string, err error) {
 	return homes, err
 }
 
-// findDataDir also accepts the value of RAFTYARD_DATA_DIR.
+// findDataDir also accepts the value of RAFTYARD_DATA_DIR, and an empty directory in place of a DataDir that is gone.
 func findDataDir(path string) (string, error) {
 	files, err := os.ReadDir(path)
 	if err != nil {
-		return "", err
+		return "", fmt.Errorf("%w; %s", err, passDataDir)
+	}
+	if _, isHome := asDiskHome(path); isHome {
+		return "", fmt.Errorf("%s is the log of one disk; %s, or an empty directory if that is gone", path, passDataDir)
+	}
+	if len(files) == 0 || isDataDir(path) {
+		return path, nil
 	}
 
 	var nodes []string
 	for _, file := range files {
-		switch name := file.Name(); {
-		case name == "ledger" || name == "rafts" || strings.HasPrefix(name, retiredPrefix):
-			return path, nil
-		case strings.HasPrefix(name, "node-"):
-			nodes = append(nodes, filepath.Join(path, name))
+		if node := filepath.Join(path, file.Name()); strings.HasPrefix(file.Name(), "node-") && isDir(node) {
+			nodes = append(nodes, node)
 		}
 	}
 
 	switch len(nodes) {
 	case 0:
-		return "", fmt.Errorf("%s is not the DataDir of a server; pass Config.DataDir or RAFTYARD_DATA_DIR first", path)
+		return "", notDataDir(path)
 	case 1:
 		return findDataDir(nodes[0])
 	}
 	return "", fmt.Errorf("%s has several servers; export each of %s", path, strings.Join(nodes, ", "))
+}
+
+// isDataDir does not rely on names such as "rafts" and "log" alone. An application may use them for its own files,
+// which an export would then move aside and declare obsolete.
+func isDataDir(path string) bool {
+	dir := oldDir(path)
+	if dir.has(filepath.Join("ledger", installationName)) || dir.has("log/lock") && dir.has("rafts") {
+		return true
+	}
+
+	return slices.ContainsFunc(children(path, ""), func(child oldDir) bool {
+		digits, isRetired := strings.CutPrefix(filepath.Base(string(child)), retiredPrefix)
+		_, invalid := strconv.ParseUint(digits, 10, 64)
+		return isRetired && invalid == nil && (child.has("ledger") || child.has("rafts"))
+	})
+}
+
+func notDataDir(path string) error {
+	return fmt.Errorf("%s is not the DataDir of a server; %s", path, passDataDir)
 }
 
 // homes returns the directories of the logs that are not retired yet.

@@ -261,6 +261,54 @@ func TestRejectedExportAndDryRunChangeNothing(t *testing.T) {
 	c.equal(oldDir(waiting.dir).has(fenceName), true)
 }
 
+func TestExportMovesNothingInADirectoryThatIsNotADataDir(t *testing.T) {
+	c := newCluster(t, 0, 0)
+
+	for _, name := range []string{"rafts", "ledger", "exported-volumes"} {
+		n := &testNode{c: c, config: Config{DataDir: t.TempDir()}}
+		n.dir = filepath.Join(n.config.DataDir, name, "1")
+		n.hadLog(0, 1, oldCommands(1, "a"))
+		c.must(os.WriteFile(filepath.Join(n.config.DataDir, "log"), nil, 0o644))
+		before := c.listFiles(n.config.DataDir)
+
+		c.fails(n.export(ExportConfig{SkipFailed: true}), "is not the DataDir")
+		c.equal(c.listFiles(n.config.DataDir), before)
+	}
+}
+
+func TestExportContinuesAfterAnyFileOfTheDataDirWasRetired(t *testing.T) {
+	c := newCluster(t, 1, 1, smallSegments)
+	n := c.nodes[0]
+	n.Stop()
+
+	retired, err := os.MkdirTemp(n.config.DataDir, retiredPrefix)
+	c.must(err)
+	for _, name := range serverFiles {
+		c.must(ignoreMissing(os.Rename(filepath.Join(n.config.DataDir, name), filepath.Join(retired, name))))
+		c.must(n.export(ExportConfig{DryRun: true}))
+	}
+}
+
+func TestDiskIsExportedAfterTheDataDirWasEmptied(t *testing.T) {
+	c := newCluster(t, 1, 1, smallSegments)
+	n := c.nodes[0]
+	n.useNewDisk()
+	c.createAll().submit("a")
+	home := n.host.(*host).replica(testID).disk.home
+	n.Stop()
+
+	n.config.DataDir = filepath.Dir(home)
+	c.fails(n.export(ExportConfig{}), "is the log of one disk")
+
+	n.config.DataDir = t.TempDir()
+	c.fails(n.export(ExportConfig{}), "is not the DataDir")
+
+	link := filepath.Join(t.TempDir(), "link")
+	c.must(os.Symlink(home, link))
+	c.must(n.export(ExportConfig{Search: []string{link}}))
+	c.equal(n.exported(), []string{"a"})
+}
+
 func TestCheckListsEveryFaultyLogAndChangesNothing(t *testing.T) {
 	c := newCluster(t, 0, 0)
 	root := t.TempDir()
