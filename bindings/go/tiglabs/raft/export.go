@@ -108,7 +108,9 @@ func (e *export) prepareRaft(home string, stored record, source exportSource) {
 	case dir != "":
 		source.dir = dir
 		stored.Dir = string(dir)
-		summary, err = e.draft(source)
+		if err = checkNotCopy(home, source); err == nil {
+			summary, err = e.draft(source)
+		}
 	case oldDir(stored.Dir).has(oldlog.MetaName):
 		summary = "already exported"
 	default:
@@ -120,6 +122,28 @@ func (e *export) prepareRaft(home string, stored record, source exportSource) {
 		err = fmt.Errorf("raft %d: %w", source.id, err)
 	}
 	e.results.add(stored.Dir, fmt.Sprintf("raft %d: %s", source.id, summary), err)
+}
+
+// checkNotCopy fails if the marker names another home that still has the raft. A copy has the same tokens as its
+// original, but lacks the later writes.
+func checkNotCopy(home string, source exportSource) error {
+	var marker, other record
+	if err := readJSON(source.dir.path(markerName), &marker); err != nil || marker.Home == "" {
+		return err
+	}
+
+	// The home may have been moved, and its old place may be unreadable.
+	readJSON(filepath.Join(marker.Home, "rafts", fmt.Sprint(source.id, ".json")), &other)
+	if other.Token == marker.Token && !isSameDir(home, marker.Home) {
+		return fmt.Errorf("it last ran with the log in %s, so %s is a copy; export the original", marker.Home, home)
+	}
+	return nil
+}
+
+func isSameDir(a, b string) bool {
+	first, firstErr := os.Stat(a)
+	second, secondErr := os.Stat(b)
+	return firstErr == nil && secondErr == nil && os.SameFile(first, second)
 }
 
 // checkDeleted fails if a directory that was not found may still exist. The link is a hard link to its marker, unless

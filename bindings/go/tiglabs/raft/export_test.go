@@ -3,6 +3,7 @@
 package raft
 
 import (
+	"errors"
 	"fmt"
 	"io/fs"
 	"os"
@@ -61,6 +62,18 @@ func (c *cluster) listFiles(roots ...string) (files []string) {
 		}))
 	}
 	return files
+}
+
+func (c *cluster) copyFiles(from, to string) {
+	c.must(filepath.WalkDir(from, func(path string, file fs.DirEntry, err error) error {
+		target := filepath.Join(to, strings.TrimPrefix(path, from))
+		if err != nil || file.IsDir() {
+			return errors.Join(err, os.MkdirAll(target, 0o755))
+		}
+
+		data, err := os.ReadFile(path)
+		return errors.Join(err, os.WriteFile(target, data, 0o644))
+	}))
 }
 
 func TestExportedLogsAreAdoptedAgain(t *testing.T) {
@@ -307,6 +320,28 @@ func TestDiskIsExportedAfterTheDataDirWasEmptied(t *testing.T) {
 	c.must(os.Symlink(home, link))
 	c.must(n.export(ExportConfig{Search: []string{link}}))
 	c.equal(n.exported(), []string{"a"})
+}
+
+func TestExportRejectsAnOutdatedCopyOfTheDataDir(t *testing.T) {
+	c := newCluster(t, 1, 1, smallSegments).createAll()
+	n := c.nodes[0]
+	c.submit("a")
+	n.Stop()
+
+	backup := *n
+	backup.config.DataDir = t.TempDir()
+	c.copyFiles(n.config.DataDir, backup.config.DataDir)
+
+	n.start()
+	c.createAll().submit("b")
+	n.Stop()
+	c.fails(backup.export(ExportConfig{}), "last ran with the log in "+n.config.DataDir)
+
+	moved := filepath.Join(t.TempDir(), "moved")
+	c.must(os.Rename(n.config.DataDir, moved))
+	n.config.DataDir = moved
+	c.must(n.export(ExportConfig{}))
+	c.equal(n.exported(), []string{"a", "b"})
 }
 
 func TestCheckListsEveryFaultyLogAndChangesNothing(t *testing.T) {
