@@ -5,6 +5,7 @@ package raft
 import (
 	"errors"
 	"fmt"
+	"path/filepath"
 	"syscall"
 
 	"raftyard/tiglabs/raft/internal/oldlog"
@@ -17,6 +18,11 @@ func checkLogs(roots []string, report func(DirReport)) error {
 	results := tally{report: report}
 	isLog := func(name string) bool { return oldlog.IsSegment(name) || name == fenceName }
 	for _, dir := range results.find(roots, isLog) {
+		// An interrupted export leaves these directories. They are not rafts, and their files may be incomplete.
+		if name := filepath.Base(dir); name == draftName || name == stagedName {
+			continue
+		}
+
 		summary, err := checkOldDir(oldDir(dir))
 		results.add(dir, summary, err)
 	}

@@ -357,6 +357,7 @@ func TestCheckListsEveryFaultyLogAndChangesNothing(t *testing.T) {
 	c.must(os.Truncate(write("corrupt", 1)[0], 40))
 	c.must(os.Remove(write("gap", 1)[1]))
 	write("intact", 1)
+	c.must(os.Truncate(write(filepath.Join("intact", draftName), 1)[0], 40))
 	write("short", 6)
 	c.must(os.Symlink(root, filepath.Join(root, "loop")))
 
