@@ -329,7 +329,7 @@ func (a *adoption) catchUp(plan *agreement.Plan) error {
 		peers, _ = json.Marshal(a.peers.list()) // This type always has an encoding.
 	}
 	err = a.machine.tail.write(a.stored, peers, func(visit entryVisitor) (uint64, error) {
-		store := func(entry proto.Entry) error { return visit(entry.Index, envelopeOf(entry)) }
+		store := func(entry proto.Entry) error { return visit(entry.Index, withTerm(envelopeOf(entry), entry.Term)) }
 		return plan.Start().Index, history.Each(a.stored, plan.End.Index, store)
 	})
 	if err != nil {

@@ -5,6 +5,7 @@ package raft
 import (
 	"errors"
 	"fmt"
+	"io"
 	"slices"
 
 	"raftyard"
@@ -121,8 +122,9 @@ func (s exportSource) adoptedPrefix(vote storedVote) (logPrefix, error) {
 	return logPrefix{oldlog.State{Term: max(log.Term, start.Term), Commit: start.Index, Base: log.Base}, each}, nil
 }
 
-// tailPrefix gives the entries of the tail file the term of base, because that file has no terms. This never makes
-// different logs match: the leader of that term had these same entries. At worst, a lagging peer gets a snapshot.
+// tailPrefix keeps the terms that the tail file has. Any other position gets the term of a later entry. This never
+// makes different logs match, because the leader of that term had these same entries. However, a peer whose log ends at
+// such a position can catch up from this replica only through a newer snapshot.
 func (s exportSource) tailPrefix(base oldlog.Position) (logPrefix, error) {
 	prefix := logPrefix{oldlog.State{Base: base}, func(func(proto.Entry) error) error { return nil }}
 	if base.Index == 0 {
@@ -133,26 +135,46 @@ func (s exportSource) tailPrefix(base oldlog.Position) (logPrefix, error) {
 		return prefix, err
 	}
 
-	if prefix.Base.Index = tail.after; tail.after == 0 {
+	first, err := tail.frames.next(frameEntry)
+	if err != nil && err != io.EOF {
+		tail.close()
+		return prefix, err
+	}
+
+	isEmpty := err == io.EOF
+	term := base.Term
+	if first.index == tail.after+1 {
+		term = termOf(first.data, base.Term)
+	}
+	if prefix.Base = (oldlog.Position{Index: tail.after, Term: term}); tail.after == 0 {
 		prefix.Base.Term = 0
 	}
+
 	prefix.each = func(visit func(proto.Entry) error) error {
 		defer tail.close()
 
 		// The file may omit empty entries.
 		next := tail.after + 1
 		extend := func(index uint64, data []byte) (err error) {
+			term = max(term, termOf(data, base.Term))
+
 			for ; next <= min(index, base.Index) && err == nil; next++ {
-				entry := proto.Entry{Index: next, Term: base.Term}
+				entry := proto.Entry{Index: next, Term: term}
 				if next == index {
-					entry, err = oldEntry(next, base.Term, data)
+					entry, err = oldEntry(next, term, data)
 				}
 				err = errors.Join(err, visit(entry))
 			}
 			return err
 		}
-		if err := tail.frames.eachEntry(extend); err != nil {
-			return err
+
+		if !isEmpty {
+			if err := extend(first.index, first.data); err != nil {
+				return err
+			}
+			if err := tail.frames.eachEntry(extend); err != nil {
+				return err
+			}
 		}
 		return extend(base.Index, nil)
 	}

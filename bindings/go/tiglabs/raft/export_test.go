@@ -344,6 +344,22 @@ func TestExportRejectsAnOutdatedCopyOfTheDataDir(t *testing.T) {
 	c.equal(n.exported(), []string{"a", "b"})
 }
 
+func TestExportKeepsTheTermsOfTheEntriesInTheTailFile(t *testing.T) {
+	c := newCluster(t, 1, 1, adopting, smallSegments)
+	n := c.nodes[0]
+	n.hadLog(0, 4, oldCommands(1, "a", "b"), oldCommands(2, "", "c"))
+	n.create(journalState{commands: []string{"a"}, index: 1})
+	n.Stop()
+
+	c.must(oldDir(n.dir).removeOldLog())
+	c.must(n.export(ExportConfig{}))
+
+	log, err := oldlog.Open(n.dir)
+	c.must(err)
+	c.equal(log.Base, oldlog.Position{Index: 1, Term: 1})
+	c.equal(log.TermEnds(0)[:2], []oldlog.Position{{Index: 2, Term: 1}, {Index: 4, Term: 2}})
+}
+
 func TestCheckListsEveryFaultyLogAndChangesNothing(t *testing.T) {
 	c := newCluster(t, 0, 0)
 	root := t.TempDir()

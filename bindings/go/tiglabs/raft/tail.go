@@ -23,6 +23,23 @@ type tailFile struct {
 	mu   sync.Mutex
 }
 
+// withTerm returns an envelope for a tail file, in which an export finds the entry's term. The term replaces the
+// sequence number, and the proposer's number becomes 0, so releases that do not expect a term ignore it.
+func withTerm(envelope []byte, term uint64) []byte {
+	data := make([]byte, max(len(envelope), envelopeBytes))
+	copy(data, envelope)
+	stamp(data, 0, term)
+	return data
+}
+
+// termOf reverses withTerm. It returns the fallback for an envelope without a term.
+func termOf(envelope []byte, fallback uint64) uint64 {
+	if op, err := decode(envelope); err == nil && op.nonce == 0 && op.sequence != 0 {
+		return op.sequence
+	}
+	return fallback
+}
+
 type openTail struct {
 	file        *os.File
 	frames      frameReader
