@@ -93,6 +93,8 @@ func (m *membership) propose(change proto.ConfChange, data []byte) error {
 	switch {
 	case change.Type == proto.ConfAddNode && !isMember:
 		return m.add(status, node, data)
+	case change.Type == proto.ConfRemoveNode && isRemovable && m.needsNewcomer(status, node):
+		return raftyard.ErrInProgress
 	case change.Type == proto.ConfRemoveNode && isRemovable && node == r.host.config.NodeID:
 		return m.leave(status, data)
 	case change.Type == proto.ConfRemoveNode && isRemovable:
@@ -130,6 +132,21 @@ func (m *membership) promoteEarly(status raftyard.GroupStatus, member raftyard.M
 		}
 	}
 	return raftyard.ErrInProgress
+}
+
+// needsNewcomer reports whether the voters that remain after a removal lack a running majority until the newcomer has
+// caught up. Such a removal could not commit, and no leader could be elected to promote the newcomer.
+func (m *membership) needsNewcomer(status raftyard.GroupStatus, removed uint64) bool {
+	members := slices.DeleteFunc(slices.Clone(status.Membership.Members), func(m raftyard.Member) bool { return m.Node == removed })
+	if !slices.ContainsFunc(members, isCatchingUp) {
+		return false
+	}
+
+	voters := countVoters(members)
+	for _, down := range m.replica.downReplicas() {
+		members = slices.DeleteFunc(members, func(m raftyard.Member) bool { return m.Node == down.NodeID })
+	}
+	return 2*countVoters(members) <= voters
 }
 
 func (m *membership) remove(status raftyard.GroupStatus, node uint64, data []byte) error {

@@ -261,3 +261,33 @@ func TestFollowersElectASuccessorWithoutAnElectionTimeout(t *testing.T) {
 	c.must(c.nodes[0].RemoveRaft(testID))
 	c.submit("b")
 }
+
+func TestRemovalWaitsForTheNewcomerIfAnotherMemberIsDown(t *testing.T) {
+	c := newCluster(t, 4, 1, smallSegments, calm)
+	newcomer := c.nodes[3]
+	c.nodes = c.nodes[:3]
+	c.createAll().grow()
+	c.change(proto.ConfAddNode, proto.Peer{ID: 4})
+	c.nodes[2].Stop()
+
+	// Without the newcomer's vote, the remaining members could neither commit the removal nor elect a leader.
+	leader := c.nodes[0].replica()
+	before, _ := leader.status()
+	for _, peer := range c.peers[:2] {
+		change := proto.ConfChange{Type: proto.ConfRemoveNode, Peer: peer}
+		attempt := make(chan error, 1)
+		go func() { attempt <- leader.membership.propose(change, encodeChange(&change)) }()
+
+		c.until(func() bool {
+			status, _ := leader.status()
+			c.equal(status.Membership.Index, before.Membership.Index)
+			return len(attempt) > 0
+		})
+		c.equal(<-attempt, raftyard.ErrInProgress)
+	}
+
+	newcomer.create(journalState{})
+	c.change(proto.ConfRemoveNode, c.peers[1])
+	c.submit("a")
+	newcomer.awaits("a")
+}
