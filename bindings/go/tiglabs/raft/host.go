@@ -6,12 +6,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"raftyard"
 	"raftyard/tiglabs/raft/internal/layout"
 	"raftyard/tiglabs/raft/logger"
 )
@@ -37,6 +39,8 @@ type host struct {
 	// callers counts the goroutines that may be calling the application. The library waits only for its own threads.
 	callers     atomic.Int64
 	stopTimeout time.Duration
+	// spool is raftyard.Spool, except in tests.
+	spool func(dir string, finish func(io.Reader, *raftyard.Install) error) (raftyard.Sink, error)
 }
 
 func openHost(config Config) (_ backend, err error) {
@@ -50,6 +54,7 @@ func openHost(config Config) (_ backend, err error) {
 	}
 
 	h := &host{config: config, stopTimeout: stopTimeout, ledger: &ledger{dir: filepath.Join(config.DataDir, "ledger")}}
+	h.spool = raftyard.Spool
 	h.ctx, h.cancel = context.WithCancelCause(context.Background())
 	h.disks = disks{host: h, byHome: map[string]*diskUse{}}
 	h.calls = rpcPeers{ctx: h.ctx, config: &h.config, links: map[uint64]*link{}}

@@ -221,7 +221,7 @@ func (m *machine) Restore() (raftyard.Sink, error) {
 	}
 
 	var end streamEnd
-	sink, err := raftyard.Spool(m.replica.disk.home, func(stream io.Reader, at *raftyard.Install) error {
+	sink, err := m.replica.host.spool(m.replica.disk.home, func(stream io.Reader, at *raftyard.Install) error {
 		err := installSnapshot(m, newFrameReader(stream), end, at)
 		m.hasFailedTransfer.Store(err != nil)
 		return err
@@ -231,11 +231,25 @@ func (m *machine) Restore() (raftyard.Sink, error) {
 		return sink, raftyard.ErrDeclined
 	}
 	m.receiving.Add(1)
-	sink.Writer = io.MultiWriter(sink.Writer, &end)
+	sink.Writer = io.MultiWriter(spoolWriter{sink.Writer, m}, &end)
 	closeSpool := sink.Close
 	sink.Close = func() {
 		closeSpool()
 		m.receiving.Add(-1)
 	}
 	return sink, nil
+}
+
+// spoolWriter lets the replica continue after a snapshot did not fit on its disk. The state machine is still intact.
+type spoolWriter struct {
+	file    io.Writer
+	machine *machine
+}
+
+func (w spoolWriter) Write(data []byte) (int, error) {
+	count, err := w.file.Write(data)
+	if err != nil {
+		w.machine.hasFailedTransfer.Store(true)
+	}
+	return count, err
 }

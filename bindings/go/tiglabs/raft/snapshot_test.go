@@ -5,13 +5,16 @@ package raft
 import (
 	"bytes"
 	"errors"
+	"io"
 	"math"
 	"os"
 	"slices"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
 
+	"raftyard"
 	"raftyard/tiglabs/raft/proto"
 )
 
@@ -105,6 +108,30 @@ func TestFailedSnapshotsAreRepeated(t *testing.T) {
 	c.nodes[1].awaits("a")
 	c.submit("b")
 	c.nodes[1].awaits("a", "b")
+}
+
+type fullFile struct{}
+
+func (fullFile) Write([]byte) (int, error) { return 0, syscall.ENOSPC }
+
+func TestSnapshotThatDoesNotFitOnTheDiskIsRepeated(t *testing.T) {
+	c := newCluster(t, 2, 1, smallSegments)
+	n := c.nodes[1]
+
+	var attempts atomic.Int64
+	n.host.(*host).spool = func(dir string, finish func(io.Reader, *raftyard.Install) error) (raftyard.Sink, error) {
+		sink, err := raftyard.Spool(dir, finish)
+		if attempts.Add(1) <= 2 {
+			sink.Writer = fullFile{}
+		}
+		return sink, err
+	}
+
+	c.nodes[0].truncateTo(c.createAll().submit("a"))
+	addEmpty(n)
+	c.until(func() bool { return n.journal.state().restores > 0 || n.journal.state().fatal != nil })
+	c.equal(n.journal.state().fatal, (*FatalError)(nil))
+	n.awaits("a")
 }
 
 type unclosableSnapshot struct{ proto.Snapshot }
