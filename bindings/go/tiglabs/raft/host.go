@@ -36,7 +36,8 @@ type host struct {
 	// closing orders CreateRaft before or after Stop.
 	closing sync.RWMutex
 	workers sync.WaitGroup
-	// callers counts the goroutines that may be calling the application. The library waits only for its own threads.
+	// callers counts the goroutines that may be calling the application or writing files. The library waits only for
+	// its own threads.
 	callers     atomic.Int64
 	stopTimeout time.Duration
 	// spool is raftyard.Spool, except in tests.
@@ -134,6 +135,7 @@ func (h *host) create(config RaftConfig) error {
 		return err
 	}
 
+	done := h.delayStop()
 	h.closing.RLock()
 	if h.ctx.Err() != nil {
 		err = ErrStopped
@@ -143,10 +145,15 @@ func (h *host) create(config RaftConfig) error {
 	h.closing.RUnlock()
 	if err != nil {
 		r.releaseDisk()
+		done()
 		return err
 	}
+
 	opened := make(chan error, 1)
-	go (&lifecycle{replica: r}).run(opened)
+	go func() {
+		defer done()
+		(&lifecycle{replica: r}).run(opened)
+	}()
 	return <-opened
 }
 

@@ -70,7 +70,6 @@ func (l *lifecycle) run(opened chan<- error) {
 }
 
 func (l *lifecycle) open() (err error) {
-	defer l.host.delayStop()()
 	if err := l.forcing.load(); err != nil {
 		return err
 	}

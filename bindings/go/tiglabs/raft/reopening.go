@@ -34,7 +34,6 @@ func (o opening) resume() {
 	if !o.machine.owesSnapshot || !pause(o.ctx, min(o.host.config.electionTimeout(), time.Second)) {
 		return
 	}
-	defer o.host.delayStop()()
 
 	err := repeatEmptySnapshot(&o.machine)
 	if err == nil {

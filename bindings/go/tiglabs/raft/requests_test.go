@@ -202,6 +202,20 @@ func TestReadIndexAndGetEntries(t *testing.T) {
 	c.equal(errorOf(n.GetEntries(testID, index, MB)), ErrCompacted)
 }
 
+// hookedResolver calls a function before its first reply.
+type hookedResolver struct {
+	SocketResolver
+	before    func()
+	wasCalled atomic.Bool
+}
+
+func (r *hookedResolver) NodeAddress(node uint64, socket SocketType) (string, error) {
+	if !r.wasCalled.Swap(true) {
+		r.before()
+	}
+	return r.SocketResolver.NodeAddress(node, socket)
+}
+
 func TestStopWaitsForCallsOutsideTheApplyThreads(t *testing.T) {
 	for name, prepare := range map[string]func(n *testNode, block func()){
 		"HandleLeaderChange": func(n *testNode, block func()) { n.journal.onLeader = func(uint64) { block() } },
@@ -209,16 +223,21 @@ func TestStopWaitsForCallsOutsideTheApplyThreads(t *testing.T) {
 			writeOldLog(n, 1, "a")
 			n.journal.onApply = func(string, uint64) error { block(); return nil }
 		},
+		"resolver": func(n *testNode, block func()) {
+			n.config.AdoptLogs = false
+			n.config.Resolver = &hookedResolver{SocketResolver: n.c, before: block}
+			n.start()
+		},
 	} {
 		prepare := prepare
 		t.Run(name, func(t *testing.T) {
 			c := newCluster(t, 1, 1, calm, func(config *Config) { config.AdoptLogs = true })
 			n := c.nodes[0]
-			n.host.(*host).stopTimeout = 2 * patience
 			gate, open := c.gate()
 			var isBlocked, hasStopped atomic.Bool
 			config := n.raftConfig(journalState{})
 			prepare(n, func() { isBlocked.Store(true); <-gate })
+			n.host.(*host).stopTimeout = 2 * patience
 			go n.CreateRaft(config)
 			c.until(isBlocked.Load)
 			go func() { n.Stop(); hasStopped.Store(true) }()
