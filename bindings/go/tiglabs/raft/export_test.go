@@ -360,6 +360,34 @@ func TestExportKeepsTheTermsOfTheEntriesInTheTailFile(t *testing.T) {
 	c.equal(log.TermEnds(0)[:2], []oldlog.Position{{Index: 2, Term: 1}, {Index: 4, Term: 2}})
 }
 
+func TestExportKeepsTheTermsOfTheEntriesThatCameWithASnapshot(t *testing.T) {
+	c := newCluster(t, 2, 1, calm, smallSegments)
+	stored := journalState{commands: []string{"a"}}
+	c.prepare = func(_ *testNode, j *journal) {
+		j.onSnapshot = func() (proto.Snapshot, error) { return snapshotOf(stored), nil }
+	}
+
+	first := c.nodes[0]
+	stored.index = c.createAll().submit("a")
+	index := c.submit("b")
+	first.truncateTo(stored.index)
+	first.start()
+	first.create(stored)
+	c.submit("c")
+	c.grow()
+	c.nodes[1].awaits("a", "b", "c")
+
+	var positions []oldlog.Position
+	for _, n := range c.nodes {
+		n.Stop()
+		c.must(n.export(ExportConfig{}))
+		log, err := oldlog.Open(n.dir)
+		c.must(err)
+		positions = append(positions, log.At(index))
+	}
+	c.equal(positions[1], positions[0])
+}
+
 func TestCheckListsEveryFaultyLogAndChangesNothing(t *testing.T) {
 	c := newCluster(t, 0, 0)
 	root := t.TempDir()

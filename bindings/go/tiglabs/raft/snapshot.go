@@ -131,7 +131,7 @@ func (s *snapshotSource) produceEntries() error {
 	}
 	entries, err := s.machine.replica.readLog(s.sent+1, s.last, MB)
 	for _, entry := range entries {
-		s.add(frame{frameEntry, entry.Index, payload(entry)})
+		s.add(frame{frameEntry, entry.Index, withTerm(payload(entry), entry.Term)})
 		s.sent = entry.Index
 	}
 	return err
