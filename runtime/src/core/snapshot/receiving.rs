@@ -357,6 +357,8 @@ impl Snapshots {
     }
 }
 
+/// Returns the final response to the sender. After `Done`, the sender waits for the replica's own reply, which a
+/// replica does not send for a message that it has rejected.
 fn notify_protocol(
     cx: &mut Context,
     replicas: &mut Replicas,
@@ -365,18 +367,22 @@ fn notify_protocol(
     sender: Sender,
     row: Row,
     begin: &SnapshotBegin,
-) {
+) -> TransferState {
+    let mut response = TransferState::Done;
     if sender.node == cx.config.node {
         replicas.update(cx, links, row, |replica, _| replica.raft_mut().start_from(now, begin.base.clone()));
-        return;
+        return response;
     }
+
     let message = begin.message();
     replicas.update(cx, links, row, |replica, cx| {
         if let Err(error) = replica.raft_mut().handle_message(now, sender, message) {
             cx.counters.messages_refused += 1;
             tracing::debug!(node = %sender.node, group = %begin.group, %error, "snapshot refused");
+            response = TransferState::Failed;
         }
     });
+    response
 }
 
 fn send_snapshot_answer(

@@ -128,8 +128,7 @@ impl Snapshots {
         }
         if has(raft, position) || begin.term < raft.term() && !imported {
             // The replica needs no snapshot, and its Raft reply informs the leader.
-            notify_protocol(view.cx, view.replicas, &view.links, now, sender, row, begin);
-            return Err(TransferState::Done);
+            return Err(notify_protocol(view.cx, view.replicas, &view.links, now, sender, row, begin));
         }
         if late { Err(TransferState::Failed) } else { Ok(row) }
     }

@@ -42,7 +42,7 @@ impl Snapshots {
         let Incoming { row, sender, begin, sink, log, received: bytes, .. } = incoming;
         let position = begin.base.position;
         let (before, applied) = (view.replicas[row].raft.base().position, view.replicas[row].raft.applied());
-        notify_protocol(view.cx, view.replicas, &view.links, view.cx.now, sender, row, &begin);
+        let response = notify_protocol(view.cx, view.replicas, &view.links, view.cx.now, sender, row, &begin);
         let group = &mut view.replicas[row];
         let installs = before != position && group.raft.base().position == position;
         if installs {
@@ -76,7 +76,7 @@ impl Snapshots {
                 return false;
             }
         }
-        self.send_final_response(view.cx, &mut view.links, sender, begin, TransferState::Done);
+        self.send_final_response(view.cx, &mut view.links, sender, begin, response);
         installs
     }
 

@@ -110,7 +110,7 @@ impl Reservations {
         }
     }
 
-    /// LogThrottle the reports to a node that is reachable again.
+    /// Repeats the reports to a node that is reachable again.
     pub(super) fn resend_reports(&self, links: &mut Outbox<'_>, node: NodeId) {
         self.queue.iter().filter(|entry| entry.node == node).for_each(|entry| entry.report_state(links));
     }

@@ -4,7 +4,7 @@ use crate::core::testing::TestHost;
 use crate::core::testing::machine::Forgetful;
 use crate::wire::FrameKind;
 use crate::wire::{SnapshotChunk, SnapshotEnd};
-use raftyard_raft::{Base, Configuration, ReplicaId, Term};
+use raftyard_raft::{Base, Configuration, Member, ReplicaId, Term};
 use std::sync::Arc;
 
 /// A core with `groups` followers and one berth for incoming snapshots, connected to nodes 2 and 3.
@@ -121,6 +121,23 @@ fn sender_is_notified_when_its_snapshot_is_not_installed() {
     snapshots.handle_snapshot_end(&mut host.snapshot_view(), now, link, &SnapshotEnd { transfer, bytes: 3, checksum });
     snapshots.receive_snapshots(&mut host.snapshot_view());
     assert_eq!(said(&mut host), [TransferState::Taken(3), TransferState::Failed]);
+}
+
+#[test]
+fn snapshot_that_the_protocol_rejects_is_not_reported_as_done() {
+    let mut host = TestHost::new();
+    let member = |replica, node| Member { replica: ReplicaId(replica), node };
+    let members = vec![member(1, NodeId(1)), member(2, NodeId(2).placeholder())];
+    host.add_replica(1, Configuration::with_learners(members, Vec::new()).expect("distinct nodes"));
+    host.connect(2);
+
+    // This replica has not bound the sender's member to a node yet.
+    let mut snapshots = Snapshots::new(1);
+    let link = begin(&mut snapshots, &mut host, 1, 2, 1);
+    piece(&mut snapshots, &mut host, link, 0, b"one");
+
+    let (said, held) = end(&mut snapshots, &mut host, link, b"one");
+    assert_eq!((said.last(), &held[..]), (Some(&TransferState::Failed), &b""[..]));
 }
 
 #[test]
