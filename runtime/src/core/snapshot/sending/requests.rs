@@ -23,9 +23,13 @@ use crate::group::SnapshotSource;
 use crate::wire::{SnapshotBegin, TransferId};
 use raftyard_raft::{Base, Instant};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// How often per `snapshot_timeout` a request is repeated. The receiver drops requests that are not.
 const RENEWALS: u32 = 4;
+/// The first pause before a request without any report is repeated. A receiver drops its rejection if it has no
+/// connection to the sender yet, as after a restart.
+const UNANSWERED_PAUSE: Duration = Duration::from_secs(1);
 /// A reservation waits for a local berth for `snapshot_timeout` divided by this number.
 const BERTH_WAIT_DIVISOR: u32 = 10;
 
@@ -41,6 +45,8 @@ pub(super) struct BerthRequest {
     berth_first: bool,
     sent_at: Instant,
     heard_at: Instant,
+    /// The pause before the next repetition, until the first report arrives. It doubles with each repetition.
+    unanswered_pause: Option<Duration>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,7 +68,17 @@ impl BerthRequest {
     ) -> BerthRequest {
         let reserves = links.supports(receiver.node, SnapshotBegin::REQUEST_VERSION);
         let (stage, now) = (if reserves { Stage::Unsent } else { Stage::Unreserved }, cx.now);
-        BerthRequest { receiver, transfer, link, stage, berth: None, berth_first: false, sent_at: now, heard_at: now }
+        BerthRequest {
+            receiver,
+            transfer,
+            link,
+            stage,
+            berth: None,
+            berth_first: false,
+            sent_at: now,
+            heard_at: now,
+            unanswered_pause: None,
+        }
     }
 
     pub(super) const fn has_berth(&self) -> bool {
@@ -72,6 +88,8 @@ impl BerthRequest {
     /// Handles the receiver's report that it has reserved a berth, or that the request is still queued.
     pub(super) fn handle_report(&mut self, now: Instant, reserved: bool) {
         self.heard_at = now;
+        self.unanswered_pause = None;
+
         match (self.stage, reserved) {
             (Stage::Queued, true) => {
                 self.stage = Stage::Reserved(now);
@@ -102,11 +120,18 @@ impl BerthRequest {
     /// Sends the request for the first time, or renews it, if either is due.
     fn send(&mut self, cx: &Context, replicas: &ReplicaTable, links: &mut Outbox<'_>) {
         let now = cx.now;
+        let renewal = cx.config.snapshot_timeout / RENEWALS;
+        let pause = self.unanswered_pause.map_or(renewal, |pause| pause.min(renewal));
+
         if self.stage == Stage::Unsent && (self.has_berth() || !self.berth_first) {
             (self.stage, self.heard_at) = (Stage::Queued, now);
-        } else if !self.is_sent() || now < self.sent_at.after(cx.config.snapshot_timeout / RENEWALS) {
+            self.unanswered_pause = Some(UNANSWERED_PAUSE);
+        } else if self.is_sent() && now >= self.sent_at.after(pause) {
+            self.unanswered_pause = self.unanswered_pause.map(|_| pause * 2);
+        } else {
             return;
         }
+
         self.sent_at = now;
         let members = Arc::clone(replicas[self.receiver.row].raft.configuration());
         begin_transfer(replicas, links, self.link, &self.begin(replicas, Base::initial(members)));

@@ -280,3 +280,22 @@ fn learner_that_waits_for_its_addition_does_not_delay_other_groups() {
     snapshots.queue_snapshot(&mut host.snapshot_view(), other, NodeId(2), ReplicaId(2), Term(1));
     assert_eq!(send(&mut snapshots, &mut host).0.len(), 1);
 }
+
+#[test]
+fn request_for_a_berth_is_repeated_soon_until_the_receiver_has_replied() {
+    let (mut snapshots, mut host) = leader(0);
+    host.cx.config.snapshot_timeout = Duration::from_secs(60);
+    host.links.set_wire_version_of(NodeId(2), SnapshotBegin::REQUEST_VERSION);
+    let (requests, _) = send(&mut snapshots, &mut host);
+
+    let repetitions = |snapshots: &mut Snapshots, host: &mut TestHost| {
+        [(); 4].map(|()| {
+            host.pass(Duration::from_secs(1));
+            send(snapshots, host).0.len()
+        })
+    };
+    assert_eq!(repetitions(&mut snapshots, &mut host), [1, 0, 1, 0]);
+
+    answer(&mut snapshots, &mut host, requests[0], TransferState::Queued);
+    assert_eq!(repetitions(&mut snapshots, &mut host), [0; 4]);
+}
