@@ -82,7 +82,7 @@ func (s *disks) homeFor(dir string, config *RaftConfig) (string, error) {
 // servers apart that share a disk, even if they belong to different clusters.
 func (s *disks) homeIn(root string) string {
 	for _, use := range s.all() {
-		if filepath.Dir(use.home) == root && use.ctx.Err() == nil {
+		if use.isOutsideDataDir() && filepath.Dir(use.home) == root && use.ctx.Err() == nil {
 			return use.home
 		}
 	}

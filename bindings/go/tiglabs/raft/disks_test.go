@@ -334,3 +334,15 @@ func TestDataDirInsideADirectoryNamedLikeARoot(t *testing.T) {
 	n.create(journalState{})
 	n.awaits("a")
 }
+
+func TestDataDirThatIsLinkedIntoARootDoesNotTakeTheRaftsOfThatDisk(t *testing.T) {
+	c := newCluster(t, 1, 1, smallSegments)
+	n := c.nodes[0]
+	n.Stop()
+	n.config.DataDir = filepath.Join(n.useNewDisk(), layout.RootName, "node-1")
+	c.must(os.Symlink(c.newDisk(), n.config.DataDir))
+	n.start()
+
+	c.createAll()
+	c.equal(n.replica().disk.isOutsideDataDir(), true)
+}

@@ -58,7 +58,7 @@ func asDiskHome(path string) (home string, isHome bool) {
 	absolute, _ := filepath.Abs(path) // An empty result is not a home.
 
 	for _, home := range []string{absolute, realPath(path)} {
-		if filepath.Base(filepath.Dir(home)) == layout.RootName {
+		if layout.IsDiskHome(home) {
 			return home, true
 		}
 	}
@@ -99,6 +99,15 @@ func findDataDir(path string) (string, error) {
 		if node := filepath.Join(path, file.Name()); strings.HasPrefix(file.Name(), "node-") && isDir(node) {
 			nodes = append(nodes, node)
 		}
+	}
+
+	// RAFTYARD_DATA_DIR may also be the root of a disk. A home is kept only to explain why there is no DataDir.
+	isHome := func(node string) bool {
+		_, isHome := asDiskHome(node)
+		return isHome
+	}
+	if dataDirs := slices.DeleteFunc(slices.Clone(nodes), isHome); len(dataDirs) > 0 {
+		nodes = dataDirs
 	}
 
 	switch len(nodes) {

@@ -14,6 +14,7 @@ import (
 
 	"raftyard"
 	"raftyard/tiglabs/raft/internal/agreement"
+	"raftyard/tiglabs/raft/internal/layout"
 	"raftyard/tiglabs/raft/internal/oldlog"
 	"raftyard/tiglabs/raft/proto"
 )
@@ -319,6 +320,26 @@ func TestDiskIsExportedAfterTheDataDirWasEmptied(t *testing.T) {
 	link := filepath.Join(t.TempDir(), "link")
 	c.must(os.Symlink(home, link))
 	c.must(n.export(ExportConfig{Search: []string{link}}))
+	c.equal(n.exported(), []string{"a"})
+}
+
+// RAFTYARD_DATA_DIR=~/.raftyard gives DataDir such a path.
+func TestExportOfADataDirInsideADirectoryNamedLikeARoot(t *testing.T) {
+	c := newCluster(t, 1, 1, smallSegments)
+	n := c.nodes[0]
+	root := filepath.Join(c.newDisk(), layout.RootName)
+	n.Stop()
+	n.config.DataDir = filepath.Join(root, "node-1")
+	n.start()
+	c.createAll().submit("a")
+	n.Stop()
+
+	c.must(n.export(ExportConfig{DryRun: true}))
+
+	// Another server keeps the log of this disk in the same directory.
+	c.must(os.Mkdir(filepath.Join(root, layout.HomeName(2, 1)), 0o755))
+	n.config.DataDir = root
+	c.must(n.export(ExportConfig{}))
 	c.equal(n.exported(), []string{"a"})
 }
 
