@@ -133,7 +133,7 @@ func fetchOldEntries(r *replica, node uint64, log *oldlog.Log, commit uint64, en
 		return errTruncated
 	}
 
-	return replaceFile(oldDir(r.dir).path(fetchedName), func(output *bufio.Writer) error {
+	return replaceFile(oldDir(r.dir).path(fetchedName(end)), func(output *bufio.Writer) error {
 		for reply.Cursor.After < end.Index {
 			if reply, err = callAdopter(r, node, adoptionRequest{End: end, Cursor: reply.Cursor}); err != nil {
 				return err

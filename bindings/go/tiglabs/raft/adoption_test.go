@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"raftyard/tiglabs/raft/internal/agreement"
 	"raftyard/tiglabs/raft/internal/oldlog"
 	"raftyard/tiglabs/raft/proto"
 )
@@ -241,4 +242,61 @@ func TestLaggingReplicaPrefersAPeerThatIsCatchingUpToASnapshot(t *testing.T) {
 
 	_, err = lagging.obtain(peers[1].Last, peers)
 	c.fails(err, "node 3 is still catching up")
+}
+
+func TestVoteKeepsItsEntriesIfTheReplicaCrashesBeforeItsNextVote(t *testing.T) {
+	for name, survivors := range map[string][]uint64{"with the proposer": {1, 3, 4}, "without the proposer": {3, 4, 5}} {
+		survivors := survivors
+		t.Run(name, func(t *testing.T) {
+			c := newCluster(t, 5, 5, adopting, smallSegments)
+			c.nodes[0].hadLog(0, 1, oldCommands(1, "a", "first plan"))
+			c.nodes[1].hadLog(0, 1, oldCommands(1, "a"), oldCommands(2, "second plan"))
+			for _, n := range c.nodes[2:] {
+				n.hadLog(0, 1, oldCommands(1, "a"))
+			}
+
+			// At most two replicas run at a time, so that only the test casts votes.
+			crashing := c.nodes[2]
+			crashing.create(journalState{})
+			log, err := oldlog.Open(crashing.dir)
+			c.must(err)
+			voter := &adoption{replica: crashing.replica(), files: oldDir(crashing.dir), log: log}
+
+			ballot := agreement.Ballot{Round: 1, Node: 1}
+			members := crashing.GetPeers(testID)
+			first := &agreement.Plan{End: oldlog.Position{Index: 2, Term: 1}, Term: 3, Members: members, Voters: members}
+			c.nodes[0].create(journalState{})
+			c.must(voter.cast(agreement.Vote{Promised: ballot, Accepted: ballot, Plan: first}, endsAt(1, first.End)))
+			c.equal(voter.vote.HasEntries, true)
+			c.must(c.nodes[0].RemoveRaft(testID))
+
+			second := oldlog.Position{Index: 2, Term: 2}
+			c.nodes[1].create(journalState{})
+			_, err = voter.obtain(second, endsAt(2, second))
+			c.must(err)
+			c.nodes[1].Stop()
+			crashing.start()
+
+			// No survivor has voted for the second plan, so the survivors must choose the first plan.
+			for _, node := range survivors {
+				c.nodes[node-1].create(journalState{})
+			}
+			c.until(func() bool { return crashing.hasLog() || crashing.journal.state().fatal != nil })
+			c.equal(crashing.journal.state().fatal, (*FatalError)(nil))
+
+			c.submit("b")
+			for _, node := range survivors {
+				c.nodes[node-1].awaits("a", "first plan", "b")
+			}
+
+			crashing.Stop()
+			c.must(crashing.export(ExportConfig{}))
+			c.equal(crashing.exported(), []string{"a", "first plan", "b"})
+		})
+	}
+}
+
+// endsAt returns the reports of an adoption in which one peer has replied.
+func endsAt(node uint64, last oldlog.Position) map[uint64]adoptionReport {
+	return map[uint64]adoptionReport{node: {Report: agreement.Report{Last: last}}}
 }

@@ -67,7 +67,8 @@ func (d oldDir) exportSteps() (steps []func() error) {
 	}
 
 	return append(steps,
-		func() error { return d.remove(stagedName, voteName, fetchedName, abandonedName, fenceName) },
+		d.removeAdoption,
+		func() error { return d.remove(stagedName, abandonedName, fenceName) },
 		func() error { return d.remove(exportedName) },
 	)
 }

@@ -4,9 +4,11 @@ package raft
 
 import (
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"raftyard/tiglabs/raft/internal/agreement"
 	"raftyard/tiglabs/raft/internal/oldlog"
@@ -15,8 +17,9 @@ import (
 const (
 	// voteName is the file with the replica's storedVote.
 	voteName = markerName + ".adoption"
-	// fetchedName is the file with the old entries that the replica has fetched from a peer.
-	fetchedName = markerName + ".entries"
+	// fetchedPrefix starts the name of each file with old entries that the replica has fetched from a peer. Earlier
+	// builds had only one such file, with exactly this name.
+	fetchedPrefix = markerName + ".entries"
 	// fenceName is an empty file that keeps tiglabs/raft from starting on outdated files, or on an empty log. That
 	// library mistakes the name for that of its last segment, and then fails to open the segment.
 	fenceName = "ffffffffffffffff-ffffffffffffffff.log.needs-raftyard-tiglabs-export"
@@ -68,11 +71,42 @@ func (d oldDir) complete(log *oldlog.Log, end oldlog.Position) (*oldlog.Log, err
 		return log, nil
 	}
 
-	log, err := log.Overlay(d.path(fetchedName))
+	name := fetchedName(end)
+	if !d.has(name) {
+		name = fetchedPrefix
+	}
+
+	log, err := log.Overlay(d.path(name))
 	if err == nil && !log.Contains(end) {
 		return nil, errOldLogDeleted
 	}
 	return log, err
+}
+
+// fetchedName returns a separate name for the entries of each plan. A replica fetches those entries before it votes for
+// the plan, and its previous vote needs its own entries until the new vote is durable.
+func fetchedName(end oldlog.Position) string {
+	return fmt.Sprintf("%s-%d-%d", fetchedPrefix, end.Index, end.Term)
+}
+
+// removeAdoption deletes the vote, and then the fetched entries.
+func (d oldDir) removeAdoption() error {
+	if d == "" {
+		return nil
+	}
+
+	files, err := os.ReadDir(string(d))
+	if err != nil {
+		return err
+	}
+
+	names := []string{voteName}
+	for _, file := range files {
+		if strings.HasPrefix(file.Name(), fetchedPrefix) {
+			names = append(names, file.Name())
+		}
+	}
+	return d.remove(names...)
 }
 
 func (d oldDir) fence() error {

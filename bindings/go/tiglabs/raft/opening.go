@@ -84,7 +84,7 @@ func (o opening) claim() (exists, adopts bool, err error) {
 	if matches {
 		return false, adopts, o.slot.bind(o.dir, o.slot.Token)
 	}
-	if err := oldDir(o.dir).remove(voteName, fetchedName); err != nil {
+	if err := oldDir(o.dir).removeAdoption(); err != nil {
 		return false, false, err
 	}
 	return false, adopts, o.slot.bind(o.dir, o.proposals.nonce|1)
