@@ -199,3 +199,40 @@ func TestEntriesAreMeasuredWithoutTheirEnvelopes(t *testing.T) {
 	term, _, err := config.Storage.Term(first)
 	c.equal([]any{term, err}, []any{n.Status(testID).Term, nil})
 }
+
+// peerMonitor notes the PeerIDs that it receives.
+type peerMonitor struct{ *journal }
+
+func (m peerMonitor) RemovePeer(_ uint64, peer proto.Peer) { m.note("removed PeerID ", peer.PeerID) }
+
+func (m peerMonitor) RemovePartition(_ uint64, peers []proto.Peer) {
+	for _, peer := range peers {
+		m.note("stopped PeerID ", peer.PeerID)
+	}
+}
+
+func TestCallbacksOfAFollowerReceiveEachPeerID(t *testing.T) {
+	c := newCluster(t, 2, 2, calm, smallSegments)
+	for i, n := range c.nodes {
+		c.peers[i].PeerID = 10 * n.node
+	}
+	for _, n := range c.nodes {
+		config := n.raftConfig(journalState{})
+		config.Leader = 1
+		config.Monitor = peerMonitor{n.journal}
+		c.must(n.CreateRaft(config))
+	}
+
+	follower := c.nodes[1]
+	absent := proto.Peer{ID: 3, PeerID: 30}
+	c.change(proto.ConfAddNode, absent)
+	c.change(proto.ConfRemoveNode, absent)
+	follower.awaitsReport("removed PeerID 30")
+	for _, change := range follower.journal.state().changes {
+		c.equal(change.Peer, absent)
+	}
+
+	c.must(follower.RemoveRaft(testID))
+	follower.awaitsReport("stopped PeerID 10")
+	follower.awaitsReport("stopped PeerID 20")
+}

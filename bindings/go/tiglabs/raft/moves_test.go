@@ -291,3 +291,21 @@ func TestRemovalWaitsForTheNewcomerIfAnotherMemberIsDown(t *testing.T) {
 	c.submit("a")
 	newcomer.awaits("a")
 }
+
+func TestRemovalThatNeedsAnAbsentNewcomerFailsWithErrRetryLater(t *testing.T) {
+	c := newCluster(t, 3, 3, smallSegments).createAll()
+	c.replicate("a")
+	c.change(proto.ConfAddNode, proto.Peer{ID: 4})
+	c.replicate("b")
+	c.nodes[2].Stop()
+
+	// An election ends an attempt with another error.
+	c.until(func() bool {
+		err := errorOf(c.leader().ChangeMember(testID, proto.ConfRemoveNode, c.peers[1], nil))
+		c.equal(err == nil, false)
+		return err == ErrRetryLater
+	})
+
+	c.submit("c")
+	c.equal(c.leader().GetPeers(testID), []uint64{1, 2, 3, 4})
+}
