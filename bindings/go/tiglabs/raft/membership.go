@@ -137,16 +137,22 @@ func (m *membership) promoteEarly(status raftyard.GroupStatus, member raftyard.M
 // needsNewcomer reports whether the voters that remain after a removal lack a running majority until the newcomer has
 // caught up. Such a removal could not commit, and no leader could be elected to promote the newcomer.
 func (m *membership) needsNewcomer(status raftyard.GroupStatus, removed uint64) bool {
-	members := slices.DeleteFunc(slices.Clone(status.Membership.Members), func(m raftyard.Member) bool { return m.Node == removed })
-	if !slices.ContainsFunc(members, isCatchingUp) {
+	remaining := withoutNode(status.Membership.Members, removed)
+	if !slices.ContainsFunc(remaining, isCatchingUp) {
 		return false
 	}
 
-	voters := countVoters(members)
+	running := remaining
 	for _, down := range m.replica.downReplicas() {
-		members = slices.DeleteFunc(members, func(m raftyard.Member) bool { return m.Node == down.NodeID })
+		running = withoutNode(running, down.NodeID)
 	}
-	return 2*countVoters(members) <= voters
+	return 2*countVoters(running) <= countVoters(remaining)
+}
+
+func withoutNode(members []raftyard.Member, node uint64) []raftyard.Member {
+	isOnNode := func(member raftyard.Member) bool { return member.Node == node }
+	others := slices.Clone(members)
+	return slices.DeleteFunc(others, isOnNode)
 }
 
 func (m *membership) remove(status raftyard.GroupStatus, node uint64, data []byte) error {
