@@ -23,6 +23,8 @@ const (
 	installationName = "installation.json"
 	// ledgerTimeout is how long a stalled DataDir may delay a raft on another disk.
 	ledgerTimeout = 10 * time.Second
+	// ledgerWritesMax is the maximum number of rafts whose entries are written concurrently.
+	ledgerWritesMax = 32
 )
 
 // ledger remembers in DataDir/ledger which replica ids this server has used, because a lost disk takes that knowledge
@@ -33,9 +35,15 @@ type ledger struct {
 	// installation is a random number that lasts as long as the ledger is complete.
 	installation uint64
 	isBroken     atomic.Bool
+	// abandoning makes every write that fails or is skipped wait until the installation has been deleted.
+	abandoning sync.Mutex
 
-	// writing orders the changes. A value is stored in a map only after it has been written.
-	writing sync.Mutex
+	// writing is shared by the changes, and is exclusive while the ledger opens or closes. A value is stored in a map
+	// only after it has been written.
+	writing sync.RWMutex
+	// raftLocks order the changes of each raft, and otherLock orders those of the peers and the homes.
+	raftLocks [ledgerWritesMax]sync.Mutex
+	otherLock sync.Mutex
 	// rafts maps an id to its ledgerEntry, and peers maps a NodeID to the first installation seen with it.
 	rafts, peers sync.Map
 	// homes maps the id of a log outside DataDir to its path.
@@ -125,8 +133,7 @@ func (l *ledger) recordDeletion(raft, log, replica uint64) {
 }
 
 func (l *ledger) update(raft uint64, change func(*ledgerEntry)) {
-	l.writing.Lock()
-	defer l.writing.Unlock()
+	defer l.startChange(&l.raftLocks[raft%ledgerWritesMax])()
 
 	entry := l.entry(raft)
 	if change(&entry); entry != l.entry(raft) {
@@ -137,8 +144,7 @@ func (l *ledger) update(raft uint64, change func(*ledgerEntry)) {
 
 // recordHome lets an export find the log.
 func (l *ledger) recordHome(log uint64, home string) {
-	l.writing.Lock()
-	defer l.writing.Unlock()
+	defer l.startChange(&l.otherLock)()
 
 	if stored, _ := l.homes.Load(log); stored != home {
 		l.write(fmt.Sprint(log, ".home"), home)
@@ -157,8 +163,7 @@ func (l *ledger) vouchesFor(peer, installation uint64) bool {
 }
 
 func (l *ledger) recordPeer(peer, installation uint64) {
-	l.writing.Lock()
-	defer l.writing.Unlock()
+	defer l.startChange(&l.otherLock)()
 
 	if _, isKnown := l.peers.Load(peer); !isKnown {
 		l.write(fmt.Sprint(peer, ".peer"), installation)
@@ -166,8 +171,19 @@ func (l *ledger) recordPeer(peer, installation uint64) {
 	}
 }
 
+// startChange takes the record's lock first, so that close does not wait for the changes that are still queued.
+func (l *ledger) startChange(record *sync.Mutex) (finish func()) {
+	record.Lock()
+	l.writing.RLock()
+
+	return func() {
+		l.writing.RUnlock()
+		record.Unlock()
+	}
+}
+
 func (l *ledger) write(name string, value any) {
-	if l.isBroken.Load() {
+	if l.isAbandoned() {
 		return
 	}
 
@@ -176,9 +192,21 @@ func (l *ledger) write(name string, value any) {
 	}
 }
 
+// isAbandoned waits for a running abandon. Until that returns, a restart could treat the ledger as complete.
+func (l *ledger) isAbandoned() bool {
+	l.abandoning.Lock()
+	defer l.abandoning.Unlock()
+	return l.isBroken.Load()
+}
+
 // abandon deletes the installation, which needs no free space. The next start then does not claim a complete ledger.
 func (l *ledger) abandon(cause error) {
-	l.isBroken.Store(true)
+	l.abandoning.Lock()
+	defer l.abandoning.Unlock()
+
+	if l.isBroken.Swap(true) {
+		return
+	}
 
 	err := within(ledgerTimeout, func() error {
 		return errors.Join(ignoreMissing(os.Remove(filepath.Join(l.dir, installationName))), syncDir(l.dir))
@@ -190,7 +218,7 @@ func (l *ledger) abandon(cause error) {
 	}
 }
 
-// close waits for a write in progress. Another server may own the directory afterwards.
+// close waits for the writes in progress. Another server may own the directory afterwards.
 func (l *ledger) close() {
 	l.writing.Lock()
 	defer l.writing.Unlock()

@@ -1,0 +1,72 @@
+//go:build cgo && linux
+
+package raft
+
+import (
+	"os"
+	"path/filepath"
+	"runtime"
+	"sync"
+	"testing"
+)
+
+func (c *cluster) openLedger(dir string) *ledger {
+	l := &ledger{dir: dir}
+	c.must(l.load())
+	return l
+}
+
+func TestStalledWriteOfTheLedgerDoesNotDelayAnotherRaft(t *testing.T) {
+	c := newCluster(t, 0, 0)
+	l := c.openLedger(t.TempDir())
+
+	var stalled sync.WaitGroup
+	defer stalled.Wait()
+	gate, open := c.gate()
+	defer open()
+
+	entered := make(chan struct{})
+	stalled.Add(1)
+	go func() {
+		defer stalled.Done()
+		l.update(1, func(*ledgerEntry) { close(entered); <-gate })
+	}()
+	<-entered
+
+	go l.recordReplica(2, 10, 1)
+	c.until(func() bool { return l.entry(2) == ledgerEntry{Log: 10, Highest: 1} })
+}
+
+func TestConcurrentChangesOfTheLedgerAreAllStored(t *testing.T) {
+	c := newCluster(t, 0, 0)
+	l := c.openLedger(t.TempDir())
+
+	var changes sync.WaitGroup
+	for i := uint64(0); i < 16; i++ {
+		changes.Add(1)
+		go func(raft uint64) {
+			defer changes.Done()
+			l.update(raft, func(entry *ledgerEntry) { entry.Highest++ })
+		}(i % 2)
+	}
+	changes.Wait()
+
+	reopened := c.openLedger(l.dir)
+	c.equal(reopened.installation, l.installation)
+	c.equal([]uint64{reopened.entry(0).Highest, reopened.entry(1).Highest}, []uint64{8, 8})
+}
+
+func TestChangeOfTheLedgerIsSkippedOnlyAfterTheInstallationWasDeleted(t *testing.T) {
+	c := newCluster(t, 0, 0)
+	l := c.openLedger(t.TempDir())
+	c.must(os.Mkdir(filepath.Join(l.dir, "1.raft.tmp"), 0o755))
+
+	go l.recordReplica(1, 10, 1)
+	for !l.isBroken.Load() {
+		runtime.Gosched()
+	}
+
+	l.recordReplica(2, 10, 1)
+	c.equal(oldDir(l.dir).has(installationName), false)
+	c.until(func() bool { return l.entry(1).Highest == 1 })
+}
