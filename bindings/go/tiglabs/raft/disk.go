@@ -107,12 +107,28 @@ func (d *disk) close() {
 	}
 
 	if d.node != nil {
+		d.closeBusyGroups()
 		if err := d.node.Close(); err != nil {
 			logger.Error("the log in %s has not stopped cleanly: %v", d.home, err)
 		}
 	}
 	if d.registry != nil {
 		d.registry.close()
+	}
+}
+
+// closeBusyGroups fails the proposals in flight, whose futures have already failed. The library's shutdown would wait
+// for those proposals, which never commit if the peers have stopped first.
+func (d *disk) closeBusyGroups() {
+	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
+	defer cancel()
+
+	// An error here only makes the shutdown wait, and the shutdown reports its own result.
+	statuses, _ := fetch(ctx, d.node.Groups)
+	for _, status := range statuses {
+		if status.LastIndex > status.CommitIndex {
+			retry(ctx, func() error { return d.node.Group(status.Group).Close(ctx) })
+		}
 	}
 }
 

@@ -118,9 +118,6 @@ func TestExportKeepsChangesAndEntriesThatAreNotKnownToBeCommitted(t *testing.T) 
 		return status.DurableIndex > index
 	})
 	term := n.Status(testID).Term
-
-	// Stop would wait for the pending command.
-	c.must(r.group.Close(r.ctx))
 	n.Stop()
 
 	c.must(n.export(ExportConfig{}))

@@ -255,3 +255,24 @@ func TestStopWaitsForCallsOutsideTheApplyThreads(t *testing.T) {
 		})
 	}
 }
+
+func TestStopDoesNotWaitForACommandThatCannotCommit(t *testing.T) {
+	c := newCluster(t, 2, 1, calm, smallSegments).createAll()
+	n := c.nodes[0]
+	c.grow()
+	index := c.submit("a")
+	c.nodes[1].Stop()
+
+	pending := n.Submit(testID, []byte("pending"))
+	c.until(func() bool { return n.Status(testID).Index > index })
+
+	// Close returns the result of its first call.
+	log := n.mainDisk().node
+	n.Stop()
+	c.must(log.Close())
+	c.equal(errorOf(pending), ErrStopped)
+
+	n.start()
+	n.create(journalState{})
+	c.equal(n.journal.state().commands, []string{"a"})
+}
