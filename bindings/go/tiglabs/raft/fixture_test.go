@@ -23,6 +23,7 @@ import (
 	"raftyard/tiglabs/raft/logger"
 	"raftyard/tiglabs/raft/proto"
 	"raftyard/tiglabs/raft/storage/wal"
+	"raftyard/tiglabs/raft/util/log"
 )
 
 const (
@@ -31,10 +32,15 @@ const (
 )
 
 func TestMain(m *testing.M) {
-	if os.Getenv("RAFTYARD_TEST_LOG") == "" {
-		logger.SetLogger(logger.NewDefaultLogger(math.MaxInt32))
-	}
+	logger.SetLogger(testLogger())
 	os.Exit(m.Run())
+}
+
+func testLogger() logger.Logger {
+	if os.Getenv("RAFTYARD_TEST_LOG") == "" {
+		return logger.NewDefaultLogger(math.MaxInt32)
+	}
+	return logger.NewDefaultLogger(log.WarnLevel)
 }
 
 // journal is a state machine that lists its commands. It ignores a repeated command, so that tests can retry.
