@@ -265,13 +265,13 @@ func TestVoteKeepsItsEntriesIfTheReplicaCrashesBeforeItsNextVote(t *testing.T) {
 			ballot := agreement.Ballot{Round: 1, Node: 1}
 			members := crashing.GetPeers(testID)
 			first := &agreement.Plan{End: oldlog.Position{Index: 2, Term: 1}, Term: 3, Members: members, Voters: members}
-			c.nodes[0].create(journalState{})
+			c.nodes[0].serveOldLog()
 			c.must(voter.cast(agreement.Vote{Promised: ballot, Accepted: ballot, Plan: first}, endsAt(1, first.End)))
 			c.equal(voter.vote.HasEntries, true)
 			c.must(c.nodes[0].RemoveRaft(testID))
 
 			second := oldlog.Position{Index: 2, Term: 2}
-			c.nodes[1].create(journalState{})
+			c.nodes[1].serveOldLog()
 			_, err = voter.obtain(second, endsAt(2, second))
 			c.must(err)
 			c.nodes[1].Stop()
@@ -294,6 +294,17 @@ func TestVoteKeepsItsEntriesIfTheReplicaCrashesBeforeItsNextVote(t *testing.T) {
 			c.equal(crashing.exported(), []string{"a", "first plan", "b"})
 		})
 	}
+}
+
+// serveOldLog creates the replica, and waits until peers can fetch its entries. CreateRaft returns before that.
+func (n *testNode) serveOldLog() {
+	n.c.Helper()
+	n.create(journalState{})
+
+	n.c.until(func() bool {
+		own, _ := n.replica().exchange.reports()
+		return own != nil
+	})
 }
 
 // endsAt returns the reports of an adoption in which one peer has replied.
