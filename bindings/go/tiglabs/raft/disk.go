@@ -117,8 +117,8 @@ func (d *disk) close() {
 	}
 }
 
-// closeBusyGroups fails the proposals in flight, whose futures have already failed. The library's shutdown would wait
-// for those proposals, which never commit if the peers have stopped first.
+// closeBusyGroups fails the requests in flight, whose futures have already failed. The library's shutdown would wait
+// for those requests, which cannot succeed if the peers have stopped first.
 func (d *disk) closeBusyGroups() {
 	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
 	defer cancel()
@@ -126,10 +126,15 @@ func (d *disk) closeBusyGroups() {
 	// An error here only makes the shutdown wait, and the shutdown reports its own result.
 	statuses, _ := fetch(ctx, d.node.Groups)
 	for _, status := range statuses {
-		if status.LastIndex > status.CommitIndex {
+		if d.isBusy(status) {
 			retry(ctx, func() error { return d.node.Group(status.Group).Close(ctx) })
 		}
 	}
+}
+
+func (d *disk) isBusy(status raftyard.GroupStatus) bool {
+	hasRequests := d.registry != nil && d.registry.slot(status.Group).unanswered.Load() > 0
+	return hasRequests || status.LastIndex > status.CommitIndex
 }
 
 // fail reports EIO whatever the reason is. Applications recognise a bad disk by that text, and exit on other errors.

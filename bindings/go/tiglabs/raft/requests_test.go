@@ -276,3 +276,37 @@ func TestStopDoesNotWaitForACommandThatCannotCommit(t *testing.T) {
 	n.create(journalState{})
 	c.equal(n.journal.state().commands, []string{"a"})
 }
+
+func TestStopDoesNotWaitForARequestThatNeedsAStoppedPeer(t *testing.T) {
+	for name, request := range map[string]func(*replica){
+		"read":     func(r *replica) { r.readIndex() },
+		"transfer": func(r *replica) { r.group.TransferLeadership(r.ctx, 2) },
+	} {
+		request := request
+		t.Run(name, func(t *testing.T) {
+			c := newCluster(t, 2, 1, calm, smallSegments).createAll()
+			n := c.nodes[0]
+			c.grow()
+			c.submit("a")
+			c.nodes[1].Stop()
+
+			r := n.replica()
+			returned := make(chan struct{})
+			go func() {
+				defer close(returned)
+				request(r)
+			}()
+			c.until(func() bool { return r.group.unanswered.Load() > 0 || isClosed(returned) })
+
+			// The request reaches the library during this round trip.
+			_, err := r.status()
+			c.must(err)
+
+			// Close returns the result of its first call.
+			log := n.mainDisk().node
+			n.Stop()
+			c.must(log.Close())
+			<-returned
+		})
+	}
+}
