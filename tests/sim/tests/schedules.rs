@@ -92,6 +92,18 @@ fn load_and_the_clusters_own_work_cause_no_verdict_of_failure() {
     }
 }
 
+/// In this schedule, a former leader learns of its successor only after that successor has replaced it.
+#[test]
+fn the_check_of_zones_ignores_a_former_leader() {
+    run_load(9_523, false).unwrap_or_else(|violation| panic!("{violation}"));
+}
+
+/// In this schedule, a voter has missed a split, and a move replaces it while it installs the child's snapshot.
+#[test]
+fn a_replaced_voter_may_finish_its_installation() {
+    run_load(9_688, false).unwrap_or_else(|violation| panic!("{violation}"));
+}
+
 /// In this schedule, a partition grows while one member has an older disk and the store of another member hangs.
 #[test]
 fn a_split_waits_until_its_child_can_have_a_majority() {

@@ -8,7 +8,7 @@ use crate::shape::PROPOSAL_TIMEOUT;
 use crate::world::World;
 use raftyard_cluster::simulation::Finding;
 use raftyard_cluster::{KeyRange, NodeCondition, PartitionEvent, PartitionStore};
-use raftyard_raft::{Configuration, GroupId, Instant, NodeId, Raft};
+use raftyard_raft::{Configuration, GroupId, Instant, NodeId, Raft, Term};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
@@ -36,6 +36,8 @@ pub(in crate::partitions) struct Observer {
     stopping: Option<NodeId>,
     /// The latest configuration of each group that is not joint, and the node that has last led the group.
     groups: BTreeMap<GroupId, (Configuration, NodeId)>,
+    /// The latest term in which each group had a leader.
+    terms: BTreeMap<GroupId, Term>,
     /// The replicas that have installed a copy, each with whether it has become a voter.
     copies: BTreeMap<(NodeId, GroupId), bool>,
     /// The learners whose own node or whose leader was stopping.
@@ -53,6 +55,7 @@ impl Observer {
             drained: None,
             stopping: None,
             groups: BTreeMap::new(),
+            terms: BTreeMap::new(),
             copies: BTreeMap::new(),
             excused: BTreeSet::new(),
             replaced: BTreeSet::new(),
@@ -89,6 +92,14 @@ impl Observer {
 
     pub(in crate::partitions) fn observe_leader(&mut self, raft: &Raft) -> Result<(), String> {
         let group = raft.group();
+
+        // A leader that has not heard of its successor yet still has an earlier configuration.
+        let latest_term = self.terms.entry(group).or_insert_with(|| raft.term());
+        if raft.term() < *latest_term {
+            return Ok(());
+        }
+        *latest_term = raft.term();
+
         let members: &Configuration = raft.configuration();
         let Some(leader) = members.node_of(raft.replica()) else { return Ok(()) };
         if members.is_joint() || self.groups.get(&group).is_some_and(|known| (&known.0, known.1) == (members, leader)) {
@@ -142,7 +153,10 @@ impl Observer {
         match event {
             PartitionEvent::Replaced { partition, .. } => {
                 let group = partition.group();
-                if self.copies.insert((node, group), self.is_voter(node, group)).is_some() {
+
+                // A voter may finish its installation just after a move has replaced it.
+                let has_voted = self.is_voter(node, group) || self.replaced.contains(&(node, group));
+                if self.copies.insert((node, group), has_voted).is_some() {
                     self.check_excused(node, group, "a copy is repeated")?;
                 }
             }
