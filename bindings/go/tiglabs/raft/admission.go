@@ -77,6 +77,10 @@ func (a admission) enter(newest raftReport) (entryPlan, error) {
 	servers := serversOf(newest.Members)
 	missing := a.lacking(servers, stateAbsent, stateWaiting, stateRunning)
 
+	// A removed member may have stopped its replica, and stays listed until a leader dismisses it.
+	staying := serversOf(slices.DeleteFunc(slices.Clone(newest.Members), isLeaving))
+	awaited := a.lacking(staying, stateAbsent, stateWaiting, stateRunning)
+
 	switch log := plan.known.logOf(own); {
 	case log != 0:
 		// This log itself rejects an id that it has used.
@@ -86,8 +90,8 @@ func (a admission) enter(newest raftReport) (entryPlan, error) {
 	case own.Replica <= a.own.Highest || a.mayHaveForgotten(own.Replica):
 		// Only the other members know whether they have relied on an earlier log.
 		plan.isLost = len(missing) > 0
-	case 2*len(missing) >= len(servers) && !newest.Leads:
-		return entryPlan{}, fmt.Errorf("the nodes %v do not respond, or have stopped the raft; start it there", missing)
+	case 2*len(awaited) >= len(staying) && !newest.Leads:
+		return entryPlan{}, fmt.Errorf("the nodes %v do not respond, or have stopped the raft; start it there", awaited)
 	}
 
 	// No entry contains the initial members of a raft that has started empty.

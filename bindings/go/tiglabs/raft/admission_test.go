@@ -23,6 +23,10 @@ func TestEmptyReplicaTakesOnlyAnUnusedID(t *testing.T) {
 		peer.HasDoubts = true
 		return peer
 	}
+	withRemoved := func(peer raftReport) raftReport {
+		peer.Members = append(peer.Members, raftyard.Member{Replica: 4, Node: logOn(4, 1), Kind: raftyard.MemberLearner})
+		return peer
+	}
 
 	second := running(2, knownLogs{})
 	third := running(3, knownLogs{})
@@ -42,6 +46,7 @@ func TestEmptyReplicaTakesOnlyAnUnusedID(t *testing.T) {
 		"lost host and an empty peer":     {0, doubting(waiting), silent, "waits"},
 		"deleted raft":                    {1, waiting, raftReport{State: stateAbsent, Highest: 5}, "takes 6"},
 		"late member":                     {0, second, silent, "takes 1"},
+		"late member after a removal":     {0, withRemoved(second), silent, "takes 1"},
 		"lost disk":                       {1, second, silent, "is replaced"},
 		"lost host":                       {0, doubting(second), silent, "is replaced"},
 		"lost host that never took part":  {0, doubting(second), third, "takes 1"},
