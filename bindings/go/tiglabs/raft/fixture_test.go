@@ -27,8 +27,9 @@ import (
 )
 
 const (
-	testID   = 7
-	patience = 90 * time.Second
+	testID       = 7
+	patience     = 90 * time.Second
+	tickInterval = 40 * time.Millisecond
 )
 
 func TestMain(m *testing.M) {
@@ -192,7 +193,7 @@ func newCluster(t *testing.T, servers, members int, adjust ...func(*Config)) *cl
 	c := &cluster{T: t, prepare: func(*testNode, *journal) {}}
 	for id := uint64(1); id <= uint64(servers); id++ {
 		n := &testNode{c: c, dir: filepath.Join(t.TempDir(), "wal")}
-		n.config = Config{NodeID: id, DataDir: t.TempDir(), TickInterval: 40 * time.Millisecond}
+		n.config = Config{NodeID: id, DataDir: t.TempDir(), TickInterval: tickInterval}
 		n.config.Resolver, n.config.Options = c, map[string]string{"segment_bytes": "4MiB", "entry_bytes_max": "2MiB"}
 		for _, change := range adjust {
 			change(&n.config)

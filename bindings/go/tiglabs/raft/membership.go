@@ -17,7 +17,7 @@ import (
 // create it much later. In the library, a new voter already counts for the entry that adds it. So a new member votes
 // at once if the number of voters is even, because the majority then keeps its size. Otherwise it catches up first,
 // which costs no availability: every majority with the newcomer includes a majority of an odd number of old voters.
-// That holds for only one newcomer, so it gets its vote before the next addition.
+// That holds for only one newcomer, so it gets its vote before the next addition or removal.
 type membership struct {
 	replica *replica
 	// chores runs the steps for which no caller waits.
@@ -93,10 +93,6 @@ func (m *membership) propose(change proto.ConfChange, data []byte) error {
 	switch {
 	case change.Type == proto.ConfAddNode && !isMember:
 		return m.add(status, node, data)
-	case change.Type == proto.ConfRemoveNode && isRemovable && m.needsNewcomer(status, node):
-		return raftyard.ErrInProgress
-	case change.Type == proto.ConfRemoveNode && isRemovable && node == r.host.config.NodeID:
-		return m.leave(status, data)
 	case change.Type == proto.ConfRemoveNode && isRemovable:
 		return m.remove(status, node, data)
 	}
@@ -134,19 +130,33 @@ func (m *membership) promoteEarly(status raftyard.GroupStatus, member raftyard.M
 	return raftyard.ErrInProgress
 }
 
-// needsNewcomer reports whether the voters that remain after a removal lack a running majority until the newcomer has
-// caught up. Such a removal could not commit, and no leader could be elected to promote the newcomer.
-func (m *membership) needsNewcomer(status raftyard.GroupStatus, removed uint64) bool {
-	remaining := withoutNode(status.Membership.Members, removed)
-	if !slices.ContainsFunc(remaining, isCatchingUp) {
-		return false
+// prepareRemoval returns a transient error until a removal cannot leave the raft dependent on a newcomer without a
+// vote. Only a leader can promote the newcomer, so the remaining voters could not recover from losing their majority.
+func (m *membership) prepareRemoval(status raftyard.GroupStatus, removed uint64) error {
+	members := status.Membership.Members
+	remaining := withoutNode(members, removed)
+	newcomer := slices.IndexFunc(remaining, isCatchingUp)
+	if newcomer < 0 {
+		return nil
 	}
 
-	running := remaining
+	running := members
 	for _, down := range m.replica.downReplicas() {
 		running = withoutNode(running, down.NodeID)
 	}
-	return 2*countVoters(running) <= countVoters(remaining)
+
+	// Any member may fail during the removal, so the newcomer gets its vote first if no commit would wait for it.
+	if 2*countVoters(running) > countVoters(members)+1 {
+		if err := m.change(status, nil, changeOf(raftyard.ChangePromote, remaining[newcomer])); err != nil {
+			return err
+		}
+		return raftyard.ErrInProgress
+	}
+
+	if 2*countVoters(withoutNode(running, removed)) <= countVoters(remaining) {
+		return raftyard.ErrInProgress
+	}
+	return nil
 }
 
 func withoutNode(members []raftyard.Member, node uint64) []raftyard.Member {
@@ -156,6 +166,13 @@ func withoutNode(members []raftyard.Member, node uint64) []raftyard.Member {
 }
 
 func (m *membership) remove(status raftyard.GroupStatus, node uint64, data []byte) error {
+	if err := m.prepareRemoval(status, node); err != nil {
+		return err
+	}
+	if node == m.replica.host.config.NodeID {
+		return m.leave(status, data)
+	}
+
 	kind := raftyard.ChangeRemove
 	if slices.ContainsFunc(status.Peers, func(p raftyard.PeerStatus) bool { return p.Node == node && isInContact(p) }) {
 		// A removed member receives no entries, but its state machine expects this one.

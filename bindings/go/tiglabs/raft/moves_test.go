@@ -3,6 +3,7 @@
 package raft
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"testing"
@@ -264,10 +265,7 @@ func TestFollowersElectASuccessorWithoutAnElectionTimeout(t *testing.T) {
 
 func TestRemovalWaitsForTheNewcomerIfAnotherMemberIsDown(t *testing.T) {
 	c := newCluster(t, 4, 1, smallSegments, calm)
-	newcomer := c.nodes[3]
-	c.nodes = c.nodes[:3]
-	c.createAll().grow()
-	c.change(proto.ConfAddNode, proto.Peer{ID: 4})
+	newcomer := startMove(c)
 	c.nodes[2].Stop()
 
 	// Without the newcomer's vote, the remaining members could neither commit the removal nor elect a leader.
@@ -288,8 +286,8 @@ func TestRemovalWaitsForTheNewcomerIfAnotherMemberIsDown(t *testing.T) {
 
 	newcomer.create(journalState{})
 	c.change(proto.ConfRemoveNode, c.peers[1])
-	c.submit("a")
-	newcomer.awaits("a")
+	c.submit("b")
+	newcomer.awaits("a", "b")
 }
 
 func TestRemovalThatNeedsAnAbsentNewcomerFailsWithErrRetryLater(t *testing.T) {
@@ -308,4 +306,64 @@ func TestRemovalThatNeedsAnAbsentNewcomerFailsWithErrRetryLater(t *testing.T) {
 
 	c.submit("c")
 	c.equal(c.leader().GetPeers(testID), []uint64{1, 2, 3, 4})
+}
+
+// startMove creates a raft on the first three nodes, and adds node 4. That node does not create its replica yet.
+func startMove(c *cluster) (newcomer *testNode) {
+	newcomer = c.nodes[3]
+	c.nodes = c.nodes[:3]
+	c.createAll().grow()
+	c.replicate("a")
+	c.change(proto.ConfAddNode, proto.Peer{ID: 4})
+
+	c.nodes = append(c.nodes, newcomer)
+	return newcomer
+}
+
+func TestNewcomerReplacesAMemberThatFailsDuringARemoval(t *testing.T) {
+	c := newCluster(t, 4, 1, smallSegments, calm)
+	newcomer := startMove(c)
+	leader := c.nodes[0]
+	before := leader.Status(testID).Index
+
+	// This member still replies to the leader's probe, but acknowledges no more entries.
+	c.must(c.nodes[1].replica().group.Close(context.Background()))
+	_, errs := leader.ChangeMember(testID, proto.ConfRemoveNode, c.peers[2], nil).AsyncResponse()
+	c.until(func() bool { return leader.Status(testID).Index > before })
+	c.nodes[1].Stop()
+
+	newcomer.create(journalState{})
+	leader.awaitsVoters(1, 2, 4)
+	c.submit("b")
+	newcomer.awaits("a", "b")
+	c.equal(len(errs), 0)
+}
+
+func TestNewcomerReplacesALeaderThatFailsRightAfterARemoval(t *testing.T) {
+	c := newCluster(t, 4, 1, smallSegments, calm)
+	c.prepare = func(n *testNode, j *journal) {
+		j.onChange = func(change *proto.ConfChange) {
+			if change.Type == proto.ConfRemoveNode && n.node == 1 {
+				n.replica().stop(ErrStopped)
+			}
+		}
+	}
+	newcomer := startMove(c)
+	survivor := c.nodes[1]
+
+	c.nodes[0].ChangeMember(testID, proto.ConfRemoveNode, c.peers[2], nil)
+	c.until(func() bool { return c.nodes[0].replica() == nil })
+	c.nodes[0].Stop()
+	c.nodes[2].Stop()
+
+	// The remaining members need an ordinary election timeout.
+	for _, n := range []*testNode{survivor, newcomer} {
+		n.config.TickInterval = tickInterval
+		n.start()
+	}
+	survivor.create(survivor.journal.state())
+	newcomer.create(journalState{})
+
+	c.submit("b")
+	newcomer.awaits("a", "b")
 }
