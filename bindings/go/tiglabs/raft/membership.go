@@ -130,15 +130,11 @@ func (m *membership) promoteEarly(status raftyard.GroupStatus, member raftyard.M
 	return raftyard.ErrInProgress
 }
 
-// prepareRemoval returns a transient error until a removal cannot leave the raft dependent on a newcomer without a
-// vote. Only a leader can promote the newcomer, so the remaining voters could not recover from losing their majority.
+// prepareRemoval returns a transient error until a majority of the remaining voters is running. The removal could not
+// commit without that majority, and the raft would lose its leader, which alone can promote a newcomer.
 func (m *membership) prepareRemoval(status raftyard.GroupStatus, removed uint64) error {
 	members := status.Membership.Members
 	remaining := withoutNode(members, removed)
-	newcomer := slices.IndexFunc(remaining, isCatchingUp)
-	if newcomer < 0 {
-		return nil
-	}
 
 	running := members
 	for _, down := range m.replica.downReplicas() {
@@ -146,7 +142,8 @@ func (m *membership) prepareRemoval(status raftyard.GroupStatus, removed uint64)
 	}
 
 	// Any member may fail during the removal, so the newcomer gets its vote first if no commit would wait for it.
-	if 2*countVoters(running) > countVoters(members)+1 {
+	newcomer := slices.IndexFunc(remaining, isCatchingUp)
+	if newcomer >= 0 && 2*countVoters(running) > countVoters(members)+1 {
 		if err := m.change(status, nil, changeOf(raftyard.ChangePromote, remaining[newcomer])); err != nil {
 			return err
 		}

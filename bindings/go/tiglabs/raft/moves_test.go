@@ -269,25 +269,48 @@ func TestRemovalWaitsForTheNewcomerIfAnotherMemberIsDown(t *testing.T) {
 	c.nodes[2].Stop()
 
 	// Without the newcomer's vote, the remaining members could neither commit the removal nor elect a leader.
-	leader := c.nodes[0].replica()
-	before, _ := leader.status()
-	for _, peer := range c.peers[:2] {
-		change := proto.ConfChange{Type: proto.ConfRemoveNode, Peer: peer}
-		attempt := make(chan error, 1)
-		go func() { attempt <- leader.membership.propose(change, encodeChange(&change)) }()
-
-		c.until(func() bool {
-			status, _ := leader.status()
-			c.equal(status.Membership.Index, before.Membership.Index)
-			return len(attempt) > 0
-		})
-		c.equal(<-attempt, raftyard.ErrInProgress)
-	}
+	c.nodes[0].postponesRemovals(c.peers[:2]...)
 
 	newcomer.create(journalState{})
 	c.change(proto.ConfRemoveNode, c.peers[1])
 	c.submit("b")
 	newcomer.awaits("a", "b")
+}
+
+func TestRemovalWaitsForANewcomerThatAlreadyVotes(t *testing.T) {
+	c := newCluster(t, 3, 1, smallSegments, calm)
+	newcomer := c.nodes[2]
+	c.nodes = c.nodes[:2]
+	c.createAll().grow()
+	c.change(proto.ConfAddNode, proto.Peer{ID: 3})
+
+	c.nodes[0].postponesRemovals(c.peers[1], c.peers[0])
+	c.submit("a")
+
+	newcomer.create(journalState{})
+	c.change(proto.ConfRemoveNode, c.peers[1])
+	c.submit("b")
+	newcomer.awaits("a", "b")
+}
+
+// postponesRemovals checks that one attempt to remove each peer fails with a transient error, and changes no member.
+func (n *testNode) postponesRemovals(peers ...proto.Peer) {
+	n.c.Helper()
+	leader := n.replica()
+	before, _ := leader.status()
+
+	for _, peer := range peers {
+		change := proto.ConfChange{Type: proto.ConfRemoveNode, Peer: peer}
+		attempt := make(chan error, 1)
+		go func() { attempt <- leader.membership.propose(change, encodeChange(&change)) }()
+
+		n.c.until(func() bool {
+			status, _ := leader.status()
+			n.c.equal(status.Membership.Index, before.Membership.Index)
+			return len(attempt) > 0
+		})
+		n.c.equal(<-attempt, raftyard.ErrInProgress)
+	}
 }
 
 func TestRemovalThatNeedsAnAbsentNewcomerFailsWithErrRetryLater(t *testing.T) {
