@@ -113,13 +113,32 @@ fn follower_reads_are_served_by_the_node_that_receives_them() {
 fn a_node_without_a_replica_remembers_the_voter_that_has_served_its_follower_read() {
     let (network, mut config) = (TestCluster::new(4), config(3, ""));
     config.partitions.read_mode = ReadMode::Follower;
-    let nodes: Vec<_> = (1..=4).map(|id| ObservedStore::default().open(&network, id, &config)).collect();
+    let stores = [(); 4].map(|()| ObservedStore::default());
+    let nodes: Vec<_> = (1..).zip(&stores).map(|(id, store)| store.open(&network, id, &config)).collect();
     nodes[0].add_node(spec(4)).wait().unwrap();
     nodes[0].drain_node(NodeId(4)).wait().unwrap();
     settled(&nodes[3], "a node without replicas", |status| crate::replicas_on(status, 4) == 0);
-    network.cut_link(NodeId(1), NodeId(4), true);
-    nodes[3].read("a", "").wait().unwrap();
-    assert!(matches!(nodes[3].leader_of(b"a"), Some(NodeId(2 | 3))));
+
+    // The link fails during the first attempt. A voter whose link has failed earlier would not be tried at all.
+    let mut gates: Vec<_> = stores.iter().map(|store| store.gate.write().unwrap()).collect();
+    let has_query = |index: &usize| !stores[*index].calls().queries.is_empty();
+    let served = std::thread::scope(|scope| {
+        let read = scope.spawn(|| nodes[3].read("a", "scan").wait());
+        let first = eventually("the first attempt", || (0..3).find(has_query));
+
+        network.cut_link(nodes[first].node().id(), NodeId(4), true);
+        let _blocked = gates.swap_remove(first);
+        drop(gates);
+
+        read.join().unwrap().unwrap();
+        (0..3)
+            .filter(|index| *index != first)
+            .filter(has_query)
+            .map(|index| nodes[index].node().id())
+            .collect::<Vec<_>>()
+    });
+
+    assert!(nodes[3].leader_of(b"a").is_some_and(|node| served.contains(&node)), "{served:?}");
 }
 
 #[test]
