@@ -28,6 +28,8 @@ use work::Work;
 
 /// The random stream of these schedules.
 const LOAD_STREAM: u64 = 20;
+/// The random stream that decides whether small neighbours merge during the work.
+const MERGES_STREAM: u64 = 22;
 /// The initial size of each value.
 const VALUE_BYTES: u32 = 128;
 /// Each real byte stands for 256 KiB, so a key starts with 32 MiB.
@@ -60,6 +62,7 @@ pub const LOAD_CLASSES: &[&str] = &[
     "work: range deletion",
     "work: backup",
     "work: restore",
+    "automatic merge",
     "judgement checked",
     "stopped node found",
     "instant installation",
@@ -84,7 +87,8 @@ impl World {
     pub(crate) fn with_load(seed: u64, tracing: bool) -> Result<(World, LoadPlan), String> {
         let mut rng = Rng::stream(seed, LOAD_STREAM);
         let work = Work::of_seed(seed);
-        let shape = random_shape(work, &mut rng);
+        let mut shape = random_shape(work, &mut rng);
+        choose_automatic_merges(&mut shape, seed);
 
         let traffic = Traffic::random(work, &mut rng);
         let (subject, operator) = work.choose_nodes(shape.nodes, &mut rng);
@@ -209,6 +213,17 @@ fn random_shape(work: Work, rng: &mut Rng) -> Shape {
     };
     shape.options.cores = if rng.chance(20) { 2 } else { 1 };
     shape
+}
+
+/// Lets a quarter of the clusters merge their partitions at a random time, which often falls into the work.
+fn choose_automatic_merges(shape: &mut Shape, seed: u64) {
+    let mut rng = Rng::stream(seed, MERGES_STREAM);
+    let config = shape.cluster.as_mut().expect("the nodes run a cluster");
+
+    if rng.chance(25) {
+        config.merge_bytes = config.split_bytes / 2;
+        config.merge_after = rng.micros(1_000_000, 15_000_000);
+    }
 }
 
 /// Divides the keys into two to five ranges of similar sizes.

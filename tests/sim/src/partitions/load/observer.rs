@@ -235,7 +235,13 @@ impl World {
                 // A restore may move an empty partition before it fills that partition.
                 StoreEvent::Partition(PartitionEvent::Replaced { partition, .. })
                     if self.is_empty(node, partition.range()) => {}
-                StoreEvent::Partition(event) => self.observer().observe_partition(id, &event)?,
+                StoreEvent::Partition(event) => {
+                    let is_merge = matches!(event, PartitionEvent::Merged { .. });
+                    let is_automatic = self.cluster_config().merge_bytes > 0;
+                    self.coverage.record_many("automatic merge", (is_merge && is_automatic).into());
+
+                    self.observer().observe_partition(id, &event)?;
+                }
             }
         }
 

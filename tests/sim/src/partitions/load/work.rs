@@ -126,6 +126,7 @@ impl World {
         self.run_until("the load", |world| world.partitions.shared.borrow().bulk_writers == 0)?;
         self.run(self.now.after(RETRY_PAUSE))?;
         self.wait_for_status(plan, "moving the data", |status| status.is_settled)?;
+        self.end_automatic_merges(plan)?;
 
         self.coverage.record(WORK[plan.work as usize].1);
         Ok(())
@@ -141,6 +142,19 @@ impl World {
             Ok(status) if holds(&status) => Ok(()),
             other => Err(Box::new(other)),
         })
+    }
+
+    /// A later merge would be new work, and the final checks have no time for its copies.
+    fn end_automatic_merges(&mut self, plan: LoadPlan) -> Result<(), String> {
+        if self.cluster_config().merge_bytes == 0 {
+            return Ok(());
+        }
+
+        self.repeat(plan, "a change of settings", async |task| {
+            task.cluster.change_settings(|settings| settings.merge_bytes = 0).await
+        })?;
+        self.run(self.now.after(RETRY_PAUSE))?;
+        self.wait_for_status(plan, "the last merges", |status| status.is_settled)
     }
 
     fn add_spares(&mut self, plan: LoadPlan) -> Result<(), String> {
