@@ -37,22 +37,28 @@ pub struct Group<'a> {
     pub may_share: bool,
 }
 
-/// Returns whether two nodes are in the same zone.
-type ShareZone<'a> = &'a dyn Fn(NodeId, NodeId) -> bool;
+/// The knowledge with which a move keeps a group spread over the zones.
+#[derive(Clone, Copy)]
+pub(crate) struct Zones<'a> {
+    /// Returns whether two nodes are in the same zone.
+    pub(crate) share_zone: &'a dyn Fn(NodeId, NodeId) -> bool,
+    /// Returns whether a node is not expected to return once it has stopped.
+    pub(crate) is_given_up: &'a dyn Fn(NodeId) -> bool,
+}
 
 impl Group<'_> {
     /// Returns the next step towards the wanted nodes. `may_add` is false while too many learners are catching up.
     #[must_use]
     pub fn next_step(&self, may_add: bool) -> Option<Step> {
-        self.next_step_in_zones(may_add, &|_, _| false)
+        self.next_step_in_zones(may_add, Zones { share_zone: &|_, _| false, is_given_up: &|_| false })
     }
 
     /// Like [`next_step`](Group::next_step), but a move that needs several exchanges stays spread over the zones.
-    pub(crate) fn next_step_in_zones(&self, may_add: bool, share_zone: ShareZone<'_>) -> Option<Step> {
+    pub(crate) fn next_step_in_zones(&self, may_add: bool, zones: Zones<'_>) -> Option<Step> {
         self.remove_stale_learners()
             .or_else(|| self.add_learner().filter(|_| may_add && self.may_share))
             .or_else(|| self.prefer(self.voter_on(self.wanted[0])?))
-            .or_else(|| self.change_voters(share_zone).filter(|_| self.may_share))
+            .or_else(|| self.change_voters(zones).filter(|_| self.may_share))
     }
 
     /// Returns whether a learner on a running node is still receiving the group's data.
@@ -81,7 +87,7 @@ impl Group<'_> {
         (self.status.preferred_leader != Some(voter.node)).then(|| Step::Change(vec![change]))
     }
 
-    fn change_voters(&self, share_zone: ShareZone<'_>) -> Option<Step> {
+    fn change_voters(&self, zones: Zones<'_>) -> Option<Step> {
         let configuration = &self.status.configuration;
         // The library promotes the other learners, once their state machines have caught up.
         let can_vote = |learner: &Member| self.is_ready(learner) && !configuration.is_promoting(learner.replica);
@@ -89,16 +95,16 @@ impl Group<'_> {
         let surplus: Vec<Member> = configuration.voters().filter(|voter| !self.is_wanted(voter)).collect();
         let staying = configuration.voters().filter(|voter| self.is_wanted(voter) && self.is_ready(voter));
         if staying.count() + ready.len() < self.wanted.len() {
-            return self.repair(&ready, &surplus, share_zone);
+            return self.repair(&ready, &surplus, zones);
         }
         if surplus.iter().all(|voter| voter.replica != self.status.replica) {
             return exchange(&ready, &surplus);
         }
-        self.repair(&ready, &surplus, share_zone).or_else(|| self.hand_over(&ready, &surplus, share_zone))
+        self.repair(&ready, &surplus, zones).or_else(|| self.hand_over(&ready, &surplus, zones))
     }
 
     /// The changes that help even if the group cannot have all of its wanted voters yet. A healthy voter stays.
-    fn repair(&self, ready: &[Member], surplus: &[Member], share_zone: ShareZone<'_>) -> Option<Step> {
+    fn repair(&self, ready: &[Member], surplus: &[Member], zones: Zones<'_>) -> Option<Step> {
         // Without a majority, a change could commit only after a voter has returned, and it might remove that voter.
         if self.status.configuration.voters().filter(|voter| self.is_ready(voter)).count() * 2 <= self.voters() {
             return None;
@@ -107,7 +113,13 @@ impl Group<'_> {
             surplus.iter().copied().filter(|voter| !is_healthy(self.status, voter.replica)).collect();
         let (voters, pairs) = (self.voters(), ready.len().min(down.len()));
         if pairs > 0 {
-            return self.exchange_pairs(pairs, ready, &down, share_zone);
+            // A voter that may return keeps its zone represented until the move's other learners are ready.
+            let awaits_learner =
+                |node: &NodeId| self.voter_on(*node).is_none() && ready.iter().all(|own| own.node != *node);
+            let is_last_exchange = !self.wanted.iter().any(awaits_learner);
+            let may_crowd = |node| is_last_exchange || (zones.is_given_up)(node);
+
+            return self.exchange_pairs(pairs, ready, &down, zones, &may_crowd);
         }
         // An even number of voters needs a larger majority than one voter fewer, and tolerates no more failures.
         if !down.is_empty() && (voters > self.wanted.len() || voters % 2 == 0) {
@@ -119,7 +131,7 @@ impl Group<'_> {
     }
 
     /// Moves the leadership to a wanted node. A leader that removed itself would leave the group to an election.
-    fn hand_over(&self, ready: &[Member], surplus: &[Member], share_zone: ShareZone<'_>) -> Option<Step> {
+    fn hand_over(&self, ready: &[Member], surplus: &[Member], zones: Zones<'_>) -> Option<Step> {
         if let Some(successor) = self.wanted.iter().find_map(|id| self.voter_on(*id)) {
             // The library would return the leadership to the preferred leader.
             return self.prefer(successor).or(Some(Step::Transfer(successor.node)));
@@ -128,16 +140,18 @@ impl Group<'_> {
         // there is no other voter to remove in exchange.
         let others: Vec<Member> =
             surplus.iter().copied().filter(|voter| voter.replica != self.status.replica).collect();
-        self.exchange_pairs(1, ready, &others, share_zone).or_else(|| exchange(ready.get(..1)?, &[]))
+        self.exchange_pairs(1, ready, &others, zones, &|_| true).or_else(|| exchange(ready.get(..1)?, &[]))
     }
 
-    /// Exchanges `count` of the `surplus` voters for learners, so that the fewest voters share a zone.
+    /// Exchanges up to `count` of the `surplus` voters for learners, so that the fewest voters share a zone.
+    /// `may_crowd` returns whether the exchange of a node's voter may make more voters share a zone.
     fn exchange_pairs(
         &self,
         count: usize,
         ready: &[Member],
         surplus: &[Member],
-        share_zone: ShareZone<'_>,
+        Zones { share_zone, .. }: Zones<'_>,
+        may_crowd: &dyn Fn(NodeId) -> bool,
     ) -> Option<Step> {
         let mut promoted = Vec::new();
         let mut removed = Vec::new();
@@ -150,8 +164,9 @@ impl Group<'_> {
             };
             let pairs = ready.iter().flat_map(|new| surplus.iter().map(|old| (*new, *old)));
             let unused = pairs.filter(|(new, old)| !promoted.contains(new) && !removed.contains(old));
+            let allowed = unused.filter(|pair| added_mates(pair) <= 0 || may_crowd(pair.1.node));
 
-            let (new, old) = unused.min_by_key(added_mates)?;
+            let Some((new, old)) = allowed.min_by_key(added_mates) else { break };
             promoted.push(new);
             removed.push(old);
         }
@@ -269,6 +284,10 @@ pub(crate) mod tests {
         exchange(&members(promoted), &members(removed))
     }
 
+    fn three_zones(is_given_up: &dyn Fn(NodeId) -> bool) -> Zones<'_> {
+        Zones { share_zone: &|left, right| left.0 % 3 == right.0 % 3, is_given_up }
+    }
+
     #[test]
     fn a_voter_is_exchanged_for_a_learner_in_one_change() {
         for down in [0, 3] {
@@ -284,8 +303,22 @@ pub(crate) mod tests {
             let agreeing = &Vec::from_iter((1..=6).map(NodeId));
             let group = Group { status, wanted: &agreeing[3..], agreeing, committed: LogIndex(1), may_share: true };
 
-            assert_eq!(group.next_step_in_zones(true, &|left, right| left.0 % 3 == right.0 % 3), expected);
+            assert_eq!(group.next_step_in_zones(true, three_zones(&|_| false)), expected);
         }
+    }
+
+    #[test]
+    fn a_partial_exchange_crowds_a_zone_only_to_replace_a_voter_that_is_given_up() {
+        // Learner 6 would keep the zone of voter 3, but is still catching up. Learner 5 shares the zone of voter 2.
+        let mut status = status(&[1, 2, 3], &[5, 6], 3);
+        status.peers[3].match_index = LogIndex(0);
+
+        let agreeing = &Vec::from_iter((1..=6).map(NodeId));
+        let wanted = &[1, 5, 6].map(NodeId);
+        let group = Group { status: &status, wanted, agreeing, committed: LogIndex(1), may_share: true };
+
+        assert_eq!(group.next_step_in_zones(true, three_zones(&|_| false)), None);
+        assert_eq!(group.next_step_in_zones(true, three_zones(&|node| node.0 == 3)), change(&[5], &[3]));
     }
 
     #[test]

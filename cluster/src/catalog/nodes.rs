@@ -59,6 +59,11 @@ impl Head {
         self.nodes.get(&node).is_some_and(|node| node.state != NodeState::Leaving)
     }
 
+    /// Whether a node is marked as down, or is no longer meant to be part of the cluster.
+    pub(crate) fn is_given_up(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_none_or(|node| node.is_down || node.state == NodeState::Leaving)
+    }
+
     pub(crate) fn share_zone(&self, left: NodeId, right: NodeId) -> bool {
         let zone = |node| self.nodes.get(&node).map(|node| &node.spec.zone).filter(|zone| !zone.is_empty());
         zone(left).is_some() && zone(left) == zone(right)

@@ -104,6 +104,12 @@ fn a_replaced_voter_may_finish_its_installation() {
     run_load(9_688, false).unwrap_or_else(|violation| panic!("{violation}"));
 }
 
+/// In this schedule, a merge moves two replicas of its source while one of the old voters restarts.
+#[test]
+fn a_merge_keeps_the_spread_over_zones_during_a_restart() {
+    run_load(13_346, false).unwrap_or_else(|violation| panic!("{violation}"));
+}
+
 /// In this schedule, a partition grows while one member has an older disk and the store of another member hangs.
 #[test]
 fn a_split_waits_until_its_child_can_have_a_majority() {

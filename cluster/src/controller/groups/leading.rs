@@ -11,7 +11,7 @@ use crate::controller::view::Placement;
 use crate::controller::work::Work;
 use crate::partition::{Command, Phase, Record};
 use crate::router::Router;
-use crate::steps::{Group, Step, has_missed_cancellation, has_only_voters_on};
+use crate::steps::{Group, Step, Zones, has_missed_cancellation, has_only_voters_on};
 use raftyard_node::requests::MemberChange;
 use raftyard_node::status::{GroupStatus, PeerStatus, RoleName};
 use raftyard_node::{GroupId, Member, NodeId, ReplicaId};
@@ -129,7 +129,9 @@ impl GroupLeader {
         let group = Group { status, wanted: &wanted, agreeing: &alive, committed, may_share: true };
         let share_zone =
             |left, right| cluster.catalog.view().head.as_ref().is_some_and(|head| head.share_zone(left, right));
-        let step = group.next_step_in_zones(cluster.fills.may_add_learner(), &share_zone);
+        let is_given_up = |node| cluster.catalog.view().head.as_ref().is_some_and(|head| head.is_given_up(node));
+        let zones = Zones { share_zone: &share_zone, is_given_up: &is_given_up };
+        let step = group.next_step_in_zones(cluster.fills.may_add_learner(), zones);
         visit.is_filling = cluster.fills.note_step(&group, step.as_ref());
 
         let has_arrived =
