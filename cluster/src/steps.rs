@@ -112,19 +112,24 @@ impl Group<'_> {
         let down: Vec<Member> =
             surplus.iter().copied().filter(|voter| !is_healthy(self.status, voter.replica)).collect();
         let (voters, pairs) = (self.voters(), ready.len().min(down.len()));
-        if pairs > 0 {
-            // A voter that may return keeps its zone represented until the move's other learners are ready.
-            let awaits_learner =
-                |node: &NodeId| self.voter_on(*node).is_none() && ready.iter().all(|own| own.node != *node);
-            let is_last_exchange = !self.wanted.iter().any(awaits_learner);
-            let may_crowd = |node| is_last_exchange || (zones.is_given_up)(node);
 
+        // A voter that may return keeps its zone represented until the move's other learners are ready.
+        let awaits_learner =
+            |node: &NodeId| self.voter_on(*node).is_none() && ready.iter().all(|own| own.node != *node);
+        let is_last_exchange = !self.wanted.iter().any(awaits_learner);
+        let may_crowd = |node| is_last_exchange || (zones.is_given_up)(node);
+
+        if pairs > 0 {
             return self.exchange_pairs(pairs, ready, &down, zones, &may_crowd);
         }
+
         // An even number of voters needs a larger majority than one voter fewer, and tolerates no more failures.
         if !down.is_empty() && (voters > self.wanted.len() || voters % 2 == 0) {
-            return exchange(&[], &down[..1]);
+            let is_dispensable = |voter: &&Member| may_crowd(voter.node) || !self.is_alone_in_zone(voter.node, zones);
+            let removed = down.iter().find(is_dispensable)?;
+            return exchange(&[], &[*removed]);
         }
+
         let room = ready.len().min(self.wanted.len().saturating_sub(voters));
         let promoted = (1..=room).rfind(|count| (voters + count) % 2 == 1)?;
         exchange(&ready[..promoted], &[])
@@ -143,14 +148,15 @@ impl Group<'_> {
         self.exchange_pairs(1, ready, &others, zones, &|_| true).or_else(|| exchange(ready.get(..1)?, &[]))
     }
 
-    /// Exchanges up to `count` of the `surplus` voters for learners, so that the fewest voters share a zone.
-    /// `may_crowd` returns whether the exchange of a node's voter may make more voters share a zone.
+    /// Exchanges up to `count` of the `surplus` voters for learners, so that the fewest voters share a zone. Voters
+    /// that are given up leave first. `may_crowd` returns whether the exchange of a node's voter may make more voters
+    /// share a zone.
     fn exchange_pairs(
         &self,
         count: usize,
         ready: &[Member],
         surplus: &[Member],
-        Zones { share_zone, .. }: Zones<'_>,
+        Zones { share_zone, is_given_up }: Zones<'_>,
         may_crowd: &dyn Fn(NodeId) -> bool,
     ) -> Option<Step> {
         let mut promoted = Vec::new();
@@ -166,11 +172,18 @@ impl Group<'_> {
             let unused = pairs.filter(|(new, old)| !promoted.contains(new) && !removed.contains(old));
             let allowed = unused.filter(|pair| added_mates(pair) <= 0 || may_crowd(pair.1.node));
 
-            let Some((new, old)) = allowed.min_by_key(added_mates) else { break };
+            let best = allowed.min_by_key(|pair| (!is_given_up(pair.1.node), added_mates(pair)));
+            let Some((new, old)) = best else { break };
             promoted.push(new);
             removed.push(old);
         }
         exchange(&promoted, &removed)
+    }
+
+    /// Returns whether a voter's node has a zone, and no other voter is in that zone.
+    fn is_alone_in_zone(&self, node: NodeId, zones: Zones<'_>) -> bool {
+        let voters_in_zone = self.status.configuration.voters().filter(|voter| (zones.share_zone)(voter.node, node));
+        voters_in_zone.count() == 1
     }
 
     fn voters(&self) -> usize {
@@ -230,9 +243,12 @@ fn exchange(promoted: &[Member], removed: &[Member]) -> Option<Step> {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
+    use crate::catalog::{NodeState, bootstrap};
+    use crate::config::{ClusterConfig, NodeSpec};
     use raftyard_node::GroupId;
     use raftyard_node::entries::Term;
     use raftyard_node::status::{PeerStatus, RoleName};
+    use std::net::{Ipv4Addr, SocketAddr};
 
     type Id = u64;
 
@@ -322,6 +338,20 @@ pub(crate) mod tests {
     }
 
     #[test]
+    fn a_restarting_voter_of_four_keeps_its_zone_until_its_learner_is_ready() {
+        // Voter 3 is the only voter in its zone. Learner 6 would keep that zone, but is still catching up.
+        let mut status = status(&[1, 2, 3, 4], &[6], 3);
+        status.peers[3].match_index = LogIndex(0);
+
+        let agreeing = &[1, 2, 4, 6].map(NodeId);
+        let group = Group { status: &status, wanted: agreeing, agreeing, committed: LogIndex(1), may_share: true };
+
+        assert_eq!(group.next_step_in_zones(true, three_zones(&|_| false)), None);
+        assert_eq!(group.next_step_in_zones(true, three_zones(&|node| node.0 == 3)), change(&[], &[3]));
+        assert_eq!(group.next_step(true), change(&[], &[3]), "without zones, the voter leaves at once");
+    }
+
+    #[test]
     fn a_healthy_voter_stays_while_a_wanted_member_is_down() {
         assert_eq!(step(&[1, 2, 3], &[4], 2, &[1, 2, 4]), None);
         assert_eq!(step(&[1, 2, 3], &[4], 4, &[1, 2, 4]), None);
@@ -342,10 +372,40 @@ pub(crate) mod tests {
     }
 
     #[test]
+    fn a_ready_learner_replaces_a_dead_voter_before_a_restarting_voter() {
+        // Voter 3 is dead, and voter 2 is restarting. Learner 8 is ready, and learner 9 is still catching up.
+        let mut status = status(&[1, 2, 3, 4, 5], &[8, 9], 3);
+        status.peers[0].reachable = false;
+        status.peers[5].match_index = LogIndex(0);
+
+        let agreeing = &[1, 4, 5, 8, 9].map(NodeId);
+        let group = Group { status: &status, wanted: agreeing, agreeing, committed: LogIndex(1), may_share: true };
+
+        assert_eq!(group.next_step_in_zones(true, three_zones(&|node| node.0 == 3)), change(&[8], &[3]));
+    }
+
+    #[test]
     fn a_group_grows_through_odd_numbers_of_voters() {
         assert_eq!(step(&[1], &[2, 3], 3, &[1, 2, 3]), None);
         assert_eq!(step(&[1], &[2, 3], 0, &[1, 2, 3]), change(&[2, 3], &[]));
         assert_eq!(step(&[1], &[2, 3, 4], 5, &[1, 2, 3, 4, 5]), change(&[2, 3], &[]));
+    }
+
+    #[test]
+    fn a_leaving_voter_that_restarts_keeps_its_zone_until_its_learner_is_ready() {
+        let spec = |id: u16| NodeSpec::new(NodeId(id.into()), SocketAddr::from((Ipv4Addr::LOCALHOST, id)));
+        let mut head = bootstrap(&ClusterConfig::new(Vec::from_iter((1..=6).map(spec)))).head;
+        head.nodes.get_mut(&NodeId(3)).expect("a listed node").state = NodeState::Leaving;
+
+        // Learner 6 would keep the zone of voter 3, but is still catching up. Learner 5 shares the zone of voter 2.
+        let mut status = status(&[1, 2, 3], &[5, 6], 3);
+        status.peers[3].match_index = LogIndex(0);
+
+        let agreeing = &[1, 2, 4, 5, 6].map(NodeId);
+        let wanted = &[1, 5, 6].map(NodeId);
+        let group = Group { status: &status, wanted, agreeing, committed: LogIndex(1), may_share: true };
+
+        assert_eq!(group.next_step_in_zones(true, three_zones(&|node| head.is_given_up(node))), None);
     }
 
     #[test]

@@ -59,9 +59,9 @@ impl Head {
         self.nodes.get(&node).is_some_and(|node| node.state != NodeState::Leaving)
     }
 
-    /// Whether a node is marked as down, or is no longer meant to be part of the cluster.
+    /// Whether a node is marked as down, or is no longer listed. A node that is only leaving may still restart.
     pub(crate) fn is_given_up(&self, node: NodeId) -> bool {
-        self.nodes.get(&node).is_none_or(|node| node.is_down || node.state == NodeState::Leaving)
+        self.nodes.get(&node).is_none_or(|node| node.is_down)
     }
 
     pub(crate) fn share_zone(&self, left: NodeId, right: NodeId) -> bool {
