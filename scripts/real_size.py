@@ -2,9 +2,10 @@
 """Operates a cluster of five processes with default settings and a real amount of data, and prints a table.
 
 PROGRAM is an optimised build of one of the example databases: ranges, rocks-ranges or pebbledb. The script fills four
-nodes, and measures their peak load. At half of that load, it adds a fifth node, kills and replaces a node, restarts all
-nodes in turn, and takes a backup. It restores the backup into five new nodes, removes one of them to measure how
-quickly an idle cluster copies replicas, and reads all data.
+nodes, and measures their peak load. At half of that load, it adds a fifth node, kills and replaces a node, and restarts
+all nodes in turn. It then measures the peak of the five nodes, and takes a backup at half of that load. It restores the
+backup into five new nodes, removes one of them to measure how quickly an idle cluster copies replicas, and reads all
+data.
 
 The typical p99 is the median over a step's periods of 15 seconds. If the p99 is much higher, then a few stalls have
 caused it, and not a lasting slowdown. The targets apply to the p99 of the whole step.
@@ -131,17 +132,14 @@ class Run:
         self.create("old", NODES - 1)
         self.measure("Fill", self.fill)
 
-        self.load.start(None)
-        peak = self.measure("Peak load", lambda: time.sleep(PEAK_SECONDS))
-        self.load.stop()
-
-        self.load.start(peak.rate() / 2)
-        self.measure("Half load, four nodes", lambda: time.sleep(BASELINE_SECONDS))
+        self.start_half_load("four nodes")
         self.measure("Add a node", self.add_node)
         self.measure("Kill and replace a node", self.replace_node)
         self.measure("Restart all nodes", self.restart_nodes)
-        self.measure("Half load, five nodes", lambda: time.sleep(BASELINE_SECONDS))
+        self.load.stop()
 
+        # Requests that the earlier steps have held back must not count in the backup's baseline.
+        self.start_half_load("five nodes")
         versions = self.load.versions()
         self.measure("Back up", lambda: self.call("backup"))
         self.load.stop()
@@ -151,6 +149,15 @@ class Run:
         self.measure("Settle", lambda: self.settle(QUIET_SECONDS))
         self.measure("Remove a node, idle", self.remove_node)
         self.measure("Check all data", lambda: self.load.check_copy(self.values.check(self.load.ports), versions))
+
+    def start_half_load(self, nodes: str) -> None:
+        """Measures the peak load, starts half of it, and measures the baseline for the next step."""
+        self.load.start(None)
+        peak = self.measure(f"Peak load, {nodes}", lambda: time.sleep(PEAK_SECONDS))
+        self.load.stop()
+
+        self.load.start(peak.rate() / 2)
+        self.measure(f"Half load, {nodes}", lambda: time.sleep(BASELINE_SECONDS))
 
     def measure(self, name: str, action: Callable[[], object]) -> Step:
         self.meters = [Meter(node) for node in self.nodes]
