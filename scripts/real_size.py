@@ -37,7 +37,8 @@ REPLICAS = 3
 STEP_MAX_SECONDS = 3600
 PROGRESS_SECONDS = 10
 STATUS_SECONDS = 0.4
-PEAK_SECONDS = 8
+# A shorter period ends before the stores compact, and so overestimates the peak.
+PEAK_SECONDS = 30
 BASELINE_SECONDS = 15
 # A cluster that has stayed settled for longer than its policy interval has no further plans.
 QUIET_SECONDS = 6
