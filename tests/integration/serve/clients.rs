@@ -8,7 +8,9 @@ use std::net::TcpStream;
 
 #[test]
 fn a_cluster_client_finds_every_key() {
-    let cluster = Cluster::start();
+    let mut cluster = Cluster::with_stable_leaders();
+    cluster.start_all();
+
     let mut client = cluster.client();
     for number in 0..200 {
         let () = client.set(format!("key-{number}"), number).expect("written");
@@ -34,7 +36,9 @@ fn a_cluster_client_finds_every_key() {
 
 #[test]
 fn keys_expire_after_their_ttl() {
-    let cluster = Cluster::start();
+    let mut cluster = Cluster::with_stable_leaders();
+    cluster.start_all();
+
     let mut client = cluster.client();
     let lock = |client: &mut ClusterConnection, owner: &str| {
         redis::cmd("SET").arg("lock").arg(owner).arg("NX").arg("PX").arg(1_000_000).query::<Option<String>>(client)
@@ -52,7 +56,9 @@ fn keys_expire_after_their_ttl() {
 
 #[test]
 fn every_node_serves_up_to_date_reads_after_readonly() {
-    let cluster = Cluster::start();
+    let mut cluster = Cluster::with_stable_leaders();
+    cluster.start_all();
+
     let mut client = cluster.client();
     for number in 0..20 {
         let () = client.set("k", number).expect("written");
@@ -83,7 +89,9 @@ fn replies_come_in_order_and_a_client_sees_its_own_writes() {
 
 #[test]
 fn malformed_input_gets_an_error_and_does_not_affect_other_clients() {
-    let cluster = Cluster::start();
+    let mut cluster = Cluster::with_stable_leaders();
+    cluster.start_all();
+
     let connect = || TcpStream::connect(cluster.addresses[0]).expect("the process is running");
     let deep = "*1\r\n".repeat(100_000);
     let long = "x".repeat(200_000);

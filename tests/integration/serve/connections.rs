@@ -122,7 +122,7 @@ fn an_address_has_one_role_and_dead_nodes_are_marked() {
 
 #[test]
 fn each_core_serves_its_own_port() {
-    let mut cluster = Cluster::new();
+    let mut cluster = Cluster::with_stable_leaders();
     let ranges = free_port_ranges(6, 2);
     let peers =
         [0, 1, 2].map(|index| format!("{}={}@{}", index + 1, cluster.addresses[index], ranges[3 + index].port()));

@@ -22,6 +22,11 @@ const DEFAULT_VARIABLES: [(&str, &str); 7] = [
     ("RAFTYARD_REQUEST_BYTES_MAX", "100000"),
 ];
 
+/// The settings of [`Cluster::with_stable_leaders`]. With the short timeouts above, a disk that stalls for less than a
+/// second makes the leaders step down, and their writes in flight have an unknown outcome.
+const LONG_ELECTION_TIMEOUTS: [(&str, &str); 2] =
+    [("RAFTYARD_ELECTION_TIMEOUT_MIN_MS", "5000"), ("RAFTYARD_ELECTION_TIMEOUT_MAX_MS", "6000")];
+
 /// Dereferences to its [`ProcessCluster`], which provides signals, logs and the directory.
 pub(crate) struct Cluster {
     /// The client address of each node.
@@ -48,6 +53,15 @@ impl Cluster {
     pub(crate) fn new() -> Cluster {
         let mut cluster = Cluster::with_size(3);
         cluster.variables.fill(default_variables());
+        cluster
+    }
+
+    /// Like [`Cluster::new`], for a test that needs no failover and expects every write to succeed.
+    pub(crate) fn with_stable_leaders() -> Cluster {
+        let mut cluster = Cluster::new();
+        for variables in &mut cluster.variables {
+            variables.extend(LONG_ELECTION_TIMEOUTS.map(|(name, value)| (name, value.to_owned())));
+        }
         cluster
     }
 

@@ -77,7 +77,7 @@ fn nodes_whose_disks_were_once_rolled_back_can_host_the_new_groups() {
 
 #[test]
 fn slots_move_to_a_leader_that_has_a_smaller_entry_limit() {
-    let mut cluster = Cluster::new();
+    let mut cluster = Cluster::with_stable_leaders();
     cluster.flags[0].push("--entry-bytes-max=16384".to_owned());
     cluster.start_all();
     // Node 1 leads the only new group, and receives keys from the other nodes.

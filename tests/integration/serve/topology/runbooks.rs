@@ -28,7 +28,7 @@ impl Cluster {
 
 #[test]
 fn a_problem_that_only_another_node_knows_fails_the_status_and_prevents_a_resharding() {
-    let mut cluster = Cluster::new();
+    let mut cluster = Cluster::with_stable_leaders();
     cluster.flags[2].push("--maxmemory=1000000".to_owned());
     cluster.start_all();
     let mut client = cluster.client();
