@@ -3,7 +3,6 @@
 use crate::simulated::{Driver, Simulation, WaitOn, delay_job};
 use crate::{config, route};
 use futures_util::FutureExt;
-use raftyard_cluster::admin::{Admin, HttpRequest};
 use raftyard_cluster::simulation::{pack_backup, unpack_backup};
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{
@@ -282,8 +281,11 @@ fn a_restore_of_oversized_partitions_resumes_after_a_crash_of_its_node_without_r
     assert_eq!(fixture.total(|counts| counts.installations), 3 * KEYS.len());
 }
 
+#[cfg(feature = "metrics")]
 #[test]
 fn the_status_explains_how_to_end_an_interrupted_restore() {
+    use raftyard_cluster::admin::{Admin, HttpRequest};
+
     let fixture = Fixture::empty(1);
     let request = HttpRequest::new("POST", "/command", b"status");
     let status = || Admin::read_only().respond(&fixture.nodes[0], request).wait_on(&fixture.simulation).body;
