@@ -1,28 +1,24 @@
-//! Recognises an engine or a store whose calls take about the same time whatever their size, as with a slow fsync.
+//! Recognises an engine or a store whose calls take a time that hardly depends on their size, as with a slow fsync.
 //!
 //! The [windows](super::throughput) assume that time grows in proportion to work, so they would need many calls to
 //! admit a burst that such an engine applies in one call. This module only counts.
 
 use super::throughput::{Targets, Tick};
+use std::collections::VecDeque;
 
 /// Two calls may take the same time by chance, for example if the smaller call has met a cold cache.
-const CALLS_MIN: u8 = 3;
+const CALLS_MIN: usize = 3;
+/// Older calls are forgotten, so that one stall has no lasting effect.
+const CALLS_MAX: usize = 8;
+/// A call is also forgotten if a later call is this many times as long or as short.
+const VARIATION_MAX: u64 = 5;
 /// A prediction reaches at most this many times beyond the size of the latest call.
 const EXTRAPOLATION_MAX: u64 = 128;
 
-/// The latest run of consecutive slow calls whose durations differ by at most a quarter. It outlasts a pause, but is
-/// used only when another call has continued it.
+/// The latest slow calls, from the oldest to the newest. They outlast a pause, but are used only after another call.
 #[derive(Debug, Default)]
 pub(super) struct CallCost {
-    calls: u8,
-    ticks: Span,
-    /// The sizes of the calls before the latest call, whose results may still be arriving.
-    earlier_units: Option<Span>,
-    latest: Call,
-    /// The highest number of followers in one call. Their leaders use the store's capacity too.
-    followers: u32,
-    /// The units that the disks and the links have shown that they can commit in time.
-    committable: u64,
+    calls: VecDeque<Call>,
 }
 
 /// The limits within which the work in flight must complete.
@@ -39,11 +35,17 @@ struct Call {
     ended_at: Tick,
     /// Whether the engine was idle for longer than this call has taken.
     follows_pause: bool,
-    units: u32,
-    followers: u32,
+    /// Whether the call had several jobs, or a job that waited for the previous call.
+    is_shared: bool,
+    ticks: u64,
+    units: u64,
+    /// The number of followers in the call. Their leaders use the store's capacity too.
+    followers: u64,
+    /// The units that the disks and the links have shown that they can commit in time.
+    committable: u64,
 }
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 struct Span {
     min: u64,
     max: u64,
@@ -52,108 +54,136 @@ struct Span {
 impl CallCost {
     /// Notes the result of a job that was submitted `ticks` ago. Results that arrive together belong to one call.
     pub(super) fn note_job(&mut self, now: Tick, targets: &Targets, ticks: u32, units: u32, is_follower: bool) {
-        let since_latest = if self.calls == 0 { u32::MAX } else { now.since(self.latest.ended_at) };
+        let since_latest = self.calls.back().map_or(u32::MAX, |latest| now.since(latest.ended_at));
+        let is_new_call = !targets.is_fast(since_latest.saturating_mul(2));
 
-        if !targets.is_fast(since_latest.saturating_mul(2)) {
-            // A queued job starts only when the call before it has ended.
-            self.add_call(now, ticks.min(since_latest));
-            self.latest.follows_pause = since_latest / 2 > ticks;
+        if is_new_call {
+            self.add_call(Call {
+                ended_at: now,
+                follows_pause: since_latest / 2 > ticks,
+                // A queued job starts only when the call before it has ended.
+                ticks: ticks.min(since_latest).into(),
+                ..Call::default()
+            });
         }
 
-        self.latest.units = self.latest.units.saturating_add(units);
-        self.latest.followers += u32::from(is_follower);
-        self.followers = self.followers.max(self.latest.followers);
+        if let Some(latest) = self.calls.back_mut() {
+            latest.is_shared |= !is_new_call || !targets.is_fast(ticks.saturating_sub(since_latest));
+            latest.units += u64::from(units);
+            latest.followers += u64::from(is_follower);
+        }
     }
 
     /// Notes that `units` units were committed within `ticks`.
     pub(super) fn note_commit(&mut self, targets: &Targets, units: u64, ticks: u32) {
         let committable = units.saturating_mul(u64::from(targets.latency) * 2) / u64::from(ticks.max(1));
-        self.committable = self.committable.max(committable);
+
+        if let Some(latest) = self.calls.back_mut() {
+            latest.committable = latest.committable.max(committable);
+        }
     }
 
-    /// The ticks for the running call and the next call, if recent calls of different sizes have taken the same time.
+    /// The ticks that a new proposal may need, if the recent calls appear to have a fixed cost.
     pub(super) fn fixed_latency(&self, now: Tick, targets: &Targets) -> Option<u32> {
-        let latency = u32::try_from(self.ticks.max * 2).ok().filter(|latency| *latency <= targets.latency_max)?;
-        let is_recent = now.since(self.latest.ended_at) < latency;
+        (self.may_be_fixed(now, targets) && self.show_fixed_cost()).then(|| self.latency() as u32)
+    }
 
-        (is_recent && !targets.is_fast(self.ticks.min as u32) && self.have_sizes_differed()).then_some(latency)
+    /// Whether the calls have shown a fixed cost, or the next call may show one.
+    pub(super) fn may_be_fixed(&self, now: Tick, targets: &Targets) -> bool {
+        let Some(latest) = self.calls.back() else { return false };
+        let latency = self.latency();
+        let is_recent = u64::from(now.since(latest.ended_at)) < latency;
+
+        // The first calls after a pause must grow, or there would be nothing to compare.
+        let is_starting = || self.calls.iter().rev().take(CALLS_MIN).any(|call| call.follows_pause);
+
+        is_recent
+            && latency <= targets.latency_max.into()
+            && self.are_slow(targets)
+            && (self.show_fixed_cost() || is_starting())
     }
 
     /// The units that each busy leader may have in flight, if the calls may have a fixed cost.
     pub(super) fn window(&self, now: Tick, targets: &Targets, allowance: Allowance) -> Option<u64> {
-        let ticks = self.ticks;
-        let is_recent = u64::from(now.since(self.latest.ended_at)) < ticks.max;
-        if !is_recent || targets.is_fast(ticks.min as u32) {
+        let latest = self.calls.back()?;
+        let longest = self.span(|call| call.ticks).max;
+        let is_overdue = u64::from(now.since(latest.ended_at)) >= longest;
+        if is_overdue || !self.may_be_fixed(now, targets) {
             return None;
         }
 
-        // The first call after a pause must be followed by a larger call, or there would be nothing to compare.
-        let units = self.units();
-        let have_sizes_differed = self.have_sizes_differed();
-        if !have_sizes_differed && !self.latest.follows_pause {
-            return None;
+        // Both of the jobs for which a proposal waits may become longer.
+        let spare = u64::from(allowance.ticks).checked_sub(self.latency())? / 2;
+        let calls_max = u64::from(allowance.ticks) / longest - 1;
+        let capacity = latest.units + self.additional_units(latest, spare);
+        let capacity = capacity.min(calls_max.saturating_mul(allowance.call_units_max));
+
+        // A late proposal has only the other half of the spare time for its commit.
+        let mut committable = self.span(|call| call.committable).max;
+        if allowance.ticks < targets.latency_max {
+            committable = committable.saturating_mul(spare) / (u64::from(targets.latency) * 2);
         }
 
-        // A proposal waits for the running call, and then for its own call.
-        let allowed = u64::from(allowance.ticks);
-        let spare = allowed.checked_sub(ticks.max * 2)? / 2;
-        let calls_max = allowed / ticks.max - 1;
+        let leaders = allowance.leaders.max(1) as u64;
+        let followers = self.span(|call| call.followers).max;
+        Some((capacity / (leaders + followers)).min(committable / leaders))
+    }
+
+    /// A proposal waits for its group's job in flight, and then for its own job. Each job can miss the start of a call
+    /// that it shares with other jobs.
+    fn latency(&self) -> u64 {
+        let longest = self.span(|call| call.ticks).max;
+        if !self.calls.iter().any(|call| call.is_shared) {
+            return 2 * longest;
+        }
+
+        let mean = self.calls.iter().map(|call| call.ticks).sum::<u64>() / self.calls.len() as u64;
+        2 * (mean + longest)
+    }
+
+    /// The units that would lengthen the latest call by at most `spare` ticks.
+    fn additional_units(&self, latest: &Call, spare: u64) -> u64 {
+        // This holds even if all of the call's time was due to its size.
+        let proportional = latest.units * spare / latest.ticks.max(1);
+        if self.calls.len() < CALLS_MIN || !self.show_fixed_cost() {
+            return proportional;
+        }
 
         // All variation of the durations is attributed to the sizes. A larger, earlier call proves nothing, because
         // its commands may have been cheaper.
-        let latest = u64::from(self.latest.units);
-        let additional = if self.calls < CALLS_MIN || !have_sizes_differed {
-            latest * spare / ticks.max
-        } else {
-            (units.width().min(latest) * spare / ticks.width().max(1)).min(latest * EXTRAPOLATION_MAX)
-        };
-
-        // A late proposal has only the other half of the spare time for its commit.
-        let committable = if allowance.ticks < targets.latency_max {
-            self.committable.saturating_mul(spare) / (u64::from(targets.latency) * 2)
-        } else {
-            self.committable
-        };
-
-        let capacity = (latest + additional).min(calls_max.saturating_mul(allowance.call_units_max));
-        let leaders = allowance.leaders.max(1) as u64;
-        Some((capacity / (leaders + u64::from(self.followers))).min(committable / leaders))
+        let units = self.span(|call| call.units).width().min(latest.units);
+        let ticks = self.span(|call| call.ticks).width().max(1);
+        (units * spare / ticks).min(latest.units * EXTRAPOLATION_MAX).max(proportional)
     }
 
-    fn have_sizes_differed(&self) -> bool {
-        let units = self.units();
-        units.width() * 2 >= units.min
+    fn are_slow(&self, targets: &Targets) -> bool {
+        !targets.is_fast(self.span(|call| call.ticks).min as u32)
     }
 
-    fn units(&self) -> Span {
-        let latest = self.latest.units;
-        self.earlier_units.map_or(Span::of(latest), |earlier| earlier.with(latest))
+    /// Whether the sizes have differed by half, and by a fifth more than the durations.
+    fn show_fixed_cost(&self) -> bool {
+        let units = self.span(|call| call.units);
+        let ticks = self.span(|call| call.ticks);
+
+        units.width() * 2 >= units.min && units.max * ticks.min * 5 >= units.min * ticks.max * 6
     }
 
-    fn add_call(&mut self, now: Tick, ticks: u32) {
-        let continued = self.ticks.with(ticks);
+    fn add_call(&mut self, call: Call) {
+        self.calls.push_back(call);
 
-        if continued.width() > continued.min / 4 {
-            *self = CallCost { ticks: Span::of(ticks), ..CallCost::default() };
-        } else {
-            self.earlier_units = Some(self.units());
-            self.ticks = continued;
+        let varies_too_much = |ticks: Span| ticks.max > ticks.min * VARIATION_MAX;
+        while self.calls.len() > CALLS_MAX || varies_too_much(self.span(|call| call.ticks)) {
+            self.calls.pop_front();
         }
+    }
 
-        self.calls = self.calls.saturating_add(1);
-        self.latest = Call { ended_at: now, ..Call::default() };
+    fn span(&self, value_of: impl Fn(&Call) -> u64) -> Span {
+        let values = || self.calls.iter().map(&value_of);
+        Span { min: values().min().unwrap_or(0), max: values().max().unwrap_or(0) }
     }
 }
 
 impl Span {
-    fn of(value: u32) -> Span {
-        Span { min: value.into(), max: value.into() }
-    }
-
-    fn with(self, value: u32) -> Span {
-        Span { min: self.min.min(value.into()), max: self.max.max(value.into()) }
-    }
-
     const fn width(self) -> u64 {
         self.max - self.min
     }

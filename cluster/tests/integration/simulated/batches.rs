@@ -2,12 +2,26 @@
 
 use raftyard_raft::Instant;
 use raftyard_runtime::core::jobs::{Done, Job};
+use raftyard_testkit::Rng;
 use std::time::Duration;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct BatchCost {
     pub(crate) fixed: Duration,
     pub(crate) per_byte: Duration,
+    /// Each batch also takes a random part of this time.
+    pub(crate) jitter: Duration,
+    pub(crate) seed: u64,
+}
+
+impl BatchCost {
+    fn draw(&mut self, bytes: usize) -> Duration {
+        let random = Rng::new(self.seed).next_u64();
+        self.seed = random;
+
+        let jitter = self.jitter * (random % 1000) as u32 / 1000;
+        self.fixed + self.per_byte * bytes as u32 + jitter
+    }
 }
 
 #[derive(Default)]
@@ -44,7 +58,7 @@ impl Batches {
         self.running.append(&mut self.waiting);
         let bytes: usize = self.running.iter().filter_map(Job::batch_bytes).sum();
         if bytes > 0 {
-            self.ends_at = now.after(self.cost.fixed + self.cost.per_byte * bytes as u32);
+            self.ends_at = now.after(self.cost.draw(bytes));
         }
         results
     }

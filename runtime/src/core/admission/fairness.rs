@@ -191,7 +191,9 @@ impl Admission {
             let needed =
                 leader.map_or(0, |row| time_needed(view.cx, view.replicas[row].throughput().target(&view.cx.targets)));
             let mut is_late = view.cx.now.after(duration_of(needed)) >= next.expires;
-            if is_late && let Some(row) = leader {
+            if let Some(row) = leader
+                && (is_late || late_burst::is_late(view.cx, &view.replicas[row], next))
+            {
                 let prospect = late_burst::judge(view.cx, view.replicas, row, next);
                 is_blocked |= prospect == Prospect::Undecided;
                 is_late = prospect == Prospect::TooLate;

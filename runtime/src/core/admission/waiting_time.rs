@@ -153,8 +153,11 @@ fn review_group(cx: &mut Context, replica: &mut Replica, backlog: &mut Backlog) 
     let target = replica.throughput().target(&cx.targets);
 
     // With a fixed cost per call, the latency says nothing about the rate.
-    let shows_rate = |speed| speed >= Speed::Slow && replica.burst_window(cx, 1).is_none();
-    let measured = replica.throughput().current(Tick::of(cx.now), &cx.targets).filter(|(_, speed)| shows_rate(*speed));
+    let now = Tick::of(cx.now);
+    let may_be_fixed = replica.call_cost(cx).is_some_and(|cost| cost.may_be_fixed(now, &cx.targets));
+    let shows_rate = |speed| speed >= Speed::Slow && !may_be_fixed;
+
+    let measured = replica.throughput().current(now, &cx.targets).filter(|(_, speed)| shows_rate(*speed));
     let slow_reviews = backlog.note_review(replica.raft.group(), measured.is_some());
     let window = measured.filter(|_| slow_reviews >= SLOW_REVIEWS_MIN).map(|(window, _)| u64::from(window));
     let wait = |units: u64| window.map_or(0, |window| units * u64::from(target) / window);
