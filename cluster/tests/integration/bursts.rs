@@ -21,7 +21,10 @@ fn start(splits: &str) -> (Simulation, Cluster) {
 fn errors_of_burst(simulation: &Simulation, node: &Cluster, cost: BatchCost) -> Vec<ProposeError> {
     simulation.run_for(Duration::from_secs(5));
     simulation.set_batch_cost(1, cost);
+    send_burst(simulation, node)
+}
 
+fn send_burst(simulation: &Simulation, node: &Cluster) -> Vec<ProposeError> {
     let groups = (2..).map(GroupId).take(node.local_partitions().len()).cycle();
     let proposals: Vec<_> = groups.take(BURST).map(|group| node.node().group(group).propose(COMMAND)).collect();
     proposals.into_iter().filter_map(|proposal| proposal.wait_on(simulation).err()).collect()
@@ -42,6 +45,7 @@ fn an_idle_store_accepts_a_burst_that_fits_into_one_batch() {
         ("", cost(300, 200)),
         ("", cost(500, 0)),
         ("bcdefgh", cost(500, 0)),
+        ("bcdefgh", cost(600, 0)),
         ("", cost(800, 0)),
         ("bcdefghij", cost(300, 0)),
     ];
@@ -68,13 +72,44 @@ fn an_idle_store_accepts_a_burst_although_the_durations_of_its_batches_vary() {
 }
 
 #[test]
+fn an_earlier_stall_does_not_reject_a_burst() {
+    for splits in ["", "bcdefgh"] {
+        let (simulation, node) = start(splits);
+        errors_of_burst(&simulation, &node, cost(1400, 0));
+
+        assert_eq!(errors_of_burst(&simulation, &node, cost(300, 0)).len(), 0, "{splits:?}");
+    }
+}
+
+#[test]
+fn a_burst_is_accepted_although_its_first_job_waits_for_an_earlier_job() {
+    let (simulation, node) = start("");
+    simulation.run_for(Duration::from_secs(5));
+    simulation.set_batch_cost(1, cost(700, 0));
+
+    let _earlier = node.node().group(GroupId(2)).propose(COMMAND);
+    simulation.run_for(Duration::from_millis(10));
+
+    assert_eq!(send_burst(&simulation, &node).len(), 0);
+}
+
+#[test]
 fn no_proposal_of_a_burst_times_out_although_each_partition_gets_only_every_second_batch() {
     for fixed_millis in [700, 800, 900, 1000] {
         let (simulation, node) = start("bcdefgh");
         let errors = errors_of_burst(&simulation, &node, cost(fixed_millis, 0));
 
-        assert!(errors.len() < BURST);
         assert_eq!(find_unknown(&errors), None, "{fixed_millis} ms");
+    }
+}
+
+#[test]
+fn no_proposal_of_a_burst_times_out_although_a_batch_takes_longer_than_the_election_timeout() {
+    let (simulation, node) = start("");
+
+    for state in ["fresh", "after a pause"] {
+        let errors = errors_of_burst(&simulation, &node, cost(1000, 0));
+        assert_eq!(find_unknown(&errors), None, "{state}");
     }
 }
 

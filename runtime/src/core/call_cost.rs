@@ -4,6 +4,7 @@
 //! admit a burst that such an engine applies in one call. This module only counts.
 
 use super::throughput::{Targets, Tick};
+use raftyard_raft::GroupId;
 use std::collections::VecDeque;
 
 /// Two calls may take the same time by chance, for example if the smaller call has met a cold cache.
@@ -15,10 +16,20 @@ const VARIATION_MAX: u64 = 5;
 /// A prediction reaches at most this many times beyond the size of the latest call.
 const EXTRAPOLATION_MAX: u64 = 128;
 
-/// The latest slow calls, from the oldest to the newest. They outlast a pause, but are used only after another call.
+/// The latest slow calls, from the oldest to the newest. They outlast a pause only if the next call confirms them.
 #[derive(Debug, Default)]
 pub(super) struct CallCost {
     calls: VecDeque<Call>,
+    latest_group: GroupId,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SlowJob {
+    pub(super) group: GroupId,
+    /// The time since the job was submitted.
+    pub(super) ticks: u32,
+    pub(super) units: u32,
+    pub(super) is_follower: bool,
 }
 
 /// The limits within which the work in flight must complete.
@@ -33,9 +44,9 @@ pub(super) struct Allowance {
 #[derive(Debug, Default)]
 struct Call {
     ended_at: Tick,
-    /// Whether the engine was idle for longer than this call has taken.
+    /// Whether the engine had no slow job for longer than this call has taken.
     follows_pause: bool,
-    /// Whether the call had several jobs, or a job that waited for the previous call.
+    /// Whether a job of this call has followed the job of another group.
     is_shared: bool,
     ticks: u64,
     units: u64,
@@ -52,25 +63,22 @@ struct Span {
 }
 
 impl CallCost {
-    /// Notes the result of a job that was submitted `ticks` ago. Results that arrive together belong to one call.
-    pub(super) fn note_job(&mut self, now: Tick, targets: &Targets, ticks: u32, units: u32, is_follower: bool) {
+    /// Notes the result of a job. Results that arrive together belong to one call.
+    pub(super) fn note_job(&mut self, now: Tick, targets: &Targets, job: SlowJob) {
         let since_latest = self.calls.back().map_or(u32::MAX, |latest| now.since(latest.ended_at));
-        let is_new_call = !targets.is_fast(since_latest.saturating_mul(2));
+        let follows_pause = since_latest / 2 > job.ticks;
 
-        if is_new_call {
-            self.add_call(Call {
-                ended_at: now,
-                follows_pause: since_latest / 2 > ticks,
-                // A queued job starts only when the call before it has ended.
-                ticks: ticks.min(since_latest).into(),
-                ..Call::default()
-            });
+        if !targets.is_fast(since_latest.saturating_mul(2)) {
+            // A queued job starts only when the call before it has ended.
+            let ticks = job.ticks.min(since_latest).into();
+            self.add_call(targets, Call { ended_at: now, follows_pause, ticks, ..Call::default() });
         }
 
+        let previous_group = std::mem::replace(&mut self.latest_group, job.group);
         if let Some(latest) = self.calls.back_mut() {
-            latest.is_shared |= !is_new_call || !targets.is_fast(ticks.saturating_sub(since_latest));
-            latest.units += u64::from(units);
-            latest.followers += u64::from(is_follower);
+            latest.is_shared |= !follows_pause && job.group != previous_group;
+            latest.units += u64::from(job.units);
+            latest.followers += u64::from(job.is_follower);
         }
     }
 
@@ -129,8 +137,8 @@ impl CallCost {
         Some((capacity / (leaders + followers)).min(committable / leaders))
     }
 
-    /// A proposal waits for its group's job in flight, and then for its own job. Each job can miss the start of a call
-    /// that it shares with other jobs.
+    /// A proposal waits for its group's job in flight, and then for its own job. If groups share the calls, each job can
+    /// miss the start of a call.
     fn latency(&self) -> u64 {
         let longest = self.span(|call| call.ticks).max;
         if !self.calls.iter().any(|call| call.is_shared) {
@@ -160,7 +168,7 @@ impl CallCost {
         !targets.is_fast(self.span(|call| call.ticks).min as u32)
     }
 
-    /// Whether the sizes have differed by half, and by a fifth more than the durations.
+    /// Whether the ratio of the sizes is at least 1.5, and at least 1.2 times the ratio of the durations.
     fn show_fixed_cost(&self) -> bool {
         let units = self.span(|call| call.units);
         let ticks = self.span(|call| call.ticks);
@@ -168,7 +176,14 @@ impl CallCost {
         units.width() * 2 >= units.min && units.max * ticks.min * 5 >= units.min * ticks.max * 6
     }
 
-    fn add_call(&mut self, call: Call) {
+    fn add_call(&mut self, targets: &Targets, call: Call) {
+        let earlier = self.span(|earlier| earlier.ticks);
+        let shortest = earlier.min.min(call.ticks);
+        let confirms_earlier = earlier.max.max(call.ticks) - shortest <= shortest / 4;
+
+        if !self.are_slow(targets) || (call.follows_pause && !confirms_earlier) {
+            self.calls.clear();
+        }
         self.calls.push_back(call);
 
         let varies_too_much = |ticks: Span| ticks.max > ticks.min * VARIATION_MAX;

@@ -13,7 +13,7 @@ use super::backlog::Deferred;
 use super::late_burst::{self, Prospect};
 use super::proposals::{ProposeReply, append_proposal};
 use super::remaining_time::would_be_late;
-use super::waiting_time::{Window, exceeded_window, time_needed};
+use super::waiting_time::{Window, exceeded_window, needs_burst_window, time_needed};
 use super::{Admission, AdmissionView, out_of_time};
 use crate::core::context::{Context, Phase};
 use crate::core::group::replica::Replica;
@@ -188,15 +188,21 @@ impl Admission {
             let mut is_blocked =
                 leader.is_some_and(|row| exceeded_window(view.cx, view.replicas, row, units).is_some());
             // Reviews may be too rare to find a proposal that has too little time left.
-            let needed =
-                leader.map_or(0, |row| time_needed(view.cx, view.replicas[row].throughput().target(&view.cx.targets)));
+            let needed = leader.map_or(0, |row| {
+                let replica = &view.replicas[row];
+                time_needed(view.cx, replica, replica.throughput().target(&view.cx.targets))
+            });
             let mut is_late = view.cx.now.after(duration_of(needed)) >= next.expires;
-            if let Some(row) = leader
-                && (is_late || late_burst::is_late(view.cx, &view.replicas[row], next))
-            {
+            if is_late && let Some(row) = leader {
                 let prospect = late_burst::judge(view.cx, view.replicas, row, next);
                 is_blocked |= prospect == Prospect::Undecided;
                 is_late = prospect == Prospect::TooLate;
+            } else if let Some(row) = leader
+                && !is_blocked
+                && late_burst::is_late(view.cx, next)
+                && needs_burst_window(view.cx, view.replicas, row, units)
+            {
+                is_blocked = late_burst::judge(view.cx, view.replicas, row, next) != Prospect::InTime;
             }
 
             let misses_deadline = self.backlog.is_abandoned(next, view.cx.now)

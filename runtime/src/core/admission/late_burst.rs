@@ -32,12 +32,12 @@ pub(super) fn time_needed(cx: &Context, replica: &Replica) -> Option<u32> {
 }
 
 /// Whether a proposal has less time left than the [burst window](Replica::burst_window) assumes.
-pub(super) fn is_late(cx: &Context, replica: &Replica, proposal: &Deferred) -> bool {
+pub(super) fn is_late(cx: &Context, proposal: &Deferred) -> bool {
     let assumed = cx.targets.latency_max + cx.targets.timeout / MARGIN_DIVISOR;
-    ticks_of(proposal.expires.since(cx.now)) < assumed && time_needed(cx, replica).is_some()
+    ticks_of(proposal.expires.since(cx.now)) < assumed
 }
 
-/// Judges a proposal that is too late for the ordinary windows. If the proposal has waited in vain, its group counts as
+/// Judges a proposal that is too late for its window. If the proposal has waited in vain, its group counts as
 /// overloaded, so that a lasting load does not keep every proposal waiting until its last moment.
 #[cold]
 pub(super) fn judge(cx: &Context, replicas: &mut ReplicaTable, row: Row, proposal: &Deferred) -> Prospect {

@@ -65,11 +65,25 @@ fn fits_group(cx: &Context, replicas: &ReplicaTable, replica: &Replica, now: Tic
         // The entries of proposals that have timed out may still be ahead in the log.
         return !throughput.has_timed_out() || replica.applied_index() >= replica.raft.last().index;
     };
-    let (window, speed) = throughput.current(now, &cx.targets).unwrap_or_default();
     let units = in_flight.saturating_add(units);
     let fits_burst = || replica.burst_window(cx, replicas.first_proposals.count) >= Some(units.into());
-    (units <= window || (speed == Speed::Fast && fits_initial_window(cx, replicas, replica, units)) || fits_burst())
+    (fits_ordinary_window(cx, replicas, replica, now, units) || fits_burst())
         && age < throughput.target(&cx.targets) + cx.targets.timeout / 4
+}
+
+/// Whether `units` more units would exceed the group's window, unless the engine's calls have a fixed cost.
+pub(super) fn needs_burst_window(cx: &Context, replicas: &ReplicaTable, row: Row, units: u32) -> bool {
+    let replica = &replicas[row];
+    let now = Tick::of(cx.now);
+    let Some((in_flight, _)) = replica.work_in_flight(now) else { return false };
+
+    !fits_ordinary_window(cx, replicas, replica, now, in_flight.saturating_add(units))
+}
+
+#[inline(always)]
+fn fits_ordinary_window(cx: &Context, replicas: &ReplicaTable, replica: &Replica, now: Tick, units: u32) -> bool {
+    let (window, speed) = replica.throughput().current(now, &cx.targets).unwrap_or_default();
+    units <= window || (speed == Speed::Fast && fits_initial_window(cx, replicas, replica, units))
 }
 
 /// The busy groups share the initial window, because a load often starts in all groups at once.
@@ -176,7 +190,8 @@ fn reject_late(
     wait: impl Fn(u64) -> u64,
 ) -> bool {
     let (group, now): (GroupId, _) = (replica.raft.group(), cx.now);
-    let needed = u64::from(time_needed(cx, target).min(late_burst::time_needed(cx, replica).unwrap_or(u32::MAX)));
+    let needed =
+        u64::from(time_needed(cx, replica, target).min(late_burst::time_needed(cx, replica).unwrap_or(u32::MAX)));
     let why = overloaded(cx, replica);
     let late = backlog
         .remove_where(group, |deferred, ahead| u64::from(ticks_of(deferred.expires.since(now))) < needed + wait(ahead));
@@ -186,8 +201,11 @@ fn reject_late(
 }
 
 /// The ticks that a proposal must have left when it is appended.
-pub(super) const fn time_needed(cx: &Context, target: u32) -> u32 {
-    target + cx.targets.timeout / 4
+pub(super) fn time_needed(cx: &Context, replica: &Replica, target: u32) -> u32 {
+    // Short election timeouts lower the target, but a proposal still waits for two jobs of its engine.
+    let two_jobs = 2 * replica.job_ticks().min(cx.targets.timeout / 5);
+
+    target.max(two_jobs) + cx.targets.timeout / 4
 }
 
 /// Suggests retrying when about half of the work in flight is complete, so that retries arrive before the queue runs empty.

@@ -1,7 +1,7 @@
 //! The proposals that a replica has appended and not yet answered, and the measurement of how fast they complete.
 
 use super::Replica;
-use crate::core::call_cost::{Allowance, CallCost};
+use crate::core::call_cost::{Allowance, CallCost, SlowJob};
 use crate::core::context::Context;
 use crate::core::machine::engine::EngineWork;
 use crate::core::throughput::{Bounds, GroupThroughput, Sample, Tick, units_of};
@@ -174,10 +174,16 @@ impl Replica {
 
         // An engine serves only one group, so no other leader uses its capacity.
         let is_follower = cx.jobs.has_store() && !work.needs_responses;
+        let job = SlowJob { group: self.raft.group(), ticks, units, is_follower };
 
         if let Some(cost) = self.call_cost_mut(cx) {
-            cost.note_job(now, &targets, ticks, units, is_follower);
+            cost.note_job(now, &targets, job);
         }
+    }
+
+    /// The time of the engine's latest job, or zero without an engine.
+    pub(in crate::core) fn job_ticks(&self) -> u32 {
+        self.engine().map_or(0, |engine| engine.job_ticks)
     }
 
     /// The window that a fixed cost per call allows, while `leaders` groups of the core are busy.
@@ -216,7 +222,7 @@ impl Replica {
         self.throughput.note(now, &cx.targets, sample, bounds);
 
         let targets = cx.targets;
-        let job_ticks = self.engine().map_or(0, |engine| engine.job_ticks);
+        let job_ticks = self.job_ticks();
         let committed = u64::from(sample.queued) * cx.throughput.busy_groups().max(1) as u64;
         if !targets.is_fast(job_ticks)
             && let Some(cost) = self.call_cost_mut(cx)
