@@ -35,16 +35,24 @@ fn a_new_node_gets_its_share_and_a_removed_node_keeps_nothing() {
 
 #[test]
 fn a_removed_node_sends_its_clients_to_another_node() {
-    let (network, config) = (TestCluster::new(4), config(4, ""));
-    let (mut nodes, stores) = open_all(&network, 4, &config);
-    settled(&nodes[3], "the cluster has started", |_| true);
-    nodes[0].remove_node(NodeId(4)).wait().unwrap();
+    let simulation = Simulation::default();
+    let config = config(4, "");
+    let (nodes, stores) = simulation.open_all(4, &config);
+    simulation.settled(&nodes[3], "the cluster has started", |_| true);
+
+    nodes[0].remove_node(NodeId(4)).wait_on(&simulation).unwrap();
     let is_removed = |error| matches!(error, Some(RequestError::Failed(cause)) if cause.contains("was removed"));
-    wait_until("node 4 knows of its removal", || is_removed(nodes[3].status().wait().err()));
-    assert!(is_removed(nodes[3].propose("a", "x").wait().err()));
-    assert_eq!(nodes[3].read("a", "").wait().unwrap_err().root_cause(), Cause::NodeRemoved);
-    nodes.remove(3).shutdown().unwrap();
-    assert!(is_removed(open(&network, 4, &config, &stores[3]).read("a", "").wait().err()));
+    simulation.wait_until("node 4 knows of its removal", || is_removed(nodes[3].status().wait_on(&simulation).err()));
+    assert!(is_removed(nodes[3].propose("a", "x").wait_on(&simulation).err()));
+    assert_eq!(nodes[3].read("a", "").wait_on(&simulation).unwrap_err().root_cause(), Cause::NodeRemoved);
+
+    // The node stores its removal in the background. After a restart, it needs no other node to know of it.
+    simulation.run_for(config.partitions.poll_interval);
+    simulation.kill(4);
+    simulation.cut_off(4, true);
+
+    let restarted = simulation.open(4, &config, &stores[3]);
+    assert!(is_removed(restarted.read("a", "").wait_on(&simulation).err()));
 }
 
 #[test]
