@@ -137,8 +137,8 @@ impl CallCost {
         Some((capacity / (leaders + followers)).min(committable / leaders))
     }
 
-    /// A proposal waits for its group's job in flight, and then for its own job. If groups share the calls, each job can
-    /// miss the start of a call.
+    /// A proposal waits for its group's job in flight, and then for its own job. If groups share the calls, each job
+    /// can miss the start of a call.
     fn latency(&self) -> u64 {
         let longest = self.span(|call| call.ticks).max;
         if !self.calls.iter().any(|call| call.is_shared) {
