@@ -1,10 +1,12 @@
-//! A node with several cores.
+//! Nodes with several cores.
 
-use crate::{config, route, settled};
+use crate::observed::ObservedStore;
+use crate::{config, identity, route, settled};
 use raftyard_cluster::Cluster;
 use raftyard_cluster::testing::MemoryStore;
+use raftyard_node::settings::Durability;
 use raftyard_node::{CoreId, Node, NodeId};
-use raftyard_testkit::{free_port_ranges, wait_until};
+use raftyard_testkit::{TIMEOUT, eventually, free_port_ranges, wait_until};
 
 #[test]
 fn two_busy_partitions_on_one_core_are_separated_while_they_serve() {
@@ -36,5 +38,63 @@ fn two_busy_partitions_on_one_core_are_separated_while_they_serve() {
 
     for key in keys {
         assert_eq!(cluster.read(key, "").wait().unwrap(), "x".repeat(rounds));
+    }
+}
+
+#[test]
+fn nodes_with_different_numbers_of_cores_keep_every_write_when_the_numbers_change() {
+    const KEYS: &str = "abcdefgh";
+
+    let directory = tempfile::tempdir().unwrap();
+    let addresses = free_port_ranges(3, 4);
+    let stores = [(); 3].map(|()| ObservedStore { has_concurrent_batches: true, ..ObservedStore::default() });
+
+    let mut config = config(3, &KEYS[1..]);
+    config.merge_bytes = 0;
+    for (node, address) in config.initial_nodes.iter_mut().zip(&addresses) {
+        node.address = *address;
+    }
+
+    let open = |index: usize, cores: u16, placement_cores: Option<u16>| {
+        let builder = Node::builder(NodeId(index as u64 + 1), directory.path().join(index.to_string()))
+            .listen(addresses[index])
+            .cores(cores)
+            .placement_cores(placement_cores)
+            .segment_bytes(1 << 20)
+            .entry_bytes_max(64 << 10)
+            .durability(Durability::None);
+        Cluster::open(builder, config.clone(), stores[index].clone()).unwrap()
+    };
+
+    // Each node appends to every key, and the next node must read the result.
+    let mut value = String::new();
+    let mut write_through_all = |nodes: &[Cluster]| {
+        for (writer, reader) in nodes.iter().zip(nodes.iter().cycle().skip(1)) {
+            value.push('x');
+
+            for key in KEYS.bytes().map(|key| vec![key]) {
+                let id = value.len().to_string();
+                let response =
+                    eventually("a write", || writer.propose_with_id(id.clone(), key.clone(), "x").wait().ok());
+                assert_eq!(response, value);
+                assert_eq!(eventually("a read", || reader.read(key.clone(), "").wait().ok()), value);
+            }
+        }
+    };
+
+    let mut nodes = vec![open(0, 1, None), open(1, 3, None), open(2, 4, None)];
+    nodes.iter().for_each(|node| _ = identity(node));
+    write_through_all(&nodes);
+
+    for (index, cores, placement_cores) in [(2, 2, None), (0, 3, Some(2))] {
+        nodes.remove(index).shutdown_gracefully(TIMEOUT).unwrap();
+        write_through_all(&nodes);
+
+        nodes.insert(index, open(index, cores, placement_cores));
+        write_through_all(&nodes);
+    }
+
+    for store in &stores {
+        wait_until("equal replicas", || store.inner.pairs().into_values().eq(KEYS.bytes().map(|_| value.clone())));
     }
 }
