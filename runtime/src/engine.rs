@@ -6,7 +6,7 @@ mod journal;
 pub use journal::{EngineJournal, JournaledEngines};
 
 use crate::consistency::Checksum;
-use crate::core::core_of;
+use crate::core::CoreLayout;
 use crate::core::jobs::{Done, Job, Lane};
 use crate::group::{Commands, GroupOptions, Responses, SnapshotSource, StateMachine, StateMachineFactory};
 use crate::mailbox::Mailbox;
@@ -338,6 +338,8 @@ pub struct ApplyThreads {
     store: Option<Arc<SharedStore>>,
     /// One pool, or one per core. A group's id selects its pool, so that its lane stays in order when the group moves.
     threads: Vec<Threads<Submitted>>,
+    /// Assigns the groups to the pools. With one pool per core, it is the node's layout.
+    pool_layout: CoreLayout,
     /// Each core's threads for the concurrent reads of a store. The list is empty if the reads run on the cores.
     readers: io::Result<Vec<Readers<Submitted>>>,
     /// The thread for the resident group of a store.
@@ -404,6 +406,7 @@ impl ApplyThreads {
             engines: Arc::new(engines),
             store: None,
             threads: vec![Threads::new("apply", threads, stack_bytes)],
+            pool_layout: CoreLayout::default(),
             readers: Ok(Vec::new()),
             resident: Threads::new("meta", 0, None),
             stack_bytes,
@@ -423,7 +426,7 @@ impl ApplyThreads {
     /// Like [`with_store`](ApplyThreads::with_store), for `NodeBuilder::apply_stack_bytes`. This is not part of the supported API.
     #[doc(hidden)]
     pub fn with_store_and_stacks(threads: usize, stack_bytes: Option<usize>, store: Arc<dyn Store>) -> ApplyThreads {
-        ApplyThreads::with_store_per_core(threads, 1, stack_bytes, store)
+        ApplyThreads::with_store_per_core(threads, CoreLayout::default(), stack_bytes, store)
     }
 
     /// Gives each core its own threads for concurrent reads, and its own `threads` apply threads if the store accepts
@@ -431,18 +434,21 @@ impl ApplyThreads {
     #[doc(hidden)]
     pub fn with_store_per_core(
         threads: usize,
-        cores: u16,
+        layout: CoreLayout,
         stack_bytes: Option<usize>,
         store: Arc<dyn Store>,
     ) -> ApplyThreads {
         let store = Arc::new(SharedStore::new(store));
-        let pools = if threads > 0 && store.accepts_concurrent_batches() { usize::from(cores.max(1)) } else { 1 };
-        let read_pools = if threads > 0 && store.concurrent_reads.is_some() { cores } else { 0 };
+        let pool_layout =
+            if threads > 0 && store.accepts_concurrent_batches() { layout } else { CoreLayout::default() };
+        let pools = usize::from(pool_layout.cores());
+        let read_pools = if threads > 0 && store.concurrent_reads.is_some() { layout.cores() } else { 0 };
         let readers_max = threads.saturating_mul(READERS_PER_THREAD);
 
         ApplyThreads {
             store: Some(Arc::clone(&store)),
             threads: (0..pools).map(|_| Threads::new("apply", threads, stack_bytes).one_of(pools)).collect(),
+            pool_layout,
             readers: (0..read_pools).map(|_| Readers::start(readers_max, stack_bytes)).collect(),
             resident: Threads::new("meta", store.resident().map_or(0, |_| threads.min(1)), stack_bytes),
             ..ApplyThreads::with_stacks(0, stack_bytes, StoreEngines(store))
@@ -545,7 +551,7 @@ impl ApplyThreads {
             self.resident.run_all(own.map(|(lane, task)| (lane, Submitted { is_isolating: false, ..task })));
         }
 
-        let pool_of = |job: &Job| usize::from(core_of(job.lane().group(), self.threads.len() as u16).0);
+        let pool_of = |job: &Job| usize::from(self.pool_layout.core_of(job.lane().group()).0);
         while let Some(pool) = jobs.first().map(pool_of) {
             self.threads[pool].run_all(jobs.extract_if(.., |job| pool_of(job) == pool).map(submitted));
         }

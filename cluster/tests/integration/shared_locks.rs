@@ -120,9 +120,12 @@ fn child_process() {
     let serial = shared_by_groups(|builder| builder.open_store(Arc::new(Nothing { is_serial: true })).unwrap());
     assert!(!serial.is_empty(), "the test must find the lock of a serial store");
 
+    let open_aligned =
+        |builder: NodeBuilder| builder.placement_cores(3).open_store(Arc::new(Nothing::default())).unwrap();
     let shared = [
         ("StateMachine", shared_by_groups(|builder| builder.open(|_| Nothing::default()).unwrap())),
         ("Store", shared_by_groups(|builder| builder.open_store(Arc::new(Nothing::default())).unwrap())),
+        ("Store with placement_cores", shared_by_groups(open_aligned)),
         ("Cluster", shared_by_partitions()),
     ];
     assert!(shared.iter().all(|(_, callers)| callers.is_empty()), "the cores share these locks: {shared:#?}");

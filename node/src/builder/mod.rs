@@ -9,6 +9,7 @@ use crate::startup::OpenError;
 use crate::store::Store;
 use crate::testing::Simulation;
 use crate::{GroupId, Node, NodeId, StateMachine};
+use raftyard_runtime::core::CoreLayout;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
@@ -152,7 +153,8 @@ impl NodeBuilder {
 
         self.validate()?;
         let stack_bytes = self.options.apply_stack_bytes;
-        let threads = ApplyThreads::with_store_per_core(self.apply_threads, self.config.cores, stack_bytes, store);
+        let layout = CoreLayout::new(self.config.cores, self.options.placement_cores);
+        let threads = ApplyThreads::with_store_per_core(self.apply_threads, layout, stack_bytes, store);
         self.open(threads)
     }
 

@@ -60,7 +60,7 @@ impl CoreLayout {
         CoreId((part / u32::from(self.slices)) as u16)
     }
 
-    pub(super) const fn cores(self) -> u16 {
+    pub(crate) const fn cores(self) -> u16 {
         self.cores
     }
 
