@@ -6,7 +6,8 @@ use raftyard_cluster::Cluster;
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_node::settings::Durability;
 use raftyard_node::{CoreId, Node, NodeId};
-use raftyard_testkit::{TIMEOUT, eventually, free_port_ranges, wait_until};
+use raftyard_testkit::{TIMEOUT, eventually, free_port_ranges, poll_within, wait_until};
+use std::time::Duration;
 
 #[test]
 fn two_busy_partitions_on_one_core_are_separated_while_they_serve() {
@@ -39,6 +40,42 @@ fn two_busy_partitions_on_one_core_are_separated_while_they_serve() {
     for key in keys {
         assert_eq!(cluster.read(key, "").wait().unwrap(), "x".repeat(rounds));
     }
+}
+
+#[test]
+fn a_moved_partition_does_not_wait_for_the_batches_of_its_former_core() {
+    let directory = tempfile::tempdir().unwrap();
+    let address = free_port_ranges(1, 2)[0];
+    let builder = Node::builder(NodeId(1), directory.path()).listen(address).cores(2).proposal_timeout(TIMEOUT);
+
+    let keys = ["a", "b", "c"];
+    let mut config = config(1, "bc");
+    config.initial_nodes[0].address = address;
+    config.merge_bytes = 0;
+    let store = ObservedStore { has_concurrent_batches: true, ..ObservedStore::default() };
+    let cluster = Cluster::open(builder.segment_bytes(4 << 20), config, store.clone()).unwrap();
+    settled(&cluster, "the start", |status| status.identity.is_some());
+
+    let core_of = |key| cluster.node().core_of(route(&cluster, key).group());
+    let pairs = [(keys[0], keys[1]), (keys[0], keys[2]), (keys[1], keys[2])];
+    let (staying, moved) = pairs.into_iter().find(|(one, other)| core_of(one) == core_of(other)).unwrap();
+    cluster.node().move_group(route(&cluster, moved).group(), CoreId(1 - core_of(moved).0)).wait().unwrap();
+
+    // An exclusive transaction in the background can keep the two commits apart in one attempt.
+    wait_until("two commits in flight", || {
+        store.calls().slow_commits = 0;
+        let gate = store.gate.write().unwrap();
+
+        let first = cluster.propose(staying, "slow").start();
+        wait_until("the first commit", || store.calls().slow_commits > 0);
+        let second = cluster.propose(moved, "slow").start();
+        let overlap = poll_within(Duration::from_secs(2), || (store.calls().slow_commits > 1).then_some(()));
+
+        drop(gate);
+        first.wait().unwrap();
+        second.wait().unwrap();
+        overlap.is_some()
+    });
 }
 
 #[test]

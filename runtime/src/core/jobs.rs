@@ -251,9 +251,11 @@ impl Jobs {
     }
 
     /// Notes that a group arrived from another core, with an engine that was opened on `core`.
+    ///
+    /// A store's group is not bound to that core, because its commands would keep waiting for that core's batches.
     pub(super) fn enter(&self, lane: Lane, core: CoreId) {
         let mut queue = self.0.borrow_mut();
-        if core != queue.core {
+        if core != queue.core && queue.store.is_none() {
             queue.elsewhere.insert(lane, core);
         }
     }
