@@ -196,6 +196,10 @@ pub struct Request<'a> {
     /// The key by which the request was routed. It is in `range`.
     pub key: &'a Bytes,
     /// The bytes that the caller has passed with the key.
+    ///
+    /// The data of a command of at least 256 KiB may share an allocation of about `append_bytes_max` with other
+    /// commands. The key and the data of a query may be slices of a larger buffer too. A clone keeps the whole
+    /// allocation alive, so copy such bytes if you keep them for long.
     pub data: &'a Bytes,
     /// The partition's keys. The request must not read or write any other key.
     pub range: &'a KeyRange,

@@ -25,8 +25,9 @@ use std::hint::black_box;
 use std::io;
 use std::sync::Arc;
 
-/// The store gets data of at least this size as a slice of its entry.
-const SLICED_BYTES_MIN: usize = 16 << 10;
+/// The store gets data of at least this size as a slice of its entry. On a follower, the entries of an append share one
+/// allocation, which a store keeps alive if it keeps the slice. This is a quarter of the default `append_bytes_max`.
+const SLICED_BYTES_MIN: usize = 256 << 10;
 
 /// The state that the parts of a batch share.
 struct Scratch {

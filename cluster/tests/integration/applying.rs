@@ -5,7 +5,7 @@ use crate::{config, route, settled};
 use raftyard_cluster::{Cluster, PartitionEvent};
 use raftyard_node::testing::TestCluster;
 use raftyard_node::{Node, NodeId};
-use raftyard_testkit::{free_port_ranges, poll_within, wait_until};
+use raftyard_testkit::{eventually, free_port_ranges, poll_within, wait_until};
 use std::time::Duration;
 
 #[test]
@@ -104,4 +104,41 @@ fn each_core_commits_its_own_batches_and_a_restart_finds_all_their_positions() {
     let cluster = open();
     keys.bytes().for_each(|key| drop(cluster.read(vec![key], "").wait().unwrap()));
     assert_eq!(store.inner.pairs(), before, "no command may be applied twice");
+}
+
+#[test]
+fn data_that_a_store_keeps_holds_at_most_five_times_its_size_in_memory() {
+    const APPEND_BYTES: usize = 1 << 20;
+
+    for length in [16 << 10, 64 << 10, 256 << 10] {
+        let network = TestCluster::with_settings(3, |builder| builder.append_bytes_max(APPEND_BYTES));
+        let stores = [(); 3].map(|()| ObservedStore::default());
+        let nodes: Vec<_> = (1..).zip(&stores).map(|(id, store)| store.open(&network, id, &config(3, ""))).collect();
+        settled(&nodes[0], "all replicas", |_| true);
+
+        let leader = eventually("a leader", || nodes[0].leader_of(b"a"));
+        let writer = &nodes[leader.0 as usize - 1];
+        let follower = NodeId(leader.0 % 3 + 1);
+
+        // The follower catches up with full appends, whose entries share one allocation.
+        network.cut_off(follower, true);
+        let count = 2 * APPEND_BYTES / length;
+        for number in 0..count {
+            let key = if number == count / 2 { "kept".to_owned() } else { number.to_string() };
+            writer.propose_exactly_once(key, vec![7; length]).wait().unwrap();
+        }
+        network.cut_off(follower, false);
+
+        wait_until("all replicas to apply", || stores.iter().all(|store| !store.calls().kept.is_empty()));
+        nodes.into_iter().for_each(|node| node.shutdown().unwrap());
+
+        for store in stores {
+            // The conversion reuses the whole allocation if the data has the last reference to it.
+            let data = store.calls().kept.remove(0);
+            assert!(data.is_unique());
+
+            let held = Vec::from(data).capacity();
+            assert!(held <= 5 * length, "{length} bytes hold {held} bytes");
+        }
+    }
 }

@@ -35,6 +35,8 @@ pub(crate) struct Calls {
     pub(crate) reader: Option<std::thread::ThreadId>,
     /// The key, the partition, the generation and the index of each command.
     pub(crate) commands: Vec<(Bytes, GroupId, u64, u64)>,
+    /// The data of the commands with the key "kept".
+    pub(crate) kept: Vec<Bytes>,
     /// The number of commits of the command "slow" that have started.
     pub(crate) slow_commits: usize,
     /// The size that the last measurement has found.
@@ -135,6 +137,10 @@ impl WriteBatch for Batch<'_> {
     fn apply(&mut self, command: Request<'_>) -> io::Result<Bytes> {
         let Request { key, data, partition, generation, position, .. } = command;
         self.store.calls().commands.push((key.clone(), partition, generation, position.index.0));
+        if key == "kept" {
+            self.store.calls().kept.push(data.clone());
+        }
+
         self.is_slow |= data == "slow";
         self.inner.apply(command)
     }
