@@ -234,6 +234,8 @@ pub(super) fn replay(transaction: &mut Transaction<'_>, group: GroupId, entries:
                 drop(partition.write_once(&key, &data, &ticket, entry.position())?)
             }
             Some(Command::WriteUnique { key, data, token }) => {
+                // A skipped `Relink` has raised the generation in the later fences, but has moved no key.
+                let token = token.with_generation_max(partition.hosted.record.descriptor.generation);
                 drop(partition.write_unique(&key, &data, &token, entry.position())?)
             }
             Some(Command::Expire { epoch }) => drop(partition.expire(epoch, 1)),

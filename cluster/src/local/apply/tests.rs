@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::local::Local;
+use crate::partition::Fence;
 use crate::range::{Descriptor, KeyRange};
 use crate::testing::MemoryStore;
 use raftyard_node::entries::{LogIndex, Term};
@@ -123,6 +124,30 @@ fn no_epoch_ends_in_a_partition_that_does_not_serve() {
 
     replica.step(RIGHT, Command::Unfreeze(attempt));
     assert_eq!(replica.local.session_epochs(), [(LEFT, 0), (RIGHT, 0)]);
+}
+
+#[test]
+fn a_recovery_replays_the_request_ids_after_a_relink() {
+    let write = |key: &'static str, generation| {
+        let fence = Fence { group: LEFT, generation, epoch: 0 };
+        let token = Token::Id { id: [key.as_bytes()[0]; 16], fence, bytes_max: 1000 };
+        Command::WriteUnique { key: key.into(), data: "x".into(), token }
+    };
+    let relink = Command::Relink { generation: 1, next: RIGHT };
+    let log = [write("b", 0), write("c", 1), relink, write("c", 2), write("d", 2)];
+
+    let entry = |(index, command)| Entry {
+        term: Term(1),
+        index: LogIndex(index),
+        kind: EntryKind::Command,
+        data: encode(command),
+    };
+    let replica = Replica::new(1);
+    replica.local.replay_ended(LEFT, &(2..).zip(&log).map(entry).collect::<Vec<_>>()).unwrap();
+
+    let pairs = replica.store.pairs();
+    assert_eq!(pairs.keys().collect::<Vec<_>>(), ["a", "c", "d", "z"]);
+    assert_eq!(pairs[&b"c"[..]], "x");
 }
 
 #[test]

@@ -31,6 +31,16 @@ pub(crate) enum Token {
     },
 }
 
+impl Token {
+    /// Lowers the generation of a fence to at most `generation`.
+    pub(crate) fn with_generation_max(mut self, generation: u64) -> Token {
+        if let Token::Id { fence, .. } = &mut self {
+            fence.generation = fence.generation.min(generation);
+        }
+        self
+    }
+}
+
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Dedup {
     clients: ClientTable,
