@@ -139,7 +139,7 @@ impl Router {
         }
 
         loop {
-            let current = match self.send_named(&mut attempts, &call).await? {
+            let current = match self.send_named(&mut attempts, &mut call).await? {
                 Reply::Fenced(current) => current,
                 Reply::ResponseEvicted => {
                     let details = "the request has been applied once, but the partition has evicted its response; read \
@@ -210,13 +210,19 @@ impl Router {
     }
 
     /// Sends the command until the partition has space for its id.
-    async fn send_named(&self, attempts: &mut Attempts<'_>, call: &Call) -> Result<Reply, RequestError> {
+    async fn send_named(&self, attempts: &mut Attempts<'_>, call: &mut Call) -> Result<Reply, RequestError> {
         let command = self.encode_call(call);
 
         loop {
+            let sent_at = self.instant();
             let reply = attempts.send_request(&call.key, || Payload::Propose(command.clone())).await?;
             if !matches!(reply, Reply::SessionsFull) {
                 return Ok(reply);
+            }
+
+            // The fence was current and the id unknown, so the id can only be applied after `sent_at`.
+            if let Some(manifest) = self.local.manifest() {
+                call.remembered_until = sent_at.after(epoch_length(manifest.settings.session_timeout));
             }
 
             let details =

@@ -62,6 +62,22 @@ fn request_ids_are_never_evicted_early_and_a_raised_limit_takes_effect() {
 }
 
 #[test]
+fn a_new_id_waits_for_space_until_the_old_ids_expire() {
+    let simulation = Simulation::default();
+    let mut config = config(1, "");
+    (config.session_bytes_max, config.session_timeout) = (1, Duration::from_secs(4));
+    let cluster = simulation.open(1, &config, &MemoryStore::default());
+    simulation.settled(&cluster, "an identity", |_| true);
+    cluster.propose_with_id("1", "a", vec![7; 32]).wait_on(&simulation).unwrap();
+
+    let impatient = cluster.with_timeout(Duration::from_secs(5)).propose_with_id("2", "b", "x");
+    let error = impatient.wait_on(&simulation).unwrap_err();
+    assert!(error.is_retryable() && error.root_cause() == Cause::SessionLimit, "{error}");
+
+    assert_eq!(cluster.propose_with_id("3", "b", "y").wait_on(&simulation).unwrap(), "y");
+}
+
+#[test]
 fn long_responses_block_no_id_and_an_id_without_its_response_is_not_applied_again() {
     let simulation = Simulation::default();
     let mut config = config(1, "");
