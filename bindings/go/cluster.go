@@ -87,6 +87,7 @@ func (c *Cluster) ProposeExactlyOnce(ctx context.Context, key, command []byte) (
 
 // ProposeWithID applies a command once, however often it is proposed with the same id and key through any node within
 // "session_timeout". A repetition returns the first response. Use it if your own clients retry.
+// If "session_bytes_max" has evicted that response, the outcome is unknown, and the command is not applied again.
 func (c *Cluster) ProposeWithID(ctx context.Context, id, key, command []byte) ([]byte, error) {
 	return asData.awaitOn(ctx, c.shards.ofKey(key), func(n *C.raftyard_node, r C.raftyard_reply) {
 		C.raftyard_cluster_propose_with_id(n, cBytes(id), cBytes(key), cBytes(command), r)

@@ -1705,6 +1705,7 @@ raftyard_code raftyard_cluster_propose_exactly_once(const struct raftyard_node *
 
 // Applies a command once, however often it is proposed with the same `id` and `key` through any node within
 // `session_timeout`. A repetition returns the first response. Use this if your own clients retry.
+// If `session_bytes_max` has evicted that response, the outcome is unknown, and the command is not applied again.
 raftyard_code raftyard_cluster_propose_with_id(const struct raftyard_node *node,
                                                struct raftyard_bytes id,
                                                struct raftyard_bytes key,

@@ -71,6 +71,7 @@ pub extern "C" fn raftyard_cluster_propose_exactly_once(
 
 /// Applies a command once, however often it is proposed with the same `id` and `key` through any node within
 /// `session_timeout`. A repetition returns the first response. Use this if your own clients retry.
+/// If `session_bytes_max` has evicted that response, the outcome is unknown, and the command is not applied again.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_cluster_propose_with_id(
     node: Option<&Node>,
