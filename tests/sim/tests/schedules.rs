@@ -127,3 +127,8 @@ fn a_store_whose_writes_hang_harms_neither_a_split_nor_the_other_nodes() {
 fn a_follower_that_hangs_in_a_snapshot_is_reported_as_stalled() {
     run_drill(8_344, false).unwrap_or_else(|violation| panic!("{violation}"));
 }
+
+#[test]
+fn a_leader_may_hold_its_log_for_a_snapshot_early_in_an_overload() {
+    run_drill(4_313, false).unwrap_or_else(|violation| panic!("{violation}"));
+}

@@ -29,11 +29,17 @@ pub(super) struct LogBounds {
     held: BTreeSet<GroupId>,
     /// The most live bytes that each node has had. Files shrink only some time after the live bytes.
     live_bytes_peak: [u64; NODES.len()],
+    /// Whether the drill has created its additional group, for which a node may have installed one snapshot.
+    has_new_group: bool,
 }
 
 impl LogBounds {
+    pub(super) const fn note_new_group(&mut self) {
+        self.has_new_group = true;
+    }
+
     pub(super) fn check(&mut self, drill: &mut Drill, plan: &Plan) -> Result<(), String> {
-        self.held.extend(plan.busy_groups().filter(|group| has_lagging_replica(drill, *group)));
+        self.held.extend(plan.busy_groups().filter(|group| has_lagging_replica(drill, *group, self.has_new_group)));
         for node in NODES {
             let health = drill.health(node)?;
             let live_bytes: u64 = health.iter().map(|core| core.disk.live_bytes).sum();
@@ -68,11 +74,12 @@ impl LogBounds {
 
 /// Whether a replica may need a snapshot, or may be catching up after one. A transfer can start and complete between two checks, so
 /// a node's count of installed snapshots is used too. Before a restart, one of those may be for the group that was created during the load.
-fn has_lagging_replica(drill: &Drill, group: GroupId) -> bool {
+fn has_lagging_replica(drill: &Drill, group: GroupId, has_new_group: bool) -> bool {
     let Some((_, leader)) = drill.world.leader(group) else { return false };
     let base = leader.base().position.index;
     let installs = |node: usize| {
-        drill.world.nodes[node].counted.snapshots_installed > u64::from(drill.world.nodes[node].incarnation == 1)
+        let node = &drill.world.nodes[node];
+        node.counted.snapshots_installed > u64::from(has_new_group && node.incarnation == 1)
     };
     base.0 > 0 && drill.world.replicas(group).any(|(node, raft)| raft.last().index <= base || installs(node))
 }

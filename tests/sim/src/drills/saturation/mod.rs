@@ -88,6 +88,7 @@ impl Saturated<'_> {
         self.watch_until(start.after(PROPOSAL_TIMEOUT))?;
         let (measured_from, disk_bytes) = (self.drill.world.now, checks::disk_bytes(self.drill));
         operations::group_lifecycle(self.drill)?;
+        self.bounds.note_new_group();
         self.watch_until(start.after(STEADY))?;
         let now = checks::leaders(self.drill, &self.plan);
         ensure(now == leaders, || format!("leaders changed without a fault: {leaders:?} became {now:?}"))?;
