@@ -109,8 +109,16 @@ pub(super) struct Bounds {
 impl Sample {
     /// The units that are added to a measured window. Groups that share a first-in, first-out queue see the same latency, so they
     /// would keep their shares however unequal those are. A window below the core's `average` therefore grows, at the cost of the others.
+    ///
+    /// That growth has no effect while the average is below two proposals, because a window admits only whole proposals. A group
+    /// with more than twice the average therefore also gives up one proposal, if it keeps at least two.
     #[inline(never)]
-    fn increase(self, average: u32) -> u64 {
+    fn correction(self, average: u32) -> i64 {
+        let is_coarse = (self.units..self.units.saturating_mul(2)).contains(&average);
+        if is_coarse && self.queued > average.saturating_mul(2) && self.queued / 3 >= self.units {
+            return -i64::from(self.units);
+        }
+
         average.saturating_sub(self.queued).min(self.units.saturating_mul(2).max(self.queued / 4)).into()
     }
 }
@@ -216,9 +224,11 @@ impl GroupThroughput {
         let base_max = if sample.was_first { u16::try_from(base_max >> BASE_BITS).unwrap_or(u16::MAX) } else { 0 };
         self.base = base.min(self.base.max(base_max));
         let target = self.target(targets);
-        // The increase can double the latency, so it is not applied if even a single proposal is slow.
-        let increase = if is_fast || self.base_ticks() * 2 > targets.latency { 0 } else { sample.increase(average) };
-        let measured = u64::from(sample.queued) * u64::from(target) / u64::from(sample.latency.max(1)) + increase;
+        // The correction can double the latency, so it is not applied if even a single proposal is slow.
+        let is_corrected = !is_fast && self.base_ticks() * 2 <= targets.latency;
+        let correction = if is_corrected { sample.correction(average) } else { 0 };
+        let measured = u64::from(sample.queued) * u64::from(target) / u64::from(sample.latency.max(1));
+        let measured = measured.saturating_add_signed(correction);
         // A call of an engine may take as long for one command as for many, so a single command says little about its rate.
         let is_single_call = waits_for_engine && sample.was_first && sample.latency < target;
         let measured = measured.max(if is_single_call { self.window.min(initial).into() } else { 0 });

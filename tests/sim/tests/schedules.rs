@@ -132,3 +132,8 @@ fn a_follower_that_hangs_in_a_snapshot_is_reported_as_stalled() {
 fn a_leader_may_hold_its_log_for_a_snapshot_early_in_an_overload() {
     run_drill(4_313, false).unwrap_or_else(|violation| panic!("{violation}"));
 }
+
+#[test]
+fn groups_with_one_proposal_in_flight_get_a_fair_share_of_a_saturated_link() {
+    run_drill(5_213, false).unwrap_or_else(|violation| panic!("{violation}"));
+}
