@@ -137,3 +137,8 @@ fn a_leader_may_hold_its_log_for_a_snapshot_early_in_an_overload() {
 fn groups_with_one_proposal_in_flight_get_a_fair_share_of_a_saturated_link() {
     run_drill(5_213, false).unwrap_or_else(|violation| panic!("{violation}"));
 }
+
+#[test]
+fn garbage_collection_keeps_up_with_a_follower_that_catches_up_after_a_restart() {
+    run_drill(6_201, false).unwrap_or_else(|violation| panic!("{violation}"));
+}

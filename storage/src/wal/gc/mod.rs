@@ -186,7 +186,7 @@ impl GarbageCollection {
         stable: BatchSeq,
         config: &WalConfig,
     ) -> Option<Span> {
-        self.rewrite.as_mut()?.handle_read(result, stable, config)
+        self.rewrite.as_mut()?.handle_read(result, stable, self.earned, config)
     }
 
     /// Notes that the requested read could not be issued. The next call of [`advance`](Self::advance) requests it again.

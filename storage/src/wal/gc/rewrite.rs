@@ -225,13 +225,18 @@ impl Rewrite {
     }
 
     /// Handles the result of reading a chunk. Returns the next chunk if the window is incomplete.
+    ///
+    /// The next chunk follows the current `pace_bytes`, because the load may have risen since the window was started.
     pub(super) fn handle_read(
         &mut self,
         result: Result<AlignedBuf, IoError>,
         stable: BatchSeq,
+        pace_bytes: u64,
         config: &WalConfig,
     ) -> Option<Span> {
         self.reading = false;
+        self.pace_bytes = self.pace_bytes.max(pace_bytes.next_multiple_of(BLOCK));
+
         match result {
             Ok(chunk) => {
                 self.window.extend_from_slice(&chunk);
