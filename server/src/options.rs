@@ -79,6 +79,7 @@ pub(super) struct Options {
     pub(super) maxmemory: super::memory::Setting,
     pub(super) limits: Limits,
     pub(super) node: NodeConfig,
+    pub(super) placement_cores: Option<u16>,
     pub(super) busy_poll: Duration,
     pub(super) io_driver: IoDriver,
     pub(super) wal_index_bytes_max: Option<u64>,
@@ -154,6 +155,11 @@ pub(crate) enum OptionError {
         "the setting `admin_password` must differ from `password`; otherwise, every client could run admin operations"
     )]
     SharedPassword,
+    #[error(
+        "the settings `placement_cores` and `core_port` cannot be combined, because the peers derive a group's port \
+         from `cores`; remove one of them"
+    )]
+    PlacementWithCorePorts,
     #[error("the new settings have no {0}; to turn authentication off, restart the node")]
     PasswordRemoved(&'static str),
     #[error("{at}: expected {allowed} (the value is not shown, because it may contain a password)")]
@@ -274,6 +280,10 @@ impl Options {
             }
         }
         options.check_security()?;
+        if options.placement_cores.is_some() && options.core_port.is_some() {
+            return Err(OptionError::PlacementWithCorePorts);
+        }
+
         options.node.entry_bytes_max = options.entry_bytes_max.unwrap_or(options.node.entry_bytes_max);
         options.limits.request_bytes_max = options.limits.request_bytes_max.min(options.node.entry_bytes_max);
         Ok(options)
@@ -394,6 +404,7 @@ impl Default for Options {
                 client_timeout: Duration::from_secs(30),
             },
             node: NodeConfig::default(),
+            placement_cores: None,
             busy_poll: Duration::ZERO,
             io_driver: IoDriver::Auto,
             wal_index_bytes_max: None,

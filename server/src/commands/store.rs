@@ -77,8 +77,10 @@ impl Store {
     pub(crate) fn with_layout(&self, layout: Layout, node: &Node, clocks: &Clocks) -> Store {
         let ids = self.groups.iter().map(|group| group.handle.id());
         ids.filter(|id| layout.is_obsolete(*id)).for_each(|id| clocks.remove(id));
-        let open =
-            |id| Group { handle: node.group(id), clock: clocks.of(id), account: self.admission.open_account(id) };
+        let open = |id| {
+            let account = self.admission.open_account(node.core_of(id));
+            Group { handle: node.group(id), clock: clocks.of(id), account }
+        };
         let ids = (0..layout.groups()).map(|group_index| layout.group(group_index));
         Store {
             layout,

@@ -155,6 +155,7 @@ impl Membership {
         further.retain_bytes_per_core = retention_budget(options.node.retain_bytes);
         further.wal_index_bytes_max = options.wal_index_bytes_max;
         further.resolver = Some(Arc::clone(&self.resolver) as _);
+        further.placement_cores = options.placement_cores;
         further.busy_poll = options.busy_poll;
         further.io_driver = options.io_driver;
         further.wal_dirs.clone_from(&options.wal_dirs);

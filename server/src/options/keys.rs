@@ -56,7 +56,7 @@ const fn key(
     Key { flag, value, help, set }
 }
 
-pub(super) const KEYS: [Key; 51] = [
+pub(super) const KEYS: [Key; 52] = [
     key("node", "N", "This node's id [default: 1 for a single node; the next unused id for a joining node]", |o, v| {
         o.id = Some(NodeId(number(v, 1, u64::MAX)?));
         Ok(())
@@ -279,6 +279,16 @@ pub(super) const KEYS: [Key; 51] = [
          startup [default: 1]",
         |o, v| {
             o.node.cores = number(v, 1, NodeConfig::CORES_MAX)?;
+            Ok(())
+        },
+    ),
+    key(
+        "placement-cores",
+        "N",
+        "Align this node's groups with peers that have this many cores, so that fewer pairs of cores connect \
+         [default: the value of --cores]",
+        |o, v| {
+            o.placement_cores = Some(number(v, 1, NodeConfig::CORES_MAX)?);
             Ok(())
         },
     ),

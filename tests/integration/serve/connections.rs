@@ -150,6 +150,25 @@ fn each_core_serves_its_own_port() {
 }
 
 #[test]
+fn placement_cores_aligns_a_node_with_peers_that_have_more_cores() {
+    let mut cluster = Cluster::with_stable_leaders();
+    let ranges = free_port_ranges(3, 3);
+    let peers = [0, 1, 2].map(|index| format!("{}={}@{}", index + 1, cluster.addresses[index], ranges[index].port()));
+
+    cluster.flags.fill(vec![format!("--peers={}", peers.join(",")), "--cores=3".to_owned()]);
+    cluster.flags[0][1] = "--cores=2".to_owned();
+    cluster.flags[0].push("--placement-cores=3".to_owned());
+    cluster.start_all();
+
+    let mut client = cluster.client();
+    (0..100).for_each(|key| client.set(key, key).expect("written"));
+    wait_until("each key is counted once", || redis::cmd("DBSIZE").query(&mut client) == Ok(100));
+
+    let log = cluster.shut_down(1);
+    assert!(!log.contains("another number of cores"), "{log}");
+}
+
+#[test]
 fn ipv6_addresses_have_no_brackets() {
     if TcpListener::bind("[::1]:0").is_err() {
         return raftyard_testkit::skip("this host has no IPv6 loopback address");

@@ -17,9 +17,9 @@ use crate::reply::Reply;
 use crate::reply::answer::{ErrorText, OUT_OF_MEMORY, reply};
 use futures_lite::future::or;
 use futures_timer::Delay;
-use raftyard_node::cores::default_core_of;
+use raftyard_node::cores::CoreId;
 use raftyard_node::settings::NodeConfig;
-use raftyard_node::{GroupId, ReadMode};
+use raftyard_node::ReadMode;
 use semaphore::{Permit, Semaphore};
 use startup::Startup;
 use std::sync::atomic::AtomicU64;
@@ -97,9 +97,8 @@ impl Admission {
         }
     }
 
-    pub(super) fn open_account(&self, group: GroupId) -> Arc<Account> {
-        let core = default_core_of(group, self.backlogs.len() as u16).0;
-        let backlog = Arc::clone(&self.backlogs[usize::from(core)]);
+    pub(super) fn open_account(&self, core: CoreId) -> Arc<Account> {
+        let backlog = Arc::clone(&self.backlogs[usize::from(core.0)]);
         Arc::new(Account { ceiling: UNLIMITED.into(), backlog, copies: Arc::default(), abandoned: Mutex::default() })
     }
 
@@ -329,7 +328,7 @@ mod tests {
         let admission =
             Admission::new(Arc::new(Memory::new(setting)), &NodeConfig { cores: 1, ..NodeConfig::default() });
         admission.startup.finish();
-        let account = admission.open_account(GroupId(1));
+        let account = admission.open_account(CoreId(0));
         (admission, account)
     }
 
