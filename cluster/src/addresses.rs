@@ -6,7 +6,7 @@
 use crate::names::{Names, is_stand_in, stand_in};
 use raftyard_node::NodeId;
 use raftyard_node::cores::CoreId;
-use raftyard_node::service::{NameCache, address_of_core};
+use raftyard_node::service::{NameCache, address_of_core, check_open_files};
 use raftyard_node::settings::{HostPort, Resolver};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -36,6 +36,24 @@ struct State {
     guests: Option<BTreeMap<NodeId, Vec<HostPort>>>,
     /// The address at which this node listens, until it has been compared with its listed address.
     unchecked_listen: Option<SocketAddr>,
+    /// `None` on a node without sockets.
+    open_files: Option<OpenFiles>,
+}
+
+/// The size of the cluster for which the limit of open files has been checked.
+struct OpenFiles {
+    cores: u16,
+    peers: usize,
+}
+
+impl State {
+    fn check_open_files(&mut self) {
+        let peers = self.listed.len().saturating_sub(1);
+        let Some(checked) = self.open_files.as_mut().filter(|checked| checked.peers < peers) else { return };
+
+        checked.peers = peers;
+        check_open_files(checked.cores, peers);
+    }
 }
 
 /// How a node that no longer listens at its listed address looks for its cluster.
@@ -103,7 +121,9 @@ impl Addresses {
     }
 
     pub(crate) fn extend(&self, nodes: impl IntoIterator<Item = (NodeId, SocketAddr)>) {
-        self.write().listed.extend(nodes);
+        let state = &mut *self.write();
+        state.listed.extend(nodes);
+        state.check_open_files();
     }
 
     pub(crate) fn remove(&self, node: NodeId) {
@@ -118,6 +138,14 @@ impl Addresses {
         state.announced.retain(|node, _| listed.get(node) == state.listed.get(node));
         state.listed = listed;
         state.guests = None;
+        state.check_open_files();
+    }
+
+    /// Checks the limit of open files now, and whenever the cluster has grown.
+    pub(crate) fn watch_open_files(&self, cores: u16) {
+        let state = &mut *self.write();
+        state.open_files = Some(OpenFiles { cores, peers: 0 });
+        state.check_open_files();
     }
 
     /// Accepts every node again, until the next call of [`set_members`](Addresses::set_members).

@@ -77,8 +77,8 @@ impl Cluster {
         let stack_bytes = builder.options().apply_stack_bytes;
 
         // With a resolver, the catalog's addresses need not be used.
-        let listen = Some(builder.config().listen)
-            .filter(|listen| builder.options().resolver.is_none() && listen.port() != TEST_CLUSTER_PORT);
+        let has_sockets = builder.config().listen.port() != TEST_CLUSTER_PORT;
+        let listen = Some(builder.config().listen).filter(|_| has_sockets && builder.options().resolver.is_none());
         let setup = NodeSetup {
             id: builder.config().node,
             entry_bytes_max: builder.config().entry_bytes_max,
@@ -97,6 +97,10 @@ impl Cluster {
         }
 
         let addresses = Arc::clone(&prepared.addresses);
+        if has_sockets {
+            addresses.watch_open_files(node.cores());
+        }
+
         let jobs = Jobs::default();
         let mut created = None;
         let node = PartitionService::start(node, stack_bytes, |node, environment| {

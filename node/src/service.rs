@@ -14,6 +14,13 @@ pub use raftyard_runtime::store::{ConcurrentReads, Gauge, Isolation, direct};
 pub use raftyard_runtime::sync;
 pub use raftyard_runtime::wire::Refusal;
 
+/// Warns if the limit of open files is too low for a running node with this many peers.
+pub fn check_open_files(cores: u16, peers: usize) {
+    if let Err(error) = crate::preflight::raise_descriptor_limit(cores, peers) {
+        tracing::warn!(peers, "{error}");
+    }
+}
+
 /// Background work that lives as long as its node. Dropping it stops the work and waits for it, but saves nothing.
 pub trait Service: Any + Debug + Send + Sync {
     /// Asks the work to stop, just before the cores are asked to stop. It must not block.

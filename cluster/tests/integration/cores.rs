@@ -7,6 +7,7 @@ use raftyard_cluster::testing::MemoryStore;
 use raftyard_node::settings::Durability;
 use raftyard_node::{CoreId, Node, NodeId};
 use raftyard_testkit::{TIMEOUT, eventually, free_port_ranges, poll_within, wait_until};
+use std::process::Command;
 use std::time::Duration;
 
 #[test]
@@ -134,4 +135,39 @@ fn nodes_with_different_numbers_of_cores_keep_every_write_when_the_numbers_chang
     for store in &stores {
         wait_until("equal replicas", || store.inner.pairs().into_values().eq(KEYS.bytes().map(|_| value.clone())));
     }
+}
+
+#[test]
+fn a_node_warns_if_its_limit_of_open_files_is_too_low_for_its_cluster() {
+    let log_with = |nodes: u64| {
+        let mut command = Command::new("sh");
+        command.args(["-c", "ulimit -n 700 && exec \"$0\" --ignored --exact cores::child_process"]);
+        command.arg(std::env::current_exe().unwrap()).env(CHILD_NODES, nodes.to_string());
+
+        let output = command.output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stderr).unwrap()
+    };
+
+    assert!(!log_with(3).contains("ulimit -n"));
+    assert!(log_with(30).contains("ulimit -n"));
+}
+
+const CHILD_NODES: &str = "RAFTYARD_CHILD_NODES";
+
+#[test]
+#[ignore = "entry point of a child process"]
+fn child_process() {
+    let Ok(nodes) = std::env::var(CHILD_NODES) else { return };
+    tracing_subscriber::fmt().with_writer(std::io::stderr).with_max_level(tracing::Level::WARN).init();
+
+    let mut config = config(nodes.parse().unwrap(), "");
+    let addresses = free_port_ranges(config.initial_nodes.len(), 1);
+    for (node, address) in config.initial_nodes.iter_mut().zip(&addresses) {
+        node.address = *address;
+    }
+
+    let directory = tempfile::tempdir().unwrap();
+    let builder = Node::builder(NodeId(1), directory.path()).listen(addresses[0]).segment_bytes(4 << 20);
+    Cluster::open(builder, config, MemoryStore::default()).unwrap().shutdown().unwrap();
 }
