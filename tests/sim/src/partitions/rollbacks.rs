@@ -39,7 +39,7 @@ impl World {
         }
 
         self.run_until_decided(&members)?;
-        if self.is_upgrade_complete() {
+        if self.is_upgrade_complete(&members) {
             self.coverage.record("rollback came too late");
             self.run_with_mixed_versions(&members, 200)?;
             self.upgrade_applications(&mut rng);
@@ -75,7 +75,7 @@ impl World {
             self.run_with_mixed_versions(members, 100)?;
 
             let has_returned = |node: &usize| self.stored_versions(*node).promised == OLD_VERSION;
-            if self.is_upgrade_complete() || members.iter().all(has_returned) {
+            if self.is_upgrade_complete(members) || members.iter().all(has_returned) {
                 return Ok(());
             }
         }
@@ -86,7 +86,7 @@ impl World {
     fn run_with_mixed_versions(&mut self, members: &[usize], steps: u64) -> Result<(), String> {
         for _ in 0..steps {
             self.run(self.now.after(STEP))?;
-            if !self.is_upgrade_complete() {
+            if !self.is_upgrade_complete(members) {
                 continue;
             }
 
@@ -100,8 +100,13 @@ impl World {
         Ok(())
     }
 
-    fn is_upgrade_complete(&self) -> bool {
-        self.partitions.processes.iter().flatten().any(|process| process.cluster.application_version() == NEW_VERSION)
+    /// Asks only the nodes of this cluster, because a spare node may have created and upgraded another cluster.
+    fn is_upgrade_complete(&self, members: &[usize]) -> bool {
+        let leaving = self.partitions.shared.borrow().leaving.map(|node| node.0 as usize - 1);
+        let nodes = members.iter().copied().chain(leaving);
+
+        let mut processes = nodes.filter_map(|node| self.partitions.processes[node].as_ref());
+        processes.any(|process| process.cluster.application_version() == NEW_VERSION)
     }
 
     fn stored_versions(&self, node: usize) -> ApplicationVersions {
