@@ -37,20 +37,23 @@ pub struct Group<'a> {
     pub may_share: bool,
 }
 
-/// The knowledge with which a move keeps a group spread over the zones.
+/// The knowledge about the nodes with which a move keeps a group spread over the zones, and chooses its next leader.
 #[derive(Clone, Copy)]
 pub(crate) struct Zones<'a> {
     /// Returns whether two nodes are in the same zone.
     pub(crate) share_zone: &'a dyn Fn(NodeId, NodeId) -> bool,
     /// Returns whether a node is not expected to return once it has stopped.
     pub(crate) is_given_up: &'a dyn Fn(NodeId) -> bool,
+    /// Returns whether a node hands over every leadership that it receives.
+    pub(crate) is_draining: &'a dyn Fn(NodeId) -> bool,
 }
 
 impl Group<'_> {
     /// Returns the next step towards the wanted nodes. `may_add` is false while too many learners are catching up.
     #[must_use]
     pub fn next_step(&self, may_add: bool) -> Option<Step> {
-        self.next_step_in_zones(may_add, Zones { share_zone: &|_, _| false, is_given_up: &|_| false })
+        let zones = Zones { share_zone: &|_, _| false, is_given_up: &|_| false, is_draining: &|_| false };
+        self.next_step_in_zones(may_add, zones)
     }
 
     /// Like [`next_step`](Group::next_step), but a move that needs several exchanges stays spread over the zones.
@@ -137,15 +140,20 @@ impl Group<'_> {
 
     /// Moves the leadership to a wanted node. A leader that removed itself would leave the group to an election.
     fn hand_over(&self, ready: &[Member], surplus: &[Member], zones: Zones<'_>) -> Option<Step> {
-        if let Some(successor) = self.wanted.iter().find_map(|id| self.voter_on(*id)) {
+        // A draining node would return the leadership before it has taken a step.
+        let may_lead = |member: &Member| !(zones.is_draining)(member.node);
+
+        if let Some(successor) = self.wanted.iter().filter_map(|id| self.voter_on(*id)).find(may_lead) {
             // The library would return the leadership to the preferred leader.
             return self.prefer(successor).or(Some(Step::Transfer(successor.node)));
         }
-        // None of the current voters should stay, so a learner must be promoted first. If the leader is the only voter,
-        // there is no other voter to remove in exchange.
+        let Some(learner) = ready.iter().copied().find(may_lead) else { return exchange(ready, surplus) };
+
+        // No current voter can take over, so a learner must be promoted first. If all other voters should stay, there
+        // is no voter to remove in exchange.
         let others: Vec<Member> =
             surplus.iter().copied().filter(|voter| voter.replica != self.status.replica).collect();
-        self.exchange_pairs(1, ready, &others, zones, &|_| true).or_else(|| exchange(ready.get(..1)?, &[]))
+        self.exchange_pairs(1, ready, &others, zones, &|_| true).or_else(|| exchange(&[learner], &[]))
     }
 
     /// Exchanges up to `count` of the `surplus` voters for learners, so that the fewest voters share a zone. Voters
@@ -156,7 +164,7 @@ impl Group<'_> {
         count: usize,
         ready: &[Member],
         surplus: &[Member],
-        Zones { share_zone, is_given_up }: Zones<'_>,
+        Zones { share_zone, is_given_up, .. }: Zones<'_>,
         may_crowd: &dyn Fn(NodeId) -> bool,
     ) -> Option<Step> {
         let mut promoted = Vec::new();
@@ -301,7 +309,7 @@ pub(crate) mod tests {
     }
 
     fn three_zones(is_given_up: &dyn Fn(NodeId) -> bool) -> Zones<'_> {
-        Zones { share_zone: &|left, right| left.0 % 3 == right.0 % 3, is_given_up }
+        Zones { share_zone: &|left, right| left.0 % 3 == right.0 % 3, is_given_up, is_draining: &|_| false }
     }
 
     #[test]
@@ -349,6 +357,25 @@ pub(crate) mod tests {
         assert_eq!(group.next_step_in_zones(true, three_zones(&|_| false)), None);
         assert_eq!(group.next_step_in_zones(true, three_zones(&|node| node.0 == 3)), change(&[], &[3]));
         assert_eq!(group.next_step(true), change(&[], &[3]), "without zones, the voter leaves at once");
+    }
+
+    #[test]
+    fn a_leader_that_must_leave_does_not_hand_over_to_a_draining_node() {
+        let step_with = |learners: &[Id], wanted: [Id; 3], draining: &[Id]| {
+            let status = &status(&[1, 2, 3], learners, 0);
+            let agreeing = &Vec::from_iter((1..=6).map(NodeId));
+            let group =
+                Group { status, wanted: &wanted.map(NodeId), agreeing, committed: LogIndex(1), may_share: true };
+
+            let is_draining = &|node: NodeId| draining.contains(&node.0);
+            group.next_step_in_zones(true, Zones { is_draining, ..three_zones(&|_| false) })
+        };
+
+        let prefer_third = Some(Step::Change(vec![MemberChange::PreferLeader(ReplicaId(3))]));
+        assert_eq!(step_with(&[4], [4, 2, 3], &[2]), prefer_third);
+        assert_eq!(step_with(&[4, 5], [5, 3, 4], &[3]), change(&[5], &[2]));
+        assert_eq!(step_with(&[4], [4, 2, 3], &[2, 3]), change(&[4], &[]));
+        assert_eq!(step_with(&[4], [4, 2, 3], &[2, 3, 4]), change(&[4], &[1]));
     }
 
     #[test]

@@ -142,3 +142,8 @@ fn groups_with_one_proposal_in_flight_get_a_fair_share_of_a_saturated_link() {
 fn garbage_collection_keeps_up_with_a_follower_that_catches_up_after_a_restart() {
     run_drill(6_201, false).unwrap_or_else(|violation| panic!("{violation}"));
 }
+
+#[test]
+fn a_move_completes_if_the_only_voter_that_stays_is_drained() {
+    run_partitions(2_631, false).unwrap_or_else(|violation| panic!("{violation}"));
+}

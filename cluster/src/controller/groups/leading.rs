@@ -130,7 +130,11 @@ impl GroupLeader {
         let share_zone =
             |left, right| cluster.catalog.view().head.as_ref().is_some_and(|head| head.share_zone(left, right));
         let is_given_up = |node| cluster.catalog.view().head.as_ref().is_some_and(|head| head.is_given_up(node));
-        let zones = Zones { share_zone: &share_zone, is_given_up: &is_given_up };
+        let is_in_maintenance =
+            |node| self.router.local().manifest().is_some_and(|manifest| manifest.controls.maintenance.contains(&node));
+        let is_draining = |node| cluster.catalog.view().should_drain(node) || is_in_maintenance(node);
+
+        let zones = Zones { share_zone: &share_zone, is_given_up: &is_given_up, is_draining: &is_draining };
         let step = group.next_step_in_zones(cluster.fills.may_add_learner(), zones);
         visit.is_filling = cluster.fills.note_step(&group, step.as_ref());
 
