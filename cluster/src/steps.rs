@@ -144,8 +144,10 @@ impl Group<'_> {
         let may_lead = |member: &Member| !(zones.is_draining)(member.node);
 
         if let Some(successor) = self.wanted.iter().filter_map(|id| self.voter_on(*id)).find(may_lead) {
-            // The library would return the leadership to the preferred leader.
-            return self.prefer(successor).or(Some(Step::Transfer(successor.node)));
+            // The library would return the leadership to the preferred leader. If the first wanted node has a voter,
+            // that voter must stay preferred, or the next step would undo this one.
+            let preference = self.prefer(successor).filter(|_| self.voter_on(self.wanted[0]).is_none());
+            return preference.or(Some(Step::Transfer(successor.node)));
         }
         let Some(learner) = ready.iter().copied().find(may_lead) else { return exchange(ready, surplus) };
 
@@ -376,6 +378,19 @@ pub(crate) mod tests {
         assert_eq!(step_with(&[4, 5], [5, 3, 4], &[3]), change(&[5], &[2]));
         assert_eq!(step_with(&[4], [4, 2, 3], &[2, 3]), change(&[4], &[]));
         assert_eq!(step_with(&[4], [4, 2, 3], &[2, 3, 4]), change(&[4], &[1]));
+    }
+
+    #[test]
+    fn a_draining_node_stays_preferred_while_another_voter_takes_over() {
+        let mut status = status(&[1, 2, 3], &[4], 0);
+        status.preferred_leader = Some(NodeId(2));
+
+        let agreeing = &Vec::from_iter((1..=4).map(NodeId));
+        let group =
+            Group { status: &status, wanted: &agreeing[1..], agreeing, committed: LogIndex(1), may_share: true };
+        let zones = Zones { is_draining: &|node| node.0 == 2, ..three_zones(&|_| false) };
+
+        assert_eq!(group.next_step_in_zones(true, zones), Some(Step::Transfer(NodeId(3))));
     }
 
     #[test]
