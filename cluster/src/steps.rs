@@ -8,7 +8,7 @@
 
 use raftyard_node::entries::LogIndex;
 use raftyard_node::requests::MemberChange;
-use raftyard_node::status::GroupStatus;
+use raftyard_node::status::{GroupStatus, PeerStatus};
 use raftyard_node::{Configuration, Member, NodeId, ReplicaId};
 
 /// An action of a group's leader.
@@ -98,7 +98,7 @@ impl Group<'_> {
         let surplus: Vec<Member> = configuration.voters().filter(|voter| !self.is_wanted(voter)).collect();
         let staying = configuration.voters().filter(|voter| self.is_wanted(voter) && self.is_ready(voter));
         if staying.count() + ready.len() < self.wanted.len() {
-            return self.repair(&ready, &surplus, zones);
+            return self.repair(&ready, &surplus, zones).or_else(|| self.leave_cut_link(&ready, &surplus, zones));
         }
         if surplus.iter().all(|voter| voter.replica != self.status.replica) {
             return exchange(&ready, &surplus);
@@ -136,6 +136,35 @@ impl Group<'_> {
         let room = ready.len().min(self.wanted.len().saturating_sub(voters));
         let promoted = (1..=room).rfind(|count| (voters + count) % 2 == 1)?;
         exchange(&ready[..promoted], &[])
+    }
+
+    /// Hands over early if the leader must leave, and receives nothing from a wanted voter whose node is running. The
+    /// link between the two may be cut, and only another leader could then complete the move.
+    fn leave_cut_link(&self, ready: &[Member], surplus: &[Member], zones: Zones<'_>) -> Option<Step> {
+        let leader = surplus.iter().copied().find(|voter| voter.replica == self.status.replica)?;
+        let is_cut_off = |voter: Member| {
+            let is_silent = |peer: &PeerStatus| !peer.reachable || peer.down_for.is_some();
+            let is_running = self.agreeing.contains(&voter.node);
+            let peer = self.status.peers.iter().find(|peer| peer.replica == voter.replica);
+            is_running && self.is_wanted(&voter) && peer.is_some_and(is_silent)
+        };
+
+        let voters = || self.status.configuration.voters();
+        let ready_voters: Vec<Member> = voters().filter(|voter| self.is_ready(voter)).collect();
+        if ready_voters.len() * 2 <= self.voters() || !voters().any(is_cut_off) {
+            return None;
+        }
+
+        let may_lead = |member: &Member| self.is_wanted(member) && !(zones.is_draining)(member.node);
+        if let Some(successor) = ready_voters.iter().copied().find(may_lead) {
+            return Some(Step::Transfer(successor.node));
+        }
+
+        // A learner needs a vote before it can take over. Removing the leader costs an election, so that comes last.
+        let successors: Vec<Member> = ready.iter().copied().filter(may_lead).collect();
+        let others: Vec<Member> = surplus.iter().copied().filter(|voter| *voter != leader).collect();
+        let replace = |voters: &[Member]| self.exchange_pairs(1, &successors, voters, zones, &|_| false);
+        replace(&others).or_else(|| replace(&[leader]))
     }
 
     /// Moves the leadership to a wanted node. A leader that removed itself would leave the group to an election.
@@ -257,7 +286,7 @@ pub(crate) mod tests {
     use crate::config::{ClusterConfig, NodeSpec};
     use raftyard_node::GroupId;
     use raftyard_node::entries::Term;
-    use raftyard_node::status::{PeerStatus, RoleName};
+    use raftyard_node::status::RoleName;
     use std::net::{Ipv4Addr, SocketAddr};
 
     type Id = u64;
@@ -391,6 +420,24 @@ pub(crate) mod tests {
         let zones = Zones { is_draining: &|node| node.0 == 2, ..three_zones(&|_| false) };
 
         assert_eq!(group.next_step_in_zones(true, zones), Some(Step::Transfer(NodeId(3))));
+    }
+
+    #[test]
+    fn a_leader_that_must_leave_hands_over_if_it_cannot_reach_a_running_voter() {
+        let step_with = |learners: &[Id], wanted: [Id; 3], draining: &[Id]| {
+            let status = &status(&[1, 2, 3], learners, 3);
+            let agreeing = &Vec::from_iter((1..=5).map(NodeId));
+            let group =
+                Group { status, wanted: &wanted.map(NodeId), agreeing, committed: LogIndex(1), may_share: true };
+
+            let is_draining = &|node: NodeId| draining.contains(&node.0);
+            group.next_step_in_zones(true, Zones { is_draining, ..three_zones(&|_| false) })
+        };
+
+        assert_eq!(step_with(&[4], [4, 2, 3], &[]), Some(Step::Transfer(NodeId(2))));
+        assert_eq!(step_with(&[4, 5], [4, 5, 3], &[]), change(&[5], &[2]));
+        assert_eq!(step_with(&[4], [4, 2, 3], &[2]), change(&[4], &[1]));
+        assert_eq!(step(&[1, 2, 3], &[4], 3, &[4, 2, 3]), None, "node 3 has stopped");
     }
 
     #[test]
