@@ -101,7 +101,11 @@ impl Group<'_> {
             return self.repair(&ready, &surplus, zones).or_else(|| self.leave_cut_link(&ready, &surplus, zones));
         }
         if surplus.iter().all(|voter| voter.replica != self.status.replica) {
-            return exchange(&ready, &surplus);
+            // A healthy voter may leave only after a conclusive comparison, which a lost voter can prevent.
+            let healthy = surplus.iter().filter(|voter| is_healthy(self.status, voter.replica)).count();
+            let is_mixed = (1..surplus.len()).contains(&healthy);
+            let repair = self.repair(&ready, &surplus, zones).filter(|_| is_mixed);
+            return repair.or_else(|| exchange(&ready, &surplus));
         }
         self.repair(&ready, &surplus, zones).or_else(|| self.hand_over(&ready, &surplus, zones))
     }
@@ -471,6 +475,13 @@ pub(crate) mod tests {
         let group = Group { status: &status, wanted: agreeing, agreeing, committed: LogIndex(1), may_share: true };
 
         assert_eq!(group.next_step_in_zones(true, three_zones(&|node| node.0 == 3)), change(&[8], &[3]));
+    }
+
+    #[test]
+    fn a_lost_voter_leaves_before_a_healthy_voter() {
+        assert_eq!(step(&[1, 2, 3, 4, 5], &[], 2, &[1, 3, 5]), change(&[], &[2]));
+        assert_eq!(step(&[1, 2, 3], &[4, 5], 2, &[1, 4, 5]), change(&[4], &[2]));
+        assert_eq!(step(&[1, 2, 3, 4, 5], &[], 0, &[1, 3, 5]), change(&[], &[2, 4]));
     }
 
     #[test]
