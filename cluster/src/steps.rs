@@ -159,6 +159,14 @@ impl Group<'_> {
             return None;
         }
 
+        // A change of the leader would abort the copy for a member that is still catching up.
+        let can_wait =
+            |member: Member| self.is_ready(&member) || voters().any(|voter| voter == member && is_cut_off(voter));
+        let member_on = |node: &NodeId| self.status.configuration.member_on(*node);
+        if !self.wanted.iter().all(|node| member_on(node).is_some_and(can_wait)) {
+            return None;
+        }
+
         let may_lead = |member: &Member| self.is_wanted(member) && !(zones.is_draining)(member.node);
         if let Some(successor) = ready_voters.iter().copied().find(may_lead) {
             return Some(Step::Transfer(successor.node));
