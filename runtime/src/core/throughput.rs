@@ -110,8 +110,8 @@ impl Sample {
     /// The units that are added to a measured window. Groups that share a first-in, first-out queue see the same latency, so they
     /// would keep their shares however unequal those are. A window below the core's `average` therefore grows, at the cost of the others.
     ///
-    /// That growth has no effect while the average is below two proposals, because a window admits only whole proposals. A group
-    /// with more than twice the average therefore also gives up one proposal, if it keeps at least two.
+    /// That growth has no effect while the average is below two proposals, because a window admits only whole
+    /// proposals. A group with more than twice the average therefore loses one proposal, if it keeps at least two.
     #[inline(never)]
     fn correction(self, average: u32) -> i64 {
         let is_coarse = (self.units..self.units.saturating_mul(2)).contains(&average);
