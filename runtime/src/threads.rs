@@ -12,11 +12,13 @@
 
 mod capacity;
 pub(crate) mod readers;
+mod sleepers;
 
 use crate::core::jobs::Lane;
 use crate::sync::lock;
 use capacity::Capacity;
 use rustc_hash::{FxHashMap, FxHashSet};
+use sleepers::{Sleepers, Wakeup};
 use std::collections::VecDeque;
 use std::collections::hash_map::Entry;
 use std::fmt;
@@ -88,8 +90,6 @@ struct Queue<T> {
     purpose: &'static str,
     stack_bytes: Option<usize>,
     state: Mutex<State<T>>,
-    /// Signalled when a job is queued or the pool is dropped.
-    news: Condvar,
     /// Signalled when no job is queued or running.
     idle: Condvar,
 }
@@ -108,10 +108,7 @@ struct State<T> {
     wakers: Vec<Waker>,
     /// When receivers were last woken.
     woken_at: Instant,
-    /// The number of threads that wait for `news`. A notification is a system call even if no thread waits.
-    sleeping: usize,
-    /// Whether a thread was notified and has not run yet. It wakes the next thread if it leaves work in the queue.
-    is_waking: bool,
+    sleepers: Sleepers,
     /// Whether a caller may be waiting for `idle`.
     is_stopping: bool,
     ended: bool,
@@ -135,7 +132,7 @@ impl<T: Task> Threads<T> {
     /// Starts the threads. If no thread can be started, jobs run on the caller's thread, as they do when `count` is 0.
     pub(crate) fn new(purpose: &'static str, count: usize, stack_bytes: Option<usize>) -> Threads<T> {
         let state = Mutex::new(State::new(count));
-        let queue = Arc::new(Queue { purpose, stack_bytes, state, news: Condvar::new(), idle: Condvar::new() });
+        let queue = Arc::new(Queue { purpose, stack_bytes, state, idle: Condvar::new() });
 
         let started = (0..count).take_while(|number| queue.start_thread(*number)).count();
         if started < count {
@@ -207,8 +204,9 @@ impl<T: Task> Threads<T> {
 
 impl<T> Drop for Threads<T> {
     fn drop(&mut self) {
-        lock(&self.queue.state).ended = true;
-        self.queue.news.notify_all();
+        let mut state = lock(&self.queue.state);
+        state.ended = true;
+        state.sleepers.wake_all();
     }
 }
 
@@ -232,8 +230,10 @@ impl<T: Task> Queue<T> {
             let now = Instant::now();
             let waiting = state.ready.len();
             let added = state.capacity.end_interval(waiting, threads_max, now);
-            if state.sleeping > 0 && state.capacity.has_surplus(now) {
-                self.news.notify_one();
+            if state.capacity.has_surplus(now)
+                && let Some(thread) = state.sleepers.take_last()
+            {
+                thread.notify_one();
             }
             drop(state);
 
@@ -246,6 +246,7 @@ impl<T: Task> Queue<T> {
 
     /// The main loop of a worker thread.
     fn serve(self: &Arc<Self>) {
+        let wakeup = Wakeup::default();
         let mut state = lock(&self.state);
         let mut now = Instant::now();
         loop {
@@ -287,9 +288,9 @@ impl<T: Task> Queue<T> {
                 }
                 None if state.ended || state.capacity.has_surplus(now) => return state.capacity.remove_threads(1),
                 None => {
-                    state.sleeping += 1;
-                    state = self.news.wait(state).unwrap_or_else(PoisonError::into_inner);
-                    (state.sleeping, state.is_waking) = (state.sleeping - 1, false);
+                    state.sleepers.add(&wakeup);
+                    state = wakeup.wait(state).unwrap_or_else(PoisonError::into_inner);
+                    state.sleepers.remove(&wakeup);
                     now = Instant::now();
                 }
             }
@@ -332,11 +333,11 @@ impl<T: Task> Queue<T> {
 
     /// Releases the lock. Then wakes the receivers of results, and one thread if work is ready.
     fn unlock(&self, mut state: MutexGuard<'_, State<T>>, wakers: Vec<Waker>) {
-        let needs_thread = !state.ready.is_empty() && state.sleeping > 0 && !state.is_waking;
-        state.is_waking |= needs_thread;
+        let thread = if state.ready.is_empty() { None } else { state.sleepers.take_last() };
         drop(state);
-        if needs_thread {
-            self.news.notify_one();
+
+        if let Some(thread) = thread {
+            thread.notify_one();
         }
         wakers.into_iter().for_each(Waker::wake);
     }
@@ -355,8 +356,7 @@ impl<T: Task> State<T> {
             batch_queues: Vec::new(),
             wakers: Vec::new(),
             woken_at: now,
-            sleeping: 0,
-            is_waking: false,
+            sleepers: Sleepers::default(),
             is_stopping: false,
             ended: false,
         }
@@ -616,6 +616,26 @@ mod tests {
 
         drop(release);
         assert!((0..2).all(|_| next_is_long()));
+    }
+
+    #[test]
+    fn jobs_that_do_not_overlap_run_on_the_same_thread() {
+        const THREADS: usize = 8;
+        let threads = Threads::<Work>::new("apply", THREADS, None);
+        let (report, finished) = flume::unbounded();
+
+        let mut used = FxHashSet::default();
+        for lane in 0..20 {
+            while lock(&threads.queue.state).sleepers.count() < THREADS {
+                std::thread::yield_now();
+            }
+
+            let report = report.clone();
+            threads.run(Lane::of(GroupId(lane)), Box::new(move || _ = report.send(std::thread::current().id())));
+            used.insert(finished.recv().unwrap());
+        }
+
+        assert_eq!(used.len(), 1);
     }
 
     #[test]

@@ -8,6 +8,7 @@
 //! The last free thread starts another thread before it runs a query. A core never starts a thread.
 
 use super::engine_thread;
+use super::sleepers::{Sleepers, Wakeup};
 use crate::sync::lock;
 use std::collections::VecDeque;
 use std::io;
@@ -36,8 +37,6 @@ pub(crate) struct Readers<Q: Query>(Arc<Shared<Q>>);
 struct Shared<Q: Query> {
     stack_bytes: Option<usize>,
     state: Mutex<State<Q>>,
-    /// Signalled when the pool needs a worker or a watcher, or is dropped.
-    news: Condvar,
     /// Signalled when the last thread falls asleep.
     idle: Condvar,
 }
@@ -51,9 +50,7 @@ struct State<Q: Query> {
     threads: usize,
     threads_max: usize,
     workers: usize,
-    sleeping: usize,
-    /// Whether a thread was notified and has not run yet.
-    is_waking: bool,
+    sleepers: Sleepers,
     needs_worker: bool,
     has_watcher: bool,
     /// Whether the last query was slow, or the watcher has since seen the workers fall behind.
@@ -75,15 +72,14 @@ impl<Q: Query> Readers<Q> {
             threads: 1,
             threads_max,
             workers: 0,
-            sleeping: 0,
-            is_waking: false,
+            sleepers: Sleepers::default(),
             needs_worker: false,
             has_watcher: false,
             is_slow: false,
             is_stopping: false,
             has_ended: false,
         });
-        let shared = Arc::new(Shared { stack_bytes, state, news: Condvar::new(), idle: Condvar::new() });
+        let shared = Arc::new(Shared { stack_bytes, state, idle: Condvar::new() });
 
         shared.start_thread(0)?;
         Ok(Readers(shared))
@@ -101,7 +97,7 @@ impl<Q: Query> Readers<Q> {
         let mut state = lock(&self.0.state);
         state.queue.clear();
 
-        while state.sleeping < state.threads {
+        while state.sleepers.count() < state.threads {
             state.is_stopping = true;
             state = self.0.idle.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
@@ -110,8 +106,9 @@ impl<Q: Query> Readers<Q> {
 
 impl<Q: Query> Drop for Readers<Q> {
     fn drop(&mut self) {
-        lock(&self.0.state).has_ended = true;
-        self.0.news.notify_all();
+        let mut state = lock(&self.0.state);
+        state.has_ended = true;
+        state.sleepers.wake_all();
     }
 }
 
@@ -123,6 +120,7 @@ impl<Q: Query> Shared<Q> {
 
     /// The main loop of a thread.
     fn serve(self: &Arc<Self>) {
+        let wakeup = Wakeup::default();
         let mut spare = Vec::new();
         let mut state = lock(&self.state);
 
@@ -132,7 +130,7 @@ impl<Q: Query> Shared<Q> {
             } else if state.needs_watcher() {
                 state = self.watch(state);
             } else {
-                state = self.sleep(state);
+                state = self.sleep(state, &wakeup);
                 continue;
             }
             state = self.deliver(state, &mut spare);
@@ -202,15 +200,14 @@ impl<Q: Query> Shared<Q> {
         state
     }
 
-    fn sleep<'a>(&self, mut state: Guard<'a, Q>) -> Guard<'a, Q> {
-        state.sleeping += 1;
-        if state.sleeping == state.threads && std::mem::take(&mut state.is_stopping) {
+    fn sleep<'a>(&self, mut state: Guard<'a, Q>, wakeup: &Wakeup) -> Guard<'a, Q> {
+        state.sleepers.add(wakeup);
+        if state.sleepers.count() == state.threads && std::mem::take(&mut state.is_stopping) {
             self.idle.notify_all();
         }
 
-        state = self.news.wait(state).unwrap_or_else(PoisonError::into_inner);
-        state.sleeping -= 1;
-        state.is_waking = false;
+        state = wakeup.wait(state).unwrap_or_else(PoisonError::into_inner);
+        state.sleepers.remove(wakeup);
         state
     }
 
@@ -227,14 +224,14 @@ impl<Q: Query> Shared<Q> {
 
     /// Releases the lock, and wakes a thread if the pool needs a worker or a watcher. Returns whether it has done that.
     fn unlock(&self, mut state: Guard<'_, Q>) -> bool {
-        let notifies = (state.needs_worker || state.needs_watcher()) && state.sleeping > 0 && !state.is_waking;
-        state.is_waking |= notifies;
+        let needs_thread = state.needs_worker || state.needs_watcher();
+        let thread = if needs_thread { state.sleepers.take_last() } else { None };
         drop(state);
 
-        if notifies {
-            self.news.notify_one();
+        if let Some(thread) = &thread {
+            thread.notify_one();
         }
-        notifies
+        thread.is_some()
     }
 }
 
