@@ -13,6 +13,7 @@ pub use raftyard_runtime::driver::{address_of_core, clock};
 pub use raftyard_runtime::store::{ConcurrentReads, Gauge, Isolation, direct};
 pub use raftyard_runtime::sync;
 pub use raftyard_runtime::wire::Refusal;
+pub use raftyard_storage::prefetch::prefetch;
 
 /// Warns if the limit of open files is too low for a running node with this many peers.
 pub fn check_open_files(cores: u16, peers: usize) {

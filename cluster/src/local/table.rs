@@ -10,6 +10,7 @@ use crate::range::{Descriptor, KeyRange};
 use bytes::Bytes;
 use raftyard_node::GroupId;
 use raftyard_node::entries::{LogIndex, LogPosition, Term};
+use raftyard_node::service::prefetch;
 use std::collections::BTreeMap;
 use std::hint::black_box;
 use std::ops::{Bound, Deref};
@@ -70,7 +71,9 @@ impl Partitions {
 
     /// Returns copies of several partitions, and loads the fields that a command needs into the cache.
     pub(super) fn get_many(&self, groups: impl Iterator<Item = GroupId>) -> Vec<Option<Hosted>> {
-        let found: Vec<Option<&Row>> = groups.map(|group| self.get(group)).collect();
+        let found: Vec<Option<&Row>> = groups.map(|group| self.get(group).inspect(|row| prefetch(*row))).collect();
+        found.iter().flatten().for_each(|row| prefetch(&*row.record));
+
         // The cache misses overlap in this loop. The atomic increments of the clones would make each wait for the previous one.
         for Row { record, .. } in found.iter().flatten() {
             let KeyRange { start, end } = &record.descriptor.range;

@@ -3,10 +3,13 @@
 
 use super::Route;
 use crate::range_map::{HEAD_BYTES, head_of};
+use raftyard_node::service::prefetch;
 use std::sync::Arc;
 
 /// Maximum number of entries in a page. Sparse pages are not merged, but empty pages are removed.
 const ENTRIES_MAX: usize = 64;
+/// A search first finds a run of this many entries, and then the entry in that run.
+const RUN_ENTRIES: usize = 8;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct RouteIndex(Arc<Page>);
@@ -29,6 +32,10 @@ impl RouteIndex {
         let mut page = &*self.0;
 
         loop {
+            if page.children.is_empty() {
+                prefetch(&page.routes[..]);
+            }
+
             let index = page.count_up_to(key, head).checked_sub(1)?;
             match page.children.get(index) {
                 Some(child) => page = child,
@@ -57,13 +64,23 @@ impl Page {
     /// The number of entries that start at or before `key`, whose head is `head`.
     #[inline]
     fn count_up_to(&self, key: &[u8], head: u128) -> usize {
-        let count = self.heads.partition_point(|start| *start <= head);
+        let count = self.count_heads_up_to(head);
         if key.len() < HEAD_BYTES || self.heads[..count].last() != Some(&head) {
             return count;
         }
 
         let lower = self.heads.partition_point(|start| *start < head);
         lower + self.routes[lower..count].partition_point(|route| route.start() <= key)
+    }
+
+    /// A binary search would mispredict a branch, and wait for a cache miss, in each of its steps.
+    #[inline]
+    fn count_heads_up_to(&self, head: u128) -> usize {
+        let runs = self.heads.chunks_exact(RUN_ENTRIES);
+        let skipped = runs.map(|run| usize::from(run[RUN_ENTRIES - 1] <= head)).sum::<usize>() * RUN_ENTRIES;
+
+        let run = self.heads[skipped..].iter().take(RUN_ENTRIES);
+        skipped + run.map(|start| usize::from(*start <= head)).sum::<usize>()
     }
 
     fn set(&mut self, start: &[u8], route: Option<Arc<Route>>) {
