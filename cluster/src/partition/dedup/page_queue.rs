@@ -9,20 +9,26 @@ use std::ops::Range;
 /// No item starts at or after this offset in its page. The last item may extend beyond it.
 pub(crate) const PAGE_BYTES: usize = 2048;
 
+/// A full page may have this much unused capacity, so that a slightly longer page can reuse its buffer.
+const SLACK_BYTES_MAX: usize = 128;
+
 /// The number of an item's page times [`PAGE_BYTES`], plus the item's offset.
 pub(super) type Address = u64;
 
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub(crate) struct PageQueue {
     first: u64,
     pages: VecDeque<Vec<u8>>,
     bytes: u64,
+    /// The buffers of the pages that were dropped last. Any apply thread may add a page, and the allocator has an arena
+    /// for each thread. If the buffers were freed, each of those arenas could grow to the size of the whole queue.
+    spare: Vec<Vec<u8>>,
 }
 
 impl PageQueue {
     pub(crate) fn new(first: u64, pages: Vec<Bytes>) -> PageQueue {
         let bytes = pages.iter().map(|page| page.len() as u64).sum();
-        PageQueue { first, pages: pages.into_iter().map(Vec::from).collect(), bytes }
+        PageQueue { first, pages: pages.into_iter().map(Vec::from).collect(), bytes, spare: Vec::new() }
     }
 
     pub(crate) fn numbers(&self) -> Range<u64> {
@@ -45,7 +51,7 @@ impl PageQueue {
     /// Appends an item, but to no page before `number_min`.
     pub(super) fn push(&mut self, item: &impl Serialize, number_min: u64) -> Address {
         if self.numbers().end <= number_min || self.pages.back().is_none_or(|last| last.len() >= PAGE_BYTES) {
-            self.pages.push_back(Vec::new());
+            self.pages.push_back(self.spare.pop().unwrap_or_default());
         }
 
         let number = self.numbers().end - 1;
@@ -55,18 +61,28 @@ impl PageQueue {
         self.bytes += (page.len() - offset) as u64;
 
         // Shrinking in place would leave a gap that is too small for the next page.
-        if page.len() >= PAGE_BYTES {
-            *page = page.to_vec();
+        if page.len() >= PAGE_BYTES && page.capacity() > page.len() + SLACK_BYTES_MAX {
+            let mut fitted = Vec::with_capacity(page.len() + SLACK_BYTES_MAX / 2);
+            fitted.extend_from_slice(page);
+            *page = fitted;
         }
         address_of(number, offset)
     }
 
     pub(super) fn drop_before(&mut self, number: u64) {
+        self.spare.clear();
+
         while self.first < number
-            && let Some(page) = self.pages.pop_front()
+            && let Some(mut page) = self.pages.pop_front()
         {
             self.first += 1;
             self.bytes -= page.len() as u64;
+
+            // A page that ends with a long item is not worth keeping.
+            if page.capacity() <= 2 * PAGE_BYTES {
+                page.clear();
+                self.spare.push(page);
+            }
         }
     }
 
@@ -77,6 +93,14 @@ impl PageQueue {
         }
     }
 }
+
+impl PartialEq for PageQueue {
+    fn eq(&self, other: &PageQueue) -> bool {
+        self.first == other.first && self.pages == other.pages
+    }
+}
+
+impl Eq for PageQueue {}
 
 pub(super) const fn address_of(number: u64, offset: usize) -> Address {
     number * PAGE_BYTES as u64 + offset as u64
@@ -92,5 +116,51 @@ impl Serialize for PageQueue {
 impl<'de> Deserialize<'de> for PageQueue {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<PageQueue, D::Error> {
         Deserialize::deserialize(deserializer).map(|(first, pages)| PageQueue::new(first, pages))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn fill_pages(queue: &mut PageQueue, count: u64) {
+        let end = queue.numbers().end + count;
+
+        while queue.numbers().end < end || queue.page(end - 1).unwrap().len() < PAGE_BYTES {
+            queue.push(&[7_u8; 27], 0);
+        }
+    }
+
+    fn buffers(queue: &PageQueue) -> Vec<*const u8> {
+        let mut buffers: Vec<_> = queue.pages.iter().map(Vec::as_ptr).collect();
+        buffers.sort_unstable();
+        buffers
+    }
+
+    #[test]
+    fn a_steady_queue_allocates_no_pages() {
+        let mut queue = PageQueue::default();
+        fill_pages(&mut queue, 20);
+        let original = buffers(&queue);
+
+        // These allocations would receive the memory of any freed page.
+        let mut others = Vec::new();
+        for _ in 0..5 {
+            queue.drop_before(queue.first + 10);
+            others.extend((0..10).map(|_| vec![1_u8; PAGE_BYTES]));
+
+            fill_pages(&mut queue, 10);
+            assert_eq!(buffers(&queue), original);
+        }
+    }
+
+    #[test]
+    fn buffers_that_were_not_reused_are_freed_by_the_next_expiry() {
+        let mut queue = PageQueue::default();
+        fill_pages(&mut queue, 20);
+
+        queue.drop_before(19);
+        queue.drop_before(19);
+        assert!(queue.spare.is_empty());
     }
 }

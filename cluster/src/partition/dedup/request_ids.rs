@@ -27,6 +27,8 @@ static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 pub(super) struct IdTable {
     /// The epochs that have ids, the oldest first. Each has its own index, so that it expires without a search.
     epochs: Vec<(Period, HashTable<Address>)>,
+    /// The empty index of the epoch that has expired last. The next epoch reuses it, as it reuses that epoch's pages.
+    spare_index: HashTable<Address>,
     entries: PageQueue,
     long_responses: PageQueue,
 }
@@ -68,7 +70,7 @@ impl IdTable {
             addresses.into_iter().for_each(|address| add_to_index(&mut index, &entries, address));
             epochs.push((period, index));
         }
-        Ok(IdTable { epochs, entries, long_responses })
+        Ok(IdTable { epochs, spare_index: HashTable::new(), entries, long_responses })
     }
 
     pub(super) fn periods(&self) -> Vec<Period> {
@@ -120,7 +122,9 @@ impl IdTable {
     }
 
     pub(super) fn expire(&mut self, first_kept: u64) {
-        self.epochs.retain(|(period, _)| period.epoch >= first_kept);
+        let expired = self.epochs.extract_if(.., |(period, _)| period.epoch < first_kept);
+        self.spare_index = expired.last().map(|(_, index)| index).unwrap_or_default();
+        self.spare_index.clear();
 
         match self.epochs.first() {
             Some((oldest, _)) => {
@@ -153,7 +157,11 @@ impl IdTable {
 
         // Growing a large index would delay a batch.
         let expected = self.epochs.last().map_or(0, |(_, index)| index.len());
-        self.epochs.push((Period { epoch, entries_from, responses_from }, HashTable::with_capacity(expected)));
+        let spare = std::mem::take(&mut self.spare_index);
+        let is_suitable = (expected..4 * expected).contains(&spare.capacity());
+        let index = if is_suitable { spare } else { HashTable::with_capacity(expected) };
+
+        self.epochs.push((Period { epoch, entries_from, responses_from }, index));
     }
 
     fn response_of<'a>(&'a self, entry: &Entry<'a>) -> Option<&'a [u8]> {
