@@ -113,7 +113,7 @@ impl Group<'_> {
     /// The changes that help even if the group cannot have all of its wanted voters yet. A healthy voter stays.
     fn repair(&self, ready: &[Member], surplus: &[Member], zones: Zones<'_>) -> Option<Step> {
         // Without a majority, a change could commit only after a voter has returned, and it might remove that voter.
-        if self.status.configuration.voters().filter(|voter| self.is_ready(voter)).count() * 2 <= self.voters() {
+        if !self.has_majority() {
             return None;
         }
         let down: Vec<Member> =
@@ -154,8 +154,7 @@ impl Group<'_> {
         };
 
         let voters = || self.status.configuration.voters();
-        let ready_voters: Vec<Member> = voters().filter(|voter| self.is_ready(voter)).collect();
-        if ready_voters.len() * 2 <= self.voters() || !voters().any(is_cut_off) {
+        if !self.has_majority() || !voters().any(is_cut_off) {
             return None;
         }
 
@@ -168,7 +167,7 @@ impl Group<'_> {
         }
 
         let may_lead = |member: &Member| self.is_wanted(member) && !(zones.is_draining)(member.node);
-        if let Some(successor) = ready_voters.iter().copied().find(may_lead) {
+        if let Some(successor) = self.ready_voters().find(may_lead) {
             return Some(Step::Transfer(successor.node));
         }
 
@@ -239,6 +238,14 @@ impl Group<'_> {
 
     fn voters(&self) -> usize {
         self.status.configuration.voters().count()
+    }
+
+    fn ready_voters(&self) -> impl Iterator<Item = Member> {
+        self.status.configuration.voters().filter(|voter| self.is_ready(voter))
+    }
+
+    fn has_majority(&self) -> bool {
+        self.ready_voters().count() * 2 > self.voters()
     }
 
     fn voter_on(&self, node: NodeId) -> Option<Member> {
@@ -355,6 +362,15 @@ pub(crate) mod tests {
         Zones { share_zone: &|left, right| left.0 % 3 == right.0 % 3, is_given_up, is_draining: &|_| false }
     }
 
+    /// Returns the step of a group whose nodes are all running.
+    fn step_while_draining(status: &GroupStatus, wanted: [Id; 3], draining: &[Id]) -> Option<Step> {
+        let agreeing = &Vec::from_iter((1..=6).map(NodeId));
+        let group = Group { status, wanted: &wanted.map(NodeId), agreeing, committed: LogIndex(1), may_share: true };
+
+        let is_draining = &|node: NodeId| draining.contains(&node.0);
+        group.next_step_in_zones(true, Zones { is_draining, ..three_zones(&|_| false) })
+    }
+
     #[test]
     fn a_voter_is_exchanged_for_a_learner_in_one_change() {
         for down in [0, 3] {
@@ -405,13 +421,7 @@ pub(crate) mod tests {
     #[test]
     fn a_leader_that_must_leave_does_not_hand_over_to_a_draining_node() {
         let step_with = |learners: &[Id], wanted: [Id; 3], draining: &[Id]| {
-            let status = &status(&[1, 2, 3], learners, 0);
-            let agreeing = &Vec::from_iter((1..=6).map(NodeId));
-            let group =
-                Group { status, wanted: &wanted.map(NodeId), agreeing, committed: LogIndex(1), may_share: true };
-
-            let is_draining = &|node: NodeId| draining.contains(&node.0);
-            group.next_step_in_zones(true, Zones { is_draining, ..three_zones(&|_| false) })
+            step_while_draining(&status(&[1, 2, 3], learners, 0), wanted, draining)
         };
 
         let prefer_third = Some(Step::Change(vec![MemberChange::PreferLeader(ReplicaId(3))]));
@@ -426,24 +436,13 @@ pub(crate) mod tests {
         let mut status = status(&[1, 2, 3], &[4], 0);
         status.preferred_leader = Some(NodeId(2));
 
-        let agreeing = &Vec::from_iter((1..=4).map(NodeId));
-        let group =
-            Group { status: &status, wanted: &agreeing[1..], agreeing, committed: LogIndex(1), may_share: true };
-        let zones = Zones { is_draining: &|node| node.0 == 2, ..three_zones(&|_| false) };
-
-        assert_eq!(group.next_step_in_zones(true, zones), Some(Step::Transfer(NodeId(3))));
+        assert_eq!(step_while_draining(&status, [2, 3, 4], &[2]), Some(Step::Transfer(NodeId(3))));
     }
 
     #[test]
     fn a_leader_that_must_leave_hands_over_if_it_cannot_reach_a_running_voter() {
         let step_with = |learners: &[Id], wanted: [Id; 3], draining: &[Id]| {
-            let status = &status(&[1, 2, 3], learners, 3);
-            let agreeing = &Vec::from_iter((1..=5).map(NodeId));
-            let group =
-                Group { status, wanted: &wanted.map(NodeId), agreeing, committed: LogIndex(1), may_share: true };
-
-            let is_draining = &|node: NodeId| draining.contains(&node.0);
-            group.next_step_in_zones(true, Zones { is_draining, ..three_zones(&|_| false) })
+            step_while_draining(&status(&[1, 2, 3], learners, 3), wanted, draining)
         };
 
         assert_eq!(step_with(&[4], [4, 2, 3], &[]), Some(Step::Transfer(NodeId(2))));
