@@ -40,3 +40,13 @@ fn the_store_follows_the_storage_contract() {
     let report = Fixture::partition_store(open).lose_power(lose_power).check(setting("LSM_SEED", 1)).unwrap();
     assert!(report.skipped.is_empty(), "{report}");
 }
+
+#[test]
+fn only_the_queries_that_the_application_selects_are_short() {
+    let (_directory, store) = new_store();
+    assert!(!store.is_short_query(b"key", b"get"));
+
+    let store = store.with_short_queries(|key, query| key == b"key" && query == b"get");
+    assert!(store.is_short_query(b"key", b"get"));
+    assert!(!store.is_short_query(b"key", b"scan"));
+}
