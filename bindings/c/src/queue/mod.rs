@@ -207,6 +207,21 @@ mod tests {
     }
 
     #[test]
+    fn a_core_completes_a_request_while_other_threads_hold_the_locks_of_its_queue() {
+        let queue = Queue::new().unwrap();
+        let (result, results) = flume::unbounded();
+        queue.start(0, 1, Results::of(results.into_stream()));
+
+        let locks = (lock(&queue.tasks), lock(&queue.batch));
+        let (report, finished) = flume::unbounded();
+        std::thread::spawn(move || report.send(result.send(Ok(Outcome::default())).is_ok()));
+        assert_eq!(finished.recv_timeout(Duration::from_secs(30)), Ok(true));
+
+        drop(locks);
+        assert_eq!(poll(&queue), [(1, RAFTYARD_OK)]);
+    }
+
+    #[test]
     fn a_shutdown_completes_only_the_requests_of_its_node() {
         let queue = Queue::new().unwrap();
         queue.start(71, 1, Results::of(stream::pending()));
