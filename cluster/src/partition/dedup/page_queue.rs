@@ -9,8 +9,11 @@ use std::ops::Range;
 /// No item starts at or after this offset in its page. The last item may extend beyond it.
 pub(crate) const PAGE_BYTES: usize = 2048;
 
-/// A full page may have this much unused capacity, so that a slightly longer page can reuse its buffer.
-const SLACK_BYTES_MAX: usize = 128;
+/// A full page gets this much unused capacity, so that a slightly longer page can reuse its buffer. This constant and
+/// the next one affect only memory, and do not belong to the format.
+const SLACK_BYTES: usize = 64;
+/// A larger buffer would be mostly empty in its next page, so it is not reused.
+const REUSED_BYTES_MAX: usize = 2 * PAGE_BYTES;
 
 /// The number of an item's page times [`PAGE_BYTES`], plus the item's offset.
 pub(super) type Address = u64;
@@ -23,12 +26,14 @@ pub(crate) struct PageQueue {
     /// The buffers of the pages that were dropped last. Any apply thread may add a page, and the allocator has an arena
     /// for each thread. If the buffers were freed, each of those arenas could grow to the size of the whole queue.
     spare: Vec<Vec<u8>>,
+    /// The capacity with which the last page has started.
+    initial_capacity: usize,
 }
 
 impl PageQueue {
     pub(crate) fn new(first: u64, pages: Vec<Bytes>) -> PageQueue {
         let bytes = pages.iter().map(|page| page.len() as u64).sum();
-        PageQueue { first, pages: pages.into_iter().map(Vec::from).collect(), bytes, spare: Vec::new() }
+        PageQueue { first, pages: pages.into_iter().map(Vec::from).collect(), bytes, ..PageQueue::default() }
     }
 
     pub(crate) fn numbers(&self) -> Range<u64> {
@@ -51,7 +56,9 @@ impl PageQueue {
     /// Appends an item, but to no page before `number_min`.
     pub(super) fn push(&mut self, item: &impl Serialize, number_min: u64) -> Address {
         if self.numbers().end <= number_min || self.pages.back().is_none_or(|last| last.len() >= PAGE_BYTES) {
-            self.pages.push_back(self.spare.pop().unwrap_or_default());
+            let buffer = self.spare.pop().unwrap_or_default();
+            self.initial_capacity = buffer.capacity();
+            self.pages.push_back(buffer);
         }
 
         let number = self.numbers().end - 1;
@@ -61,8 +68,8 @@ impl PageQueue {
         self.bytes += (page.len() - offset) as u64;
 
         // Shrinking in place would leave a gap that is too small for the next page.
-        if page.len() >= PAGE_BYTES && page.capacity() > page.len() + SLACK_BYTES_MAX {
-            let mut fitted = Vec::with_capacity(page.len() + SLACK_BYTES_MAX / 2);
+        if page.len() >= PAGE_BYTES && page.capacity() > self.initial_capacity {
+            let mut fitted = Vec::with_capacity(page.len() + SLACK_BYTES);
             fitted.extend_from_slice(page);
             *page = fitted;
         }
@@ -78,8 +85,7 @@ impl PageQueue {
             self.first += 1;
             self.bytes -= page.len() as u64;
 
-            // A page that ends with a long item is not worth keeping.
-            if page.capacity() <= 2 * PAGE_BYTES {
+            if page.capacity() <= REUSED_BYTES_MAX {
                 page.clear();
                 self.spare.push(page);
             }
@@ -94,6 +100,7 @@ impl PageQueue {
     }
 }
 
+/// Only the pages are replicated state.
 impl PartialEq for PageQueue {
     fn eq(&self, other: &PageQueue) -> bool {
         self.first == other.first && self.pages == other.pages
@@ -122,17 +129,18 @@ impl<'de> Deserialize<'de> for PageQueue {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use raftyard_testkit::Rng;
 
-    fn fill_pages(queue: &mut PageQueue, count: u64) {
+    fn fill_pages(queue: &mut PageQueue, count: u64, mut item_bytes: impl FnMut() -> usize) {
         let end = queue.numbers().end + count;
 
         while queue.numbers().end < end || queue.page(end - 1).unwrap().len() < PAGE_BYTES {
-            queue.push(&[7_u8; 27], 0);
+            queue.push(&ByteString(&vec![7; item_bytes()]), 0);
         }
     }
 
-    fn buffers(queue: &PageQueue) -> Vec<*const u8> {
-        let mut buffers: Vec<_> = queue.pages.iter().map(Vec::as_ptr).collect();
+    fn buffers(queue: &PageQueue) -> Vec<(*const u8, usize)> {
+        let mut buffers: Vec<_> = queue.pages.iter().map(|page| (page.as_ptr(), page.capacity())).collect();
         buffers.sort_unstable();
         buffers
     }
@@ -140,7 +148,7 @@ mod tests {
     #[test]
     fn a_steady_queue_allocates_no_pages() {
         let mut queue = PageQueue::default();
-        fill_pages(&mut queue, 20);
+        fill_pages(&mut queue, 20, || 27);
         let original = buffers(&queue);
 
         // These allocations would receive the memory of any freed page.
@@ -149,15 +157,31 @@ mod tests {
             queue.drop_before(queue.first + 10);
             others.extend((0..10).map(|_| vec![1_u8; PAGE_BYTES]));
 
-            fill_pages(&mut queue, 10);
+            fill_pages(&mut queue, 10, || 27);
             assert_eq!(buffers(&queue), original);
         }
     }
 
     #[test]
+    fn a_steady_queue_of_mixed_items_keeps_most_buffers() {
+        const PAGES: u64 = 200;
+        let mut rng = Rng::new(1);
+        let mut queue = PageQueue::default();
+        let mut run_epoch = || {
+            queue.drop_before(queue.first + PAGES);
+            fill_pages(&mut queue, PAGES, || 33 + rng.index(500));
+            buffers(&queue)
+        };
+
+        let before = std::iter::repeat_with(&mut run_epoch).take(20).last().unwrap();
+        let replaced = run_epoch().into_iter().filter(|buffer| !before.contains(buffer)).count();
+        assert!(replaced < 30, "{replaced} of {PAGES} buffers were replaced");
+    }
+
+    #[test]
     fn buffers_that_were_not_reused_are_freed_by_the_next_expiry() {
         let mut queue = PageQueue::default();
-        fill_pages(&mut queue, 20);
+        fill_pages(&mut queue, 20, || 27);
 
         queue.drop_before(19);
         queue.drop_before(19);

@@ -19,6 +19,8 @@ use std::sync::LazyLock;
 const SHORT_BYTES_MAX: usize = 32;
 /// The entries may have this multiple of `session_bytes_max`. The limit protects against a huge `session_timeout`.
 const ENTRIES_FACTOR: u64 = 32;
+/// After the rate has fallen by this factor, a smaller index replaces the old index. The format does not depend on it.
+const INDEX_EXCESS_MAX: usize = 4;
 
 /// The application's clients choose the ids, so they must not be able to predict collisions. No index is ever iterated.
 static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
@@ -158,7 +160,7 @@ impl IdTable {
         // Growing a large index would delay a batch.
         let expected = self.epochs.last().map_or(0, |(_, index)| index.len());
         let spare = std::mem::take(&mut self.spare_index);
-        let is_suitable = (expected..4 * expected).contains(&spare.capacity());
+        let is_suitable = (expected..INDEX_EXCESS_MAX * expected).contains(&spare.capacity());
         let index = if is_suitable { spare } else { HashTable::with_capacity(expected) };
 
         self.epochs.push((Period { epoch, entries_from, responses_from }, index));
