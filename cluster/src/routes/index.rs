@@ -73,7 +73,8 @@ impl Page {
         lower + self.routes[lower..count].partition_point(|route| route.start() <= key)
     }
 
-    /// A binary search would mispredict a branch, and wait for a cache miss, in each of its steps.
+    /// The number of heads that are at most `head`. A binary search would mispredict a branch, and wait for a cache
+    /// miss, in most of its steps.
     #[inline]
     fn count_heads_up_to(&self, head: u128) -> usize {
         let runs = self.heads.chunks_exact(RUN_ENTRIES);
