@@ -1,8 +1,9 @@
 //! Chooses which idle thread of a pool is woken.
 //!
 //! The kernel wakes the waiters of one condition variable in turn. Each job would then run on the thread that has slept
-//! the longest, whose stack and allocator arena have left the CPU's cache. A pool has dozens of threads after a burst of
-//! slow jobs, so each thread waits on a separate condition variable, and the last one to fall asleep is woken first.
+//! the longest, whose stack and allocator arena have left the CPU's cache. A pool has dozens of threads after a burst
+//! of slow jobs. Each thread therefore waits on a separate condition variable, and the pool first wakes the thread that
+//! fell asleep last.
 
 use std::sync::{Arc, Condvar};
 
