@@ -6,6 +6,7 @@ use super::member::MemberId;
 use super::protocol::HeartbeatError;
 use super::status::BeaconStatus;
 use super::wire::raft::{HBeat, HBeatReturn, ReqVote, ReqVoteReturn};
+use asyncband::oneshot;
 use bytes::Bytes;
 use raftyard_node::Pending;
 use std::sync::Arc;

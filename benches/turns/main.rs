@@ -7,6 +7,7 @@ mod nodes;
 mod nothing;
 mod partitions;
 
+use asyncband::oneshot;
 use bytes::Bytes;
 use clap::{Parser, ValueEnum};
 use nodes::Nodes;

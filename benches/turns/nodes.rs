@@ -1,5 +1,6 @@
 //! Three single-core nodes on one thread, with a simulated clock. A job runs at the end of the turn that submits it.
 
+use asyncband::oneshot;
 use raftyard_raft::{Configuration, GroupId, Instant, LogIndex, Member, NodeId, ReplicaId, Role};
 use raftyard_runtime::core::jobs::{Done, Job};
 use raftyard_runtime::core::port::{CoreId, Input, LinkId, Output};

@@ -3,6 +3,7 @@
 use crate::Load;
 use crate::nodes::{NODES, Nodes};
 use crate::nothing::Nothing;
+use asyncband::oneshot;
 use bytes::Bytes;
 use raftyard_cluster::simulation::{BoxFuture, Environment, NodeSetup, PreparedCluster};
 use raftyard_cluster::{Cluster, ClusterConfig, ClusterStatus, NodeSpec, RequestError};

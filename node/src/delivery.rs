@@ -1,6 +1,7 @@
 //! Sends a request to a core's mailbox, and reports a failed delivery through the request's own error type.
 
 use crate::pending::Pending;
+use asyncband::oneshot;
 use raftyard_runtime::call::{CallError, ForwardError, NoReply, NotHandled};
 use raftyard_runtime::consistency::VerifyError;
 use raftyard_runtime::mailbox::{Mailbox, SendError};

@@ -4,6 +4,7 @@ use crate::errors::Unavailable;
 use crate::pending::Pending;
 use crate::requests::CreateOrJoinGroup;
 use crate::{GroupId, Node, NodeId};
+use asyncband::oneshot;
 use raftyard_runtime::founding::create_or_join;
 use std::sync::Arc;
 

@@ -3,6 +3,7 @@
 use crate::blocking::block_on;
 use crate::shutdown::{record_await, record_blocking_wait};
 use crate::{CoreLost, Node, NodeConfig, Pending};
+use asyncband::oneshot;
 use futures_timer::Delay;
 use raftyard_runtime::request::Request;
 use raftyard_runtime::sync::lock;

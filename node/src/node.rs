@@ -15,6 +15,7 @@ use crate::settings::IoDriver;
 use crate::shutdown::{self, StoppingNode};
 use crate::startup::{self, OpenError, Started};
 use crate::statuses::Statuses;
+use asyncband::oneshot;
 use raftyard_raft::{GroupId, LogPosition, NodeId, ReplicaId};
 use raftyard_runtime::core::port::CoreId;
 use raftyard_runtime::cores::Cores;

@@ -3,8 +3,8 @@
 
 use crate::blocking::{block_on, block_until};
 use crate::shutdown::{record_await, record_blocking_wait};
+use asyncband::oneshot;
 use futures_timer::Delay;
-use oneshot::RecvTimeoutError;
 use std::fmt;
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
@@ -28,9 +28,7 @@ pub struct Pending<T> {
 enum State<T> {
     /// The result is already known, for example because the mailbox rejected the request.
     Ready(T),
-    /// The request was sent and the future has not been polled yet, so `wait` can still block on the channel.
-    Sent(oneshot::Receiver<T>),
-    Polled(oneshot::AsyncReceiver<T>),
+    Sent(oneshot::Recv<T>),
     Timed(Box<Timed<T>>),
     Done,
 }
@@ -50,7 +48,7 @@ impl<T> Pending<T> {
     /// This constructor exists for `raftyard-beacon`, and is not part of the stable API.
     #[doc(hidden)]
     pub fn sent(receiver: oneshot::Receiver<T>, lost: fn() -> T) -> Pending<T> {
-        Pending { state: State::Sent(receiver), lost }
+        Pending { state: State::Sent(receiver.into_future()), lost }
     }
 
     /// Wraps a result that is already available.
@@ -77,8 +75,7 @@ impl<T> Pending<T> {
         let received = match self.state {
             State::Ready(result) => return result,
             State::Timed(timed) => return timed.wait(),
-            State::Sent(receiver) => receiver.recv(),
-            State::Polled(receiver) => block_on(receiver),
+            State::Sent(receiver) => block_on(receiver),
             State::Done => panic!("{ALREADY_TAKEN}"),
         };
         received.unwrap_or_else(|_| (self.lost)())
@@ -105,12 +102,8 @@ impl<T> Pending<T> {
                     return Err(Pending { state: State::Timed(timed), lost });
                 }
             },
-            State::Sent(receiver) => match receiver.recv_timeout(timeout) {
-                Err(RecvTimeoutError::Timeout) => return Err(Pending { state: State::Sent(receiver), lost }),
-                received => received.ok(),
-            },
-            State::Polled(mut receiver) => match block_until(&mut receiver, Instant::now().checked_add(timeout)) {
-                None => return Err(Pending { state: State::Polled(receiver), lost }),
+            State::Sent(mut receiver) => match block_until(&mut receiver, Instant::now().checked_add(timeout)) {
+                None => return Err(Pending { state: State::Sent(receiver), lost }),
                 Some(received) => received.ok(),
             },
             State::Done => panic!("{ALREADY_TAKEN}"),
@@ -160,15 +153,14 @@ impl<T> Future for Pending<T> {
         let this = self.get_mut();
         let mut receiver = match std::mem::replace(&mut this.state, State::Done) {
             State::Ready(result) => return Poll::Ready(result),
-            State::Sent(receiver) => receiver.into_future(),
-            State::Polled(receiver) => receiver,
+            State::Sent(receiver) => receiver,
             State::Timed(timed) => return timed.poll(&mut this.state, context),
             State::Done => panic!("polled after it was ready"),
         };
         match Pin::new(&mut receiver).poll(context) {
             Poll::Ready(received) => Poll::Ready(received.unwrap_or_else(|_| (this.lost)())),
             Poll::Pending => {
-                this.state = State::Polled(receiver);
+                this.state = State::Sent(receiver);
                 Poll::Pending
             }
         }
@@ -179,9 +171,54 @@ impl<T> fmt::Debug for Pending<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let state = match self.state {
             State::Ready(_) => "ready",
-            State::Sent(_) | State::Polled(_) | State::Timed(_) => "sent",
+            State::Sent(_) | State::Timed(_) => "sent",
             State::Done => "done",
         };
         f.debug_tuple("Pending").field(&state).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::task::Waker;
+
+    fn polled_request() -> (oneshot::Sender<Arc<()>>, Pending<Arc<()>>) {
+        let (reply, receiver) = oneshot::channel();
+        let mut pending = Pending::sent(receiver, Arc::default);
+
+        assert!(Pin::new(&mut pending).poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        (reply, pending)
+    }
+
+    /// A channel that is freed while its sender still uses it loses the reply, if the process survives at all.
+    #[test]
+    fn a_request_can_be_dropped_while_its_reply_arrives() {
+        let value = Arc::new(());
+
+        for _ in 0..100 {
+            let (replies, requests): (Vec<_>, Vec<_>) = (0..10_000).map(|_| polled_request()).unzip();
+            let started = AtomicUsize::new(0);
+
+            std::thread::scope(|scope| {
+                scope.spawn(|| {
+                    for reply in replies {
+                        started.fetch_add(1, Ordering::Relaxed);
+                        drop(reply.send(Arc::clone(&value)));
+                    }
+                });
+
+                for (number, request) in requests.into_iter().enumerate() {
+                    while started.load(Ordering::Relaxed) <= number {
+                        std::hint::spin_loop();
+                    }
+                    drop(request);
+                }
+            });
+
+            assert_eq!(Arc::strong_count(&value), 1, "every reply is dropped exactly once");
+        }
     }
 }

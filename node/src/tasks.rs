@@ -1,6 +1,7 @@
 //! Tasks on the cores' own threads.
 
 use crate::{Node, Pending};
+use asyncband::oneshot;
 use raftyard_runtime::core::port::CoreId;
 use raftyard_runtime::request::{Request, Task};
 use raftyard_storage::device::ALLOW_IO_URING;

@@ -70,16 +70,16 @@ impl Request {
     pub(crate) fn is_dropped(&self) -> bool {
         match self {
             Request::Read { reply, .. } | Request::ReadStale { reply, .. } | Request::ReadBarrier { reply, .. } => {
-                reply.is_closed()
+                reply.is_disconnected()
             }
-            Request::ChangeMembership { reply, .. } => reply.is_closed(),
-            Request::ChangeMembershipIf { reply, .. } => reply.is_closed(),
-            Request::ForceMembership { reply, .. } => reply.is_closed(),
-            Request::TransferLeadership { reply, .. } => reply.is_closed(),
-            Request::Campaign { reply, .. } => reply.is_closed(),
-            Request::Compact { reply, .. } => reply.is_closed(),
-            Request::Restart { reply, .. } => reply.is_closed(),
-            Request::Entries { reply, .. } => reply.is_closed(),
+            Request::ChangeMembership { reply, .. } => reply.is_disconnected(),
+            Request::ChangeMembershipIf { reply, .. } => reply.is_disconnected(),
+            Request::ForceMembership { reply, .. } => reply.is_disconnected(),
+            Request::TransferLeadership { reply, .. } => reply.is_disconnected(),
+            Request::Campaign { reply, .. } => reply.is_disconnected(),
+            Request::Compact { reply, .. } => reply.is_disconnected(),
+            Request::Restart { reply, .. } => reply.is_disconnected(),
+            Request::Entries { reply, .. } => reply.is_disconnected(),
             _ => false,
         }
     }

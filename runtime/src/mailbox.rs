@@ -31,6 +31,7 @@ use crate::core::port::Aggregate;
 use crate::driver::local;
 use crate::request::{Limit, Overload, Request};
 use crate::sync::lock;
+use asyncband::oneshot;
 use crossbeam_queue::ArrayQueue;
 use std::collections::VecDeque;
 use std::fmt;
@@ -648,7 +649,7 @@ mod tests {
         assert!(matches!(mailbox.receive(), Some(Request::Status { .. })));
         assert!(mailbox.receive().is_none());
         reply.send(()).expect("the asker waits");
-        asked.recv().expect("answered");
+        asked.try_recv().expect("answered");
     }
 
     #[test]
@@ -658,10 +659,10 @@ mod tests {
         mailbox.send(request).expect("there is free space");
         let asked = mailbox.shut_down();
         mailbox.close();
-        assert!(answer.recv().is_err());
-        assert!(asked.recv().is_err());
+        assert!(answer.is_disconnected());
+        assert!(asked.is_disconnected());
         assert!(matches!(mailbox.send(question(2).0), Err(SendError::Closed(_))));
-        assert!(mailbox.shut_down().recv().is_err());
+        assert!(mailbox.shut_down().is_disconnected());
     }
 
     /// Senders wait for each reply, and the core sleeps whenever it can. If a single wake-up is lost, the test hangs.

@@ -3,19 +3,20 @@
 
 use crate::request::Reply;
 use crate::sync::lock;
+use asyncband::oneshot;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Wake, Waker};
 
 /// Returns a reply channel. `receive` gets the reply, or `None` if the channel is dropped.
 pub(crate) fn on_reply<T: Send + 'static>(receive: impl FnOnce(Option<T>) + Send + 'static) -> Reply<T> {
-    let (reply, receiver) = oneshot::async_channel();
+    let (reply, receiver) = oneshot::channel();
     // The first poll registers the waker, which keeps the relay alive until the reply is sent or dropped.
-    Arc::new(Relay(Mutex::new(Some((receiver, receive))))).wake();
+    Arc::new(Relay(Mutex::new(Some((receiver.into_future(), receive))))).wake();
     reply
 }
 
-struct Relay<T, F>(Mutex<Option<(oneshot::AsyncReceiver<T>, F)>>);
+struct Relay<T, F>(Mutex<Option<(oneshot::Recv<T>, F)>>);
 
 impl<T: Send + 'static, F: FnOnce(Option<T>) + Send + 'static> Wake for Relay<T, F> {
     fn wake(self: Arc<Self>) {

@@ -11,6 +11,7 @@ use crate::founding::{Presence, WantedGroup};
 use crate::group::{CoreStatus, GroupConfig, GroupStatus, Joining, LogEntry};
 use crate::health::CoreHealth;
 use crate::identity::{GroupIdentity, HistoryPin};
+use asyncband::oneshot;
 use bytes::Bytes;
 use raftyard_raft::{Base, GroupId, LogIndex, LogPosition, Member, MemberChange, NodeId, ReplicaId};
 use raftyard_storage::incarnations::Lineage;

@@ -14,6 +14,7 @@ use crate::{
     Base, Configuration, CreateGroupError, GroupConfig, GroupHandle, GroupId, LogIndex, LogPosition, Node, NodeId,
     RestoreError, SnapshotSource, Term,
 };
+use asyncband::oneshot;
 use file::ChunkReader;
 use raftyard_runtime::cause::{Cause, io_cause, io_error};
 use raftyard_runtime::cores::Cores;

@@ -182,9 +182,9 @@ impl Caller {
     /// Whether the caller has dropped its future.
     pub(crate) fn has_left(&self) -> bool {
         match &self.reply {
-            CallerReply::Propose(reply) => reply.is_closed(),
-            CallerReply::Read(reply) => reply.is_closed(),
-            CallerReply::Application(reply) => reply.is_closed(),
+            CallerReply::Propose(reply) => reply.is_disconnected(),
+            CallerReply::Read(reply) => reply.is_disconnected(),
+            CallerReply::Application(reply) => reply.is_disconnected(),
         }
     }
 }

@@ -17,6 +17,7 @@ use super::machine::{Contained, Machine, OpenedMachine};
 use super::port::Output;
 use crate::group::Responses;
 use crate::request::Unknown;
+use asyncband::oneshot;
 use bytes::Bytes;
 use machine::Memory;
 use raftyard_raft::{Body, Configuration, GroupId, Instant, Member, Message, NodeId, ReplicaId, Role, Sender, Term};

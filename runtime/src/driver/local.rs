@@ -89,6 +89,7 @@ pub(super) fn has_input(mailbox: &Mailbox, holds: bool) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use asyncband::oneshot;
     use raftyard_raft::GroupId;
 
     #[test]

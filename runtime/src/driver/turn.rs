@@ -427,6 +427,7 @@ fn log_notice(notice: &Notice, data_dir: &Path) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use asyncband::oneshot;
     use raftyard_raft::GroupId;
 
     fn proposal(group: u64) -> Request {

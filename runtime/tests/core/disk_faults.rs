@@ -2,6 +2,7 @@
 //! indefinitely for free space.
 
 use crate::harness::{EIO, SingleCore, config, frames, group_config, not_proposed, try_response, unknown};
+use asyncband::oneshot;
 use bytes::Bytes;
 use raftyard_raft::GroupId;
 use raftyard_runtime::CoreConfig;

@@ -1,5 +1,6 @@
 //! A core with its real driver: how it stops, both on request and after a failure.
 
+use asyncband::oneshot;
 use raftyard_raft::{GroupId, NodeId};
 use raftyard_runtime::CoreConfig;
 use raftyard_runtime::core::port::CoreId;
@@ -141,7 +142,8 @@ fn a_core_survives_a_flood_of_short_connections() {
     }
     let (reply, response) = oneshot::channel();
     core.mailbox.send(Request::Status { group: GroupId(1), reply }).expect("the core is running");
-    assert_eq!(response.recv().expect("the core replies"), Err(Unavailable::NoSuchGroup));
+    let status = futures_lite::future::block_on(response.into_future()).expect("the core replies");
+    assert_eq!(status, Err(Unavailable::NoSuchGroup));
     core.shut_down();
     core.join().expect("the core stops cleanly");
 }

@@ -1,6 +1,7 @@
 //! Membership changes, including conditional changes, which specify the configuration that they expect.
 
 use crate::harness::{SimCluster, SingleCore, change_members, config, group_on_core, try_response, write_commands};
+use asyncband::oneshot;
 use bytes::Bytes;
 use raftyard_raft::{ConfigurationError, GroupId, LogIndex, Member, MemberChange, NodeId, ReplicaId};
 use raftyard_runtime::core::port::Input;

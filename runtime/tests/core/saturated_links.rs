@@ -1,6 +1,7 @@
 //! Consistency checks and calls between nodes while one of their connections is saturated.
 
 use crate::harness::{SimCluster, config, group_configs, groups_on_core};
+use asyncband::oneshot;
 use bytes::Bytes;
 use raftyard_raft::{GroupId, NodeId, Role};
 use raftyard_runtime::call::{CallError, ForwardError, NotHandled, Target};

@@ -133,6 +133,7 @@ impl<F: Future + Unpin> Slots<F> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use asyncband::oneshot;
     use std::future::{Ready, poll_fn, ready};
 
     #[test]

@@ -55,7 +55,7 @@ pub(super) struct Backlog {
 
 impl Deferred {
     fn is_abandoned(&self, now: Instant, cancelled: &BTreeSet<CallTag>) -> bool {
-        self.deadline.is_over(now, self.reply.is_closed())
+        self.deadline.is_over(now, self.reply.is_disconnected())
             || matches!(self.deadline.cancellation, Cancellation::ByPeer(call) if cancelled.contains(&call))
     }
 }

@@ -61,6 +61,7 @@ mod tests {
     use super::*;
     use crate::core::testing::TestHost;
     use crate::request::Limit;
+    use asyncband::oneshot;
     use bytes::Bytes;
 
     #[test]

@@ -53,7 +53,7 @@ impl Admission {
         if let (Some(deadline), Ok(row)) = (deadline, admitted) {
             let is_late = view.cx.is_early(deadline.at, expires)
                 && would_be_late(view.cx, view.replicas, row, self.backlog.units_of(group), deadline.at);
-            if is_late || deadline.is_over(now, reply.is_closed()) {
+            if is_late || deadline.is_over(now, reply.is_disconnected()) {
                 let why = out_of_time(view.cx);
                 return view.cx.answer(Answer::Propose(reply, Err(ProposeError::NotProposed(why))));
             }
@@ -274,6 +274,7 @@ mod tests {
     use crate::core::testing::{TestHost, is_awaited};
     use crate::deadline::{CallTag, Cancellation};
     use crate::request::Applied;
+    use asyncband::oneshot;
     use raftyard_raft::{Body, LogIndex, NodeId, ReplicaId};
     use std::time::Duration;
 

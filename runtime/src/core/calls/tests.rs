@@ -6,6 +6,7 @@ use crate::core::testing::{TestHost, is_awaited};
 use crate::deadline::Deadline;
 use crate::request::Request;
 use crate::wire::call::{BATCHED_BYTES_MAX, CALL_BATCH_VERSION, CALLS_VERSION, encode_call, encode_reply};
+use asyncband::oneshot;
 use raftyard_raft::{GroupId, NodeId, Sender};
 use std::time::Duration;
 

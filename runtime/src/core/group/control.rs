@@ -236,6 +236,7 @@ impl ChangeReply {
 mod tests {
     use super::*;
     use crate::core::testing::{TestHost, is_awaited};
+    use asyncband::oneshot;
     use bytes::Bytes;
     use raftyard_raft::{Body, Configuration, LogIndex, Member, MemberChange, NodeId};
     use std::time::Duration;

@@ -244,6 +244,7 @@ mod tests {
     use crate::core::host::Host;
     use crate::core::ids::Row;
     use crate::core::testing::TestHost;
+    use asyncband::oneshot;
     use bytes::Bytes;
     use raftyard_raft::{Instant, LogIndex};
 

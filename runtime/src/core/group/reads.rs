@@ -300,6 +300,7 @@ mod tests {
     use crate::core::testing::machine::Memory;
     use crate::core::testing::{TestHost, is_awaited};
     use crate::group::{Commands, Responses};
+    use asyncband::oneshot;
     use raftyard_raft::Body;
 
     type Waits = oneshot::Receiver<Result<ReadAnswer, ReadError>>;

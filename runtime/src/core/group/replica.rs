@@ -424,6 +424,7 @@ mod tests {
     use crate::core::testing::machine::Memory;
     use crate::core::testing::{TestHost, is_awaited};
     use crate::request::{Applied, NotProposed};
+    use asyncband::oneshot;
     use bytes::Bytes;
     use raftyard_raft::{Body, Entry, EntryKind};
 

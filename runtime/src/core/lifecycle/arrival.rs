@@ -209,6 +209,7 @@ mod tests {
     use crate::core::port::Output;
     use crate::core::testing::TestHost;
     use crate::request::Request;
+    use asyncband::oneshot;
 
     /// Delivers the first core's `Begin` message for `group` to the second core.
     fn begin(lifecycle: &mut Lifecycle, host: &mut TestHost, group: u64) -> MoveId {

@@ -532,6 +532,7 @@ pub(in crate::core) fn restore_replica(
 mod tests {
     use super::*;
     use crate::core::testing::{TestHost, is_awaited};
+    use asyncband::oneshot;
 
     type Waits = oneshot::Receiver<Result<Vec<NotCreated>, CreateGroupError>>;
 

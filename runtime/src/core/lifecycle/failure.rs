@@ -175,6 +175,7 @@ mod tests {
     use crate::core::operations::failure::fail_replica;
     use crate::core::status::status_of;
     use crate::core::testing::TestHost;
+    use asyncband::oneshot;
     use raftyard_raft::LogIndex;
 
     type Waits = oneshot::Receiver<Result<(), RestartError>>;

@@ -16,6 +16,7 @@ use crate::core::machine::opening::open_machine_with;
 use crate::core::machine::{Contained, Machine, contain};
 use crate::event::Event;
 use crate::request::{Answer, CreateGroupError, RemoveError, Reply, Unavailable};
+use asyncband::oneshot;
 use raftyard_raft::{GroupId, ReplicaId};
 use raftyard_storage::wal::{RecoveredGroup, Wal};
 use std::collections::BTreeMap;

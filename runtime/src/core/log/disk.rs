@@ -201,6 +201,7 @@ mod tests {
     use super::*;
     use crate::core::host::fetches::FetchOutcome;
     use crate::core::testing::TestHost;
+    use asyncband::oneshot;
     use bytes::Bytes;
     use raftyard_raft::Body;
     use raftyard_storage::wal::{FetchError, Fetched};

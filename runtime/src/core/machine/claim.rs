@@ -36,7 +36,7 @@ impl Claim {
 
     /// Takes the claim for the job. Returns false if the job must skip the read.
     pub(in crate::core) fn start(&self) -> bool {
-        let has_left = self.reply().is_some_and(|reply| reply.as_ref().is_none_or(ReadReply::is_closed));
+        let has_left = self.reply().is_some_and(|reply| reply.as_ref().is_none_or(ReadReply::is_disconnected));
         !has_left && self.take()
     }
 

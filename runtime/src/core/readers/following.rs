@@ -78,7 +78,7 @@ impl Following {
             };
             let ticket = ticket.filter(|(of, _)| *of == row);
             match ticket.map_or(ReadState::Lost, |(_, ticket)| replicas[row].raft.read_state(&ticket)) {
-                _ if query.reply.is_closed() => {}
+                _ if query.reply.is_disconnected() => {}
                 ReadState::Ready(commit) if query.first > commit.next() => {
                     pin.reject_all();
                     reject(cx, replicas, row, query);

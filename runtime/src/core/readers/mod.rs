@@ -76,7 +76,7 @@ impl Readers {
         if self.waiting_count + others >= WAITING_MAX && !std::mem::replace(&mut self.swept, true) {
             // Cancelled requests are detected only here.
             self.waiting.retain(|_, waiting| {
-                waiting.retain(|query| !query.reply.is_closed());
+                waiting.retain(|query| !query.reply.is_disconnected());
                 !waiting.is_empty()
             });
             self.waiting_count = self.waiting.values().map(Vec::len).sum();
@@ -293,6 +293,7 @@ mod tests {
     use crate::core::host::fetches::FetchOutcome;
     use crate::core::testing::{TestHost, is_awaited};
     use crate::group::EntryContent;
+    use asyncband::oneshot;
     use bytes::Bytes;
     use raftyard_raft::{Instant, ReplicaId};
     use raftyard_storage::wal::StateChange;

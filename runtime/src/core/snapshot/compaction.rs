@@ -297,6 +297,7 @@ mod tests {
     use super::*;
     use crate::core::testing::TestHost;
     use crate::group::GroupOptions;
+    use asyncband::oneshot;
     use bytes::Bytes;
     use raftyard_raft::Instant;
 

@@ -236,6 +236,7 @@ mod tests {
     use crate::core::testing::machine::Memory;
     use crate::core::testing::{TestHost, is_awaited};
     use crate::group::{Commands, Responses, StateMachine, StateMachineFactory};
+    use asyncband::oneshot;
     use std::sync::Arc;
 
     type Waits = oneshot::Receiver<Result<(), CompactError>>;

@@ -2,6 +2,7 @@ use super::*;
 use crate::affiliation::Credentials;
 use crate::core::placement::core_of;
 use crate::core::testing::TestHost;
+use asyncband::oneshot;
 use raftyard_raft::{Body, LogIndex, Message, ReplicaId, Term};
 
 /// Returns the links of the second core of node 1, its outputs, and its single connection to node 2.

@@ -1,6 +1,7 @@
 //! The limit on the memory for log entries, and the eviction of entries.
 
 use crate::harness::{SimCluster, SingleCore, config, group_on_core, groups_on_core, member, overload, try_response};
+use asyncband::oneshot;
 use raftyard_raft::{Configuration, GroupId, LogIndex, NodeId};
 use raftyard_runtime::core::port::{CoreId, Input};
 use raftyard_runtime::group::GroupConfig;

@@ -1,6 +1,7 @@
 //! Queries whose callers give up while the engine is busy.
 
 use crate::harness::{SingleCore, config};
+use asyncband::oneshot;
 use raftyard_raft::GroupId;
 use raftyard_runtime::deadline::Deadline;
 use raftyard_runtime::request::{ReadAnswer, ReadError, ReadMode, Request};

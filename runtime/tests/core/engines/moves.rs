@@ -1,6 +1,7 @@
 //! Moves of a group whose engine has pending jobs.
 
 use crate::harness::{PANIC_ONCE, TwoCores, frames};
+use asyncband::oneshot;
 use raftyard_raft::{GroupId, ReplicaId};
 use raftyard_runtime::core::core_of;
 use raftyard_runtime::core::port::Input;

@@ -1,6 +1,7 @@
 //! A core whose engines complete their jobs late, while groups are created, removed, replaced or compacted.
 
 use crate::harness::{EIO, PANIC_ONCE, SingleCore, config, frames, overload, try_response};
+use asyncband::oneshot;
 use bytes::Bytes;
 use raftyard_raft::{
     Body, Configuration, Entry, EntryKind, GroupId, Instant, LogIndex, LogPosition, Member, Message, NodeId, ReplicaId,

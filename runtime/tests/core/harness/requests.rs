@@ -1,6 +1,7 @@
 //! Sending requests to the groups of a [`SimCluster`], inspecting their replicas, and checking responses.
 
 use super::cluster::{CoreAddr, SimCluster};
+use asyncband::oneshot;
 use bytes::Bytes;
 use raftyard_raft::{Configuration, GroupId, Member, NodeId, Raft, ReplicaId, Role, Term};
 use raftyard_runtime::core::core_of;

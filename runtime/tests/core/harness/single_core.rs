@@ -6,6 +6,7 @@ use super::recorder::{Recorder, uses_engines};
 use super::requests::{Pending, PendingProposal, group_config};
 use super::scripted_peer::{DialResponse, ScriptedPeer};
 use super::spec::{CoreSetup, Spec};
+use asyncband::oneshot;
 use bytes::Bytes;
 use raftyard_raft::{GroupId, Instant, LogIndex, NodeId, ReplicaId};
 use raftyard_runtime::core::port::{CoreId, Input, LinkId, Notice};

@@ -6,6 +6,7 @@ use super::recorder::{PANIC_ONCE, Recorder, uses_engines};
 use super::requests::{Pending, PendingProposal, group_config};
 use super::scripted_peer::DialResponse;
 use super::spec::{CoreSetup, Spec, config};
+use asyncband::oneshot;
 use bytes::Bytes;
 use raftyard_raft::{GroupId, NodeId, Settings};
 use raftyard_runtime::core::core_of;

@@ -2,6 +2,7 @@
 //! request may be repeated forever.
 
 use crate::harness::{CoreAddr, SimCluster, Traffic, groups_on_core, set_timing};
+use asyncband::oneshot;
 use raftyard_raft::{GroupId, Instant, NodeId, Term};
 use raftyard_runtime::core::port::{CoreId, Input};
 use raftyard_runtime::request::{CampaignError, ReadMode, Request};

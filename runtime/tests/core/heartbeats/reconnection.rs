@@ -1,6 +1,7 @@
 //! Two cores that share groups and briefly lose their connections.
 
 use crate::harness::{SimCluster, groups_on_core, set_timing};
+use asyncband::oneshot;
 use bytes::Bytes;
 use raftyard_raft::{GroupId, NodeId};
 use raftyard_runtime::core::port::{CoreId, Input};

@@ -1,6 +1,7 @@
 //! The heartbeat traffic of idle nodes, and the routes that it takes.
 
 use crate::harness::{SimCluster, Traffic, group_on_core};
+use asyncband::oneshot;
 use bytes::Bytes;
 use raftyard_raft::{GroupId, NodeId};
 use raftyard_runtime::core::port::{CoreId, Input, Notice};

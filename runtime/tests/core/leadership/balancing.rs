@@ -2,6 +2,7 @@
 //! while.
 
 use crate::harness::{SimCluster, fail_replica, three_replicas_in};
+use asyncband::oneshot;
 use bytes::Bytes;
 use raftyard_raft::{GroupId, MemberChange, NodeId, ReplicaId, Term};
 use raftyard_runtime::CoreConfig;

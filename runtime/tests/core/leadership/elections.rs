@@ -1,6 +1,7 @@
 //! When groups elect a leader: at creation, on request, and after a fault on the leader's core.
 
 use crate::harness::{CoreAddr, SimCluster, SingleCore, config, group_configs, group_on_core};
+use asyncband::oneshot;
 use raftyard_raft::{GroupId, NodeId, Raft, Role, Term};
 use raftyard_runtime::core::core_of;
 use raftyard_runtime::core::port::{CoreId, Input};

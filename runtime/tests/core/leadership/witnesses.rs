@@ -1,6 +1,7 @@
 //! Witnesses: leadership in groups that have them, and the conversion of a witness into an ordinary member.
 
 use crate::harness::{ScriptedLeader, SimCluster, SingleCore, config, frames, set_timing};
+use asyncband::oneshot;
 use raftyard_raft::{Configuration, GroupId, Member, NodeId, ReplicaId, Term};
 use raftyard_runtime::core::port::Input;
 use raftyard_runtime::group::{GroupConfig, GroupOptions};

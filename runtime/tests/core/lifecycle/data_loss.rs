@@ -2,6 +2,7 @@
 //! storage of a state machine.
 
 use crate::harness::{CoreAddr, SimCluster, three_replicas, with_lagging_follower, write_commands};
+use asyncband::oneshot;
 use raftyard_raft::{GroupId, LogIndex, NodeId};
 use raftyard_runtime::core::port::{CoreId, Input};
 use raftyard_runtime::request::{RemoveError, Request, RestartError};

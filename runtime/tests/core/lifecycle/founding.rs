@@ -1,6 +1,7 @@
 //! Nodes 2 and 3 create a removed group again, while node 1 joins the group's last replica.
 
 use crate::harness::{ServingCluster, SimCluster, group_on_core};
+use asyncband::oneshot;
 use raftyard_raft::{Configuration, NodeId};
 use raftyard_runtime::core::port::{CoreId, Input};
 use raftyard_runtime::founding::create_or_join;

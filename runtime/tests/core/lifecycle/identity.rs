@@ -2,6 +2,7 @@
 //! upgrades.
 
 use crate::harness::SimCluster;
+use asyncband::oneshot;
 use bytes::Bytes;
 use raftyard_raft::{Configuration, GroupId, LogIndex, Member, MemberChange, NodeId, ReplicaId};
 use raftyard_runtime::consistency::ChecksumOutcome;

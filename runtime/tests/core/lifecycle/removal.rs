@@ -1,6 +1,7 @@
 //! The removal of replicas, including replicas that were down when their group removed them.
 
 use crate::harness::{SingleCore, change_members, config, three_replicas, try_response};
+use asyncband::oneshot;
 use raftyard_raft::{GroupId, LogIndex, MemberChange, NodeId, ReplicaId};
 use raftyard_runtime::core::core_of;
 use raftyard_runtime::core::port::Input;

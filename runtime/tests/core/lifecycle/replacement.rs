@@ -1,6 +1,7 @@
 //! The replacement of lost replicas, as seen from one node. The test acts as the other member, on node 2.
 
 use crate::harness::{ScriptedLeader, SingleCore, config, frames, member};
+use asyncband::oneshot;
 use bytes::Bytes;
 use raftyard_raft::{GroupId, MemberChange, ReplicaId};
 use raftyard_runtime::core::port::Input;

@@ -1,6 +1,7 @@
 //! The health report of a core.
 
 use crate::harness::{SimCluster, SingleCore, config, with_lagging_follower};
+use asyncband::oneshot;
 use raftyard_raft::GroupId;
 use raftyard_runtime::core::port::Input;
 use raftyard_runtime::health::{CoreHealth, GroupProblem, UnhealthyGroup, WriteLatency};

@@ -1,6 +1,7 @@
 //! Status queries that cover all groups of a core.
 
 use crate::harness::{SimCluster, SingleCore, config, three_replicas, with_lagging_follower};
+use asyncband::oneshot;
 use raftyard_raft::{Configuration, GroupId, Member, NodeId, ReplicaId};
 use raftyard_runtime::core::port::Input;
 use raftyard_runtime::group::{GroupConfig, RoleName};

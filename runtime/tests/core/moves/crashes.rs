@@ -1,6 +1,7 @@
 //! A group moves during writes, and the node crashes or loses data at every possible step.
 
 use crate::harness::{PendingProposal, TwoCores, frames, groups_on_core};
+use asyncband::oneshot;
 use bytes::Bytes;
 use raftyard_raft::{
     Body, Configuration, DiskLoss, Entry, EntryKind, GroupId, LogIndex, LogPosition, Member, Message, NodeId,

@@ -1,6 +1,7 @@
 //! A group that fails while it moves to another core, whose disk is slow, and then moves there again.
 
 use crate::harness::{PANIC_ONCE, PendingProposal, TwoCores};
+use asyncband::oneshot;
 use raftyard_raft::GroupId;
 use raftyard_runtime::core::port::Input;
 use raftyard_runtime::request::Request;

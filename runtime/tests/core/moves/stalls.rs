@@ -1,6 +1,7 @@
 //! Moves that stall or are aborted because of the target core's disk.
 
 use crate::harness::{SimCluster, group_on_core, with_lagging_follower, write_commands};
+use asyncband::oneshot;
 use raftyard_raft::NodeId;
 use raftyard_runtime::core::port::{CoreId, Input};
 use raftyard_runtime::request::{Request, StatusFilter};

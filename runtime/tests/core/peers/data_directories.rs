@@ -1,6 +1,7 @@
 //! A node restarts with an empty data directory or with an older copy of its directory, and a peer detects that.
 
 use crate::harness::{DialResponse, SingleCore, config, frames, group_config, try_response};
+use asyncband::oneshot;
 use bytes::Bytes;
 use raftyard_raft::{Configuration, GroupId, Member, MemberChange, NodeId, ReplicaId};
 use raftyard_runtime::CoreConfig;

@@ -1,6 +1,7 @@
 //! Reads of a group's log.
 
 use crate::harness::{SingleCore, config};
+use asyncband::oneshot;
 use raftyard_raft::{GroupId, LogIndex};
 use raftyard_runtime::core::port::Input;
 use raftyard_runtime::group::{EntryContent, LogEntry};

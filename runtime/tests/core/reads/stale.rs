@@ -1,6 +1,7 @@
 //! Stale reads, which may return old state within their staleness bound but never beyond it.
 
 use crate::harness::{PendingRead, SimCluster, Traffic};
+use asyncband::oneshot;
 use bytes::Bytes;
 use raftyard_raft::{GroupId, LogIndex, NodeId};
 use raftyard_runtime::core::port::Input;

@@ -1,6 +1,7 @@
 //! Imports of a group's initial state, including attempts that are abandoned and retried.
 
 use crate::harness::{SingleCore, config, frames};
+use asyncband::oneshot;
 use bytes::Bytes;
 use raftyard_raft::{
     Base, Body, Configuration, Entry, EntryKind, GroupId, LogIndex, LogPosition, Member, Message, NodeId, ReplicaId,

@@ -3,6 +3,7 @@
 
 use super::{Caller, Polled, any_replica, poll};
 use crate::world::World;
+use asyncband::oneshot;
 use raftyard_raft::{DiskLoss, GroupId, LogIndex, Raft};
 use raftyard_runtime::request::{CompactError, Request};
 use raftyard_testkit::Rng;

@@ -6,6 +6,7 @@
 use super::{Caller, Polled, poll};
 use crate::machine::conditional_context;
 use crate::world::World;
+use asyncband::oneshot;
 use bytes::Bytes;
 use raftyard_raft::{GroupId, LogIndex, MemberChange};
 use raftyard_runtime::request::{ChangeError, ChangeIfError, Changed, Request};

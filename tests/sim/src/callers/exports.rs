@@ -4,6 +4,7 @@ use super::{Caller, Polled, any_replica, poll};
 use crate::machine::state::State;
 use crate::machine::store::HEADER_BYTES;
 use crate::world::World;
+use asyncband::oneshot;
 use raftyard_raft::{GroupId, LogIndex, LogPosition, Role, Term};
 use raftyard_runtime::request::{Exported, Request, SnapshotError};
 use raftyard_testkit::Rng;

@@ -3,6 +3,7 @@
 
 use super::{Caller, Polled, poll};
 use crate::world::World;
+use asyncband::oneshot;
 use bytes::Bytes;
 use raftyard_raft::{Instant, NodeId};
 use raftyard_runtime::call::{Call, CallError, Calls};

@@ -16,6 +16,7 @@ mod verifications;
 
 use crate::shape::Shape;
 use crate::world::{Event, World};
+use asyncband::oneshot;
 use raftyard_raft::GroupId;
 use raftyard_testkit::Rng;
 use std::time::Duration;

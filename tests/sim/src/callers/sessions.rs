@@ -7,6 +7,7 @@ use super::{Caller, Polled, poll};
 use crate::machine::state::SESSIONS_MAX;
 use crate::machine::{command, operation};
 use crate::world::World;
+use asyncband::oneshot;
 use bytes::Bytes;
 use raftyard_raft::GroupId;
 use raftyard_runtime::request::{Applied, ProposeError, Request};

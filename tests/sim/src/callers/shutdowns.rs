@@ -3,6 +3,7 @@
 
 use super::{Caller, Polled, poll};
 use crate::world::World;
+use asyncband::oneshot;
 use raftyard_runtime::request::Request;
 use raftyard_testkit::Rng;
 use std::time::Duration;

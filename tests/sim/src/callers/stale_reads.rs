@@ -4,6 +4,7 @@ use super::{Caller, Polled, any_replica, poll};
 use crate::machine::{fingerprint, has_timed_out, index_seen, query};
 use crate::shape::DRIFT_MAX_PPM;
 use crate::world::World;
+use asyncband::oneshot;
 use raftyard_raft::{GroupId, Instant, Term};
 use raftyard_runtime::request::{ReadAnswer, ReadError, Request};
 use raftyard_testkit::Rng;

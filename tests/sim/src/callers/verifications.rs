@@ -4,6 +4,7 @@
 use super::{Caller, Polled, poll};
 use crate::checks::ledger::Fingerprint;
 use crate::world::World;
+use asyncband::oneshot;
 use raftyard_raft::GroupId;
 use raftyard_runtime::consistency::{ChecksumOutcome, ConsistencyReport, VerifyError};
 use raftyard_runtime::request::Request;

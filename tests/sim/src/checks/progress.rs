@@ -3,6 +3,7 @@
 
 use crate::machine::command;
 use crate::world::World;
+use asyncband::oneshot;
 use raftyard_raft::{GroupId, Role};
 use raftyard_runtime::request::{Applied, ProposeError, Request};
 use std::collections::BTreeMap;

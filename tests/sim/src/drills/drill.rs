@@ -6,6 +6,7 @@ use crate::checks::ledger::Fingerprint;
 use crate::machine::{command, fingerprint, query};
 use crate::shape::Shape;
 use crate::world::World;
+use asyncband::oneshot;
 use bytes::Bytes;
 use raftyard_raft::{Configuration, GroupId, LogIndex, Member, MemberChange, NodeId, Raft, ReplicaId};
 use raftyard_runtime::group::{GroupConfig, Joining};

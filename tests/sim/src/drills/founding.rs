@@ -2,6 +2,7 @@
 
 use super::drill::{TIMEOUT, member, node_id};
 use super::{Drill, GROUP, NODES, SPARE, Scenario, ensure, others};
+use asyncband::oneshot;
 use raftyard_raft::{MemberChange, Raft};
 use raftyard_runtime::founding::{CreateOrJoinError, create_or_join};
 

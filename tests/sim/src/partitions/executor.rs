@@ -1,5 +1,6 @@
 //! Runs the futures of one process on its simulated clock.
 
+use asyncband::oneshot;
 use raftyard_cluster::simulation::{BoxFuture, Environment, Finding};
 use raftyard_raft::Instant;
 use raftyard_testkit::Rng;

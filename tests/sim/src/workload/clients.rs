@@ -4,6 +4,7 @@ use super::forwarding::Receiver;
 use crate::machine::{command, fingerprint, has_timed_out, index_seen, operation, query};
 use crate::shape::PROPOSAL_TIMEOUT;
 use crate::world::{Event, World};
+use asyncband::oneshot;
 use raftyard_raft::{GroupId, Instant};
 use raftyard_runtime::request::{Applied, NotProposed, ProposeError, ReadAnswer, ReadError, ReadMode};
 use raftyard_testkit::Rng;

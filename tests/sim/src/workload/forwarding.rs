@@ -2,8 +2,9 @@
 
 use crate::coverage::Coverage;
 use crate::world::World;
+use asyncband::oneshot;
+use asyncband::oneshot::TryRecvError;
 use bytes::Bytes;
-use oneshot::TryRecvError;
 use raftyard_raft::{GroupId, NodeId};
 use raftyard_runtime::call::{ForwardError, NoReply, NotHandled, Target};
 use raftyard_runtime::deadline::Deadline;

@@ -2,6 +2,7 @@
 
 use crate::network::snapshot_begin;
 use crate::world::{Event, World};
+use asyncband::oneshot;
 use raftyard_raft::GroupId;
 use raftyard_runtime::core::port::CoreId;
 use raftyard_runtime::request::{MoveError, Request};

@@ -3,6 +3,7 @@
 
 use crate::machine::command;
 use crate::world::{Event, World};
+use asyncband::oneshot;
 use raftyard_raft::{Configuration, GroupId, Instant, LogIndex, Member, NodeId, ReplicaId};
 use raftyard_runtime::group::GroupConfig;
 use raftyard_runtime::request::{Applied, CreateGroupError, ProposeError, RemoveError, Request};

@@ -130,6 +130,7 @@ impl Drop for SubmittedReads {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use asyncband::oneshot;
 
     #[test]
     fn a_job_does_not_keep_the_caller_of_a_stopped_core_waiting() {

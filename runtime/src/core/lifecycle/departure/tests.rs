@@ -4,6 +4,7 @@ mod source;
 use super::*;
 use crate::core::testing::{TestHost, is_awaited};
 use crate::request::{NotProposed, ProposeError};
+use asyncband::oneshot;
 use bytes::Bytes;
 use raftyard_raft::Configuration;
 use std::time::Duration;

@@ -1,6 +1,7 @@
 use super::*;
 use crate::core::testing::TestHost;
 use crate::wire::{FrameKind, TransferId};
+use asyncband::oneshot;
 use raftyard_raft::{Body, GroupId, Member, MemberChange};
 
 const PIECE: u64 = 64 << 10;

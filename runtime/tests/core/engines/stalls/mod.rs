@@ -8,6 +8,7 @@ mod promotion;
 mod reporting;
 
 use crate::harness::{SimCluster, member, set_timing};
+use asyncband::oneshot;
 use bytes::Bytes;
 use raftyard_raft::{Base, Configuration, GroupId, LogPosition, MemberChange, NodeId, Raft, ReplicaId, Term};
 use raftyard_runtime::CoreConfig;

@@ -1,6 +1,7 @@
 //! Single-core nodes whose engines count their calls, and can hang at a chosen call.
 
 use crate::harness::{CoreAddr, CoreSetup, SimCluster, Spec, config, group_of_job, member};
+use asyncband::oneshot;
 use bytes::Bytes;
 use raftyard_raft::{Base, Configuration, GroupId, LogPosition, NodeId, Raft, Role};
 use raftyard_runtime::core::port::{CoreId, Input};

@@ -2,6 +2,7 @@
 
 use super::cluster::{Call, SnapshotCluster, TIMEOUT};
 use super::{KIB, SECOND, one_berth, three_voters};
+use asyncband::oneshot;
 use raftyard_raft::{Base, Configuration, GroupId, LogIndex, LogPosition, Member, NodeId, ReplicaId, Role, Term};
 use raftyard_runtime::group::Joining;
 use raftyard_runtime::request::{CompactError, Exported, ImportStep, Request, SnapshotError};

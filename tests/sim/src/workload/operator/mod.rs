@@ -9,6 +9,7 @@ mod requests;
 
 use crate::workload::operator::requests::{Expected, PendingRequest};
 use crate::world::{Event, World};
+use asyncband::oneshot;
 use raftyard_raft::{GroupId, LogIndex, ReplicaId};
 use raftyard_runtime::group::GroupConfig;
 use raftyard_runtime::request::Request;

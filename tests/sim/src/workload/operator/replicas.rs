@@ -4,6 +4,7 @@ use crate::node::SimNode;
 use crate::workload::operator::GroupRecord;
 use crate::workload::operator::requests::Expected;
 use crate::world::World;
+use asyncband::oneshot;
 use raftyard_raft::{Base, Configuration, GroupId, LogIndex, LogPosition, Member, NodeId, ReplicaId, Term};
 use raftyard_runtime::group::{GroupConfig, Joining};
 use raftyard_runtime::identity::GroupIdentity;

@@ -3,6 +3,7 @@
 use crate::callers::conditional_changes::ChangeReceiver;
 use crate::node::SimNode;
 use crate::world::{Event, World};
+use asyncband::oneshot;
 use raftyard_raft::{GroupId, Instant, LogIndex, ReplicaId};
 use raftyard_runtime::group::LogEntry;
 use raftyard_runtime::request::{

@@ -1,6 +1,7 @@
 //! The rules that the destination core of a move must keep.
 
 use super::*;
+use asyncband::oneshot;
 use raftyard_raft::{DiskLoss, HardState, ReplicaId, Term};
 
 const FIRST_MOVE: MoveId = MoveId { group: GROUP, from: CoreId(0), number: 1 };

@@ -4,6 +4,7 @@ use super::*;
 use crate::core::log::durable::HeldMessage;
 use crate::core::log::durable::Waiting;
 use crate::request::RestartError;
+use asyncband::oneshot;
 use raftyard_raft::{Body, DiskLoss, HardState, NodeId, ReplicaId, Term};
 
 /// The first of two cores, with a replica whose log is empty.
