@@ -4,6 +4,7 @@ use super::{Backup, BackupError, Job, name_path, writing};
 use crate::controller::CatalogClient;
 use crate::router::Router;
 use raftyard_node::files::{private_file, sync_parent};
+use rustix::fs::{Advice, fadvise};
 use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
@@ -168,11 +169,45 @@ impl Write for SyncedOutput {
         if self.unsynced_bytes >= UNSYNCED_BYTES_MAX {
             self.file.sync_data()?;
             self.unsynced_bytes = 0;
+
+            // The backup would otherwise displace the store's data from the page cache. A failure is harmless.
+            let _ = fadvise(&self.file, 0, None, Advice::DontNeed);
         }
+
         self.file.write(bytes).inspect(|written| self.unsynced_bytes += written)
     }
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::io::Read;
+
+    fn bytes_read_from_disk() -> usize {
+        let counters = fs::read_to_string("/proc/thread-self/io").unwrap();
+        counters.lines().find_map(|line| line.strip_prefix("read_bytes: ")).unwrap().parse().unwrap()
+    }
+
+    #[test]
+    fn a_backup_does_not_stay_in_the_page_cache() {
+        // The usual temporary directory may be in memory.
+        let program = std::env::current_exe().unwrap();
+        let file = Arc::new(tempfile::tempfile_in(program.parent().unwrap()).unwrap());
+        let backup = vec![7; 4 * UNSYNCED_BYTES_MAX];
+
+        let mut output = SyncedOutput::truncate(Arc::clone(&file), 0).unwrap();
+        backup.chunks(256 << 10).for_each(|chunk| output.write_all(chunk).unwrap());
+
+        let before = bytes_read_from_disk();
+        let mut stored = Vec::new();
+        (&*file).rewind().unwrap();
+        (&*file).read_to_end(&mut stored).unwrap();
+
+        assert!(stored == backup);
+        assert!(bytes_read_from_disk() - before >= backup.len() / 2);
     }
 }
