@@ -7,6 +7,10 @@ all nodes in turn. It then measures the peak of the five nodes, and takes a back
 backup into five new nodes, removes one of them to measure how quickly an idle cluster copies replicas, and reads all
 data.
 
+Before it measures a peak, the script evicts the nodes' files from the page cache. The copies and the backup then read
+from the disk, as on a node that has more data than memory. Otherwise, a host that reclaims idle pages would free the
+cache of one step in the middle of the next step, and stall all processes.
+
 The typical p99 is the median over a step's periods of 15 seconds. If the p99 is much higher, then a few stalls have
 caused it, and not a lasting slowdown. The targets apply to the p99 of the whole step.
 
@@ -19,6 +23,7 @@ result is wrong, a node crashes or a step does not finish, and 3 if only a targe
 import argparse
 import concurrent.futures
 import contextlib
+import os
 import re
 import shutil
 import subprocess
@@ -153,6 +158,9 @@ class Run:
 
     def start_half_load(self, nodes: str) -> None:
         """Measures the peak load, starts half of it, and measures the baseline for the next step."""
+        for node in self.nodes:
+            evict_from_cache(node.directory)
+
         self.load.start(None)
         peak = self.measure(f"Peak load, {nodes}", lambda: time.sleep(PEAK_SECONDS))
         self.load.stop()
@@ -324,6 +332,14 @@ class Run:
             node.check_running()
             if not node.process:
                 raise Failure("the run has ended")
+
+
+def evict_from_cache(directory: Path) -> None:
+    for parent, _, names in os.walk(directory):
+        for name in names:
+            # A compaction may have deleted the file.
+            with contextlib.suppress(FileNotFoundError), Path(parent, name).open("rb") as file:
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
 def targets(steps: dict[str, Step], data_mib: float) -> list[tuple[str, float, str, float]]:
