@@ -88,6 +88,11 @@ struct NodeArguments {
 }
 
 fn main() -> ExitCode {
+    // The allocator frees and refills huge pages while a store copies data, and each refill stalls a thread.
+    if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
+        eprintln!("warning: cannot disable transparent huge pages: {error}");
+    }
+
     let result = match Arguments::parse().command {
         Some(Command::Node(arguments)) => run_node(arguments),
         Some(Command::Recover { dir, step }) => return recover(&dir, step),
