@@ -88,7 +88,7 @@ struct NodeArguments {
 }
 
 fn main() -> ExitCode {
-    // The allocator frees and refills huge pages while a store copies data, and each refill stalls a thread.
+    // The allocator keeps requesting new huge pages during copies, and a thread stalls while the kernel zeroes one.
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
         eprintln!("warning: cannot disable transparent huge pages: {error}");
     }

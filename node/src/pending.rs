@@ -193,7 +193,7 @@ mod tests {
         (reply, pending)
     }
 
-    /// A channel that is freed while its sender still uses it loses the reply, if the process survives at all.
+    /// If the receiver frees the channel too early, the reply leaks or the process crashes. The race needs two CPUs.
     #[test]
     fn a_request_can_be_dropped_while_its_reply_arrives() {
         let value = Arc::new(());
@@ -203,7 +203,7 @@ mod tests {
             let started = AtomicUsize::new(0);
 
             std::thread::scope(|scope| {
-                scope.spawn(|| {
+                let sender = scope.spawn(|| {
                     for reply in replies {
                         started.fetch_add(1, Ordering::Relaxed);
                         drop(reply.send(Arc::clone(&value)));
@@ -211,7 +211,7 @@ mod tests {
                 });
 
                 for (number, request) in requests.into_iter().enumerate() {
-                    while started.load(Ordering::Relaxed) <= number {
+                    while started.load(Ordering::Relaxed) <= number && !sender.is_finished() {
                         std::hint::spin_loop();
                     }
                     drop(request);

@@ -188,7 +188,7 @@ mod tests {
     use std::io::Read;
 
     fn bytes_read_from_disk() -> usize {
-        let counters = fs::read_to_string("/proc/thread-self/io").unwrap();
+        let counters = fs::read_to_string("/proc/thread-self/io").expect("the kernel has I/O accounting");
         counters.lines().find_map(|line| line.strip_prefix("read_bytes: ")).unwrap().parse().unwrap()
     }
 
@@ -206,8 +206,9 @@ mod tests {
         let mut stored = Vec::new();
         (&*file).rewind().unwrap();
         (&*file).read_to_end(&mut stored).unwrap();
+        let uncached_bytes = bytes_read_from_disk() - before;
 
         assert!(stored == backup);
-        assert!(bytes_read_from_disk() - before >= backup.len() / 2);
+        assert!(uncached_bytes >= backup.len() / 2, "only {uncached_bytes} bytes came from the disk");
     }
 }
