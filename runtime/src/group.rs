@@ -464,6 +464,12 @@ pub trait SnapshotSource {
     fn header_bytes(&self) -> usize {
         0
     }
+
+    /// Whether the last step of work has produced no data, and the next call of `next` would start another step.
+    #[doc(hidden)]
+    fn is_preparing(&self) -> bool {
+        false
+    }
 }
 
 /// Builds a state machine from the chunks of a snapshot.

@@ -6,7 +6,8 @@
 //! quarter of `snapshot_timeout` may always move one byte.
 //!
 //! A service can set a lower *pace*. It does not apply while a voter receives a snapshot, because that voter's group
-//! tolerates fewer failures until then.
+//! tolerates fewer failures until then. The pace also spreads out the steps in which a source prepares its data, such as
+//! a table file. Those steps move no bytes, and would otherwise run back to back.
 
 use crate::core::context::Context;
 use crate::wire::SnapshotBegin;
@@ -22,6 +23,9 @@ const BURST_BYTES_MIN: u64 = 64 << 10;
 const GRAIN_BYTES: u64 = 4 << 10;
 /// Minimum number of times per `snapshot_timeout` that a throttled transfer makes progress.
 const KEEP_ALIVES: u32 = 4;
+/// Consecutive steps of preparation are as far apart as the pace needs for this many bytes, up to the following time.
+const STEP_BYTES: u64 = 256 << 10;
+const STEP_INTERVAL_MAX: Duration = Duration::from_millis(20);
 const NANOS_PER_SECOND: u128 = 1_000_000_000;
 
 /// The token bucket.
@@ -45,16 +49,22 @@ pub(super) struct Budget {
 pub(super) struct Share {
     credit: u64,
     used_at: Instant,
+    next_step_at: Instant,
     is_for_voter: bool,
 }
 
 impl Share {
     const fn new(now: Instant) -> Share {
-        Share { credit: 0, used_at: now, is_for_voter: false }
+        Share { credit: 0, used_at: now, next_step_at: now, is_for_voter: false }
     }
 
     pub(super) fn of(begin: &SnapshotBegin, now: Instant) -> Share {
         Share { is_for_voter: begin.base.configuration.is_voter(begin.to), ..Share::new(now) }
+    }
+
+    /// Whether a longer wait could cause a timeout.
+    fn is_overdue(&self, cx: &Context) -> bool {
+        self.used_at.after(cx.config.snapshot_timeout / KEEP_ALIVES) <= cx.now
     }
 }
 
@@ -91,8 +101,7 @@ impl Budget {
     /// Adds the tokens that were earned since the last refill. Returns the bucket's capacity for this many transfers.
     fn refill(&mut self, cx: &Context, transfers: u64) -> u64 {
         let now = cx.now;
-        let pace = if self.is_urgent { u64::MAX } else { cx.snapshot_pace };
-        let rate = cx.config.snapshot_bytes_per_second.min(pace);
+        let rate = cx.config.snapshot_bytes_per_second.min(self.pace(cx));
 
         let burst = whole_bytes(BURST.as_nanos() * u128::from(rate)).max(BURST_BYTES_MIN).max(transfers * GRAIN_BYTES);
         let earned = match self.refilled_at {
@@ -114,17 +123,32 @@ impl Budget {
         burst
     }
 
+    const fn pace(&self, cx: &Context) -> u64 {
+        if self.is_urgent { u64::MAX } else { cx.snapshot_pace }
+    }
+
     /// Returns how many of `wanted` bytes a transfer may move now, and deducts them.
     pub(in crate::core) fn take(&mut self, cx: &Context, share: &mut Share, wanted: u64) -> u64 {
         let paid = wanted.min(share.credit).min(self.bytes);
         self.waits |= paid < wanted;
-        let overdue = share.used_at.after(cx.config.snapshot_timeout / KEEP_ALIVES) <= cx.now;
-        if paid < wanted.min(GRAIN_BYTES) && !overdue {
+        if paid < wanted.min(GRAIN_BYTES) && !share.is_overdue(cx) {
             return 0;
         }
         (share.credit, share.used_at) = (share.credit - paid, cx.now);
         self.bytes -= paid;
         paid.max(1).min(wanted)
+    }
+
+    /// Returns whether a transfer's source may run another step of its preparation now, and accounts for that step.
+    pub(in crate::core) fn take_step(&mut self, cx: &Context, share: &mut Share) -> bool {
+        if cx.now < share.next_step_at && !share.is_overdue(cx) {
+            self.waits = true;
+            return false;
+        }
+
+        let nanos = NANOS_PER_SECOND as u64 * STEP_BYTES / self.pace(cx).max(1);
+        share.next_step_at = cx.now.after(Duration::from_nanos(nanos).min(STEP_INTERVAL_MAX));
+        true
     }
 
     /// Accounts for bytes that were moved without [`take`](Budget::take).

@@ -34,6 +34,8 @@ struct Reading {
     ready: VecDeque<Bytes>,
     /// The receiver's reply to the header, until the source has been notified.
     reply: Option<Vec<u8>>,
+    /// Whether the last job has ended with an empty chunk.
+    is_preparing: bool,
     ended: bool,
     failed: Option<io::Error>,
 }
@@ -45,7 +47,14 @@ impl EngineSource {
         jobs: &Jobs,
     ) -> EngineSource {
         let header_bytes = source.header_bytes();
-        let reading = Reading { source: Some(source), ready: VecDeque::new(), reply: None, ended: false, failed: None };
+        let reading = Reading {
+            source: Some(source),
+            ready: VecDeque::new(),
+            reply: None,
+            is_preparing: false,
+            ended: false,
+            failed: None,
+        };
         EngineSource { lane: Lane::of(group), jobs: jobs.clone(), state: Arc::new(Mutex::new(reading)), header_bytes }
     }
 
@@ -59,9 +68,11 @@ impl EngineSource {
                 }
                 source.next(bytes_max)
             });
+
             let mut reading = lock(state);
+            reading.is_preparing = matches!(&next, Ok(Some(chunk)) if chunk.is_empty());
             match next {
-                Ok(Some(chunk)) if chunk.is_empty() => break,
+                Ok(Some(_)) if reading.is_preparing => break,
                 Ok(Some(chunk)) => reading.ready.push_back(chunk),
                 Ok(None) => {
                     reading.ended = true;
@@ -112,6 +123,11 @@ impl SnapshotSource for EngineSource {
 
     fn header_bytes(&self) -> usize {
         self.header_bytes
+    }
+
+    fn is_preparing(&self) -> bool {
+        let reading = lock(&self.state);
+        reading.is_preparing && reading.ready.is_empty() && reading.source.is_some()
     }
 }
 
@@ -330,6 +346,32 @@ mod tests {
         fn finish(self: Box<Self>, _: &Base) -> io::Result<Box<dyn Engine>> {
             Err(io::Error::other("the disk has failed"))
         }
+    }
+
+    impl SnapshotSource for VecDeque<Bytes> {
+        fn next(&mut self, _: usize) -> io::Result<Option<Bytes>> {
+            Ok(self.pop_front())
+        }
+    }
+
+    #[test]
+    fn a_source_is_preparing_only_between_its_steps_without_data() {
+        let chunks = VecDeque::from(["", "a", "", "b"].map(Bytes::from));
+        let jobs = Jobs::new(CoreId(0), None);
+        let mut source = EngineSource::new(Contained::new(Box::new(chunks)), GroupId(1), &jobs);
+
+        let mut step = || {
+            let chunk = source.next(1).unwrap().unwrap();
+            assert!(!source.is_preparing(), "a job is reading, or the source has ended");
+
+            std::iter::from_fn(|| jobs.next()).for_each(|job| drop(job.run()));
+            (chunk, source.is_preparing())
+        };
+
+        assert_eq!(step(), (Bytes::new(), true));
+        assert_eq!(step(), (Bytes::new(), false), "a chunk is ready");
+        assert_eq!(step(), (Bytes::from("a"), false));
+        assert_eq!(step(), (Bytes::from("b"), false));
     }
 
     #[test]

@@ -41,12 +41,16 @@ pub(super) struct Speeds {
     checksum: Duration,
     /// Maximum time of one call. No node can distinguish an arbitrarily long call from a call that hangs.
     call_max: Duration,
+    /// The number of calls that prepare each chunk of a snapshot, and return no data.
+    preparing_steps: u32,
 }
 
 impl Speeds {
     /// Chooses speeds at which the installation of `bytes` takes the time `installation`. Commands take no time.
     pub(super) fn random(rng: &mut Rng, bytes: u32, installation: Duration, call_max: Duration) -> Speeds {
         let install = installation / bytes;
+        // The copy leaves the later choices of a seed unchanged.
+        let preparing_steps = if rng.clone().below(5) < 2 { 3 } else { 0 };
         let mut faster = |factor_min: u32| install / (factor_min << rng.below(6));
 
         Speeds {
@@ -59,6 +63,7 @@ impl Speeds {
             measure: faster(4),
             checksum: faster(1),
             call_max,
+            preparing_steps,
             ..Speeds::default()
         }
     }
@@ -179,7 +184,7 @@ impl PartitionStore for TimedStore {
         prolong_next_pause(self.time_for(speeds.snapshot, range));
 
         let source = self.store.snapshot(range)?;
-        Ok(if speeds.read_chunk.is_zero() { source } else { Box::new(Source { source, speeds }) })
+        Ok(if speeds.read_chunk.is_zero() { source } else { Box::new(Source { source, speeds, prepared: None }) })
     }
 
     fn restore(&self, range: &KeyRange) -> io::Result<Box<dyn PartitionSink>> {
@@ -253,15 +258,25 @@ impl WriteBatch for Batch<'_> {
 struct Source {
     source: Box<dyn SnapshotSource + Send>,
     speeds: Speeds,
+    /// The next chunk, and the number of steps that it still needs before the call that returns it.
+    prepared: Option<(Bytes, u32)>,
 }
 
 impl SnapshotSource for Source {
     fn next(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
-        let chunk = self.source.next(bytes_max.min(CHUNK_BYTES_MAX))?;
-        let bytes = chunk.as_ref().map_or(0, Bytes::len) as u64;
+        let steps = self.speeds.preparing_steps;
+        if self.prepared.is_none() {
+            self.prepared = self.source.next(bytes_max.min(CHUNK_BYTES_MAX))?.map(|chunk| (chunk, steps));
+        }
 
-        work_for(self.speeds.time(self.speeds.read_chunk, bytes))?;
-        Ok(chunk)
+        let bytes = self.prepared.as_ref().map_or(0, |(chunk, _)| chunk.len()) as u64;
+        work_for(self.speeds.time(self.speeds.read_chunk, bytes) / (steps + 1))?;
+
+        if let Some((_, remaining @ 1..)) = &mut self.prepared {
+            *remaining -= 1;
+            return Ok(Some(Bytes::new()));
+        }
+        Ok(self.prepared.take().map(|(chunk, _)| chunk))
     }
 }
 

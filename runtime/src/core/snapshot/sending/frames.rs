@@ -73,6 +73,10 @@ pub(super) fn send_chunks(
             break;
         }
         if out.rest.is_empty() {
+            if out.source.is_preparing() && !budget.take_step(cx, &mut out.share) {
+                break;
+            }
+
             match contain(|| out.source.next(chunk_bytes_max))? {
                 None => {
                     out.ended = true;

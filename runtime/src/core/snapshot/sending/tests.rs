@@ -3,6 +3,8 @@ use crate::core::testing::TestHost;
 use crate::wire::{FrameKind, TransferId};
 use asyncband::oneshot;
 use raftyard_raft::{Body, GroupId, Member, MemberChange};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 const PIECE: u64 = 64 << 10;
 
@@ -299,4 +301,55 @@ fn request_for_a_berth_is_repeated_soon_until_the_receiver_has_replied() {
 
     answer(&mut snapshots, &mut host, requests[0], TransferState::Queued);
     assert_eq!(repetitions(&mut snapshots, &mut host), [0; 4]);
+}
+
+/// Counts its steps, none of which produces data.
+struct Preparing(Arc<AtomicU64>);
+
+impl SnapshotSource for Preparing {
+    fn next(&mut self, _: usize) -> std::io::Result<Option<Bytes>> {
+        self.0.fetch_add(1, Ordering::Relaxed);
+        Ok(Some(Bytes::new()))
+    }
+
+    fn is_preparing(&self) -> bool {
+        true
+    }
+}
+
+/// Returns the number of steps in 100 turns that are a millisecond apart, after the transfer has waited for `waited`.
+fn steps_of_preparation(pace: u64, waited: Duration) -> u64 {
+    let (mut snapshots, mut host) = leader(1_000_000);
+    let (begun, bytes) = send(&mut snapshots, &mut host);
+    answer(&mut snapshots, &mut host, begun[0], TransferState::Taken(bytes));
+
+    let steps = Arc::new(AtomicU64::new(0));
+    let out = &mut snapshots.sending.outgoing[0];
+    out.source = Contained::new(Box::new(Preparing(Arc::clone(&steps))));
+    out.rest.clear();
+
+    host.cx.snapshot_pace = pace;
+    host.pass(waited);
+    for _ in 0..100 {
+        let before = steps.load(Ordering::Relaxed);
+        let now = host.pass(Duration::from_millis(1));
+        send(&mut snapshots, &mut host);
+
+        let wakes_soon = snapshots.sending.next_deadline(&host.cx).is_some_and(|at| at <= now.after(TICK));
+        assert!(steps.load(Ordering::Relaxed) > before || wakes_soon, "no event would resume the preparation");
+    }
+
+    steps.load(Ordering::Relaxed)
+}
+
+#[test]
+fn the_pace_spreads_out_the_preparation_of_a_source() {
+    let steps = [u64::MAX, 50 << 20, 1].map(|pace| steps_of_preparation(pace, Duration::ZERO));
+    assert_eq!(steps, [100, 20, 5]);
+}
+
+#[test]
+fn the_pace_never_delays_a_preparation_until_its_timeout() {
+    let timeout = TestHost::new().cx.config.snapshot_timeout;
+    assert_eq!(steps_of_preparation(1, timeout / 2), 100);
 }
