@@ -4,6 +4,8 @@
 #include <rocksdb/env_encryption.h>
 #include <rocksdb/perf_context.h>
 
+#include <sys/resource.h>
+
 #include <future>
 
 namespace {
@@ -138,6 +140,26 @@ TEST_F(Transfer, TwoSnapshotsAtATimeKeepTheirTablesOffTheDisk) {
 
     sources.front().reset();
     EXPECT_EQ(start_and_count_files(), 0U);
+}
+
+TEST_F(Transfer, AReceivedTableLeavesThePageCache) {
+    ScriptStore sender(local.directory(1));
+    ScriptStore receiver(local.directory(2));
+    sender.put(large);
+
+    auto sink = receiver.restore({});
+    sink->write(stream_of(*sender.snapshot({})));
+    auto tables = files_named(local.directory(2), ".sst");
+    ASSERT_EQ(tables.size(), 1U);
+
+    auto blocks_read = [] {
+        rusage usage{};
+        getrusage(RUSAGE_THREAD, &usage);
+        return static_cast<size_t>(usage.ru_inblock);
+    };
+    size_t before = blocks_read();
+    size_t table_bytes = bytes_on_disk(tables.front()).size();
+    EXPECT_GT((blocks_read() - before) * 512, table_bytes / 2);
 }
 
 TEST_F(Transfer, TheEncryptedStreamOfAnEarlierReleaseIsAccepted) {

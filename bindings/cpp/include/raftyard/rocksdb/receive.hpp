@@ -76,7 +76,14 @@ private:
         if (std::count(std::begin(MAGICS), std::end(MAGICS), from_little_endian(tail_)) == 0) store_verbatim();
 
         installation_.add_table(path_);
+        evict_table();
         ++tables_;
+    }
+
+    // The table would otherwise displace data that clients read from the page cache. A failure is harmless.
+    void evict_table() const {
+        std::unique_ptr<rocksdb::RandomAccessFile> table;
+        if (env_.NewRandomAccessFile(path_, &table, {}).ok()) table->InvalidateCache(0, 0).PermitUncheckedError();
     }
 
     void finish_summary() {
