@@ -110,6 +110,12 @@ fn a_merge_keeps_the_spread_over_zones_during_a_restart() {
     run_load(13_346, false).unwrap_or_else(|violation| panic!("{violation}"));
 }
 
+/// In this schedule, the merge of an earlier attempt completes while a restore reads the two partitions.
+#[test]
+fn a_restore_survives_the_late_completion_of_its_merge() {
+    run_load(223, false).unwrap_or_else(|violation| panic!("{violation}"));
+}
+
 /// In this schedule, a partition grows while one member has an older disk and the store of another member hangs.
 #[test]
 fn a_split_waits_until_its_child_can_have_a_majority() {

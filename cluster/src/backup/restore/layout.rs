@@ -50,8 +50,11 @@ async fn unite(catalog: &CatalogClient, range: &KeyRange) -> Result<Arc<Record>,
         let left = locate_once(catalog.router(), &range.start).await?;
         let Some(end) = left.descriptor.range.end.as_ref().filter(|end| range.contains(end)) else { return Ok(left) };
 
+        // The merge of an earlier attempt may complete between the two reads.
         let right = locate_once(catalog.router(), end).await?;
-        request_merge(catalog, &left.descriptor, &right.descriptor).await?;
+        if right.descriptor.range.start == end {
+            request_merge(catalog, &left.descriptor, &right.descriptor).await?;
+        }
     }
 }
 
