@@ -34,6 +34,19 @@ TEST_F(DiskSpace, AnIdleStoreFreesTheTablesAndTheLogsOfDeletedPairs) {
     }
 }
 
+TEST_F(DiskSpace, AnIdleStoreFreesADeletedRangeThatRocksDbUnderestimates) {
+    ScriptStore store(local.directory(1));
+    for (int number = 1000; number < 3000; ++number) store.put({{std::to_string(number), "small"}});
+    store.put({{"0", incompressible(3 << 20)}});
+
+    auto batch = store.begin();
+    store.command(*batch, {}, [](rocks::Transaction &transaction) { transaction.erase_range({"0", "1"}); });
+    store.commit(*batch);
+
+    eventually([&] { return directory_bytes(local.directory(1)) < 800'000; });
+    EXPECT_EQ(store.content().size(), 2000U);
+}
+
 // Counts the files that shrink before their deletion.
 struct CountingDisk : rocksdb::FileSystemWrapper {
     CountingDisk() : FileSystemWrapper(FileSystem::Default()) {}

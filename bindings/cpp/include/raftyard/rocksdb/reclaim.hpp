@@ -75,6 +75,8 @@ public:
 private:
     static constexpr std::chrono::seconds CHECK_INTERVAL{1};
     static constexpr std::chrono::seconds FLUSH_INTERVAL_MIN{10};
+    // The store is idle if its data has not changed for this many checks.
+    static constexpr uint64_t IDLE_CHECKS = 10;
     // This many range deletions are flushed whatever their size, because they slow down the reads of the memtable.
     static constexpr uint64_t RANGE_DELETIONS_MAX = 256;
     // Deleted keys may be spread over many tables, so they must free a tenth of the store, or this much.
@@ -85,14 +87,30 @@ private:
 
         while (stopped.wait_for(CHECK_INTERVAL) == std::future_status::timeout) {
             pacer_.adapt_rates(db_, records_);
+            count_idle_check();
             if (std::chrono::steady_clock::now() < next_flush) continue;
 
             uint64_t range_bytes = range_bytes_;
-            if ((range_bytes >= RECLAIMED_BYTES_MIN || has_many_deleted_keys()) && flush()) {
+            if ((has_large_ranges(range_bytes) || has_many_deleted_keys()) && flush()) {
                 range_bytes_ -= range_bytes;
                 next_flush = std::chrono::steady_clock::now() + FLUSH_INTERVAL_MIN;
             }
         }
+    }
+
+    void count_idle_check() {
+        uint64_t entries = property(db_, data_, rocksdb::DB::Properties::kNumEntriesActiveMemTable);
+        idle_checks_ = entries == checked_entries_ ? idle_checks_ + 1 : 0;
+        checked_entries_ = entries;
+    }
+
+    // RocksDB's estimate for a memtable is randomised and assumes pairs of average size, so it can be far too low. An
+    // idle store would never flush such a range, and therefore trusts only the size of the whole memtable.
+    bool has_large_ranges(uint64_t estimated_bytes) const {
+        if (estimated_bytes >= RECLAIMED_BYTES_MIN) return true;
+
+        bool is_idle = idle_checks_ >= IDLE_CHECKS;
+        return estimated_bytes > 0 && is_idle && memtable_bytes(db_, data_) >= RECLAIMED_BYTES_MIN;
     }
 
     // Assumes that the deleted pairs have the average size.
@@ -126,6 +144,9 @@ private:
     Pacer &pacer_;
     // The size of the ranges that were deleted since this thread's last flush.
     std::atomic<uint64_t> range_bytes_{0};
+    // The number of entries in the memtable, and the number of checks since that number has changed.
+    uint64_t checked_entries_ = 0;
+    uint64_t idle_checks_ = 0;
     std::promise<void> stop_;
     std::thread thread_;
 };
