@@ -6,8 +6,8 @@
 //! quarter of `snapshot_timeout` may always move one byte.
 //!
 //! A service can set a lower *pace*. It does not apply while a voter receives a snapshot, because that voter's group
-//! tolerates fewer failures until then. The pace also spreads out the steps in which a source prepares its data, such as
-//! a table file. Those steps move no bytes, and would otherwise run back to back.
+//! tolerates fewer failures until then. The pace also spreads out the steps in which a source prepares its data, such
+//! as a table file. Those steps move no bytes, and would otherwise run back to back.
 
 use crate::core::context::Context;
 use crate::wire::SnapshotBegin;
