@@ -89,7 +89,7 @@ pub(crate) struct Local {
     reservations: Mutex<Reservations>,
     activities: Mutex<Activities>,
     loads: Arc<Loads>,
-    /// The number of times that a replica has started to open. A short query that overlaps an opening is discarded.
+    /// How often a replica of a partition has started to open. A short query that overlaps an opening is discarded.
     openings: AtomicU64,
     routes: SharedRoutes,
     /// The newest manifest that this node has seen. The cluster has committed it, but the store may not have it yet.

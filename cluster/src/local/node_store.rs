@@ -24,7 +24,9 @@ impl Store for Local {
             self.writer.invalidate();
         }
 
-        self.openings.fetch_add(1, Ordering::SeqCst);
+        if group != CATALOG {
+            self.openings.fetch_add(1, Ordering::SeqCst);
+        }
 
         // Beginning a transaction reloads the records at the start, and after a failed write.
         self.write_group(group, |transaction| {

@@ -197,3 +197,38 @@ fn read_page(local: &Local, query: &PageQuery, partition: &KeyRange) -> io::Resu
         Err(error) => Err(error),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::partition::Members;
+    use crate::range::Descriptor;
+    use crate::testing::MemoryStore;
+    use raftyard_node::NodeId;
+    use raftyard_node::store::Store;
+    use raftyard_node::testing::TestCluster;
+
+    #[test]
+    fn only_the_opening_of_a_partition_discards_a_short_query() {
+        let partition = GroupId(2);
+        let descriptor = Descriptor { group: partition, range: KeyRange::default(), generation: 1, next: None };
+        let members = Members::initial(TestCluster::new(1).group_of_all(partition).configuration);
+
+        let (local, _) = Local::load(NodeId(1), true, Box::new(MemoryStore::default())).unwrap();
+        let record = Record::new(descriptor, members, 1);
+        local
+            .write(|transaction| {
+                transaction.create(record.clone());
+                Ok(())
+            })
+            .unwrap();
+
+        let survives_opening_of = |group| {
+            let query = ShortQuery::begin(&local);
+            local.open(group).unwrap();
+            query.run(&local, partition, &encode(&Query::Read { key: "a".into(), data: Bytes::new() })).is_some()
+        };
+        assert!(survives_opening_of(CATALOG));
+        assert!(!survives_opening_of(partition));
+    }
+}
