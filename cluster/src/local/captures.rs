@@ -18,8 +18,9 @@ const SNAPSHOTS_MAX: usize = 16;
 const CHECKSUMS_MAX: usize = 256;
 /// The numbers of replies and of closed views that the node remembers.
 const REMEMBERED_MAX: usize = 64;
-/// The number of steps of a checksum that one call of [`Captures::hash`] runs.
-const STEPS_PER_CALL: usize = 16;
+/// The number of steps of a checksum that one call of [`Captures::hash`] runs. The pacer pauses only between calls, so
+/// a call should be about as short as a client's write.
+const STEPS_PER_CALL: usize = 4;
 /// One step hashes this much of a snapshot.
 const STEP_BYTES: usize = 256 << 10;
 

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 /// The key that can become unreadable, and that a short snapshot lacks.
 pub(crate) const KEY: &str = "z";
-const SLOW_STEP: Duration = Duration::from_millis(300);
+const SLOW_STEP: Duration = Duration::from_millis(1200);
 
 #[derive(Clone, Default)]
 pub(crate) struct CorruptibleStore {

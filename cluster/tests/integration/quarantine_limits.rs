@@ -15,7 +15,7 @@ fn a_move_completes_if_a_checksum_takes_longer_than_the_request_timeout() {
     let mut config = config(3, "");
     config.partitions.request_timeout = Duration::from_secs(4);
     let mut fixture = Fixture::threaded(config);
-    (1..=4).for_each(|id| fixture.store(id).faults().slow_checksum_steps = 16);
+    (1..=4).for_each(|id| fixture.store(id).faults().slow_checksum_steps = 4);
 
     replace_node_3(&mut fixture);
     fixture.wait_until("the old copy is deleted", || fixture.value_on(3).is_empty());
@@ -123,7 +123,7 @@ fn a_comparison_in_flight_does_not_undo_the_decision_of_the_operator() {
     fixture.store(2).faults().error = Some(corruption);
     verify(&fixture, 1);
 
-    fixture.store(1).faults().slow_checksum_steps = 6;
+    fixture.store(1).faults().slow_checksum_steps = 2;
     let verification = node.verify(&partition).start();
     fixture.wait_until("a comparison has started", || fixture.store(1).faults().slow_checksums_started > 0);
     fixture.store(1).faults().slow_checksum_steps = 0;
