@@ -20,6 +20,8 @@ pub(crate) struct ObservedStore {
     pub(crate) has_serial_reads: bool,
     pub(crate) has_short_queries: bool,
     pub(crate) has_concurrent_batches: bool,
+    /// Whether each read of a snapshot waits for `gate`.
+    pub(crate) has_slow_snapshots: bool,
     /// Whether the keys that are equal up to their first slash form a unit.
     pub(crate) has_units: bool,
     /// Replaces the exact middle key of a range.
@@ -39,6 +41,8 @@ pub(crate) struct Calls {
     pub(crate) kept: Vec<Bytes>,
     /// The number of commits of the command "slow" that have started.
     pub(crate) slow_commits: usize,
+    /// The number of reads of slow snapshots that have started.
+    pub(crate) slow_chunks: usize,
     /// The size that the last measurement has found.
     pub(crate) measured_bytes: u64,
     pub(crate) events: Vec<PartitionEvent>,
@@ -105,7 +109,8 @@ impl PartitionStore for ObservedStore {
     }
 
     fn snapshot(&self, range: &KeyRange) -> io::Result<Box<dyn SnapshotSource + Send>> {
-        self.inner.snapshot(range)
+        let inner = self.inner.snapshot(range)?;
+        Ok(if self.has_slow_snapshots { Box::new(SlowSource { store: self.clone(), inner }) } else { inner })
     }
 
     fn restore(&self, range: &KeyRange) -> io::Result<Box<dyn PartitionSink>> {
@@ -124,6 +129,19 @@ impl PartitionStore for ObservedStore {
             size.middle = size.middle.map(|middle| estimate(range, middle));
         }
         Ok(size)
+    }
+}
+
+struct SlowSource {
+    store: ObservedStore,
+    inner: Box<dyn SnapshotSource + Send>,
+}
+
+impl SnapshotSource for SlowSource {
+    fn next(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
+        self.store.calls().slow_chunks += 1;
+        drop(self.store.gate.read());
+        self.inner.next(bytes_max)
     }
 }
 

@@ -1,10 +1,13 @@
-//! A leader whose store advances finishes its copies before it hands over.
+//! A leader keeps serving while it sends a copy. If its store advances, it finishes the copy before it hands over.
 
 use crate::corruptible::CorruptibleStore;
+use crate::observed::ObservedStore;
 use crate::simulated::{Driver, Simulation, WaitOn};
-use crate::{config, join_config, spec};
+use crate::{config, join_config, settled, spec};
 use raftyard_cluster::{Cluster, NodeCondition};
+use raftyard_node::testing::TestCluster;
 use raftyard_node::{GroupId, NodeId};
+use raftyard_testkit::wait_until;
 use std::time::Duration;
 
 /// Node 1 leads the only partition, and sends a very slow copy to node 4.
@@ -75,4 +78,26 @@ fn a_leader_that_is_judged_slow_finishes_its_copy() {
     assert_eq!(status.nodes[0].condition, NodeCondition::Slow);
 
     copying.assert_hands_over_after_copy();
+}
+
+#[test]
+fn a_partition_applies_writes_while_its_snapshot_is_being_read() {
+    let network = TestCluster::new(2);
+    let sender = ObservedStore { has_slow_snapshots: true, ..ObservedStore::default() };
+    let receiver = ObservedStore::default();
+
+    let cluster = sender.open(&network, 1, &config(1, ""));
+    cluster.propose("a", "before").wait().unwrap();
+
+    let _joiner = receiver.open(&network, 2, &join_config(&[1]));
+    let gate = sender.gate.write().unwrap();
+    cluster.add_node(spec(2)).wait().unwrap();
+    wait_until("the sender to read its snapshot", || sender.calls().slow_chunks > 0);
+
+    let write = cluster.propose_exactly_once("b", "during").wait();
+    drop(gate);
+    assert_eq!(write.unwrap(), "during");
+
+    settled(&cluster, "the copy", |status| status.partitions[0].members.member_on(NodeId(2)).is_some());
+    wait_until("the receiver to have both writes", || receiver.inner.pairs() == sender.inner.pairs());
 }

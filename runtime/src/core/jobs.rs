@@ -26,8 +26,7 @@ const SPARE_MAX: usize = 2048;
 /// An [`EngineWork`] that has had more entries than this is not kept.
 const SPARE_ENTRIES_MAX: usize = 64;
 
-/// The queue for all jobs that involve one group's engine, including its snapshots. The jobs of a lane run in order, one at a
-/// time.
+/// The queue for the jobs that involve one group's engine. The jobs of a lane run in order, one at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Lane(GroupId);
 
@@ -38,6 +37,11 @@ impl Lane {
     /// The lane of a group's engine.
     pub(crate) const fn of(group: GroupId) -> Lane {
         Lane(group)
+    }
+
+    /// A second lane for a group. If another group has the resulting id, the jobs of both only wait longer.
+    const fn beside(group: GroupId) -> Lane {
+        Lane(GroupId(group.0 ^ (1 << 62)))
     }
 
     pub(crate) const fn group(self) -> GroupId {
@@ -250,6 +254,19 @@ impl Jobs {
         queue.elsewhere.get(&lane).copied().unwrap_or(queue.core)
     }
 
+    /// The lane that reads a group's snapshots. In the group's own lane, each read of the disk delays the commands.
+    pub(super) fn lane_of_sources(&self, group: GroupId) -> Lane {
+        let queue = self.0.borrow();
+        let isolation = queue.store.as_ref().and_then(|store| store.isolation.as_ref());
+
+        match isolation {
+            Some(isolation) if isolation.has_concurrent_sources && isolation.resident != Some(group) => {
+                Lane::beside(group)
+            }
+            _ => Lane::of(group),
+        }
+    }
+
     /// Notes that a group arrived from another core, with an engine that was opened on `core`.
     ///
     /// A store's group is not bound to that core, because its commands would keep waiting for that core's batches.
@@ -416,7 +433,12 @@ impl Jobs {
 
     /// Drops a value that belongs to an engine. That may be slow, so it runs as a job.
     pub(super) fn discard(&self, group: GroupId, what: impl Send + 'static) {
-        self.give(Lane::of(group), move || {
+        self.discard_in(Lane::of(group), what);
+    }
+
+    /// Drops a value after the earlier jobs of a lane.
+    pub(super) fn discard_in(&self, lane: Lane, what: impl Send + 'static) {
+        self.give(lane, move || {
             drop(what);
             Outcome::Woken
         });

@@ -1,12 +1,13 @@
 //! Tracks engines that have made no progress on a snapshot for `snapshot_timeout`.
 //!
 //! Such an engine loses every berth that it holds and gets no further snapshot work. Otherwise each retry would occupy a
-//! berth for another timeout and queue more jobs and chunks behind the call that hangs. A probe job in the engine's lane
-//! shows when the engine responds again.
+//! berth for another timeout and queue more jobs and chunks behind the call that hangs. A probe job in each of the
+//! engine's lanes shows when the engine responds again.
 
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::ids::Row;
+use crate::core::jobs::Lane;
 use raftyard_raft::{GroupId, Instant};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use std::time::Duration;
 pub(super) struct Stalls {
     /// The engines that are taking a snapshot, and since when. A subset of `ReplicaTable::snapshots`.
     taking: Vec<(Row, Instant)>,
-    /// At most one probe per group. The probe job holds the other reference until it has run.
+    /// At most one probe per group. Each of its jobs holds another reference until it has run.
     probes: BTreeMap<GroupId, Arc<()>>,
 }
 
@@ -33,6 +34,12 @@ impl Stalls {
         if replica.has_engine() && !self.contains(replicas, row) {
             let (group, probe) = (replica.raft.group(), Arc::new(()));
             cx.jobs.discard(group, Arc::clone(&probe));
+
+            let sources = cx.jobs.lane_of_sources(group);
+            if sources != Lane::of(group) {
+                cx.jobs.discard_in(sources, Arc::clone(&probe));
+            }
+
             self.probes.insert(group, probe);
         }
     }

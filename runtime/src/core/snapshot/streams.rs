@@ -55,7 +55,9 @@ impl EngineSource {
             ended: false,
             failed: None,
         };
-        EngineSource { lane: Lane::of(group), jobs: jobs.clone(), state: Arc::new(Mutex::new(reading)), header_bytes }
+
+        let lane = jobs.lane_of_sources(group);
+        EngineSource { lane, jobs: jobs.clone(), state: Arc::new(Mutex::new(reading)), header_bytes }
     }
 
     /// Reads ahead, and then returns the source to `state`.
@@ -135,10 +137,7 @@ impl Drop for EngineSource {
     fn drop(&mut self) {
         let source = lock(&self.state).source.take();
         if source.is_some() {
-            self.jobs.give(self.lane, move || {
-                drop(source);
-                Outcome::Woken
-            });
+            self.jobs.discard_in(self.lane, source);
         }
     }
 }

@@ -8,7 +8,7 @@
 
 namespace raftyard::rocks::detail {
 
-// The limits of one call of a source, during which its partition applies no commands.
+// The limits of one call of a source. The cluster paces a copy only between those calls.
 inline constexpr size_t STEP_BYTES_MAX = 1 << 20;
 inline constexpr size_t STEP_PAIRS_MAX = 16384;
 // Larger tables would keep the receiver waiting, and many small tables could stall its writes in level 0.
