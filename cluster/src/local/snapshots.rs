@@ -174,6 +174,8 @@ impl SnapshotSource for Source {
 }
 
 /// The application's snapshot. It reports the store's errors, and fails if the replica is quarantined meanwhile.
+///
+/// No command waits for its calls, so the monitor must time all of them to notice a call that hangs.
 struct Guarded {
     local: Arc<Local>,
     record: Arc<Record>,
@@ -203,7 +205,14 @@ impl SnapshotSource for Guarded {
     }
 
     fn on_accepted(&mut self, reply: &[u8]) {
-        self.data.on_accepted(reply);
+        self.local.monitor.time_bulk(|| self.data.on_accepted(reply));
+    }
+}
+
+impl Drop for Guarded {
+    fn drop(&mut self) {
+        let data = std::mem::replace(&mut self.data, Box::new(Source { prefix: None, data: None }));
+        self.local.monitor.time_bulk(|| drop(data));
     }
 }
 

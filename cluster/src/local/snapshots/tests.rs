@@ -1,5 +1,7 @@
 use super::*;
+use crate::NodeCondition;
 use crate::codec::encode;
+use crate::environment::Host;
 use crate::partition::{Attempt, Members};
 use crate::range::Descriptor;
 use crate::store::PartitionStore;
@@ -8,6 +10,8 @@ use raftyard_node::NodeId;
 use raftyard_node::entries::{LogIndex, LogPosition, Term};
 use raftyard_node::store::Store;
 use raftyard_node::testing::TestCluster;
+use raftyard_testkit::wait_until;
+use std::time::Duration;
 
 /// A node of a `Cluster` that has these partitions.
 fn node_with(node: u64, records: &[&Record]) -> Arc<Local> {
@@ -136,4 +140,47 @@ fn an_offer_sees_a_snapshot_that_was_installed_during_its_checks() {
         drop(reservations);
         assert!(offer.join().unwrap());
     });
+}
+
+const SHORT_INTERVAL: Duration = Duration::from_micros(1);
+
+/// A source whose calls, other than `next`, return only when the node reports that its store hangs.
+struct Hanging(Arc<Local>);
+
+impl Hanging {
+    fn hang(&self) {
+        wait_until("the store to count as hung", || self.0.monitor.condition(SHORT_INTERVAL).0 == NodeCondition::Hung);
+    }
+}
+
+impl SnapshotSource for Hanging {
+    fn next(&mut self, _: usize) -> io::Result<Option<Bytes>> {
+        Ok(None)
+    }
+
+    fn on_accepted(&mut self, _: &[u8]) {
+        self.hang();
+    }
+}
+
+impl Drop for Hanging {
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            self.hang();
+        }
+    }
+}
+
+#[test]
+fn a_source_that_hangs_when_it_is_accepted_or_dropped_is_noticed() {
+    let local = node_with(1, &[&only_partition()]);
+    let (in_use, _released) = flume::unbounded();
+    local.monitor.start(Arc::new(Host::new(&in_use, None)), SHORT_INTERVAL, SHORT_INTERVAL);
+
+    let data = Box::new(Hanging(Arc::clone(&local)));
+    let mut source = Guarded { local: Arc::clone(&local), record: Arc::new(only_partition()), data };
+    source.on_accepted(&[]);
+    drop(source);
+
+    assert_ne!(local.monitor.condition(SHORT_INTERVAL).0, NodeCondition::Hung);
 }
