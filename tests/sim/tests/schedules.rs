@@ -92,6 +92,18 @@ fn load_and_the_clusters_own_work_cause_no_verdict_of_failure() {
     }
 }
 
+/// These schedules add a node and take no backup, so all their snapshots are copies.
+#[test]
+fn partitions_stay_linearizable_if_they_apply_commands_while_their_copies_are_read() {
+    let mut coverage = Coverage::default();
+    for seed in [43, 71, 99] {
+        coverage.add(&run_load(seed, false).unwrap_or_else(|violation| panic!("{violation}")).coverage);
+    }
+
+    assert_eq!(coverage.count("work: addition"), 3);
+    assert!(coverage.count("command applied during a chunk's read") > 0);
+}
+
 /// In this schedule, a former leader learns of its successor only after that successor has replaced it.
 #[test]
 fn the_check_of_zones_ignores_a_former_leader() {

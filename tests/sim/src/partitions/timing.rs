@@ -12,9 +12,9 @@ use raftyard_node::machine::Checksum;
 use raftyard_runtime::group::SnapshotSource;
 use raftyard_testkit::Rng;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 /// These choices have their own random stream.
@@ -80,6 +80,8 @@ pub(super) enum StoreEvent {
     Aborted(KeyRange),
     /// An installation has taken this long.
     Installed(Duration),
+    /// A command was applied while a chunk of its range was being read.
+    AppliedDuringChunk,
     Partition(PartitionEvent),
 }
 
@@ -124,11 +126,30 @@ pub(super) struct TimedStore {
     store: FlawedStore,
     timing: StoreTiming,
     unsynced_bytes: Arc<AtomicU64>,
+    chunk_reads: ChunkReads,
+}
+
+/// The ranges of the snapshots whose sources are in a call.
+#[derive(Clone, Default)]
+struct ChunkReads(Arc<Mutex<Vec<KeyRange>>>);
+
+impl ChunkReads {
+    fn lock(&self) -> MutexGuard<'_, Vec<KeyRange>> {
+        self.0.lock().expect("no holder panics")
+    }
+
+    fn work_for(&self, time: Duration, range: &KeyRange) -> io::Result<()> {
+        self.lock().push(range.clone());
+        let result = work_for(time);
+
+        self.lock().extract_if(.., |other| other == range).next();
+        result
+    }
 }
 
 impl TimedStore {
     pub(super) fn new(store: FlawedStore, timing: &StoreTiming) -> TimedStore {
-        TimedStore { store, timing: timing.clone(), unsynced_bytes: Arc::default() }
+        TimedStore { store, timing: timing.clone(), unsynced_bytes: Arc::default(), chunk_reads: ChunkReads::default() }
     }
 
     fn bytes_in(&self, range: &KeyRange) -> u64 {
@@ -184,7 +205,12 @@ impl PartitionStore for TimedStore {
         prolong_next_pause(self.time_for(speeds.snapshot, range));
 
         let source = self.store.snapshot(range)?;
-        Ok(if speeds.read_chunk.is_zero() { source } else { Box::new(Source { source, speeds, prepared: None }) })
+        if speeds.read_chunk.is_zero() {
+            return Ok(source);
+        }
+
+        let reads = self.chunk_reads.clone();
+        Ok(Box::new(Source { source, range: range.clone(), reads, speeds, prepared: None }))
     }
 
     fn restore(&self, range: &KeyRange) -> io::Result<Box<dyn PartitionSink>> {
@@ -236,6 +262,10 @@ impl WriteBatch for Batch<'_> {
         let bytes = command.data.len() as u64;
         self.bytes += bytes;
 
+        if self.store.chunk_reads.lock().iter().any(|range| range.contains(command.key)) {
+            self.store.timing.report(StoreEvent::AppliedDuringChunk);
+        }
+
         work_for(speeds.time(speeds.apply, bytes))?;
         self.batch.apply(command)
     }
@@ -257,6 +287,8 @@ impl WriteBatch for Batch<'_> {
 
 struct Source {
     source: Box<dyn SnapshotSource + Send>,
+    range: KeyRange,
+    reads: ChunkReads,
     speeds: Speeds,
     /// The next chunk, and the number of steps that it still needs before the call that returns it.
     prepared: Option<(Bytes, u32)>,
@@ -270,7 +302,8 @@ impl SnapshotSource for Source {
         }
 
         let bytes = self.prepared.as_ref().map_or(0, |(chunk, _)| chunk.len()) as u64;
-        work_for(self.speeds.time(self.speeds.read_chunk, bytes) / (steps + 1))?;
+        let time = self.speeds.time(self.speeds.read_chunk, bytes) / (steps + 1);
+        self.reads.work_for(time, &self.range)?;
 
         if let Some((_, remaining @ 1..)) = &mut self.prepared {
             *remaining -= 1;

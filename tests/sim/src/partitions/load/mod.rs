@@ -63,6 +63,7 @@ pub const LOAD_CLASSES: &[&str] = &[
     "work: backup",
     "work: restore",
     "automatic merge",
+    "command applied during a chunk's read",
     "judgement checked",
     "stopped node found",
     "instant installation",

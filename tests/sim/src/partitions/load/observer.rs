@@ -228,6 +228,7 @@ impl World {
 
             match event {
                 StoreEvent::Installed(time) => self.record_installation(time),
+                StoreEvent::AppliedDuringChunk => self.coverage.record("command applied during a chunk's read"),
                 StoreEvent::Aborted(range) => {
                     let group = self.partitions.ownership.group_at(&range.start).ok_or("a copy has no partition")?;
                     self.observer().check_abort(id, group)?;
