@@ -74,7 +74,7 @@ impl Store for Local {
         Some(Isolation {
             is_long_command: |command| !Command::is_write(command),
             is_long_query: reads::is_long,
-            // Only a `Cluster` judges its store's calls.
+            // Only a `Cluster` detects a source that hangs.
             has_concurrent_sources: self.has_catalog,
             resident: self.has_catalog.then_some(CATALOG),
         })

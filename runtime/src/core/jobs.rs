@@ -39,8 +39,8 @@ impl Lane {
         Lane(group)
     }
 
-    /// A second lane for a group. If another group has the resulting id, the jobs of both only wait longer.
-    const fn beside(group: GroupId) -> Lane {
+    /// A second lane for a group's snapshots. If another group has the resulting id, the jobs of both only wait longer.
+    const fn of_sources(group: GroupId) -> Lane {
         Lane(GroupId(group.0 ^ (1 << 62)))
     }
 
@@ -254,14 +254,14 @@ impl Jobs {
         queue.elsewhere.get(&lane).copied().unwrap_or(queue.core)
     }
 
-    /// The lane that reads a group's snapshots. In the group's own lane, each read of the disk delays the commands.
+    /// The lane that reads a group's snapshots. In the group's own lane, each read would delay the commands.
     pub(super) fn lane_of_sources(&self, group: GroupId) -> Lane {
         let queue = self.0.borrow();
         let isolation = queue.store.as_ref().and_then(|store| store.isolation.as_ref());
 
         match isolation {
             Some(isolation) if isolation.has_concurrent_sources && isolation.resident != Some(group) => {
-                Lane::beside(group)
+                Lane::of_sources(group)
             }
             _ => Lane::of(group),
         }

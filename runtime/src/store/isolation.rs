@@ -14,8 +14,8 @@ pub struct Isolation {
     pub is_long_command: fn(&[u8]) -> bool,
     /// It is used only for the queries that run in their group's lane.
     pub is_long_query: fn(&[u8]) -> bool,
-    /// Whether a group's snapshots are read concurrently with all other calls for that group, unless it is resident.
-    /// A source that hangs then stalls no command, so the store itself must notice it.
+    /// Whether a group's snapshots are read concurrently with all other calls for that group, unless the group is
+    /// resident. A source that hangs then stalls no command, so the store itself must detect the hang.
     pub has_concurrent_sources: bool,
     /// The group that the store applies in memory. It has a dedicated thread, and its batches contain no other group
     /// and may overlap with any batch. A sync covers it up to [`resident_position`](super::Store::resident_position).
