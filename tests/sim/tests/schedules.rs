@@ -116,6 +116,12 @@ fn a_replaced_voter_may_finish_its_installation() {
     run_load(9_688, false).unwrap_or_else(|violation| panic!("{violation}"));
 }
 
+/// In this schedule, the operator requests a merge while its source is being copied to a node without the target.
+#[test]
+fn a_requested_merge_may_cancel_a_move_of_its_source() {
+    run_load(15_241, false).unwrap_or_else(|violation| panic!("{violation}"));
+}
+
 /// In this schedule, a merge moves two replicas of its source while one of the old voters restarts.
 #[test]
 fn a_merge_keeps_the_spread_over_zones_during_a_restart() {

@@ -2,6 +2,7 @@
 //! that no move lowers the spread over zones. It sees every judgement, every configuration and every copy.
 
 use super::{STALL_TIMEOUT, TIMEOUTS};
+use crate::partitions::checks::Ownership;
 use crate::partitions::node_spec;
 use crate::partitions::timing::StoreEvent;
 use crate::shape::PROPOSAL_TIMEOUT;
@@ -34,13 +35,15 @@ pub(in crate::partitions) struct Observer {
     drained: Option<NodeId>,
     /// The node that has stopped, or that hands over its leaders in order to stop.
     stopping: Option<NodeId>,
+    /// The key at which the operator is merging two partitions.
+    merge_key: Option<u8>,
     /// The latest configuration of each group that is not joint, and the node that has last led the group.
     groups: BTreeMap<GroupId, (Configuration, NodeId)>,
     /// The latest term in which each group had a leader.
     terms: BTreeMap<GroupId, Term>,
     /// The replicas that have installed a copy, each with whether it has become a voter.
     copies: BTreeMap<(NodeId, GroupId), bool>,
-    /// The learners whose own node or whose leader was stopping.
+    /// The learners whose own node or whose leader was stopping, or that the operator's merge has made useless.
     excused: BTreeSet<(NodeId, GroupId)>,
     /// The former voters whose nodes have not become members again.
     replaced: BTreeSet<(NodeId, GroupId)>,
@@ -54,6 +57,7 @@ impl Observer {
             leaving: None,
             drained: None,
             stopping: None,
+            merge_key: None,
             groups: BTreeMap::new(),
             terms: BTreeMap::new(),
             copies: BTreeMap::new(),
@@ -74,6 +78,10 @@ impl Observer {
         self.drained = Some(node);
     }
 
+    pub(super) const fn set_merge_key(&mut self, key: Option<u8>) {
+        self.merge_key = key;
+    }
+
     /// A node that stops may need new copies when it returns.
     pub(super) fn set_stopping(&mut self, node: Option<NodeId>) {
         self.stopping = node;
@@ -88,6 +96,19 @@ impl Observer {
             let affected = members.learners().filter(|learner| learner.node == node || *leader == node);
             self.excused.extend(affected.map(|learner| (learner.node, *group)));
         }
+    }
+
+    /// The source of a merge must move to the target's nodes, so the operator's request cancels its other moves.
+    fn excuse_superseded_copies(&mut self, ownership: &Ownership) {
+        let Some(key) = self.merge_key else { return };
+
+        let targets = ownership.newest().filter(|own| own.descriptor.range().end.as_deref() == Some(&[key]));
+        let target = targets.max_by_key(|own| own.descriptor.generation());
+        let Some((target, source)) = target.zip(ownership.group_at(&[key])) else { return };
+        let Some((members, _)) = self.groups.get(&source) else { return };
+
+        let superseded = members.learners().filter(|learner| target.members.member_on(learner.node).is_none());
+        self.excused.extend(superseded.map(|learner| (learner.node, source)));
     }
 
     pub(in crate::partitions) fn observe_leader(&mut self, raft: &Raft) -> Result<(), String> {
@@ -222,6 +243,10 @@ impl World {
 
     /// Checks what has happened to the copies since the last call.
     pub(in crate::partitions) fn check_copies(&mut self) -> Result<(), String> {
+        if let Some(observer) = &mut self.partitions.observer {
+            observer.excuse_superseded_copies(&self.partitions.ownership);
+        }
+
         while let Some((node, event)) = self.partitions.observer.as_ref().and_then(|own| own.events.try_recv().ok()) {
             let id = self.nodes[node].id;
             self.log(|_| format!("the store of node {id} reports {event:?}"));

@@ -115,7 +115,10 @@ impl World {
             Work::Splits => self.repeat(plan, "a split", async move |task| task.set_boundary(key, true).await)?,
             Work::Merge => {
                 let key = self.cluster_config().initial_splits[0][0];
+
+                self.observer().set_merge_key(Some(key));
                 self.repeat(plan, "a merge", async move |task| task.set_boundary(key, false).await)?;
+                self.observer().set_merge_key(None);
             }
             Work::Comparisons => self.repeat(plan, "a comparison", async move |task| task.compare(key).await)?,
             Work::Deletion => self.repeat(plan, "a deletion", Task::delete_last_keys)?,
