@@ -22,6 +22,9 @@ use std::time::{Duration, Instant};
 /// Enough keys for each of the 16 groups to have some.
 const KEYS: usize = 100;
 
+/// The file in which node 1 saves its topology.
+const RECORD: &str = "raftyard-1/cluster.json";
+
 impl Cluster {
     /// Runs `raftyard cluster` against a node, and expects an exit code. Returns all that it printed.
     fn cluster_command(&self, index: usize, line: &str, code: i32) -> String {
@@ -29,6 +32,21 @@ impl Cluster {
         let response = String::from_utf8([output.stdout, output.stderr].concat()).expect("the text is UTF-8");
         assert_eq!(output.status.code(), Some(code), "{line}: {response}\n{}", self.log(index));
         response
+    }
+
+    fn status_json(&self) -> Value {
+        let output = self.run(&format!("cluster status --json --target {}", self.addresses[0]));
+        serde_json::from_slice(&output.stdout).unwrap_or_default()
+    }
+
+    fn record(&self) -> Value {
+        let text = std::fs::read_to_string(self.dir().join(RECORD)).expect("the node has started");
+        serde_json::from_str(text.lines().next().expect("a line")).expect("JSON")
+    }
+
+    /// Waits until node 1 has saved this epoch or a later epoch. A node saves its topology in the background.
+    fn wait_for_saved_epoch(&self, epoch: u64) {
+        wait_until("the node has saved the epoch", || self.record()["topology"]["epoch"].as_u64() >= Some(epoch));
     }
 
     /// Returns the id of each node, and the number of groups that the node hosts.

@@ -152,6 +152,12 @@ fn the_history_is_linearizable_while_slots_move_and_nodes_are_killed() {
                     victims.iter().for_each(|index| cluster.start_node(*index));
                     cluster.wait_until_serving();
                     kills += victims.len();
+
+                    // A node that was killed before it saved the topology starts with the previous layout.
+                    wait_until("the node knows of the resharding", || {
+                        let status = cluster.status_json();
+                        status["resharding"]["groups"] == groups || status["groups"] == groups
+                    });
                 }
             }
             cluster.cluster_command(0, &format!("reshard --groups {groups}"), 0);

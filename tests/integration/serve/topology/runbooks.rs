@@ -3,15 +3,10 @@
 use crate::serve::harness::{Cluster, send_to};
 use raftyard_testkit::wait_until;
 use redis::Commands;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::io::Read;
 
 impl Cluster {
-    fn status_json(&self) -> Value {
-        let output = self.run(&format!("cluster status --json --target {}", self.addresses[0]));
-        serde_json::from_slice(&output.stdout).unwrap_or_default()
-    }
-
     /// Takes a backup, and checks that a node that is restored from it has exactly the keys of `write_keys`.
     fn assert_backup_is_complete(&self, name: &str, source: &str) {
         let output = self.run(&format!("backup {name} {source}"));
@@ -73,6 +68,7 @@ fn backups_and_a_recovery_keep_all_keys_while_slots_move() {
     assert!(cluster.wait_for_moved_slots(0, moved(&cluster).expect("a resharding") + 300));
     cluster.kill(1);
     let before = moved(&cluster);
+    cluster.wait_for_saved_epoch(cluster.status_json()["epoch"].as_u64().expect("an epoch"));
     cluster.shut_down(0);
     cluster.assert_backup_is_complete("survivor", "--data-dir raftyard-1");
     cluster.start_node(0);

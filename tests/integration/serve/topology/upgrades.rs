@@ -1,10 +1,9 @@
 //! Features stay off until the operator finalises an upgrade.
 
+use super::RECORD;
 use crate::serve::harness::Cluster;
 use raftyard_testkit::wait_until;
 use serde_json::{Value, json};
-
-const RECORD: &str = "raftyard-1/cluster.json";
 
 impl Cluster {
     /// Starts a single node whose record was written by the release of a feature level.
@@ -21,7 +20,8 @@ impl Cluster {
         // The epochs in the log must not replace this one.
         record["topology"]["epoch"] = 100.into();
         cluster.start_with_record(&record);
-        wait_until("the node has recorded its new level", || cluster.record()["topology"]["epoch"] != 100);
+        // The node records its new level in the next epoch.
+        cluster.wait_for_saved_epoch(101);
         cluster
     }
 
@@ -53,11 +53,6 @@ impl Cluster {
         self.start_node(0);
         self.wait_until_serving();
     }
-
-    fn record(&self) -> Value {
-        let text = std::fs::read_to_string(self.dir().join(RECORD)).expect("the node has started");
-        serde_json::from_str(text.lines().next().expect("a line")).expect("JSON")
-    }
 }
 
 #[test]
@@ -85,8 +80,11 @@ fn a_large_slot_stays_available_and_moves_when_the_upgrade_is_finalised() {
     cluster.restart_with_accepted_resharding();
 
     assert!(cluster.wait_for_moved_slots(0, slot));
+    cluster.wait_for_saved_epoch(201);
+    assert_eq!(cluster.record()["format"], 2);
+
     let mut client = cluster.connect(0);
-    assert_eq!([client.request("SET {k}late v"), cluster.record()["format"].to_string()], ["+OK", "2"]);
+    assert_eq!(client.request("SET {k}late v"), "+OK");
     assert!(cluster.cluster_command(0, "status", 3).contains(&format!("{slot} of 16384")));
     assert!(names_cause(cluster.cluster_command(0, "status --ignore resharding", 3)));
     cluster.cluster_command(0, "status --ignore resharding,resharding_stalled,disk_slow", 0);
