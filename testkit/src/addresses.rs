@@ -2,8 +2,8 @@
 //!
 //! No port is returned twice, either within a process or across concurrent test processes.
 
-use crate::ports::{free_runs, is_free};
-use std::net::SocketAddr;
+use crate::ports::{BLOCK, HIGHEST, LOWEST, free_runs, is_free};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
 /// Returns a loopback address whose port is free.
 ///
@@ -40,17 +40,37 @@ pub fn free_port_ranges(count: usize, length: u16) -> Vec<SocketAddr> {
     free_runs(count, length).expect("the host has enough free ports")
 }
 
-/// Returns whether a loopback port is free. Unlike a listener, the check cannot leave the port busy in a forked process.
+/// Returns `count` base ports for nodes that derive their ports by adding `offsets`. All derived ports are allocated.
+///
+/// # Panics
+///
+/// Panics if the host has too few free ports, or if an offset is not a multiple of 100.
 #[must_use]
-pub fn is_port_free(port: u16) -> bool {
-    is_free(port)
+#[track_caller]
+pub fn free_ports_with_offsets(count: usize, offsets: &[u16]) -> Vec<u16> {
+    assert!(offsets.iter().all(|offset| offset.is_multiple_of(BLOCK)), "each offset must be a multiple of {BLOCK}");
+    let offset_max = offsets.iter().copied().max().unwrap_or(0);
+
+    for start in (LOWEST..HIGHEST - offset_max).step_by(BLOCK.into()) {
+        let guards = offsets.iter().map(|offset| TcpListener::bind((Ipv4Addr::LOCALHOST, start + offset)).ok());
+        let Some(guards) = guards.collect::<Option<Vec<_>>>() else { continue };
+
+        let is_usable = |port: &u16| offsets.iter().all(|offset| is_free(port + offset));
+        let ports: Vec<u16> = (start + 1..start + BLOCK).filter(is_usable).take(count).collect();
+        if ports.len() == count {
+            // The blocks stay reserved until the process exits.
+            guards.leak();
+            return ports;
+        }
+    }
+
+    panic!("the host has too few free ports");
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use std::collections::BTreeSet;
-    use std::net::TcpListener;
 
     #[test]
     fn ranges_are_free_and_never_overlap() {
@@ -60,6 +80,22 @@ mod tests {
         assert!(!ports.contains(&free_address().port()));
         for port in ports {
             TcpListener::bind((ranges[0].ip(), port)).expect("the port is free");
+        }
+    }
+
+    #[test]
+    fn derived_ports_are_not_allocated_again() {
+        let block_of = |port: u16| port / BLOCK;
+
+        // Each of these ranges takes a whole block.
+        let mut blocks: BTreeSet<u16> =
+            free_port_ranges(10, BLOCK - 1).iter().map(|first| block_of(first.port())).collect();
+
+        let offsets = [0, 100, 11_000];
+        for _ in 0..3 {
+            let ports = free_ports_with_offsets(3, &offsets);
+            assert_eq!(ports.len(), 3);
+            assert!(offsets.iter().all(|offset| blocks.insert(block_of(ports[0] + offset))), "{ports:?}");
         }
     }
 }

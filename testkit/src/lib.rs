@@ -44,7 +44,7 @@ mod wait;
 #[cfg(feature = "wal")]
 pub mod wal;
 
-pub use addresses::{free_address, free_addresses, free_port_ranges, is_port_free};
+pub use addresses::{free_address, free_addresses, free_port_ranges, free_ports_with_offsets};
 pub use rng::Rng;
 pub use skip::skip;
 #[cfg(feature = "io_uring")]

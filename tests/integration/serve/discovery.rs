@@ -4,21 +4,13 @@
 use crate::program::PROGRAM;
 use crate::serve::harness::{cluster_client, run, send_to};
 use raftyard_testkit::processes::ProcessCluster;
-use raftyard_testkit::{free_addresses, is_port_free, wait_until};
+use raftyard_testkit::{free_addresses, free_ports_with_offsets, wait_until};
 use redis::Commands;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Command;
 
 /// The offsets of a node's beacon port, client port and replication port from its beacon port.
 const OFFSETS: [u16; 3] = [0, 1000, 11_000];
-
-/// Returns three beacon ports for which the derived ports are free too.
-fn free_beacon_ports() -> Vec<u16> {
-    let is_free = |port: &u16| OFFSETS.iter().all(|offset| is_port_free(port + offset));
-    // Use ports below the ephemeral range, and different ports in each process.
-    let first = 15_000 + (std::process::id() % 500) as u16 * 10;
-    (first..21_000).filter(is_free).take(3).collect()
-}
 
 /// Builds a `raftyard serve` command that has only the beacon's variables.
 fn node_command(beacon_ports: &[u16], index: usize) -> Command {
@@ -31,7 +23,7 @@ fn node_command(beacon_ports: &[u16], index: usize) -> Command {
 
 #[test]
 fn nodes_find_each_other_through_the_beacon_even_after_an_address_change() {
-    let (mut nodes, ports) = (ProcessCluster::new(), free_beacon_ports());
+    let (mut nodes, ports) = (ProcessCluster::new(), free_ports_with_offsets(3, &OFFSETS));
     (0..3).for_each(|index| nodes.spawn(index, node_command(&ports, index)));
     let first = SocketAddr::from((Ipv4Addr::LOCALHOST, ports[0] + OFFSETS[1]));
     wait_until("every slot has a leader", || send_to(first, "CLUSTER INFO\r\n").contains("cluster_state:ok"));

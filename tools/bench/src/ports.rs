@@ -6,10 +6,10 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::{Mutex, PoisonError};
 
 /// The range of candidate ports, which is above the ports of well-known services.
-const LOWEST: u16 = 12_000;
-const HIGHEST: u16 = 32_000;
+pub(super) const LOWEST: u16 = 12_000;
+pub(super) const HIGHEST: u16 = 32_000;
 /// The size of a block of ports. A process reserves a block for its lifetime by listening on the block's first port.
-const BLOCK: u16 = 100;
+pub(super) const BLOCK: u16 = 100;
 
 /// A reserved block of ports. The ports below `next` have been allocated.
 struct Block {
