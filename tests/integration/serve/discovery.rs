@@ -23,7 +23,8 @@ fn node_command(beacon_ports: &[u16], index: usize) -> Command {
 
 #[test]
 fn nodes_find_each_other_through_the_beacon_even_after_an_address_change() {
-    let (mut nodes, ports) = (ProcessCluster::new(), free_ports_with_offsets(3, &OFFSETS));
+    let mut nodes = ProcessCluster::new();
+    let ports = free_ports_with_offsets(3, &OFFSETS);
     (0..3).for_each(|index| nodes.spawn(index, node_command(&ports, index)));
     let first = SocketAddr::from((Ipv4Addr::LOCALHOST, ports[0] + OFFSETS[1]));
     wait_until("every slot has a leader", || send_to(first, "CLUSTER INFO\r\n").contains("cluster_state:ok"));

@@ -34,8 +34,9 @@ impl Cluster {
         response
     }
 
-    fn status_json(&self) -> Value {
-        let output = self.run(&format!("cluster status --json --target {}", self.addresses[0]));
+    /// Returns the cluster's status as a node reports it, or null if the command has printed no status.
+    fn status_json(&self, index: usize) -> Value {
+        let output = self.run(&format!("cluster status --json --target {}", self.addresses[index]));
         serde_json::from_slice(&output.stdout).unwrap_or_default()
     }
 
@@ -51,8 +52,7 @@ impl Cluster {
 
     /// Returns the id of each node, and the number of groups that the node hosts.
     fn groups_per_node(&self, index: usize) -> Vec<(u64, u64)> {
-        let output = self.run(&format!("cluster status --json --target {}", self.addresses[index]));
-        let status: Value = serde_json::from_slice(&output.stdout).expect("JSON");
+        let status = self.status_json(index);
         let entry = |node: &Value| node["id"].as_u64().zip(node["groups"].as_u64());
         status["nodes"].as_array().expect("nodes").iter().filter_map(entry).collect()
     }

@@ -1,5 +1,6 @@
 //! Backups of a cluster without a majority, compressed archives, and the permissions of both.
 
+use super::RECORD;
 use crate::serve::harness::{Cluster, send_to};
 use raftyard_testkit::wait_until;
 use serde_json::json;
@@ -33,9 +34,9 @@ fn a_stopped_survivor_is_backed_up_with_its_whole_log_and_restored_from_a_compre
     old.write_keys();
     assert!(expect_exit(&old, "backup early --data-dir raftyard-1", 1).contains("raftyard-1"));
     (0..2).for_each(|index| old.kill(index));
-    let record = std::fs::read(dir.join("raftyard-1/cluster.json")).expect("the path exists");
+    let record = std::fs::read(dir.join(RECORD)).expect("the path exists");
     assert!(!expect_exit(&old, "backup saved --data-dir raftyard-3 --data-dir raftyard-1", 0).contains("FORCED"));
-    assert_eq!(std::fs::read(dir.join("raftyard-1/cluster.json")).expect("the path exists"), record);
+    assert_eq!(std::fs::read(dir.join(RECORD)).expect("the path exists"), record);
     assert_private(&dir.join("saved"));
 
     let mut new = Cluster::new();

@@ -1,5 +1,6 @@
 //! A node never bootstraps a cluster over existing data, or while another node remembers an existing cluster.
 
+use super::RECORD;
 use crate::serve::harness::Cluster;
 use raftyard_testkit::processes::Signal;
 use raftyard_testkit::{free_address, wait_until};
@@ -17,7 +18,7 @@ fn single_node_cluster() -> Cluster {
 #[test]
 fn data_is_kept_even_if_the_record_describes_an_empty_directory() {
     let mut cluster = single_node_cluster();
-    let path = cluster.dir().join("raftyard-1/cluster.json");
+    let path = cluster.dir().join(RECORD);
     let taken = TcpListener::bind(cluster.addresses[0]).expect("the port is free");
     cluster.start_node(0);
     assert_eq!(cluster.exit_code(0), Some(1));
@@ -88,7 +89,7 @@ fn a_single_node_may_have_any_id_and_warns_that_it_has_no_peers() {
 fn a_member_without_its_record_reports_it_and_does_not_block_changes() {
     let mut cluster = Cluster::start();
     cluster.kill(0);
-    std::fs::remove_file(cluster.dir().join("raftyard-1/cluster.json")).expect("the path exists");
+    std::fs::remove_file(cluster.dir().join(RECORD)).expect("the path exists");
     cluster.start_node(0);
     cluster.wait_for_clusterdown(0, "cluster.json");
     cluster.cluster_command(1, "drain 3", 0);

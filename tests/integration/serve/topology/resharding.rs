@@ -1,5 +1,6 @@
 //! Changing the number of groups while clients work and nodes fail.
 
+use super::RECORD;
 use crate::serve::harness::{Cluster, send_to};
 use crate::serve::recording_client::record_operations;
 use raftyard_testkit::linearizability::History;
@@ -32,8 +33,11 @@ impl Cluster {
     pub(super) fn wait_for_moved_slots(&self, index: usize, slots: u64) -> bool {
         let mut is_in_progress = true;
         wait_until("the slots have moved", || {
-            let output = self.run(&format!("cluster status --json --target {}", self.addresses[index]));
-            let Ok(status) = serde_json::from_slice::<Value>(&output.stdout) else { return false };
+            let status = self.status_json(index);
+            if status.is_null() {
+                return false;
+            }
+
             is_in_progress = status.get("resharding").is_some();
             !is_in_progress || status["resharding"]["moved_slots"].as_u64() >= Some(slots)
         });
@@ -59,7 +63,7 @@ fn all_kinds_of_keys_survive_more_and_fewer_groups_a_restart_and_a_backup() {
     (0..8).for_each(|_| client.append::<_, _, ()>("large", &large).expect("written"));
     let script: String = cluster.connect(0).request("SCRIPT LOAD return");
 
-    let layout_path = cluster.dir().join("raftyard-1/cluster.json");
+    let layout_path = cluster.dir().join(RECORD);
     let first_layout = std::fs::read(&layout_path).expect("the node has saved its layout");
     let preview = cluster.cluster_command(1, "reshard --groups 21 --dry-run", 0);
     assert!(
@@ -155,7 +159,7 @@ fn the_history_is_linearizable_while_slots_move_and_nodes_are_killed() {
 
                     // A node that was killed before it saved the topology starts with the previous layout.
                     wait_until("the node knows of the resharding", || {
-                        let status = cluster.status_json();
+                        let status = cluster.status_json(0);
                         status["resharding"]["groups"] == groups || status["groups"] == groups
                     });
                 }

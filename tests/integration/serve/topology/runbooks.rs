@@ -29,7 +29,7 @@ fn a_problem_that_only_another_node_knows_fails_the_status_and_prevents_a_reshar
     let mut client = cluster.client();
     (0..88).for_each(|key| client.set::<_, _, ()>(key, "x".repeat(10_000)).expect("the key fits"));
     wait_until("the status names the node and the runbook", || {
-        let status = cluster.status_json();
+        let status = cluster.status_json(0);
         let found = status["problems"].as_array().into_iter().flatten().find(|found| found["kind"] == "memory_filling");
         found.is_some_and(|found| found["reported_by"] == json!([3]))
     });
@@ -40,7 +40,7 @@ fn a_problem_that_only_another_node_knows_fails_the_status_and_prevents_a_reshar
     assert!(cluster.cluster_command(0, "status --ignore memory_filling", 0).contains("(ignored)"));
     cluster.cluster_command(0, "status --ignore memory", 2);
     (0..20).for_each(|key| client.del::<_, ()>(key).expect("deleted"));
-    wait_until("the problem has ended", || !cluster.status_json()["problems"].to_string().contains("memory_filling"));
+    wait_until("the problem has ended", || !cluster.status_json(0)["problems"].to_string().contains("memory_filling"));
     cluster.cluster_command(0, "status", 0);
 }
 
@@ -51,7 +51,7 @@ fn repeated_crashes_are_reported_until_a_clean_restart() {
     for start in 0..5 {
         cluster.start_node(0);
         cluster.wait_until_serving();
-        assert_eq!(cluster.status_json()["problems"].to_string().contains("restarting"), start == 3);
+        assert_eq!(cluster.status_json(0)["problems"].to_string().contains("restarting"), start == 3);
         if start < 3 { cluster.kill(0) } else { drop(cluster.shut_down(0)) }
     }
 }
@@ -64,18 +64,18 @@ fn backups_and_a_recovery_keep_all_keys_while_slots_move() {
     assert!(cluster.wait_for_moved_slots(0, 1));
     // Every further step needs node 1, so the recovery loses nothing.
     cluster.kill(2);
-    let moved = |cluster: &Cluster| cluster.status_json()["resharding"]["moved_slots"].as_u64();
+    let moved = |cluster: &Cluster| cluster.status_json(0)["resharding"]["moved_slots"].as_u64();
     assert!(cluster.wait_for_moved_slots(0, moved(&cluster).expect("a resharding") + 300));
     cluster.kill(1);
     let before = moved(&cluster);
-    cluster.wait_for_saved_epoch(cluster.status_json()["epoch"].as_u64().expect("an epoch"));
+    cluster.wait_for_saved_epoch(cluster.status_json(0)["epoch"].as_u64().expect("an epoch"));
     cluster.shut_down(0);
     cluster.assert_backup_is_complete("survivor", "--data-dir raftyard-1");
     cluster.start_node(0);
     wait_until("the survivor shows the earlier progress", || moved(&cluster) >= before);
     wait_until("the recovery is accepted", || {
         cluster.run(&format!("cluster recover --yes --timeout 0 --target {}", cluster.addresses[0]));
-        cluster.status_json()["without_leader"] == 0
+        cluster.status_json(0)["without_leader"] == 0
     });
     cluster.assert_backup_is_complete("running", &format!("--target {}", cluster.addresses[0]));
     cluster.cluster_command(0, "reshard --groups 150", 0);
