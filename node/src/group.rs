@@ -5,7 +5,7 @@ use crate::log_reader::CommittedEntries;
 use crate::pending::Pending;
 use crate::requests::{
     Campaign, ChangeMembership, ChangeMembershipIf, Compact, Entries, FirstIndex, ForceMembership, LastPosition,
-    Locate, Propose, Read, Restart, Status, Transfer,
+    Locate, Propose, Read, ReadLease, Restart, Status, Transfer,
 };
 use crate::time_limit::TimeLimit;
 use bytes::Bytes;
@@ -183,6 +183,17 @@ impl GroupHandle {
     /// ```
     pub fn read_barrier(&self, mode: ReadMode) -> Read {
         self.send(|reply| Request::ReadBarrier { group: self.group, mode, reply })
+    }
+
+    /// Returns how long this leader's lease lasts. No other replica can become the leader before then, unless this leader
+    /// transfers its leadership. It also does that automatically, for example if its disk is full, so use
+    /// [`read_barrier`](GroupHandle::read_barrier) for a linearizable read.
+    ///
+    /// # Errors
+    /// Fails like a read with [`ReadMode::Lease`], and with [`ReadError::NoLease`](crate::ReadError::NoLease) during a
+    /// transfer.
+    pub fn lease(&self) -> ReadLease {
+        self.send(|reply| Request::Lease { group: self.group, reply })
     }
 
     /// Reads from this node's replica with bounded staleness. The replica may have any role.

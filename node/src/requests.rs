@@ -20,7 +20,7 @@ pub use crate::propose_within::ProposeWithin;
 pub use crate::statuses::Statuses;
 pub use crate::verify::Verify;
 pub use raftyard_raft::MemberChange;
-pub use raftyard_runtime::request::{Applied, Changed, GroupLocation, ReadAnswer};
+pub use raftyard_runtime::request::{Applied, Changed, GroupLocation, Lease, ReadAnswer};
 
 /// The result of [`GroupHandle::propose`](crate::GroupHandle::propose).
 pub type Propose = Pending<Result<Applied, ProposeError>>;
@@ -50,6 +50,9 @@ pub type FirstIndex = Pending<Result<LogIndex, Unavailable>>;
 
 /// The result of [`GroupHandle::last_position`](crate::GroupHandle::last_position).
 pub type LastPosition = Pending<Result<LogPosition, Unavailable>>;
+
+/// The result of [`GroupHandle::lease`](crate::GroupHandle::lease).
+pub type ReadLease = Pending<Result<Lease, ReadError>>;
 
 /// The result of [`GroupHandle::read`](crate::GroupHandle::read) and [`GroupHandle::read_stale`](crate::GroupHandle::read_stale).
 pub type Read = Pending<Result<ReadAnswer, ReadError>>;

@@ -80,6 +80,24 @@ impl Raft {
         self.is_alone() || (promised > Instant(0) && latest < promised.after(self.settings.lease()))
     }
 
+    /// Returns how long the lease lasts from `now`, unless a leadership transfer starts. Returns `None` without a lease, and
+    /// during a transfer, which can end the lease at any moment.
+    #[must_use]
+    pub fn lease_remaining(&self, now: Instant) -> Option<Duration> {
+        let State::Leader(leadership) = &self.state else { return None };
+        if !self.holds_lease(now) || self.transferee().is_some() {
+            return None;
+        }
+        // A voter that is added later waits for an election timeout after this leader's first message.
+        if self.is_alone() {
+            return Some(self.settings.lease());
+        }
+
+        let end = self.agreed_round(Progress::promised).after(self.settings.lease());
+        let lead = Duration::from_nanos(leadership.round_lead_nanos.into());
+        Some(end.since(now).saturating_sub(lead))
+    }
+
     /// Runs the leader's periodic check. The leader steps down if no majority has acknowledged a heartbeat within an election
     /// timeout, or if commits have stalled.
     pub(crate) fn check_leadership(&mut self, now: Instant) {

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 pub use crate::outcome::{
     Applied, CampaignError, ChangeError, ChangeIfError, Changed, CompactError, CreateGroupError, EntriesError,
-    ForceError, GroupLocation, Limit, MoveError, NotChanged, NotCreated, NotProposed, Overload, ProposeError,
+    ForceError, GroupLocation, Lease, Limit, MoveError, NotChanged, NotCreated, NotProposed, Overload, ProposeError,
     ReadAnswer, ReadError, ReadMode, RemoveError, RestartError, SnapshotError, TransferError, Unavailable, Unknown,
 };
 
@@ -230,6 +230,13 @@ pub enum Request {
         group: GroupId,
         /// Receives the reply.
         reply: Reply<Result<LogPosition, Unavailable>>,
+    },
+    /// Report how long the leader's lease lasts.
+    Lease {
+        /// The group.
+        group: GroupId,
+        /// Receives the reply.
+        reply: Reply<Result<Lease, ReadError>>,
     },
     /// Transfer the leadership to the replica on another node.
     TransferLeadership {
@@ -550,6 +557,8 @@ pub enum Answer {
     FirstIndex(Reply<Result<LogIndex, Unavailable>>, Result<LogIndex, Unavailable>),
     /// The reply to [`Request::LastPosition`].
     LastPosition(Reply<Result<LogPosition, Unavailable>>, Result<LogPosition, Unavailable>),
+    /// The reply to [`Request::Lease`].
+    Lease(Reply<Result<Lease, ReadError>>, Result<Lease, ReadError>),
     /// The reply to [`Request::TransferLeadership`].
     Transfer(Reply<Result<(), TransferError>>, Result<(), TransferError>),
     /// The reply to [`Request::ChangeMembership`].
@@ -610,6 +619,7 @@ impl Answer {
             Answer::Entries(reply, result) => drop(reply.send(result)),
             Answer::FirstIndex(reply, result) => drop(reply.send(result)),
             Answer::LastPosition(reply, result) => drop(reply.send(result)),
+            Answer::Lease(reply, result) => drop(reply.send(result)),
             Answer::Transfer(reply, result) => drop(reply.send(result)),
             Answer::Change(reply, result) => drop(reply.send(result)),
             Answer::ChangeIf(reply, result) => drop(reply.send(result)),

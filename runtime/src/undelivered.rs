@@ -26,6 +26,7 @@ impl Request {
             | Request::LogTail { group, .. }
             | Request::FirstIndex { group, .. }
             | Request::LastPosition { group, .. }
+            | Request::Lease { group, .. }
             | Request::TransferLeadership { group, .. }
             | Request::ChangeMembership { group, .. }
             | Request::ChangeMembershipIf { group, .. }
@@ -98,6 +99,7 @@ impl Request {
             }
             Request::FirstIndex { reply, .. } => Answer::FirstIndex(reply, Err(why)),
             Request::LastPosition { reply, .. } => Answer::LastPosition(reply, Err(why)),
+            Request::Lease { reply, .. } => Answer::Lease(reply, Err(why.into())),
             Request::TransferLeadership { reply, .. } => Answer::Transfer(reply, Err(why.into())),
             Request::ChangeMembership { reply, .. } => Answer::Change(reply, Err(not_changed(why))),
             Request::ChangeMembershipIf { reply, .. } => Answer::ChangeIf(reply, Err(not_changed(why).into())),

@@ -85,6 +85,25 @@ fn lease_counts_from_the_real_send_time_of_a_heartbeat() {
     let end = now.after(settings().lease());
     assert_eq!(raft.lease_read(Instant(end.0 - 1)), Ok(LogIndex(1)));
     assert_eq!(raft.lease_read(end), Err(ReadError::NoLease));
+
+    assert_eq!(raft.lease_remaining(now), Some(settings().lease()));
+    assert_eq!(raft.lease_remaining(Instant(end.0 - 1)), Some(core::time::Duration::from_nanos(1)));
+    assert_eq!(raft.lease_remaining(end), None);
+}
+
+/// The target lags, so it has not been asked to campaign yet, and lease reads still succeed.
+#[test]
+fn no_time_is_promised_during_a_transfer() {
+    let now = Instant(SECOND);
+    let mut raft = leader(3, now);
+    raft.send_heartbeats(now);
+    let sent = turn(&mut raft).unwrap();
+    answer(&mut raft, now, Body::HeartbeatAnswer { sent, lost: false });
+    assert!(raft.lease_remaining(now).is_some());
+
+    raft.transfer_leadership(now, ReplicaId(3)).unwrap();
+    assert!(raft.lease_read(now).is_ok());
+    assert_eq!(raft.lease_remaining(now), None);
 }
 
 const SECOND: u64 = 1_000_000_000;

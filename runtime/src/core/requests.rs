@@ -10,8 +10,8 @@ use super::operations::limits::row_for_proposal;
 use super::operations::reads::{needs_snapshot, serve_confirmed, track_reads};
 use super::transport::Links;
 use crate::request::{
-    Answer, CampaignError, ChangeIfError, Changed, ForceError, Limit, NotChanged, NotProposed, ReadError, ReadMode,
-    Reply, TransferError, Unavailable,
+    Answer, CampaignError, ChangeIfError, Changed, ForceError, Lease, Limit, NotChanged, NotProposed, ReadError,
+    ReadMode, Reply, TransferError, Unavailable,
 };
 use bytes::Bytes;
 use raftyard_raft::{
@@ -93,6 +93,22 @@ impl Requests<'_> {
             }
             begun.is_ok()
         });
+    }
+
+    pub(super) fn handle_lease(&mut self, now: Instant, group: GroupId, reply: Reply<Result<Lease, ReadError>>) {
+        let lease = self.lease(now, group);
+        self.cx.answer(Answer::Lease(reply, lease));
+    }
+
+    fn lease(&mut self, now: Instant, group: GroupId) -> Result<Lease, ReadError> {
+        let row = self.replicas.available(self.cx, group)?;
+        // The pending heartbeats extend the lease.
+        self.replicas.update(self.cx, self.links, row, |_, _| false);
+
+        let raft = &self.replicas[row].raft;
+        raft.lease_read(now).map_err(read_refused)?;
+        let remaining = raft.lease_remaining(now).ok_or(ReadError::NoLease)?;
+        Ok(Lease { term: raft.term(), remaining })
     }
 
     fn row_for_read(&self, group: GroupId) -> Result<Row, ReadError> {

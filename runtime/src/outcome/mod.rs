@@ -12,7 +12,7 @@ pub use lifecycle::{CreateGroupError, GroupLocation, MoveError, NotCreated, Remo
 pub use log::{CompactError, EntriesError, SnapshotError};
 pub use membership::{CampaignError, ChangeError, ChangeIfError, Changed, ForceError, NotChanged, TransferError};
 pub use proposals::{Applied, NotProposed, ProposeError, Unknown};
-pub use reads::{ReadAnswer, ReadError, ReadMode};
+pub use reads::{Lease, ReadAnswer, ReadError, ReadMode};
 
 use raftyard_raft::NodeId;
 

@@ -2,7 +2,8 @@
 
 use super::{Unavailable, leader_hint};
 use bytes::Bytes;
-use raftyard_raft::{LogIndex, NodeId};
+use raftyard_raft::{LogIndex, NodeId, Term};
+use std::time::Duration;
 
 /// How a read confirms that the replica is up to date.
 ///
@@ -28,6 +29,15 @@ pub struct ReadAnswer {
     pub index: LogIndex,
     /// The state machine's response.
     pub response: Bytes,
+}
+
+/// The time for which no other replica can become the leader, unless the leader transfers its leadership.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Lease {
+    /// The leader's term.
+    pub term: Term,
+    /// The rest of the lease. Add it to a time that you have read **before** the request.
+    pub remaining: Duration,
 }
 
 /// The reason why a read failed. It is always safe to retry a read.

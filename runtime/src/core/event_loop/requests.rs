@@ -85,6 +85,7 @@ impl Core {
             | Request::Follow { .. }
             | Request::LogTail { .. }
             | Request::FirstIndex { .. }
+            | Request::Lease { .. }
             | Request::LastPosition { .. } => self.handle_read_request(now, None, request),
             Request::ChangeMembership { .. }
             | Request::ChangeMembershipIf { .. }
@@ -225,6 +226,7 @@ impl Core {
                 );
             }
             Request::FirstIndex { group, reply } => self.host.requests().handle_first_index(group, reply),
+            Request::Lease { group, reply } => self.host.requests().handle_lease(now, group, reply),
             Request::LastPosition { group, reply } => self.host.requests().handle_last_position(group, reply),
             _ => unreachable!("`handle_request` passes no other request"),
         }
