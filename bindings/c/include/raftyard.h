@@ -398,7 +398,7 @@ typedef struct raftyard_group_info {
 typedef struct raftyard_range {
     struct raftyard_bytes start;
     struct raftyard_bytes end;
-    // False for the last range, which has all keys from `start` onwards.
+    // False for the last range, which has all keys from `start` onwards. `end` must then be empty.
     bool has_end;
 } raftyard_range;
 

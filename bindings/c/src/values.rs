@@ -44,7 +44,7 @@ pub struct Position {
 pub struct Range {
     start: Slice,
     end: Slice,
-    /// False for the last range, which has all keys from `start` onwards.
+    /// False for the last range, which has all keys from `start` onwards. `end` must then be empty.
     has_end: bool,
 }
 
@@ -116,6 +116,11 @@ impl Range {
     }
 
     pub(crate) fn copy(&self) -> Result<KeyRange> {
+        // Either field can be the mistake, and a wrong guess would delete or return other keys than the caller wants.
+        if !self.has_end && self.end.size > 0 {
+            return Err(Error::argument("range.end is not empty, but has_end is false; set has_end, or clear the end"));
+        }
+
         let start = self.start.copy("range.start")?;
         let end = self.has_end.then(|| self.end.copy("range.end")).transpose()?;
 

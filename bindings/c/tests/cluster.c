@@ -266,6 +266,10 @@ static void scans_and_deletions_cross_partitions(void) {
     CHECK(last->page->count == 1 && contains(last->page->pairs[0].key, "b") && last->page->has_rest);
     raftyard_result_free(first);
 
+    raftyard_range without_flag = {.start = raftyard_text("a"), .end = raftyard_text("b")};
+    FAILS(raftyard_cluster_delete_range(node, without_flag, keep()), RAFTYARD_INVALID_ARGUMENT, "has_end");
+    FAILS(raftyard_cluster_scan_page(node, without_flag, false, 1, keep()), RAFTYARD_INVALID_ARGUMENT, "has_end");
+
     raftyard_range middle = {raftyard_text("b"), raftyard_text("z"), true};
     raftyard_limits generous = {.reply = keep(), .timeout_us = 600000000};
     OK(raftyard_cluster_delete_range(node, middle, raftyard_within(&generous)));
