@@ -243,6 +243,22 @@ TEST_F(RocksStore, TheFormatsOfVersionOneAreStable) {
     EXPECT_EQ(stream.substr(32 + rocks::detail::from_little_endian(stream.substr(7, 8))), summary);
 }
 
+TEST_F(RocksStore, ItsDirectoriesArePrivate) {
+    namespace fs = std::filesystem;
+    std::string directory = local.directory(3) + "/store";
+
+    for (const char *state : {"new", "existing"}) {
+        ScriptStore opened(directory);
+        std::vector<fs::path> paths{directory};
+        for (const auto &entry : fs::directory_iterator(directory)) paths.push_back(entry.path());
+
+        for (const auto &path : paths) {
+            EXPECT_EQ(fs::status(path).permissions(), fs::perms::owner_all) << state << ' ' << path;
+            fs::permissions(path, fs::perms::all);
+        }
+    }
+}
+
 TEST_F(RocksStore, UnsuitableDirectoriesAndOptionsAreRejected) {
     rocksdb::Options tuning;
     auto open = [&](uint64_t id) { return error_of([&] { ScriptStore(local.directory(id), tuning); }); };

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"errors"
 	"io/fs"
+	"log/slog"
+	"os"
 	"sync"
 	"sync/atomic"
 
@@ -12,6 +14,8 @@ import (
 
 	"raftyard"
 )
+
+const privateMode = 0o700
 
 // A database is Pebble on three filesystem wrappers, which handle a full disk, lost logs and corrupt tables.
 type database struct {
@@ -48,6 +52,8 @@ func openDatabase(dir string, tune func(*pebble.Options)) (*database, error) {
 	if err != nil {
 		return nil, err
 	}
+	makePrivate(settings.FS, dir)
+
 	if settings.Lock, err = pebble.LockDirectory(dir, settings.FS); err != nil {
 		return nil, err
 	}
@@ -188,10 +194,25 @@ func createDirectory(disk vfs.FS, dir string) error {
 	if err := createDirectory(disk, parent); err != nil {
 		return err
 	}
-	if err := disk.MkdirAll(dir, 0o755); err != nil {
+	if err := disk.MkdirAll(dir, privateMode); err != nil {
 		return err
 	}
 	return syncDirectory(disk, parent)
+}
+
+// makePrivate tightens an existing directory. A vfs.FS has no permissions, and need not keep its files on this host.
+func makePrivate(disk vfs.FS, dir string) {
+	stored, err := disk.Stat(dir)
+	if err != nil {
+		return
+	}
+	if local, err := os.Stat(dir); err != nil || !os.SameFile(stored, local) {
+		return
+	}
+
+	if err := os.Chmod(dir, privateMode); err != nil {
+		slog.Warn("other users may be able to read the store; make this user its owner", "error", err.Error())
+	}
 }
 
 func syncDirectory(disk vfs.FS, dir string) error {

@@ -31,7 +31,7 @@ func openStaging(disk vfs.FS, storeDir string) (*staging, error) {
 	if err := disk.RemoveAll(dir); err != nil {
 		return nil, err
 	}
-	return &staging{disk: disk, dir: dir, tableBytes: ingestedTableBytes}, disk.MkdirAll(dir, 0o755)
+	return &staging{disk: disk, dir: dir, tableBytes: ingestedTableBytes}, disk.MkdirAll(dir, privateMode)
 }
 
 func (s *staging) newPath() string {

@@ -55,8 +55,8 @@ var (
 	_ raftyard.UnitNamer      = (*Store)(nil)
 )
 
-// Open opens or creates the store in dir, which the store then owns. The error wraps [raftyard.ErrStoreCorrupt] if the
-// store has lost data that it had fsynced.
+// Open opens or creates the store in dir, which the store then owns and gives the mode 0700. The error wraps
+// [raftyard.ErrStoreCorrupt] if the store has lost data that it had fsynced.
 func Open(dir string, options Options) (*Store, error) {
 	if dir == "" || options.Apply == nil || options.Query == nil {
 		return nil, errors.New("a store needs a directory and the functions Apply and Query")

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"fmt"
 	"io"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"testing/iotest"
@@ -187,5 +189,15 @@ func TestOpeningRejectsBadOptionsAndASecondUser(t *testing.T) {
 		if _, err := Open(storeDir, options); !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("the error %q does not mention %q", err, want)
 		}
+	}
+}
+
+func TestTheDirectoryIsPrivate(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "data")
+
+	for _, state := range []string{"new", "existing"} {
+		check(must(Open(dir, onDisk(vfs.Default))).Close())
+		expect(t, fmt.Sprint(state, must(os.Stat(dir)).Mode()), state+"drwx------")
+		check(os.Chmod(dir, 0o755))
 	}
 }

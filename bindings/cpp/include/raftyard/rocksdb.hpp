@@ -13,9 +13,9 @@ namespace raftyard::rocks {
 // Holds all partitions of a node. A subclass can override `on_event` and `decrypts_snapshots`.
 class Store : public PartitionStore {
 public:
-    // Opens or creates the store in `directory`, which it owns. The functions are called from several threads at
-    // once, but the commands of one partition never overlap. `options` tunes RocksDB. Options that can break the
-    // storage contract are rejected, and only the filesystem of `options.env` is used.
+    // Opens or creates the store in `directory`, which it owns and gives the mode 0700. The functions are called from
+    // several threads at once, but the commands of one partition never overlap. `options` tunes RocksDB. Options that
+    // can break the storage contract are rejected, and only the filesystem of `options.env` is used.
     Store(const std::string &directory, Apply apply, Query query, const rocksdb::Options &options = {},
           UnitLength unit = {})
         : directory_(checked_directory(directory)), apply_(raftyard::detail::required(std::move(apply), "apply")),
@@ -23,6 +23,7 @@ public:
           database_(directory_, options) {
         for (const auto &path : {incoming_, outgoing_}) {
             detail::check(database_->GetEnv()->CreateDirIfMissing(path));
+            detail::make_private(path);
             detail::empty_directory(*database_->GetEnv(), path);
         }
     }

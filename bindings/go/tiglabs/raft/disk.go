@@ -57,6 +57,9 @@ func (d *disk) open() error {
 	}
 	go d.route(events)
 
+	if err := ownDir(filepath.Join(d.home, "log")); err != nil {
+		return err
+	}
 	if d.directory, err = os.Stat(filepath.Join(d.home, "log")); err != nil {
 		return err
 	}

@@ -39,7 +39,7 @@ func (d oldDir) token() (uint64, error) {
 }
 
 func (d oldDir) startDraft() error {
-	return errors.Join(d.remove(draftName), os.Mkdir(d.path(draftName), 0o755))
+	return errors.Join(d.remove(draftName), os.Mkdir(d.path(draftName), privateMode))
 }
 
 func (d oldDir) addToDraft(name string, data []byte) error {

@@ -11,7 +11,11 @@ import (
 	"os"
 	"path/filepath"
 	"syscall"
+
+	"raftyard/tiglabs/raft/logger"
 )
+
+const privateMode = 0o700
 
 // replaceFile writes a file atomically and durably. It also reports the write errors that produce ignores.
 func replaceFile(path string, produce func(*bufio.Writer) error) error {
@@ -30,7 +34,19 @@ func replaceFile(path string, produce func(*bufio.Writer) error) error {
 	return syncDir(filepath.Dir(path))
 }
 
-// makeDir creates a directory and its missing ancestors durably.
+// ownDir is makeDir for a directory that contains only the server's files. It also makes an existing directory private.
+func ownDir(path string) error {
+	if err := makeDir(path); err != nil {
+		return err
+	}
+
+	if err := os.Chmod(path, privateMode); err != nil {
+		logger.Warn("other users may be able to read %s; make this user its owner: %v", path, err)
+	}
+	return nil
+}
+
+// makeDir creates a directory and its missing ancestors durably. Only their owner can enter them.
 func makeDir(path string) error {
 	if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -40,7 +56,7 @@ func makeDir(path string) error {
 	if err := makeDir(parent); err != nil {
 		return err
 	}
-	return errors.Join(os.MkdirAll(path, 0o755), syncDir(parent))
+	return errors.Join(os.MkdirAll(path, privateMode), syncDir(parent))
 }
 
 func syncDir(path string) error {

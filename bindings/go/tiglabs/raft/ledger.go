@@ -72,7 +72,7 @@ func (l *ledger) load() error {
 
 	path := filepath.Join(l.dir, installationName)
 	err := errors.Join(
-		makeDir(l.dir),
+		ownDir(l.dir),
 		readJSON(path, &l.installation),
 		readNumbered(l.dir, ".raft", func(id uint64, entry ledgerEntry) { l.rafts.Store(id, entry) }),
 		readNumbered(l.dir, ".home", func(id uint64, home string) { l.homes.Store(id, home) }),

@@ -71,7 +71,7 @@ type slot struct {
 
 func openRegistry(d *disk) (*registry, error) {
 	g := &registry{ctx: d.ctx, disk: d, dir: filepath.Join(d.home, "rafts"), started: time.Now()}
-	if err := makeDir(g.dir); err != nil {
+	if err := ownDir(g.dir); err != nil {
 		return nil, err
 	}
 

@@ -26,6 +26,16 @@ inline constexpr char VERSION_KEY[] = "";
 inline constexpr char RECORDS_FAMILY[] = "raftyard-records";
 inline constexpr size_t RECORD_KEY_BYTES_MAX = 32;
 
+// Gives a directory the mode 0700 if it is on this host. An `Env` has no permissions.
+inline void make_private(const std::filesystem::path &directory) {
+    std::error_code error;
+    std::filesystem::permissions(directory, std::filesystem::perms::owner_all, error);
+    if (!error || error == std::errc::no_such_file_or_directory) return;
+
+    std::fprintf(stderr, "raftyard: other users may be able to read %s; make this user its owner: %s\n",
+                 directory.c_str(), error.message().c_str());
+}
+
 // If the fsync of the manifest fails, an ingestion deletes its tables although the manifest may list them, and the
 // database never opens again. This class leaves those tables to RocksDB's periodic search for obsolete files.
 class KeepIngestedTables : public rocksdb::FileSystemWrapper {
@@ -70,6 +80,10 @@ public:
         synced_ = std::make_shared<SyncedFiles>(disk_, directory + "/db", directory + "/synced");
         env_ = rocksdb::NewCompositeEnv(watch_reads(std::make_shared<KeepIngestedTables>(synced_)));
         for (const char *name : {"/db", "/synced", "/corrupt-tables"}) create_durably(directory + name);
+        // An `Env` need not keep its files on this host, where the same path may be an unrelated directory.
+        if (std::filesystem::exists(directory + "/db")) {
+            for (const char *name : {"", "/db", "/synced", "/corrupt-tables"}) make_private(directory + name);
+        }
         corrupt_ = std::make_shared<CorruptTables>(Markers(files, directory + "/corrupt-tables"));
 
         options.env = env_.get();
@@ -180,7 +194,10 @@ private:
     void create_durably(const std::filesystem::path &directory) {
         if (directory == directory.root_path() || env_->FileExists(directory).ok()) return;
         create_durably(directory.parent_path());
+        bool is_new_on_host = !std::filesystem::exists(directory);
         check(env_->CreateDirIfMissing(directory));
+        if (is_new_on_host) make_private(directory);
+
         std::unique_ptr<rocksdb::Directory> parent;
         check(env_->NewDirectory(directory.parent_path(), &parent));
         check(parent->Fsync());

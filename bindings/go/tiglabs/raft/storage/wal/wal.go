@@ -31,12 +31,12 @@ type Storage struct {
 	dir string
 }
 
-// NewStorage creates dir if it is missing. The config may be nil.
+// NewStorage creates dir if it is missing, with the mode 0700. The config may be nil.
 func NewStorage(dir string, config *Config) (*Storage, error) {
 	if config != nil && config.TruncateFirstDummy {
 		return nil, errors.New("wal: TruncateFirstDummy is not supported; submit the initial data as commands")
 	}
-	if err := os.MkdirAll(dir, 0o755); err != nil {
+	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
 	}
 	absolute, err := filepath.Abs(dir)
