@@ -206,6 +206,33 @@ func (g Group) ReadBarrier(ctx context.Context, mode ReadMode) (uint64, error) {
 	})
 }
 
+// A Lease is the time in which no other replica can become the leader, unless the leader transfers its leadership.
+type Lease struct {
+	Term uint64
+	End  time.Time
+}
+
+type leaseResult struct {
+	term      uint64
+	remaining time.Duration
+}
+
+var asLease = resultsAs(func(r *C.raftyard_result) leaseResult { return leaseResult{uint64(r.term), goDuration(r.number)} })
+
+// Lease returns this leader's lease. It fails like a read with [ReadLease], and during a transfer. The leader also
+// transfers its leadership automatically, for example if its disk is full, so use [Group.ReadBarrier] for a
+// linearizable read.
+func (g Group) Lease(ctx context.Context) (Lease, error) {
+	start := time.Now()
+	result, err := asLease.awaitOn(ctx, g.shard(), func(n *C.raftyard_node, r C.raftyard_reply) {
+		C.raftyard_group_lease(n, g.id, r)
+	})
+	if err != nil {
+		return Lease{}, err
+	}
+	return Lease{Term: result.term, End: start.Add(result.remaining)}, nil
+}
+
 // ChangeMembers changes the members, and returns the index of the change. This node must be the leader.
 func (g Group) ChangeMembers(ctx context.Context, c MembershipChange) (uint64, error) {
 	return asIndex.await(ctx, g.host, func(n *C.raftyard_node, r C.raftyard_reply) {

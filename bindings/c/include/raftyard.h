@@ -1651,6 +1651,11 @@ raftyard_code raftyard_group_read_barrier(const struct raftyard_node *node,
                                           uint32_t mode,
                                           struct raftyard_reply reply);
 
+// Sets `number` to the microseconds for which this leader's lease lasts, and `term` to its term. Add the microseconds
+// to a time that you have read before the call. No other replica can become the leader until then, unless this leader
+// transfers its leadership. The request fails like a read with `RAFTYARD_READ_LEASE`, and during a transfer.
+raftyard_code raftyard_group_lease(const struct raftyard_node *node, uint64_t group, struct raftyard_reply reply);
+
 // Like `raftyard_group_read` on any replica, but the data may be outdated by up to `staleness_max_us` microseconds.
 raftyard_code raftyard_group_read_stale(const struct raftyard_node *node,
                                         uint64_t group,

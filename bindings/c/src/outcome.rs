@@ -14,7 +14,7 @@ use crate::status::{Comparison, GroupStatus};
 use crate::values::{Arena, Slice, Text, free, id_or_zero, microseconds};
 use raftyard_node::Bytes;
 use raftyard_node::entries::{LogIndex, LogPosition};
-use raftyard_node::requests::{Applied, Changed, ReadAnswer};
+use raftyard_node::requests::{Applied, Changed, Lease, ReadAnswer};
 use std::mem::MaybeUninit;
 use std::ptr;
 
@@ -149,6 +149,12 @@ impl From<Applied> for Outcome {
 impl From<ReadAnswer> for Outcome {
     fn from(ReadAnswer { index, response }: ReadAnswer) -> Outcome {
         Outcome::from(response).with(|fields, _| fields.index = index.0)
+    }
+}
+
+impl From<Lease> for Outcome {
+    fn from(Lease { term, remaining }: Lease) -> Outcome {
+        Outcome::from(microseconds(Some(remaining))).with(|fields, _| fields.term = term.0)
     }
 }
 

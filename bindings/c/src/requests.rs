@@ -94,6 +94,14 @@ pub extern "C" fn raftyard_group_read_barrier(node: Option<&Node>, group: u64, m
     reply.deliver(node, |node| Ok(node.timed_group(group)?.read_barrier(read_mode(mode)?)))
 }
 
+/// Sets `number` to the microseconds for which this leader's lease lasts, and `term` to its term. Add the microseconds
+/// to a time that you have read before the call. No other replica can become the leader until then, unless this leader
+/// transfers its leadership. The request fails like a read with `RAFTYARD_READ_LEASE`, and during a transfer.
+#[unsafe(no_mangle)]
+pub extern "C" fn raftyard_group_lease(node: Option<&Node>, group: u64, reply: Reply) -> Code {
+    reply.deliver(node, |node| Ok(node.group(group)?.lease()))
+}
+
 /// Like `raftyard_group_read` on any replica, but the data may be outdated by up to `staleness_max_us` microseconds.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_group_read_stale(

@@ -69,6 +69,9 @@ public:
     template <class Reply = Wait> auto read_barrier(uint32_t mode, Reply reply = {}) const {
         return reply.send(raftyard_group_read_barrier, node_, id_, mode);
     }
+    template <class Reply = Wait> auto lease(Reply reply = {}) const {
+        return reply.send(raftyard_group_lease, node_, id_);
+    }
     template <class Reply = Wait>
     auto read_stale(std::chrono::microseconds staleness_max, std::string_view query, Reply reply = {}) const {
         return reply.send(raftyard_group_read_stale, node_, id_, detail::microseconds(staleness_max), bytes(query));

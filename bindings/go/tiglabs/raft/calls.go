@@ -13,7 +13,7 @@ import (
 // A call between two servers is one of these bytes, the raft's id, an argument and an optional payload. The reply is a
 // number. All numbers have 64 bits and are big-endian. A server replies 0 to a call that it does not know.
 const (
-	// callPing shows that the node is reachable.
+	// callPing shows that the node is reachable. A leader of version 0.1.5 needs the reply for its IsLeader.
 	callPing byte = iota
 	// callHandOver asks the leader to transfer its leadership to the caller. A node that does not lead replies no.
 	callHandOver

@@ -54,6 +54,9 @@ func (g group) TransferLeadership(ctx context.Context, to uint64) error {
 		return err
 	}
 
+	resume := g.replica.leadership.lease.suspend()
+	defer resume()
+
 	g.unanswered.Add(1)
 	defer g.noteAnswer(ctx)
 	return g.Group.TransferLeadership(ctx, logOf(status, to, 0))

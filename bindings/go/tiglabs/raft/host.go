@@ -35,7 +35,6 @@ type host struct {
 	strangeProtocol sync.Once
 	// closing orders CreateRaft before or after Stop.
 	closing sync.RWMutex
-	workers sync.WaitGroup
 	// callers counts the goroutines that may be calling the application or writing files. The library waits only for
 	// its own threads.
 	callers     atomic.Int64
@@ -88,10 +87,6 @@ func (h *host) start() error {
 	for core, port := range h.ports {
 		go acceptAll(h, port, uint16(core))
 	}
-
-	if h.config.LeaseCheck {
-		h.every(h.config.electionTimeout()/4, func() { go renewLeases(h) })
-	}
 	return nil
 }
 
@@ -114,7 +109,6 @@ func (h *host) close() {
 	h.disks.awaitClosed()
 	h.ledger.close()
 
-	h.workers.Wait()
 	for h.callers.Load() > 0 && pause(ctx, time.Millisecond) {
 	}
 }
@@ -186,14 +180,4 @@ func (h *host) sweepNow(ctx context.Context, id uint64) {
 	if d := h.disks.find(h.ledger.entry(id).Log); d != nil {
 		d.registry.sweepNow(ctx, id)
 	}
-}
-
-func (h *host) every(interval time.Duration, work func()) {
-	h.workers.Add(1)
-	go func() {
-		defer h.workers.Done()
-		for pause(h.ctx, interval) {
-			work()
-		}
-	}()
 }

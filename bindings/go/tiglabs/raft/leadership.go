@@ -7,12 +7,9 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"raftyard"
 )
-
-var processStart = time.Now()
 
 // reign is a leader and its term.
 type reign struct {
@@ -21,13 +18,12 @@ type reign struct {
 	ctx context.Context
 	// isAnnounced is set once HandleLeaderChange has returned.
 	isAnnounced atomic.Bool
-	// confirmed is the time since processStart at which this node, as the leader, last reached a majority.
-	confirmed atomic.Uint64
 }
 
 // leadership caches the leader. It does not use the engine's callback, which would wait for a blocked Apply.
 type leadership struct {
 	current atomic.Pointer[reign]
+	lease   lease
 	notices serial
 	// mu keeps an older status from replacing a newer status.
 	mu sync.Mutex
@@ -87,7 +83,6 @@ func (l *leadership) update(r *replica, leader, term uint64) {
 
 	next := &reign{leader: leader, term: term}
 	next.ctx, l.endReign = context.WithCancel(r.ctx)
-	next.confirmed.Store(uint64(time.Since(processStart)))
 
 	leads := leader == r.host.config.NodeID
 	release := func() {}
@@ -103,6 +98,9 @@ func (l *leadership) update(r *replica, leader, term uint64) {
 		l.announce(r, NoLeader)
 
 		isCurrent := !leads || awaitEarlierTerms(next.ctx, r)
+		if leads && isCurrent && r.host.config.LeaseCheck {
+			l.lease.follow(next, r)
+		}
 		release()
 		if isCurrent {
 			l.announce(r, leader)
@@ -157,46 +155,10 @@ func awaitEarlierTerms(ctx context.Context, r *replica) bool {
 // visible hides a leader until it has been announced, and this node's leadership after its lease has expired.
 func (l *leadership) visible(config *Config) (leader, term uint64) {
 	current := l.current.Load()
-
-	// With LeaseCheck, followers wait for two election timeouts.
-	expiry := time.Duration(current.confirmed.Load()) + config.electionTimeout()*3/2
-	hasExpired := current.leader == config.NodeID && config.LeaseCheck && time.Since(processStart) > expiry
+	hasExpired := current.leader == config.NodeID && config.LeaseCheck && !l.lease.isValid(current.term)
 
 	if hasExpired || !current.isAnnounced.Load() {
 		return NoLeader, current.term
 	}
 	return current.leader, current.term
-}
-
-// renewLeases pings each node once, and confirms the leaderships whose majority responds. The library's leader steps
-// down only after the longest election timeout, which is too late for applications that serve reads if IsLeader is true.
-func renewLeases(h *host) {
-	start := uint64(time.Since(processStart))
-	onReply := map[uint64][]func(){}
-	for _, r := range h.replicas() {
-		current := r.leadership.current.Load()
-		if current.leader != h.config.NodeID {
-			continue
-		}
-		voters, replies := r.peers.voters(), new(atomic.Int64)
-		for _, node := range voters {
-			onReply[node] = append(onReply[node], func() {
-				if 2*int(replies.Add(1)) > len(voters) {
-					raise(&current.confirmed, start)
-				}
-			})
-		}
-	}
-	for node := range onReply {
-		go func(node uint64) {
-			if node != h.config.NodeID {
-				if _, err := call(h, node, callPing, 0, 0); err != nil {
-					return
-				}
-			}
-			for _, count := range onReply[node] {
-				count()
-			}
-		}(node)
-	}
 }

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"raftyard/tiglabs/raft/storage"
 )
@@ -46,18 +47,52 @@ func TestLeadershipIsLostWhileApplyBlocks(t *testing.T) {
 	c.until(func() bool { return !n.IsLeader(testID) })
 }
 
+// The follower's server keeps running and replying to calls, but no heartbeat is acknowledged.
 func TestLeaseExpiresBeforeTheLeaderStepsDown(t *testing.T) {
-	c := newCluster(t, 2, 1, func(config *Config) {
-		config.LeaseCheck, config.Options["election_timeout_min"], config.Options["election_timeout_max"] = true, "5m", "10m"
-	}).createAll()
+	c := newCluster(t, 2, 1, withLease("400ms", "1h")).createAll()
 	n := c.nodes[0]
 	c.grow()
-	confirmed := func() uint64 { return n.host.(*host).replica(testID).leadership.current.Load().confirmed.Load() }
-	before := confirmed()
-	c.until(func() bool { return n.IsLeader(testID) && confirmed() > before })
-	c.nodes[1].Stop()
+
+	lease := &n.replica().leadership.lease
+	firstEnd := time.Now().Add(400 * time.Millisecond)
+	c.until(func() bool {
+		held := lease.held.Load()
+		return n.IsLeader(testID) && held != nil && held.End.After(firstEnd)
+	})
+
+	c.must(c.nodes[1].RemoveRaft(testID))
 	c.until(func() bool { return !n.IsLeader(testID) })
 	c.equal(n.Status(testID).State, "StateLeader")
+}
+
+// The target is stopped, so the transfer stays in progress.
+func TestLeaseEndsWhenATransferStarts(t *testing.T) {
+	c := newCluster(t, 2, 1, withLease("30m", "1h")).createAll()
+	n := c.nodes[0]
+	c.grow()
+	c.until(func() bool { return n.IsLeader(testID) })
+
+	c.must(c.nodes[1].RemoveRaft(testID))
+	r := n.replica()
+	go r.handOver(r.ctx, 2)
+
+	c.until(func() bool { return !n.IsLeader(testID) })
+	c.equal(n.Status(testID).State, "StateLeader")
+}
+
+func TestEachSuccessorGetsALease(t *testing.T) {
+	c := newCluster(t, 3, 3, func(config *Config) { config.LeaseCheck = true }).createAll()
+	for _, n := range c.nodes {
+		n.takesOver()
+	}
+}
+
+func withLease(timeoutMin, timeoutMax string) func(*Config) {
+	return func(config *Config) {
+		config.LeaseCheck = true
+		config.Options["election_timeout_min"] = timeoutMin
+		config.Options["election_timeout_max"] = timeoutMax
+	}
 }
 
 func TestTryToLeaderMovesTheLeadership(t *testing.T) {
