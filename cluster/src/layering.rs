@@ -32,7 +32,7 @@ const CONTROLLER_LAYERS: &[&[&str]] = &[
     &["lease", "merging", "presync", "view", "write_behind"],
     // The access to the catalog, and the parts that need little else.
     &["client"],
-    &["compat", "core_mover", "throttle"],
+    &["compat", "core_mover", "throttle", "trails"],
     &["integrity", "mismatches", "naming", "reporter", "requested_merges", "rollback"],
     &["importer", "recovering", "relocation", "replacing", "splitter", "survey", "watchdog"],
     &["last_known", "node_report"],

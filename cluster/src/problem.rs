@@ -15,7 +15,7 @@ const DELAY_SUFFIX: &str = " ms)";
 pub(crate) const UNSUPPORTED: &str = "unsupported";
 
 /// The causes that a request can have, with their labels. A [`Problem`] has the first label of its cause.
-pub(crate) const LABELS: [(Cause, &str); 30] = [
+pub(crate) const LABELS: [(Cause, &str); 32] = [
     (Cause::NotLeader, "not the leader"),
     (Cause::NoLeader, "no leader"),
     (Cause::LeaderChanged, "leader changed"),
@@ -46,6 +46,8 @@ pub(crate) const LABELS: [(Cause, &str); 30] = [
     (Cause::CatalogUnavailable, "catalog unavailable"),
     (Cause::NodeRemoved, "node removed"),
     (Cause::Corrupt, "data corrupt"),
+    (Cause::CommandFailed, "command failed"),
+    (Cause::RequestIdReused, "request id reused"),
 ];
 
 /// A cause with its details. It is displayed as the text of a `RequestError`.

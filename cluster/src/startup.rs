@@ -187,10 +187,10 @@ impl PreparedCluster {
         Ok(())
     }
 
-    /// Makes the node check its promise and announce its format as version 0.1.4 does.
+    /// Makes the node check its promise and announce its format as a release with that format does.
     #[cfg(feature = "simulation")]
-    pub fn imitate_format_2(&mut self) -> Result<(), OpenError> {
-        self.supported.format = MANIFEST_FORMAT;
+    pub fn imitate_format(&mut self, format: u32) -> Result<(), OpenError> {
+        self.supported.format = format;
         check_versions(self.supported, self.metadata.promised)
     }
 

@@ -8,6 +8,7 @@ use raftyard_node::GroupId;
 use raftyard_node::entries::{LogIndex, LogPosition, Term};
 use raftyard_node::machine::{Checksum, SnapshotSource};
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// An ordered key-value database that holds all partitions of a node.
 ///
@@ -21,9 +22,9 @@ use std::io;
 /// although it has lost a batch that was committed before.
 ///
 /// # Errors
-/// Every method returns an error only if the storage has failed. Raftyard then stops the affected replicas, except that
-/// a failed [`read`](PartitionStore::read) fails only its request. Report an invalid
-/// request in its response instead, because every replica would fail on it.
+/// An error means that the storage has failed, and Raftyard stops the affected replicas. There are two exceptions,
+/// which fail only their request: any error of [`read`](PartitionStore::read), and a
+/// [`BadCommand`](crate::StoreErrorKind::BadCommand) from [`WriteBatch::apply`].
 pub trait PartitionStore: Send + Sync + 'static {
     /// Returns all records, in any order.
     fn records(&self) -> io::Result<Vec<(Bytes, Bytes)>>;
@@ -212,6 +213,12 @@ pub struct Request<'a> {
     /// The position of a command in the partition's log, which is the same on all replicas. A query sees at least the commands up to
     /// its position.
     pub position: LogPosition,
+    /// Whether the request can fail alone. This is false only for a command that was proposed before all nodes ran
+    /// version 0.2.0, and for the commands of a `PartitionedNode`. Such a command must have the effect that it has on
+    /// version 0.1.5, because another replica may have applied it there.
+    pub is_checked: bool,
+    /// Receives the hash of a command's writes. It travels with the request, so that it passes through any wrapper.
+    pub(crate) writes: Option<&'a AtomicU64>,
 }
 
 impl<'a> Request<'a> {
@@ -219,7 +226,19 @@ impl<'a> Request<'a> {
     #[must_use]
     pub const fn new(key: &'a Bytes, data: &'a Bytes, range: &'a KeyRange) -> Request<'a> {
         let position = LogPosition { index: LogIndex(0), term: Term(0) };
-        Request { key, data, range, partition: GroupId(0), generation: 0, position }
+        Request { key, data, range, partition: GroupId(0), generation: 0, position, is_checked: true, writes: None }
+    }
+
+    /// Reports a hash of everything that this command has written. The replicas compare these hashes, and so notice
+    /// within seconds that a command is not deterministic. Call this once, at the end of [`WriteBatch::apply`].
+    ///
+    /// Equal writes should have an equal hash on all nodes, however the commands are batched. A difference only starts
+    /// a comparison of the [checksums](PartitionStore::checksum), which decides.
+    #[inline]
+    pub fn report_writes(&self, hash: u64) {
+        if let Some(writes) = self.writes {
+            writes.store(hash, Ordering::Relaxed);
+        }
     }
 
     pub(crate) const fn of(
@@ -229,7 +248,16 @@ impl<'a> Request<'a> {
         position: LogPosition,
     ) -> Request<'a> {
         let Descriptor { group, range, generation, .. } = partition;
-        Request { key, data, range, partition: *group, generation: *generation, position }
+        Request {
+            key,
+            data,
+            range,
+            partition: *group,
+            generation: *generation,
+            position,
+            is_checked: true,
+            writes: None,
+        }
     }
 }
 
@@ -237,6 +265,8 @@ impl<'a> Request<'a> {
 pub trait WriteBatch {
     /// Applies a command, and returns its response. The result must be deterministic, and the command must see the effects of
     /// the earlier commands in this batch.
+    ///
+    /// To reject a command, undo its writes and return [`BadCommand`](crate::StoreErrorKind::BadCommand).
     fn apply(&mut self, command: Request<'_>) -> io::Result<Bytes>;
 
     /// Deletes your data in `range`. A batch that clears a range contains no commands.

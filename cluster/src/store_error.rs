@@ -26,6 +26,10 @@ pub enum StoreErrorKind {
     NoSpace,
     /// The query is invalid, and would fail on every replica. Only that request fails.
     BadQuery,
+    /// The command is invalid, and the store has undone its writes. Only that request fails, and the batch continues.
+    ///
+    /// A command that is not [checked](crate::Request::is_checked) stops the replica instead.
+    BadCommand,
 }
 
 impl StoreErrorKind {
@@ -36,6 +40,7 @@ impl StoreErrorKind {
             StoreErrorKind::Corrupt => (io::ErrorKind::InvalidData, Cause::Corrupt),
             StoreErrorKind::NoSpace => (io::ErrorKind::StorageFull, Cause::DiskFull),
             StoreErrorKind::BadQuery => (io::ErrorKind::InvalidInput, Cause::InvalidRequest),
+            StoreErrorKind::BadCommand => (io::ErrorKind::InvalidInput, Cause::CommandFailed),
         };
 
         io_error(kind, cause, message.to_string())
@@ -49,6 +54,7 @@ impl StoreErrorKind {
             Cause::Corrupt => Some(StoreErrorKind::Corrupt),
             Cause::DiskFull => Some(StoreErrorKind::NoSpace),
             Cause::InvalidRequest => Some(StoreErrorKind::BadQuery),
+            Cause::CommandFailed => Some(StoreErrorKind::BadCommand),
             _ => None,
         }
     }

@@ -4,9 +4,9 @@ use crate::error::classify;
 use crate::journal::Journal;
 use lsm_tree::file::{CURRENT_VERSION_FILE, TABLES_FOLDER, fsync_directory, rewrite_atomic};
 use raftyard_cluster::{Space, StoreErrorKind};
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{DirBuilderExt, FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -16,6 +16,7 @@ const FORMAT: &[u8] = b"raftyard-lsm 1\n";
 const TREE: &str = "tree";
 /// The start of the name of each temporary file, including those of the engine.
 const TEMPORARY: &str = ".tmp";
+const PRIVATE_MODE: u32 = 0o700;
 /// A table has only a few sections.
 const SECTIONS_MAX: u32 = 1024;
 
@@ -48,6 +49,7 @@ impl Directory {
 
         if !marker.try_exists()? {
             self.check_unused()?;
+            self.make_private()?;
             let created = open(&tree)?;
             Journal::create(&tree)?;
 
@@ -62,6 +64,7 @@ impl Directory {
             return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
 
+        self.make_private()?;
         checked_manifest_id(&tree)?;
         entries(&tree.join(TABLES_FOLDER))?.iter().try_for_each(|table| check_section_count(table))?;
 
@@ -87,6 +90,20 @@ impl Directory {
         // The blocks that are reserved for root count as neither used nor free, as in the percentage of `df`.
         let capacity = disk.f_blocks.saturating_sub(disk.f_bfree) + disk.f_bavail;
         Ok(Space::new(capacity * disk.f_frsize, disk.f_bavail * disk.f_frsize))
+    }
+
+    /// The engine creates files that every user can read, so no other user may enter the directory. If it belongs to
+    /// another user, as the root of a mounted volume may, only the tree is closed.
+    fn make_private(&self) -> io::Result<()> {
+        let tree = self.path.join(TREE);
+
+        match self.handle.set_permissions(Permissions::from_mode(PRIVATE_MODE)) {
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                create_durably(&tree)?;
+                fs::set_permissions(tree, Permissions::from_mode(PRIVATE_MODE))
+            }
+            result => result,
+        }
     }
 
     /// Accepts an empty directory, and the remains of an interrupted creation.
@@ -158,7 +175,7 @@ fn section_count(table: &File) -> Option<u32> {
 
 fn create_durably(path: &Path) -> io::Result<()> {
     let missing = path.ancestors().take_while(|ancestor| !ancestor.exists()).count();
-    fs::create_dir_all(path)?;
+    DirBuilder::new().recursive(true).mode(PRIVATE_MODE).create(path)?;
 
     path.ancestors().skip(1).take(missing).try_for_each(fsync_directory)
 }

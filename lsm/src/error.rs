@@ -1,6 +1,9 @@
 //! Gives the engine's errors the kinds that a cluster acts on.
 
 use raftyard_cluster::StoreErrorKind;
+use std::any::Any;
+use std::collections::TryReserveError;
+use std::error::Error;
 use std::io;
 
 pub(crate) fn classify(error: impl Into<lsm_tree::Error>) -> io::Error {
@@ -16,6 +19,24 @@ pub(crate) fn classify(error: impl Into<lsm_tree::Error>) -> io::Error {
         },
         error => corrupt(format!("{error:?}")),
     }
+}
+
+/// Whether an error of the application's function comes from this host, so that the other replicas may not have it.
+pub(crate) fn is_local(error: &(dyn Error + 'static)) -> bool {
+    let Some(io_error) = error.downcast_ref::<io::Error>() else {
+        return error.is::<TryReserveError>() || error.source().is_some_and(is_local);
+    };
+
+    io_error.raw_os_error().is_some()
+        || io_error.kind() == io::ErrorKind::OutOfMemory
+        || is_corrupt(io_error)
+        || is_no_space(io_error)
+        || io_error.get_ref().is_some_and(|inner| is_local(inner))
+}
+
+pub(crate) fn panic_message(panic: &dyn Any) -> &str {
+    let formatted = panic.downcast_ref::<String>().map(String::as_str);
+    formatted.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no message")
 }
 
 /// Returns an error of the same kind with another message.

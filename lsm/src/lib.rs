@@ -24,6 +24,7 @@
 mod background;
 mod changes;
 mod collector;
+mod command_log;
 mod directory;
 mod engine;
 mod error;

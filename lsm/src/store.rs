@@ -2,18 +2,20 @@
 
 use crate::background::{Background, RETRY_PAUSE};
 use crate::changes::Changes;
+use crate::command_log::CommandLog;
 use crate::engine::Engine;
-use crate::error::{is_corrupt, is_no_space, reword};
+use crate::error::{is_corrupt, is_local, is_no_space, panic_message, reword};
 use crate::estimate;
 use crate::keys::{self, KEY_BYTES_MAX};
-use crate::transaction::{Transaction, View, clear, copy_pair};
+use crate::transaction::{Rules, Transaction, View, clear, copy_pair};
 use crate::transfer::{Sink, Source};
 use raftyard_cluster::{
-    Direction, KeyRange, PairVisitor, PartitionSink, PartitionStore, RecordChange, Request, Size, Space, WriteBatch,
-    checksum_of,
+    Direction, KeyRange, PairVisitor, PartitionSink, PartitionStore, RecordChange, Request, Size, Space,
+    StoreErrorKind, WriteBatch, checksum_of,
 };
 use raftyard_node::Bytes;
 use raftyard_node::machine::{Checksum, SnapshotSource};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Arc;
 use std::{fmt, io};
@@ -50,11 +52,12 @@ pub struct LsmStore {
 }
 
 impl LsmStore {
-    /// Opens or creates the store in `directory`, which must contain no other files.
+    /// Opens or creates the store in `directory`, which must contain no other files. Only its owner can enter
+    /// the directory afterwards.
     ///
-    /// `apply` applies a command deterministically, and returns its response. **An error or a panic stops the
-    /// replica**, so describe an invalid command in the response. A command whose key exceeds [`KEY_BYTES_MAX`] does
-    /// not reach `apply`, and gets the response `the key is too long`.
+    /// `apply` applies a command deterministically, and returns its response. An error or a panic undoes that
+    /// command, and fails only its request. A failure of the storage, of the operating system or of an allocation stops
+    /// the replica instead. A command whose key exceeds [`KEY_BYTES_MAX`] fails without reaching `apply`.
     ///
     /// `query` returns the response to a query. An error fails only that query.
     ///
@@ -123,7 +126,7 @@ impl PartitionStore for LsmStore {
     }
 
     fn begin(&self) -> io::Result<Box<dyn WriteBatch + '_>> {
-        Ok(Box::new(Batch { store: self, changes: Changes::default() }))
+        Ok(Box::new(Batch { store: self, changes: Changes::default(), log: CommandLog::default() }))
     }
 
     fn accepts_concurrent_batches(&self) -> bool {
@@ -142,10 +145,10 @@ impl PartitionStore for LsmStore {
 
     fn read(&self, query: Request<'_>) -> io::Result<Bytes> {
         let mut no_changes = Changes::default();
-        let view = View::new(&self.engine, &mut no_changes, query.range);
+        let view = View::new(&self.engine, &mut no_changes, query.range, Rules::Query);
 
         let result = (self.query)(query, &view);
-        view.finish(result)
+        view.finish(result)?
     }
 
     fn is_short_query(&self, key: &[u8], query: &[u8]) -> bool {
@@ -197,24 +200,53 @@ impl PartitionStore for LsmStore {
 struct Batch<'a> {
     store: &'a LsmStore,
     changes: Changes,
+    log: CommandLog,
+}
+
+impl Batch<'_> {
+    /// Runs the application's function. The outer error is a failure of the storage.
+    #[inline]
+    fn run(&mut self, command: Request<'_>, rules: Rules) -> io::Result<io::Result<Bytes>> {
+        let engine = &*self.store.engine;
+        self.log.start(&self.changes);
+
+        let view = View::new(engine, &mut self.changes, command.range, rules);
+        let mut transaction = Transaction { view, engine, log: &mut self.log };
+
+        let result =
+            catch_unwind(AssertUnwindSafe(|| (self.store.apply)(command, &mut transaction))).unwrap_or_else(|panic| {
+                Err(io::Error::other(format!("the command has panicked: {}", panic_message(&*panic))))
+            });
+        transaction.view.finish(result)
+    }
 }
 
 impl WriteBatch for Batch<'_> {
     fn apply(&mut self, command: Request<'_>) -> io::Result<Bytes> {
-        // Otherwise, a client could stop all replicas of a program that passes the error of `put` on.
-        if command.key.len() > KEY_BYTES_MAX {
-            return Ok("the key is too long".into());
+        let is_too_long = command.key.len() > KEY_BYTES_MAX;
+        if !command.is_checked {
+            return if is_too_long { Ok("the key is too long".into()) } else { self.run(command, Rules::Unchecked)? };
+        }
+        if is_too_long {
+            return Err(StoreErrorKind::BadCommand.error(format_args!("a key can have at most {KEY_BYTES_MAX} bytes")));
         }
 
-        let engine = &*self.store.engine;
-        let mut transaction = Transaction { view: View::new(engine, &mut self.changes, command.range), engine };
-
-        let result = (self.store.apply)(command, &mut transaction);
-        transaction.view.finish(result)
+        match self.run(command, Rules::Command)? {
+            Ok(response) => {
+                command.report_writes(self.log.digest());
+                Ok(response)
+            }
+            Err(error) if is_local(&error) => Err(error),
+            Err(error) => {
+                self.log.undo(&mut self.changes);
+                Err(StoreErrorKind::BadCommand.error(error))
+            }
+        }
     }
 
     fn clear(&mut self, range: &KeyRange) -> io::Result<()> {
-        clear(&self.store.engine, &mut self.changes, range);
+        self.log.start(&self.changes);
+        clear(&self.store.engine, &mut self.changes, &mut self.log, range);
         Ok(())
     }
 

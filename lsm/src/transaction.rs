@@ -1,8 +1,9 @@
 //! The access that a command or a query has to the keys of its partition.
 
 use crate::changes::Changes;
+use crate::command_log::CommandLog;
 use crate::engine::Engine;
-use crate::error::duplicate;
+use crate::error::{duplicate, panic_message};
 use crate::estimate;
 use crate::keys::{self, KEY_BYTES_MAX, Span};
 use crate::moment::{Moment, Pair};
@@ -10,6 +11,7 @@ use lsm_tree::Slice;
 use raftyard_cluster::{Direction, KeyRange, StoreErrorKind};
 use raftyard_node::Bytes;
 use std::ops::Deref;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{Arc, OnceLock};
 use std::{fmt, io};
 
@@ -17,16 +19,32 @@ use std::{fmt, io};
 pub const VALUE_BYTES_MAX: usize = 256 << 20;
 /// A range of up to this size is deleted key by key, so that small deletions do not enlarge the layout.
 const SMALL_RANGE_BYTES: u64 = 128 << 10;
+const BEYOND_PARTITION: &str = "the request reaches beyond its partition; keep keys that belong together in one unit \
+    with with_unit_length, or stay within the request's range";
 
 /// A consistent view of one partition.
 ///
-/// If the storage fails, the request fails even if your function ignores the error, because the function has then
-/// seen other data than on the other replicas.
+/// After an error of any method, the request fails even if your function ignores that error. A result is therefore
+/// never based on only a part of the data.
 pub struct View<'a> {
     moment: Arc<Moment>,
     changes: &'a mut Changes,
     range: &'a KeyRange,
+    rules: Rules,
+    /// The first failure of the storage.
     failure: OnceLock<io::Error>,
+    /// The first invalid call of the application's function.
+    mistake: OnceLock<io::Error>,
+}
+
+/// The kind of request, which decides what an invalid call does.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Rules {
+    Query,
+    Command,
+    /// A command that is not [checked](raftyard_cluster::Request::is_checked). Its ranges are cut off at the ends of
+    /// the partition, and its function may ignore an invalid call.
+    Unchecked,
 }
 
 impl<'a> View<'a> {
@@ -36,47 +54,101 @@ impl<'a> View<'a> {
     /// Fails if the key is outside the request's range, or if the storage has failed.
     pub fn get(&self, key: impl AsRef<[u8]>) -> io::Result<Option<Bytes>> {
         let key = self.checked_key(key.as_ref())?;
-        let value = self.watch(self.changes.get(&self.moment, &key))?;
+        let value = self.watch(|| self.changes.get(&self.moment, &key))?;
 
         Ok(value.as_deref().map(Bytes::copy_from_slice))
     }
 
-    /// Returns the keys and values that are both in `range` and in the request's range.
+    /// Returns the keys and values in `range`.
     ///
     /// # Errors
-    /// If the storage fails, the last item is an error.
+    /// The last item is an error if the storage fails, or if the scan needs keys outside the request's range. A scan
+    /// that you drop before it reaches the partition's boundary succeeds.
     pub fn scan<'b>(
         &'b self,
         range: &KeyRange,
         direction: Direction,
     ) -> impl Iterator<Item = io::Result<(Bytes, Bytes)>> + use<'a, 'b> {
-        let span = self.range.intersection(range).as_ref().map(keys::data_span);
-        let pairs = span.map(|span| self.changes.scan(&self.moment, span, direction)).into_iter().flatten();
+        let (is_left_out, is_right_out) = self.excess(range);
+        let starts_outside = if direction == Direction::Forward { is_left_out } else { is_right_out };
 
-        pairs.take_while(|_| self.failure.get().is_none()).map(|pair| self.watch(pair).map(copy_pair))
+        let span = self.range.intersection(range).filter(|_| !starts_outside).as_ref().map(keys::data_span);
+        let mut pairs = self.guard(|| span.map(|span| self.changes.scan(&self.moment, span, direction)));
+
+        let inside = std::iter::from_fn(move || {
+            let pairs = pairs.as_mut().filter(|_| self.failure.get().is_none())?;
+            self.watch(|| pairs.next().transpose()).transpose()
+        });
+        let outside = (is_left_out || is_right_out).then_some(BEYOND_PARTITION).into_iter();
+        inside.map(|pair| pair.map(copy_pair)).chain(outside.map(|message| Err(self.reject(message))))
     }
 
-    pub(crate) fn new(engine: &Engine, changes: &'a mut Changes, range: &'a KeyRange) -> View<'a> {
-        View { moment: engine.moment(), changes, range, failure: OnceLock::new() }
+    pub(crate) fn new(engine: &Engine, changes: &'a mut Changes, range: &'a KeyRange, rules: Rules) -> View<'a> {
+        View { moment: engine.moment(), changes, range, rules, failure: OnceLock::new(), mistake: OnceLock::new() }
     }
 
-    /// Returns the result of the application's function, unless the storage has failed.
-    pub(crate) fn finish(self, result: io::Result<Bytes>) -> io::Result<Bytes> {
-        self.failure.into_inner().map_or(result, Err)
+    /// Returns the result of the application's function, unless one of its calls has failed. The outer error is a
+    /// failure of the storage.
+    #[inline]
+    pub(crate) fn finish(self, result: io::Result<Bytes>) -> io::Result<io::Result<Bytes>> {
+        match self.failure.into_inner() {
+            Some(failure) => Err(failure),
+            None => Ok(self.mistake.into_inner().map_or(result, Err)),
+        }
     }
 
-    fn watch<T>(&self, result: io::Result<T>) -> io::Result<T> {
-        result.inspect_err(|error| drop(self.failure.set(duplicate(error))))
+    /// Returns whether `range` has keys before the partition, and whether it has keys after the partition.
+    fn excess(&self, range: &KeyRange) -> (bool, bool) {
+        let is_empty = range.end.as_ref().is_some_and(|end| *end <= range.start);
+        if is_empty || self.rules == Rules::Unchecked {
+            return (false, false);
+        }
+
+        let ends_after = |own: &Bytes| range.end.as_ref().is_none_or(|end| end > own);
+        (range.start < self.range.start, self.range.end.as_ref().is_some_and(ends_after))
+    }
+
+    /// Reads the storage, and remembers a failure.
+    #[inline]
+    fn watch<T>(&self, read: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        self.guard(read).inspect_err(|error| drop(self.failure.set(duplicate(error))))
+    }
+
+    #[inline]
+    fn guard<T>(&self, read: impl FnOnce() -> T) -> T {
+        guard(&self.failure, read)
     }
 
     fn checked_key(&self, key: &[u8]) -> io::Result<Slice> {
-        if !self.range.contains(key) {
-            let message = "a key is outside the request's partition; check it with range.contains first";
-            return Err(StoreErrorKind::BadQuery.error(message));
+        match self.rules {
+            _ if self.range.contains(key) => Ok(keys::data_key(key)),
+            // The function may have stored this text.
+            Rules::Unchecked => {
+                Err(self.reject("a key is outside the request's partition; check it with range.contains first"))
+            }
+            Rules::Query | Rules::Command => Err(self.reject(BEYOND_PARTITION)),
+        }
+    }
+
+    /// Returns the error for an invalid call, and makes the request fail.
+    #[cold]
+    fn reject(&self, message: &str) -> io::Error {
+        let kind = if self.rules == Rules::Command { StoreErrorKind::BadCommand } else { StoreErrorKind::BadQuery };
+        if self.rules != Rules::Unchecked {
+            self.mistake.get_or_init(|| kind.error(message));
         }
 
-        Ok(keys::data_key(key))
+        kind.error(message)
     }
+}
+
+/// Runs code of the engine. Its panic unwinds through the application's function, but is not the fault of that function.
+#[inline]
+fn guard<T>(failure: &OnceLock<io::Error>, run: impl FnOnce() -> T) -> T {
+    catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {
+        failure.get_or_init(|| io::Error::other(format!("the store has panicked: {}", panic_message(&*panic))));
+        resume_unwind(panic)
+    })
 }
 
 impl fmt::Debug for View<'_> {
@@ -90,6 +162,7 @@ impl fmt::Debug for View<'_> {
 pub struct Transaction<'a> {
     pub(crate) view: View<'a>,
     pub(crate) engine: &'a Engine,
+    pub(crate) log: &'a mut CommandLog,
 }
 
 impl Transaction<'_> {
@@ -103,10 +176,10 @@ impl Transaction<'_> {
         let value = value.as_ref();
         if key.len() > KEY_BYTES_MAX || value.len() > VALUE_BYTES_MAX {
             let message = format!("a key can have at most {KEY_BYTES_MAX} bytes, and a value {VALUE_BYTES_MAX} bytes");
-            return Err(StoreErrorKind::BadQuery.error(message));
+            return Err(self.view.reject(&message));
         }
 
-        self.write(key, Some(Slice::new(value)))
+        self.write(key, Some(value))
     }
 
     /// Deletes a key, if it exists.
@@ -117,18 +190,24 @@ impl Transaction<'_> {
         self.write(key.as_ref(), None)
     }
 
-    /// Deletes the keys that are both in `range` and in the request's range. The time and the memory are bounded,
-    /// however many keys there are.
+    /// Deletes the keys in `range`. The time and the memory are bounded, however many keys there are.
+    ///
+    /// If `range` exceeds the request's range, the command fails when your function returns.
     pub fn delete_range(&mut self, range: &KeyRange) {
-        if let Some(range) = self.view.range.intersection(range) {
-            clear(self.engine, self.view.changes, &range);
+        if self.view.excess(range) != (false, false) {
+            self.view.reject(BEYOND_PARTITION);
+        } else if let Some(range) = self.view.range.intersection(range) {
+            self.log.hash_deletion(&range);
+            guard(&self.view.failure, || clear(self.engine, self.view.changes, self.log, &range));
         }
     }
 
-    fn write(&mut self, key: &[u8], value: Option<Slice>) -> io::Result<()> {
-        let key = self.view.checked_key(key)?;
+    #[inline]
+    fn write(&mut self, key: &[u8], value: Option<&[u8]>) -> io::Result<()> {
+        let logical = self.view.checked_key(key)?;
 
-        self.view.changes.writes.insert(key, value);
+        self.log.hash_write(key, value);
+        self.log.insert(self.view.changes, logical, value.map(Slice::new));
         Ok(())
     }
 }
@@ -152,15 +231,15 @@ pub(crate) fn copy_pair((key, value): Pair) -> (Bytes, Bytes) {
 }
 
 /// Adds the deletion of a range to `changes`. This also works if the range is corrupt.
-pub(crate) fn clear(engine: &Engine, changes: &mut Changes, range: &KeyRange) {
+pub(crate) fn clear(engine: &Engine, changes: &mut Changes, log: &mut CommandLog, range: &KeyRange) {
     let span = keys::data_span(range);
     if span.is_empty() {
         return;
     }
 
-    changes.writes.extract_if(span.clone(), |_, _| true).for_each(drop);
+    log.note_removed(changes.writes.extract_if(span.clone(), |_, _| true));
     match keys_if_few(engine, &span) {
-        Some(keys) => changes.writes.extend(keys.into_iter().map(|key| (key, None))),
+        Some(keys) => keys.into_iter().for_each(|key| log.insert(changes, key, None)),
         None => changes.replaced.push((span, None)),
     }
 }

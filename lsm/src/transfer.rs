@@ -4,6 +4,7 @@
 //! in little-endian order. Backups and checksums consist of these bytes, so the format must never change.
 
 use crate::changes::{Changes, entry_bytes};
+use crate::command_log::CommandLog;
 use crate::engine::{Engine, StagedArea};
 use crate::error::duplicate;
 use crate::keys::{self, KEY_BYTES_MAX};
@@ -131,7 +132,7 @@ impl PartitionSink for Sink {
         let mut changes = Changes::default();
         match &self.staged {
             Some(staged) => changes.replaced.push((keys::data_span(replaced), Some(staged.area))),
-            None => clear(&self.engine, &mut changes, replaced),
+            None => clear(&self.engine, &mut changes, &mut CommandLog::default(), replaced),
         }
 
         changes.writes.append(&mut self.pending.writes);

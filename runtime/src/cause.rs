@@ -106,6 +106,10 @@ pub enum Cause {
     Other,
     /// A store has reported corrupt data, or the replicas that could serve the request are quarantined.
     Corrupt,
+    /// The application's function has failed on the command, and the store has undone that command.
+    CommandFailed,
+    /// A different command with the same request id has been applied.
+    RequestIdReused,
 }
 
 /// The payload of an [`io::Error`] whose cause is known.

@@ -13,13 +13,14 @@ use raftyard_node::{Configuration, GroupId, NodeId, ReplicaId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// The newest format of commands and records that this release supports. Version 0.1.3 supports format 1, and
-/// version 0.1.4 supports format 2.
-pub(crate) const FORMAT: u32 = 3;
+/// The newest format of commands and records that this release supports. Version 0.1.5 supports format 3.
+pub(crate) const FORMAT: u32 = 4;
 /// The format that has added the manifest.
 pub(crate) const MANIFEST_FORMAT: u32 = 2;
 /// The format that has added quarantines, the fences of request ids, imports, and requests over a range.
 const INTEGRITY_FORMAT: u32 = 3;
+/// The format that has added the commands that can fail alone, and whose effects the replicas compare.
+const CHECKED_FORMAT: u32 = 4;
 /// Maximum number of differing replicas that the catalog lists.
 const DIFFERING_MAX: usize = 256;
 
@@ -114,6 +115,11 @@ impl Manifest {
 
     pub(crate) const fn has_integrity_format(&self) -> bool {
         self.versions.has_integrity_format()
+    }
+
+    /// Whether all nodes know the command `Apply`, and everything else that version 0.2.0 has added.
+    pub(crate) const fn has_checked_commands(&self) -> bool {
+        self.versions.format >= CHECKED_FORMAT
     }
 
     /// Whether all nodes know the command `DeleteRange` and the query `Page`.

@@ -6,11 +6,15 @@ use super::workload::{Call, Part, Shard, range_of};
 use crate::events::PartitionEvent;
 use crate::range::Descriptor;
 use crate::store::{PartitionSink, PartitionStore, RecordChange, Request, WriteBatch};
+use crate::store_error::StoreErrorKind;
 use bytes::Bytes;
 use raftyard_node::machine::Checksum;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+
+/// Takes the place of the response to a command that has failed alone.
+const BAD_COMMAND: Bytes = Bytes::from_static(b"(an error of the kind BadCommand)");
 
 pub(super) struct Partitions(pub(super) Arc<dyn PartitionStore>);
 
@@ -23,6 +27,20 @@ impl Instance for Partitions {
     fn write(&self, parts: &[Part<'_>], before_commit: &mut dyn FnMut()) -> Checked<Responses> {
         let mut batch = self.0.begin()?;
         let responses = apply(&mut *batch, parts)?;
+
+        // The reference writes one entry at a time. It omits the failed commands, so their remains show in any other
+        // instance.
+        if let ([part], [Some(responses)]) = (parts, &responses[..])
+            && part.entries().len() == 1
+            && responses.contains(&BAD_COMMAND)
+        {
+            drop(batch);
+            batch = self.0.begin()?;
+
+            for (command, _) in part.commands().zip(responses).filter(|(_, response)| **response != BAD_COMMAND) {
+                apply_one(&mut *batch, &descriptor(part.shard), command)?;
+            }
+        }
         before_commit();
 
         let records: Vec<_> = parts.iter().flat_map(|part| records_at(part.shard, part.offsets.end)).collect();
@@ -136,12 +154,17 @@ pub(super) fn apply(batch: &mut dyn WriteBatch, parts: &[Part<'_>]) -> Checked<R
 
     for part in parts {
         let partition = descriptor(part.shard);
-        let apply =
-            |command: &Call| batch.apply(Request::of(&command.key, &command.data, &partition, command.position));
-        let responses = part.commands().map(apply).collect::<io::Result<_>>();
-        all.push(Some(responses.map_err(blame(Rule::BadInput, "apply"))?));
+        let responses = part.commands().map(|command| apply_one(batch, &partition, command));
+        all.push(Some(responses.collect::<Checked<_>>()?));
     }
     Ok(all)
+}
+
+fn apply_one(batch: &mut dyn WriteBatch, partition: &Descriptor, command: &Call) -> Checked<Bytes> {
+    match batch.apply(Request::of(&command.key, &command.data, partition, command.position)) {
+        Err(error) if StoreErrorKind::of(&error) == Some(StoreErrorKind::BadCommand) => Ok(BAD_COMMAND),
+        result => result.map_err(blame(Rule::BadInput, "apply")),
+    }
 }
 
 pub(super) fn descriptor(shard: &Shard) -> Descriptor {

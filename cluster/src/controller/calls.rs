@@ -9,7 +9,7 @@ use super::messages::{Briefing, Message, Presence};
 use super::node_report::NodeReporter;
 use super::recovering::Participant;
 use super::verifier::Verifier;
-use super::{compat, merging, mismatches, presync, survey};
+use super::{compat, merging, mismatches, presync, survey, trails};
 use crate::codec::{decode_extended, encode};
 use crate::router::{Envelope, Router, decline_request};
 use bytes::Bytes;
@@ -126,6 +126,9 @@ impl CallServer {
                 self.importer.compact(group).await;
                 call.reply(Bytes::new());
             }
+            Message::Trails(excerpts) => {
+                call.reply(encode(&trails::compare_trails(self.router.local(), sender, excerpts)))
+            }
             Message::Ping => call.reply(Bytes::new()),
             Message::Sync => drop(syncs.try_send(call)),
             message => {
@@ -187,7 +190,7 @@ impl ClusterCalls {
             }
             Message::Brief => Briefing::encode(self.leader.briefing()),
             Message::Confirm(..) | Message::Integrity(_) | Message::Ping | Message::Sync => return None,
-            Message::Import(..) | Message::Compact(_) => return None,
+            Message::Import(..) | Message::Compact(_) | Message::Trails(_) => return None,
         })
     }
 }

@@ -57,6 +57,7 @@ pub(super) async fn probe_format_1(router: &Router, node: NodeId, plan: &Bootstr
 
 /// Adapts to the nodes of format 1 that a poll's reply shows. Returns the reply's notes, which such a leader omits.
 pub(super) fn handle_notes(router: &Router, fills: &FillLimit, alive: &[NodeId], notes: Option<Notes>) -> Notes {
+    router.note_poll();
     if notes.as_ref().is_none_or(|notes| notes.nodes.len() < alive.len()) {
         router.stop_expecting_manifest();
     }

@@ -4,6 +4,7 @@ use crate::catalog::{BootstrapPlan, Entry, Head, Manifest, Versions};
 use crate::codec::{decode_extended, encode, encode_extended};
 use crate::health::Diagnosis;
 use crate::identity::ClusterId;
+use crate::local::Excerpt;
 use crate::names::NameTexts;
 use crate::partition::{Attempt, Import};
 use crate::quarantine::Mark;
@@ -69,6 +70,9 @@ pub(crate) enum Message {
     /// Asks a member to compact a partition's log. The reply is empty.
     Compact(GroupId),
     Recovery(RecoveryCall),
+    /// Asks a leader to compare the effects of recent commands. The reply has, for each excerpt, the `LogIndex` before
+    /// which the leader has compared it. Version 0.1.5 drops this and all later calls.
+    Trails(Vec<Excerpt>),
 }
 
 impl Message {
@@ -81,6 +85,7 @@ impl Message {
                 | Message::Ping
                 | Message::Led { .. }
                 | Message::Brief
+                | Message::Trails(_)
                 | Message::Integrity(IntegrityCall::List { .. })
         )
     }

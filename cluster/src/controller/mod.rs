@@ -38,6 +38,7 @@ mod rollback;
 mod splitter;
 mod survey;
 mod throttle;
+mod trails;
 mod verification;
 mod verifier;
 mod view;
@@ -183,7 +184,9 @@ pub(crate) fn for_cluster(
         };
 
         let cluster = join5(following, reporter.run(&warnings), measuring, leader.run(), upkeep);
-        join4(partitions, cluster, auditor.run_comparisons(&catalog), investigate_symptoms(&catalog)).await;
+        let checks =
+            join3(auditor.run_comparisons(&catalog), investigate_symptoms(&catalog), trails::report_trails(&catalog));
+        join3(partitions, cluster, checks).await;
     };
     (handles, Box::pin(work))
 }

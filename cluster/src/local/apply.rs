@@ -7,31 +7,39 @@ mod integrity;
 use super::gate::Scope;
 use super::loads::Load;
 use super::monitor::Work;
+use super::trails::{Effect, Effects};
 use super::{Hosted, Local, Transaction, invalid_request, no_record, unknown_command};
 use crate::catalog::CATALOG;
 use crate::codec::{decode, encode, is_stray};
 use crate::error::Rejection;
 use crate::events::PartitionEvent;
 use crate::partition::{
-    Attempt, ClientId, Command, EPOCHS_KEPT, LastCommand, Members, Phase, Record, Reply, Ticket, Token, Verdict,
+    Attempt, ClientId, Command, EPOCHS_KEPT, FailedCommand, LastCommand, Members, Phase, Record, Reply, Ticket, Token,
+    Verdict, Write,
 };
 use crate::store::Request;
+use crate::store_error::StoreErrorKind;
 use bytes::Bytes;
 use raftyard_node::GroupId;
-use raftyard_node::entries::LogPosition;
+use raftyard_node::entries::{LogIndex, LogPosition};
 use raftyard_node::store::GroupBatch;
 use raftyard_raft::{Entry, EntryKind};
 use std::hint::black_box;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 /// The store gets data of at least this size as a slice of its entry. On a follower, the entries of an append share one
 /// allocation, which a store keeps alive if it keeps the slice. This is a quarter of the default `append_bytes_max`.
 const SLICED_BYTES_MIN: usize = 256 << 10;
+/// Maximum number of characters that the caller receives of a failed command's error.
+const ERROR_CHARS_MAX: usize = 1000;
 
 /// The state that the parts of a batch share.
+#[derive(Default)]
 struct Scratch {
     loads: Vec<Load>,
+    effects: Effects,
     /// The key and the data of the last write. Except for large data, they are copies, so that a store that keeps them
     /// does not keep a much larger buffer.
     key: Bytes,
@@ -98,7 +106,11 @@ fn apply_together(local: &Local, batch: &mut [GroupBatch<'_>]) -> io::Result<()>
         Transaction::begin(local, Work::Transaction, &|| scope_of(local, batch))
     }?;
 
-    let mut scratch = Scratch { loads: Vec::with_capacity(batch.len()), key: Bytes::new(), data: Bytes::new() };
+    let mut scratch = Scratch {
+        loads: Vec::with_capacity(batch.len()),
+        effects: Effects::with_capacity(batch.len(), commands),
+        ..Scratch::default()
+    };
     transaction.timer.set_size(commands, bytes + commands * size_of::<Entry>());
     transaction.trim_journal();
 
@@ -117,6 +129,9 @@ fn apply_together(local: &Local, batch: &mut [GroupBatch<'_>]) -> io::Result<()>
         }
     }
     local.loads.count(scratch.loads);
+
+    // The commit publishes the positions, and a replica that has applied an entry must know its effect.
+    local.trails.add(&scratch.effects);
     transaction.end()
 }
 
@@ -150,20 +165,18 @@ fn apply_part(
     let (mut requests, mut bytes) = (0, 0);
     for command in part.commands() {
         let position = LogPosition { index: command.index, term: command.term };
-        if let Some((key, data)) = Command::decode_plain_write(command.data) {
-            (requests, bytes) = (requests + 1, bytes + command.data.len() as u64);
-            let (key, data) = scratch.arguments(command.data, key, data);
-            let reply = partition.write_if_new(key, data, Verdict::New, position)?;
-            partition.respond(part, reply);
-            partition.hosted.position = position;
-            continue;
-        }
-        if let Some((key, data, token)) = Command::decode_unique_write(command.data) {
+        if let Some(Write { key, data, token, is_checked }) = Write::decode(command.data) {
             requests += 1;
             bytes += command.data.len() as u64;
 
             let (key, data) = scratch.arguments(command.data, key, data);
-            let reply = partition.write_unique(key, data, &token, position)?;
+            let mut writes = is_checked.then(AtomicU64::default);
+            let call = Call { key, data, position, writes: writes.as_ref() };
+            let reply = partition.write_with(call, token.as_ref())?;
+
+            if let Some(writes) = &mut writes {
+                scratch.effects.push(group, position.index, effect_of(&reply, *writes.get_mut()));
+            }
             partition.respond(part, reply);
             partition.hosted.position = position;
             continue;
@@ -208,6 +221,14 @@ fn apply_part(
     Ok(())
 }
 
+#[inline]
+const fn effect_of(reply: &Reply, writes: u64) -> Effect {
+    match reply {
+        Reply::CommandFailed(_) => Effect::FAILED,
+        _ => Effect::of_writes(writes),
+    }
+}
+
 /// Replaces `buffer` with a copy of `data`. Reuses the allocation if it has the same size and the store has not kept it.
 #[inline]
 fn overwrite<'a>(buffer: &'a mut Bytes, data: &[u8]) -> &'a Bytes {
@@ -234,9 +255,12 @@ pub(super) fn replay(transaction: &mut Transaction<'_>, group: GroupId, entries:
                 drop(partition.write_once(&key, &data, &ticket, entry.position())?)
             }
             Some(Command::WriteUnique { key, data, token }) => {
-                // A skipped `Relink` has raised the generation in the later fences, but has moved no key.
-                let token = token.with_generation_max(partition.hosted.record.descriptor.generation);
-                drop(partition.write_unique(&key, &data, &token, entry.position())?)
+                partition.replay_write(Call::unchecked(&key, &data, entry.position()), Some(token))?;
+            }
+            Some(Command::Apply { key, data, token }) => {
+                let call =
+                    Call { key: &key, data: &data, position: entry.position(), writes: Some(&AtomicU64::new(0)) };
+                partition.replay_write(call, token)?;
             }
             Some(Command::Expire { epoch }) => drop(partition.expire(epoch, 1)),
             Some(Command::EndEpoch { epoch }) => drop(partition.expire(epoch, EPOCHS_KEPT)),
@@ -252,6 +276,22 @@ pub(super) fn replay(transaction: &mut Transaction<'_>, group: GroupId, entries:
     }
     partition.save();
     Ok(())
+}
+
+/// The arguments for one call of the store's `apply`.
+#[derive(Clone, Copy)]
+struct Call<'a> {
+    key: &'a Bytes,
+    data: &'a Bytes,
+    position: LogPosition,
+    /// Receives the hash of the writes. Only a [checked](Request::is_checked) command has it.
+    writes: Option<&'a AtomicU64>,
+}
+
+impl<'a> Call<'a> {
+    const fn unchecked(key: &'a Bytes, data: &'a Bytes, position: LogPosition) -> Call<'a> {
+        Call { key, data, position, writes: None }
+    }
 }
 
 /// A partition whose commands are being applied.
@@ -295,11 +335,12 @@ impl Applying<'_, '_> {
         session: Option<(ClientId, u64)>,
         position: LogPosition,
     ) -> io::Result<Reply> {
-        let Some((client, stamp)) = session else { return self.write_if_new(key, data, Verdict::New, position) };
+        let call = Call::unchecked(key, data, position);
+        let Some((client, stamp)) = session else { return self.write_if_new(call, Verdict::New) };
         let (group, &Record { horizon, sessions_max, .. }) = (self.hosted.record.group(), &*self.hosted.record);
         let verdict =
             self.transaction.with_aux_state(group, |aux_state, _| aux_state.legacy.check(client, stamp, horizon));
-        let (is_new, reply) = (verdict == Verdict::New, self.write_if_new(key, data, verdict, position)?);
+        let (is_new, reply) = (verdict == Verdict::New, self.write_if_new(call, verdict)?);
         if let (true, Reply::Response(response)) = (is_new, &reply) {
             let session = vec![(client, LastCommand { stamp, response: response.clone() })];
             self.transaction.with_aux_state(group, |aux_state, records| aux_state.add_legacy(group, session, records));
@@ -308,16 +349,31 @@ impl Applying<'_, '_> {
         Ok(reply)
     }
 
+    #[inline]
+    fn write_with(&mut self, call: Call<'_>, token: Option<&Token>) -> io::Result<Reply> {
+        match token {
+            Some(token) => self.write_unique(call, token),
+            None => self.write_if_new(call, Verdict::New),
+        }
+    }
+
+    fn replay_write(&mut self, call: Call<'_>, token: Option<Token>) -> io::Result<()> {
+        // A skipped `Relink` has raised the generation in the later fences, but has moved no key.
+        let token = token.map(|token| token.with_generation_max(self.hosted.record.descriptor.generation));
+        self.write_with(call, token.as_ref()).map(drop)
+    }
+
+    /// A failed command leaves no session, so its repetition runs again.
     #[inline(never)]
-    fn write_unique(&mut self, key: &Bytes, data: &Bytes, token: &Token, position: LogPosition) -> io::Result<Reply> {
+    fn write_unique(&mut self, call: Call<'_>, token: &Token) -> io::Result<Reply> {
         let descriptor = &self.hosted.record.descriptor;
         let group = descriptor.group;
         let verdict = self.transaction.with_aux_state(group, |aux_state, _| aux_state.check(token, descriptor));
         let is_new = matches!(verdict, Verdict::New);
 
-        let reply = self.write_if_new(key, data, verdict, position)?;
+        let reply = self.write_if_new(call, verdict)?;
         if is_new && let Reply::Response(response) = &reply {
-            self.transaction.record_response(group, token, key, response);
+            self.transaction.record_response(group, token, call.key, response);
         }
         Ok(reply)
     }
@@ -326,7 +382,8 @@ impl Applying<'_, '_> {
         let group = self.hosted.record.group();
         let verdict = self.transaction.with_aux_state(group, |aux_state, _| aux_state.check_ticket(ticket));
 
-        let (is_new, reply) = (verdict == Verdict::New, self.write_if_new(key, data, verdict, position)?);
+        let (is_new, reply) =
+            (verdict == Verdict::New, self.write_if_new(Call::unchecked(key, data, position), verdict)?);
         if let (true, Reply::Response(response)) = (is_new, &reply) {
             self.transaction.with_aux_state(group, |aux_state, _| {
                 aux_state.sessions.record(ticket, key, response.clone(), position.index)
@@ -336,13 +393,8 @@ impl Applying<'_, '_> {
     }
 
     #[inline]
-    fn write_if_new(
-        &mut self,
-        key: &Bytes,
-        data: &Bytes,
-        verdict: Verdict,
-        position: LogPosition,
-    ) -> io::Result<Reply> {
+    fn write_if_new(&mut self, call: Call<'_>, verdict: Verdict) -> io::Result<Reply> {
+        let Call { key, data, position, writes } = call;
         let (record, range) = (&self.hosted.record, &self.hosted.record.descriptor.range);
         if !record.is_serving() || !range.contains(key) {
             return Ok(Reply::Elsewhere(Arc::clone(record)));
@@ -352,8 +404,32 @@ impl Applying<'_, '_> {
             return Ok(reply);
         }
 
-        let result = self.transaction.batch()?.apply(Request::of(key, data, &record.descriptor, position));
-        Ok(Reply::Response(result.inspect_err(|error| self.note_failed_command(error, position.index))?))
+        let is_checked = writes.is_some();
+        let request = Request { is_checked, writes, ..Request::of(key, data, &record.descriptor, position) };
+
+        match self.transaction.batch()?.apply(request) {
+            Ok(response) => Ok(Reply::Response(response)),
+            Err(error) => self.handle_error(error, position.index, is_checked),
+        }
+    }
+
+    /// Returns the reply to a command that fails alone. Any other error stops the replica.
+    #[cold]
+    fn handle_error(&self, mut error: io::Error, index: LogIndex, is_checked: bool) -> io::Result<Reply> {
+        if StoreErrorKind::of(&error) == Some(StoreErrorKind::BadCommand) {
+            if is_checked {
+                let record = &self.hosted.record;
+                let error = error.to_string().chars().take(ERROR_CHARS_MAX).collect();
+                let failure = FailedCommand { group: record.group(), index, members: record.members.clone(), error };
+                return Ok(Reply::CommandFailed(Box::new(failure)));
+            }
+
+            // A replica on version 0.1.5 stops at this entry, so no other replica may pass it.
+            error = io::Error::other(error.to_string());
+        }
+
+        self.note_failed_command(&error, index);
+        Err(error)
     }
 
     /// A frozen source must not change, because the replicas of its target absorb it at different positions of its log.
@@ -450,7 +526,8 @@ impl Applying<'_, '_> {
             }
             Command::Judge { range, rulings } => return Ok(self.judge(&range, &rulings, position.index)),
             Command::DeleteRange { range, token } => return self.delete_range(&range, &token, position),
-            Command::Write { .. }
+            Command::Apply { .. }
+            | Command::Write { .. }
             | Command::WriteOnce { .. }
             | Command::WriteUnique { .. }
             | Command::Expire { .. }

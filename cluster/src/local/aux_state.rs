@@ -47,7 +47,7 @@ impl AuxState {
     /// Checks a command of format 3. Its request id may have been applied before the upgrade.
     #[inline]
     pub(super) fn check(&self, token: &Token, partition: &Descriptor) -> Verdict {
-        if let Token::Id { id, .. } = token
+        if let Token::Id { id, .. } | Token::Named { id, .. } = token
             && let Some(verdict) = self.sessions.find_id(id)
         {
             return verdict;

@@ -28,6 +28,7 @@ impl Local {
             affiliation.set_credentials(Credentials { identity, version_min, ..affiliation.credentials() });
         }
         self.is_restoring.store(manifest.is_restoring(), Ordering::Relaxed);
+        self.has_checked_commands.fetch_or(manifest.has_checked_commands(), Ordering::Relaxed);
         self.integrity.follow_manifest(&manifest);
         let old = self.manifest.update(|known| known.replace(Arc::clone(&manifest)));
 
@@ -43,6 +44,12 @@ impl Local {
     /// Whether all nodes understand the commands that compare and quarantine replicas.
     pub(crate) fn has_integrity_format(&self) -> bool {
         self.with_manifest(|manifest| manifest.is_some_and(Manifest::has_integrity_format))
+    }
+
+    /// See [`Manifest::has_checked_commands`].
+    #[inline]
+    pub(crate) fn has_checked_commands(&self) -> bool {
+        self.has_checked_commands.load(Ordering::Relaxed)
     }
 
     /// Whether the node has promised a higher application version than it runs. It opens no partition meanwhile.

@@ -34,6 +34,7 @@ mod snapshots;
 mod succession;
 mod syncs;
 mod table;
+mod trails;
 mod transaction;
 mod writer;
 mod writes;
@@ -47,6 +48,7 @@ pub(crate) use reads::ShortQuery;
 pub(crate) use records::{Loaded, load as load_records};
 pub(crate) use samples::Samples;
 pub(crate) use table::{Hosted, Row, Table};
+pub(crate) use trails::{Excerpt, Trails};
 pub(crate) use transaction::Transaction;
 
 use crate::catalog::{CATALOG, Catalog, Head, Manifest};
@@ -98,6 +100,9 @@ pub(crate) struct Local {
     affiliation: OnceLock<Arc<Affiliation>>,
     captures: Captures,
     integrity: Integrity,
+    trails: Trails,
+    /// A copy from the manifest. Every command checks this.
+    has_checked_commands: AtomicBool,
     /// Whether the manifest shows a restore in progress. Every request checks this.
     is_restoring: AtomicBool,
     is_withdrawing: AtomicBool,
@@ -179,6 +184,13 @@ impl Local {
             affiliation: OnceLock::new(),
             captures: Captures::default(),
             integrity: Integrity::new(loaded.marks),
+            trails: Trails::default(),
+            has_checked_commands: loaded
+                .metadata
+                .manifest
+                .as_deref()
+                .is_some_and(Manifest::has_checked_commands)
+                .into(),
             is_restoring: AtomicBool::new(loaded.metadata.manifest.as_deref().is_some_and(Manifest::is_restoring)),
             is_withdrawing: AtomicBool::new(false),
             monitor: Monitor::default(),
@@ -231,6 +243,10 @@ impl Local {
 
     pub(crate) const fn integrity(&self) -> &Integrity {
         &self.integrity
+    }
+
+    pub(crate) const fn trails(&self) -> &Trails {
+        &self.trails
     }
 
     pub(crate) const fn monitor(&self) -> &Monitor {

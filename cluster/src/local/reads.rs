@@ -94,6 +94,9 @@ pub(super) fn read(local: &Local, group: GroupId, encoded: &Bytes) -> io::Result
             &routing_key
         }
         Query::Describe => return Ok(Reply::Record(record)),
+        Query::HasFailed(index) => {
+            return Ok(Reply::HasFailed(!local.is_quarantined(&record) && local.trails.has_failed(group, *index)));
+        }
         Query::Suspect(failed) => {
             local.integrity.note_symptom(group, Symptom::Query(failed.clone()));
             return Ok(Reply::Record(record));

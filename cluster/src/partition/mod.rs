@@ -7,7 +7,7 @@ mod pages;
 mod query_failure;
 mod sessions;
 
-pub(crate) use dedup::{Dedup, PAGE_BYTES, PageQueue, Stamp, Summary, Token, key_prefix};
+pub(crate) use dedup::{Dedup, Fingerprint, PAGE_BYTES, PageQueue, Stamp, Summary, Token, key_prefix};
 pub(crate) use import::{Import, ImportStep};
 pub(crate) use legacy_sessions::{ClientId, LastCommand, LegacySessions};
 pub use pages::Page;
@@ -33,8 +33,10 @@ pub(crate) const INITIAL_POSITION: LogPosition = LogPosition { index: LogIndex(1
 pub(crate) const KEY_BYTES_MAX: usize = 4096;
 /// The number of the variant [`Command::WriteUnique`].
 const WRITE_UNIQUE: u8 = 14;
-/// Maximum size of an encoded [`Token`].
-const TOKEN_BYTES_MAX: usize = 64;
+/// The number of the variant [`Command::Apply`].
+const APPLY: u8 = 20;
+/// Maximum size of an encoded `Option<Token>`.
+const TOKEN_BYTES_MAX: usize = 72;
 
 /// The members of a group, and the index of the entry that contains them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -174,6 +176,32 @@ pub(crate) enum Command {
         generation: u64,
         next: GroupId,
     },
+    /// Replaces `Write` and `WriteUnique` in format 4. The command can fail alone, and the replicas compare its effect.
+    Apply {
+        key: Bytes,
+        data: Bytes,
+        token: Option<Token>,
+    },
+}
+
+/// A command of the application, as one of the variants [`Command::Apply`], [`Command::WriteUnique`] and
+/// [`Command::Write`] without a session. Almost every entry is such a command, so it is not copied to decode it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Write<'a> {
+    pub(crate) key: &'a [u8],
+    pub(crate) data: &'a [u8],
+    pub(crate) token: Option<Token>,
+    /// Whether the variant is `Apply`.
+    pub(crate) is_checked: bool,
+}
+
+/// A command on which the leader's store has failed, and which that store has undone.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct FailedCommand {
+    pub(crate) group: GroupId,
+    pub(crate) index: LogIndex,
+    pub(crate) members: Members,
+    pub(crate) error: String,
 }
 
 /// The kind of view that a capture takes.
@@ -204,6 +232,8 @@ pub(crate) enum Query {
     Page(PageQuery),
     /// Like `Export`, but the snapshot does not exceed this range.
     ExportRange(KeyRange),
+    /// Asks whether the replica has failed on the command at this index. This needs format 4.
+    HasFailed(LogIndex),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -236,36 +266,44 @@ pub(crate) enum Reply {
     Fenced(Fence),
     /// The request's id has been applied before, but the partition no longer has the response.
     ResponseEvicted,
+    /// This and all later variants need format 4.
+    CommandFailed(Box<FailedCommand>),
+    /// A different command with the request's id has been applied. This attempt has had no effect.
+    IdReused,
+    HasFailed(bool),
+}
+
+impl<'a> Write<'a> {
+    #[inline]
+    pub(crate) fn encode(&self, buffers: &Buffers) -> Bytes {
+        let mut encoded = [0; TOKEN_BYTES_MAX];
+        let fits = "every token fits";
+
+        let (number, token) = match (self.is_checked, &self.token) {
+            (true, None) => (APPLY, NONE),
+            (true, token) => (APPLY, &*postcard::to_slice(token, &mut encoded).expect(fits)),
+            (false, None) => (0, NONE),
+            (false, Some(token)) => (WRITE_UNIQUE, &*postcard::to_slice(token, &mut encoded).expect(fits)),
+        };
+        encode_request(buffers, number, self.key, self.data, token)
+    }
+
+    #[inline]
+    pub(crate) fn decode(bytes: &'a [u8]) -> Option<Write<'a>> {
+        let number = [APPLY, 0, WRITE_UNIQUE].into_iter().find(|number| starts_with_variant(bytes, *number))?;
+        let ((key, data), rest) = postcard::take_from_bytes(&bytes[FIRST_VARIANT.len()..]).ok()?;
+
+        let token = match number {
+            0 | APPLY if rest == NONE => None,
+            APPLY => postcard::from_bytes(rest).ok()?,
+            WRITE_UNIQUE => Some(postcard::from_bytes(rest).ok()?),
+            _ => return None,
+        };
+        Some(Write { key, data, token, is_checked: number == APPLY })
+    }
 }
 
 impl Command {
-    /// Encodes a `Write` without a session.
-    pub(crate) fn encode_plain_write(buffers: &Buffers, key: &[u8], data: &[u8]) -> Bytes {
-        encode_request(buffers, key, data, NONE)
-    }
-
-    /// Returns the key and the data if these bytes encode a `Write` without a session.
-    #[inline]
-    pub(crate) fn decode_plain_write(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
-        let (key, rest) = first_field(bytes)?;
-        let (data, session) = postcard::take_from_bytes(rest).ok()?;
-        (session == NONE).then_some((key, data))
-    }
-
-    pub(crate) fn encode_unique_write(buffers: &Buffers, key: &[u8], data: &[u8], token: &Token) -> Bytes {
-        let mut encoded = [0; TOKEN_BYTES_MAX];
-        let token = postcard::to_slice(token, &mut encoded).expect("every token fits");
-
-        let [key_length, data_length] = &mut <[_; 2]>::default();
-        let start = variant(WRITE_UNIQUE);
-        buffers.concat([&start, length_of(key, key_length), key, length_of(data, data_length), data, token])
-    }
-
-    /// Returns the key, the data and the token if these bytes encode a `WriteUnique`.
-    pub(crate) fn decode_unique_write(bytes: &[u8]) -> Option<(&[u8], &[u8], Token)> {
-        postcard::from_bytes(bytes.strip_prefix(&variant(WRITE_UNIQUE))?).ok()
-    }
-
     /// Returns the child if these bytes encode a `Split`, or the source if they encode a `CommitMerge`. No other
     /// command changes a second partition.
     pub(crate) fn other_partition(bytes: &[u8]) -> Option<GroupId> {
@@ -280,13 +318,13 @@ impl Command {
 
     /// Whether these bytes encode an application's command or the end of an epoch, which affect no other partition.
     pub(crate) fn is_write(bytes: &[u8]) -> bool {
-        [0, 8, 9, WRITE_UNIQUE, 15].into_iter().any(|number| starts_with_variant(bytes, number))
+        [APPLY, 0, 8, 9, WRITE_UNIQUE, 15].into_iter().any(|number| starts_with_variant(bytes, number))
     }
 }
 
 impl Query {
     pub(crate) fn encode_read(buffers: &Buffers, key: &[u8], data: &[u8]) -> Bytes {
-        encode_request(buffers, key, data, &[])
+        encode_request(buffers, 0, key, data, &[])
     }
 }
 
@@ -315,20 +353,21 @@ impl Verdict {
             Verdict::Duplicate(response) => Some(Reply::Response(response)),
             Verdict::Expired(horizon) => Some(Reply::Expired(horizon)),
             Verdict::ResponseEvicted => Some(Reply::ResponseEvicted),
+            Verdict::IdReused => Some(Reply::IdReused),
             Verdict::Full => Some(Reply::SessionsFull),
             Verdict::Fenced(current) => Some(Reply::Fenced(current)),
         }
     }
 }
 
-fn encode_request(buffers: &Buffers, key: &[u8], data: &[u8], rest: &[u8]) -> Bytes {
+fn encode_request(buffers: &Buffers, number: u8, key: &[u8], data: &[u8], rest: &[u8]) -> Bytes {
     let [key_length, data_length] = &mut <[_; 2]>::default();
-    buffers.concat([FIRST_VARIANT, length_of(key, key_length), key, length_of(data, data_length), data, rest])
+    buffers.concat([&variant(number), length_of(key, key_length), key, length_of(data, data_length), data, rest])
 }
 
-/// Returns the key of a [`Command::Write`] or a [`Query::Read`] that this node has encoded.
+/// Returns the key of a [`Write`] or a [`Query::Read`] that this node has encoded.
 pub(crate) fn key_of_request(encoded: &[u8]) -> &[u8] {
-    first_field(encoded).expect("both variants are the first of their enums, and start with the key").0
+    postcard::from_bytes(&encoded[FIRST_VARIANT.len()..]).expect("these variants start with the key")
 }
 
 /// Returns the id under which all replicas keep their views for the [`Command::Capture`] at `index`.
@@ -513,16 +552,33 @@ mod tests {
         assert!([unique, Command::EndEpoch { epoch: 0 }].iter().all(|command| Command::is_write(&encode(command))));
     }
 
+    /// Checks the encodings of all variants that can express the command.
+    fn assert_codec_agrees(key: &Bytes, data: &Bytes, token: Option<Token>) {
+        let unchecked = match token {
+            Some(token) => Command::WriteUnique { key: key.clone(), data: data.clone(), token },
+            None => Command::Write { key: key.clone(), data: data.clone(), session: None },
+        };
+        let checked = Command::Apply { key: key.clone(), data: data.clone(), token };
+
+        for (command, is_checked) in [(unchecked, false), (checked, true)] {
+            let write = Write { key, data, token, is_checked };
+            let encoded = encode(&command);
+
+            assert_eq!(write.encode(&Buffers::default()), encoded);
+            assert_eq!(Write::decode(&encoded), Some(write));
+            assert!(Command::is_write(&encoded) && key_of_request(&encoded) == key);
+        }
+    }
+
     #[test]
     fn writes_with_the_longest_tokens_have_the_bytes_of_the_codec() {
         let fence = Fence { group: GroupId(!0), generation: !0, epoch: !0 };
         let client = ([7; 8], !0);
         let stamp = Stamp { node: NodeId(!0), client, number: !0, window: !0, sessions_max: !0, bytes_max: !0 };
+        let named = Token::Named { id: [7; 16], fence, bytes_max: !0, command: Fingerprint::of(b"data") };
 
-        for token in [Token::Client(stamp), Token::Id { id: [7; 16], fence, bytes_max: !0 }] {
-            let write = encode(&Command::WriteUnique { key: "key".into(), data: "data".into(), token });
-            assert_eq!(Command::encode_unique_write(&Buffers::default(), b"key", b"data", &token), write);
-            assert_eq!(Command::decode_unique_write(&write), Some((&b"key"[..], &b"data"[..], token)));
+        for token in [Token::Client(stamp), Token::Id { id: [7; 16], fence, bytes_max: !0 }, named] {
+            assert_codec_agrees(&"key".into(), &"data".into(), Some(token));
         }
     }
 
@@ -546,12 +602,11 @@ mod tests {
         for (key, data) in lengths.into_iter().flat_map(|key| lengths.map(|data| (key, data))) {
             let (key, data) = (Bytes::from(vec![7; key]), Bytes::from(vec![0; data]));
             let read = encode(&Query::Read { key: key.clone(), data: data.clone() });
-            let write = encode(&Command::Write { key: key.clone(), data: data.clone(), session: None });
             assert_eq!(Query::encode_read(&buffers, &key, &data), read);
-            assert_eq!(Command::encode_plain_write(&buffers, &key, &data), write);
-            assert_eq!(Command::decode_plain_write(&write), Some((&key[..], &data[..])));
+            assert_codec_agrees(&key, &data, None);
+
             let with_session = [&read[..], &[1, 0, 0, 0]].concat();
-            assert_eq!([&read[..], &with_session].map(Command::decode_plain_write), [None; 2]);
+            assert_eq!([&read[..], &with_session].map(Write::decode), [None; 2]);
         }
     }
 }

@@ -77,6 +77,8 @@ pub(crate) enum Verdict {
     Expired(u64),
     /// The request id is known, but its response is gone.
     ResponseEvicted,
+    /// The request id belongs to a different command.
+    IdReused,
     /// There is no space for another named request.
     Full,
     /// The request may have been forgotten. This is the current fence.

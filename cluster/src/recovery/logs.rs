@@ -107,7 +107,8 @@ impl Tail {
 fn keeps_range(entry: &Entry) -> bool {
     matches!(
         decode(&entry.data),
-        Ok(Command::Write { .. }
+        Ok(Command::Apply { .. }
+            | Command::Write { .. }
             | Command::WriteOnce { .. }
             | Command::WriteUnique { .. }
             | Command::DeleteRange { .. }

@@ -11,13 +11,25 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 /// The failures with one cause are forgotten after this many poll intervals without another one.
 const REMEMBERED_FOR: u32 = 40;
 
-/// The caller is responsible for the first four causes. The status reports a restore for exactly as long as it lasts.
-const IGNORED: [Cause; 5] =
-    [Cause::TooLarge, Cause::InvalidRequest, Cause::Unsupported, Cause::SessionExpired, Cause::Restoring];
+/// The caller is responsible for the first six causes. The status reports a restore for exactly as long as it lasts.
+const IGNORED: [Cause; 7] = [
+    Cause::TooLarge,
+    Cause::InvalidRequest,
+    Cause::Unsupported,
+    Cause::SessionExpired,
+    Cause::CommandFailed,
+    Cause::RequestIdReused,
+    Cause::Restoring,
+];
 
 /// One series for each of the [`LABELS`], and a last series for all other causes.
-#[derive(Default)]
 pub(super) struct Failures([Series; LABELS.len() + 1]);
+
+impl Default for Failures {
+    fn default() -> Failures {
+        Failures(std::array::from_fn(|_| Series::default()))
+    }
+}
 
 #[derive(Default)]
 struct Series {

@@ -2,6 +2,7 @@
 
 mod attempt;
 mod clients;
+mod failed_commands;
 mod failures;
 mod once;
 mod patience;
@@ -73,6 +74,8 @@ pub(crate) struct Router {
     /// Whether the membership has ever been a permanent failure. Until then, a request need not load it.
     may_have_failed: AtomicBool,
     manifest_expected_until: Mutex<Duration>,
+    /// Whether the catalog's leader has replied to this node since the node started.
+    has_polled: AtomicBool,
     /// The nodes that are known to belong to this node's cluster. The set matters only until the cluster has an identity.
     confirmed: Mutex<BTreeSet<NodeId>>,
     clients: Clients,
@@ -124,6 +127,7 @@ impl Router {
             membership: Published::default(),
             may_have_failed: AtomicBool::new(false),
             manifest_expected_until: Mutex::default(),
+            has_polled: AtomicBool::new(false),
             confirmed: Mutex::default(),
             clients,
             buffers: Buffers::default(),
@@ -282,6 +286,13 @@ impl Router {
         *lock(&self.manifest_expected_until) = self.environment.now() + self.config.poll_interval * FRESH_FOR;
     }
 
+    /// Notes a reply of the catalog's leader. The first leader of a catalog creates the manifest.
+    pub(crate) fn note_poll(&self) {
+        if !self.has_polled.swap(true, Ordering::Relaxed) {
+            self.expect_manifest();
+        }
+    }
+
     pub(crate) fn stop_expecting_manifest(&self) {
         *lock(&self.manifest_expected_until) = Duration::ZERO;
     }
@@ -295,6 +306,32 @@ impl Router {
             }
             self.environment.sleep(self.config.poll_interval / 25).await;
         }
+    }
+
+    /// Returns the manifest, which decides how a command for `key` is encoded. Without a manifest, a bad command would
+    /// stop its partition, so the commands of a new cluster wait. A cluster that cannot get a manifest still serves.
+    async fn manifest_for_command(
+        &self,
+        key: &[u8],
+        bytes: usize,
+        limit: TimeLimit,
+    ) -> Result<Option<Arc<Manifest>>, RequestError> {
+        let half_time = limit.started.after(limit.deadline.since(limit.started) / 2);
+        let mut attempts = self.request_attempts(limit, bytes, false);
+
+        while self.local.has_catalog() && self.local.manifest().is_none() && self.permanent_failure().is_none() {
+            let is_expected =
+                !self.has_polled.load(Ordering::Relaxed) || self.now() < *lock(&self.manifest_expected_until);
+
+            if self.local.with_route(key, |_| ()).is_none() {
+                attempts.pause(retries::no_route()).await?;
+            } else if is_expected && self.instant() < half_time {
+                self.sleep(self.poll_interval() / 25).await;
+            } else {
+                break;
+            }
+        }
+        Ok(self.local.manifest())
     }
 
     /// Returns the error for an operation that has changed nothing. It is retryable unless the node has stopped or was removed.

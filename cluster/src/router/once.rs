@@ -11,11 +11,10 @@ use crate::catalog::Manifest;
 use crate::codec::encode;
 use crate::environment::Operation;
 use crate::error::RequestError;
-use crate::partition::{Command, Reply, SessionId, Stamp, Ticket, Token};
+use crate::partition::{Command, Reply, SessionId, Stamp, Ticket, Token, Write};
 use crate::problem::Problem;
 use crate::range::KeyRange;
 use bytes::Bytes;
-use futures_lite::future::or;
 use futures_util::future::{Either, FutureExt};
 use raftyard_node::NodeId;
 use raftyard_node::errors::Cause;
@@ -124,11 +123,8 @@ impl Router {
         change: Change,
         limit: TimeLimit,
     ) -> Result<Bytes, RequestError> {
-        let half_time = async {
-            self.environment.sleep(limit.deadline.since(self.instant()) / 2).await;
-            None
-        };
-        let rules = or(self.expected_manifest(), half_time).await.as_deref().map(Rules::of);
+        let manifest = self.manifest_for_command(&key, change.bytes(), limit).await;
+        let rules = manifest.inspect_err(|error| self.note_failure(error))?.as_deref().map(Rules::of);
 
         let mut client = self.clients.take();
         if rules.is_none() {
@@ -182,7 +178,8 @@ impl Router {
     fn encode_change(&self, key: &Bytes, change: &Change, client: &Client<'_>, rules: Option<Rules>) -> Bytes {
         match (change, rules) {
             (Change::Write(data), Some(rules)) if rules.has_tokens => {
-                Command::encode_unique_write(&self.buffers, key, data, &self.token_of(client, rules))
+                let token = Some(self.token_of(client, rules));
+                Write { key, data, token, is_checked: self.local.has_checked_commands() }.encode(&self.buffers)
             }
             (Change::Write(data), Some(rules)) => {
                 let ticket = rules.ticket(client.session_id(), Some((self.node_id(), client.stamp)));

@@ -83,7 +83,7 @@ impl Attempts<'_> {
 
     /// Repeats a rejected attempt for a short time. A faulty leader hands over, which interrupts the reads of what may
     /// be the only sound replica.
-    async fn ask_voter(&self, group: GroupId, node: NodeId, query: &Bytes) -> Option<Reply> {
+    pub(super) async fn ask_voter(&self, group: GroupId, node: NodeId, query: &Bytes) -> Option<Reply> {
         let router = self.router;
         let mut backoff = router.backoff(router.call_timeout().min(self.backoff.remaining()));
 

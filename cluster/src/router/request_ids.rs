@@ -13,7 +13,7 @@ use crate::catalog::Manifest;
 use crate::codec::{ByteString, encode};
 use crate::environment::Operation;
 use crate::error::{Rejection, RequestError};
-use crate::partition::{Command, EPOCHS_KEPT, Fence, Reply, SessionId, Token, epoch_length};
+use crate::partition::{Command, EPOCHS_KEPT, Fence, Fingerprint, Reply, SessionId, Token, Write, epoch_length};
 use crate::problem::Problem;
 use bytes::Bytes;
 use raftyard_node::GroupId;
@@ -75,6 +75,12 @@ impl Router {
         data: Bytes,
         limit: Option<TimeLimit>,
     ) -> Operation<Result<Bytes, RequestError>> {
+        if id.is_empty() {
+            let details =
+                "the request id is empty; pass an id that is unique to this request, or use propose_exactly_once";
+            return Operation::new(std::future::ready(Err(Problem::new(Cause::InvalidRequest, details).into_failed())));
+        }
+
         // An id belongs to its key, so its meaning does not depend on where the partitions are split.
         let id = xxh3_128(&encode(&(ByteString(id), &key))).to_le_bytes();
 
@@ -146,6 +152,15 @@ impl Router {
                                    the key to learn the result, and raise session_bytes_max to keep more responses";
                     return Err(Problem::new(Cause::SessionLimit, details).into_unknown());
                 }
+                Reply::IdReused => {
+                    let details = "a different command with this id and key has been applied, so this command was not \
+                                   applied; use a new id for each command";
+                    let problem = Problem::new(Cause::RequestIdReused, details);
+
+                    // The id of an earlier attempt may have expired before the other command arrived.
+                    let is_doubtful = attempts.may_be_applied && self.instant() >= call.remembered_until;
+                    return Err(if is_doubtful { problem.into_unknown() } else { problem.into_failed() });
+                }
                 reply => return response(reply),
             };
             self.epochs.learn(current.group, current.epoch);
@@ -205,8 +220,15 @@ impl Router {
             return encode(&Command::WriteOnce { key: call.key.clone(), data: call.data.clone(), ticket });
         }
 
-        let token = Token::Id { id: call.id, fence: call.fence, bytes_max: call.rules.bytes_max };
-        Command::encode_unique_write(&self.buffers, &call.key, &call.data, &token)
+        let Call { id, fence, rules: Rules { bytes_max, .. }, .. } = *call;
+        let is_checked = self.local.has_checked_commands();
+        let token = if is_checked {
+            Token::Named { id, fence, bytes_max, command: Fingerprint::of(&call.data) }
+        } else {
+            Token::Id { id, fence, bytes_max }
+        };
+
+        Write { key: &call.key, data: &call.data, token: Some(token), is_checked }.encode(&self.buffers)
     }
 
     /// Sends the command until the partition has space for its id.

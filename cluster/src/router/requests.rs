@@ -11,7 +11,7 @@ use crate::codec::encode;
 use crate::environment::Operation;
 use crate::error::RequestError;
 use crate::local::ShortQuery;
-use crate::partition::{Command, Query, Reply, key_of_request};
+use crate::partition::{Query, Reply, Write, key_of_request};
 use bytes::Bytes;
 use raftyard_node::{GroupId, NodeId, ReadMode};
 use std::sync::Arc;
@@ -23,8 +23,31 @@ impl Router {
         data: &[u8],
         limit: Option<TimeLimit>,
     ) -> Operation<Result<Bytes, RequestError>> {
-        let encoded = Command::encode_plain_write(&self.buffers, key, data);
-        Operation::new(self.request(None, encoded, limit))
+        let is_checked = self.local.has_checked_commands();
+        let encoded = Write { key, data, token: None, is_checked }.encode(&self.buffers);
+
+        if is_checked || !self.local.has_catalog() {
+            Operation::new(self.request(None, encoded, limit))
+        } else {
+            Operation::new(self.write_in_known_format(encoded, limit))
+        }
+    }
+
+    /// Sends an unchecked command, or its checked form if the cluster turns out to support that.
+    async fn write_in_known_format(
+        self: Arc<Self>,
+        mut encoded: Bytes,
+        limit: Option<TimeLimit>,
+    ) -> Result<Bytes, RequestError> {
+        let limit = self.limit_or_default(limit, self.instant());
+        let manifest = self.manifest_for_command(key_of_request(&encoded), encoded.len(), limit);
+        Box::pin(manifest).await.inspect_err(|error| self.note_failure(error))?;
+
+        if self.local.has_checked_commands() {
+            let unchecked = Write::decode(&encoded).expect("this node has encoded the command");
+            encoded = Write { is_checked: true, ..unchecked }.encode(&self.buffers);
+        }
+        self.request(None, encoded, Some(limit)).await
     }
 
     pub(crate) fn read(

@@ -75,6 +75,10 @@ impl Attempted {
     }
 }
 
+pub(super) fn no_route() -> Problem {
+    Problem::new(Cause::PartitionChanging, "this node does not know the partition or its nodes yet")
+}
+
 impl Router {
     pub(crate) fn attempts(&self, timeout: Duration, is_repeatable: bool) -> Attempts<'_> {
         Attempts {
@@ -172,11 +176,7 @@ impl Attempts<'_> {
             let destination = locate(router.local.shared_routes());
             let chosen = destination.and_then(|to| Some((to.group, to.leader, self.choose_node(&to)?)));
             let Some((group, hint, (node, peer))) = chosen else {
-                self.pause(Problem::new(
-                    Cause::PartitionChanging,
-                    "this node does not know the partition or its nodes yet",
-                ))
-                .await?;
+                self.pause(no_route()).await?;
                 continue;
             };
             // An election may end during the attempt. A first attempt almost always finds its leader, so it saves this lock.
@@ -242,7 +242,10 @@ impl Attempts<'_> {
                     if let Some(waiter) = self.waiter.take() {
                         waiter.leave_with_reply(self.router.environment.now());
                     }
-                    return Ok(reply);
+                    return match reply {
+                        Reply::CommandFailed(failure) => Err(Box::pin(self.confirm_failure(&failure)).await),
+                        reply => Ok(reply),
+                    };
                 }
             };
             self.router.local.routes().learn_record(&record);

@@ -46,7 +46,8 @@ struct Writes {
 
 #[derive(Debug)]
 enum Action {
-    Apply(Bytes, Bytes, Descriptor, LogPosition),
+    /// The flag is [`Request::is_checked`].
+    Apply(Bytes, Bytes, Descriptor, LogPosition, bool),
     Clear(KeyRange),
     /// The range of a snapshot, the range that it replaces, and its data. It is the only action of its write.
     Install(KeyRange, KeyRange, Vec<u8>),
@@ -72,8 +73,11 @@ impl Journal {
             let mut batch = empty.begin()?;
             for action in actions {
                 match action {
-                    Action::Apply(key, data, partition, position) => {
-                        drop(batch.apply(Request::of(key, data, partition, *position))?)
+                    Action::Apply(key, data, partition, position, is_checked) => {
+                        batch.apply(Request {
+                            is_checked: *is_checked,
+                            ..Request::of(key, data, partition, *position)
+                        })?;
                     }
                     Action::Clear(range) => batch.clear(range)?,
                     Action::Install(..) => unreachable!("a snapshot is a separate write"),
@@ -193,10 +197,12 @@ struct Batch<'a> {
 
 impl WriteBatch for Batch<'_> {
     fn apply(&mut self, command: Request<'_>) -> io::Result<Bytes> {
-        let Request { key, data, range, partition: group, generation, position } = command;
+        let Request { key, data, range, partition: group, generation, position, is_checked, .. } = command;
         let partition = Descriptor { group, range: range.clone(), generation, next: None };
-        self.actions.push(Action::Apply(key.clone(), data.clone(), partition, position));
-        self.batch.apply(command)
+
+        let response = self.batch.apply(command)?;
+        self.actions.push(Action::Apply(key.clone(), data.clone(), partition, position, is_checked));
+        Ok(response)
     }
 
     fn clear(&mut self, range: &KeyRange) -> io::Result<()> {

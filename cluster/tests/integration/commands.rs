@@ -51,7 +51,7 @@ fn single_node(splits: &str) -> (TestCluster, Cluster) {
     let network = TestCluster::new(1);
     let node = open(&network, 1, &config(1, splits), &Default::default());
 
-    settled(&node, "the newest format", |status| status.format == 3);
+    settled(&node, "the newest format", |status| status.format == 4);
     (network, node)
 }
 
@@ -231,7 +231,7 @@ fn a_stopped_node_is_replaced_at_its_address_and_in_its_zone() {
 fn verify_finds_a_tie_in_a_later_partition_and_trust_decides_it() {
     let (nodes, stores) = open_all(&TestCluster::new(2), 2, &config(2, "m"));
     for node in &nodes {
-        settled(node, "the newest format", |status| status.format == 3);
+        settled(node, "the newest format", |status| status.format == 4);
     }
     nodes[0].propose_exactly_once("x", "value").wait().unwrap();
     let partition = route(&nodes[0], "x").group();

@@ -32,6 +32,8 @@ pub(crate) struct Faults {
     pub(crate) error: Option<fn() -> io::Error>,
     /// Whether the calls that read other keys fail too.
     pub(crate) fails_everywhere: bool,
+    /// The store rejects the commands with this data as bad commands.
+    pub(crate) bad_command: Option<&'static str>,
     pub(crate) has_short_snapshots: bool,
     pub(crate) stalls_restores: bool,
     pub(crate) lacks_checksums: bool,
@@ -284,6 +286,10 @@ struct Batch<'a> {
 impl WriteBatch for Batch<'_> {
     fn apply(&mut self, command: Request<'_>) -> io::Result<Bytes> {
         self.store.check(command.key == KEY)?;
+        if self.store.faults().bad_command.is_some_and(|bad| command.data == bad) {
+            return Err(StoreErrorKind::BadCommand.error("the amount is not a number"));
+        }
+
         self.inner.apply(command)
     }
 

@@ -14,6 +14,7 @@ mod corruptible;
 mod creation;
 mod deadlines;
 mod detours;
+mod failed_commands;
 mod faulty;
 mod handover;
 mod identity;

@@ -104,7 +104,7 @@ fn the_previous_release_starts_whenever_the_status_shows_its_format() {
         upgrade.restart(&[3], 1);
         upgrade.simulation.run_for(delay);
         upgrade.simulation.kill(2);
-        if upgrade.status_after_a_while().format == 3 {
+        if upgrade.status_after_a_while().format == 4 {
             assert!(rollbacks > 0, "the nodes have never run the new release together");
             upgrade.start(2, 1);
             return upgrade.simulation.wait_until("version 1", || upgrade.nodes[0].application_version() == 1);

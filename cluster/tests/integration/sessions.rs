@@ -4,7 +4,7 @@ use crate::simulated::{Driver, Simulation, WaitOn};
 use crate::{config, identity, open, open_all, route};
 use futures_util::future::join_all;
 use raftyard_cluster::testing::MemoryStore;
-use raftyard_cluster::{PartitionStore, RequestError};
+use raftyard_cluster::{Cluster, PartitionStore, RequestError};
 use raftyard_node::errors::Cause;
 use raftyard_node::testing::TestCluster;
 use raftyard_testkit::wait_until;
@@ -18,9 +18,8 @@ fn record_bytes(store: &MemoryStore) -> usize {
 fn a_request_id_is_applied_once_through_any_node_across_a_split_a_merge_and_a_restart() {
     let (network, config) = (TestCluster::new(2), config(2, ""));
     let (mut nodes, stores) = open_all(&network, 2, &config);
-    let repeat = |node: &raftyard_cluster::Cluster| {
-        ["a", "z"].map(|key| node.propose_with_id("first", key, "x").wait().unwrap()) == ["x", "x"]
-    };
+    let repeat =
+        |node: &Cluster| ["a", "z"].map(|key| node.propose_with_id("first", key, "x").wait().unwrap()) == ["x", "x"];
     assert!(repeat(&nodes[0]) && repeat(&nodes[1]));
     let (left, right) = nodes[0].split(&route(&nodes[0], "a"), "m").wait().unwrap();
     assert!(repeat(&nodes[1]));
@@ -29,6 +28,42 @@ fn a_request_id_is_applied_once_through_any_node_across_a_split_a_merge_and_a_re
     let nodes = [1, 2].map(|id| open(&network, id, &config, &stores[id as usize - 1]));
     assert!(repeat(&nodes[1]));
     assert_eq!(nodes[0].propose_with_id("second", "z", "y").wait().unwrap(), "xy");
+}
+
+#[test]
+fn another_command_with_a_remembered_id_fails_across_a_split_a_merge_and_a_restart() {
+    let simulation = Simulation::default();
+    let config = config(1, "");
+    let store = MemoryStore::default();
+    let check = |node: &Cluster| {
+        for (key, command) in [("a", "x".to_owned()), ("z", "long".repeat(100))] {
+            assert_eq!(node.propose_with_id("id", key, command.clone()).wait_on(&simulation).unwrap(), command);
+
+            let error = node.propose_with_id("id", key, "other").wait_on(&simulation).unwrap_err();
+            assert!(
+                matches!(error, RequestError::Failed(_)) && error.root_cause() == Cause::RequestIdReused,
+                "{error}"
+            );
+        }
+    };
+
+    let node = simulation.open(1, &config, &store);
+    check(&node);
+    let (left, right) = node.split(&node.route(b"a").unwrap(), "m").wait_on(&simulation).unwrap();
+    check(&node);
+    node.merge(&left, &right).wait_on(&simulation).unwrap();
+
+    simulation.kill(1);
+    check(&simulation.open(1, &config, &store));
+}
+
+#[test]
+fn an_empty_request_id_is_rejected() {
+    let simulation = Simulation::default();
+    let node = simulation.open(1, &config(1, ""), &MemoryStore::default());
+
+    let error = node.propose_with_id("", "a", "x").wait_on(&simulation).unwrap_err();
+    assert!(matches!(error, RequestError::Failed(_)) && error.root_cause() == Cause::InvalidRequest, "{error}");
 }
 
 #[test]
@@ -56,7 +91,7 @@ fn request_ids_are_never_evicted_early_and_a_raised_limit_takes_effect() {
     let first = cluster.propose_with_id("1", "a", vec![7; 32]).wait_on(&simulation).unwrap();
     let error = cluster.propose_with_id("2", "b", "y").wait_on(&simulation).unwrap_err();
     assert!(error.is_retryable() && error.to_string().contains("raise session_bytes_max"), "{error}");
-    assert_eq!(cluster.propose_with_id("1", "a", "another command").wait_on(&simulation).unwrap(), first);
+    assert_eq!(cluster.propose_with_id("1", "a", vec![7; 32]).wait_on(&simulation).unwrap(), first);
     cluster.change_settings(|settings| settings.session_bytes_max = 1000).wait_on(&simulation).unwrap();
     assert_eq!(cluster.propose_with_id("2", "b", "y").wait_on(&simulation).unwrap(), "y");
 }

@@ -21,7 +21,7 @@ impl Fixture {
         let (nodes, stores) = simulation.open_all(nodes, &config(nodes, splits));
 
         for node in &nodes {
-            simulation.settled(node, "the start", |status| status.format == 3);
+            simulation.settled(node, "the start", |status| status.format == 4);
         }
         Fixture { simulation, nodes, stores }
     }

@@ -1,13 +1,16 @@
 //! The store's tests. They are inside the crate, because they inject errors and inspect the layout.
 
+mod commands;
 mod conformance;
 mod failures;
 mod model;
 mod space;
 
 use crate::changes::Changes;
+use crate::command_log::CommandLog;
 use crate::directory::entries;
 use crate::engine::Engine;
+use crate::transaction::Rules;
 use crate::{LsmStore, Transaction, View, lock};
 use raftyard_cluster::{Direction, KeyRange, PartitionSink, PartitionStore, Request};
 use raftyard_node::Bytes;
@@ -52,7 +55,8 @@ fn run(store: &LsmStore, range: &KeyRange, command: impl FnOnce(&mut Transaction
     let engine = &*store.engine;
     let mut changes = Changes::default();
 
-    command(&mut Transaction { view: View::new(engine, &mut changes, range), engine });
+    let view = View::new(engine, &mut changes, range, Rules::Command);
+    command(&mut Transaction { view, engine, log: &mut CommandLog::default() });
     engine.commit(changes).unwrap();
 }
 

@@ -92,23 +92,6 @@ fn transactions_snapshots_and_crashes_match_a_model() {
 }
 
 #[test]
-fn a_transaction_is_confined_to_its_partition() {
-    let (_directory, store) = new_store();
-    put(&store, 0..6);
-
-    run(&store, &range(2..4), |transaction| {
-        let results = [transaction.get(key(1)).map(drop), transaction.put(key(4), ""), transaction.delete(key(4))];
-        assert_eq!(results.map(|result| StoreErrorKind::of(&result.err()?)), [Some(StoreErrorKind::BadQuery); 3]);
-
-        assert_eq!(transaction.scan(&KeyRange::default(), Direction::Backward).count(), 2);
-        assert_eq!(transaction.scan(&KeyRange::new(key(3), key(2)), Direction::Forward).count(), 0);
-        transaction.delete_range(&KeyRange::default());
-    });
-
-    assert!(contents(&store).unwrap() == numbered((0..2).chain(4..6)));
-}
-
-#[test]
 fn a_key_that_is_too_long_stops_no_replica() {
     let (_directory, store) = new_store();
     let all = KeyRange::default();
@@ -116,7 +99,12 @@ fn a_key_that_is_too_long_stops_no_replica() {
     let longest = too_long.slice(..KEY_BYTES_MAX);
 
     let mut batch = store.begin().unwrap();
-    assert_eq!(batch.apply(Request::new(&too_long, &key(1), &all)).unwrap(), "the key is too long");
+    let data = key(1);
+    let mut request = Request::new(&too_long, &data, &all);
+    assert_eq!(StoreErrorKind::of(&batch.apply(request).unwrap_err()), Some(StoreErrorKind::BadCommand));
+
+    request.is_checked = false;
+    assert_eq!(batch.apply(request).unwrap(), "the key is too long");
     assert_eq!(batch.apply(Request::new(&longest, &key(1), &all)).unwrap(), "");
     batch.commit(&[]).unwrap();
     store.engine.flush().unwrap();

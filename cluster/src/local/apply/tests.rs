@@ -152,7 +152,7 @@ fn a_recovery_replays_the_request_ids_after_a_relink() {
 
 #[test]
 fn only_large_data_shares_the_memory_of_its_entry() {
-    let mut scratch = Scratch { loads: Vec::new(), key: Bytes::new(), data: Bytes::new() };
+    let mut scratch = Scratch::default();
 
     for length in [SLICED_BYTES_MIN, SLICED_BYTES_MIN - 1] {
         let entry = Bytes::from(vec![7; 1 + length]);

@@ -29,15 +29,39 @@ pub(crate) enum Token {
         fence: Fence,
         bytes_max: u64,
     },
+    /// Replaces `Id` in format 4. The partition rejects a different command with the same id.
+    Named {
+        id: SessionId,
+        fence: Fence,
+        bytes_max: u64,
+        command: Fingerprint,
+    },
+}
+
+/// A hash of a command's data. Only commands with the same id and key are compared, so a few bytes are enough.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Fingerprint([u8; 4]);
+
+impl Fingerprint {
+    pub(crate) fn of(data: &[u8]) -> Fingerprint {
+        Fingerprint((xxhash_rust::xxh3::xxh3_64(data) as u32).to_le_bytes())
+    }
 }
 
 impl Token {
     /// Lowers the generation of a fence to at most `generation`.
     pub(crate) fn with_generation_max(mut self, generation: u64) -> Token {
-        if let Token::Id { fence, .. } = &mut self {
+        if let Token::Id { fence, .. } | Token::Named { fence, .. } = &mut self {
             fence.generation = fence.generation.min(generation);
         }
         self
+    }
+
+    const fn fingerprint(&self) -> Option<Fingerprint> {
+        match self {
+            Token::Named { command, .. } => Some(*command),
+            Token::Client(_) | Token::Id { .. } => None,
+        }
     }
 }
 
@@ -87,18 +111,20 @@ impl Dedup {
     pub(crate) fn check(&self, token: &Token, current: Fence) -> Verdict {
         match token {
             Token::Client(stamp) => self.clients.check(stamp),
-            Token::Id { id, fence, bytes_max } => match self.find_id(id) {
-                Some(verdict) => verdict,
-                None if *fence != current => Verdict::Fenced(current),
-                None if self.ids.is_full(*bytes_max) => Verdict::Full,
-                None => Verdict::New,
-            },
+            Token::Id { id, fence, bytes_max } | Token::Named { id, fence, bytes_max, .. } => {
+                match self.ids.find(id, token.fingerprint()) {
+                    Some(verdict) => verdict,
+                    None if *fence != current => Verdict::Fenced(current),
+                    None if self.ids.is_full(*bytes_max) => Verdict::Full,
+                    None => Verdict::New,
+                }
+            }
         }
     }
 
     /// Returns the verdict on a request id if it is known.
     pub(crate) fn find_id(&self, id: &SessionId) -> Option<Verdict> {
-        self.ids.find(id)
+        self.ids.find(id, None)
     }
 
     /// Remembers the response to a new command.
@@ -108,8 +134,8 @@ impl Dedup {
 
         match token {
             Token::Client(stamp) => self.clients.record(stamp, key, response, epoch),
-            Token::Id { id, bytes_max, .. } => {
-                self.ids.insert(id, key, Some(response), epoch);
+            Token::Id { id, bytes_max, .. } | Token::Named { id, bytes_max, .. } => {
+                self.ids.insert(id, token.fingerprint(), key, Some(response), epoch);
                 self.ids.limit_responses(*bytes_max);
             }
         }

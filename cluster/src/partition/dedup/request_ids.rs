@@ -3,6 +3,7 @@
 //! Such a command may be repeated through any node, and nothing could recognise it after an eviction. An id therefore
 //! stays until its epoch expires, in a compact form. Only long responses are evicted earlier.
 
+use super::Fingerprint;
 use super::page_queue::{Address, PAGE_BYTES, PageQueue, address_of};
 use crate::codec::{ByteString, corrupt};
 use crate::partition::{SessionId, Verdict};
@@ -49,14 +50,47 @@ struct Entry<'a> {
     id: SessionId,
     #[serde(borrow)]
     key: ByteString<'a>,
-    response: Response<'a>,
+    outcome: Outcome<'a>,
 }
 
-#[derive(Serialize, Deserialize)]
+/// The first three variants are a [`Response`] to a command that had no fingerprint.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+enum Outcome<'a> {
+    Short(#[serde(borrow)] ByteString<'a>),
+    Long(Address),
+    Evicted,
+    Of(Fingerprint, Response<'a>),
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
 enum Response<'a> {
     Short(#[serde(borrow)] ByteString<'a>),
     Long(Address),
     Evicted,
+}
+
+impl<'a> Outcome<'a> {
+    const fn new(command: Option<Fingerprint>, response: Response<'a>) -> Outcome<'a> {
+        match (command, response) {
+            (Some(command), _) => Outcome::Of(command, response),
+            (None, Response::Short(response)) => Outcome::Short(response),
+            (None, Response::Long(address)) => Outcome::Long(address),
+            (None, Response::Evicted) => Outcome::Evicted,
+        }
+    }
+
+    const fn command(self) -> Option<Fingerprint> {
+        if let Outcome::Of(command, _) = self { Some(command) } else { None }
+    }
+
+    const fn response(self) -> Response<'a> {
+        match self {
+            Outcome::Short(response) => Response::Short(response),
+            Outcome::Long(address) => Response::Long(address),
+            Outcome::Evicted => Response::Evicted,
+            Outcome::Of(_, response) => response,
+        }
+    }
 }
 
 impl IdTable {
@@ -91,20 +125,32 @@ impl IdTable {
         self.entries.bytes() >= bytes_max.saturating_mul(ENTRIES_FACTOR)
     }
 
-    pub(super) fn find(&self, id: &SessionId) -> Option<Verdict> {
+    pub(super) fn find(&self, id: &SessionId, command: Option<Fingerprint>) -> Option<Verdict> {
         let hash = HASHER.hash_one(id);
         let is_match = |address: &Address| id_at(&self.entries, *address) == id;
         let address = self.epochs.iter().find_map(|(_, index)| index.find(hash, is_match))?;
 
         let entry = self.entries.get(*address).and_then(|bytes| postcard::from_bytes(bytes).ok());
-        Some(match self.response_of(&entry.expect("the index has only valid entries")) {
+        let entry: Entry<'_> = entry.expect("the index has only valid entries");
+        if command.zip(entry.outcome.command()).is_some_and(|(new, first)| new != first) {
+            return Some(Verdict::IdReused);
+        }
+
+        Some(match self.response_of(&entry) {
             Some(response) => Verdict::Duplicate(Bytes::copy_from_slice(response)),
             None => Verdict::ResponseEvicted,
         })
     }
 
     /// Adds an unknown id. The epochs of the calls must not decrease.
-    pub(super) fn insert(&mut self, id: &SessionId, key: &[u8], response: Option<&[u8]>, epoch: u64) {
+    pub(super) fn insert(
+        &mut self,
+        id: &SessionId,
+        command: Option<Fingerprint>,
+        key: &[u8],
+        response: Option<&[u8]>,
+        epoch: u64,
+    ) {
         if self.epochs.last().is_none_or(|(period, _)| period.epoch != epoch) {
             self.start_epoch(epoch);
         }
@@ -115,7 +161,8 @@ impl IdTable {
             Some(long) => Response::Long(self.long_responses.push(&long, period.responses_from)),
             None => Response::Evicted,
         };
-        let address = self.entries.push(&Entry { id: *id, key: ByteString(key), response }, period.entries_from);
+        let entry = Entry { id: *id, key: ByteString(key), outcome: Outcome::new(command, response) };
+        let address = self.entries.push(&entry, period.entries_from);
         add_to_index(index, &self.entries, address);
     }
 
@@ -143,14 +190,16 @@ impl IdTable {
 
         whole.visit(|entry, epoch| {
             let half = if range.contains(entry.key.0) { &mut child } else { &mut *self };
-            half.insert(&entry.id, entry.key.0, whole.response_of(entry), epoch);
+            half.insert(&entry.id, entry.outcome.command(), entry.key.0, whole.response_of(entry), epoch);
         });
         child
     }
 
     /// An id belongs to its key, so the two tables have no id in common.
     pub(super) fn absorb(&mut self, source: &IdTable, epoch: u64) {
-        source.visit(|entry, _| self.insert(&entry.id, entry.key.0, source.response_of(entry), epoch));
+        source.visit(|entry, _| {
+            self.insert(&entry.id, entry.outcome.command(), entry.key.0, source.response_of(entry), epoch)
+        });
     }
 
     fn start_epoch(&mut self, epoch: u64) {
@@ -167,7 +216,7 @@ impl IdTable {
     }
 
     fn response_of<'a>(&'a self, entry: &Entry<'a>) -> Option<&'a [u8]> {
-        match entry.response {
+        match entry.outcome.response() {
             Response::Short(response) => Some(response.0),
             Response::Long(address) => postcard::from_bytes(self.long_responses.get(address)?).ok(),
             Response::Evicted => None,

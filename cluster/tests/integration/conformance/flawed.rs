@@ -43,6 +43,9 @@ pub(super) enum Flaw {
     SinksShareBuffer,
     FailsOnBadCommand,
     PanicsOnBadCommand,
+    /// This is correct for a `PartitionStore`.
+    RejectsBadCommand,
+    KeepsWritesOfBadCommand,
     BadQueryIsCorruption,
     NeverClears,
     ClearsOnePage,
@@ -295,10 +298,12 @@ impl WriteBatch for Batch<'_> {
 
         let Ok(number) = String::from_utf8_lossy(command.data).parse::<u64>() else {
             assert_ne!(flaw, PanicsOnBadCommand);
-            return if flaw == FailsOnBadCommand {
-                Err(io::ErrorKind::InvalidInput.into())
-            } else {
-                Ok("invalid".into())
+            self.changes.extend((flaw == KeepsWritesOfBadCommand).then(|| (command.key.clone(), 7)));
+
+            return match flaw {
+                FailsOnBadCommand => Err(io::ErrorKind::InvalidInput.into()),
+                RejectsBadCommand | KeepsWritesOfBadCommand => Err(StoreErrorKind::BadCommand.error("not a number")),
+                _ => Ok("invalid".into()),
             };
         };
 

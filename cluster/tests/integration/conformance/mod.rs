@@ -175,6 +175,12 @@ fn failures_on_bad_input_are_rejected() {
 }
 
 #[test]
+fn a_store_may_reject_a_bad_command_if_it_undoes_that_command() {
+    fixture(Kind::Partitions, RejectsBadCommand, 1).check(1).unwrap();
+    rejects(PARTITIONS, Rule::Determinism, &[KeepsWritesOfBadCommand]);
+}
+
+#[test]
 fn incomplete_removals_and_hidden_data_are_rejected() {
     rejects(ALL_KINDS, Rule::Removal, &[NeverClears]);
     rejects(PARTITIONS, Rule::Removal, &[ClearsOnePage, ClearNeedsEnd, ClearNeedsShortBounds, HidesData]);

@@ -99,6 +99,8 @@ pub(crate) struct Simulation {
     pub(crate) entry_bytes_max: BTreeMap<u64, usize>,
     /// Whether the nodes that open from now on have the format of release 0.1.4.
     pub(crate) has_format_2: bool,
+    /// The same for release 0.1.5.
+    pub(crate) has_format_3: bool,
     pub(crate) applies_one_entry_per_job: bool,
 }
 
@@ -126,7 +128,9 @@ impl Simulation {
         };
         let mut prepared = PreparedCluster::new(setup, config.clone(), store.clone()).unwrap();
         if self.has_format_2 {
-            prepared.imitate_format_2().unwrap();
+            prepared.imitate_format(2).unwrap();
+        } else if self.has_format_3 {
+            prepared.imitate_format(3).unwrap();
         }
 
         let mut limits = CoreConfig { entry_bytes_max, ..CoreConfig::default() };

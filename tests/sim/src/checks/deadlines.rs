@@ -107,8 +107,8 @@ impl Deadlines {
 fn identity_of(command: &[u8], has_partitions: bool) -> &[u8] {
     match command {
         _ if !has_partitions => command.get(..size_of::<u64>()).unwrap_or_default(),
-        // The codec's version, `Write`, `WriteOnce` or `WriteUnique`, a key of one byte, and data of two bytes.
-        [1, 0 | 8 | 14, 1, _, 2, rest @ ..] => &rest[..2],
+        // The codec's version, a variant of a write, a key of one byte, and data of two bytes.
+        [1, 0 | 8 | 14 | 20, 1, _, 2, rest @ ..] => &rest[..2],
         _ => &[],
     }
 }

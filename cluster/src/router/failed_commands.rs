@@ -1,0 +1,60 @@
+//! Finds out whether a command on which the leader has failed has had no effect.
+//!
+//! Each replica runs the command itself, so the leader may be the only one that has failed. If the replicas differ, a
+//! comparison keeps the data of the majority. The failure is therefore final only if a majority has failed too.
+
+use super::retries::Attempts;
+use crate::codec::encode;
+use crate::error::RequestError;
+use crate::partition::{FailedCommand, Query, Reply};
+use crate::problem::Problem;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use raftyard_node::errors::Cause;
+use raftyard_node::{Member, NodeId};
+use std::collections::BTreeSet;
+
+impl Attempts<'_> {
+    /// Returns the error for the caller.
+    pub(super) async fn confirm_failure(&mut self, failure: &FailedCommand) -> RequestError {
+        let FailedCommand { group, index, error, .. } = failure;
+
+        // A failed command leaves no session, so an earlier attempt that is still in flight would run again.
+        let doubt = if self.may_be_applied {
+            "an earlier attempt of this request may succeed".to_owned()
+        } else if self.has_majority_failed(failure).await {
+            return Problem::new(Cause::CommandFailed, error).into_failed();
+        } else {
+            format!(
+                "no majority has confirmed the failure of entry {index} in partition {group}; check the cluster's status"
+            )
+        };
+
+        self.may_be_applied = true;
+        Problem::new(Cause::CommandFailed, format_args!("{error} (on the leader, but {doubt})")).into_unknown()
+    }
+
+    async fn has_majority_failed(&self, failure: &FailedCommand) -> bool {
+        let query = encode(&Query::HasFailed(failure.index));
+        let ask = async |node| (node, self.ask_voter(failure.group, node, &query).await);
+        let mut replies: FuturesUnordered<_> = failure.members.possible_leaders().into_iter().map(ask).collect();
+
+        let configuration = &failure.members.configuration;
+        let mut failed = BTreeSet::new();
+
+        while let Some((node, reply)) = replies.next().await {
+            if matches!(reply, Some(Reply::HasFailed(true))) {
+                failed.insert(node);
+            }
+
+            let has_outgoing_majority = !configuration.is_joint() || is_majority(&failed, configuration.outgoing());
+            if has_outgoing_majority && is_majority(&failed, configuration.voters()) {
+                return true;
+            }
+        }
+        false
+    }
+}
+
+fn is_majority(nodes: &BTreeSet<NodeId>, voters: impl Iterator<Item = Member>) -> bool {
+    voters.map(|voter| if nodes.contains(&voter.node) { 1 } else { -1 }).sum::<isize>() > 0
+}

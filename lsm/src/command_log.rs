@@ -1,0 +1,72 @@
+//! Records the writes of the running command, so that they can be undone and hashed.
+
+use crate::changes::Changes;
+use lsm_tree::Slice;
+use raftyard_cluster::KeyRange;
+use xxhash_rust::xxh3::xxh3_64;
+
+#[derive(Default)]
+pub(crate) struct CommandLog {
+    /// Each changed key of the batch, with the write that the batch had for it before.
+    previous: Vec<(Slice, Option<Option<Slice>>)>,
+    /// The number of spans that the batch had replaced before the command.
+    replaced: usize,
+    /// The hashes of the key and of the value of each operation.
+    hashes: Vec<(u64, u64)>,
+}
+
+impl CommandLog {
+    pub(crate) fn start(&mut self, changes: &Changes) {
+        self.previous.clear();
+        self.hashes.clear();
+        self.replaced = changes.replaced.len();
+    }
+
+    /// Adds a write to the batch.
+    #[inline]
+    pub(crate) fn insert(&mut self, changes: &mut Changes, key: Slice, value: Option<Slice>) {
+        let previous = changes.writes.insert(key.clone(), value);
+        self.previous.push((key, previous));
+    }
+
+    /// Notes writes that the caller has removed from the batch.
+    pub(crate) fn note_removed(&mut self, writes: impl Iterator<Item = (Slice, Option<Slice>)>) {
+        self.previous.extend(writes.map(|(key, value)| (key, Some(value))));
+    }
+
+    pub(crate) fn undo(&mut self, changes: &mut Changes) {
+        changes.replaced.truncate(self.replaced);
+
+        for (key, previous) in self.previous.drain(..).rev() {
+            match previous {
+                Some(value) => changes.writes.insert(key, value),
+                None => changes.writes.remove(&key),
+            };
+        }
+    }
+
+    #[inline]
+    pub(crate) fn hash_write(&mut self, key: &[u8], value: Option<&[u8]>) {
+        self.hashes.push((xxh3_64(key), value.map_or(1, xxh3_64)));
+    }
+
+    /// Hashes the range, because the way in which it is deleted depends on the node's files.
+    pub(crate) fn hash_deletion(&mut self, range: &KeyRange) {
+        let end = range.end.as_deref().map_or(0, xxh3_64);
+        self.hashes.push((xxh3_64(&range.start).rotate_left(1) ^ end, 1));
+    }
+
+    /// Returns a hash of the last write to each key. It does not depend on the order of the keys, so a command may
+    /// iterate over a hash map.
+    #[inline]
+    pub(crate) fn digest(&mut self) -> u64 {
+        let combine = |&(key, value): &(u64, u64)| (key | 1).wrapping_mul(value);
+        if let [only] = &self.hashes[..] {
+            return combine(only);
+        }
+
+        self.hashes.sort_by_key(|(key, _)| *key);
+        let last_writes = self.hashes.chunk_by(|left, right| left.0 == right.0).filter_map(<[_]>::last);
+        last_writes.map(combine).fold(0, u64::wrapping_add)
+    }
+}
