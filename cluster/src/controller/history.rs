@@ -1,7 +1,7 @@
 //! Derives recent events from the changes of this node's copy of the catalog. This module performs no I/O.
 
 use crate::catalog::{Entry, Head, Manifest, NodeRecord, NodeState, Restore};
-use crate::display::{ids, named_nodes, quoted_key};
+use crate::display::{ids, named_nodes};
 use crate::partition::Members;
 use crate::settings::SharedSettings;
 use raftyard_node::NodeId;
@@ -23,7 +23,7 @@ pub struct ClusterEvent {
     pub time: SystemTime,
     /// Whether something has failed, or the cluster has become less safe.
     pub is_warning: bool,
-    /// A sentence for people. Its wording may change in any release.
+    /// A sentence for people, which quotes no stored key. Its wording may change in any release.
     pub text: String,
 }
 
@@ -149,8 +149,7 @@ impl History {
         let group = new.descriptor.group;
 
         if replaced.iter().all(|old| old.descriptor.group != group) {
-            let key = quoted_key(&new.descriptor.range.start);
-            self.note_partition(format!("A split at {key} has created partition {group}."));
+            self.note_partition(format!("A split has created partition {group}."));
             return;
         }
 

@@ -171,15 +171,18 @@ fn event(event: &ClusterEvent) -> Value {
 }
 
 fn partition(partition: &PartitionStatus) -> Value {
-    let range = &partition.descriptor.range;
+    // The admin handler hides the keys of a partition by emptying its range.
+    let range = Some(&partition.descriptor.range).filter(|range| !range.is_empty());
+    let start = range.map(|range| &range.start);
+    let end = range.and_then(|range| range.end.as_ref());
 
     json!({
         "group": partition.descriptor.group,
         "generation": partition.descriptor.generation,
-        "start": range.start.escape_ascii().to_string(),
-        "end": range.end.as_ref().map(|end| end.escape_ascii().to_string()),
-        "start_hex": format!("{:x}", range.start),
-        "end_hex": range.end.as_ref().map(|end| format!("{end:x}")),
+        "start": start.map(|start| start.escape_ascii().to_string()),
+        "end": end.map(|end| end.escape_ascii().to_string()),
+        "start_hex": start.map(|start| format!("{start:x}")),
+        "end_hex": end.map(|end| format!("{end:x}")),
         "voters": nodes_of(partition.members.voters()),
         "learners": nodes_of(partition.members.learners()),
         "outgoing": nodes_of(partition.members.outgoing()),

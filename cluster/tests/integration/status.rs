@@ -170,7 +170,7 @@ fn every_node_lists_the_changes_of_the_cluster() {
     assert!(fixture.status(2).events.iter().all(|event| !event.is_warning && !event.text.contains("split")));
 
     let (left, right) = node.split(&node.route(b"").unwrap(), "m\n").wait_on(simulation).unwrap();
-    expect(&format!("A split at \"m\\n\" has created partition {}.", right.group()));
+    expect(&format!("A split has created partition {}.", right.group()));
     node.merge(&left, &right).wait_on(simulation).unwrap();
     expect(&format!("Partition {} was merged into partition 2.", right.group()));
 

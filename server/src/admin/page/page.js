@@ -3,6 +3,8 @@
 
 const INTERVAL_MS = Number(document.documentElement.dataset.intervalMs ?? 2000);
 const TIMEOUT_MS = Number(document.documentElement.dataset.timeoutMs ?? 5000);
+/** The headers of each refresh. The page of a Cluster adds its token. */
+const headers = new Headers();
 let updated = new Date();
 
 /** @type {(page: Document, selector: string) => HTMLElement} */
@@ -24,10 +26,10 @@ function patch(old, fresh) {
   [...fresh.childNodes].forEach((child, place) => patch(old.childNodes[place], child));
 }
 
-async function refresh() {
+async function update() {
   const stale = element(document, "#stale");
   try {
-    const response = await fetch(location.href, { signal: AbortSignal.timeout(TIMEOUT_MS) });
+    const response = await fetch(location.href, { headers, signal: AbortSignal.timeout(TIMEOUT_MS) });
     if (!response.ok) throw new Error(response.statusText);
     const fresh = new DOMParser().parseFromString(await response.text(), "text/html");
     patch(element(document, "main"), element(fresh, "main"));
@@ -39,6 +41,10 @@ async function refresh() {
     stale.textContent = `The node is not responding. This page shows its state at ${updated.toLocaleTimeString()}.`;
     stale.hidden = false;
   }
+}
+
+async function refresh() {
+  await update();
   setTimeout(refresh, INTERVAL_MS);
 }
 
