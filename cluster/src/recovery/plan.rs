@@ -241,11 +241,20 @@ impl RecoveryPlan {
             local.quarantine(own.range, reason, &mark.error);
         }
 
+        // The settings may still list the addresses of the old nodes, for which a single survivor would otherwise wait.
+        let old_names = old.metadata.manifest.as_ref().map_or(&old.seen_names, |manifest| &manifest.controls.names);
+        let mut names = old.seen_names.clone();
+        for (node, address) in old.seen_head.iter().flat_map(|head| head.addresses()) {
+            names.insert(node, old_names.get(&node).cloned().unwrap_or_else(|| address.to_string()));
+        }
+        names.retain(|node, _| self.0.origin.removed.contains(node));
+        names.extend(self.2.names.clone());
+
         local.write(|transaction| {
             let catalog = self.0.origin.catalog();
             let head = catalog.head.clone();
             transaction.bootstrap(catalog, self.0.sessions_max);
-            transaction.store_seen_head(&head, &self.2.names);
+            transaction.store_seen_head(&head, &names);
 
             transaction.store_recovery(self.0.origin.checksum);
             if self.1.application_version > 0 {

@@ -64,7 +64,7 @@ fn a_single_survivor_becomes_a_cluster_that_grows_and_bans_the_old_nodes() {
 
     let error = Cluster::open(network.builder(NodeId(1)), old_config.clone(), stores[0].clone()).unwrap_err();
     assert!(error.to_string().contains("start the node with its new id"), "{error}");
-    let recovered = open(&network, 4, &config_of([4]), &stores[0]);
+    let recovered = open(&network, 4, &crate::join_config(&[4]), &stores[0]);
     let returned = [2, 3].map(|id| open(&network, id, &old_config, &stores[id as usize - 1]));
     append(&returned[0], "k", "old");
     append(&recovered, "k", "2");
