@@ -40,9 +40,19 @@ func startCluster(t *testing.T, config raftyard.Config, store raftyard.Partition
 	return closing(t, must(raftyard.OpenCluster(config, store)))
 }
 
+// createAlone creates a cluster of the first peer. Nodes can be added, because that node only has Join.
+func createAlone(t *testing.T, config raftyard.Config, store raftyard.PartitionStore) *raftyard.Cluster {
+	first := config.Peers[:1]
+	config.Peers, config.Join = nil, []string{first[0].Address}
+
+	cluster := startCluster(t, config, store)
+	must(cluster.Create(ctx, first))
+	return cluster
+}
+
 // startAlone starts a cluster of one node, and waits until it has its identity and its final versions.
 func startAlone(t *testing.T, config raftyard.Config) *raftyard.Cluster {
-	cluster := startCluster(t, config, newMapStore())
+	cluster := createAlone(t, config, newMapStore())
 	awaitCluster(t, cluster, func(s raftyard.ClusterStatus) bool { return s.Format >= 3 && s.ApplicationVersion == 4 })
 	return cluster
 }
@@ -181,7 +191,7 @@ func TestPartitionsMoveToAnAddedNode(t *testing.T) {
 	added := raftyard.Peer{ID: 2, Address: all[1].Listen, Zone: "east"}
 	all[0].Peers, all[0].InitialSplits, all[0].Options["replicas"] = all[0].Peers[:1], [][]byte{[]byte("m")}, "1"
 	all[1].Peers, all[1].Join = nil, []string{all[0].Listen}
-	first, second := startCluster(t, all[0], stores[0]), startCluster(t, all[1], stores[1])
+	first, second := createAlone(t, all[0], stores[0]), startCluster(t, all[1], stores[1])
 	must(first.Propose(ctx, key, []byte("a")))
 	eventually(t, func() error { return except(raftyard.ErrExists, first.AddNode(ctx, added)) })
 	eventually(t, func() error { return first.SetNodeState(ctx, 1, raftyard.NodeDrained) })

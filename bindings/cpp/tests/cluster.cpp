@@ -108,7 +108,8 @@ TEST_F(Clusters, OnlyAStoreErrorReportsTheKindOfAFailure) {
 }
 
 TEST_F(Clusters, APartitionOfSeveralTablesReachesANewNodeAndABackup) {
-    Cluster first = open(1);
+    Cluster first = open(1, 1);
+    first.create("1=" + local.address(1));
     split(first, "a");
     for (int number = 10; number < 45; ++number) first.propose_exactly_once("k" + std::to_string(number), "large");
     std::string backup = local.directory(1) + "/backup";
