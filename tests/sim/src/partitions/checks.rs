@@ -339,7 +339,11 @@ impl World {
         let is_excused = |group: GroupId| deleted.contains_key(&(node, group)) || self.nodes[node].corrupted;
 
         // A node that was rolled back keeps its partitions closed until it has withdrawn its promise.
-        let is_closed = |reason: &str| self.partitions.has_mixed_applications && reason.contains("application_version");
+        // The only voter of a catalog does so until the nodes in its settings have replied.
+        let is_closed = |reason: &str| {
+            self.partitions.has_mixed_applications && reason.contains("application_version")
+                || node == 0 && reason.contains("the nodes in the settings")
+        };
 
         match self.failures(node).into_iter().find(|(group, reason)| !is_excused(*group) && !is_closed(reason)) {
             Some((group, reason)) => Err(format!("node {}: partition {group} fails at startup: {reason}", node + 1)),
