@@ -37,6 +37,8 @@ pub enum FileName {
     Starts,
     /// A new record of startups, before it is renamed into place.
     StartsNew,
+    /// An empty file whose name gives the number of the log's newest segment.
+    Marker(SegmentNumber),
     /// A segment of the log.
     Segment(SegmentNumber),
     /// A file that will become the segment with this number.
@@ -90,6 +92,7 @@ impl fmt::Display for FileName {
             FileName::ManifestNew => f.write_str("manifest.new"),
             FileName::Starts => f.write_str("starts"),
             FileName::StartsNew => f.write_str("starts.new"),
+            FileName::Marker(n) => write!(f, "newest-{:016}", n.0),
             FileName::Segment(n) => write!(f, "segment-{:016}.wal", n.0),
             FileName::Spare(n) => write!(f, "spare-{:016}.wal", n.0),
         }

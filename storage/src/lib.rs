@@ -13,6 +13,7 @@ pub mod format;
 pub mod incarnations;
 pub mod io;
 pub mod manifest;
+mod marker;
 pub mod prefetch;
 pub mod redistribute;
 mod seed;

@@ -7,8 +7,9 @@
 //! 2. Once all copies are durable, **a single manifest update commits all moves**.
 //! 3. The old logs drop the moved groups.
 
-use crate::io::{Directory, Disk, FilePath, IoError, IoOp, IoOutput, WalId};
+use crate::io::{Directory, Disk, FileName, FilePath, IoError, IoOp, IoOutput, WalId};
 use crate::manifest::{Manifest, ManifestError};
+use crate::marker;
 use crate::wal::{Places, Recovered, RecoveredGroup, Settled, Wal, WalConfig, WalError, copy, copy_bytes, read};
 use raftyard_raft::{Configuration, ConfigurationEntry, GroupId, NodeId};
 use std::collections::BTreeSet;
@@ -260,7 +261,7 @@ fn clear_unlisted(disk: &mut dyn Disk, manifest: &Manifest) -> Result<(), Redist
 fn clear(disk: &mut dyn Disk, wal: WalId, emptied: bool) -> Result<bool, RedistributeError> {
     let directory = Directory::Wal(wal);
     let failed = |error| RedistributeError::Clear { wal, error };
-    let names = match disk.execute(IoOp::List(directory)) {
+    let mut names = match disk.execute(IoOp::List(directory)) {
         Ok(IoOutput::Names(names)) => names,
         Ok(_) => panic!("a listing must return names"),
         Err(error) if error.errno == ENOENT => return Ok(false),
@@ -276,9 +277,10 @@ fn clear(disk: &mut dyn Disk, wal: WalId, emptied: bool) -> Result<bool, Redistr
         if groups > 0 {
             return Err(RedistributeError::Unnamed { wal, groups });
         }
+        reset_marker(disk, wal, &mut names).map_err(failed)?;
     }
-    // Remove the newest segment first, and make each removal durable. After a crash, the remaining files then still
-    // form a log that can be read and removed.
+    // Remove the newest segment first and the marker last, and make each removal durable. After a crash, the remaining
+    // files then still form a log that can be read and removed.
     for (name, _) in names.iter().rev() {
         disk.execute(IoOp::Remove(FilePath { directory, name: *name })).map_err(failed)?;
         if !emptied && name.segment().is_some() {
@@ -286,4 +288,16 @@ fn clear(disk: &mut dyn Disk, wal: WalId, emptied: bool) -> Result<bool, Redistr
         }
     }
     disk.execute(IoOp::SyncDirectory(directory)).map(|_| true).map_err(failed)
+}
+
+/// Durably makes a log's marker name no segment, and updates `names`, the listing of the log's directory.
+fn reset_marker(disk: &mut dyn Disk, wal: WalId, names: &mut Vec<(FileName, u64)>) -> Result<(), IoError> {
+    let Some(marked) = marker::find(names) else { return Ok(()) };
+
+    if marked != marker::NO_SEGMENT {
+        disk.execute(marker::rename(wal, marked, marker::NO_SEGMENT))?;
+        names.retain(|(name, _)| ![marked, marker::NO_SEGMENT].map(FileName::Marker).contains(name));
+        names.insert(0, (FileName::Marker(marker::NO_SEGMENT), 0));
+    }
+    disk.execute(IoOp::SyncDirectory(Directory::Wal(wal))).map(drop)
 }

@@ -9,18 +9,26 @@ pub(super) fn c_name(name: FileName) -> CString {
 
 /// Parses a file name. Returns `None` unless the text is exactly a name that Raftyard generates.
 pub(super) fn parse(text: &str) -> Option<FileName> {
-    let number = |prefix: &str| {
-        let digits = text.strip_prefix(prefix)?.strip_suffix(".wal")?;
-        digits.parse().ok().map(SegmentNumber)
-    };
     let name = match text {
         "manifest" => FileName::Manifest,
         "manifest.new" => FileName::ManifestNew,
         "starts" => FileName::Starts,
         "starts.new" => FileName::StartsNew,
-        _ => number("segment-").map(FileName::Segment).or_else(|| number("spare-").map(FileName::Spare))?,
+        _ => parse_numbered(text)?,
     };
     (name.to_string() == text).then_some(name)
+}
+
+fn parse_numbered(text: &str) -> Option<FileName> {
+    let (kind, digits) = text.trim_end_matches(".wal").split_once('-')?;
+    let number = SegmentNumber(digits.parse().ok()?);
+
+    match kind {
+        "newest" => Some(FileName::Marker(number)),
+        "segment" => Some(FileName::Segment(number)),
+        "spare" => Some(FileName::Spare(number)),
+        _ => None,
+    }
 }
 
 #[cfg(test)]
@@ -34,6 +42,7 @@ mod tests {
             FileName::ManifestNew,
             FileName::Starts,
             FileName::StartsNew,
+            FileName::Marker(SegmentNumber(7)),
             FileName::Segment(SegmentNumber(7)),
             FileName::Spare(SegmentNumber(u64::MAX)),
         ];

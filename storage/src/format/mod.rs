@@ -78,6 +78,11 @@ impl Writer {
         ])
     }
 
+    /// Returns whether this release records the newest segment of a log in a marker.
+    pub(crate) fn keeps_marker(self) -> bool {
+        self.0 >= [0, 2, 0]
+    }
+
     pub(crate) fn bytes(self) -> [u8; 8] {
         let mut bytes = [0; 8];
         for (place, number) in self.0.into_iter().enumerate() {

@@ -85,6 +85,24 @@ pub enum WalError {
         /// The segment that refers to the missing segment.
         named_by: FilePath,
     },
+    /// The log's marker names a segment that is newer than all existing segments.
+    #[error(
+        "{file} is missing, so the log may lack acknowledged writes; restore all files of the log's directory, or \
+         start this node with an empty data directory and a new node id"
+    )]
+    NewestSegmentMissing {
+        /// The missing segment.
+        file: FilePath,
+    },
+    /// The log's marker is missing, so it is unknown whether segments are missing too.
+    #[error(
+        "{}: the file newest-<number> is missing, so the log may be incomplete; restore all files of the log's \
+         directory, or start this node with an empty data directory and a new node id", Directory::Wal(*.wal)
+    )]
+    MarkerMissing {
+        /// The log.
+        wal: WalId,
+    },
     /// A file's header does not match its name.
     #[error("{file} contains the header of another segment or log: files were moved or renamed")]
     Misplaced {

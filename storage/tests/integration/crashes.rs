@@ -1,14 +1,14 @@
 //! Injects power failures and process kills at every operation, both while a log is opening and while it is running.
 //! Any subset of the unsynced data may survive. Every stable batch must be recovered, and the recovered log must be a
-//! prefix of the written log.
+//! prefix of the written log. After each crash, a copy of the disk that lacks its newest segments must be rejected.
 //!
 //! To show that these tests are effective, each kind of missing fsync is also planted and must be detected.
 
 use raftyard_raft::{GroupId, ReplicaId};
 use raftyard_storage::aligned::AlignedBuf;
-use raftyard_storage::io::{Directory, Disk, FileId, IoError, IoId, IoOp, IoOutput, IoResult, WriteMode};
+use raftyard_storage::io::{Directory, Disk, FileId, FileName, IoError, IoId, IoOp, IoOutput, IoResult, WriteMode};
 use raftyard_storage::sim::SimDisk;
-use raftyard_storage::wal::{BatchSeq, Recovered, Wal, WalConfig};
+use raftyard_storage::wal::{BatchSeq, Recovered, Wal, WalConfig, WalError, read};
 use raftyard_testkit::Rng;
 use raftyard_testkit::wal as fixture;
 use raftyard_testkit::wal::{Model, config, state};
@@ -61,6 +61,7 @@ struct Coverage {
     clean: u64,
     given_up: u64,
     tears: u64,
+    missing: u64,
 }
 
 impl Disk for Run {
@@ -154,6 +155,30 @@ impl Run {
             }
         }
         self.end();
+        self.check_missing_segments()
+    }
+
+    /// Removes the segments from a copy of the disk, newest first. Each remainder must be rejected, unless it still has
+    /// every stable batch.
+    fn check_missing_segments(&mut self) -> Result<(), String> {
+        if !self.initialised {
+            return Ok(());
+        }
+
+        let mut copy = self.disk.copy();
+        let mut segments = copy.paths(Directory::Wal(fixture::WAL));
+        segments.retain(|path| matches!(path.name, FileName::Segment(_)));
+
+        while let Some(newest) = segments.pop() {
+            copy.execute(IoOp::Remove(newest)).unwrap();
+            match read(&mut copy, fixture::WAL) {
+                Ok(_) if segments.is_empty() => {}
+                Ok(reading) if reading.recovered.stats.last >= self.stable => {}
+                Err(WalError::NewestSegmentMissing { .. }) => self.seen.missing += 1,
+                Ok(_) => return Err(format!("the log opens without {newest}, but lacks batch {}", self.stable)),
+                Err(error) => return Err(format!("without {newest}: {error}")),
+            }
+        }
         Ok(())
     }
 
@@ -326,9 +351,11 @@ fn crash_during_garbage_collection_loses_no_stable_batch() {
         seen.clean += run.seen.clean;
         seen.given_up += run.seen.given_up;
         seen.tears += run.seen.tears;
+        seen.missing += run.seen.missing;
     }
     println!("{seen:?}");
     assert!(seen.checkpoints > 0 && seen.clean > 0 && seen.given_up > 0 && seen.tears > 0, "{seen:?}");
+    assert!(seen.missing > 0, "{seen:?}");
 }
 
 /// The kernel can complete a write of a killed process while a later process is using the same directory. That write

@@ -14,6 +14,7 @@ mod golden_v1;
 mod golden_v2;
 mod layering;
 mod loss_reporting;
+mod missing_segments;
 mod moves;
 mod random_workload;
 mod recycling;

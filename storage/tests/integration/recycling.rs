@@ -110,7 +110,9 @@ impl Log {
                 return Err(IoError { operation: "read", errno });
             }
             (IoOp::Create(_), _) => self.created_files += 1,
-            (IoOp::Rename { from, .. }, _) => self.segment_lengths.push(self.disk.content(*from).unwrap().len() as u64),
+            (IoOp::Rename { from, to }, _) if matches!(to.name, FileName::Segment(_)) => {
+                self.segment_lengths.push(self.disk.content(*from).unwrap().len() as u64)
+            }
             _ => {}
         }
         self.disk.execute(op)

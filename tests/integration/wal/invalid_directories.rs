@@ -54,9 +54,13 @@ fn invalid_data_directory_is_rejected() {
 fn missing_logs_and_segments_are_reported() {
     // The manifest names two logs.
     let dir = directory("v2-manifest.bin", &[(2, golden("v2-segment.bin"))]);
-    for command in ["inspect", "verify"] {
-        assert!(error_line(&[command], dir.path()).contains("wal-257: list failed"));
-    }
+    let assert_second_log_is_reported = || {
+        let output = wal(&["verify", "--json"], dir.path());
+        assert_eq!(output.status.code(), Some(4), "{output:?}");
+        assert_eq!(json(&output)["logs"][1]["findings"][0]["what"], "refused");
+    };
+    assert_second_log_is_reported();
+    assert!(error_line(&["inspect"], dir.path()).contains("wal-257: list failed"));
     assert!(error_line(&["dump", "--segment", "2"], dir.path()).contains("has 2 logs"));
     let log = dir.path().join("wal-0");
     assert!(
@@ -64,9 +68,12 @@ fn missing_logs_and_segments_are_reported() {
     );
     // Add a log without segments, which a node that has served never leaves behind.
     std::fs::create_dir(dir.path().join("wal-257")).expect("created");
-    let output = wal(&["verify", "--json"], dir.path());
+    assert_second_log_is_reported();
+
+    std::fs::write(log.join("newest-0000000000000004"), "").expect("written");
+    let output = wal(&["verify", "--wal"], &log);
     assert_eq!(output.status.code(), Some(4), "{output:?}");
-    assert_eq!(json(&output)["logs"][1]["findings"][0]["what"], "refused");
+    assert!(String::from_utf8_lossy(&output.stdout).contains("segment-0000000000000004.wal is missing"), "{output:?}");
 }
 
 #[test]

@@ -94,6 +94,11 @@ impl Pipeline {
         self.next = next.zero_filled(self.zero_chunk_bytes);
     }
 
+    /// Makes the preparation that has just begun remove `unused` first, which was prepared but has no batch.
+    pub(crate) fn replace_segment(&mut self, unused: SegmentNumber) {
+        self.next.replace_segment(unused);
+    }
+
     /// Notes that the next segment needs a new file. If the reserve ran out of space, this file probably will too, so
     /// the log stays within the active segment until the file exists. Otherwise, the log could fill the active segment
     /// before it learns of the failure, and have no space left for the records that free space.

@@ -5,7 +5,8 @@
 //!
 //! 1. The file's blocks and its length are durable before the header is written.
 //! 2. The header is durable before the file is renamed to a segment's name.
-//! 3. The name is durable before the first batch is written.
+//! 3. The name is durable before the [marker](crate::marker) is moved to it.
+//! 4. The marker is durable before the first batch is written.
 //!
 //! A file with a segment's name therefore always has a valid header and its full length, unless it is corrupt.
 //!
@@ -18,6 +19,7 @@
 use crate::aligned::AlignedBuf;
 use crate::format::segment::{BATCHES_OFFSET, SegmentHeader};
 use crate::io::{BLOCK_BYTES, Directory, FileId, FileName, FilePath, IoOp, IoOutput, SegmentNumber, WalId, WriteMode};
+use crate::marker;
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 
@@ -31,8 +33,10 @@ pub(crate) struct Preparation {
     spare: FilePath,
     /// The header of the future segment, or `None` for a reserve file.
     header: Option<SegmentHeader>,
+    /// The segment that the marker names until this segment exists.
+    marked: SegmentNumber,
     step: PreparationStep,
-    /// Whether the current step is suspended because no file descriptor was available.
+    /// Whether the current step is suspended because no file descriptor or no space was available.
     waits: bool,
 }
 
@@ -47,6 +51,16 @@ enum Fill {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PreparationStep {
+    /// The first of three steps that remove an unused segment, which the marker names.
+    RetractMarker {
+        unused: SegmentNumber,
+    },
+    SyncRetraction {
+        unused: SegmentNumber,
+    },
+    RemoveUnused {
+        unused: SegmentNumber,
+    },
     Create,
     Open,
     Zero {
@@ -65,6 +79,12 @@ enum PreparationStep {
     SyncDirectory {
         file: FileId,
     },
+    AdvanceMarker {
+        file: FileId,
+    },
+    SyncMarker {
+        file: FileId,
+    },
     Ready {
         file: FileId,
     },
@@ -77,15 +97,18 @@ enum PreparationStep {
 }
 
 impl Preparation {
-    /// Prepares a segment in a new file, and zero-fills all of it in chunks of `chunk_bytes` bytes.
-    pub(crate) fn fresh(header: SegmentHeader, chunk_bytes: u64) -> Preparation {
-        Preparation { fill: Fill::Zeroes(chunk_bytes), ..Preparation::allocated(header) }
+    /// Prepares a segment in a new file, and zero-fills all of it in chunks of `chunk_bytes` bytes. The marker
+    /// currently names the segment `marked`.
+    pub(crate) fn fresh(header: SegmentHeader, chunk_bytes: u64, marked: SegmentNumber) -> Preparation {
+        Preparation { fill: Fill::Zeroes(chunk_bytes), marked, ..Preparation::allocated(header) }
     }
 
-    /// Prepares a segment in a new file whose blocks are allocated but not written.
+    /// Prepares a segment in a new file whose blocks are allocated but not written. The marker must name the previous
+    /// segment.
     pub(crate) fn allocated(header: SegmentHeader) -> Preparation {
         let SegmentHeader { wal, number, segment_bytes, .. } = header;
-        Preparation { header: Some(header), ..Preparation::reserve(wal, number, segment_bytes, segment_bytes) }
+        let marked = header.previous.map_or(marker::NO_SEGMENT, |previous| previous.number);
+        Preparation { header: Some(header), marked, ..Preparation::reserve(wal, number, segment_bytes, segment_bytes) }
     }
 
     /// Prepares a segment in a free file that has the right length and whose blocks are all allocated.
@@ -101,6 +124,7 @@ impl Preparation {
             fill: Fill::Allocation(first_bytes),
             spare: spare(wal, number),
             header: None,
+            marked: marker::NO_SEGMENT,
             step: PreparationStep::Create,
             waits: false,
         }
@@ -109,6 +133,22 @@ impl Preparation {
     /// If `chunk_bytes` is set, zero-fills the file in chunks of that size instead of only allocating it.
     pub(crate) fn zero_filled(self, chunk_bytes: Option<u64>) -> Preparation {
         Preparation { fill: chunk_bytes.map_or(self.fill, Fill::Zeroes), ..self }
+    }
+
+    /// Makes the preparation start by removing `unused`, a prepared segment that has no batch.
+    pub(crate) fn replace_segment(&mut self, unused: SegmentNumber) {
+        self.step = PreparationStep::RetractMarker { unused };
+    }
+
+    /// Returns the step that creates a new file or opens a recycled file.
+    fn opening_step(&self) -> PreparationStep {
+        let is_new = self.spare == spare(self.wal, self.number());
+        if is_new { PreparationStep::Create } else { PreparationStep::Open }
+    }
+
+    /// Returns the number of the future segment, or 0 for a reserve file.
+    fn number(&self) -> SegmentNumber {
+        self.header.map_or(marker::NO_SEGMENT, |header| header.number)
     }
 
     /// Like [`Preparation::op`], but returns `None` if the step has to wait. Must not be called while an operation on
@@ -141,6 +181,8 @@ impl Preparation {
     /// Returns the operation of the current step, or `None` if the preparation has finished.
     pub(crate) fn op(&self) -> Option<IoOp> {
         Some(match self.step {
+            PreparationStep::RetractMarker { unused } => marker::rename(self.wal, unused, self.marked),
+            PreparationStep::RemoveUnused { unused } => IoOp::Remove(FilePath::segment(self.wal, unused)),
             PreparationStep::Create => IoOp::Create(self.spare),
             PreparationStep::Open => IoOp::Open(self.spare),
             PreparationStep::Zero { file, done } => {
@@ -156,7 +198,10 @@ impl Preparation {
                 IoOp::Write { file, offset: 0, buffer, mode: WriteMode::Dsync }
             }
             PreparationStep::Rename { .. } => IoOp::Rename { from: self.spare, to: self.path() },
-            PreparationStep::SyncDirectory { .. } => IoOp::SyncDirectory(Directory::Wal(self.wal)),
+            PreparationStep::AdvanceMarker { .. } => marker::rename(self.wal, self.marked, self.number()),
+            PreparationStep::SyncRetraction { .. }
+            | PreparationStep::SyncDirectory { .. }
+            | PreparationStep::SyncMarker { .. } => IoOp::SyncDirectory(Directory::Wal(self.wal)),
             PreparationStep::Close { file } => IoOp::Close(file),
             PreparationStep::Remove => IoOp::Remove(self.spare),
             PreparationStep::Ready { .. } | PreparationStep::NoRoom => return None,
@@ -166,6 +211,9 @@ impl Preparation {
     /// Advances to the next step after the current operation succeeded.
     pub(crate) fn handle(&mut self, output: &IoOutput) {
         self.step = match (self.step, output) {
+            (PreparationStep::RetractMarker { unused }, _) => PreparationStep::SyncRetraction { unused },
+            (PreparationStep::SyncRetraction { unused }, _) => PreparationStep::RemoveUnused { unused },
+            (PreparationStep::RemoveUnused { .. }, _) => self.opening_step(),
             (PreparationStep::Create, IoOutput::File { file, .. }) => PreparationStep::Zero { file: *file, done: 0 },
             (PreparationStep::Open, IoOutput::File { file, .. }) => PreparationStep::Sync { file: *file },
             (PreparationStep::Create | PreparationStep::Open, _) => panic!("a create or open must return a file"),
@@ -181,26 +229,41 @@ impl Preparation {
             (PreparationStep::Sync { file }, _) => PreparationStep::WriteHeader { file },
             (PreparationStep::WriteHeader { file }, _) => PreparationStep::Rename { file },
             (PreparationStep::Rename { file }, _) => PreparationStep::SyncDirectory { file },
-            (PreparationStep::SyncDirectory { file }, _) => PreparationStep::Ready { file },
+            (PreparationStep::SyncDirectory { file }, _) => PreparationStep::AdvanceMarker { file },
+            (PreparationStep::AdvanceMarker { file }, _) => PreparationStep::SyncMarker { file },
+            (PreparationStep::SyncMarker { file }, _) => PreparationStep::Ready { file },
             (PreparationStep::Close { .. }, _) => PreparationStep::Remove,
             (PreparationStep::Remove, _) => PreparationStep::NoRoom,
             (PreparationStep::Ready { .. } | PreparationStep::NoRoom, _) => panic!("nothing is in flight"),
         };
     }
 
-    /// Handles a current operation that ran out of disk space. Returns whether the file can simply be discarded.
+    /// Handles a current operation that ran out of disk space. Returns whether the log can continue.
     ///
-    /// Nothing depends on the file before it is renamed, so it does not matter what a failed write or fsync left in it.
+    /// Nothing depends on the file before the marker names it, so it does not matter what a failed write or fsync left in it.
     /// A failed fsync of the directory is fatal, because it may have dropped other directory entries too.
     pub(crate) fn handle_out_of_space(&mut self) -> bool {
         self.step = match self.step {
+            PreparationStep::RetractMarker { .. } => {
+                self.waits = true;
+                return true;
+            }
+            PreparationStep::RemoveUnused { .. } => self.opening_step(),
+            PreparationStep::AdvanceMarker { file } => {
+                self.spare = self.path();
+                PreparationStep::Close { file }
+            }
             PreparationStep::Create | PreparationStep::Open => PreparationStep::NoRoom,
             PreparationStep::Zero { file, .. }
             | PreparationStep::Sync { file }
             | PreparationStep::WriteHeader { file }
             | PreparationStep::Rename { file } => PreparationStep::Close { file },
             PreparationStep::Close { .. } | PreparationStep::Remove => PreparationStep::NoRoom,
-            PreparationStep::SyncDirectory { .. } | PreparationStep::Ready { .. } | PreparationStep::NoRoom => {
+            PreparationStep::SyncRetraction { .. }
+            | PreparationStep::SyncDirectory { .. }
+            | PreparationStep::SyncMarker { .. }
+            | PreparationStep::Ready { .. }
+            | PreparationStep::NoRoom => {
                 return false;
             }
         };
@@ -231,7 +294,7 @@ impl Preparation {
 
     /// Returns the number of the future segment and its length in bytes.
     pub(crate) fn segment(&self) -> (u64, u64) {
-        (self.header.map_or(0, |header| header.number.0), self.segment_bytes)
+        (self.number().0, self.segment_bytes)
     }
 
     /// The segment, once it is ready.

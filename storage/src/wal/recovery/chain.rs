@@ -2,6 +2,7 @@
 
 use crate::format::segment::{BATCHES_OFFSET, HeaderFault, SegmentHeader, decode_header};
 use crate::io::{BLOCK_BYTES, Directory, Disk, FileName, FilePath, IoOp, IoOutput, SegmentNumber, WalId};
+use crate::marker;
 use crate::wal::error::{Place, WalError};
 use crate::wal::reader::{SegmentReader, execute};
 use std::collections::BTreeSet;
@@ -44,10 +45,24 @@ pub(crate) fn list(disk: &mut dyn Disk, wal: WalId) -> Result<Files, WalError> {
     Ok(Files { segments: segments.collect(), names })
 }
 
-/// Returns the segment with the highest number, or `None` if there are no segments.
+/// Returns the segment with the highest number, or `None` if there are no segments. Fails if the marker names a newer
+/// segment.
 pub(super) fn newest(disk: &mut dyn Disk, wal: WalId, files: &Files) -> Result<Option<Link>, WalError> {
     let Some(&number) = files.segments.last() else { return Ok(None) };
+    if let Some(marked) = marker::find(&files.names).filter(|marked| *marked > number) {
+        return Err(WalError::NewestSegmentMissing { file: FilePath::segment(wal, marked) });
+    }
+
     read_header(disk, wal, number).map(Some)
+}
+
+/// Fails if the log has no marker, although the writer of `last`, the segment with the last batch, made the marker
+/// durable before that batch.
+pub(super) fn check_marker_exists(wal: WalId, files: &Files, last: &Link) -> Result<(), WalError> {
+    if last.header.writer.keeps_marker() && marker::find(&files.names).is_none() {
+        return Err(WalError::MarkerMissing { wal });
+    }
+    Ok(())
 }
 
 /// Returns the chain of segments from `from` to `newest`, oldest first. If `from` is `None`, the chain starts at

@@ -249,6 +249,10 @@ fn finish(
     chain: &[Link],
     checkpoint: Option<BatchPlace>,
 ) -> Result<Reading, WalError> {
+    if let Some(last) = chain.iter().find(|link| walk.end.is_some_and(|end| end.segment == link.header.number)) {
+        chain::check_marker_exists(wal, &files, last)?;
+    }
+
     let first = walk.first_segment;
     let exists = |segment: u32| {
         let number = SegmentNumber(u64::from(segment));

@@ -15,7 +15,7 @@ use crate::io::{FileId, FilePath, IoOp, IoResult, SegmentNumber};
 use crate::wal::batch::padded;
 use crate::wal::config::WalConfig;
 use crate::wal::error::{WalFailure, is_out_of_space};
-use crate::wal::files::{Files, Handle, Pipeline, Preparation, path, short};
+use crate::wal::files::{Files, Handle, Pipeline, Preparation, short};
 use crate::wal::operations::{Operations, Purpose};
 pub(super) use active::ActiveSegment;
 use zeroing::Zeroing;
@@ -141,8 +141,8 @@ impl Segments {
         if BATCHES_OFFSET + log.batch_bytes > segment_bytes {
             // The segment can be removed, because it has no batch and no other segment refers to it.
             io.issue(Purpose::Discard, IoOp::Close(file));
-            io.issue(Purpose::Discard, IoOp::Remove(path(config.wal, number)));
             self.prepare(u64::from(number) + 1, log, config, files);
+            self.pipeline.replace_segment(SegmentNumber(number.into()));
             return false;
         }
         self.active = ActiveSegment::new(header, file, BATCHES_OFFSET);
@@ -156,7 +156,7 @@ impl Segments {
 
     /// Starts preparing the segment that follows the active segment. Recycles a free file if possible.
     pub(super) fn prepare_next(&mut self, log: LogState, config: &WalConfig, files: &mut Files) {
-        // A next segment that ran out of space was never renamed, so its number can be used again.
+        // A next segment that ran out of space has been removed, so its number can be used again.
         self.prepare((self.active.number.0 + 1).max(self.pipeline.next_segment().0), log, config, files);
     }
 

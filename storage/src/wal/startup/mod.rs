@@ -19,7 +19,10 @@ use crate::format::batch::{self, BATCH_HEADER_BYTES, BatchHeader};
 use crate::format::echo::{ECHO_BYTES, Echo};
 use crate::format::segment::{BATCHES_OFFSET, PreviousSegment, SegmentHeader};
 use crate::format::{BatchSeq, FORMAT_VERSION, Writer};
-use crate::io::{BLOCK_BYTES, Directory, Disk, FileId, FileName, FilePath, IoError, IoOp, SegmentNumber, WriteMode};
+use crate::io::{
+    BLOCK_BYTES, Directory, Disk, FileId, FileName, FilePath, IoError, IoOp, IoOutput, SegmentNumber, WalId, WriteMode,
+};
+use crate::marker;
 use crate::seed::salt;
 use crate::wal::batch::ActiveBatch;
 use crate::wal::checkpoint::Checkpoints;
@@ -152,8 +155,12 @@ fn begin(
     let reserve = reading.files.iter().find(|(name, _)| *name == FileName::Spare(OPENING_RESERVE));
     // After a power failure the file may have any length.
     let reserve = reserve.map_or(0, |(_, bytes)| bytes.next_multiple_of(2 * BLOCK_BYTES as u64));
+    let mut marked = marker::find(&reading.files);
     let mut no_space = None;
     for stage in [Removable::Always, Removable::Reserve, Removable::AfterTheEnd] {
+        if stage == Removable::AfterTheEnd {
+            retract_marker(disk, config, reading, &mut marked)?;
+        }
         stage.remove(disk, config, reading)?;
         // Leave space for the next startup, both on an almost full disk and when using the reserve. Half of the reserve
         // is enough to rewrite a few records and free segments.
@@ -167,7 +174,7 @@ fn begin(
         let usual = config.segment_bytes.max(least);
         let mut segment_bytes = usual.min(wanted.max(least.next_power_of_two()));
         while segment_bytes >= least {
-            match make_segment(disk, SegmentHeader { segment_bytes, ..header })? {
+            match make_segment(disk, SegmentHeader { segment_bytes, ..header }, &mut marked)? {
                 Ok(made) => return Ok(made),
                 Err(error) => no_space = Some(error),
             }
@@ -234,13 +241,40 @@ impl Removable {
     }
 }
 
-/// Creates the segment with the given header. If the disk is full, removes the partial file and returns the inner
-/// error.
+/// Durably moves the marker back to the segment with the last batch, so that the later segments can be removed.
+fn retract_marker(
+    disk: &mut dyn Disk,
+    config: &WalConfig,
+    reading: &Reading,
+    marked: &mut Option<SegmentNumber>,
+) -> Result<(), WalError> {
+    let (Some(from), Some(end)) = (*marked, reading.end.filter(|end| !end.lost)) else { return Ok(()) };
+    let directory = Directory::Wal(config.wal);
+
+    if from > end.segment {
+        execute(disk, Place::Directory(directory), marker::rename(config.wal, from, end.segment))?;
+        *marked = Some(end.segment);
+    }
+    // An earlier startup may have been killed between the rename and this fsync.
+    execute(disk, Place::Directory(directory), IoOp::SyncDirectory(directory)).map(drop)
+}
+
+/// Creates the segment with the given header and moves the marker to it. `marked` is the number in the marker, which
+/// is created if it does not exist. If the disk is full, removes the partial file and returns the inner error.
 fn make_segment(
     disk: &mut dyn Disk,
     header: SegmentHeader,
+    marked: &mut Option<SegmentNumber>,
 ) -> Result<Result<(SegmentHeader, FileId), IoError>, WalError> {
-    let mut preparation = Preparation::fresh(header, OPENING_ZERO_CHUNK_BYTES);
+    if marked.is_none() {
+        match create_marker(disk, header.wal) {
+            Err(WalError::Io { error, .. }) if is_out_of_space(error) => return Ok(Err(error)),
+            created => created?,
+        }
+    }
+
+    let marked = *marked.get_or_insert(marker::NO_SEGMENT);
+    let mut preparation = Preparation::fresh(header, OPENING_ZERO_CHUNK_BYTES, marked);
     let place = Place::File(preparation.path());
     let mut no_space = None;
     while let Some(op) = preparation.op() {
@@ -254,6 +288,18 @@ fn make_segment(
         (Some((_, file)), _) => Ok(Ok((header, file))),
         (None, error) => Ok(Err(error.expect("a preparation either succeeds or runs out of space"))),
     }
+}
+
+/// Creates a marker that names no segment. The preparation of the next segment makes it durable.
+fn create_marker(disk: &mut dyn Disk, wal: WalId) -> Result<(), WalError> {
+    let path = marker::path(wal, marker::NO_SEGMENT);
+    let IoOutput::File { file, .. } = execute(disk, Place::File(path), IoOp::Create(path))? else {
+        panic!("a create must return a file")
+    };
+
+    // The file has no data that a failed close could lose.
+    drop(disk.execute(IoOp::Close(file)));
+    Ok(())
 }
 
 /// The inputs for the opening batch.
@@ -330,7 +376,8 @@ fn sort_files(
             {
                 files.add_opening_reserve();
             }
-            FileName::Segment(_) | FileName::Spare(_) => {
+            FileName::Marker(number) if number == opening.header.number => {}
+            FileName::Marker(_) | FileName::Segment(_) | FileName::Spare(_) => {
                 let path = FilePath::in_wal(config.wal, name);
                 execute(disk, Place::File(path), IoOp::Remove(path))?;
             }

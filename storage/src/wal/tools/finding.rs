@@ -7,7 +7,7 @@ use crate::wal::error::WalError;
 use raftyard_raft::{GroupId, LogIndex};
 
 /// The result of verifying a log.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Verification {
     /// The id of the log.
     pub wal: WalId,

@@ -7,10 +7,13 @@ use crate::aligned::AlignedBuf;
 use crate::format::BatchSeq;
 use crate::format::segment::{BATCHES_OFFSET, SegmentHeader};
 use crate::io::{BLOCK_BYTES, Directory, Disk, FilePath, IoOp, IoOutput, WalId};
-use crate::wal::error::WalError;
+use crate::marker;
+use crate::wal::error::{Place, WalError};
 use crate::wal::recovery::{Audit, Audited, Damage, Link, Reading, audit, read};
 use raftyard_raft::DiskLoss;
 use raftyard_raft::GroupId;
+
+const ENOENT: i32 = 2;
 
 /// Reads a whole log and reports any corruption. This call blocks and uses about as much memory as startup does. A
 /// corrupt log is read twice.
@@ -40,6 +43,7 @@ fn verify_once(disk: &mut dyn Disk, wal: WalId, each: &mut dyn FnMut(VerifyStep)
     each(VerifyStep { phase: "recovery", done: 0, total: 1 });
     let reading = match read(disk, wal).and_then(|reading| presence(wal, reading)) {
         Ok(reading) => Some(reading),
+        Err(WalError::Io { place: Place::Directory(_), error }) if error.errno == ENOENT => return Ok(missing(wal)),
         Err(error) if super::is_not_corruption(&error) => return Err(error),
         Err(error) => {
             let (file, offset) = location_of(&error, wal);
@@ -90,6 +94,14 @@ fn verify_once(disk: &mut dyn Disk, wal: WalId, each: &mut dyn FnMut(VerifyStep)
     })
 }
 
+/// Returns the result for a log whose directory does not exist.
+fn missing(wal: WalId) -> Verification {
+    let error = WalError::Missing { wal };
+    let (file, offset) = location_of(&error, wal);
+
+    Verification { wal, findings: vec![Finding::new(file, offset, Fault::Refused(error))], ..Verification::default() }
+}
+
 /// Fails if the log has no batch. A log that has ever been opened has at least one batch.
 fn presence(wal: WalId, reading: Reading) -> Result<Reading, WalError> {
     if reading.end.is_some() {
@@ -103,7 +115,6 @@ fn presence(wal: WalId, reading: Reading) -> Result<Reading, WalError> {
 
 /// The file and offset of an error.
 fn location_of(error: &WalError, wal: WalId) -> (FilePath, u64) {
-    use crate::wal::error::Place;
     match error {
         WalError::Damaged { file, offset, .. }
         | WalError::Malformed { file, offset, .. }
@@ -111,8 +122,10 @@ fn location_of(error: &WalError, wal: WalId) -> (FilePath, u64) {
         WalError::HeaderDamaged { file }
         | WalError::Length { file, .. }
         | WalError::SegmentMissing { file, .. }
+        | WalError::NewestSegmentMissing { file }
         | WalError::Misplaced { file }
         | WalError::Io { place: Place::File(file), .. } => (*file, 0),
+        WalError::MarkerMissing { .. } => (marker::path(wal, marker::NO_SEGMENT), 0),
         _ => (crate::wal::files::path(wal, 0), 0),
     }
 }

@@ -463,8 +463,8 @@ fn truncated_segment_is_rejected_unless_recovery_does_not_need_it() {
             let newest = header.number == image.headers.last().unwrap().1.number;
             match read(&mut disk, fixture::WAL) {
                 Err(WalError::SegmentMissing { file: missing, .. }) => assert!(missing == *file && needed && !newest),
-                // Nothing refers to the newest segment, so without it the log looks as it did before that segment.
-                found => assert!(found.is_ok() && (newest || !needed), "{file}: {found:?}"),
+                Err(WalError::NewestSegmentMissing { file: missing }) => assert!(missing == *file && newest),
+                found => assert!(found.is_ok() && !needed, "{file}: {found:?}"),
             }
         }
         println!("cuts: {cases} cases");
