@@ -6,14 +6,15 @@
 
 use super::Snapshot;
 use crate::Bytes;
+use crate::files::create_dir_durably;
 use crate::machine::SnapshotSource;
 use raftyard_runtime::sync::lock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Read, Seek, Write};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -110,13 +111,13 @@ pub struct Staging {
 
 impl Staging {
     /// Creates the directory if necessary, and removes the transfers that an earlier process has left in it. Call this once, at
-    /// startup. The directory should be on the same filesystem as the store.
+    /// startup. Only the owner can access a new directory. It should be on the same filesystem as the store.
     ///
     /// # Errors
     /// Returns an error if the directory cannot be created or cleaned, or if another `Staging` or its transfers still use it.
     pub fn open(root: impl Into<PathBuf>) -> io::Result<Staging> {
         let root = root.into();
-        fs::create_dir_all(&root)?;
+        create_dir_durably(&root)?;
         let lock = Arc::new(lock_directory(&root)?);
         for entry in fs::read_dir(&root)? {
             let entry = entry?;
@@ -139,7 +140,7 @@ impl Staging {
     pub fn receive(&self, reusable: impl IntoIterator<Item = impl AsRef<Path>>) -> io::Result<FileSink> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let directory = TemporaryDirectory(self.root.join(format!("{PREFIX}{number}")));
-        fs::create_dir_all(directory.files())?;
+        DirBuilder::new().recursive(true).mode(0o700).create(directory.files())?;
         let (mut links, start) = (BTreeMap::new(), Instant::now());
         for (number, path) in reusable.into_iter().take(Snapshot::HEADER_BYTES_MAX / ID_BYTES).enumerate() {
             // The link keeps the content, even if the store deletes the file during the transfer.
@@ -403,6 +404,17 @@ mod tests {
         }
         for name in [b"../x", b"/abc", b"a/bc", b"ab/."] {
             assert!(receive().write(&[&sent[..2], name, &sent[6..]].concat()).is_err());
+        }
+    }
+
+    #[test]
+    fn only_the_owner_can_access_the_received_files() {
+        let root = tempfile::tempdir().unwrap();
+        let staging = root.path().join("staging");
+        let staged = Staging::open(&staging).unwrap().receive([""; 0]).unwrap().finish().unwrap();
+
+        for directory in staged.path().ancestors().take_while(|directory| directory.starts_with(&staging)) {
+            assert_eq!(directory.metadata().unwrap().mode() & 0o777, 0o700, "{directory:?}");
         }
     }
 
