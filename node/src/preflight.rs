@@ -6,11 +6,13 @@ use crate::files::create_dir_durably;
 use crate::wal_dirs;
 use raftyard_runtime::cause::{Cause, io_cause};
 use raftyard_storage::device::{self, DirectoryError, ProbeError, probe};
+use raftyard_storage::io::FileName;
 use rustix::fs::{FlockOperation, Mode, OFlags};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use rustix::thread::{CapabilitySet, capabilities};
 use std::io;
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 const LOG_TARGET: &str = "raftyard::preflight";
@@ -119,6 +121,8 @@ const DESCRIPTORS_PER_PEER: u64 = 2;
 const DESCRIPTORS_AMPLE: u64 = 1 << 20;
 
 const LOCK_FILE: &str = "lock";
+/// If this environment variable is 1, the operator vouches for a filesystem that may ignore fsync.
+const TRUST_VARIABLE: &str = "RAFTYARD_TRUST_FSYNC";
 
 /// A lock on the data directory. It is released when this is dropped, and also when the process crashes.
 #[derive(Debug)]
@@ -240,6 +244,13 @@ pub(crate) fn prepare_data_dir(
     for directory in &directories {
         check_log_directory(directory, durability).map_err(|error| directory_error(directory, error))?;
     }
+    if durability == Durability::Sync {
+        let device = |directory: &Path| directory.metadata().ok().map(|metadata| metadata.dev());
+        for log in directories.iter().filter(|log| device(log) != device(path)) {
+            check_fsync(log, !has_manifest(path))
+                .map_err(|error| PreflightError::DataDir { path: log.clone(), error })?;
+        }
+    }
     Ok((lock, directories))
 }
 
@@ -253,6 +264,25 @@ pub(crate) fn check_log_directory(path: &Path, durability: Durability) -> Result
         Err(DirectoryError::NoDirectIo) => Ok(()),
         result => result,
     }
+}
+
+/// Rejects a new directory on a filesystem that may ignore fsync. An existing directory causes only a warning, because
+/// its data must stay accessible.
+pub(crate) fn check_fsync(path: &Path, is_new: bool) -> io::Result<()> {
+    let is_trusted = std::env::var_os(TRUST_VARIABLE).is_some_and(|value| value == "1");
+    let Some(doubt) = device::durability_warning(path).filter(|_| !is_trusted) else { return Ok(()) };
+
+    let problem = format!("{doubt}, or set {TRUST_VARIABLE}=1 if fsynced data there survives a power failure");
+    if is_new {
+        return Err(io::Error::new(io::ErrorKind::Unsupported, problem));
+    }
+
+    tracing::warn!(target: LOG_TARGET, "{}: {problem}", path.display());
+    Ok(())
+}
+
+fn has_manifest(data_dir: &Path) -> bool {
+    data_dir.join(FileName::Manifest.to_string()).exists()
 }
 
 fn directory_error(path: &Path, error: DirectoryError) -> PreflightError {
@@ -271,7 +301,8 @@ fn directory_error(path: &Path, error: DirectoryError) -> PreflightError {
 /// open the node.
 ///
 /// # Errors
-/// Fails if the directory cannot be created, is on an in-memory filesystem, or is already locked.
+/// Fails if the directory cannot be created, is on an in-memory filesystem, or is already locked. Also fails if the
+/// directory has never been locked and its filesystem may ignore fsync, unless `RAFTYARD_TRUST_FSYNC` is 1.
 pub fn lock_data_dir(path: &Path) -> Result<DataDirLock, PreflightError> {
     let failed = |error: io::Error| PreflightError::DataDir { path: path.to_owned(), error };
     create_dir_durably(path).map_err(failed)?;
@@ -280,12 +311,9 @@ pub fn lock_data_dir(path: &Path) -> Result<DataDirLock, PreflightError> {
     // directory gets no new lock file, though.
     let existing = path.join(LOCK_FILE).exists().then(|| lock(path)).transpose()?;
     device::check_durable(path).map_err(|error| directory_error(path, error))?;
-    let lock = existing.map_or_else(|| lock(path), Ok)?;
+    check_fsync(path, existing.is_none() && !has_manifest(path)).map_err(failed)?;
 
-    if let Some(doubt) = device::durability_warning(path) {
-        tracing::warn!(target: LOG_TARGET, "data_dir = {}: {doubt}", path.display());
-    }
-    Ok(lock)
+    existing.map_or_else(|| lock(path), Ok)
 }
 
 fn lock(path: &Path) -> Result<DataDirLock, PreflightError> {

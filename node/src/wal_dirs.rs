@@ -13,7 +13,7 @@ use crate::files::{create_dir_durably, sync_parent};
 use crate::preflight::{self, DataDirLock, PreflightError};
 use crate::wal_stamps;
 use raftyard_runtime::cause::{Cause, io_error};
-use raftyard_storage::device;
+use raftyard_storage::device::check_durable;
 use raftyard_storage::io::{Directory, WalId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -61,8 +61,13 @@ impl<'a> WalDirs<'a> {
     /// Checks that the directories can hold logs, if the data directory has no logs yet.
     pub(crate) fn check_for_new_node(&self) -> Result<(), PreflightError> {
         let failed = |error| PreflightError::DataDir { path: self.data_dir.to_owned(), error };
-        if self.dirs.is_empty() || !logs(self.data_dir).map_err(failed)?.is_empty() {
+        if !logs(self.data_dir).map_err(failed)?.is_empty() {
             return Ok(());
+        }
+
+        // The startup has a better message for a filesystem that is certainly not durable.
+        if check_durable(self.data_dir).is_ok() {
+            preflight::check_fsync(self.data_dir, true).map_err(failed)?;
         }
         self.dirs.iter().try_for_each(|dir| self.check_suitable(dir, Durability::Sync))
     }
@@ -93,9 +98,6 @@ impl<'a> WalDirs<'a> {
                     link.display(),
                     dir.display()
                 );
-            }
-            if let Some(warning) = device::durability_warning(dir) {
-                tracing::warn!(target: LOG_TARGET, "wal_dirs: {}: {warning}", dir.display());
             }
         }
         Ok(())
@@ -192,8 +194,15 @@ impl<'a> WalDirs<'a> {
         Ok(logs(self.data_dir).map_err(failed)?.into_iter().filter_map(with_target).collect())
     }
 
+    /// Checks that a directory can hold a new log.
     fn check_suitable(&self, dir: &Path, durability: Durability) -> Result<(), PreflightError> {
-        preflight::check_log_directory(dir, durability).map_err(|error| self.error(dir, ErrorKind::Unsupported, error))
+        preflight::check_log_directory(dir, durability)
+            .map_err(|error| self.error(dir, ErrorKind::Unsupported, error))?;
+
+        match durability {
+            Durability::Sync => preflight::check_fsync(dir, true).map_err(|error| self.error(dir, error.kind(), error)),
+            Durability::None => Ok(()),
+        }
     }
 
     /// Like [`error`](Self::error), for a directory that is accessible but must not be used.

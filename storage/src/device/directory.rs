@@ -2,7 +2,7 @@
 //! write one block to an unlinked file.
 //!
 //! Some filesystems report a successful fsync without making the data durable. Filesystems that are known to do so are
-//! rejected. For unknown filesystems, [`doubt`] returns a warning.
+//! rejected. For unknown filesystems, [`durability_warning`] returns the doubt.
 
 use super::filesystem::{self, Status};
 use crate::aligned::AlignedBuf;
@@ -120,7 +120,7 @@ fn check_existing_file(directory: &Path) -> Result<(), DirectoryError> {
 }
 
 /// Returns a warning if fsynced data in the directory might still be lost. This covers only risks that do not justify
-/// rejecting the directory.
+/// rejecting a directory that already has data.
 #[must_use]
 pub fn durability_warning(directory: &Path) -> Option<&'static str> {
     let opened = File::open(directory).ok()?;
@@ -130,7 +130,7 @@ pub fn durability_warning(directory: &Path) -> Option<&'static str> {
     let options = filesystem::mount_options(&opened)?;
     let no_barrier = options.split(',').any(|option| matches!(option, "nobarrier" | "barrier=0"));
     no_barrier.then_some(
-        "the filesystem is mounted with nobarrier; remove that option unless the disk's cache is battery-backed",
+        "the filesystem is mounted with nobarrier, so fsync leaves data in the disk's cache; remove that option",
     )
 }
 

@@ -7,11 +7,15 @@ use crate::support::process::output_of;
 use raftyard_testkit::cluster::temp_dir;
 use raftyard_testkit::skip;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Output};
 
 /// Runs the shell script `mounts` in `dir`, starts a node in `dir/data_dir`, and returns its one-line error. Returns `None` if the
 /// system does not allow these mounts.
 fn startup_error(namespaces: &str, dir: &Path, mounts: &str, data_dir: &str) -> Option<String> {
+    run_node(namespaces, dir, mounts, data_dir).map(|output| outcome(&output).expect_err("startup must fail"))
+}
+
+fn run_node(namespaces: &str, dir: &Path, mounts: &str, data_dir: &str) -> Option<Output> {
     let node = node_command(&config(&dir.join(data_dir)));
     let script = format!("cd \"$0\"\n{mounts}\ncd /\necho mounted\nexec \"$@\"");
     let mut unshare = Command::new("unshare");
@@ -25,7 +29,7 @@ fn startup_error(namespaces: &str, dir: &Path, mounts: &str, data_dir: &str) -> 
         skip(format!("the mounts failed: {}", String::from_utf8_lossy(&output.stderr).trim()));
         return None;
     }
-    Some(outcome(&output).expect_err("startup must fail"))
+    Some(output)
 }
 
 const IN_USER_NAMESPACE: &str = "-rm";
@@ -71,4 +75,27 @@ fn device_with_large_blocks_is_rejected() {
         losetup -d $device; trap - EXIT";
     let Some(line) = startup_error("-m", dir.path(), mounts, "node/data") else { return };
     assert_mentions(&line, &["node/data", "blocks of 16384 bytes"]);
+}
+
+/// Only root can mount a disk image.
+#[test]
+fn filesystem_that_may_ignore_fsync_gets_no_new_data_unless_it_is_trusted() {
+    let dir = temp_dir();
+    let setup = "truncate -s 256M image; mkfs.ext4 -q image; mkdir node";
+    let mount = "mount -o loop,nobarrier image node";
+
+    let Some(line) = startup_error("-m", dir.path(), &format!("{setup}; {mount}"), "node/data") else { return };
+    assert_mentions(&line, &["node/data", "nobarrier", "RAFTYARD_TRUST_FSYNC=1"]);
+
+    let linked = format!("{mount}; mkdir node/log other; ln -s ../node/log other/wal-0");
+    let line = startup_error("-m", dir.path(), &linked, "other").expect("the mount has worked before");
+    assert_mentions(&line, &["other/wal-0", "nobarrier"]);
+
+    let run = |script: &str| run_node("-m", dir.path(), script, "node/data").expect("the mount has worked before");
+    assert!(outcome(&run(mount)).is_err(), "a rejected directory is still new");
+    outcome(&run(&format!("{mount}; export RAFTYARD_TRUST_FSYNC=1"))).expect("the filesystem is trusted");
+
+    let existing = run(mount);
+    assert!(existing.status.success(), "{existing:?}");
+    assert_mentions(&String::from_utf8_lossy(&existing.stderr), &["WARN", "nobarrier"]);
 }
