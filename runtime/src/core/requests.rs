@@ -102,8 +102,19 @@ impl Requests<'_> {
 
     fn lease(&mut self, now: Instant, group: GroupId) -> Result<Lease, ReadError> {
         let row = self.replicas.available(self.cx, group)?;
-        // The pending heartbeats extend the lease.
-        self.replicas.update(self.cx, self.links, row, |_, _| false);
+
+        // The update applies the pending heartbeats, which extend the lease. A new leader that waits for its followers
+        // to coalesce would send no individual heartbeat for a quarter of an election timeout.
+        self.replicas.update(self.cx, self.links, row, |replica, cx| {
+            let raft = replica.raft_mut();
+            let lacks_lease = raft.lease_read(now) == Err(raftyard_raft::ReadError::NoLease);
+            let is_due = lacks_lease && now.since(raft.round()) >= cx.config.heartbeat_interval;
+
+            if is_due {
+                raft.send_heartbeats(now);
+            }
+            is_due
+        });
 
         let raft = &self.replicas[row].raft;
         raft.lease_read(now).map_err(read_refused)?;
