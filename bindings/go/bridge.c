@@ -240,7 +240,12 @@ static raftyard_code partition_begin(void *state, void **batch, raftyard_output 
 }
 
 static raftyard_code partition_apply(void *state, const raftyard_request *command, raftyard_output *output) {
-    return CALL(state, OP_APPLY, .in = command);
+    // Reporting the hash from Go would cost another call through cgo.
+    uint64_t hash = 0;
+    raftyard_code code = CALL(state, OP_APPLY, .in = command, .out = &hash);
+
+    if (hash != 0) raftyard_output_report_writes(output, hash);
+    return code;
 }
 
 static raftyard_code partition_clear(void *state, const raftyard_range *range, raftyard_output *output) {

@@ -74,7 +74,7 @@ func (c call) code(err error) C.raftyard_code {
 	switch {
 	case err == nil:
 		return C.RAFTYARD_OK
-	case errors.Is(err, ErrDeclined):
+	case errors.Is(err, ErrDeclined) && !errors.Is(err, ErrStoreBadCommand):
 		return C.RAFTYARD_DECLINED
 	case c.args.output == nil:
 		logLine(slog.LevelWarn, "cannot close an engine, a batch or a snapshot", "error", err)

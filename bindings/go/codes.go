@@ -95,6 +95,10 @@ const (
 	ErrCorrupt Code = C.RAFTYARD_CORRUPT
 	// The request is older than the ids that its partition has stored. It was not applied again, and its outcome is unknown.
 	ErrSessionExpired Code = C.RAFTYARD_SESSION_EXPIRED
+	// The store has rejected the command. Unless the outcome is unknown, the command has had no effect.
+	ErrCommandFailed Code = C.RAFTYARD_COMMAND_FAILED
+	// Another command with this request id was applied. This command was not applied.
+	ErrRequestIDReused Code = C.RAFTYARD_REQUEST_ID_REUSED
 )
 
 // Error returns the code's name. The [Error] that carries a code has the description.

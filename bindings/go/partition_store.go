@@ -54,6 +54,7 @@ type UnitNamer interface {
 type WriteBatch interface {
 	// Apply applies a command, and returns its response. The command must see the earlier commands of its batch.
 	// With [Config.ReuseBuffers], the next command overwrites Key, Data and Range, so do not keep them until Commit.
+	// To reject a command, undo its writes, and wrap [ErrStoreBadCommand].
 	Apply(command Request) ([]byte, error)
 	// Clear deletes your data in a range. A batch that clears a range contains no commands.
 	Clear(keys Range) error
@@ -61,6 +62,13 @@ type WriteBatch interface {
 	Commit(records []Record) error
 	// Close is the last call, and discards the batch unless it was committed. An error is only logged.
 	Close() error
+}
+
+// A WritesHasher is a [WriteBatch] that lets the cluster notice within seconds if replicas write different data.
+type WritesHasher interface {
+	// WritesHash returns a hash of the last command's writes. Equal writes must give equal hashes on all nodes, however
+	// the commands are batched.
+	WritesHash() uint64
 }
 
 // PartitionStoreDefaults implements the optional methods of a [PartitionStore].
@@ -91,7 +99,8 @@ func (s partitionStoreCallee) handle(c call) error {
 		return err
 	case C.OP_BEGIN:
 		batch, err := s.Begin()
-		return c.returnCallee(&batchCallee{WriteBatch: batch}, batch == nil, err)
+		hasher, _ := batch.(WritesHasher)
+		return c.returnCallee(&batchCallee{WriteBatch: batch, hasher: hasher}, batch == nil, err)
 	case C.OP_SYNC:
 		return s.Sync()
 	case C.OP_READ:
@@ -141,6 +150,8 @@ func (s partitionStoreCallee) scan(c call, direction Direction) error {
 
 type batchCallee struct {
 	WriteBatch
+	// hasher is the batch, or nil.
+	hasher WritesHasher
 	// buffer holds the bytes of the last command.
 	buffer []byte
 }
@@ -151,7 +162,12 @@ func (b *batchCallee) handle(c call) error {
 		if !c.reuseBuffers {
 			b.buffer = nil
 		}
-		return c.returnBytes(b.Apply(goRequest((*C.raftyard_request)(args.in), &b.buffer)))
+
+		response, err := b.Apply(goRequest((*C.raftyard_request)(args.in), &b.buffer))
+		if err == nil && b.hasher != nil {
+			*(*uint64)(args.out) = b.hasher.WritesHash()
+		}
+		return c.returnBytes(response, err)
 	case C.OP_CLEAR:
 		return b.Clear(c.keys())
 	case C.OP_COMMIT:

@@ -53,6 +53,9 @@ type Request struct {
 	// Position is the position of a command. The commands for one key are ordered by their generation and then by their
 	// index, even across splits and merges. A query sees at least the commands up to its position.
 	Position Position
+	// Unchecked is set for a command that was proposed while a node may have run release 0.1.5. Other replicas may have
+	// applied that command with that release's rules, so [ErrStoreBadCommand] then stops the replica.
+	Unchecked bool
 }
 
 // A Record is part of Raftyard's description of the partitions. Keep the records apart from your own keys.
@@ -112,7 +115,10 @@ func goRequest(r *C.raftyard_request, buffer *[]byte) Request {
 	}
 	memory := arena(*buffer)
 	partition := Partition{uint64(r.group), uint64(r.generation), goRange(&r._range, &memory)}
-	return Request{Partition: partition, Key: memory.copy(r.key), Data: memory.copy(r.data), Position: goPosition(r.position)}
+	return Request{
+		Partition: partition, Key: memory.copy(r.key), Data: memory.copy(r.data),
+		Position: goPosition(r.position), Unchecked: !bool(r.is_checked),
+	}
 }
 
 func goRecord(r C.raftyard_record) Record {

@@ -25,6 +25,8 @@ const (
 	ErrStoreNoSpace StoreErrorKind = C.RAFTYARD_STORE_NO_SPACE
 	// The query is invalid, and would fail on every replica. Only that request fails.
 	ErrStoreBadQuery StoreErrorKind = C.RAFTYARD_STORE_BAD_QUERY
+	// The command fails on every replica, and [WriteBatch.Apply] has undone its writes. Only that request fails.
+	ErrStoreBadCommand StoreErrorKind = C.RAFTYARD_STORE_BAD_COMMAND
 )
 
 // Error describes the kind.
@@ -36,6 +38,8 @@ func (k StoreErrorKind) Error() string {
 		return "the store has no space"
 	case ErrStoreBadQuery:
 		return "the query is invalid"
+	case ErrStoreBadCommand:
+		return "the command is invalid"
 	}
 	return fmt.Sprintf("store error %d", uint32(k))
 }

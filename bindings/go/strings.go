@@ -70,6 +70,8 @@ var codeNames = map[Code]string{
 	ErrOther:              "other",
 	ErrCorrupt:            "corrupt",
 	ErrSessionExpired:     "session expired",
+	ErrCommandFailed:      "command failed",
+	ErrRequestIDReused:    "request id reused",
 }
 
 var roleNames = map[Role]string{

@@ -17,10 +17,10 @@
 // callback returns.
 //
 // Callbacks. A callback may block, and runs on any thread except those that run Raft. It returns RAFTYARD_OK, or the
-// result of raftyard_output_fail. A failure stops the replica, so report an invalid command in its response instead. A
-// callback must return normally: no exception, longjmp or switch of stacks may leave it. It may send requests with a
-// queue, but must not wait for a request to its own node. The library installs no signal handlers, and cannot be used
-// in a child between fork and exec.
+// result of raftyard_output_fail. A failure stops the replica, so report an invalid command in its response, or with
+// RAFTYARD_STORE_BAD_COMMAND in a cluster. A callback must return normally: no exception, longjmp or switch of stacks
+// may leave it. It may send requests with a queue, but must not wait for a request to its own node. The library
+// installs no signal handlers, and cannot be used in a child between fork and exec.
 //
 // Versions. A compiled program works with all later libraries. Zero a table of callbacks, and set its `size`. A struct
 // that "can grow" gets new fields at its end, so only the library allocates it. The other structs never change.
@@ -266,6 +266,10 @@
 
 // The query is invalid, and would fail on every replica. A cluster fails only that request.
 #define RAFTYARD_STORE_BAD_QUERY 3
+
+// The command fails on every replica, and the `apply` callback of a partition store has undone its writes. The batch
+// continues, and only that request fails.
+#define RAFTYARD_STORE_BAD_COMMAND 4
 
 // A flag of a partition store that has no consistent view for a query: the queries of a partition then wait for its
 // writes.
@@ -830,6 +834,9 @@ typedef struct raftyard_request {
     uint64_t generation;
     // The position of a command. A query sees at least the commands up to its position.
     struct raftyard_position position;
+    // False only for a command that was proposed while a node may have run release 0.1.5. Other replicas may have
+    // applied that command with that release's rules, so `RAFTYARD_STORE_BAD_COMMAND` then stops the replica.
+    bool is_checked;
 } raftyard_request;
 
 // A change to one of the records in which Raftyard describes the partitions. Keep the records apart from your own
@@ -918,6 +925,7 @@ typedef struct raftyard_partition_callbacks {
     // thread.
     raftyard_code (*begin)(void *state, void **batch, struct raftyard_output *output);
     // Applies a command, and writes its response to `output`. The command must see the earlier commands of its batch.
+    // To reject a command, undo its writes, and fail with `RAFTYARD_STORE_BAD_COMMAND`.
     raftyard_code (*apply)(void *batch, const struct raftyard_request *command, struct raftyard_output *output);
     // Deletes your data in `range`. A batch that clears a range contains no commands.
     raftyard_code (*clear)(void *batch, const struct raftyard_range *range, struct raftyard_output *output);
@@ -1304,6 +1312,12 @@ typedef struct raftyard_stored_group {
 
 // The request is older than the ids that its partition has stored. It was not applied again, and its outcome is unknown.
 #define RAFTYARD_SESSION_EXPIRED 42
+
+// The store has rejected the command. Unless the outcome is unknown, the command has had no effect.
+#define RAFTYARD_COMMAND_FAILED 43
+
+// Another command with this request id was applied. This command was not applied.
+#define RAFTYARD_REQUEST_ID_REUSED 44
 
 #ifdef __cplusplus
 extern "C" {
@@ -2029,6 +2043,11 @@ raftyard_code raftyard_output_respond_all(struct raftyard_output *output,
                                           struct raftyard_bytes responses,
                                           const size_t *sizes,
                                           size_t count);
+
+// Reports a hash of the command's writes, in the `apply` callback of a partition store. The cluster then notices
+// within seconds if replicas write different data. Equal writes must give equal hashes on all nodes, however the
+// commands are batched.
+raftyard_code raftyard_output_report_writes(struct raftyard_output *output, uint64_t hash);
 
 // Adds a record to the result of the `records` callback.
 raftyard_code raftyard_output_add_record(struct raftyard_output *output,

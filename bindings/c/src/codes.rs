@@ -97,6 +97,10 @@ pub const RAFTYARD_OTHER: Code = 40;
 pub const RAFTYARD_CORRUPT: Code = 41;
 /// The request is older than the ids that its partition has stored. It was not applied again, and its outcome is unknown.
 pub const RAFTYARD_SESSION_EXPIRED: Code = 42;
+/// The store has rejected the command. Unless the outcome is unknown, the command has had no effect.
+pub const RAFTYARD_COMMAND_FAILED: Code = 43;
+/// Another command with this request id was applied. This command was not applied.
+pub const RAFTYARD_REQUEST_ID_REUSED: Code = 44;
 
 pub(crate) const fn code_of(cause: Cause) -> Code {
     match cause {
@@ -140,6 +144,8 @@ pub(crate) const fn code_of(cause: Cause) -> Code {
         Cause::NodeRemoved => RAFTYARD_NODE_REMOVED,
         Cause::Corrupt => RAFTYARD_CORRUPT,
         Cause::SessionExpired => RAFTYARD_SESSION_EXPIRED,
+        Cause::CommandFailed => RAFTYARD_COMMAND_FAILED,
+        Cause::RequestIdReused => RAFTYARD_REQUEST_ID_REUSED,
         _ => RAFTYARD_OTHER,
     }
 }

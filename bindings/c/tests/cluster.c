@@ -79,7 +79,12 @@ static raftyard_code begin(void *state, void **batch, raftyard_output *output) {
 
 static raftyard_code apply(void *batch, const raftyard_request *command, raftyard_output *output) {
     CHECK(is_in(&command->range, command->key.data[0]) && command->position.index > 0);
+    if (command->is_checked && contains(command->data, "typo")) {
+        return raftyard_output_fail_as(output, RAFTYARD_STORE_BAD_COMMAND, "a typo");
+    }
+
     uint64_t value = ++((transaction *)batch)->values[command->key.data[0]];
+    OK(raftyard_output_report_writes(output, value));
     return raftyard_output_write(output, raftyard_bytes_of(&value, sizeof value));
 }
 
@@ -256,6 +261,11 @@ static void scans_and_deletions_cross_partitions(void) {
     }
     EVENTUALLY(raftyard_cluster_split(node, raftyard_text("m"), keep()) == RAFTYARD_EXISTS);
 
+    EVENTUALLY(raftyard_cluster_status(node, keep()) == RAFTYARD_OK && last->cluster->format >= 4);
+    raftyard_bytes a = raftyard_text("a"), id = raftyard_text("id");
+    FAILS(raftyard_cluster_propose(node, a, raftyard_text("typo"), keep()), RAFTYARD_COMMAND_FAILED, "a typo");
+    CHECK(!last->is_outcome_unknown && !last->is_retryable);
+
     raftyard_range all = {0};
     raftyard_result *first;
     OK(raftyard_cluster_scan_page(node, all, true, SIZE_MAX, raftyard_wait(&first)));
@@ -277,6 +287,10 @@ static void scans_and_deletions_cross_partitions(void) {
 
     OK(raftyard_cluster_scan_page(node, (raftyard_range){.start = raftyard_text("m")}, false, SIZE_MAX, keep()));
     CHECK(last->page->count == 1 && !last->page->has_rest && last->page->rest.has_end);
+
+    OK(raftyard_cluster_propose_with_id(node, id, a, raftyard_text("first"), keep()));
+    FAILS(raftyard_cluster_propose_with_id(node, id, a, a, keep()), RAFTYARD_REQUEST_ID_REUSED, "applied");
+    CHECK(value_of(node, "a") == 2);
 
     middle.end.data = NULL;
     FAILS(raftyard_cluster_delete_range(node, middle, keep()), RAFTYARD_INVALID_ARGUMENT, "range.end");

@@ -11,8 +11,9 @@ struct KeyValueStore : rocks::Store {
     // Responds with the previous value.
     static std::string put(const Request &command, rocks::Transaction &transaction) {
         std::string previous = transaction.get(command.key).value_or("");
-        if (command.data == "throw") throw std::runtime_error("a planted failure");
         transaction.put(command.key, command.data == "large" ? std::string(1 << 20, 'v') : command.data);
+        if (command.data == "throw") throw std::runtime_error("a planted failure");
+        if (command.data == "exhaust") throw std::bad_alloc();
         return previous;
     }
     static std::string get(const Request &query, const rocks::View &view) {
@@ -47,7 +48,7 @@ struct Clusters : Fixture {
     // Also waits until the cluster has its identity and its final versions.
     Cluster open_ready(uint64_t id) {
         Cluster cluster = open(id);
-        eventually([&] { return cluster.status()->cluster->format >= 3; });
+        eventually([&] { return cluster.status()->cluster->format >= 4; });
         eventually([&] { return cluster.application_version()->number == 7; });
         return cluster;
     }
@@ -80,19 +81,29 @@ TEST_F(Clusters, DataAndPartitionsSurviveARestart) {
     eventually([&] { return contains(cluster.command("status").data(), "iB of "); });
 }
 
-TEST_F(Clusters, AnExceptionFailsOnlyAQueryButStopsTheReplicaOfACommand) {
-    Cluster cluster = open(1);
+TEST_F(Clusters, AnExceptionFailsOnlyItsRequest) {
+    Cluster cluster = open_ready(1);
     split(cluster, "m");
-    EXPECT_PRED2(contains, error_of([&] { cluster.read("a", "x"); }).what(), "outside the request's partition");
+    EXPECT_PRED2(contains, error_of([&] { cluster.read("a", "x"); }).what(), "beyond its partition");
     EXPECT_EQ(cluster.read("a", "b").data(), "");
+
+    Error error = error_of([&] { cluster.propose_exactly_once("a", "throw"); });
+    EXPECT_EQ(error.code, RAFTYARD_COMMAND_FAILED);
+    EXPECT_FALSE(error.is_outcome_unknown);
+    EXPECT_PRED2(contains, error.what(), "a planted failure");
+    EXPECT_EQ(cluster.propose_exactly_once("a", "next").data(), "");
+}
+
+TEST_F(Clusters, AFailedAllocationStopsTheReplica) {
+    Cluster cluster = open_ready(1);
 
     Queue queue;
     std::string failure;
     cluster.subscribe_events(queue.then([&](const Result &item) {
         if (item.ok() && item->event->kind == RAFTYARD_EVENT_GROUP_FAILED) failure += item->event->text;
     }));
-    cluster.propose("a", "throw", queue.then([](const Result &result) { EXPECT_FALSE(result.ok()); }));
-    eventually([&] { return queue.poll(0), contains(failure, "a planted failure"); });
+    cluster.propose("a", "exhaust", queue.then([](const Result &result) { EXPECT_FALSE(result.ok()); }));
+    eventually([&] { return queue.poll(0), contains(failure, "bad_alloc"); });
 }
 
 TEST_F(Clusters, OnlyAStoreErrorReportsTheKindOfAFailure) {

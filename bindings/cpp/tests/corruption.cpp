@@ -377,7 +377,7 @@ TEST_F(Corruption, ATableThatCannotBePurgedEventuallyFailsAllWrites) {
     create();
     flip_bit(table(0), 100);
     EXPECT_OUTCOME(replace({"", "120"}), "corrupt");
-    store->query({"120", {}}, [](auto &view) { EXPECT_EQ(pairs_of(view).size(), 40U); });
+    store->query({"120", {}}, [](auto &view) { EXPECT_EQ(pairs_from("120", view).size(), 40U); });
 
     for (size_t count = 0; count < rocks::detail::FAILED_COMPACTIONS_MAX; ++count) {
         ASSERT_TRUE(compact_into(store->db(), 1 << 20).IsCorruption());

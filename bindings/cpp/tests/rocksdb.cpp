@@ -32,7 +32,7 @@ struct RocksStore : Fixture {
     }
 };
 
-TEST_F(RocksStore, ACommandSeesItsBatchButOnlyItsPartition) {
+TEST_F(RocksStore, AnUncheckedCommandSeesItsBatchButOnlyItsPartition) {
     store.put({{"a", "1"}, {"c", "1"}, {"d", "1"}, {"x", "1"}});
     Pairs before = store.content();
     auto batch = store.begin();
@@ -40,7 +40,7 @@ TEST_F(RocksStore, ACommandSeesItsBatchButOnlyItsPartition) {
         for (auto *name : {"aa", "b", "m"}) transaction.put(name, "2");
         transaction.erase("c");
     });
-    store.command(*batch, {"b", "m"}, [](auto &transaction) {
+    store.unchecked_command(*batch, {"b", "m"}, [](auto &transaction) {
         EXPECT_EQ(pairs_of(transaction), (Pairs{{"b", "2"}, {"d", "1"}}));
         EXPECT_EQ(transaction.get("b"), "2");
         EXPECT_FALSE(transaction.get("c"));
@@ -76,12 +76,11 @@ TEST_F(RocksStore, ACommandThatCatchesAFailureOfTheDiskStillFails) {
     std::fstream(tables.at(0).db_path + tables.at(0).name).seekp(12'000) << "corrupts the second pair";
     auto catching = [&](const std::function<void(rocks::Transaction &)> &access) {
         auto command = [&](auto &transaction) { EXPECT_ANY_THROW(access(transaction)); };
-        return error_of([&] { store.command(*store.begin(), {"a", "m"}, command); }).code;
+        return error_of([&] { store.command(*store.begin(), {"", "m"}, command); }).code;
     };
     EXPECT_EQ(catching([](auto &view) { view.get(key(1)); }), RAFTYARD_STORAGE);
     EXPECT_EQ(catching(pairs_of), RAFTYARD_STORAGE);
-    // These exceptions are the same on all replicas.
-    EXPECT_EQ(catching([](auto &view) { view.get("x"); }), RAFTYARD_OK);
+    // This exception is the same on all replicas.
     EXPECT_EQ(catching([](auto &view) { view.scan("", [](auto, auto) -> bool { throw 1; }); }), RAFTYARD_OK);
 }
 

@@ -29,11 +29,13 @@ inline std::string incompressible(size_t size) {
     return data;
 }
 
-inline Pairs pairs_of(const rocks::View &view) {
+inline Pairs pairs_from(std::string_view start, const rocks::View &view) {
     Pairs pairs;
-    view.scan("", [&](auto key, auto value) { return pairs.emplace(key, value).second; });
+    view.scan(start, [&](auto key, auto value) { return pairs.emplace(key, value).second; });
     return pairs;
 }
+
+inline Pairs pairs_of(const rocks::View &view) { return pairs_from("", view); }
 
 // Returns the number of steps in which the source has sent nothing.
 inline size_t read_chunks(Source &source, const std::function<void(std::string_view)> &receive) {
@@ -72,6 +74,12 @@ public:
     static void command(WriteBatch &batch, Range range, std::function<void(rocks::Transaction &)> function) {
         command_ = std::move(function);
         batch.apply({range.start, "", range});
+    }
+
+    // Applies a command from the log of a cluster that may have had nodes of release 0.1.5.
+    static void unchecked_command(WriteBatch &batch, Range range, std::function<void(rocks::Transaction &)> function) {
+        command_ = std::move(function);
+        batch.apply({range.start, "", range, 0, 0, {}, false});
     }
 
     void query(Range range, std::function<void(const rocks::View &)> function) {

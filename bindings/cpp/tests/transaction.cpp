@@ -1,4 +1,4 @@
-// Range deletions, scans and units of the RocksDB store.
+// Range deletions, scans, units and failing commands of the RocksDB store.
 #include "script_store.hpp"
 
 namespace {
@@ -31,9 +31,9 @@ struct Ranges : Fixture {
     }
 
     // Calls `on_pair` during the scan.
-    void check_random_scan(const rocks::View &view, const std::function<void()> &on_pair) {
-        std::string start = random_key();
-        std::string end = random_key();
+    void check_random_scan(const rocks::View &view, Range limits, const std::function<void()> &on_pair) {
+        std::string start = std::max(random_key(), std::string(limits.start));
+        std::string end = std::min(random_key(), std::string(*limits.end));
         bool is_forward = random() % 2 == 0;
 
         view.scan({start, end}, is_forward ? Direction::forward : Direction::backward, [&](auto key, auto value) {
@@ -51,8 +51,18 @@ struct Ranges : Fixture {
         EXPECT_TRUE(expected_keys({start, end}).empty());
     }
 
+    std::string failure_of(WriteBatch &batch, const std::function<void(rocks::Transaction &)> &command) const try {
+        store.command(batch, partition, command);
+        return "none";
+    } catch (const StoreError &error) {
+        return error.kind == StoreErrorKind::bad_command ? std::string("bad command: ") + error.what() : "stopped";
+    } catch (...) {
+        return "stopped";
+    }
+
     ScriptStore store{local.directory(1)};
-    const Range partition{"105", "155"};
+    Range partition{"105", "155"};
+    const Range every_key{"100", "160"};
     Pairs model{{"100", "before"}, {"155", "after"}};
     std::mt19937 random;
 };
@@ -62,18 +72,116 @@ TEST_F(Ranges, DeletionsAndScansInBothDirectionsMatchAModel) {
     for (int round = 0; round < 100; ++round) {
         auto batch = store.begin();
         for (int count = 0; count < 10; ++count) {
-            store.command(*batch, partition, [&](auto &transaction) {
+            store.unchecked_command(*batch, partition, [&](auto &transaction) {
                 write_randomly(transaction);
-                check_random_scan(transaction, [&] { write_randomly(transaction); });
+                check_random_scan(transaction, every_key, [&] { write_randomly(transaction); });
                 EXPECT_EQ(transaction.get("130").has_value(), model.count("130") > 0);
             });
         }
         store.commit(*batch);
         if (round % 40 == 20) store.db().Flush({}).PermitUncheckedError();
 
-        store.query(partition, [&](auto &view) { check_random_scan(view, [] {}); });
+        store.query(partition, [&](auto &view) { check_random_scan(view, partition, [] {}); });
         ASSERT_TRUE(store.content() == model) << round;
     }
+}
+
+TEST_F(Ranges, FailedCommandsLeaveTheOtherCommandsOfTheirBatch) {
+    partition = every_key;
+    store.put(model);
+
+    for (int round = 0; round < 30; ++round) {
+        auto batch = store.begin();
+        for (int count = 0; count < 10; ++count) {
+            Pairs before = model;
+            bool fails = random() % 2 == 0;
+            auto command = [&](auto &transaction) {
+                for (int step = 0; step < 20; ++step) write_randomly(transaction);
+                if (fails) throw std::runtime_error("a typo");
+            };
+
+            EXPECT_EQ(failure_of(*batch, command), fails ? "bad command: a typo" : "none");
+            if (fails) model = before;
+        }
+
+        store.commit(*batch);
+        ASSERT_TRUE(store.content() == model) << round;
+    }
+}
+
+TEST_F(Ranges, OnlyFailuresOfTheNodeStopABatch) {
+    auto throwing = [&](auto exception) { return failure_of(*store.begin(), [&](auto &) { throw exception; }); };
+    auto is_bad_command = [&](auto exception) { return contains(throwing(exception), "bad command: "); };
+
+    EXPECT_TRUE(is_bad_command(1));
+    EXPECT_TRUE(is_bad_command(std::ios_base::failure("not a number")));
+    EXPECT_TRUE(is_bad_command(std::system_error(std::make_error_code(std::errc::invalid_argument))));
+
+    EXPECT_EQ(throwing(std::bad_alloc()), "stopped");
+    EXPECT_EQ(throwing(std::system_error(EMFILE, std::system_category())), "stopped");
+    EXPECT_EQ(throwing(StoreError(StoreErrorKind::corrupt, "")), "stopped");
+
+    auto typo = [](auto &) { throw std::invalid_argument("a typo"); };
+    EXPECT_THROW(store.unchecked_command(*store.begin(), partition, typo), std::invalid_argument);
+}
+
+TEST_F(Ranges, AnAccessBeyondThePartitionFailsEvenIfItIsCaught) {
+    store.put({{"110", ""}});
+    using Access = std::function<void(rocks::Transaction &)>;
+    auto scan = [](Range range, Direction direction, bool continues) -> Access {
+        return [=](auto &view) { view.scan(range, direction, [=](auto, auto) { return continues; }); };
+    };
+
+    const Access beyond[] = {
+        [](auto &view) { view.get("155"); },
+        [](auto &view) { view.put("100", ""); },
+        [](auto &view) { view.erase("155"); },
+        [](auto &view) { view.erase_range({"104", "120"}); },
+        [](auto &view) { view.erase_range({"120", {}}); },
+        [](auto &view) { view.scan("", [](auto, auto) { return false; }); },
+        [](auto &view) { view.scan("156", [](auto, auto) { return false; }); },
+        scan({"105", "156"}, Direction::forward, true),
+        scan({"104", "120"}, Direction::forward, false),
+        scan({"104", "120"}, Direction::backward, true),
+        scan({"105", {}}, Direction::backward, false),
+    };
+    for (const auto &access : beyond) {
+        auto catching = [&](auto &transaction) { EXPECT_THROW(access(transaction), std::out_of_range); };
+        EXPECT_TRUE(contains(failure_of(*store.begin(), catching), "bad command: the request reaches beyond"));
+    }
+
+    const Access within[] = {
+        [&](auto &view) { view.erase_range(partition); },
+        [](auto &view) { view.erase_range({"200", "200"}); },
+        [](auto &view) { view.scan("105", [](auto, auto) { return true; }); },
+        scan(partition, Direction::backward, true),
+        scan({"105", {}}, Direction::forward, false),
+        scan({"", "120"}, Direction::backward, false),
+    };
+    for (const auto &access : within) EXPECT_EQ(failure_of(*store.begin(), access), "none");
+
+    auto count = [](auto &view) { view.scan({"105", "156"}, Direction::forward, [](auto, auto) { return true; }); };
+    EXPECT_TRUE(contains(error_of([&] { store.query(partition, count); }).what(), "one unit"));
+}
+
+TEST_F(Ranges, TheHashDependsOnlyOnTheWritesOfItsCommand) {
+    auto batch = store.begin();
+    auto hash_of = [&](const RecordChanges &pairs, Range erased) {
+        store.command(*batch, {}, [&](auto &transaction) {
+            transaction.erase_range(erased);
+            for (const auto &[key, value] : pairs) value == "-" ? transaction.erase(key) : transaction.put(key, value);
+        });
+        return batch->writes_hash();
+    };
+
+    uint64_t hash = hash_of({{"a", "a long value"}, {"b", ""}}, {"a", "c"});
+    EXPECT_EQ(hash_of({{"b", ""}, {"a", "a long value"}}, {"a", "c"}), hash);
+
+    EXPECT_NE(hash_of({{"a", "A long value"}, {"b", ""}}, {"a", "c"}), hash);
+    EXPECT_NE(hash_of({{"a", "a long valuE"}, {"b", ""}}, {"a", "c"}), hash);
+    EXPECT_NE(hash_of({{"b", "a long value"}, {"a", ""}}, {"a", "c"}), hash);
+    EXPECT_NE(hash_of({{"a", "a long value"}, {"b", "-"}}, {"a", "c"}), hash);
+    EXPECT_NE(hash_of({{"a", "a long value"}, {"b", ""}}, {"a", "d"}), hash);
 }
 
 TEST_F(Ranges, TheStoreScansItsPairsUntilTheVisitorStops) {

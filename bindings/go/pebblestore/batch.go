@@ -2,7 +2,10 @@ package pebblestore
 
 import (
 	"bytes"
+	"encoding/binary"
 	"errors"
+	"fmt"
+	"runtime/debug"
 
 	"github.com/cockroachdb/pebble"
 
@@ -15,6 +18,11 @@ const (
 	tinyRangePairsMax = 128
 	tinyRangeBytesMax = 256 << 10
 )
+
+// batchCountOffset locates the number of entries in the header of Pebble's batch, which is part of its log format.
+const batchCountOffset = 8
+
+var _ raftyard.WritesHasher = (*batch)(nil)
 
 type batch struct {
 	store       *Store
@@ -33,7 +41,70 @@ func (b *batch) Apply(command raftyard.Request) ([]byte, error) {
 	tx := &b.transaction
 	tx.keys = command.Range
 	tx.partition = command.Partition.Group
-	return tx.run(func() ([]byte, error) { return b.store.options.Apply(command, tx) })
+	tx.isUnchecked = command.Unchecked
+	tx.rejection = nil
+	tx.hash = 0
+
+	if command.Unchecked {
+		return tx.run(func() ([]byte, error) { return b.store.options.Apply(command, tx) })
+	}
+
+	start := b.savepoint()
+	response, err := tx.run(func() ([]byte, error) { return b.applyWithoutPanic(command) })
+	if err == nil || tx.failure != nil || isLocalFailure(err) {
+		return response, err
+	}
+
+	if err := b.rollBack(start); err != nil {
+		return nil, err
+	}
+	return nil, fmt.Errorf("%w: %w", raftyard.ErrStoreBadCommand, err)
+}
+
+func (b *batch) applyWithoutPanic(command raftyard.Request) (response []byte, err error) {
+	defer func() {
+		value := recover()
+		if value == nil {
+			return
+		}
+
+		cause, isError := value.(error)
+		if !isError {
+			cause = fmt.Errorf("%v", value)
+		}
+		err = fmt.Errorf("panic: %w", cause)
+		b.store.panicWarning.log("a command has panicked", fmt.Errorf("%w\n%s", err, debug.Stack()))
+	}()
+	return b.store.options.Apply(command, &b.transaction)
+}
+
+func (b *batch) WritesHash() uint64 {
+	return b.transaction.hash
+}
+
+// A savepoint is the size of a batch before a command.
+type savepoint struct {
+	bytes, deletedRanges int
+	count                uint32
+}
+
+func (b *batch) savepoint() savepoint {
+	return savepoint{bytes: b.changes.Len(), deletedRanges: len(b.garbage.ranges), count: b.changes.Count()}
+}
+
+// rollBack copies the earlier commands to a new batch, because Pebble cannot shorten an indexed batch.
+func (b *batch) rollBack(to savepoint) error {
+	if b.changes.Count() == to.count {
+		return nil
+	}
+
+	kept := bytes.Clone(b.changes.Repr()[:to.bytes])
+	binary.LittleEndian.PutUint32(kept[batchCountOffset:], to.count)
+	b.garbage.ranges = b.garbage.ranges[:to.deletedRanges]
+
+	old := b.changes
+	b.changes = b.store.db.NewBatch()
+	return errors.Join(b.changes.SetRepr(kept), old.Close())
 }
 
 func (b *batch) Clear(keys raftyard.Range) error {

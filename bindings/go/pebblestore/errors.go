@@ -16,11 +16,11 @@ import (
 // PairBytesMax is the maximum size of a key and its value together.
 const PairBytesMax = 64 << 20
 
-// These errors are the same on all replicas, and the failed call has changed nothing. A command should report them in
-// its response, because returning them would stop every replica.
+// These errors fail the request, even if your function ignores them.
 var (
-	ErrOutsidePartition = errors.New("the key is outside the request's partition; check it with Range.Contains first")
-	ErrTooLarge         = fmt.Errorf("a key and its value can have at most %d bytes; split the value", PairBytesMax)
+	ErrOutsidePartition = errors.New("the request reaches beyond its partition; keep keys that belong together in " +
+		"one unit with Options.UnitLength, or stay within the request's Range")
+	ErrTooLarge = fmt.Errorf("a key and its value can have at most %d bytes; split the value", PairBytesMax)
 )
 
 // classify adds the kind to an error of Pebble, so that the cluster replaces a corrupt replica at once.
@@ -40,6 +40,13 @@ func classify(err error) error {
 		return fmt.Errorf("%w: %v", raftyard.ErrStoreNoSpace, err)
 	}
 	return err
+}
+
+// isLocalFailure reports whether an error of the application can depend on this node, so that the other replicas may
+// not get it.
+func isLocalFailure(err error) bool {
+	return isCorrupt(err) || errors.Is(err, raftyard.ErrStoreNoSpace) ||
+		errors.As(err, new(syscall.Errno)) || errors.As(err, new(*fs.PathError))
 }
 
 func corruptf(format string, arguments ...any) error {

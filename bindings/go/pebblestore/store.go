@@ -19,8 +19,8 @@ import (
 // Options has the functions of your application. They are called from several goroutines at once, but the commands of
 // one partition never overlap. Their arguments, including the bytes of a request, are valid until they return.
 type Options struct {
-	// Apply applies a command deterministically, and returns its response. An error or a panic stops the replicas of
-	// the whole batch, so report an invalid command in the response.
+	// Apply applies a command deterministically, and returns its response. An error or a panic undoes the command, and
+	// fails only its request. A failure of the storage or of the operating system stops this node's replica instead.
 	Apply func(command raftyard.Request, tx *Transaction) ([]byte, error)
 	// Query returns the response to a query. An error fails only that query. Wrap [raftyard.ErrStoreBadQuery] if the
 	// query is invalid.
@@ -43,6 +43,8 @@ type Store struct {
 	reclaimer  *reclaimer
 	staging    *staging
 	maintainer *maintainer
+
+	panicWarning warning
 
 	closeOnce sync.Once
 	closed    chan struct{}

@@ -63,7 +63,7 @@ func TestMeasuringHalvesTheDataAndIgnoresTheRecords(t *testing.T) {
 	}
 }
 
-func TestATransactionSeesItsWritesAndStaysInItsPartition(t *testing.T) {
+func TestAnUncheckedCommandSeesItsWritesAndIsCutToItsPartition(t *testing.T) {
 	s := newStore(t, vfs.NewMem())
 	appendAll(s, nil, "a=1", "b=2", "z=3")
 	partition := raftyard.Partition{Range: raftyard.Range{Start: []byte("b"), End: []byte("z")}}
@@ -92,7 +92,7 @@ func TestATransactionSeesItsWritesAndStaysInItsPartition(t *testing.T) {
 	}
 
 	write(s, nil, func(b *batch) {
-		expect(t, string(must(b.Apply(raftyard.Request{Partition: partition}))), "b c c+ b+ b ")
+		expect(t, string(must(b.Apply(raftyard.Request{Partition: partition, Unchecked: true}))), "b c c+ b+ b ")
 	})
 	expect(t, contents(s), "a=1 z=3")
 

@@ -2,6 +2,7 @@ package pebblestore
 
 import (
 	"errors"
+	"hash/crc32"
 
 	"github.com/cockroachdb/pebble"
 
@@ -9,61 +10,128 @@ import (
 )
 
 // A View is a consistent view of one partition. Use it from one goroutine at a time, and only until your function
-// returns. A failure of the storage fails the request, even if your function ignores the error.
+// returns. An error of any method fails the request, even if your function ignores that error.
 type View struct {
 	db   *database
 	keys raftyard.Range
 	// A query has a snapshot, and a command has a batch.
 	snapshot *pebble.Snapshot
 	batch    *batch
+	// isUnchecked cuts ranges to the partition and lets the function ignore a rejection, as on the replicas that have
+	// already applied the command.
+	isUnchecked bool
 
 	keyBuffer []byte
-	failure   error
+	// failure depends on this node, whereas every replica gets the rejection.
+	failure, rejection error
+	// unfinishedCalls counts the calls to Pebble in progress. It stays above 0 if Pebble panics.
+	unfinishedCalls int
 }
 
 // Get returns a copy of the key's value, or nil if the key does not exist. An empty value is not nil.
 // It returns [ErrOutsidePartition] if the key is not in the request's range.
-func (v *View) Get(key []byte) ([]byte, error) {
+func (v *View) Get(key []byte) (value []byte, err error) {
 	if !v.keys.Contains(key) {
-		return nil, ErrOutsidePartition
+		return nil, v.reject(ErrOutsidePartition)
 	}
 
-	value, borrowed, err := v.reader().Get(v.stored(key))
-	if errors.Is(err, pebble.ErrNotFound) {
+	isMissing := false
+	err = v.access(func() error {
+		stored, borrowed, err := v.reader().Get(v.stored(key))
+		if isMissing = errors.Is(err, pebble.ErrNotFound); isMissing {
+			return nil
+		} else if err != nil {
+			return err
+		}
+
+		value = append([]byte{}, stored...)
+		return borrowed.Close()
+	})
+
+	if isMissing {
 		return nil, nil
-	} else if err != nil {
-		return nil, v.check(err)
 	}
-
-	value = append([]byte{}, value...)
-	return value, v.check(borrowed.Close())
+	return value, err
 }
 
-// Scan visits the pairs that are both in keys and in the request's range, until visit returns false. The key and the
-// value are read-only, and are valid during that call. In a command, visit may write, but the running scan does not see
-// those writes.
+// Scan visits the pairs in keys, until visit returns false. The key and the value are read-only, and are valid during
+// that call. In a command, visit may write, but the running scan does not see those writes.
+//
+// It returns [ErrOutsidePartition] if it starts outside the request's range, or reaches the boundary of that range
+// before the end of keys.
 func (v *View) Scan(keys raftyard.Range, direction raftyard.Direction, visit func(key, value []byte) bool) error {
-	return v.check(v.db.scan(v.reader(), v.confine(keys), direction, visit))
+	startsOutside, endsOutside := v.overhang(keys)
+	if direction != raftyard.Forward {
+		startsOutside, endsOutside = endsOutside, startsOutside
+	}
+	if startsOutside {
+		return v.reject(ErrOutsidePartition)
+	}
+
+	wantsMore := true
+	err := v.access(func() error {
+		return v.db.scan(v.reader(), v.confine(keys), direction, func(key, value []byte) bool {
+			// A panic of visit is the application's.
+			v.unfinishedCalls--
+			wantsMore = visit(key, value)
+			v.unfinishedCalls++
+			return wantsMore
+		})
+	})
+
+	if err == nil && wantsMore && endsOutside {
+		return v.reject(ErrOutsidePartition)
+	}
+	return err
 }
 
 // run calls the application. After a failure of the storage, the application has seen other data than on the other
-// replicas, so that failure replaces its response, its error or its panic.
+// replicas, so that failure replaces its response, its error or its panic. So does a rejection.
 func (v *View) run(function func() ([]byte, error)) (response []byte, err error) {
 	defer func() {
-		if v.failure != nil {
+		if v.failure != nil || v.rejection != nil {
 			_ = recover()
-			response = nil
-			err = v.failure
+		}
+
+		if v.failure != nil {
+			response, err = nil, v.failure
+		} else if v.rejection != nil && !isLocalFailure(err) {
+			response, err = nil, v.rejection
 		}
 	}()
-	return function()
+
+	response, err = function()
+	if v.failure == nil && v.unfinishedCalls > 0 {
+		v.failure = errors.Join(errors.New("the database has panicked"), err)
+	}
+	return response, err
 }
 
-func (v *View) check(err error) error {
+// access calls Pebble, and returns the first failure of the request.
+func (v *View) access(call func() error) error {
+	v.unfinishedCalls++
+	err := call()
+	v.unfinishedCalls--
+
 	if v.failure == nil {
 		v.failure = classify(err)
 	}
 	return v.failure
+}
+
+func (v *View) reject(err error) error {
+	if v.rejection == nil && !v.isUnchecked {
+		v.rejection = err
+	}
+	return err
+}
+
+// overhang reports on which sides a range has keys outside the partition.
+func (v *View) overhang(keys raftyard.Range) (below, above bool) {
+	if v.isUnchecked || keys.End != nil && !less(keys.Start, keys.End) {
+		return false, false
+	}
+	return less(keys.Start, v.keys.Start), v.keys.End != nil && (keys.End == nil || less(v.keys.End, keys.End))
 }
 
 func (v *View) reader() pebble.Reader {
@@ -87,28 +155,57 @@ func (v *View) stored(key []byte) []byte {
 type Transaction struct {
 	View
 	partition uint64
+	// hash is a sum over the command's writes, because a command may write its keys in the random order of a map.
+	hash uint64
 }
 
 // Put stores a copy of the pair. It returns [ErrOutsidePartition] or [ErrTooLarge] for an invalid pair.
 func (t *Transaction) Put(key, value []byte) error {
 	if !t.keys.Contains(key) {
-		return ErrOutsidePartition
+		return t.reject(ErrOutsidePartition)
 	}
 	if len(key)+len(value) > PairBytesMax {
-		return ErrTooLarge
+		return t.reject(ErrTooLarge)
 	}
-	return t.check(t.batch.changes.Set(t.stored(key), value, nil))
+
+	return t.write(func() error { return t.batch.changes.Set(t.stored(key), value, nil) })
 }
 
 // Delete deletes a key if it exists. It returns [ErrOutsidePartition] if the key is not in the request's range.
 func (t *Transaction) Delete(key []byte) error {
 	if !t.keys.Contains(key) {
-		return ErrOutsidePartition
+		return t.reject(ErrOutsidePartition)
 	}
-	return t.check(t.batch.delete(t.partition, t.stored(key)))
+	return t.write(func() error { return t.batch.delete(t.partition, t.stored(key)) })
 }
 
-// DeleteRange deletes the pairs that are both in keys and in the request's range. It is quick for any number of pairs.
+// DeleteRange deletes the pairs in keys, and is quick for any number of pairs. It returns [ErrOutsidePartition] unless
+// the request's range covers keys.
 func (t *Transaction) DeleteRange(keys raftyard.Range) error {
-	return t.check(t.batch.deleteRange(t.partition, t.confine(keys)))
+	if below, above := t.overhang(keys); below || above {
+		return t.reject(ErrOutsidePartition)
+	}
+
+	// The entries of the batch depend on this node's tables, so the hash covers the bounds instead.
+	confined := t.confine(keys)
+	t.addToHash(crc32.Checksum(confined.start, castagnoli), crc32.Checksum(confined.end, castagnoli))
+
+	return t.access(func() error { return t.batch.deleteRange(t.partition, confined) })
+}
+
+// write hashes the one entry that add appends to the batch. That entry has the format of Pebble's log.
+func (t *Transaction) write(add func() error) error {
+	start := t.batch.changes.Len()
+	if err := t.access(add); err != nil {
+		return err
+	}
+
+	entry := t.batch.changes.Repr()[start:]
+	t.addToHash(uint32(len(entry)), crc32.Checksum(entry, castagnoli))
+	return nil
+}
+
+func (t *Transaction) addToHash(high, low uint32) {
+	product := (uint64(high)<<32 | uint64(low)) * 0x9e3779b97f4a7c15
+	t.hash += product ^ product>>32
 }

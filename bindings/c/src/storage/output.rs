@@ -16,6 +16,9 @@ pub const RAFTYARD_STORE_CORRUPT: u32 = 1;
 pub const RAFTYARD_STORE_NO_SPACE: u32 = 2;
 /// The query is invalid, and would fail on every replica. A cluster fails only that request.
 pub const RAFTYARD_STORE_BAD_QUERY: u32 = 3;
+/// The command fails on every replica, and the `apply` callback of a partition store has undone its writes. The batch
+/// continues, and only that request fails.
+pub const RAFTYARD_STORE_BAD_COMMAND: u32 = 4;
 
 /// Receives the results of one callback, and is valid until that callback returns. Its functions copy their arguments.
 /// If one of them fails, the callback fails too, so you need not check their codes. Only one thread at a
@@ -25,6 +28,7 @@ pub struct Output {
     pub(super) data: Vec<u8>,
     /// The responses by slot. The list is empty while all responses are.
     pub(super) responses: Vec<Bytes>,
+    pub(super) writes_hash: Option<u64>,
     commands: usize,
     /// Whether the callback can fail for some groups and succeed for the others.
     has_groups: bool,
@@ -77,6 +81,17 @@ pub unsafe extern "C" fn raftyard_output_respond_all(
     })
 }
 
+/// Reports a hash of the command's writes, in the `apply` callback of a partition store. The cluster then notices
+/// within seconds if replicas write different data. Equal writes must give equal hashes on all nodes, however the
+/// commands are batched.
+#[unsafe(no_mangle)]
+pub extern "C" fn raftyard_output_report_writes(output: Option<&mut Output>, hash: u64) -> Code {
+    update(output, |output| {
+        output.writes_hash = Some(hash);
+        Ok(())
+    })
+}
+
 /// Adds a record to the result of the `records` callback.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_output_add_record(output: Option<&mut Output>, key: Slice, value: Slice) -> Code {
@@ -104,6 +119,7 @@ pub extern "C" fn raftyard_output_fail_as(output: Option<&mut Output>, kind: u32
             RAFTYARD_STORE_CORRUPT => StoreErrorKind::Corrupt,
             RAFTYARD_STORE_NO_SPACE => StoreErrorKind::NoSpace,
             RAFTYARD_STORE_BAD_QUERY => StoreErrorKind::BadQuery,
+            RAFTYARD_STORE_BAD_COMMAND => StoreErrorKind::BadCommand,
             _ => return Err(Error::argument(format!("{message} (its kind {kind} is not a RAFTYARD_STORE_ constant)"))),
         };
 
@@ -222,6 +238,7 @@ mod tests {
         assert_eq!(fail_as(RAFTYARD_STORE_CORRUPT), Some(StoreErrorKind::Corrupt));
         assert_eq!(fail_as(RAFTYARD_STORE_NO_SPACE), Some(StoreErrorKind::NoSpace));
         assert_eq!(fail_as(RAFTYARD_STORE_BAD_QUERY), Some(StoreErrorKind::BadQuery));
+        assert_eq!(fail_as(RAFTYARD_STORE_BAD_COMMAND), Some(StoreErrorKind::BadCommand));
         assert_eq!(fail_as(0), None);
     }
 

@@ -48,6 +48,9 @@ pub struct Request {
     generation: u64,
     /// The position of a command. A query sees at least the commands up to its position.
     position: Position,
+    /// False only for a command that was proposed while a node may have run release 0.1.5. Other replicas may have
+    /// applied that command with that release's rules, so `RAFTYARD_STORE_BAD_COMMAND` then stops the replica.
+    is_checked: bool,
 }
 
 /// A change to one of the records in which Raftyard describes the partitions. Keep the records apart from your own
@@ -95,6 +98,7 @@ pub struct PartitionCallbacks {
     /// thread.
     begin: Option<unsafe extern "C" fn(state: *mut c_void, batch: *mut *mut c_void, output: *mut Output) -> Code>,
     /// Applies a command, and writes its response to `output`. The command must see the earlier commands of its batch.
+    /// To reject a command, undo its writes, and fail with `RAFTYARD_STORE_BAD_COMMAND`.
     apply: Option<unsafe extern "C" fn(batch: *mut c_void, command: *const Request, output: *mut Output) -> Code>,
     /// Deletes your data in `range`. A batch that clears a range contains no commands.
     clear: Option<unsafe extern "C" fn(batch: *mut c_void, range: *const Range, output: *mut Output) -> Code>,
@@ -256,7 +260,12 @@ impl PartitionStore for ForeignPartitions {
 
 impl WriteBatch for ForeignBatch<'_> {
     fn apply(&mut self, command: raftyard_cluster::Request<'_>) -> io::Result<Bytes> {
-        demand!(self.table, apply(self.batch, &Request::lend(&command))).map(Output::into_bytes)
+        let output = demand!(self.table, apply(self.batch, &Request::lend(&command)))?;
+
+        if let Some(hash) = output.writes_hash {
+            command.report_writes(hash);
+        }
+        Ok(output.into_bytes())
     }
 
     fn clear(&mut self, range: &KeyRange) -> io::Result<()> {
@@ -304,6 +313,7 @@ impl Request {
             group: request.partition.0,
             generation: request.generation,
             position: request.position.into(),
+            is_checked: request.is_checked,
         }
     }
 }

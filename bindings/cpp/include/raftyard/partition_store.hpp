@@ -17,10 +17,11 @@ struct Request {
     uint64_t group = 0;
     uint64_t generation = 0;
     Position position{};
+    bool is_checked = true;
 };
 
 inline Request view(const raftyard_request &raw) {
-    return {view(raw.key), view(raw.data), view(raw.range), raw.group, raw.generation, raw.position};
+    return {view(raw.key), view(raw.data), view(raw.range), raw.group, raw.generation, raw.position, raw.is_checked};
 }
 
 struct Size {
@@ -45,8 +46,11 @@ using PairVisitor = std::function<bool(std::string_view, std::string_view)>;
 class WriteBatch {
 public:
     virtual ~WriteBatch() = default;
-    // Returns the response. The command must see the earlier commands of the batch.
+    // Returns the response. The command must see the earlier commands of the batch. To reject a command, undo its
+    // writes, and throw a `StoreError` of the kind `bad_command`.
     virtual std::string apply(const Request &command) = 0;
+    // Returns a hash of the last command's writes, as raftyard_output_report_writes describes, or 0.
+    virtual uint64_t writes_hash() const { return 0; }
     // A batch that clears a range contains no commands.
     virtual void clear(Range range) = 0;
     // Writes the batch and the records atomically and visibly. It need not fsync them.
@@ -101,7 +105,10 @@ inline raftyard_partition_callbacks callbacks_of(const std::shared_ptr<Partition
         return guard(output, [&] { *batch = required(as<State>(state)->begin(), "a batch").release(); });
     };
     table.apply = [](void *batch, const raftyard_request *command, raftyard_output *output) {
-        return guard(output, [&] { write(output, as<WriteBatch>(batch).apply(view(*command))); });
+        return guard(output, [&] {
+            write(output, as<WriteBatch>(batch).apply(view(*command)));
+            if (uint64_t hash = as<WriteBatch>(batch).writes_hash()) raftyard_output_report_writes(output, hash);
+        });
     };
     table.clear = [](void *batch, const raftyard_range *range, raftyard_output *output) {
         return guard(output, [&] { as<WriteBatch>(batch).clear(view(*range)); });

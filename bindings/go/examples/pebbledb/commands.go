@@ -23,7 +23,7 @@ const (
 	scanBytesMax = 1 << 20
 )
 
-// applyCommand responds with nothing, or with the reason why the command is invalid. An error stops the replica.
+// applyCommand responds with nothing, or with the reason why the command is invalid.
 func applyCommand(command raftyard.Request, tx *pebblestore.Transaction) ([]byte, error) {
 	if len(command.Key) > keyBytesMax {
 		return fmt.Appendf(nil, "a key can have at most %d bytes", keyBytesMax), nil

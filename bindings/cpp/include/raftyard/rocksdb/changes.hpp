@@ -23,13 +23,17 @@ public:
 
     explicit Changes(const Database &database) : database_(database) {}
 
-    void put(std::string_view key, std::string_view value) { pairs_.insert_or_assign(copy_key(key), copy(value)); }
-    void erase(std::string_view key) { pairs_.insert_or_assign(copy_key(key), std::nullopt); }
+    void put(std::string_view key, std::string_view value) { set(copy_key(key), copy(value)); }
+    void erase(std::string_view key) { set(copy_key(key), std::nullopt); }
 
     // Returns whether it has used a range deletion.
     bool erase_range(const Bounds &bounds) {
         if (bounds.is_empty()) return false;
-        pairs_.erase(pairs_.lower_bound(bounds.start), pairs_.lower_bound(bounds.end));
+
+        for (auto pair = pairs_.lower_bound(bounds.start); pair != pairs_.end() && pair->first < bounds.end;) {
+            undo_log_.push_back({pair->first, pair->second, true});
+            pair = pairs_.erase(pair);
+        }
 
         auto keys = keys_of_small_range(bounds);
         if (!keys) {
@@ -39,6 +43,22 @@ public:
 
         for (const auto &key : *keys) erase(key);
         return false;
+    }
+
+    // Starts a command, whose changes `roll_back` undoes.
+    void set_savepoint() {
+        undo_log_.clear();
+        saved_deleted_.reset();
+    }
+
+    void roll_back() {
+        for (auto step = undo_log_.rbegin(); step != undo_log_.rend(); ++step) {
+            if (step->has_existed) pairs_.insert_or_assign(step->key, step->value);
+            else pairs_.erase(step->key);
+        }
+        if (saved_deleted_) deleted_ = std::move(*saved_deleted_);
+
+        set_savepoint();
     }
 
     const Change *find(std::string_view key) const {
@@ -75,6 +95,22 @@ public:
     }
 
 private:
+    // Disjoint ranges, by their ends.
+    using DeletedRanges = std::map<std::string, Bounds, std::less<>>;
+
+    // The entry that `pairs_` had for a key.
+    struct UndoStep {
+        std::string_view key;
+        std::optional<std::string_view> value;
+        bool has_existed;
+    };
+
+    void set(std::string_view key, std::optional<std::string_view> value) {
+        auto [pair, is_new] = pairs_.try_emplace(key);
+        undo_log_.push_back({key, pair->second, !is_new});
+        pair->second = value;
+    }
+
     std::string_view copy_key(std::string_view key) { return copy(key, DATA_PREFIX); }
 
     std::string_view copy(std::string_view bytes, std::string_view prefix = {}) {
@@ -108,6 +144,8 @@ private:
     }
 
     void add_deleted_range(Bounds bounds) {
+        if (!saved_deleted_) saved_deleted_ = deleted_;
+
         auto other = deleted_.lower_bound(bounds.start);
         while (other != deleted_.end() && other->second.start <= bounds.end) {
             bounds.start = std::min(bounds.start, other->second.start);
@@ -121,8 +159,9 @@ private:
     std::pmr::monotonic_buffer_resource memory_;
     size_t copied_bytes_ = 0;
     std::pmr::map<std::string_view, std::optional<std::string_view>> pairs_{&memory_};
-    // Disjoint ranges, by their ends.
-    std::map<std::string, Bounds, std::less<>> deleted_;
+    DeletedRanges deleted_;
+    std::pmr::vector<UndoStep> undo_log_{&memory_};
+    std::optional<DeletedRanges> saved_deleted_;
 };
 
 // Iterates over the pairs of the database and of a batch together. The batch may change between two steps.

@@ -13,9 +13,13 @@
 #include <rocksdb/db.h>
 #include <rocksdb/file_system.h>
 #include <rocksdb/table.h>
+#include <rocksdb/version.h>
 
 #include <algorithm>
 #include <filesystem>
+
+static_assert(ROCKSDB_MAJOR != 8 || ROCKSDB_MINOR * 100 + ROCKSDB_PATCH >= 603,
+              "the compactions of RocksDB 8.0 to 8.6.2 can drop pairs after a failed read; use 8.6.3 or later");
 
 namespace raftyard::rocks::detail {
 

@@ -5,6 +5,7 @@
 
 #include <rocksdb/status.h>
 
+#include <filesystem>
 #include <system_error>
 
 namespace raftyard::rocks::detail {
@@ -43,6 +44,26 @@ inline void check(const rocksdb::Status &status) {
 
     if (is_corrupt(status)) fail(StoreErrorKind::corrupt, "RocksDB: " + status.ToString());
     check_transfer(status);
+}
+
+// Whether the exception that is being handled can depend on this node, so that the other replicas may not get it.
+inline bool is_local_failure() noexcept {
+    try {
+        throw;
+    } catch (const std::bad_alloc &) {
+        return true;
+    } catch (const StoreError &error) {
+        return error.kind == StoreErrorKind::corrupt || error.kind == StoreErrorKind::no_space;
+    } catch (const std::filesystem::filesystem_error &) {
+        return true;
+    } catch (const std::system_error &error) {
+        // Parsers report these codes, for example after std::from_chars. Streams have a separate category.
+        auto condition = error.code().default_error_condition();
+        bool is_from_parser = condition == std::errc::invalid_argument || condition == std::errc::result_out_of_range;
+        return condition.category() == std::generic_category() && !is_from_parser;
+    } catch (...) {
+        return false;
+    }
 }
 
 inline bool is_found(const rocksdb::Status &status) {

@@ -2,6 +2,7 @@
 #pragma once
 
 #include "changes.hpp"
+#include "writes_hash.hpp"
 
 #include <functional>
 
@@ -11,16 +12,18 @@ namespace detail {
 class Batch;
 
 struct OutsidePartition : std::out_of_range {
-    using out_of_range::out_of_range;
+    OutsidePartition()
+        : out_of_range("the request reaches beyond its partition; keep keys that belong together in one unit with the "
+                       "store's function for units, or stay within the request's range") {}
 };
 } // namespace detail
 
-// A consistent view of one partition, which is valid until your function returns. A key outside the request's range
-// causes std::out_of_range. A failure of RocksDB causes an `Error`, which fails the request even if it is caught.
+// A consistent view of one partition, which is valid until your function returns. Any access beyond the request's range
+// causes std::out_of_range, and a failure of RocksDB causes an `Error`. Both fail the request even if they are caught.
 class View {
 public:
-    View(const detail::Database &database, Range range, const rocksdb::Snapshot *snapshot)
-        : database_(database), range_(range), snapshot_(snapshot) {}
+    View(const detail::Database &database, Range range, const rocksdb::Snapshot *snapshot, bool is_checked = true)
+        : database_(database), range_(range), snapshot_(snapshot), is_checked_(is_checked) {}
     View(const View &) = delete;
 
     std::optional<std::string> get(std::string_view key) const {
@@ -37,20 +40,31 @@ public:
         return value;
     }
 
-    // Visits the partition's pairs in `range`, until `visit` returns false. The key and the value are valid during that
-    // call. In a command, `visit` may write, and the scan sees the writes to the keys that it has not reached yet.
+    // Visits the pairs in `range`, until `visit` returns false. The key and the value are valid during that call. In a
+    // command, `visit` may write, and the scan sees the writes to the keys that it has not reached yet. The scan fails
+    // if it starts outside the partition, or reaches the partition's boundary before the end of `range`.
     void scan(Range range, Direction direction, const PairVisitor &visit) const {
+        bool is_forward = direction == Direction::forward;
+        if (is_forward ? reaches_below(range) : reaches_above(range)) reject_access();
+
         auto visit_all = [&](auto &&cursor) {
-            auto advance = [&] { return access([&] { return cursor.advance(direction); }); };
-            while (advance() && visit(detail::user_key(cursor.key()), cursor.value().ToStringView())) {}
+            while (access([&] { return cursor.advance(direction); })) {
+                if (!visit(detail::user_key(cursor.key()), cursor.value().ToStringView())) return false;
+            }
+            return true;
         };
 
         detail::Cursor stored(database_, database_.data(), confined(range), options());
-        changes_ ? visit_all(detail::MergedCursor(stored, *changes_)) : visit_all(stored);
+        bool wants_more = changes_ ? visit_all(detail::MergedCursor(stored, *changes_)) : visit_all(stored);
+
+        if (wants_more && (is_forward ? reaches_above(range) : reaches_below(range))) reject_access();
     }
 
     // Scans forwards, from the first key that is at least `from` to the end of the partition.
-    void scan(std::string_view from, const PairVisitor &visit) const { scan({from, {}}, Direction::forward, visit); }
+    void scan(std::string_view from, const PairVisitor &visit) const {
+        if (is_checked_ && range_.end && from > *range_.end) reject_access();
+        scan({from, range_.end}, Direction::forward, visit);
+    }
 
 private:
     friend class Store;
@@ -58,15 +72,18 @@ private:
     friend class detail::Batch;
 
     // Runs the application's function. If RocksDB has failed meanwhile, the function has seen other data than on the
-    // other replicas, so that failure replaces its response or its own exception.
+    // other replicas, so that failure replaces its response or its own exception. So does an access beyond the
+    // partition.
     template <class Function> std::string run(Function function) const {
         try {
             std::string response = function();
-            if (!failure_) return response;
+            if (!failure_ && !has_left_partition_) return response;
         } catch (...) {
-            if (!failure_) throw;
+            if (!failure_ && (!has_left_partition_ || detail::is_local_failure())) throw;
         }
-        std::rethrow_exception(failure_);
+
+        if (failure_) std::rethrow_exception(failure_);
+        throw detail::OutsidePartition();
     }
 
     template <class Call> std::invoke_result_t<Call> access(Call call) const {
@@ -84,8 +101,20 @@ private:
     }
 
     std::string_view checked_key(std::string_view key) const {
-        if (range_.contains(key)) return key;
-        throw detail::OutsidePartition("a key is outside the request's partition; check it with range.contains first");
+        if (!range_.contains(key)) reject_access();
+        return key;
+    }
+
+    [[noreturn]] void reject_access() const {
+        if (is_checked_) has_left_partition_ = true;
+        throw detail::OutsidePartition();
+    }
+
+    // The ranges of an unchecked command are cut to the partition, as on the replicas that have already applied it.
+    bool is_checked(Range range) const { return is_checked_ && (!range.end || range.start < *range.end); }
+    bool reaches_below(Range range) const { return is_checked(range) && range.start < range_.start; }
+    bool reaches_above(Range range) const {
+        return is_checked(range) && range_.end && (!range.end || *range.end > *range_.end);
     }
 
     detail::Bounds confined(Range range) const { return detail::Bounds(range).intersection(detail::Bounds(range_)); }
@@ -99,7 +128,9 @@ private:
     const detail::Database &database_;
     Range range_;
     const rocksdb::Snapshot *snapshot_;
+    const bool is_checked_;
     detail::Changes *changes_ = nullptr;
+    mutable std::atomic<bool> has_left_partition_{false};
     mutable std::atomic<bool> has_failed_{false};
     mutable std::exception_ptr failure_;
 };
@@ -107,18 +138,38 @@ private:
 // The atomic writes of a command. Its reads see those writes, and the writes of all earlier commands.
 class Transaction : public View {
 public:
-    Transaction(const detail::Database &database, Range range, detail::Changes &changes)
-        : View(database, range, nullptr) {
+    Transaction(const detail::Database &database, Range range, detail::Changes &changes, bool is_checked = true)
+        : View(database, range, nullptr, is_checked) {
         changes_ = &changes;
     }
 
-    void put(std::string_view key, std::string_view value) { changes_->put(checked_key(key), value); }
-    void erase(std::string_view key) { changes_->erase(checked_key(key)); }
-    // Deletes the partition's pairs in `range`. The time and the memory that it needs are bounded for any range.
-    void erase_range(Range range) { changes_->erase_range(confined(range)); }
+    void put(std::string_view key, std::string_view value) {
+        hash_.add(detail::WritesHash::PUT, checked_key(key), value);
+        access([&] { changes_->put(key, value); });
+    }
+
+    void erase(std::string_view key) {
+        hash_.add(detail::WritesHash::ERASE, checked_key(key));
+        access([&] { changes_->erase(key); });
+    }
+
+    // Deletes the pairs in `range`. The time and the memory that it needs are bounded for any range.
+    void erase_range(Range range) {
+        if (reaches_below(range) || reaches_above(range)) reject_access();
+
+        detail::Bounds bounds = confined(range);
+        hash_.add(detail::WritesHash::ERASE_RANGE, bounds.start, bounds.end);
+        access([&] { changes_->erase_range(bounds); });
+    }
+
+private:
+    friend class detail::Batch;
+
+    detail::WritesHash hash_;
 };
 
-// Applies a command deterministically, and returns its response. An exception stops the replicas of the whole batch.
+// Applies a command deterministically, and returns its response. An exception undoes the command, and fails only its
+// request. A failure of RocksDB, of the operating system or of an allocation stops this node's replica instead.
 using Apply = std::function<std::string(const Request &, Transaction &)>;
 // Returns the response to a query. An exception fails only that query.
 using Query = std::function<std::string(const Request &, const View &)>;
@@ -132,9 +183,22 @@ public:
     Batch(const Database &database, const Apply &function) : database_(database), apply_(function) {}
 
     std::string apply(const Request &command) override {
-        Transaction transaction(database_, command.range, changes_);
-        return transaction.run([&] { return apply_(command, transaction); });
+        Transaction transaction(database_, command.range, changes_, command.is_checked);
+        changes_.set_savepoint();
+
+        try {
+            std::string response = transaction.run([&] { return apply_(command, transaction); });
+            writes_hash_ = transaction.hash_.value();
+            return response;
+        } catch (...) {
+            if (!command.is_checked || transaction.failure_ || is_local_failure()) throw;
+
+            changes_.roll_back();
+            throw StoreError(StoreErrorKind::bad_command, raftyard::detail::current_message());
+        }
     }
+
+    uint64_t writes_hash() const override { return writes_hash_; }
 
     void clear(Range range) override {
         Bounds bounds(range);
@@ -148,6 +212,7 @@ private:
     const Apply &apply_;
     Changes changes_{database_};
     std::vector<Bounds> cleared_;
+    uint64_t writes_hash_ = 0;
 };
 
 } // namespace detail
