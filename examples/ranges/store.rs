@@ -70,7 +70,7 @@ fn read(query: Request<'_>, view: &View<'_>) -> io::Result<Bytes> {
         return Ok(response.into());
     };
 
-    let rest = KeyRange { start: query.key.clone(), end: None };
+    let rest = KeyRange { start: query.key.clone(), end: query.range.end.clone() };
     let mut next = query.range.end.clone();
     for (count, pair) in (0..).zip(view.scan(&rest, Direction::Forward)) {
         let (key, value) = pair?;
