@@ -54,6 +54,9 @@ use waiting::WaitingRequests;
 /// Maximum number of poll intervals for which a step of background work waits.
 const PACED_PAUSE_INTERVALS: u32 = 2;
 
+/// Maximum number of poll intervals for which commands wait for the first leader of a new catalog.
+const FIRST_ELECTION_INTERVALS: u32 = 40;
+
 /// The advice for the clients of a node that cannot reach the catalog.
 pub(crate) const OUT_OF_CONTACT: &str = "this node cannot reach the catalog's leader. Its status shows the catalog's \
     voters and the unreachable nodes. If another node has the catalog, check in its status that this node has been \
@@ -316,22 +319,26 @@ impl Router {
         bytes: usize,
         limit: TimeLimit,
     ) -> Result<Option<Arc<Manifest>>, RequestError> {
-        let half_time = limit.started.after(limit.deadline.since(limit.started) / 2);
         let mut attempts = self.request_attempts(limit, bytes, false);
 
         while self.local.has_catalog() && self.local.manifest().is_none() && self.permanent_failure().is_none() {
-            let is_expected =
-                !self.has_polled.load(Ordering::Relaxed) || self.now() < *lock(&self.manifest_expected_until);
-
             if self.local.with_route(key, |_| ()).is_none() {
                 attempts.pause(retries::no_route()).await?;
-            } else if is_expected && self.instant() < half_time {
-                self.sleep(self.poll_interval() / 25).await;
+            } else if self.is_manifest_imminent() {
+                let problem = Problem::new(Cause::NotReady, "the new cluster is about to get its identity");
+                attempts.pause_without_refresh(problem).await?;
             } else {
                 break;
             }
         }
         Ok(self.local.manifest())
+    }
+
+    fn is_manifest_imminent(&self) -> bool {
+        let until = *lock(&self.manifest_expected_until);
+        let election = if self.has_polled.load(Ordering::Relaxed) { 0 } else { FIRST_ELECTION_INTERVALS };
+
+        !until.is_zero() && self.now() < until + self.poll_interval() * election
     }
 
     /// Returns the error for an operation that has changed nothing. It is retryable unless the node has stopped or was removed.
