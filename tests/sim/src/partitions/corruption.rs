@@ -7,7 +7,7 @@
 //! any comparison is possible. Such a flaw is *accepted*, and counts as the correct data from then on.
 
 use super::KEYS;
-use super::flaws::{Flaw, keys_in, stored_quarantine};
+use super::flaws::{Flaw, Flaws, keys_in, note_new_flaw, stored_quarantine};
 use super::settling::SETTLE_TIMEOUT;
 use super::store::StoreDisk;
 use super::workload::{Shared, Task};
@@ -32,6 +32,7 @@ pub const CORRUPTION_CLASSES: &[&str] = &[
     "key reported as corrupt",
     "key became unreadable",
     "snapshots became short",
+    "command failed only on its leader",
     "replica disputed",
     "replica outvoted",
     "replica found unreadable",
@@ -60,7 +61,7 @@ impl World {
         self.partitions.shared.borrow_mut().is_over = true;
         self.end_storm()?;
         self.may_lose_snapshot = false;
-        (0..self.nodes.len()).for_each(|node| self.disk_of(node).with_flaws(|flaws| flaws.omitted_key = None));
+        (0..self.nodes.len()).for_each(|node| self.disk_of(node).with_flaws(Flaws::stop_spreading));
 
         self.check_flaws_disappear()?;
         let status = self.check_settles()?;
@@ -196,11 +197,10 @@ impl World {
             _ => ("snapshots became short", None),
         };
 
-        let is_releasable = |reason| reason <= QuarantineReason::Differs;
-        let is_new = flaw.is_some() && Flaw::of(&disk.current(), key).is_none();
-        if is_new && stored_quarantine(&disk.current(), key).is_some_and(is_releasable) {
-            disk.with_flaws(|flaws| flaws.unnoticed.insert(key));
+        if flaw.is_some() {
+            note_new_flaw(&disk, key);
         }
+        disk.with_flaws(|flaws| flaws.rejects_commands = true);
 
         // An emptied store has nothing to corrupt.
         let has_records = |version: &MemoryStore| version.records().is_ok_and(|records| !records.is_empty());

@@ -4,8 +4,8 @@
 //! and disappears with its range, as wrong data would. The key keeps its true value, so that the other checks still
 //! apply. No cluster can avoid serving a flaw that it has not detected, so only a detected flaw changes a response.
 
-use super::KEYS;
 use super::store::StoreDisk;
+use super::{KEYS, bad_commands};
 use bytes::Bytes;
 use raftyard_cluster::simulation::stored_partitions;
 use raftyard_cluster::testing::MemoryStore;
@@ -39,12 +39,22 @@ pub(super) enum Flaw {
 pub(super) struct Flaws {
     /// The snapshots of this store lack this key, although its data and its checksums have it.
     pub(super) omitted_key: Option<u8>,
+    /// Whether this store fails on some [commands](bad_commands) that the other stores apply.
+    pub(super) rejects_commands: bool,
     /// The flawed keys that were durably known to be faulty. They count as detected even if the node loses its mark.
     pub(super) convicted: BTreeSet<u8>,
     /// The keys that became flawed during a quarantine for another key. A comparison from before may still end it.
     pub(super) unnoticed: BTreeSet<u8>,
     /// For each flaw that has come from another node, whether this node was already a voter then.
     pub(super) copied_as_voter: BTreeMap<u8, bool>,
+}
+
+impl Flaws {
+    /// Keeps the store from causing further flaws.
+    pub(super) fn stop_spreading(&mut self) {
+        self.omitted_key = None;
+        self.rejects_commands = false;
+    }
 }
 
 impl Flaw {
@@ -60,6 +70,28 @@ impl Flaw {
         let added = batch.apply(Request::new(&hidden_key(key), &vec![self as u8].into(), &KeyRange::default()));
 
         added.and_then(|_| batch.commit(&[])).expect("the store is in memory");
+    }
+
+    /// Adds the flaw to the key of a command, in that command's batch.
+    pub(super) fn add_to_batch(
+        self,
+        disk: &StoreDisk,
+        batch: &mut dyn WriteBatch,
+        command: Request<'_>,
+    ) -> io::Result<()> {
+        let key = command.key[0];
+        note_new_flaw(disk, key);
+
+        batch.apply(Request::new(&hidden_key(key), &vec![self as u8].into(), command.range)).map(drop)
+    }
+}
+
+/// Call this before a key gets a flaw.
+pub(super) fn note_new_flaw(disk: &StoreDisk, key: u8) {
+    let is_releasable = |reason| reason <= QuarantineReason::Differs;
+
+    if Flaw::of(&disk.current(), key).is_none() && stored_quarantine(&disk.current(), key).is_some_and(is_releasable) {
+        disk.with_flaws(|flaws| flaws.unnoticed.insert(key));
     }
 }
 
@@ -192,7 +224,7 @@ struct Batch<'a> {
 
 impl WriteBatch for Batch<'_> {
     fn apply(&mut self, command: Request<'_>) -> io::Result<Bytes> {
-        self.store.respond(command.key, || self.batch.apply(command))
+        self.store.respond(command.key, || bad_commands::apply(&self.store.0, &mut *self.batch, command))
     }
 
     fn clear(&mut self, range: &KeyRange) -> io::Result<()> {

@@ -4,6 +4,7 @@
 //! remove nodes. Each schedule also has a [story](life::Story), and some have a [lasting fault](lasting) after the storm.
 
 mod backups;
+mod bad_commands;
 mod checks;
 mod corruption;
 mod deletions;
@@ -69,6 +70,8 @@ pub const PARTITION_CLASSES: &[&str] = &[
     "partition written",
     "partition read",
     "write outcome unknown",
+    "command failed alone",
+    "failure of a command unconfirmed",
     "range scanned forwards",
     "range scanned backwards",
     "scan ended early",

@@ -125,6 +125,8 @@ impl Task {
 
             if is_write && self.rng.chance(15) {
                 self.write_with_id(key).await;
+            } else if is_write && self.rng.chance(8) {
+                self.send_bad_command(key).await;
             } else if self.rng.chance(20) {
                 self.request_impatiently(key, is_write).await;
             } else {
@@ -210,7 +212,7 @@ impl Task {
     }
 
     /// Records a result in the history, and returns whether it is a success.
-    fn finish(&self, started: Started, result: Result<Bytes, RequestError>) -> bool {
+    pub(super) fn finish(&self, started: Started, result: Result<Bytes, RequestError>) -> bool {
         let key = started.key;
         let is_write = started.write.is_some();
         let line = || format!("key {key}: {:?} returns {:?}", started.write, result.as_ref().map(|value| value.len()));
