@@ -173,10 +173,12 @@ impl Cluster {
     }
 
     /// Applies a command once, however often it is proposed with the same `id` and `key` through any node. A repetition returns the
-    /// first response, even if its command differs. Use this if your own clients retry, and give each request a unique id, such as a
+    /// first response. Use this if your own clients retry, and give each request a unique id, such as a
     /// UUID. The partition remembers the id for at least [`session_timeout`](ClusterConfig::session_timeout).
     ///
     /// # Errors
+    /// An empty id is rejected. So is a different command with a remembered id, with the cause `RequestIdReused`.
+    ///
     /// After any error, it is safe to start another call within that time of the first call. If a call is delayed until the
     /// partition may have forgotten the id, it fails with [`RequestError::Unknown`] and is not applied again. The same
     /// holds for a repetition whose response was evicted because of
