@@ -78,11 +78,46 @@ async function checkSearch(page, key, position) {
   await page.keyboard.press("Enter");
   await page.waitForURL((url) => url.searchParams.get("key") === key);
 
+  await page.locator("#found").waitFor();
   const column = page.locator(".columns a").nth(position);
   const partition = await page.locator("#found td").first().innerText();
   assert.match(String(await column.getAttribute("title")), new RegExp(`^Partition ${partition} `));
   assert.equal(await page.getByLabel("Key").inputValue(), key);
   assert.equal(await page.locator("u, img, main script").count(), 0, "a key or a zone has become markup");
+}
+
+/** @type {(page: Page) => Promise<void>} */
+async function assertKeysAreHidden(page) {
+  await page.getByText("Enter the token").waitFor();
+  assert(!(await page.content()).includes("console.log(1)"), "the page has a key");
+  assert.equal(await page.locator("#found, .columns .found").count(), 0, "the page has searched");
+}
+
+/** @type {(page: Page, token: string) => Promise<void>} */
+async function enterToken(page, token) {
+  await page.getByLabel("Token").fill(token);
+  await page.keyboard.press("Enter");
+}
+
+/** @type {(page: Page, url: string) => Promise<void>} */
+async function checkToken(page, url) {
+  for (const query of ["?key=a", "?from=1&to=2", ""]) {
+    await page.goto(url + query);
+    await assertKeysAreHidden(page);
+  }
+  await look(page, `${out}/cluster-without-token`, "needs the token");
+
+  await enterToken(page, `${TOKEN}0`);
+  await page.locator("#token input:invalid").waitFor();
+  await assertKeysAreHidden(page);
+
+  await enterToken(page, TOKEN);
+  await page.getByRole("button", { name: "Hide keys" }).click();
+  await assertKeysAreHidden(page);
+
+  await enterToken(page, TOKEN);
+  await page.getByRole("button", { name: "Hide keys" }).waitFor();
+  assert.equal(page.url(), url);
 }
 
 /** @type {(page: Page) => Promise<void>} */
@@ -134,6 +169,7 @@ async function check(page, nodes) {
   await page.getByText("Not in a cluster").waitFor();
   await createCluster(nodes);
   await page.locator("#node-4.good", { hasText: /io_uring|epoll/ }).waitFor();
+  await checkToken(page, first.url);
   await look(page, `${out}/cluster-healthy`, "4 partitions in key order");
 
   await checkKeys(page);

@@ -4,6 +4,7 @@ use raftyard_node::NodeId;
 use std::time::Duration;
 
 /// Maximum number of a key's bytes that a list or a sentence shows.
+#[cfg(feature = "metrics")]
 const KEY_BYTES_SHOWN: usize = 40;
 
 pub(crate) fn ids(nodes: &[NodeId]) -> String {
@@ -39,6 +40,7 @@ pub(crate) fn duration(time: Duration) -> String {
 }
 
 /// Returns the start of a key in quotes, and escapes every byte that is not printable ASCII.
+#[cfg(feature = "metrics")]
 pub(crate) fn quoted_key(key: &[u8]) -> String {
     let shown = &key[..key.len().min(KEY_BYTES_SHOWN)];
     format!("\"{}\"{}", shown.escape_ascii(), if shown.len() < key.len() { "..." } else { "" })

@@ -1,5 +1,6 @@
 //! Runs the operator's commands.
 
+use super::privacy::Access;
 use super::reply::Reply;
 use super::syntax::{self, Command, Flags};
 use super::{HttpResponse, backups, inspection, partitions, polls, recovery, risks, settings};
@@ -19,10 +20,16 @@ use std::sync::Arc;
 const DONE: &str = "done; the command status shows what follows";
 
 /// Runs a command that is authorised. `line` is its text, for the log.
-pub(super) fn respond(cluster: &Cluster, command: Command, flags: Flags, line: String) -> Operation<HttpResponse> {
+pub(super) fn respond(
+    cluster: &Cluster,
+    command: Command,
+    flags: Flags,
+    access: Access,
+    line: String,
+) -> Operation<HttpResponse> {
     match command {
-        Command::Status => return inspection::status(cluster, flags.wants_json),
-        Command::List => return inspection::list(cluster, flags.wants_json),
+        Command::Status => return inspection::status(cluster, flags.wants_json, access),
+        Command::List => return inspection::list(cluster, flags.wants_json, access),
         _ => {}
     }
 
@@ -142,8 +149,9 @@ async fn add(cluster: &Cluster, spec: NodeSpec) -> Result<Reply, Reply> {
     }
 }
 
+/// Returns the status without stored data, because the commands that use it need no token.
 async fn current_status(cluster: &Cluster) -> Result<ClusterStatus, Reply> {
-    let status = cluster.last_known_status().await;
+    let status = Access::NeedsToken.status(cluster).await;
     if status.catalog.is_reachable {
         return Ok(status);
     }

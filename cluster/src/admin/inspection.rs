@@ -1,6 +1,7 @@
 //! The responses that only show the status: the pages, the metrics, and the commands `status` and `list`.
 
 use super::page::{Page, Query};
+use super::privacy::Access;
 use super::{HttpResponse, report};
 use crate::cluster::Cluster;
 use crate::environment::Operation;
@@ -12,8 +13,8 @@ use std::time::Duration;
 const METRICS_TIMEOUT: Duration = Duration::from_secs(8);
 const METRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-pub(super) fn status(cluster: &Cluster, is_json: bool) -> Operation<HttpResponse> {
-    let status = cluster.last_known_status();
+pub(super) fn status(cluster: &Cluster, is_json: bool, access: Access) -> Operation<HttpResponse> {
+    let status = access.status(cluster);
 
     Operation::new(async move {
         let status = status.await;
@@ -23,8 +24,8 @@ pub(super) fn status(cluster: &Cluster, is_json: bool) -> Operation<HttpResponse
     })
 }
 
-pub(super) fn list(cluster: &Cluster, is_json: bool) -> Operation<HttpResponse> {
-    let status = cluster.last_known_status();
+pub(super) fn list(cluster: &Cluster, is_json: bool, access: Access) -> Operation<HttpResponse> {
+    let status = access.status(cluster);
 
     Operation::new(async move {
         let status = status.await;
@@ -39,19 +40,19 @@ fn json(status: u16, body: String) -> HttpResponse {
 }
 
 /// Responds to a GET of one of the three paths. `target` includes the query.
-pub(super) fn show(cluster: &Cluster, target: &str) -> Operation<HttpResponse> {
+pub(super) fn show(cluster: &Cluster, target: &str, access: Access) -> Operation<HttpResponse> {
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
 
     match path.trim_matches('/') {
         "node" => node_page(cluster),
         "metrics" => all_metrics(cluster),
-        _ => cluster_page(cluster, Query::parse(query)),
+        _ => cluster_page(cluster, Query::parse(query), access),
     }
 }
 
-fn cluster_page(cluster: &Cluster, query: Query) -> Operation<HttpResponse> {
+fn cluster_page(cluster: &Cluster, query: Query, access: Access) -> Operation<HttpResponse> {
     let health = cluster.node().health();
-    let status = cluster.last_known_status();
+    let status = access.status(cluster);
 
     Operation::new(async move {
         if let Err(error) = health.await {
@@ -59,7 +60,7 @@ fn cluster_page(cluster: &Cluster, query: Query) -> Operation<HttpResponse> {
         }
 
         let status = status.await;
-        let body = Page { status: &status, query: &query }.to_string();
+        let body = Page { status: &status, query: &query, access }.to_string();
         HttpResponse { status: 200, content_type: "text/html; charset=utf-8", body }
     })
 }

@@ -12,8 +12,9 @@
 //! Pass bodies unchanged, because they can be binary. A backup or a restore is a series of such requests, which the
 //! [`client`] sends, so your server needs no streaming.
 //!
-//! A command that changes or copies data needs the header `Authorization: Bearer TOKEN`. Everything else needs no token, and shows the
-//! partitions' first keys, so listen only on an address that your operators alone can reach.
+//! A command that changes or copies data needs the header `Authorization: Bearer TOKEN`. Everything else works without
+//! the token, but then hides the partitions' keys and the errors that may quote stored data. The page has a field for
+//! the token.
 //!
 //! # Examples
 //!
@@ -40,6 +41,7 @@ mod inspection;
 mod page;
 mod partitions;
 mod polls;
+mod privacy;
 mod recovery;
 mod reply;
 mod report;
@@ -50,6 +52,7 @@ mod syntax;
 use crate::cluster::Cluster;
 use crate::environment::Operation;
 use crate::error::Rejection;
+use privacy::Access;
 use reply::Reply;
 use std::fmt;
 use subtle::ConstantTimeEq;
@@ -106,13 +109,13 @@ impl<'a> HttpRequest<'a> {
 }
 
 impl Admin {
-    /// Returns a handler that rejects every change.
+    /// Returns a handler that rejects every change, and never shows a stored key.
     #[must_use]
     pub const fn read_only() -> Admin {
         Admin { token: None }
     }
 
-    /// Returns a handler that accepts changes with this token. Spaces and line ends around the token are ignored, so you can pass the
+    /// Returns a handler that accepts changes and shows keys with this token. Spaces and line ends around the token are ignored, so you can pass the
     /// contents of a file.
     ///
     /// # Errors
@@ -132,7 +135,7 @@ impl Admin {
     pub fn respond(&self, cluster: &Cluster, request: HttpRequest<'_>) -> Operation<HttpResponse> {
         let path = request.path.split('?').next().unwrap_or_default().trim_matches('/');
         match (request.method, path) {
-            ("GET" | "HEAD", "" | "metrics" | "node") => inspection::show(cluster, request.path),
+            ("GET" | "HEAD", "" | "metrics" | "node") => inspection::show(cluster, request.path, self.access(request)),
             ("POST", "command") => self.post(cluster, request).unwrap_or_else(|error| Operation::new(async { error })),
             (_, "" | "metrics" | "node") => Operation::new(async { HttpResponse::text(405, "use GET for this path") }),
             (_, "command") => {
@@ -158,7 +161,15 @@ impl Admin {
         if command.needs_token() {
             self.authorize(request).map_err(|reply| reply.render(flags.wants_json))?;
         }
-        Ok(commands::respond(cluster, command, flags, words.join(" ")))
+        Ok(commands::respond(cluster, command, flags, self.access(request), words.join(" ")))
+    }
+
+    fn access(&self, request: HttpRequest<'_>) -> Access {
+        match self.token {
+            Some(_) if self.authorize(request).is_ok() => Access::Granted,
+            Some(_) => Access::NeedsToken,
+            None => Access::Unavailable,
+        }
     }
 
     fn authorize(&self, request: HttpRequest<'_>) -> Result<(), Reply> {

@@ -1,5 +1,6 @@
 //! The status as plain text, and the wording that the page shares with that text.
 
+use super::privacy::{self, HIDDEN};
 use crate::catalog::NodeState;
 use crate::display::{counted, ids, number, printable, quoted_key};
 use crate::job_status::JobStatus;
@@ -144,7 +145,7 @@ fn partition_table<'a>(partitions: impl Iterator<Item = &'a PartitionStatus>) ->
         let voters: Vec<NodeId> = partition.members.voters().map(|voter| voter.node).collect();
         [
             partition.descriptor.group.to_string(),
-            quoted_key(&partition.descriptor.range.start) + if partition.is_kept { " (kept)" } else { "" },
+            first_key(partition) + if partition.is_kept { " (kept)" } else { "" },
             cell(partition.usage.map(|usage| size(usage.bytes))),
             cell(partition.leader),
             ids(&voters),
@@ -193,6 +194,10 @@ fn job_table(status: &ClusterStatus) -> Table {
 
 fn cell(value: Option<impl ToString>) -> String {
     value.map(|value| value.to_string()).unwrap_or_default()
+}
+
+pub(super) fn first_key(partition: &PartitionStatus) -> String {
+    privacy::first_key(partition).map_or(HIDDEN.to_owned(), quoted_key)
 }
 
 pub(super) fn replicas(status: &ClusterStatus) -> String {

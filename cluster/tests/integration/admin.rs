@@ -2,11 +2,49 @@
 
 use crate::faulty::open_faulty;
 use crate::{config, settled};
+use raftyard_cluster::Cluster;
 use raftyard_cluster::admin::{Admin, HttpRequest};
 use raftyard_node::testing::TestCluster;
 use raftyard_testkit::eventually;
 
 const TOKEN: &str = "0123456789abcdef";
+const AUTHORIZATION: &str = "Bearer 0123456789abcdef";
+
+/// Returns the bodies of all responses that need no token.
+fn everything_shown(admin: &Admin, node: &Cluster, authorization: &str) -> String {
+    let paths = ["/", "/node", "/metrics", "/?from=1&to=2", "/?key=secret-key", "/?key=z"];
+    let commands = ["status", "list", "settled", "may-stop 1", "settings", "jobs", "help"];
+    let bodies: Vec<_> = commands.iter().flat_map(|name| [(*name).to_owned(), format!("{name} --json")]).collect();
+
+    let pages = paths.map(|path| HttpRequest::new("GET", path, b""));
+    let posts = bodies.iter().map(|body| HttpRequest::new("POST", "/command", body.as_bytes()));
+    let requests = pages.into_iter().chain(posts);
+    requests.map(|request| admin.respond(node, request.with_authorization(authorization)).wait().body).collect()
+}
+
+#[test]
+fn keys_are_shown_only_with_the_token() {
+    let (nodes, _stores) = open_faulty(&TestCluster::new(1), 1, &config(1, ""));
+    let node = &nodes[0];
+    crate::identity(node);
+    node.split(&node.route(b"").unwrap(), "secret-key").wait().unwrap();
+    settled(node, "the split", |status| status.partitions.len() == 2);
+
+    let admin = Admin::with_token(TOKEN).unwrap();
+    // The second trace is "secret" in hexadecimal.
+    let traces = ["secret", "736563726574", "is in <strong>partition", r#" found" href"#];
+
+    let shown = everything_shown(&admin, node, AUTHORIZATION);
+    assert_eq!(traces.map(|trace| shown.contains(trace)), [true; 4]);
+
+    for (admin, authorization) in
+        [(&admin, ""), (&admin, "Bearer 0123456789abcde"), (&Admin::read_only(), AUTHORIZATION)]
+    {
+        let shown = everything_shown(admin, node, authorization);
+        assert_eq!(traces.map(|trace| shown.contains(trace)), [false; 4], "{authorization}");
+        assert!(shown.contains(r#""start_hex":null"#) && !shown.contains(r#""start_hex":""#), "{shown}");
+    }
+}
 
 #[test]
 fn nothing_changes_without_the_token() {
@@ -50,7 +88,8 @@ fn the_status_the_page_and_the_metrics_show_a_failing_store() {
     config.initial_nodes[0].zone = "<b>\u{1b}[2J".to_owned();
     let (nodes, stores) = open_faulty(&network, 3, &config);
     let respond = |method, path, body: &str| {
-        Admin::read_only().respond(&nodes[0], HttpRequest::new(method, path, body.as_bytes())).wait()
+        let request = HttpRequest::new(method, path, body.as_bytes()).with_authorization(AUTHORIZATION);
+        Admin::with_token(TOKEN).unwrap().respond(&nodes[0], request).wait()
     };
     settled(&nodes[0], "the start", |status| status.identity.is_some());
     eventually("a healthy status", || {
@@ -67,6 +106,11 @@ fn the_status_the_page_and_the_metrics_show_a_failing_store() {
     });
     assert!(status.status == 503 && !status.body.contains('\u{1b}'), "{}", status.body);
     assert_eq!(respond("POST", "/command", "may-stop 2").status, 409);
+    eventually("the problem without the store's error", || {
+        let shown = everything_shown(&Admin::read_only(), &nodes[0], "");
+        assert!(!shown.contains("disk> is") && !shown.contains("disk&gt; is"), "{shown}");
+        shown.contains("Node 3: its storage is failing").then_some(())
+    });
     let get_with = |path: &'static str, text: &str| {
         eventually(text, || Some(respond("GET", path, "").body).filter(|body| body.contains(text)))
     };

@@ -3,6 +3,7 @@
 
 use super::html::{Text, Tone, percent};
 use super::partitions;
+use crate::admin::privacy::first_key;
 use crate::admin::report::size;
 use crate::catalog::Usage;
 use crate::display::{counted, number, quoted_key};
@@ -85,8 +86,8 @@ fn write_column(
         [only] => format!("Partition {}", only.descriptor.group),
         _ => counted(partitions.len(), "partition"),
     };
-    let key = quoted_key(&partitions[0].descriptor.range.start);
-    let title = format!("{name} from {key}: {}, {}/s, {state}", size(bytes), number(load));
+    let from = first_key(&partitions[0]).map(|key| format!(" from {}", quoted_key(key))).unwrap_or_default();
+    let title = format!("{name}{from}: {}, {}/s, {state}", size(bytes), number(load));
 
     let Range { start, end } = positions;
     let mark = if is_found { " found" } else { "" };
@@ -105,7 +106,7 @@ fn write_labels(f: &mut Formatter<'_>, shown: &[PartitionStatus], per_column: us
     f.write_str(r#"<div class="labels">"#)?;
     for partitions in shown.chunks(per_column * columns_per_label) {
         let columns = partitions.len().div_ceil(per_column);
-        let key = quoted_key(&partitions[0].descriptor.range.start);
+        let key = first_key(&partitions[0]).map(quoted_key).unwrap_or_default();
         write!(f, r#"<code style="flex:{columns}">{}</code>"#, Text::name(&key))?;
     }
     f.write_str("</div>")

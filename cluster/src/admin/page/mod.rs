@@ -1,7 +1,7 @@
 //! The status page of a cluster: one document without external resources, which the node renders completely.
 //!
 //! Every list and every text has a limit, so the page stays below 1 MB for any cluster. Any text that is not a literal
-//! or a number must pass through [`html::Text`]. The script only refreshes the page.
+//! or a number must pass through [`html::Text`]. The scripts only refresh the page and send the token.
 
 mod activity;
 mod html;
@@ -15,6 +15,7 @@ mod tests;
 
 pub(super) use query::Query;
 
+use super::privacy::Access;
 use crate::status::ClusterStatus;
 use html::Text;
 use std::fmt::{self, Formatter};
@@ -22,6 +23,11 @@ use std::fmt::{self, Formatter};
 const STYLE: &str = include_str!("page.css");
 /// The server's page has the same script.
 const SCRIPT: &str = include_str!("page.js");
+const TOKEN_SCRIPT: &str = include_str!("token.js");
+
+/// The field has no name, so that a browser without scripts cannot put the token into a URL.
+const TOKEN_FORM: &str = r#"<form id="token"><input type="password" aria-label="Token" placeholder="Token" required
+ pattern="[ -~]*" autocomplete="off"><button>Show keys</button></form>"#;
 
 const HEAD: &str = r#"<!doctype html>
 <html lang="en" data-interval-ms="5000" data-timeout-ms="20000">
@@ -33,8 +39,10 @@ const HEAD: &str = r#"<!doctype html>
 <link rel="icon" href="data:,">"#;
 
 pub(super) struct Page<'a> {
+    /// The status must already lack the data that `access` does not cover.
     pub(super) status: &'a ClusterStatus,
     pub(super) query: &'a Query,
+    pub(super) access: Access,
 }
 
 impl fmt::Display for Page<'_> {
@@ -46,31 +54,38 @@ impl fmt::Display for Page<'_> {
         f.write_str(r#"<p id="stale" role="alert" hidden></p><main>"#)?;
         self.write_sections(f)?;
 
-        writeln!(f, "</main>\n<script>\n{SCRIPT}</script>\n</html>")
+        let token_script = if self.access == Access::NeedsToken { TOKEN_SCRIPT } else { "" };
+        writeln!(f, "</main>\n<script>\n{SCRIPT}{token_script}</script>\n</html>")
     }
 }
 
 impl Page<'_> {
     /// A refresh leaves the header alone, so it never disturbs the typing of a key.
     fn write_header(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        let typed = if self.access == Access::Granted { self.query.typed.as_str() } else { "" };
+        let token_form = if self.access == Access::NeedsToken { TOKEN_FORM } else { "" };
+
         writeln!(
             f,
             r##"<header><a class="brand" href="?">Raftyard</a>
 <form role="search" action="#"><input type="search" name="key" value="{}" aria-label="Key" spellcheck="false"
  autocapitalize="off" placeholder="Find a key's partition, such as user/42 or \x00\xff"><button>Find</button></form>
-<nav><a href="node">Node {}</a> <a href="metrics">Metrics</a></nav></header>"##,
-            Text::long(&self.query.typed),
+{token_form}<nav><a href="node">Node {}</a> <a href="metrics">Metrics</a></nav></header>"##,
+            Text::long(typed),
             self.status.node
         )
     }
 
     fn write_sections(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let Page { status, query } = *self;
+        let Page { status, query, access } = *self;
         let found = query.find(&status.partitions);
 
         summary::write_headline(f, status)?;
-        if let Some(key) = &query.key {
-            partitions::write_search_result(f, status, key, found)?;
+        match (access, &query.key) {
+            (Access::Granted, Some(key)) => partitions::write_search_result(f, status, key, found)?,
+            (Access::Granted, None) => {}
+            (Access::NeedsToken, _) => write_hidden_note(f, "Enter the token to see them.")?,
+            (Access::Unavailable, _) => write_hidden_note(f, "Restart the node with a token to see them.")?,
         }
         summary::write_problems(f, status)?;
         if status.nodes.is_empty() {
@@ -84,4 +99,12 @@ impl Page<'_> {
         activity::write(f, status)?;
         summary::write_footer(f, status)
     }
+}
+
+/// The token's script recognises a wrong token by this note.
+fn write_hidden_note(f: &mut Formatter<'_>, remedy: &str) -> fmt::Result {
+    write!(
+        f,
+        r#"<p id="keys-hidden" class="note">Keys, search results and the stores' errors are hidden. {remedy}</p>"#
+    )
 }

@@ -2,7 +2,7 @@
 
 use super::html::{Text, Tone, badge, write_remainder, write_table};
 use crate::admin::report::{self, size};
-use crate::display::{number, quoted_key};
+use crate::display::number;
 use crate::scheduler::OperationState;
 use crate::status::{ClusterStatus, PartitionStatus, ProblemKind};
 use raftyard_node::Member;
@@ -89,7 +89,7 @@ fn row(partition: &PartitionStatus) -> [String; 6] {
 
     [
         partition.descriptor.group.to_string(),
-        format!("<code>{}</code>", Text::sentence(&quoted_key(&partition.descriptor.range.start))),
+        format!("<code>{}</code>", Text::sentence(&report::first_key(partition))),
         partition.usage.map(|usage| size(usage.bytes)).unwrap_or_default(),
         number(partition.current_load) + "/s",
         members.into_iter().map(|member| replica(partition, member)).collect::<Vec<_>>().join(" "),

@@ -1,4 +1,6 @@
 use super::{Page, Query};
+use crate::admin::privacy::{Access, hide_stored_data};
+use crate::admin::report;
 use crate::config::{NODES_MAX, ZONE_BYTES_MAX};
 use crate::controller::ClusterEvent;
 use crate::quarantine::{QuarantineReason, QuarantinedReplica};
@@ -9,7 +11,7 @@ use crate::status::fixtures::{Inputs, add_operations};
 const MARKUP: &str = r#""><xss a='&lt;"#;
 
 fn render(status: &ClusterStatus, query: &str) -> String {
-    Page { status, query: &Query::parse(query) }.to_string()
+    Page { status, query: &Query::parse(query), access: Access::Granted }.to_string()
 }
 
 fn search_for(typed: &str) -> String {
@@ -77,6 +79,19 @@ fn keys_names_and_errors_stay_text() {
     let escaped = page.matches("&#34;&gt;&lt;xss").count();
     assert!(escaped > 100 && escaped == page.matches("xss").count(), "{page}");
     assert!(!page.contains("'&lt;"), "{page}");
+}
+
+#[test]
+fn a_caller_without_the_token_sees_no_error_of_a_quarantined_replica() {
+    let mut inputs = Inputs::new(3, ["secret"]);
+    quarantine(&mut inputs, 1, 3, "the block with the key secret is corrupt");
+    let mut status = inputs.status();
+    hide_stored_data(&mut status);
+
+    let page = Page { status: &status, query: &Query::default(), access: Access::NeedsToken }.to_string();
+    for shown in [page, report::status(&status), status.to_json()] {
+        assert!(shown.contains("has no sound copy") && !shown.contains("secret"), "{shown}");
+    }
 }
 
 #[test]
