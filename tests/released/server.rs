@@ -1,0 +1,152 @@
+//! The data directories and backups of `raftyard serve`, and the state of the beacon.
+
+use crate::unpack;
+use raftyard_testkit::processes::ProcessCluster;
+use raftyard_testkit::{eventually, free_addresses, wait_until};
+use redis::cluster::{ClusterClient, ClusterConnection};
+use redis::{FromRedisValue, cmd};
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
+use std::process::Command;
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_raftyard");
+
+/// Running nodes, and a client of them.
+struct Nodes {
+    processes: ProcessCluster,
+    addresses: Vec<SocketAddr>,
+    connection: Option<ClusterConnection>,
+}
+
+impl Nodes {
+    /// Starts one node on each directory, at new addresses.
+    fn start(root: &Path, directories: &[&str]) -> Nodes {
+        let addresses = free_addresses(directories.len());
+        let ports = addresses.iter().zip(free_addresses(directories.len()));
+        let peers: Vec<_> =
+            (1..).zip(ports).map(|(id, (clients, peer))| format!("{id}={clients}@{}", peer.port())).collect();
+
+        let mut processes = ProcessCluster::new();
+        for (index, directory) in directories.iter().enumerate() {
+            let mut command = Command::new(PROGRAM);
+            command.args(["serve", "--admin=off", "--segment-bytes=1048576", "--request-bytes-max=131072"]);
+            command.args([format!("--node={}", index + 1), format!("--peers={}", peers.join(","))]);
+            command.arg("--data-dir").arg(root.join(directory));
+            processes.spawn(index, command);
+        }
+
+        for (index, address) in addresses.iter().enumerate() {
+            wait_until("the client port is open", || {
+                processes.assert_running(index);
+                TcpStream::connect(address).is_ok()
+            });
+        }
+        Nodes { processes, addresses, connection: None }
+    }
+
+    /// Repeats a request until the groups have leaders.
+    fn request<T: FromRedisValue>(&mut self, name: &str, arguments: &[&str]) -> T {
+        let urls = || self.addresses.iter().map(|address| format!("redis://{address}"));
+
+        eventually(&format!("a reply to {name} {arguments:?}"), || {
+            (0..self.addresses.len()).for_each(|index| self.processes.assert_running(index));
+
+            let connect = || ClusterClient::new(urls()).unwrap().get_connection().ok();
+            let mut connection = self.connection.take().or_else(connect)?;
+            let reply = cmd(name).arg(arguments).query(&mut connection).ok()?;
+            self.connection = Some(connection);
+            Some(reply)
+        })
+    }
+
+    fn check_keys(&mut self, root: &Path) {
+        let expected = std::fs::read(root.join("expected.json")).unwrap();
+        let expected: BTreeMap<String, Value> = serde_json::from_slice(&expected).unwrap();
+        assert!(!expected.is_empty());
+
+        for (key, value) in expected {
+            let found = match value {
+                Value::Object(_) => serde_json::json!(self.request::<BTreeMap<String, String>>("HGETALL", &[&key])),
+                _ => self.request::<Option<String>>("GET", &[&key]).into(),
+            };
+            assert_eq!(found, value, "{key}");
+        }
+
+        self.request::<()>("SET", &["a new key", "a new value"]);
+        assert_eq!(self.request::<String>("GET", &["a new key"]), "a new value");
+    }
+}
+
+fn check_directories(root: &Path) {
+    Nodes::start(root, &["node-1", "node-2", "node-3"]).check_keys(root);
+}
+
+fn check_directories_and_backup(release: &str) {
+    let root = unpack(&format!("server-{release}"));
+    check_directories(root.path());
+
+    let output = Command::new(PROGRAM).args(["restore", "backup", "--data-dir=restored"]).current_dir(&root).output();
+    assert!(output.as_ref().unwrap().status.success(), "{output:?}");
+    Nodes::start(root.path(), &["restored"]).check_keys(root.path());
+}
+
+#[test]
+fn the_directories_of_0_1_0_open() {
+    check_directories(unpack("server-0.1.0").path());
+}
+
+#[test]
+fn the_directories_and_the_backup_of_0_1_1_open() {
+    check_directories_and_backup("0.1.1");
+}
+
+#[test]
+fn the_directories_and_the_backup_of_0_1_3_open() {
+    check_directories_and_backup("0.1.3");
+}
+
+#[test]
+fn the_directories_and_the_backup_of_0_1_4_open() {
+    check_directories_and_backup("0.1.4");
+}
+
+#[test]
+fn the_directories_and_the_backup_of_0_1_5_open() {
+    check_directories_and_backup("0.1.5");
+}
+
+#[test]
+fn a_log_on_another_drive_opens_and_continues_its_stamp() {
+    let root = unpack("server-drives-0.1.5");
+    let stamp = || std::fs::read(root.path().join("node-1/wal-0/stamp")).unwrap()[8];
+    assert_eq!(stamp(), 2);
+
+    Nodes::start(root.path(), &["node-1"]).check_keys(root.path());
+    assert_eq!(stamp(), 3);
+}
+
+#[test]
+fn the_beacon_of_0_1_0_keeps_its_configuration() {
+    let root = unpack("server-0.1.0");
+    let addresses = free_addresses(3);
+    let members: Vec<_> = (1..).zip(&addresses).map(|(id, address)| format!("{id}={address}")).collect();
+
+    let mut processes = ProcessCluster::new();
+    for (index, address) in addresses.iter().enumerate() {
+        let id = index + 1;
+        let mut command = Command::new(PROGRAM);
+        command.arg("beacon").env("CLUSTER", members.join(",")).env("BROKER_ID", id.to_string());
+        command
+            .env("NODE_ADDRESS", address.to_string())
+            .env("RAFTYARD_DATA_DIR", root.path().join(format!("beacon-{id}")));
+        processes.spawn(index, command);
+    }
+
+    let published = format!("{} bytes", root.path().join("color.yaml").metadata().unwrap().len());
+    wait_until("the status shows the configuration", || {
+        let status = Command::new(PROGRAM).args(["beacon", "status", &format!("--url={}", addresses[0])]).output();
+        String::from_utf8_lossy(&status.unwrap().stdout).contains(&published)
+    });
+}
