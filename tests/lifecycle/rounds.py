@@ -32,14 +32,14 @@ def configure_peers(nodes: dict[int, Host]) -> None:
 
 class Scenario:
     def __init__(self, arguments: argparse.Namespace, home: Path) -> None:
-        self.new, self.old, self.home = arguments.new.resolve(), arguments.old.resolve(), home
+        self.program, self.home = arguments.program.resolve(), home
         self.random = random.Random(arguments.seed)
         self.stats_by_step: dict[str, Stats] = {}
         hosts = [Host(number, home) for number in range(1, 9)]
         self.members, self.spare, self.restore_targets = hosts[:3], hosts[3:6], hosts[6:]
         configure_peers(dict(enumerate(self.members, 1)))
         for host in self.members:
-            host.start(self.old)
+            host.start(self.program)
         wait("the first start", lambda: all(host.leads() for host in self.members))
         client = connect(ips(self.members))
         for number in range(arguments.ballast_mb * 1_000_000 // BALLAST_VALUE_BYTES):
@@ -48,12 +48,12 @@ class Scenario:
 
     def run_command(self, *words: object) -> bytes:
         target = self.random.choice(self.members).address
-        return subprocess.check_output([self.new, *map(str, words), "--target", target])
+        return subprocess.check_output([self.program, *map(str, words), "--target", target])
 
     def nodes(self) -> dict[int, Host]:
         by_address = {host.address: host for host in self.members}
         status = subprocess.run(
-            [self.new, "cluster", "status", "--json", "--target", self.members[0].address],
+            [self.program, "cluster", "status", "--json", "--target", self.members[0].address],
             stdout=subprocess.PIPE,
             check=False,
         )
@@ -77,17 +77,17 @@ class Scenario:
         self.writers.stats = Stats()
         print(f"{name}: {took:.1f} s; longest wait so far {stats.longest_wait:.2f} s", flush=True)
 
-    def restart_all(self, program: Path) -> None:
+    def restart_all(self) -> None:
         for host in self.members:
             host.process.terminate()
             host.wait_for_exit()
-            host.start(program)
-            wait(f"{host.address} is ready", host.is_ready if program == self.new else host.leads)
+            host.start(self.program)
+            wait(f"{host.address} is ready", host.is_ready)
 
     def admit(self, *words: object) -> None:
         host = self.spare.pop(0)
         host.flags = ["--address", host.address, "--join", self.members[0].address]
-        host.start(self.new)
+        host.start(self.program)
         self.run_command("cluster", *words, host.address)
         self.members.append(host)
 
@@ -105,8 +105,8 @@ class Scenario:
         with self.step("back up, restore to two nodes"):
             self.run_command("backup", backup)
             for host in self.restore_targets:
-                subprocess.check_output([self.new, "restore", backup, "--data-dir", host.directory])
-                host.start(self.new)
+                subprocess.check_output([self.program, "restore", backup, "--data-dir", host.directory])
+                host.start(self.program)
             wait("the restored cluster", lambda: all(host.is_ready() for host in self.restore_targets))
         verify(ips(self.restore_targets), acknowledged)
         for host in self.restore_targets:
@@ -116,10 +116,8 @@ class Scenario:
     def round(self) -> None:
         with self.step("no operation"):
             pass
-        with self.step("rolling upgrade"):
-            self.restart_all(self.new)
         with self.step("rolling restart"):
-            self.restart_all(self.new)
+            self.restart_all()
         with self.step("add two nodes"):
             self.admit("add")
             self.admit("add")
@@ -131,7 +129,7 @@ class Scenario:
         with self.step("replace a wiped node"):
             node, host = self.choose()
             host.wipe()
-            host.start(self.new)
+            host.start(self.program)
             self.run_command("cluster", "replace", node)
             self.members.append(host)
         with self.step("drain and remove a node"):
@@ -139,9 +137,6 @@ class Scenario:
         with self.step("remove a node"):
             self.retire("remove")
         self.back_up_and_restore()
-        with self.step("rolling downgrade"):
-            configure_peers(self.nodes())
-            self.restart_all(self.old)
 
     def report(self) -> None:
         row = "{:30} {:>4} {:>8} {:>12}  {:>17}  {:>6}  {}".format
@@ -154,7 +149,7 @@ class Scenario:
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="scripts/lifecycle.sh")
-    for name in ("--new", "--old", "--work"):
+    for name in ("--program", "--work"):
         parser.add_argument(name, type=Path, required=True, help=argparse.SUPPRESS)
     parser.add_argument("--minutes", type=float, default=60, help="no round starts after this time")
     parser.add_argument("--seed", type=int, default=1, help="chooses the nodes")
