@@ -87,9 +87,9 @@ impl Credentials {
         (!self.client.is_set()).then_some(Role::Client)
     }
 
-    /// The password that equals `given`, with the role that it grants.
-    pub(super) fn find(&self, given: &[u8]) -> Option<(Role, &Password)> {
-        self.iter().find(|(_, password)| password.matches(given))
+    /// The role that the password `given` grants.
+    pub(super) fn role_of(&self, given: &[u8]) -> Option<Role> {
+        self.iter().find(|(_, password)| password.matches(given)).map(|(role, _)| role)
     }
 
     pub(super) fn may_administer(&self, role: Role) -> bool {

@@ -39,7 +39,9 @@ fn the_command_line_prints_replies_and_maps_them_to_exit_codes() {
     fs::write(dir.path().join("token"), format!("\u{feff}{TOKEN}\r\n")).unwrap();
     let run = |line: &str, code: i32, text: &str| {
         thread::scope(|scope| {
-            scope.spawn(|| serve(&listener.accept().unwrap().0, &admin, &cluster).unwrap());
+            // A request without the token identifies the handler first.
+            let sockets = listener.incoming().take(if line.contains("--token-file") { 2 } else { 1 });
+            scope.spawn(|| sockets.for_each(|socket| serve(&socket.unwrap(), &admin, &cluster).unwrap()));
             let (actual, stdout, stderr) = capture(&mut raftyard(&dir, &format!("partitions http://{address}{line}")));
             assert_eq!(actual, Some(code), "{line}: {stdout}{stderr}");
             assert!(if code == 0 { &stdout } else { &stderr }.contains(text), "{line}: {stdout}{stderr}");

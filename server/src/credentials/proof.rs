@@ -1,7 +1,7 @@
 //! The challenge-response login of nodes and operator commands, in which neither side sends a password.
 //!
 //! 1. The caller sends `AUTH raftyard-challenge NONCE`. The node replies with a [`Challenge`], or with `OK` if it has no
-//!    passwords. A node of an earlier release rejects the unknown user name.
+//!    passwords.
 //! 2. The caller sends `AUTH raftyard-proof PROOFS`, with one proof for each of its passwords.
 //! 3. If a proof matches one of the node's passwords, the node replies with its own proof for that password.
 //!

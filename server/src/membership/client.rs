@@ -1,8 +1,8 @@
-//! Sends [`Request`]s to a node.
+//! Sends [`Request`]s to a node. It never sends a password, because another process may be listening at the address.
 
 use super::protocol::{Failure, Request};
+use crate::credentials::Credentials;
 use crate::credentials::proof::{self, CHALLENGE_USER, Challenge, PROOF_USER, Side};
-use crate::credentials::{Credentials, Password};
 use crate::tls::server_name;
 use raftyard_beacon::Address;
 use rustls::ClientConfig;
@@ -20,8 +20,8 @@ const CONNECT_MAX: Duration = Duration::from_secs(3);
 const CONNECT_STAGGER: Duration = Duration::from_millis(100);
 const LINE_BYTES_MAX: u64 = 16 << 10;
 const ANSWER_BYTES_MAX: usize = 64 << 20;
-const UNPROVEN: &str = "the peer did not prove that it knows the password: it has no password, runs a version before \
-                        0.1.2, or is not a node of this cluster";
+const UNPROVEN: &str = "the peer did not prove that it knows the password: check the address, and that the node there \
+                        has the same password";
 
 /// The credentials and the policy for connecting to a node's client port.
 #[derive(Clone, Debug, Default)]
@@ -29,9 +29,6 @@ pub(crate) struct Access {
     pub(crate) credentials: Credentials,
     pub(crate) tls: Option<Arc<ClientConfig>>,
     pub(crate) trust: Trust,
-    /// The password to send to a [vouched](Trust::Exempt) peer that rejects the challenge-response login, as earlier
-    /// releases do. No other password is ever sent.
-    pub(crate) fallback: Option<Password>,
 }
 
 /// What the caller knows about the peer at an address before that peer has authenticated.
@@ -44,7 +41,7 @@ pub(crate) enum Trust {
     /// The operator has named the address, but another process may be listening there. The peer must prove a password.
     /// It may advertise a different address, as a node behind a proxy does.
     Known,
-    /// The peer is expected to be a node that cannot give a proof, so its replies are accepted without a proof.
+    /// As `Known`, but the peer may also have no passwords. Its replies are then accepted without a proof.
     Exempt,
 }
 
@@ -123,14 +120,9 @@ async fn log_in(connection: &mut Connection, address: &Address, access: &Access)
     let nonce = proof::nonce();
     let reply = command(connection, &["AUTH", CHALLENGE_USER, &nonce]).await?;
     let Some(challenge) = reply.as_ref().ok().and_then(|reply| Challenge::parse(reply, &nonce)) else {
-        return match (trust, reply) {
-            // The peer has no passwords.
-            (Trust::Exempt, Ok(_)) => Ok(Ok(())),
-            (Trust::Exempt, Err(_)) => send_fallback(connection, access).await.map(Ok),
-            // The first release has no passwords, and it rejects every `AUTH` with this prefix.
-            (Trust::Known, Err(Failure::Unreachable(error))) if error.starts_with("ERR ") => Ok(Err(Failure::Older)),
-            _ => Ok(Err(Failure::refused(UNPROVEN))),
-        };
+        // A node without passwords accepts every `AUTH`.
+        let is_accepted = trust == Trust::Exempt && reply.is_ok();
+        return Ok(if is_accepted { Ok(()) } else { Err(Failure::refused(UNPROVEN)) });
     };
     if trust == Trust::Unverified && challenge.address != *address {
         return Ok(Err(Failure::Refused(format!("the node at this address advertises {}", challenge.address))));
@@ -144,14 +136,6 @@ async fn log_in(connection: &mut Connection, address: &Address, access: &Access)
         )),
         Err(_) => Err(Failure::parse("NOAUTH")),
     })
-}
-
-/// Logs in to a node of an earlier release. If the login fails, the node rejects the request that follows.
-async fn send_fallback(connection: &mut Connection, access: &Access) -> io::Result<()> {
-    if let Some(password) = &access.fallback {
-        drop(command(connection, &["AUTH", password.reveal()]).await?);
-    }
-    Ok(())
 }
 
 async fn dial(address: &Address) -> io::Result<TcpStream> {

@@ -85,13 +85,13 @@ impl Membership {
         let joining = match change {
             Change::Add { address } | Change::Replace { address: Some(address), .. } => {
                 let address = address.parse().map_err(Failure::refused)?;
-                Some(self.report_of_joining(&address, self.access_to_joining(&address)).await?)
+                Some(self.report_of_joining(&address, self.access_to_joining()).await?)
             }
             Change::Replace { node, address: None } => {
                 next.node(*node).map_err(Failure::Refused)?;
                 let address = self.cluster_state().addresses.get(node).map(|ports| ports.clients.clone());
                 let address = address.ok_or_else(|| Failure::refused("specify the new node's address with --with"))?;
-                Some(self.report_of_joining(&address, self.access_to_replacement(&address)).await?)
+                Some(self.report_of_joining(&address, self.access_to_peer(&address)).await?)
             }
             _ => None,
         };

@@ -91,7 +91,6 @@ pub(super) struct Membership {
     saved: tokio::sync::Mutex<Record>,
     cluster_state: Mutex<ClusterState>,
     access: Mutex<Access>,
-    older_peers: Mutex<trust::OlderPeers>,
     node: Mutex<Weak<Node>>,
     exports: Exports,
     monitor: std::sync::OnceLock<tokio::sync::mpsc::Sender<survey::ProblemQuery>>,

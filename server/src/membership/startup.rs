@@ -66,7 +66,6 @@ impl Membership {
             boundary: Arc::clone(&cluster_state.boundary),
             cluster_state: Mutex::new(cluster_state),
             access: Mutex::new(access),
-            older_peers: Mutex::default(),
             node: Mutex::default(),
             executor: runtime.handle().clone(),
             last_poll: Instant::now().into(),

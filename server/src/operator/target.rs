@@ -24,8 +24,6 @@ const ANSWER_MAX: Duration = Duration::from_secs(10);
 const WORK_MAX: Duration = Duration::from_secs(300);
 /// How often the node is probed during such a long request.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
-/// The version that all releases without the challenge-response login report.
-const VERSION_WITHOUT_PROOF: &str = "0.1.0";
 
 #[derive(Debug, clap::Args)]
 pub(super) struct TargetArgs {
@@ -65,12 +63,9 @@ impl Target {
             admin: passwords("admin-password", args.admin_password_file.as_deref())?,
         };
         let tls = args.tls_ca.as_deref().map(tls::client_config).transpose()?;
-        // Earlier releases have no admin password, so every node of a cluster that has one can give a proof.
-        let (trust, fallback) = match credentials.admin.is_set() {
-            true => (Trust::Known, None),
-            false => (Trust::Exempt, credentials.client.current.clone()),
-        };
-        let access = Access { credentials, tls, trust, fallback };
+        // A shell may still have the client password while the cluster has none.
+        let trust = if credentials.admin.is_set() { Trust::Known } else { Trust::Exempt };
+        let access = Access { credentials, tls, trust };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let client = Client::new(args.target[0].clone(), access.clone());
         Ok(Target {
@@ -172,8 +167,6 @@ impl Target {
         Client::new(address.clone(), self.access_to(address))
     }
 
-    /// After the first status, the password goes only to a node that the status shows as running an earlier release. If
-    /// there is such a node, the password also goes to a target that the status does not list under that name.
     fn access_to(&self, address: &Address) -> Access {
         let is_there = |node: &&NodeStatus| node.address.as_ref().is_some_and(|ports| ports.clients == *address);
         let nodes: Vec<_> = self.nodes.iter().flatten().filter(is_there).collect();
@@ -185,14 +178,7 @@ impl Target {
             None if !nodes.is_empty() => Trust::Unverified,
             _ => self.access.trust,
         };
-        let is_older = |node: &NodeStatus| node.version == VERSION_WITHOUT_PROOF;
-        let may_be_older = match (reporting, &self.nodes) {
-            (Some(node), _) => is_older(node),
-            (None, Some(all)) => nodes.is_empty() && self.named.contains(address) && all.iter().any(is_older),
-            (None, None) => true,
-        };
-        let fallback = self.access.fallback.clone().filter(|_| may_be_older);
-        Access { trust, fallback, ..self.access.clone() }
+        Access { trust, ..self.access.clone() }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::USER;
 use crate::credentials::proof::{self, Challenge, Side};
-use crate::credentials::{Credentials, Password, Role};
+use crate::credentials::{Credentials, Role};
 use crate::front::Frontend;
 use crate::reply::{OK, Reply};
 
@@ -12,23 +12,20 @@ const WRONGPASS: &str = "WRONGPASS invalid username-password pair or user is dis
 pub(super) struct Login {
     /// `None` until the connection has authenticated.
     pub(super) role: Option<Role>,
-    /// The valid password that the peer sent instead of a proof, as applications and nodes of earlier releases do.
-    pub(super) sent_password: Option<Password>,
     /// The challenge that awaits a proof. Each challenge permits one attempt.
     challenge: Option<Box<Challenge>>,
 }
 
 impl Login {
     pub(super) fn new(front: &Frontend) -> Login {
-        Login { role: front.credentials().anonymous_role(), sent_password: None, challenge: None }
+        Login { role: front.credentials().anonymous_role(), challenge: None }
     }
 
     pub(super) fn with_password(&mut self, front: &Frontend, user: &[u8], password: &[u8]) -> Result<Reply, String> {
         let credentials = front.credentials();
-        let (role, matched) = credentials.find(password).unzip();
+        let role = credentials.role_of(password);
         // A node without a client password accepts any password.
         self.role = Some(role.or(credentials.anonymous_role()).filter(|_| user == USER).ok_or(WRONGPASS)?);
-        self.sent_password = matched.cloned();
         Ok(OK)
     }
 

@@ -40,14 +40,7 @@ impl ClientSession {
         let is_admin = self.login.role.is_some_and(|role| credentials.may_administer(role));
         match &mut request {
             Request::Status | Request::Problems | Request::Survey => Ok(None),
-            Request::Report { from, .. } if is_admin => {
-                if let Some(password) =
-                    self.login.sent_password.as_ref().filter(|sent| credentials.client.contains(sent))
-                {
-                    self.front.membership.note_older_peer(from.as_ref(), password.clone());
-                }
-                Ok(None)
-            }
+            Request::Report { .. } if is_admin => Ok(None),
             // The sender of a report request announces a member's address, which an application must not do.
             Request::Report { from, .. } => {
                 *from = None;

@@ -73,22 +73,21 @@ fn start_with(flags: &[&str]) -> Cluster {
     cluster
 }
 
-/// Announces to the first node, with the client password, that node 3 is at `address`. Nodes of earlier releases do
-/// this.
+/// Announces to the first node, with the client password, that node 3 is at `address`.
 fn announce(cluster: &Cluster, address: SocketAddr) -> String {
-    let call = |request: &str| call_as_older_node(cluster, request);
+    let call = |request: &str| call_with_password(cluster, request);
     let report = call(r#"{"report":{}}"#);
     let report: serde_json::Value = serde_json::from_str(report.lines().nth(2).expect("a report")).expect("JSON");
     let (uid, port) = (&report["topology"]["uid"], address.port());
     call(&format!(r#"{{"report":{{"from":{{"uid":{uid},"node":3,"address":"{address}@{port}"}}}}}}"#))
 }
 
-fn call_as_older_node(cluster: &Cluster, request: &str) -> String {
+fn call_with_password(cluster: &Cluster, request: &str) -> String {
     let socket = TcpStream::connect(cluster.addresses[0]).expect("the process is running");
     exchange(socket, format!("AUTH {PASSWORD}\r\nRAFTYARD '{request}'\r\n").as_bytes())
 }
 
-/// Rejects every login, as an older node does with the challenge. Returns the passwords that one connection sent.
+/// Rejects every login, as another Redis server does. Returns the passwords that one connection sent.
 fn passwords_received(listener: &TcpListener) -> Vec<String> {
     let commands = serve_one_connection(listener, |_| WRONGPASS.to_owned());
     commands
@@ -99,7 +98,7 @@ fn passwords_received(listener: &TcpListener) -> Vec<String> {
 }
 
 #[test]
-fn the_password_goes_only_to_an_older_peer_that_has_authenticated_first() {
+fn a_process_at_the_address_of_a_member_receives_no_password() {
     let mut cluster = start_with(&["--password", PASSWORD]);
     cluster.kill(1);
     cluster.kill(2);
@@ -108,31 +107,14 @@ fn the_password_goes_only_to_an_older_peer_that_has_authenticated_first() {
     assert_password_is_withheld(&listener, 1, |_| "+OK\r\n".to_owned());
     assert_password_is_withheld(&listener, 2, echo_proof(cluster.addresses[2]));
 
-    wait_until("the older peer receives the password", || {
+    for _ in 0..3 {
         announce(&cluster, cluster.addresses[2]);
-        passwords_received(&listener) == [PASSWORD]
-    });
+        assert_password_is_withheld(&listener, 1, |_| WRONGPASS.to_owned());
+    }
 }
 
 #[test]
-fn the_holder_of_one_password_does_not_receive_the_other_during_a_rotation() {
-    let mut cluster = Cluster::new();
-    let listener = TcpListener::bind(cluster.addresses[2]).expect("a free port");
-    std::fs::write(cluster.dir().join("alternate"), "the-new-password").expect("a file");
-    cluster.flags[0] = vec![format!("--password={PASSWORD}"), "--alternate-password-file=alternate".to_owned()];
-    cluster.start_node(0);
-    wait_until("the port is open", || TcpStream::connect(cluster.addresses[0]).is_ok());
-    let mut received = Vec::new();
-    wait_until("the older peer receives a password", || {
-        call_as_older_node(&cluster, r#"{"report":{}}"#);
-        received = passwords_received(&listener);
-        !received.is_empty()
-    });
-    assert_eq!(received, [PASSWORD]);
-}
-
-#[test]
-fn an_address_in_the_settings_receives_no_password_unless_an_older_node_has_called() {
+fn an_address_in_the_settings_receives_no_password() {
     let mut cluster = Cluster::new();
     let listener = TcpListener::bind(cluster.addresses[2]).expect("a free port");
     cluster.flags[0] = vec![format!("--password={PASSWORD}")];
@@ -168,7 +150,7 @@ fn run_against_mock<T>(line: &str, listener: TcpListener, peer: impl FnOnce(&Tcp
 }
 
 #[test]
-fn an_operator_command_sends_the_client_password_to_its_target_only_if_it_has_no_admin_password() {
+fn an_operator_command_sends_no_password_to_a_mistyped_target() {
     for command in ["cluster status", "backup -"] {
         let received = |flags: &str| {
             let listener = TcpListener::bind(free_address()).expect("a free port");
@@ -177,36 +159,33 @@ fn an_operator_command_sends_the_client_password_to_its_target_only_if_it_has_no
             });
             Vec::from_iter(commands.into_iter().filter(|arguments| arguments.concat().contains(PASSWORD)))
         };
-        assert_eq!(received("--password-file password"), [["AUTH", PASSWORD]]);
+        assert_eq!(received("--password-file password"), [[""; 2]; 0]);
         assert_eq!(received("--admin-password-file admin-password"), [[""; 2]; 0]);
         assert_eq!(received("--password-file password --admin-password-file admin-password"), [[""; 2]; 0]);
     }
 }
 
 #[test]
-fn an_operator_command_that_reconnects_sends_the_password_only_if_the_node_was_an_older_one() {
-    // Nodes of version 0.1.1 report 0.1.0.
-    for (version, expected) in [("0.1.0", &[PASSWORD][..]), ("0.1.2", &[])] {
-        let address = free_address();
-        let node = serde_json::json!({
-            "id": 1, "address": format!("{address}@1"), "zone": "", "state": "active", "up": true,
-            "version": version, "epoch": 1, "groups": 1, "leads": 1,
-        });
-        let status = serde_json::json!({
-            "epoch": 1, "groups": 1, "replicas": 1, "nodes": [node], "removed": [], "next_id": 2,
-            "without_leader": 0, "moving": 0, "not_upgraded": [],
-        })
-        .to_string();
-        let listener = TcpListener::bind(address).expect("a free port");
-        let received = run_against_mock("cluster rebalance --password-file password", listener, |listener| {
-            let mut socket = accept(listener);
-            serve_commands(&socket, |_| "+OK\r\n".to_owned());
-            write!(socket, "${}\r\n{status}\r\n", status.len()).expect("written");
-            drop(socket);
-            passwords_received(listener)
-        });
-        assert_eq!(received, expected, "{version}");
-    }
+fn an_operator_command_that_reconnects_sends_no_password() {
+    let address = free_address();
+    let node = serde_json::json!({
+        "id": 1, "address": format!("{address}@1"), "zone": "", "state": "active", "up": true,
+        "version": "0.1.0", "epoch": 1, "groups": 1, "leads": 1,
+    });
+    let status = serde_json::json!({
+        "epoch": 1, "groups": 1, "replicas": 1, "nodes": [node], "removed": [], "next_id": 2,
+        "without_leader": 0, "moving": 0, "not_upgraded": [],
+    })
+    .to_string();
+    let listener = TcpListener::bind(address).expect("a free port");
+    let received = run_against_mock("cluster rebalance --password-file password", listener, |listener| {
+        let mut socket = accept(listener);
+        serve_commands(&socket, |_| "+OK\r\n".to_owned());
+        write!(socket, "${}\r\n{status}\r\n", status.len()).expect("written");
+        drop(socket);
+        passwords_received(listener)
+    });
+    assert_eq!(received, [""; 0]);
 }
 
 #[test]
