@@ -2,6 +2,7 @@
 
 mod admission;
 pub(super) mod client;
+mod cursors;
 mod describe;
 mod job;
 mod keyspace;

@@ -1,5 +1,6 @@
 //! Commands that span all groups that this node leads. On a per-core port, they span only that core's groups.
 
+use super::cursors::Position;
 use super::job::{self, Job, Route};
 use super::store::{Group, Store};
 use crate::machine::calls::Words;
@@ -21,8 +22,10 @@ use std::time::{Duration, Instant};
 const WAIT_INTERVAL: Duration = Duration::from_millis(5);
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// Creates a job that receives the indexes of the locally led groups. The job fails instead of silently skipping a
-/// group that has slots but no leader.
+const UNKNOWN_CURSOR: &str = "ERR invalid cursor: it has expired, or the node has restarted or no longer has the same \
+                              groups; scan all nodes again from cursor 0";
+
+/// Creates a job that receives the indexes of the [locally led groups](led_groups).
 fn for_led_groups<F>(
     core: Option<u16>,
     bytes: usize,
@@ -32,24 +35,41 @@ where
     F: Future<Output = Result<Reply, ErrorText>> + Send,
 {
     Job::exclusive(bytes, move |store| async move {
-        let served = store.layout.served(store.layout.moved_slots(&store.membership.boundary));
-        let served: BTreeSet<usize> = served.map(|(group_index, _)| group_index).collect();
-        // A new group without slots may receive some while the job runs. An old group without slots is about to be deleted.
-        let is_next = |group_index: usize| group_index >= usize::from(store.layout.current.groups());
-        let hosted =
-            store.hosted(core).filter(|(group_index, _)| served.contains(group_index) || is_next(*group_index));
-        let roles: Vec<_> = hosted.map(|(group_index, group)| (group_index, group.role())).collect();
-        if roles.iter().any(|(group_index, role)| *role == Role::Unknown && served.contains(group_index)) {
-            return Ok(Reply::error("CLUSTERDOWN some slots currently have no leader: try again soon"));
-        }
-        let led = roles.into_iter().filter(|(_, role)| role.leads()).map(|(group_index, _)| group_index).collect();
-        Ok(work(store, led).await.unwrap_or_else(Reply::error))
+        let result = match led_groups(&store, core) {
+            Ok(led) => work(store, led).await,
+            Err(error) => Err(error),
+        };
+        Ok(result.unwrap_or_else(Reply::error))
     })
 }
 
+/// Fails instead of silently skipping a group that has slots but no leader.
+fn led_groups(store: &Store, core: Option<u16>) -> Result<Vec<usize>, ErrorText> {
+    let served = store.layout.served(store.layout.moved_slots(&store.membership.boundary));
+    let served: BTreeSet<usize> = served.map(|(group_index, _)| group_index).collect();
+    // A new group without slots may receive some while the job runs. An old group without slots is about to be deleted.
+    let is_next = |group_index: usize| group_index >= usize::from(store.layout.current.groups());
+    let hosted = store.hosted(core).filter(|(group_index, _)| served.contains(group_index) || is_next(*group_index));
+
+    let roles: Vec<_> = hosted.map(|(group_index, group)| (group_index, group.role())).collect();
+    if roles.iter().any(|(group_index, role)| *role == Role::Unknown && served.contains(group_index)) {
+        return Err("CLUSTERDOWN some slots currently have no leader: try again soon".into());
+    }
+    Ok(roles.into_iter().filter(|(_, role)| role.leads()).map(|(group_index, _)| group_index).collect())
+}
+
+/// Rejects a command that would miss or repeat the keys that move between groups.
+fn check_not_resharding(store: &Store) -> Result<(), ErrorText> {
+    match store.layout.next {
+        Some(_) => Err("TRYAGAIN a resharding is in progress: repeat the command when it has finished".into()),
+        None => Ok(()),
+    }
+}
+
+/// Queries a group. The result is also current if the group's leadership has moved to another node.
 async fn ask(group: &Group, operation: Operation, arguments: Words<'_>) -> Result<Reply, ErrorText> {
     let query = encode(operation, 0, group.clock.lock().now(), arguments.iter().copied());
-    let answer = group.read(ReadMode::Index, query).await.map_err(|error| format!("TRYAGAIN {error}"))?;
+    let answer = group.read(ReadMode::Follower, query).await.map_err(|error| format!("TRYAGAIN {error}"))?;
     match reply(answer) {
         Reply::Error(refusal) => Err(refusal),
         reply => Ok(reply),
@@ -58,6 +78,8 @@ async fn ask(group: &Group, operation: Operation, arguments: Words<'_>) -> Resul
 
 pub(super) fn size(core: Option<u16>) -> Job {
     for_led_groups(core, 0, |store, led| async move {
+        check_not_resharding(&store)?;
+
         let mut sum = 0;
         for group_index in led {
             if let Reply::Integer(count) = ask(&store.groups[group_index], Operation::Count, &[]).await? {
@@ -71,8 +93,11 @@ pub(super) fn size(core: Option<u16>) -> Job {
 pub(super) fn keys(core: Option<u16>, pattern: &[u8]) -> Job {
     let options = [b"match", pattern, b"count", COUNT_MAX.to_string().as_bytes()].map(<[u8]>::to_vec);
     for_led_groups(core, pattern.len(), |store, led| async move {
-        let mut scan = Scan::default();
-        while scan.step(&store, &led, &options).await? {
+        check_not_resharding(&store)?;
+
+        let mut scan = Scan::new(store.cursors().start(led));
+        while !scan.is_finished() {
+            scan.step(&store, &options).await?;
             if scan.bytes > VALUES_BYTES_MAX {
                 return Err(TOO_MUCH.into());
             }
@@ -82,45 +107,70 @@ pub(super) fn keys(core: Option<u16>, pattern: &[u8]) -> Job {
 }
 
 pub(super) fn scan(core: Option<u16>, words: Words<'_>) -> Result<Job, ErrorText> {
-    let mut scan = Scan { cursor: parse_cursor(words[1])?, ..Scan::default() };
+    let cursor = parse_cursor(words[1])?;
     let count = Step::parse(&words[2..], true)?.count;
     let options: Vec<_> = words[2..].iter().map(|word| word.to_vec()).collect();
-    Ok(for_led_groups(core, options.iter().map(Vec::len).sum(), move |store, led| async move {
-        while scan.step(&store, &led, &options).await? {
-            let within_group = scan.cursor.trailing_zeros() < CURSOR_BITS;
-            if within_group || scan.found.len() >= count || scan.bytes > VALUES_BYTES_MAX / 2 {
-                break;
+
+    Ok(Job::exclusive(options.iter().map(Vec::len).sum(), move |store| async move {
+        let page = async {
+            let mut scan = Scan::new(position_of(&store, core, cursor)?);
+            while !scan.is_finished() {
+                scan.step(&store, &options).await?;
+                if scan.position.within > 0 || scan.found.len() >= count || scan.bytes > VALUES_BYTES_MAX / 2 {
+                    break;
+                }
             }
-        }
-        Ok(Reply::List(vec![Reply::text(scan.cursor.to_string()), Reply::List(scan.found)]))
+
+            let next = if scan.is_finished() { 0 } else { store.cursors().issue(scan.position) };
+            Ok::<_, ErrorText>(Reply::List(vec![Reply::text(next.to_string()), Reply::List(scan.found)]))
+        };
+        Ok(page.await.unwrap_or_else(Reply::error))
     }))
 }
 
-#[derive(Default)]
+/// Returns where the scan with this cursor starts or continues.
+fn position_of(store: &Store, core: Option<u16>, cursor: u64) -> Result<Position, ErrorText> {
+    if cursor == 0 {
+        check_not_resharding(store)?;
+        let led = led_groups(store, core)?;
+        return Ok(store.cursors().start(led));
+    }
+
+    let position = store.cursors().resume(cursor).ok_or(UNKNOWN_CURSOR)?;
+    // A client would retry in vain if the replica has moved to another node.
+    let next = position.groups[position.finished];
+    let is_hosted = store.hosted(None).any(|(group_index, _)| group_index == next);
+    if is_hosted { Ok(position) } else { Err(UNKNOWN_CURSOR.into()) }
+}
+
 struct Scan {
-    /// The upper bits are the group's index, and the lower bits are the cursor within the group.
-    cursor: u64,
+    position: Position,
     found: Vec<Reply>,
     bytes: usize,
 }
 
 impl Scan {
-    /// Fetches some keys from the next group. If no group is left, resets the cursor to zero and returns false.
-    async fn step(&mut self, store: &Store, led: &[usize], options: &[Vec<u8>]) -> Result<bool, ErrorText> {
-        let Some(&group_index) = led.iter().find(|group_index| **group_index as u64 >= self.cursor >> CURSOR_BITS)
-        else {
-            self.cursor = 0;
-            return Ok(false);
-        };
-        let begin = (group_index as u64) << CURSOR_BITS;
-        let within = self.cursor.saturating_sub(begin).to_le_bytes();
+    fn new(position: Position) -> Scan {
+        Scan { position, found: Vec::new(), bytes: 0 }
+    }
+
+    fn is_finished(&self) -> bool {
+        self.position.finished == self.position.groups.len()
+    }
+
+    /// Fetches some keys from the first group that is not finished.
+    async fn step(&mut self, store: &Store, options: &[Vec<u8>]) -> Result<(), ErrorText> {
+        let group = &store.groups[self.position.groups[self.position.finished]];
+        let within = self.position.within.to_le_bytes();
         let arguments: Vec<_> = [&within[..]].into_iter().chain(options.iter().map(Vec::as_slice)).collect();
-        let Reply::List(items) = ask(&store.groups[group_index], Operation::Scan, &arguments).await? else {
+        let Reply::List(items) = ask(group, Operation::Scan, &arguments).await? else {
             unreachable!("a scan is answered with a list");
         };
+
         for item in items {
             match &item {
-                Reply::Integer(next) => self.cursor = begin + *next as u64,
+                Reply::Integer(next) if *next >> CURSOR_BITS == 0 => self.position.within = *next as u64,
+                Reply::Integer(_) => (self.position.finished, self.position.within) = (self.position.finished + 1, 0),
                 Reply::Value(key) => {
                     self.bytes += key.len();
                     self.found.push(item);
@@ -128,7 +178,7 @@ impl Scan {
                 _ => unreachable!("a scan is answered with keys and a cursor"),
             }
         }
-        Ok(true)
+        Ok(())
     }
 }
 
@@ -142,9 +192,8 @@ pub(super) fn flush(core: Option<u16>, words: Words<'_>) -> Result<Job, ErrorTex
         return Err(SYNTAX.into());
     }
     Ok(for_led_groups(core, 0, |store, led| async move {
-        if store.layout.next.is_some() {
-            return Err("TRYAGAIN a resharding is in progress: flush when it has finished".into());
-        }
+        check_not_resharding(&store)?;
+
         for group_index in led {
             let slot = *store.layout.current.range(group_index).start();
             let operation = if store.is_incremental() { Operation::BoundedFlush } else { Operation::Flush };

@@ -1,6 +1,7 @@
 //! Gives clients access to a node's groups, and runs the background work that advances the groups' time.
 
 use super::admission::{self, Account, Admission};
+use super::cursors::Cursors;
 use super::job::Failure;
 use super::scripts::Scripts;
 use super::transfer::{self, Transport};
@@ -17,7 +18,7 @@ use futures_timer::Delay;
 use raftyard_node::errors::ReadError;
 use raftyard_node::settings::NodeConfig;
 use raftyard_node::{GroupHandle, GroupId, Node, ReadMode};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
@@ -48,6 +49,8 @@ pub(crate) struct Store {
     pub(super) transport: Transport,
     /// Whether leaders serve reads under a lease.
     pub(super) leases: bool,
+    /// A new layout starts without cursors, because keys move between its groups.
+    cursors: Mutex<Cursors>,
 }
 
 #[derive(Clone, Debug)]
@@ -68,6 +71,7 @@ impl Store {
             admission: Arc::new(Admission::new(Arc::clone(&membership.memory), config)),
             transport: Transport::new(node, config),
             leases: config.leases,
+            cursors: Mutex::default(),
             membership,
         };
         empty.with_layout(layout, node, clocks)
@@ -90,7 +94,12 @@ impl Store {
             admission: Arc::clone(&self.admission),
             transport: self.transport.clone(),
             leases: self.leases,
+            cursors: Mutex::default(),
         }
+    }
+
+    pub(super) fn cursors(&self) -> MutexGuard<'_, Cursors> {
+        self.cursors.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The number of keys, and of keys with a TTL, in the groups that this node or the given core leads.

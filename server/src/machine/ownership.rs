@@ -176,7 +176,9 @@ impl Ownership {
         match command.operation {
             // Keys that are in flight would survive the flush.
             Operation::Flush | Operation::BoundedFlush => false,
-            Operation::Count | Operation::Scan | Operation::Sizes | Operation::SlotSizes => true,
+            // A node can still have the previous layout while its replica has already given keys away.
+            Operation::Scan => !matches!(self.state, State::Giving { .. }),
+            Operation::Count | Operation::Sizes | Operation::SlotSizes => true,
             // Every group writes the commands of its clock under slot 0.
             Operation::Exists => has_slot || command.next().is_none(),
             Operation::Set => has_slot || (command.slot == MARK_SLOT && command.next() == Some(MARK_KEY)),

@@ -6,6 +6,7 @@ mod repairs;
 mod resharding;
 mod resharding_operations;
 mod runbooks;
+mod scans;
 mod upgrades;
 
 use crate::program::PROGRAM;
