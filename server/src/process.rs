@@ -55,9 +55,14 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), ServeError> {
             ended => ended?,
         }
     }
+
+    // The topology may have changed since the last periodic save.
+    let saved = process.membership.block_on(process.membership.save());
     if process.membership.is_removed() {
         tracing::warn!(target: LOG_TARGET, "{}", ServeError::Removed(process.membership.own()));
-        process.membership.block_on(process.membership.save())?;
+        saved?;
+    } else if let Err(error) = saved {
+        tracing::warn!(target: LOG_TARGET, "{error}");
     }
     process.admin.check()?;
     process.membership.nodes().shutdown()?;
@@ -196,7 +201,8 @@ impl Process<'_> {
         }
         membership.attach(node)?;
         self.admin.attach(node);
-        if !membership.wait_for_replay(node, || self.poll() && !node.has_ended()) {
+        let may_serve = || self.poll() && !node.has_ended() && membership.reason_not_to_serve().is_none();
+        if !membership.wait_for_replay(node, may_serve) {
             return Ok(());
         }
         let mut store = Arc::new(Store::new(node, clocks, Arc::clone(membership), &self.options.node));
@@ -210,7 +216,7 @@ impl Process<'_> {
             membership.nodes().ports.clients
         ));
         let ends = async {
-            while self.poll() && !node.has_ended() && membership.reason_not_to_serve().is_none() {
+            while may_serve() {
                 let layout = membership.view().layout;
                 if layout != store.layout {
                     store = Arc::new(store.with_layout(layout, node, clocks));

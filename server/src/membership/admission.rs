@@ -5,7 +5,7 @@
 //! reported that they are empty. No new cluster is created while any of them might still belong to an existing cluster.
 
 use super::cluster_state::ClusterState;
-use super::protocol::{BootstrapSettings, Failure, Identity};
+use super::protocol::{BootstrapSettings, Identity};
 use super::random;
 use super::topology::{Id, NodeRecord, Topology};
 use crate::slots::Slots;
@@ -20,9 +20,6 @@ const CALL_WAIT: Duration = Duration::from_millis(500);
 
 pub(super) enum Admission {
     Member(Id, Arc<Topology>),
-    /// A listed node is at feature level 1 and cannot send a report. Its replication handshake shows whether it
-    /// associates this id with a different data directory.
-    ByHandshake,
     Wait(String),
 }
 
@@ -36,13 +33,6 @@ pub(super) fn decide(cluster_state: &ClusterState, seeds: &[Address]) -> Admissi
         return own
             .check_groups(topology)
             .map_or_else(Admission::Wait, |()| Admission::Member(id, Arc::clone(topology)));
-    }
-    let has_older = own.founding.nodes.iter().any(|id| matches!(cluster_state.answer(*id), Some(Err(Failure::Older))));
-    if has_older && own.founding.backup.is_none() {
-        let implied = Topology::implied(&own.founding.nodes, Slots::new(own.founding.groups));
-        if topologies().all(|topology| implied.is_related(topology) && topology.placement == implied.placement) {
-            return Admission::ByHandshake;
-        }
     }
     match topologies().max_by_key(|topology| topology.epoch) {
         Some(topology) if own.founding.backup.is_some() => Admission::Wait(not_member(own, topology)),
@@ -65,32 +55,6 @@ fn assigned_id(cluster_state: &ClusterState, topology: &Topology) -> Option<Id> 
         own.founding.nodes.contains(id) && topology.nodes.get(id).is_some_and(is_same)
     };
     topology.id_of_disk(own.disk).or(own.asked.filter(was_initial_member))
-}
-
-/// Returns the reason why a node must not serve even though it has a topology.
-pub(super) fn reason_not_to_serve(cluster_state: &ClusterState) -> Option<String> {
-    if cluster_state.is_outdated {
-        return Some(format!(
-            "data_dir is an outdated copy and cannot be repaired from the other nodes. Restore the up-to-date data \
-             directory. Alternatively, start this node with --join and an empty data directory, then run `raftyard \
-             cluster replace {}`",
-            cluster_state.own.node
-        ));
-    }
-    // The node created this topology without consulting other nodes. It can therefore learn only later that an existing
-    // cluster has a member at its address.
-    let own = cluster_state.own.topology.as_ref().filter(|own| own.was_always_single_node() || own.epoch == 0)?;
-    let claims = cluster_state.responses.values().flatten().filter_map(|report| {
-        let other = report.topology.as_ref().filter(|other| !other.is_related(own))?;
-        Some((report.identity.address.clients.to_string(), other.id_at(&cluster_state.own.identity.address)?))
-    });
-    let (member, id) = claims.min()?;
-    Some(format!(
-        "the cluster at {member} lists this node's address as its node {id}, but this node's data_dir or cluster.json \
-         is not the one that node {id} used. Restore the original data directory. Alternatively, start this node with \
-         --join {member} and an empty data directory, then run `raftyard cluster replace {id}`. If this node should \
-         not belong to that cluster, run `raftyard cluster remove {id}` against that cluster"
-    ))
 }
 
 fn not_member(own: &Identity, topology: &Topology) -> String {

@@ -4,7 +4,7 @@ use super::capacity::Forecast;
 use super::cluster_state::ClusterState;
 use super::protocol::{Change, Failure, Lead, NodePreview, Preview, Report};
 use super::topology::{Id, NodeRecord, NodeState, Topology};
-use super::{Phase, compatibility, resharding, upgrade};
+use super::{Phase, compatibility, contradiction, resharding, upgrade};
 use raftyard_node::GroupId;
 use std::time::Instant;
 
@@ -107,6 +107,10 @@ fn add(cluster_state: &ClusterState, next: &Topology, joining: Report, replaces:
     let mut there = cluster_state.addresses.iter().filter(|(_, ports)| ports.clients == *address);
     if let Some((id, _)) = there.find(|(id, _)| stays(id) && Some(**id) != replaces) {
         return Err(format!("{address} is the address of node {id}: run `raftyard cluster replace {id}`"));
+    }
+    // A repair must not depend on the restart of another node.
+    if replaces.is_none() {
+        contradiction::check_growth(cluster_state, next, &identity)?;
     }
     Ok(Box::new(move |next| next.add(identity.asked, identity.record(), replaces)))
 }

@@ -30,6 +30,14 @@ pub(super) struct ClusterState {
     /// Whether the marks have shown that the data directory is an outdated copy. If so, the node adopts no newer
     /// topology, except a topology that removes it.
     pub(super) is_outdated: bool,
+    /// Whether this process no longer needs its [witnesses](super::contradiction).
+    pub(super) is_confirmed: bool,
+    /// See [`Record::has_started_empty`].
+    pub(super) has_started_empty: bool,
+    /// See [`Record::removed_addresses`].
+    pub(super) removed_addresses: Vec<Ports>,
+    /// The last caller that belongs to this cluster, but whose id this node's topology had never used.
+    pub(super) unknown_member: Option<(Id, Ports)>,
     /// This node's replicas, by the index of their group.
     pub(super) local: BTreeMap<usize, GroupStatus>,
     /// This node's replicas of groups that a resharding has made obsolete.
@@ -88,6 +96,10 @@ impl ClusterState {
             created: record.created,
             marks: RollbackGuard::new(record.marks.clone()),
             is_outdated: false,
+            is_confirmed: false,
+            has_started_empty: record.has_started_empty,
+            removed_addresses: record.removed_addresses.clone(),
+            unknown_member: None,
             local: BTreeMap::new(),
             obsolete: Vec::new(),
             tombstones: BTreeMap::new(),
@@ -113,10 +125,13 @@ impl ClusterState {
             record.asked = self.own.identity.asked;
         }
         record.marks.clone_from(&self.marks.issued);
+        record.removed_addresses.clone_from(&self.removed_addresses);
         (record.node, record.topology, record.created) = (self.own.node, self.own.topology.clone(), self.created);
     }
 
     pub(super) fn set_topology(&mut self, topology: Arc<Topology>) {
+        self.record_removed_addresses(&topology);
+
         let were_ours = self.own.topology.as_ref().is_some_and(|own| !own.was_always_single_node());
         self.announced.retain(|id, _| were_ours && topology.nodes.contains_key(id));
         if self.layout() != Some(topology.layout()) {
@@ -124,6 +139,21 @@ impl ClusterState {
         }
         self.own.topology = Some(topology);
         self.own.serial = random();
+    }
+
+    /// An address no longer counts as removed once a member uses it again.
+    fn record_removed_addresses(&mut self, next: &Topology) {
+        let members = self.own.topology.iter().flat_map(|own| &own.nodes);
+        for (id, node) in members.filter(|(id, _)| next.removed.contains(id)) {
+            for address in node.address.iter().chain(self.addresses.get(id)) {
+                self.removed_addresses.retain(|known| known != address);
+                self.removed_addresses.push(address.clone());
+            }
+        }
+
+        let used = Vec::from_iter(next.nodes.values().filter_map(|node| node.address.as_ref()));
+        self.removed_addresses.retain(|removed| used.iter().all(|address| address.clients != removed.clients));
+        self.removed_addresses.drain(..self.removed_addresses.len().saturating_sub(NODES_MAX));
     }
 
     pub(super) fn layout(&self) -> Option<Layout> {
@@ -193,6 +223,9 @@ impl ClusterState {
             own.nodes.contains_key(&sender.node) && (own.uid == sender.uid || (own.upgraded && sender.uid == 0))
         };
         if self.own.topology.as_ref().is_some_and(is_member) {
+            if self.may_be_copy(&sender) {
+                return;
+            }
             let replies = self.report(sender.node).is_some();
             self.calls.handle_call(sender.node, sender.starting, replies, now);
         }
@@ -201,11 +234,27 @@ impl ClusterState {
         }
         let is_ours =
             |own: &Arc<Topology>| own.epoch > 0 && own.uid == sender.uid && !own.removed.contains(&sender.node);
-        if self.own.topology.as_ref().is_none_or(|own| is_ours(own) || own.was_always_single_node())
+        let is_unknown = |own: &Arc<Topology>| !own.has_used(sender.node);
+        if self.own.topology.as_ref().is_some_and(|own| is_ours(own) && is_unknown(own)) {
+            self.unknown_member = Some((sender.node, sender.address.clone()));
+        }
+
+        // The report of another cluster's node shows whether that cluster has a claim on this node.
+        let may_contradict =
+            |own: &Arc<Topology>| own.was_always_single_node() || (self.has_started_empty && is_unknown(own));
+        if self.own.topology.as_ref().is_none_or(|own| is_ours(own) || may_contradict(own))
             && self.announced.len() < 2 * NODES_MAX
         {
             self.announced.insert(sender.node, sender.address);
         }
+    }
+
+    /// Whether a caller announces a new address for a member that may still be running at its known address.
+    fn may_be_copy(&self, sender: &Sender) -> bool {
+        let is_elsewhere = self.addresses.get(&sender.node).is_some_and(|known| *known != sender.address);
+        let is_other_process = |report: &Report| report.identity.address != sender.address;
+
+        is_elsewhere && (self.answer(sender.node).is_none() || self.report(sender.node).is_some_and(is_other_process))
     }
 
     /// Finds the address of each node. Returns whether one has changed.

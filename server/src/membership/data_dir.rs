@@ -4,6 +4,7 @@
 
 use super::random;
 use super::topology::{INCREMENTAL_LEVEL, Id, LEVEL, Topology};
+use crate::address::Ports;
 use crate::error::ServeError;
 use crate::files;
 use crate::layout::Layout;
@@ -43,6 +44,13 @@ pub(super) struct Record {
     /// See [`rollback_guard`](super::rollback_guard).
     #[serde(default)]
     pub(super) marks: Vec<u64>,
+    /// Whether the node is known to be an initial member of a cluster that was not restored from a backup.
+    #[serde(default)]
+    pub(super) has_started_empty: bool,
+    /// The last addresses of the removed nodes, the latest last. The node does not wait for them as
+    /// [witnesses](super::contradiction).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) removed_addresses: Vec<Ports>,
 }
 
 /// A data directory, locked against other nodes.

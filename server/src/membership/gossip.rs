@@ -2,6 +2,7 @@
 
 use super::client::Client;
 use super::cluster_state::ClusterState;
+use super::contradiction::{self, Witness};
 use super::protocol::{Failure, Report, Request, Sender};
 use super::{Membership, TICK};
 use raftyard_beacon::Address;
@@ -40,7 +41,10 @@ impl Membership {
         let non_members = cluster_state.announced.iter().filter(|(id, _)| !cluster_state.addresses.contains_key(id));
         let known = cluster_state.addresses.iter().chain(non_members).map(|(_, ports)| &ports.clients);
         let seeds = self.nodes.seeds.iter().filter(|_| cluster_state.own.topology.is_none());
-        known.chain(seeds).filter(|address| **address != cluster_state.own.identity.address.clients).cloned().collect()
+        let witnesses = contradiction::witnesses(&cluster_state, &self.nodes);
+
+        let all = known.chain(seeds).chain(witnesses.iter().filter_map(Witness::address));
+        all.filter(|address| **address != cluster_state.own.identity.address.clients).cloned().collect()
     }
 
     async fn poll_peer(self: Arc<Self>, address: Address) {
@@ -61,13 +65,17 @@ impl Membership {
         }
     }
 
-    /// Blocks until the other members have been called once, so that they know that this node is starting before it
-    /// reads its logs. An unreachable member delays the start by `ANNOUNCE_MAX` at most.
+    /// Blocks until the other members and the witnesses have been called once, so that they know that this node is
+    /// starting before it reads its logs. An unreachable node delays the start by `ANNOUNCE_MAX` at most.
     pub(super) fn announce(&self) {
         let started_at = Instant::now();
         let is_pending = |cluster_state: &ClusterState| {
+            let witnesses = contradiction::witnesses(cluster_state, &self.nodes);
+            let mut addresses = witnesses.iter().filter_map(Witness::address);
+            let lacks_member = cluster_state.addresses.keys().any(|id| cluster_state.answer(*id).is_none());
+
             cluster_state.own.topology.is_some()
-                && cluster_state.addresses.keys().any(|id| cluster_state.answer(*id).is_none())
+                && (lacks_member || addresses.any(|address| !cluster_state.responses.contains_key(address)))
         };
         while is_pending(&self.cluster_state()) && started_at.elapsed() < ANNOUNCE_MAX {
             std::thread::sleep(PAUSE_PER_NODE);

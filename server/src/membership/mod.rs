@@ -12,6 +12,7 @@ mod changes;
 pub(super) mod client;
 mod cluster_state;
 mod compatibility;
+mod contradiction;
 mod coordinator;
 mod data_dir;
 mod exports;
@@ -221,10 +222,17 @@ impl Membership {
 
     /// Writes the node's id and the topology to the data directory, if they have changed.
     pub(super) async fn save(self: &Arc<Self>) -> Result<(), ServeError> {
+        // A cancelled caller must not release the lock while the file is being written.
+        let this = Arc::clone(self);
+        let task = self.executor.spawn(async move { this.write_record().await });
+        task.await.expect("it is not cancelled, and doesn't panic")
+    }
+
+    async fn write_record(self: &Arc<Self>) -> Result<(), ServeError> {
         let mut saved = self.saved.lock().await;
         let mut record = saved.clone();
         self.cluster_state().update_record(&mut record);
-        if record != *saved {
+        if record.topology.is_some() && record != *saved {
             let this = Arc::clone(self);
             *saved = blocking(move || this.data_dir.save(&record).map(|()| record)).await?;
             self.cluster_state().own.mark = saved.marks.last().copied();

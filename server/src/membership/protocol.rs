@@ -214,6 +214,9 @@ pub(super) struct Identity {
     /// The number of groups, if the settings specify it. Earlier versions omit this field.
     #[serde(default)]
     pub(super) groups: Option<u16>,
+    /// The addresses in the setting `join`. Earlier versions omit this field.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) join: Vec<String>,
 }
 
 impl Identity {
@@ -255,6 +258,7 @@ impl Identity {
             level: super::topology::LEVEL,
             founding: BootstrapSettings { nodes: BTreeSet::new(), groups: GROUPS, replicas: None, backup: None },
             groups: None,
+            join: Vec::new(),
         }
     }
 }

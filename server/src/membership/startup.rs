@@ -7,7 +7,7 @@ use super::data_dir::{DataDir, Record};
 use super::exports::Exports;
 use super::protocol::{BootstrapSettings, Identity, Report};
 use super::topology::{Id, LEVEL, Topology, initial_config};
-use super::{Membership, Phase, TICK, lock};
+use super::{Membership, Phase, TICK, contradiction, lock};
 use crate::archive::{self, MANIFEST, Manifest};
 use crate::error::ServeError;
 use crate::nodes::Nodes;
@@ -94,24 +94,30 @@ impl Membership {
         }
         let admission = admission::decide(&self.cluster_state(), &self.nodes.seeds);
         match admission {
-            Admission::Wait(reason) => return Ok(Progress::Waiting(reason)),
-            Admission::ByHandshake => {}
-            Admission::Member(node, topology) => {
-                self.data_dir.discard_logs()?;
-                // The record must be durable before another node sees it, so that this node cannot bootstrap a cluster
-                // twice.
-                let mut saved = self.saved.blocking_lock();
-                *saved =
-                    Record { node, asked: self.nodes.asked, topology: Some(Arc::clone(&topology)), ..saved.clone() };
-                self.data_dir.save(&saved)?;
-                let mut cluster_state = self.cluster_state();
-                cluster_state.own.node = node;
-                cluster_state.set_topology(topology);
-                drop(cluster_state);
-                self.wait_until_known(node);
-            }
+            Admission::Wait(reason) => Ok(Progress::Waiting(reason)),
+            Admission::Member(node, topology) => self.become_member(node, topology).map(|()| Progress::Done),
         }
-        Ok(Progress::Done)
+    }
+
+    fn become_member(&self, node: Id, topology: Arc<Topology>) -> Result<(), ServeError> {
+        self.data_dir.discard_logs()?;
+        let is_initial_member = topology.epoch == 1 || topology.initial.iter().any(|nodes| nodes.contains(&node));
+        let has_started_empty = is_initial_member && self.cluster_state().own.identity.founding.backup.is_none();
+
+        // The record must be durable before another node sees it, so that this node cannot bootstrap a cluster twice.
+        let mut saved = self.saved.blocking_lock();
+        let (asked, recorded) = (self.nodes.asked, Some(Arc::clone(&topology)));
+        *saved = Record { node, asked, topology: recorded, has_started_empty, ..saved.clone() };
+        self.data_dir.save(&saved)?;
+
+        let mut cluster_state = self.cluster_state();
+        cluster_state.own.node = node;
+        (cluster_state.has_started_empty, cluster_state.is_confirmed) = (has_started_empty, true);
+        cluster_state.set_topology(topology);
+        drop(cluster_state);
+
+        self.wait_until_known(node);
+        Ok(())
     }
 
     /// Waits until the serving members know this node, before it connects to them. After a rejected connection, the
@@ -136,7 +142,12 @@ impl Membership {
 
     /// Returns the reason why this node must not serve even though it has a topology.
     pub(crate) fn reason_not_to_serve(&self) -> Option<String> {
-        admission::reason_not_to_serve(&self.cluster_state())
+        let mut cluster_state = self.cluster_state();
+        let witnesses = contradiction::witnesses(&cluster_state, &self.nodes);
+        let reason = contradiction::reason_not_to_serve(&cluster_state, &witnesses);
+
+        cluster_state.is_confirmed |= reason.is_none();
+        reason
     }
 
     /// The settings of the library's node.
@@ -170,23 +181,11 @@ impl Membership {
         let slots = check_groups(node, options, &self.nodes.initial_members)?;
         if !self.inherited && slots.is_none() {
             self.may_have_groups.store(false, Ordering::Relaxed);
-            if !matches!(admission::decide(&self.cluster_state(), &self.nodes.seeds), Admission::ByHandshake) {
-                return Ok(Progress::Again);
-            }
-            let peers = node.health().wait().map(|health| health.peers).unwrap_or_default();
-            let accepts = |id: Id| id == node.id().0 || peers.iter().any(|peer| peer.node.0 == id && peer.connected);
-            if let Some(id) = self.nodes.initial_members.iter().find(|id| !accepts(**id)) {
-                return Ok(Progress::Waiting(format!(
-                    "node {id} has not accepted a connection from this node. This node's data directory is empty, and \
-                     peers reject a node that has lost its data. If the data was lost, upgrade all nodes and run \
-                     `raftyard cluster replace {}`",
-                    node.id()
-                )));
-            }
+            return Ok(Progress::Again);
         }
         let topology = Topology::implied(&self.nodes.initial_members, slots.unwrap_or(options.slots_of_new()));
         self.cluster_state().set_topology(Arc::new(topology));
-        Ok(Progress::Done)
+        Ok(self.reason_not_to_serve().map_or(Progress::Done, |_| Progress::Again))
     }
 
     /// Creates the groups of which this node is an initial member, and starts serving requests about the node.
@@ -268,6 +267,7 @@ fn identity(options: &Options, nodes: &Nodes, record: &Record) -> Result<Identit
         version: env!("CARGO_PKG_VERSION").to_owned(),
         level: LEVEL,
         groups: options.slots.map(Slots::groups),
+        join: nodes.seeds.iter().map(ToString::to_string).collect(),
         founding: BootstrapSettings {
             nodes: nodes.initial_members.clone(),
             groups: slots.groups(),
@@ -298,11 +298,15 @@ fn check_settings(options: &Options, nodes: &Nodes, record: &Record) -> Result<(
     }
     if nodes.initial_members.iter().any(|id| !topology.has_used(*id)) {
         let differs = ServeError::Nodes { listed: list(&nodes.initial_members), found: list(topology.nodes.keys()) };
-        if topology.nodes.len() == 1 {
-            return Err(differs);
-        }
-        // These nodes may have been added while this node was down.
+        // These nodes may have been added while this node was down, or may be waiting to be added.
         tracing::warn!(target: LOG_TARGET, "{differs}");
+    }
+    if nodes.initial_members.len() == 1 && nodes.seeds.is_empty() && topology.nodes.len() > 1 {
+        tracing::warn!(
+            target: LOG_TARGET,
+            "this node would create a new, empty cluster if it lost its data directory; set `join` to the addresses of \
+             the other nodes"
+        );
     }
     if let Some(replicas) = options.replicas.filter(|replicas| *replicas != topology.replicas) {
         tracing::warn!(

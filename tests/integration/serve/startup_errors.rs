@@ -20,14 +20,16 @@ fn the_initial_cluster_settings_cannot_be_changed() {
     let address = ("127.0.0.1", ports[0]);
     wait_until("the node accepts writes", || send_to(address, "SET k 1\r\n") == "+OK\r\n");
     processes.kill(0);
-    for (peers, groups, expected) in [
-        (&nodes[0], "9", "groups = 9: data_dir was created with 8"),
-        (&nodes.join(","), "8", "peers: the setting lists nodes 1, 2, but the cluster consists of nodes 1;"),
-    ] {
-        let (code, _, stderr) = capture(&mut serve(peers, groups));
-        assert!(code == Some(1) && stderr.contains(expected), "{stderr}");
-    }
-    processes.restart(0);
+    let (code, _, stderr) = capture(&mut serve(&nodes[0], "9"));
+    assert!(code == Some(1) && stderr.contains("groups = 9: data_dir was created with 8"), "{stderr}");
+
+    processes.spawn(0, serve(&nodes.join(","), "8"));
+    processes.wait_for_log(0, "peers: the setting lists nodes 1, 2, but the cluster consists of nodes 1;");
+    let waiting = format!("waits for node 2 at 127.0.0.1:{}", ports[2]);
+    wait_until("the node waits for the unknown peer", || send_to(address, "GET k\r\n").contains(&waiting));
+    processes.kill(0);
+
+    processes.spawn(0, serve(&nodes[0], "8"));
     wait_until("the node still has the key", || send_to(address, "GET k\r\n") == "$1\r\n1\r\n");
 }
 

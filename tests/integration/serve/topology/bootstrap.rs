@@ -4,7 +4,7 @@ use super::RECORD;
 use crate::serve::harness::Cluster;
 use raftyard_testkit::processes::Signal;
 use raftyard_testkit::{free_address, wait_until};
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 
 /// A cluster whose first node lists only itself.
 fn single_node_cluster() -> Cluster {
@@ -32,8 +32,8 @@ fn data_is_kept_even_if_the_record_describes_an_empty_directory() {
     cluster.assert_has_all_keys(0);
 }
 
-#[test]
-fn a_rolled_back_or_wiped_first_node_does_not_serve_as_a_second_cluster() {
+/// Starts a single node, and saves a copy of its directory from before the keys were written.
+fn start_single_node_with_copy() -> Cluster {
     let mut cluster = single_node_cluster();
     cluster.start_node(0);
     wait_until("the node accepts writes", || cluster.log(0).contains("serves clients"));
@@ -41,20 +41,87 @@ fn a_rolled_back_or_wiped_first_node_does_not_serve_as_a_second_cluster() {
     cluster.copy_directory(0, false);
     cluster.start_node(0);
     cluster.write_keys();
+    cluster
+}
+
+/// Restarts the first node with `join`, and adds the node at that address.
+fn grow(cluster: &mut Cluster, address: SocketAddr) {
+    cluster.kill(0);
+    cluster.flags[0].push(format!("--join={address}"));
+    cluster.start_node(0);
+    cluster.assert_has_all_keys(0);
+    cluster.cluster_command(0, &format!("add {address}"), 0);
+}
+
+#[test]
+fn a_rolled_back_or_wiped_first_node_waits_for_the_node_in_its_settings() {
+    let mut cluster = start_single_node_with_copy();
     let joined = [cluster.start_joining_node(), cluster.start_joining_node()];
-    joined.iter().for_each(|address| drop(cluster.cluster_command(0, &format!("add {address}"), 0)));
+    let rejection = cluster.cluster_command(0, &format!("add {}", joined[0]), 1);
+    assert!(rejection.contains(&format!("restart node 1 with --join {}", joined[0])), "{rejection}");
+    grow(&mut cluster, joined[0]);
+    cluster.cluster_command(0, &format!("add {}", joined[1]), 0);
+
+    (3..5).for_each(|index| cluster.kill(index));
+    cluster.wipe(0);
+    cluster.clear_log(0);
+    cluster.start_node(0);
+    cluster.wait_for_clusterdown(0, &format!("join = {}", joined[0]));
+
     cluster.kill(0);
     cluster.copy_directory(0, true);
     cluster.start_node(0);
-    cluster.wait_for_clusterdown(0, "outdated copy");
+    cluster.wait_for_clusterdown(0, &format!("waits for {}", joined[0]));
+    cluster.wait_for_log(0, "remove it from `join`");
+    (3..5).for_each(|index| cluster.start_node(index));
+    cluster.wait_for_clusterdown(0, "is an outdated copy");
+    assert!(!cluster.log(0).contains("serves clients"), "{}", cluster.log(0));
+
+    // A node whose settings have lost `join` stops when a member contacts it.
+    let join = cluster.flags[0].pop().expect("the flag");
+    cluster.kill(0);
+    cluster.start_node(0);
+    cluster.wait_for_clusterdown(0, "is an outdated copy");
     cluster.wipe(0);
     cluster.start_node(0);
     cluster.wait_for_clusterdown(0, "raftyard cluster replace 1");
+
     cluster.wipe(0);
-    cluster.flags[0].push(format!("--join={}", joined[0]));
+    cluster.flags[0].push(join);
     cluster.start_node(0);
     cluster.cluster_command(3, "replace 1", 0);
     cluster.assert_has_all_keys(0);
+}
+
+#[test]
+fn the_only_member_does_not_wait_for_a_node_that_it_has_removed() {
+    let mut cluster = start_single_node_with_copy();
+    let joined = cluster.start_joining_node();
+    grow(&mut cluster, joined);
+    cluster.cluster_command(0, "remove 2 --replicas 1", 0);
+    assert_eq!(cluster.exit_code(3), Some(0));
+
+    cluster.shut_down(0);
+    cluster.start_node(0);
+    cluster.assert_has_all_keys(0);
+}
+
+#[test]
+fn a_clean_shutdown_saves_the_latest_topology() {
+    let mut cluster = single_node_cluster();
+    cluster.start_node(0);
+    cluster.write_keys();
+
+    for replicas in [2, 4, 5] {
+        // The signal arrives before the next periodic save.
+        let change = format!(r#"RAFTYARD '{{"change":{{"rebalance":{{"replicas":{replicas}}}}}}}'"#);
+        wait_until("the change is accepted", || cluster.connect(0).request(&change).starts_with('$'));
+        cluster.shut_down(0);
+        assert_eq!(cluster.record()["topology"]["replicas"], replicas);
+
+        cluster.start_node(0);
+        cluster.assert_has_all_keys(0);
+    }
 }
 
 #[test]

@@ -196,7 +196,10 @@ fn a_resharding_that_waits_for_a_lost_node_rejects_conflicts_and_finishes_after_
             cluster.cluster_command(0, &format!("reshard --groups {groups}"), 1).contains("already changing to 600")
         );
     }
-    assert!(send_to(cluster.addresses[0], "FLUSHALL\r\n").starts_with("-TRYAGAIN a resharding is in progress"));
+    for command in ["FLUSHALL", "SCAN 0", "KEYS *", "DBSIZE"] {
+        let reply = send_to(cluster.addresses[0], &format!("{command}\r\n"));
+        assert!(reply.starts_with("-TRYAGAIN a resharding is in progress"), "{command}: {reply}");
+    }
     let earlier_backup = send_to(cluster.addresses[0], "RAFTYARD '{\"export\":{\"place\":0}}'\r\n");
     assert!(earlier_backup.contains("must not overlap a resharding"), "{earlier_backup}");
 
