@@ -1,12 +1,12 @@
 //! The beacon's listening port. [`callers`](super::callers) decides which connection to close when there are too many.
 
-use super::callers::{Caller, Callers};
+use super::callers::{Caller, Callers, Origin};
 use super::handle::StartBeaconError;
 use super::service::BeaconService;
 use super::tls::Tls;
 use std::future::Future;
 use std::io;
-use std::net::TcpListener;
+use std::net::{IpAddr, TcpListener};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -87,12 +87,14 @@ impl Stream for Incoming {
                 return Poll::Pending;
             }
             match ready!(self.listener.poll_accept(context)) {
-                Ok((stream, _)) => {
+                Ok((stream, address)) => {
                     // A failure here only adds latency.
                     let _ = stream.set_nodelay(true);
                     self.yields = true;
                     match self.callers.admit() {
-                        Some(caller) => return Poll::Ready(Some(Ok(Connection { stream, caller }))),
+                        Some(caller) => {
+                            return Poll::Ready(Some(Ok(Connection { stream, caller, source: address.ip() })));
+                        }
                         None => tracing::debug!(
                             target: LOG_TARGET,
                             "closed a new connection: the connection limit is reached and no existing connection can \
@@ -115,13 +117,14 @@ impl Stream for Incoming {
 struct Connection {
     stream: TcpStream,
     caller: Arc<Caller>,
+    source: IpAddr,
 }
 
 impl Connected for Connection {
-    type ConnectInfo = Arc<Caller>;
+    type ConnectInfo = Origin;
 
-    fn connect_info(&self) -> Arc<Caller> {
-        Arc::clone(&self.caller)
+    fn connect_info(&self) -> Origin {
+        Origin { caller: Arc::clone(&self.caller), source: self.source }
     }
 }
 

@@ -3,6 +3,7 @@
 
 use rustix::process::{Resource, getrlimit};
 use std::io::{self, ErrorKind};
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Waker};
 use std::time::{Duration, Instant};
@@ -38,6 +39,13 @@ impl Default for Callers {
     fn default() -> Callers {
         Callers { connected: Vec::new(), connections_max }
     }
+}
+
+/// The connection on which a request has arrived at the beacon's own port.
+#[derive(Clone, Debug)]
+pub(super) struct Origin {
+    pub(super) caller: Arc<Caller>,
+    pub(super) source: IpAddr,
 }
 
 /// The state of one connection, shared between the connection and the services.

@@ -33,6 +33,9 @@ pub struct BeaconConfig {
     /// The files for mutual TLS. If set, traffic is encrypted and every caller must present a valid certificate.
     /// Default: `None`, which means plaintext, as in the Go package `aberic/raft`.
     pub tls: Option<TlsFiles>,
+    /// Whether any host may publish through the operator service although `tls` is not set. Default: `false`, which
+    /// accepts publications only from loopback.
+    pub allow_unauthenticated: bool,
     /// The interval between heartbeats. Must be at most a third of `election_timeout_min`. Default: 150 ms.
     pub heartbeat_interval: Duration,
     /// The minimum time without contact from a leader before a member starts an election. Default: 1.5 s.
@@ -162,6 +165,7 @@ impl BeaconConfig {
             address,
             service: ServiceName::default(),
             tls: None,
+            allow_unauthenticated: false,
             heartbeat_interval: Duration::from_millis(150),
             election_timeout_min: Duration::from_millis(1500),
             election_timeout_max: Duration::from_millis(3000),

@@ -40,6 +40,7 @@ const SERVICE: Setting = setting("service", "RAFTYARD_BEACON_SERVICE");
 const TLS_CERTIFICATE: Setting = setting("tls_certificate", "RAFTYARD_BEACON_TLS_CERTIFICATE");
 const TLS_KEY: Setting = setting("tls_key", "RAFTYARD_BEACON_TLS_KEY");
 const TLS_AUTHORITY: Setting = setting("tls_authority", "RAFTYARD_BEACON_TLS_AUTHORITY");
+const ALLOW_UNAUTHENTICATED: Setting = setting("allow_unauthenticated", "RAFTYARD_ALLOW_UNAUTHENTICATED");
 const HEARTBEAT: Setting = setting("heartbeat_interval_ms", "RAFTYARD_BEACON_HEARTBEAT_INTERVAL_MS");
 const ELECTION_MIN: Setting = setting("election_timeout_min_ms", "RAFTYARD_BEACON_ELECTION_TIMEOUT_MIN_MS");
 const ELECTION_MAX: Setting = setting("election_timeout_max_ms", "RAFTYARD_BEACON_ELECTION_TIMEOUT_MAX_MS");
@@ -135,7 +136,7 @@ impl Setting {
 
 impl BeaconConfig {
     /// All settings. docs/beacon.md describes each of them.
-    pub const SETTINGS: [Setting; 17] = [
+    pub const SETTINGS: [Setting; 18] = [
         ID,
         ADDRESS,
         CLUSTER,
@@ -148,6 +149,7 @@ impl BeaconConfig {
         TLS_CERTIFICATE,
         TLS_KEY,
         TLS_AUTHORITY,
+        ALLOW_UNAUTHENTICATED,
         HEARTBEAT,
         ELECTION_MIN,
         ELECTION_MAX,
@@ -185,6 +187,7 @@ impl BeaconConfig {
             Some(other) => return Err(value(SERVICE, other, "must be raft or rafts")),
         };
         config.tls = settings.tls()?;
+        config.allow_unauthenticated = settings.flag(ALLOW_UNAUTHENTICATED)?;
         for (setting, time) in [
             (HEARTBEAT, &mut config.heartbeat_interval),
             (ELECTION_MIN, &mut config.election_timeout_min),

@@ -10,6 +10,7 @@ use super::mailbox::{INPUTS_MAX, Mailbox, Publish, Replace};
 use super::member::MemberId;
 use super::peers::Peers;
 use super::protocol::{Guarded, Protocol, Role, StoreId};
+use super::publishers::Publishers;
 use super::renewal::{self, Server};
 use super::service::{BeaconService, Services};
 use super::status::BeaconStatus;
@@ -130,8 +131,13 @@ impl Beacon {
         let (status, watching) = watch::channel(build_status(&protocol, &addresses));
         let (taken, _) = broadcast::channel(BACKLOG_MAX);
         let history = History::new(protocol.durable().configuration.clone());
-        let mailbox =
-            Mailbox { input: input.clone(), status: watching, history: history.clone(), requires_text: Arc::default() };
+        let mailbox = Mailbox {
+            input: input.clone(),
+            status: watching,
+            history: history.clone(),
+            requires_text: Arc::default(),
+            publishers: Arc::new(Publishers::new(&config)),
+        };
         let service = BeaconService::new(&mailbox);
         let (renewed, renewals) = watch::channel(None);
         let (server, peers) = {

@@ -50,6 +50,7 @@ mod member;
 mod operator;
 mod peers;
 mod protocol;
+mod publishers;
 mod renewal;
 mod service;
 #[cfg(test)]

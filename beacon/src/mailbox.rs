@@ -4,6 +4,7 @@ use super::configuration::{Stamp, Term};
 use super::history::History;
 use super::member::MemberId;
 use super::protocol::HeartbeatError;
+use super::publishers::Publishers;
 use super::status::BeaconStatus;
 use super::wire::raft::{HBeat, HBeatReturn, ReqVote, ReqVoteReturn};
 use asyncband::oneshot;
@@ -141,6 +142,7 @@ pub(super) struct Mailbox {
     pub(super) history: History,
     /// Whether nodes announce their addresses in the configuration.
     pub(super) requires_text: Arc<AtomicBool>,
+    pub(super) publishers: Arc<Publishers>,
 }
 
 impl Mailbox {

@@ -1,8 +1,11 @@
 //! The server side of the operator service, which the command-line tools call.
 
+use super::callers::Origin;
 use super::configuration::Stamp;
+use super::directory::is_announcement;
 use super::history::History;
 use super::mailbox::{Mailbox, PublishError, ReplaceError};
+use super::publishers::NOT_ALLOWED;
 use super::wire::operator::operator_server::Operator;
 use super::wire::operator::publish_reply::Outcome;
 use super::wire::operator::{
@@ -10,6 +13,7 @@ use super::wire::operator::{
     WatchReply, WatchRequest,
 };
 use bytes::Bytes;
+use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
@@ -30,8 +34,39 @@ impl OperatorEndpoint {
     fn reject(&self, config: &[u8]) -> Option<Response<PublishReply>> {
         let is_refused = self.0.requires_text.load(Ordering::Relaxed) && std::str::from_utf8(config).is_err();
         let why = "the configuration must be text (UTF-8), because nodes announce their addresses in it";
-        is_refused.then(|| Response::new(PublishReply { outcome: Some(Outcome::Refused(why.to_owned())) }))
+        is_refused.then(|| refusal(why))
     }
+
+    /// Rejects a replacement from a caller that may not publish, unless a member's host announces a node's address.
+    async fn reject_remote(
+        &self,
+        source: Option<IpAddr>,
+        replaces: Stamp,
+        config: &[u8],
+    ) -> Option<Response<PublishReply>> {
+        if self.0.publishers.may_publish(source) {
+            return None;
+        }
+        if !self.0.publishers.may_announce(source).await {
+            return Some(refusal(NOT_ALLOWED));
+        }
+
+        let current = self.0.status.borrow().configuration.clone();
+        if current.stamp != replaces {
+            return Some(reply(Err(ReplaceError::Outdated { current: current.stamp })));
+        }
+        (!is_announcement(&current.bytes, config)).then(|| refusal(NOT_ALLOWED))
+    }
+}
+
+/// The caller's address, on the beacon's own port or in the application's tonic server.
+fn source<T>(request: &Request<T>) -> Option<IpAddr> {
+    let on_own_port = request.extensions().get::<Origin>().map(|origin| origin.source);
+    on_own_port.or_else(|| Some(request.remote_addr()?.ip()))
+}
+
+fn refusal(why: &str) -> Response<PublishReply> {
+    Response::new(PublishReply { outcome: Some(Outcome::Refused(why.to_owned())) })
 }
 
 #[tonic::async_trait]
@@ -54,6 +89,10 @@ impl Operator for OperatorEndpoint {
     }
 
     async fn publish(&self, request: Request<PublishRequest>) -> Result<Response<PublishReply>, Status> {
+        if !self.0.publishers.may_publish(source(&request)) {
+            return Ok(refusal(NOT_ALLOWED));
+        }
+
         let config = request.into_inner().config;
         if let Some(rejection) = self.reject(&config) {
             return Ok(rejection);
@@ -62,10 +101,12 @@ impl Operator for OperatorEndpoint {
     }
 
     async fn replace(&self, request: Request<ReplaceRequest>) -> Result<Response<PublishReply>, Status> {
+        let source = source(&request);
         let ReplaceRequest { config, replaces } = request.into_inner();
         let replaces = replaces.and_then(|stamp| Stamp::new(stamp.term, stamp.version));
         let replaces = replaces.ok_or_else(|| Status::invalid_argument("the term or version is out of range"))?;
-        if let Some(rejection) = self.reject(&config) {
+
+        if let Some(rejection) = self.reject_remote(source, replaces, &config).await.or_else(|| self.reject(&config)) {
             return Ok(rejection);
         }
         Ok(reply(self.0.replace(replaces, config).await))

@@ -3,7 +3,7 @@
 //! The members' service is available under the names of both Go packages that use this protocol. A vote request that cannot be
 //! decoded gets a normal denial, because the Go package treats an error as a member that is down.
 
-use super::callers::{CallKind, Caller};
+use super::callers::{CallKind, Origin};
 use super::config::BeaconConfig;
 use super::mailbox::Mailbox;
 use super::operator::{OperatorEndpoint, WatchedStamp};
@@ -16,7 +16,6 @@ use http_body_util::Full;
 use std::convert::Infallible;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 use tonic::body::Body;
 use tonic::codegen::Service;
@@ -107,8 +106,8 @@ impl Service<http::Request<Body>> for BeaconService {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> ResponseFuture {
-        // Calls through the application's server have no `Caller`, because that server manages its own connections.
-        let caller = request.extensions().get::<Arc<Caller>>();
+        // Calls through the application's server have no `Origin`, because that server manages its own connections.
+        let caller = request.extensions().get::<Origin>().map(|origin| &origin.caller);
         let Some(call) = caller.map(|caller| caller.start_call(call_kind(request.uri().path()))) else {
             return self.answer(request);
         };

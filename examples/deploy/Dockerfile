@@ -28,4 +28,5 @@ ENV RAFTYARD_DATA_DIR=/data/node RAFTYARD_ADMIN=0.0.0.0:26379
 EXPOSE 6379 16379 26379
 HEALTHCHECK --interval=10s --start-period=10m CMD ["raftyard", "status"]
 ENTRYPOINT ["raftyard"]
+# The node starts only with a password, such as `docker run -e RAFTYARD_PASSWORD`.
 CMD ["serve", "--listen", "0.0.0.0"]

@@ -1,6 +1,7 @@
 # Runs three `raftyard serve` nodes that discover each other through the beacon. Each node derives its id from its pod's name.
 # You must build the image and install examples/deploy/seccomp.json on every host. See docs/server/deployment.md.
-# This example has no password and no TLS. Read docs/server/security.md before you use it on a shared network.
+# Create the password first: kubectl create secret generic raftyard --from-literal=password="$(openssl rand -hex 32)"
+# This example has no TLS. Read docs/server/security.md before you use it on a shared network.
 apiVersion: v1
 kind: Service
 metadata: { name: raftyard }
@@ -10,6 +11,17 @@ spec:
   publishNotReadyAddresses: true
   selector: { app: raftyard }
   ports: [{ name: clients, port: 6379 }, { name: admin, port: 26379 }]
+---
+# The password does not protect the replication ports and the beacon's port, so only the nodes may reach them.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: { name: raftyard }
+spec:
+  podSelector: { matchLabels: { app: raftyard } }
+  policyTypes: [Ingress]
+  ingress:
+    - from: [{ podSelector: { matchLabels: { app: raftyard } } }]
+    - ports: [{ port: 6379 }, { port: 26379 }]
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -56,6 +68,9 @@ spec:
               value: "0=raftyard-0.raftyard:19877,1=raftyard-1.raftyard:19877,2=raftyard-2.raftyard:19877"
             - { name: RAFTYARD_CLIENT_PORT, value: "6379" }
             - { name: RAFTYARD_DATA_DIR, value: /data/node }
+            - { name: RAFTYARD_PASSWORD, valueFrom: { secretKeyRef: { name: raftyard, key: password } } }
+            # The pod's name may not resolve yet at startup, and `kubectl exec` uses loopback. For IPv6, use "::".
+            - { name: RAFTYARD_LISTEN, value: "0.0.0.0" }
             # Pods after the first three use these variables to join the cluster.
             - { name: POD, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
             - { name: RAFTYARD_ADDRESS, value: "$(POD).raftyard:6379" }

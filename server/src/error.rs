@@ -1,6 +1,6 @@
 //! The errors with which `raftyard serve` exits.
 
-use super::options::OptionError;
+use super::options::{OptionError, ResolveError};
 use super::tls::TlsError;
 use raftyard_beacon::{BeaconLost, StartBeaconError};
 use raftyard_node::errors::{BackupError, ConfigurationError, CoreLost, CreateGroupError, OpenError, Unavailable};
@@ -13,11 +13,13 @@ use std::net::SocketAddr;
 pub(crate) enum ServeError {
     #[error(transparent)]
     Options(#[from] OptionError),
+    #[error(transparent)]
+    Resolve(#[from] ResolveError),
     #[error("cannot install signal handlers: {0}")]
     Signals(io::Error),
     #[error(
-        "cannot listen on {address} (settings `address` and `listen`): {error}; choose another address, or stop the \
-         process that is using it"
+        "cannot listen on {address} (settings `address` and `listen`): {error}; choose an address of this host, or \
+         stop the process that is using it"
     )]
     Listen { address: SocketAddr, error: io::Error },
     #[error("cannot listen on {address} (core_port): {error}")]

@@ -8,6 +8,7 @@
 
 mod cluster;
 mod keys;
+mod listening;
 #[cfg(test)]
 mod notation_tests;
 #[cfg(test)]
@@ -15,6 +16,7 @@ mod reference_tests;
 mod values;
 
 pub(super) use cluster::Cluster;
+pub(super) use listening::ResolveError;
 
 use super::address::Ports;
 use super::credentials::{Credentials, Password};
@@ -66,6 +68,8 @@ pub(super) struct Options {
     pub(super) core_port: Option<u16>,
     pub(super) admin: AdminPort,
     pub(super) credentials: Credentials,
+    /// Whether other hosts may use the client ports without a password, and may publish in the beacon without TLS.
+    pub(super) allow_unauthenticated: bool,
     pub(super) tls_dir: Option<PathBuf>,
     pub(super) tls_peers: raftyard_node::settings::TlsMode,
     pub(super) tls_clients: bool,
@@ -164,6 +168,13 @@ pub(crate) enum OptionError {
     PasswordRemoved(&'static str),
     #[error("{at}: expected {allowed} (the value is not shown, because it may contain a password)")]
     HiddenValue { at: Source, allowed: String },
+    #[error("{0} is empty: give it a value, or remove it")]
+    Empty(Source),
+    #[error(
+        "no password is set, so any host that can reach {0} could read and change all data: set `password_file`, or \
+         set `allow_unauthenticated` if a firewall protects the node"
+    )]
+    NoPassword(IpAddr),
     #[error("{0} is not valid UTF-8")]
     NotText(String),
     #[error("{at} = {value:?}: expected {allowed}")]
@@ -271,8 +282,11 @@ impl Options {
             let is_overridden = |(other, flag): (&Key, &Option<String>)| flag.is_some() && other.sets_same_as(key);
             match (flag, text(&variable, &name)?) {
                 (Some(flag), _) => options.set(key, flag, Source::Flag(key.flag))?,
-                (None, Some(_)) if KEYS.iter().zip(&args.flags).any(is_overridden) => {}
+                (None, _) if KEYS.iter().zip(&args.flags).any(is_overridden) => {}
                 (None, Some(value)) => options.set(key, &value, Source::Variable(name))?,
+                (None, None) if key.rejects_empty_value() && variable(&name).is_some() => {
+                    return Err(OptionError::Empty(Source::Variable(name)));
+                }
                 (None, None) if key.is_about_password() && variable(&name).is_some() => {
                     options.warnings.push(format!("{name} is empty, so it is ignored"));
                 }
@@ -293,9 +307,10 @@ impl Options {
     fn set(&mut self, key: &Key, value: &str, at: Source) -> Result<(), OptionError> {
         let (before, earlier_warnings) = (self.credentials.clone(), self.warnings.len());
         self.parse(key, value, at.clone())?;
-        if value::bare(value).is_empty() && key.value == "DIR" {
-            self.warnings.push("the value is empty, so the files are in the working directory".to_owned());
+        if key.rejects_empty_value() && value::bare(value).trim().is_empty() {
+            return Err(OptionError::Empty(at));
         }
+
         self.warnings[earlier_warnings..].iter_mut().for_each(|warning| *warning = format!("{at}: {warning}"));
         let is_kept = |(_, old): (_, &Password)| self.credentials.iter().any(|(_, new)| new == old);
         if !before.iter().all(is_kept) {
@@ -358,11 +373,6 @@ impl Options {
         self.tls_dir.as_deref().filter(|_| self.tls_beacon).map(super::tls::files)
     }
 
-    /// The local address to listen on.
-    pub(super) fn listen_ip(&self, own: &Ports) -> IpAddr {
-        self.listen.unwrap_or_else(|| own.clients.listen().ip())
-    }
-
     /// How the slots of a new data directory are divided.
     pub(super) fn slots_of_new(&self) -> Slots {
         self.slots.unwrap_or(Slots::new(GROUPS))
@@ -386,6 +396,7 @@ impl Default for Options {
             admin: AdminPort::Default,
             credentials: Credentials::default(),
             warnings: Vec::new(),
+            allow_unauthenticated: false,
             tls_dir: None,
             tls_peers: Default::default(),
             tls_clients: false,
@@ -451,10 +462,19 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_password_variable_is_reported_and_overrides_nothing() {
-        let options = read(&[], &[("RAFTYARD_PASSWORD", "")], Some("password = \"one\"")).expect("valid");
-        assert!(options.credentials.client.is_set());
-        assert_eq!(options.warnings, ["RAFTYARD_PASSWORD is empty, so it is ignored"]);
+    fn an_empty_value_is_rejected_where_the_default_would_expose_or_hide_the_data() {
+        for name in ["password", "password-file", "admin-password", "admin-password-file", "data-dir", "tls-dir"] {
+            let variable = format!("RAFTYARD_{}", name.replace('-', "_").to_uppercase());
+            for value in ["", " ", "\"\""] {
+                let error = read(&[], &[(&variable, value)], None).expect_err(name);
+                assert_eq!(error, format!("{variable} is empty: give it a value, or remove it"));
+                read(&[&format!("--{name}={value}")], &[], None).expect_err(name);
+            }
+            read(&[], &[], Some(&format!("{name} = ''"))).expect_err(name);
+        }
+
+        let unused = [("RAFTYARD_PASSWORD_FILE", ""), ("RAFTYARD_ALTERNATE_PASSWORD_FILE", ""), ("RAFTYARD_JOIN", "")];
+        assert!(read(&["--password", "one"], &unused, None).expect("valid").credentials.client.is_set());
     }
 
     #[test]

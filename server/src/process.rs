@@ -89,7 +89,7 @@ impl Process<'_> {
         let mut options = Options::read(args, variable)?;
         log::configure(&options);
         super::memory::fit_log(&mut options.node);
-        let cluster = options.cluster(variable)?;
+        let mut cluster = options.cluster(variable)?;
         if options.node.data_dir.as_os_str().is_empty() {
             let name = cluster.own().map_or(cluster.own_ports().clients.port().into(), |own| own.0);
             options.node.data_dir = format!("raftyard-{name}").into();
@@ -97,12 +97,15 @@ impl Process<'_> {
         if !DataDir::has_logs(&options.node.data_dir) {
             options.check_identity(&cluster)?;
         }
+        options.resolve_listen(&mut cluster)?;
+        options.check_exposure(&cluster)?;
+
         let tls = options.tls_dir.as_deref().map(Tls::load).transpose()?;
         let directory = DataDir::open(&options.node.data_dir)?;
         check_wal_dirs(&options)?;
         let nodes = Nodes::find(&options, cluster)?;
         let ports: Vec<_> = [&nodes.ports].into_iter().chain(nodes.peers.values()).cloned().collect();
-        let listen = SocketAddr::new(options.listen_ip(&nodes.ports), nodes.ports.clients.port());
+        let listen = SocketAddr::new(options.listen_ip(), nodes.ports.clients.port());
         let membership =
             Membership::start(&options, directory, nodes, access(&options, options.tls_clients, tls.as_ref()))?;
         let server = Server::start(listen, &options, Arc::clone(&membership), tls.clone())?;

@@ -53,7 +53,7 @@ class Host:
 
     def start(self, program: Path) -> None:
         command = [*self.enter.split(), str(program), "serve", "--data-dir", str(self.directory), *self.flags]
-        environment = {**os.environ, "RAFTYARD_ADMIN": f"{self.ip}:{ADMIN_PORT}"}
+        environment = {**os.environ, "RAFTYARD_ADMIN": f"{self.ip}:{ADMIN_PORT}", "RAFTYARD_ALLOW_UNAUTHENTICATED": "1"}
         with self.log.open("a") as log:
             self.process = subprocess.Popen(command, env=environment, stdout=log, stderr=log)
 

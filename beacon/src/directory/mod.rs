@@ -4,6 +4,7 @@
 mod announcer;
 mod node_address;
 
+pub(super) use node_address::is_announcement;
 pub use node_address::{NodeAddress, NodeAddressError};
 
 use super::config::TlsFiles;

@@ -102,6 +102,15 @@ pub(super) fn write(configuration: &str, node: NodeId, place: &NodeAddress) -> S
     format!("{mark}{before}{end}{comment}{PREFIX}{node}: \"{place}\"\n{after}")
 }
 
+/// Whether `new` differs from `old` only by one node's line, as [`write()`] adds or replaces it.
+pub(crate) fn is_announcement(old: &[u8], new: &[u8]) -> bool {
+    let (Ok(old), Ok(new)) = (str::from_utf8(old), str::from_utf8(new)) else { return false };
+    let known = read(old);
+
+    let changed = read(new).into_iter().find(|(node, place)| known.get(node) != Some(place));
+    changed.is_some_and(|(node, place)| write(old, node, &place) == new)
+}
+
 /// Returns the index at which to insert a node's line, and whether that position is in a map with unindented keys.
 fn insert_position(lines: &[&str], node: NodeId) -> (usize, bool) {
     let mut has_key = false;

@@ -8,6 +8,7 @@ mod generated_code;
 mod member_failures;
 mod membership;
 mod messages;
+mod publishers;
 mod publishing;
 mod raw_grpc;
 mod tls;

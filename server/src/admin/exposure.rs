@@ -14,7 +14,7 @@ use std::path::Path;
 pub(super) fn warnings(options: &Options, nodes: &Nodes, admin: Option<SocketAddr>) -> Vec<String> {
     let is_remote = |address: SocketAddr| !address.ip().to_canonical().is_loopback();
     let is_secured = options.tls_dir.is_some() || !options.credentials.is_empty();
-    let at = |port| SocketAddr::new(options.listen_ip(&nodes.ports), port);
+    let at = |port| SocketAddr::new(options.listen_ip(), port);
     let (clients, replication) = (at(nodes.ports.clients.port()), at(nodes.ports.replication));
     let client_ports = match options.core_port {
         Some(first) => format!("{clients} and {}", per_core(at(first), options.node.cores)),
@@ -46,8 +46,8 @@ pub(super) fn warnings(options: &Options, nodes: &Nodes, admin: Option<SocketAdd
     let open_beacon = nodes.beacon_listen.filter(|_| nodes.beacon_tls.is_none());
     if let Some(beacon) = open_beacon.filter(|beacon| is_remote(*beacon) || is_secured) {
         warnings.push(format!(
-            "the beacon port {beacon} has no authentication: anyone who can reach it can publish a false address for \
-             a node; set tls_dir and tls_beacon"
+            "the beacon port {beacon} has no authentication: anyone who can reach it can pose as a member and \
+             publish a false address for a node; set tls_dir and tls_beacon"
         ));
     }
     if let Some(admin) = admin.filter(|admin| is_remote(*admin) || is_secured) {

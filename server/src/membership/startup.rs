@@ -157,7 +157,7 @@ impl Membership {
         let (nowhere, ports) = (SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)), &self.nodes.ports);
         let config = NodeConfig {
             node: self.own(),
-            listen: SocketAddr::new(options.listen_ip(ports), ports.replication),
+            listen: SocketAddr::new(options.listen_ip(), ports.replication),
             peers: members.into_iter().map(|id| (NodeId(id), nowhere)).collect(),
             ..options.node.clone()
         };

@@ -1,6 +1,6 @@
 //! Determines this node's identity, and which cluster it bootstraps or joins.
 
-use super::{OptionError, Options, text};
+use super::{OptionError, Options, Source, text};
 use crate::address::{PORT, Ports};
 use crate::text::list;
 use raftyard_beacon::{Address, BeaconConfig, MemberId};
@@ -13,6 +13,7 @@ const LOG_TARGET: &str = "raftyard::serve::options::cluster";
 
 /// The default offset of the client port from the beacon's port.
 const BEACON_OFFSET: u16 = 1000;
+const PEERS_VARIABLE: &str = "RAFTYARD_PEERS";
 
 /// The nodes that the settings name.
 #[derive(Debug)]
@@ -54,6 +55,7 @@ impl Options {
             };
             finds_itself |= text(&variable, name)?.is_some_and(|text| !is_off(&text));
         }
+        let has_peers_variable = variable(PEERS_VARIABLE).is_some();
         let beacon = match finds_itself.then(|| self.beacon(variable)) {
             Some(beacon) if self.id.is_none() && self.peers.is_none() => return beacon,
             Some(beacon) if self.beacon.is_some() => Some(beacon?),
@@ -69,6 +71,10 @@ impl Options {
                     Some(_) => self.listed(Some(own)),
                     None => Ok(Cluster::Beacon { own, ports, all, config }),
                 }
+            }
+            // Each node would bootstrap a separate cluster.
+            _ if has_peers_variable && self.peers.is_none() && self.join.is_empty() => {
+                Err(OptionError::Empty(Source::Variable(PEERS_VARIABLE.to_owned())))
             }
             _ => self.listed(self.id),
         }
@@ -112,10 +118,16 @@ impl Options {
 
     fn beacon(&self, variable: impl Fn(&str) -> Option<OsString>) -> Result<Cluster, OptionError> {
         let members = text(&variable, "CLUSTER")?;
-        let config = match &self.beacon {
+        let has_listen = text(&variable, "RAFTYARD_BEACON_LISTEN")?.is_some()
+            || self.beacon.as_ref().is_some_and(|(_, table)| table.contains_key("listen"));
+        let mut config = match &self.beacon {
             Some((path, table)) => beacon_file::read(path, table, variable)?,
             None => beacon_file::from_variables(variable)?,
         };
+        // The beacon's own default is every interface. See `resolve_listen` for the node's default.
+        config.listen = config.listen.filter(|_| has_listen);
+        config.allow_unauthenticated |= self.allow_unauthenticated;
+
         // A StatefulSet numbers its pods from 0, but node ids start at 1.
         let counts_from_zero = config.members.keys().any(|id| id.as_str() == "0");
         let node = |id: &MemberId| {
@@ -171,6 +183,9 @@ mod tests {
         assert!(resolve(further, &["--join", "app-0.app"]).expect("valid").starts_with("joins at app-1"));
         let pods: &[_] = &[("K8S", "true"), ("HOSTNAME", "app-0"), ("CLUSTER", "0=app-0.app:19877,1=app-1.app:19877")];
         assert_eq!(resolve(pods, &["--client-port", "6379"]), Ok("1 of 2 at app-0.app:6379@16379".to_owned()));
+        let no_peers: &[_] = &[("RAFTYARD_PEERS", "")];
+        assert!(resolve(no_peers, &[]).expect_err("a separate cluster").contains("RAFTYARD_PEERS is empty"));
+        assert_eq!(resolve(no_peers, &["--join", "a"]), Ok("joins at 127.0.0.1:6379@16379".to_owned()));
         let named: &[_] = &[("BROKER_ID", "one"), ("NODE_ADDRESS", "a:1")];
         assert!(resolve(named, &[]).expect_err("no number").contains("every member id must be a number"));
         assert!(resolve(&[("CLUSTER", "1=a:1")], &[]).expect_err("who is it?").contains("BROKER_ID"));

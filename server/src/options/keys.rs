@@ -32,6 +32,12 @@ impl Key {
         self.flag.contains("password")
     }
 
+    /// Whether an empty value is an error, even in a variable. It usually comes from a missing secret or a template, and the
+    /// default would leave the data open or start an empty cluster.
+    pub(super) fn rejects_empty_value(&self) -> bool {
+        matches!(self.flag.trim_end_matches("-file"), "password" | "admin-password" | "data-dir" | "tls-dir")
+    }
+
     /// Whether the parser needs the value with its quotes, which may belong to a password, a path or an entry of a list.
     pub(super) fn handles_quotes(&self) -> bool {
         matches!(self.value, "TEXT" | "FILE" | "DIR" | "LIST")
@@ -56,7 +62,7 @@ const fn key(
     Key { flag, value, help, set }
 }
 
-pub(super) const KEYS: [Key; 52] = [
+pub(super) const KEYS: [Key; 53] = [
     key("node", "N", "This node's id [default: 1 for a single node; the next unused id for a joining node]", |o, v| {
         o.id = Some(NodeId(number(v, 1, u64::MAX)?));
         Ok(())
@@ -128,7 +134,7 @@ pub(super) const KEYS: [Key; 52] = [
     key(
         "listen",
         "HOST",
-        "The IP address or host name to listen on [default: all interfaces, or loopback if the node's address is loopback]",
+        "The IP address or host name to listen on [default: the host in the node's address]",
         |o, v| {
             let ip = v.parse().or_else(|_| listen_address(&format!("{v}:0")).map(|address| address.ip()));
             o.listen = Some(ip.map_err(|_| "an IP address such as 0.0.0.0, or a name that resolves".to_owned())?);
@@ -198,6 +204,16 @@ pub(super) const KEYS: [Key; 52] = [
          password",
         |o, v| {
             o.credentials.admin.alternate = optional_password_file(o, v)?;
+            Ok(())
+        },
+    ),
+    key(
+        "allow-unauthenticated",
+        "BOOL",
+        "Start without a password although other hosts can reach the node, and let them publish in its beacon without \
+         TLS [default: false]",
+        |o, v| {
+            o.allow_unauthenticated = boolean(v)?;
             Ok(())
         },
     ),

@@ -96,7 +96,7 @@ fn combine(
 /// Converts a value to the library's stricter notation. Returns `None` for a path and for an invalid value.
 fn normalize(key: &str, text: &str) -> Option<String> {
     Some(match key {
-        "k8s" => value::boolean(text)?.to_string(),
+        "k8s" | "allow_unauthenticated" => value::boolean(text)?.to_string(),
         // A list without any entry must not turn the member into a cluster of its own.
         "cluster" => value::entries(text).map(str::to_owned).reduce(|list, entry| format!("{list},{entry}"))?,
         "service" => value::bare(text).to_ascii_lowercase(),
