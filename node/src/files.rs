@@ -1,9 +1,9 @@
 //! Helpers for programs that store their own files next to the data of a node. They make directory entries durable
 //! across a power failure, and keep the files private.
 
-use std::fs::{DirBuilder, File};
+use std::fs::{self, DirBuilder, File, Permissions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 pub use crate::preflight::{DataDirLock, lock_data_dir};
@@ -36,6 +36,37 @@ pub fn sync_parent(path: &Path) -> io::Result<()> {
 /// Fails if a directory cannot be created or fsynced, or if `path` exists and is not a directory.
 pub fn create_dir_durably(path: &Path) -> io::Result<()> {
     make_with_mode(path, 0o700)
+}
+
+/// Like [`create_dir_durably`], but also takes an existing directory's permissions away from other users.
+///
+/// A directory that others may depend on keeps its permissions. That is the case if it belongs to another user, has the
+/// sticky bit, or has a subdirectory for whose name `is_own` returns false.
+///
+/// # Errors
+/// Fails like [`create_dir_durably`], or if the permissions of the caller's own directory cannot be changed.
+pub fn create_private_dir(path: &Path, is_own: impl Fn(&str) -> bool) -> io::Result<()> {
+    const OTHERS: u32 = 0o077;
+    const STICKY: u32 = 0o1000;
+
+    create_dir_durably(path)?;
+    let mode = path.metadata()?.permissions().mode();
+    if mode & OTHERS == 0 || mode & STICKY != 0 {
+        return Ok(());
+    }
+
+    for entry in path.read_dir()? {
+        let entry = entry?;
+        let name = entry.file_name();
+        if entry.file_type()?.is_dir() && name != "lost+found" && !is_own(&name.to_string_lossy()) {
+            return Ok(());
+        }
+    }
+
+    match fs::set_permissions(path, Permissions::from_mode(mode & !OTHERS)) {
+        Err(error) if matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::Unsupported) => Ok(()),
+        result => result,
+    }
 }
 
 fn make_with_mode(path: &Path, mode: u32) -> io::Result<()> {

@@ -16,7 +16,7 @@ use super::configuration::Configuration;
 use super::member::MemberId;
 use super::protocol::{Durable, Store, StoreId};
 use raftyard_node::errors::PreflightError;
-use raftyard_node::files::{DataDirLock, lock_data_dir, private_file};
+use raftyard_node::files::{DataDirLock, create_dir_durably, create_private_dir, lock_data_dir, private_file};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
@@ -92,6 +92,9 @@ impl Disk {
     /// Locks a directory and reads its state. A new directory gets the id `store`.
     pub(crate) fn open(directory: &Path, member: &MemberId, store: StoreId) -> Result<(Disk, Durable), StoreError> {
         let lock = lock_data_dir(directory)?;
+        create_private_dir(directory, |name| name == OLDER)
+            .map_err(|error| StoreError::File { path: directory.to_owned(), error })?;
+
         let path = directory.join(STATE);
         let mut disk = Disk { directory: directory.to_owned(), member: member.clone(), kept: None, _lock: lock };
         let bytes = match fs::read(&path) {
@@ -131,7 +134,7 @@ impl Disk {
     fn archive(&self, older: &Configuration) -> Result<(), StoreError> {
         let directory = self.directory.join(OLDER);
         let failed = |error| StoreError::File { path: directory.clone(), error };
-        fs::create_dir_all(&directory).map_err(failed)?;
+        create_dir_durably(&directory).map_err(failed)?;
         // Zero-padding makes the file names sort by age.
         let name = format!("{:010}-{:010}", older.stamp.term, older.stamp.version);
         self.write(&Path::new(OLDER).join(name), &older.bytes)?;

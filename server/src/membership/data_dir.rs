@@ -9,7 +9,7 @@ use crate::error::ServeError;
 use crate::files;
 use crate::layout::Layout;
 use raftyard_node::errors::{OpenError, PreflightError};
-use raftyard_node::files::create_dir_durably;
+use raftyard_node::files::create_private_dir;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File, TryLockError};
 use std::io;
@@ -67,7 +67,8 @@ impl DataDir {
     }
 
     pub(crate) fn open(path: &Path) -> Result<DataDir, ServeError> {
-        let lock = create_dir_durably(path).and_then(|()| File::open(path)).map_err(failed(path))?;
+        let is_own = |name: &str| name.starts_with("wal-") || name.ends_with(".tmp") || name == "beacon";
+        let lock = create_private_dir(path, is_own).and_then(|()| File::open(path)).map_err(failed(path))?;
         match lock.try_lock() {
             Ok(()) => Ok(DataDir { path: path.to_owned(), _lock: lock }),
             Err(TryLockError::WouldBlock) => {

@@ -6,7 +6,7 @@ use super::{OperatorError, salvage};
 use crate::archive::{self, FileChecksum, MANIFEST, Manifest, Origin};
 use crate::files;
 use crate::membership::protocol::{Report, Request};
-use raftyard_node::files::{create_dir_durably, private_file};
+use raftyard_node::files::{create_private_dir, private_file};
 use raftyard_terminal::numbers::thousands;
 use raftyard_terminal::progress::Progress;
 use std::io::{self, BufWriter, IsTerminal, Write};
@@ -68,7 +68,7 @@ fn from_survivors(data_dirs: &[PathBuf], directory: &Path) -> Result<(), Operato
 
 fn to_directory(target: &mut Target, origin: Origin, directory: &Path) -> Result<Manifest, OperatorError> {
     let failed = OperatorError::file(directory);
-    create_dir_durably(directory).map_err(&failed)?;
+    create_private_dir(directory, |_| false).map_err(&failed)?;
     let sums = each_group(target, |name, bytes| {
         let mut file = private_file().create_new(true).open(directory.join(name)).map_err(&failed)?;
         file.write_all(bytes).and_then(|()| file.sync_all()).map_err(&failed)

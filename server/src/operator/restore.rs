@@ -5,7 +5,7 @@ use super::{OperatorError, salvage};
 use crate::archive::{self, FileChecksum, MANIFEST, Manifest};
 use crate::files;
 use flate2::bufread::GzDecoder;
-use raftyard_node::files::{create_dir_durably, private_file};
+use raftyard_node::files::{create_private_dir, private_file};
 use raftyard_terminal::numbers::thousands;
 use raftyard_terminal::progress::Progress;
 use raftyard_terminal::stdout::print;
@@ -113,7 +113,7 @@ impl Staging {
     fn read(&mut self, from: &Path) -> Result<(), OperatorError> {
         let failed = OperatorError::file(from);
         for path in self.directories.iter().flat_map(|staged| staged.parent().into_iter().chain([staged.as_path()])) {
-            create_dir_durably(path).map_err(OperatorError::file(path))?;
+            create_private_dir(path, |_| false).map_err(OperatorError::file(path))?;
         }
         self.progress.phase("reading groups", from.read_dir().map_or(0, Iterator::count) as u64);
         if from == Path::new("-") {

@@ -17,7 +17,7 @@ use crate::membership::recovery::has_state;
 use crate::slots::Slots;
 use crate::text::list;
 use raftyard_node::entries::{LogIndex, LogPosition};
-use raftyard_node::files::create_dir_durably;
+use raftyard_node::files::{create_dir_durably, create_private_dir};
 use raftyard_node::offline::StoppedNode;
 use raftyard_node::settings::NodeConfig;
 use raftyard_node::status::{GroupStatus, RoleName};
@@ -81,7 +81,7 @@ pub(super) fn run(data_dirs: &[PathBuf], directory: &Path) -> Result<Manifest, O
     let scratch = directory.join("scratch.tmp");
     let (exported, lost) = (BTreeMap::new(), BTreeMap::new());
     let mut salvage = Salvage { directory, slots, scratch, exported, lost, progress: Progress::new() };
-    create_dir_durably(directory)
+    create_private_dir(directory, |_| false)
         .and_then(|()| create_dir_durably(&salvage.scratch))
         .map_err(OperatorError::file(directory))?;
     let read = survivors.iter().try_for_each(|survivor| salvage.read(survivor));

@@ -3,13 +3,14 @@
 use super::{AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE, server_name};
 use raftyard_node::NodeId;
 use raftyard_node::errors::CertificateError;
+use raftyard_node::files::create_dir_durably;
 use raftyard_node::settings::NodeTls;
 use raftyard_terminal::stdout;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
 use std::collections::BTreeSet;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -168,7 +169,7 @@ fn params(subject: &str, names: Vec<String>, days: u32) -> Result<CertificatePar
 fn create(directory: &Path, name: &str, text: &str) -> Result<(), CertsError> {
     let path = directory.join(name);
     let mode = if [KEY_FILE, AUTHORITY_KEY_FILE].contains(&name) { 0o600 } else { 0o644 };
-    fs::create_dir_all(directory)
+    create_dir_durably(directory)
         .and_then(|()| File::options().write(true).create_new(true).mode(mode).open(&path))
         .and_then(|mut file| file.write_all(text.as_bytes()))
         .map_err(|error| CertsError::File { path, error })

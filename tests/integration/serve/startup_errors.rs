@@ -49,6 +49,8 @@ fn a_wrong_setting_is_rejected_in_one_line_that_names_it() {
         (&["--peers", "1=a:1,2=b:1,"], "", 2, "`node` is missing"),
         (&["--peers", "1=a:1,2:b:1"], "", 2, "but \"2:b:1\" is not"),
         (&["--placement-cores", "4", "--core-port", "7100"], "", 2, "cannot be combined"),
+        (&["--data-dir", ""], "", 2, "--data-dir is empty"),
+        (&["--address", "192.0.2.1:6379"], "", 2, "no password is set"),
         (&["--address", &taken], "", 1, "Address already in use"),
     ] {
         let output = raftyard(&dir, "serve")
