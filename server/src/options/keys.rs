@@ -1,7 +1,7 @@
 //! Every setting of `raftyard serve`, with its names, its help text and its parser.
 
 use super::values::{
-    ADDRESS_SYNTAX, ZONE_BYTES_MAX, boolean, bytes, milliseconds, number, optional_password_file, password,
+    ADDRESS_SYNTAX, ZONE_BYTES_MAX, boolean, bytes, data_dir, milliseconds, number, optional_password_file, password,
     password_file, path, paths, peers,
 };
 use super::{AdminPort, Options, REQUEST_BYTES_MAX};
@@ -265,7 +265,7 @@ pub(super) const KEYS: [Key; 53] = [
         "DIR",
         "Directory for the node's data. Must be on a disk, not in memory [default: ./raftyard-N]",
         |o, v| {
-            o.node.data_dir = path(o, v)?;
+            o.node.data_dir = data_dir(o, v)?;
             Ok(())
         },
     ),

@@ -58,6 +58,21 @@ pub(super) fn path(options: &mut Options, text: &str) -> Result<PathBuf, String>
     Ok(path)
 }
 
+/// Rejects a relative path in a file if the node's data is next to that file and not in the working directory. A single
+/// node would otherwise start empty.
+pub(super) fn data_dir(options: &mut Options, text: &str) -> Result<PathBuf, String> {
+    let path = path(options, text)?;
+    let has_node = |directory: &PathBuf| directory.join("cluster.json").exists();
+    let next_to_file = options.current_file.as_ref().and_then(|file| Some(file.parent()?.join(&path)));
+
+    match next_to_file.filter(|directory| has_node(directory) && !has_node(&path)) {
+        Some(found) => {
+            Err(format!("an absolute path, because the node's data is in {found:?} and not in the working directory"))
+        }
+        None => Ok(path),
+    }
+}
+
 pub(super) fn paths(options: &mut Options, list: &str) -> Result<Vec<PathBuf>, String> {
     let literal = Vec::from_iter(list.split(',').map(str::trim).filter(|entry| !entry.is_empty()));
     let exists = literal.iter().all(|entry| Path::new(entry).exists());

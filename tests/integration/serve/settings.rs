@@ -27,6 +27,17 @@ fn a_tilde_means_the_home_directory_unless_a_directory_of_that_name_has_the_data
 }
 
 #[test]
+fn a_node_does_not_start_empty_because_of_another_working_directory() {
+    let mut node = SingleNode::start_with_settings("groups = 1\ndata_dir = 'data'");
+    node.kill();
+    let elsewhere = node.dir().join("elsewhere");
+    fs::create_dir(&elsewhere).unwrap();
+
+    let (code, _, errors) = capture(&mut raftyard(&elsewhere, "serve --config ../node.toml"));
+    assert!(code == Some(2) && errors.contains("the node's data is in \"../data\""), "{errors}");
+}
+
+#[test]
 fn a_command_reads_password_variables_like_a_node_and_still_accepts_a_password_with_quotes() {
     for password in ["secret", "\"secret\""] {
         let node = SingleNode::start_with_settings(&format!("groups = 1\npassword = '{password}'"));
