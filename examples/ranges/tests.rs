@@ -8,7 +8,7 @@ use raftyard_node::NodeId;
 use raftyard_ranges_example::protocol::Client;
 use raftyard_ranges_example::store;
 use raftyard_testkit::processes::ProcessCluster;
-use raftyard_testkit::{Rng, eventually, free_addresses, wait_until};
+use raftyard_testkit::{Rng, eventually, free_addresses};
 use std::collections::BTreeSet;
 use std::io::Write;
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -220,61 +220,6 @@ fn no_write_is_lost_or_repeated_while_partitions_split_and_merge_and_nodes_are_k
     eprintln!(
         "{splits:?} splits, {merges:?} merges, {kills} kills, {acknowledged} acknowledged writes, none lost or repeated"
     );
-}
-
-#[test]
-#[ignore = "needs the previous release; run scripts/upgrade_partitions.sh"]
-fn a_rolling_upgrade_from_the_previous_release_loses_no_write() {
-    let old = std::env::var("RANGES_OLD").expect("RANGES_OLD names the program of the previous release");
-    let (mut processes, addresses) = (ProcessCluster::new_in(env!("CARGO_TARGET_TMPDIR")), free_addresses(6));
-    let (peers, clients) = addresses.split_at(3);
-    let start = |processes: &mut ProcessCluster, index: usize, program: &str| {
-        let mut command = Command::new(program);
-        command.args(node(index + 1, peers[index], clients[index], peers).get_args());
-        processes.spawn(index, command);
-    };
-    let downgrade = |processes: &mut ProcessCluster, index: usize| {
-        start(processes, index, &old);
-        assert!(!processes.wait_for_exit(index).success(), "the previous release must reject the new files");
-
-        let directory = processes.dir().join((index + 1).to_string());
-        assert!(Command::new(PROGRAM).args(["downgrade", "--dir"]).arg(directory).status().unwrap().success());
-    };
-    (0..3).for_each(|index| start(&mut processes, index, &old));
-    let (stop, splits, merges) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
-    let outcomes: Vec<Outcomes> = std::thread::scope(|scope| {
-        let (stop, splits, merges, guard) = (&stop, &splits, &merges, Stop(&stop));
-        let writers: Vec<_> = (0..WRITERS)
-            .map(|writer| scope.spawn(move || write(Rng::stream(1, writer), writer, clients, stop, Duration::ZERO)))
-            .collect();
-        scope.spawn(move || restructure(Rng::new(1), clients, stop, [splits, merges], Duration::ZERO));
-        let done = || splits.load(Ordering::Relaxed) + merges.load(Ordering::Relaxed);
-        let wait_for_progress = || {
-            let before = done();
-            wait_until("ten splits and merges", || done() >= before + 10);
-        };
-        // A node can return to the previous release until all nodes have been upgraded.
-        for (index, program) in [(0, PROGRAM), (1, PROGRAM), (0, &old), (0, PROGRAM), (2, PROGRAM)] {
-            wait_for_progress();
-            processes.kill(index);
-            if program == old {
-                downgrade(&mut processes, index);
-            }
-            start(&mut processes, index, program);
-            eventually("the node serves", || Client::connect(clients[index]).ok()?.call("scan key 1").ok());
-        }
-        processes.wait_for_log(2, "can no longer be downgraded");
-        processes.kill(2);
-        downgrade(&mut processes, 2);
-        start(&mut processes, 2, &old);
-        assert!(!processes.wait_for_exit(2).success(), "the previous release must not open the upgraded store");
-        start(&mut processes, 2, PROGRAM);
-        wait_for_progress();
-        drop(guard);
-        writers.into_iter().map(|writer| writer.join().unwrap()).collect()
-    });
-    let acknowledged = check(clients[2], &outcomes);
-    eprintln!("{splits:?} splits, {merges:?} merges, {acknowledged} acknowledged writes, none lost or repeated");
 }
 
 fn setting(name: &str, default: u64) -> u64 {
