@@ -18,13 +18,13 @@ impl Node {
     ///
     /// - If one of them has the group, this node joins it. Unless this node is an initial member, add it with
     ///   [`change_membership`](crate::GroupHandle::change_membership) before or after this call.
-    /// - If a majority of `nodes` has never had the group, and no reply shows that it has existed, this node creates it. All `nodes` are
+    /// - If every one of `nodes` replies that it has never had the group, this node creates it. All `nodes` are
     ///   voters, with the replica ids 1, 2, 3 and so on in ascending order of their node ids. Only this case uses `preferred_leader`.
     /// - If all `nodes` have removed the group, this node creates it again, with higher replica ids. A node that has
     ///   already made this call, and whose empty replica waits for the removed group, becomes an initial member too.
     ///
-    /// **When you add nodes, at least half of `nodes` must already have the group.** A majority of newcomers that cannot reach
-    /// any member would create a second group.
+    /// A majority is not enough to create a group, because a node that does not reply may be the one that has it. Nodes that are
+    /// new or have lost their disks therefore never create a second group.
     ///
     /// # Errors
     /// If the replies allow no decision, the error [is retryable](crate::errors::CreateOrJoinError::is_retryable). Repeat the call

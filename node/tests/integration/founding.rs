@@ -54,17 +54,21 @@ fn catch_up(writer: &Node, node: &Node) -> u64 {
 }
 
 #[test]
-fn a_majority_of_founders_is_necessary_and_sufficient() {
+fn a_group_is_created_only_when_all_founders_respond() {
     let cluster = TestCluster::new(5);
-    let [five] = open(&cluster, [5]);
-    let error = five.create_or_join_group(GROUP, ids(&[5, 2, 4]), None).wait().unwrap_err();
-    assert_eq!((error.root_cause(), error.is_retryable()), (Cause::Unreachable, true));
-    assert!(five.statuses().wait().unwrap().is_empty());
+    let [five, two] = open(&cluster, [5, 2]);
+    wait_until("the connection", || five.create_or_join_group(GroupId(2), ids(&[5, 2]), None).wait().is_ok());
 
-    let [two] = open(&cluster, [2]);
+    let error = five.create_or_join_group(GROUP, ids(&[5, 2, 4]), None).wait().unwrap_err();
+    assert_eq!(error, CreateOrJoinError::Undecided { group: GROUP, node: NodeId(4) });
+    assert_eq!((error.root_cause(), error.is_retryable()), (Cause::Unreachable, true));
+    assert!(five.group(GROUP).status().wait().is_err());
+
+    // The last founder must run, but need not have made the call.
+    let [four] = open(&cluster, [4]);
     assert_eq!([host(&five, GROUP, &[5, 2, 4]), host(&two, GROUP, &[4, 5, 2])], [Ok(3), Ok(1)]);
     write(&two, GROUP);
-    let [four] = open(&cluster, [4]);
+
     assert_eq!(host(&four, GROUP, &[2, 4, 5]), Ok(2));
     assert_eq!(catch_up(&two, &four), 2);
     assert_eq!(four.group(GROUP).status().wait().unwrap().configuration.voters().count(), 3);

@@ -79,14 +79,14 @@ fn check_absent(group: GroupId, reports: &Reports) -> Result<ReplicaId, CreateOr
             Ok(Presence::Forgotten) | Err(_) => silent.push(node),
         }
     }
-    let has_majority = 2 * silent.len() < reports.len();
-    let last_removed = reports.iter().filter_map(|(&node, report)| Some((last_replica(report)?, node))).max();
-    match (last_removed, silent.first()) {
-        (None, Some(&node)) if !has_majority => Err(CreateOrJoinError::Undecided { group, node }),
-        (None, _) => Ok(ReplicaId(0)),
-        (Some(_), Some(&node)) => Err(CreateOrJoinError::Undecided { group, node }),
-        (Some((_, node)), None) => Err(CreateOrJoinError::Moved { group, node }),
+
+    // A majority is not enough. Nodes that have lost their disks, or that are new, would create a second group.
+    if let Some(&node) = silent.first() {
+        return Err(CreateOrJoinError::Undecided { group, node });
     }
+
+    let last_removed = reports.iter().filter_map(|(&node, report)| Some((last_replica(report)?, node))).max();
+    last_removed.map_or(Ok(ReplicaId(0)), |(_, node)| Err(CreateOrJoinError::Moved { group, node }))
 }
 
 /// The highest id that a node has used, if the node has none of the group's state.

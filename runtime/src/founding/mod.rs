@@ -34,10 +34,10 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CreateOrJoinError {
-    /// Too few nodes have reported whether the group exists. Repeat the call.
+    /// A node has not reported whether it has the group. Repeat the call.
     #[error(
-        "cannot determine whether group {group} exists, because node {node} is unreachable, runs an older release or has lost \
-         records; try again when more of the group's nodes are available"
+        "cannot determine whether group {group} exists, because node {node} is unreachable or has lost records; a \
+         group is created only when all of its nodes respond"
     )]
     Undecided {
         /// The group.
