@@ -22,7 +22,7 @@ use raftyard_runtime::cores::Cores;
 use raftyard_runtime::driver::{CoreLost, CoreRunning, Resolver};
 use raftyard_runtime::group::{CoreStatus, GroupConfig, Joining, StateMachineFactory};
 use raftyard_runtime::mailbox::Mailbox;
-use raftyard_runtime::request::{Request, StatusFilter};
+use raftyard_runtime::request::{Request, StatusFilter, Unavailable};
 use raftyard_runtime::subscription::Events;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -534,11 +534,21 @@ impl Node {
     /// also discards its record of which data directory belongs to `node`. Groups that still have a member on `node`
     /// treat that member as down.
     ///
-    /// The method returns immediately, and the ban becomes durable with each core's next write. A crash before that
-    /// write loses the ban, so repeat the call after every startup. Repeating the call is harmless. Passing this node's
-    /// own id has no effect.
-    pub fn retire_node(&self, node: NodeId) {
-        self.notify_cores(|| Request::Retire { node });
+    /// The call blocks until the ban is durable, so it waits while the disk is full. On an async executor or on a core's
+    /// thread, use [`begin_retire_node`](Node::begin_retire_node) instead. Repeating the call is harmless. Passing this
+    /// node's own id has no effect.
+    ///
+    /// # Errors
+    /// Fails if a core has stopped or its log has failed. Repeat the call after the node has restarted.
+    pub fn retire_node(&self, node: NodeId) -> Result<(), Unavailable> {
+        self.begin_retire_node(node).wait()
+    }
+
+    /// Like [`retire_node`](Node::retire_node), but does not block. The ban takes effect even if you drop the result.
+    pub fn begin_retire_node(&self, node: NodeId) -> Pending<Result<(), Unavailable>> {
+        let (reply, receiver) = oneshot::channel();
+        self.router().retire(node, reply);
+        Pending::sent(receiver, || Err(Unavailable::Stopped))
     }
 
     pub(crate) fn notify_cores(&self, build_request: impl Fn() -> Request) {

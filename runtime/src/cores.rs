@@ -8,10 +8,11 @@ use crate::call::{Calls, Inbox, IncomingCall};
 use crate::core::CoreLayout;
 use crate::core::port::CoreId;
 use crate::mailbox::{Mailbox, SendError};
-use crate::request::{Request, Unavailable};
+use crate::relay::on_reply;
+use crate::request::{Reply, Request, Unavailable};
 use crate::subscription::Publisher;
 use crate::sync::{GroupMap, Published, lock};
-use raftyard_raft::GroupId;
+use raftyard_raft::{GroupId, NodeId};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -78,6 +79,29 @@ impl Cores {
     #[must_use]
     pub fn count(&self) -> u16 {
         u16::try_from(self.mailboxes.len()).expect("a node has at most 1024 logs")
+    }
+
+    /// Asks every core to [retire](Request::Retire) a node. `reply` gets the first error, or succeeds once all cores have.
+    pub fn retire(&self, node: NodeId, reply: Reply<Result<(), Unavailable>>) {
+        let waiting = Arc::new(Mutex::new(Some((self.mailboxes.len(), reply))));
+
+        for mailbox in &self.mailboxes {
+            let waiting = Arc::clone(&waiting);
+            let reply = on_reply(move |result: Option<Result<(), Unavailable>>| {
+                let result = result.unwrap_or(Err(Unavailable::Stopped));
+                let finished = lock(&waiting).take_if(|(cores, _)| {
+                    *cores -= 1;
+                    *cores == 0 || result.is_err()
+                });
+
+                if let Some((_, reply)) = finished {
+                    drop(reply.send(result));
+                }
+            });
+
+            // A core that has stopped drops the reply channel.
+            drop(mailbox.post(Request::Retire { node, reply }));
+        }
     }
 
     /// Distributes the events of all cores.

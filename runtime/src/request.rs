@@ -383,6 +383,8 @@ pub enum Request {
     Retire {
         /// The node.
         node: NodeId,
+        /// Receives the result once the ban is durable.
+        reply: Reply<Result<(), Unavailable>>,
     },
     /// Run a task on the core's own thread.
     Spawn(Task),
@@ -603,7 +605,7 @@ pub enum Answer {
     Shutdown(Reply<()>),
     /// The reply to [`Request::Call`].
     Call(Box<CompletedCall>),
-    /// The reply to [`Request::CloseGroup`] and [`Request::BindMember`].
+    /// The reply to [`Request::CloseGroup`], [`Request::BindMember`] and [`Request::Retire`].
     CloseGroup(Reply<Result<(), Unavailable>>, Result<(), Unavailable>),
 }
 

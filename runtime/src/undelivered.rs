@@ -109,7 +109,7 @@ impl Request {
             Request::Compact { reply, .. } => Answer::Compact(reply, Err(why.into())),
             Request::Export { reply, .. } => Answer::Export(reply, Err(why.into())),
             Request::Import { reply, .. } => Answer::Import(reply, Err(why.into())),
-            Request::CloseGroup { reply, .. } | Request::BindMember { reply, .. } => {
+            Request::CloseGroup { reply, .. } | Request::BindMember { reply, .. } | Request::Retire { reply, .. } => {
                 Answer::CloseGroup(reply, Err(why))
             }
             Request::Restart { reply, .. } => Answer::Restart(reply, Err(why.into())),
@@ -137,7 +137,6 @@ impl Request {
             | Request::Missed { .. }
             | Request::Met { .. }
             | Request::Named { .. }
-            | Request::Retire { .. }
             | Request::Drain { .. }
             | Request::LimitSnapshots { .. }
             | Request::PaceSnapshots { .. }

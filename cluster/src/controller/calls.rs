@@ -10,7 +10,7 @@ use super::node_report::NodeReporter;
 use super::recovering::Participant;
 use super::verifier::Verifier;
 use super::{compat, merging, mismatches, presync, survey, trails};
-use crate::codec::{decode_extended, encode};
+use crate::codec::{decode_extended, encode, starts_with_variant};
 use crate::router::{Envelope, Router, decline_request};
 use bytes::Bytes;
 use futures_util::future::join4;
@@ -25,6 +25,8 @@ const CALLS_MAX: usize = 512;
 const STORE_CALLS_MAX: usize = 192;
 /// The same for the requests and calls that this node passes on. Their own limit keeps them from delaying its polls.
 const RELAYS_MAX: usize = 4096;
+/// The number of [`Message::Greeting`] on the wire.
+const GREETING_VARIANT: u8 = 4;
 
 pub(super) struct CallServer {
     router: Arc<Router>,
@@ -47,6 +49,8 @@ pub(super) struct ClusterCalls {
 
 impl CallServer {
     pub(super) fn new(router: &Arc<Router>, auditor: &Arc<Auditor>, cluster: Option<ClusterCalls>) -> CallServer {
+        router.local().accept_greetings(|call| starts_with_variant(call, GREETING_VARIANT));
+
         CallServer {
             router: Arc::clone(router),
             auditor: Arc::clone(auditor),

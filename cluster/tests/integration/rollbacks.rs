@@ -77,7 +77,7 @@ fn a_node_that_returns_too_late_applies_nothing() {
     let mut upgrade = Upgrade::new(false);
     upgrade.restart(&ALL, 1);
     upgrade.simulation.wait_until("all nodes have promised", || upgrade.promises() == [1; 3]);
-    upgrade.simulation.run_for(Duration::from_millis(15));
+    upgrade.simulation.run_for(Duration::from_millis(5));
 
     // The leader has the promise, and the node connects before any other node rejects its version.
     upgrade.restart(&[3], 0);

@@ -71,6 +71,6 @@ fn call_to_a_stopped_or_retired_node_is_not_handled() {
     let cluster = TestCluster::new(2);
     let sender = cluster.open(NodeId(1), |_| Counter::default());
     assert_eq!(sender.call(RECEIVER, "").wait(), Err(NotHandled::Unreachable(RECEIVER).into()));
-    sender.retire_node(RECEIVER);
+    sender.retire_node(RECEIVER).expect("the node is running");
     assert_eq!(sender.call(RECEIVER, "").wait(), Err(NotHandled::UnknownNode(RECEIVER).into()));
 }

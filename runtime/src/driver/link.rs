@@ -6,6 +6,7 @@ use super::outgoing::{Outgoing, SHARED_BYTES_MIN};
 use super::ring::ConnectionIndex;
 use super::state::Driver;
 use super::{clock, socket};
+use crate::core::Core;
 use crate::core::port::{CoreId, Input, LinkId};
 use crate::log_throttle::LogThrottle;
 use raftyard_raft::{Instant, NodeId};
@@ -50,16 +51,23 @@ impl Links {
     /// Records that a connection is established. Returns its link, unless the core has closed the link.
     pub(super) fn connected(&mut self, index: ConnectionIndex) -> Option<LinkId> {
         let link = self.link(index)?;
-        self.addresses.handle_connected(clock::now(), index);
         self.links.insert(link, Link::Connected { index, closing: false });
         self.dialling.retain(|(_, dialled)| *dialled != link);
         Some(link)
     }
 
+    /// Records the address of a dialled connection, if the bytes that the core has just received were its welcome.
+    #[inline]
+    pub(super) fn note_welcome(&mut self, core: &Core, link: LinkId, index: ConnectionIndex) {
+        if core.has_reached(link) {
+            self.addresses.handle_reached(index);
+        }
+    }
+
     /// Records that a connection has closed or could not be established. Returns the link to report to the core, or
     /// `None` if the core closed the link itself.
     pub(super) fn ended(&mut self, index: ConnectionIndex) -> Option<LinkId> {
-        self.addresses.handle_ended(clock::now(), index);
+        self.addresses.handle_ended(index);
         let link = self.by_index.remove(&index)?;
         self.dialling.retain(|(_, dialled)| *dialled != link);
         match self.links.remove(&link)? {

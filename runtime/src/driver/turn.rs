@@ -318,12 +318,14 @@ impl Driver {
                         let (frame, bytes) = (incoming.frame.take(), incoming.bytes());
                         #[cfg(feature = "tls")]
                         if let Some(tls) = self.tls.as_mut().filter(|tls| tls.has(index)) {
-                            return tls.handle_bytes(index, link, bytes, |input| core.handle(now(), input));
+                            tls.handle_bytes(index, link, bytes, |input| core.handle(now(), input));
+                            return links.note_welcome(core, link, index);
                         }
                         match frame {
                             Some(frame) => core.return_frame(now(), link, frame, bytes),
                             None => core.handle(now(), Input::Bytes { link, bytes }),
                         }
+                        links.note_welcome(core, link, index);
                         incoming.frame = core.lend_frame(link, DIRECT_BYTES_MIN);
                     }
                 }

@@ -125,6 +125,18 @@ pub enum Refusal {
          re-replicated from the other nodes"
     )]
     Outdated(u64),
+    /// The accepting node has not reached the dialling process at the address that it has for the dialling node.
+    #[error(
+        "the accepting node cannot reach the connecting process at the address that it has for that node id: check \
+         the peer addresses on both nodes, and that connections work in both directions"
+    )]
+    Unconfirmed,
+    /// Another process responds at the address that the accepting node has for the dialling node.
+    #[error(
+        "another process with the connecting node's id responds at that node's address, so the connecting process \
+         runs on a copy or belongs to another deployment: stop it, or correct its peer addresses"
+    )]
+    Duplicate,
     /// The dialling node may send larger commands than the accepting node allows. The value is the limit in bytes. Only
     /// older releases send this reason.
     #[error(
@@ -278,6 +290,8 @@ impl Refusal {
             Refusal::Outdated(met) => (6, met),
             Refusal::EntryLimit(bytes) => (7, u64::from(bytes)),
             Refusal::FrameLimit(bytes) => (8, u64::from(bytes)),
+            Refusal::Unconfirmed => (9, 0),
+            Refusal::Duplicate => (10, 0),
         };
         put(out, &[reason]);
         put(out, &value.to_le_bytes());
@@ -302,6 +316,8 @@ impl Refusal {
             6 => Ok(Refusal::Store),
             7 => Ok(Refusal::EntryLimit(value as u32)),
             8 => Ok(Refusal::FrameLimit(value as u32)),
+            9 => Ok(Refusal::Unconfirmed),
+            10 => Ok(Refusal::Duplicate),
             _ => Err(FrameError::Body("a handshake was rejected with an unknown reason code")),
         }
     }
@@ -400,6 +416,8 @@ mod tests {
             Refusal::Outdated(7),
             Refusal::Retired,
             Refusal::EntryLimit(5),
+            Refusal::Unconfirmed,
+            Refusal::Duplicate,
         ] {
             let mut bytes = Vec::new();
             refusal.write(&mut bytes);

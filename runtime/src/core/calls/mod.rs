@@ -9,6 +9,7 @@ mod replies;
 mod tests;
 mod transit;
 
+use crate::affiliation::Affiliation;
 use crate::call::{CallId, IncomingCall, Operation, OutgoingCall, Response, ServedCall, Share, Ticket};
 use crate::core::context::{Context, Phase};
 use crate::core::group::ReplicaTable;
@@ -78,6 +79,30 @@ impl Calls {
         };
         while !batch.is_empty() {
             self.handle_single(view, link, remote, &take_batched(&mut batch)?)?;
+        }
+        Ok(())
+    }
+
+    /// Like [`handle_frame`](Calls::handle_frame), but skips everything except greetings. If the frame is handled again later, the
+    /// calls up to its last greeting count as repeated.
+    pub(super) fn handle_greetings(
+        &mut self,
+        view: &mut CallView<'_>,
+        link: LinkId,
+        remote: RemoteCore,
+        frame: &Frame<'_>,
+        affiliation: &Affiliation,
+    ) -> Result<(), FrameError> {
+        let mut handle = |single: &Frame<'_>| {
+            let is_greeting = single.kind == FrameKind::Call
+                && matches!(read_call(single.body), Ok((_, Operation::Application)))
+                && affiliation.is_greeting(single.payload);
+            if is_greeting { self.handle_single(view, link, remote, single) } else { Ok(()) }
+        };
+
+        let Some(mut batch) = batch_of(frame) else { return handle(frame) };
+        while !batch.is_empty() {
+            handle(&take_batched(&mut batch)?)?;
         }
         Ok(())
     }

@@ -4,11 +4,14 @@ use super::Core;
 use crate::core::context::Phase;
 use crate::core::ids::{CoreId, LinkId};
 use crate::core::port::{Notice, Output};
+use crate::core::transport::Accepted;
+use crate::core::transport::confirmation::{Claim, Process};
 use crate::core::transport::error::LinkError;
 use crate::core::transport::handshake::PeerCheck;
 use crate::core::transport::peers::announce_peer;
-use crate::core::transport::{Accepted, DialState};
+use crate::core::transport::retired::RetireReply;
 use crate::event::Event;
+use crate::request::Answer;
 use crate::wire::{FrameError, FrameKind, Hello, Introduction, Purpose, Refusal, Welcome};
 use raftyard_raft::{Instant, NodeId, Sender};
 use std::time::Duration;
@@ -27,22 +30,21 @@ impl Core {
             return Err(LinkError::Refused { node, refusal: Refusal::Node(welcome.node) });
         }
         self.host.links.check_credentials(node, payload).map_err(|refusal| LinkError::Refused { node, refusal })?;
-        let known = match self.host.links.check_peer(
-            &mut self.host.cx,
-            &mut self.host.log,
-            (node, welcome.store, welcome.boot),
-            introduction,
-            link,
-        ) {
-            PeerCheck::Known => true,
-            PeerCheck::Recording => false,
-            PeerCheck::Busy => return Err(LinkError::Busy { node }),
-            PeerCheck::Foreign => {
-                self.host.links.refuse_welcome(&mut self.host.cx, link);
-                return Err(LinkError::Refused { node, refusal: Refusal::Store });
+
+        // A welcome is not recorded, because this core relies on a peer only through the connections that it accepts.
+        let process = Process { store: welcome.store, boot: welcome.boot };
+        self.host.links.note_reached(node, process);
+        match self.host.links.compare_with_record(node, process, introduction) {
+            Ok(()) => {}
+            Err(Refusal::Outdated(_)) => return Err(LinkError::Outdated { node }),
+            Err(refusal) => {
+                self.host.links.refuse_welcome(&mut self.host.cx, link, introduction);
+                return Err(LinkError::Refused { node, refusal });
             }
-            PeerCheck::Outdated(_) => return Err(LinkError::Outdated { node }),
-        };
+        }
+
+        self.host.links.last_welcomed = Some(link);
+        self.host.links.note_version(node, link, introduction);
         self.host.links.affiliation.iter().for_each(|affiliation| affiliation.note_connected(node));
         self.host.links.note_boot(link, welcome.boot);
 
@@ -60,9 +62,11 @@ impl Core {
                 self.leadership.retry_campaigns();
                 self.resume_replication(node, None);
             }
-        } else if known {
+        } else {
             self.handle_dial_established(now, link, node);
         }
+
+        self.judge_held(now, link, node, process);
         Ok(())
     }
 
@@ -106,12 +110,10 @@ impl Core {
 
     /// Continues the handshake on `link`: the peer's identity is durable now.
     pub(super) fn peer_recorded(&mut self, now: Instant, link: LinkId) {
-        if link.is_accepted() {
-            if let Some(Accepted::Recording { from }) = self.host.links.accepted_state(link) {
-                self.welcome(now, link, from);
-            }
-        } else if let Some((node, _, DialState::Handshaking { .. })) = self.host.links.dialled_peer(link) {
-            self.handle_dial_established(now, link, node);
+        match self.host.links.accepted_state(link) {
+            Some(Accepted::Recording { from }) => self.accept(now, link, from),
+            Some(Accepted::Held { .. }) => self.releases.push(link),
+            _ => {}
         }
     }
 
@@ -155,47 +157,60 @@ impl Core {
         let keeps_promises = promise >= self.host.cx.settings.election_timeout_min;
         let from = Sender { node: hello.node, keeps_promises };
         self.host.links.introduce(link, hello.core, hello.purpose);
-        let identity = self.host.links.check_peer(
-            &mut self.host.cx,
-            &mut self.host.log,
-            (hello.node, hello.store, hello.boot),
-            introduction,
-            link,
-        );
-        if matches!(identity, PeerCheck::Known | PeerCheck::Recording)
-            && let Some(peer) = self.host.links.peers.get_mut(&hello.node)
-        {
-            peer.boot = hello.boot;
-            // Replies to the calls of the new run would be lost on these connections. Closing them also ends the pairings with that run.
-            for stale in self.host.links.to_other_runs(hello.node, hello.boot) {
-                self.disconnect(now, stale, false);
+
+        match self.host.links.check_claim(hello, introduction) {
+            Claim::Confirmed => match self.record_peer(now, link, hello, introduction)? {
+                true => self.accept(now, link, from),
+                false => self.host.links.set_accepted_state(link, Accepted::Recording { from }),
+            },
+            Claim::Unconfirmed => match self.host.links.hold(now, link, from, *hello, introduction) {
+                true => self.send_welcome(link),
+                false => return Err(LinkError::Crowded { node: hello.node }),
+            },
+            Claim::Refused(refusal) => {
+                self.host.links.reply(&mut self.host.cx, link, FrameKind::Refusal, |body| refusal.write(body));
+                return Err(LinkError::of_hello(hello.node, refusal));
             }
         }
-        match identity {
-            PeerCheck::Known => {
-                self.welcome(now, link, from);
-                Ok(())
-            }
-            PeerCheck::Recording => {
-                self.host.links.set_accepted_state(link, Accepted::Recording { from });
-                Ok(())
-            }
-            PeerCheck::Busy => Err(LinkError::Busy { node: hello.node }),
-            PeerCheck::Foreign => {
-                self.host.links.reply(&mut self.host.cx, link, FrameKind::Refusal, |body| Refusal::Store.write(body));
-                Err(LinkError::Refused { node: hello.node, refusal: Refusal::Store })
-            }
-            PeerCheck::Outdated(met) => {
-                self.host
-                    .links
-                    .reply(&mut self.host.cx, link, FrameKind::Refusal, |body| Refusal::Outdated(met).write(body));
-                Err(LinkError::Outdated { node: hello.node })
-            }
-        }
+        Ok(())
     }
 
-    fn welcome(&mut self, now: Instant, link: LinkId, from: Sender) {
+    /// Records the identity of a confirmed peer. Returns false if `link` must wait for [`peer_recorded`](Core::peer_recorded).
+    pub(super) fn record_peer(
+        &mut self,
+        now: Instant,
+        link: LinkId,
+        hello: &Hello,
+        introduction: Introduction,
+    ) -> Result<bool, LinkError> {
+        let (node, lineage) = (hello.node, introduction.of(hello.boot));
+        let check = self.host.links.identify(&mut self.host.cx, &mut self.host.log, node, hello.store, lineage, link);
+        let is_known = match check {
+            PeerCheck::Known => true,
+            PeerCheck::Recording => false,
+            PeerCheck::Busy => return Err(LinkError::Busy { node }),
+            PeerCheck::Refused(refusal) => return Err(LinkError::of_hello(node, refusal)),
+        };
+
+        self.host.links.note_version(node, link, introduction);
+        self.host.links.peers.entry(node).and_modify(|peer| peer.boot = hello.boot);
+
+        // Replies to the calls of the new run would be lost on these connections. Closing them also ends the pairings with that run.
+        for stale in self.host.links.to_other_runs(hello.node, hello.boot) {
+            self.disconnect(now, stale, false);
+        }
+        Ok(is_known)
+    }
+
+    fn accept(&mut self, now: Instant, link: LinkId, from: Sender) {
         self.host.links.reset_backoff(now, from.node);
+        self.send_welcome(link);
+        self.host.links.set_accepted_state(link, Accepted::Up { from });
+        self.host.links.connect_back(link);
+        self.leadership.retry_campaigns();
+    }
+
+    fn send_welcome(&mut self, link: LinkId) {
         let config = &self.host.cx.config;
         let welcome = Welcome {
             node: config.node,
@@ -205,14 +220,11 @@ impl Core {
             boot: config.boot,
         };
         self.host.links.reply(&mut self.host.cx, link, FrameKind::Welcome, |body| welcome.write(body));
-        self.host.links.set_accepted_state(link, Accepted::Up { from });
-        self.host.links.connect_back(link);
-        self.leadership.retry_campaigns();
     }
 
     pub(in crate::core) fn close(&mut self, now: Instant, link: LinkId, error: LinkError) {
         self.host.links.note_refusal(error);
-        let refused = matches!(error, LinkError::RefusedBy { .. } | LinkError::Refused { .. });
+        let refused = error.refusal().is_some();
         let is_stranger = matches!(self.host.links.accepted_state(link), Some(Accepted::Silent { .. }));
         if is_stranger && matches!(error, LinkError::Frame(FrameError::Version { .. } | FrameError::Tls)) {
             // The peer may not understand the reason, but the frame's first bytes show which protocol this node uses.
@@ -223,21 +235,35 @@ impl Core {
             Some((node, ..)) => format!("the connection to node {node} is closed: {error}"),
             None => format!("a connection is closed: {error}"),
         };
+
+        // A retirement is part of every orderly removal, and a restart or a partition can cause the other two reasons.
+        let may_be_harmless =
+            matches!(error.refusal(), Some(Refusal::Retired | Refusal::Unconfirmed | Refusal::Duplicate));
         let logged = if refused { &mut self.host.cx.refusals } else { &mut self.host.cx.close_reasons };
         if !logged.is_new(now, &description) {
             tracing::debug!(%link, "{description}");
-        } else if refused && !error.is_retirement() {
+        } else if refused && !may_be_harmless {
             self.host.cx.outputs.push_back(Output::Notice(Notice::Refused(description)));
         } else {
             tracing::warn!("{description}");
         }
 
-        // Another node has taken over the peer's address, and the next attempt may already have the new address.
-        let is_misdirected = matches!(error, LinkError::RefusedBy { refusal: Refusal::Node(_), .. });
+        // One of the two nodes has an outdated address, and may already have the new address at the next attempt.
+        let is_misdirected =
+            matches!(error, LinkError::RefusedBy { refusal: Refusal::Node(_) | Refusal::Unconfirmed, .. });
         self.disconnect(now, link, refused && !is_misdirected);
     }
 
-    pub(super) fn retire(&mut self, now: Instant, node: NodeId) {
+    pub(super) fn handle_retire(&mut self, now: Instant, node: NodeId, reply: RetireReply) {
+        self.retire(now, node);
+
+        match self.host.cx.check_running() {
+            Ok(()) => self.host.links.retired.reply_when_durable(&mut self.host.cx, reply),
+            Err(reason) => self.host.cx.answer(Answer::CloseGroup(reply, Err(reason))),
+        }
+    }
+
+    fn retire(&mut self, now: Instant, node: NodeId) {
         if node == self.host.cx.config.node || !self.host.links.retired.insert(node) {
             return;
         }

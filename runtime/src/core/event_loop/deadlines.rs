@@ -19,6 +19,7 @@ impl Core {
         if heartbeat {
             self.next_heartbeat = self.host.cx.heartbeat_after(now);
             self.host.links.checksums.clear();
+            self.expire_held(now);
         }
         if self.host.cx.phase == Phase::Failed {
             // A core whose log failed still sends the heartbeats of the node's other cores. Its connections are checked

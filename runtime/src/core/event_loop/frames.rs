@@ -5,6 +5,7 @@ use crate::core::ids::{LinkId, Row};
 use crate::core::operations::reads::{reject_reads_before_snapshot, reject_unservable_read};
 use crate::core::operations::removal::{is_from_former_member, note_removal};
 use crate::core::transport::accepted::RemoteCore;
+use crate::core::transport::confirmation::HELD_BYTES_MAX;
 use crate::core::transport::error::LinkError;
 use crate::core::transport::handshake::{HANDSHAKE_BYTES_MAX, RECEIVED_BYTES_MAX};
 use crate::core::transport::{Accepted, DialState};
@@ -25,8 +26,11 @@ impl Core {
         let Some(mut decoder) = self.host.links.take_decoder(link) else { return };
         self.host.links.note_received(now, link, lent.as_ref().map_or(0, PartialFrame::added) + bytes.len());
         // A peer that has not completed the handshake must not make this node buffer more than a handshake frame.
-        let up = matches!(self.host.links.accepted_state(link), Some(Accepted::Up { .. }));
-        let frame_bytes_max = if up { RECEIVED_BYTES_MAX } else { HANDSHAKE_BYTES_MAX };
+        let frame_bytes_max = match self.host.links.accepted_state(link) {
+            Some(Accepted::Up { .. }) => RECEIVED_BYTES_MAX,
+            Some(Accepted::Held { .. }) => HELD_BYTES_MAX,
+            _ => HANDSHAKE_BYTES_MAX,
+        };
         let mut reader = std::mem::take(&mut self.host.links.reader);
         let mut each = |frame: Frame<'_>, buffer: Option<&FrameBuffer>| {
             self.handle_frame(now, link, &frame, buffer.map(|buffer| &buffer.bytes), &mut reader)?;
@@ -45,7 +49,7 @@ impl Core {
         }
     }
 
-    fn handle_frame(
+    pub(super) fn handle_frame(
         &mut self,
         now: Instant,
         link: LinkId,
@@ -78,6 +82,7 @@ impl Core {
                     Some(Purpose::Heartbeats) => self.host.liveness().dispatch_heartbeats(now, link, from, frame),
                     None => Err(LinkError::OutOfPlace(kind)),
                 },
+                (Some(Accepted::Held { from }), _) => self.handle_held_frame(link, from, frame),
                 (_, kind) => Err(LinkError::OutOfPlace(kind)),
             }
         } else {
@@ -93,6 +98,9 @@ impl Core {
                         _ => {}
                     }
                     Err(LinkError::RefusedBy { node, refusal })
+                }
+                (Some((node, _, DialState::Up { .. })), FrameKind::Refusal) => {
+                    Err(LinkError::RefusedBy { node, refusal: Refusal::read(frame.body)? })
                 }
                 (_, kind) => Err(LinkError::OutOfPlace(kind)),
             }

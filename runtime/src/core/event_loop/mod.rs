@@ -1,6 +1,7 @@
 //! The event loop of a core. [`Core`] owns all components, dispatches each input to them, and calls them in order at the end of a
 //! turn. An operation that involves several components is written here, so that no component has to call another.
 
+mod confirmation;
 mod connections;
 mod deadlines;
 mod frames;
@@ -41,6 +42,7 @@ use crate::core::readers::following::Following;
 use crate::core::snapshot::Snapshots;
 use crate::core::status::StatusQueries;
 use crate::core::tracer::Tracer;
+use crate::core::transport::Accepted;
 use crate::group::{Responses, StateMachineFactory};
 use crate::request::{Reply, Request};
 use crate::trace::Trace;
@@ -99,6 +101,8 @@ pub struct Core {
     pub(super) deferred: DeferredRequests,
     durability: DurabilityChecks,
     following: Following,
+    /// The held connections whose identity has become durable in this turn.
+    releases: Vec<LinkId>,
     shutdowns: Vec<Reply<()>>,
     /// Whether a shutdown waits only for the writes that the log has already started.
     is_flushing: bool,
@@ -160,6 +164,7 @@ impl Core {
             deferred: DeferredRequests::default(),
             durability: DurabilityChecks::default(),
             following: Following::default(),
+            releases: Vec::new(),
             shutdowns: Vec::new(),
             is_flushing: false,
             responses: Responses::default(),
@@ -406,6 +411,20 @@ impl Core {
     #[must_use]
     pub fn carries_bulk_data(&self, link: LinkId) -> bool {
         self.host.links.purpose(link) == Some(Purpose::Snapshots)
+    }
+
+    /// Returns whether the bytes that the core has just received on a dialled connection were an acceptable welcome. A
+    /// driver that has several addresses for the peer should keep dialling that address for as long as it works.
+    #[must_use]
+    pub fn has_reached(&self, link: LinkId) -> bool {
+        self.host.links.last_welcomed == Some(link)
+    }
+
+    /// Returns whether the core handles the frames of an accepted connection, for tests that depend on what it has recorded.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_accepted(&self, link: LinkId) -> bool {
+        matches!(self.host.links.accepted_state(link), Some(Accepted::Up { .. }))
     }
 
     /// Lends the buffer of the frame that is arriving on `link`, if that frame lacks at least `missing_min` bytes. Receiving into

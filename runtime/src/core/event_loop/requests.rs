@@ -271,7 +271,7 @@ impl Core {
             Request::Named { node } => {
                 self.host.links.add_peer_if_known(&mut self.host.cx, node);
             }
-            Request::Retire { node } => self.retire(now, node),
+            Request::Retire { node, reply } => self.handle_retire(now, node, reply),
             Request::Drain { draining } => {
                 self.leadership.draining.requested = draining;
                 self.leadership.update_draining(

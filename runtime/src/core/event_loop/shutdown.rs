@@ -47,7 +47,8 @@ impl Core {
 
     /// Fails the requests whose records will never become durable, whether or not those records are in a batch yet.
     fn fail_unrecorded(&mut self, reason: Unavailable, not_created: CreateGroupError) {
-        let waiting: Vec<Waiting> = self.lifecycle.take_unrecorded().chain(self.host.log.durable.drain()).collect();
+        let unrecorded = self.lifecycle.take_unrecorded().chain(self.host.links.retired.take_unrecorded());
+        let waiting: Vec<Waiting> = unrecorded.chain(self.host.log.durable.drain()).collect();
         for waiting in waiting {
             match waiting {
                 Waiting::Creation(creation) => {
@@ -61,6 +62,7 @@ impl Core {
                     let error = RemoveError::Unavailable(reason);
                     self.host.cx.outputs.extend([Answer::RemoveGroup(reply, Err(error))]);
                 }
+                Waiting::Retirement(reply) => self.host.cx.outputs.extend([Answer::CloseGroup(reply, Err(reason))]),
                 Waiting::Compacted(reply) => {
                     self.host.cx.outputs.extend([Answer::Compact(reply, Err(reason.into()))]);
                 }

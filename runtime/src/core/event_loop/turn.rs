@@ -29,6 +29,9 @@ impl Core {
     }
 
     fn finish_turn(&mut self, may_defer_write: bool) -> bool {
+        if self.host.links.has_held() {
+            self.advance_held();
+        }
         if !self.deferred.is_empty() {
             self.resume_deferred();
         }
@@ -106,7 +109,7 @@ impl Core {
     fn run_steps_that_record(&mut self) {
         self.host.log.wal.select_share(Share::Replicas);
         self.host.log.record_losses();
-        self.host.links.retired.record(&mut self.host.log.wal);
+        self.host.links.retired.record(&mut self.host.cx, &mut self.host.log);
         self.host.links.record_provisional(&mut self.host.log.wal);
         self.lifecycle.record_restarts(&self.host.cx, &self.host.replicas, &mut self.host.log);
         self.lifecycle.record_removals(&self.host.replicas, &mut self.host.log);
@@ -168,6 +171,7 @@ impl Core {
                     self.host.cx.answer(Answer::RemoveGroup(reply, Ok(())));
                 }
                 Waiting::Peer(link) => self.peer_recorded(now, link),
+                Waiting::Retirement(reply) => self.host.cx.answer(Answer::CloseGroup(reply, Ok(()))),
                 Waiting::Compacted(reply) => self.host.cx.answer(Answer::Compact(reply, Ok(()))),
                 Waiting::Arrival(id) => self.lifecycle.arrival_recorded(&mut self.host.cx, id),
                 Waiting::MovedIn(id) => self.lifecycle.moved_in(&mut self.host.cx, &self.host.log.wal, id),

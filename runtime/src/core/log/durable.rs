@@ -5,7 +5,7 @@ use crate::core::group::state::MoveId;
 use crate::core::ids::{LinkId, Row};
 use crate::core::machine::OpenedMachine;
 use crate::outcome::{CompactError, CreateGroupError};
-use crate::request::{RemoveError, Reply};
+use crate::request::{RemoveError, Reply, Unavailable};
 use raftyard_raft::{Body, Configuration, GroupId, LogIndex, Member, Message, NodeId, Receipt, ReplicaId, Term};
 use raftyard_storage::wal::{BatchSeq, RecoveredGroup};
 use std::collections::VecDeque;
@@ -137,6 +137,8 @@ pub(in crate::core) enum Waiting {
     Compacted(CompactReply),
     /// The handshake with a peer continues, because its identity is recorded.
     Peer(LinkId),
+    /// The retirement of a node is confirmed.
+    Retirement(Reply<Result<(), Unavailable>>),
     /// A group has started to move to this core.
     Arrival(MoveId),
     /// This core's log holds the complete copy of a group that is moving here.

@@ -78,14 +78,13 @@ impl Links {
         }
     }
 
-    /// Whether a node with `cores` cores may open another connection. Each of its cores needs three connections, and one core needs
-    /// a fourth. Twice that number is allowed, because replaced connections may not have closed yet.
+    /// Whether a node with `cores` cores may open another connection.
     pub(in crate::core) fn has_capacity_for(&self, node: NodeId, cores: u16) -> bool {
         let known = self.accepted.values().filter(|accepted| match accepted.state {
-            Accepted::Silent { .. } => false,
+            Accepted::Silent { .. } | Accepted::Held { .. } => false,
             Accepted::Recording { from } | Accepted::Up { from } => from.node == node,
         });
-        known.count() < 6 * usize::from(cores) + 4
+        known.count() < connections_max(cores)
     }
 
     pub(in crate::core) fn accepted_at(&self, link: LinkId) -> Option<Instant> {
@@ -121,5 +120,12 @@ impl Links {
         }
 
         self.accepted.remove(&link);
+        self.held.remove(&link);
     }
+}
+
+/// Each core of a node needs three connections, and one core needs a fourth. Twice that number is allowed, because replaced
+/// connections may not have closed yet.
+pub(super) fn connections_max(cores: u16) -> usize {
+    6 * usize::from(cores) + 4
 }

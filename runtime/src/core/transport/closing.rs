@@ -26,7 +26,7 @@ impl Links {
             absent.remove(&out.node);
         }
         for accepted in self.accepted.values() {
-            if let Accepted::Recording { from } | Accepted::Up { from } = accepted.state {
+            if let Accepted::Recording { from } | Accepted::Held { from } | Accepted::Up { from } = accepted.state {
                 absent.remove(&from.node);
             }
         }
@@ -37,7 +37,7 @@ impl Links {
     pub(in crate::core) fn with(&self, node: NodeId) -> Vec<LinkId> {
         let dialled = self.out.iter().filter(|out| out.node == node && self.out_by_link.contains_key(&out.link));
         let accepted = self.accepted.iter().filter(|(_, accepted)| {
-            matches!(accepted.state, Accepted::Recording { from } | Accepted::Up { from } if from.node == node)
+            matches!(accepted.state, Accepted::Recording { from } | Accepted::Held { from } | Accepted::Up { from } if from.node == node)
         });
         dialled.map(|out| out.link).chain(accepted.map(|(link, _)| *link)).collect()
     }
@@ -70,6 +70,7 @@ impl Links {
         self.senders.clear();
         let closed = self.accepted.extract_if(.., |_, accepted| Some(accepted.purpose) != kept);
         outputs.extend(closed.map(|(link, _)| Output::Close(link)));
+        self.held.retain(|link, _| self.accepted.contains_key(link));
     }
 
     pub(super) fn retain_dialled(&mut self, stays: impl Fn(&OutLink) -> bool, outputs: &mut VecDeque<Output>) {

@@ -32,7 +32,7 @@ impl Links {
     /// Adds a node to the peers, with its recorded identity, and dials it.
     pub(super) fn add_peer(&mut self, node: NodeId, now: Instant, outputs: &mut VecDeque<Output>) {
         let peer = self.remembered.remove(&node).unwrap_or_default();
-        self.peers.insert(node, Peer { layout: None, ..peer });
+        self.peers.insert(node, Peer { layout: None, reached: None, ..peer });
         self.forget_routes(node);
         self.swept.1.remove(&node);
         self.dial_node(node, now, outputs);
@@ -62,7 +62,7 @@ impl Links {
         }
     }
 
-    /// The identity of a dialled peer is verified and durable, so messages can be sent.
+    /// A dialled peer has sent an acceptable welcome, so messages can be sent.
     pub(in crate::core) fn handle_dial_established(&mut self, now: Instant, link: LinkId) {
         if let Some(&index) = self.out_by_link.get(&link) {
             self.out[index].state = DialState::Up { since: now };
@@ -174,6 +174,8 @@ impl Links {
         out.spare = None;
 
         if !was_up {
+            let (node, link) = (out.node, out.link);
+            self.note_unreachable(node, link);
             self.handle_failed_dial(index);
             return None;
         }

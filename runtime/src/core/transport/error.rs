@@ -29,16 +29,25 @@ pub(in crate::core) enum LinkError {
     Outdated { node: NodeId },
     #[error("node {node} has opened too many connections to this core")]
     Crowded { node: NodeId },
+    #[error("node {node} has sent too much before its identity was confirmed; the connection will be retried")]
+    HeldTooMuch { node: NodeId },
 }
 
 impl LinkError {
-    /// Whether one side has retired the other. That is part of every orderly removal, so it is not an error.
-    pub(in crate::core) const fn is_retirement(self) -> bool {
-        matches!(
-            self,
-            LinkError::Refused { refusal: Refusal::Retired, .. }
-                | LinkError::RefusedBy { refusal: Refusal::Retired, .. }
-        )
+    /// The error for refusing the identity in a node's hello.
+    pub(in crate::core) const fn of_hello(node: NodeId, refusal: Refusal) -> LinkError {
+        match refusal {
+            Refusal::Outdated(_) => LinkError::Outdated { node },
+            refusal => LinkError::Refused { node, refusal },
+        }
+    }
+
+    /// The reason, if one side has refused the other.
+    pub(in crate::core) const fn refusal(self) -> Option<Refusal> {
+        match self {
+            LinkError::Refused { refusal, .. } | LinkError::RefusedBy { refusal, .. } => Some(refusal),
+            _ => None,
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use crate::core::log::Log;
 use crate::core::log::durable::Waiting;
 use crate::core::placement::CoreLayout;
 use crate::core::port::Output;
-use crate::wire::{FrameKind, Hello, Refusal, finish_frame, start_frame};
+use crate::wire::{FrameKind, Hello, Introduction, Refusal, finish_frame, start_frame};
 use raftyard_raft::NodeId;
 use raftyard_storage::incarnations::Lineage;
 use raftyard_storage::wal::{BatchSeq, StoreId, Wal, WalConfig};
@@ -34,9 +34,7 @@ pub(in crate::core) enum PeerCheck {
     /// The identity is durable, or the peer is [provisional](super::provisional).
     Known,
     Recording,
-    Foreign,
-    /// The peer runs on an older copy of its data directory. That applies to all its incarnations up to this number.
-    Outdated(u64),
+    Refused(Refusal),
     /// The current batch has no space to record the identity.
     Busy,
 }
@@ -95,10 +93,20 @@ impl Links {
     }
 
     /// Compares a peer's store id with the first store id seen for its node id, and its incarnation with the last incarnation
-    /// seen. Both are recorded durably before this core responds to the peer or accepts its messages. Neither a wiped disk nor an
-    /// older copy of the disk can therefore rejoin as the original node. If the disk has no space for the records, the peer is
-    /// accepted [provisionally](super::provisional).
-    pub(super) fn identify(
+    /// seen.
+    pub(super) fn check_identity(&self, node: NodeId, store: StoreId, start: Option<Lineage>) -> Result<(), Refusal> {
+        let Some(peer) = self.peers.get(&node) else { return Err(Refusal::Stranger) };
+        if peer.store.is_some_and(|(known, _)| known != store) {
+            return Err(Refusal::Store);
+        }
+
+        self.outdated(node, start).map_or(Ok(()), |seen| Err(Refusal::Outdated(seen)))
+    }
+
+    /// Records the store id and the incarnation of a [confirmed](super::confirmation) peer. Both are durable before this core
+    /// accepts its messages. Neither a wiped disk nor an older copy of the disk can therefore rejoin as the original node. If the
+    /// disk has no space for the records, the peer is accepted [provisionally](super::provisional).
+    pub(in crate::core) fn identify(
         &mut self,
         cx: &mut Context,
         log: &mut Log,
@@ -107,14 +115,11 @@ impl Links {
         start: Option<Lineage>,
         link: LinkId,
     ) -> PeerCheck {
-        let Some(peer) = self.peers.get(&node) else { return PeerCheck::Foreign };
-        if peer.store.is_some_and(|(known, _)| known != store) {
-            return PeerCheck::Foreign;
+        if let Err(refusal) = self.check_identity(node, store, start) {
+            return PeerCheck::Refused(refusal);
         }
-        if let Some(seen) = self.outdated(node, start) {
-            return PeerCheck::Outdated(seen);
-        }
-        let seen = peer.start.map(|(seen, _)| seen);
+
+        let seen = self.peers.get(&node).and_then(|peer| peer.start).map(|(seen, _)| seen);
         let stored = self.record_store(&mut log.wal, node, store);
         let recorded = stored.and_then(|stored| match start {
             Some(lineage) => Some(stored.max(self.record_incarnation(&mut log.wal, node, lineage.start)?)),
@@ -153,11 +158,12 @@ impl Links {
 
     /// Notifies a dialled node that it has a different data directory. An emptied node of a `Cluster` knows no peer
     /// that it could dial, so it has no other way to learn that.
-    pub(in crate::core) fn refuse_welcome(&self, cx: &mut Context, link: LinkId) {
+    pub(in crate::core) fn refuse_welcome(&self, cx: &mut Context, link: LinkId, introduction: Introduction) {
         let Some(out) = self.out_by_link.get(&link).map(|index| &self.out[*index]) else { return };
+        let version = introduction.speaks.min(self.wire_version);
 
         // A connection has at most one send in flight. If that is still the hello, the next dial notifies the node.
-        if self.affiliation.is_some() && out.version >= REFUSED_WELCOME_VERSION && out.spare.is_some() {
+        if self.affiliation.is_some() && version >= REFUSED_WELCOME_VERSION && out.spare.is_some() {
             self.reply(cx, link, FrameKind::Refusal, |body| Refusal::Store.write(body));
         }
     }
@@ -202,9 +208,9 @@ mod tests {
         };
         assert!(matches!(identify(5, false), PeerCheck::Recording));
         assert!(matches!(identify(5, false), PeerCheck::Recording), "not even for another connection");
-        assert!(matches!(identify(6, false), PeerCheck::Foreign));
+        assert!(matches!(identify(6, false), PeerCheck::Refused(Refusal::Store)));
         assert!(matches!(identify(5, true), PeerCheck::Known));
-        assert!(matches!(identify(6, false), PeerCheck::Foreign));
+        assert!(matches!(identify(6, false), PeerCheck::Refused(Refusal::Store)));
     }
 
     #[test]

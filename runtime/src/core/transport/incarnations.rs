@@ -4,7 +4,7 @@
 //! Such a node has unknowingly lost everything that it acknowledged since the copy was made, including votes. To detect this,
 //! each incarnation (start) of a node has a random name and a number higher than all earlier numbers. The number is on disk
 //! before the node contacts a peer ([`raftyard_storage::incarnations`]). A core records the name and the number, as it does the store
-//! id, before it responds to that node or accepts its messages. It also shares them with the other cores of its own node. A core
+//! id, after it has [confirmed](super::confirmation) that node and before it accepts its messages. It also shares them with the other cores of its own node. A core
 //! whose disk has no space for the record accepts the node [provisionally](super::provisional).
 //!
 //! A peer that later connects with a lower number, or with a different name for the recorded incarnation, is rejected with that
@@ -28,19 +28,18 @@
 //! A group whose only replica was on the node when the copy was made is kept, even if other nodes joined it later, because its
 //! data may exist on no other node.
 
-use super::handshake::PeerCheck;
+use super::confirmation::Process;
 use super::peers::Peer;
 use super::provisional::UNRECORDED;
 use super::{Links, MessageLayout};
 use crate::core::context::Context;
 use crate::core::ids::{CoreId, LinkId};
-use crate::core::log::Log;
 use crate::core::port::Output;
 use crate::request::Request;
-use crate::wire::Introduction;
+use crate::wire::{Introduction, Refusal};
 use raftyard_raft::NodeId;
 use raftyard_storage::incarnations::{Incarnation, Lineage, LogMark};
-use raftyard_storage::wal::{BatchSeq, StoreId, Wal};
+use raftyard_storage::wal::{BatchSeq, Wal};
 
 impl Links {
     pub(in crate::core) fn note_mark(&mut self, node: NodeId, mark: LogMark) {
@@ -49,31 +48,36 @@ impl Links {
         }
     }
 
-    /// Like [`identify`](Links::identify), but first checks that the peer's log has not been rolled back.
-    pub(in crate::core) fn check_peer(
-        &mut self,
-        cx: &mut Context,
-        log: &mut Log,
-        (node, store, boot): (NodeId, StoreId, u64),
+    /// Compares a peer's process with the data directory, the incarnation and the log mark that this core knows for its node.
+    pub(in crate::core) fn compare_with_record(
+        &self,
+        node: NodeId,
+        process: Process,
         introduction: Introduction,
-        link: LinkId,
-    ) -> PeerCheck {
+    ) -> Result<(), Refusal> {
+        let lineage = introduction.of(process.boot);
+        self.check_identity(node, process.store, lineage)?;
+
         let found = LogMark { start: introduction.start, batch: introduction.opened_at };
-        let lineage = introduction.of(boot);
-        let is_behind = |peer: &Peer| peer.store.is_some_and(|(known, _)| known == store) && found.lacks(peer.mark);
+        let is_behind =
+            |peer: &Peer| peer.store.is_some_and(|(known, _)| known == process.store) && found.lacks(peer.mark);
         if self.peers.get(&node).is_some_and(is_behind) {
-            return PeerCheck::Outdated(self.outdated(node, lineage).unwrap_or(found.start));
+            return Err(Refusal::Outdated(found.start));
         }
-        let identity = self.identify(cx, log, node, store, lineage, link);
-        if let (PeerCheck::Known | PeerCheck::Recording, Some(peer)) = (&identity, self.peers.get_mut(&node)) {
+        Ok(())
+    }
+
+    /// Notes the wire version in an acceptable handshake on `link`.
+    pub(in crate::core) fn note_version(&mut self, node: NodeId, link: LinkId, introduction: Introduction) {
+        if let Some(peer) = self.peers.get_mut(&node) {
             peer.wire_version = introduction.speaks;
         }
+
         if let Some(&index) = self.out_by_link.get(&link) {
             // The peer's entry may come from another connection, which an earlier process with a newer release has opened.
             let version = introduction.speaks.min(self.wire_version);
             (self.out[index].version, self.out[index].layout) = (version, MessageLayout::of(version));
         }
-        identity
     }
 
     /// If a node runs on an older copy of its data directory, returns the highest start number to which that applies.
@@ -136,7 +140,9 @@ mod tests {
     use super::*;
     use crate::core::log::mark::MARK_LAG;
     use crate::core::testing::TestHost;
+    use crate::core::transport::handshake::PeerCheck;
     use raftyard_storage::incarnations::BootIds;
+    use raftyard_storage::wal::StoreId;
 
     fn handshake(host: &mut TestHost, number: u64, boot: u64) -> PeerCheck {
         let lineage = Lineage::new(number, boot, BootIds::UNKNOWN);
@@ -154,10 +160,13 @@ mod tests {
     fn older_copy_of_a_directory_is_rejected_with_the_recorded_incarnation() {
         let mut host = TestHost::new();
         handshake(&mut host, 7, 70);
-        assert!(matches!(handshake(&mut host, 6, 60), PeerCheck::Outdated(7)));
-        assert!(matches!(handshake(&mut host, 7, 71), PeerCheck::Outdated(7)), "a copy that was started in its place");
-        assert!(!matches!(handshake(&mut host, 8, 80), PeerCheck::Outdated(_)));
-        assert!(matches!(handshake(&mut host, 7, 70), PeerCheck::Outdated(8)));
+        assert!(matches!(handshake(&mut host, 6, 60), PeerCheck::Refused(Refusal::Outdated(7))));
+        assert!(
+            matches!(handshake(&mut host, 7, 71), PeerCheck::Refused(Refusal::Outdated(7))),
+            "a copy that was started in its place"
+        );
+        assert!(!matches!(handshake(&mut host, 8, 80), PeerCheck::Refused(_)));
+        assert!(matches!(handshake(&mut host, 7, 70), PeerCheck::Refused(Refusal::Outdated(8))));
     }
 
     #[test]
@@ -193,6 +202,6 @@ mod tests {
         assert_eq!(told.iter().map(|(core, ..)| core.0).collect::<Vec<_>>(), [1, 2]);
         let mut other = TestHost::new();
         other.parts.links.learn_incarnation(&mut other.parts.cx, &mut other.parts.log.wal, told[0].1, told[0].2);
-        assert!(matches!(handshake(&mut other, 6, 60), PeerCheck::Outdated(7)));
+        assert!(matches!(handshake(&mut other, 6, 60), PeerCheck::Refused(Refusal::Outdated(7))));
     }
 }

@@ -6,6 +6,7 @@ pub(super) mod accepted;
 pub(super) mod bulk;
 mod calls;
 mod closing;
+pub(super) mod confirmation;
 mod dialling;
 pub(super) mod error;
 pub(super) mod handshake;
@@ -14,7 +15,7 @@ mod incarnations;
 pub(super) mod outbox;
 pub(super) mod peers;
 mod provisional;
-mod retired;
+pub(super) mod retired;
 mod routing;
 mod sending;
 #[cfg(test)]
@@ -36,6 +37,7 @@ use crate::wire::{
 };
 use accepted::Received;
 use bulk::Paused;
+use confirmation::Held;
 use hosting::Routes;
 use peers::Peer;
 use raftyard_raft::{GroupId, Instant, NodeId, Sender};
@@ -66,7 +68,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) enum DialState {
     /// Down, until it is dialled again.
     BackingOff { until: Instant },
-    /// Connecting, waiting for the handshake response, or waiting for the peer's identity to be durable.
+    /// Connecting, or waiting for the handshake response.
     Handshaking { until: Instant },
     /// Messages can be sent.
     Up { since: Instant },
@@ -80,7 +82,7 @@ enum Traffic {
     Bulk,
     Snapshots,
     Heartbeats,
-    /// Only a handshake, which reports the peer's number of cores.
+    /// Only a handshake, which shows the process at the peer's address and its number of cores.
     Probe,
 }
 
@@ -174,6 +176,8 @@ pub(super) enum Accepted {
     Silent { until: Instant },
     /// The peer is known, but its identity is not durable yet.
     Recording { from: Sender },
+    /// The peer was welcomed, but its frames wait until it is [confirmed](confirmation) and its identity is durable.
+    Held { from: Sender },
     /// Messages can be received.
     Up { from: Sender },
 }
@@ -208,6 +212,10 @@ pub(super) struct Links {
     /// connection or a peer's number of cores changes.
     routes: Routes,
     accepted: BTreeMap<LinkId, InLink>,
+    /// The connections in `accepted` whose state is [`Accepted::Held`].
+    held: BTreeMap<LinkId, Held>,
+    /// The dialled connection whose welcome was accepted last.
+    pub(super) last_welcomed: Option<LinkId>,
     /// The established message connections in `accepted`, by the core that dialled them, oldest first. No list is
     /// empty.
     senders: FxHashMap<(NodeId, CoreId), Vec<LinkId>>,
@@ -289,6 +297,8 @@ impl Links {
             out_by_link: FxHashMap::default(),
             routes: Box::new(std::array::from_fn(|_| Default::default())),
             accepted: BTreeMap::new(),
+            held: BTreeMap::new(),
+            last_welcomed: None,
             senders: FxHashMap::default(),
             disconnected: FxHashSet::default(),
             dialled: 0,

@@ -1,6 +1,7 @@
 //! The other nodes that this core knows: when a node becomes a peer, and when it is forgotten.
 
 use super::Links;
+use super::confirmation::Process;
 use crate::core::context::{Context, Phase};
 use crate::core::group::ReplicaTable;
 use crate::core::group::state::ReplicaState;
@@ -22,6 +23,10 @@ pub(in crate::core) struct Peer {
     pub(in crate::core) layout: Option<CoreLayout>,
     /// The random name of the process that last connected.
     pub(in crate::core) boot: u64,
+    /// The process that has last sent a welcome from its address.
+    pub(super) reached: Option<Process>,
+    /// The process that has last claimed to be this peer while another process responded at its address.
+    pub(super) duplicate: Option<Process>,
     /// Its data directory, and the batch of this core's log that records it.
     pub(in crate::core) store: Option<(StoreId, BatchSeq)>,
     /// Its last known incarnation, and the batch that records that.
@@ -112,6 +117,7 @@ mod tests {
     use crate::core::transport::Links;
     use crate::core::transport::handshake::PeerCheck;
     use crate::request::Request;
+    use crate::wire::Refusal;
     use raftyard_raft::{GroupId, NodeId};
     use raftyard_storage::wal::StoreId;
     use std::sync::Arc;
@@ -191,7 +197,7 @@ mod tests {
                 None,
                 LinkId::accepted(2)
             ),
-            PeerCheck::Foreign
+            PeerCheck::Refused(Refusal::Store)
         ));
     }
 
@@ -215,7 +221,7 @@ mod tests {
                 None,
                 LinkId::accepted(1)
             ),
-            PeerCheck::Foreign
+            PeerCheck::Refused(Refusal::Store)
         ));
         assert!(matches!(
             host.parts.links.identify(

@@ -220,14 +220,8 @@ fn message_layout_follows_the_welcome_of_its_own_connection() {
     for (welcome, late_hello, layout) in [(old, new, MessageLayout::Plain), (new, old, MessageLayout::WideHeads)] {
         parts.links.dial(index, Instant(0), &mut VecDeque::new());
         let link = parts.links.out[index].link;
-        parts.links.check_peer(&mut parts.cx, &mut parts.log, (NodeId(2), StoreId(5), 2), welcome, link);
-        parts.links.check_peer(
-            &mut parts.cx,
-            &mut parts.log,
-            (NodeId(2), StoreId(5), 1),
-            late_hello,
-            LinkId::accepted(1),
-        );
+        parts.links.note_version(NodeId(2), link, welcome);
+        parts.links.note_version(NodeId(2), LinkId::accepted(1), late_hello);
         parts.links.handle_dial_established(Instant(0), link);
         assert_eq!(parts.links.out[index].layout, layout);
     }

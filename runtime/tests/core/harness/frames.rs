@@ -4,12 +4,13 @@ use super::requests::member;
 use raftyard_raft::{
     Base, Body, Configuration, Entry, EntryKind, GroupId, LogIndex, LogPosition, Message, NodeId, ReplicaId, Term,
 };
-use raftyard_runtime::core::port::CoreId;
+use raftyard_runtime::core::port::{CoreId, Input};
+use raftyard_runtime::request::Request;
 use raftyard_runtime::wire::{
-    BatchWriter, FrameKind, Hello, Introduction, Purpose, ReplacementAnswer, SnapshotBegin, SnapshotChunk, SnapshotEnd,
-    TransferId, finish_frame, format_descriptor, start_frame,
+    BatchWriter, Frame, FrameKind, Hello, Introduction, Purpose, ReplacementAnswer, SnapshotBegin, SnapshotChunk,
+    SnapshotEnd, TransferId, Welcome, finish_frame, format_descriptor, start_frame,
 };
-use raftyard_storage::incarnations::BootIds;
+use raftyard_storage::incarnations::{BootIds, Lineage};
 use raftyard_storage::wal::StoreId;
 use std::sync::Arc;
 
@@ -65,6 +66,20 @@ pub(crate) fn hello_body(purpose: Purpose) -> Hello {
 
 pub(crate) fn hello(purpose: Purpose, to_core: CoreId) -> Vec<u8> {
     encode(FrameKind::Hello, &[], |body| Hello { to_core, ..hello_body(purpose) }.write(body))
+}
+
+/// Tells a core that another core of its node has confirmed the process that sends [`hello`], which saves the probe.
+pub(crate) fn confirmation() -> Input<'static> {
+    let lineage = Lineage::new(1, 1, BootIds::UNKNOWN).expect("the start has a number");
+    Input::Mail(Request::Met { node: NodeId(2), lineage: Box::new(lineage) })
+}
+
+/// Returns the welcome of the process that sends this hello.
+pub(crate) fn welcome_of(hello: &[u8]) -> Vec<u8> {
+    let (frame, _) = Frame::parse(hello, hello.len()).expect("a frame").expect("a complete frame");
+    let Hello { node, core, cores, store, boot, .. } = Hello::read(frame.body).expect("a hello");
+
+    encode(FrameKind::Welcome, frame.payload, |body| Welcome { node, core, cores, store, boot }.write(body))
 }
 
 /// Like `hello`, but with a startup number. `earlier_boots` contains the boot ids of the earlier startups, oldest first.

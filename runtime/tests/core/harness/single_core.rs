@@ -284,9 +284,35 @@ impl SingleCore {
 
     /// Makes the core accept a connection from node 2, and completes its handshake.
     pub(crate) fn connect_peer(&mut self, purpose: Purpose) -> LinkId {
+        self.input(frames::confirmation());
+
         let link = self.accept();
         self.receive(link, &frames::hello(purpose, CoreId(0)));
         link
+    }
+
+    /// Lets the process that sends `hello` respond at its node's address to all pending dials, and then closes those connections.
+    pub(crate) fn answer_dials(&mut self, hello: &[u8]) {
+        let links = self.welcome_dials(hello);
+        links.into_iter().for_each(|link| self.input(Input::LinkDown(link)));
+    }
+
+    /// Like `answer_dials`, but returns the connections instead of closing them. The core must have a single peer.
+    pub(crate) fn welcome_dials(&mut self, hello: &[u8]) -> Vec<LinkId> {
+        let before = std::mem::replace(&mut self.peer().dial_response, DialResponse::Accept);
+
+        // The limit exceeds the pause after a refusal.
+        for _ in 0..600 {
+            self.advance(Duration::from_millis(10));
+            if !self.peer().dialled.is_empty() {
+                break;
+            }
+        }
+        self.peer().dial_response = before;
+
+        let links = std::mem::take(&mut self.peer().dialled);
+        links.iter().for_each(|link| self.receive(*link, &frames::welcome_of(hello)));
+        links
     }
 
     /// Delivers bytes to the core, and runs the core until it is idle.

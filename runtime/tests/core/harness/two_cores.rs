@@ -135,8 +135,10 @@ impl TwoCores {
         self.cluster.request(addr(core), request)
     }
 
-    /// Makes a core accept a connection.
+    /// Makes a core accept a connection from node 2, whose process it has confirmed.
     pub(crate) fn accept(&mut self, core: CoreId) -> LinkId {
+        self.input(core, super::frames::confirmation());
+        self.settle();
         self.cluster.accept(addr(core))
     }
 

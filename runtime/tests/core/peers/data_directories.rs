@@ -8,7 +8,7 @@ use raftyard_runtime::CoreConfig;
 use raftyard_runtime::core::port::{CoreId, Input, Notice};
 use raftyard_runtime::group::{GroupConfig, RoleName};
 use raftyard_runtime::request::{CreateGroupError, Request};
-use raftyard_runtime::wire::{FrameKind, Refusal, Welcome};
+use raftyard_runtime::wire::{FrameKind, Purpose, Refusal, Welcome};
 use raftyard_storage::wal::StoreId;
 use std::time::Duration;
 
@@ -89,10 +89,10 @@ fn accepts(sim: &mut SingleCore, number: u64, boot: u64) -> bool {
 
 /// Like `accepts`, but node 2 also sends the names of its earlier startups.
 fn accepts_with_history(sim: &mut SingleCore, number: u64, before: &[u64], boot: u64) -> bool {
-    let link = sim.accept();
-    sim.receive(link, &frames::hello_with_startup(number, before, boot));
-    sim.settle();
-    !sim.peer().closed.contains(&link)
+    let (link, hello) = (sim.accept(), frames::hello_with_startup(number, before, boot));
+    sim.receive(link, &hello);
+    sim.answer_dials(&hello);
+    sim.core().has_accepted(link)
 }
 
 #[test]
@@ -147,6 +147,7 @@ fn a_node_stops_communicating_when_its_directory_is_reported_outdated() {
 #[test]
 fn a_peer_is_not_trusted_before_its_directory_is_verified() {
     let mut sim = SingleCore::new(config());
+    sim.connect_peer(Purpose::Heartbeats);
     sim.peer().dial_response = DialResponse::Accept;
     (1..9).for_each(|group| sim.create_group_with(group, &[1, 2]).expect("a new group"));
     let mut welcome = |store, cores| {

@@ -4,8 +4,8 @@ use crate::harness::{DialResponse, EIO, SingleCore, config, frames};
 use raftyard_raft::NodeId;
 use raftyard_runtime::CoreConfig;
 use raftyard_runtime::core::Directory;
-use raftyard_runtime::core::port::{CoreId, Input, LinkId};
-use raftyard_runtime::request::Request;
+use raftyard_runtime::core::port::{CoreId, LinkId};
+use raftyard_runtime::request::{Request, Unavailable};
 use raftyard_runtime::wire::{Frame, FrameKind, Hello, Introduction, Purpose, Refusal};
 use raftyard_storage::incarnations::BootIds;
 use raftyard_storage::sim::FaultTarget;
@@ -17,7 +17,7 @@ const PEER: NodeId = NodeId(2);
 /// The log marks the record of a node's startup with the highest bit of its id.
 const LARGE: NodeId = NodeId(1 << 63 | PEER.0);
 
-fn hello(store: u128) -> Vec<u8> {
+pub(super) fn hello(store: u128) -> Vec<u8> {
     hello_of(PEER, store)
 }
 
@@ -27,10 +27,29 @@ fn hello_of(node: NodeId, store: u128) -> Vec<u8> {
     frames::encode(FrameKind::Hello, &payload, |body| hello.write(body))
 }
 
+/// Connects a process that also responds at its node's address.
 fn connect(sim: &mut SingleCore, hello: &[u8]) -> Result<LinkId, Refusal> {
+    match send_hello(sim, hello) {
+        Ok(link) => {
+            sim.answer_dials(hello);
+            assert!(sim.core().has_accepted(link));
+            Ok(link)
+        }
+        Err(Refusal::Unconfirmed) => {
+            sim.answer_dials(hello);
+            send_hello(sim, hello)
+        }
+        Err(refusal) => Err(refusal),
+    }
+}
+
+/// Opens a connection, and returns the core's first response.
+pub(super) fn send_hello(sim: &mut SingleCore, hello: &[u8]) -> Result<LinkId, Refusal> {
     let link = sim.accept();
+    sim.peer().received.clear();
     sim.receive(link, hello);
-    let response = sim.peer().received.pop().expect("the core replies");
+
+    let response = sim.peer().received.remove(0);
     let (frame, _) = Frame::parse(&response, response.len()).expect("a frame").expect("a complete frame");
     if frame.kind == FrameKind::Welcome { Ok(link) } else { Err(Refusal::read(frame.body).expect("a reason")) }
 }
@@ -39,8 +58,7 @@ fn connect(sim: &mut SingleCore, hello: &[u8]) -> Result<LinkId, Refusal> {
 fn a_retired_node_is_disconnected_and_stays_out_after_a_restart() {
     let mut sim = SingleCore::new(CoreConfig { peers: vec![PEER], ..config() });
     let link = connect(&mut sim, &hello(5)).expect("the node is a peer");
-    sim.input(Input::Mail(Request::Retire { node: PEER }));
-    sim.settle();
+    assert_eq!(sim.call(|reply| Request::Retire { node: PEER, reply }), Ok(()));
     assert!(sim.peer().closed.contains(&link));
     sim.create_group_with(1, &[1, PEER.0]).expect("other members may have created it before");
     sim.peer().dial_response = DialResponse::Accept;
@@ -52,6 +70,37 @@ fn a_retired_node_is_disconnected_and_stays_out_after_a_restart() {
             sim.shut_down();
         }
         sim.restart();
+    }
+}
+
+#[test]
+fn a_retirement_is_confirmed_only_when_it_is_durable() {
+    let mut sim = SingleCore::new(config());
+    sim.hold_disk = true;
+
+    let requests = [(); 2].map(|()| {
+        let request = sim.request(|reply| Request::Retire { node: PEER, reply });
+        sim.settle();
+        request
+    });
+    assert!(requests.iter().all(|request| !request.has_message()), "a repeated request waits too");
+
+    sim.hold_disk = false;
+    sim.settle();
+    assert_eq!(requests.map(|request| request.try_recv().ok()), [Some(Ok(())); 2]);
+
+    sim.restart();
+    assert_eq!(connect(&mut sim, &hello(5)), Err(Refusal::Retired));
+}
+
+#[test]
+fn a_retirement_fails_if_it_cannot_be_written() {
+    let mut sim = SingleCore::new(config());
+    sim.settle();
+    sim.disk().inject_fault(FaultTarget::Write, 0, EIO);
+
+    for _ in 0..2 {
+        assert_eq!(sim.call(|reply| Request::Retire { node: PEER, reply }), Err(Unavailable::WalFailed));
     }
 }
 
@@ -103,8 +152,7 @@ fn an_emptied_node_with_a_large_id_stays_out_after_a_restart() {
 fn retiring_a_large_id_does_not_mark_another_node_as_outdated() {
     let mut sim = SingleCore::new(config());
     assert_eq!(connect(&mut sim, &hello_of(PEER, 5)).map(drop), Ok(()));
-    sim.input(Input::Mail(Request::Retire { node: LARGE }));
-    sim.settle();
+    assert_eq!(sim.call(|reply| Request::Retire { node: LARGE, reply }), Ok(()));
     sim.restart();
     assert_eq!(
         [PEER, LARGE].map(|node| connect(&mut sim, &hello_of(node, 5)).map(drop)),

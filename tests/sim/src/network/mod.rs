@@ -31,6 +31,8 @@ pub(crate) struct Connection {
     pub(crate) open: bool,
     /// The purpose in its hello.
     purpose: Purpose,
+    /// Whether the accepting core has recorded the caller.
+    is_accepted: bool,
 }
 
 #[derive(Debug, Default)]
@@ -78,6 +80,7 @@ impl Net {
             blocked: Default::default(),
             open: true,
             purpose: Purpose::default(),
+            is_accepted: false,
         });
         position
     }

@@ -38,13 +38,6 @@ impl World {
         let Some((connection, side)) = self.net.find(node, core, incarnation, link) else { return Ok(()) };
         let is_unreliable = self.now < self.net.unreliable_until;
         for frame in frames(&buffer) {
-            if kind(frame) == FrameKind::Welcome as u8 {
-                // A node records the caller's store id before it sends the welcome.
-                let caller = self.net.connections[connection].ends[1 - side].node;
-                self.nodes[caller].known_by.insert(node);
-                let now = self.now;
-                self.nodes[caller].seen_by.entry(node).or_insert(now);
-            }
             let to = self.net.connections[connection].ends[1 - side].node;
             let purpose = hello_purpose(frame).unwrap_or(self.net.connections[connection].purpose);
             self.net.connections[connection].purpose = purpose;
@@ -147,8 +140,26 @@ impl World {
         let held = std::mem::take(&mut self.net.connections[connection].blocked[side]);
         let held = if held.is_empty() { bytes } else { [held, bytes].concat() };
         self.deliver_to_end(connection, side, |link| Input::Bytes { link, bytes: &held });
+        if side == 1 && !self.net.connections[connection].is_accepted {
+            self.note_acceptance(connection);
+        }
         if self.in_storm && self.rng.chance(5) {
             self.deliver_to_end(connection, side, |_| Input::Behind);
+        }
+    }
+
+    /// Notes when a core starts to handle the frames of a connection, which shows that it has recorded the caller.
+    fn note_acceptance(&mut self, connection: usize) {
+        let [caller, end] = self.net.connections[connection].ends;
+        let cores = self.nodes[end.node].core.as_ref().filter(|_| self.is_running(end.node, end.incarnation));
+        if !cores.is_some_and(|cores| cores.cores[end.core].has_accepted(end.link)) {
+            return;
+        }
+
+        self.net.connections[connection].is_accepted = true;
+        self.nodes[caller.node].known_by.insert(end.node);
+        if self.nodes[caller.node].incarnation == caller.incarnation {
+            self.nodes[caller.node].seen_by.entry(end.node).or_insert(self.now);
         }
     }
 

@@ -5,6 +5,7 @@ use crate::faults::CALM;
 use crate::network::kind;
 use crate::node::SimNode;
 use crate::world::{Event, TICK, World};
+use asyncband::oneshot;
 use raftyard_raft::{GroupId, NodeId};
 use raftyard_runtime::core::port::Input;
 use raftyard_runtime::request::Request;
@@ -105,7 +106,7 @@ impl World {
     pub(crate) fn repeat_instructions(&mut self, node: usize) {
         if let Some(retired) = self.turnover.retired.filter(|_| !self.turnover.settled) {
             let retired = self.nodes[retired].id;
-            self.notify_cores(node, || Request::Retire { node: retired });
+            self.notify_cores(node, || Request::Retire { node: retired, reply: oneshot::channel().0 });
         }
         if self.turnover.draining.contains(&node) {
             self.drain(node, true);
