@@ -15,6 +15,11 @@ pub(super) const WITHOUT_IDS: Scenario = Scenario {
     run: without_ids,
 };
 
+/// Two of three members start without their disks while the third is away, and make the call. They must not create a second
+/// group, not even after the third has returned. With their disks back, the group has every acknowledged write.
+pub(super) const EMPTIED_MAJORITY: Scenario =
+    Scenario { name: "emptied majority", prepare: |shape, _| shape.needs_newest_wire = true, run: emptied_majority };
+
 const ALL: [usize; 4] = [0, 1, 2, SPARE];
 
 fn call(drill: &mut Drill, node: usize, nodes: &[usize]) -> oneshot::Receiver<Result<(), CreateOrJoinError>> {
@@ -83,12 +88,16 @@ fn without_ids(drill: &mut Drill) -> Result<(), String> {
     let late = drill.rng.index(3);
     check_silence(drill, late, &NODES)?;
     if drill.rng.chance(50) {
-        drill.isolate(late);
-    }
-    if drill.rng.chance(50) {
         others(late).into_iter().for_each(|node| drop(call(drill, node, &NODES)));
     }
-    others(late).into_iter().try_for_each(|node| host(drill, node, &NODES))?;
+
+    // Only the first founder needs a reply from every node.
+    let [first, second] = others(late);
+    host(drill, first, &NODES)?;
+    if drill.rng.chance(50) {
+        drill.isolate(late);
+    }
+    host(drill, second, &NODES)?;
     drill.write_under_faults(GROUP)?;
     drill.world.heal_network();
     if drill.rng.chance(50) {
@@ -109,4 +118,58 @@ fn without_ids(drill: &mut Drill) -> Result<(), String> {
     add(drill, node, 20)?;
     drill.write_under_faults(GROUP)?;
     drill.check_converged(GROUP, &ALL)
+}
+
+fn emptied_majority(drill: &mut Drill) -> Result<(), String> {
+    NODES.into_iter().try_for_each(|node| host(drill, node, &NODES))?;
+    drill.write_under_faults(GROUP)?;
+    drill.settle(GROUP, &NODES)?;
+
+    let intact = drill.rng.index(3);
+    let emptied = others(intact);
+    drill.wait_until("the intact node has recorded the others", |drill| {
+        emptied.iter().all(|node| drill.world.nodes[*node].known_by.contains(&intact))
+    })?;
+    if drill.rng.chance(50) {
+        drill.kill(intact)
+    } else {
+        drill.isolate(intact)
+    }
+
+    let volumes = emptied.map(|node| {
+        drill.kill(node);
+
+        let node = &mut drill.world.nodes[node];
+        let volume = (node.disk.copy(), node.machines.copy(), node.store);
+        node.lose_disk(&drill.world.shape, &mut drill.rng);
+        volume
+    });
+    emptied.into_iter().try_for_each(|node| drill.revive(node))?;
+    check_nothing_is_created(drill, emptied)?;
+
+    drill.world.heal_network();
+    drill.revive(intact)?;
+    check_nothing_is_created(drill, emptied)?;
+
+    emptied.into_iter().for_each(|node| drill.kill(node));
+    for (node, volume) in emptied.into_iter().zip(volumes) {
+        let restored = &mut drill.world.nodes[node];
+        (restored.disk, restored.machines, restored.store) = volume;
+        restored.lost = false;
+    }
+
+    // Until it has seen the original disks, the intact node reports the rejection of the empty ones.
+    drill.world.nodes[intact].corrupted = true;
+    emptied.into_iter().try_for_each(|node| drill.revive(node))?;
+    drill.write_under_faults(GROUP)?;
+    drill.check_converged(GROUP, &NODES)
+}
+
+fn check_nothing_is_created(drill: &mut Drill, emptied: [usize; 2]) -> Result<(), String> {
+    for node in emptied.repeat(2) {
+        let result = call(drill, node, &NODES);
+        let result = drill.receive(&result)?;
+        ensure(matches!(result, Some(Err(_))), || format!("node {} is empty, but gets {result:?}", node + 1))?;
+    }
+    Ok(())
 }

@@ -5,6 +5,7 @@
 //! faults still strike between its steps, and the checks that follow every turn of a storm apply here too.
 
 mod backups;
+mod copies;
 mod drill;
 mod engines;
 mod forcing;
@@ -80,8 +81,14 @@ const SCENARIOS: &[Scenario] = &[
 ];
 
 /// The scenarios that create and open replicas. They have their own range of numbers.
-const OPENING_SCENARIOS: &[Scenario] =
-    &[founding::WITHOUT_IDS, opening::GUESSED_TERM, opening::NO_TERM, opening::REPLAY];
+const OPENING_SCENARIOS: &[Scenario] = &[
+    copies::BESIDE_ORIGINALS,
+    founding::EMPTIED_MAJORITY,
+    founding::WITHOUT_IDS,
+    opening::GUESSED_TERM,
+    opening::NO_TERM,
+    opening::REPLAY,
+];
 /// The number of the first drill that runs one of [`OPENING_SCENARIOS`].
 pub(crate) const FIRST_OPENING_DRILL: u64 = 1_000_000_000;
 

@@ -78,6 +78,18 @@ impl World {
         })
     }
 
+    /// Copies a node's disk to a new host, whose index it returns. The copy has the node's id, but the other nodes keep
+    /// dialling the original. It is not started.
+    pub(crate) fn clone_node(&mut self, node: usize) -> usize {
+        let mut clone = SimNode::new(self.nodes[node].id, &self.shape, &mut self.rng);
+        (clone.copy, clone.store) = (Some(self.nodes[node].copied()), self.nodes[node].store);
+        clone.roll_back_disk();
+
+        self.nodes.push(clone);
+        self.log(|world| format!("node {} is a copy of node {}", world.nodes.len(), node + 1));
+        self.nodes.len() - 1
+    }
+
     fn restore(&mut self, node: usize) {
         self.crash(node, true);
         self.coverage.record("disk rolled back");
