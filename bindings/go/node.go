@@ -45,8 +45,7 @@ func (node *Node) SetPeer(id uint64, address string) error {
 	}, address)
 }
 
-// RetirePeer permanently bans a node that was removed from all groups. A crash can lose the ban, so repeat the call after
-// every start.
+// RetirePeer permanently bans a node that was removed from all groups. It returns when the ban is durable.
 func (node *Node) RetirePeer(id uint64) error {
 	return node.use(func(n *C.raftyard_node) C.raftyard_code { return C.raftyard_node_retire_peer(n, u64(id)) })
 }

@@ -8,7 +8,7 @@ use crate::wire::Refusal;
 use raftyard_raft::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Mutex, MutexGuard, OnceLock};
 
 /// Maximum number of nodes whose last handshake is remembered.
 const HANDSHAKES_MAX: usize = 1024;
@@ -47,6 +47,7 @@ pub struct Affiliation {
     state: Mutex<State>,
     /// A copy of the identity in the credentials, which every forwarded request reads.
     identity: AtomicU64,
+    is_greeting: OnceLock<fn(&[u8]) -> bool>,
 }
 
 #[derive(Debug, Default)]
@@ -99,6 +100,16 @@ impl Affiliation {
     /// Rejects the handshakes of these nodes as retired. Unlike a request, this works before the cores start.
     pub fn ban(&self, nodes: impl IntoIterator<Item = NodeId>) {
         self.state().banned.extend(nodes);
+    }
+
+    /// Lets a peer that this node cannot dial send the calls that `is_greeting` selects, because they name its address.
+    /// All other frames of such a peer wait until this node has reached it.
+    pub fn accept_greetings(&self, is_greeting: fn(&[u8]) -> bool) {
+        self.is_greeting.get_or_init(|| is_greeting);
+    }
+
+    pub(crate) fn is_greeting(&self, call: &[u8]) -> bool {
+        self.is_greeting.get().is_some_and(|is_greeting| is_greeting(call))
     }
 
     /// Returns the identity in this node's credentials, without taking a lock.

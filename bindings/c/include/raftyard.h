@@ -1488,8 +1488,8 @@ raftyard_code raftyard_node_subscribe_missing_peers(const struct raftyard_node *
                                                     const struct raftyard_queue *queue,
                                                     uint64_t token);
 
-// Permanently bans a node that was removed from all groups. A crash can lose the ban, so repeat the call after every
-// start.
+// Permanently bans a node that was removed from all groups. Blocks until the ban is durable, so do not call this
+// from a callback.
 raftyard_code raftyard_node_retire_peer(const struct raftyard_node *node, uint64_t peer);
 
 // Passes a peer's TCP connection to a core of a node with the option `external_listener`. You may have peeked at the

@@ -211,11 +211,11 @@ pub extern "C" fn raftyard_node_subscribe_missing_peers(
     })
 }
 
-/// Permanently bans a node that was removed from all groups. A crash can lose the ban, so repeat the call after every
-/// start.
+/// Permanently bans a node that was removed from all groups. Blocks until the ban is durable, so do not call this
+/// from a callback.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_node_retire_peer(node: Option<&Node>, peer: u64) -> Code {
-    guard(|| required("node", node)?.groups().map(|node| node.retire_node(NodeId(peer))))
+    guard(|| Ok(required("node", node)?.groups()?.retire_node(NodeId(peer))?))
 }
 
 /// Passes a peer's TCP connection to a core of a node with the option `external_listener`. You may have peeked at the

@@ -75,6 +75,13 @@ impl Local {
         self.affiliation.get_or_init(Arc::default).set_credentials(credentials);
     }
 
+    /// Selects the calls that a peer may send before this node knows its address.
+    pub(crate) fn accept_greetings(&self, is_greeting: fn(&[u8]) -> bool) {
+        if let Some(affiliation) = self.affiliation.get() {
+            affiliation.accept_greetings(is_greeting);
+        }
+    }
+
     /// The peers whose handshakes with this node have failed.
     pub(crate) fn conflicts(&self) -> BTreeMap<NodeId, Conflict> {
         self.affiliation.get().map(|affiliation| affiliation.conflicts()).unwrap_or_default()

@@ -195,7 +195,8 @@ impl Membership {
             let (mut applied, mut unsaved) = (None, false);
             while let Some(topology) = self.topology() {
                 if applied.replace(topology.epoch) != Some(topology.epoch) {
-                    topology.removed.iter().for_each(|id| node.retire_node(NodeId(*id)));
+                    // The bans need not be durable, because they are repeated after every start.
+                    topology.removed.iter().for_each(|id| drop(node.begin_retire_node(NodeId(*id))));
                     let own = topology.nodes.get(&node.id().0);
                     node.set_draining(own.is_some_and(|own| own.state != NodeState::Active));
                 }

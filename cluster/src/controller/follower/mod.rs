@@ -249,7 +249,7 @@ impl CatalogFollower {
         self.doubt_nodes(&changes.alive, notes);
         for node in self.peers.take_banned(&changes.alive) {
             self.addresses.remove(node);
-            router.node().retire_node(node);
+            drop(router.node().begin_retire_node(node));
         }
     }
 

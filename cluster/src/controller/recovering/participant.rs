@@ -50,7 +50,7 @@ impl Participant {
     async fn begin_round(&self, lost: BTreeSet<NodeId>) -> CallResult<u64> {
         let router = self.catalog.router();
         for node in &lost {
-            router.node().retire_node(*node);
+            drop(router.node().begin_retire_node(*node));
         }
 
         let token = router.environment().nonce();
