@@ -3,8 +3,8 @@
 use crate::unpack;
 use raftyard_testkit::processes::ProcessCluster;
 use raftyard_testkit::{eventually, free_addresses, wait_until};
-use redis::cluster::{ClusterClient, ClusterConnection};
-use redis::{FromRedisValue, cmd};
+use redis::cluster::{ClusterClient, cluster_pipe};
+use redis::{FromRedisValue, ToRedisArgs};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpStream};
@@ -12,12 +12,12 @@ use std::path::Path;
 use std::process::Command;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_raftyard");
+const PIPELINE_KEYS_MAX: usize = 500;
 
-/// Running nodes, and a client of them.
+/// The running nodes of one cluster.
 struct Nodes {
     processes: ProcessCluster,
     addresses: Vec<SocketAddr>,
-    connection: Option<ClusterConnection>,
 }
 
 impl Nodes {
@@ -43,39 +43,46 @@ impl Nodes {
                 TcpStream::connect(address).is_ok()
             });
         }
-        Nodes { processes, addresses, connection: None }
+        Nodes { processes, addresses }
     }
 
-    /// Repeats a request until the groups have leaders.
-    fn request<T: FromRedisValue>(&mut self, name: &str, arguments: &[&str]) -> T {
-        let urls = || self.addresses.iter().map(|address| format!("redis://{address}"));
+    /// Sends a command for each list of arguments, and repeats all of them until the groups have leaders.
+    fn request<T: FromRedisValue>(&mut self, name: &str, arguments: &[impl ToRedisArgs]) -> Vec<T> {
+        let mut pipeline = cluster_pipe();
+        for arguments in arguments {
+            pipeline.cmd(name).arg(arguments);
+        }
 
-        eventually(&format!("a reply to {name} {arguments:?}"), || {
+        eventually(&format!("the replies to {name}"), || {
             (0..self.addresses.len()).for_each(|index| self.processes.assert_running(index));
 
-            let connect = || ClusterClient::new(urls()).unwrap().get_connection().ok();
-            let mut connection = self.connection.take().or_else(connect)?;
-            let reply = cmd(name).arg(arguments).query(&mut connection).ok()?;
-            self.connection = Some(connection);
-            Some(reply)
+            let urls = self.addresses.iter().map(|address| format!("redis://{address}"));
+            let mut connection = ClusterClient::new(urls).unwrap().get_connection().ok()?;
+            pipeline.query(&mut connection).ok()
         })
     }
 
     fn check_keys(&mut self, root: &Path) {
         let expected = std::fs::read(root.join("expected.json")).unwrap();
         let expected: BTreeMap<String, Value> = serde_json::from_slice(&expected).unwrap();
-        assert!(!expected.is_empty());
+        let (hashes, strings): (Vec<_>, Vec<_>) = expected.keys().partition(|key| expected[*key].is_object());
+        assert!(!strings.is_empty());
 
-        for (key, value) in expected {
-            let found = match value {
-                Value::Object(_) => serde_json::json!(self.request::<BTreeMap<String, String>>("HGETALL", &[&key])),
-                _ => self.request::<Option<String>>("GET", &[&key]).into(),
-            };
-            assert_eq!(found, value, "{key}");
+        let mut found = BTreeMap::new();
+        for keys in strings.chunks(PIPELINE_KEYS_MAX) {
+            let values = self.request::<Option<String>>("GET", keys);
+            found.extend(keys.iter().zip(values.into_iter().map(Value::from)));
+        }
+        for keys in hashes.chunks(PIPELINE_KEYS_MAX) {
+            let values = self.request::<BTreeMap<String, String>>("HGETALL", keys);
+            found.extend(keys.iter().zip(values.into_iter().map(Value::from_iter)));
+        }
+        for (key, value) in &expected {
+            assert_eq!(found.get(&key), Some(value), "{key}");
         }
 
-        self.request::<()>("SET", &["a new key", "a new value"]);
-        assert_eq!(self.request::<String>("GET", &["a new key"]), "a new value");
+        self.request::<String>("SET", &[("a new key", "a new value")]);
+        assert_eq!(self.request::<String>("GET", &["a new key"]), ["a new value"]);
     }
 }
 
