@@ -32,7 +32,8 @@ if(RAFTYARD_TESTS)
     find_package(GTest REQUIRED)
     add_executable(tests
         tests/cluster.cpp tests/example.cpp tests/groups.cpp tests/power_failure.cpp tests/rocksdb.cpp tests/ranges.cpp
-        tests/corruption.cpp tests/damage_campaign.cpp tests/space.cpp tests/transaction.cpp tests/transfer.cpp)
+        tests/corruption.cpp tests/damage_campaign.cpp tests/released.cpp tests/space.cpp tests/transaction.cpp
+        tests/transfer.cpp)
     target_link_libraries(tests database GTest::gtest_main)
     set_target_properties(tests PROPERTIES UNITY_BUILD_BATCH_SIZE 0)
 

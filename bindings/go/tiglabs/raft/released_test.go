@@ -1,0 +1,118 @@
+//go:build cgo && linux
+
+package raft
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"testing"
+
+	"raftyard/tiglabs/raft/proto"
+	"raftyard/tiglabs/raft/storage"
+	"raftyard/tiglabs/raft/storage/wal"
+)
+
+// releasedRaft describes a raft in the archives. Its commands are numbered from 0.
+type releasedRaft struct {
+	id       uint64
+	members  []uint64
+	commands int
+	// dir is empty for a MemoryStorage.
+	dir string
+}
+
+var releasedRafts = []releasedRaft{
+	{1, []uint64{1, 2, 3}, 20, "log"},
+	// This raft was truncated, and node 4 has replaced node 3 by means of a snapshot.
+	{2, []uint64{1, 2, 4}, 50, "log"},
+	{3, []uint64{1, 2, 3}, 20, "renamed"},
+	// This raft was deleted and created again.
+	{4, []uint64{1, 2, 3}, 5, "log"},
+	{5, []uint64{1, 2, 3}, 20, ""},
+	// This raft has lost two members by force.
+	{6, []uint64{1}, 25, "log"},
+}
+
+// tests/released/README.md describes the archives.
+func TestTheDirectoriesOfEachReleaseOpen(t *testing.T) {
+	for _, release := range []string{"0.1.4", "0.1.5"} {
+		t.Run(release, func(t *testing.T) {
+			root := t.TempDir()
+			archive := "../../../../tests/released/data/tiglabs-" + release + ".tar.xz"
+			if err := exec.Command("tar", "-xof", archive, "-C", root).Run(); err != nil {
+				t.Fatal(err)
+			}
+
+			c := newCluster(t, 4, 0, func(config *Config) {
+				config.DataDir = filepath.Join(root, fmt.Sprint("node", config.NodeID), "shared")
+			})
+			for _, raft := range releasedRafts {
+				c.checkReleased(raft)
+			}
+		})
+	}
+}
+
+func (c *cluster) checkReleased(raft releasedRaft) {
+	var expected []string
+	for number := 0; number < raft.commands; number++ {
+		expected = append(expected, fmt.Sprint("raft ", raft.id, " item ", number))
+	}
+
+	var journals []*journal
+	for _, member := range raft.members {
+		journals = append(journals, c.nodes[member-1].openReleased(raft))
+	}
+	awaitExpected := func() {
+		for _, j := range journals {
+			c.until(func() bool { return slices.Equal(j.state().commands, expected) })
+			c.equal(j.state().faults, 0)
+		}
+	}
+	awaitExpected()
+
+	c.until(func() bool {
+		return slices.ContainsFunc(c.nodes, func(n *testNode) bool {
+			return n.IsLeader(raft.id) && errorOf(n.Submit(raft.id, []byte("new"))) == nil
+		})
+	})
+	expected = append(expected, "new")
+	awaitExpected()
+}
+
+// openReleased creates the raft with the state that its application has saved, which lacks the last commands.
+func (n *testNode) openReleased(raft releasedRaft) *journal {
+	home := filepath.Join(filepath.Dir(n.config.DataDir), fmt.Sprint("raft", raft.id))
+
+	var saved struct {
+		Index uint64
+		Items []string
+	}
+	if data, err := os.ReadFile(filepath.Join(home, "state")); !errors.Is(err, fs.ErrNotExist) {
+		n.c.must(json.Unmarshal(data, &saved))
+	}
+	n.c.equal(len(saved.Items) < raft.commands, true)
+
+	j := &journal{journalState: journalState{commands: saved.Items, index: saved.Index}}
+	config := &RaftConfig{ID: raft.id, Applied: saved.Index, StateMachine: j}
+	for _, member := range raft.members {
+		config.Peers = append(config.Peers, proto.Peer{ID: member, PeerID: 100 + member})
+	}
+
+	if raft.dir == "" {
+		config.Storage = storage.NewMemoryStorage(n.RaftServer, raft.id, 100)
+	} else {
+		log, err := wal.NewStorage(filepath.Join(home, raft.dir), nil)
+		n.c.must(err)
+		config.Storage = log
+	}
+
+	n.c.must(n.CreateRaft(config))
+	return j
+}
