@@ -244,7 +244,7 @@ fn the_json_has_the_catalog_the_versions_and_exact_keys() {
         ("/nodes/0/address", json!("127.0.0.1:7001")),
         ("/nodes/0/condition", json!("healthy")),
         ("/nodes/0/release", json!(env!("CARGO_PKG_VERSION"))),
-        ("/nodes/0/format", json!(3)),
+        ("/nodes/0/format", json!(4)),
         ("/nodes/0/leaders", json!(2)),
         ("/operation_counts/no_target", json!(0)),
         ("/partitions/1/start", json!("\\n")),
