@@ -34,6 +34,33 @@ pub struct QuarantinedReplica {
     pub error: String,
 }
 
+/// What a node knows about one of its replicas, apart from a quarantine. Add variants only at the end.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Observation {
+    Stopped(Stop),
+    /// See [`Mark::is_unchecked_copy`]. The replica is not quarantined.
+    UncheckedCopy,
+    Diverged(Divergence),
+}
+
+/// The first entry that is known to have had another effect on a second replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Divergence {
+    pub(crate) index: LogIndex,
+    /// The node of the second replica.
+    pub(crate) other: NodeId,
+    /// Whether a comparison has lacked the checksum of one of the two replicas.
+    pub(crate) is_unconfirmed: bool,
+}
+
+/// An entry that a replica has failed to apply, and has not applied since.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Stop {
+    pub(crate) index: LogIndex,
+    /// The start of the store's error.
+    pub(crate) error: String,
+}
+
 /// A point in the history of a key. The order holds across splits and merges.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct DataVersion {
@@ -61,6 +88,28 @@ pub(crate) enum Ruling {
     Release(DataVersion),
     /// The operator has chosen this replica, whatever its mark is.
     Trust,
+}
+
+impl Observation {
+    pub(crate) fn stop(self) -> Option<Stop> {
+        if let Observation::Stopped(stop) = self { Some(stop) } else { None }
+    }
+
+    pub(crate) const fn divergence(&self) -> Option<Divergence> {
+        if let Observation::Diverged(divergence) = self { Some(*divergence) } else { None }
+    }
+}
+
+impl Stop {
+    pub(crate) fn new(index: LogIndex, error: &str) -> Stop {
+        Stop { index, error: error.chars().take(ERROR_CHARS_MAX).collect() }
+    }
+}
+
+/// Whether snapshots have replaced the data of so many voters that no comparison can check their source. `copies` voters
+/// are unchecked copies, and `independent` other voters may have sound data.
+pub(crate) const fn is_beyond_checking(copies: usize, independent: usize) -> bool {
+    copies >= 2 && independent < 2
 }
 
 impl Ruling {

@@ -26,7 +26,7 @@ groups:
           description: "The cluster cannot repair itself. Bring the missing nodes back. See docs/runbooks/partitions.md."
 
       - alert: RaftyardPartitionsUnavailable
-        expr: max by (job) (raftyard_partition_problems{problem=~"no_majority|no_leader|no_sound_copy"}) > 0
+        expr: max by (job) (raftyard_partition_problems{problem=~"stopped|no_majority|no_leader|no_sound_copy"}) > 0
         for: 1m
         labels: { severity: critical }
         annotations:

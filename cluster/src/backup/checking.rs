@@ -3,10 +3,10 @@
 //! A second replica hashes its snapshot, so the check covers the very bytes in the file and needs no checksums from the
 //! store. A third replica reads its data only if the second replica cannot confirm the copy.
 
-use crate::controller::{Capture, CatalogClient, publish, verify};
+use crate::controller::{Capture, CatalogClient, verify};
 use crate::local::{Digest, Fingerprint};
 use crate::partition::Content;
-use crate::quarantine::{Mark, QuarantineReason, Ruling};
+use crate::quarantine::Mark;
 use crate::range::KeyRange;
 use futures_util::future::join;
 use raftyard_node::{Member, NodeId};
@@ -160,13 +160,8 @@ impl<'a> Check<'a> {
         let source = self.source();
         let verification = verify(router, partition).await.map_err(|error| error.to_string())?;
 
-        // Another order of the same data would not change the length.
+        // Equal data may give other bytes, so only the checksums can quarantine the source. The backup just avoids it.
         let is_outvoted = matches!(hashes, [first, second] if first == second);
-        let has_no_checksums = verification.unverified.len() == self.capture.record.members.nodes().len();
-        if is_outvoted && has_no_checksums && copied.bytes != hashes[0].bytes {
-            let rulings = [(source, Ruling::Quarantine(QuarantineReason::Differs))];
-            let _ = publish(router, &partition.range, &rulings).await;
-        }
 
         // If nothing else decides between two snapshots, the shorter one is more likely to lack data.
         let may_be_short = self.is_first_attempt && matches!(hashes, [other] if other.bytes > copied.bytes);

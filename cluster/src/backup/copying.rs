@@ -9,7 +9,8 @@ use super::job::Tally;
 use super::slots::Slots;
 use super::{BackupError, Blocking, Job, Output};
 use crate::codec::{decode, encode, encode_extended};
-use crate::controller::{Capture, CatalogClient, Lease, Message};
+use crate::controller::{Capture, CatalogClient, Lease, Message, explain_stop};
+use crate::error::RequestError;
 use crate::local::{Fingerprint, SnapshotHasher};
 use crate::partition::{Content, Query, Reply};
 use crate::problem::Problem;
@@ -81,7 +82,7 @@ impl<'a> Copier<'a> {
         let mut last_failure = String::new();
 
         for _ in 0..ATTEMPTS_MAX {
-            let result = match self.capture(range).await {
+            let result = match self.capture(range).await? {
                 Some(capture) => capture.lease.keep_during(self.copy_checked(&capture, &mut task)).await?,
                 None => self.copy_unchecked(&mut task).await?,
             };
@@ -102,17 +103,21 @@ impl<'a> Copier<'a> {
         Err(router.unavailable_or_failed(Problem::new(Cause::Interrupted, details)).into())
     }
 
-    async fn capture(&self, range: &KeyRange) -> Option<Capture<'a>> {
+    /// Returns `None` if the range can only be copied without a check.
+    async fn capture(&self, range: &KeyRange) -> Result<Option<Capture<'a>>, RequestError> {
         let local = self.catalog.router().local();
         if self.is_log_full.load(Ordering::Relaxed) || local.is_restoring() || !local.has_integrity_format() {
-            return None;
+            return Ok(None);
         }
 
-        let result = Capture::take(self.catalog, range, Content::Snapshot, self.checker.patience()).await;
-        if result.as_ref().is_err_and(|error| error.root_cause() == Cause::DiskFull) {
-            self.is_log_full.store(true, Ordering::Relaxed);
+        match Capture::take(self.catalog, range, Content::Snapshot, self.checker.patience()).await {
+            Err(error @ RequestError::Failed(_)) if error.root_cause() == Cause::MachineFailed => Err(error),
+            Err(error) if error.root_cause() == Cause::DiskFull => {
+                self.is_log_full.store(true, Ordering::Relaxed);
+                Ok(None)
+            }
+            result => Ok(result.ok()),
         }
-        result.ok()
     }
 
     async fn copy_checked(&self, capture: &Capture<'_>, task: &mut Task<'_>) -> Attempted<Copied> {
@@ -151,7 +156,7 @@ impl<'a> Copier<'a> {
 
         let request = || async {
             let mut attempts = router.attempts(router.request_timeout(), true);
-            attempts.query(start, ReadMode::Index, &query).await
+            explain_stop(router, start, attempts.query(start, ReadMode::Index, &query).await).await
         };
         match self.catalog.repeat_while_slow(start, request).await? {
             Reply::Export { node, export, range } => {

@@ -37,8 +37,8 @@ const BEGIN: u8 = 2;
 const CHUNK: u8 = 3;
 /// Ends a snapshot. The payload is [`CHECKED`] if a second replica has confirmed the snapshot, and is otherwise empty.
 const END: u8 = 4;
-/// The last frame. Its payload is the application's version (`u64`). The number of checked partitions follows unless it
-/// is zero, and version 0.1.4 ignores that number.
+/// The last frame. Its payload is the application's version (`u64`), the number of checked partitions, and the highest
+/// generation (`u64`). Zeroes at the end are omitted, and earlier releases ignore the numbers that they do not know.
 const TRAILER: u8 = 5;
 
 const CHECKED: &[u8] = &[1];
@@ -71,6 +71,8 @@ pub(super) struct Contents {
     pub(super) parts: BTreeMap<Bytes, Part>,
     /// The offset after the last complete snapshot. A writer can continue there.
     pub(super) length: u64,
+    /// The highest generation of the cluster when the backup was complete, or zero if it is unknown.
+    pub(super) generation: u64,
     open: BTreeMap<u8, Part>,
 }
 
@@ -207,11 +209,15 @@ impl<W: Write> Writer<W> {
         self.add_frame(tag(slot, END), if is_checked { CHECKED } else { &[] })
     }
 
-    pub(super) fn finish(&mut self, application_version: u64) -> Result<Backup, BackupError> {
+    pub(super) fn finish(&mut self, application_version: u64, generation: u64) -> Result<Backup, BackupError> {
         let checked = self.contents.parts.values().filter(|part| part.is_checked).count();
         let backup = self.contents.describe(application_version, checked)?;
 
-        self.write_frame(TRAILER, &encode_extended(&application_version, (checked > 0).then_some(checked)))?;
+        let trailer = match generation {
+            0 => encode_extended(&application_version, (checked > 0).then_some(checked)),
+            _ => encode(&(application_version, checked, generation)),
+        };
+        self.write_frame(TRAILER, &trailer)?;
         self.output.flush()?;
         Ok(backup)
     }
@@ -257,6 +263,7 @@ impl<R: Read + Seek> Reader<R> {
             let payload = self.read_payload(tag, length)?;
             if tag == TRAILER {
                 let (version, checked) = decode_extended(&payload).map_err(undecodable)?;
+                self.contents.generation = decode::<(u64, usize, u64)>(&payload).map_or(0, |(_, _, last)| last);
                 return self.contents.describe(version, checked.unwrap_or(0)).map(Some);
             }
             self.contents.add_frame(tag, &payload, self.offset)?;

@@ -4,7 +4,7 @@
 use super::file::{Contents, Cursor, Header, Part, Window};
 use super::restore::{Archive, restore_archive};
 use super::{Backup, BackupError, Job, writing};
-use crate::codec::{decode, encode};
+use crate::codec::{decode, decode_extended, encode};
 use crate::controller::{CatalogClient, Splitter};
 use crate::router::Router;
 use crate::tasks::Task;
@@ -40,6 +40,9 @@ pub(super) struct Index {
     length: u64,
     application_version: u64,
     checked_partitions: usize,
+    /// It travels as an extension, which the command of release 0.1.5 omits.
+    #[serde(skip)]
+    generation: u64,
 }
 
 struct RemoteFile(Arc<Task>);
@@ -53,7 +56,7 @@ struct RemoteOutput {
 
 pub(crate) async fn write(catalog: &CatalogClient, job: &Job, task: Arc<Task>) -> Result<Backup, BackupError> {
     let work = async {
-        let earlier: Index = call(&task, &FileRequest::Index).await?;
+        let earlier = Index::request(&task).await?;
         let new = writing::new_contents(catalog.router()).await;
         let contents = writing::choose_contents(earlier.contents()?, new)?;
         call::<()>(&task, &FileRequest::Truncate(contents.length)).await?;
@@ -93,11 +96,24 @@ impl Index {
             length: contents.length,
             application_version: backup.map_or(0, |backup| backup.application_version),
             checked_partitions: backup.map_or(0, |backup| backup.checked_partitions),
+            generation: contents.generation,
         }
+    }
+
+    pub(super) fn encode(&self) -> Bytes {
+        encode(&(self, self.generation))
+    }
+
+    async fn request(task: &Task) -> io::Result<Index> {
+        let reply = task.send(encode(&FileRequest::Index)).into_recv_async().await.map_err(ended)?;
+        let (index, generation) = decode_extended::<Index, u64>(&reply)?;
+
+        Ok(Index { generation: generation.unwrap_or(0), ..index })
     }
 
     fn contents(&self) -> Result<Contents, BackupError> {
         let mut contents = Contents::new(Header { is_interleaved: self.is_interleaved, ..self.header });
+        contents.generation = self.generation;
 
         for part in &self.parts {
             contents.add_part(part.clone(), self.length)?;
@@ -109,7 +125,7 @@ impl Index {
 impl Archive for RemoteFile {
     fn check<'a>(&'a self, _: &'a Router) -> BoxFuture<'a, Result<(Backup, Contents), BackupError>> {
         Box::pin(async {
-            let index: Index = call(&self.0, &FileRequest::Index).await?;
+            let index = Index::request(&self.0).await?;
             let contents = index.contents()?;
 
             Ok((contents.describe(index.application_version, index.checked_partitions)?, contents))

@@ -24,7 +24,7 @@ pub fn pack_backup(
         }
         writer.end_range(0, false)?;
     }
-    writer.finish(0)?;
+    writer.finish(0, 0)?;
     Ok(bytes)
 }
 

@@ -5,7 +5,7 @@ use super::file::{Contents, Header, Reader, Writer};
 use super::slots::CANDIDATES_MAX;
 use super::{Backup, BackupError, Blocking, Input, Job, Output};
 use crate::controller::CatalogClient;
-use crate::range::{Direction, KeyRange};
+use crate::range::{Descriptor, Direction, KeyRange};
 use crate::router::Router;
 use futures_util::stream::{self, TryStreamExt};
 
@@ -72,13 +72,22 @@ pub(super) async fn complete(
 
     // A version that was raised during the backup may have changed the data. The catalog need not be available, though.
     let version = router.local().manifest().map_or(0, |manifest| manifest.versions.application);
-    let backup = writer.run(router, move |writer| writer.finish(version)).await?;
+    let generation = highest_generation(router);
+    let backup = writer.run(router, move |writer| writer.finish(version, generation)).await?;
 
     if !backup.is_checked() {
         let unchecked = backup.partitions - backup.checked_partitions;
         tracing::warn!(unchecked, "some partitions of the backup were not checked against a second replica");
     }
     Ok(backup)
+}
+
+/// The backup has just used the routes of all keys, so they are recent even without the catalog.
+fn highest_generation(router: &Router) -> u64 {
+    let routes = router.local().routes();
+    let next = |partition: &&Descriptor| routes.descriptor_of(partition.range.end.as_ref()?);
+
+    std::iter::successors(routes.descriptor_of(&[]), next).map(|partition| partition.generation).max().unwrap_or(0)
 }
 
 /// Takes the keys of one partition from the last gap. An outdated route only costs concurrency, or adds a boundary.

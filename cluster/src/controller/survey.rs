@@ -2,7 +2,7 @@
 //! causes this work.
 
 use super::client::CatalogClient;
-use super::integrity::list_quarantined;
+use super::integrity::list_doubts;
 use super::messages::{Briefing, Message, take_message};
 use super::view::View;
 use crate::catalog::{Head, Versions};
@@ -11,7 +11,7 @@ use crate::config::FRESH_FOR;
 use crate::error::RequestError;
 use crate::job_status::JobStatus;
 use crate::lag::LagSample;
-use crate::quarantine::QuarantinedReplica;
+use crate::quarantine::{Observation, QuarantinedReplica};
 use crate::router::Router;
 use crate::vitals::{NodeCondition, Space};
 use bytes::Bytes;
@@ -30,6 +30,9 @@ const CAUGHT_UP_WITHIN: u32 = 2;
 /// The number of checks in that time. Each check waits as long as all earlier ones together.
 const LAG_CHECKS: u32 = 6;
 
+/// What the nodes have observed about their replicas of each partition.
+type Observations = BTreeMap<GroupId, Vec<(NodeId, Observation)>>;
+
 /// The replies of all nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Survey {
@@ -38,6 +41,7 @@ pub(crate) struct Survey {
     /// `None` if the catalog's leader has not replied, or has only just been elected.
     pub(crate) briefing: Option<Briefing>,
     pub(crate) quarantined: BTreeMap<(GroupId, NodeId), QuarantinedReplica>,
+    pub(crate) observations: Observations,
     /// The partitions that are too large, and whose leaders find no key at which to split them.
     pub(crate) unsplittable: BTreeSet<GroupId>,
     pub(crate) lagging: LaggingVoters,
@@ -138,7 +142,7 @@ pub(super) async fn take_survey(catalog: &CatalogClient, nodes: &[NodeId], leade
 
     let led = join_all(nodes.iter().copied().map(|node| ask_for_led(router, node)));
     let briefing = async { ask_for_briefing(router, leader?).await };
-    let (mut led, briefing, quarantined) = join3(led, briefing, ask_for_quarantined(catalog, nodes)).await;
+    let (mut led, briefing, (quarantined, observations)) = join3(led, briefing, ask_for_doubts(catalog, nodes)).await;
     let reports = nodes.iter().zip(&mut led).filter_map(|(node, led)| Some((*node, led.report.take()?))).collect();
 
     let mut lagging = LaggingVoters::default();
@@ -155,6 +159,7 @@ pub(super) async fn take_survey(catalog: &CatalogClient, nodes: &[NodeId], leade
         leaders: rows.into_iter().map(|(node, (group, behind))| (group, (node, behind))).collect(),
         briefing,
         quarantined,
+        observations,
         unsplittable,
         lagging,
         loads,
@@ -171,20 +176,25 @@ async fn wait_for_verdicts(catalog: &CatalogClient) {
 }
 
 /// A node speaks for its own replicas. The leaders speak only for the nodes that do not reply.
-async fn ask_for_quarantined(
+async fn ask_for_doubts(
     catalog: &CatalogClient,
     nodes: &[NodeId],
-) -> BTreeMap<(GroupId, NodeId), QuarantinedReplica> {
-    let ask =
-        async |node: NodeId| Some((node, list_quarantined(catalog.router(), node, catalog.message_bytes()).await?));
+) -> (BTreeMap<(GroupId, NodeId), QuarantinedReplica>, Observations) {
+    let ask = async |node: NodeId| Some((node, list_doubts(catalog.router(), node, catalog.message_bytes()).await?));
     let replies: BTreeMap<_, _> = join_all(nodes.iter().copied().map(ask)).await.into_iter().flatten().collect();
 
     let mut quarantined = BTreeMap::new();
-    for (sender, rows) in &replies {
-        let trusted = rows.iter().filter(|(_, row)| row.node == *sender || !replies.contains_key(&row.node));
+    let mut observations = Observations::new();
+    for (sender, doubts) in &replies {
+        let trusted =
+            doubts.quarantined.iter().filter(|(_, row)| row.node == *sender || !replies.contains_key(&row.node));
         quarantined.extend(trusted.map(|(group, row)| ((*group, row.node), row.clone())));
+
+        for (group, observation) in &doubts.observations {
+            observations.entry(*group).or_default().push((*sender, observation.clone()));
+        }
     }
-    quarantined
+    (quarantined, observations)
 }
 
 async fn ask_for_led(router: &Router, node: NodeId) -> Led {

@@ -2,7 +2,7 @@
 
 use super::client::CatalogClient;
 use super::compat;
-use super::integrity::{Auditor, check_discard, publish};
+use super::integrity::{Auditor, check_discard, observe_partition, publish};
 use super::messages::Message;
 use super::verification::Verification;
 use super::view::{Placement, View};
@@ -11,7 +11,7 @@ use crate::codec::{decode, encode};
 use crate::error::{OperationError, Rejection};
 use crate::partition::Record;
 use crate::problem::Problem;
-use crate::quarantine::{Mark, Ruling};
+use crate::quarantine::{Mark, Observation, Ruling, is_beyond_checking};
 use crate::range::Descriptor;
 use crate::router::Router;
 use bytes::Bytes;
@@ -87,12 +87,16 @@ impl Verifier {
                 result => break result?,
             }
         };
-        if !was_blocked {
-            self.check_decision(&record, node).await.map_err(Rejection::Invalid)?;
-        }
+        let was_serving = !was_blocked && self.check_decision(&record, node).await.map_err(Rejection::Invalid)?;
 
         let rulings = Ruling::in_favour_of(node, &record.members.configuration);
-        Ok(publish(router, &partition.range, &rulings).await?)
+        publish(router, &partition.range, &rulings).await?;
+
+        // The other replicas are probably equal. If this comparison fails, the next one precedes their replacement.
+        if was_serving {
+            let _ = verify(router, partition).await;
+        }
+        Ok(())
     }
 
     /// The replica that this node's copy of the catalog lists on `node`.
@@ -102,8 +106,9 @@ impl Verifier {
         Some(member.replica)
     }
 
-    /// Checks that a partition needs a decision, and that the voter on `chosen` could serve.
-    async fn check_decision(&self, partition: &Record, chosen: NodeId) -> Result<(), String> {
+    /// Checks that a partition needs a decision, and that the voter on `chosen` could serve. Returns whether no voter is
+    /// quarantined, as in an unchecked partition.
+    async fn check_decision(&self, partition: &Record, chosen: NodeId) -> Result<bool, String> {
         let group = partition.group();
         let marks = self.auditor.marks_of_voters(partition).await;
 
@@ -113,13 +118,20 @@ impl Verifier {
             false => !mark.is_trusted(),
         });
 
-        if let Some((sound, _)) = marks.iter().find(|(_, mark)| !mark.is_quarantined() && !may_be_repeated) {
+        let copies = marks.values().filter(|mark| mark.is_unchecked_copy && !mark.is_quarantined()).count();
+        let is_unchecked = is_beyond_checking(copies, partition.members.configuration.voters().count() - copies);
+
+        let observations = observe_partition(self.catalog.router(), group).await;
+        let is_unconfirmed = observations.iter().filter_map(Observation::divergence).any(|own| own.is_unconfirmed);
+
+        let is_needed = may_be_repeated || is_unchecked || is_unconfirmed;
+        if let Some((sound, _)) = marks.iter().find(|(_, mark)| !mark.is_quarantined() && !is_needed) {
             return Err(format!("partition {group} has a sound replica on node {sound}, so it needs no decision"));
         }
         if !marks.contains_key(&chosen) {
             return Err(format!("partition {group} has no running voter on node {chosen}; see the cluster's status"));
         }
-        Ok(())
+        Ok(!marks.values().any(Mark::is_quarantined))
     }
 
     /// Compares the replicas, and quarantines those that differ. Returns `None` unless this node leads the partition.

@@ -10,7 +10,7 @@ use super::marks::Marks;
 use crate::catalog::Manifest;
 use crate::lock::lock;
 use crate::partition::Record;
-use crate::quarantine::{Mark, QuarantineReason, QuarantinedReplica};
+use crate::quarantine::{Mark, QuarantineReason, QuarantinedReplica, Stop};
 use crate::range::{Descriptor, KeyRange};
 use crate::store_error::StoreErrorKind;
 use bytes::Bytes;
@@ -46,6 +46,8 @@ pub(crate) struct Integrity {
     /// Whether the manifest lists differing replicas, as it does if they were found before format 3.
     has_listed: AtomicBool,
     symptoms: Mutex<BTreeMap<GroupId, Symptom>>,
+    /// The entry on which each replica has last failed. The replica may have applied that entry since.
+    stops: Mutex<BTreeMap<GroupId, Stop>>,
     /// The first keys of some ranges on which the store has failed since the node started.
     failed_ranges: Mutex<BTreeSet<Bytes>>,
     /// A message means that a quarantine has started or ended.
@@ -60,6 +62,7 @@ impl Integrity {
             has_listed: false.into(),
             marks: marks.into(),
             symptoms: Mutex::default(),
+            stops: Mutex::default(),
             failed_ranges: Mutex::default(),
             changed: flume::bounded(1),
         }
@@ -172,6 +175,41 @@ impl Local {
         self.marked_partitions().into_iter().filter_map(describe).collect()
     }
 
+    /// The partitions whose data has come from a snapshot, and waits for a comparison.
+    pub(crate) fn unchecked_copies(&self) -> Vec<GroupId> {
+        let mark_of = |group: &GroupId| Some(self.mark_of(&self.hosted(*group)?.record));
+        let waits = |group: &GroupId| mark_of(group).is_some_and(|mark| !mark.is_quarantined());
+
+        self.marked_partitions().into_iter().filter(|_| self.has_integrity_format()).filter(waits).collect()
+    }
+
+    /// Notes the failure of a replica, unless the command that it still fails on is already known.
+    pub(crate) fn note_stop(&self, group: GroupId, stop: Stop) {
+        let known = lock(&self.integrity.stops).get(&group).cloned();
+        if !known.is_some_and(|known| self.is_before(group, known.index)) {
+            lock(&self.integrity.stops).insert(group, stop);
+        }
+    }
+
+    /// The partitions whose replica has not passed the entry on which it has failed.
+    pub(crate) fn stops(&self) -> BTreeMap<GroupId, Stop> {
+        let mut stops = lock(&self.integrity.stops).clone();
+        stops.retain(|group, stop| self.is_before(*group, stop.index));
+        stops
+    }
+
+    /// Drops the failure of a replica that has recovered, or was removed.
+    pub(crate) fn forget_passed_stop(&self, group: GroupId) {
+        let known = lock(&self.integrity.stops).get(&group).map(|stop| stop.index);
+        if known.is_some_and(|index| !self.is_before(group, index)) {
+            lock(&self.integrity.stops).remove(&group);
+        }
+    }
+
+    fn is_before(&self, group: GroupId, index: LogIndex) -> bool {
+        self.hosted(group).is_some_and(|hosted| hosted.position.index < index)
+    }
+
     pub(super) fn marked_partitions(&self) -> BTreeSet<GroupId> {
         let ranges = lock(&self.integrity.marks).ranges();
         let table = self.table();
@@ -185,6 +223,10 @@ impl Local {
 
     /// Handles the error of a call that has read a partition's data. `symptom` describes that call.
     pub(crate) fn note_store_error(&self, partition: &Descriptor, error: &io::Error, symptom: Option<Symptom>) {
+        if let Some(Symptom::Command(index, error)) = &symptom {
+            lock(&self.integrity.stops).insert(partition.group, Stop::new(*index, error));
+        }
+
         match (StoreErrorKind::of(error), symptom) {
             (Some(StoreErrorKind::Corrupt), _) => self.quarantine(&partition.range, QuarantineReason::Corrupt, error),
             (None, Some(symptom)) => self.integrity.note_symptom(partition.group, symptom),

@@ -217,17 +217,14 @@ impl Trails {
         lock(&self.state).shorten();
     }
 
-    #[allow(dead_code, reason = "the auditor does not use the differences yet")]
     pub(crate) fn difference(&self, group: GroupId) -> Option<Difference> {
         lock(&self.state).differences.get(&group).copied()
     }
 
-    #[allow(dead_code, reason = "the auditor does not use the differences yet")]
     pub(crate) fn differences(&self) -> BTreeMap<GroupId, Difference> {
         lock(&self.state).differences.clone()
     }
 
-    #[allow(dead_code, reason = "the auditor does not use the differences yet")]
     pub(crate) fn clear_difference(&self, group: GroupId) {
         lock(&self.state).differences.remove(&group);
     }

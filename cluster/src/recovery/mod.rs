@@ -18,6 +18,7 @@ mod choice;
 #[cfg(feature = "metrics")]
 mod command;
 mod coverage;
+mod generations;
 mod logs;
 mod partial;
 mod plan;
@@ -28,6 +29,7 @@ pub use choice::Condition;
 pub(crate) use command::range_to_json;
 #[cfg(feature = "metrics")]
 pub use command::{CommandOutput, run_command};
+pub(crate) use generations::generation_after;
 pub(crate) use logs::Tail;
 pub use partial::PartialRecovery;
 pub(crate) use partial::{Assessment, Census, LogReport, Replacement, ReplicaReport, Source, StoredCopy};

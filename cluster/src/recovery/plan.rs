@@ -2,6 +2,7 @@
 
 use super::choice::{Choice, Condition, choose_copies};
 use super::coverage::Unclaimed;
+use super::generations::{generation_after, have_same_origin};
 use super::survivor::{Details, Inventory, Survivor};
 use super::{RecoveryError, checksum, seal, unseal};
 use crate::catalog::{Origin, Versions, alternate_zones};
@@ -21,9 +22,6 @@ use std::path::Path;
 use std::{fmt, io};
 
 const KIND: &str = "recovery plan";
-/// The bits of a generation above this many identify the recovery that has created the cluster, and are zero in any other cluster.
-/// The generations of two clusters cannot be compared.
-const GENERATION_BITS: u32 = 32;
 
 /// The partitions of a recovered cluster, and the nodes that have their data. Print the plan to see what may be lost.
 #[derive(Clone, Debug)]
@@ -123,8 +121,8 @@ impl RecoveryPlan {
         let replay =
             Replay { has_all_logs: details.iter().all(|details| details.has_log), application_version, doubts };
         let stores = inventories.iter().map(|inventory| (inventory.new_id, inventory.checksum())).collect();
-        let checksum = checksum(KIND, &encode(&(&ring, config.replicas, sessions_max, &stores)));
-        let generation = u64::from(checksum >> 1 | 1) << GENERATION_BITS;
+        let generation = first_generation(&inventories, &details);
+        let checksum = checksum(KIND, &encode(&(&ring, config.replicas, sessions_max, &stores, generation)));
         let origin = Origin { ring, removed, replicas: config.replicas, checksum, generation, partitions };
         let additions = Additions { passed_over, names: format_names(&names_of(&config.initial_nodes)) };
         Ok(RecoveryPlan(Plan { origin, conditions, sessions_max, stores }, replay, additions))
@@ -334,20 +332,31 @@ fn check_ids(config: &ClusterConfig, inventories: &[&Inventory]) -> Result<BTree
 
 /// Checks that there is at least one replica, and that all replicas descend from the same bootstrap or recovery.
 fn check_same_cluster(inventories: &[&Inventory], details: &[&Details]) -> Result<(), RecoveryError> {
-    let mut identities =
-        inventories.iter().zip(details).filter_map(|(inventory, details)| Some((inventory.old_id, details.identity?)));
-    if let Some((first, identity)) = identities.next()
-        && let Some((node, _)) = identities.find(|(_, other)| *other != identity)
-    {
-        return Err(RecoveryError::DifferentClusters(first, node));
+    let stores = || inventories.iter().zip(details);
+    let generation_of = |inventory: &Inventory| Some(inventory.replicas.first()?.descriptor.generation);
+    inventories.iter().copied().find_map(generation_of).ok_or(RecoveryError::NoData)?;
+
+    for (index, (first, first_details)) in stores().enumerate() {
+        for (second, second_details) in stores().skip(index + 1) {
+            let generations = generation_of(first).zip(generation_of(second));
+            let is_same = match first_details.identity.zip(second_details.identity) {
+                Some((first, second)) => first == second,
+                None => generations.is_none_or(|(first, second)| have_same_origin(first, second)),
+            };
+
+            if !is_same {
+                return Err(RecoveryError::DifferentClusters(first.old_id, second.old_id));
+            }
+        }
     }
-    let cluster_of = |inventory: &Inventory| {
-        Some((inventory.old_id, inventory.replicas.first()?.descriptor.generation >> GENERATION_BITS))
-    };
-    let mut clusters = inventories.iter().copied().filter_map(cluster_of);
-    let (first, cluster) = clusters.next().ok_or(RecoveryError::NoData)?;
-    match clusters.find(|(_, other)| *other != cluster) {
-        Some((node, _)) => Err(RecoveryError::DifferentClusters(first, node)),
-        None => Ok(()),
-    }
+    Ok(())
+}
+
+/// The time comes from the survivors, so that the same survivors always give the same plan.
+fn first_generation(inventories: &[&Inventory], details: &[&Details]) -> u64 {
+    let replicas = inventories.iter().flat_map(|inventory| &inventory.replicas);
+    let known = replicas.map(|replica| replica.descriptor.generation).max();
+    let micros = details.iter().map(|details| details.micros).max();
+
+    generation_after(known.unwrap_or(0), micros.unwrap_or(0))
 }

@@ -15,6 +15,7 @@ use raftyard_raft::Entry;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::time::SystemTime;
 
 const KIND: &str = "description of a survivor";
 
@@ -46,6 +47,9 @@ pub(super) struct Details {
     pub(super) has_log: bool,
     /// One for each replica.
     pub(super) ends: Vec<LogEnd>,
+    /// The time of day of the inspection in microseconds. It is encoded last, and earlier releases have omitted it.
+    #[serde(skip)]
+    pub(super) micros: u64,
 }
 
 /// What a replica's log adds to its stored state.
@@ -118,6 +122,7 @@ impl Survivor {
             differing: loaded.metadata.manifest.as_ref().map(|manifest| manifest.differing.clone()).unwrap_or_default(),
             has_log: log_dir.is_some(),
             ends: Vec::new(),
+            micros: time_of_day(),
         };
 
         let mut evidence = Vec::new();
@@ -151,7 +156,7 @@ impl Survivor {
     /// Encodes the description, so that you can copy it to the host that makes the plan.
     #[must_use]
     pub fn to_bytes(&self) -> Bytes {
-        seal(KIND, &self.0, (&self.1, &self.2))
+        seal(KIND, &self.0, (&self.1, &(&self.2, self.1.micros)))
     }
 
     /// Decodes the result of [`to_bytes`](Survivor::to_bytes).
@@ -159,8 +164,25 @@ impl Survivor {
     /// # Errors
     /// Returns [`RecoveryError::Corrupt`] if the bytes have changed.
     pub fn from_bytes(bytes: &[u8]) -> Result<Survivor, RecoveryError> {
-        unseal(KIND, bytes).map(|(inventory, details, evidence)| Survivor(inventory, details, evidence))
+        let (inventory, details, evidence) = unseal(KIND, bytes)?;
+        let timed = unseal::<Inventory, Details, (Vec<Evidence>, u64)>(KIND, bytes);
+        let micros = timed.map(|(_, _, (_, micros))| micros).ok().filter(|micros| *micros > 0);
+
+        Ok(Survivor(inventory, Details { micros: micros.unwrap_or_else(time_of_day), ..details }, evidence))
     }
+
+    /// Replaces the time of the inspection, so that a simulation does not depend on the host's clock.
+    #[cfg(feature = "simulation")]
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn inspected_at(mut self, micros: u64) -> Survivor {
+        self.1.micros = micros;
+        self
+    }
+}
+
+fn time_of_day() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_micros() as u64)
 }
 
 impl StoredReplica {

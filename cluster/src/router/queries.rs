@@ -11,11 +11,12 @@ use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use raftyard_node::errors::Cause;
 use raftyard_node::{GroupId, NodeId, ReadMode};
+use std::time::Duration;
 
 /// What the other voters have made of a query that one replica could not serve.
 enum SecondOpinion {
     Served(Reply),
-    /// The key belongs to another partition by now.
+    /// The key belongs to another partition by now, or the partition has other voters.
     Moved,
     /// No voter has served the query. `store_error` is the reply of a voter whose store has failed.
     Failed {
@@ -45,9 +46,7 @@ impl Attempts<'_> {
                     }
                     return Ok(reply);
                 }
-                SecondOpinion::Moved => {
-                    Problem::new(Cause::PartitionChanging, "the partition is being split or merged")
-                }
+                SecondOpinion::Moved => Problem::new(Cause::PartitionChanging, "the partition is changing"),
                 SecondOpinion::Failed { .. } if failure != QueryFailure::Quarantined => return Ok(first),
                 SecondOpinion::Failed { store_error: Some(reply), .. } => return Ok(reply),
                 SecondOpinion::Failed { have_all_replied: true, .. } => {
@@ -55,20 +54,30 @@ impl Attempts<'_> {
                 }
                 SecondOpinion::Failed { .. } => no_sound_replica(group),
             };
-            self.pause(problem).await?;
+
+            match self.pause(problem).await {
+                Ok(()) => {}
+                Err(_) if failure != QueryFailure::Quarantined => return Ok(first),
+                Err(error) => return Err(error),
+            }
         }
     }
 
     async fn ask_other_voters(&self, group: GroupId, failed: NodeId, query: &Bytes) -> SecondOpinion {
         let voters = self.router.local.routes().locate_group(group).map(|to| to.nodes).unwrap_or_default();
         let others = voters.iter().filter(|other| **other != failed && self.router.is_confirmed(**other));
-        let mut replies: FuturesUnordered<_> = others.map(|other| self.ask_voter(group, *other, query)).collect();
+
+        // A faulty leader hands over, which interrupts the reads of what may be the only sound replica.
+        let ask = |other: &NodeId| self.wait_for_voter(group, *other, query, Duration::MAX);
+        let mut replies: FuturesUnordered<_> = others.map(ask).collect();
 
         let mut store_error = None;
         let mut have_all_replied = true;
+        let mut has_moved = false;
         while let Some(reply) = replies.next().await {
-            have_all_replied &= reply.is_some();
-            let Some(reply) = reply else { continue };
+            have_all_replied &= reply.is_ok();
+            has_moved |= reply.as_ref().is_err_and(|cause| *cause == Cause::PartitionChanging);
+            let Ok(reply) = reply else { continue };
 
             match reply.query_failure() {
                 Some(QueryFailure::Quarantined) => {}
@@ -78,31 +87,43 @@ impl Attempts<'_> {
             }
         }
 
-        SecondOpinion::Failed { store_error, have_all_replied }
+        if has_moved { SecondOpinion::Moved } else { SecondOpinion::Failed { store_error, have_all_replied } }
     }
 
-    /// Repeats a rejected attempt for a short time. A faulty leader hands over, which interrupts the reads of what may
-    /// be the only sound replica.
+    /// Asks a voter whose reply is not worth more than a short wait.
     pub(super) async fn ask_voter(&self, group: GroupId, node: NodeId, query: &Bytes) -> Option<Reply> {
+        self.wait_for_voter(group, node, query, self.router.call_timeout()).await.ok()
+    }
+
+    /// Repeats an attempt for as long as the voter may become able to run the query, but not beyond `patience` or the
+    /// request's deadline.
+    async fn wait_for_voter(
+        &self,
+        group: GroupId,
+        node: NodeId,
+        query: &Bytes,
+        patience: Duration,
+    ) -> Result<Reply, Cause> {
         let router = self.router;
-        let mut backoff = router.backoff(router.call_timeout().min(self.backoff.remaining()));
+        let mut backoff = router.backoff(patience.min(self.backoff.remaining()));
 
         while !router.reach.is_unreachable(node) {
-            let limit = self.attempt_limit(false).ok()?;
+            let limit = self.attempt_limit(false).map_err(|error| error.root_cause())?;
 
             match router.attempt_read(group, node, ReadMode::Follower, query.clone(), limit).await {
-                Ok(reply) => return decode_reply(&reply).ok(),
+                Ok(reply) => return decode_reply(&reply).map_err(|error| error.root_cause()),
                 Err(miss) if is_passing(miss.problem.cause) && backoff.pause().await => {}
-                Err(_) => break,
+                Err(miss) => return Err(miss.problem.cause),
             }
         }
-        None
+        Err(Cause::Unreachable)
     }
 }
 
-/// Whether a replica that has failed with this cause has not run the query, and may soon be able to.
+/// Whether a replica that has failed with this cause has not replied to the query, and may soon be able to.
 const fn is_passing(cause: Cause) -> bool {
-    matches!(cause, Cause::NotLeader | Cause::NotReady | Cause::LeaderChanged | Cause::Overloaded)
+    let lacks_leader = matches!(cause, Cause::NotLeader | Cause::NoLeader | Cause::LeaderChanged);
+    lacks_leader || matches!(cause, Cause::NotReady | Cause::Overloaded | Cause::TimedOut | Cause::Interrupted)
 }
 
 impl Router {

@@ -3,7 +3,7 @@
 use super::{CatalogStatus, ClusterStatus, NodeStatus, PartitionProblem, PartitionStatus};
 use crate::catalog::{CATALOG, Entry, Head, Manifest, NodeRecord, Usage};
 use crate::controller::{NodeReport, Survey, View};
-use crate::quarantine::{QuarantineReason, QuarantinedReplica};
+use crate::quarantine::{Observation, QuarantineReason, QuarantinedReplica, is_beyond_checking};
 use crate::scheduler::{OperationReason, OperationStatus};
 use crate::settings::SharedSettings;
 use crate::steps::has_only_voters_on;
@@ -222,12 +222,35 @@ impl Sources<'_> {
         let is_too_large = entry.usage.is_some_and(|usage| usage.bytes > self.split_bytes)
             && self.survey.is_some_and(|survey| survey.unsplittable.contains(&group));
 
+        let observations = self.observations(group, members);
+        let stopped: Vec<_> =
+            observations.clone().filter_map(|(node, own)| Some((*node, own.clone().stop()?))).collect();
+        let divergences = observations.clone().filter_map(|(node, own)| Some((*node, own.divergence()?)));
+        let divergence = divergences.min_by_key(|(_, divergence)| divergence.index);
+        let copies = observations.filter(|(_, own)| *own == Observation::UncheckedCopy);
+        let unchecked: Vec<NodeId> = copies.map(|(node, _)| *node).collect();
+
+        let faulty = quarantined.iter().filter(|own| own.reason > QuarantineReason::Disputed).map(|own| own.node);
+        let is_independent = |node: NodeId| !unchecked.contains(&node) && faulty.clone().all(|other| other != node);
+        let independent = members.voters().filter(|voter| is_independent(voter.node)).count();
+        let is_unchecked = is_beyond_checking(unchecked.len(), independent);
+
+        // The other voters must keep their data until a copy has been compared with it.
+        let mut catching_up = self.catching_up(group, members, &unavailable);
+        for node in unchecked.iter().filter(|node| !is_unchecked && !unavailable.contains(node)) {
+            if !catching_up.contains(node) {
+                catching_up.push(*node);
+            }
+        }
+
         let problems = [
+            (stopped.len() * 2 >= voters, PartitionProblem::Stopped),
             (working * 2 <= voters && !is_blocked, PartitionProblem::NoMajority),
             (leader.is_none() && self.survey.is_some(), PartitionProblem::NoLeader),
             (!has_sound_copy, PartitionProblem::NoSoundCopy),
             (!differing.is_empty(), PartitionProblem::Differs),
             (working < self.copies, PartitionProblem::LacksCopy),
+            (is_unchecked || divergence.is_some_and(|(_, own)| own.is_unconfirmed), PartitionProblem::Unchecked),
             (is_too_large, PartitionProblem::TooLarge),
         ];
         PartitionStatus {
@@ -240,12 +263,25 @@ impl Sources<'_> {
             differing,
             quarantined,
             leader,
-            catching_up: self.catching_up(group, members, &unavailable),
+            catching_up,
             unavailable,
             problem: problems.into_iter().find_map(|(applies, problem)| applies.then_some(problem)),
             operation: self.operations.get(&group).map(|operation| self.with_progress(operation)),
             is_kept: self.manifest.is_some_and(|manifest| manifest.controls.kept.contains(group)),
+            stopped,
+            unchecked,
+            divergence,
         }
+    }
+
+    /// What the voters have observed about their replicas.
+    fn observations(
+        &self,
+        group: GroupId,
+        members: &Configuration,
+    ) -> impl Iterator<Item = &(NodeId, Observation)> + Clone {
+        let all = self.survey.and_then(|survey| survey.observations.get(&group)).into_iter().flatten();
+        all.filter(|(node, _)| members.voters().any(|voter| voter.node == *node))
     }
 
     /// A leader of release 0.1.4 reports its load only to the catalog.
@@ -304,10 +340,12 @@ impl Sources<'_> {
     }
 
     fn is_in_place(&self, partition: &PartitionStatus) -> bool {
+        use PartitionProblem::{Differs, TooLarge, Unchecked};
+
         !partition.is_merging
             && partition.unavailable.is_empty()
             && partition.catching_up.is_empty()
-            && matches!(partition.problem, None | Some(PartitionProblem::Differs | PartitionProblem::TooLarge))
+            && matches!(partition.problem, None | Some(Differs | TooLarge | Unchecked))
             && self.is_placed(&partition.members, &partition.wanted)
     }
 

@@ -4,7 +4,7 @@ use super::{ClusterStatus, NodeStatus, ProblemKind};
 use crate::scheduler::OperationState;
 use raftyard_node::metrics::{Family, Value::Gauge};
 
-const PARTITION_PROBLEMS: [ProblemKind; 7] = [
+const PARTITION_PROBLEMS: [ProblemKind; 9] = [
     ProblemKind::NoMajority,
     ProblemKind::NoLeader,
     ProblemKind::Differs,
@@ -12,6 +12,8 @@ const PARTITION_PROBLEMS: [ProblemKind; 7] = [
     ProblemKind::NoSoundCopy,
     ProblemKind::TooLarge,
     ProblemKind::DividesUnit,
+    ProblemKind::Stopped,
+    ProblemKind::Unchecked,
 ];
 
 impl ClusterStatus {

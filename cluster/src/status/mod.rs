@@ -19,7 +19,7 @@ use crate::controller::ClusterEvent;
 use crate::error::Rejection;
 use crate::identity::ClusterId;
 use crate::job_status::JobStatus;
-use crate::quarantine::QuarantinedReplica;
+use crate::quarantine::{Divergence, QuarantinedReplica, Stop};
 use crate::range::Descriptor;
 use crate::scheduler::{OperationState, OperationStatus};
 use crate::settings::SharedSettings;
@@ -172,8 +172,8 @@ pub struct PartitionStatus {
     pub leader: Option<NodeId>,
     /// The nodes whose voters do not work, or do not respond to the leader, or need a snapshot.
     pub unavailable: Vec<NodeId>,
-    /// The nodes whose voters work, but are behind in their logs or in applying them. [`ClusterStatus::may_stop`] does
-    /// not count on these voters.
+    /// The nodes whose voters work, but are behind in their logs or in applying them, or have received a snapshot that
+    /// waits for its comparison. [`ClusterStatus::may_stop`] does not count on these voters.
     pub catching_up: Vec<NodeId>,
     /// The most serious problem of the partition.
     pub problem: Option<PartitionProblem>,
@@ -181,6 +181,12 @@ pub struct PartitionStatus {
     pub operation: Option<OperationStatus>,
     /// Whether automatic merges [keep](crate::Cluster::keep_boundaries) the boundary at the partition's start.
     pub is_kept: bool,
+    /// The voters that have failed on an entry, and have not applied it since.
+    stopped: Vec<(NodeId, Stop)>,
+    /// The voters whose data has come from a snapshot, and has not passed a comparison.
+    unchecked: Vec<NodeId>,
+    /// The first entry with different effects, and the node that has noticed it.
+    divergence: Option<(NodeId, Divergence)>,
 }
 
 /// What is wrong with a partition.
@@ -204,6 +210,13 @@ pub enum PartitionProblem {
     /// The partition starts inside a [unit](crate::PartitionStore::unit_length), because the store did not name that
     /// unit when the boundary was created. [Merge](crate::Cluster::merge) the partition with its left neighbour.
     DividesUnit,
+    /// At least half of the voters have failed to apply an entry, so the partition serves no requests. The
+    /// [problems](ClusterStatus::problems) name the entry, and quote the error.
+    Stopped,
+    /// The partition serves, but may have wrong data that no comparison can find. Either snapshots have replaced the data
+    /// of all other voters with that of one replica, or an entry has had different effects and the store has no
+    /// checksums. Check the data, and [trust](crate::Cluster::trust_replica) a replica.
+    Unchecked,
 }
 
 impl ClusterStatus {
@@ -282,6 +295,8 @@ impl fmt::Display for PartitionProblem {
             Self::NoSoundCopy => "no sound copy",
             Self::TooLarge => "too large, and cannot be split",
             Self::DividesUnit => "starts inside a unit",
+            Self::Stopped => "stopped on an entry",
+            Self::Unchecked => "unchecked",
         })
     }
 }

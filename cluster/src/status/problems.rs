@@ -4,6 +4,7 @@ use super::remedies::{self, Remedy};
 use super::{ClusterStatus, NodeStatus, PartitionProblem, PartitionStatus};
 use crate::catalog::NodeState;
 use crate::display::{counted, duration, ids, named_nodes, printable};
+use crate::quarantine::Divergence;
 use crate::scheduler::{OperationReason, OperationState};
 use raftyard_node::{GroupId, NodeId};
 use std::collections::BTreeMap;
@@ -11,8 +12,8 @@ use std::fmt;
 
 /// Maximum number of partitions that a problem names.
 const NAMED_MAX: usize = 10;
-/// Maximum number of partitions without a sound copy that get a problem each.
-const DECISIONS_MAX: usize = 5;
+/// Maximum number of partitions that get a problem each, for each kind that needs details.
+const DETAILED_MAX: usize = 5;
 
 /// For each node, the labels of the causes with which its requests have failed, and the numbers of those requests.
 pub(crate) type RequestFailures = BTreeMap<NodeId, Vec<(String, u64)>>;
@@ -35,6 +36,8 @@ pub struct ClusterProblem {
     pub advice: String,
     /// The section of the manual that has the procedure, as a path in Raftyard's repository.
     pub runbook: &'static str,
+    /// Where `text` starts to quote a store's error, which may contain stored keys and values.
+    quote_start: Option<usize>,
 }
 
 /// The kinds of problems, from the most serious to the least serious.
@@ -47,6 +50,8 @@ pub enum ProblemKind {
     NoCatalog,
     /// A restore has not completed, so the cluster serves no requests.
     Restoring,
+    /// See [`PartitionProblem::Stopped`].
+    Stopped,
     /// See [`PartitionProblem::NoMajority`].
     NoMajority,
     /// See [`PartitionProblem::NoSoundCopy`].
@@ -65,6 +70,10 @@ pub enum ProblemKind {
     Differs,
     /// See [`PartitionProblem::LacksCopy`].
     LacksCopy,
+    /// A replica on a working node has failed to apply an entry, but fewer than half of the voters have.
+    ReplicaStopped,
+    /// See [`PartitionProblem::Unchecked`].
+    Unchecked,
     /// A repair or a drain cannot continue.
     OperationStuck,
     /// See [`PartitionProblem::TooLarge`].
@@ -79,6 +88,7 @@ impl ProblemKind {
         Self::NotMember,
         Self::NoCatalog,
         Self::Restoring,
+        Self::Stopped,
         Self::NoMajority,
         Self::NoSoundCopy,
         Self::NoLeader,
@@ -88,6 +98,8 @@ impl ProblemKind {
         Self::CatalogLacksCopy,
         Self::Differs,
         Self::LacksCopy,
+        Self::ReplicaStopped,
+        Self::Unchecked,
         Self::OperationStuck,
         Self::TooLarge,
         Self::DividesUnit,
@@ -100,6 +112,7 @@ impl ProblemKind {
             Self::NotMember => "not_member",
             Self::NoCatalog => "no_catalog",
             Self::Restoring => "restoring",
+            Self::Stopped => "stopped",
             Self::NoMajority => "no_majority",
             Self::NoSoundCopy => "no_sound_copy",
             Self::NoLeader => "no_leader",
@@ -109,6 +122,8 @@ impl ProblemKind {
             Self::CatalogLacksCopy => "catalog_lacks_copy",
             Self::Differs => "differs",
             Self::LacksCopy => "lacks_copy",
+            Self::ReplicaStopped => "replica_stopped",
+            Self::Unchecked => "unchecked",
             Self::OperationStuck => "operation_stuck",
             Self::TooLarge => "too_large",
             Self::DividesUnit => "divides_unit",
@@ -132,6 +147,8 @@ impl From<PartitionProblem> for ProblemKind {
             PartitionProblem::NoSoundCopy => Self::NoSoundCopy,
             PartitionProblem::TooLarge => Self::TooLarge,
             PartitionProblem::DividesUnit => Self::DividesUnit,
+            PartitionProblem::Stopped => Self::Stopped,
+            PartitionProblem::Unchecked => Self::Unchecked,
         }
     }
 }
@@ -146,6 +163,22 @@ impl ClusterProblem {
             text: printable(text),
             advice: remedy.advice.to_owned(),
             runbook: remedy.runbook,
+            quote_start: None,
+        }
+    }
+
+    fn quoting(mut self, error: &str) -> ClusterProblem {
+        self.text += " The error is: ";
+        self.quote_start = Some(self.text.len());
+        self.text += &printable(error);
+        self
+    }
+
+    /// Replaces the store's error that the text quotes, if there is one.
+    #[cfg(feature = "metrics")]
+    pub(crate) fn replace_quote(&mut self, substitute: &str) {
+        if let Some(start) = self.quote_start {
+            self.text.replace_range(start.., substitute);
         }
     }
 
@@ -180,6 +213,7 @@ pub(super) fn find(status: &ClusterStatus, failures: &RequestFailures) -> Vec<Cl
 
     problems.extend(status.nodes.iter().filter_map(|node| of_node(status, node)));
     problems.extend(of_partitions(status));
+    problems.extend(of_stopped_replicas(status));
     problems.extend(OperationState::ALL.into_iter().filter_map(|state| of_operations(status, state)));
     problems.extend(of_requests(failures));
 
@@ -247,16 +281,23 @@ fn of_node(status: &ClusterStatus, node: &NodeStatus) -> Option<ClusterProblem> 
 }
 
 fn of_partitions(status: &ClusterStatus) -> Vec<ClusterProblem> {
-    let mut problems = Vec::new();
+    let mut problems = Vec::<ClusterProblem>::new();
     let mut groups = BTreeMap::<PartitionProblem, Vec<GroupId>>::new();
 
     for partition in &status.partitions {
-        match partition.problem {
-            Some(PartitionProblem::NoSoundCopy) if status.catalog.is_reachable && problems.len() < DECISIONS_MAX => {
+        let Some(problem) = partition.problem else { continue };
+        let has_space = problems.iter().filter(|other| other.kind == problem.into()).count() < DETAILED_MAX;
+
+        match problem {
+            PartitionProblem::Stopped if has_space => problems.push(stop(ProblemKind::Stopped, partition)),
+            PartitionProblem::NoSoundCopy if has_space && status.catalog.is_reachable => {
                 problems.push(decision(partition));
             }
-            Some(problem) => groups.entry(problem).or_default().push(partition.descriptor.group),
-            None => {}
+            PartitionProblem::Differs if has_space && partition.divergence.is_some() => {
+                problems.push(divergent(partition));
+            }
+            PartitionProblem::Unchecked if has_space => problems.push(unchecked(partition)),
+            _ => groups.entry(problem).or_default().push(partition.descriptor.group),
         }
     }
 
@@ -284,6 +325,8 @@ fn describe_partitions(problem: PartitionProblem, groups: &[GroupId]) -> String 
         PartitionProblem::LacksCopy => "too few working copies",
         PartitionProblem::TooLarge => "exceeded split_bytes, and cannot be split",
         PartitionProblem::DividesUnit => "a first key inside a unit",
+        PartitionProblem::Stopped => "stopped on an entry",
+        PartitionProblem::Unchecked => "unchecked data",
     };
     format!("{subject} {object}.")
 }
@@ -296,11 +339,68 @@ fn decision(partition: &PartitionStatus) -> ClusterProblem {
     if !partition.unavailable.is_empty() {
         text += &format!(" Unavailable: {}.", named_nodes(&partition.unavailable));
     }
+    text += &describe_divergence(partition);
 
     let remedy = remedies::for_partition(PartitionProblem::NoSoundCopy);
     let mut problem = ClusterProblem::new(ProblemKind::NoSoundCopy, &text, remedy);
     problem.advice = problem.advice.replace("PARTITION", &group.to_string());
     problem.with_groups([group].into_iter())
+}
+
+/// Describes a partition whose quarantine has followed an entry with different effects.
+fn divergent(partition: &PartitionStatus) -> ClusterProblem {
+    let groups = [partition.descriptor.group];
+    let text = describe_partitions(PartitionProblem::Differs, &groups) + &describe_divergence(partition);
+
+    let remedy = remedies::for_partition(PartitionProblem::Differs);
+    ClusterProblem::new(ProblemKind::Differs, &text, remedy).with_groups(groups.into_iter())
+}
+
+/// Returns an additional sentence, or nothing.
+fn describe_divergence(partition: &PartitionStatus) -> String {
+    let Some((node, Divergence { index, other, .. })) = partition.divergence else { return String::new() };
+    format!(" The first entry that differs is entry {index}, on {}.", named_nodes(&[node, other]))
+}
+
+fn unchecked(partition: &PartitionStatus) -> ClusterProblem {
+    let group = partition.descriptor.group;
+    let cause = match partition.divergence.filter(|(_, divergence)| divergence.is_unconfirmed) {
+        Some(_) => format!("no checksum can decide between its replicas.{}", describe_divergence(partition)),
+        None => format!(
+            "snapshots have replaced the data on {} before their source could be compared with another voter.",
+            named_nodes(&partition.unchecked)
+        ),
+    };
+    let text = format!("Partition {group} is unchecked, because {cause}");
+
+    let remedy = remedies::for_partition(PartitionProblem::Unchecked);
+    let mut problem = ClusterProblem::new(ProblemKind::Unchecked, &text, remedy);
+    problem.advice = problem.advice.replace("PARTITION", &group.to_string());
+    problem.with_groups([group].into_iter())
+}
+
+/// The problem of an unhealthy node already explains why its replicas have stopped.
+fn of_stopped_replicas(status: &ClusterStatus) -> Option<ClusterProblem> {
+    let works = |id: NodeId| status.nodes.iter().any(|node| node.spec.id == id && node.condition.is_working());
+    let has_stopped_replica = |partition: &&PartitionStatus| {
+        partition.problem != Some(PartitionProblem::Stopped) && partition.stopped.iter().any(|(node, _)| works(*node))
+    };
+    let partitions: Vec<_> = status.partitions.iter().filter(has_stopped_replica).collect();
+
+    let problem = stop(ProblemKind::ReplicaStopped, partitions.first()?);
+    Some(problem.with_groups(partitions.iter().map(|partition| partition.descriptor.group)))
+}
+
+/// Describes the first entry on which a voter of the partition has stopped.
+fn stop(kind: ProblemKind, partition: &PartitionStatus) -> ClusterProblem {
+    let group = partition.descriptor.group;
+    let first = partition.stopped.iter().map(|(_, stop)| stop).min().expect("a voter has stopped");
+    let equals = partition.stopped.iter().filter(|(_, stop)| stop.index == first.index);
+    let nodes: Vec<NodeId> = equals.map(|(node, _)| *node).collect();
+
+    let text = format!("Partition {group} has stopped on entry {} on {}.", first.index, named_nodes(&nodes));
+    let remedy = remedies::for_partition(PartitionProblem::Stopped);
+    ClusterProblem::new(kind, &text, remedy).quoting(&first.error).with_groups([group].into_iter())
 }
 
 fn of_operations(status: &ClusterStatus, state: OperationState) -> Option<ClusterProblem> {

@@ -24,6 +24,8 @@ const RECOVERY: &str = "docs/runbooks/partitions.md#recover-from-the-loss-of-a-m
 const REQUESTS: &str = "docs/runbooks/partitions.md#requests-fail";
 const RESTARTS: &str = "docs/runbooks/partitions.md#restart-a-node";
 const SOUND_COPY: &str = "docs/runbooks/partitions.md#a-partition-has-no-sound-copy";
+const STOPPED: &str = "docs/runbooks/recovery.md#replicas-stop-on-an-entry";
+const UNCHECKED: &str = "docs/runbooks/recovery.md#a-partition-is-unchecked";
 
 pub(super) const NOT_MEMBER: Remedy = remedy(JOINING, "Only a member can report the state of a cluster.");
 pub(super) const NO_CATALOG: Remedy = remedy(
@@ -105,6 +107,13 @@ pub(super) const fn for_partition(problem: PartitionProblem) -> Remedy {
             remedy(BOUNDARIES, "Store less data in one unit, or raise the limit with `set split_bytes SIZE`.")
         }
         PartitionProblem::DividesUnit => remedy(BOUNDARIES, "Run `merge` with the id of the left neighbour."),
+        PartitionProblem::Stopped => {
+            remedy(STOPPED, "Repair the store or the program. The replicas keep retrying the entry, and lose nothing.")
+        }
+        PartitionProblem::Unchecked => remedy(
+            UNCHECKED,
+            "Check the data, for example against a backup, and run `trust PARTITION NODE` with a node that has it right.",
+        ),
     }
 }
 
@@ -156,6 +165,7 @@ mod tests {
         remedies.extend([Failing, Full, Lagging, Silent, Slow, Unreachable].map(for_condition));
         remedies
             .extend([Differs, DividesUnit, LacksCopy, NoLeader, NoMajority, NoSoundCopy, TooLarge].map(for_partition));
+        remedies.extend([PartitionProblem::Stopped, PartitionProblem::Unchecked].map(for_partition));
         remedies.extend(OperationState::ALL.into_iter().filter_map(for_operation));
         remedies.extend(LABELS.map(|(_, label)| for_requests(label)));
 

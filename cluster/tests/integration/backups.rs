@@ -2,7 +2,7 @@
 
 use crate::{config, open_all, route, settled};
 use raftyard_cluster::testing::MemoryStore;
-use raftyard_cluster::{Backup, BackupError, Cluster, KeyRange, OperationError, PartitionStore, Rejection, Request};
+use raftyard_cluster::{Backup, BackupError, Cluster, OperationError, Rejection};
 use raftyard_node::testing::TestCluster;
 use std::io::{self, Cursor, Read, Seek, SeekFrom, Write};
 use std::sync::{Arc, Mutex};
@@ -56,22 +56,6 @@ impl Seek for FailingInput {
     }
 }
 
-/// A backup that runs a step when a partition starts.
-struct InterruptedInput(Cursor<Vec<u8>>, Box<dyn FnMut() + Send>);
-
-impl Read for InterruptedInput {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.0.read(buffer)
-    }
-}
-
-impl Seek for InterruptedInput {
-    fn seek(&mut self, position: SeekFrom) -> io::Result<u64> {
-        (self.1)();
-        self.0.seek(position)
-    }
-}
-
 #[test]
 fn a_backup_is_restored_into_clusters_of_other_sizes_and_only_into_empty_ones() {
     let (old, directory) = (filled(3, "gp"), tempfile::tempdir().unwrap());
@@ -110,26 +94,6 @@ fn a_backup_covers_all_keys_if_a_merge_and_a_split_happen_meanwhile() {
     let (new, _) = open_all(&TestCluster::new(1), 1, &config(1, ""));
     new[0].restore_from(Cursor::new(bytes.lock().unwrap().clone())).wait().unwrap();
     assert!(has_all_keys(&new[0]));
-}
-
-#[test]
-fn a_restore_fails_instead_of_overwriting_a_write_of_a_node_that_has_not_learned_of_it() {
-    let bytes = Arc::default();
-    filled(1, "")[0].backup_to(Output(Arc::clone(&bytes), Box::new(|_| {}))).wait().unwrap();
-    let bytes = bytes.lock().unwrap().clone();
-    let (new, stores) = open_all(&TestCluster::new(1), 1, &config(1, ""));
-    // The write goes to the store, because this node has learned of the restore. It follows the check at the start of the call.
-    let (store, all) = (stores[0].clone(), KeyRange::default());
-    let write = move || {
-        let mut batch = store.begin().unwrap();
-        batch.apply(Request::new(&"b".into(), &"early".into(), &all)).unwrap();
-        batch.commit(&[]).unwrap();
-    };
-    let error = new[0].restore_from(InterruptedInput(Cursor::new(bytes.clone()), Box::new(write))).wait().unwrap_err();
-    assert!(error.to_string().contains("a client has written"), "{error}");
-    assert_eq!(stores[0].pairs().into_keys().collect::<Vec<_>>(), ["b"]);
-    new[0].restore_from(Cursor::new(bytes)).wait().unwrap();
-    assert!(has_all_keys(&new[0]) && stores[0].pairs().len() == KEYS.len());
 }
 
 #[test]

@@ -34,6 +34,10 @@ pub(crate) struct Faults {
     pub(crate) fails_everywhere: bool,
     /// The store rejects the commands with this data as bad commands.
     pub(crate) bad_command: Option<&'static str>,
+    /// Each command writes this data instead of its own.
+    pub(crate) other_data: Option<&'static str>,
+    /// Each command reports other writes than it has made.
+    pub(crate) misreports_writes: bool,
     pub(crate) has_short_snapshots: bool,
     pub(crate) stalls_restores: bool,
     pub(crate) lacks_checksums: bool,
@@ -46,6 +50,7 @@ pub(crate) struct Faults {
     pub(crate) slow_checksum_steps: usize,
     pub(crate) slow_checksums_started: usize,
     pub(crate) queries: usize,
+    pub(crate) checksums: usize,
     /// The simulated time of each measurement.
     pub(crate) measuring_time: Duration,
     /// Runs at the start of each batch.
@@ -114,6 +119,11 @@ impl Fixture {
 
     pub(crate) fn node(&self, id: u64) -> &Cluster {
         self.nodes[id as usize - 1].as_ref().expect("the node runs")
+    }
+
+    pub(crate) fn simulation(&self) -> &Simulation {
+        let Host::Simulated(simulation) = &self.host else { panic!("the nodes have real threads") };
+        simulation
     }
 
     pub(crate) fn store(&self, id: u64) -> &CorruptibleStore {
@@ -255,6 +265,7 @@ impl PartitionStore for CorruptibleStore {
     }
 
     fn checksum(&self, range: &KeyRange) -> io::Result<Option<Checksum>> {
+        self.faults().checksums += 1;
         if self.faults().lacks_checksums {
             return Ok(None);
         }
@@ -290,7 +301,11 @@ impl WriteBatch for Batch<'_> {
             return Err(StoreErrorKind::BadCommand.error("the amount is not a number"));
         }
 
-        self.inner.apply(command)
+        let data = self.store.faults().other_data.map_or_else(|| command.data.clone(), Bytes::from);
+        let response = self.inner.apply(Request::new(command.key, &data, command.range))?;
+
+        command.report_writes(data.len() as u64 + u64::from(self.store.faults().misreports_writes));
+        Ok(response)
     }
 
     fn clear(&mut self, range: &KeyRange) -> io::Result<()> {

@@ -11,7 +11,7 @@ use raftyard_cluster::{
 };
 use raftyard_node::machine::{Checksum, SnapshotSource};
 use raftyard_node::testing::TestCluster;
-use raftyard_node::{Bytes, NodeId};
+use raftyard_node::{Bytes, GroupId, NodeId};
 use std::io::{self, Cursor};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::time::Duration;
@@ -363,39 +363,83 @@ fn cancelling_deletes_nothing_if_no_restore_has_started() {
 }
 
 #[test]
-fn a_cluster_of_format_2_restores_through_its_logs_and_writes_files_of_version_1() {
+fn a_cluster_of_format_2_writes_files_of_version_1_and_restores_nothing() {
     let fixture = Fixture::with_format_2();
-    let Fixture { simulation, nodes, stores, .. } = &fixture;
-    assert!(nodes[0].cancel_restore().wait_on(simulation).unwrap_err().to_string().contains("complete the upgrade"));
-
-    fixture.restore_on(0).unwrap();
-    assert_eq!(stores[0].inner.pairs(), data().pairs());
+    let Fixture { simulation, nodes, .. } = &fixture;
+    assert!(fixture.restore_on(0).unwrap_err().to_string().contains("complete the upgrade"));
 
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("backup");
-    assert_eq!(nodes[0].backup(&path).wait_on(simulation).unwrap().partitions, KEYS.len());
+    nodes[0].backup(&path).wait_on(simulation).unwrap();
     assert!(std::fs::read(path).unwrap().starts_with(b"raftyard cluster backup 1\n"));
 }
 
 #[test]
-fn a_restore_of_format_2_completes_after_an_upgrade_and_leaves_no_chunks() {
-    let mut fixture = Fixture::with_format_2();
-    let store = fixture.stores[0].inner.clone();
-    let has_chunks = || store.records().unwrap().iter().any(|(_, value)| value.len() > CHUNK_BYTES);
+fn no_restore_overwrites_a_write_through_a_node_that_has_not_learned_of_it() {
+    for is_interrupted in [false, true] {
+        let fixture = Fixture::empty(3);
+        let Fixture { simulation, nodes, .. } = &fixture;
 
-    let mut restore = fixture.nodes[0].restore_from(backup());
-    fixture.simulation.wait_until("a staged chunk of the second partition", || {
-        (&mut restore).now_or_never().is_none() && !store.pairs().is_empty() && has_chunks()
-    });
-    fixture.simulation.kill(1);
-    fixture.simulation.has_format_2 = false;
-    fixture.reopen(0);
-    fixture.simulation.run_for(Duration::from_secs(2));
+        simulation.settled(&nodes[2], "node 3 knows the cluster", |_| true);
+        nodes[2].read("c", "").wait_on(simulation).unwrap();
 
-    let mut restore = fixture.nodes[0].restore_from(backup());
-    fixture.run_halfway(&mut restore);
-    restore.wait_on(&fixture.simulation).unwrap();
-    assert!(store.pairs() == data().pairs() && !has_chunks());
+        // The write passes the check of node 3, and reaches the leader after the restore has found the cluster empty.
+        simulation.stall(3, Duration::from_secs(60));
+        let mut restore = nodes[0].restore_from(backup());
+        let catalog = nodes[0].node().group(GroupId(1));
+        let last_index = || catalog.status().wait_on(simulation).unwrap().last_index;
+        let before = last_index();
+        simulation.wait_until("the claim", || (&mut restore).now_or_never().is_none() && last_index() > before);
+
+        simulation.stall(3, Duration::ZERO);
+        nodes[2].propose("c", "early").wait_on(simulation).unwrap();
+
+        if is_interrupted {
+            drop(restore);
+            restore = nodes[1].restore_from(backup());
+        }
+        for result in [restore.wait_on(simulation), fixture.restore_on(1)] {
+            assert!(matches!(result, Err(BackupError::Cluster(OperationError::Rejected(Rejection::NotEmpty)))));
+        }
+
+        let events = nodes[0].status().wait_on(simulation).unwrap().events;
+        assert!(events.iter().any(|event| event.text == "A restore was cancelled."), "{events:?}");
+
+        assert_eq!(nodes[2].read("c", "").wait_on(simulation).unwrap(), "early");
+        assert_eq!(nodes[2].read("h", "").wait_on(simulation).unwrap(), "");
+        nodes[2].delete_range(KeyRange::default()).wait_on(simulation).unwrap();
+        fixture.restore_on(0).unwrap();
+        fixture.expect_three_copies();
+    }
+}
+
+#[test]
+fn restored_generations_exceed_those_of_the_old_cluster_whichever_clock_is_ahead() {
+    let generations = |fixture: &Fixture| -> Vec<u64> {
+        let status = fixture.simulation.settled(&fixture.nodes[0], "the reports", |_| true);
+        status.partitions.iter().map(|partition| partition.descriptor.generation()).collect()
+    };
+    let after = |days: u64| {
+        let simulation = Simulation::default();
+        simulation.stall_host(Duration::from_secs(days * 86_400));
+        Fixture::new(simulation, 1, 3 * VALUE_BYTES)
+    };
+
+    let old = after(1);
+    old.restore_on(0).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("backup");
+    old.nodes[0].backup(&path).wait_on(&old.simulation).unwrap();
+
+    // The backup does not know of this split.
+    old.nodes[0].split(&route(&old.nodes[0], "h"), "hh").wait_on(&old.simulation).unwrap();
+    let highest = generations(&old).into_iter().max().unwrap();
+
+    for (days, margin) in [(0, 1 << 10), (2, 1 << 40)] {
+        let new = after(days);
+        new.nodes[0].restore(&path).wait_on(&new.simulation).unwrap();
+        assert!(generations(&new).iter().all(|generation| *generation > highest + margin), "{days}");
+    }
 }
 
 #[test]
@@ -532,12 +576,11 @@ fn a_restore_fails_on_a_cluster_whose_data_is_slow_to_measure() {
 #[test]
 fn an_unchecked_backup_waits_for_a_slow_snapshot() {
     let fixture = Fixture::with_format_2();
-    fixture.restore_on(0).unwrap();
+    fixture.nodes[0].propose("a", "value").wait_on(&fixture.simulation).unwrap();
     fixture.slow_down();
 
     let backup = fixture.nodes[0].backup_to(io::sink()).wait_on(&fixture.simulation).unwrap();
-    assert!(!backup.is_checked());
-    assert_eq!(backup.partitions, KEYS.len());
+    assert!(!backup.is_checked() && backup.bytes > 0);
 }
 
 #[test]

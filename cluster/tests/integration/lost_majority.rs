@@ -64,6 +64,7 @@ fn only_the_listed_ranges_are_replaced_and_they_keep_their_logs_and_request_ids(
     let Fixture { simulation, nodes, stores, .. } = &fixture;
     let groups = || KEYS.map(|key| nodes[0].route(key.as_bytes()).unwrap().group());
     let before = groups();
+    let started_micros = simulation.now().as_micros() as u64;
     nodes[0].keep_boundaries([&nodes[0].route(b"d").unwrap()], true).wait_on(simulation).unwrap();
 
     // Node 1 has this write, but does not learn of its commit.
@@ -82,6 +83,7 @@ fn only_the_listed_ranges_are_replaced_and_they_keep_their_logs_and_request_ids(
     assert!(groups().iter().map(|group| before.contains(group)).eq([true, true, false, false, true]));
 
     let status = simulation.settled(&nodes[0], "the repair", |status| status.nodes.len() == 3);
+    assert!(status.partitions[3].descriptor.generation() > 1000 * started_micros, "the margin follows the clock");
     assert!(status.partitions[3].is_kept && !status.partitions[2].is_kept);
     assert!(stores[..3].iter().all(|store| store.pairs().len() == KEYS.len()));
     assert_eq!(fixture.recover().ranges().count(), 0);
@@ -193,4 +195,29 @@ fn the_command_needs_the_token_and_a_confirmation() {
         let response = admin.respond(&nodes[0], request).wait_on(simulation);
         assert!(response.status == status && response.body.contains(text), "{command}: {response:?}");
     }
+}
+
+#[test]
+fn a_returning_node_keeps_an_outdated_copy_that_is_the_last_one_and_the_recovery_uses_it() {
+    let mut fixture = Fixture::new(Simulation::default(), 3);
+    let Fixture { simulation, nodes, stores, .. } = &fixture;
+    let has_key = |id: usize| stores[id - 1].pairs().contains_key(&b"c"[..]);
+    simulation.wait_until("node 5 has the key", || has_key(5));
+
+    // While node 5 is down, all partitions move to node 4.
+    simulation.kill(5);
+    nodes[0].change_settings(|settings| settings.down_after = Duration::from_secs(2)).wait_on(simulation).unwrap();
+    simulation.settled(&nodes[0], "the repair", |status| status.nodes[4].replicas == 0);
+    nodes[0].set_replicas(1).wait_on(simulation).unwrap();
+    (0..3).for_each(|index| nodes[0].drain_node(NodeId(index + 1)).wait_on(simulation).unwrap());
+    simulation.wait_until("the moves", || !(1..=3).any(has_key));
+
+    simulation.kill(4);
+    fixture.start(5);
+    fixture.simulation.run_for(Duration::from_secs(10));
+    assert_eq!(fixture.stores[4].pairs()[&b"c"[..]], "1");
+
+    let Fixture { simulation, nodes, .. } = &fixture;
+    nodes[0].recover_partitions([NodeId(4)]).wait_on(simulation).unwrap();
+    assert_eq!(nodes[0].read("c", "").wait_on(simulation).unwrap(), "1");
 }

@@ -6,7 +6,7 @@ use crate::simulated::{Driver, WaitOn};
 use crate::{config, route, spec};
 use futures_lite::future::{block_on, poll_once};
 use raftyard_cluster::QuarantineReason::{Corrupt, Disputed, Unreadable};
-use raftyard_cluster::{Descriptor, PartitionProblem, PartitionedNode};
+use raftyard_cluster::{Descriptor, PartitionProblem, PartitionedNode, ProblemKind};
 use raftyard_node::NodeId;
 use std::time::Duration;
 
@@ -45,13 +45,14 @@ fn a_backup_does_not_keep_a_short_snapshot_that_the_only_other_replica_contradic
 }
 
 #[test]
-fn a_replica_that_a_backup_has_outvoted_serves_no_reads() {
+fn a_backup_avoids_an_outvoted_snapshot_but_quarantines_nothing_without_checksums() {
     let fixture = Fixture::simulated(3);
     (1..=3).for_each(|id| fixture.store(id).faults().lacks_checksums = true);
-    corrupt(&fixture.store(1).inner, KEY);
+    fixture.store(1).faults().has_short_snapshots = true;
 
-    assert_eq!(back_up(&fixture).1, "x");
-    assert_eq!(fixture.node(1).read(KEY, "").wait_on(&fixture).unwrap(), "x");
+    let (backup, value) = back_up(&fixture);
+    assert!(backup.is_checked() && value == "x");
+    assert_eq!(fixture.node(1).status().wait_on(&fixture).unwrap().partitions[0].quarantined, []);
 }
 
 #[test]
@@ -77,6 +78,24 @@ fn an_unreadable_leader_hands_over_although_a_follower_is_unreadable_too() {
         assert_eq!(fixture.node(3).read(KEY, "").wait_on(&fixture).unwrap(), "x");
         fixture.node(3).leader_of(KEY.as_bytes()) == Some(NodeId(3))
     });
+}
+
+#[test]
+fn a_read_waits_for_the_only_sound_replica_while_that_replica_has_no_leader() {
+    let fixture = Fixture::simulated(3);
+    let simulation = fixture.simulation();
+    (1..=2).for_each(|id| fixture.store(id).faults().error = Some(plain_error));
+
+    // Node 1 stalls just after it has failed on the query, and node 2 cannot vote for a successor.
+    let mut read = fixture.node(3).read(KEY, "");
+    fixture.wait_until("the leader has failed on the query", || {
+        assert!(block_on(poll_once(&mut read)).is_none());
+        fixture.store(1).faults().queries > 0
+    });
+    simulation.run_for(Duration::from_millis(1));
+    (1..=2).for_each(|id| simulation.stall(id, Duration::from_secs(8)));
+
+    assert_eq!(read.wait_on(&fixture).unwrap(), "x");
 }
 
 #[test]
@@ -194,4 +213,170 @@ fn an_unreadable_replica_is_found_although_the_other_voters_are_disputed() {
     fixture.store(3).faults().error = Some(plain_error);
     fixture.start(3);
     fixture.expect_quarantined(&[(1, Disputed), (2, Disputed), (3, Unreadable)]);
+}
+
+/// Stops a follower, and makes sure that it needs a snapshot of node 1.
+fn leave_behind(fixture: &mut Fixture, id: u64) {
+    fixture.stop(id);
+    if id == 3 {
+        fixture.start(2);
+    }
+    fixture.node(1).propose_exactly_once("a", "y").wait_on(fixture).unwrap();
+
+    let group = fixture.node(1).node().group(route(fixture.node(1), KEY).group());
+    let applied = group.status().wait_on(fixture).unwrap().applied_index;
+    fixture.wait_until("the log is compacted", || group.compact(applied).wait_on(fixture).is_ok());
+}
+
+fn problem_kinds(fixture: &Fixture) -> Vec<ProblemKind> {
+    let status = fixture.node(1).status().wait_on(fixture).unwrap();
+    status.problems.iter().map(|problem| problem.kind).collect()
+}
+
+#[test]
+fn a_partition_whose_voters_have_all_copied_one_replica_is_unchecked_until_the_operator_trusts_it() {
+    let mut fixture = Fixture::simulated(3);
+    corrupt(&fixture.store(1).inner, KEY);
+    leave_behind(&mut fixture, 2);
+    leave_behind(&mut fixture, 3);
+    fixture.start(3);
+    fixture.wait_until("the wrong data has spread", || fixture.value_on(3) == "xcorrupt");
+
+    // Neither a comparison nor a restart hides the doubt.
+    verify(&fixture, 1);
+    fixture.stop(2);
+    fixture.start(2);
+    fixture.simulation().run_for(Duration::from_secs(5));
+    assert_eq!(problem_kinds(&fixture), [ProblemKind::Unchecked]);
+
+    let node = fixture.node(1);
+    let partition = route(node, KEY);
+    let before = fixture.store(1).faults().checksums;
+    fixture.simulation().run_for(Duration::from_secs(15));
+    assert_eq!(fixture.store(1).faults().checksums, before, "the leader keeps comparing");
+
+    node.trust_replica(&partition, NodeId(2)).wait_on(&fixture).unwrap();
+    assert_eq!(problem_kinds(&fixture), []);
+}
+
+#[test]
+fn the_last_independent_follower_may_not_stop_until_a_copy_has_been_compared() {
+    let mut fixture = Fixture::simulated(3);
+    leave_behind(&mut fixture, 2);
+    fixture.store(3).faults().fails_checksums = true;
+    fixture.hold_replacements(3);
+    fixture.start(2);
+
+    fixture.wait_until("the copy waits for its comparison", || {
+        let partition = fixture.node(1).status().wait_on(&fixture).unwrap().partitions.remove(0);
+        fixture.store(2).inner.pairs()[&b"a"[..]] == "xy" && partition.unavailable.is_empty()
+    });
+    assert!(fixture.node(1).status().wait_on(&fixture).unwrap().may_stop(NodeId(3)).is_err());
+
+    fixture.store(3).faults().fails_checksums = false;
+    fixture.settled(fixture.node(1), "the comparison", |status| status.may_stop(NodeId(3)).is_ok());
+}
+
+#[test]
+fn the_status_and_a_backup_name_the_entry_on_which_all_replicas_have_stopped() {
+    let fixture = Fixture::simulated(3);
+    let node = fixture.node(1);
+    let group = node.node().group(route(node, KEY).group());
+    let entry = group.status().wait_on(&fixture).unwrap().last_index.next();
+
+    (1..=3).for_each(|id| fixture.store(id).faults().error = Some(plain_error));
+    node.propose(KEY, "y").wait_on(&fixture).unwrap_err();
+    fixture.simulation().run_for(Duration::from_secs(5));
+
+    // The replicas keep restarting, and the report must not depend on the moment.
+    let expected =
+        format!("Partition 2 has stopped on entry {entry} on nodes 1, 2, 3. The error is: cannot read block 7");
+    for _ in 0..50 {
+        let problem = node.status().wait_on(&fixture).unwrap().problems.remove(0);
+        assert_eq!((problem.kind, problem.text), (ProblemKind::Stopped, expected.clone()));
+        fixture.simulation().run_for(Duration::from_millis(130));
+    }
+
+    #[cfg(feature = "metrics")]
+    {
+        use raftyard_cluster::admin::{Admin, HttpRequest};
+        let request = HttpRequest::new("POST", "/command", b"status");
+        let public = Admin::read_only().respond(node, request).wait_on(&fixture).body;
+        assert!(public.contains(&format!("entry {entry}")) && !public.contains("block 7"), "{public}");
+    }
+
+    let error = node.backup_to(std::io::sink()).wait_on(&fixture).unwrap_err().to_string();
+    assert!(error.contains(&format!("stopped on entry {entry} (cannot read block 7)")), "{error}");
+
+    (1..=3).for_each(|id| fixture.store(id).faults().error = None);
+    fixture.settled(node, "the repair", |status| status.is_healthy());
+    assert_eq!(back_up(&fixture).1, "xy");
+}
+
+/// Applies a command that writes these data on the three nodes. Returns the sentence's start that names its entry.
+fn diverge(fixture: &Fixture, data: [&'static str; 3]) -> String {
+    (1..).zip(data).for_each(|(id, data)| fixture.store(id).faults().other_data = Some(data));
+    fixture.node(1).propose(KEY, "").wait_on(fixture).unwrap();
+
+    let group = fixture.node(1).node().group(route(fixture.node(1), KEY).group());
+    let entry = group.status().wait_on(fixture).unwrap().last_index;
+    fixture.simulation().run_for(Duration::from_secs(1));
+
+    (1..=3).for_each(|id| fixture.store(id).faults().other_data = None);
+    format!("The first entry that differs is entry {entry}, on nodes")
+}
+
+#[track_caller]
+fn assert_first_problem(fixture: &Fixture, kind: ProblemKind, text: &str) {
+    let problems = fixture.node(2).status().wait_on(fixture).unwrap().problems;
+    assert!(problems.first().is_some_and(|first| first.kind == kind && first.text.contains(text)), "{problems:?}");
+}
+
+#[test]
+fn a_command_with_another_effect_on_one_replica_is_named_within_a_second_and_repaired() {
+    for data in [["y", "y", "other"], ["other", "y", "y"]] {
+        let fixture = Fixture::simulated(3);
+        let text = diverge(&fixture, data);
+        assert_first_problem(&fixture, ProblemKind::Differs, &text);
+
+        fixture.expect_repaired(&[1, 2, 3], "xy");
+        fixture.settled(fixture.node(1), "node 1 leads", |status| {
+            status.is_healthy() && status.partitions[0].leader == Some(NodeId(1))
+        });
+        assert_first_problem(&fixture, ProblemKind::Differs, &diverge(&fixture, ["y", "other", "y"]));
+    }
+}
+
+#[test]
+fn a_command_with_another_effect_on_each_replica_stops_the_reads() {
+    let fixture = Fixture::simulated(3);
+    let text = diverge(&fixture, ["1", "22", "333"]);
+
+    assert_first_problem(&fixture, ProblemKind::NoSoundCopy, &text);
+    fixture.node(2).read(KEY, "").wait_on(&fixture).unwrap_err();
+}
+
+#[test]
+fn different_effects_without_checksums_leave_the_decision_to_the_operator() {
+    let fixture = Fixture::simulated(3);
+    (1..=3).for_each(|id| fixture.store(id).faults().lacks_checksums = true);
+    let text = diverge(&fixture, ["y", "y", "other"]);
+    assert_first_problem(&fixture, ProblemKind::Unchecked, &text);
+
+    fixture.node(2).trust_replica(&route(fixture.node(2), KEY), NodeId(1)).wait_on(&fixture).unwrap();
+    fixture.expect_repaired(&[1, 2, 3], "xy");
+    fixture.settled(fixture.node(1), "no problem", |status| status.is_healthy());
+}
+
+#[test]
+fn different_hashes_of_equal_data_cause_few_comparisons_and_no_quarantine() {
+    let fixture = Fixture::simulated(3);
+    fixture.store(3).faults().misreports_writes = true;
+
+    for _ in 0..50 {
+        fixture.node(1).propose(KEY, "y").wait_on(&fixture).unwrap();
+        fixture.simulation().run_for(Duration::from_millis(100));
+    }
+    assert!((1..=7).contains(&fixture.store(1).faults().checksums));
+    assert_eq!(problem_kinds(&fixture), []);
 }

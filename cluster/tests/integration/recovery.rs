@@ -401,3 +401,19 @@ impl WriteBatch for CannotClear<Box<dyn WriteBatch + '_>> {
         self.0.commit(records)
     }
 }
+
+#[test]
+fn each_rebuild_from_the_same_copy_has_higher_generations_than_all_earlier_rebuilds() {
+    let stores = stopped_cluster(&TestCluster::new(3), &config(3, ""));
+    let generation_of =
+        |store: &MemoryStore| stored_partitions(store.records().unwrap()).unwrap()[0].descriptor.generation();
+
+    let mut highest = generation_of(&stores[0]);
+    for id in 4..20 {
+        let copy = stores[0].copy();
+        recover(&[(id, &copy)]);
+
+        assert!(generation_of(&copy) > highest + 1000);
+        highest = generation_of(&copy);
+    }
+}

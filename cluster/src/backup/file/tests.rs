@@ -21,7 +21,7 @@ fn sequential() -> (Vec<u8>, Backup) {
         }
     }
 
-    let backup = writer.finish(3).unwrap();
+    let backup = writer.finish(3, 0).unwrap();
     (writer.output, backup)
 }
 
@@ -39,7 +39,7 @@ fn interleaved() -> Vec<u8> {
         writer.end_range(slot, true).unwrap();
     }
 
-    writer.finish(3).unwrap();
+    writer.finish(3, 0).unwrap();
     writer.output
 }
 
@@ -101,7 +101,7 @@ fn a_backup_can_be_continued_after_any_truncation() {
             }
         }
 
-        assert!(writer.finish(3).unwrap().is_checked());
+        assert!(writer.finish(3, 0).unwrap().is_checked());
         assert_eq!(read_all(&writer.output).unwrap().1, [b"one", b"two"]);
     }
 }
@@ -116,5 +116,5 @@ fn overlapping_and_missing_ranges_are_rejected() {
         writer.begin_range(0, &range).unwrap();
         writer.end_range(0, false).unwrap_err();
     }
-    writer.finish(0).unwrap_err();
+    writer.finish(0, 0).unwrap_err();
 }

@@ -1,7 +1,7 @@
 //! Completes the imports of all ranges, several at a time.
 
 use super::Restorer;
-use super::steps::{describe, is_conflict, locate, step_import};
+use super::steps::{describe, is_conflict, locate, raise_generation, step_import};
 use super::transfer::Transfer;
 use crate::backup::BackupError;
 use crate::backup::file::Part;
@@ -28,7 +28,6 @@ struct Load<'a> {
     tally: Tally<'a>,
     /// The replicas that have installed and fsynced the data.
     confirmed: Vec<ReplicaId>,
-    expects_empty: bool,
     last_failure: String,
 }
 
@@ -37,14 +36,8 @@ pub(super) async fn load_all(restorer: &Restorer<'_>) -> Result<(), BackupError>
 
     let load = |index: usize| async move {
         let part = &restorer.parts[index];
-        let mut load = Load {
-            restorer,
-            part,
-            tally: restorer.job.tally(),
-            confirmed: Vec::new(),
-            expects_empty: restorer.is_first_call,
-            last_failure: String::new(),
-        };
+        let mut load =
+            Load { restorer, part, tally: restorer.job.tally(), confirmed: Vec::new(), last_failure: String::new() };
         load.run(slots).await?;
 
         load.tally.complete(part.bytes);
@@ -133,7 +126,6 @@ impl Load<'_> {
             chunks = next?;
 
             if chunks.is_empty() {
-                self.restorer.check_unwritten(&self.part.range, &mut self.expects_empty).await?;
                 transfer.finish().await;
                 break;
             }
@@ -144,6 +136,8 @@ impl Load<'_> {
     async fn commit(&self, record: &Record, import: Import) -> Result<(), BackupError> {
         let catalog = self.restorer.catalog;
         let router = catalog.router();
+
+        raise_generation(catalog, record.group(), self.restorer.generation).await?;
         step_import(catalog, record.group(), import, ImportStep::Commit(self.confirmed.clone())).await?;
 
         // A member that receives the commit without the data fails until its repair. A snapshot spares it that.

@@ -7,7 +7,6 @@ mod cancelling;
 mod layout;
 mod loading;
 mod source;
-mod staging;
 mod steps;
 mod transfer;
 
@@ -20,12 +19,12 @@ use crate::catalog::{Amendment, Claim, Restore};
 use crate::controller::{CatalogClient, Splitter};
 use crate::error::Rejection;
 use crate::partition::{Import, ImportStep};
-use crate::range::KeyRange;
+use crate::recovery::generation_after;
 use bytes::Bytes;
 use futures_lite::FutureExt;
 use futures_util::future::BoxFuture;
 use source::Source;
-use steps::{amend, announce, current_state, inspect, persist, retry, step_import};
+use steps::{amend, announce, current_state, inspect, locate, persist, retry, step_import};
 
 /// A call that has claimed the restore.
 struct Restorer<'a> {
@@ -35,8 +34,8 @@ struct Restorer<'a> {
     source: Source<'a>,
     parts: Vec<Part>,
     claim: Claim,
-    /// Whether no earlier call can have installed data.
-    is_first_call: bool,
+    /// The restored partitions serve with higher generations than this.
+    generation: u64,
 }
 
 pub(crate) async fn restore(
@@ -72,9 +71,9 @@ pub(super) async fn restore_archive(
         amend(catalog, Amendment::BeginRestore(claim)).await?;
 
         let source = Source::new(catalog, &*archive);
+        let generation = generation_after(contents.generation, router.environment().timestamp());
         let parts = contents.parts.into_values().collect();
-        let restorer =
-            Restorer { catalog, splitter, job, source, parts, claim, is_first_call: state.claim().is_none() };
+        let restorer = Restorer { catalog, splitter, job, source, parts, claim, generation };
         restorer.watch_claim().or(restorer.run()).await?;
         Ok((backup, claim))
     };
@@ -99,6 +98,11 @@ async fn check_cluster(
     before: Restore,
 ) -> Result<Restore, BackupError> {
     let state = current_state(catalog).await?;
+
+    if !catalog.router().local().has_integrity_format() {
+        let problem = "a restore needs version 0.1.5 or later on all nodes; complete the upgrade";
+        return Err(Rejection::Invalid(problem.to_owned()).into());
+    }
 
     let needed = backup.application_version;
     let found = catalog.router().local().manifest().map_or(0, |manifest| manifest.versions.application);
@@ -144,13 +148,9 @@ impl Restorer<'_> {
     async fn run(&self) -> Result<(), BackupError> {
         announce(self.catalog.router()).await;
 
-        if self.catalog.router().local().has_integrity_format() {
-            self.prepare().await?;
-            layout::wait_for_placement(self.catalog).await;
-            loading::load_all(self).await?;
-        } else {
-            staging::stage_all(self).await?;
-        }
+        self.prepare().await?;
+        layout::wait_for_placement(self.catalog).await;
+        loading::load_all(self).await?;
         layout::reunite_units(self.catalog, &self.parts).await
     }
 
@@ -163,6 +163,8 @@ impl Restorer<'_> {
         for part in &self.parts {
             retry(self.catalog, || self.begin_import(part)).await?;
         }
+        self.check_unwritten().await?;
+
         layout::wait_for_sizes(self.catalog, &self.parts).await;
         amend(self.catalog, Amendment::LoadRestore(self.claim)).await
     }
@@ -173,6 +175,43 @@ impl Restorer<'_> {
 
         let import = record.import().unwrap_or(Import { generation: record.descriptor.generation, bytes: part.bytes });
         step_import(self.catalog, record.group(), import, ImportStep::Begin).await
+    }
+
+    /// A node accepts writes until it learns of the restore. An importing partition accepts none, and no call installs
+    /// data before this check has passed, so the check finds exactly those writes.
+    async fn check_unwritten(&self) -> Result<(), BackupError> {
+        for part in &self.parts {
+            let inspection = || persist(self.catalog, || inspect(self.catalog, &part.range.start));
+            if retry(self.catalog, inspection).await?.has_data {
+                return self.give_way(part).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends the restore without deleting anything, because a client has written to `written`. This always fails.
+    async fn give_way(&self, written: &Part) -> Result<(), BackupError> {
+        if !self.catalog.router().local().has_checked_commands() {
+            self.check_claim().await?;
+            let problem = "a client has written through a node that had not learned of the restore; upgrade all nodes \
+                           and repeat the restore to keep its writes, or cancel the restore to delete them";
+            return Err(Rejection::Invalid(problem.to_owned()).into());
+        }
+
+        // The written partition comes last. Until then, its data keeps a call that takes over from loading, so a late
+        // step of this call cannot end an import that has data.
+        let others = self.parts.iter().filter(|part| part.range != written.range);
+        for part in others.chain([written]) {
+            let record = locate(self.catalog, &part.range.start).await?;
+            self.check_claim().await?;
+
+            if let Some(import) = record.import() {
+                step_import(self.catalog, record.group(), import, ImportStep::Withdraw).await?;
+            }
+        }
+
+        amend(self.catalog, Amendment::WithdrawRestore(self.claim)).await?;
+        Err(Rejection::NotEmpty.into())
     }
 
     /// Call this between reading a partition's record and acting on it. A call that takes over after this check raises
@@ -197,20 +236,5 @@ impl Restorer<'_> {
                 return Err(lost_claim(state));
             }
         }
-    }
-
-    /// Call this just before each installation of a range. `expects_empty` is true until the first installation.
-    async fn check_unwritten(&self, range: &KeyRange, expects_empty: &mut bool) -> Result<(), BackupError> {
-        let request = || inspect(self.catalog, &range.start);
-        if !std::mem::take(expects_empty) || !persist(self.catalog, request).await?.has_data {
-            return Ok(());
-        }
-
-        self.check_claim().await?;
-        let problem = format!(
-            "a client has written to {range} through a node that had not learned of the restore; stop the clients, and \
-             call restore again to discard their writes"
-        );
-        Err(Rejection::Invalid(problem).into())
     }
 }

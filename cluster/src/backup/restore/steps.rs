@@ -5,16 +5,17 @@ use crate::catalog::{Amendment, Restore};
 use crate::codec::{encode, encode_extended};
 use crate::controller::CatalogClient;
 use crate::error::{OperationError, RequestError};
-use crate::partition::{Command, Import, ImportStep, Query, Record, Reply};
+use crate::partition::{Attempt, Command, Import, ImportStep, Query, Record, Reply};
 use crate::problem::Problem;
 use crate::router::{Payload, Router, unexpected};
 use bytes::Bytes;
+use raftyard_node::entries::LogIndex;
 use raftyard_node::errors::Cause;
 use raftyard_node::{GroupId, ReadMode};
 use std::sync::Arc;
 
 /// A step is taken at most this many times, if splits, merges or failures keep interrupting it.
-pub(super) const ATTEMPTS_MAX: usize = 20;
+const ATTEMPTS_MAX: usize = 20;
 /// The number of poll intervals in which the nodes learn that the restore has started or ended.
 const ANNOUNCEMENT_POLLS: u32 = 2;
 
@@ -78,14 +79,9 @@ pub(super) async fn announce(router: &Router) {
     router.sleep(router.poll_interval() * ANNOUNCEMENT_POLLS).await;
 }
 
-/// Returns the partition's record after the command.
-pub(super) async fn propose(
-    catalog: &CatalogClient,
-    group: GroupId,
-    command: Command,
-) -> Result<Arc<Record>, BackupError> {
+async fn propose(catalog: &CatalogClient, group: GroupId, command: Command) -> Result<(), BackupError> {
     let router = catalog.router();
-    persist(catalog, || router.step(group, &command, router.request_timeout())).await
+    persist(catalog, || router.step(group, &command, router.request_timeout())).await.map(drop)
 }
 
 pub(super) async fn describe(catalog: &CatalogClient, group: GroupId) -> Result<Arc<Record>, BackupError> {
@@ -99,7 +95,14 @@ pub(super) async fn step_import(
     import: Import,
     step: ImportStep,
 ) -> Result<(), BackupError> {
-    propose(catalog, group, Command::StepImport(import, step)).await.map(drop)
+    propose(catalog, group, Command::StepImport(import, step)).await
+}
+
+/// Gives an importing partition a higher generation than `floor`. That is the only effect of ending a merge in which
+/// the partition takes no part, and the replicas of all releases know this command.
+pub(super) async fn raise_generation(catalog: &CatalogClient, group: GroupId, floor: u64) -> Result<(), BackupError> {
+    let attempt = Attempt { target: group, index: LogIndex(0), source: group, generation: floor };
+    propose(catalog, group, Command::Unfreeze(attempt)).await
 }
 
 /// Reads the record of the partition that has `key`. This does not call the store.

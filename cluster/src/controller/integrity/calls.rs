@@ -1,7 +1,8 @@
 //! The calls with which nodes learn about each other's replicas.
 
 use super::Auditor;
-use crate::codec::{decode, encode};
+use super::observations::Observations;
+use crate::codec::{decode, decode_extended, encode, encode_extended};
 use crate::controller::messages::{Condition, IntegrityCall, Message, take_message};
 use crate::local::{Digest, Local};
 use crate::partition::{Query, Record};
@@ -9,6 +10,7 @@ use crate::quarantine::{Mark, QuarantinedReplica};
 use crate::router::Router;
 use bytes::Bytes;
 use futures_util::future::join_all;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use raftyard_node::errors::{Cause, Unavailable};
 use raftyard_node::status::{GroupStatus, RoleName};
 use raftyard_node::{GroupId, Member, NodeId};
@@ -19,19 +21,32 @@ use std::time::Duration;
 /// Some quarantined replicas, in the order of their groups and nodes. An empty page is the last one.
 type Page = Vec<(GroupId, QuarantinedReplica)>;
 
-/// Makes a call, and repeats it only while a node is overloaded.
+/// What one node knows against any replicas.
+#[derive(Default)]
+pub(in crate::controller) struct Doubts {
+    /// Its quarantined replicas, and those of the partitions that it leads.
+    pub(in crate::controller) quarantined: Page,
+    /// They extend the first page, except on release 0.1.5.
+    pub(in crate::controller) observations: Observations,
+}
+
 pub(super) async fn ask<T: DeserializeOwned>(
     router: &Router,
     node: NodeId,
-    call: IntegrityCall,
+    request: IntegrityCall,
     timeout: Duration,
 ) -> Option<T> {
-    let message = encode(&Message::Integrity(call));
+    decode(&call(router, node, request, timeout).await?).ok()
+}
+
+/// Makes a call, and repeats it only while a node is overloaded.
+async fn call(router: &Router, node: NodeId, request: IntegrityCall, timeout: Duration) -> Option<Bytes> {
+    let message = encode(&Message::Integrity(request));
     let mut backoff = router.backoff(timeout);
 
     loop {
         match router.call(timeout, node, message.clone()).await {
-            Ok(reply) => return decode(&reply).ok(),
+            Ok(reply) => return Some(reply),
             Err(error) if error.root_cause() == Cause::Overloaded && backoff.pause().await => {}
             Err(_) => return None,
         }
@@ -44,17 +59,20 @@ pub(super) async fn inspect(router: &Router, group: GroupId, member: Member, tim
     condition.filter(|condition| condition.replica == member.replica)
 }
 
-/// Returns a node's quarantined replicas, and those of the partitions that it leads. Returns `None` if a call fails.
-pub(in crate::controller) async fn list_quarantined(router: &Router, node: NodeId, bytes_max: usize) -> Option<Page> {
-    let mut rows = Page::new();
+/// Returns `None` if a call fails.
+pub(in crate::controller) async fn list_doubts(router: &Router, node: NodeId, bytes_max: usize) -> Option<Doubts> {
+    let mut doubts = Doubts::default();
 
     loop {
-        let after = rows.last().map(|(group, replica)| (*group, replica.node));
-        let page: Page = ask(router, node, IntegrityCall::List { after, bytes_max }, router.call_timeout()).await?;
+        let after = doubts.quarantined.last().map(|(group, replica)| (*group, replica.node));
+        let reply = call(router, node, IntegrityCall::List { after, bytes_max }, router.call_timeout()).await?;
+
+        let (page, observations) = decode_extended::<Page, Observations>(&reply).ok()?;
+        doubts.observations.extend(observations.unwrap_or_default());
         if page.is_empty() {
-            return Some(rows);
+            return Some(doubts);
         }
-        rows.extend(page);
+        doubts.quarantined.extend(page);
     }
 }
 
@@ -90,7 +108,9 @@ impl Auditor {
                 let _ = self.router.unblock(close).await;
                 encode(&())
             }
-            IntegrityCall::List { after, bytes_max } => encode(&self.list(after, bytes_max)),
+            IntegrityCall::List { after, bytes_max } => {
+                encode_extended(&self.list(after, bytes_max), after.is_none().then(|| self.observations(bytes_max)))
+            }
             IntegrityCall::Unblock(partition, node) => {
                 encode(&self.unblock_as_leader(&partition, node).await.is_some())
             }
@@ -111,6 +131,40 @@ impl Auditor {
         };
 
         join_all(partition.members.configuration.voters().map(read)).await.into_iter().flatten().collect()
+    }
+
+    /// Whether the current partitions of an obsolete replica's keys each have a sound copy on a running node. Otherwise
+    /// a recovery may need this replica, however old its data is.
+    pub(in crate::controller) async fn has_other_copies(&self, group: GroupId) -> bool {
+        let local = self.router.local();
+        let Some(hosted) = local.hosted(group).filter(|_| local.has_integrity_format()) else { return true };
+        let range = &hosted.record.descriptor.range;
+
+        let mut next = Some(range.start.clone());
+        while let Some(key) = next.filter(|key| range.contains(key)) {
+            let Some(owner) = local.routes().descriptor_of(&key).cloned() else { return false };
+            if !self.has_sound_copy(owner.group, group).await {
+                return false;
+            }
+            next = owner.range.end;
+        }
+        true
+    }
+
+    /// This node's replica of `obsolete` does not count.
+    async fn has_sound_copy(&self, group: GroupId, obsolete: GroupId) -> bool {
+        let router = &*self.router;
+        let voters = router.local().routes().locate_group(group).map(|to| to.nodes).unwrap_or_default();
+        let others = voters.iter().filter(|node| (group, **node) != (obsolete, router.node_id()));
+
+        let inspect = |node: &NodeId| ask(router, *node, IntegrityCall::Inspect(group), router.call_timeout());
+        let mut replies: FuturesUnordered<_> = others.map(inspect).collect();
+        while let Some(reply) = replies.next().await {
+            if reply.flatten().is_some_and(|condition: Condition| !condition.mark.is_faulty()) {
+                return true;
+            }
+        }
+        false
     }
 
     /// Returns the status of a local replica. A full mailbox must not make the replica look absent.

@@ -1,6 +1,7 @@
 //! Makes all replicas of a partition take a view of their data at one log index, and reads those views from any node.
 
 use super::calls::{ask, inspect};
+use super::observations::explain_stop;
 use crate::codec::encode;
 use crate::controller::client::CatalogClient;
 use crate::controller::lease::Lease;
@@ -45,7 +46,9 @@ impl<'a> Capture<'a> {
         let request = || async {
             let mut attempts = router.attempts(timeout, true);
             attempts.is_urgent = true;
-            attempts.send_to_key(&range.start, || Payload::Propose(command.clone())).await
+
+            let result = attempts.send_to_key(&range.start, || Payload::Propose(command.clone())).await;
+            explain_stop(router, &range.start, result).await
         };
         let reply = catalog.repeat_while_slow(&range.start, request).await?;
         let Reply::Captured(record, index) = reply else { return Err(unexpected(&reply)) };

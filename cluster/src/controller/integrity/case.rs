@@ -101,8 +101,12 @@ impl Case {
         Rank { is_quarantined, failed_copies: self.failed_copies_of(node) }
     }
 
-    /// Whether an available voter is disputed or is an unchecked copy.
+    /// Whether an available voter is disputed or is an unchecked copy, and a comparison may change that.
     pub(super) fn has_undecided_voter(&self, members: &Configuration) -> bool {
+        if self.attempts > 0 && self.comparison.as_ref().is_some_and(Comparison::is_futile) {
+            return false;
+        }
+
         let mut undecided = self.marks.iter().filter(|(_, (_, mark))| !mark.is_faulty());
         undecided.any(|(replica, _)| members.is_voter(*replica) && self.available.contains(replica))
     }
@@ -134,7 +138,8 @@ impl Case {
         let old = old.map(|(_, old)| old).unwrap_or_default();
 
         let has_changed = old.reason != mark.reason || old.is_unchecked_copy != mark.is_unchecked_copy;
-        if has_changed && !mark.is_trusted() {
+        let was_futile = self.comparison.as_ref().is_some_and(Comparison::is_futile);
+        if has_changed && (was_futile || !mark.is_trusted()) {
             self.comparison = None;
             self.end_backoff();
         }

@@ -14,7 +14,7 @@ use crate::partition::{Command, Content, Reply};
 use crate::quarantine::Ruling;
 use crate::range::KeyRange;
 use crate::router::{Payload, Router, unexpected};
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use futures_util::stream::StreamExt;
 use raftyard_node::status::RoleName;
 use raftyard_node::{GroupId, Member, NodeId};
@@ -55,7 +55,21 @@ impl Auditor {
         group: GroupId,
         timeout: Duration,
     ) -> Option<Verification> {
-        let comparison = self.compare(catalog, group, Limit::Fixed(timeout)).await?;
+        self.verify_within(catalog, group, Limit::Fixed(timeout)).await
+    }
+
+    /// Like `verify`, but a replica that lags delays the result only briefly, unless there were earlier attempts.
+    pub(super) async fn verify_in_background(
+        &self,
+        catalog: &CatalogClient,
+        group: GroupId,
+        attempts: u32,
+    ) -> Option<Verification> {
+        self.verify_within(catalog, group, Limit::AfterAttempts(attempts)).await
+    }
+
+    async fn verify_within(&self, catalog: &CatalogClient, group: GroupId, limit: Limit) -> Option<Verification> {
+        let comparison = self.compare(catalog, group, limit).await?;
 
         // In a tie, earlier releases have listed only the followers, and a program may act on the first node.
         let mut verification = summarise(&comparison);
@@ -65,8 +79,12 @@ impl Auditor {
         Some(verification)
     }
 
-    /// Runs the queued comparisons. A comparison can take minutes, so the partition's visit must not wait for it.
+    /// Runs the requested comparisons. A comparison can take minutes, so the partition's visit must not wait for it.
     pub(in crate::controller) async fn run_comparisons(&self, catalog: &CatalogClient) {
+        join(self.run_queue(catalog), self.run_inquiries(catalog)).await;
+    }
+
+    async fn run_queue(&self, catalog: &CatalogClient) {
         let run = |(group, attempts)| async move {
             let comparison = self.compare(catalog, group, Limit::AfterAttempts(attempts)).await;
             self.state().comparing.remove(&group);
@@ -171,7 +189,7 @@ async fn read(catalog: &CatalogClient, capture: &Capture<'_>, member: Member, li
 
 /// Commits rulings in the log of each partition that has keys of `range` by now. A replica applies its ruling before it
 /// serves any later read, even if it is down at the moment.
-pub(crate) async fn publish(
+pub(in crate::controller) async fn publish(
     router: &Router,
     range: &KeyRange,
     rulings: &[(NodeId, Ruling)],

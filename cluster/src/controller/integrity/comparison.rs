@@ -6,7 +6,7 @@
 
 use crate::local::Digest;
 use crate::partition::Import;
-use crate::quarantine::{DataVersion, Mark, QuarantineReason, Ruling};
+use crate::quarantine::{DataVersion, Mark, QuarantineReason, Ruling, is_beyond_checking};
 use raftyard_node::{Member, NodeId, ReplicaId};
 use std::collections::BTreeSet;
 
@@ -36,6 +36,8 @@ pub(super) struct Comparison {
     findings: Vec<(Reading, Finding)>,
     /// Whether the absent voters could not change the result.
     is_conclusive: bool,
+    /// Whether the voters may agree only because they have copied one replica. The copies then stay unchecked.
+    is_beyond_checking: bool,
 }
 
 /// The result among the voters that are not known to be faulty.
@@ -51,7 +53,13 @@ impl Comparison {
         let tally = Tally::new(&readings);
         let findings: Vec<Finding> = readings.iter().map(|reading| tally.judge(reading)).collect();
 
+        let is_copy =
+            |reading: &&Reading| reading.is_voter && reading.is_serving_copy() && reading.checksum().is_some();
+        let copies = readings.iter().filter(is_copy).count();
+        let independent = readings.iter().filter(|reading| reading.has_say()).count();
+
         Comparison {
+            is_beyond_checking: is_beyond_checking(copies, independent),
             version,
             import: None,
             findings: readings.into_iter().zip(findings).collect(),
@@ -61,6 +69,11 @@ impl Comparison {
 
     pub(super) fn findings(&self) -> &[(Reading, Finding)] {
         &self.findings
+    }
+
+    /// Whether all voters agree, but no further comparison can release their copies.
+    pub(super) const fn is_futile(&self) -> bool {
+        self.is_conclusive && self.is_beyond_checking
     }
 
     /// The changes to the members' marks. The `listed` nodes are disputed only because the manifest lists them.
@@ -133,6 +146,7 @@ impl Comparison {
 
         match finding {
             Finding::Quarantined(reason) if !mark.has_store_failed() => Some(Ruling::Quarantine(reason)),
+            Finding::Agrees if self.is_beyond_checking && reading.is_serving_copy() => None,
             Finding::Agrees if is_final && !mark.is_trusted() => Some(Ruling::Release(self.version)),
             _ => None,
         }
@@ -158,6 +172,10 @@ impl Reading {
 
     fn is_quarantined(&self) -> bool {
         self.mark.as_ref().is_some_and(Mark::is_quarantined)
+    }
+
+    fn is_serving_copy(&self) -> bool {
+        self.mark.as_ref().is_some_and(|mark| mark.is_unchecked_copy && !mark.is_quarantined())
     }
 
     fn may_be_sound_voter(&self) -> bool {

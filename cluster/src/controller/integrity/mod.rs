@@ -8,22 +8,27 @@ mod capture;
 mod case;
 mod comparing;
 mod comparison;
+mod differences;
 mod investigating;
+mod observations;
 mod repairing;
 mod unblocking;
 
-pub(super) use calls::list_quarantined;
+pub(super) use calls::list_doubts;
 pub(crate) use capture::Capture;
 pub(super) use capture::catch_up;
-pub(crate) use comparing::publish;
+pub(super) use comparing::publish;
 pub(super) use investigating::investigate_symptoms;
+pub(crate) use observations::explain_stop;
+pub(super) use observations::observe_partition;
 pub(super) use repairing::{Report, check_discard};
 
 use crate::local::Local;
 use crate::lock::lock;
 use crate::router::Router;
 use case::Case;
-use raftyard_node::GroupId;
+use differences::Inquiry;
+use raftyard_node::{GroupId, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -36,10 +41,14 @@ pub(crate) struct Auditor {
     state: Mutex<State>,
     /// The comparisons that wait to start. A partition has at most one.
     queue: (flume::Sender<Queued>, flume::Receiver<Queued>),
+    /// The differences that wait for their comparison. A partition has at most one.
+    inquiries: (flume::Sender<Suspects>, flume::Receiver<Suspects>),
 }
 
 /// A partition, and the number of earlier attempts to compare it.
 type Queued = (GroupId, u32);
+/// A partition, and the node whose replica has differed from this node's replica.
+type Suspects = (GroupId, NodeId);
 
 #[derive(Default)]
 struct State {
@@ -47,6 +56,7 @@ struct State {
     cases: BTreeMap<GroupId, Case>,
     /// The partitions whose comparison is queued or running.
     comparing: BTreeSet<GroupId>,
+    inquiries: BTreeMap<GroupId, Inquiry>,
     /// The `failed_copies` of this node's replicas. They outlast its leadership.
     failed_copies: BTreeMap<GroupId, u32>,
     /// The partitions whose quarantined replica on this node has handed its leadership to a draining node.
@@ -56,7 +66,7 @@ struct State {
 
 impl Auditor {
     pub(super) fn new(router: Arc<Router>) -> Auditor {
-        Auditor { router, state: Mutex::default(), queue: flume::unbounded() }
+        Auditor { router, state: Mutex::default(), queue: flume::unbounded(), inquiries: flume::unbounded() }
     }
 
     /// Makes each change of a quarantine durable, even if the store gets no other writes.
@@ -73,6 +83,9 @@ impl Auditor {
 
     /// Drops the state of a partition that needs no more visits.
     pub(super) fn forget(&self, group: GroupId) {
+        self.router.local().forget_passed_stop(group);
+        self.forget_difference(group);
+
         let leads = self.router.local().activities().get(group).leads;
         let mut state = self.state();
         state.failed_copies.remove(&group);

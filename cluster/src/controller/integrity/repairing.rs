@@ -28,8 +28,14 @@ pub(in crate::controller) struct Report {
 }
 
 impl Auditor {
-    /// Keeps the leader informed while this node's replica is doubtful.
+    /// Acts on what this node has observed about its replica, in any role.
     pub(in crate::controller) async fn report(&self, status: &GroupStatus, last: &mut Option<Report>) -> Work {
+        self.note_failure(status);
+        self.report_to_leader(status, last).await.max(self.follow_difference(status))
+    }
+
+    /// Keeps the leader informed while this node's replica is doubtful.
+    async fn report_to_leader(&self, status: &GroupStatus, last: &mut Option<Report>) -> Work {
         let router = &*self.router;
         if status.role == RoleName::Leader {
             *last = None;

@@ -91,7 +91,8 @@ impl<'a> Round<'a> {
         let suitable: Vec<NodeId> = self.survivors.iter().copied().filter(is_suitable).collect();
         let hosts = if suitable.is_empty() { self.survivors.clone() } else { suitable };
 
-        Ok(Census { survivors: self.survivors.iter().copied().zip(reports).collect(), entries, hosts })
+        let survivors = self.survivors.iter().copied().zip(reports).collect();
+        Ok(Census { survivors, entries, hosts, micros: self.catalog.router().environment().timestamp() })
     }
 
     async fn list_replicas(&self, node: NodeId) -> Result<Vec<ReplicaReport>, String> {

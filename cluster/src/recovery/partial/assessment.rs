@@ -6,15 +6,13 @@ use crate::range::{Descriptor, KeyRange};
 use crate::range_map::Versioned;
 use crate::recovery::choice::{Choice, Condition};
 use crate::recovery::coverage::Unclaimed;
+use crate::recovery::generations::generation_after;
 use bytes::Bytes;
 use raftyard_node::entries::LogIndex;
 use raftyard_node::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// New partitions skip this many generations, which the lost nodes may have used without reporting them.
-const GENERATIONS_SKIPPED: u64 = 1 << 16;
 
 /// What one census shows. It may be acted on only if the next census [agrees](Assessment::agrees_with).
 #[derive(Debug, Default)]
@@ -76,7 +74,7 @@ impl Assessment {
 
         let mut assessment = Assessment {
             live: ownership.live.values().map(|own| (own.range.start.clone(), own.group)).collect(),
-            generation: generations.max().unwrap_or(0) + GENERATIONS_SKIPPED,
+            generation: generation_after(generations.max().unwrap_or(0), census.micros),
             listed: listed.map(|entry| (entry.descriptor.group, entry.version())).collect(),
             ..Assessment::default()
         };

@@ -19,6 +19,8 @@ pub(crate) struct Census {
     pub(crate) entries: Vec<Entry>,
     /// The survivors that should get the ranges without a copy. There is at least one.
     pub(crate) hosts: Vec<NodeId>,
+    /// The time of day in microseconds.
+    pub(crate) micros: u64,
 }
 
 /// What one node has of a group. The order of the fields is part of the wire format.

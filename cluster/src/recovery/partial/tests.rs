@@ -29,7 +29,7 @@ fn record(group: u64, range: &'static str, generation: u64, nodes: [u64; 3]) -> 
 /// A higher generation has a longer log.
 fn census<const N: usize>(copies: [(u64, Record); N]) -> Census {
     let survivors = LIVE.map(|node| (NodeId(node), Vec::new())).into();
-    let mut census = Census { survivors, entries: Vec::new(), hosts: vec![NodeId(3)] };
+    let mut census = Census { survivors, entries: Vec::new(), hosts: vec![NodeId(3)], micros: 0 };
 
     for (node, record) in copies {
         let group = record.group();

@@ -2,13 +2,14 @@
 
 use super::KEYS;
 use super::history::Started;
+use super::life::Story;
 use super::workload::Task;
 use crate::world::World;
 use bytes::Bytes;
 use futures_lite::FutureExt;
 use raftyard_cluster::simulation::unpack_backup;
 use raftyard_cluster::testing::MemoryStore;
-use raftyard_cluster::{Backup, BackupError, Cluster, OperationError, Rejection};
+use raftyard_cluster::{Backup, BackupError, Cluster, ClusterStatus, OperationError, Rejection};
 use std::io::{self, Cursor, Write};
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -17,6 +18,7 @@ use std::time::Duration;
 /// A restore delays the storm by at most this time, and is observed at this interval meanwhile.
 const DELAY_MAX: Duration = Duration::from_secs(15);
 const STEP: Duration = Duration::from_millis(2);
+const RESTORED_GENERATION_MIN: u64 = 1 << 63;
 
 /// A backup that any node may continue.
 #[derive(Debug)]
@@ -75,6 +77,17 @@ impl World {
         self.net.is_steady = false;
 
         Ok(delay)
+    }
+
+    /// Whichever calls have completed a restore, no partition may serve with the generation of a new cluster.
+    pub(super) fn check_restored_generations(&self, status: &ClusterStatus) -> Result<(), String> {
+        let is_restored = self.partitions.shared.borrow().story == Story::Restored;
+        let mut descriptors = status.partitions.iter().map(|partition| &partition.descriptor);
+
+        match descriptors.find(|descriptor| is_restored && descriptor.generation() < RESTORED_GENERATION_MIN) {
+            Some(descriptor) => Err(format!("the restore has not raised the generation of {descriptor:?}")),
+            None => Ok(()),
+        }
     }
 
     fn awaits_restore(&self) -> bool {

@@ -4,7 +4,8 @@
 //! must remove every flaw. The operator decides only where the sound replicas are not an independent majority.
 //!
 //! One case is beyond detection: all sound voters lag behind the victim's log, and catch up from its snapshots before
-//! any comparison is possible. Such a flaw is *accepted*, and counts as the correct data from then on.
+//! any comparison is possible. Such a flaw is *accepted*, and counts as the correct data from then on. The status then
+//! reports the partition as unchecked, until the operator trusts it.
 
 use super::KEYS;
 use super::flaws::{Flaw, Flaws, keys_in, note_new_flaw, stored_quarantine};
@@ -40,6 +41,7 @@ pub const CORRUPTION_CLASSES: &[&str] = &[
     "flaw copied to a learner",
     "flaw copied to a voter",
     "flaw replaced all sound voters",
+    "partition unchecked",
     "backup checked",
     "backup unchecked",
     "replica trusted",
@@ -262,17 +264,18 @@ impl World {
         let independent = sound.iter().filter(|(_, stored)| !stored.is_unchecked_copy && !has_failed(stored)).count();
         let is_accepted = |key| self.partitions.shared.borrow().history.is_flaw_accepted(key);
         let has_no_majority = independent * 2 <= voters().count() || keys_in(descriptor.range()).any(is_accepted);
-        let needs_decision = partition.problem == Some(PartitionProblem::NoSoundCopy)
-            && (has_no_majority || !partition.unavailable.is_empty());
+        let is_unchecked = partition.problem == Some(PartitionProblem::Unchecked);
+        let lacks_copy = partition.problem == Some(PartitionProblem::NoSoundCopy);
+        let needs_decision = is_unchecked || lacks_copy && (has_no_majority || !partition.unavailable.is_empty());
 
         let choice = sound.iter().map(|(node, _)| *node).find(|node| !partition.unavailable.contains(node));
         if let Some(node) = choice.filter(|_| needs_decision) {
             let trust = async move |task: Task| task.cluster.trust_replica(&descriptor, node).await;
             if self.run_task(leader, trust)? == Some(Ok(())) {
-                self.record_once("replica trusted");
+                self.record_once(if is_unchecked { "partition unchecked" } else { "replica trusted" });
             }
         }
-        Ok(partition.quarantined.is_empty())
+        Ok(partition.quarantined.is_empty() && !is_unchecked)
     }
 
     fn disk_of(&self, node: usize) -> StoreDisk {

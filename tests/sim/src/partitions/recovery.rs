@@ -92,12 +92,17 @@ impl World {
         }
         let contents = || -> (Vec<_>, Vec<_>) { stores.iter().map(|store| (store.pairs(), owned_keys(store))).unzip() };
         let (before, ranges) = contents();
+        let highest = stores.iter().flat_map(generations).max();
         let config = ClusterConfig::new((1..=stores.len() as u64).map(|id| node_spec(NodeId(2 * OTHER_IDS + id))));
         let plan = match recover(&config, &stores) {
             Err(RecoveryError::NoData) if before.iter().all(BTreeMap::is_empty) => return Ok(()),
             result => result.map_err(|error| format!("a recovery has failed: {error}"))?,
         };
         self.coverage.record("recovery rehearsed");
+        if let Some(lowest) = stores.iter().flat_map(generations).min().filter(|lowest| Some(*lowest) <= highest) {
+            return Err(format!("a recovery has lowered the generation from {highest:?} to {lowest}"));
+        }
+
         let (after, owned) = contents();
         for key in 1..=KEYS {
             // Writes only append, so the longest value is the newest.
@@ -150,10 +155,16 @@ pub(super) fn bootstrap_store(id: NodeId, config: &ClusterConfig, store: &StoreD
 /// Recovers the stores, which are in the order of `initial_nodes`.
 pub(super) fn recover(config: &ClusterConfig, stores: &[impl PartitionStore]) -> Result<RecoveryPlan, RecoveryError> {
     let survivors = || config.initial_nodes.iter().map(|node| node.id).zip(stores);
-    let inspected = survivors().map(|(id, store)| Survivor::inspect(id, store)).collect::<Result<Vec<_>, _>>()?;
+    let inspect = |(id, store)| Survivor::inspect(id, store).map(|survivor| survivor.inspected_at(0));
+    let inspected = survivors().map(inspect).collect::<Result<Vec<_>, _>>()?;
     let plan = RecoveryPlan::new(config, inspected)?;
     survivors().try_for_each(|(id, store)| plan.apply(id, store))?;
     Ok(plan)
+}
+
+fn generations(store: &MemoryStore) -> Vec<u64> {
+    let partitions = store.records().and_then(stored_partitions).expect("the records are valid");
+    partitions.iter().filter(|own| own.owns_keys).map(|own| own.descriptor.generation()).collect()
 }
 
 /// The keys that belong to a store's partitions, each with its partition's range.

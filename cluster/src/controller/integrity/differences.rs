@@ -1,0 +1,147 @@
+//! Follows up on an entry that has had different effects on two replicas. Only a comparison of the data can rule.
+//!
+//! The node that has noticed the difference keeps it until a comparison has cleared both replicas, or until their
+//! quarantine has ended. Without a difference, this module does nothing.
+
+use super::Auditor;
+use crate::codec::{decode, encode};
+use crate::controller::client::CatalogClient;
+use crate::controller::messages::Message;
+use crate::controller::verification::Verification;
+use crate::controller::work::Work;
+use crate::error::Rejection;
+use crate::quarantine::{Divergence, Observation};
+use futures_util::stream::StreamExt;
+use raftyard_node::status::GroupStatus;
+use raftyard_node::{GroupId, NodeId};
+use std::time::Duration;
+
+/// Maximum number of differences that a node follows up on at a time.
+const INQUIRIES_MAX: usize = 8;
+/// The pause between two comparisons without a ruling doubles at most this many times. A value that is overwritten
+/// later makes the effects differ although the data is equal.
+const BACKOFF_MAX: u32 = 10;
+
+/// What has followed the differences of a partition. It outlasts a difference, so that the backoff continues.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Inquiry {
+    stage: Stage,
+    is_running: bool,
+    attempts: u32,
+    retry_at: Duration,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Stage {
+    /// No comparison has had a result yet.
+    #[default]
+    Open,
+    /// One of the two replicas has reported no checksum.
+    Unconfirmed,
+    /// One of the two replicas is quarantined.
+    Ruled,
+}
+
+impl Auditor {
+    /// Takes the next step for a difference that this node has noticed, whether or not it still leads the partition.
+    pub(super) fn follow_difference(&self, status: &GroupStatus) -> Work {
+        let local = self.router.local();
+        let group = status.group;
+        let Some(difference) = local.trails().difference(group) else { return Work::Done };
+
+        let is_own_quarantined = local.hosted(group).is_some_and(|hosted| local.is_quarantined(&hosted.record));
+        let is_member = status.configuration.member_on(difference.node).is_some();
+        let mut state = self.state();
+        let is_other_quarantined =
+            state.cases.get(&group).is_some_and(|case| case.rank(difference.node).is_quarantined);
+        let inquiry = state.inquiries.entry(group).or_default();
+
+        if inquiry.is_running {
+            return Work::Pending;
+        }
+        if is_own_quarantined || is_other_quarantined {
+            inquiry.stage = Stage::Ruled;
+        } else if inquiry.stage == Stage::Ruled || !is_member {
+            state.inquiries.remove(&group);
+            local.trails().clear_difference(group);
+            return Work::Done;
+        } else if self.router.now() >= inquiry.retry_at {
+            if self.router.now() >= inquiry.retry_at + self.pause_after(BACKOFF_MAX) {
+                inquiry.attempts = 0;
+            }
+
+            inquiry.is_running = true;
+            self.inquiries.0.send((group, difference.node)).expect("the auditor owns the receiver");
+        }
+        Work::Pending
+    }
+
+    /// Drops the difference of a replica that no longer exists.
+    pub(super) fn forget_difference(&self, group: GroupId) {
+        let local = self.router.local();
+        if local.hosted(group).is_none() {
+            local.trails().clear_difference(group);
+            self.state().inquiries.remove(&group);
+        }
+    }
+
+    pub(super) fn observed_differences(&self) -> Vec<(GroupId, Observation)> {
+        let differences = self.router.local().trails().differences();
+        let state = self.state();
+
+        let observations = differences.into_iter().map(|(group, difference)| {
+            let is_unconfirmed = state.inquiries.get(&group).is_some_and(|own| own.stage == Stage::Unconfirmed);
+            let divergence = Divergence { index: difference.index, other: difference.node, is_unconfirmed };
+            (group, Observation::Diverged(divergence))
+        });
+        observations.collect()
+    }
+
+    pub(super) async fn run_inquiries(&self, catalog: &CatalogClient) {
+        let run = |(group, other)| async move {
+            let verification = self.request_verification(catalog, group).await;
+            self.note_verification(group, other, verification.as_ref());
+        };
+
+        self.inquiries.1.stream().for_each_concurrent(INQUIRIES_MAX, run).await;
+    }
+
+    async fn request_verification(&self, catalog: &CatalogClient, group: GroupId) -> Option<Verification> {
+        let router = &*self.router;
+        let leader = self.status_of(group).await?.leader?;
+        let attempts = self.state().inquiries.get(&group)?.attempts;
+        if leader == router.node_id() {
+            return self.verify_in_background(catalog, group, attempts).await;
+        }
+
+        let timeout = router.request_timeout();
+        let call = encode(&Message::Verify(group, timeout));
+        let reply = router.call(timeout.saturating_mul(2 << attempts), leader, call).await.ok()?;
+        decode::<Option<Result<Verification, Rejection>>>(&reply).ok()??.ok()
+    }
+
+    fn note_verification(&self, group: GroupId, other: NodeId, verification: Option<&Verification>) {
+        let local = self.router.local();
+        let has_either = |nodes: &[NodeId]| nodes.contains(&other) || nodes.contains(&local.node_id());
+
+        let mut state = self.state();
+        let Some(inquiry) = state.inquiries.get_mut(&group) else { return };
+        inquiry.is_running = false;
+        inquiry.retry_at = self.router.now() + self.pause_after(inquiry.attempts);
+        inquiry.attempts = BACKOFF_MAX.min(inquiry.attempts + 1);
+
+        match verification {
+            Some(result) if has_either(&result.differing) => inquiry.stage = Stage::Ruled,
+            Some(result) if has_either(&result.unverified) => inquiry.stage = Stage::Unconfirmed,
+            Some(_) => {
+                inquiry.stage = Stage::Open;
+                local.trails().clear_difference(group);
+            }
+            None => {}
+        }
+    }
+
+    fn pause_after(&self, attempts: u32) -> Duration {
+        self.router.poll_interval() * (1 << attempts)
+    }
+}
