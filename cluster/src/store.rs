@@ -207,8 +207,8 @@ pub struct Request<'a> {
     /// The partition's group.
     pub partition: GroupId,
     /// The partition's [generation](Descriptor::generation). The commands for one key are ordered by their generation and then by
-    /// their index, even across splits and merges. That pair can serve as a version, but a recovery or the restore of a backup
-    /// starts a new order.
+    /// their index, even across splits and merges. That pair can serve as a version or a fencing token. A recovery or
+    /// the restore of a backup continues with a generation above 2^63, which exceeds those of the old cluster.
     pub generation: u64,
     /// The position of a command in the partition's log, which is the same on all replicas. A query sees at least the commands up to
     /// its position.

@@ -67,6 +67,7 @@ pub(super) fn hide_stored_data(status: &mut ClusterStatus) {
 
         match (problem.kind, cause) {
             (ProblemKind::NodeUnhealthy, Some((node, cause))) => problem.text = format!("Node {node}: {cause}."),
+            (ProblemKind::Stopped | ProblemKind::ReplicaStopped, _) => problem.replace_quote(HIDDEN),
             (kind, _) if has_public_text(kind) => {}
             (kind, _) => problem.text = format!("There is a problem of the kind {} {HIDDEN}.", kind.name()),
         }
@@ -93,6 +94,7 @@ const fn has_public_text(kind: ProblemKind) -> bool {
             | ProblemKind::CatalogLacksCopy
             | ProblemKind::Differs
             | ProblemKind::LacksCopy
+            | ProblemKind::Unchecked
             | ProblemKind::OperationStuck
             | ProblemKind::TooLarge
             | ProblemKind::DividesUnit

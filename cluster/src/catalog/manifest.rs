@@ -70,6 +70,8 @@ pub(crate) enum Amendment {
     LoadRestore(Claim),
     BeginCancelling(Claim),
     EndCancelling(Claim),
+    /// Ends a restore that has found a client's data, and has installed nothing. It needs format 4.
+    WithdrawRestore(Claim),
 }
 
 impl Versions {
@@ -162,6 +164,7 @@ impl Manifest {
             Amendment::BeginRestore(claim) => self.restore.begin(claim)?,
             Amendment::LoadRestore(claim) => self.restore.advance(claim, Restore::Loading(claim)),
             Amendment::EndRestore(claim) => self.restore.advance(claim, Restore::Done(claim.backup)),
+            Amendment::WithdrawRestore(claim) => self.restore.advance(claim, Restore::Cancelled(claim.round)),
             Amendment::BeginCancelling(claim) => self.restore.begin_cancelling(claim),
             Amendment::EndCancelling(claim) => self.restore.end_cancelling(claim),
             Amendment::Compared(group, replicas) => self.note_comparison(group, replicas, entries),

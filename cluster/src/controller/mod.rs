@@ -51,7 +51,7 @@ pub(crate) use client::CatalogClient;
 pub(crate) use discovery::Discovery;
 pub use history::ClusterEvent;
 pub(crate) use importer::{STREAMS_PER_NODE, WINDOW_CHUNKS};
-pub(crate) use integrity::{Capture, publish};
+pub(crate) use integrity::{Capture, explain_stop};
 pub(crate) use last_known::survey_without_catalog;
 pub(crate) use lease::Lease;
 pub(crate) use messages::{ImportCall, ImportReply, ImportTarget, Message};

@@ -23,6 +23,8 @@ pub(crate) enum ImportStep {
     Commit(Vec<ReplicaId>),
     /// Deletes all data of the partition.
     Abort,
+    /// Ends an import that has installed nothing, and keeps the partition's data. It needs format 4.
+    Withdraw,
 }
 
 impl Record {
@@ -56,11 +58,11 @@ impl Record {
             ImportStep::Begin if is_merging => return Err(Rejection::Conflict(self.group())),
             ImportStep::Begin => Phase::Importing(import),
 
-            ImportStep::Commit(_) | ImportStep::Abort if !is_current => return Ok(None),
+            ImportStep::Commit(_) | ImportStep::Abort | ImportStep::Withdraw if !is_current => return Ok(None),
             ImportStep::Commit(confirmed) if !self.may_commit_with(confirmed) => {
                 return Err(Rejection::Conflict(self.group()));
             }
-            ImportStep::Commit(_) | ImportStep::Abort => Phase::Serving,
+            ImportStep::Commit(_) | ImportStep::Abort | ImportStep::Withdraw => Phase::Serving,
         };
 
         let mut record = self.with_phase(phase);

@@ -150,7 +150,8 @@ impl Replicas {
         }
 
         if standing == Standing::Obsolete {
-            return if local.may_remove(group) { self.remove_and_watch(group, visit).await } else { Work::Pending };
+            let may_remove = local.may_remove(group) && self.auditor.has_other_copies(group).await;
+            return if may_remove { self.remove_and_watch(group, visit).await } else { Work::Pending };
         }
 
         // Without a catalog, the application decides about all other failures.

@@ -33,13 +33,15 @@ impl Applying<'_, '_> {
         // A restore of format 2 may have left chunks.
         self.transaction.with_aux_state(group, |aux_state, records| aux_state.take_staged(group, records));
 
-        if old.import().is_some() {
+        if old.import().is_some() && !matches!(step, ImportStep::Withdraw) {
             // Only some replicas may have installed the data, and deleting it makes them equal again.
             if !matches!(step, ImportStep::Commit(_)) {
                 self.transaction.timer.set_bulk();
                 self.transaction.batch()?.clear(&new.descriptor.range)?;
             }
             self.transaction.notify(PartitionEvent::Replaced { partition: new.descriptor.clone(), position });
+        }
+        if old.import().is_some() {
             self.transaction.local.activities().note_outdated_report(group);
         }
         Ok(Ok(new))

@@ -46,6 +46,8 @@ impl World {
         }
         let status = last.map_err(|reason| format!("did not settle within {SETTLE_TIMEOUT:?}: {reason}"))?;
 
+        self.check_restored_generations(&status)?;
+
         // The first byte of a key names its unit.
         if let Some(partition) = status.partitions.iter().find(|own| own.descriptor.range().start.len() > 1) {
             return Err(format!("the partition {} starts inside a unit", partition.descriptor.range()));
