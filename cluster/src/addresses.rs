@@ -32,6 +32,10 @@ struct State {
     /// The new addresses of which nodes have notified this node, until the catalog has them.
     announced: Map,
     search: Search,
+    /// The last addresses of the removed nodes. They are never dialled.
+    removed: Names,
+    /// The nodes in the settings whose replies this node awaits before it opens its replicas.
+    awaited: Names,
     /// The nodes that have contacted this node, until it knows the members of its cluster. Until then, it accepts every node.
     guests: Option<BTreeMap<NodeId, Vec<HostPort>>>,
     /// The address at which this node listens, until it has been compared with its listed address.
@@ -130,6 +134,29 @@ impl Addresses {
         let mut state = self.write();
         state.listed.remove(&node);
         state.names.remove(&node);
+    }
+
+    /// Remembers where removed nodes were, because the settings may list those addresses for a long time.
+    pub(crate) fn note_removed(&self, nodes: Names) {
+        self.write().removed.extend(nodes);
+    }
+
+    /// Whether an address in the settings leads to the last address of a removed node.
+    pub(crate) fn was_removed(&self, seed: &HostPort) -> bool {
+        let resolved = self.cache.get(seed).current();
+        let is_shared = |last: &HostPort| self.cache.get(last).current().iter().any(|own| resolved.contains(own));
+
+        self.read().removed.values().any(|last| last == seed || is_shared(last))
+    }
+
+    /// The names of the listed nodes and the last addresses of the removed nodes, which the node stores with its head.
+    pub(crate) fn stored_names(&self) -> Names {
+        let state = self.read();
+        state.names.clone().into_iter().chain(state.removed.clone()).collect()
+    }
+
+    pub(crate) fn set_awaited(&self, awaited: Names) {
+        self.write().awaited = awaited;
     }
 
     /// Replaces the addresses with those from the catalog, and rejects all other nodes from now on.
@@ -247,6 +274,7 @@ impl Addresses {
             candidates.extend(state.search.seeds.iter().copied().map(HostPort::from));
         }
 
+        candidates.extend(state.awaited.get(&node).cloned());
         candidates.extend(self.unknown_seeds.get(&node).cloned());
         candidates
     }

@@ -62,6 +62,9 @@ impl Cluster {
     /// other nodes for at most a second, and only if they may show that this node must not start. It also waits at most
     /// a second for host names to resolve, and starts even if they do not.
     ///
+    /// If the directories name this node as the cluster's only voter, they may be an old copy. The node then serves
+    /// only after the other nodes in its settings have replied, except those that the cluster has removed.
+    ///
     /// The builder needs a listening address but no peers, because the cluster knows their addresses. If the builder has a
     /// resolver, the addresses from that resolver take precedence. Otherwise, the node logs a warning if it listens on another
     /// address than the cluster has for it.
@@ -504,13 +507,18 @@ impl Cluster {
     /// an empty store.
     ///
     /// # Errors
-    /// Returns a [`Rejection`] if the id was used before, or if another node has the address. A host name is stored
+    /// Returns a [`Rejection`] if the id was used before, if another node has the address, or while a member lists only
+    /// itself in `initial_nodes` and so would create a second cluster from an empty directory. A host name is stored
     /// in a second step, so repeat the call after any other error. While the cluster has no identity, the name must
     /// resolve, and this node takes the second step later. If it restarts before then, repeat the call.
     pub fn add_node(&self, node: NodeSpec) -> Operation<Result<(), OperationError>> {
-        let naming = self.parts.naming.clone();
+        let parts = self.parts.clone();
         let change = format!("add node {} at {}", node.id, node.host_port());
-        logged(change, async move { naming.add_node(node).await })
+
+        logged(change, async move {
+            parts.bootstrap.check_addition(node.id).await?;
+            parts.naming.add_node(node).await
+        })
     }
 
     /// Starts to move all replicas away from a node, which may be dead. The node disappears from the [`status`](Cluster::status) when

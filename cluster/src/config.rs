@@ -93,9 +93,8 @@ pub struct PartitionConfig {
     /// one client. It must be the same on the initial nodes. Without a `Cluster`, it cannot be changed after the first start.
     /// Default: 1,024.
     pub sessions_max: u32,
-    /// Whether an initial node with an empty store creates the first partitions. Set this to false once they exist. Otherwise, if a
-    /// majority of the initial nodes lose their disks and cannot reach the others, they create new, empty partitions and accept writes.
-    /// Default: true.
+    /// Whether a node with an empty store may take part in creating a cluster. Without a `Cluster`, it is whether the
+    /// node creates the first partition. Default: true.
     pub may_bootstrap: bool,
     /// The longest time between a write to the store and the start of its fsync. This bounds how far a snapshot of the filesystem
     /// lags. Durability does not depend on it, because the log has the writes. Default: 5 s.
@@ -145,8 +144,8 @@ impl PartitionConfig {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClusterConfig {
-    /// The nodes that create the cluster by themselves when they start with empty stores. A node that is not listed here contacts these
-    /// nodes, and waits until [`Cluster::add_node`](crate::Cluster::add_node) has added it. Prefer `join`, and leave this list empty.
+    /// The nodes that create the cluster automatically, when all of them run and have empty stores. A node that is not
+    /// listed here contacts these nodes, and waits until [`Cluster::add_node`](crate::Cluster::add_node) has added it.
     /// Default: empty.
     pub initial_nodes: Vec<NodeSpec>,
     /// The keys at which a new cluster is already split, in ascending order. Without any, it has one partition. Default: empty.
@@ -217,7 +216,8 @@ impl ClusterConfig {
         ClusterConfig { join_hosts: members.into_iter().collect(), ..ClusterConfig::new([]) }
     }
 
-    /// Returns the default settings for a cluster that these nodes create as soon as they have found each other.
+    /// Returns the default settings for a cluster that these nodes create as soon as each of them has replied that it
+    /// has no cluster. Later starts need only a majority.
     pub fn new(initial_nodes: impl IntoIterator<Item = NodeSpec>) -> ClusterConfig {
         ClusterConfig {
             initial_nodes: initial_nodes.into_iter().collect(),
@@ -255,6 +255,11 @@ impl ClusterConfig {
 
     pub(crate) const fn may_create(&self) -> bool {
         self.partitions.may_bootstrap && self.identity.is_none()
+    }
+
+    /// Whether the node `own` creates a cluster from an empty directory without asking any other node.
+    pub(crate) fn creates_alone(&self, own: NodeId) -> bool {
+        self.may_create() && matches!(&self.initial_nodes[..], [only] if only.id == own)
     }
 
     pub(crate) const fn shared(&self) -> SharedSettings {

@@ -3,7 +3,7 @@
 //! A store without records is either new or lost, and only the log shows which. A lost store must never be
 //! bootstrapped, because the log would be replayed over initial partitions that lack any adopted or recovered data.
 
-use crate::addresses::Addresses;
+use crate::addresses::{Addresses, is_same_address};
 use crate::catalog::{CATALOG, FORMAT, Head, MANIFEST_FORMAT, Versions, bootstrap};
 use crate::config::ClusterConfig;
 use crate::error::OpenError;
@@ -77,6 +77,8 @@ pub struct PreparedCluster {
     pub(crate) may_be_lost: bool,
     /// If the store was lost, the nodes that the log lists as members.
     pub(crate) former_peers: Option<BTreeSet<NodeId>>,
+    /// The nodes that must reply before this node opens its replicas.
+    pub(crate) awaited: Names,
 }
 
 impl PreparedCluster {
@@ -140,10 +142,18 @@ impl PreparedCluster {
             }
         })?;
 
-        let stored_names = metadata.manifest.as_ref().map_or(&seen_names, |manifest| &manifest.controls.names);
-        let mut addresses = load_addresses(&setup, &config, seen_head.as_ref(), stored_names);
+        let mut addresses = load_addresses(&setup, &config, seen_head.as_ref(), &seen_names, &metadata);
         if seen_head.is_some() || local.identity().is_some() {
             addresses.unknown_seeds = unknown_seeds(setup.id, &config, seen_head.as_ref(), &addresses);
+        }
+
+        let awaited = seen_head.as_ref().map(|head| awaited_nodes(&setup, &config, head, &addresses));
+        let awaited = awaited.unwrap_or_default();
+        local.set_suspended(!awaited.is_empty());
+        local.set_listed(seen_head.as_ref().is_some_and(|head| head.knows(setup.id)));
+
+        if config.creates_alone(setup.id) && seen_head.as_ref().is_some_and(|head| head.nodes.len() > 1) {
+            tracing::warn!("{}", explain_lone_creator(setup.id));
         }
 
         Ok(PreparedCluster {
@@ -156,6 +166,7 @@ impl PreparedCluster {
             metadata,
             may_be_lost,
             former_peers: None,
+            awaited,
         })
     }
 
@@ -246,6 +257,14 @@ pub(crate) fn check_lost_store(own: NodeId, members: &BTreeSet<NodeId>, has_data
     )))
 }
 
+/// Describes the danger of a node whose `initial_nodes` list only itself, in a cluster with further nodes.
+pub(crate) fn explain_lone_creator(node: NodeId) -> String {
+    format!(
+        "node {node} would create a second cluster from an empty directory, because its initial_nodes list no other \
+         node; restart it with the addresses of the nodes in join instead of initial_nodes"
+    )
+}
+
 /// Returns the length up to which the catalog's commands can carry split keys.
 pub(crate) fn key_bytes_max(entry_bytes_max: usize) -> usize {
     const OTHER_BYTES: usize = 256;
@@ -315,7 +334,17 @@ fn check_identities(
 }
 
 /// Combines the stored addresses with those in the settings, and gives the names a moment to resolve.
-fn load_addresses(setup: &NodeSetup, config: &ClusterConfig, head: Option<&Head>, stored: &NameTexts) -> Addresses {
+fn load_addresses(
+    setup: &NodeSetup,
+    config: &ClusterConfig,
+    head: Option<&Head>,
+    seen_names: &NameTexts,
+    metadata: &NodeMetadata,
+) -> Addresses {
+    let is_removed = |(node, _): &(NodeId, HostPort)| head.is_some_and(|head| head.removed.contains(node));
+    let (removed, seen_names): (Names, Names) = parse_names(seen_names).into_iter().partition(is_removed);
+    let stored = metadata.manifest.as_ref().map_or(seen_names, |manifest| parse_names(&manifest.controls.names));
+
     let configured: Names = config.initial_nodes.iter().map(|node| (node.id, node.host_port())).collect();
     let mut listed: BTreeMap<_, _> = config.initial_nodes.iter().map(|node| (node.id, node.address)).collect();
     listed.extend(head.into_iter().flat_map(Head::addresses));
@@ -325,22 +354,53 @@ fn load_addresses(setup: &NodeSetup, config: &ClusterConfig, head: Option<&Head>
     let by_stand_in: BTreeMap<_, _> = hosts.iter().map(|host| (stand_in(host), host.clone())).collect();
     let mut names: Names =
         listed.iter().filter_map(|(node, address)| Some((*node, by_stand_in.get(address)?.clone()))).collect();
-    names.extend(parse_names(stored));
+    names.extend(stored);
     hosts.extend(names.values().cloned());
 
     let addresses = Addresses::new(setup.resolver.clone(), setup.names.clone(), configured, listed, head.is_some());
     addresses.extend_names(names);
+    addresses.note_removed(removed);
     addresses.cache.prefetch(&hosts);
     addresses
 }
 
 /// Returns the other nodes that the settings name, if nothing shows that the stored cluster is the intended one.
 fn unknown_seeds(own: NodeId, config: &ClusterConfig, head: Option<&Head>, addresses: &Addresses) -> Names {
-    let by_address = (PLACEHOLDER_IDS..).map(NodeId).zip(config.seeds());
-    let by_address = by_address.map(|(placeholder, seed)| (addresses.owner(&seed).unwrap_or(placeholder), seed));
-    let seeds = addresses.configured.clone().into_iter().chain(by_address);
-    let seeds: BTreeMap<_, _> = seeds.filter(|(node, _)| *node != own).collect();
+    let seeds = other_seeds(own, config, addresses);
+
     // The setting `identity` confirms that the store is the right one.
     let is_confirmed = head.is_some_and(|head| config.identity.is_some() || seeds.keys().any(|node| head.knows(*node)));
     if is_confirmed { BTreeMap::new() } else { seeds }
+}
+
+/// Returns the nodes that could show that the directories are an old copy, if this node could serve without any peer.
+fn awaited_nodes(setup: &NodeSetup, config: &ClusterConfig, head: &Head, addresses: &Addresses) -> Names {
+    let has_other_voter = head.members.configuration.voters().any(|voter| voter.node != setup.id);
+    if has_other_voter || setup.imitates_format_1() {
+        return Names::new();
+    }
+
+    // A network without sockets reaches a node only by its id.
+    let has_sockets = setup.listen.is_some() || setup.resolver.is_some();
+    let is_own = |seed: &HostPort| {
+        let listen = setup.listen.filter(|listen| !listen.ip().is_unspecified());
+        seed.socket_addr().zip(listen).is_some_and(|(seed, listen)| is_same_address(listen, seed))
+    };
+
+    let mut awaited = other_seeds(setup.id, config, addresses);
+    awaited.retain(|node, seed| match *node {
+        node if head.knows(node) => head.is_staying(node),
+        node if addresses.configured.contains_key(&node) => true,
+        _ => has_sockets && !is_own(seed) && !addresses.was_removed(seed),
+    });
+    awaited
+}
+
+/// Returns the other nodes that the settings name. An address that no listed node has gets a placeholder id.
+fn other_seeds(own: NodeId, config: &ClusterConfig, addresses: &Addresses) -> Names {
+    let by_address = (PLACEHOLDER_IDS..).map(NodeId).zip(config.seeds());
+    let by_address = by_address.map(|(placeholder, seed)| (addresses.owner(&seed).unwrap_or(placeholder), seed));
+
+    let seeds = addresses.configured.clone().into_iter().chain(by_address);
+    seeds.filter(|(node, _)| *node != own).collect()
 }

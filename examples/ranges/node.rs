@@ -67,12 +67,9 @@ struct NodeArguments {
     /// The addresses of some members of the cluster, separated by commas
     #[arg(long, value_delimiter = ',', required_unless_present = "initial", conflicts_with = "initial")]
     join: Vec<HostPort>,
-    /// Instead of --join: the addresses of the nodes 1, 2, 3 and so on, which create the cluster without a request
+    /// Instead of --join: the addresses of the nodes 1, 2, 3 and so on, which create the cluster when all of them run
     #[arg(long, value_delimiter = ',')]
     initial: Vec<HostPort>,
-    /// Never create a new cluster, even with an empty directory. With --initial, set this on all nodes once the cluster has started
-    #[arg(long)]
-    no_bootstrap: bool,
     /// The size at which a partition is split
     #[arg(long, default_value_t = 64 << 20)]
     split_bytes: u64,
@@ -113,8 +110,7 @@ fn recover(dir: &Path, step: Vec<OsString>) -> ExitCode {
 }
 
 fn run_node(arguments: NodeArguments) -> Result<(), Box<dyn Error>> {
-    let NodeArguments { id, dir, listen, clients, join, initial, no_bootstrap, split_bytes, down_after, .. } =
-        arguments;
+    let NodeArguments { id, dir, listen, clients, join, initial, split_bytes, down_after, .. } = arguments;
     tracing_subscriber::fmt().with_writer(std::io::stderr).init();
     if arguments.exit_with_parent {
         std::thread::spawn(|| {
@@ -123,7 +119,6 @@ fn run_node(arguments: NodeArguments) -> Result<(), Box<dyn Error>> {
     }
     let mut config = ClusterConfig::join_hosts(join);
     config.initial_nodes.extend((1..).map(NodeId).zip(initial).map(|(id, address)| NodeSpec::at(id, address)));
-    config.partitions.may_bootstrap = !no_bootstrap;
     config.down_after = Duration::from_secs(down_after.into());
 
     let mut builder = Node::builder(NodeId(id), dir.join("log")).listen(listen);

@@ -24,7 +24,11 @@ const WRITERS: u64 = 4;
 /// The command that runs a node in the directory that is named after its id.
 fn node(id: usize, listen: SocketAddr, clients: SocketAddr, initial: &[SocketAddr]) -> Command {
     let initial = initial.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(",");
-    let arguments = format!("node --id {id} --dir {id} --listen {listen} --clients {clients} --initial {initial}");
+    node_with(id, listen, clients, &format!("--initial {initial}"))
+}
+
+fn node_with(id: usize, listen: SocketAddr, clients: SocketAddr, members: &str) -> Command {
+    let arguments = format!("node --id {id} --dir {id} --listen {listen} --clients {clients} {members}");
     // `bindings/campaign.sh` runs the crash test against the examples in other languages.
     let mut command = Command::new(std::env::var_os("RANGES_PROGRAM").unwrap_or(PROGRAM.into()));
     command.args(arguments.split(' ')).arg("--exit-with-parent");
@@ -42,8 +46,10 @@ fn the_demonstration_splits_and_spreads_over_a_fourth_node() {
 fn mistakes_are_rejected_or_can_be_undone() {
     let (mut processes, addresses) = (ProcessCluster::new_in(env!("CARGO_TARGET_TMPDIR")), free_addresses(3));
     let [peer, clients, unused] = addresses[..] else { panic!("three addresses") };
-    processes.spawn(0, node(1, peer, clients, &[peer]));
+    processes.spawn(0, node_with(1, peer, clients, &format!("--join {peer}")));
     let mut client = eventually("the node starts", || Client::connect(clients).ok());
+    client.call(&format!("create 1 {peer}")).unwrap();
+
     let (long_key, long_line) = (format!("scan {} 5", "b".repeat(4097)), "x".repeat(3 << 20));
     for request in [&long_key, &long_line, "put a=b c", "put a b\tc", "remove -1"] {
         assert!(client.send(request).unwrap().starts_with("error "), "{request:.20}");

@@ -53,6 +53,9 @@ pub struct Affiliation {
 #[derive(Debug, Default)]
 struct State {
     own: Credentials,
+    is_unlisted: bool,
+    /// The nodes that have presented this node's identity.
+    members_met: BTreeSet<NodeId>,
     banned: BTreeSet<NodeId>,
     conflicts: BTreeMap<NodeId, Conflict>,
 }
@@ -84,10 +87,23 @@ impl Credentials {
 }
 
 impl Affiliation {
-    /// Returns this node's credentials.
+    /// Returns the credentials that this node presents.
     #[must_use]
     pub fn credentials(&self) -> Credentials {
-        self.state().own
+        let state = self.state();
+        if state.is_unlisted { Credentials { identity: 0, ..state.own } } else { state.own }
+    }
+
+    /// Sets whether this node is known to be a member of its cluster. Until then, it checks the identity of its peers
+    /// but presents none, so a node that presents an identity proves that this cluster has added it.
+    pub fn set_listed(&self, is_listed: bool) {
+        self.state().is_unlisted = !is_listed;
+    }
+
+    /// Returns the nodes that have presented this node's identity, including those that were rejected as strangers.
+    #[must_use]
+    pub fn members_met(&self) -> BTreeSet<NodeId> {
+        self.state().members_met.clone()
     }
 
     /// Changes this node's credentials. Established connections stay open.
@@ -131,11 +147,22 @@ impl Affiliation {
             return Err(Refusal::Retired);
         }
 
-        let own = self.credentials();
+        let own = self.state().own;
+        if own.identity != 0 && peer.is_some_and(|peer| peer.identity == own.identity) {
+            self.note_member(node);
+        }
+
         let Some(conflict) = own.conflict_with(peer) else { return Ok(()) };
         self.note_conflict(node, conflict);
         // Older releases must understand the reason.
         Err(if matches!(conflict, Conflict::Identity(_)) { Refusal::Cluster(own.identity) } else { Refusal::Format })
+    }
+
+    fn note_member(&self, node: NodeId) {
+        let members = &mut self.state().members_met;
+        if members.len() < HANDSHAKES_MAX {
+            members.insert(node);
+        }
     }
 
     pub(crate) fn note_conflict(&self, node: NodeId, conflict: Conflict) {
@@ -165,6 +192,23 @@ impl Affiliation {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_listed_node_with_the_same_identity_counts_as_a_member() {
+        let node = |identity, is_listed| {
+            let affiliation = Affiliation::default();
+            affiliation.set_credentials(Credentials { identity, ..Credentials::default() });
+            affiliation.set_listed(is_listed);
+            affiliation
+        };
+
+        let own = node(7, false);
+        for (id, peer, is_admitted) in [(2, node(7, true), true), (3, node(7, false), true), (4, node(8, true), false)]
+        {
+            assert_eq!(own.admit(NodeId(id), Some(peer.credentials())).is_ok(), is_admitted, "node {id}");
+        }
+        assert_eq!(own.members_met(), BTreeSet::from([NodeId(2)]));
+    }
 
     #[test]
     fn nodes_conflict_if_their_identities_differ_or_one_is_too_old_for_the_other() {

@@ -31,8 +31,6 @@ pub(super) const fn imitates_format_1(supported: Versions) -> bool {
 
 /// What a poll shows about an initial node that drops greetings.
 pub(super) enum Format1Node {
-    /// The node has bootstrapped without asking, and its catalog has no leader yet.
-    Leaderless,
     /// The leader of its catalog is not an initial node.
     InGrownCluster,
     /// The node leads its catalog, and would have introduced itself like this.
@@ -46,7 +44,6 @@ pub(super) async fn probe_format_1(router: &Router, node: NodeId, plan: &Bootstr
     let reply = router.node().call_within(router.call_timeout(), node, poll).await;
 
     match reply.ok().and_then(|reply| decode(&reply).ok()) {
-        Some(PollReply::NotLeader(None)) => Format1Node::Leaderless,
         Some(PollReply::NotLeader(Some((leader, _)))) if !plan.lists(leader) => Format1Node::InGrownCluster,
         Some(PollReply::Changes(changes)) => {
             Format1Node::Leader(Box::new(Introduction { head: changes.head, ..Introduction::default() }))

@@ -8,7 +8,7 @@ use crate::lock::lock;
 use raftyard_node::NodeId;
 use raftyard_node::service::{Conflict, Refusal};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 /// Objections travel as text, and nodes of all releases recognise a foreign cluster by these words.
 const DIFFERENT_CLUSTERS: &str =
@@ -18,11 +18,21 @@ pub(super) struct Conflicts {
     local: Arc<Local>,
     /// The objection in the last greeting with each node.
     objections: Mutex<BTreeMap<NodeId, String>>,
+    /// Why this node's directories are an old copy. That does not change while the node runs.
+    outdated: OnceLock<String>,
 }
 
 impl Conflicts {
     pub(super) fn new(local: &Arc<Local>) -> Conflicts {
-        Conflicts { local: Arc::clone(local), objections: Mutex::default() }
+        Conflicts { local: Arc::clone(local), objections: Mutex::default(), outdated: OnceLock::new() }
+    }
+
+    pub(super) fn set_outdated(&self, reason: String) {
+        self.outdated.get_or_init(|| reason);
+    }
+
+    pub(super) fn outdated(&self) -> Option<String> {
+        self.outdated.get().cloned()
     }
 
     pub(super) fn set_objection(&self, node: NodeId, objection: Option<String>) {

@@ -104,7 +104,7 @@ impl Discovery {
     pub(crate) fn check_membership(&self) {
         let router = self.catalog.router();
 
-        if let Some(reason) = self.reason_to_stay_out() {
+        if let Some(reason) = self.conflicts.outdated().or_else(|| self.reason_to_stay_out()) {
             self.warnings.log(&reason);
             router.note_membership(Membership::Refused(reason));
         } else if !self.bootstrap.is_candidate() && self.catalog.view().head.is_some() {

@@ -135,7 +135,8 @@ impl Introduction {
 pub(super) enum Intent {
     #[default]
     None,
-    /// The node is one of the `initial_nodes`.
+    /// The node is one of the `initial_nodes`. In the reply of a member, it is the only one, so it would create
+    /// another cluster from an empty directory.
     Bootstrap,
     /// The operator has called `create`.
     Create,

@@ -73,7 +73,7 @@ use crate::environment::BoxFuture;
 use crate::job_status::ListJobs;
 use crate::router::{Membership, Router};
 use crate::startup::{PreparedCluster, key_bytes_max};
-use bootstrap::{Bootstrap, History};
+use bootstrap::{Bootstrap, History, OldCopyGuard};
 use calls::{CallServer, ClusterCalls};
 use compat::FillLimit;
 use conflicts::Conflicts;
@@ -119,8 +119,9 @@ pub(crate) fn for_cluster(
     list_jobs: ListJobs,
 ) -> (Handles, BoxFuture<()>) {
     prepare_router(router, &prepared);
-    let PreparedCluster { local, config, setup, addresses, supported, seen_head, metadata, former_peers, .. } =
-        prepared;
+    let PreparedCluster {
+        local, config, setup, addresses, supported, seen_head, metadata, former_peers, awaited, ..
+    } = prepared;
     let policy_interval = config.policy_interval;
     let initial_nodes = config.initial_nodes.iter().map(|node| node.id).collect();
 
@@ -170,7 +171,9 @@ pub(crate) fn for_cluster(
         let partitions = run_partitions(Arc::clone(&router), Arc::clone(&auditor), replicas, calls);
         let following = async {
             bootstrap.run(&warnings).await;
-            join(follower.run(&watchdog), writer.run(&warnings)).await;
+
+            let follow = join(follower.run(&watchdog), writer.run(&warnings));
+            OldCopyGuard::new(&bootstrap).run(awaited, &warnings, follow).await;
         };
         let balancing = core_mover::balance_cores(&catalog, policy_interval);
         let measuring = join3(splitter.measure_load(policy_interval), watchdog.run(), balancing);

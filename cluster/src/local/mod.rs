@@ -31,6 +31,7 @@ mod samples;
 #[cfg(feature = "simulation")]
 pub(crate) mod simulation;
 mod snapshots;
+mod standing;
 mod succession;
 mod syncs;
 mod table;
@@ -106,6 +107,7 @@ pub(crate) struct Local {
     /// Whether the manifest shows a restore in progress. Every request checks this.
     is_restoring: AtomicBool,
     is_withdrawing: AtomicBool,
+    is_suspended: AtomicBool,
     monitor: Monitor,
     pacer: Mutex<Pacer>,
     long_writes: Gate,
@@ -193,6 +195,7 @@ impl Local {
                 .into(),
             is_restoring: AtomicBool::new(loaded.metadata.manifest.as_deref().is_some_and(Manifest::is_restoring)),
             is_withdrawing: AtomicBool::new(false),
+            is_suspended: AtomicBool::new(false),
             monitor: Monitor::default(),
             pacer: Mutex::default(),
             long_writes: Gate::default(),

@@ -17,6 +17,9 @@ use std::sync::atomic::Ordering;
 
 impl Store for Local {
     fn open(&self, group: GroupId) -> io::Result<LogPosition> {
+        if self.is_suspended() {
+            return Err(io::Error::other("the replica stays closed until the nodes in the settings have replied"));
+        }
         if group != CATALOG && self.is_withdrawing() {
             return Err(io::Error::other("the node waits for the catalog to confirm its lower application_version"));
         }

@@ -43,6 +43,7 @@ fn stores_are_notified_when_a_partition_moves() {
     let (network, mut config, stores) =
         (TestCluster::new(2), config(1, ""), [(); 2].map(|()| ObservedStore::default()));
     config.replicas = 1;
+    let config = crate::bootstrap(1, &config, &stores[0]);
     let nodes: Vec<_> = (1..).zip(&stores).map(|(id, store)| store.open(&network, id, &config)).collect();
     nodes[0].propose_exactly_once("a", "x").wait().unwrap();
     let moved = route(&nodes[0], "a");

@@ -1,7 +1,9 @@
 //! Creating a cluster, joining it, and the mistakes that could create a second one.
 
-use crate::simulated::{Simulation, WaitOn};
-use crate::{config, explains, identity, join_config, open, open_all, refusal, replicas_on, settled, spec};
+use crate::simulated::{Driver, Simulation, WaitOn};
+use crate::{
+    config, explains, identity, join_config, open, open_all, open_bootstrapped, refusal, replicas_on, settled, spec,
+};
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{Cluster, ClusterConfig, KeyRange, OpenError, PartitionStore, Rejection, Request};
 use raftyard_node::errors::Cause;
@@ -73,9 +75,46 @@ fn create_names_a_differing_setting_and_a_node_that_is_down() {
 }
 
 #[test]
+fn initial_nodes_create_a_cluster_only_when_all_of_them_have_replied() {
+    let (simulation, config) = (Simulation::default(), config(3, ""));
+    let (nodes, stores) = simulation.open_all(2, &config);
+
+    let error = nodes[0].propose("a", "x").wait_on(&simulation).unwrap_err().to_string();
+    assert!(error.contains("node 3 at 127.0.0.1:7003 has not replied"), "{error}");
+    assert!(stores.iter().all(|store| store.records().unwrap().is_empty()));
+
+    let _third = simulation.open(3, &config, &MemoryStore::default());
+    assert_eq!(nodes[0].propose_exactly_once("a", "x").wait_on(&simulation).unwrap(), "x");
+}
+
+#[test]
+fn no_node_is_added_while_the_first_node_would_create_a_cluster_from_an_empty_directory() {
+    let (simulation, store) = (Simulation::default(), MemoryStore::default());
+    let assert_rejects = |node: &Cluster, new| {
+        let error = node.add_node(spec(new)).wait_on(&simulation).unwrap_err().to_string();
+        assert!(error.starts_with("node 1 would create") && error.contains("join instead of initial_nodes"), "{error}");
+    };
+
+    let first = simulation.open(1, &config(1, ""), &store);
+    simulation.settled(&first, "the start", |_| true);
+    assert_rejects(&first, 2);
+
+    simulation.kill(1);
+    let first = simulation.open(1, &join_config(&[1]), &store);
+    let second = simulation.open(2, &join_config(&[1]), &MemoryStore::default());
+    first.add_node(spec(2)).wait_on(&simulation).unwrap();
+    simulation.settled(&second, "node 2 has joined", |status| replicas_on(status, 2) == 1);
+
+    simulation.kill(1);
+    let first = simulation.open(1, &config(1, ""), &store);
+    simulation.settled(&first, "node 1 has returned", |_| true);
+    assert_rejects(&second, 3);
+}
+
+#[test]
 fn a_node_does_not_join_a_cluster_that_its_settings_do_not_name() {
     let network = TestCluster::new(3);
-    let first = open(&network, 1, &config(1, ""), &MemoryStore::default());
+    let first = open_bootstrapped(&network, 1, &config(1, "")).0.remove(0);
     let identity = identity(&first);
     let stray = open(&network, 2, &join_config(&[3]), &MemoryStore::default());
     first.add_node(spec(2)).wait().unwrap();
@@ -92,7 +131,7 @@ fn a_node_does_not_join_a_cluster_that_its_settings_do_not_name() {
 #[test]
 fn new_nodes_that_list_themselves_join_the_existing_cluster() {
     let network = TestCluster::new(3);
-    let first = open(&network, 1, &config(1, ""), &MemoryStore::default());
+    let first = open_bootstrapped(&network, 1, &config(1, "")).0.remove(0);
     first.propose("a", "old").wait().unwrap();
     let new = [2, 3].map(|id| open(&network, id, &config(3, "m"), &MemoryStore::default()));
     [2, 3].into_iter().for_each(|id| first.add_node(spec(id)).wait().unwrap());
@@ -117,7 +156,7 @@ fn a_member_with_erased_disks_names_the_cause_and_does_not_create_a_cluster() {
 #[test]
 fn an_initial_node_with_another_setting_stays_out_until_it_is_corrected() {
     let (network, config, store) = (TestCluster::new(3), config(3, ""), MemoryStore::default());
-    let (nodes, _) = open_all(&network, 2, &config);
+    let (nodes, _) = open_bootstrapped(&network, 2, &config);
     nodes[0].propose_exactly_once("a", "x").wait().unwrap();
     let mut odd = config.clone();
     odd.partitions.sessions_max = 7;

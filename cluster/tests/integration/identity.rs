@@ -1,6 +1,8 @@
 //! Stores, logs and nodes that belong to another cluster.
 
-use crate::{config, identity, open, open_all, open_error, refusal, route, settled, spec};
+use crate::{
+    config, identity, join_config, open, open_all, open_bootstrapped, open_error, refusal, route, settled, spec,
+};
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{Cluster, ClusterConfig, ClusterId};
 use raftyard_node::testing::TestCluster;
@@ -65,7 +67,7 @@ fn an_added_node_of_another_cluster_gets_no_replicas_and_causes_no_deletions() {
 fn added_nodes_of_other_clusters_do_not_stop_a_cluster_of_one_node() {
     let network = TestCluster::new(3);
     let leftovers = [2, 3].map(|id| (id, trial(&network, id).1));
-    let first = open(&network, 1, &config(1, ""), &MemoryStore::default());
+    let first = open_bootstrapped(&network, 1, &config(1, "")).0.remove(0);
     identity(&first);
     [2, 3].into_iter().for_each(|id| first.add_node(spec(id)).wait().unwrap());
     let _foreign = leftovers.map(|(id, store)| open(&network, id, &ClusterConfig::new([spec(id)]), &store));
@@ -94,13 +96,13 @@ fn a_member_with_the_setting_identity_starts_although_another_cluster_has_its_jo
 fn requests_do_not_reach_an_initial_node_with_a_foreign_store() {
     let (network, mut config) = (TestCluster::new(3), config(3, ""));
     let (_, leftover) = trial(&network, 3);
-    // A majority bootstraps without node 3. That node is a voter, and the cluster gets no identity.
-    let (nodes, stores) = open_all(&network, 2, &config);
+    // A majority has bootstrapped without node 3. That node is a voter, and the cluster gets no identity.
+    let (nodes, stores) = open_bootstrapped(&network, 2, &config);
     nodes[0].propose_exactly_once("a", "1").wait().unwrap();
     nodes.into_iter().for_each(|node| node.shutdown().unwrap());
 
     // Node 3 starts while no node can show that it is misplaced.
-    let _foreign = open(&network, 3, &config, &leftover);
+    let _foreign = open(&network, 3, &join_config(&[3]), &leftover);
     config.partitions.request_timeout = Duration::from_secs(5);
     let first = open(&network, 1, &config, &stores[0]);
     assert!(first.propose("a", "2").wait().is_err(), "the partition has no majority");
@@ -114,11 +116,11 @@ fn requests_do_not_reach_an_initial_node_with_a_foreign_store() {
 fn a_stray_replica_is_not_reported_to_an_initial_node_with_a_foreign_store() {
     let (network, config) = (TestCluster::new(4), config(3, ""));
     let (_, leftover) = trial(&network, 3);
-    let (nodes, _) = open_all(&network, 2, &config);
+    let (nodes, _) = open_bootstrapped(&network, 2, &config);
     nodes[0].propose_exactly_once("a", "1").wait().unwrap();
     // No node can show node 3 that it is misplaced. Its own cluster has a node 4 too.
     [1, 2].into_iter().for_each(|id| network.cut_link(NodeId(id), NodeId(3), true));
-    let foreign = open(&network, 3, &config, &leftover);
+    let foreign = open(&network, 3, &join_config(&[3]), &leftover);
     foreign.add_node(spec(4)).wait().unwrap();
     foreign.drain_node(NodeId(4)).wait().unwrap();
     network.cut_link(NodeId(3), NodeId(4), true);

@@ -84,6 +84,9 @@ impl Latched<MemoryStore> {
     fn open(&self, network: &TestCluster, id: u64) -> Cluster {
         let mut config = config(1, "bm");
         config.partitions.request_timeout = NEVER;
+        if id == 1 && self.records().unwrap().is_empty() {
+            config = crate::bootstrap(id, &config, self);
+        }
 
         let builder = network.builder(NodeId(id)).apply_threads(1).proposal_timeout(NEVER);
         Cluster::open(builder, config, self.clone()).unwrap()

@@ -1,7 +1,9 @@
 //! Nodes that start with their old log, and with a store that was emptied or rolled back.
 
 use crate::creation::store_with_data;
-use crate::{config, identity, join_config, open, open_all, open_error, replicas_on, settled, spec};
+use crate::{
+    bootstrap, config, identity, join_config, open, open_all, open_bootstrapped, open_error, replicas_on, settled, spec,
+};
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{Cluster, NodeSpec, PartitionConfig, PartitionStore, PartitionedNode, Rejection};
 use raftyard_node::testing::TestCluster;
@@ -14,7 +16,8 @@ fn the_bootstrapping_node_copies_its_adopted_data_back_from_the_nodes_that_it_ha
     let mut founding = config(1, "");
     founding.adopt_data = true;
 
-    let first = open(&network, 1, &founding, &store_with_data());
+    let store = store_with_data();
+    let first = open(&network, 1, &bootstrap(1, &founding, &store), &store);
     let others = [2, 3].map(|id| {
         first.add_node(spec(id)).wait().unwrap();
         open(&network, id, &join_config(&[1]), &MemoryStore::default())
@@ -72,7 +75,7 @@ fn a_used_log_without_an_identity_prevents_create() {
     let network = TestCluster::new(3);
 
     // The cluster gets no identity while its third node is absent.
-    let (nodes, _) = open_all(&network, 2, &config(3, ""));
+    let (nodes, _) = open_bootstrapped(&network, 2, &config(3, ""));
     nodes[0].propose_exactly_once("a", "x").wait().unwrap();
     nodes.into_iter().for_each(|node| node.shutdown().unwrap());
 
@@ -146,29 +149,34 @@ fn a_store_from_before_the_other_nodes_were_added_catches_up() {
     let directory = tempfile::tempdir().unwrap();
     let addresses = raftyard_testkit::free_addresses(3);
     let spec = |id: usize| NodeSpec::new(NodeId(id as u64), addresses[id - 1]);
-    let start = |id: usize, store: &MemoryStore| {
+    let start = |id: usize, join: &[usize], store: &MemoryStore| {
         let builder = Node::builder(spec(id).id, directory.path().join(id.to_string())).listen(spec(id).address);
         let mut config = config(0, "");
-        config.initial_nodes = vec![spec(1)];
+        config.join = join.iter().map(|id| spec(*id).address).collect();
 
         Cluster::open(builder.pin(false).segment_bytes(1 << 20).entry_bytes_max(64 << 10), config, store.clone())
             .unwrap()
     };
 
     let store = MemoryStore::default();
-    let first = start(1, &store);
+    let first = start(1, &[1], &store);
+    first.create([spec(1)]).wait().unwrap();
     identity(&first);
     let older = store.copy();
 
     let _others = [2, 3].map(|id| {
         first.add_node(spec(id)).wait().unwrap();
-        start(id, &MemoryStore::default())
+        start(id, &[1], &MemoryStore::default())
     });
     settled(&first, "three copies", |status| replicas_on(status, 2) + replicas_on(status, 3) == 2);
     first.propose_exactly_once("a", "x").wait().unwrap();
     first.shutdown().unwrap();
 
-    let first = start(1, &older);
-    wait_until("the store has the write", || older.pairs().len() == 1);
-    identity(&first);
+    for (join, store) in [(&[1][..], older.copy()), (&[1, 2, 3], older)] {
+        let first = start(1, join, &store);
+        wait_until("the store has the write", || store.pairs().len() == 1);
+
+        identity(&first);
+        first.shutdown().unwrap();
+    }
 }

@@ -150,10 +150,14 @@ fn a_new_node_takes_the_address_of_a_name_that_has_vanished() {
 }
 
 #[test]
-fn initial_nodes_bootstrap_before_all_names_exist_and_restart_without_dns() {
+fn initial_nodes_start_before_all_names_exist_and_restart_without_dns() {
     let config = initial([1, 2, 3].map(named));
     let mut pods = Pods::default();
     pods.restart(&[1, 2], &config);
+    let error = pods.nodes[&1].status().wait_on(&pods.simulation).unwrap_err().to_string();
+    assert!(error.contains("db-3.test:7000"), "{error}");
+
+    pods.start(3, 3, &config);
     pods.nodes[&1].status().wait_on(&pods.simulation).unwrap();
 
     pods.restart(&[11, 12, 13], &config);
@@ -300,6 +304,9 @@ fn a_recovered_cluster_has_the_names_of_its_plan() {
 fn a_node_that_is_added_before_the_cluster_has_an_identity_keeps_its_name() {
     let config = initial([1, 2, 3].map(named));
     let mut pods = Pods::default();
+    for id in [1, 2] {
+        crate::bootstrap(id, &config, pods.stores.entry(id).or_default());
+    }
     pods.restart(&[1, 2], &config);
     pods.start(4, 4, &config);
     pods.nodes[&1].add_node(named(4)).wait_on(&pods.simulation).unwrap();

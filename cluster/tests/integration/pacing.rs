@@ -1,7 +1,7 @@
 //! Copies yield to a node's clients.
 
 use crate::simulated::{Driver, Simulation, WaitOn};
-use crate::{config, join_config, spec};
+use crate::{join_config, spec};
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{KeyRange, PartitionStore, Request};
 use std::time::Duration;
@@ -11,7 +11,8 @@ const TICK: Duration = Duration::from_millis(20);
 /// Returns the simulated time from adding a node until it has a partition of 12 MiB.
 fn copy_time(has_clients: bool) -> Duration {
     let simulation = Simulation::default();
-    let (nodes, stores) = simulation.open_all(1, &config(1, ""));
+    let (nodes, stores) = simulation.open_all(1, &join_config(&[1]));
+    nodes[0].create([spec(1)]).wait_on(&simulation).unwrap();
     simulation.settled(&nodes[0], "the cluster", |_| true);
 
     let mut batch = stores[0].begin().unwrap();

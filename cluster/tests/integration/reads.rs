@@ -165,7 +165,9 @@ fn a_response_that_is_too_large_to_forward_is_not_reported_as_an_unknown_outcome
 fn a_node_without_a_replica_learns_the_leader_from_a_successful_first_attempt() {
     let (network, mut config) = (TestCluster::new(2), config(1, ""));
     config.replicas = 1;
-    let nodes = [1, 2].map(|id| ObservedStore::default().open(&network, id, &config));
+    let first = ObservedStore::default();
+    let config = crate::bootstrap(1, &config, &first);
+    let nodes = [first.open(&network, 1, &config), ObservedStore::default().open(&network, 2, &config)];
     nodes[0].propose_exactly_once("a", "x").wait().unwrap();
     nodes[0].add_node(spec(2)).wait().unwrap();
     nodes[0].drain_node(NodeId(2)).wait().unwrap();

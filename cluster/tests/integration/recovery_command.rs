@@ -74,7 +74,7 @@ fn three_steps_rebuild_a_cluster_with_the_writes_of_its_log() {
 #[test]
 fn a_plan_names_the_nodes_that_have_no_file() {
     let host = Host::new();
-    let old = host.start(1, config(1, ""));
+    let old = host.start(1, crate::bootstrap(1, &config(1, ""), &host.store));
     identity(&old);
     old.add_node(spec(5)).wait().unwrap();
     old.shutdown().unwrap();

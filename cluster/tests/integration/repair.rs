@@ -1,7 +1,7 @@
 //! A cluster repairs itself when nodes fail halfway, and its status shows why.
 
-use crate::faulty::{Faults, FaultyStore, open_faulty};
-use crate::{config, join_config, open, open_all, replicas_on, settled, spec};
+use crate::faulty::{Faults, Faulty, FaultyStore, open_faulty};
+use crate::{bootstrap, config, join_config, open, open_all, open_bootstrapped, replicas_on, settled, spec};
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{
     Cluster, ClusterConfig, ClusterStatus, NodeCondition, NodeSpec, OperationState, PartitionProblem, Rejection, Space,
@@ -236,7 +236,8 @@ fn a_detour_never_reaches_another_cluster() {
     // Node 5 never starts, so the other cluster gets no identity.
     theirs.initial_nodes = (3..=5).map(spec).collect();
     let stores = [(); 2].map(|()| MemoryStore::default());
-    let foreign = [3, 4].map(|id| open(&network, id, &theirs, &stores[id as usize - 3]));
+    let foreign: Vec<_> =
+        (3..).zip(&stores).map(|(id, store)| open(&network, id, &bootstrap(id, &theirs, store), store)).collect();
     eventually("the other cluster", || foreign[0].status().wait().ok());
     eventually("the wrong node", || nodes[0].add_node(spec(3)).wait().ok());
     status_with(&nodes[0], "the new head", |status| status.nodes.len() == 3);
@@ -251,7 +252,7 @@ fn a_detour_never_reaches_another_cluster() {
 #[test]
 fn a_node_whose_fsyncs_take_several_poll_intervals_can_join() {
     let (network, store) = (TestCluster::new(2), FaultyStore::default());
-    let (nodes, _stores) = open_all(&network, 1, &config(1, ""));
+    let (nodes, _stores) = open_bootstrapped(&network, 1, &config(1, ""));
     settled(&nodes[0], "the start", |status| status.identity.is_some());
     store.faults().sync_time = Duration::from_millis(500);
     let _second = store.open(&network, 2, &join_config(&[1]));
@@ -262,7 +263,9 @@ fn a_node_whose_fsyncs_take_several_poll_intervals_can_join() {
 #[test]
 fn a_node_may_not_stop_while_another_has_failed_replicas_even_before_the_cluster_has_an_identity() {
     let network = TestCluster::new(4);
-    let (nodes, stores) = open_faulty(&network, 3, &config(4, ""));
+    let stores = Faulty(vec![FaultyStore::default(), FaultyStore::default(), FaultyStore::default()]);
+    let open = |(id, store): (u64, &FaultyStore)| store.open(&network, id, &bootstrap(id, &config(4, ""), store));
+    let nodes: Vec<_> = (1..).zip(&stores.0).map(open).collect();
     write_all(&nodes[0]);
     stores.0[2].faults().is_read_only = true;
     let _write = nodes[0].propose("a", "value").start();

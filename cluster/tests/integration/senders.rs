@@ -86,7 +86,7 @@ fn a_partition_applies_writes_while_its_snapshot_is_being_read() {
     let sender = ObservedStore { has_slow_snapshots: true, ..ObservedStore::default() };
     let receiver = ObservedStore::default();
 
-    let cluster = sender.open(&network, 1, &config(1, ""));
+    let cluster = sender.open(&network, 1, &crate::bootstrap(1, &config(1, ""), &sender));
     cluster.propose("a", "before").wait().unwrap();
 
     let _joiner = receiver.open(&network, 2, &join_config(&[1]));

@@ -1,6 +1,6 @@
 //! Stores whose writes and fsyncs are slow, or fail.
 
-use crate::{config, identity, join_config, open_all, route, settled, spec};
+use crate::{config, identity, join_config, route, settled, spec};
 use raftyard_cluster::testing::{Journal, MemoryStore};
 use raftyard_cluster::{
     Cluster, KeyRange, PartitionConfig, PartitionSink, PartitionStore, PartitionedNode, RecordChange, Request, Size,
@@ -261,7 +261,7 @@ fn a_restore_finds_data_that_the_estimates_miss() {
 #[test]
 fn a_node_restarts_after_it_has_failed_to_store_the_identity_of_the_cluster_that_it_joins() {
     let network = TestCluster::new(2);
-    let (nodes, _) = open_all(&network, 1, &config(1, ""));
+    let (nodes, _) = crate::open_bootstrapped(&network, 1, &config(1, ""));
     let identity = identity(&nodes[0]);
     let mut encoded = [0; 10];
     let rejected = Some(postcard::to_slice(&identity, &mut encoded).unwrap().to_vec());

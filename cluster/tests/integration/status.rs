@@ -18,7 +18,13 @@ struct Fixture {
 impl Fixture {
     fn new(nodes: u64, splits: &str) -> Fixture {
         let simulation = Simulation::default();
-        let (nodes, stores) = simulation.open_all(nodes, &config(nodes, splits));
+        let stores: Vec<_> = (0..nodes).map(|_| MemoryStore::default()).collect();
+
+        let mut config = config(nodes, splits);
+        if let [only] = &stores[..] {
+            config = crate::bootstrap(1, &config, only);
+        }
+        let nodes: Vec<_> = (1..).zip(&stores).map(|(id, store)| simulation.open(id, &config, store)).collect();
 
         for node in &nodes {
             simulation.settled(node, "the start", |status| status.format == 4);

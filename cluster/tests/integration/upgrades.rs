@@ -31,7 +31,7 @@ fn a_replica_stops_at_a_command_of_a_later_release() {
 #[test]
 fn a_cluster_gets_no_identity_while_an_initial_node_has_never_run() {
     let (network, config) = (TestCluster::new(3), config(3, ""));
-    let (nodes, _) = open_all(&network, 2, &config);
+    let (nodes, _) = crate::open_bootstrapped(&network, 2, &config);
     assert_eq!(
         nodes[0].change_settings(|settings| settings.split_load = 9).wait(),
         Err(Rejection::UpgradeIncomplete.into())

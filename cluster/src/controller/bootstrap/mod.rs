@@ -1,12 +1,14 @@
 //! Brings a node into a cluster, by exchanging greetings until the node can bootstrap or join.
 //!
-//! A node bootstraps in two cases: enough nodes have the same [`BootstrapPlan`] and none knows a cluster, or an
+//! A node bootstraps in two cases: all listed nodes have the same [`BootstrapPlan`] and none knows a cluster, or an
 //! existing cluster was created from this node's own plan and still expects its initial replicas. In any doubt, the
 //! node waits and logs why. A node whose log has been used never bootstraps.
 
+mod old_copy;
 mod state;
 mod votes;
 
+pub(super) use old_copy::OldCopyGuard;
 pub(super) use state::History;
 
 use super::client::CatalogClient;
@@ -27,13 +29,15 @@ use crate::names::{Names, format_names, parse_names};
 use crate::problem::Problem;
 use crate::router::Membership;
 use crate::routes::Routes;
+use crate::startup::explain_lone_creator;
 use futures_util::future::join_all;
 use raftyard_node::NodeId;
 use raftyard_node::errors::{CallError, Cause, NoReply};
 use raftyard_node::settings::HostPort;
 use state::{Reaction, Stage, State};
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
-use votes::{Tally, Vote};
+use votes::{belongs_to_cluster, check_agreement, check_vote};
 
 /// The number of call timeouts for which a node is reserved for a `create`. A waiting call renews its reservations.
 const RESERVED_FOR: u32 = 4;
@@ -44,6 +48,8 @@ pub(crate) struct Bootstrap {
     conflicts: Arc<Conflicts>,
     config: Arc<ClusterConfig>,
     state: Mutex<State>,
+    /// The highest version of the catalog that a member has shown in a greeting, and that member.
+    newest_greeting: Mutex<Option<(u64, NodeId)>>,
 }
 
 impl Bootstrap {
@@ -72,6 +78,7 @@ impl Bootstrap {
             conflicts: Arc::clone(conflicts),
             config,
             state: Mutex::new(state),
+            newest_greeting: Mutex::default(),
         }
     }
 
@@ -88,15 +95,13 @@ impl Bootstrap {
     pub(super) async fn run(&self, warnings: &Warnings) {
         let router = self.catalog.router();
         let started = router.now();
-        let grace_period = router.poll_interval() * FRESH_FOR;
-        let mut tally = Tally::new(grace_period);
 
         loop {
             let (stage, plan) = self.progress();
             let result = match (stage, plan) {
                 (Stage::Following, _) => return,
                 (Stage::Bootstrapping, Some(plan)) => self.bootstrap(plan).await,
-                (Stage::Waiting, Some(plan)) => self.collect_votes(plan, &mut tally).await,
+                (Stage::Waiting, Some(plan)) => self.collect_votes(plan).await,
                 (_, None) => Err(lock(&self.state).reason_to_wait().to_owned()),
             };
 
@@ -105,7 +110,7 @@ impl Bootstrap {
 
             let conflict = self.conflicts.reused_id_rejection().or_else(|| self.conflicts.first_objection());
             let text = format!("node {} has not entered a cluster: {}", router.node_id(), conflict.unwrap_or(obstacle));
-            if router.now().saturating_sub(started) >= grace_period {
+            if router.now().saturating_sub(started) >= router.poll_interval() * FRESH_FOR {
                 warnings.log(&text);
             }
 
@@ -154,19 +159,50 @@ impl Bootstrap {
         Ok(identity)
     }
 
+    /// Checks that no running member would create a second cluster if it lost its directory after `new` was added.
+    pub(crate) async fn check_addition(&self, new: NodeId) -> Result<(), OperationError> {
+        let own = self.catalog.router().node_id();
+        let reject = |node| Err(Rejection::Invalid(explain_lone_creator(node)).into());
+
+        // The catalog decides about a repeated call.
+        if self.catalog.view().knows(new) {
+            return Ok(());
+        }
+        if self.config.creates_alone(own) {
+            return reject(own);
+        }
+
+        if !self.catalog.is_current() {
+            self.catalog.with_current_view(|_, _| ()).await?;
+        }
+
+        let mut others: BTreeSet<NodeId> = {
+            let view = self.catalog.view();
+            view.alive.iter().copied().chain(view.catalog_leader).collect()
+        };
+        others.remove(&own);
+        let replies = join_all(others.iter().map(|node| self.greet(*node))).await;
+
+        for (node, reply) in others.into_iter().zip(replies) {
+            if reply.is_ok_and(|reply| reply.head.is_some() && reply.intent == Intent::Bootstrap) {
+                return reject(node);
+            }
+        }
+        Ok(())
+    }
+
     /// Reacts to a greeting, and returns the reply.
     pub(super) async fn handle_greeting(&self, sender: NodeId, other: &Introduction) -> Introduction {
         let names = parse_names(&other.locations.names);
-        let listed = other.head.iter().flat_map(|head| head.nodes.values()).map(|node| &node.spec);
-        let planned = other.plan.iter().flat_map(|plan| &plan.ring);
-        if let Some(spec) = listed.chain(planned).find(|spec| spec.id == sender) {
-            self.addresses.add_guest(sender, spec.address, names.get(&sender));
-        }
         if let Some(requested) = other.plan.as_ref().filter(|_| other.intent == Intent::Create) {
             self.resolve_seeds(&requested.ring, &names).await;
         }
 
         let objection = self.handle_introduction(sender, other).err();
+        if objection.is_none() {
+            self.admit_guest(sender, other, &names);
+        }
+
         let mut reply = Introduction { objection, ..self.introduction() };
 
         match (&other.plan, other.intent) {
@@ -183,7 +219,25 @@ impl Bootstrap {
             }
             _ => {}
         }
+
+        if reply.head.is_some() && self.config.creates_alone(self.catalog.router().node_id()) {
+            reply.intent = Intent::Bootstrap;
+        }
         reply
+    }
+
+    /// Lets the reply reach the sender of a greeting. The transport then records the sender's directory, so this must
+    /// not happen for a node of another cluster, whose id a node of this cluster may have too.
+    fn admit_guest(&self, sender: NodeId, other: &Introduction, names: &Names) {
+        let listed = other.head.iter().flat_map(|head| head.nodes.values()).map(|node| &node.spec);
+
+        // A plan proves nothing, so it does not override an address in the settings.
+        let plan = other.plan.iter().filter(|_| !self.addresses.configured.contains_key(&sender));
+        let planned = plan.flat_map(|plan| &plan.ring);
+
+        if let Some(spec) = listed.chain(planned).find(|spec| spec.id == sender) {
+            self.addresses.add_guest(sender, spec.address, names.get(&sender));
+        }
     }
 
     /// Exchanges introductions with these nodes, and reacts to their replies.
@@ -235,6 +289,9 @@ impl Bootstrap {
                 if head.version > known.version {
                     self.addresses.extend_names(parse_names(&other.locations.names));
                     self.addresses.extend(head.addresses());
+
+                    let mut newest = lock(&self.newest_greeting);
+                    *newest = newest.max(Some((head.version, node)));
                 }
                 Ok(())
             }
@@ -394,36 +451,41 @@ impl Bootstrap {
         }
     }
 
-    /// Asks the other initial nodes, and decides to bootstrap if enough of them agree.
-    async fn collect_votes(&self, plan: BootstrapPlan, tally: &mut Tally) -> Result<(), String> {
-        let router = self.catalog.router();
-        let others = plan.ring.iter().map(|node| node.id).filter(|node| *node != router.node_id());
+    /// Asks the other initial nodes, and decides to bootstrap if all of them agree.
+    async fn collect_votes(&self, plan: BootstrapPlan) -> Result<(), String> {
+        let own = self.catalog.router().node_id();
+        let others = plan.ring.iter().map(|node| node.id).filter(|node| *node != own);
         let votes = join_all(others.map(|node| self.request_vote(node, &plan))).await;
 
-        tally.count(votes, router.now())?;
+        votes.into_iter().collect::<Result<(), String>>()?;
         self.decide(Some(plan));
         Ok(())
     }
 
-    async fn request_vote(&self, node: NodeId, plan: &BootstrapPlan) -> Vote {
+    async fn request_vote(&self, node: NodeId, plan: &BootstrapPlan) -> Result<(), String> {
         let router = self.catalog.router();
 
         match self.greet(node).await {
-            Ok(reply) => Vote::of_reply(node, &reply, router.node_id(), plan, router.local().identity()),
+            Ok(reply) => check_vote(router.node_id(), plan, router.local().identity(), node, &reply),
             Err(CallError::NoReply(NoReply::Dropped(_))) => {
                 match compat::probe_format_1(router, node, plan).await {
-                    Format1Node::Leaderless => return Vote::Presumed,
                     Format1Node::InGrownCluster => _ = self.decide(None),
                     Format1Node::Leader(introduction) => _ = self.handle_introduction(node, &introduction),
                     Format1Node::Unknown => {}
                 }
-                Vote::of_member(node)
+                Err(belongs_to_cluster(node))
             }
-            Err(error) => match self.conflicts.explain_handshake(node) {
-                Some(conflict) => Vote::Vetoes(conflict),
-                None => Vote::Abstains(error.to_string()),
-            },
+            Err(_) => Err(self.conflicts.explain_handshake(node).unwrap_or_else(|| self.explain_absence(node))),
         }
+    }
+
+    fn explain_absence(&self, node: NodeId) -> String {
+        let address = self.addresses.host_port(node).map(|address| format!(" at {address}")).unwrap_or_default();
+
+        format!(
+            "its store is empty, and node {node}{address} has not replied whether a cluster exists; start all \
+             initial_nodes, or mount this node's volumes if it has had data"
+        )
     }
 
     /// Writes the first catalog and this node's initial partitions to the store.
@@ -456,20 +518,5 @@ impl Bootstrap {
         // The other initial nodes bootstrap as soon as they learn of this.
         self.greet_all(plan.ring.iter().map(|node| node.id).collect()).await;
         Ok(())
-    }
-}
-
-/// Checks a node's reply to a call of `create`.
-fn check_agreement(own: NodeId, plan: &BootstrapPlan, node: NodeId, reply: Introduction) -> Result<(), Rejection> {
-    if reply.head.is_some() {
-        return Err(Rejection::ClusterExists(node));
-    }
-    if let Some(objection) = reply.objection {
-        return Err(Rejection::Invalid(objection));
-    }
-
-    match reply.plan.and_then(|theirs| plan.difference(own, &theirs, node)) {
-        Some(difference) => Err(Rejection::Invalid(format!("{difference}; use the same settings"))),
-        None => Ok(()),
     }
 }

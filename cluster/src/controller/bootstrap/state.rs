@@ -223,6 +223,9 @@ impl State {
                 "node {own} takes no part in create; start it with ClusterConfig::join, may_bootstrap, and no identity"
             ));
         }
+        if self.stage == Stage::Following {
+            return Err(format!("a member has contacted node {own}, so a cluster already exists"));
+        }
         if nodes.iter().all(|node| node.id != own) {
             return Err(format!("the new cluster must include node {own}, on which create is called"));
         }
@@ -317,8 +320,12 @@ mod tests {
 
     #[test]
     fn create_needs_a_new_node_and_all_of_its_addresses() {
+        let mut contacted = empty(1, joining(&[2]));
+        contacted.decide(None);
+
         let cases = [
             ("valid", empty(1, joining(&[2])), true),
+            ("about to join", contacted, false),
             ("not listed", empty(3, joining(&[2])), false),
             ("an address is not listed", empty(1, joining(&[2, 3])), false),
             ("initial node", empty(1, config(&[1, 2])), false),

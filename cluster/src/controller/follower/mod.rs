@@ -138,7 +138,7 @@ impl CatalogFollower {
         encode_extended(&poll, (!compat::imitates_format_1(supported)).then_some(extension))
     }
 
-    /// Checks that the changes come from this node's cluster.
+    /// Checks that the changes come from this node's cluster, and not from an old copy of it.
     fn check_sender(&self, node: NodeId, changes: &Changes, notes: Option<&Notes>) -> Result<(), String> {
         let router = self.catalog.router();
         let ours = router.local().identity();
@@ -149,7 +149,17 @@ impl CatalogFollower {
         let view = self.catalog.view();
         let own =
             OwnCluster { node: router.node_id(), identity: ours, initial_nodes: &self.initial_nodes, view: &view };
-        if own.is_foreign(&sender) { Err(different_clusters(own.node, ours, node, theirs)) } else { Ok(()) }
+        if own.is_foreign(&sender) {
+            return Err(different_clusters(own.node, ours, node, theirs));
+        }
+        if own.is_ahead_of(&sender) {
+            return Err(format!(
+                "node {node} leads an older catalog than node {} has seen, so it runs on an old copy of its \
+                 directories; mount its current volumes, or replace it",
+                own.node
+            ));
+        }
+        Ok(())
     }
 
     async fn handle_changes(
@@ -240,7 +250,7 @@ impl CatalogFollower {
             && self.peers.handle_head(router.node_id(), head)
         {
             self.update_transport(head);
-            self.writer.queue_head(head.clone(), format_names(&self.addresses.names()));
+            self.writer.queue_head(head.clone(), format_names(&self.addresses.stored_names()));
         }
         if let Some(manifest) = &notes.manifest {
             self.addresses.set_names(&parse_names(&manifest.controls.names));
@@ -256,6 +266,10 @@ impl CatalogFollower {
     fn update_transport(&self, head: &Head) {
         let router = self.catalog.router();
         let own = router.node_id();
+
+        let removed = self.peers.departing().filter_map(|node| Some((node, self.addresses.host_port(node)?)));
+        self.addresses.note_removed(removed.collect());
+        router.local().set_listed(head.knows(own));
 
         let departing = self.peers.departing().filter_map(|node| Some((node, self.addresses.get(node)?)));
         self.addresses.set_members(departing.chain(head.addresses()).collect());

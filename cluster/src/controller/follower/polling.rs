@@ -120,6 +120,12 @@ impl OwnCluster<'_> {
         }
     }
 
+    /// Whether the sender's catalog lacks changes that this node has seen. It would make this node delete replicas.
+    pub(super) fn is_ahead_of(&self, sender: &Sender<'_>) -> bool {
+        let heads = self.view.head.as_ref().zip(sender.head);
+        self.identity.is_some() && heads.is_some_and(|(known, sent)| known.version > sent.version)
+    }
+
     /// Whether a catalog can be the first one that this node accepts. One node in the settings may have a foreign
     /// store, so the catalog must know this node, or most of the other nodes in the settings.
     fn can_be_first(&self, head: &Head) -> bool {
@@ -207,6 +213,19 @@ mod tests {
             });
 
             assert_eq!(targets.last(), Some(&elected));
+        }
+    }
+
+    #[test]
+    fn a_member_rejects_an_older_state_of_its_own_catalog() {
+        let view = View { head: Some(Head { version: 5, ..head(&[1, 2]) }), ..View::default() };
+        let identity = ClusterId::new(7);
+        let own = OwnCluster { node: NodeId(2), identity, initial_nodes: &[], view: &view };
+
+        for (version, is_ahead) in [(4, true), (5, false), (6, false)] {
+            let head = Head { version, ..head(&[1, 2]) };
+            let sender = Sender { node: NodeId(1), is_confirmed: true, head: Some(&head), identity };
+            assert_eq!(own.is_ahead_of(&sender), is_ahead, "version {version}");
         }
     }
 

@@ -93,7 +93,7 @@ impl Replicas {
         let node = self.router.node();
         let local = self.router.local();
 
-        if group != CATALOG && local.is_withdrawing() {
+        if local.is_suspended() || group != CATALOG && local.is_withdrawing() {
             self.note_missing(group, true);
             return Work::Pending;
         }

@@ -1,0 +1,229 @@
+//! Keeps a node from serving if its directories are an old copy, which lacks a part of its cluster's history.
+//!
+//! The transport detects most old copies, but only when the node needs a peer. The only voter of a catalog needs none,
+//! so it asks the nodes in its settings before it opens a replica. Afterwards, every node compares its catalog with
+//! what the members that contact it know. This module never deletes data, because the copy may be the last one.
+
+use super::Bootstrap;
+use crate::catalog::{BootstrapPlan, CATALOG, Head};
+use crate::config::{FRESH_FOR, NodeSpec};
+use crate::controller::messages::{Intent, Introduction};
+use crate::controller::warnings::Warnings;
+use crate::lock::lock;
+use crate::names::Names;
+use crate::router::Membership;
+use futures_util::future::join_all;
+use raftyard_node::NodeId;
+use raftyard_node::entries::LogIndex;
+use raftyard_node::errors::Unavailable;
+use raftyard_node::service::{Conflict, Refusal};
+use raftyard_node::settings::HostPort;
+use std::sync::Arc;
+
+pub(in crate::controller) struct OldCopyGuard {
+    bootstrap: Arc<Bootstrap>,
+}
+
+/// The catalog of which this node's directories name it as the only voter.
+struct LoneCatalog {
+    head: Head,
+    /// The index of the newest configuration in the store or in the log.
+    configured_at: LogIndex,
+}
+
+/// What the node at an address in the settings has shown.
+enum Testimony {
+    /// The node cannot contradict this node.
+    Harmless,
+    /// The node has seen a later configuration of the catalog.
+    Newer,
+    /// The node at the address has this other id.
+    OtherId(NodeId),
+    Silent,
+}
+
+impl OldCopyGuard {
+    pub(in crate::controller) fn new(bootstrap: &Arc<Bootstrap>) -> OldCopyGuard {
+        OldCopyGuard { bootstrap: Arc::clone(bootstrap) }
+    }
+
+    /// Runs `follow`, which follows the catalog, unless or until a member shows a newer history. An old copy must not
+    /// store a newer catalog, because its next start would then trust its outdated replicas.
+    pub(in crate::controller) async fn run(&self, awaited: Names, warnings: &Warnings, follow: impl Future) {
+        let mut newer = self.ask_awaited_nodes(awaited, warnings).await;
+
+        if newer.is_none() {
+            let following = async {
+                follow.await;
+                None
+            };
+            newer = futures_lite::future::or(following, async { Some(self.watch_members().await) }).await;
+        }
+
+        if let Some(witness) = newer {
+            self.stop_serving(&witness).await;
+        }
+    }
+
+    /// Ends the node's suspension when all `awaited` nodes have replied. Returns early with a description of a node
+    /// that has a newer history.
+    async fn ask_awaited_nodes(&self, mut awaited: Names, warnings: &Warnings) -> Option<String> {
+        let Bootstrap { catalog, addresses, .. } = &*self.bootstrap;
+        let router = catalog.router();
+        if awaited.is_empty() {
+            return None;
+        }
+
+        let started = router.now();
+        let lone = self.lone_catalog().await;
+
+        while let Some((lone, (node, address))) = lone.as_ref().zip(awaited.first_key_value()) {
+            let reason = self.explain_wait(*node, address);
+            if router.now().saturating_sub(started) >= router.poll_interval() * FRESH_FOR / 4 {
+                warnings.log(&reason);
+            }
+            router.note_membership(Membership::Waiting(reason));
+
+            addresses.set_awaited(awaited.clone());
+            let testimonies = join_all(awaited.keys().map(|node| self.ask(*node, lone))).await;
+
+            for ((node, address), testimony) in std::mem::take(&mut awaited).into_iter().zip(testimonies) {
+                match testimony {
+                    Testimony::Harmless => {}
+                    Testimony::Newer => return Some(format!("node {node} at {address}")),
+                    Testimony::OtherId(other) => drop(awaited.insert(other, address)),
+                    Testimony::Silent => drop(awaited.insert(node, address)),
+                }
+            }
+            router.sleep(router.poll_interval() / 4).await;
+        }
+
+        addresses.set_awaited(Names::new());
+        router.local().set_suspended(false);
+        router.note_membership(Membership::OutOfContact);
+
+        let mut activities = router.local().activities();
+        let groups: Vec<_> = activities.groups().collect();
+        groups.into_iter().for_each(|group| activities.wake(group));
+        None
+    }
+
+    /// Returns `None` if the log has further voters. Only the store is old then, and it catches up like any other.
+    async fn lone_catalog(&self) -> Option<LoneCatalog> {
+        let router = self.bootstrap.catalog.router();
+        let head = self.bootstrap.catalog.view().head.clone()?;
+
+        let logged = loop {
+            match router.node().group(CATALOG).status().await {
+                Ok(status) => break Some(status),
+                Err(Unavailable::NoSuchGroup) => break None,
+                Err(_) => router.sleep(router.poll_interval()).await,
+            }
+        };
+
+        let mut configured_at = head.members.index;
+        if let Some(status) = logged.filter(|status| status.configuration_index > head.members.index) {
+            if status.configuration.voters().any(|voter| voter.node != router.node_id()) {
+                return None;
+            }
+            configured_at = status.configuration_index;
+        }
+        Some(LoneCatalog { head, configured_at })
+    }
+
+    async fn ask(&self, node: NodeId, lone: &LoneCatalog) -> Testimony {
+        let local = self.bootstrap.catalog.router().local();
+
+        if let Ok(reply) = self.bootstrap.send_greeting(node, &self.question(lone)).await {
+            let has_same_identity = reply.identity.is_some() && reply.identity == local.identity();
+            let is_newer = |head: &Head| {
+                (has_same_identity || head.descends_from(&lone.head)) && head.members.index > lone.configured_at
+            };
+            return if reply.head.as_ref().is_some_and(is_newer) { Testimony::Newer } else { Testimony::Harmless };
+        }
+
+        // An address in `join` is first dialled with a placeholder id, and the rejection names the real id.
+        match local.conflicts().get(&node) {
+            Some(Conflict::RejectedByPeer(Refusal::Node(other))) => {
+                let is_exempt = *other == local.node_id() || lone.head.removed.contains(other);
+                if is_exempt { Testimony::Harmless } else { Testimony::OtherId(*other) }
+            }
+            // Unless the settings confirm the stored cluster, a foreign node shows that the store is the wrong one.
+            Some(Conflict::Identity(_) | Conflict::RejectedByPeer(Refusal::Cluster(_)))
+                if self.bootstrap.addresses.unknown_seeds.is_empty() =>
+            {
+                Testimony::Harmless
+            }
+            _ => Testimony::Silent,
+        }
+    }
+
+    /// A greeting without a head, which an empty node could join. Its plan only carries the address for the reply.
+    fn question(&self, lone: &LoneCatalog) -> Introduction {
+        let Bootstrap { catalog, addresses, config, .. } = &*self.bootstrap;
+        let own = catalog.router().node_id();
+
+        let address = addresses.announcement().or(lone.head.nodes.get(&own).map(|node| node.spec.address));
+        let plan = address.map(|address| BootstrapPlan::new(config, &[NodeSpec::new(own, address)]));
+
+        Introduction { head: None, plan, intent: Intent::None, ..self.bootstrap.introduction() }
+    }
+
+    fn explain_wait(&self, node: NodeId, address: &HostPort) -> String {
+        let own = self.bootstrap.catalog.router().node_id();
+        let setting = if self.bootstrap.config.is_join_only() { "join" } else { "initial_nodes" };
+        let conflict = self.bootstrap.conflicts.explain_handshake(node).map(|text| format!(" ({text})"));
+
+        format!(
+            "node {own} waits for a reply from {address}{}, because its directories name it as the only voter and may \
+             be an old copy; start the node at that address, or remove the address from {setting} if no member of \
+             this cluster has it",
+            conflict.unwrap_or_default()
+        )
+    }
+
+    /// Resolves to a description of a member that knows more than the catalog that this node follows.
+    async fn watch_members(&self) -> String {
+        let catalog = &self.bootstrap.catalog;
+        let router = catalog.router();
+
+        loop {
+            router.sleep(router.poll_interval()).await;
+
+            let met = router.local().members_met();
+            let greeted = *lock(&self.bootstrap.newest_greeting);
+            let find_newer = |head: &Head| {
+                let unknown = met.iter().copied().find(|node| !head.knows(*node));
+                unknown.or(greeted.filter(|(version, _)| *version > head.version).map(|(_, node)| node))
+            };
+
+            // This node's copy may merely lag. A poll that starts after the contact has everything that was committed.
+            let is_suspicious = catalog.view().head.as_ref().and_then(find_newer).is_some();
+            if is_suspicious
+                && catalog.is_current()
+                && let Ok(Some(node)) = catalog.with_current_view(|_, head| find_newer(head)).await
+            {
+                return format!("node {node}");
+            }
+        }
+    }
+
+    /// Rejects all requests until the node restarts, and closes the replicas, which other nodes could still use.
+    async fn stop_serving(&self, witness: &str) {
+        let router = self.bootstrap.catalog.router();
+        let own = router.node_id();
+        let reason = format!(
+            "node {own} runs on an old copy of its directories, because {witness} has a newer history of the cluster; \
+             mount the current volumes, or start the node empty under a new id and run `replace {own} NEW`"
+        );
+
+        router.local().set_suspended(true);
+        self.bootstrap.conflicts.set_outdated(reason.clone());
+        router.note_membership(Membership::Refused(reason));
+
+        // A replica that is being restarted cannot be closed, but it fails to open.
+        for status in router.node().statuses().await.unwrap_or_default() {
+            let _ = router.node().close_group(status.group).await;
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! The first node of a grown cluster returns with a copy of its directories from before the growth.
+//!
+//! These nodes have sockets, because only such nodes dial addresses and reject the nodes that they cannot resolve.
+
+use crate::{config, explains, identity, replicas_on, settled};
+use raftyard_cluster::testing::MemoryStore;
+use raftyard_cluster::{Cluster, ClusterConfig, NodeSpec, OpenError};
+use raftyard_node::errors::Cause;
+use raftyard_node::{Node, NodeId};
+use raftyard_testkit::{eventually, free_addresses};
+use std::net::SocketAddr;
+use std::process::Command;
+use std::time::Duration;
+use tempfile::TempDir;
+
+/// The time for which a request shows that a node does not serve.
+const PATIENCE: Duration = Duration::from_millis(500);
+/// The number of the directories that hold the copy of node 1.
+const COPY: usize = 0;
+
+struct Hosts {
+    root: TempDir,
+    addresses: Vec<SocketAddr>,
+    stores: [MemoryStore; 4],
+}
+
+impl Hosts {
+    /// Creates a cluster of node 1, writes to it, stops it, and copies its directories.
+    fn new() -> Hosts {
+        let mut hosts =
+            Hosts { root: TempDir::new().unwrap(), addresses: free_addresses(3), stores: Default::default() };
+
+        let first = hosts.open(1, &hosts.joining(&[1])).unwrap();
+        first.create([hosts.spec(1)]).wait().unwrap();
+        first.propose_exactly_once("a", "old").wait().unwrap();
+        identity(&first);
+        first.shutdown().unwrap();
+
+        hosts.stores[COPY] = hosts.stores[1].copy();
+        assert!(Command::new("cp").args(["-a", "1", "0"]).current_dir(hosts.root.path()).status().unwrap().success());
+        hosts
+    }
+
+    fn spec(&self, id: usize) -> NodeSpec {
+        NodeSpec::new(NodeId(id as u64), self.addresses[id - 1])
+    }
+
+    fn joining(&self, ids: &[usize]) -> ClusterConfig {
+        let mut config = config(0, "");
+        config.join = ids.iter().map(|id| self.spec(*id).address).collect();
+        config
+    }
+
+    fn listing(&self, ids: &[usize]) -> ClusterConfig {
+        let mut config = config(0, "");
+        config.initial_nodes = ids.iter().map(|id| self.spec(*id)).collect();
+        config
+    }
+
+    fn open(&self, directories: usize, config: &ClusterConfig) -> Result<Cluster, OpenError> {
+        let spec = self.spec(directories.max(1));
+        let builder = Node::builder(spec.id, self.root.path().join(directories.to_string())).listen(spec.address);
+        let builder = builder.pin(false).segment_bytes(1 << 20).entry_bytes_max(64 << 10);
+
+        Cluster::open(builder, config.clone(), self.stores[directories].clone())
+    }
+
+    /// Starts three nodes, and adds the two empty nodes to the cluster.
+    fn grow(&self, config: &ClusterConfig) -> [Cluster; 3] {
+        let nodes = [1, 2, 3].map(|id| self.open(id, config).unwrap());
+        [2, 3].into_iter().for_each(|id| nodes[0].add_node(self.spec(id)).wait().unwrap());
+
+        settled(&nodes[0], "three copies", |status| replicas_on(status, 2) + replicas_on(status, 3) == 2);
+        assert_eq!(nodes[0].propose_exactly_once("a", "+new").wait().unwrap(), "old+new");
+        nodes
+    }
+}
+
+#[track_caller]
+fn assert_serves_nothing(node: &Cluster) {
+    let requests = node.with_timeout(PATIENCE);
+    assert!(requests.propose("a", "+lost").wait().is_err());
+    assert!(requests.read("a", "").wait().is_err());
+}
+
+#[test]
+fn an_old_copy_serves_nothing_while_its_peers_are_down_or_running() {
+    for settings in [Hosts::joining, Hosts::listing] {
+        let hosts = Hosts::new();
+        let config = settings(&hosts, &[1, 2, 3]);
+        hosts.grow(&config).into_iter().for_each(|node| node.shutdown().unwrap());
+
+        let copy = hosts.open(COPY, &config).unwrap();
+        assert_serves_nothing(&copy);
+        let error = copy.with_timeout(PATIENCE).read("a", "").wait().unwrap_err();
+        assert!(error.is_retryable() && error.to_string().contains(&hosts.addresses[1].to_string()), "{error}");
+        copy.shutdown().unwrap();
+
+        // The transport may stop the copy first. It accepts a later start, and then the catalogs show the difference.
+        let peers = [2, 3].map(|id| hosts.open(id, &config).unwrap());
+        let reason = eventually("the copy is recognised", || match hosts.open(COPY, &config) {
+            Err(error) => Some(error.to_string()).filter(|_| matches!(error, OpenError::Mismatch(_))),
+            Ok(copy) => {
+                assert_serves_nothing(&copy);
+                let error = copy.with_timeout(PATIENCE).read("a", "").wait().unwrap_err();
+                (error.root_cause() == Cause::WrongData).then(|| error.to_string())
+            }
+        });
+
+        assert!(reason.contains("old copy") && reason.contains("replace 1 NEW"), "{reason}");
+        assert_eq!(peers[0].read("a", "").wait().unwrap(), "old+new");
+    }
+}
+
+#[test]
+fn an_old_copy_whose_settings_name_no_peer_stops_when_a_member_dials_it() {
+    let hosts = Hosts::new();
+    let config = hosts.joining(&[1]);
+    let [first, second, _third] = hosts.grow(&config);
+    first.shutdown().unwrap();
+
+    let copy = hosts.open(COPY, &config).unwrap();
+    explains(&copy, "has a newer history");
+
+    assert_serves_nothing(&copy);
+    assert_eq!(second.read("a", "").wait().unwrap(), "old+new");
+}
+
+#[test]
+fn the_only_member_waits_until_every_address_has_replied_that_it_is_empty() {
+    let hosts = Hosts::new();
+    let mut config = hosts.joining(&[1, 2, 3]);
+    config.identity = Some(identity(&hosts.open(1, &hosts.joining(&[1])).unwrap()));
+
+    let [first, _second] = [1, 2].map(|id| hosts.open(id, &config).unwrap());
+    let awaited = format!("waits for a reply from {}", hosts.addresses[2]);
+    eventually("the address of node 3", || {
+        let error = first.with_timeout(PATIENCE).read("a", "").wait().unwrap_err().to_string();
+        (error.contains(&awaited) && error.contains("remove the address from join")).then_some(())
+    });
+
+    let _third = hosts.open(3, &config).unwrap();
+    assert_eq!(first.read("a", "").wait().unwrap(), "old");
+}
+
+#[test]
+fn the_last_member_does_not_wait_for_the_nodes_that_it_has_removed() {
+    let hosts = Hosts::new();
+    let config = hosts.joining(&[1, 2, 3]);
+    let nodes = hosts.grow(&config);
+
+    nodes[0].set_replicas(1).wait().unwrap();
+    [2, 3].into_iter().for_each(|id| nodes[0].remove_node(NodeId(id)).wait().unwrap());
+    settled(&nodes[0], "one node", |status| status.nodes.len() == 1);
+    identity(&nodes[0]);
+    nodes.into_iter().for_each(|node| node.shutdown().unwrap());
+
+    // Each start stores the head again.
+    for config in [config.clone(), hosts.listing(&[1, 2, 3]), config] {
+        let last = hosts.open(1, &config).unwrap();
+        assert_eq!(last.read("a", "").wait().unwrap(), "old+new");
+
+        identity(&last);
+        last.shutdown().unwrap();
+    }
+}
