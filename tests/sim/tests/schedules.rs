@@ -72,6 +72,14 @@ fn partitions_survive_a_few_storms_deterministically() {
     assert_eq!(run(0), run(0));
 }
 
+#[test]
+fn no_write_is_lost_if_nodes_start_with_empty_volumes_or_an_old_copy() {
+    for (seed, class) in [(16, "old copy of the first node started"), (41, "majority started with empty volumes")] {
+        let report = run_partitions(seed, false).unwrap_or_else(|violation| panic!("{violation}"));
+        assert!(report.coverage.count(class) > 0, "never hit: {class}");
+    }
+}
+
 /// CI runs many more of these schedules with the optimised build.
 #[test]
 fn corruption_is_contained_and_repaired_in_a_few_storms() {

@@ -32,7 +32,8 @@ pub(super) enum Story {
     MixedReleases,
     /// The spare nodes list themselves among the initial nodes.
     SparesListThemselves,
-    /// One initial node has another `sessions_max` until the storm is over.
+    /// One initial node has another `sessions_max` until the storm is over. Usually, an earlier release has bootstrapped
+    /// the other two nodes, because they would otherwise wait for that node.
     OddSetting,
     /// The operators restore a backup, and the clients start afterwards.
     Restored,
@@ -91,6 +92,11 @@ impl SimNode {
             }
             prepared => Some(prepared.expect("the store is intact")),
         }
+    }
+
+    /// The settings for the node's next start.
+    pub(super) fn cluster_config(&mut self) -> &mut ClusterConfig {
+        &mut self.installation.as_mut().expect("it is installed").config
     }
 
     pub(super) fn runs_previous_release(&self) -> bool {
@@ -156,15 +162,17 @@ impl World {
         } else if story != Story::SparesListThemselves && !has_victim && rng.chance(15) {
             if story == Story::Plain && rng.chance(50) {
                 story = Story::ForeignVoter;
-                for node in &self.nodes[..INITIAL - 1] {
-                    bootstrap_store(node.id, &config, &node.machines.lock().store);
-                }
             }
             self.install_foreign_store(
                 if story == Story::ForeignVoter { INITIAL } else { nodes } - 1,
                 config.clone(),
                 &mut rng,
             );
+        }
+        if story == Story::ForeignVoter || story == Story::OddSetting && rng.chance(80) {
+            for node in &self.nodes[..INITIAL - 1] {
+                bootstrap_store(node.id, &config, &node.machines.lock().store);
+            }
         }
         let backup = (story == Story::Restored).then(|| self.make_backup(&mut rng));
         let mut shared = self.partitions.shared.borrow_mut();
@@ -281,6 +289,8 @@ impl World {
 
     /// Whether the operator's mistakes may make nodes reject each other.
     pub(crate) fn expects_rejections(&self) -> bool {
-        self.partitions.shared.borrow().story == Story::MixedReleases || self.partitions.has_mixed_applications
+        self.partitions.shared.borrow().story == Story::MixedReleases
+            || self.partitions.has_mixed_applications
+            || self.partitions.has_had_wrong_volumes
     }
 }

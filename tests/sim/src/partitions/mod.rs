@@ -26,6 +26,7 @@ mod store;
 mod store_loss;
 mod timing;
 mod upkeep;
+mod volumes;
 mod workload;
 
 pub use corruption::CORRUPTION_CLASSES;
@@ -105,6 +106,8 @@ pub const PARTITION_CLASSES: &[&str] = &[
     "store rolled back",
     "store lost during a storm",
     "founder lost its adopted data",
+    "majority started with empty volumes",
+    "old copy of the first node started",
     "started from a recovery",
     "recovery rehearsed",
     "recovery used part of a copy",
@@ -157,6 +160,9 @@ pub(crate) struct Partitions {
     loss: lost_majority::Loss,
     store_loss: Option<StoreLoss>,
     has_mixed_applications: bool,
+    /// The volumes of the first node from before the cluster grew.
+    old_copy: Option<volumes::Volumes>,
+    has_had_wrong_volumes: bool,
     /// Only the schedules of [load] have an observer.
     observer: Option<load::Observer>,
     /// The nodes on which the operator has added a learner without asking the catalog.
@@ -255,7 +261,7 @@ impl World {
     }
 
     pub(crate) fn run_partition_phases(&mut self) -> Result<(), String> {
-        let delay = self.restore_before_storm()? + self.delay_storm()?;
+        let delay = self.run_first_node_alone()? + self.restore_before_storm()? + self.delay_storm()?;
 
         // Without a calm start, many storms would end before the first partition has a leader.
         self.after(Duration::from_millis(600), Event::Fault);

@@ -30,6 +30,9 @@ impl World {
         if self.check_rollback(self.partitions.seed, &status)? {
             status = self.check_settles()?;
         }
+        if self.check_wrong_volumes(&status)? {
+            status = self.check_settles()?;
+        }
         if self.lose_store_after_storm(&status) {
             status = self.check_settles()?;
         }

@@ -61,6 +61,8 @@ impl World {
         }
 
         if node == 0 && self.partitions.shared.borrow().story == Story::Adopted {
+            // Only its used log now keeps this node from creating another cluster.
+            self.nodes[node].cluster_config().initial_nodes.truncate(1);
             self.coverage.record("founder lost its adopted data");
         }
         self.lose_store(node);
