@@ -376,7 +376,7 @@ impl Attempts<'_> {
 
     fn give_up(&self, mut problem: Problem) -> RequestError {
         if let Some(advice) = self.router.advice() {
-            if problem.cause == Cause::PartitionChanging {
+            if matches!(problem.cause, Cause::PartitionChanging | Cause::NotReady) {
                 problem.cause = Cause::CatalogUnavailable;
             }
             problem.details = format!("{}. Also, {advice}", problem.details);
