@@ -50,8 +50,12 @@ struct Saturated {
 
 impl Saturated {
     fn new(groups: u64) -> Saturated {
+        Saturated::with_segments(groups, 1 << 20)
+    }
+
+    fn with_segments(groups: u64, segment_bytes: u64) -> Saturated {
         let config = CoreConfig { entry_bytes_max: LARGE_BYTES, retain_bytes: 16 << 10, ..CoreConfig::default() };
-        let mut sim = SingleCore::with_machines(config, |_| Stateless::default(), Instant(0));
+        let mut sim = SingleCore::with_segments(config, |_| Stateless::default(), segment_bytes);
         (1..=groups).chain([QUIET]).for_each(|group| sim.create_group(group, 1).expect("a new group"));
         sim.advance(Duration::from_secs(3));
         sim.hold_disk = true;
@@ -106,7 +110,7 @@ impl Saturated {
 #[test]
 fn log_stays_bounded_although_every_batch_is_full_and_every_segment_has_a_live_record() {
     let mut core = Saturated::new(8);
-    for _ in 0..300 {
+    for _ in 0..400 {
         drop(core.sim.propose(QUIET, b"live"));
         core.run(1, 2);
         let (live, files) = core.log_bytes();
@@ -117,7 +121,8 @@ fn log_stays_bounded_although_every_batch_is_full_and_every_segment_has_a_live_r
 
 #[test]
 fn operations_complete_within_a_few_batches_while_other_groups_saturate_the_disk() {
-    let mut core = Saturated::new(100);
+    // A segment must outlast the preparation of its successor, so that the disk writes a batch in every step.
+    let mut core = Saturated::with_segments(100, 4 << 20);
     drop(core.sim.propose(QUIET, b"first"));
     core.run(30, 10);
     let read = core.sim.request(|reply| Request::Read {

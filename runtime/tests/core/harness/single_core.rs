@@ -62,6 +62,17 @@ impl SingleCore {
         sim
     }
 
+    /// Starts a core with the test's own state machines and segment length. The limits of a batch do not change.
+    pub(crate) fn with_segments(
+        config: CoreConfig,
+        machines: impl StateMachineFactory + 'static,
+        segment_bytes: u64,
+    ) -> SingleCore {
+        let mut sim = SingleCore::stopped_with(config, false, Some(segment_bytes));
+        sim.start(Arc::new(machines));
+        sim
+    }
+
     fn recording(config: CoreConfig, engines: bool) -> SingleCore {
         let mut sim = SingleCore::stopped(config, engines);
         sim.start(sim.machines.factory(engines, GroupOptions::default()));
@@ -69,13 +80,20 @@ impl SingleCore {
     }
 
     fn stopped(config: CoreConfig, engines: bool) -> SingleCore {
+        SingleCore::stopped_with(config, engines, None)
+    }
+
+    fn stopped_with(config: CoreConfig, engines: bool, segment_bytes: Option<u64>) -> SingleCore {
         let cluster = SimCluster::stopped(Spec {
             nodes: 1,
             cores: 1,
             tick: Duration::from_millis(10),
             manual_io: true,
             scripted_peer: Some(DialResponse::Reject),
-            setup: Box::new(move |setup: &mut CoreSetup| (setup.config, setup.seed) = (config.clone(), 11)),
+            setup: Box::new(move |setup: &mut CoreSetup| {
+                (setup.config, setup.seed) = (config.clone(), 11);
+                setup.wal.segment_bytes = segment_bytes.unwrap_or(setup.wal.segment_bytes);
+            }),
         });
         let (machines, events, notices) = Default::default();
         SingleCore { cluster, machines, engines, hold_disk: false, hold_jobs: false, events, notices }
