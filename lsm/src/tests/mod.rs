@@ -1,5 +1,6 @@
 //! The store's tests. They are inside the crate, because they inject errors and inspect the layout.
 
+mod cluster;
 mod commands;
 mod conformance;
 mod failures;
