@@ -113,6 +113,9 @@ func (d *demo) run(ctx context.Context, out io.Writer) error {
 func (d *demo) start(config raftyard.Config) error {
 	config.Dir = filepath.Join(d.dir, fmt.Sprint(config.ID))
 	config.Options = raftyard.Options{"split_bytes": fmt.Sprint(demoSplitBytes), "merge_bytes": fmt.Sprint(demoSplitBytes / 8)}
+	// The nodes share a disk, so a nearly full disk is no reason to keep replicas away from the new node.
+	config.Options["fill_percent_max"] = "100"
+
 	n, err := openNode(withDemoOptions(config))
 	if err == nil {
 		d.nodes = append(d.nodes, n)
