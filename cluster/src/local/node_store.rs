@@ -134,6 +134,7 @@ impl Store for Local {
 
     fn on_leader_change(&self, group: GroupId, leader: Option<NodeId>) {
         self.routes().set_leader(group, leader);
+        self.trails.note_new_leader(group);
         self.activities().note_leader(group, leader.is_some(), leader == Some(self.own));
         self.sampler.restart(group, false);
         if group != CATALOG {

@@ -352,6 +352,7 @@ fn install(
     transaction.timer.set_bulk();
     transaction.commit_with(|records| local.monitor.watch_snapshot(data.finish(&replaced, records)))?;
     local.monitor.note_installed_snapshot();
+    local.trails.forget(group);
 
     local.update_mark(&range, |_| mark);
     if let Some(end) = range.end.filter(|end| replaced.contains(end)) {

@@ -90,6 +90,8 @@ struct State {
     /// The partitions with entries that no other replica has compared.
     uncompared: BTreeSet<GroupId>,
     differences: BTreeMap<GroupId, Difference>,
+    /// The first difference of each partition that its running comparison may not cover.
+    later_differences: BTreeMap<GroupId, Difference>,
     /// The number of hashes since the trails were last shortened.
     added: usize,
 }
@@ -192,6 +194,7 @@ impl Trails {
                 if index < known.index {
                     *known = new;
                 }
+                state.later_differences.entry(*group).or_insert(new);
             }
             if is_contiguous {
                 state.note_compared(*group, end);
@@ -226,7 +229,41 @@ impl Trails {
     }
 
     pub(crate) fn clear_difference(&self, group: GroupId) {
-        lock(&self.state).differences.remove(&group);
+        let mut state = lock(&self.state);
+        state.differences.remove(&group);
+        state.later_differences.remove(&group);
+    }
+
+    /// Notes that a comparison of the data starts, which covers all differences so far.
+    pub(crate) fn note_data_comparison(&self, group: GroupId) {
+        lock(&self.state).later_differences.remove(&group);
+    }
+
+    /// Drops the differences that a comparison has covered, because the data was equal.
+    pub(crate) fn note_equal_data(&self, group: GroupId) {
+        let mut state = lock(&self.state);
+
+        match state.later_differences.remove(&group) {
+            Some(later) => state.differences.insert(group, later),
+            None => state.differences.remove(&group),
+        };
+    }
+
+    /// Offers the whole trail again, because a new leader may never have compared its own hashes.
+    pub(super) fn note_new_leader(&self, group: GroupId) {
+        let state = &mut *lock(&self.state);
+
+        if let Some(trail) = state.trails.get_mut(&group) {
+            trail.compared_until = 0;
+            state.uncompared.insert(group);
+        }
+    }
+
+    /// Drops the trail of a replica whose data a snapshot replaces.
+    pub(super) fn forget(&self, group: GroupId) {
+        let mut state = self.current();
+        state.trails.remove(&group);
+        state.uncompared.remove(&group);
     }
 
     /// Locks the state, and adds the fresh effects to it.

@@ -71,6 +71,7 @@ impl Auditor {
             }
 
             inquiry.is_running = true;
+            local.trails().note_data_comparison(group);
             self.inquiries.0.send((group, difference.node)).expect("the auditor owns the receiver");
         }
         Work::Pending
@@ -135,7 +136,7 @@ impl Auditor {
             Some(result) if has_either(&result.unverified) => inquiry.stage = Stage::Unconfirmed,
             Some(_) => {
                 inquiry.stage = Stage::Open;
-                local.trails().clear_difference(group);
+                local.trails().note_equal_data(group);
             }
             None => {}
         }

@@ -77,6 +77,36 @@ fn a_replayed_entry_is_compared_again() {
 }
 
 #[test]
+fn a_replica_that_becomes_leader_before_its_report_is_compared() {
+    let [leader, follower, successor] = [(); 3].map(|()| Trails::default());
+    apply(&leader, 2..10, &[]);
+    apply(&follower, 2..10, &[]);
+    apply(&successor, 2..10, &[6]);
+    assert_eq!(exchange(&follower, &leader, 9), None);
+
+    follower.note_new_leader(GROUP);
+    assert_eq!(exchange(&follower, &successor, 9), Some(6));
+}
+
+#[test]
+fn equal_data_clears_only_the_differences_from_before_its_comparison() {
+    let [leader, follower] = [(); 2].map(|()| Trails::default());
+    apply(&leader, 2..30, &[]);
+    apply(&follower, 2..12, &[10]);
+    assert_eq!(exchange(&follower, &leader, 29), Some(10));
+
+    leader.note_data_comparison(GROUP);
+    apply(&follower, 12..30, &[20]);
+    assert_eq!(exchange(&follower, &leader, 29), Some(10));
+    leader.note_equal_data(GROUP);
+    assert_eq!(exchange(&follower, &leader, 29), Some(20));
+
+    leader.note_data_comparison(GROUP);
+    leader.note_equal_data(GROUP);
+    assert_eq!(leader.difference(GROUP), None);
+}
+
+#[test]
 fn a_failure_is_forgotten_at_the_second_shortening() {
     let trails = Trails::default();
     apply(&trails, 2..10, &[4]);
