@@ -176,6 +176,7 @@ TEST_F(Ranges, TheHashDependsOnlyOnTheWritesOfItsCommand) {
 
     uint64_t hash = hash_of({{"a", "a long value"}, {"b", ""}}, {"a", "c"});
     EXPECT_EQ(hash_of({{"b", ""}, {"a", "a long value"}}, {"a", "c"}), hash);
+    EXPECT_EQ(hash_of({{"a", "overwritten"}, {"b", ""}, {"a", "a long value"}}, {"a", "c"}), hash);
 
     EXPECT_NE(hash_of({{"a", "A long value"}, {"b", ""}}, {"a", "c"}), hash);
     EXPECT_NE(hash_of({{"a", "a long valuE"}, {"b", ""}}, {"a", "c"}), hash);

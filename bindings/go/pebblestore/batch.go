@@ -43,7 +43,7 @@ func (b *batch) Apply(command raftyard.Request) ([]byte, error) {
 	tx.partition = command.Partition.Group
 	tx.isUnchecked = command.Unchecked
 	tx.rejection = nil
-	tx.hash = 0
+	tx.lastWrite, tx.earlierWrites = hashedWrite{}, tx.earlierWrites[:0]
 
 	if command.Unchecked {
 		return tx.run(func() ([]byte, error) { return b.store.options.Apply(command, tx) })
@@ -79,7 +79,7 @@ func (b *batch) applyWithoutPanic(command raftyard.Request) (response []byte, er
 }
 
 func (b *batch) WritesHash() uint64 {
-	return b.transaction.hash
+	return b.transaction.hash()
 }
 
 // A savepoint is the size of a batch before a command.

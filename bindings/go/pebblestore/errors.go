@@ -18,10 +18,13 @@ const PairBytesMax = 64 << 20
 
 // These errors fail the request, even if your function ignores them.
 var (
-	ErrOutsidePartition = errors.New("the request reaches beyond its partition; keep keys that belong together in " +
-		"one unit with Options.UnitLength, or stay within the request's Range")
-	ErrTooLarge = fmt.Errorf("a key and its value can have at most %d bytes; split the value", PairBytesMax)
+	ErrOutsidePartition = errors.New("the key is outside the request's partition; check it with Range.Contains first")
+	ErrTooLarge         = fmt.Errorf("a key and its value can have at most %d bytes; split the value", PairBytesMax)
 )
+
+// errBeyondPartition is the error of the request. The text of ErrOutsidePartition must not change, because a command
+// may have stored it on another replica.
+var errBeyondPartition = fmt.Errorf("%w, or keep related keys in one unit with Options.UnitLength", ErrOutsidePartition)
 
 // classify adds the kind to an error of Pebble, so that the cluster replaces a corrupt replica at once.
 //

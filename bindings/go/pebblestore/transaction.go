@@ -122,6 +122,9 @@ func (v *View) access(call func() error) error {
 func (v *View) reject(err error) error {
 	if v.rejection == nil && !v.isUnchecked {
 		v.rejection = err
+		if errors.Is(err, ErrOutsidePartition) {
+			v.rejection = errBeyondPartition
+		}
 	}
 	return err
 }
@@ -155,7 +158,13 @@ func (v *View) stored(key []byte) []byte {
 type Transaction struct {
 	View
 	partition uint64
-	// hash is a sum over the command's writes, because a command may write its keys in the random order of a map.
+	// The hashes of the latest write are separate, so that a command with a single write allocates nothing.
+	lastWrite     hashedWrite
+	earlierWrites []hashedWrite
+}
+
+type hashedWrite struct {
+	key  uint32
 	hash uint64
 }
 
@@ -168,7 +177,7 @@ func (t *Transaction) Put(key, value []byte) error {
 		return t.reject(ErrTooLarge)
 	}
 
-	return t.write(func() error { return t.batch.changes.Set(t.stored(key), value, nil) })
+	return t.write(key, func() error { return t.batch.changes.Set(t.stored(key), value, nil) })
 }
 
 // Delete deletes a key if it exists. It returns [ErrOutsidePartition] if the key is not in the request's range.
@@ -176,7 +185,7 @@ func (t *Transaction) Delete(key []byte) error {
 	if !t.keys.Contains(key) {
 		return t.reject(ErrOutsidePartition)
 	}
-	return t.write(func() error { return t.batch.delete(t.partition, t.stored(key)) })
+	return t.write(key, func() error { return t.batch.delete(t.partition, t.stored(key)) })
 }
 
 // DeleteRange deletes the pairs in keys, and is quick for any number of pairs. It returns [ErrOutsidePartition] unless
@@ -188,24 +197,46 @@ func (t *Transaction) DeleteRange(keys raftyard.Range) error {
 
 	// The entries of the batch depend on this node's tables, so the hash covers the bounds instead.
 	confined := t.confine(keys)
-	t.addToHash(crc32.Checksum(confined.start, castagnoli), crc32.Checksum(confined.end, castagnoli))
+	start := crc32.Checksum(confined.start, castagnoli)
+	t.addToHash(crc32.Update(start, castagnoli, confined.end), start)
 
 	return t.access(func() error { return t.batch.deleteRange(t.partition, confined) })
 }
 
 // write hashes the one entry that add appends to the batch. That entry has the format of Pebble's log.
-func (t *Transaction) write(add func() error) error {
+func (t *Transaction) write(key []byte, add func() error) error {
 	start := t.batch.changes.Len()
 	if err := t.access(add); err != nil {
 		return err
 	}
 
 	entry := t.batch.changes.Repr()[start:]
-	t.addToHash(uint32(len(entry)), crc32.Checksum(entry, castagnoli))
+	t.addToHash(crc32.Checksum(key, castagnoli), crc32.Checksum(entry, castagnoli))
 	return nil
 }
 
-func (t *Transaction) addToHash(high, low uint32) {
-	product := (uint64(high)<<32 | uint64(low)) * 0x9e3779b97f4a7c15
-	t.hash += product ^ product>>32
+func (t *Transaction) addToHash(key, entry uint32) {
+	if t.lastWrite.hash != 0 {
+		t.earlierWrites = append(t.earlierWrites, t.lastWrite)
+	}
+
+	product := (uint64(key)<<32 | uint64(entry)) * 0x9e3779b97f4a7c15
+	t.lastWrite = hashedWrite{key, product ^ product>>32 | 1}
+}
+
+// hash is a sum over the last write to each key, because a command may write its keys in the random order of a map.
+func (t *Transaction) hash() (sum uint64) {
+	if len(t.earlierWrites) == 0 {
+		return t.lastWrite.hash
+	}
+
+	latest := make(map[uint32]uint64, len(t.earlierWrites))
+	for _, write := range append(t.earlierWrites, t.lastWrite) {
+		latest[write.key] = write.hash
+	}
+
+	for _, hash := range latest {
+		sum += hash
+	}
+	return sum
 }

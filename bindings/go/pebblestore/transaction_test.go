@@ -188,9 +188,11 @@ func TestTheHashDependsOnlyOnTheWritesOfItsCommand(t *testing.T) {
 
 		hash := hashOf(everything, put("a", "1"), put("b", ""))
 		expect(t, fmt.Sprint(hashOf(everything, put("b", ""), put("a", "1"))), fmt.Sprint(hash))
+		expect(t, fmt.Sprint(hashOf(everything, put("a", "2"), put("a", "1"), put("b", ""))), fmt.Sprint(hash))
 
 		for i, other := range []uint64{
 			hashOf(everything, put("a", "2"), put("b", "")),
+			hashOf(everything, put("a", "1"), put("a", "2"), put("b", "")),
 			hashOf(everything, put("a", ""), put("b", "1")),
 			hashOf(everything, put("a", "1"), deleteB),
 			hashOf(between(0, 1), put("a", "1"), put("b", "")),

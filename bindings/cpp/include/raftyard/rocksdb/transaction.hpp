@@ -106,7 +106,11 @@ private:
     }
 
     [[noreturn]] void reject_access() const {
-        if (is_checked_) has_left_partition_ = true;
+        // The function of an unchecked command may have stored this text on another replica.
+        const char *unchecked = "a key is outside the request's partition; check it with range.contains first";
+        if (!is_checked_) throw std::out_of_range(unchecked);
+
+        has_left_partition_ = true;
         throw detail::OutsidePartition();
     }
 
