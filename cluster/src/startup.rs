@@ -261,7 +261,8 @@ pub(crate) fn check_lost_store(own: NodeId, members: &BTreeSet<NodeId>, has_data
 pub(crate) fn explain_lone_creator(node: NodeId) -> String {
     format!(
         "node {node} would create a second cluster from an empty directory, because its initial_nodes list no other \
-         node; restart it with the addresses of the nodes in join instead of initial_nodes"
+         node; restart it with the addresses of the nodes in join instead of initial_nodes, or with all nodes \
+         in initial_nodes if it uses TLS"
     )
 }
 

@@ -148,6 +148,8 @@ impl OldCopyGuard {
                 let is_exempt = *other == local.node_id() || lone.head.removed.contains(other);
                 if is_exempt { Testimony::Harmless } else { Testimony::OtherId(*other) }
             }
+            // A node that is not a member has another directory than at an earlier wait, so it has no history to show.
+            Some(Conflict::RejectedHere(Refusal::Store)) if !lone.head.knows(node) => Testimony::Harmless,
             // Unless the settings confirm the stored cluster, a foreign node shows that the store is the wrong one.
             Some(Conflict::Identity(_) | Conflict::RejectedByPeer(Refusal::Cluster(_)))
                 if self.bootstrap.addresses.unknown_seeds.is_empty() =>
@@ -193,7 +195,9 @@ impl OldCopyGuard {
             let met = router.local().members_met();
             let greeted = *lock(&self.bootstrap.newest_greeting);
             let find_newer = |head: &Head| {
-                let unknown = met.iter().copied().find(|node| !head.knows(*node));
+                // A handshake is not confirmed, and may come from a copy. It counts only if no peer vouches for this node.
+                let is_alone = head.members.configuration.voters().all(|voter| voter.node == router.node_id());
+                let unknown = met.iter().copied().find(|node| is_alone && !head.knows(*node));
                 unknown.or(greeted.filter(|(version, _)| *version > head.version).map(|(_, node)| node))
             };
 
