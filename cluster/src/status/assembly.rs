@@ -161,6 +161,9 @@ impl Sources<'_> {
         let report = self.report(id);
         let substitute = self.substitute(id);
 
+        // The diagnosis of a silent node is outdated, and its condition would not show that it quotes a store's error.
+        let diagnosed_problem = diagnosis.filter(|_| view.alive.contains(&id)).and_then(|own| own.problem.as_ref());
+
         NodeStatus {
             spec: node.spec.clone(),
             state: node.state,
@@ -172,7 +175,7 @@ impl Sources<'_> {
                 .map(|own| own.supported.application)
                 .or(notes.map(|notes| notes.application_version)),
             differing_settings: SharedSettings::names(notes.map_or(0, |notes| notes.differing_settings)),
-            problem: view.notes.problems.get(&id).or(diagnosis.and_then(|own| own.problem.as_ref())).cloned(),
+            problem: view.notes.problems.get(&id).or(diagnosed_problem).cloned(),
             condition: self.condition(id),
             space: diagnosis.and_then(|own| own.space).or(substitute.and_then(|own| own.space)),
             is_in_maintenance: controls.is_some_and(|controls| controls.maintenance.contains(&id)),
