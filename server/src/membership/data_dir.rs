@@ -123,18 +123,30 @@ impl DataDir {
 
     /// Deletes logs that were opened under an id that the cluster never accepted from this directory.
     pub(super) fn discard_logs(&self) -> Result<(), ServeError> {
-        log_files(&self.path).iter().try_for_each(|path| files::remove(path).map_err(failed(path)))
+        // A remaining marker would make the next log look incomplete.
+        let is_marker =
+            |path: &PathBuf| path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"newest-"));
+        let markers = files_of_logs(&self.path).filter(is_marker);
+
+        log_files(&self.path)
+            .into_iter()
+            .chain(markers)
+            .try_for_each(|path| files::remove(&path).map_err(failed(&path)))
     }
 }
 
 /// Lists the files that the library's node has written. A log directory may be a mount point, so an empty one is
 /// ignored.
 fn log_files(path: &Path) -> Vec<PathBuf> {
+    let segments = files_of_logs(path).filter(|path| path.extension().is_some_and(|extension| extension == "wal"));
+    [path.join("manifest")].into_iter().filter(|manifest| manifest.exists()).chain(segments).collect()
+}
+
+fn files_of_logs(path: &Path) -> impl Iterator<Item = PathBuf> {
     let entries = |path: &Path| fs::read_dir(path).into_iter().flatten().flatten();
     let logs = entries(path).filter(|entry| entry.file_name().as_encoded_bytes().starts_with(b"wal-"));
-    let segments = logs.flat_map(|log| entries(&log.path())).map(|entry| entry.path());
-    let segments = segments.filter(|path| path.extension().is_some_and(|extension| extension == "wal"));
-    [path.join("manifest")].into_iter().filter(|manifest| manifest.exists()).chain(segments).collect()
+
+    logs.flat_map(move |log| entries(&log.path())).map(|entry| entry.path())
 }
 
 fn decode(bytes: &[u8]) -> io::Result<Record> {
