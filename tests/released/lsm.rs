@@ -18,14 +18,14 @@ fn apply(command: Request, transaction: &mut Transaction) -> io::Result<Bytes> {
         (b'=', value) => transaction.put(key, value)?,
         (b'+', suffix) => {
             let old = transaction.get(key)?.unwrap_or_default();
-            transaction.put(key, &[&old, suffix].concat())?;
+            transaction.put(key, [&old, suffix].concat())?;
         }
         (b'-', _) => transaction.delete(key)?,
         (b'/', _) => transaction.delete_range(&KeyRange::with_prefix(key.clone())),
         (b'*', filler) => {
             for row in 0..150 {
                 let key = [key, format!("{row:03}").as_bytes()].concat();
-                transaction.put(&key, &[key.clone(), filler.repeat(2000)].concat())?;
+                transaction.put(&key, [key.clone(), filler.repeat(2000)].concat())?;
             }
         }
         other => panic!("the archive has no such command: {other:?}"),
