@@ -111,6 +111,16 @@ impl Addresses {
         named.or_else(|| state.listed.keys().copied().find(is_owner))
     }
 
+    /// Returns the addresses that no listed node has, if `seed` is one name for several hosts, such as a headless
+    /// service. A name with one IPv4 and one IPv6 address is the name of a single host.
+    pub(crate) fn unlisted_hosts(&self, seed: &HostPort) -> Vec<HostPort> {
+        let (v4, v6): (Vec<_>, Vec<_>) = self.cache.get(seed).current().into_iter().partition(SocketAddr::is_ipv4);
+        let hosts = [v4, v6].into_iter().find(|hosts| hosts.len() > 1).unwrap_or_default();
+
+        let is_node_name = self.read().names.values().any(|name| name == seed);
+        hosts.into_iter().map(HostPort::from).filter(|host| !is_node_name && self.owner(host).is_none()).collect()
+    }
+
     /// Whether an address in the settings leads to the node with this listed address and name.
     pub(crate) fn leads_to(&self, seed: &HostPort, listed: SocketAddr, name: Option<&HostPort>) -> bool {
         let resolved = name.map(|name| self.cache.get(name).current()).unwrap_or_default();
@@ -315,4 +325,25 @@ impl Resolver for Addresses {
 /// Whether a connection to `listed` reaches `listen` without address translation.
 pub(crate) fn is_same_address(listen: SocketAddr, listed: SocketAddr) -> bool {
     listen.port() == listed.port() && (listen.ip() == listed.ip() || listen.ip().is_unspecified())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_of_several_hosts_has_unlisted_hosts_although_it_also_leads_to_a_listed_node() {
+        let unlisted_hosts = |resolved: &'static [&'static str]| {
+            let cache = NameCache::simulated(|_| Ok(resolved.iter().map(|host| host.parse().unwrap()).collect()));
+            let seed: HostPort = "nodes.test:7000".parse().unwrap();
+            cache.refresh(&seed);
+
+            let listed = Map::from([(NodeId(1), "127.0.0.1:7000".parse().unwrap())]);
+            let addresses = Addresses::new(None, cache, Names::new(), listed, true);
+            addresses.unlisted_hosts(&seed).iter().map(ToString::to_string).collect::<Vec<_>>()
+        };
+
+        assert_eq!(unlisted_hosts(&["127.0.0.1:7000", "127.0.0.2:7000"]), ["127.0.0.2:7000"]);
+        assert!(unlisted_hosts(&["127.0.0.1:7000", "[::1]:7000"]).is_empty());
+    }
 }

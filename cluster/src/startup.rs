@@ -389,6 +389,9 @@ fn awaited_nodes(setup: &NodeSetup, config: &ClusterConfig, head: &Head, address
     };
 
     let mut awaited = other_seeds(setup.id, config, addresses);
+    let behind_names = config.seeds().into_iter().flat_map(|seed| addresses.unlisted_hosts(&seed));
+    awaited.extend((PLACEHOLDER_IDS + config.seeds().len() as u64..).map(NodeId).zip(behind_names));
+
     awaited.retain(|node, seed| match *node {
         node if head.knows(node) => head.is_staying(node),
         node if addresses.configured.contains_key(&node) => true,
