@@ -342,7 +342,7 @@ impl World {
         // The only voter of a catalog does so until the nodes in its settings have replied.
         let is_closed = |reason: &str| {
             self.partitions.has_mixed_applications && reason.contains("application_version")
-                || node == 0 && reason.contains("the nodes in the settings")
+                || (node == 0 || self.nodes[node].is_foreign()) && reason.contains("the nodes in the settings")
         };
 
         match self.failures(node).into_iter().find(|(group, reason)| !is_excused(*group) && !is_closed(reason)) {

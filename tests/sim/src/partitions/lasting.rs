@@ -154,8 +154,10 @@ fn check_reaction(fault: Fault, victim: NodeId, must_replace: bool, status: &Clu
     let hosted = || status.partitions.iter().filter(|own| own.members.voters().any(|voter| voter.node == victim));
     let can_lead =
         |id: NodeId| id != victim && status.nodes.iter().any(|own| own.spec.id == id && own.state == NodeState::Active);
-    let has_all_copies =
-        status.partitions.iter().all(|own| matches!(own.problem, None | Some(PartitionProblem::TooLarge)));
+    // A missing copy outranks these problems. The storm's snapshots may have left a partition unchecked.
+    let is_complete =
+        |problem| matches!(problem, None | Some(PartitionProblem::TooLarge | PartitionProblem::Unchecked));
+    let has_all_copies = status.partitions.iter().all(|own| is_complete(own.problem));
     let Some(node) = status.nodes.iter().find(|node| node.spec.id == victim) else {
         // The node's removal was in flight when the fault started.
         return (has_all_copies && hosted().count() == 0).then_some(()).ok_or_else(|| format!("{status:?}"));
