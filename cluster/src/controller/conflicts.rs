@@ -130,9 +130,18 @@ fn describe(own: NodeId, node: NodeId, conflict: Conflict, identity: Option<Clus
         ),
         Conflict::RejectedByPeer(Refusal::Store) => emptied(own, node),
         Conflict::RejectedHere(Refusal::Store) => emptied(node, own),
+        Conflict::RejectedByPeer(Refusal::Unconfirmed) => unreachable_at_address(own, node),
+        Conflict::RejectedHere(Refusal::Unconfirmed) => unreachable_at_address(node, own),
         Conflict::RejectedByPeer(refusal) => format!("node {node} rejects node {own}: {refusal}"),
         Conflict::RejectedHere(refusal) => format!("node {own} rejects node {node}: {refusal}"),
     }
+}
+
+fn unreachable_at_address(node: NodeId, peer: NodeId) -> String {
+    format!(
+        "node {node} dials node {peer}, but node {peer} cannot connect to that process at the address of node {node}; \
+         check that address and the network"
+    )
 }
 
 fn emptied(node: NodeId, witness: NodeId) -> String {
