@@ -45,7 +45,7 @@ fn only_a_majority_of_independent_copies_decides() {
         ("a learner falls with its source", "2 1 1 2l", "differs ok ok differs"),
         ("a short snapshot", "1 2l", "ok differs"),
         ("a copy waits for a second replica", "1 1u -", "ok unchecked"),
-        ("all voters are copies", "1u 1u 1u", "ok ok ok"),
+        ("all voters are copies", "1u 1u 1u", "unchecked unchecked unchecked"),
         ("an equal checksum releases a differing replica", "1d 1 1", "ok ok ok"),
         ("an equal checksum does not disprove corruption", "1c 1 1", "corrupt ok ok"),
         ("a store without checksums", "n nu -", "ok ok"),
