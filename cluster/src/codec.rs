@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize, Serializer};
 use std::io;
 
-const VERSION: u8 = 1;
+pub(crate) const VERSION: u8 = 1;
 /// The start of the first variant of any enum.
 pub(crate) const FIRST_VARIANT: &[u8] = &[VERSION, 0];
 /// An `Option` without a value.

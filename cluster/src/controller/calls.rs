@@ -131,7 +131,7 @@ impl CallServer {
                 call.reply(Bytes::new());
             }
             Message::Trails(excerpts) => {
-                call.reply(encode(&trails::compare_trails(self.router.local(), sender, excerpts)))
+                call.reply(encode(&trails::compare_trails(self.router.local(), sender, &excerpts)))
             }
             Message::Ping => call.reply(Bytes::new()),
             Message::Sync => drop(syncs.try_send(call)),

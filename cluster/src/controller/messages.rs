@@ -4,7 +4,7 @@ use crate::catalog::{BootstrapPlan, Entry, Head, Manifest, Versions};
 use crate::codec::{decode_extended, encode, encode_extended};
 use crate::health::Diagnosis;
 use crate::identity::ClusterId;
-use crate::local::Excerpt;
+use crate::local::Excerpts;
 use crate::names::NameTexts;
 use crate::partition::{Attempt, Import};
 use crate::quarantine::Mark;
@@ -72,7 +72,7 @@ pub(crate) enum Message {
     Recovery(RecoveryCall),
     /// Asks a leader to compare the effects of recent commands. The reply has, for each excerpt, the `LogIndex` before
     /// which the leader has compared it. Version 0.1.5 drops this and all later calls.
-    Trails(Vec<Excerpt>),
+    Trails(Excerpts),
 }
 
 impl Message {

@@ -5,14 +5,16 @@
 use super::client::CatalogClient;
 use super::messages::Message;
 use crate::codec::{decode, encode};
-use crate::local::{Excerpt, Local};
+use crate::local::{Excerpts, Local};
 use futures_util::future::join_all;
 use raftyard_node::entries::LogIndex;
 use raftyard_node::{GroupId, NodeId};
 use std::collections::{BTreeMap, VecDeque};
 
-/// A hash is kept for at least this many poll intervals, unless the node applies very many commands meanwhile.
-const KEPT_FOR: u32 = 120;
+/// The number of poll intervals between two reports. Each report costs some time for every partition with a new entry.
+const REPORT_INTERVALS: u32 = 2;
+/// A hash is kept for at least this many reports, unless the node applies very many commands meanwhile.
+const KEPT_FOR: u32 = 60;
 
 pub(super) async fn report_trails(catalog: &CatalogClient) {
     let router = catalog.router();
@@ -20,15 +22,9 @@ pub(super) async fn report_trails(catalog: &CatalogClient) {
 
     for round in (1..=KEPT_FOR).cycle() {
         trails.wait_until_used().await;
-        router.sleep(router.poll_interval()).await;
+        router.sleep(router.poll_interval() * REPORT_INTERVALS).await;
 
-        let mut by_leader = BTreeMap::<NodeId, VecDeque<GroupId>>::new();
-        for group in trails.uncompared() {
-            let leader = router.local().routes().locate_group(group).and_then(|destination| destination.leader);
-            if let Some(leader) = leader.filter(|leader| *leader != router.node_id()) {
-                by_leader.entry(leader).or_default().push_back(group);
-            }
-        }
+        let by_leader = group_by_leader(router.local(), trails.uncompared());
         join_all(by_leader.into_iter().map(|(leader, groups)| report_to(catalog, leader, groups))).await;
 
         if round == KEPT_FOR {
@@ -39,18 +35,33 @@ pub(super) async fn report_trails(catalog: &CatalogClient) {
 
 /// Compares a follower's excerpts, and returns the reply. An excerpt of a partition that this node does not lead stays
 /// uncompared, because only a leader can act on a difference.
-pub(super) fn compare_trails(local: &Local, sender: NodeId, excerpts: Vec<Excerpt>) -> Vec<LogIndex> {
-    let with_applied_index = |excerpt: Excerpt| {
-        let hosted = local.hosted(excerpt.group).filter(|_| local.activities().get(excerpt.group).leads);
-        (excerpt, hosted.map_or(LogIndex(0), |hosted| hosted.position.index))
+pub(super) fn compare_trails(local: &Local, sender: NodeId, excerpts: &Excerpts) -> Vec<LogIndex> {
+    let applied: Vec<LogIndex> = {
+        let partitions = local.partitions();
+        let activities = local.activities();
+        let led = |group| partitions.get(group).filter(|_| activities.get(group).leads);
+        excerpts.groups().map(|group| led(group).map_or(LogIndex(0), |row| row.position().index)).collect()
     };
-    let excerpts: Vec<_> = excerpts.into_iter().map(with_applied_index).collect();
 
-    let (ends, differing) = local.trails().compare(sender, &excerpts);
+    let (ends, differing) = local.trails().compare(sender, excerpts, &applied);
     for group in differing {
         local.activities().wake(group);
     }
     ends
+}
+
+/// Omits the groups that have no known leader, or that this node leads.
+fn group_by_leader(local: &Local, groups: Vec<GroupId>) -> BTreeMap<NodeId, VecDeque<GroupId>> {
+    let routes = local.routes();
+    let mut by_leader = BTreeMap::<NodeId, VecDeque<GroupId>>::new();
+
+    for group in groups {
+        let leader = routes.locate_group(group).and_then(|destination| destination.leader);
+        if let Some(leader) = leader.filter(|leader| *leader != local.node_id()) {
+            by_leader.entry(leader).or_default().push_back(group);
+        }
+    }
+    by_leader
 }
 
 async fn report_to(catalog: &CatalogClient, leader: NodeId, mut groups: VecDeque<GroupId>) {

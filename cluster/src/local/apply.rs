@@ -7,7 +7,7 @@ mod integrity;
 use super::gate::Scope;
 use super::loads::Load;
 use super::monitor::Work;
-use super::trails::{Effect, Effects};
+use super::trails::{self, Effect, Effects};
 use super::{Hosted, Local, Transaction, invalid_request, no_record, unknown_command};
 use crate::catalog::CATALOG;
 use crate::codec::{decode, encode, is_stray};
@@ -224,8 +224,8 @@ fn apply_part(
 #[inline]
 const fn effect_of(reply: &Reply, writes: u64) -> Effect {
     match reply {
-        Reply::CommandFailed(_) => Effect::FAILED,
-        _ => Effect::of_writes(writes),
+        Reply::CommandFailed(_) => trails::FAILED,
+        _ => trails::effect_of_writes(writes),
     }
 }
 

@@ -49,7 +49,7 @@ pub(crate) use reads::ShortQuery;
 pub(crate) use records::{Loaded, load as load_records};
 pub(crate) use samples::Samples;
 pub(crate) use table::{Hosted, Row, Table};
-pub(crate) use trails::{Excerpt, Trails};
+pub(crate) use trails::{Excerpts, Trails};
 pub(crate) use transaction::Transaction;
 
 use crate::catalog::{CATALOG, Catalog, Head, Manifest};

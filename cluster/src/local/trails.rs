@@ -8,41 +8,50 @@ use raftyard_node::entries::LogIndex;
 use raftyard_node::{GroupId, NodeId};
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::sync::{Mutex, MutexGuard};
 
 /// The older half of all trails is dropped whenever this many hashes have been added. A shard holds no more either.
 const HASHES_MAX: usize = 1 << 19;
 /// A trail starts again if more than this many entries are missing in it, as they are after a snapshot.
 const GAP_MAX: u64 = 1 << 16;
-/// An upper bound of the bytes that an encoded [`Excerpt`] has in addition to its hashes.
-const EXCERPT_OVERHEAD_BYTES: usize = 24;
+/// An upper bound of the bytes that an encoded [`Run`] has.
+const RUN_BYTES_MAX: usize = 24;
+/// The capacity of a new trail, which spares a quiet partition any reallocation.
+const INITIAL_CAPACITY: usize = 16;
 
 /// A hash of a command's outcome and writes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Effect([u8; 4]);
+pub(super) type Effect = [u8; 4];
 
-impl Effect {
-    /// The entry is not a checked command, or this process has not applied it.
-    const UNKNOWN: Effect = Effect([0; 4]);
-    pub(super) const FAILED: Effect = Effect([2, 0, 0, 0]);
+/// The entry is not a checked command, or this process has not applied it.
+const UNKNOWN: Effect = [0; 4];
+pub(super) const FAILED: Effect = [2, 0, 0, 0];
 
-    /// The lowest bit keeps the result apart from the two constants.
-    #[inline]
-    pub(super) const fn of_writes(hash: u64) -> Effect {
-        Effect((((hash ^ hash >> 32) as u32).rotate_left(1) | 1).to_le_bytes())
-    }
+/// Returns the effect of a command that has succeeded. The lowest bit keeps it apart from the two constants.
+#[inline]
+pub(super) const fn effect_of_writes(hash: u64) -> Effect {
+    (((hash ^ hash >> 32) as u32).rotate_left(1) | 1).to_le_bytes()
+}
 
-    fn contradicts(self, other: Effect) -> bool {
-        self != other && self != Effect::UNKNOWN && other != Effect::UNKNOWN
+/// Consecutive entries of one partition.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Run {
+    group: GroupId,
+    first: u64,
+    length: usize,
+}
+
+impl Run {
+    const fn end(self) -> u64 {
+        self.first.saturating_add(self.length as u64)
     }
 }
 
 /// The effects of some commands of several partitions.
 #[derive(Default)]
 pub(super) struct Effects {
-    /// The group, the first index and the length of each run of consecutive entries.
-    runs: Vec<(GroupId, u64, usize)>,
+    runs: Vec<Run>,
     values: Vec<Effect>,
 }
 
@@ -54,19 +63,24 @@ impl Effects {
     #[inline]
     pub(super) fn push(&mut self, group: GroupId, index: LogIndex, effect: Effect) {
         match self.runs.last_mut() {
-            Some((last, first, length)) if *last == group && *first + *length as u64 == index.0 => *length += 1,
-            _ => self.runs.push((group, index.0, 1)),
+            Some(last) if last.group == group && last.end() == index.0 => last.length += 1,
+            _ => self.runs.push(Run { group, first: index.0, length: 1 }),
         }
         self.values.push(effect);
     }
 }
 
-/// The part of a trail that a follower sends to its leader.
+/// The parts of trails that a follower sends to a leader. The hashes of all runs share one buffer.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Excerpt {
-    pub(crate) group: GroupId,
-    first: LogIndex,
+pub(crate) struct Excerpts {
+    runs: Vec<Run>,
     hashes: bytes::Bytes,
+}
+
+impl Excerpts {
+    pub(crate) fn groups(&self) -> impl Iterator<Item = GroupId> {
+        self.runs.iter().map(|run| run.group)
+    }
 }
 
 /// The first entry whose effect on a follower is known to differ from its effect on this node.
@@ -87,8 +101,8 @@ pub(crate) struct Trails {
 #[derive(Default)]
 struct State {
     trails: FxHashMap<GroupId, Trail>,
-    /// The partitions with entries that no other replica has compared.
-    uncompared: BTreeSet<GroupId>,
+    /// Empty buffers, which replace those that are taken from the shards.
+    spare: Vec<Effects>,
     differences: BTreeMap<GroupId, Difference>,
     /// The first difference of each partition that its running comparison may not cover.
     later_differences: BTreeMap<GroupId, Difference>,
@@ -96,10 +110,9 @@ struct State {
     added: usize,
 }
 
-#[derive(Default)]
 struct Trail {
     first: u64,
-    effects: VecDeque<Effect>,
+    effects: Vec<Effect>,
     /// Another replica has compared the entries before this index.
     compared_until: u64,
     /// The next shortening drops the entries before this index.
@@ -140,77 +153,87 @@ impl Trails {
     pub(super) fn has_failed(&self, group: GroupId, index: LogIndex) -> bool {
         let state = self.current();
         let effect = state.trails.get(&group).and_then(|trail| trail.get(index.0));
-        effect == Some(Effect::FAILED)
+        effect == Some(FAILED)
     }
 
-    /// Returns the partitions with entries that no other replica has compared, in ascending order.
+    /// Returns the partitions with entries that no other replica has compared.
     pub(crate) fn uncompared(&self) -> Vec<GroupId> {
-        self.current().uncompared.iter().copied().collect()
+        let state = self.current();
+        state.trails.iter().filter(|(_, trail)| !trail.uncompared().is_empty()).map(|(group, _)| *group).collect()
     }
 
     /// Returns about `bytes_max` of the uncompared hashes of `groups`, and removes the groups that it has covered.
-    pub(crate) fn excerpts(&self, groups: &mut VecDeque<GroupId>, bytes_max: usize) -> Vec<Excerpt> {
+    pub(crate) fn excerpts(&self, groups: &mut VecDeque<GroupId>, bytes_max: usize) -> Excerpts {
         let state = lock(&self.state);
-        let mut excerpts = Vec::new();
+        let mut runs = Vec::with_capacity(groups.len());
+        let mut hashes = Vec::new();
         let mut bytes = 0;
 
         while bytes < bytes_max
-            && let Some(&group) = groups.front()
+            && let Some(group) = groups.pop_front()
         {
-            let count_max = (bytes_max - bytes).div_ceil(size_of::<Effect>());
-            let (first, hashes) = state.trails.get(&group).map(|trail| trail.uncompared(count_max)).unwrap_or_default();
-            if hashes.len() < count_max {
-                groups.pop_front();
+            let Some(trail) = state.trails.get(&group) else { continue };
+            let indexes = trail.uncompared();
+            let effects = trail.slice(indexes.clone());
+
+            let length = effects.len().min((bytes_max - bytes).div_ceil(size_of::<Effect>()));
+            if length < effects.len() {
+                groups.push_front(group);
             }
 
-            bytes += hashes.as_flattened().len() + EXCERPT_OVERHEAD_BYTES;
-            excerpts.push(Excerpt { group, first: LogIndex(first), hashes: hashes.into_flattened().into() });
+            runs.push(Run { group, first: indexes.start, length });
+            hashes.extend_from_slice(&effects[..length]);
+            bytes += length * size_of::<Effect>() + RUN_BYTES_MAX;
         }
-        excerpts
+        Excerpts { runs, hashes: hashes.into_flattened().into() }
     }
 
-    /// Compares the excerpts from `node` with the entries that this node has applied. Each excerpt comes with the
-    /// applied index of its partition, which the caller has read before this call. Returns the index before which each
-    /// excerpt was compared, and the partitions that have a new difference.
-    pub(crate) fn compare(&self, node: NodeId, excerpts: &[(Excerpt, LogIndex)]) -> (Vec<LogIndex>, Vec<GroupId>) {
+    /// Compares the excerpts from `node` with the entries that this node has applied. `applied` has an index for each
+    /// group of the excerpts, which the caller has read before this call. Returns the index before which each group
+    /// was compared, and the groups that have a new difference.
+    pub(crate) fn compare(
+        &self,
+        node: NodeId,
+        excerpts: &Excerpts,
+        applied: &[LogIndex],
+    ) -> (Vec<LogIndex>, Vec<GroupId>) {
         let mut state = self.current();
-        let mut ends = Vec::with_capacity(excerpts.len());
+        let mut remaining: &[Effect] = excerpts.hashes.as_chunks().0;
+        let mut ends = Vec::with_capacity(applied.len());
         let mut differing = Vec::new();
 
-        for (Excerpt { group, first, hashes }, applied) in excerpts {
-            let hashes = hashes.as_chunks().0;
-            let end = first.0.saturating_add(hashes.len() as u64).min(applied.0 + 1);
+        for (run, applied) in excerpts.runs.iter().zip(applied) {
+            let Some(hashes) = remaining.split_off(..run.length) else { break };
+            let end = run.end().min(applied.0 + 1);
             ends.push(LogIndex(end));
 
-            let Some(trail) = state.trails.get(group) else { continue };
-            let is_contiguous = first.0 <= trail.compared_until.max(trail.first);
-
-            if let Some(index) = trail.first_contradiction(first.0..end, hashes) {
-                let new = Difference { index, node };
-                let known = state.differences.entry(*group).or_insert_with(|| {
-                    differing.push(*group);
-                    new
-                });
-                if index < known.index {
-                    *known = new;
-                }
-                state.later_differences.entry(*group).or_insert(new);
+            let Some(trail) = state.trails.get_mut(&run.group) else { continue };
+            if run.first <= trail.uncompared().start {
+                trail.compared_until = trail.compared_until.max(end);
             }
-            if is_contiguous {
-                state.note_compared(*group, end);
+
+            if let Some(index) = trail.first_contradiction(run.first..end, hashes)
+                && state.note_difference(run.group, Difference { index, node })
+            {
+                differing.push(run.group);
             }
         }
         (ends, differing)
     }
 
     /// Notes the leader's reply to excerpts. Returns whether the leader has compared all of them completely.
-    pub(crate) fn note_compared(&self, excerpts: &[Excerpt], ends: &[LogIndex]) -> bool {
+    pub(crate) fn note_compared(&self, excerpts: &Excerpts, ends: &[LogIndex]) -> bool {
         let mut state = lock(&self.state);
-        let mut is_complete = excerpts.len() == ends.len();
+        let mut is_complete = excerpts.runs.len() == ends.len();
 
-        for (Excerpt { group, first, hashes }, end) in excerpts.iter().zip(ends) {
-            is_complete &= end.0 == first.0 + (hashes.len() / size_of::<Effect>()) as u64;
-            state.note_compared(*group, end.0);
+        for (run, end) in excerpts.runs.iter().zip(ends) {
+            is_complete &= end.0 == run.end();
+
+            // A new leader or a replay may have made earlier entries uncompared meanwhile.
+            if let Some(trail) = state.trails.get_mut(&run.group).filter(|trail| run.first <= trail.uncompared().start)
+            {
+                trail.compared_until = trail.compared_until.max(end.0);
+            }
         }
         is_complete
     }
@@ -251,19 +274,14 @@ impl Trails {
 
     /// Offers the whole trail again, because a new leader may never have compared its own hashes.
     pub(super) fn note_new_leader(&self, group: GroupId) {
-        let state = &mut *lock(&self.state);
-
-        if let Some(trail) = state.trails.get_mut(&group) {
+        if let Some(trail) = lock(&self.state).trails.get_mut(&group) {
             trail.compared_until = 0;
-            state.uncompared.insert(group);
         }
     }
 
     /// Drops the trail of a replica whose data a snapshot replaces.
     pub(super) fn forget(&self, group: GroupId) {
-        let mut state = self.current();
-        state.trails.remove(&group);
-        state.uncompared.remove(&group);
+        self.current().trails.remove(&group);
     }
 
     /// Locks the state, and adds the fresh effects to it.
@@ -271,14 +289,14 @@ impl Trails {
         let mut state = lock(&self.state);
 
         // All shards are taken at one instant, so that no batch is seen before an earlier batch of its partition.
-        let fresh: Vec<Effects> = self.fresh.lock_all().iter_mut().map(|shard| std::mem::take(&mut **shard)).collect();
+        let mut shards = self.fresh.lock_all();
+        let used = shards.iter_mut().filter(|shard| !shard.values.is_empty());
+        let mut fresh: Vec<Effects> =
+            used.map(|shard| std::mem::replace(&mut **shard, state.spare.pop().unwrap_or_default())).collect();
+        drop(shards);
 
-        for Effects { runs, values } in fresh {
-            let mut rest = &values[..];
-            for (group, first, length) in runs {
-                state.insert(group, first, rest.split_off(..length).expect("the runs cover the values"));
-            }
-        }
+        fresh.iter_mut().for_each(|effects| state.take(effects));
+        state.spare.append(&mut fresh);
 
         if state.added > HASHES_MAX {
             state.shorten();
@@ -288,88 +306,94 @@ impl Trails {
 }
 
 impl State {
-    #[inline]
-    fn insert(&mut self, group: GroupId, first: u64, effects: &[Effect]) {
-        let trail = self.trails.entry(group).or_default();
-        if !trail.has_uncompared() {
-            self.uncompared.insert(group);
+    /// Moves effects into the trails.
+    fn take(&mut self, Effects { runs, values }: &mut Effects) {
+        let mut remaining = &values[..];
+
+        for run in runs.drain(..) {
+            let effects = remaining.split_off(..run.length).expect("the runs cover the values");
+            let trail = self.trails.entry(run.group).or_insert_with(|| Trail::starting_at(run.first));
+
+            if run.first == trail.end() {
+                trail.effects.extend_from_slice(effects);
+            } else {
+                self.added += trail.insert(run.first, effects);
+            }
         }
 
-        let length = trail.effects.len();
-        trail.insert(first, effects);
-        self.added += trail.effects.len().saturating_sub(length);
+        self.added += values.len();
+        values.clear();
     }
 
-    fn note_compared(&mut self, group: GroupId, end: u64) {
-        let Some(trail) = self.trails.get_mut(&group) else { return };
-        trail.compared_until = trail.compared_until.max(end);
+    /// Returns whether the partition had no difference before.
+    fn note_difference(&mut self, group: GroupId, new: Difference) -> bool {
+        let known = self.differences.get(&group).copied();
 
-        if !trail.has_uncompared() {
-            self.uncompared.remove(&group);
-        }
+        self.differences.insert(group, known.filter(|known| known.index <= new.index).unwrap_or(new));
+        self.later_differences.entry(group).or_insert(new);
+        known.is_none()
     }
 
     fn shorten(&mut self) {
         self.trails.retain(|_, trail| trail.drop_old());
-        self.uncompared.retain(|group| self.trails.get(group).is_some_and(Trail::has_uncompared));
+        self.spare.clear();
         self.added = 0;
     }
 }
 
 impl Trail {
-    fn end(&self) -> u64 {
+    fn starting_at(first: u64) -> Trail {
+        Trail { first, effects: Vec::with_capacity(INITIAL_CAPACITY), compared_until: 0, old_until: 0 }
+    }
+
+    const fn end(&self) -> u64 {
         self.first + self.effects.len() as u64
     }
 
-    fn has_uncompared(&self) -> bool {
-        self.compared_until.max(self.first) < self.end()
+    fn uncompared(&self) -> Range<u64> {
+        self.compared_until.clamp(self.first, self.end())..self.end()
     }
 
     fn get(&self, index: u64) -> Option<Effect> {
         self.effects.get(index.checked_sub(self.first)? as usize).copied()
     }
 
-    /// A restarted replica applies entries again, and the shards may deliver a partition's batches in any order.
-    #[inline]
-    fn insert(&mut self, first: u64, effects: &[Effect]) {
-        if self.effects.is_empty() || first > self.end() + GAP_MAX || first + GAP_MAX < self.first {
-            *self = Trail { first, ..Trail::default() };
-        }
-        self.compared_until = self.compared_until.min(first);
-
-        if first == self.end() {
-            return self.effects.extend(effects);
-        }
-
-        while self.first > first {
-            self.effects.push_front(Effect::UNKNOWN);
-            self.first -= 1;
-        }
-
-        let offset = (first - self.first) as usize;
-        self.effects.resize(self.effects.len().max(offset + effects.len()), Effect::UNKNOWN);
-        self.effects.range_mut(offset..).zip(effects).for_each(|(old, new)| *old = *new);
+    /// The indexes must be in the trail.
+    fn slice(&self, indexes: Range<u64>) -> &[Effect] {
+        &self.effects[(indexes.start - self.first) as usize..(indexes.end - self.first) as usize]
     }
 
-    /// Returns the index of the first uncompared entry, and up to `count_max` hashes from there on.
-    fn uncompared(&self, count_max: usize) -> (u64, Vec<[u8; 4]>) {
-        let first = self.compared_until.clamp(self.first, self.end());
-        let effects = self.effects.range((first - self.first) as usize..).take(count_max);
+    /// Adds effects that do not continue the trail, and returns by how much the trail has grown. Some entries are not
+    /// commands, a restarted replica applies entries again, and the shards may deliver batches in any order.
+    #[cold]
+    fn insert(&mut self, first: u64, effects: &[Effect]) -> usize {
+        if first > self.end() + GAP_MAX || first + GAP_MAX < self.first {
+            *self = Trail::starting_at(first);
+        }
+        let old_length = self.effects.len();
 
-        (first, effects.map(|effect| effect.0).collect())
+        let missing = self.first.saturating_sub(first);
+        self.effects.splice(..0, (0..missing).map(|_| UNKNOWN));
+        self.first -= missing;
+
+        let offset = (first - self.first) as usize;
+        self.effects.resize(self.effects.len().max(offset + effects.len()), UNKNOWN);
+        self.effects[offset..][..effects.len()].copy_from_slice(effects);
+
+        self.compared_until = self.compared_until.min(first);
+        self.effects.len() - old_length
     }
 
     /// `hashes` starts at the start of `indexes`.
-    fn first_contradiction(&self, indexes: std::ops::Range<u64>, hashes: &[[u8; 4]]) -> Option<LogIndex> {
+    fn first_contradiction(&self, indexes: Range<u64>, hashes: &[Effect]) -> Option<LogIndex> {
         let start = indexes.start.max(self.first);
         let end = indexes.end.min(self.end());
         if start >= end {
             return None;
         }
 
-        let own = self.effects.range((start - self.first) as usize..(end - self.first) as usize);
-        let other = &hashes[(start - indexes.start) as usize..];
-        let offset = own.zip(other).position(|(own, other)| own.contradicts(Effect(*other)))?;
+        let mut pairs = self.slice(start..end).iter().zip(&hashes[(start - indexes.start) as usize..]);
+        let offset = pairs.position(|(own, other)| own != other && *own != UNKNOWN && *other != UNKNOWN)?;
         Some(LogIndex(start + offset as u64))
     }
 
@@ -377,7 +401,7 @@ impl Trail {
     fn drop_old(&mut self) -> bool {
         let first = self.old_until.clamp(self.first, self.end());
         self.effects.drain(..(first - self.first) as usize);
-        self.effects.shrink_to(2 * self.effects.len());
+        self.effects.shrink_to(INITIAL_CAPACITY.max(2 * self.effects.len()));
 
         self.first = first;
         self.old_until = self.end();

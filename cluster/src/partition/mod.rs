@@ -16,7 +16,7 @@ pub(crate) use query_failure::QueryFailure;
 pub(crate) use sessions::{EPOCHS_KEPT, Fence, Horizons, Session, SessionId, Sessions, Ticket, Verdict, epoch_length};
 
 use crate::buffers::Buffers;
-use crate::codec::{FIRST_VARIANT, NONE, decode, first_field, length_of, starts_with_variant, variant};
+use crate::codec::{FIRST_VARIANT, NONE, VERSION, decode, first_field, length_of, starts_with_variant, variant};
 use crate::error::Rejection;
 use crate::quarantine::Ruling;
 use crate::range::{Descriptor, KeyRange};
@@ -288,10 +288,11 @@ impl<'a> Write<'a> {
         encode_request(buffers, number, self.key, self.data, token)
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn decode(bytes: &'a [u8]) -> Option<Write<'a>> {
-        let number = [APPLY, 0, WRITE_UNIQUE].into_iter().find(|number| starts_with_variant(bytes, *number))?;
-        let ((key, data), rest) = postcard::take_from_bytes(&bytes[FIRST_VARIANT.len()..]).ok()?;
+        let (&[VERSION, number @ (APPLY | 0 | WRITE_UNIQUE)], fields) = bytes.split_first_chunk()? else { return None };
+        let (key, rest) = postcard::take_from_bytes(fields).ok()?;
+        let (data, rest) = postcard::take_from_bytes(rest).ok()?;
 
         let token = match number {
             0 | APPLY if rest == NONE => None,
@@ -360,6 +361,7 @@ impl Verdict {
     }
 }
 
+#[inline(always)]
 fn encode_request(buffers: &Buffers, number: u8, key: &[u8], data: &[u8], rest: &[u8]) -> Bytes {
     let [key_length, data_length] = &mut <[_; 2]>::default();
     buffers.concat([&variant(number), length_of(key, key_length), key, length_of(data, data_length), data, rest])

@@ -67,6 +67,7 @@ const UNCOUNTED: &[(&str, &[&str])] = &[
             "cluster::local::activity",
             "cluster::local::catalog_replica",
             "cluster::local::integrity",
+            "cluster::local::trails",
             "cluster::router",
             "cluster::router::retries",
             "cluster::service",

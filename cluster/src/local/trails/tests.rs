@@ -8,7 +8,7 @@ const FOLLOWER: NodeId = NodeId(3);
 fn apply(trails: &Trails, indexes: Range<u64>, failing: &[u64]) {
     let mut effects = Effects::default();
     for index in indexes {
-        let effect = if failing.contains(&index) { Effect::FAILED } else { Effect::of_writes(index) };
+        let effect = if failing.contains(&index) { FAILED } else { effect_of_writes(index) };
         effects.push(GROUP, LogIndex(index), effect);
     }
 
@@ -21,8 +21,7 @@ fn exchange(follower: &Trails, leader: &Trails, applied: u64) -> Option<u64> {
 
     loop {
         let sent = follower.excerpts(&mut groups, 40);
-        let received: Vec<_> = sent.iter().map(|excerpt| (excerpt.clone(), LogIndex(applied))).collect();
-        let (ends, _) = leader.compare(FOLLOWER, &received);
+        let (ends, _) = leader.compare(FOLLOWER, &sent, &[LogIndex(applied)]);
 
         if !follower.note_compared(&sent, &ends) || groups.is_empty() {
             return leader.difference(GROUP).map(|difference| difference.index.0);
