@@ -88,10 +88,14 @@ async fn investigate(catalog: &CatalogClient, group: GroupId, symptom: &Symptom)
 async fn run_round(catalog: &CatalogClient, record: &Record, symptom: &Symptom) -> Option<String> {
     let router = catalog.router();
     let members = &record.members.configuration;
-    let own = members.member_on(router.node_id())?;
+
+    // After the loss of its log, a new replica runs on the data of the replica that the record names.
+    let replica = router.node().group(record.group()).status().await.ok()?.replica;
+    let own = Member { replica, node: router.node_id() };
 
     // Another version of the application may understand other requests.
-    let peers = members.voters().filter(|peer| *peer != own && catalog.runs_same_application(peer.node)).collect();
+    let peers =
+        members.voters().filter(|peer| peer.node != own.node && catalog.runs_same_application(peer.node)).collect();
 
     let content = match symptom {
         Symptom::Query(query) => {
