@@ -10,7 +10,6 @@ use crate::partition::{FailedCommand, Query, Reply};
 use crate::problem::Problem;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use raftyard_node::errors::Cause;
-use raftyard_node::{Member, NodeId};
 use std::collections::BTreeSet;
 
 impl Attempts<'_> {
@@ -46,15 +45,11 @@ impl Attempts<'_> {
                 failed.insert(node);
             }
 
-            let has_outgoing_majority = !configuration.is_joint() || is_majority(&failed, configuration.outgoing());
-            if has_outgoing_majority && is_majority(&failed, configuration.voters()) {
+            let has_failed = |replica| configuration.node_of(replica).is_some_and(|node| failed.contains(&node));
+            if configuration.has_quorum(has_failed) {
                 return true;
             }
         }
         false
     }
-}
-
-fn is_majority(nodes: &BTreeSet<NodeId>, voters: impl Iterator<Item = Member>) -> bool {
-    voters.map(|voter| if nodes.contains(&voter.node) { 1 } else { -1 }).sum::<isize>() > 0
 }
