@@ -5,8 +5,8 @@ use crate::simulated::{Driver, Simulation, WaitOn, delay_job};
 use futures_lite::future::block_on;
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{
-    Cluster, ClusterConfig, Direction, KeyRange, PairVisitor, PartitionSink, PartitionStore, QuarantineReason,
-    RecordChange, Request, Size, StoreErrorKind, WriteBatch, checksum_of,
+    Cluster, ClusterConfig, Direction, KeyRange, PairVisitor, PartitionEvent, PartitionSink, PartitionStore,
+    QuarantineReason, RecordChange, Request, Size, StoreErrorKind, WriteBatch, checksum_of,
 };
 use raftyard_node::machine::{Checksum, SnapshotSource};
 use raftyard_node::testing::TestCluster;
@@ -53,6 +53,8 @@ pub(crate) struct Faults {
     pub(crate) checksums: usize,
     /// The simulated time of each measurement.
     pub(crate) measuring_time: Duration,
+    /// The simulated time after which the core learns that the store has installed a snapshot.
+    pub(crate) installation_delay: Duration,
     /// Runs at the start of each batch.
     pub(crate) on_batch: Option<Box<dyn Fn() + Send>>,
 }
@@ -147,6 +149,11 @@ impl Fixture {
             Host::Simulated(simulation) => simulation.kill(id),
             Host::Threads(_) => node.shutdown().unwrap(),
         }
+    }
+
+    /// Deletes the store of a stopped node, and keeps its log.
+    pub(crate) fn erase_store(&mut self, id: u64) {
+        self.stores[id as usize - 1] = CorruptibleStore::default();
     }
 
     /// Keeps the cluster from replacing a node's replicas.
@@ -244,6 +251,12 @@ impl PartitionStore for CorruptibleStore {
         self.check(range.contains(KEY.as_bytes()))?;
         let direction = if self.faults().scans_only_forwards { Direction::Forward } else { direction };
         self.inner.scan_pairs(range, direction, visit)
+    }
+
+    fn on_event(&self, event: &PartitionEvent) {
+        if matches!(event, PartitionEvent::Replaced { .. }) {
+            delay_job(self.faults().installation_delay);
+        }
     }
 
     fn snapshot(&self, range: &KeyRange) -> io::Result<Box<dyn SnapshotSource + Send>> {

@@ -278,6 +278,18 @@ fn the_last_independent_follower_may_not_stop_until_a_copy_has_been_compared() {
 }
 
 #[test]
+fn a_copy_is_compared_although_its_store_has_installed_it_before_its_core_knows() {
+    let mut fixture = Fixture::simulated(3);
+    fixture.stop(3);
+    fixture.erase_store(3);
+    fixture.store(3).faults().installation_delay = Duration::from_millis(100);
+    fixture.start(3);
+
+    fixture.expect_repaired(&[1, 2, 3], "x");
+    assert!(fixture.store(3).faults().checksums > 0);
+}
+
+#[test]
 fn the_status_and_a_backup_name_the_entry_on_which_all_replicas_have_stopped() {
     let fixture = Fixture::simulated(3);
     let node = fixture.node(1);

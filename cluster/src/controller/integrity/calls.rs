@@ -86,7 +86,10 @@ impl Auditor {
             IntegrityCall::Report(group, condition) => {
                 let local = self.router.local();
                 let leads = local.activities().get(group).leads;
-                if leads && self.with_case(group, |case| case.note(sender, &condition)) {
+
+                // A repeated report needs a visit too, because the sender may have been unavailable at the last visit.
+                if leads {
+                    self.with_case(group, |case| case.note(sender, &condition));
                     local.activities().wake(group);
                 }
                 encode(&())

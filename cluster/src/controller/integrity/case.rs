@@ -42,14 +42,12 @@ pub(super) struct Rank {
 }
 
 impl Case {
-    /// Returns whether the report has any news.
-    pub(super) fn note(&mut self, node: NodeId, condition: &Condition) -> bool {
-        let has_new_count = condition.failed_copies > self.failed_copies_of(node);
-        if has_new_count {
+    pub(super) fn note(&mut self, node: NodeId, condition: &Condition) {
+        if condition.failed_copies > self.failed_copies_of(node) {
             self.failed_copies.insert(node, condition.failed_copies);
         }
 
-        self.note_mark(Member { replica: condition.replica, node }, &condition.mark) || has_new_count
+        self.note_mark(Member { replica: condition.replica, node }, &condition.mark);
     }
 
     /// Forgets the former members. A member that has returned may decide an open comparison, so it ends the backoff.
@@ -130,7 +128,7 @@ impl Case {
         (now >= self.retry_at).then_some(self.attempts)
     }
 
-    fn note_mark(&mut self, member: Member, mark: &Mark) -> bool {
+    fn note_mark(&mut self, member: Member, mark: &Mark) {
         let old = match mark.is_trusted() {
             true => self.marks.remove(&member.replica),
             false => self.marks.insert(member.replica, (member.node, mark.clone())),
@@ -143,7 +141,6 @@ impl Case {
             self.comparison = None;
             self.end_backoff();
         }
-        has_changed
     }
 
     fn failed_copies_of(&self, node: NodeId) -> u32 {
