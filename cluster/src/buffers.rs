@@ -25,8 +25,8 @@ impl Buffers {
         self.concat([data])
     }
 
-    /// Like [`copy`](Buffers::copy), for data in several parts.
-    #[inline]
+    /// Like [`copy`](Buffers::copy), for data in several parts. Inlining spares the short parts a `memcpy`.
+    #[inline(always)]
     pub(crate) fn concat<const N: usize>(&self, parts: [&[u8]; N]) -> Bytes {
         let bytes = parts.iter().map(|part| part.len()).sum();
         if (1..=SHARED_BYTES_MAX).contains(&bytes)

@@ -274,18 +274,19 @@ pub(crate) enum Reply {
 }
 
 impl<'a> Write<'a> {
-    #[inline]
+    #[inline(always)]
     pub(crate) fn encode(&self, buffers: &Buffers) -> Bytes {
-        let mut encoded = [0; TOKEN_BYTES_MAX];
-        let fits = "every token fits";
-
-        let (number, token) = match (self.is_checked, &self.token) {
-            (true, None) => (APPLY, NONE),
-            (true, token) => (APPLY, &*postcard::to_slice(token, &mut encoded).expect(fits)),
-            (false, None) => (0, NONE),
-            (false, Some(token)) => (WRITE_UNIQUE, &*postcard::to_slice(token, &mut encoded).expect(fits)),
+        let Some(token) = &self.token else {
+            let number = if self.is_checked { APPLY } else { 0 };
+            return encode_request(buffers, number, self.key, self.data, NONE);
         };
-        encode_request(buffers, number, self.key, self.data, token)
+
+        let mut encoded = [0; TOKEN_BYTES_MAX];
+        let (number, token) = match self.is_checked {
+            true => (APPLY, postcard::to_slice(&self.token, &mut encoded)),
+            false => (WRITE_UNIQUE, postcard::to_slice(token, &mut encoded)),
+        };
+        encode_request(buffers, number, self.key, self.data, token.expect("every token fits"))
     }
 
     #[inline(always)]
