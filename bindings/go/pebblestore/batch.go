@@ -72,10 +72,15 @@ func (b *batch) applyWithoutPanic(command raftyard.Request) (response []byte, er
 		if !isError {
 			cause = fmt.Errorf("%v", value)
 		}
-		err = fmt.Errorf("panic: %w", cause)
+		err = fmt.Errorf("panic: %w", inspectable(cause))
 		b.store.panicWarning.log("a command has panicked", fmt.Errorf("%w\n%s", err, debug.Stack()))
 	}()
-	return b.store.options.Apply(command, &b.transaction)
+
+	response, err = b.store.options.Apply(command, &b.transaction)
+	if err != nil {
+		err = inspectable(err)
+	}
+	return response, err
 }
 
 func (b *batch) WritesHash() uint64 {

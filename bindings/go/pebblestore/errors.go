@@ -52,6 +52,19 @@ func isLocalFailure(err error) bool {
 		errors.As(err, new(syscall.Errno)) || errors.As(err, new(*fs.PathError))
 }
 
+// inspectable replaces an error of the application with its text if its methods panic, as those of a nil pointer do.
+// A later panic would stop all replicas on the same command.
+func inspectable(err error) (result error) {
+	defer func() {
+		if recover() != nil {
+			result = fmt.Errorf("%T: %v", err, err)
+		}
+	}()
+
+	_ = isLocalFailure(err)
+	return err
+}
+
 func corruptf(format string, arguments ...any) error {
 	return fmt.Errorf("%w: %s", raftyard.ErrStoreCorrupt, fmt.Sprintf(format, arguments...))
 }

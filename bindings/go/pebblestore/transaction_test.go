@@ -35,6 +35,9 @@ func TestAFailedCommandLeavesTheOtherCommandsOfItsBatch(t *testing.T) {
 		func(*Transaction) error { return typo },
 		func(*Transaction) error { return io.ErrUnexpectedEOF },
 		func(*Transaction) error { panic("a bug") },
+		// The methods of a nil pointer panic.
+		func(*Transaction) error { return (*strconv.NumError)(nil) },
+		func(*Transaction) error { panic((*strconv.NumError)(nil)) },
 		func(tx *Transaction) error {
 			return tx.Scan(everything, raftyard.Forward, func(key, _ []byte) bool { return key[99] == 0 })
 		},
