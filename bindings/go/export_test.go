@@ -27,3 +27,19 @@ func LockOtherShards(g Group, cleanUp func(func())) (count int) {
 	}
 	return count
 }
+
+// BlockUntilShutdown waits as RetirePeer does on a full disk, and calls started before it waits.
+func BlockUntilShutdown(node *Node, started func()) error {
+	return callWithoutCgo(node.useBlocking, func() {
+		started()
+		<-node.lifetime.Done()
+	})
+}
+
+// callWithoutCgo infers the types of C, which a test cannot name.
+func callWithoutCgo[Handle, Status any](use func(func(Handle) Status) error, function func()) error {
+	return use(func(Handle) (ok Status) {
+		function()
+		return ok
+	})
+}

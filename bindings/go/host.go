@@ -20,6 +20,8 @@ type host struct {
 	// Only Close uses the handle directly. All other methods borrow it from a shard.
 	handle *C.raftyard_node
 	shards shards
+	// blockingCalls counts the calls of useBlocking, which keep the handle beyond the stop of the shards.
+	blockingCalls sync.WaitGroup
 
 	port int
 	// lifetime ends the subscriptions.
@@ -75,6 +77,7 @@ func (h *host) Close() error {
 		h.endLifetime()
 
 		h.shards.free()
+		h.blockingCalls.Wait()
 		C.raftyard_node_free(h.handle)
 	})
 	return h.closeError
@@ -196,6 +199,23 @@ func (h *host) ServeHTTP(w http.ResponseWriter, request *http.Request) {
 // use is like check, for a function that needs the node.
 func (h *host) use(function func(*C.raftyard_node) C.raftyard_code, texts ...string) error {
 	return h.shards.first().use(function, texts...)
+}
+
+// useBlocking is like use, for a function that may block until the node shuts down. It holds no lock meanwhile, because
+// Close needs that lock before the shutdown.
+func (h *host) useBlocking(function func(*C.raftyard_node) C.raftyard_code) error {
+	var borrowed *C.raftyard_node
+	err := h.use(func(n *C.raftyard_node) C.raftyard_code {
+		borrowed = n
+		h.blockingCalls.Add(1)
+		return C.RAFTYARD_OK
+	})
+	if err != nil {
+		return err
+	}
+
+	defer h.blockingCalls.Done()
+	return check(func() C.raftyard_code { return function(borrowed) })
 }
 
 // send starts an infrequent request, which may depend on the earlier proposals for any group.

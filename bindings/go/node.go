@@ -45,9 +45,10 @@ func (node *Node) SetPeer(id uint64, address string) error {
 	}, address)
 }
 
-// RetirePeer permanently bans a node that was removed from all groups. It returns when the ban is durable.
+// RetirePeer permanently bans a node that was removed from all groups. It returns when the ban is durable, so it
+// waits while the disk is full. If the node closes first, it fails with [ErrStopped].
 func (node *Node) RetirePeer(id uint64) error {
-	return node.use(func(n *C.raftyard_node) C.raftyard_code { return C.raftyard_node_retire_peer(n, u64(id)) })
+	return node.useBlocking(func(n *C.raftyard_node) C.raftyard_code { return C.raftyard_node_retire_peer(n, u64(id)) })
 }
 
 // Accept passes a peer's TCP connection to a core of a node with the option "external_listener". You may have peeked at

@@ -139,3 +139,15 @@ func TestCloseCompletesEveryRequestAndRejectsLaterCalls(t *testing.T) {
 	for range unread {
 	}
 }
+
+func TestCloseEndsACallThatWaitsForTheDisk(t *testing.T) {
+	node := startNode(t, configs(t, 1)[0])
+	check(node.RetirePeer(2))
+
+	started, result := make(chan struct{}), make(chan error)
+	go func() { result <- raftyard.BlockUntilShutdown(node, func() { close(started) }) }()
+	<-started
+
+	check(node.Close())
+	check(<-result)
+}
