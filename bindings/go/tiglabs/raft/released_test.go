@@ -11,8 +11,10 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 
+	"raftyard/tiglabs/raft/internal/layout"
 	"raftyard/tiglabs/raft/proto"
 	"raftyard/tiglabs/raft/storage"
 	"raftyard/tiglabs/raft/storage/wal"
@@ -25,38 +27,63 @@ type releasedRaft struct {
 	commands int
 	// dir is empty for a MemoryStorage.
 	dir string
+	// disk is empty if the node has only the disk of its DataDir.
+	disk string
 }
 
 var releasedRafts = []releasedRaft{
-	{1, []uint64{1, 2, 3}, 20, "log"},
+	{id: 1, members: []uint64{1, 2, 3}, commands: 20, dir: "log"},
 	// This raft was truncated, and node 4 has replaced node 3 by means of a snapshot.
-	{2, []uint64{1, 2, 4}, 50, "log"},
-	{3, []uint64{1, 2, 3}, 20, "renamed"},
+	{id: 2, members: []uint64{1, 2, 4}, commands: 50, dir: "log"},
+	{id: 3, members: []uint64{1, 2, 3}, commands: 20, dir: "renamed"},
 	// This raft was deleted and created again.
-	{4, []uint64{1, 2, 3}, 5, "log"},
-	{5, []uint64{1, 2, 3}, 20, ""},
+	{id: 4, members: []uint64{1, 2, 3}, commands: 5, dir: "log"},
+	{id: 5, members: []uint64{1, 2, 3}, commands: 20},
 	// This raft has lost two members by force.
-	{6, []uint64{1}, 25, "log"},
+	{id: 6, members: []uint64{1}, commands: 25, dir: "log"},
 }
 
 // tests/released/README.md describes the archives.
 func TestTheDirectoriesOfEachReleaseOpen(t *testing.T) {
 	for _, release := range []string{"0.1.4", "0.1.5"} {
 		t.Run(release, func(t *testing.T) {
-			root := t.TempDir()
-			archive := "../../../../tests/released/data/tiglabs-" + release + ".tar.xz"
-			if err := exec.Command("tar", "-xof", archive, "-C", root).Run(); err != nil {
-				t.Fatal(err)
-			}
-
-			c := newCluster(t, 4, 0, func(config *Config) {
-				config.DataDir = filepath.Join(root, fmt.Sprint("node", config.NodeID), "shared")
-			})
+			c := newReleasedCluster(t, "tiglabs-"+release)
 			for _, raft := range releasedRafts {
 				c.checkReleased(raft)
 			}
 		})
 	}
+}
+
+func TestTheLogsThatAReleaseWroteToSeveralDisksOpen(t *testing.T) {
+	c := newReleasedCluster(t, "tiglabs-disks-0.1.5")
+	first := c.nodes[0]
+	homeOf := func(raft releasedRaft) string { return first.host.(*host).replica(raft.id).disk.home }
+
+	for _, raft := range releasedRafts {
+		raft.disk = fmt.Sprint("disk", raft.id%2)
+		c.checkReleased(raft)
+
+		top := filepath.Join(filepath.Dir(first.config.DataDir), raft.disk)
+		c.equal(strings.HasPrefix(homeOf(raft), top), raft.dir != "")
+	}
+
+	// This raft was created with a third member that behaved like version 0.1.4.
+	plain := releasedRaft{id: 7, members: []uint64{1, 2}, commands: 20, dir: "log", disk: "disk1"}
+	c.checkReleased(plain)
+	c.equal(homeOf(plain), filepath.Join(first.config.DataDir, layout.PlainName))
+}
+
+func newReleasedCluster(t *testing.T, name string) *cluster {
+	root := t.TempDir()
+	archive := "../../../../tests/released/data/" + name + ".tar.xz"
+	if err := exec.Command("tar", "-xof", archive, "-C", root).Run(); err != nil {
+		t.Fatal(err)
+	}
+
+	return newCluster(t, 4, 0, smallSegments, func(config *Config) {
+		config.DataDir = filepath.Join(root, fmt.Sprint("node", config.NodeID), "shared")
+	})
 }
 
 func (c *cluster) checkReleased(raft releasedRaft) {
@@ -88,7 +115,7 @@ func (c *cluster) checkReleased(raft releasedRaft) {
 
 // openReleased creates the raft with the state that its application has saved, which lacks the last commands.
 func (n *testNode) openReleased(raft releasedRaft) *journal {
-	home := filepath.Join(filepath.Dir(n.config.DataDir), fmt.Sprint("raft", raft.id))
+	home := filepath.Join(filepath.Dir(n.config.DataDir), raft.disk, fmt.Sprint("raft", raft.id))
 
 	var saved struct {
 		Index uint64
