@@ -33,7 +33,8 @@ std::string serve_query(const raftyard::Request &query, const raftyard::rocks::V
     }
     uint64_t missing = parse_number(query.data, "the count");
     std::string pairs, next(query.range.end.value_or(""));
-    view.scan(query.key, [&](std::string_view key, std::string_view value) {
+    raftyard::Range rest_of_partition{query.key, query.range.end};
+    view.scan(rest_of_partition, raftyard::Direction::forward, [&](std::string_view key, std::string_view value) {
         if (missing-- == 0 || pairs.size() >= SCAN_BYTES_MAX) {
             next = key;
             return false;

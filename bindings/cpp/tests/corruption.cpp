@@ -109,7 +109,7 @@ TEST_F(Corruption, AScanVisitsNoPairAfterTheCorruptBlock) {
     store->put({{"150", "in the memtable"}});
     flip_bit(table(1), 100);
 
-    auto scan = [](auto &view) { view.scan("", [](auto key, auto) { return key != "150"; }); };
+    auto scan = [](auto &view) { view.scan({}, Direction::forward, [](auto key, auto) { return key != "150"; }); };
     EXPECT_OUTCOME(store->query({}, scan), "corrupt");
     EXPECT_OUTCOME(store->command(*store->begin(), {}, scan), "corrupt");
 }

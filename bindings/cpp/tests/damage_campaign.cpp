@@ -48,7 +48,8 @@ std::string serve(const Request &request, const rocks::View &view) {
     if (request.data.empty()) return view.get(request.key).value_or("0");
 
     Summary summary;
-    view.scan(request.key, [&](auto key, auto value) { return key < request.data && summary.add(key, value); });
+    Range keys{request.key, request.data};
+    view.scan(keys, Direction::forward, [&](auto key, auto value) { return summary.add(key, value); });
     return summary.text();
 }
 

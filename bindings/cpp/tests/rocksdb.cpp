@@ -56,7 +56,7 @@ TEST_F(RocksStore, ACommandCanWriteWhileItScans) {
     auto batch = store.begin();
     std::string visited;
     store.command(*batch, {}, [&](auto &transaction) {
-        transaction.scan("", [&](auto name, auto) {
+        transaction.scan({}, Direction::forward, [&](auto name, auto) {
             if (name == "a") transaction.put("b", std::string(1000, 'b'));
             transaction.erase("c");
             transaction.erase(name);
@@ -81,7 +81,8 @@ TEST_F(RocksStore, ACommandThatCatchesAFailureOfTheDiskStillFails) {
     EXPECT_EQ(catching([](auto &view) { view.get(key(1)); }), RAFTYARD_STORAGE);
     EXPECT_EQ(catching(pairs_of), RAFTYARD_STORAGE);
     // This exception is the same on all replicas.
-    EXPECT_EQ(catching([](auto &view) { view.scan("", [](auto, auto) -> bool { throw 1; }); }), RAFTYARD_OK);
+    auto throwing = [](auto &view) { view.scan({}, Direction::forward, [](auto, auto) -> bool { throw 1; }); };
+    EXPECT_EQ(catching(throwing), RAFTYARD_OK);
 }
 
 TEST_F(RocksStore, ASnapshotReplacesExactlyItsRangeWithTheDataOfItsMoment) {

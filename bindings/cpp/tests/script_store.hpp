@@ -31,7 +31,7 @@ inline std::string incompressible(size_t size) {
 
 inline Pairs pairs_from(std::string_view start, const rocks::View &view) {
     Pairs pairs;
-    view.scan(start, [&](auto key, auto value) { return pairs.emplace(key, value).second; });
+    view.scan({start, {}}, Direction::forward, [&](auto key, auto value) { return pairs.emplace(key, value).second; });
     return pairs;
 }
 

@@ -131,6 +131,12 @@ TEST_F(Ranges, AnAccessBeyondThePartitionFailsEvenIfItIsCaught) {
     auto scan = [](Range range, Direction direction, bool continues) -> Access {
         return [=](auto &view) { view.scan(range, direction, [=](auto, auto) { return continues; }); };
     };
+#pragma GCC diagnostic push
+#pragma GCC diagnostic ignored "-Wdeprecated-declarations"
+    auto deprecated_scan = [](std::string_view from) -> Access {
+        return [=](rocks::Transaction &view) { view.scan(from, [](auto, auto) { return true; }); };
+    };
+#pragma GCC diagnostic pop
 
     const Access beyond[] = {
         [](auto &view) { view.get("155"); },
@@ -138,8 +144,8 @@ TEST_F(Ranges, AnAccessBeyondThePartitionFailsEvenIfItIsCaught) {
         [](auto &view) { view.erase("155"); },
         [](auto &view) { view.erase_range({"104", "120"}); },
         [](auto &view) { view.erase_range({"120", {}}); },
-        [](auto &view) { view.scan("", [](auto, auto) { return false; }); },
-        [](auto &view) { view.scan("156", [](auto, auto) { return false; }); },
+        deprecated_scan(""),
+        deprecated_scan("156"),
         scan({"105", "156"}, Direction::forward, true),
         scan({"104", "120"}, Direction::forward, false),
         scan({"104", "120"}, Direction::backward, true),
@@ -153,7 +159,7 @@ TEST_F(Ranges, AnAccessBeyondThePartitionFailsEvenIfItIsCaught) {
     const Access within[] = {
         [&](auto &view) { view.erase_range(partition); },
         [](auto &view) { view.erase_range({"200", "200"}); },
-        [](auto &view) { view.scan("105", [](auto, auto) { return true; }); },
+        deprecated_scan("105"),
         scan(partition, Direction::backward, true),
         scan({"105", {}}, Direction::forward, false),
         scan({"", "120"}, Direction::backward, false),

@@ -60,7 +60,9 @@ public:
         if (wants_more && (is_forward ? reaches_above(range) : reaches_below(range))) reject_access();
     }
 
-    // Scans forwards, from the first key that is at least `from` to the end of the partition.
+    // Scans forwards to the end of the partition, for programs of release 0.1.5. It must succeed there, because they
+    // continue in the next partition. The store cannot distinguish that from a scan that a split has cut.
+    [[deprecated("this scan misses keys after a split; pass a range, such as {prefix, raftyard::prefix_end(prefix)}")]]
     void scan(std::string_view from, const PairVisitor &visit) const {
         if (is_checked_ && range_.end && from > *range_.end) reject_access();
         scan({from, range_.end}, Direction::forward, visit);
