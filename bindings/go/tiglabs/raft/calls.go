@@ -20,8 +20,8 @@ const (
 	// callInvite names the replica id that the leader expects on the node. The reply is the id of the node's replica
 	// if that replica is empty and waits to be added.
 	callInvite
-	// callSweep makes the node check at once whether the raft's directory was deleted. The reply is a presence.
-	callSweep
+	// This number is reserved, because earlier releases have used it.
+	_
 	// callAwaitCommit returns once the replica knows that an index is committed, or is not running.
 	callAwaitCommit
 	// callProbe asks whether the node runs the raft.
@@ -41,12 +41,6 @@ const (
 	replyUnknown uint64 = iota
 	replyYes
 	replyNo
-)
-
-const (
-	presenceUnknown uint64 = iota
-	presenceAbsent
-	presenceRunning
 )
 
 func call(h *host, node uint64, kind byte, id, argument uint64, payload ...byte) (uint64, error) {
@@ -76,11 +70,6 @@ func serveCall(h *host, from uint64, data []byte) []byte {
 	ctx, cancel := context.WithTimeout(h.ctx, h.config.electionTimeout())
 	defer cancel()
 	switch r := h.replica(id); {
-	case kind == callSweep:
-		if r == nil {
-			h.sweepNow(ctx, id)
-		}
-		binary.BigEndian.PutUint64(reply, presenceOf(h, id))
 	case kind == callHandOver:
 		putAnswer(reply, r != nil && !isAny(r.handOver(ctx, from), raftyard.ErrNotLeader, raftyard.ErrNoLeader))
 	case kind == callProbe:
@@ -112,16 +101,4 @@ func putAnswer(reply []byte, isYes bool) {
 	} else {
 		binary.BigEndian.PutUint64(reply, replyNo)
 	}
-}
-
-func presenceOf(h *host, id uint64) uint64 {
-	if r := h.replica(id); r != nil {
-		if status, err := r.status(); err == nil && len(status.Membership.Members) > 0 {
-			return presenceRunning
-		}
-	}
-	if h.ledger.entry(id).Log == 0 {
-		return presenceAbsent
-	}
-	return presenceUnknown
 }

@@ -28,13 +28,7 @@ func createGroup(r *replica) error {
 		return err
 	}
 
-	var err error
-	if _, exists := decision.newest(); !exists && hasOldPeer(r.host, decision.peers) {
-		err = createWithOldPeers(r, decision)
-	} else {
-		err = enter(r, decision)
-	}
-
+	err := enter(r, decision)
 	if err == nil || isAny(err, raftyard.ErrExists) {
 		r.survey.lost.Store(0)
 		r.survey.isWaiting.Store(false)

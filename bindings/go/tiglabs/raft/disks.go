@@ -65,7 +65,7 @@ func (s *disks) homeFor(dir string, config *RaftConfig) (string, error) {
 	}
 
 	switch {
-	case layout.IsWide(h.config.NodeID) || hasOldPeer(h, newPeerTable(config.Peers).nodes()):
+	case layout.IsWide(h.config.NodeID):
 		return plainHome(dataDir), nil
 	case dir == "":
 		return dataDir, nil

@@ -12,7 +12,6 @@ import (
 	"syscall"
 	"testing"
 
-	"raftyard"
 	"raftyard/tiglabs/raft/internal/layout"
 	"raftyard/tiglabs/raft/proto"
 	"raftyard/tiglabs/raft/storage/wal"
@@ -248,43 +247,6 @@ func TestRenamedDirectoryKeepsItsLogUntilItIsDeleted(t *testing.T) {
 
 	c.must(os.RemoveAll(n.dir + "-backup"))
 	c.until(func() bool { return !n.hasLog() })
-}
-
-type discardingEngine struct{ raftyard.EngineDefaults }
-
-func (discardingEngine) Apply([]*raftyard.Command) error { return nil }
-
-// Version 0.1.4 runs one node of the library, which has the NodeID and listens itself.
-func TestRaftWithAnOldReleaseContinuesAfterTheUpgrade(t *testing.T) {
-	c := newCluster(t, 2, 2, smallSegments).onSeparateDisks()
-	current := c.nodes[0]
-	old := c.nodes[1]
-	old.Stop()
-	old.config.DataDir = c.TempDir()
-
-	node, err := raftyard.OpenEngines(raftyard.Config{
-		ID: 2, Dir: filepath.Join(old.config.DataDir, "log"), Listen: old.config.ReplicateAddr,
-		Peers: []raftyard.Peer{{ID: 1, Address: current.config.ReplicateAddr}}, Options: old.config.Options,
-	}, func(uint64) (raftyard.Engine, error) { return discardingEngine{}, nil })
-	c.must(err)
-	defer node.Close()
-
-	c.until(func() bool { return hasOldPeer(current.host.(*host), []uint64{2}) })
-	current.create(journalState{})
-	c.until(func() bool { return node.Group(testID).CreateOrJoin(context.Background(), []uint64{1, 2}, 1) == nil })
-	c.until(func() bool {
-		node.Group(testID).TransferLeadership(context.Background(), 1)
-		return errorOf(current.Submit(testID, []byte("a"))) == nil
-	})
-	c.must(node.Close())
-
-	for _, path := range []string{filepath.Join(old.dir, markerName), filepath.Join(old.config.DataDir, "rafts", "7.json")} {
-		c.must(errors.Join(makeDir(filepath.Dir(path)), writeJSON(path, map[string]any{"Token": 1, "Dir": old.dir})))
-	}
-	old.start()
-	old.create(journalState{})
-	c.submit("b")
-	old.awaits("a", "b")
 }
 
 func TestWideNodeIDKeepsOneLog(t *testing.T) {

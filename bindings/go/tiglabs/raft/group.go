@@ -120,11 +120,9 @@ func (g group) locate(status raftyard.GroupStatus, change raftyard.Change) (raft
 	server := change.Node
 	peer := r.survey.ask([]uint64{server})[server]
 
-	switch {
-	case peer.State == stateWaiting:
+	change.Node = layout.Placeholder(server)
+	if peer.State == stateWaiting {
 		change.Node = peer.Log
-	case !layout.IsPlain(r.disk.id) || !hasOldPeer(r.host, append(r.nodes(), server)):
-		change.Node = layout.Placeholder(server)
 	}
 	change.Replica = max(change.Replica, peer.Highest+1, status.Membership.HighestReplica+1)
 	r.disk.addresses.addMember(change.Node)

@@ -167,12 +167,7 @@ func (h *host) send(ctx context.Context, server uint64, request []byte) ([]byte,
 	if server == h.config.NodeID {
 		return serveCall(h, server, request), nil
 	}
-
-	reply, err := h.calls.call(ctx, server, request)
-	if err == errOldRelease {
-		return callOldPeer(ctx, h, server, request)
-	}
-	return reply, err
+	return h.calls.call(ctx, server, request)
 }
 
 // sweepNow deletes the log of a stopped raft if its directory was deleted.

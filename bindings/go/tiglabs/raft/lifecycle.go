@@ -129,7 +129,6 @@ func (l *lifecycle) join(id uint64) {
 	if err == nil && status.Replica < id && (status.LastIndex == 0 || l.isLeftOver(status)) {
 		l.exists = removeGroup(l.host.ctx, l.group.Group) != nil
 	}
-	l.exists = l.exists || acceptOldInvitation(l.replica, id)
 }
 
 // bind connects the replica to the logs of its members. After an error, the next tick repeats it.

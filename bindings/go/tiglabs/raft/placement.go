@@ -64,6 +64,14 @@ func isInMemory(dir string) bool {
 	return syscall.Statfs(dir, &info) == nil && (uint32(info.Type) == tmpfsMagic || uint32(info.Type) == ramfsMagic)
 }
 
+// plainHome returns the home of the server's plain log.
+func plainHome(dataDir string) string {
+	if id, err := layout.ReadID(dataDir); err == nil && id == 0 {
+		return dataDir
+	}
+	return filepath.Join(dataDir, layout.PlainName)
+}
+
 // prepareHome returns the id of the log in a home. An empty log always gets a new id, so that no peer mistakes it for
 // a log that was lost.
 func prepareHome(home string, server uint64) (uint64, error) {

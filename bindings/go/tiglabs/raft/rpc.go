@@ -17,19 +17,15 @@ import (
 
 const (
 	// callGreeting starts a connection for calls in both directions, and has the length of the library's frame header.
-	// Version 0.1.4 takes it for a frame of an unknown version, and replies with a refusal.
 	callGreeting = wireMagic + "\xfftiglabs calls 1"
 
 	dialTimeout = 3 * time.Second
-	// redialPause and oldReleasePause are how long the outcome of a failed attempt stays valid.
-	redialPause     = 20 * time.Millisecond
-	oldReleasePause = 5 * time.Second
+	// redialPause is how long the outcome of a failed attempt stays valid.
+	redialPause = 20 * time.Millisecond
 
 	// tcpUserTimeout is the socket option that closes a connection whose data stays unacknowledged.
 	tcpUserTimeout = 18
 )
-
-var errOldRelease = errors.New("the node runs version 0.1.4; upgrade it")
 
 // callEnvelope is the argument of the only method. net/rpc needs a type that is exported or has no name.
 type callEnvelope = struct {
@@ -61,7 +57,6 @@ type link struct {
 	expires time.Time
 }
 
-// call returns errOldRelease for a server that accepts calls only through its log.
 func (s *rpcPeers) call(ctx context.Context, server uint64, data []byte) ([]byte, error) {
 	reply, err := s.attempt(ctx, server, data)
 	if err == rpc.ErrShutdown {
@@ -130,9 +125,6 @@ func (s *rpcPeers) link(server uint64) *link {
 
 		next.client, next.err = s.dial(server)
 		next.expires = time.Now().Add(redialPause)
-		if next.err == errOldRelease {
-			next.expires = time.Now().Add(oldReleasePause)
-		}
 	}()
 	return next
 }
@@ -183,10 +175,8 @@ func greet(connection net.Conn) error {
 		return err
 	case string(reply) == callGreeting:
 		return connection.SetDeadline(time.Time{})
-	case strings.HasPrefix(string(reply), wireMagic):
-		return errOldRelease
 	}
-	return fmt.Errorf("%v uses another protocol; check the resolver", connection.RemoteAddr())
+	return fmt.Errorf("%v uses another protocol; check the resolver and that node's version", connection.RemoteAddr())
 }
 
 func (s *rpcPeers) disconnect(server uint64, broken *link) {
