@@ -105,6 +105,11 @@ fn the_directories_of_0_1_0_open() {
 }
 
 #[test]
+fn the_compacted_logs_of_0_1_0_open() {
+    check_directories(unpack("server-compacted-0.1.0").path());
+}
+
+#[test]
 fn the_directories_and_the_backup_of_0_1_1_open() {
     check_directories_and_backup("0.1.1");
 }
