@@ -43,6 +43,7 @@ mod layering;
 
 pub use admin::command::StatusArgs;
 pub use admin::partitions::PartitionsArgs;
+pub use credentials::proof::log_in;
 pub use log::{exit_as_json, start as start_log};
 pub use operator::OperatorCommand;
 pub use options::ServeArgs;

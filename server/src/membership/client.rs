@@ -2,7 +2,7 @@
 
 use super::protocol::{Failure, Request};
 use crate::credentials::Credentials;
-use crate::credentials::proof::{self, CHALLENGE_USER, Challenge, PROOF_USER, Side};
+use crate::credentials::proof::{self, CHALLENGE_USER, Challenge, PROOF_USER, Side, UNPROVEN};
 use crate::tls::server_name;
 use raftyard_beacon::Address;
 use rustls::ClientConfig;
@@ -20,8 +20,6 @@ const CONNECT_MAX: Duration = Duration::from_secs(3);
 const CONNECT_STAGGER: Duration = Duration::from_millis(100);
 const LINE_BYTES_MAX: u64 = 16 << 10;
 const ANSWER_BYTES_MAX: usize = 64 << 20;
-const UNPROVEN: &str = "the peer did not prove that it knows the password: check the address, and that the node there \
-                        has the same password";
 
 /// The credentials and the policy for connecting to a node's client port.
 #[derive(Clone, Debug, Default)]

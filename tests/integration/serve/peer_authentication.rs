@@ -166,6 +166,21 @@ fn an_operator_command_sends_no_password_to_a_mistyped_target() {
 }
 
 #[test]
+fn the_benchmark_sends_no_password_to_a_mistyped_target() {
+    for imitates_node in [false, true] {
+        let listener = TcpListener::bind(free_address()).expect("a free port");
+        let echo = echo_proof(listener.local_addr().expect("an address"));
+        let reply = |arguments: &[String]| if imitates_node { echo(arguments) } else { WRONGPASS.to_owned() };
+
+        run_against_mock("bench --password-file password", listener, |listener| {
+            let commands = serve_one_connection(listener, reply);
+            assert_eq!(commands.len(), 1 + usize::from(imitates_node), "{commands:?}");
+            assert!(!commands.concat().concat().contains(PASSWORD), "{commands:?}");
+        });
+    }
+}
+
+#[test]
 fn an_operator_command_that_reconnects_sends_no_password() {
     let address = free_address();
     let node = serde_json::json!({

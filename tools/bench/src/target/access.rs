@@ -52,10 +52,26 @@ impl Access {
 
     fn log_in(&self, mut stream: Box<dyn Stream>) -> io::Result<Box<dyn Stream>> {
         if let Some(password) = &self.password {
-            call(&mut stream, &[b"AUTH", password.as_bytes()], |_| Ok(()))?;
+            prove_password(&mut stream, password)?;
         }
         Ok(stream)
     }
+}
+
+/// Logs in without sending the password, because the address may be mistyped.
+#[cfg(feature = "tls")]
+fn prove_password(stream: &mut Box<dyn Stream>, password: &str) -> io::Result<()> {
+    raftyard_server::log_in(password, |user, argument| {
+        call(stream, &[b"AUTH", user.as_bytes(), argument.as_bytes()], |reply| match reply {
+            Reply::Text(text) => Ok(text.to_vec()),
+            _ => Err(super::topology::not_raftyard()),
+        })
+    })
+}
+
+#[cfg(not(feature = "tls"))]
+fn prove_password(_: &mut Box<dyn Stream>, _: &str) -> io::Result<()> {
+    Err(io::Error::other("this program was built without the feature `serve`, which a password needs"))
 }
 
 /// Connects to the first address that accepts.

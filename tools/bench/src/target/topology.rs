@@ -123,7 +123,7 @@ fn ask(seed: &str, access: &Access) -> io::Result<Topology> {
     Ok(Topology { durability: durability.unwrap_or(DurabilityArg::Unknown), access: access.clone(), ..topology })
 }
 
-fn not_raftyard() -> io::Error {
+pub(super) fn not_raftyard() -> io::Error {
     io::Error::other("the server is not a Raftyard node")
 }
 
