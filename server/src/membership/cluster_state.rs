@@ -1,6 +1,7 @@
 //! A node's observations of its own groups, the reports of its peers, and the conclusions that it draws from both.
 
 use super::calls::Calls;
+use super::contradiction::{self, Contradiction};
 use super::data_dir::Record;
 use super::protocol::{Failure, Identity, Lead, Report, Sender};
 use super::replay::Replay;
@@ -30,7 +31,9 @@ pub(super) struct ClusterState {
     /// Whether the marks have shown that the data directory is an outdated copy. If so, the node adopts no newer
     /// topology, except a topology that removes it.
     pub(super) is_outdated: bool,
-    /// Whether this process no longer needs its [witnesses](super::contradiction).
+    /// The contradiction as of the last report, or from the data directory. See [`contradiction::current`].
+    pub(super) contradiction: Option<Contradiction>,
+    /// Whether this process no longer needs its [witnesses](contradiction::witnesses).
     pub(super) is_confirmed: bool,
     /// See [`Record::has_started_empty`].
     pub(super) has_started_empty: bool,
@@ -96,6 +99,7 @@ impl ClusterState {
             created: record.created,
             marks: RollbackGuard::new(record.marks.clone()),
             is_outdated: false,
+            contradiction: None,
             is_confirmed: false,
             has_started_empty: record.has_started_empty,
             removed_addresses: record.removed_addresses.clone(),
@@ -205,6 +209,8 @@ impl ClusterState {
             report.convert_leads(theirs, own);
         }
         self.responses.insert(address, answer);
+        self.contradiction = contradiction::current(self);
+
         if let Some(id) = id.filter(|id| self.report(*id).is_some_and(Report::serves)) {
             self.calls.handle_serving(id);
         }

@@ -4,13 +4,28 @@
 //! A node that is the only member needs no votes, so Raft does not stop it if its directory is an old copy, or if it has
 //! bootstrapped a second cluster after losing its disk. Such a node therefore first asks its *witnesses*, which are the
 //! other nodes in its settings. A cluster grows only if its first node has a witness.
+//!
+//! A [`Contradiction`] outlasts the contact with the node that caused it, and the data directory stores it. A node that
+//! goes silent has not withdrawn anything, and may hold the only copy of acknowledged writes.
 
 use super::cluster_state::ClusterState;
+use super::data_dir::CONTRADICTION_FILE;
 use super::protocol::{Identity, Report};
 use super::topology::{Id, NodeState, Topology};
 use crate::nodes::Nodes;
 use raftyard_beacon::Address;
+use serde::{Deserialize, Serialize};
 use std::sync::Arc;
+
+/// Another node's evidence that this node's data directory is outdated, or belongs to a second cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Contradiction {
+    reason: String,
+    /// The cluster whose data is contradicted. The operator may put another cluster's files into the directory.
+    uid: u64,
+    /// The epoch that is outdated, or `None` if no epoch of the cluster may serve.
+    epoch: Option<u64>,
+}
 
 /// Another node in the settings of a node that is the only member.
 #[derive(Clone, Debug)]
@@ -49,18 +64,43 @@ pub(super) fn witnesses(cluster_state: &ClusterState, nodes: &Nodes) -> Vec<Witn
 /// Returns the reason why a node must not serve even though it has a topology.
 pub(super) fn reason_not_to_serve(cluster_state: &ClusterState, witnesses: &[Witness]) -> Option<String> {
     let own = cluster_state.own.topology.as_ref()?;
-    if cluster_state.is_outdated {
-        return Some(format!(
+    let Some(Contradiction { reason, .. }) = current(cluster_state) else {
+        return witnesses.iter().find_map(|witness| objection(cluster_state, own, witness));
+    };
+
+    Some(format!(
+        "{reason}. If the other nodes' data is permanently lost or no longer needed, stop them and this node, and \
+         delete {CONTRADICTION_FILE} in data_dir"
+    ))
+}
+
+/// Returns the contradiction in the latest reports and calls, or else an earlier contradiction that still applies.
+pub(super) fn current(cluster_state: &ClusterState) -> Option<Contradiction> {
+    let earlier = cluster_state.contradiction.as_ref();
+    let Some(own) = &cluster_state.own.topology else { return earlier.cloned() };
+
+    let of_epoch = |reason| Contradiction { reason, uid: own.uid, epoch: Some(own.epoch) };
+    let of_cluster = |reason| Contradiction { reason, uid: own.uid, epoch: None };
+    let applies =
+        |earlier: &&Contradiction| earlier.uid == own.uid && earlier.epoch.is_none_or(|epoch| own.epoch <= epoch);
+
+    // The report that follows a call gives a more precise reason, which a further call must not replace.
+    outdated_copy(cluster_state)
+        .map(of_epoch)
+        .or_else(|| claim_of_other_cluster(cluster_state, own).map(of_cluster))
+        .or_else(|| earlier.filter(applies).cloned())
+        .or_else(|| call_of_later_member(cluster_state, own).map(of_epoch))
+}
+
+fn outdated_copy(cluster_state: &ClusterState) -> Option<String> {
+    cluster_state.is_outdated.then(|| {
+        format!(
             "data_dir is an outdated copy and cannot be repaired from the other nodes. Restore the up-to-date data \
              directory. Alternatively, start this node with --join and an empty data directory, then run `raftyard \
              cluster replace {}`",
             cluster_state.own.node
-        ));
-    }
-
-    claim_of_other_cluster(cluster_state, own)
-        .or_else(|| call_of_later_member(cluster_state, own))
-        .or_else(|| witnesses.iter().find_map(|witness| objection(cluster_state, own, witness)))
+        )
+    })
 }
 
 /// A cluster that was bootstrapped from empty directories can learn only later that an existing cluster has its nodes.
@@ -81,8 +121,7 @@ fn claim_of_other_cluster(cluster_state: &ClusterState, own: &Topology) -> Optio
     Some(format!(
         "the cluster at {member} lists this node's address as its node {id}, but this node's data_dir or cluster.json \
          is not the one that node {id} used. Restore the original data directory. Alternatively, start this node with \
-         --join {member} and an empty data directory, then run `raftyard cluster replace {id}`. If this node should \
-         not belong to that cluster, stop that cluster or run `raftyard cluster remove {id}` against it"
+         --join {member} and an empty data directory, then run `raftyard cluster replace {id}`"
     ))
 }
 
@@ -123,7 +162,7 @@ fn objection(cluster_state: &ClusterState, own: &Topology, witness: &Witness) ->
     ))
 }
 
-/// Rejects a new member while a running member would bootstrap a second cluster after losing its data directory.
+/// Rejects a new member while a running member would serve alone after losing its data directory, or from an old copy.
 pub(super) fn check_growth(
     cluster_state: &ClusterState,
     topology: &Topology,
@@ -135,13 +174,19 @@ pub(super) fn check_growth(
 
     let lacks_witness = |Report { identity, .. }: &&Report| {
         let is_witness = |seed: &String| *seed != identity.address.clients.to_string() && addresses.contains(seed);
-        identity.founding.nodes.len() == 1 && !identity.join.iter().any(is_witness)
+        let needs_witness = match identity.founding.nodes.len() {
+            // With `join` and without `peers`, a node never bootstraps, but it serves from its old copies.
+            0 => topology.was_always_single_node(),
+            listed => listed == 1,
+        };
+        needs_witness && !identity.join.iter().any(is_witness)
     };
     match members().filter_map(|id| cluster_state.report(id)).find(lacks_witness) {
         None => Ok(()),
         Some(Report { node, .. }) => Err(format!(
-            "node {node} would create a new, empty cluster if it lost its data directory: restart node {node} with \
-             --join {} (the setting `join`) and its current --data-dir, keep both, and add the new node again",
+            "node {node} would serve alone from an empty data directory or an old copy, because its settings name no \
+             other member: restart node {node} with --join {} (the setting `join`) and its current --data-dir, keep \
+             both, and add the new node again",
             joining.address.clients
         )),
     }
@@ -222,6 +267,37 @@ mod tests {
     }
 
     #[test]
+    fn a_second_cluster_stays_stopped_when_the_node_that_contradicted_it_goes_silent() {
+        for members in [&[1][..], &[1, 2, 3]] {
+            let mut emptied = node(1, Some(topology(8, 1, members)));
+            emptied.has_started_empty = true;
+            let added = node(4, Some(topology(7, 2, &[1, 2, 3, 4])));
+
+            receive_report(&mut emptied, &added);
+            emptied.handle_report(added.own.identity.address.clients, Err(Failure::Unreachable(String::new())));
+            assert!(reason_not_to_serve(&emptied, &[]).is_some_and(|why| why.contains("the cluster at a:4")));
+
+            emptied.set_topology(topology(8, 2, members));
+            assert!(reason_not_to_serve(&emptied, &[]).is_some(), "a later epoch is still the second cluster");
+        }
+    }
+
+    #[test]
+    fn a_stored_contradiction_applies_until_the_right_files_are_restored() {
+        let (mut old_copy, second) = (node(1, Some(topology(7, 1, &[1]))), node(2, Some(topology(7, 2, &[1, 2]))));
+        old_copy.handle_sender(second.sender().expect("a member"), Instant::now());
+
+        let stops_after_restart = |restored| {
+            let mut restarted = node(1, Some(restored));
+            restarted.contradiction = current(&old_copy);
+            reason_not_to_serve(&restarted, &[]).is_some()
+        };
+        assert!(stops_after_restart(topology(7, 1, &[1])));
+        assert!(!stops_after_restart(topology(7, 2, &[1, 2])));
+        assert!(!stops_after_restart(topology(8, 1, &[1])));
+    }
+
+    #[test]
     fn a_copy_does_not_take_the_address_of_a_member_that_replies() {
         let shared = topology(7, 1, &[1, 2]);
         let (mut first, original, mut copy) =
@@ -241,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_grows_only_if_its_first_node_would_ask_another_member_before_it_bootstraps() {
+    fn a_cluster_grows_only_if_its_first_node_would_ask_another_member_before_it_serves() {
         let check = |initial_members: &[Id], join: &[&str]| {
             let single = topology(7, 1, &[1]);
             let mut first = node(1, Some(single.clone()));
@@ -250,8 +326,11 @@ mod tests {
             check_growth(&first, &single, &Identity::of_test(2))
         };
 
-        for join in [&[][..], &["a:1"], &["elsewhere:1"]] {
-            assert!(check(&[1], join).is_err_and(|why| why.contains("restart node 1 with --join a:2")), "{join:?}");
+        for initial_members in [&[][..], &[1]] {
+            for join in [&[][..], &["a:1"], &["elsewhere:1"]] {
+                let rejection = check(initial_members, join).expect_err("no witness");
+                assert!(rejection.contains("restart node 1 with --join a:2"), "{rejection}");
+            }
         }
         assert_eq!([check(&[1], &["a:2"]), check(&[], &["a:2"]), check(&[1, 2], &[])], [Ok(()), Ok(()), Ok(())]);
     }

@@ -1,7 +1,11 @@
 //! The file `cluster.json` in the data directory, which holds the node's identity and the newest topology that it
 //! knows. The node needs both before it can open its groups. The first line is the record, and the second line is its
 //! CRC32C.
+//!
+//! The file `contradiction.json` exists only while the node must not serve its data. It is separate, so that the
+//! operator can delete it.
 
+use super::contradiction::Contradiction;
 use super::random;
 use super::topology::{INCREMENTAL_LEVEL, Id, LEVEL, Topology};
 use crate::address::Ports;
@@ -17,6 +21,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 const FILE: &str = "cluster.json";
+pub(super) const CONTRADICTION_FILE: &str = "contradiction.json";
 const FORMAT: u32 = 1;
 /// The format of a record whose cluster has been resharded.
 const FORMAT_RESHARDED: u32 = 2;
@@ -119,6 +124,24 @@ impl DataDir {
         let json = serde_json::to_string(&Record { format, ..record.clone() }).expect("plain data");
         let (path, text) = (self.path.join(FILE), format!("{json}\n{}\n", crc32c::crc32c(json.as_bytes())));
         files::replace(&path, text.as_bytes()).map_err(failed(&path))
+    }
+
+    pub(super) fn load_contradiction(&self) -> Result<Option<Contradiction>, ServeError> {
+        let path = self.path.join(CONTRADICTION_FILE);
+        match fs::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            read => read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).map(Some).map_err(failed(&path)),
+        }
+    }
+
+    pub(super) fn save_contradiction(&self, contradiction: Option<&Contradiction>) -> Result<(), ServeError> {
+        let path = self.path.join(CONTRADICTION_FILE);
+        let saved = match contradiction {
+            Some(contradiction) => files::replace(&path, &serde_json::to_vec(contradiction).expect("plain data")),
+            None if path.exists() => files::remove(&path),
+            None => Ok(()),
+        };
+        saved.map_err(failed(&path))
     }
 
     /// Deletes logs that were opened under an id that the cluster never accepted from this directory.

@@ -90,6 +90,8 @@ pub(super) struct Membership {
     may_have_groups: AtomicBool,
     /// The record that is currently stored in the data directory.
     saved: tokio::sync::Mutex<Record>,
+    /// The contradiction that is currently stored in the data directory.
+    saved_contradiction: Mutex<Option<contradiction::Contradiction>>,
     cluster_state: Mutex<ClusterState>,
     access: Mutex<Access>,
     node: Mutex<Weak<Node>>,

@@ -51,7 +51,11 @@ impl Membership {
     ) -> Result<Arc<Membership>, ServeError> {
         let (record, inherited) = data_dir.load()?;
         check_settings(options, &nodes, &record)?;
-        let cluster_state = ClusterState::new(identity(options, &nodes, &record)?, &record, Instant::now());
+
+        let contradiction = data_dir.load_contradiction()?;
+        let mut cluster_state = ClusterState::new(identity(options, &nodes, &record)?, &record, Instant::now());
+        cluster_state.contradiction.clone_from(&contradiction);
+
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(ServeError::System)?;
         let membership = Arc::new(Membership {
             nodes,
@@ -63,6 +67,7 @@ impl Membership {
             data_dir,
             inherited,
             saved: record.into(),
+            saved_contradiction: contradiction.into(),
             boundary: Arc::clone(&cluster_state.boundary),
             cluster_state: Mutex::new(cluster_state),
             access: Mutex::new(access),
@@ -87,7 +92,9 @@ impl Membership {
     /// Obtains an id under which this node may be opened.
     pub(crate) fn admit(self: &Arc<Self>) -> Result<Progress, ServeError> {
         if self.topology().is_some() {
-            return Ok(self.reason_not_to_serve().map_or(Progress::Done, Progress::Waiting));
+            let reason = self.reason_not_to_serve();
+            self.save_contradiction();
+            return Ok(reason.map_or(Progress::Done, Progress::Waiting));
         }
         if self.may_have_groups.load(Ordering::Relaxed) {
             return if self.nodes.initial_members.is_empty() { Err(ServeError::NotEmpty) } else { Ok(Progress::Done) };
@@ -96,6 +103,20 @@ impl Membership {
         match admission {
             Admission::Wait(reason) => Ok(Progress::Waiting(reason)),
             Admission::Member(node, topology) => self.become_member(node, topology).map(|()| Progress::Done),
+        }
+    }
+
+    /// A failure is not fatal, because a restart would forget the contradiction. The next call tries again.
+    fn save_contradiction(&self) {
+        let current = contradiction::current(&self.cluster_state());
+        let mut saved = lock(&self.saved_contradiction);
+        if current == *saved {
+            return;
+        }
+
+        match self.data_dir.save_contradiction(current.as_ref()) {
+            Ok(()) => *saved = current,
+            Err(error) => tracing::warn!(target: LOG_TARGET, "{error}"),
         }
     }
 

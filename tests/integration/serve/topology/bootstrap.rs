@@ -94,6 +94,36 @@ fn a_rolled_back_or_wiped_first_node_waits_for_the_node_in_its_settings() {
 }
 
 #[test]
+fn a_contradicted_node_stays_stopped_after_a_restart_without_its_peers() {
+    let mut cluster = start_single_node_with_copy();
+    let joined = cluster.start_joining_node();
+    grow(&mut cluster, joined);
+    cluster.flags[0].pop().expect("the flag `join`");
+
+    let assert_stays_stopped = |cluster: &mut Cluster, reason: &str| {
+        cluster.start_node(0);
+        cluster.wait_for_clusterdown(0, reason);
+        cluster.kill(3);
+        cluster.kill(0);
+        cluster.start_node(0);
+        cluster.wait_for_clusterdown(0, reason);
+    };
+
+    cluster.kill(0);
+    cluster.copy_directory(0, true);
+    assert_stays_stopped(&mut cluster, "outdated copy");
+
+    cluster.wipe(0);
+    cluster.start_node(3);
+    assert_stays_stopped(&mut cluster, "lists this node's address");
+
+    cluster.kill(0);
+    std::fs::remove_file(cluster.dir().join("raftyard-1/contradiction.json")).expect("the file exists");
+    cluster.start_node(0);
+    cluster.write_keys();
+}
+
+#[test]
 fn the_only_member_does_not_wait_for_a_node_that_it_has_removed() {
     let mut cluster = start_single_node_with_copy();
     let joined = cluster.start_joining_node();
