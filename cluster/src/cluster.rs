@@ -539,12 +539,16 @@ impl Cluster {
     ///
     /// # Errors
     /// Returns a [`Rejection`] if `old` is running, if the id `new` was used before, if the cluster has fewer nodes
-    /// than replicas, or if it has no identity yet. After any other error, repeat the call.
+    /// than replicas, if it has no identity yet, or while a member lists only itself in `initial_nodes`. After any
+    /// other error, repeat the call.
     pub fn replace_node(&self, old: NodeId, new: NodeId) -> Operation<Result<(), OperationError>> {
         let parts = self.parts.clone();
         let change = format!("replace node {old} with node {new}");
 
-        logged(change, async move { replacing::replace_node(&parts.catalog, &parts.naming, old, new).await })
+        logged(change, async move {
+            let check_addition = parts.bootstrap.check_addition(new);
+            replacing::replace_node(&parts.catalog, &parts.naming, old, new, check_addition).await
+        })
     }
 
     /// Starts to move leaders and replicas away from a node, without removing it. It keeps the replicas that no other

@@ -20,12 +20,13 @@ use raftyard_node::settings::HostPort;
 /// The catalog's leader lists a name's address again if it finds that address free between two steps.
 const ATTEMPTS_MAX: usize = 5;
 
-/// A repeated call completes an interrupted call.
+/// A repeated call completes an interrupted call. `check_addition` runs if the request is otherwise valid.
 pub(crate) async fn replace_node(
     catalog: &CatalogClient,
     naming: &Naming,
     old: NodeId,
     new: NodeId,
+    check_addition: impl Future<Output = Result<(), OperationError>>,
 ) -> Result<(), OperationError> {
     let head = current_head(catalog).await?;
     if head.removed.contains(&old) && head.is_staying(new) {
@@ -43,6 +44,7 @@ pub(crate) async fn replace_node(
         return Err(Rejection::TooFewNodes { nodes, replicas: head.replicas }.into());
     }
 
+    check_addition.await?;
     add_successor(catalog, naming, old, spec).await?;
     catalog.command_and_wait(&Command::Node(NodeChange::SetState(old, NodeState::Leaving))).await
 }

@@ -112,6 +112,31 @@ fn no_node_is_added_while_the_first_node_would_create_a_cluster_from_an_empty_di
 }
 
 #[test]
+fn no_node_is_replaced_while_the_first_node_would_create_a_cluster_from_an_empty_directory() {
+    let simulation = Simulation::default();
+    let (nodes, stores) = simulation.open_all(3, &config(3, ""));
+    simulation.settled(&nodes[0], "the start", |_| true);
+
+    let restart_first = |config: ClusterConfig| {
+        simulation.kill(1);
+        let first = simulation.open(1, &config, &stores[0]);
+        simulation.wait_until("node 1 has returned", || first.status().wait_on(&simulation).is_ok());
+        first
+    };
+    let replace = |node: &Cluster| node.replace_node(NodeId(3), NodeId(4)).wait_on(&simulation);
+
+    let first = restart_first(config(1, ""));
+    simulation.settled(&nodes[1], "node 1 is alive", |_| true);
+    simulation.kill(3);
+
+    for node in [&first, &nodes[1]] {
+        let error = replace(node).unwrap_err().to_string();
+        assert!(error.starts_with("node 1 would create"), "{error}");
+    }
+    replace(&restart_first(join_config(&[1, 2, 3]))).unwrap();
+}
+
+#[test]
 fn a_node_does_not_join_a_cluster_that_its_settings_do_not_name() {
     let network = TestCluster::new(3);
     let first = open_bootstrapped(&network, 1, &config(1, "")).0.remove(0);
