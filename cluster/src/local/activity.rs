@@ -56,6 +56,10 @@ pub(crate) struct Activities {
     /// The groups that the current sweep has not measured yet, and the fraction of a group that is due.
     unswept: Vec<GroupId>,
     sweep_due: f64,
+    /// The replicas whose keys wait for a search for other copies, and those for which the search has succeeded. Each
+    /// value is the generation of the snapshot that would drop the keys.
+    wanted_searches: FxHashMap<GroupId, u64>,
+    found_copies: FxHashMap<GroupId, u64>,
     woken: BTreeSet<GroupId>,
     controller: Option<Waker>,
     /// One channel for each group whose election a request awaits. Nothing is sent: dropping a sender wakes all receivers.
@@ -182,6 +186,25 @@ impl Activities {
         self.groups.entry(group).and_modify(|activity| activity.snapshots_from = until);
     }
 
+    /// Returns whether the controller has found other copies of a replica's keys, which a snapshot with this
+    /// generation would drop. Otherwise asks it to search for them.
+    pub(super) fn require_other_copies(&mut self, group: GroupId, generation: u64) -> bool {
+        let are_found = self.found_copies.get(&group) == Some(&generation);
+        if !are_found {
+            self.wanted_searches.insert(group, generation);
+            self.wake(group);
+        }
+        are_found
+    }
+
+    pub(crate) fn take_wanted_search(&mut self, group: GroupId) -> Option<u64> {
+        self.wanted_searches.remove(&group)
+    }
+
+    pub(crate) fn note_other_copies(&mut self, group: GroupId, generation: u64) {
+        self.found_copies.insert(group, generation);
+    }
+
     /// Returns the number of requests since the start, and the bytes that they have written.
     pub(crate) fn totals(&mut self) -> (u64, u64) {
         self.catch_up();
@@ -251,6 +274,8 @@ impl Activities {
     /// The node may open a replacement while the controller deletes the data of its predecessor. The controller must keep watching
     /// that replica, or it would never be removed.
     pub(super) fn note_deleted(&mut self, group: GroupId) {
+        self.found_copies.remove(&group);
+
         if let Some(activity) = self.groups.get_mut(&group).filter(|activity| activity.is_open) {
             activity.has_data = false;
             return self.wake(group);

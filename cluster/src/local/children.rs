@@ -3,6 +3,9 @@
 //! This node may have acknowledged a split that it has not applied, and may have the only copy of the child's keys that is left. The
 //! keys therefore stay until each of their partitions that has a member here is seen to have a leader. A node without a catalog
 //! does not learn of those partitions, and does not wait.
+//!
+//! If a partition has moved away, this node sees no leader of it. A snapshot then waits until a running node has
+//! confirmed a sound copy.
 
 use super::Local;
 use crate::partition::Phase;
@@ -30,6 +33,14 @@ impl Local {
         is_merged_away && self.owners_have_leaders(&source, target)
     }
 
+    /// Whether a snapshot may drop those keys of the replica of `group` whose partitions have no member here.
+    pub(super) fn may_drop_moved_keys(&self, group: GroupId, snapshot: &Descriptor) -> bool {
+        let Some(stored) = self.guarded(group) else { return true };
+        let have_stayed = self.all_owners(&stored, |owner, has_member| has_member || owner == snapshot.group);
+
+        have_stayed || self.activities().require_other_copies(group, snapshot.generation)
+    }
+
     /// Whether the routes show that a merge has committed. A later split may have returned the target to its old range, but then it
     /// has another neighbour.
     fn is_absorbed(&self, source: &Descriptor, target: GroupId) -> bool {
@@ -49,6 +60,13 @@ impl Local {
     /// Whether the current owners of a local partition's keys have leaders, as far as they have members here. `lagging` is exempt,
     /// because the leader never contacts an obsolete replica again.
     fn owners_have_leaders(&self, stored: &Descriptor, lagging: GroupId) -> bool {
+        let has_leader = |owner| self.activities().get(owner).has_leader;
+        self.all_owners(stored, |owner, has_member| owner == lagging || !has_member || has_leader(owner))
+    }
+
+    /// Whether the routes have all current owners of a local partition's keys, and each meets a condition. The
+    /// condition also receives whether the owner has a member here.
+    fn all_owners(&self, stored: &Descriptor, holds: impl Fn(GroupId, bool) -> bool) -> bool {
         let mut next = Some(stored.range.start.clone());
         while let Some(key) = next.filter(|key| stored.range.contains(key)) {
             let routes = self.routes();
@@ -56,10 +74,7 @@ impl Local {
                 return false;
             };
             drop(routes);
-            if owner.group != lagging
-                && destination.nodes.contains(&self.own)
-                && !self.activities().get(owner.group).has_leader
-            {
+            if !holds(owner.group, destination.nodes.contains(&self.own)) {
                 return false;
             }
             next = owner.range.end;

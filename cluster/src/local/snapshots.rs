@@ -132,12 +132,15 @@ fn may_drop_keys_after(local: &Local, record: &Record) -> bool {
         local.hosted(*group).is_some_and(|own| own.record.descriptor.range.end.as_ref().is_none_or(|own| own > end))
     };
     let sources = absorbed_sources(&local.table(), record);
-    (!loses_keys(&record.group()) || local.may_drop_children(record.group()))
-        && sources
-            .into_iter()
-            .flatten()
-            .filter(loses_keys)
-            .all(|source| local.may_drop_absorbed(source, record.group()))
+    let mut losers = [Some(record.group())].into_iter().chain(sources).flatten().filter(loses_keys);
+
+    losers.all(|group| {
+        let is_own = group == record.group();
+        let have_leaders =
+            if is_own { local.may_drop_children(group) } else { local.may_drop_absorbed(group, record.group()) };
+
+        have_leaders && local.may_drop_moved_keys(group, &record.descriptor)
+    })
 }
 
 /// The sources that the installation of a snapshot marks as merged, from left to right.

@@ -40,6 +40,8 @@ pub(crate) struct Faults {
     pub(crate) misreports_writes: bool,
     pub(crate) has_short_snapshots: bool,
     pub(crate) stalls_restores: bool,
+    /// The store accepts only the snapshots of the partition that has [`KEY`].
+    pub(crate) rejects_other_snapshots: bool,
     pub(crate) lacks_checksums: bool,
     pub(crate) lacks_scans: bool,
     pub(crate) scans_only_forwards: bool,
@@ -269,6 +271,9 @@ impl PartitionStore for CorruptibleStore {
 
     fn restore(&self, range: &KeyRange) -> io::Result<Box<dyn PartitionSink>> {
         wait_until("the stall has ended", || !self.faults().stalls_restores);
+        if self.faults().rejects_other_snapshots && !range.contains(KEY.as_bytes()) {
+            return Err(io::Error::other("cannot create a file"));
+        }
         self.inner.restore(range)
     }
 

@@ -6,7 +6,7 @@ use crate::simulated::{Driver, WaitOn};
 use crate::{config, route, spec};
 use futures_lite::future::{block_on, poll_once};
 use raftyard_cluster::QuarantineReason::{Corrupt, Disputed, Unreadable};
-use raftyard_cluster::{Descriptor, PartitionProblem, PartitionedNode, ProblemKind};
+use raftyard_cluster::{Descriptor, PartitionProblem, PartitionedNode, ProblemKind, SharedSettings};
 use raftyard_node::NodeId;
 use std::time::Duration;
 
@@ -213,6 +213,46 @@ fn an_unreadable_replica_is_found_although_the_other_voters_are_disputed() {
     fixture.store(3).faults().error = Some(plain_error);
     fixture.start(3);
     fixture.expect_quarantined(&[(1, Disputed), (2, Disputed), (3, Unreadable)]);
+}
+
+#[test]
+fn a_snapshot_that_skips_a_split_keeps_the_last_sound_copy_of_a_child_that_has_moved() {
+    let mut fixture = Fixture::simulated(3);
+    fixture.stop(3);
+    let (parent, child) = fixture.node(1).split(&route(fixture.node(1), KEY), "m").wait_on(&fixture).unwrap();
+
+    for id in [1, 2] {
+        let group = fixture.node(id).node().group(parent.group());
+        fixture.wait_until("the split", || fixture.node(id).local_partitions().len() == 2);
+
+        let applied = group.status().wait_on(&fixture).unwrap().applied_index;
+        fixture.wait_until("the log is compacted", || group.compact(applied).wait_on(&fixture).is_ok());
+    }
+
+    // Node 3 returns when only the child has been repaired.
+    fixture.store(4).faults().rejects_other_snapshots = true;
+    fixture.start(4);
+    fixture.node(1).add_node(spec(4)).wait_on(&fixture).unwrap();
+
+    let shorten = |settings: &mut SharedSettings| settings.down_after = Duration::from_secs(2);
+    fixture.node(1).change_settings(shorten).wait_on(&fixture).unwrap();
+    fixture.wait_until("the child has moved", || {
+        let status = fixture.node(1).status().wait_on(&fixture);
+        status.is_ok_and(|status| status.partitions.last().unwrap().members.member_on(NodeId(3)).is_none())
+    });
+
+    let set_error = |fixture: &Fixture, error| [1, 2, 4].map(|id| fixture.store(id).faults().error = error);
+    set_error(&fixture, Some(corruption));
+    fixture.node(1).read(KEY, "").wait_on(&fixture).unwrap_err();
+    fixture.expect_quarantined(&[(1, Corrupt), (2, Corrupt), (4, Corrupt)]);
+
+    fixture.start(3);
+    fixture.simulation().run_for(Duration::from_secs(5));
+    assert_eq!(fixture.value_on(3), "x");
+
+    set_error(&fixture, None);
+    fixture.node(1).trust_replica(&child, NodeId(1)).wait_on(&fixture).unwrap();
+    fixture.wait_until("node 3 has the snapshot", || fixture.node(3).local_partitions().contains(&parent));
 }
 
 /// Stops a follower, and makes sure that it needs a snapshot of node 1.

@@ -98,6 +98,13 @@ impl Replicas {
             return Work::Pending;
         }
 
+        let wanted_search = local.activities().take_wanted_search(group);
+        if let Some(generation) = wanted_search
+            && self.auditor.has_other_copies(group).await
+        {
+            local.activities().note_other_copies(group, generation);
+        }
+
         let hosted = local.hosted(group);
         if hosted.as_ref().is_some_and(|hosted| hosted.is_detached || hosted.record.phase == Phase::Merged) {
             self.note_missing(group, false);
