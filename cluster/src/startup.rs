@@ -79,6 +79,8 @@ pub struct PreparedCluster {
     pub(crate) former_peers: Option<BTreeSet<NodeId>>,
     /// The nodes that must reply before this node opens its replicas.
     pub(crate) awaited: Names,
+    /// The node that has shown before this start that the directories are an old copy.
+    pub(crate) witness: Option<NodeId>,
 }
 
 impl PreparedCluster {
@@ -90,7 +92,7 @@ impl PreparedCluster {
         store: impl PartitionStore,
     ) -> Result<PreparedCluster, OpenError> {
         config.validate().map_err(OpenError::Config)?;
-        let (local, Remembered { mut seen_head, seen_names, metadata, is_recovered }) =
+        let (local, Remembered { mut seen_head, seen_names, metadata, is_recovered, witness }) =
             Local::load(setup.id, true, Box::new(store))?;
         local.limit_pages(setup.entry_bytes_max);
 
@@ -149,7 +151,7 @@ impl PreparedCluster {
 
         let awaited = seen_head.as_ref().map(|head| awaited_nodes(&setup, &config, head, &addresses));
         let awaited = awaited.unwrap_or_default();
-        local.set_suspended(!awaited.is_empty());
+        local.set_suspended(!awaited.is_empty() || witness.is_some());
         local.set_listed(seen_head.as_ref().is_some_and(|head| head.knows(setup.id)));
 
         if config.creates_alone(setup.id) && seen_head.as_ref().is_some_and(|head| head.nodes.len() > 1) {
@@ -167,6 +169,7 @@ impl PreparedCluster {
             may_be_lost,
             former_peers: None,
             awaited,
+            witness,
         })
     }
 

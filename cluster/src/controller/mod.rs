@@ -120,7 +120,17 @@ pub(crate) fn for_cluster(
 ) -> (Handles, BoxFuture<()>) {
     prepare_router(router, &prepared);
     let PreparedCluster {
-        local, config, setup, addresses, supported, seen_head, metadata, former_peers, awaited, ..
+        local,
+        config,
+        setup,
+        addresses,
+        supported,
+        seen_head,
+        metadata,
+        former_peers,
+        awaited,
+        witness,
+        ..
     } = prepared;
     let policy_interval = config.policy_interval;
     let initial_nodes = config.initial_nodes.iter().map(|node| node.id).collect();
@@ -173,7 +183,7 @@ pub(crate) fn for_cluster(
             bootstrap.run(&warnings).await;
 
             let follow = join(follower.run(&watchdog), writer.run(&warnings));
-            OldCopyGuard::new(&bootstrap).run(awaited, &warnings, follow).await;
+            OldCopyGuard::new(&bootstrap).run(awaited, witness, &warnings, follow).await;
         };
         let balancing = core_mover::balance_cores(&catalog, policy_interval);
         let measuring = join3(splitter.measure_load(policy_interval), watchdog.run(), balancing);

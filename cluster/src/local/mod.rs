@@ -126,6 +126,8 @@ pub(crate) struct Remembered {
     pub(crate) seen_names: NameTexts,
     pub(crate) metadata: NodeMetadata,
     pub(crate) is_recovered: bool,
+    /// The node that has shown that the store is an old copy.
+    pub(crate) witness: Option<NodeId>,
 }
 
 impl Local {
@@ -224,6 +226,7 @@ impl Local {
                 seen_names: loaded.seen_names,
                 metadata: loaded.metadata,
                 is_recovered,
+                witness: loaded.witness,
             },
         ))
     }

@@ -64,6 +64,8 @@ pub(crate) enum Key {
     Journal(u64),
     /// `()`. A recovery has banned this node. The log records that too, but at an unknown later time.
     Banned(NodeId),
+    /// `NodeId`. That node has shown that this store is an old copy. The record belongs to format 4.
+    Witness,
 }
 
 #[derive(Default)]
@@ -79,6 +81,7 @@ pub(crate) struct Loaded {
     pub(crate) seen_names: NameTexts,
     pub(crate) recovery: Option<u32>,
     pub(super) banned: Vec<NodeId>,
+    pub(super) witness: Option<NodeId>,
     pub(crate) metadata: NodeMetadata,
     pub(super) is_replayed: bool,
 }
@@ -114,6 +117,7 @@ pub(crate) fn load(records: Vec<(Bytes, Bytes)>) -> io::Result<Loaded> {
                 loaded.seen_names = names.unwrap_or_default();
             }
             Key::Banned(node) => loaded.banned.push(node),
+            Key::Witness => loaded.witness = Some(decode(&value)?),
             Key::Replayed => loaded.is_replayed = true,
             Key::NodeMetadata => {
                 loaded.metadata = decode(&value)?;

@@ -453,6 +453,11 @@ impl<'a> Transaction<'a> {
         self.records.insert(Key::Banned(node), Some(encode(&())));
     }
 
+    /// Stores or forgets the node that has shown a newer history than this store has.
+    pub(crate) fn store_witness(&mut self, node: Option<NodeId>) {
+        self.records.insert(Key::Witness, node.as_ref().map(encode));
+    }
+
     pub(super) fn mark_replayed(&mut self) {
         self.records.insert(Key::Replayed, Some(encode(&())));
     }

@@ -65,6 +65,12 @@ impl Hosts {
         Cluster::open(builder, config.clone(), self.stores[directories].clone())
     }
 
+    fn open_emptied(&mut self, id: usize, config: &ClusterConfig) -> Cluster {
+        std::fs::remove_dir_all(self.root.path().join(id.to_string())).unwrap();
+        self.stores[id] = MemoryStore::default();
+        self.open(id, config).unwrap()
+    }
+
     /// Starts three nodes, and adds the two empty nodes to the cluster.
     fn grow(&self, config: &ClusterConfig) -> [Cluster; 3] {
         let nodes = [1, 2, 3].map(|id| self.open(id, config).unwrap());
@@ -124,6 +130,41 @@ fn an_old_copy_whose_settings_name_no_peer_stops_when_a_member_dials_it() {
 
     assert_serves_nothing(&copy);
     assert_eq!(second.read("a", "").wait().unwrap(), "old+new");
+}
+
+#[test]
+fn a_stopped_old_copy_serves_again_only_when_its_witness_has_replied_that_it_is_empty() {
+    let mut hosts = Hosts::new();
+    let config = hosts.joining(&[1]);
+    let [first, second, third] = hosts.grow(&config);
+    [first, third].into_iter().for_each(|node| node.shutdown().unwrap());
+
+    let copy = hosts.open(COPY, &config).unwrap();
+    explains(&copy, "node 2 has a newer history");
+    [copy, second].into_iter().for_each(|node| node.shutdown().unwrap());
+
+    // Node 3 is not the witness, so its reply proves nothing.
+    let _third = hosts.open_emptied(3, &config);
+    for config in [config.clone(), hosts.joining(&[1, 3])] {
+        let error = match hosts.open(COPY, &config) {
+            Ok(copy) => {
+                assert_serves_nothing(&copy);
+                explains(&copy, "node 2 has a newer history");
+                copy.shutdown().unwrap();
+                continue;
+            }
+            Err(error) => error.to_string(),
+        };
+        assert!(error.contains("node 2 has a newer history"), "{error}");
+    }
+
+    // The second start shows that the node has forgotten the witness.
+    let _second = hosts.open_emptied(2, &config);
+    for config in [hosts.joining(&[1, 2]), config] {
+        let copy = hosts.open(COPY, &config).unwrap();
+        assert_eq!(copy.read("a", "").wait().unwrap(), "old");
+        copy.shutdown().unwrap();
+    }
 }
 
 #[test]

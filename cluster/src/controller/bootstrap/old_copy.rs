@@ -3,12 +3,16 @@
 //! The transport detects most old copies, but only when the node needs a peer. The only voter of a catalog needs none,
 //! so it asks the nodes in its settings before it opens a replica. Afterwards, every node compares its catalog with
 //! what the members that contact it know. This module never deletes data, because the copy may be the last one.
+//!
+//! A node that shows a newer history is a *witness*. The only voter stores its witness, because it would otherwise
+//! serve after each restart until the next contact.
 
 use super::Bootstrap;
 use crate::catalog::{BootstrapPlan, CATALOG, Head};
 use crate::config::{FRESH_FOR, NodeSpec};
 use crate::controller::messages::{Intent, Introduction};
 use crate::controller::warnings::Warnings;
+use crate::local::Transaction;
 use crate::lock::lock;
 use crate::names::Names;
 use crate::router::Membership;
@@ -49,35 +53,49 @@ impl OldCopyGuard {
 
     /// Runs `follow`, which follows the catalog, unless or until a member shows a newer history. An old copy must not
     /// store a newer catalog, because its next start would then trust its outdated replicas.
-    pub(in crate::controller) async fn run(&self, awaited: Names, warnings: &Warnings, follow: impl Future) {
-        let mut newer = self.ask_awaited_nodes(awaited, warnings).await;
+    pub(in crate::controller) async fn run(
+        &self,
+        awaited: Names,
+        stored_witness: Option<NodeId>,
+        warnings: &Warnings,
+        follow: impl Future,
+    ) {
+        let mut witness = None;
+        if !awaited.is_empty() || stored_witness.is_some() {
+            witness = self.ask_awaited_nodes(awaited, stored_witness, warnings).await;
+            if witness.is_none() {
+                self.end_suspension(stored_witness, warnings).await;
+            }
+        }
 
-        if newer.is_none() {
+        if witness.is_none() {
             let following = async {
                 follow.await;
                 None
             };
-            newer = futures_lite::future::or(following, async { Some(self.watch_members().await) }).await;
+            witness = futures_lite::future::or(following, async { Some(self.watch_members().await) }).await;
         }
 
-        if let Some(witness) = newer {
-            self.stop_serving(&witness).await;
+        if let Some(witness) = witness {
+            self.stop_serving(witness, warnings).await;
         }
     }
 
-    /// Ends the node's suspension when all `awaited` nodes have replied. Returns early with a description of a node
-    /// that has a newer history.
-    async fn ask_awaited_nodes(&self, mut awaited: Names, warnings: &Warnings) -> Option<String> {
+    /// Waits until all `awaited` nodes have replied, and returns a node that has a newer history. A stored witness
+    /// counts as such a node unless it is among those that have replied.
+    async fn ask_awaited_nodes(
+        &self,
+        mut awaited: Names,
+        mut witness: Option<NodeId>,
+        warnings: &Warnings,
+    ) -> Option<NodeId> {
         let Bootstrap { catalog, addresses, .. } = &*self.bootstrap;
         let router = catalog.router();
-        if awaited.is_empty() {
-            return None;
-        }
 
         let started = router.now();
-        let lone = self.lone_catalog().await;
+        let lone = self.lone_catalog().await?;
 
-        while let Some((lone, (node, address))) = lone.as_ref().zip(awaited.first_key_value()) {
+        while let Some((node, address)) = awaited.first_key_value() {
             let reason = self.explain_wait(*node, address);
             if router.now().saturating_sub(started) >= router.poll_interval() * FRESH_FOR / 4 {
                 warnings.log(&reason);
@@ -85,12 +103,12 @@ impl OldCopyGuard {
             router.note_membership(Membership::Waiting(reason));
 
             addresses.set_awaited(awaited.clone());
-            let testimonies = join_all(awaited.keys().map(|node| self.ask(*node, lone))).await;
+            let testimonies = join_all(awaited.keys().map(|node| self.ask(*node, &lone, witness == Some(*node)))).await;
 
             for ((node, address), testimony) in std::mem::take(&mut awaited).into_iter().zip(testimonies) {
                 match testimony {
-                    Testimony::Harmless => {}
-                    Testimony::Newer => return Some(format!("node {node} at {address}")),
+                    Testimony::Harmless => witness = witness.filter(|witness| *witness != node),
+                    Testimony::Newer => return Some(node),
                     Testimony::OtherId(other) => drop(awaited.insert(other, address)),
                     Testimony::Silent => drop(awaited.insert(node, address)),
                 }
@@ -99,13 +117,32 @@ impl OldCopyGuard {
         }
 
         addresses.set_awaited(Names::new());
+        witness
+    }
+
+    async fn end_suspension(&self, stored_witness: Option<NodeId>, warnings: &Warnings) {
+        let router = self.bootstrap.catalog.router();
+        while stored_witness.is_some() && !self.store_witness(None, warnings).await {
+            router.sleep(router.poll_interval()).await;
+        }
+
         router.local().set_suspended(false);
         router.note_membership(Membership::OutOfContact);
 
         let mut activities = router.local().activities();
         let groups: Vec<_> = activities.groups().collect();
         groups.into_iter().for_each(|group| activities.wake(group));
-        None
+    }
+
+    /// Returns whether the write has succeeded.
+    async fn store_witness(&self, witness: Option<NodeId>, warnings: &Warnings) -> bool {
+        let store = move |transaction: &mut Transaction<'_>| {
+            transaction.store_witness(witness);
+            Ok(())
+        };
+
+        let result = self.bootstrap.catalog.router().unblock(move |local| local.write_durably(store)).await;
+        result.inspect_err(|error| warnings.log(&format!("cannot store whether this is an old copy: {error}"))).is_ok()
     }
 
     /// Returns `None` if the log has further voters. Only the store is old then, and it catches up like any other.
@@ -131,13 +168,17 @@ impl OldCopyGuard {
         Some(LoneCatalog { head, configured_at })
     }
 
-    async fn ask(&self, node: NodeId, lone: &LoneCatalog) -> Testimony {
+    async fn ask(&self, node: NodeId, lone: &LoneCatalog, is_witness: bool) -> Testimony {
         let local = self.bootstrap.catalog.router().local();
 
         if let Ok(reply) = self.bootstrap.send_greeting(node, &self.question(lone)).await {
             let has_same_identity = reply.identity.is_some() && reply.identity == local.identity();
             let is_newer = |head: &Head| {
-                (has_same_identity || head.descends_from(&lone.head)) && head.members.index > lone.configured_at
+                // The witness may have shown changes of the catalog that have left its configuration alone.
+                let still_knows_more = is_witness && (head.version > lone.head.version || !lone.head.knows(node));
+                let knows_more = still_knows_more || head.members.index > lone.configured_at;
+
+                knows_more && (has_same_identity || head.descends_from(&lone.head))
             };
             return if reply.head.as_ref().is_some_and(is_newer) { Testimony::Newer } else { Testimony::Harmless };
         }
@@ -184,8 +225,8 @@ impl OldCopyGuard {
         )
     }
 
-    /// Resolves to a description of a member that knows more than the catalog that this node follows.
-    async fn watch_members(&self) -> String {
+    /// Resolves to a member that knows more than the catalog that this node follows.
+    async fn watch_members(&self) -> NodeId {
         let catalog = &self.bootstrap.catalog;
         let router = catalog.router();
 
@@ -196,8 +237,7 @@ impl OldCopyGuard {
             let greeted = *lock(&self.bootstrap.newest_greeting);
             let find_newer = |head: &Head| {
                 // A handshake is not confirmed, and may come from a copy. It counts only if no peer vouches for this node.
-                let is_alone = head.members.configuration.voters().all(|voter| voter.node == router.node_id());
-                let unknown = met.iter().copied().find(|node| is_alone && !head.knows(*node));
+                let unknown = met.iter().copied().find(|node| self.is_only_voter(head) && !head.knows(*node));
                 unknown.or(greeted.filter(|(version, _)| *version > head.version).map(|(_, node)| node))
             };
 
@@ -207,27 +247,39 @@ impl OldCopyGuard {
                 && catalog.is_current()
                 && let Ok(Some(node)) = catalog.with_current_view(|_, head| find_newer(head)).await
             {
-                return format!("node {node}");
+                return node;
             }
         }
     }
 
-    /// Rejects all requests until the node restarts, and closes the replicas, which other nodes could still use.
-    async fn stop_serving(&self, witness: &str) {
-        let router = self.bootstrap.catalog.router();
-        let own = router.node_id();
-        let reason = format!(
-            "node {own} runs on an old copy of its directories, because {witness} has a newer history of the cluster; \
-             mount the current volumes, or start the node empty under a new id and run `replace {own} NEW`"
-        );
+    fn is_only_voter(&self, head: &Head) -> bool {
+        let own = self.bootstrap.catalog.router().node_id();
+        head.members.configuration.voters().all(|voter| voter.node == own)
+    }
 
-        router.local().set_suspended(true);
-        self.bootstrap.conflicts.set_outdated(reason.clone());
-        router.note_membership(Membership::Refused(reason));
+    /// Closes the replicas, which other nodes could still use, and rejects all requests.
+    async fn stop_serving(&self, witness: NodeId, warnings: &Warnings) {
+        let catalog = &self.bootstrap.catalog;
+        let router = catalog.router();
+        let own = router.node_id();
 
         // A replica that is being restarted cannot be closed, but it fails to open.
+        router.local().set_suspended(true);
         for status in router.node().statuses().await.unwrap_or_default() {
             let _ = router.node().close_group(status.group).await;
         }
+
+        // The write precedes the refusal, on which the program may exit.
+        let is_only_voter = catalog.view().head.as_ref().is_some_and(|head| self.is_only_voter(head));
+        if is_only_voter {
+            self.store_witness(Some(witness), warnings).await;
+        }
+
+        let reason = format!(
+            "node {own} runs on an old copy of its directories, because node {witness} has a newer history of the \
+             cluster; mount the current volumes, or start the node empty under a new id and run `replace {own} NEW`"
+        );
+        self.bootstrap.conflicts.set_outdated(reason.clone());
+        router.note_membership(Membership::Refused(reason));
     }
 }
