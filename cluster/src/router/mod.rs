@@ -325,7 +325,7 @@ impl Router {
             if self.local.with_route(key, |_| ()).is_none() {
                 attempts.pause(retries::no_route()).await?;
             } else if self.is_manifest_imminent() {
-                let problem = Problem::new(Cause::NotReady, "the new cluster is about to get its identity");
+                let problem = Problem::new(Cause::NotReady, "this node does not know the cluster's identity yet");
                 attempts.pause_without_refresh(problem).await?;
             } else {
                 break;
