@@ -1,6 +1,7 @@
 //! A state machine that reports when it applied each command.
 
-use raftyard::{Base, Bytes, Commands, Responses, SnapshotSink, SnapshotSource, StateMachine};
+use raftyard::machine::{Base, SnapshotSink, SnapshotSource};
+use raftyard::{Bytes, Commands, Responses, StateMachine};
 use std::io;
 use std::sync::OnceLock;
 use std::time::Instant;

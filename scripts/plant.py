@@ -13,7 +13,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 COPY = ROOT / "target/planted/tree"
 SKIPPED_NAMES = {".git", "__pycache__", "node_modules", "target"}
-BUG_LISTS = [Path("raft/src/planted.rs"), Path("tests/planted/beacon.rs")]
+BUG_LISTS = [Path("tests/planted/bugs.rs"), Path("tests/planted/beacon.rs")]
 SWITCH = re.compile(r"\bplanted\(Bug::(\w+)\)")
 
 
@@ -137,15 +137,14 @@ def check_bug_lists(hunks: list[Hunk]) -> Iterator[str]:
 
 
 def check_product(files: list[Path]) -> Iterator[str]:
-    """Checks that the product mentions planted bugs only in the module that lists them."""
+    """Checks that the product does not mention planted bugs."""
     for file in files:
         is_product = file.suffix == ".rs" and "src" in file.parts and file.parts[0] != "tests"
-        if not is_product or file in BUG_LISTS:
+        if not is_product:
             continue
 
-        declaration = "pub mod planted;" if file == Path("raft/src/lib.rs") else None
         for number, line in enumerate(read(file).splitlines(), 1):
-            if "planted" in line and line != declaration:
+            if "planted" in line:
                 yield f"{file}:{number}: product sources must not mention 'planted'; add a hunk to tests/planted"
 
 

@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | An ordered key space | Two functions for `lsm::LsmStore`, or `cluster::PartitionStore` | A `cluster::Cluster`, which routes requests by key, and places, splits, merges and repairs the partitions |
 //! | One database for the groups that you manage | [`store::Store`] | Replication, with one write for the commands of many groups |
-//! | Separate data for each group | [`Engine`], or [`StateMachine`] if it never blocks | Replication of each group |
+//! | Separate data for each group | [`machine::Engine`], or [`StateMachine`] if it never blocks | Replication of each group |
 //!
 //! Requests return a future. Await it on any executor, or call its method `wait` to block.
 //!
@@ -41,7 +41,7 @@
 //! - A [`Node`] is one process of a cluster. It runs one thread per core. Each core has its own write-ahead log and
 //!   sockets, and each group lives on one core. [`Node::builder`] configures and starts a node.
 //! - A [`GroupHandle`] proposes commands and reads state, from any thread or async executor.
-//! - A [`SessionClient`] retries commands safely after a leader change or a timeout.
+//! - A [`SessionClient`](sessions::SessionClient) retries commands safely after a leader change or a timeout.
 //! - A [`TestCluster`](testing::TestCluster) runs a cluster in memory for your tests.
 //!
 //! The module [`store`] describes one database for all groups. This example uses the lowest layer, and replicates a counter in
@@ -140,10 +140,6 @@ pub use raftyard_node::{
     backup, baseline, calls, cores, entries, errors, files, health, machine, offline, requests, sessions, settings,
     status, store, testing,
 };
-
-// Earlier releases exported every name from the root. Those paths keep working, but are not documented here.
-#[doc(hidden)]
-pub use raftyard_node::*;
 
 /// Compiles the README's example with the documentation tests.
 #[cfg(all(doctest, feature = "lsm"))]

@@ -76,13 +76,3 @@ pub use status::BeaconStatus;
 pub use store::{StateCorruption, StoreError};
 pub use subscription::Subscription;
 pub use tls::TlsError;
-
-/// The former name of [`NodeAddress`].
-#[doc(hidden)]
-#[deprecated(note = "renamed to `NodeAddress`")]
-pub type Place = NodeAddress;
-
-// The former names of enums are re-exports, because `use Enum::Variant` does not work through a type alias. Rust cannot
-// deprecate a re-export.
-#[doc(hidden)]
-pub use {MemberProblem as Trouble, NodeAddressError as PlaceError, StateCorruption as StateDamage};

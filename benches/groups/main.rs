@@ -3,7 +3,9 @@
 //! `cargo run --release -p raftyard-benches --bin groups -- --help`
 
 use clap::Parser;
-use raftyard::{Configuration, GroupConfig, GroupId, Member, Node, NodeConfig, NodeId, ReplicaId, RoleName};
+use raftyard::settings::NodeConfig;
+use raftyard::status::RoleName;
+use raftyard::{Configuration, GroupConfig, GroupId, Member, Node, NodeBuilder, NodeId, ReplicaId};
 use raftyard_benches::count::Count;
 use raftyard_benches::memory::resident_bytes;
 use std::path::PathBuf;
@@ -46,7 +48,7 @@ fn run(options: &Options) -> Result<(), Failure> {
         ..NodeConfig::default()
     };
     let config = NodeConfig { listen: raftyard_testkit::free_address(), pin: false, ..config };
-    let node = Node::open(config, |_| Count::default())?;
+    let node = NodeBuilder::from_settings(config, Default::default()).open(|_| Count::default())?;
     let before = resident_bytes()?;
     let configuration = Configuration::new(vec![Member { replica: ReplicaId(1), node: NodeId(1) }])?;
     let group = |id| GroupConfig { group: GroupId(id), configuration: configuration.clone(), preferred_leader: None };

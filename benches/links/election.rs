@@ -7,7 +7,7 @@ use crate::node::Request;
 use crate::options::{MIB, Options};
 use crate::relay::Link;
 use crate::report::{Report, percent, progress, verdict};
-use raftyard::NodeConfig;
+use raftyard::settings::NodeConfig;
 use std::time::{Duration, Instant};
 
 /// The small group has only two voters, so every election needs the saturated link of node 1. With three voters, nodes 2 and 3

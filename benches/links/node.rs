@@ -2,7 +2,9 @@
 
 use crate::Failure;
 use crate::load::{Generator, Load};
-use raftyard::{Configuration, GroupConfig, GroupId, Member, Node, NodeConfig, NodeId, ReplicaId, RoleName};
+use raftyard::settings::NodeConfig;
+use raftyard::status::RoleName;
+use raftyard::{Configuration, GroupConfig, GroupId, Member, Node, NodeBuilder, NodeId, ReplicaId};
 use raftyard_benches::clock::Clock;
 use raftyard_testkit::poll_within;
 use serde::{Deserialize, Serialize};
@@ -86,7 +88,7 @@ pub(crate) fn run(start: &Start) -> Result<(), Failure> {
         pin: false,
         ..NodeConfig::default()
     };
-    let node = Node::open(config, |_| Clock)?;
+    let node = NodeBuilder::from_settings(config, Default::default()).open(|_| Clock)?;
     let mut generators = Vec::new();
     for line in io::stdin().lock().lines() {
         let response = respond(&node, &mut generators, serde_json::from_str(&line?)?)?;

@@ -4,7 +4,7 @@ use crate::Failure;
 use crate::load::Workload;
 use crate::relay::Link;
 use clap::{Args, Parser, Subcommand, ValueEnum, value_parser};
-use raftyard::NodeConfig;
+use raftyard::settings::NodeConfig;
 use std::path::PathBuf;
 use std::time::Duration;
 

@@ -2,7 +2,8 @@
 
 use crate::Failure;
 use crate::Options;
-use raftyard::{Configuration, GroupConfig, GroupHandle, GroupId, Member, Node, NodeConfig, NodeId, ReplicaId};
+use raftyard::settings::NodeConfig;
+use raftyard::{Configuration, GroupConfig, GroupHandle, GroupId, Member, Node, NodeBuilder, NodeId, ReplicaId};
 use raftyard_benches::clock::Clock;
 use raftyard_testkit::{TIMEOUT, free_addresses, poll_within};
 use std::collections::BTreeMap;
@@ -23,7 +24,9 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Opens single-core nodes with the limits of `config`, and creates all groups.
     pub(crate) fn open(options: &Options, config: &NodeConfig) -> Result<Cluster, Failure> {
-        Cluster::open_with(options, config, |config| Ok(Node::open(config, |_| Clock)?))
+        Cluster::open_with(options, config, |config| {
+            Ok(NodeBuilder::from_settings(config, Default::default()).open(|_| Clock)?)
+        })
     }
 
     /// Like `open`, but the caller opens each node and so chooses the state machines.
@@ -84,7 +87,7 @@ impl Cluster {
     }
 
     pub(crate) fn start(&mut self, node: usize) -> Result<(), Failure> {
-        let opened = Node::open(self.configs[node].clone(), |_| Clock)?;
+        let opened = NodeBuilder::from_settings(self.configs[node].clone(), Default::default()).open(|_| Clock)?;
         for (handles, group) in self.handles.iter_mut().zip(1..) {
             handles[node] = opened.group(GroupId(group));
         }

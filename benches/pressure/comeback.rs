@@ -6,7 +6,7 @@ use crate::Failure;
 use crate::cluster::Cluster;
 use crate::load::{Load, Tally};
 use clap::Args;
-use raftyard::NodeConfig;
+use raftyard::settings::NodeConfig;
 use raftyard_benches::clock::nanos;
 use raftyard_testkit::Rng;
 use std::time::Duration;

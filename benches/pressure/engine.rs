@@ -5,7 +5,10 @@ use crate::Failure;
 use crate::cluster::Cluster;
 use crate::load::median;
 use clap::Args;
-use raftyard::{ApplyThreads, Bytes, Command, GroupId, LogIndex, Node, NodeConfig, Term};
+use raftyard::entries::{LogIndex, Term};
+use raftyard::machine::{ApplyThreads, Command};
+use raftyard::settings::NodeConfig;
+use raftyard::{Bytes, GroupId, NodeBuilder};
 use raftyard_redb_engine::{Partition, open_store};
 use raftyard_testkit::Rng;
 use std::collections::VecDeque;
@@ -67,14 +70,14 @@ fn hosted(options: &crate::Options, engine: &Options) -> Result<f64, Failure> {
             let store = open_store(&config.data_dir.with_extension("redb"))?;
             let partitions = move |group: GroupId| Partition::open(&store, group.0).map_err(io::Error::other);
             // Use one thread, because the database allows only one writer at a time.
-            Ok(Node::open(config, ApplyThreads::new(1, partitions))?)
+            Ok(NodeBuilder::from_settings(config, Default::default()).open(ApplyThreads::new(1, partitions))?)
         },
     )?;
     let mut in_flight = VecDeque::new();
     let rate = rate(options, engine, |_, partition, data| {
         in_flight.push_back(cluster.handle(partition, cluster.leaders[partition]).propose(data));
         let full = in_flight.len() as u64 == engine.writers;
-        Ok(in_flight.pop_front_if(|_| full).map(raftyard::Propose::wait).transpose()?.is_some().into())
+        Ok(in_flight.pop_front_if(|_| full).map(raftyard::requests::Propose::wait).transpose()?.is_some().into())
     });
     cluster.shutdown()?;
     rate

@@ -4,7 +4,7 @@ use crate::Failure;
 use crate::cluster::Cluster;
 use crate::load::{Load, Tally, median};
 use clap::Args;
-use raftyard::NodeConfig;
+use raftyard::settings::NodeConfig;
 use raftyard_benches::clock::nanos;
 use raftyard_testkit::Rng;
 use std::time::Duration;

@@ -5,7 +5,8 @@ use crate::cluster::Cluster;
 use crate::load::median;
 use clap::Args;
 use raftyard::errors::ForwardError;
-use raftyard::{Bytes, GroupId, NodeConfig, NodeId};
+use raftyard::settings::NodeConfig;
+use raftyard::{Bytes, GroupId, NodeId};
 use std::time::Instant;
 
 #[derive(Clone, Debug, Args)]

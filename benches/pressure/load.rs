@@ -2,7 +2,9 @@
 
 use crate::cluster::Cluster;
 use hdrhistogram::Histogram;
-use raftyard::{Applied, Bytes, NodeId, NotProposed, Propose, ProposeError};
+use raftyard::errors::{NotProposed, ProposeError};
+use raftyard::requests::{Applied, Propose};
+use raftyard::{Bytes, NodeId};
 use raftyard_benches::clock::nanos;
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;

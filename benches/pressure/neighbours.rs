@@ -5,9 +5,12 @@ use crate::Failure;
 use crate::cluster::Cluster;
 use crate::load::{Load, Tally, median};
 use clap::Args;
+use raftyard::entries::{LogIndex, LogPosition};
+use raftyard::machine::{ApplyThreads, Base, Engine, EngineSink, SnapshotSource};
+use raftyard::settings::NodeConfig;
 use raftyard::{
-    ApplyThreads, Base, Bytes, Commands, Configuration, Engine, EngineSink, GroupConfig, GroupId, LogIndex,
-    LogPosition, Member, Node, NodeConfig, NodeId, ReplicaId, Responses, SnapshotSource, StateMachine,
+    Bytes, Commands, Configuration, GroupConfig, GroupId, Member, Node, NodeBuilder, NodeId, ReplicaId, Responses,
+    StateMachine,
 };
 use raftyard_benches::clock::Clock;
 use raftyard_testkit::Rng;
@@ -176,7 +179,8 @@ fn compare(
 ) -> Result<(), Failure> {
     let groups = options.groups;
     let engine = move |group: GroupId| Ok(if group.0 > groups { other.clone() } else { Neighbour::default() });
-    let open = |config| Ok(Node::open(config, ApplyThreads::new(2, engine.clone()))?);
+    let open =
+        |config| Ok(NodeBuilder::from_settings(config, Default::default()).open(ApplyThreads::new(2, engine.clone()))?);
     let cluster =
         Cluster::open_with(options, &NodeConfig { leader_handovers_per_second: 0, ..NodeConfig::default() }, open)?;
     let nodes: Vec<&Node> = cluster.nodes().collect();

@@ -5,7 +5,7 @@ use crate::Failure;
 use crate::cluster::Cluster;
 use crate::load::{Load, Tally};
 use clap::Args;
-use raftyard::NodeConfig;
+use raftyard::settings::NodeConfig;
 use raftyard_benches::clock::nanos;
 use raftyard_benches::memory::resident_bytes;
 use raftyard_testkit::Rng;

@@ -3,9 +3,11 @@
 //! Whenever the node becomes the leader of a group, it proposes a command and records when the command was applied. The group
 //! counts as serving from that moment.
 
+use raftyard::entries::Term;
+use raftyard::settings::NodeConfig;
 use raftyard::{
-    Bytes, Commands, Configuration, GroupConfig, GroupId, Member, Node, NodeConfig, NodeId, ReplicaId, Responses,
-    StateMachine, Term,
+    Bytes, Commands, Configuration, GroupConfig, GroupId, Member, Node, NodeBuilder, NodeId, ReplicaId, Responses,
+    StateMachine,
 };
 use raftyard_benches::cpu::cpu_time;
 use raftyard_benches::memory::resident_bytes;
@@ -125,7 +127,7 @@ pub(crate) fn run(start: &Start) -> Result<(), Failure> {
             Count { group, node, applied: 0, leads, leading: Arc::clone(&leading) }
         }
     };
-    let opened = Arc::new(Node::open(config, machine)?);
+    let opened = Arc::new(NodeBuilder::from_settings(config, Default::default()).open(machine)?);
     let prober = { (Arc::clone(&opened), Arc::clone(&leading)) };
     std::thread::spawn(move || probe(&prober.0, &led, &prober.1));
     for line in io::stdin().lock().lines() {

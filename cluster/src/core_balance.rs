@@ -3,7 +3,8 @@
 //! The ids of the groups already spread many similar partitions evenly. A move copies a log and needs new connections,
 //! so it is worthwhile only if a few busy partitions keep sharing a core.
 
-use raftyard_node::{CoreId, GroupId};
+use raftyard_node::GroupId;
+use raftyard_node::cores::CoreId;
 use std::collections::BTreeMap;
 
 /// A core must be overloaded for this many windows in a row.

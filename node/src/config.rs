@@ -138,11 +138,11 @@ pub struct NodeConfig {
     /// Approximate total size of the applied entries that a group's log retains for lagging followers. The log is
     /// compacted when it holds twice this amount. However, some compactions must write a snapshot. Raftyard delays
     /// those until the entries to discard take more space than the previous snapshot.
-    /// Prefer [`NodeOptions::retain_bytes_per_core`](crate::NodeOptions::retain_bytes_per_core), which limits the total size
-    /// that all groups of a core retain. Default: 16 MiB.
+    /// Prefer [`NodeOptions::retain_bytes_per_core`](crate::settings::NodeOptions::retain_bytes_per_core), which limits
+    /// the total size that all groups of a core retain. Default: 16 MiB.
     pub retain_bytes: u64,
     /// Maximum number of applied entries that a group's log retains for lagging followers. Prefer
-    /// [`NodeOptions::retain_bytes_per_core`](crate::NodeOptions::retain_bytes_per_core). Default: 100,000.
+    /// [`NodeOptions::retain_bytes_per_core`](crate::settings::NodeOptions::retain_bytes_per_core). Default: 100,000.
     pub retain_entries: u64,
     /// Maximum number of concurrent snapshots per core. The limit applies separately to sending snapshots, receiving
     /// snapshots, and writing snapshots to the local log. Further snapshots wait. Default: 2.

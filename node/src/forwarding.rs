@@ -18,8 +18,9 @@ impl GroupHandle {
     /// # Errors
     /// If [`is_retryable`](crate::errors::ForwardError::is_retryable) returns true, the command was not applied and you can
     /// propose it again. [`ForwardError::NoReply`](crate::errors::ForwardError::NoReply) and a
-    /// [`ProposeError::Unknown`](crate::ProposeError::Unknown) from the leader mean that the command may have been applied. Use
-    /// [`SessionClient::forwarding`](crate::SessionClient::forwarding) to retry safely in those cases.
+    /// [`ProposeError::Unknown`](crate::errors::ProposeError::Unknown) from the leader mean that the command may have
+    /// been applied. Use [`SessionClient::forwarding`](crate::sessions::SessionClient::forwarding) to retry safely in
+    /// those cases.
     ///
     /// # Examples
     ///

@@ -70,19 +70,22 @@ impl GroupHandle {
     /// proposal, unless the handle comes from [`with_timeout`](GroupHandle::with_timeout). The result resolves when this
     /// node has applied the command. By then, the command is durable on a majority.
     ///
-    /// Only the leader accepts proposals. Any other node returns [`NotProposed::NotLeader`](crate::NotProposed::NotLeader), which names the leader if
-    /// it is known. To send the command to the leader instead, use [`propose_on_leader`](GroupHandle::propose_on_leader).
+    /// Only the leader accepts proposals. Any other node returns
+    /// [`NotProposed::NotLeader`](crate::errors::NotProposed::NotLeader), which names the leader if it is known. To
+    /// send the command to the leader instead, use [`propose_on_leader`](GroupHandle::propose_on_leader).
     ///
     /// # Errors
-    /// - [`ProposeError::NotProposed`](crate::ProposeError::NotProposed) means that this proposal will never be applied, so you can safely propose the
-    ///   command again.
-    /// - [`ProposeError::Unknown`](crate::ProposeError::Unknown) means that the command may have been applied, or may be applied later. Proposing it
-    ///   again can apply it twice. Use a [`SessionClient`](crate::SessionClient) to retry safely.
+    /// - [`ProposeError::NotProposed`](crate::errors::ProposeError::NotProposed) means that this proposal will never be
+    ///   applied, so you can safely propose the command again.
+    /// - [`ProposeError::Unknown`](crate::errors::ProposeError::Unknown) means that the command may have been applied,
+    ///   or may be applied later. Proposing it again can apply it twice. Use a
+    ///   [`SessionClient`](crate::sessions::SessionClient) to retry safely.
     ///
     /// # Examples
     ///
     /// ```
     /// # use raftyard::*;
+    /// # use raftyard::errors::{NotProposed, ProposeError};
     /// # use raftyard_testkit::doc_examples as example;
     /// # let (_cluster, node) = example::leader();
     /// # let group = node.group(GroupId(1));
@@ -190,8 +193,8 @@ impl GroupHandle {
     /// [`read_barrier`](GroupHandle::read_barrier) for a linearizable read.
     ///
     /// # Errors
-    /// Fails like a read with [`ReadMode::Lease`], and with [`ReadError::NoLease`](crate::ReadError::NoLease) during a
-    /// transfer.
+    /// Fails like a read with [`ReadMode::Lease`], and with [`ReadError::NoLease`](crate::errors::ReadError::NoLease)
+    /// during a transfer.
     pub fn lease(&self) -> ReadLease {
         self.send(|reply| Request::Lease { group: self.group, reply })
     }
@@ -214,8 +217,9 @@ impl GroupHandle {
     ///
     /// # Errors
     /// The read fails if the replica may be too stale and cannot get a confirmation. It fails with
-    /// [`ReadError::NotLeader`](crate::ReadError::NotLeader) if no leader is known. If the leader does not reply, the read fails with
-    /// [`ReadError::LeaderChanged`](crate::ReadError::LeaderChanged), or with [`ReadError::TimedOut`](crate::ReadError::TimedOut) after `proposal_timeout`.
+    /// [`ReadError::NotLeader`](crate::errors::ReadError::NotLeader) if no leader is known. If the leader does not
+    /// reply, the read fails with [`ReadError::LeaderChanged`](crate::errors::ReadError::LeaderChanged), or with
+    /// [`ReadError::TimedOut`](crate::errors::ReadError::TimedOut) after `proposal_timeout`.
     ///
     /// # Examples
     ///
@@ -244,6 +248,7 @@ impl GroupHandle {
     ///
     /// ```
     /// # use raftyard::*;
+    /// # use raftyard::entries::EntryContent;
     /// # use raftyard_testkit::doc_examples as example;
     /// # let (_cluster, node) = example::leader();
     /// # let group = node.group(GroupId(1));
@@ -290,18 +295,21 @@ impl GroupHandle {
     ///
     /// You can call this on any member, because all members have the same entries at the same indexes. A reader does
     /// not delay log compaction. If the reader's next entry has already been compacted, the reader gets
-    /// [`EntriesError::Compacted`](crate::EntriesError::Compacted). It must then resynchronise from a snapshot or from a query of the state machine.
+    /// [`EntriesError::Compacted`](crate::errors::EntriesError::Compacted). It must then resynchronise from a snapshot
+    /// or from a query of the state machine.
     ///
     /// Restoring a group from a backup starts a new log, so positions from before the restore become invalid. A reader
-    /// that was already returning entries before the restore fails with [`EntriesError::Compacted`](crate::EntriesError::Compacted). A new reader gets
-    /// the same error if `first` is beyond the next entry to be committed. However, once the new log has grown past a
-    /// position that you stored before the restore, Raftyard cannot detect that the position is invalid. You must
-    /// therefore **discard stored positions when you restore a group**.
+    /// that was already returning entries before the restore fails with
+    /// [`EntriesError::Compacted`](crate::errors::EntriesError::Compacted). A new reader gets the same error if `first`
+    /// is beyond the next entry to be committed. However, once the new log has grown past a position that you stored
+    /// before the restore, Raftyard cannot detect that the position is invalid. You must therefore **discard stored
+    /// positions when you restore a group**.
     ///
     /// # Examples
     ///
     /// ```
     /// # use raftyard::*;
+    /// # use raftyard::entries::EntryContent;
     /// # use raftyard_testkit::doc_examples as example;
     /// # let (_cluster, node) = example::leader();
     /// # let group = node.group(GroupId(1));
@@ -331,8 +339,9 @@ impl GroupHandle {
     /// winner of that election, for at most `proposal_timeout`.
     ///
     /// The transfer does not change the preferred leader. If another node is the preferred leader, leadership later
-    /// returns to that node, unless [`leader_handovers_per_second`](crate::NodeConfig::leader_handovers_per_second)
-    /// is 0. Use [`MemberChange::PreferLeader`](crate::MemberChange::PreferLeader) to change the preferred leader
+    /// returns to that node, unless
+    /// [`leader_handovers_per_second`](crate::settings::NodeConfig::leader_handovers_per_second) is 0. Use
+    /// [`MemberChange::PreferLeader`](crate::requests::MemberChange::PreferLeader) to change the preferred leader
     /// permanently.
     ///
     /// # Examples
@@ -377,6 +386,7 @@ impl GroupHandle {
     ///
     /// ```
     /// # use raftyard::*;
+    /// # use raftyard::requests::MemberChange;
     /// # use raftyard_testkit::doc_examples as example;
     /// # let (cluster, node) = example::leader();
     /// # let (group, node_2) = (node.group(GroupId(1)), example::open(&cluster, NodeId(2)));
@@ -397,7 +407,8 @@ impl GroupHandle {
     /// This is a compare-and-swap. Use it when your change is correct only for the membership that you last read. The
     /// leader checks the index and proposes the change in one atomic step.
     ///
-    /// Take `expected` from [`GroupStatus::configuration_index`](crate::GroupStatus::configuration_index), [`Changed::index`](crate::Changed::index) or
+    /// Take `expected` from [`GroupStatus::configuration_index`](crate::status::GroupStatus::configuration_index),
+    /// [`Changed::index`](crate::requests::Changed::index) or
     /// [`StateMachine::apply_membership`](crate::StateMachine::apply_membership). The initial configuration has index
     /// zero. If you take the index from a status, first check that `commit_index` is at least `configuration_index`.
     /// Otherwise the configuration is uncommitted, and a different leader could write another configuration at the same
@@ -407,6 +418,7 @@ impl GroupHandle {
     ///
     /// ```
     /// # use raftyard::*;
+    /// # use raftyard::requests::MemberChange;
     /// # use raftyard_testkit::doc_examples as example;
     /// # let (cluster, node) = example::leader();
     /// # let (group, node_2) = (node.group(GroupId(1)), example::open(&cluster, NodeId(2)));
@@ -462,9 +474,9 @@ impl GroupHandle {
     /// Compacts this node's log by durably discarding the entries up to and including `index`.
     ///
     /// The call also discards entries that automatic compaction would retain for lagging followers
-    /// ([`NodeConfig::retain_bytes`](crate::NodeConfig::retain_bytes)). A follower that needs those entries receives a
-    /// snapshot instead. For an in-memory state machine, the node first writes a snapshot of the whole state to the
-    /// log.
+    /// ([`NodeConfig::retain_bytes`](crate::settings::NodeConfig::retain_bytes)). A follower that needs those entries
+    /// receives a snapshot instead. For an in-memory state machine, the node first writes a snapshot of the whole state
+    /// to the log.
     ///
     /// Logs are compacted automatically, so most programs never call this.
     ///
@@ -485,7 +497,7 @@ impl GroupHandle {
     }
 
     /// Restarts this node's replica after its state machine has panicked or returned an error
-    /// ([`GroupStatus::failure`](crate::GroupStatus::failure)).
+    /// ([`GroupStatus::failure`](crate::status::GroupStatus::failure)).
     ///
     /// The old state machine is dropped and a new state machine is opened. The replica reads its local log and replays
     /// the commands that the new state machine lacks. It then receives newer commands from the leader. The result
@@ -498,8 +510,9 @@ impl GroupHandle {
     ///
     /// A voter discards its log only if the other members can elect or keep a leader without its vote. It therefore
     /// first waits for evidence that they can. The voter waits for up to six times `election_timeout_max`. Without such
-    /// evidence, the voter keeps its log and the call fails with [`RestartError::NotOpened`](crate::RestartError::NotOpened). `GroupStatus::failure`
-    /// then explains how to recover.
+    /// evidence, the voter keeps its log and the call fails with
+    /// [`RestartError::NotOpened`](crate::errors::RestartError::NotOpened). `GroupStatus::failure` then explains how to
+    /// recover.
     pub fn restart(&self) -> Restart {
         self.send(|reply| Request::Restart { group: self.group, reply })
     }
@@ -530,6 +543,7 @@ impl GroupHandle {
     ///
     /// ```
     /// # use raftyard::*;
+    /// # use raftyard::status::RoleName;
     /// # use raftyard_testkit::doc_examples as example;
     /// # let (_cluster, node) = example::leader();
     /// # let group = node.group(GroupId(1));

@@ -1,8 +1,10 @@
 //! Waits for a draining node to hand over its leaders. The cores make the transfers, and decide when they are complete.
 
 use crate::blocking::block_on;
+use crate::errors::CoreLost;
+use crate::settings::NodeConfig;
 use crate::shutdown::{record_await, record_blocking_wait};
-use crate::{CoreLost, Node, NodeConfig, Pending};
+use crate::{Node, Pending};
 use asyncband::oneshot;
 use futures_timer::Delay;
 use raftyard_runtime::request::Request;

@@ -6,8 +6,10 @@ pub use raftyard_runtime::health::{
     ApplyHealth, CoreHealth, DiskHealth, GroupCounts, GroupProblem, PeerHealth, UnhealthyGroup, WriteLatency,
 };
 
+use crate::Node;
+use crate::errors::Unavailable;
+use crate::requests::Statuses;
 use crate::settings::IoDriver;
-use crate::{Node, Statuses, Unavailable};
 use raftyard_runtime::request::Request;
 use std::future::Future;
 use std::pin::Pin;

@@ -57,9 +57,6 @@ mod verify;
 mod wal_dirs;
 mod wal_stamps;
 
-#[cfg(test)]
-mod released_paths;
-
 // The names that almost every program needs. The `raftyard` crate lists these names and the public modules again.
 pub use builder::NodeBuilder;
 pub use bytes::Bytes;
@@ -70,53 +67,5 @@ pub use node::Node;
 pub use pending::Pending;
 pub use raftyard_raft::{Configuration, GroupId, Member, NodeId, ReplicaId};
 pub use raftyard_runtime::driver::baseline;
-#[doc(hidden)]
-pub use raftyard_runtime::driver::baseline as floor;
 pub use raftyard_runtime::group::{Commands, GroupConfig, Responses, StateMachine};
 pub use raftyard_runtime::request::ReadMode;
-
-// Earlier releases exported these names from the root. They keep working, but are documented only in their modules.
-#[doc(hidden)]
-pub use crate::{
-    backup::{BackupGroups, Export, Import, export_checksum, export_state, exported_groups},
-    cores::{CoreId, default_core_of},
-    entries::{CommittedEntries, EntryContent, LogEntry, LogIndex, LogPosition, Term},
-    errors::{
-        BackupError, BackupGroupsError, CampaignError, ChangeError, ChangeIfError, CompactError, ConfigError,
-        ConfigurationError, CoreLost, CreateGroupError, CreateGroupsError, DecodeError, EntriesError, ForceError,
-        Limit, MoveError, NotChanged, NotCreated, NotProposed, OpenError, Overload, PreflightError, ProposeError,
-        ReadError, RemoveError, RestartError, RestoreError, SessionError, SessionProposeError, SnapshotError,
-        StartError, TransferError, Unavailable, Unknown, VerifyError,
-    },
-    machine::{
-        ApplyThreads, Base, Checksum, Command, Engine, EngineFactory, EngineSink, SnapshotSink, SnapshotSource,
-        StateMachineFactory, WithOptions,
-    },
-    requests::{
-        Applied, Campaign, ChangeMembership, ChangeMembershipIf, Changed, Compact, CreateGroup, CreateGroups, Entries,
-        FirstIndex, ForceMembership, GroupLocation, LastPosition, Locate, MemberChange, MoveGroup, Propose,
-        ProposeWithin, Read, ReadAnswer, RemoveGroup, Restart, Shutdown, Status, Statuses, Transfer, Verify,
-    },
-    sessions::{Session, SessionClient, SessionPropose, Sessions},
-    settings::{Durability, GroupOptions, NodeConfig, NodeOptions, Resolver, WriteMode},
-    status::{
-        ApplyState, ApplyStatus, ChecksumOutcome, ConsistencyReport, CoreStatus, Event, Events, Failure, GroupLoad,
-        GroupStatus, PeerApplyStatus, PeerStatus, ReplicaChecksum, RoleName, Trace, TraceEvent, TracePoint,
-    },
-};
-
-#[cfg(feature = "executor")]
-#[doc(hidden)]
-pub use crate::{cores::block_on, errors::TaskLost};
-
-#[cfg(feature = "tls")]
-#[doc(hidden)]
-pub use crate::{
-    errors::CertificateError,
-    settings::{NodeTls, TlsMode},
-};
-
-/// The former name of [`Statuses`].
-#[doc(hidden)]
-#[deprecated(note = "renamed to `Statuses`")]
-pub type Survey<T = GroupStatus> = Statuses<T>;

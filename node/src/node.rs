@@ -19,7 +19,7 @@ use asyncband::oneshot;
 use raftyard_raft::{GroupId, LogPosition, NodeId, ReplicaId};
 use raftyard_runtime::core::port::CoreId;
 use raftyard_runtime::cores::Cores;
-use raftyard_runtime::driver::{CoreLost, CoreRunning, Resolver};
+use raftyard_runtime::driver::{CoreLost, CoreRunning};
 use raftyard_runtime::group::{CoreStatus, GroupConfig, Joining, StateMachineFactory};
 use raftyard_runtime::mailbox::Mailbox;
 use raftyard_runtime::request::{Request, StatusFilter, Unavailable};
@@ -99,32 +99,6 @@ impl Node {
     /// ```
     pub fn builder(node: NodeId, data_dir: impl Into<PathBuf>) -> NodeBuilder {
         NodeBuilder::new(node, data_dir.into())
-    }
-
-    /// An earlier form of [`NodeBuilder::open`].
-    #[doc(hidden)]
-    pub fn open(config: NodeConfig, machines: impl StateMachineFactory + 'static) -> Result<Node, OpenError> {
-        NodeBuilder::from_settings(config, NodeOptions::default()).open(machines)
-    }
-
-    /// An earlier form of [`NodeBuilder::resolver`] and [`NodeBuilder::open`].
-    #[doc(hidden)]
-    pub fn open_with(
-        config: NodeConfig,
-        resolver: Arc<dyn Resolver>,
-        machines: impl StateMachineFactory + 'static,
-    ) -> Result<Node, OpenError> {
-        NodeBuilder::from_settings(config, NodeOptions::default()).resolver(resolver).open(machines)
-    }
-
-    /// An earlier form of [`NodeBuilder::from_settings`] and [`NodeBuilder::open`].
-    #[doc(hidden)]
-    pub fn open_with_options(
-        config: NodeConfig,
-        options: NodeOptions,
-        machines: impl StateMachineFactory + 'static,
-    ) -> Result<Node, OpenError> {
-        NodeBuilder::from_settings(config, options).open(machines)
     }
 
     /// Starts a node on this host's disks and network. The caller must have validated the settings.
@@ -236,6 +210,7 @@ impl Node {
     ///
     /// ```
     /// # use raftyard::*;
+    /// # use raftyard::errors::CreateGroupError;
     /// # use raftyard_testkit::doc_examples as example;
     /// # let (cluster, node) = example::node();
     /// let config = cluster.group_of_all(GroupId(1));
@@ -299,7 +274,7 @@ impl Node {
 
     /// Permanently removes this node's replica of a group. The result resolves when the removal is durable.
     ///
-    /// Requests in flight fail with [`Unknown::GroupRemoved`](crate::Unknown::GroupRemoved). The node frees the
+    /// Requests in flight fail with [`Unknown::GroupRemoved`](crate::errors::Unknown::GroupRemoved). The node frees the
     /// replica's disk space and calls [`StateMachine::destroy`](crate::StateMachine::destroy). The replica id can never
     /// be used on this node again.
     ///
@@ -319,6 +294,7 @@ impl Node {
     ///
     /// ```
     /// # use raftyard::*;
+    /// # use raftyard::errors::RemoveError;
     /// # use raftyard_testkit::doc_examples as example;
     /// # let (cluster, node) = example::leader();
     /// # let (group, node_2) = (node.group(GroupId(1)), example::open(&cluster, NodeId(2)));
@@ -387,12 +363,13 @@ impl Node {
     ///
     /// If the replica has an engine, the pause begins only after the engine has finished its current calls. If those
     /// calls take longer than [`NodeOptions::engine_stall_timeout`], the move fails with
-    /// [`MoveError::Restless`](crate::MoveError::Restless).
+    /// [`MoveError::Restless`](crate::errors::MoveError::Restless).
     ///
     /// # Examples
     ///
     /// ```
     /// # use raftyard::*;
+    /// # use raftyard::cores::CoreId;
     /// # use raftyard_testkit::doc_examples as example;
     /// # let (_directory, config) = example::config(2);
     /// # let node = NodeBuilder::from_settings(config, Default::default()).open(|_| example::Counter::default())?;
@@ -443,6 +420,7 @@ impl Node {
     ///
     /// ```
     /// # use raftyard::*;
+    /// # use raftyard::status::RoleName;
     /// # use raftyard_testkit::doc_examples as example;
     /// # let (_cluster, node) = example::leader();
     /// let statuses = node.statuses().wait()?;
@@ -459,10 +437,11 @@ impl Node {
     ///
     /// - It has no known leader.
     /// - This node's replica has failed or was lost.
-    /// - This node leads it, and a member is [down](crate::GroupStatus::down_replicas), is
-    ///   [unreachable](crate::GroupStatus::unreachable) or [needs a snapshot](crate::GroupStatus::pending_replicas).
-    /// - Its state machine is [stalled](crate::ApplyState::Stalled) on this node. If this node is the leader, a stalled
-    ///   state machine on another member also counts. See [`GroupHandle::apply_status`].
+    /// - This node leads it, and a member is [down](crate::status::GroupStatus::down_replicas), is
+    ///   [unreachable](crate::status::GroupStatus::unreachable) or [needs a
+    ///   snapshot](crate::status::GroupStatus::pending_replicas).
+    /// - Its state machine is [stalled](crate::status::ApplyState::Stalled) on this node. If this node is the leader, a
+    ///   stalled state machine on another member also counts. See [`GroupHandle::apply_status`].
     pub fn unhealthy_groups(&self) -> Statuses {
         self.query_statuses(StatusFilter::Unhealthy)
     }
@@ -472,13 +451,6 @@ impl Node {
     #[doc(hidden)]
     pub fn trailing_groups(&self) -> Statuses {
         self.query_statuses(StatusFilter::Trailing)
-    }
-
-    /// The former name of [`unhealthy_groups`](Node::unhealthy_groups).
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `unhealthy_groups`")]
-    pub fn ailing_groups(&self) -> Statuses {
-        self.unhealthy_groups()
     }
 
     /// Returns each core's pending work and its busiest groups.
@@ -558,8 +530,8 @@ impl Node {
         }
     }
 
-    /// Subscribes to this node's [events](crate::Event), such as leader changes, membership changes, group failures,
-    /// snapshots and peer connections.
+    /// Subscribes to this node's [events](crate::status::Event), such as leader changes, membership changes, group
+    /// failures, snapshots and peer connections.
     ///
     /// There can be any number of subscribers, and a slow subscriber never delays the node. The subscription includes
     /// only future events. To get the current state without a gap, subscribe first and then call
@@ -569,6 +541,7 @@ impl Node {
     ///
     /// ```
     /// # use raftyard::*;
+    /// # use raftyard::status::Event;
     /// # use raftyard_testkit::doc_examples as example;
     /// # let (cluster, node) = example::node();
     /// let mut events = node.events();

@@ -3,8 +3,9 @@
 //! A recovery tool can use this module to find the newest intact replica of each group. Opening the node would not
 //! show that, because a node drops corrupt entries without an error and expects its peers to send them again.
 
+use crate::entries::{LogIndex, LogPosition, Term};
 use crate::errors::{ManifestError, WalError};
-use crate::{GroupId, LogIndex, LogPosition, NodeId, ReplicaId, Term};
+use crate::{GroupId, NodeId, ReplicaId};
 use raftyard_raft::{DiskLoss, Entry};
 use raftyard_storage::device::ReadOnlyDisk;
 use raftyard_storage::io::WalId;

@@ -1,8 +1,10 @@
 //! Settings of a node beyond its [`NodeConfig`].
 
 use crate::config::{check_ranges, saturating_usize};
+use crate::errors::{ConfigError, PreflightError, StartError};
+use crate::settings::{NodeConfig, Resolver};
+use crate::status::Trace;
 use crate::wal_dirs::WalDirs;
-use crate::{ConfigError, NodeConfig, PreflightError, Resolver, StartError, Trace};
 use raftyard_raft::Settings;
 use raftyard_runtime::core::{CoreConfig, Permits};
 use raftyard_runtime::driver::CoreOptions;
@@ -42,8 +44,9 @@ pub struct NodeOptions {
     /// messages to that follower. The value is lowered automatically to fit [`NodeConfig::send_buffer_bytes_max`].
     /// Default: 8 MiB.
     pub inflight_bytes_max: usize,
-    /// Maximum total size of the entries that an [`Engine`](crate::Engine) receives in one call. An entry that exceeds
-    /// this limit is passed by itself. A second batch of the same size may be queued for the engine. Default: 1 MiB.
+    /// Maximum total size of the entries that an [`Engine`](crate::machine::Engine) receives in one call. An entry that
+    /// exceeds this limit is passed by itself. A second batch of the same size may be queued for the engine. Default: 1
+    /// MiB.
     pub apply_bytes_max: usize,
     /// Maximum number of concurrent snapshot transfers across all cores. The limit applies separately to sending and to
     /// receiving, and further transfers wait. The per-core limit [`NodeConfig::snapshots_max`] also applies. Default:
@@ -60,14 +63,14 @@ pub struct NodeOptions {
     /// | Setting | Change it when |
     /// |---|---|
     /// | [`NodeConfig::retain_bytes`], [`NodeConfig::retain_entries`] | Every group should retain more or less. These limits apply even if the budget has space left. |
-    /// | [`GroupOptions::retain_bytes`](crate::GroupOptions::retain_bytes), [`GroupOptions::retain_entries`](crate::GroupOptions::retain_entries) | One group needs a different retention. The budget does not apply to that group. |
+    /// | [`GroupOptions::retain_bytes`](crate::settings::GroupOptions::retain_bytes), [`GroupOptions::retain_entries`](crate::settings::GroupOptions::retain_entries) | One group needs a different retention. The budget does not apply to that group. |
     /// | [`wal_index_bytes_max`](NodeOptions::wal_index_bytes_max) | The index of the write-ahead log needs a separate memory limit. |
     pub retain_bytes_per_core: Option<u64>,
     /// Maximum size of each core's in-memory index of its write-ahead log, which takes about 32 bytes per record. Above
     /// half of this limit, the core compacts its oldest entries. At the limit, the core also stops keeping entries for
     /// lagging members, which then need a snapshot. The limit does not apply to a group whose retention is set in
-    /// [`GroupOptions`](crate::GroupOptions). The index can also exceed the limit if entries cannot be compacted, for
-    /// example because a state machine returns no snapshot.
+    /// [`GroupOptions`](crate::settings::GroupOptions). The index can also exceed the limit if entries cannot be
+    /// compacted, for example because a state machine returns no snapshot.
     ///
     /// Prefer [`retain_bytes_per_core`](NodeOptions::retain_bytes_per_core) to this setting.
     /// `None` means 512 MiB. However, if you raise [`NodeConfig::retain_bytes`] or [`NodeConfig::retain_entries`] above
@@ -75,10 +78,10 @@ pub struct NodeOptions {
     /// `retain_bytes_per_core`, that budget limits the index instead. `Some(u64::MAX)` disables the limit. Default: None.
     pub wal_index_bytes_max: Option<u64>,
     /// How long pending work, such as a committed command, may wait for a group's state machine before the replica
-    /// counts as [stalled](crate::ApplyState::Stalled). A stalled leader transfers its leadership to a replica whose
-    /// state machine keeps up. Under load, a command waits for three [`Engine`](crate::Engine) calls: two earlier calls
-    /// and its own. The value should therefore be more than three times the duration of your slowest normal call.
-    /// `None` means 3 seconds, or [`NodeConfig::election_timeout_max`] if that is longer. Default: None.
+    /// counts as [stalled](crate::status::ApplyState::Stalled). A stalled leader transfers its leadership to a replica
+    /// whose state machine keeps up. Under load, a command waits for three [`Engine`](crate::machine::Engine) calls:
+    /// two earlier calls and its own. The value should therefore be more than three times the duration of your slowest
+    /// normal call. `None` means 3 seconds, or [`NodeConfig::election_timeout_max`] if that is longer. Default: None.
     ///
     /// A leader gets extra time for `snapshot` and `on_leader_change` calls, because a new leader would have to repeat
     /// the same work. After one of these calls has been slow, the next such call may take up to five times
@@ -87,12 +90,12 @@ pub struct NodeOptions {
     /// The node also limits how long it waits for an engine when it creates, restarts or removes a group. It waits for
     /// `engine_stall_timeout` or for twice [`NodeConfig::proposal_timeout`], whichever is longer.
     pub engine_stall_timeout: Option<Duration>,
-    /// Maximum time that startup waits for the [`Engine`](crate::Engine) of one group. If an
+    /// Maximum time that startup waits for the [`Engine`](crate::machine::Engine) of one group. If an
     /// engine takes longer, the node does not start, and the error names the group. Default: 10 min.
     pub engine_open_timeout: Duration,
-    /// Maximum time that a shutdown waits for the node's [engines](crate::Engine) to finish their calls and to close. If
-    /// they take longer, [`Node::shutdown`](crate::Node::shutdown) returns an error, and the shutdown continues in the
-    /// background. Default: 1 min.
+    /// Maximum time that a shutdown waits for the node's [engines](crate::machine::Engine) to finish their calls and to
+    /// close. If they take longer, [`Node::shutdown`](crate::Node::shutdown) returns an error, and the shutdown
+    /// continues in the background. Default: 1 min.
     pub engine_close_timeout: Duration,
     /// Stack size of the threads that open and run the node's engines or its store, up to 1 GiB. A value below 256 KiB is
     /// raised to that size. `None` means the size of other Rust threads, which is normally 2 MiB. Default: None.
@@ -139,7 +142,7 @@ pub struct NodeOptions {
     /// its ports. If the certificate belongs to another node, startup fails with the cause
     /// [`Certificate`](crate::errors::Cause::Certificate). Default: None.
     #[cfg(feature = "tls")]
-    pub tls: Option<crate::NodeTls>,
+    pub tls: Option<crate::settings::NodeTls>,
 }
 
 impl Default for NodeOptions {
@@ -223,7 +226,7 @@ impl NodeOptions {
         if let Some(tls) = &self.tls {
             let bound = tls.bind(config.cluster, config.node);
             bound.map_err(|error| StartError::Bind { address, error: std::io::Error::other(error) })?;
-            if tls.mode() == crate::TlsMode::Require {
+            if tls.mode() == crate::settings::TlsMode::Require {
                 return Ok(());
             }
         }
@@ -316,7 +319,7 @@ impl fmt::Debug for NodeOptions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::CoreId;
+    use crate::cores::CoreId;
     use raftyard_storage::incarnations::Incarnations;
     use raftyard_storage::wal::StoreId;
 

@@ -1,7 +1,10 @@
 //! Proposals with a per-call deadline.
 
+use crate::errors::{ProposeError, Unknown};
+use crate::requests::{Applied, Propose};
+use crate::settings::NodeConfig;
 use crate::time_limit::{TimeLimit, core_deadline};
-use crate::{Applied, Bytes, GroupHandle, NodeConfig, Propose, ProposeError, Unknown};
+use crate::{Bytes, GroupHandle};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;

@@ -1,12 +1,15 @@
 //! A client that proposes the commands of a session and retries them safely.
 
 use crate::blocking::block_on;
-use crate::errors::{Cause, ForwardError, Limit, NoReply, NotHandled, Overload};
+use crate::errors::{
+    Cause, ForwardError, Limit, NoReply, NotHandled, NotProposed, Overload, ProposeError, SessionError, Unknown,
+};
+use crate::requests::Applied;
+use crate::sessions::Session;
+use crate::settings::NodeConfig;
 use crate::shutdown::record_blocking_wait;
 use crate::time_limit::core_deadline;
-use crate::{
-    Applied, Bytes, GroupHandle, NodeConfig, NodeId, NotProposed, ProposeError, Session, SessionError, Unknown,
-};
+use crate::{Bytes, GroupHandle, NodeId};
 use futures_timer::Delay;
 use std::fmt;
 use std::pin::Pin;
@@ -23,7 +26,7 @@ const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 ///
 /// The client opens a [`Session`] on first use, and opens another when that session expires. The client retries after
 /// leader changes, overload and unknown outcomes. The group's state machine must pass its commands through
-/// [`Sessions`](crate::Sessions).
+/// [`Sessions`](crate::sessions::Sessions).
 ///
 /// A client has one command in flight at a time. For concurrent commands, keep a pool of clients. Reuse the clients,
 /// because each new client costs one log entry and one row in the session table. Create new clients after you recreate
@@ -114,9 +117,9 @@ pub enum SessionProposeError {
     /// in the future. To find out whether it was applied, read the application's state.
     #[error("outcome unknown: the session expired, and the command may have been applied before that")]
     Expired,
-    /// The response did not come from [`Sessions::apply`](crate::Sessions::apply), so the state machine does not
-    /// support sessions. Note that the state machine has already received at least one command with a session header
-    /// that it does not understand.
+    /// The response did not come from [`Sessions::apply`](crate::sessions::Sessions::apply), so the state machine does
+    /// not support sessions. Note that the state machine has already received at least one command with a session
+    /// header that it does not understand.
     #[error("the state machine does not support sessions; it must pass commands to Sessions::apply")]
     NoSession,
     /// The command **was applied**, but the leader cannot forward its response.

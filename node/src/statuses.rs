@@ -1,8 +1,9 @@
 //! Combines the replies from all cores of a node.
 
+use crate::GroupId;
+use crate::cores::CoreId;
 use crate::delivery::send_request;
 use crate::pending::Pending;
-use crate::{CoreId, GroupId};
 use raftyard_runtime::cores::{Cores, MovedGroups};
 use raftyard_runtime::group::GroupStatus;
 use raftyard_runtime::mailbox::Mailbox;

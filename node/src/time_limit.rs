@@ -1,7 +1,8 @@
 //! The deadlines that a handle gives to its requests.
 
 use crate::delivery::{DeliveryError, send_request};
-use crate::{GroupHandle, NodeConfig, Pending};
+use crate::settings::NodeConfig;
+use crate::{GroupHandle, Pending};
 use raftyard_runtime::deadline::Deadline;
 use raftyard_runtime::driver::clock;
 use raftyard_runtime::request::{Reply, Request};
@@ -21,7 +22,7 @@ impl GroupHandle {
     ///
     /// A request that has ended is no longer forwarded or appended. An entry that was appended earlier may still be
     /// applied, so the outcome of a cancelled command is unknown. The leader rejects a command as
-    /// [`Overloaded`](crate::NotProposed::Overloaded) if its queue is too long for the remaining time.
+    /// [`Overloaded`](crate::errors::NotProposed::Overloaded) if its queue is too long for the remaining time.
     ///
     /// At the deadline, the result is a `TimedOut` error, even if the core is stalled. Requests other than proposals, reads
     /// and membership changes report [`Unavailable::Overloaded`](crate::errors::Unavailable::Overloaded), and continue if

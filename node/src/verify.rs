@@ -1,8 +1,10 @@
 //! The consistency check of a group.
 
+use crate::GroupHandle;
 use crate::delivery::send_request;
+use crate::errors::VerifyError;
 use crate::pending::Pending;
-use crate::{ConsistencyReport, GroupHandle, VerifyError};
+use crate::status::ConsistencyReport;
 use raftyard_runtime::request::Request;
 use std::time::Duration;
 
@@ -14,8 +16,8 @@ impl GroupHandle {
     ///
     /// Call this method on the leader's node. The group keeps serving, and the check writes nothing to the group's log.
     /// Each state machine provides its checksum through [`StateMachine::checksum`](crate::StateMachine::checksum) or
-    /// [`Engine::checksum`](crate::Engine::checksum). A replica that does not reply within `timeout` (at most one day)
-    /// is reported as not verified.
+    /// [`Engine::checksum`](crate::machine::Engine::checksum). A replica that does not reply within `timeout` (at most
+    /// one day) is reported as not verified.
     ///
     /// The check does not repair anything. To repair a replica that differs, remove it from the group, and then add a
     /// new replica on the same node.

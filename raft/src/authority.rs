@@ -16,13 +16,6 @@ use core::time::Duration;
 const STALLED_TIMEOUTS: u32 = 4;
 
 impl Raft {
-    /// The former name of [`send_heartbeats`](Raft::send_heartbeats).
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `send_heartbeats`")]
-    pub fn beat(&mut self, now: Instant) {
-        self.send_heartbeats(now);
-    }
-
     /// Sends a heartbeat to every peer. A lagging peer also gets an empty append if it has not replied to any append since
     /// the last heartbeat. The reply lets the leader detect a lost append and resend it. Has no effect unless this replica
     /// is the leader.

@@ -33,21 +33,6 @@ impl Raft {
         self.handle_heartbeat_answer(peer, sent, keeps_promises);
     }
 
-    /// The former name of [`handle_heartbeat_acked`](Raft::handle_heartbeat_acked).
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `handle_heartbeat_acked`")]
-    pub fn handle_beat_answered(&mut self, peer: ReplicaId, sent: Instant, keeps_promises: bool) {
-        self.handle_heartbeat_acked(peer, sent, keeps_promises);
-    }
-
-    /// The former name of [`caught_up`](Raft::caught_up).
-    #[must_use]
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `caught_up`")]
-    pub fn settled(&self) -> u32 {
-        self.caught_up()
-    }
-
     /// Returns the members that are caught up with this leader, including the leader, as a bit mask by member index. Returns zero
     /// while the log has uncommitted entries, or while an operation that needs individual heartbeats is in progress.
     #[must_use]

@@ -280,29 +280,6 @@ impl Configuration {
         self.member_index(replica).is_some_and(|member_index| self.promoting & (1 << member_index) != 0)
     }
 
-    /// The former name of [`promoting`](Configuration::promoting).
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `promoting`")]
-    pub fn rising(&self) -> impl Iterator<Item = Member> + '_ {
-        self.promoting()
-    }
-
-    /// The former name of [`is_promoting`](Configuration::is_promoting).
-    #[must_use]
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `is_promoting`")]
-    pub fn is_rising(&self, replica: ReplicaId) -> bool {
-        self.is_promoting(replica)
-    }
-
-    /// The former name of [`member_index`](Configuration::member_index).
-    #[must_use]
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `member_index`")]
-    pub fn seat(&self, replica: ReplicaId) -> Option<usize> {
-        self.member_index(replica)
-    }
-
     /// Returns the position of `replica` in [`members`](Configuration::members).
     #[must_use]
     #[inline]

@@ -14,7 +14,6 @@ mod check;
 mod coalesced;
 mod codec;
 mod configuration;
-mod deprecated;
 mod election;
 mod fetch;
 mod flags;
@@ -27,8 +26,6 @@ mod membership;
 mod message;
 mod output;
 mod pacing;
-#[doc(hidden)]
-pub mod planted;
 mod prefetch;
 mod progress;
 mod promotion;
@@ -68,8 +65,3 @@ pub use transfer::TransferError;
 pub use types::{
     Entry, EntryKind, GroupId, HardState, Instant, LogIndex, LogPosition, Member, NodeId, ReplicaId, Term,
 };
-
-/// The former name of [`DiskLoss`].
-#[doc(hidden)]
-#[deprecated(note = "renamed to `DiskLoss`")]
-pub type Limit = DiskLoss;

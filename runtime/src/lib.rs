@@ -40,6 +40,3 @@ pub mod wire;
 pub use crate::core::{Core, CoreConfig};
 #[cfg(feature = "executor")]
 pub use crate::driver::fibers::block_on;
-/// The former name of [`request`].
-#[doc(hidden)]
-pub use crate::request as mail;

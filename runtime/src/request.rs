@@ -41,10 +41,6 @@ pub type LoadReply = Reply<Result<Vec<CoreStatus>, Unavailable>>;
 /// Sends the health of a core, also as a list with one element.
 pub type HealthReply = Reply<Result<Vec<CoreHealth>, Unavailable>>;
 
-// The former names. Re-exports keep `use Mail::*` working, which type aliases would not.
-#[doc(hidden)]
-pub use self::{Request as Mail, StatusFilter as Only};
-
 /// Which groups a status query covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StatusFilter {

@@ -7,7 +7,6 @@
 pub mod aligned;
 mod atomic_file;
 pub mod checksum;
-mod deprecated;
 pub mod device;
 pub mod format;
 pub mod incarnations;
@@ -19,6 +18,3 @@ pub mod redistribute;
 mod seed;
 pub mod sim;
 pub mod wal;
-
-#[doc(hidden)]
-pub use deprecated::starts;

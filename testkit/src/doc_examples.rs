@@ -2,11 +2,10 @@
 
 use crate::cluster::{group_config, temp_dir};
 use crate::{eventually, free_port_ranges};
+use raftyard_node::machine::{Base, SnapshotSink, SnapshotSource};
+use raftyard_node::settings::NodeConfig;
 use raftyard_node::testing::TestCluster;
-use raftyard_node::{
-    Base, Bytes, Commands, GroupHandle, GroupId, Node, NodeConfig, NodeId, ReadMode, Responses, SnapshotSink,
-    SnapshotSource, StateMachine,
-};
+use raftyard_node::{Bytes, Commands, GroupHandle, GroupId, Node, NodeId, ReadMode, Responses, StateMachine};
 use std::io;
 
 /// Counts its commands.

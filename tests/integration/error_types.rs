@@ -2,7 +2,7 @@
 //! the advice of errors that are hard to provoke.
 
 use raftyard::errors::{ForceError, NoCampaign, RestartError, TransferError};
-use raftyard::{Commands, GroupId, Node, NodeConfig, NodeId, Responses, StateMachine};
+use raftyard::{Commands, GroupId, Node, NodeId, Responses, StateMachine};
 use std::error::Error;
 
 /// Checks the trait bounds of each type at compile time, and lists the type names for the tests below.
@@ -17,43 +17,43 @@ macro_rules! errors {
 }
 
 errors!(LIBRARY_ERRORS:
-    raftyard::BackupError,
-    raftyard::BackupGroupsError,
-    raftyard::CampaignError,
-    raftyard::ChangeError,
-    raftyard::ChangeIfError,
-    raftyard::CompactError,
-    raftyard::ConfigError,
-    raftyard::ConfigurationError,
-    raftyard::CoreLost,
-    raftyard::CreateGroupError,
-    raftyard::CreateGroupsError,
+    raftyard::errors::BackupError,
+    raftyard::errors::BackupGroupsError,
+    raftyard::errors::CampaignError,
+    raftyard::errors::ChangeError,
+    raftyard::errors::ChangeIfError,
+    raftyard::errors::CompactError,
+    raftyard::errors::ConfigError,
+    raftyard::errors::ConfigurationError,
+    raftyard::errors::CoreLost,
+    raftyard::errors::CreateGroupError,
+    raftyard::errors::CreateGroupsError,
     raftyard::errors::CreateOrJoinError,
-    raftyard::DecodeError,
-    raftyard::EntriesError,
-    raftyard::ForceError,
-    raftyard::Limit,
-    raftyard::MoveError,
-    raftyard::NotChanged,
-    raftyard::NotProposed,
-    raftyard::OpenError,
-    raftyard::Overload,
-    raftyard::PreflightError,
-    raftyard::ProposeError,
-    raftyard::ReadError,
-    raftyard::RemoveError,
-    raftyard::RestartError,
-    raftyard::RestoreError,
-    raftyard::SessionError,
-    raftyard::SessionProposeError,
-    raftyard::SnapshotError,
-    raftyard::StartError,
-    raftyard::TransferError,
-    raftyard::Unavailable,
-    raftyard::Unknown,
-    raftyard::VerifyError,
+    raftyard::errors::DecodeError,
+    raftyard::errors::EntriesError,
+    raftyard::errors::ForceError,
+    raftyard::errors::Limit,
+    raftyard::errors::MoveError,
+    raftyard::errors::NotChanged,
+    raftyard::errors::NotProposed,
+    raftyard::errors::OpenError,
+    raftyard::errors::Overload,
+    raftyard::errors::PreflightError,
+    raftyard::errors::ProposeError,
+    raftyard::errors::ReadError,
+    raftyard::errors::RemoveError,
+    raftyard::errors::RestartError,
+    raftyard::errors::RestoreError,
+    raftyard::errors::SessionError,
+    raftyard::errors::SessionProposeError,
+    raftyard::errors::SnapshotError,
+    raftyard::errors::StartError,
+    raftyard::errors::TransferError,
+    raftyard::errors::Unavailable,
+    raftyard::errors::Unknown,
+    raftyard::errors::VerifyError,
     raftyard::errors::CallError,
-    raftyard::errors::ForwardError<raftyard::ProposeError>,
+    raftyard::errors::ForwardError<raftyard::errors::ProposeError>,
     raftyard::errors::IoError,
     raftyard::errors::MachineError,
     raftyard::errors::ManifestError,
@@ -73,9 +73,9 @@ errors!(LIBRARY_ERRORS:
 );
 
 #[cfg(feature = "tls")]
-errors!(TLS_ERRORS: raftyard::CertificateError);
+errors!(TLS_ERRORS: raftyard::errors::CertificateError);
 #[cfg(not(feature = "tls"))]
-const TLS_ERRORS: &[&str] = &["raftyard::CertificateError"];
+const TLS_ERRORS: &[&str] = &["raftyard::errors::CertificateError"];
 
 #[cfg(feature = "beacon")]
 errors!(BEACON_ERRORS:
@@ -86,7 +86,6 @@ errors!(BEACON_ERRORS:
     raftyard::beacon::EnvironmentError,
     raftyard::beacon::MemberIdError,
     raftyard::beacon::NodeAddressError,
-    raftyard::beacon::PlaceError,
     raftyard::beacon::PublishError,
     raftyard::beacon::ReplaceError,
     raftyard::beacon::StampError,
@@ -125,7 +124,7 @@ impl StateMachine for Nothing {
 #[test]
 fn open_error_propagates_as_a_boxed_error() {
     fn start() -> Result<Node, Box<dyn Error + Send + Sync>> {
-        Ok(Node::open(NodeConfig::default(), |_: GroupId| Nothing)?)
+        Ok(Node::builder(NodeId(0), "data").open(|_: GroupId| Nothing)?)
     }
     let error = start().expect_err("the node id is missing").to_string();
     assert!(error.contains("node = 0"), "{error}");

@@ -2,8 +2,9 @@
 //! the CRC32C of all preceding bytes. Integers are little-endian.
 
 use super::BackupError;
+use crate::Bytes;
+use crate::entries::{LogIndex, LogPosition, Term};
 use crate::files::{private_file, sync_parent};
-use crate::{Bytes, LogIndex, LogPosition, Term};
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};

@@ -9,11 +9,11 @@ mod file;
 pub use directory::{BackupGroups, BackupGroupsError, exported_groups};
 
 use crate::delivery::send_request;
+use crate::entries::{LogIndex, LogPosition, Term};
+use crate::errors::{CreateGroupError, RestoreError};
+use crate::machine::{Base, SnapshotSource};
 use crate::pending::Pending;
-use crate::{
-    Base, Configuration, CreateGroupError, GroupConfig, GroupHandle, GroupId, LogIndex, LogPosition, Node, NodeId,
-    RestoreError, SnapshotSource, Term,
-};
+use crate::{Configuration, GroupConfig, GroupHandle, GroupId, Node, NodeId};
 use asyncband::oneshot;
 use file::ChunkReader;
 use raftyard_runtime::cause::{Cause, io_cause, io_error};
@@ -106,9 +106,9 @@ impl GroupHandle {
     /// - [`BackupError::File`] if the file cannot be written.
     /// - [`SnapshotError::None`] if the state machine returns no snapshot, or the replica is a witness.
     /// - [`SnapshotError::Busy`] if the number of exports in progress on the group's core has reached
-    ///   [`snapshots_max`](crate::NodeConfig::snapshots_max).
+    ///   [`snapshots_max`](crate::settings::NodeConfig::snapshots_max).
     /// - [`SnapshotError::Interrupted`] if the state machine makes no progress for
-    ///   [`snapshot_timeout`](crate::NodeConfig::snapshot_timeout).
+    ///   [`snapshot_timeout`](crate::settings::NodeConfig::snapshot_timeout).
     /// - [`SnapshotError::Unavailable`] if the replica does not exist, has failed, or is shutting down.
     ///
     /// # Examples

@@ -50,7 +50,8 @@ fn a_core_runs_tasks_with_any_polling_period() {
     }
 
     let run_task = |node: &Node| {
-        let task = node.spawn_on(raftyard::CoreId(0), || raftyard::glommio::timer::sleep(Duration::from_millis(1)));
+        let task =
+            node.spawn_on(raftyard::cores::CoreId(0), || raftyard::glommio::timer::sleep(Duration::from_millis(1)));
         task.wait().expect("the task finishes");
     };
     PERIODS.into_iter().for_each(|period| serve(period, run_task));

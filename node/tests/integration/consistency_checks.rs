@@ -1,11 +1,12 @@
 //! The consistency check compares all replicas at one index, and names those that differ.
 
 use crate::support::counter::members;
+use raftyard::errors::VerifyError;
+use raftyard::machine::{ApplyThreads, Checksum, Engine, StateMachineFactory};
+use raftyard::settings::GroupOptions;
+use raftyard::status::{ChecksumOutcome, ConsistencyReport};
 use raftyard::testing::TestCluster;
-use raftyard::{
-    ApplyThreads, Checksum, ChecksumOutcome, Commands, ConsistencyReport, Engine, GroupId, GroupOptions, Node, NodeId,
-    Responses, StateMachine, StateMachineFactory, VerifyError,
-};
+use raftyard::{Commands, GroupId, Node, NodeId, Responses, StateMachine};
 use raftyard_testkit::{eventually, wait_until};
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};

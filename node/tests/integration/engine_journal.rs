@@ -2,9 +2,9 @@
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 use raftyard::entries::{LogIndex, LogPosition, Term};
-use raftyard::machine::{Base, EngineFactory, EngineSink, SnapshotSource};
+use raftyard::machine::{Base, Engine, EngineFactory, EngineSink, SnapshotSource};
 use raftyard::testing::{EngineJournal, TestCluster};
-use raftyard::{Bytes, Commands, Engine, GroupId, Node, NodeId, Responses};
+use raftyard::{Bytes, Commands, GroupId, Node, NodeId, Responses};
 use raftyard_testkit::{Rng, eventually, wait_until};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};

@@ -1,7 +1,9 @@
 //! The events that a subscriber to a node receives.
 
 use crate::support::single_group::{GROUP, counters, create_group};
-use raftyard::{Event, Events, MemberChange, NodeId, ReplicaId};
+use raftyard::requests::MemberChange;
+use raftyard::status::{Event, Events};
+use raftyard::{NodeId, ReplicaId};
 use raftyard_testkit::eventually;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;

@@ -2,11 +2,10 @@
 
 use crate::support::counter::{Counter, add, count_on, exported, members};
 use crate::support::durable_sum::{DurableSum, create_on, group_with, holds_soon, open_nodes, status, write_command};
+use raftyard::errors::{BackupError, SnapshotError};
+use raftyard::requests::MemberChange;
 use raftyard::testing::TestCluster;
-use raftyard::{
-    BackupError, Configuration, GroupConfig, GroupId, Member, MemberChange, Node, NodeId, ReadMode, ReplicaId,
-    SnapshotError,
-};
+use raftyard::{Configuration, GroupConfig, GroupId, Member, Node, NodeId, ReadMode, ReplicaId};
 use raftyard_testkit::cluster::{group_config, member};
 use raftyard_testkit::eventually;
 

@@ -2,10 +2,10 @@
 
 use crate::support::echo::{echo_cluster, group_on, propose};
 use crate::support::single_group::{GROUP, counters, create_group};
-use raftyard::{
-    Configuration, CoreId, CreateGroupError, GroupConfig, GroupId, GroupLocation, Member, MemberChange, NodeId,
-    NotCreated, ReplicaId, Unavailable,
-};
+use raftyard::cores::CoreId;
+use raftyard::errors::{CreateGroupError, NotCreated, Unavailable};
+use raftyard::requests::{GroupLocation, MemberChange};
+use raftyard::{Configuration, GroupConfig, GroupId, Member, NodeId, ReplicaId};
 use raftyard_testkit::cluster::{group_config, member};
 use raftyard_testkit::eventually;
 

@@ -54,7 +54,7 @@ fn the_status_page_and_the_metrics_name_the_driver() {
 fn a_task_without_io_uring_fails_with_the_remedy_and_the_core_keeps_serving() {
     let cluster = single_node(IoDriver::Epoll);
 
-    let error = cluster.node(1).spawn_on(raftyard::CoreId(0), || async {}).wait().unwrap_err().to_string();
+    let error = cluster.node(1).spawn_on(raftyard::cores::CoreId(0), || async {}).wait().unwrap_err().to_string();
     assert!(error.contains("--security-opt seccomp=") && error.contains("seccomp.json"), "{error}");
 
     cluster.create_group(&group_config(GroupId(1), &[1], &[]));

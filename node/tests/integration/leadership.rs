@@ -2,7 +2,8 @@
 
 use crate::support::echo::{echo_cluster, group_on};
 use crate::support::single_group::{GROUP, counters, create_group};
-use raftyard::{GroupId, NodeId, TransferError, Unavailable};
+use raftyard::errors::{TransferError, Unavailable};
+use raftyard::{GroupId, NodeId};
 use std::time::Duration;
 
 #[test]

@@ -1,10 +1,9 @@
 //! Limits on queues, batches and concurrent snapshot transfers.
 
 use crate::support::echo::{applied_index, group_on, propose};
-use raftyard::{
-    ApplyThreads, Base, Bytes, Commands, Engine, GroupId, Limit, NotProposed, ProposeError, Responses, SnapshotSink,
-    SnapshotSource, StateMachine,
-};
+use raftyard::errors::{Limit, NotProposed, ProposeError};
+use raftyard::machine::{ApplyThreads, Base, Engine, SnapshotSink, SnapshotSource};
+use raftyard::{Bytes, Commands, GroupId, Responses, StateMachine};
 use raftyard_testkit::cluster::{Cluster, group_config};
 use raftyard_testkit::{TIMEOUT, wait_until};
 use std::io;

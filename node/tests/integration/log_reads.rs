@@ -1,9 +1,11 @@
 //! Reading the log through the API: by range, and by following entries as they commit.
 
 use crate::support::single_group::{GROUP, counters, create_group};
-use raftyard::{
-    Bytes, CoreId, EntriesError, EntryContent, GroupHandle, LogEntry, LogIndex, MemberChange, ReplicaId, Unavailable,
-};
+use raftyard::cores::CoreId;
+use raftyard::entries::{EntryContent, LogEntry, LogIndex};
+use raftyard::errors::{EntriesError, Unavailable};
+use raftyard::requests::MemberChange;
+use raftyard::{Bytes, GroupHandle, ReplicaId};
 use raftyard_testkit::cluster::member;
 use raftyard_testkit::eventually;
 

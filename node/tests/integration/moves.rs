@@ -2,11 +2,10 @@
 //! print the pause that a move causes (`cargo test -p raftyard-node --release --test integration moves:: -- --nocapture`).
 
 use crate::support::echo::echo_cluster;
-use raftyard::cores::default_core_of;
-use raftyard::{
-    CoreId, GroupConfig, GroupHandle, GroupId, Member, MemberChange, MoveError, Node, NodeId, NotProposed,
-    ProposeError, ReplicaId,
-};
+use raftyard::cores::{CoreId, default_core_of};
+use raftyard::errors::{MoveError, NotProposed, ProposeError};
+use raftyard::requests::MemberChange;
+use raftyard::{GroupConfig, GroupHandle, GroupId, Member, Node, NodeId, ReplicaId};
 use raftyard_testkit::cluster::{Cluster, group_config};
 use raftyard_testkit::eventually;
 use std::collections::BTreeSet;

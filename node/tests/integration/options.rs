@@ -1,11 +1,12 @@
 //! Per-group options, timeouts and status reporting.
 
 use crate::support::text::write;
+use raftyard::entries::LogIndex;
+use raftyard::errors::{EntriesError, ProposeError, Unknown};
+use raftyard::machine::{SnapshotSource, StateMachineFactory};
+use raftyard::settings::GroupOptions;
 use raftyard::testing::TestCluster;
-use raftyard::{
-    Bytes, Commands, EntriesError, GroupHandle, GroupId, GroupOptions, LogIndex, Node, NodeId, ProposeError, Responses,
-    SnapshotSource, StateMachine, StateMachineFactory, Unknown,
-};
+use raftyard::{Bytes, Commands, GroupHandle, GroupId, Node, NodeId, Responses, StateMachine};
 use raftyard_testkit::{eventually, holds_within};
 use std::io;
 use std::sync::{Arc, Mutex};

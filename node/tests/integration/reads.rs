@@ -1,7 +1,8 @@
 //! Linearizable reads, leases and stale reads.
 
 use crate::support::single_group::{GROUP, counters, create_group, read};
-use raftyard::{GroupId, NodeId, ReadError, ReadMode, Unavailable};
+use raftyard::errors::{ReadError, Unavailable};
+use raftyard::{GroupId, NodeId, ReadMode};
 use raftyard_testkit::eventually;
 use std::time::{Duration, Instant};
 

@@ -2,7 +2,11 @@
 
 use crate::support::echo::{applied_index, echo_cluster, group_on, propose};
 use crate::support::single_group::{GROUP, counters, create_group, read};
-use raftyard::{CompactError, GroupId, LogIndex, NodeConfig, NotProposed, ProposeError, ReadMode, RoleName};
+use raftyard::entries::LogIndex;
+use raftyard::errors::{CompactError, NotProposed, ProposeError};
+use raftyard::settings::NodeConfig;
+use raftyard::status::RoleName;
+use raftyard::{GroupId, ReadMode};
 use raftyard_testkit::{eventually, wait_until};
 
 #[test]

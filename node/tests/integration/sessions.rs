@@ -1,12 +1,13 @@
 //! Client sessions: commands that are retried after an unknown outcome are applied once.
 
 use crate::support::text::Text;
-use raftyard::errors::Cause;
+use raftyard::backup::export_state;
+use raftyard::entries::{LogIndex, Term};
+use raftyard::errors::{Cause, NotProposed, SessionProposeError};
+use raftyard::machine::{Base, Command, SnapshotSink};
+use raftyard::sessions::{Session, SessionClient, Sessions};
 use raftyard::testing::TestCluster;
-use raftyard::{
-    Base, Bytes, Command, Commands, GroupId, LogIndex, Node, NodeId, NotProposed, ReadMode, Responses, Session,
-    SessionClient, SessionProposeError, Sessions, SnapshotSink, StateMachine, Term, export_state,
-};
+use raftyard::{Bytes, Commands, GroupId, Node, NodeId, ReadMode, Responses, StateMachine};
 use raftyard_testkit::eventually;
 use std::io;
 use std::sync::{Arc, Mutex};

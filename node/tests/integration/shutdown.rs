@@ -1,7 +1,8 @@
 //! Dropping and shutting down nodes.
 
 use crate::support::echo::{Echo, echo_cluster, group_on};
-use raftyard::{ApplyThreads, Commands, Engine, GroupId, Node, Responses, StateMachine};
+use raftyard::machine::{ApplyThreads, Engine};
+use raftyard::{Commands, GroupId, NodeBuilder, Responses, StateMachine};
 use raftyard_testkit::cluster::{Cluster, guard_spawn};
 use raftyard_testkit::eventually;
 use std::pin::Pin;
@@ -49,7 +50,8 @@ fn dropping_a_node_blocks_a_plain_thread_but_not_an_executor() {
             });
             release.send(()).expect("the machine is still closing");
             guard_spawn(|| ());
-            let next = Node::open(cluster.config(1).clone(), |_| Echo::default());
+            let next =
+                NodeBuilder::from_settings(cluster.config(1).clone(), Default::default()).open(|_| Echo::default());
             let next = next.expect("the node waits for the directory and the port");
             next.group(GroupId(1)).status().wait().expect("the group exists");
         } else {

@@ -1,8 +1,11 @@
 //! Application tasks that run on the core threads.
 
+use raftyard::cores::CoreId;
+use raftyard::errors::TaskLost;
 use raftyard::glommio::io::DmaFile;
 use raftyard::glommio::timer::sleep;
-use raftyard::{Bytes, Commands, CoreId, GroupId, NodeConfig, ReadMode, Responses, StateMachine, TaskLost};
+use raftyard::settings::NodeConfig;
+use raftyard::{Bytes, Commands, GroupId, ReadMode, Responses, StateMachine};
 use raftyard_testkit::cluster::{Cluster, group_config};
 use raftyard_testkit::skip_without_io_uring;
 use std::thread;

@@ -1,11 +1,10 @@
 //! Tests of `TestCluster`, the in-memory cluster with which applications test their state machines.
 
 use raftyard::errors::{CreateGroupError, Limit, NotHandled, NotProposed, ProposeError};
+use raftyard::machine::{ApplyThreads, Command, Engine};
+use raftyard::sessions::{Session, Sessions};
 use raftyard::testing::TestCluster;
-use raftyard::{
-    ApplyThreads, Bytes, Command, Commands, Engine, GroupId, Node, NodeId, ReadMode, Responses, Session, Sessions,
-    StateMachine,
-};
+use raftyard::{Bytes, Commands, GroupId, Node, NodeId, ReadMode, Responses, StateMachine};
 use raftyard_testkit::{eventually, wait_until};
 use std::io;
 use std::sync::Arc;

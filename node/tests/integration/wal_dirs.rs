@@ -2,8 +2,9 @@
 
 use crate::support::counter::Counter;
 use crate::support::process::output_of;
-use raftyard::errors::Cause;
-use raftyard::{GroupId, Node, NodeConfig, OpenError, ReadMode};
+use raftyard::errors::{Cause, OpenError};
+use raftyard::settings::NodeConfig;
+use raftyard::{GroupId, Node, ReadMode};
 use raftyard_testkit::cluster::{Cluster, group_config, temp_dir};
 use raftyard_testkit::{TIMEOUT, eventually};
 use std::fs;

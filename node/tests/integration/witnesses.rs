@@ -5,11 +5,12 @@ use crate::support::durable_sum::{
     DurableSum, create_on, group_with, open_nodes, status, write_and_compact, write_command,
 };
 use crate::support::text::{Text, read, write};
+use raftyard::errors::{ChangeError, ConfigurationError, NotChanged, NotProposed, ProposeError, ReadError};
+use raftyard::machine::{ApplyThreads, StateMachineFactory};
+use raftyard::requests::MemberChange;
+use raftyard::settings::GroupOptions;
 use raftyard::testing::TestCluster;
-use raftyard::{
-    ApplyThreads, ChangeError, ConfigurationError, GroupConfig, GroupId, GroupOptions, MemberChange, Node, NodeId,
-    NotChanged, NotProposed, ProposeError, ReadError, ReadMode, ReplicaId, StateMachineFactory,
-};
+use raftyard::{GroupConfig, GroupId, Node, NodeId, ReadMode, ReplicaId};
 use raftyard_testkit::{eventually, wait_until};
 use std::time::Duration;
 

@@ -15,7 +15,7 @@ use std::collections::VecDeque;
 #[derive(Debug)]
 pub enum Aggregate {
     /// The heartbeats that a core has for cores of other nodes. The node's first core sends them.
-    Said(Vec<HeartbeatPart>),
+    Submitted(Vec<HeartbeatPart>),
     /// Heartbeats from cores of another node for this core.
     Heard {
         /// The connection over which they came. Later connections have higher ids.

@@ -56,7 +56,7 @@ pub enum StartError {
     Thread(io::Error),
     /// The eventfd that wakes the core can't be created.
     #[error("can't create an eventfd: {0}")]
-    Bell(io::Error),
+    Notifier(io::Error),
     /// The I/O driver cannot be set up, either for the write-ahead log or for the core's event loop.
     #[error("can't set up the I/O driver: {0}")]
     Ring(io::Error),
@@ -83,7 +83,7 @@ impl StartError {
             Self::Listen { error, .. } if error.kind() == io::ErrorKind::AddrInUse => Cause::InUse,
             Self::Bind { error, .. } if is_certificate(error) => Cause::Certificate,
             Self::Bind { .. } | Self::Listen { .. } | Self::Pin { .. } => Cause::Host,
-            Self::Thread(_) | Self::Bell(_) | Self::Executor(_) => Cause::Host,
+            Self::Thread(_) | Self::Notifier(_) | Self::Executor(_) => Cause::Host,
             Self::Ring(error) => io_cause(error, Cause::Host),
             Self::Wal(WalError::Config(_)) => Cause::InvalidSettings,
             Self::Wal(WalError::Failed(_)) => Cause::WalFailed,

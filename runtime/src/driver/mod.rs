@@ -112,10 +112,6 @@ pub struct CoreStart {
     pub seed: u64,
 }
 
-/// The former name of [`baseline`].
-#[doc(hidden)]
-pub use self::baseline as floor;
-
 /// Optional settings of a core.
 #[derive(Clone, Default)]
 #[non_exhaustive]

@@ -147,7 +147,7 @@ fn read(start: CoreStart, options: &CoreOptions) -> Result<Read, StartError> {
     let address = start.listen;
     let socket = (!options.external_listener).then(|| socket::bind_with_retry(address, PORT_PATIENCE));
     let socket = socket.transpose().map_err(|error| StartError::listen(address, error))?;
-    let notifier = Notifier::new().map_err(StartError::Bell)?;
+    let notifier = Notifier::new().map_err(StartError::Notifier)?;
     let (wal, recovered) = Wal::open(&mut disk, start.wal.clone(), start.seed).map_err(StartError::Wal)?;
     Ok(Read { wal, recovered, disk, socket, notifier, start })
 }

@@ -40,7 +40,3 @@ pub use redirect::Redirect;
 pub use replacement::{ReplacementAnswer, ReplacementRequest};
 pub use shared::SharedEntries;
 pub use snapshot::{SnapshotAnswer, SnapshotBegin, SnapshotChunk, SnapshotEnd, TransferId, TransferState};
-
-// The former names. Re-exports keep `use Said::*` working, which type aliases would not.
-#[doc(hidden)]
-pub use self::{DrainLevel as Reluctance, TransferState as Said};

@@ -28,14 +28,11 @@ mod request;
 mod shared;
 mod syscall;
 
-#[doc(hidden)]
-#[allow(deprecated, reason = "a released name")]
-pub use crate::deprecated::doubt;
 pub use directory::{DirectoryError, check_direct_io, check_durable, check_log_directory, durability_warning};
 pub use driver::{IoDriver, ParseIoDriverError};
 pub use epoll::write_durably;
 pub use probe::{ALLOW_IO_URING, ProbeError, deadlocking_kernel, explain_ring_error, probe};
-pub use raw::{RAW_DEPTH_MAX, RawFile, RawFileError, RawWrites};
+pub use raw::{RAW_DEPTH_MAX, RawFile, RawWrites};
 pub use readonly::ReadOnlyDisk;
 pub use shared::SharedRing;
 pub use syscall::SocketCall;

@@ -40,9 +40,6 @@ pub struct RawWrites {
     pub polled: bool,
 }
 
-/// The reason why a directory's device cannot be measured.
-pub type RawFileError = DirectoryError;
-
 /// An unnamed, zero-filled temporary file for direct I/O. It is deleted when this value is dropped.
 #[derive(Debug)]
 pub struct RawFile {
@@ -54,8 +51,8 @@ impl RawFile {
     /// Creates the file in `dir` and fills it with zeroes. This call blocks.
     ///
     /// # Errors
-    /// Returns a [`RawFileError`] if the directory is not writable or is unsuitable for a log.
-    pub fn create(dir: &Path, bytes: u64) -> Result<RawFile, RawFileError> {
+    /// Returns a [`DirectoryError`] if the directory is not writable or is unsuitable for a log.
+    pub fn create(dir: &Path, bytes: u64) -> Result<RawFile, DirectoryError> {
         assert!(
             bytes > 0 && bytes.is_multiple_of(ZERO_CHUNK_BYTES as u64),
             "the length must be a whole number of chunks"

@@ -23,9 +23,6 @@ mod image;
 mod late_writes;
 mod names;
 
-#[doc(hidden)]
-#[allow(deprecated, reason = "a released name")]
-pub use crate::deprecated::Struck;
 use crate::io::{Directory, Disk, FileId, FilePath, IoError, IoId, IoOp, IoOutput, IoResult, WriteMode};
 use file::SimFile;
 use late_writes::LateWrite;

@@ -38,9 +38,6 @@ mod startup;
 pub mod tools;
 mod writes;
 
-#[doc(hidden)]
-#[allow(deprecated, reason = "a released name")]
-pub use crate::deprecated::carry;
 pub use crate::format::{BatchSeq, StoreId};
 pub use batch::{Share, StateChange};
 pub use config::{WalConfig, WalConfigError};

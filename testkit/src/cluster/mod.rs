@@ -10,10 +10,10 @@ pub use groups::{group_config, member};
 pub use host::{guard_spawn, temp_dir};
 
 use crate::{eventually, free_port_ranges};
-use raftyard_node::{
-    GroupConfig, GroupHandle, GroupId, Node, NodeBuilder, NodeConfig, NodeId, NodeOptions, OpenError,
-    StateMachineFactory,
-};
+use raftyard_node::errors::OpenError;
+use raftyard_node::machine::StateMachineFactory;
+use raftyard_node::settings::{NodeConfig, NodeOptions};
+use raftyard_node::{GroupConfig, GroupHandle, GroupId, Node, NodeBuilder, NodeId};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;

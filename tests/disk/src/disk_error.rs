@@ -68,7 +68,7 @@ pub(crate) fn run(load: &Load, trigger: &Path, seed: u64) -> Result<String, Fail
 fn led_by_first(load: &Load, groups: &[GroupId]) -> usize {
     let leads = |group: &&GroupId| {
         let status = load.nodes.group(0, **group).status().wait();
-        status.is_ok_and(|status| status.role == raftyard::RoleName::Leader)
+        status.is_ok_and(|status| status.role == raftyard::status::RoleName::Leader)
     };
     groups.iter().filter(leads).count()
 }

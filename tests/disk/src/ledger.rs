@@ -2,7 +2,8 @@
 //!
 //! The host keeps running when the disk under test fails, so a line is safe as soon as the kernel has accepted it.
 
-use raftyard::{GroupId, LogIndex};
+use raftyard::GroupId;
+use raftyard::entries::LogIndex;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::path::Path;

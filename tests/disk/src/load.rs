@@ -4,7 +4,8 @@
 use crate::ledger::{Entry, Ledger};
 use crate::nodes::Nodes;
 use crate::value::{NUMBERS_PER_RUN, value_of};
-use raftyard::{GroupId, NotProposed, ProposeError, ReadMode};
+use raftyard::errors::{NotProposed, ProposeError};
+use raftyard::{GroupId, ReadMode};
 use raftyard_testkit::{Rng, poll_within};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

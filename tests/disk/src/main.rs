@@ -16,7 +16,7 @@ use clap::{Args, Parser, Subcommand};
 use ledger::Ledger;
 use load::Load;
 use nodes::{Nodes, Settings};
-use raftyard::{Durability, WriteMode};
+use raftyard::settings::{Durability, WriteMode};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;

@@ -2,9 +2,12 @@
 
 use crate::value;
 use bytes::Bytes;
+use raftyard::entries::LogIndex;
+use raftyard::errors::{CreateGroupError, OpenError};
+use raftyard::settings::{Durability, NodeConfig, WriteMode};
 use raftyard::{
-    Commands, Configuration, CreateGroupError, Durability, GroupConfig, GroupHandle, GroupId, LogIndex, Member, Node,
-    NodeConfig, NodeId, OpenError, ReplicaId, Responses, StateMachine, WriteMode,
+    Commands, Configuration, GroupConfig, GroupHandle, GroupId, Member, Node, NodeBuilder, NodeId, ReplicaId,
+    Responses, StateMachine,
 };
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
@@ -65,7 +68,8 @@ impl Nodes {
         let nodes = (1..).map(NodeId).zip(directories).map(|(id, directory)| {
             let sequences = Sequences::default();
             let machines = Arc::clone(&sequences);
-            let node = Node::open(config(id, directory, &addresses, settings), move |group| {
+            let builder = NodeBuilder::from_settings(config(id, directory, &addresses, settings), Default::default());
+            let node = builder.open(move |group| {
                 let sequence = Arc::new(Mutex::new(Sequence::new()));
                 machines.lock().expect("the lock is not poisoned").insert(group, Arc::clone(&sequence));
                 RecordingMachine { group, sequence }

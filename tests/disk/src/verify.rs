@@ -2,7 +2,8 @@
 
 use crate::ledger::Entry;
 use crate::nodes::{Nodes, Sequence};
-use raftyard::{GroupId, ReadError, ReadMode};
+use raftyard::errors::ReadError;
+use raftyard::{GroupId, ReadMode};
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -108,7 +109,7 @@ fn check_group(acknowledged: &[Entry], replicas: &[Sequence], verdict: &mut Verd
 #[cfg(test)]
 mod tests {
     use super::*;
-    use raftyard::LogIndex;
+    use raftyard::entries::LogIndex;
 
     fn verdict_for(acknowledged: &[(u64, u64)], replicas: &[Sequence]) -> Verdict {
         let entry = |&(number, index): &(u64, u64)| Entry { group: GroupId(1), number, index: LogIndex(index) };

@@ -1,7 +1,8 @@
 //! Checks docs/configuration.md against the code: the list of settings, their types, their defaults and their ranges. Also checks
 //! the settings in docs/beacon.md. The server checks its own reference.
 
-use raftyard::{GroupOptions, NodeConfig, NodeId, NodeOptions};
+use raftyard::NodeId;
+use raftyard::settings::{GroupOptions, NodeConfig, NodeOptions};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

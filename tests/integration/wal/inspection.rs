@@ -2,8 +2,10 @@
 
 use crate::program::PROGRAM;
 use crate::scratch_dir;
+use raftyard::settings::NodeConfig;
 use raftyard::{
-    Commands, Configuration, GroupConfig, GroupId, Member, Node, NodeConfig, NodeId, ReplicaId, Responses, StateMachine,
+    Commands, Configuration, GroupConfig, GroupId, Member, Node, NodeBuilder, NodeId, ReplicaId, Responses,
+    StateMachine,
 };
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +27,9 @@ impl StateMachine for NoopMachine {
 
 fn open(dir: &Path) -> Node {
     let config = NodeConfig { node: NodeId(1), data_dir: dir.to_owned(), pin: false, ..NodeConfig::default() };
-    Node::open(config.with_segment_bytes(256 << 10), |_: GroupId| NoopMachine).expect("the node starts")
+    NodeBuilder::from_settings(config.with_segment_bytes(256 << 10), Default::default())
+        .open(|_: GroupId| NoopMachine)
+        .expect("the node starts")
 }
 
 fn create(node: &Node, group: u64) {

@@ -1,6 +1,15 @@
 //! The registry of planted bugs: what each bug breaks, and whether the simulator or a test must find it. The bugs
 //! themselves are patches in `tests/planted`.
 
+// Only the patched copy of `raftyard-raft` has this module, but the registry's tests run in every build.
+#[cfg(not(raftyard_planted))]
+#[path = "../../planted/bugs.rs"]
+#[allow(dead_code, unreachable_pub, reason = "the registry's tests need only the names")]
+mod bugs;
+
+#[cfg(not(raftyard_planted))]
+use bugs::Bug;
+#[cfg(raftyard_planted)]
 use raftyard_raft::planted::Bug;
 
 /// The registry's entry for one bug.

@@ -3,7 +3,7 @@
 
 use super::BenchError;
 use super::usage::{self, Usage};
-use raftyard_node::floor::{self, Samples, Via};
+use raftyard_node::baseline::{self, Samples, Via};
 use raftyard_terminal::interrupt::Interrupt;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
@@ -98,8 +98,8 @@ impl BaselineMeter {
         for ((samples, pooled), (via, contended)) in samples.iter_mut().zip(&mut self.pooled).zip(ways) {
             BenchError::check(interrupt)?;
             *samples = match contended {
-                true => floor::contended(&self.directory, via, self.writers, self.time)?,
-                false => floor::alone(&self.directory, via, self.time)?,
+                true => baseline::contended(&self.directory, via, self.writers, self.time)?,
+                false => baseline::alone(&self.directory, via, self.time)?,
             };
             pooled.writes.extend(&samples.writes);
             pooled.round_trips.extend(&samples.round_trips);
@@ -198,7 +198,7 @@ mod tests {
         let program = std::env::current_exe().expect("this program");
         let scratch = tempfile::tempdir_in(program.parent().expect("a folder on a disk")).expect("a directory");
         std::fs::write(scratch.path().join("raw-1"), "in the way").expect("written");
-        assert!(floor::contended(scratch.path(), Via::SystemCalls, 3, Duration::from_millis(1)).is_err());
+        assert!(baseline::contended(scratch.path(), Via::SystemCalls, 3, Duration::from_millis(1)).is_err());
     }
 
     #[test]

@@ -4,9 +4,9 @@
 use super::bounded::{Folded, SharedOutcomes};
 use super::verify::{AppliedSequence, GroupReplicas};
 use raftyard_node::entries::{LogIndex, LogPosition};
-use raftyard_node::machine::{Base, SnapshotSink, SnapshotSource};
+use raftyard_node::machine::{Base, Command, SnapshotSink, SnapshotSource};
 use raftyard_node::store::GroupBatch;
-use raftyard_node::{Bytes, Command, Commands, GroupId, NodeId, Responses, StateMachine};
+use raftyard_node::{Bytes, Commands, GroupId, NodeId, Responses, StateMachine};
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -54,7 +54,7 @@ use data_dir::DataDirError;
 use hosts::HostError;
 pub use options::BenchCommand;
 use options::{BenchArgs, ReportArgs, Tool};
-use raftyard_node::floor::FloorError;
+use raftyard_node::baseline::FloorError;
 use raftyard_terminal::exit::{self, CommandError};
 use raftyard_terminal::interrupt::Interrupt;
 use raftyard_terminal::progress::Progress;

@@ -10,7 +10,7 @@ use super::long_run::Monitor;
 use super::options::BenchArgs;
 use super::paced_baseline::{PacedBaseline, PacedMeter};
 use super::{BenchError, cpus};
-use raftyard_node::floor::{FloorError, Via};
+use raftyard_node::baseline::{FloorError, Via};
 use raftyard_node::settings::IoDriver;
 use raftyard_terminal::interrupt::Interrupt;
 use raftyard_terminal::memory::resident_bytes;

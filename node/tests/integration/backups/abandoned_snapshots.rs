@@ -1,8 +1,9 @@
 //! An export must not reuse an older snapshot that the engine took for a peer.
 
 use crate::support::text::{Text, write};
+use raftyard::machine::{ApplyThreads, Engine, SnapshotSource};
 use raftyard::testing::TestCluster;
-use raftyard::{ApplyThreads, Commands, Engine, GroupId, NodeId, Responses, SnapshotSource};
+use raftyard::{Commands, GroupId, NodeId, Responses};
 use raftyard_testkit::cluster::group_config;
 use raftyard_testkit::eventually;
 use std::io;

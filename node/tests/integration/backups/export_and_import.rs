@@ -1,12 +1,13 @@
 //! Exporting groups to files, and creating new groups from those files.
 
 use crate::support::text::{Text, read, write};
-use raftyard::errors::Cause;
+use raftyard::entries::LogIndex;
+use raftyard::errors::{BackupError, BackupGroupsError, Cause, CreateGroupError, RestoreError, SnapshotError};
+use raftyard::machine::{ApplyThreads, SnapshotSink, SnapshotSource};
+use raftyard::requests::MemberChange;
 use raftyard::testing::TestCluster;
 use raftyard::{
-    ApplyThreads, BackupError, BackupGroupsError, Bytes, Commands, Configuration, CreateGroupError, GroupConfig,
-    GroupId, LogIndex, Member, MemberChange, Node, NodeId, ReplicaId, Responses, RestoreError, SnapshotError,
-    SnapshotSink, SnapshotSource, StateMachine,
+    Bytes, Commands, Configuration, GroupConfig, GroupId, Member, Node, NodeId, ReplicaId, Responses, StateMachine,
 };
 use raftyard_testkit::cluster::{group_config, member};
 use raftyard_testkit::{eventually, wait_until};
@@ -169,7 +170,7 @@ fn preexisting_data_is_rejected_unless_it_is_imported() {
     }
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("old");
-    raftyard::export_state(&mut old(), &path).expect("written");
+    raftyard::backup::export_state(&mut old(), &path).expect("written");
     let nodes = [1, 2, 3].map(|id| cluster.open(NodeId(id), |_| Text::default()));
     let rejected = nodes[0].import_group(TestCluster::new(4).group_of_all(NEW), &path).wait();
     assert!(matches!(rejected, Err(BackupError::Create(CreateGroupError::UnknownNode { .. }))), "{rejected:?}");
@@ -186,10 +187,10 @@ fn checked_import_rejects_the_wrong_file_and_then_accepts_the_right_one() {
     let (dir, cluster) = (tempfile::tempdir().expect("a directory"), TestCluster::new(2));
     let [right, wrong] = ["right", "wrong"].map(|text| {
         let path = dir.path().join(text);
-        raftyard::export_state(&mut Text(text.into()), &path).expect("written");
+        raftyard::backup::export_state(&mut Text(text.into()), &path).expect("written");
         path
     });
-    let checksum = raftyard::export_checksum(&right).expect("the file is intact");
+    let checksum = raftyard::backup::export_checksum(&right).expect("the file is intact");
     let nodes = [1, 2].map(|id| cluster.open(NodeId(id), |_| Text::default()));
     let import = |node: &Node, path| node.import_group_checked(cluster.group_of_all(NEW), path, checksum).wait();
     let rejected = import(&nodes[1], &wrong).expect_err("the members would differ");
@@ -204,10 +205,10 @@ fn checked_import_rejects_the_wrong_file_and_then_accepts_the_right_one() {
 fn file_replaced_after_validation_is_rejected() {
     let (dir, cluster) = (tempfile::tempdir().expect("a directory"), TestCluster::new(1));
     let path = dir.path().join("group");
-    raftyard::export_state(&mut Text(b"old".to_vec()), &path).expect("written");
+    raftyard::backup::export_state(&mut Text(b"old".to_vec()), &path).expect("written");
     let replaced = path.clone();
     let node = cluster.open(NodeId(1), move |_| {
-        raftyard::export_state(&mut Text(b"new".to_vec()), &replaced).expect("written");
+        raftyard::backup::export_state(&mut Text(b"new".to_vec()), &replaced).expect("written");
         Text::default()
     });
     let import = || node.import_group(cluster.group_of_all(NEW), &path).wait();
@@ -236,7 +237,7 @@ fn bulk_export_and_import_work_when_one_node_imports_late() {
     for other in ["group-31.state.1.part", "group-032.state", "group-33.txt"] {
         std::fs::write(directory.join(other), "").expect("written");
     }
-    assert_eq!(raftyard::exported_groups(&directory).expect("it exists"), groups);
+    assert_eq!(raftyard::backup::exported_groups(&directory).expect("it exists"), groups);
 
     let cluster = TestCluster::new(3);
     let nodes = [1, 2, 3].map(|id| cluster.open(NodeId(id), ApplyThreads::new(1, |_| Ok(Text::default()))));
@@ -283,7 +284,7 @@ fn failed_exports_free_their_berths() {
 fn export_and_import_wait_while_the_mailbox_is_full() {
     let dir = tempfile::tempdir().expect("a directory");
     let old = dir.path().join("old");
-    raftyard::export_state(&mut Text(b"old".to_vec()), &old).expect("written");
+    raftyard::backup::export_state(&mut Text(b"old".to_vec()), &old).expect("written");
     let (cluster, gate, blocking) = (TestCluster::new(1), Arc::new(Barrier::new(2)), GroupId(3));
     let shared = Arc::clone(&gate);
     let node = [cluster.open(NodeId(1), move |group| {

@@ -2,7 +2,8 @@
 //! while nodes are killed and restarted.
 
 use super::connection::Connection;
-use raftyard::{GroupId, LogIndex};
+use raftyard::GroupId;
+use raftyard::entries::LogIndex;
 use raftyard_bench::verify::{Operation, OperationId, Outcome};
 use raftyard_testkit::Rng;
 use std::net::SocketAddr;

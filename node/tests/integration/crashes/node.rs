@@ -13,10 +13,14 @@
 
 use super::cluster::Layout;
 use super::connection;
+use raftyard::cores::CoreId;
+use raftyard::entries::LogIndex;
+use raftyard::errors::{CreateGroupError, NotProposed, ProposeError, Unavailable};
+use raftyard::machine::{Base, SnapshotSink, SnapshotSource};
+use raftyard::settings::NodeConfig;
 use raftyard::{
-    Base, Bytes, Commands, Configuration, CoreId, CreateGroupError, GroupConfig, GroupId, LogIndex, Member, Node,
-    NodeConfig, NodeId, NotProposed, ProposeError, ReplicaId, Responses, SnapshotSink, SnapshotSource, StateMachine,
-    Unavailable,
+    Bytes, Commands, Configuration, GroupConfig, GroupId, Member, Node, NodeBuilder, NodeId, ReplicaId, Responses,
+    StateMachine,
 };
 use raftyard_bench::verify::{AppliedOperation, AppliedSequence, OperationId};
 use raftyard_testkit::Rng;
@@ -171,7 +175,7 @@ pub(crate) fn run(settings: Settings) -> ! {
     tracing_subscriber::fmt().with_writer(std::io::stderr).init();
     let sequences = Sequences::default();
     let machines = Arc::clone(&sequences);
-    let opened = Node::open(settings.config(), move |group| {
+    let opened = NodeBuilder::from_settings(settings.config(), Default::default()).open(move |group| {
         let sequence = Arc::new(Mutex::new(AppliedSequence::default()));
         machines.lock().expect("the lock is not poisoned").insert(group, Arc::clone(&sequence));
         RecordingMachine(sequence)

@@ -1,11 +1,12 @@
 //! Engines that run on their groups' cores and await asynchronous I/O.
 
+use raftyard::cores::{CoreId, block_on};
+use raftyard::entries::{LogIndex, LogPosition, Term};
 use raftyard::glommio::io::{BufferedFile, OpenOptions};
 use raftyard::glommio::timer::sleep;
-use raftyard::{
-    ApplyThreads, Base, Bytes, Commands, CoreId, Engine, GroupHandle, GroupId, LogIndex, LogPosition, Node, ReadMode,
-    Responses, RoleName, Term, block_on,
-};
+use raftyard::machine::{ApplyThreads, Base, Engine};
+use raftyard::status::RoleName;
+use raftyard::{Bytes, Commands, GroupHandle, GroupId, Node, ReadMode, Responses};
 use raftyard_testkit::cluster::{Cluster, group_config, temp_dir};
 use raftyard_testkit::skip_without_io_uring;
 use send_wrapper::SendWrapper;

@@ -1,9 +1,9 @@
 //! Engines that block, fail or install snapshots slowly must not affect the other groups on their core.
 
-use raftyard::{
-    ApplyThreads, Base, Bytes, Commands, Engine, EngineSink, GroupConfig, GroupId, LogIndex, Node, NodeId, ReadMode,
-    Responses, RoleName, SnapshotSource,
-};
+use raftyard::entries::LogIndex;
+use raftyard::machine::{ApplyThreads, Base, Engine, EngineSink, SnapshotSource};
+use raftyard::status::RoleName;
+use raftyard::{Bytes, Commands, GroupConfig, GroupId, Node, NodeId, ReadMode, Responses};
 use raftyard_testkit::cluster::{Cluster, group_config};
 use raftyard_testkit::{TIMEOUT, eventually, wait_until};
 use std::io;

@@ -1,7 +1,9 @@
 //! Startup, shutdown and removals do not wait forever for an engine that hangs.
 
-use raftyard::errors::Cause;
-use raftyard::{ApplyThreads, Commands, CoreLost, Engine, GroupId, Node, NodeOptions, OpenError, Responses};
+use raftyard::errors::{Cause, CoreLost, OpenError};
+use raftyard::machine::{ApplyThreads, Engine};
+use raftyard::settings::NodeOptions;
+use raftyard::{Commands, GroupId, Node, Responses};
 use raftyard_testkit::cluster::{Cluster, group_config};
 use raftyard_testkit::{eventually, wait_until};
 use std::io;

@@ -1,11 +1,13 @@
 //! Leadership, health and events while an engine is stalled or far behind.
 
 use crate::support::counter::{Counter, add, count_on, exported, members};
+use raftyard::errors::EntriesError;
 use raftyard::health::GroupProblem;
+use raftyard::machine::{ApplyThreads, Engine};
+use raftyard::settings::NodeOptions;
+use raftyard::status::ApplyState;
 use raftyard::testing::TestCluster;
-use raftyard::{
-    ApplyState, ApplyThreads, Commands, Engine, EntriesError, GroupConfig, GroupId, NodeId, NodeOptions, Responses,
-};
+use raftyard::{Commands, GroupConfig, GroupId, NodeId, Responses};
 use raftyard_testkit::eventually;
 use std::io;
 use std::sync::{Arc, RwLock};

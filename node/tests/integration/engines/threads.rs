@@ -2,10 +2,10 @@
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 use raftyard::entries::LogPosition;
-use raftyard::machine::ApplyThreads;
+use raftyard::machine::{ApplyThreads, Engine};
 use raftyard::store::{GroupBatch, Offer, Snapshot, Store};
 use raftyard::testing::TestCluster;
-use raftyard::{Commands, Engine, GroupId, Node, NodeId, Responses};
+use raftyard::{Commands, GroupId, Node, NodeId, Responses};
 use raftyard_testkit::{TIMEOUT, free_address, free_port_ranges, wait_until};
 use rustix::thread::sched_getaffinity;
 use std::io;

@@ -1,8 +1,9 @@
 //! How a state machine is notified that its group has failed.
 
 use crate::support::text::write;
+use raftyard::machine::{ApplyThreads, Engine, SnapshotSource};
 use raftyard::testing::TestCluster;
-use raftyard::{ApplyThreads, Bytes, Commands, Engine, GroupId, NodeId, Responses, SnapshotSource, StateMachine};
+use raftyard::{Bytes, Commands, GroupId, NodeId, Responses, StateMachine};
 use std::io;
 use std::sync::mpsc::{Sender, channel};
 

@@ -2,7 +2,8 @@
 //! write may be lost, and the other groups must keep serving. The printed latencies are informational and are not asserted.
 
 use crate::support::process::{heavy_load_lock, run_in_own_process};
-use raftyard::{Bytes, Commands, GroupHandle, GroupId, Node, NodeId, ReadMode, Responses, RoleName, StateMachine};
+use raftyard::status::RoleName;
+use raftyard::{Bytes, Commands, GroupHandle, GroupId, Node, NodeId, ReadMode, Responses, StateMachine};
 use raftyard_testkit::cluster::{Cluster, group_config};
 use raftyard_testkit::eventually;
 use std::collections::{BTreeMap, BTreeSet};

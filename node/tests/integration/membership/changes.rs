@@ -1,10 +1,10 @@
 //! Adding, promoting and removing members while the group serves.
 
 use crate::support::single_group::{GROUP, MembershipChanges, counters, create_group, recording_counters};
-use raftyard::{
-    ChangeError, ConfigurationError, Member, MemberChange, NodeId, NotChanged, NotProposed, ProposeError, ReplicaId,
-    RoleName,
-};
+use raftyard::errors::{ChangeError, ConfigurationError, NotChanged, NotProposed, ProposeError};
+use raftyard::requests::MemberChange;
+use raftyard::status::RoleName;
+use raftyard::{Member, NodeId, ReplicaId};
 use raftyard_testkit::cluster::member;
 use raftyard_testkit::eventually;
 

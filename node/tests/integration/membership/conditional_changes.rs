@@ -1,7 +1,10 @@
 //! Membership changes that are conditional on the current configuration.
 
 use crate::support::single_group::{GROUP, counters, create_group};
-use raftyard::{ChangeError, ChangeIfError, LogIndex, MemberChange, NotChanged, NotProposed, ReplicaId};
+use raftyard::ReplicaId;
+use raftyard::entries::LogIndex;
+use raftyard::errors::{ChangeError, ChangeIfError, NotChanged, NotProposed};
+use raftyard::requests::MemberChange;
 use raftyard_testkit::cluster::member;
 use raftyard_testkit::eventually;
 

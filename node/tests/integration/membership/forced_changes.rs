@@ -1,7 +1,9 @@
 //! Forcing a new membership after a group has lost its majority.
 
 use crate::support::single_group::{GROUP, counters, create_group};
-use raftyard::{LogIndex, MemberChange, ReplicaId};
+use raftyard::ReplicaId;
+use raftyard::entries::LogIndex;
+use raftyard::requests::MemberChange;
 use raftyard_testkit::cluster::member;
 use raftyard_testkit::{eventually, wait_until};
 

@@ -1,7 +1,11 @@
 //! Nodes that join and leave a running cluster.
 
 use crate::support::echo::{Echo, echo_cluster};
-use raftyard::{CoreId, GroupId, MemberChange, Node, NodeId, NotChanged, ReplicaId, Resolver};
+use raftyard::cores::CoreId;
+use raftyard::errors::NotChanged;
+use raftyard::requests::MemberChange;
+use raftyard::settings::Resolver;
+use raftyard::{GroupId, Node, NodeBuilder, NodeId, ReplicaId};
 use raftyard_testkit::cluster::{group_config, member};
 use raftyard_testkit::eventually;
 use std::collections::BTreeMap;
@@ -30,7 +34,8 @@ fn every_node_of_a_running_cluster_can_be_replaced() {
     let open = |id: u64| {
         let config = cluster.config(id).clone();
         resolver.0.lock().expect("the lock is not poisoned").insert(NodeId(id), config.listen);
-        Node::open_with(config, Arc::new(resolver.clone()), |_: GroupId| Echo::default()).expect("the node starts")
+        let builder = NodeBuilder::from_settings(config, Default::default());
+        builder.resolver(Arc::new(resolver.clone())).open(|_: GroupId| Echo::default()).expect("the node starts")
     };
     let mut nodes: BTreeMap<u64, Node> = (1..=3).map(|id| (id, open(id))).collect();
     for node in nodes.values() {

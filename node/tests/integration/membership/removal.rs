@@ -4,13 +4,13 @@ use crate::support::counter::{Counter, add, count_on, members};
 use crate::support::durable_sum::{
     DurableSum, change_members, create_on, group_with, holds_soon, open_nodes, status, write_and_compact, write_command,
 };
-use raftyard::errors::Cause;
+use raftyard::errors::{Cause, CreateGroupError, ReadError, TransferError};
 use raftyard::health::GroupProblem;
+use raftyard::machine::{ApplyThreads, Engine, SnapshotSource};
+use raftyard::requests::MemberChange;
+use raftyard::status::{Event, Events, RoleName};
 use raftyard::testing::TestCluster;
-use raftyard::{
-    ApplyThreads, Bytes, Commands, CreateGroupError, Engine, Event, Events, GroupId, MemberChange, Node, NodeId,
-    ReadError, ReadMode, ReplicaId, Responses, RoleName, SnapshotSource, StateMachine, TransferError,
-};
+use raftyard::{Bytes, Commands, GroupId, Node, NodeId, ReadMode, ReplicaId, Responses, StateMachine};
 use raftyard_testkit::cluster::member;
 use raftyard_testkit::eventually;
 use std::io;

@@ -2,11 +2,11 @@
 
 use crate::support::counter::{count_on, members};
 use crate::support::durable_sum::{DurableSum, create_on, group_with, open_nodes, write_and_compact, write_command};
+use raftyard::entries::LogPosition;
+use raftyard::errors::RestartError;
+use raftyard::machine::{ApplyThreads, Base, Command, Engine, EngineSink, SnapshotSource};
 use raftyard::testing::TestCluster;
-use raftyard::{
-    ApplyThreads, Base, Bytes, Command, Commands, Engine, EngineSink, GroupId, LogPosition, Node, NodeId, Responses,
-    RestartError, SnapshotSource,
-};
+use raftyard::{Bytes, Commands, GroupId, Node, NodeId, Responses};
 use raftyard_testkit::{eventually, wait_until};
 use std::io;
 use std::sync::{Arc, Mutex};

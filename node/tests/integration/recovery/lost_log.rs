@@ -1,7 +1,9 @@
 //! After data loss on a node's disk, its peers re-replicate its replicas without operator action.
 
 use crate::support::single_group::{GROUP, counters, create_group, read};
-use raftyard::{CreateGroupError, ReadMode, ReplicaId, RoleName};
+use raftyard::errors::CreateGroupError;
+use raftyard::status::RoleName;
+use raftyard::{ReadMode, ReplicaId};
 use raftyard_testkit::eventually;
 use std::fs;
 use std::path::{Path, PathBuf};

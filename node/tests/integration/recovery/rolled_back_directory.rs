@@ -1,7 +1,8 @@
 //! A node whose data directory was replaced with an older copy.
 
 use crate::support::echo::{applied_index, echo_cluster, group_on, propose};
-use raftyard::{CoreLost, GroupId, OpenError, ReplicaId, StartError};
+use raftyard::errors::{CoreLost, OpenError, StartError};
+use raftyard::{GroupId, ReplicaId};
 use raftyard_testkit::cluster::Cluster;
 use raftyard_testkit::{eventually, holds_within, wait_until};
 use std::net::TcpListener;

@@ -1,10 +1,10 @@
 //! State machines with their own storage, which is lost, rolled back or corrupted while the node is down. Only the affected
 //! group fails, and restarting the group re-replicates it from the other members.
 
-use raftyard::{
-    Base, Bytes, Commands, GroupConfig, GroupId, LogIndex, LogPosition, Node, NodeId, ReadMode, Responses, RoleName,
-    SnapshotSink, SnapshotSource, StateMachine, Term,
-};
+use raftyard::entries::{LogIndex, LogPosition, Term};
+use raftyard::machine::{Base, SnapshotSink, SnapshotSource};
+use raftyard::status::RoleName;
+use raftyard::{Bytes, Commands, GroupConfig, GroupId, Node, NodeId, ReadMode, Responses, StateMachine};
 use raftyard_testkit::cluster::{Cluster, group_config};
 use raftyard_testkit::eventually;
 use std::collections::BTreeMap;

@@ -1,11 +1,10 @@
 //! The limits on snapshots and the guarantees of exports, through the public API.
 
 use crate::support::text::{Text, read, write};
+use raftyard::cores::CoreId;
+use raftyard::machine::{ApplyThreads, Engine, SnapshotSource};
 use raftyard::testing::TestCluster;
-use raftyard::{
-    ApplyThreads, Bytes, Commands, CoreId, Engine, GroupConfig, GroupId, NodeId, Responses, SnapshotSource,
-    StateMachine,
-};
+use raftyard::{Bytes, Commands, GroupConfig, GroupId, NodeId, Responses, StateMachine};
 use raftyard_testkit::cluster::{Cluster, group_config};
 use raftyard_testkit::{eventually, wait_until};
 use std::io;

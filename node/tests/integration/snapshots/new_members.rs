@@ -3,10 +3,11 @@
 use crate::support::durable_sum::{
     DurableSum, change_members, create_on, group_with, status, write_and_compact, write_command,
 };
+use raftyard::machine::{ApplyThreads, Base, Engine, SnapshotSource};
+use raftyard::requests::MemberChange;
+use raftyard::status::Event;
 use raftyard::testing::TestCluster;
-use raftyard::{
-    ApplyThreads, Base, Commands, Engine, Event, GroupId, MemberChange, NodeId, ReplicaId, Responses, SnapshotSource,
-};
+use raftyard::{Commands, GroupId, NodeId, ReplicaId, Responses};
 use raftyard_testkit::cluster::member;
 use raftyard_testkit::wait_until;
 use std::io;

@@ -1,8 +1,12 @@
 //! Snapshot transfers to a member that starts late.
 
 use crate::support::text::{Text, read, write};
+use raftyard::entries::LogIndex;
+use raftyard::machine::StateMachineFactory;
+use raftyard::settings::GroupOptions;
+use raftyard::status::Event;
 use raftyard::testing::TestCluster;
-use raftyard::{Event, GroupId, GroupOptions, LogIndex, NodeId, StateMachineFactory};
+use raftyard::{GroupId, NodeId};
 use raftyard_testkit::cluster::group_config;
 use raftyard_testkit::eventually;
 use std::task::{Context, Poll, Waker};

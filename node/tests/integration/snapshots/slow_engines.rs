@@ -1,10 +1,11 @@
 //! Snapshots and exports of engines that are slow but healthy.
 
+use raftyard::entries::LogPosition;
+use raftyard::machine::{ApplyThreads, Base, Command, Engine, EngineSink, SnapshotSource, StateMachineFactory};
+use raftyard::requests::MemberChange;
+use raftyard::settings::GroupOptions;
 use raftyard::testing::TestCluster;
-use raftyard::{
-    ApplyThreads, Base, Bytes, Command, Commands, Engine, EngineSink, GroupId, GroupOptions, LogPosition, MemberChange,
-    Node, NodeId, Responses, SnapshotSource, StateMachineFactory,
-};
+use raftyard::{Bytes, Commands, GroupId, Node, NodeId, Responses};
 use raftyard_testkit::cluster::{Cluster, group_config, member, temp_dir};
 use raftyard_testkit::{eventually, wait_until};
 use std::io;

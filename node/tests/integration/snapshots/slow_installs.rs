@@ -1,8 +1,9 @@
 //! Snapshots that a replica takes long to install.
 
-use raftyard::{
-    Base, Bytes, Commands, GroupId, LogIndex, NodeConfig, Responses, SnapshotSink, SnapshotSource, StateMachine,
-};
+use raftyard::entries::LogIndex;
+use raftyard::machine::{Base, SnapshotSink, SnapshotSource};
+use raftyard::settings::NodeConfig;
+use raftyard::{Bytes, Commands, GroupId, Responses, StateMachine};
 use raftyard_testkit::cluster::{Cluster, group_config};
 use raftyard_testkit::eventually;
 use std::io;

@@ -4,7 +4,9 @@ mod filesystems;
 mod open_errors;
 mod process_output;
 
-use raftyard::{Commands, GroupId, Node, NodeConfig, NodeId, OpenError, Responses, StateMachine};
+use raftyard::errors::OpenError;
+use raftyard::settings::NodeConfig;
+use raftyard::{Commands, GroupId, Node, NodeBuilder, NodeId, Responses, StateMachine};
 use raftyard_testkit::cluster::guard_spawn;
 use std::path::Path;
 
@@ -18,7 +20,7 @@ impl StateMachine for Nothing {
 
 fn open(config: NodeConfig) -> Result<Node, OpenError> {
     guard_spawn(|| ());
-    Node::open(config.with_segment_bytes(256 << 10), |_: GroupId| Nothing)
+    NodeBuilder::from_settings(config.with_segment_bytes(256 << 10), Default::default()).open(|_: GroupId| Nothing)
 }
 
 fn config(dir: &Path) -> NodeConfig {

@@ -1,7 +1,9 @@
-//! The errors that `Node::open` returns when a node cannot start.
+//! The errors that `NodeBuilder::open` returns when a node cannot start.
 
 use super::{config, dev_shm_is_tmpfs, open};
-use raftyard::{ConfigError, NodeConfig, NodeId, OpenError, PreflightError, StartError};
+use raftyard::NodeId;
+use raftyard::errors::{ConfigError, OpenError, PreflightError, StartError};
+use raftyard::settings::NodeConfig;
 use raftyard_testkit::cluster::temp_dir;
 use raftyard_testkit::{free_address, skip};
 use std::net::{Ipv4Addr, TcpListener};

@@ -5,7 +5,8 @@
 
 use super::{config, dev_shm_is_tmpfs, open};
 use crate::support::process::{output_of, test_command};
-use raftyard::{NodeConfig, NodeId};
+use raftyard::NodeId;
+use raftyard::settings::NodeConfig;
 use raftyard_testkit::cluster::temp_dir;
 use raftyard_testkit::skip;
 use std::fs::OpenOptions;

@@ -1,8 +1,10 @@
 //! A state machine that counts its commands, and helpers for tests of group 1 on nodes 1 to 3.
 
+use raftyard::backup::export_state;
+use raftyard::machine::{Base, SnapshotSink, SnapshotSource};
 use raftyard::{
-    Base, Bytes, Commands, Configuration, GroupConfig, GroupId, Member, Node, NodeId, ReadMode, ReplicaId, Responses,
-    SnapshotSink, SnapshotSource, StateMachine, export_state,
+    Bytes, Commands, Configuration, GroupConfig, GroupId, Member, Node, NodeId, ReadMode, ReplicaId, Responses,
+    StateMachine,
 };
 use raftyard_testkit::eventually;
 use std::io;

@@ -1,10 +1,12 @@
 //! An engine whose durable state a test can change, and helpers for group 1 on in-memory nodes that use it.
 
+use raftyard::entries::LogPosition;
+use raftyard::machine::{ApplyThreads, Base, Checksum, Engine, EngineSink, SnapshotSource, StateMachineFactory};
+use raftyard::requests::MemberChange;
+use raftyard::settings::GroupOptions;
+use raftyard::status::GroupStatus;
 use raftyard::testing::TestCluster;
-use raftyard::{
-    ApplyThreads, Base, Bytes, Checksum, Commands, Engine, EngineSink, GroupConfig, GroupId, GroupOptions, GroupStatus,
-    LogPosition, MemberChange, Node, NodeId, Responses, SnapshotSource, StateMachineFactory,
-};
+use raftyard::{Bytes, Commands, GroupConfig, GroupId, Node, NodeId, Responses};
 use raftyard_testkit::cluster::group_config;
 use raftyard_testkit::{eventually, holds_within, wait_until};
 use std::io;

@@ -1,9 +1,7 @@
 //! A state machine that echoes its commands, and helpers for clusters that use it.
 
-use raftyard::{
-    Bytes, Commands, GroupConfig, GroupHandle, GroupId, Node, NodeId, NotProposed, ProposeError, Responses,
-    StateMachine,
-};
+use raftyard::errors::{NotProposed, ProposeError};
+use raftyard::{Bytes, Commands, GroupConfig, GroupHandle, GroupId, Node, NodeId, Responses, StateMachine};
 use raftyard_testkit::cluster::{Cluster, group_config};
 use raftyard_testkit::eventually;
 

@@ -10,7 +10,7 @@ pub(crate) mod text;
 
 /// Waits until the log is compacted up to `index`. An automatic compaction may get there first.
 #[track_caller]
-pub(crate) fn compact(group: &raftyard::GroupHandle, index: raftyard::LogIndex) {
-    let is_done = |result| matches!(result, Ok(()) | Err(raftyard::CompactError::Compacted { .. }));
+pub(crate) fn compact(group: &raftyard::GroupHandle, index: raftyard::entries::LogIndex) {
+    let is_done = |result| matches!(result, Ok(()) | Err(raftyard::errors::CompactError::Compacted { .. }));
     raftyard_testkit::wait_until("the compaction", || is_done(group.compact(index).wait()));
 }

@@ -1,8 +1,10 @@
 //! A state machine that counts commands and records membership changes, and helpers for clusters that host one such group.
 
+use raftyard::entries::LogIndex;
+use raftyard::errors::ReadError;
+use raftyard::machine::{Base, SnapshotSink, SnapshotSource};
 use raftyard::{
-    Base, Bytes, Commands, Configuration, GroupConfig, GroupHandle, GroupId, LogIndex, NodeId, ReadError, ReadMode,
-    Responses, SnapshotSink, SnapshotSource, StateMachine,
+    Bytes, Commands, Configuration, GroupConfig, GroupHandle, GroupId, NodeId, ReadMode, Responses, StateMachine,
 };
 use raftyard_testkit::cluster::{Cluster, group_config};
 use raftyard_testkit::eventually;

@@ -1,9 +1,7 @@
 //! A state machine that is also an engine, with helpers to write and read it.
 
-use raftyard::{
-    Base, Bytes, Commands, Engine, EngineSink, GroupId, Node, ReadMode, Responses, SnapshotSink, SnapshotSource,
-    StateMachine,
-};
+use raftyard::machine::{Base, Engine, EngineSink, SnapshotSink, SnapshotSource};
+use raftyard::{Bytes, Commands, GroupId, Node, ReadMode, Responses, StateMachine};
 use raftyard_testkit::eventually;
 use std::io;
 

@@ -1,7 +1,9 @@
 //! Peers that have several addresses or different limits.
 
 use crate::support::echo::{echo_cluster, group_on, propose};
-use raftyard::{CoreId, GroupId, NodeConfig, NodeId, Resolver};
+use raftyard::cores::CoreId;
+use raftyard::settings::{NodeConfig, Resolver};
+use raftyard::{GroupId, NodeId};
 use raftyard_testkit::eventually;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -2,8 +2,10 @@
 #![allow(deprecated, reason = "the only provider in this build is the one that the node uses")]
 
 use crate::support::echo::{echo_cluster, group_on, propose};
+use raftyard::cores::CoreId;
 use raftyard::errors::Cause;
-use raftyard::{CoreId, Node, NodeId, NodeTls, TlsMode};
+use raftyard::settings::{NodeTls, TlsMode};
+use raftyard::{Node, NodeId};
 use raftyard_runtime::wire::{FrameKind, HEADER_BYTES, Hello, Purpose, finish_frame, format_descriptor, start_frame};
 use raftyard_storage::wal::StoreId;
 use raftyard_testkit::TIMEOUT;

@@ -472,13 +472,6 @@ impl Core {
         }));
     }
 
-    /// The former name of [`prefetch_requests`](Core::prefetch_requests).
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `prefetch_requests`")]
-    pub fn prefetch_mails<'a>(&self, requests: impl Iterator<Item = &'a Request>) {
-        self.prefetch_requests(requests);
-    }
-
     /// Returns whether the log lost records without knowing which groups they belonged to. If so, this node may have voted
     /// in a group that it no longer remembers. It must therefore not create a replica under an old id.
     #[must_use]

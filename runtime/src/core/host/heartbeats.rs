@@ -24,7 +24,7 @@ impl Host {
     /// Handles heartbeat data from another core of this node.
     pub(in crate::core) fn handle_aggregate(&mut self, aggregate: Aggregate) {
         match aggregate {
-            Aggregate::Said(parts) => self.liveness().take_submitted(parts),
+            Aggregate::Submitted(parts) => self.liveness().take_submitted(parts),
             Aggregate::Heard { link, from, parts, mark, at } => {
                 self.links.note_mark(from.node, mark);
                 // The heartbeats may have waited while this core slept, which must not delay failure detection.

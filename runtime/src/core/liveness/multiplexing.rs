@@ -23,7 +23,7 @@ impl Liveness<'_> {
         if self.cx.is_multiplexer() {
             self.heartbeats.submitted.extend(parts);
         } else if !parts.is_empty() {
-            self.cx.outputs.push_back(Output::Aggregate { core: MULTIPLEXER, aggregate: Aggregate::Said(parts) });
+            self.cx.outputs.push_back(Output::Aggregate { core: MULTIPLEXER, aggregate: Aggregate::Submitted(parts) });
         }
     }
 

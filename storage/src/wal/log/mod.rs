@@ -6,12 +6,10 @@
 //! | `records.rs` | Adding records to the active batch |
 //! | `io.rs` | Submitting batches, fetching, dispatching completions, and shutdown |
 //! | `blocking.rs` | Startup and other calls that block while no core is running on the log |
-//! | `deprecated.rs` | Former names |
 //!
 //! A method here only passes values between the parts. A decision that one part can make belongs in that part.
 
 mod blocking;
-mod deprecated;
 mod io;
 mod records;
 

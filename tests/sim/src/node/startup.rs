@@ -1,4 +1,4 @@
-//! Starts a simulated node with the same steps as `Node::open`. The process may crash at any disk operation, and the number of
+//! Starts a simulated node with the same steps as `NodeBuilder::open`. The process may crash at any disk operation, and the number of
 //! cores and the limits may differ from the previous start.
 
 use crate::machine::store::MachineStore;
@@ -266,7 +266,7 @@ impl SimNode {
         if lost && !self.corrupted {
             return Err(StartError::UnexpectedLoss);
         }
-        // As in `Node::open`, this happens before any core serves.
+        // As in `NodeBuilder::open`, this happens before any core serves.
         let forgetful = lost || found.as_ref().is_some_and(|manifest| manifest.forgetful);
         match found {
             Some(manifest) if manifest.forgetful != forgetful => Manifest { forgetful, ..manifest }.replace(disk)?,

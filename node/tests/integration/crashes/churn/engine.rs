@@ -1,7 +1,7 @@
 //! Runs the campaign's operations on the engine in `tests/redb_engine`. Each operation writes a distinct key, so
 //! lost and duplicated operations can be detected.
 
-use raftyard::LogIndex;
+use raftyard::entries::LogIndex;
 use raftyard_bench::verify::{AppliedSequence, OperationId};
 use raftyard_redb_engine::{Store, pairs_of};
 

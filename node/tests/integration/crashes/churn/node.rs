@@ -18,10 +18,14 @@ use super::POSITIONS;
 use super::engine::{command_of, sequence};
 use crate::crashes::connection;
 use crate::crashes::node::{dump_of, exit_with_parent};
-use raftyard::{
-    ApplyThreads, Configuration, CoreId, Event, GroupConfig, GroupId, LogIndex, Member, MemberChange, Node, NodeConfig,
-    NodeId, NotProposed, ProposeError, ReplicaId, Resolver, RoleName,
-};
+use raftyard::cores::CoreId;
+use raftyard::entries::LogIndex;
+use raftyard::errors::{NotProposed, ProposeError};
+use raftyard::machine::ApplyThreads;
+use raftyard::requests::MemberChange;
+use raftyard::settings::{NodeConfig, Resolver};
+use raftyard::status::{Event, RoleName};
+use raftyard::{Configuration, GroupConfig, GroupId, Member, Node, NodeBuilder, NodeId, ReplicaId};
 use raftyard_bench::verify::OperationId;
 use raftyard_redb_engine::{Partition, Store, open_store};
 use std::collections::BTreeMap;
@@ -91,7 +95,8 @@ pub(crate) fn run(settings: &str) -> ! {
     let store = open_store(&Path::new(directory).join("engine.redb")).expect("the database opens");
     let opened = Arc::clone(&store);
     let open = move |group: GroupId| Partition::open(&opened, group.0).map_err(io::Error::other);
-    let node = Node::open_with(config.with_segment_bytes(1 << 20), Arc::new(positions), ApplyThreads::new(2, open));
+    let builder = NodeBuilder::from_settings(config.with_segment_bytes(1 << 20), Default::default());
+    let node = builder.resolver(Arc::new(positions)).open(ApplyThreads::new(2, open));
     let node = node.unwrap_or_else(|error| {
         eprintln!("node {id} does not start: {error}");
         std::process::exit(1)

@@ -11,7 +11,7 @@ use advice::Advice;
 use busy::Busy;
 use cell::{Cell, Measured, Measurement};
 use clap::Args;
-use raftyard_storage::device::{self, RawFile, RawFileError};
+use raftyard_storage::device::{self, DirectoryError, RawFile};
 use raftyard_terminal::interrupt::Interrupt;
 use raftyard_terminal::progress::Progress;
 use raftyard_terminal::stdout::print;
@@ -55,7 +55,7 @@ pub(crate) enum ProbeError {
         /// The directory.
         path: PathBuf,
         /// The cause.
-        source: RawFileError,
+        source: DirectoryError,
     },
     /// The device failed while it was measured.
     #[error("a write failed: {0}")]

@@ -1,17 +1,23 @@
-//! The names of the planted bugs: deliberate faults that the tests must find, to show that they would notice a real
-//! one. This module is not part of the supported API, but releases have exported it.
+//! The names of the planted bugs, and the runtime switch that enables one bug at a time. A planted bug is a deliberate
+//! fault that the tests must find, to show that they would notice a real one.
 //!
-//! The bugs and their switch are patches in `tests/planted`, which `scripts/bugs.sh` applies to a copy of the sources.
+//! `raft.patch` adds this module to `raftyard-raft`, where the hunks of the other crates can reach it.
 
-mod deprecated;
+use core::sync::atomic::{AtomicU32, Ordering};
 
-pub use deprecated::*;
+/// The number of the enabled bug, or zero.
+static PLANTED: AtomicU32 = AtomicU32::new(0);
 
-/// Returns whether a bug is enabled, which is possible only in the patched copy.
+/// Returns whether a bug is enabled.
 #[inline]
 #[must_use]
-pub const fn planted(_: Bug) -> bool {
-    false
+pub fn planted(bug: Bug) -> bool {
+    PLANTED.load(Ordering::Relaxed) == bug as u32
+}
+
+/// Enables one bug for the whole process. `None` disables all bugs.
+pub fn plant(bug: Option<Bug>) {
+    PLANTED.store(bug.map_or(0, |bug| bug as u32), Ordering::Relaxed);
 }
 
 /// A planted bug. Its number identifies it on the command line, and `tests/sim/src/planted.rs` describes it.
