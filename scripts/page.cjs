@@ -58,7 +58,7 @@ async function check(page, [first, second, third]) {
   assert.equal(spawnSync(raftyard, ["cluster", "reshard", ...reshard]).status, 3, "the resharding has started");
   await third.kill();
   await look(page, `${out}/degraded`, "degraded");
-  await look(page, `${out}/resharding`, "docs/runbooks/resharding.md");
+  await look(page, `${out}/resharding`, "docs/server/runbooks/resharding.md");
   await second.kill();
   await look(page, `${out}/no-majority`, "no majority");
   assert.deepEqual(faults, []);

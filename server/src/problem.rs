@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Each kind with its page in `docs/runbooks`, worst first. The last two kinds are changes in progress, which only
+/// Each kind with its page in `docs/server/runbooks`, worst first. The last two kinds are changes in progress, which only
 /// `raftyard cluster status` reports.
 pub(crate) const RUNBOOKS: &[(&str, &str)] = &[
     ("waiting", "unhealthy-node"),
@@ -49,7 +49,7 @@ impl Problem {
     /// If the kind has no runbook.
     pub(crate) fn new(kind: &str, subject: Option<u64>, message: String) -> Problem {
         let (_, page) = RUNBOOKS.iter().find(|(name, _)| *name == kind).expect("every kind has a runbook");
-        Problem { kind: kind.to_owned(), subject, message, runbook: format!("docs/runbooks/{page}.md") }
+        Problem { kind: kind.to_owned(), subject, message, runbook: format!("docs/server/runbooks/{page}.md") }
     }
 
     /// The key that sorts the worst problem first.

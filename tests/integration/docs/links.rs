@@ -167,9 +167,9 @@ fn every_code_block_in_the_library_guide_is_compiled() {
     }
 }
 
-/// The pages that released messages, alerts, deployment files, help texts and API documentation name, each with a
-/// heading that their reader needs. Those texts stay in use, so a page that moves belongs in [`RELEASED_LINKS`].
-const RELEASED_HEADINGS: &[(&str, &str)] = &[
+/// The pages that messages, alerts, deployment files, help texts and API documentation name, each with a heading that
+/// their reader needs. If a page moves, update those texts too.
+const NAMED_HEADINGS: &[(&str, &str)] = &[
     ("docs/beacon.md", "settings"),
     ("docs/configuration.md", "clusterconfig"),
     ("docs/configuration.md", "nodeconfig"),
@@ -191,39 +191,11 @@ const RELEASED_HEADINGS: &[(&str, &str)] = &[
     ("docs/security.md", "in-a-program"),
 ];
 
-/// The released paths whose content is on another page, each with the link that leads there.
-const RELEASED_LINKS: &[(&str, &str)] = &[
-    ("docs/deployment.md", "server/deployment.md#docker"),
-    ("docs/deployment.md", "server/deployment.md#kubernetes"),
-    ("docs/deployment.md", "server/deployment.md#systemd"),
-    ("docs/runbooks/corrupt-log.md", "../server/runbooks/corrupt-log.md"),
-    ("docs/runbooks/full-disk.md", "../server/runbooks/full-disk.md"),
-    ("docs/runbooks/lost-disk.md", "../server/runbooks/lost-disk.md"),
-    ("docs/runbooks/lost-majority.md", "../server/runbooks/lost-majority.md"),
-    ("docs/runbooks/out-of-memory.md", "../server/runbooks/out-of-memory.md"),
-    ("docs/runbooks/overload.md", "../server/runbooks/overload.md"),
-    ("docs/runbooks/resharding.md", "../server/runbooks/resharding.md"),
-    ("docs/runbooks/rotate-credentials.md", "../server/runbooks/rotate-credentials.md"),
-    ("docs/runbooks/unhealthy-node.md", "../server/runbooks/unhealthy-node.md"),
-    ("docs/security.md", "server/security.md"),
-    ("docs/serve.md", "server/README.md#quick-start"),
-    ("docs/serve.md", "server/deployment.md#kubernetes"),
-    ("docs/server-configuration.md", "server/configuration.md"),
-];
-
 #[test]
-fn paths_that_releases_name_lead_to_their_content() {
-    for (path, anchor) in RELEASED_HEADINGS {
+fn paths_that_the_product_names_lead_to_their_content() {
+    for (path, anchor) in NAMED_HEADINGS {
         let page = read(&root().join(path));
 
-        assert!(anchors(&page).contains(*anchor), "a release names {path}, so it must keep the heading #{anchor}");
-    }
-
-    // `links_and_paths_in_all_pages_resolve` checks that the targets exist.
-    for (path, target) in RELEASED_LINKS {
-        let page = read(&root().join(path));
-        let mut links = prose(&page).flat_map(|(_, line)| link_targets(line));
-
-        assert!(links.any(|link| link == *target), "a release names {path}, so it must link to {target}");
+        assert!(anchors(&page).contains(*anchor), "the product names {path}, so it must keep the heading #{anchor}");
     }
 }

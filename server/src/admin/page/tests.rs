@@ -81,7 +81,7 @@ fn a_resharding_shows_its_progress_its_generations_and_the_runbook_of_its_proble
     assert_eq!(rows("stage 2")[1..], [["old", "2", "0", "4096-16383", "75.0%"], ["new", "4", "1", "0-4095", "25.0%"]]);
     let page = Page(&status).to_string();
     assert!(page.contains(r#"<progress value="4096" max="16384""#));
-    assert!([page, status.to_string()].iter().all(|text| text.contains("see docs/runbooks/resharding.md")));
+    assert!([page, status.to_string()].iter().all(|text| text.contains("see docs/server/runbooks/resharding.md")));
 }
 
 struct Idle;

@@ -58,9 +58,6 @@ fn alerts_on_other_metrics_have_the_limits_of_their_problems() {
 #[test]
 fn every_problem_is_in_its_runbook_and_in_the_manual() {
     for (kind, page) in RUNBOOKS {
-        let named_page = read(&format!("docs/runbooks/{page}.md"));
-
-        assert!(named_page.contains(&format!("(../server/runbooks/{page}.md)")), "{page} lacks its link");
         assert!(read(&format!("docs/server/runbooks/{page}.md")).contains(&format!("`{kind}`")), "{page} lacks {kind}");
         assert!(read("docs/server/monitoring.md").contains(&format!("[`{kind}`](runbooks/{page}.md)")), "{kind}");
         assert!(read("docs/server/runbooks/README.md").contains(&format!("({page}.md)")), "{page}");

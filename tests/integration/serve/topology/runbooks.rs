@@ -33,7 +33,9 @@ fn a_problem_that_only_another_node_knows_fails_the_status_and_prevents_a_reshar
         let found = status["problems"].as_array().into_iter().flatten().find(|found| found["kind"] == "memory_filling");
         found.is_some_and(|found| found["reported_by"] == json!([3]))
     });
-    assert!(cluster.cluster_command(0, "status", 3).contains("[memory_filling, see docs/runbooks/out-of-memory.md]"));
+    assert!(
+        cluster.cluster_command(0, "status", 3).contains("[memory_filling, see docs/server/runbooks/out-of-memory.md]")
+    );
     for line in ["reshard --groups 2", "reshard --groups 2 --dry-run"] {
         assert!(cluster.cluster_command(0, line, 1).contains("needs a healthy cluster"));
     }
