@@ -1,10 +1,10 @@
-//! Converts between the store and the fjall database of release 0.1.4 and earlier.
+//! Converts the fjall database of release 0.1.4 and earlier to the store.
 //!
 //! A conversion writes a complete copy beside the database, and then exchanges the two directories atomically. After a
 //! crash, the database is therefore intact in one of the formats, and the other directory is garbage.
 
-use crate::store::{decode_pairs, encode_pair, open_unconverted};
-use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode};
+use crate::store::{encode_pair, open_unconverted};
+use fjall::{Database, Keyspace, KeyspaceCreateOptions};
 use raftyard_cluster::{KeyRange, PartitionStore, RecordChange};
 use raftyard_node::Bytes;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
@@ -18,12 +18,6 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 /// The first byte of a key in fjall separates the application's pairs from Raftyard's records.
 const DATA: u8 = 0;
 const RECORD: u8 = 1;
-const CHUNK_BYTES: usize = 1 << 20;
-
-/// Converts the database to the old format, unless it has that format.
-pub fn downgrade(path: &Path) -> io::Result<()> {
-    convert(path, |path| !is_fjall(path), copy_to_fjall).map_err(|error| explain(path, &*error))
-}
 
 /// Converts the database if it has the old format, and deletes the remains of an interrupted conversion.
 pub(crate) fn upgrade(path: &Path) -> io::Result<()> {
@@ -31,18 +25,15 @@ pub(crate) fn upgrade(path: &Path) -> io::Result<()> {
         return Ok(());
     }
 
-    convert(path, is_fjall, copy_from_fjall).map_err(|error| explain(path, &*error))
-}
-
-fn explain(path: &Path, error: &dyn Error) -> io::Error {
-    io::Error::other(format!("cannot convert the database in {}: {error}", path.display()))
+    convert(path)
+        .map_err(|error| io::Error::other(format!("cannot convert the database in {}: {error}", path.display())))
 }
 
 fn is_fjall(path: &Path) -> bool {
     fs::read(path.join("version")).is_ok_and(|marker| marker.starts_with(b"FJL"))
 }
 
-fn convert(path: &Path, is_needed: fn(&Path) -> bool, copy: fn(&Path, &Path) -> Result<()>) -> Result<()> {
+fn convert(path: &Path) -> Result<()> {
     let path = path.canonicalize()?;
     let other = path.with_added_extension("converting");
 
@@ -60,7 +51,7 @@ fn convert(path: &Path, is_needed: fn(&Path) -> bool, copy: fn(&Path, &Path) -> 
     };
 
     delete_other()?;
-    if !is_needed(&path) {
+    if !is_fjall(&path) {
         return Ok(());
     }
 
@@ -69,7 +60,7 @@ fn convert(path: &Path, is_needed: fn(&Path) -> bool, copy: fn(&Path, &Path) -> 
     fs::set_permissions(&other, path.metadata()?.permissions())?;
 
     let exchange = |()| Ok(renameat_with(CWD, &path, CWD, &other, RenameFlags::EXCHANGE)?);
-    let result = copy(&path, &other).and_then(exchange);
+    let result = copy_from_fjall(&path, &other).and_then(exchange);
 
     delete_other()?;
     result
@@ -98,23 +89,6 @@ fn copy_from_fjall(source: &Path, target: &Path) -> Result<()> {
     Ok(store.sync()?)
 }
 
-fn copy_to_fjall(source: &Path, target: &Path) -> Result<()> {
-    let store = open_unconverted(source)?;
-    let (database, keyspace) = open_fjall(target)?;
-    let insert = |kind: u8, pairs: Vec<(Bytes, Bytes)>| {
-        pairs.iter().try_for_each(|(key, value)| keyspace.insert([&[kind], &key[..]].concat(), &value[..]))
-    };
-
-    let mut snapshot = store.snapshot(&KeyRange::default())?;
-    while let Some(chunk) = snapshot.next(CHUNK_BYTES)? {
-        insert(DATA, decode_pairs(chunk)?)?;
-    }
-
-    insert(RECORD, store.records()?)?;
-    database.persist(PersistMode::SyncAll)?;
-    Ok(rustix::fs::syncfs(File::open(target)?)?)
-}
-
 fn open_fjall(path: &Path) -> Result<(Database, Keyspace)> {
     let database = Database::builder(path).open().map_err(|error| match error {
         fjall::Error::Locked => "another process uses it; stop that process, or choose another directory".to_owned(),
@@ -141,7 +115,7 @@ mod tests {
 
     fn check_opens(path: &Path) {
         let store = open(path).unwrap();
-        let snapshot = store.snapshot(&KeyRange::default()).unwrap().next(CHUNK_BYTES).unwrap();
+        let snapshot = store.snapshot(&KeyRange::default()).unwrap().next(1 << 20).unwrap();
 
         assert_eq!(snapshot.unwrap(), "\x03\0\0\0key\x05\0\0\0value");
         assert_eq!(store.records().unwrap(), [("record".into(), "state".into())]);
@@ -149,16 +123,12 @@ mod tests {
     }
 
     #[test]
-    fn conversions_in_both_directions_keep_the_data_and_the_bytes_of_snapshots() {
+    fn a_conversion_keeps_the_data_and_the_bytes_of_snapshots() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("data");
         create_old(&path, b"value");
         check_opens(&path);
         assert!(open_fjall(&path).is_err());
-
-        downgrade(&path).unwrap();
-        assert!(is_fjall(&path));
-        check_opens(&path);
     }
 
     #[test]
@@ -183,10 +153,8 @@ mod tests {
         create_old(&path, b"value");
         fs::set_permissions(&path, fs::Permissions::from_mode(0o700)).unwrap();
 
-        for conversion in [upgrade, downgrade] {
-            conversion(&path).unwrap();
-            assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o700);
-        }
+        upgrade(&path).unwrap();
+        assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o700);
     }
 
     #[test]

@@ -3,11 +3,12 @@
 //! for operators.
 
 pub mod admin;
-pub mod convert;
 pub mod ports;
 pub mod protocol;
 pub mod shared;
 pub mod store;
+
+mod convert;
 
 /// A write is allocated on a client's thread and freed on other threads, which is slow with the allocator of glibc.
 #[global_allocator]

@@ -7,7 +7,7 @@ use raftyard_cluster::admin::Admin;
 use raftyard_cluster::{Cluster, ClusterConfig, NodeSpec, recovery};
 use raftyard_node::settings::{HostPort, listen_address};
 use raftyard_node::{Node, NodeId};
-use raftyard_ranges_example::{admin, convert, protocol, shared::SharedCluster, store};
+use raftyard_ranges_example::{admin, protocol, shared::SharedCluster, store};
 use signal_hook::{consts::SIGTERM, iterator::Signals};
 use std::error::Error;
 use std::ffi::OsString;
@@ -35,12 +35,6 @@ enum Command {
         /// The step (inspect, plan, apply or help) and its arguments
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         step: Vec<OsString>,
-    },
-    /// Convert the database of a stopped node back to the format of release 0.1.4
-    Downgrade {
-        /// The node's directory
-        #[arg(long)]
-        dir: PathBuf,
     },
 }
 
@@ -93,7 +87,6 @@ fn main() -> ExitCode {
     let result = match Arguments::parse().command {
         Some(Command::Node(arguments)) => run_node(arguments),
         Some(Command::Recover { dir, step }) => return recover(&dir, step),
-        Some(Command::Downgrade { dir }) => convert::downgrade(&dir.join("data")).map_err(Into::into),
         None => demo::run(),
     };
     result.inspect_err(|error| eprintln!("error: {error}")).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
