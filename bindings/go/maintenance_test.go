@@ -80,11 +80,11 @@ func TestANodeIsReplacedAtItsAddress(t *testing.T) {
 	equal(t, nodes[len(nodes)-1].Peer, raftyard.Peer{ID: 3, Address: lost.Address})
 }
 
-func TestARiskyCommandNeedsConfirmationUnlessOlderProgramsSendIt(t *testing.T) {
+func TestARiskyCommandNeedsConfirmation(t *testing.T) {
 	t.Parallel()
 	cluster := startAlone(t, configs(t, 1)[0])
 
-	must(cluster.Command(ctx, "replicas 1"))
+	failsWith(t, errorOf(cluster.Command(ctx, "replicas 1")), raftyard.ErrConflict, "--yes")
 	failsWith(t, errorOf(cluster.Command(ctx, "set session_timeout 1s")), raftyard.ErrConflict, "--yes")
 	must(cluster.Command(ctx, "set session_timeout 1s --yes"))
 }

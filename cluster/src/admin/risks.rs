@@ -15,8 +15,6 @@ use std::collections::BTreeSet;
 /// Returns the response for a change that must not run, because it is a dry run or lacks its confirmation.
 /// Otherwise, logs the command and its risk.
 pub(super) async fn admit(cluster: &Cluster, command: &Command, flags: Flags, line: &str) -> Result<(), Reply> {
-    // Programs that were written for release 0.1.4 send these commands, and know nothing of confirmations.
-    let is_exempt = !flags.is_client && matches!(command, Command::Replicas(_) | Command::Remove(_));
     let risk = consequence(cluster, command).await?.map(|risk| risk.with("needs_confirmation", true));
 
     if flags.is_dry_run {
@@ -28,7 +26,7 @@ pub(super) async fn admit(cluster: &Cluster, command: &Command, flags: Flags, li
     }
 
     match risk {
-        Some(risk) if flags.is_confirmed || is_exempt => {
+        Some(risk) if flags.is_confirmed => {
             tracing::warn!(risk = ?risk.text, "an operator runs the command {line:?}");
         }
         Some(risk) => return Err(risk.conclude(428, "Nothing was changed. To confirm, repeat the command with --yes.")),

@@ -50,7 +50,7 @@ pub(super) struct Flags {
     pub(super) wants_json: bool,
     pub(super) is_confirmed: bool,
     pub(super) is_dry_run: bool,
-    /// Whether the sender polls tasks, and handles requests for confirmation.
+    /// Whether the sender polls tasks.
     pub(super) is_client: bool,
 }
 

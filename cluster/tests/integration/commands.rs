@@ -178,7 +178,7 @@ fn a_node_without_a_cluster_rejects_a_backup_or_a_restore_before_it_starts() {
 }
 
 #[test]
-fn a_change_that_reduces_safety_needs_confirmation_unless_a_released_program_sends_it() {
+fn a_change_that_reduces_safety_needs_confirmation_from_every_sender() {
     let (_network, node) = single_node("");
     let partition = route(&node, "a").group();
 
@@ -186,14 +186,16 @@ fn a_change_that_reduces_safety_needs_confirmation_unless_a_released_program_sen
     expect(&node, "replicas 1 --dry-run --yes", 200, "loses data");
     expect(&node, "set verify_interval 0 --json", 428, "\"needs_confirmation\":true");
     expect(&node, "set session_timeout 1s", 428, "applied twice");
-    for command in [&format!("trust {partition} 1"), &format!("replace-replica {partition} 1"), "cancel-restore"] {
+    for command in
+        ["replicas 1", &format!("trust {partition} 1"), &format!("replace-replica {partition} 1"), "cancel-restore"]
+    {
         assert_eq!(post(&node, command.as_bytes()).status, 428, "{command}");
     }
     assert_eq!(node.status().wait().unwrap().replicas, 3);
 
     expect(&node, "replicas 5", 200, "done");
     expect(&node, "replicas 2 --yes", 200, "done");
-    assert_eq!(post(&node, b"replicas 1").status, 200);
+    assert_eq!(post(&node, b"replicas 1 --yes").status, 200);
     assert_eq!(node.status().wait().unwrap().replicas, 1);
 }
 
@@ -224,6 +226,7 @@ fn a_stopped_node_is_replaced_at_its_address_and_in_its_zone() {
 
     nodes[0].add_node(spec(5).in_zone("a")).wait().unwrap();
     expect(&nodes[0], "remove 4", 428, "the last node of the zone \"c\"");
+    assert_eq!(post(&nodes[0], b"remove 4").status, 428);
     expect(&nodes[0], "remove 1 --dry-run", 200, "needs no confirmation");
 }
 
