@@ -1,7 +1,7 @@
 //! Decides which callers may publish. TLS authenticates the callers before they reach this module.
 //!
-//! Without TLS, only the member's own host may publish. The exception is a member's [announcement](super::Directory) of a
-//! node's address, which reaches the leader through the same service as an operator's publication.
+//! Without TLS, only the member's own host may publish. The exception is a member's [announcement](super::Directory) of
+//! a node's address, which reaches the leader through the same service as an operator's publication.
 
 use super::config::BeaconConfig;
 use super::member::Address;
@@ -34,7 +34,8 @@ impl Publishers {
         self.allows_any_host || source.is_some_and(|source| source.to_canonical().is_loopback())
     }
 
-    /// Whether a caller is on a member's host. Names are resolved for each call, because a restarted pod has a new address.
+    /// Whether a caller is on a member's host. Names are resolved for each call, because a restarted pod has a new
+    /// address.
     pub(super) async fn may_announce(&self, source: Option<IpAddr>) -> bool {
         let Some(source) = source.map(|source| source.to_canonical()) else { return false };
 

@@ -106,8 +106,8 @@ impl Stop {
     }
 }
 
-/// Whether snapshots have replaced the data of so many voters that no comparison can check their source. `copies` voters
-/// are unchecked copies, and `independent` other voters may have sound data.
+/// Whether snapshots have replaced the data of so many voters that no comparison can check their source. `copies`
+/// voters are unchecked copies, and `independent` other voters may have sound data.
 pub(crate) const fn is_beyond_checking(copies: usize, independent: usize) -> bool {
     copies >= 2 && independent < 2
 }

@@ -142,7 +142,8 @@ impl<'a> View<'a> {
     }
 }
 
-/// Runs code of the engine. Its panic unwinds through the application's function, but is not the fault of that function.
+/// Runs code of the engine. Its panic unwinds through the application's function, but is not the fault of that
+/// function.
 #[inline]
 fn guard<T>(failure: &OnceLock<io::Error>, run: impl FnOnce() -> T) -> T {
     catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {

@@ -23,8 +23,8 @@ impl Node {
     /// - If all `nodes` have removed the group, this node creates it again, with higher replica ids. A node that has
     ///   already made this call, and whose empty replica waits for the removed group, becomes an initial member too.
     ///
-    /// A majority is not enough to create a group, because a node that does not reply may be the one that has it. Nodes that are
-    /// new or have lost their disks therefore never create a second group.
+    /// A majority is not enough to create a group, because a node that does not reply may be the one that has it. Nodes
+    /// that are new or have lost their disks therefore never create a second group.
     ///
     /// # Errors
     /// If the replies allow no decision, the error [is retryable](crate::errors::CreateOrJoinError::is_retryable). Repeat the call

@@ -188,8 +188,8 @@ impl GroupHandle {
         self.send(|reply| Request::ReadBarrier { group: self.group, mode, reply })
     }
 
-    /// Returns how long this leader's lease lasts. No other replica can become the leader before then, unless this leader
-    /// transfers its leadership. It also does that automatically, for example if its disk is full, so use
+    /// Returns how long this leader's lease lasts. No other replica can become the leader before then, unless this
+    /// leader transfers its leadership. It also does that automatically, for example if its disk is full, so use
     /// [`read_barrier`](GroupHandle::read_barrier) for a linearizable read.
     ///
     /// # Errors

@@ -506,9 +506,9 @@ impl Node {
     /// also discards its record of which data directory belongs to `node`. Groups that still have a member on `node`
     /// treat that member as down.
     ///
-    /// The call blocks until the ban is durable, so it waits while the disk is full. On an async executor or on a core's
-    /// thread, use [`begin_retire_node`](Node::begin_retire_node) instead. Repeating the call is harmless. Passing this
-    /// node's own id has no effect.
+    /// The call blocks until the ban is durable, so it waits while the disk is full. On an async executor or on a
+    /// core's thread, use [`begin_retire_node`](Node::begin_retire_node) instead. Repeating the call is harmless.
+    /// Passing this node's own id has no effect.
     ///
     /// # Errors
     /// Fails if a core has stopped or its log has failed. Repeat the call after the node has restarted.

@@ -73,8 +73,8 @@ impl Raft {
         self.is_alone() || (promised > Instant(0) && latest < promised.after(self.settings.lease()))
     }
 
-    /// Returns how long the lease lasts from `now`, unless a leadership transfer starts. Returns `None` without a lease, and
-    /// during a transfer, which can end the lease at any moment.
+    /// Returns how long the lease lasts from `now`, unless a leadership transfer starts. Returns `None` without a
+    /// lease, and during a transfer, which can end the lease at any moment.
     #[must_use]
     pub fn lease_remaining(&self, now: Instant) -> Option<Duration> {
         let State::Leader(leadership) = &self.state else { return None };

@@ -81,7 +81,8 @@ impl Cores {
         u16::try_from(self.mailboxes.len()).expect("a node has at most 1024 logs")
     }
 
-    /// Asks every core to [retire](Request::Retire) a node. `reply` gets the first error, or succeeds once all cores have.
+    /// Asks every core to [retire](Request::Retire) a node. `reply` gets the first error, or succeeds once all cores
+    /// have.
     pub fn retire(&self, node: NodeId, reply: Reply<Result<(), Unavailable>>) {
         let waiting = Arc::new(Mutex::new(Some((self.mailboxes.len(), reply))));
 

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Each kind with its page in `docs/server/runbooks`, worst first. The last two kinds are changes in progress, which only
-/// `raftyard cluster status` reports.
+/// Each kind with its page in `docs/server/runbooks`, worst first. The last two kinds are changes in progress, which
+/// only `raftyard cluster status` reports.
 pub(crate) const RUNBOOKS: &[(&str, &str)] = &[
     ("waiting", "unhealthy-node"),
     ("log_failed", "corrupt-log"),

@@ -1,5 +1,5 @@
-//! The marker: an empty file whose name gives the number of a log's newest segment. Nothing else refers to that segment,
-//! so without the marker a log that has lost its newest files would look like an intact, shorter log.
+//! The marker: an empty file whose name gives the number of a log's newest segment. Nothing else refers to that
+//! segment, so without the marker a log that has lost its newest files would look like an intact, shorter log.
 //!
 //! The marker must never name a segment that a crash could lose. It therefore moves forward only after the segment's
 //! name is durable, and it is durably moved back before an unused segment is removed. A segment gets its first batch

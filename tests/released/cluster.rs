@@ -1,6 +1,7 @@
 //! The logs, records and backups of a `Cluster` whose application has its own store.
 //!
-//! Each archive has 200 keys, to which every round of writes has appended one letter. The last round is only in the logs.
+//! Each archive has 200 keys, to which every round of writes has appended one letter. The last round is only in the
+//! logs.
 
 use crate::own_store::OwnStore;
 use crate::unpack;

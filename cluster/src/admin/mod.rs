@@ -115,8 +115,8 @@ impl Admin {
         Admin { token: None }
     }
 
-    /// Returns a handler that accepts changes and shows keys with this token. Spaces and line ends around the token are ignored, so you can pass the
-    /// contents of a file.
+    /// Returns a handler that accepts changes and shows keys with this token. Spaces and line ends around the token are
+    /// ignored, so you can pass the contents of a file.
     ///
     /// # Errors
     /// Returns an error unless the token is one line of at least 16 printable ASCII characters.

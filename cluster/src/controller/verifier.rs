@@ -106,8 +106,8 @@ impl Verifier {
         Some(member.replica)
     }
 
-    /// Checks that a partition needs a decision, and that the voter on `chosen` could serve. Returns whether no voter is
-    /// quarantined, as in an unchecked partition.
+    /// Checks that a partition needs a decision, and that the voter on `chosen` could serve. Returns whether no voter
+    /// is quarantined, as in an unchecked partition.
     async fn check_decision(&self, partition: &Record, chosen: NodeId) -> Result<bool, String> {
         let group = partition.group();
         let marks = self.auditor.marks_of_voters(partition).await;

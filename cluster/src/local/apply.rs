@@ -340,7 +340,9 @@ impl Applying<'_, '_> {
         let (group, &Record { horizon, sessions_max, .. }) = (self.hosted.record.group(), &*self.hosted.record);
         let verdict =
             self.transaction.with_aux_state(group, |aux_state, _| aux_state.legacy.check(client, stamp, horizon));
-        let (is_new, reply) = (verdict == Verdict::New, self.write_if_new(call, verdict)?);
+
+        let is_new = verdict == Verdict::New;
+        let reply = self.write_if_new(call, verdict)?;
         if let (true, Reply::Response(response)) = (is_new, &reply) {
             let session = vec![(client, LastCommand { stamp, response: response.clone() })];
             self.transaction.with_aux_state(group, |aux_state, records| aux_state.add_legacy(group, session, records));
@@ -382,8 +384,8 @@ impl Applying<'_, '_> {
         let group = self.hosted.record.group();
         let verdict = self.transaction.with_aux_state(group, |aux_state, _| aux_state.check_ticket(ticket));
 
-        let (is_new, reply) =
-            (verdict == Verdict::New, self.write_if_new(Call::unchecked(key, data, position), verdict)?);
+        let is_new = verdict == Verdict::New;
+        let reply = self.write_if_new(Call::unchecked(key, data, position), verdict)?;
         if let (true, Reply::Response(response)) = (is_new, &reply) {
             self.transaction.with_aux_state(group, |aux_state, _| {
                 aux_state.sessions.record(ticket, key, response.clone(), position.index)

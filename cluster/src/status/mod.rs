@@ -213,8 +213,8 @@ pub enum PartitionProblem {
     /// At least half of the voters have failed to apply an entry, so the partition serves no requests. The
     /// [problems](ClusterStatus::problems) name the entry, and quote the error.
     Stopped,
-    /// The partition serves, but may have wrong data that no comparison can find. Either snapshots have replaced the data
-    /// of all other voters with that of one replica, or an entry has had different effects and the store has no
+    /// The partition serves, but may have wrong data that no comparison can find. Either snapshots have replaced the
+    /// data of all other voters with that of one replica, or an entry has had different effects and the store has no
     /// checksums. Check the data, and [trust](crate::Cluster::trust_replica) a replica.
     Unchecked,
 }

@@ -1,7 +1,7 @@
 //! The cursors of `SCAN`. A cursor is a random number, and the node remembers the position that it stands for.
 //!
-//! A position includes the groups with which the scan started, which do not fit into a number. A cursor from another node,
-//! an earlier process or an earlier layout is unknown here, so it can never continue at a wrong position.
+//! A position includes the groups with which the scan started, which do not fit into a number. A cursor from another
+//! node, an earlier process or an earlier layout is unknown here, so it can never continue at a wrong position.
 
 use crate::membership::random;
 use std::collections::{HashMap, VecDeque};

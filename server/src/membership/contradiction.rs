@@ -1,9 +1,9 @@
 //! Decides whether a node that has a topology must not serve, because another node contradicts its data directory or
 //! could do so. Pure.
 //!
-//! A node that is the only member needs no votes, so Raft does not stop it if its directory is an old copy, or if it has
-//! bootstrapped a second cluster after losing its disk. Such a node therefore first asks its *witnesses*, which are the
-//! other nodes in its settings. A cluster grows only if its first node has a witness.
+//! A node that is the only member needs no votes, so Raft does not stop it if its directory is an old copy, or if it
+//! has bootstrapped a second cluster after losing its disk. Such a node therefore first asks its *witnesses*, which are
+//! the other nodes in its settings. A cluster grows only if its first node has a witness.
 //!
 //! A [`Contradiction`] outlasts the contact with the node that caused it, and the data directory stores it. A node that
 //! goes silent has not withdrawn anything, and may hold the only copy of acknowledged writes.

@@ -32,8 +32,8 @@ impl Key {
         self.flag.contains("password")
     }
 
-    /// Whether an empty value is an error, even in a variable. It usually comes from a missing secret or a template, and the
-    /// default would leave the data open or start an empty cluster.
+    /// Whether an empty value is an error, even in a variable. It usually comes from a missing secret or a template,
+    /// and the default would leave the data open or start an empty cluster.
     pub(super) fn rejects_empty_value(&self) -> bool {
         matches!(self.flag.trim_end_matches("-file"), "password" | "admin-password" | "data-dir" | "tls-dir")
     }

@@ -1,4 +1,5 @@
-//! Determines the local addresses on which a node listens, and rejects a node that other hosts could use without a password.
+//! Determines the local addresses on which a node listens, and rejects a node that other hosts could use without a
+//! password.
 
 use super::{Cluster, OptionError, Options};
 use crate::address::bare_host;

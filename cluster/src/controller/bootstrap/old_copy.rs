@@ -236,7 +236,8 @@ impl OldCopyGuard {
             let met = router.local().members_met();
             let greeted = *lock(&self.bootstrap.newest_greeting);
             let find_newer = |head: &Head| {
-                // A handshake is not confirmed, and may come from a copy. It counts only if no peer vouches for this node.
+                // A handshake is not confirmed, and may come from a copy. It counts only if no peer vouches for this
+                // node.
                 let unknown = met.iter().copied().find(|node| self.is_only_voter(head) && !head.knows(*node));
                 unknown.or(greeted.filter(|(version, _)| *version > head.version).map(|(_, node)| node))
             };

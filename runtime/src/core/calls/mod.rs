@@ -83,8 +83,8 @@ impl Calls {
         Ok(())
     }
 
-    /// Like [`handle_frame`](Calls::handle_frame), but skips everything except greetings. If the frame is handled again later, the
-    /// calls up to its last greeting count as repeated.
+    /// Like [`handle_frame`](Calls::handle_frame), but skips everything except greetings. If the frame is handled again
+    /// later, the calls up to its last greeting count as repeated.
     pub(super) fn handle_greetings(
         &mut self,
         view: &mut CallView<'_>,

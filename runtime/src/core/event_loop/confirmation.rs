@@ -1,4 +1,5 @@
-//! Releases or refuses the connections that are [held](crate::core::transport::confirmation) until their process is confirmed.
+//! Releases or refuses the connections that are [held](crate::core::transport::confirmation) until their process is
+//! confirmed.
 
 use super::Core;
 use crate::core::ids::LinkId;

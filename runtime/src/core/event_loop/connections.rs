@@ -175,7 +175,8 @@ impl Core {
         Ok(())
     }
 
-    /// Records the identity of a confirmed peer. Returns false if `link` must wait for [`peer_recorded`](Core::peer_recorded).
+    /// Records the identity of a confirmed peer. Returns false if `link` must wait for
+    /// [`peer_recorded`](Core::peer_recorded).
     pub(super) fn record_peer(
         &mut self,
         now: Instant,
@@ -195,7 +196,8 @@ impl Core {
         self.host.links.note_version(node, link, introduction);
         self.host.links.peers.entry(node).and_modify(|peer| peer.boot = hello.boot);
 
-        // Replies to the calls of the new run would be lost on these connections. Closing them also ends the pairings with that run.
+        // Replies to the calls of the new run would be lost on these connections. Closing them also ends the pairings
+        // with that run.
         for stale in self.host.links.to_other_runs(hello.node, hello.boot) {
             self.disconnect(now, stale, false);
         }

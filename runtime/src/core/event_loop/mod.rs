@@ -420,7 +420,8 @@ impl Core {
         self.host.links.last_welcomed == Some(link)
     }
 
-    /// Returns whether the core handles the frames of an accepted connection, for tests that depend on what it has recorded.
+    /// Returns whether the core handles the frames of an accepted connection, for tests that depend on what it has
+    /// recorded.
     #[doc(hidden)]
     #[must_use]
     pub fn has_accepted(&self, link: LinkId) -> bool {

@@ -124,8 +124,8 @@ impl Links {
     }
 }
 
-/// Each core of a node needs three connections, and one core needs a fourth. Twice that number is allowed, because replaced
-/// connections may not have closed yet.
+/// Each core of a node needs three connections, and one core needs a fourth. Twice that number is allowed, because
+/// replaced connections may not have closed yet.
 pub(super) fn connections_max(cores: u16) -> usize {
     6 * usize::from(cores) + 4
 }

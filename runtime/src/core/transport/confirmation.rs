@@ -5,11 +5,11 @@
 //! and this core has reached the same process at the address that it has for the peer.
 //!
 //! Two nodes would wait for each other if each delayed its welcome until then. A core therefore welcomes an unconfirmed
-//! process at once, probes the peer's address, and *holds* the frames of the connection. It handles them, in order, when
-//! the process is confirmed and its identity is durable. To the protocols, holding is a delay in the network.
+//! process at once, probes the peer's address, and *holds* the frames of the connection. It handles them, in order,
+//! when the process is confirmed and its identity is durable. To the protocols, holding is a delay in the network.
 //!
-//! A node of a `Cluster` learns some addresses from the peer itself, for example after a move. If no process of the peer
-//! responds at the known address, the greetings among the held frames are therefore served early. Nothing else is.
+//! A node of a `Cluster` learns some addresses from the peer itself, for example after a move. If no process of the
+//! peer responds at the known address, the greetings among the held frames are therefore served early. Nothing else is.
 
 use super::{Accepted, Links, Traffic};
 use crate::core::ids::{LinkId, MULTIPLEXER};
@@ -86,7 +86,8 @@ impl HeldFrame {
 }
 
 impl Links {
-    /// Judges the identity in a peer's hello, and probes the peer's address if that can settle a doubt. It records nothing.
+    /// Judges the identity in a peer's hello, and probes the peer's address if that can settle a doubt. It records
+    /// nothing.
     pub(in crate::core) fn check_claim(&mut self, hello: &Hello, introduction: Introduction) -> Claim {
         let (node, process) = (hello.node, Process::of(hello));
         let Some(&peer) = self.peers.get(&node) else { return Claim::Refused(Refusal::Stranger) };
@@ -112,7 +113,8 @@ impl Links {
         }
     }
 
-    /// Starts to hold the frames of a connection whose welcome is being sent. Returns false if its node has too many such connections.
+    /// Starts to hold the frames of a connection whose welcome is being sent. Returns false if its node has too many
+    /// such connections.
     pub(in crate::core) fn hold(
         &mut self,
         now: Instant,

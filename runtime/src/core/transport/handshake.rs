@@ -103,9 +103,10 @@ impl Links {
         self.outdated(node, start).map_or(Ok(()), |seen| Err(Refusal::Outdated(seen)))
     }
 
-    /// Records the store id and the incarnation of a [confirmed](super::confirmation) peer. Both are durable before this core
-    /// accepts its messages. Neither a wiped disk nor an older copy of the disk can therefore rejoin as the original node. If the
-    /// disk has no space for the records, the peer is accepted [provisionally](super::provisional).
+    /// Records the store id and the incarnation of a [confirmed](super::confirmation) peer. Both are durable before
+    /// this core accepts its messages. Neither a wiped disk nor an older copy of the disk can therefore rejoin as the
+    /// original node. If the disk has no space for the records, the peer is accepted
+    /// [provisionally](super::provisional).
     pub(in crate::core) fn identify(
         &mut self,
         cx: &mut Context,

@@ -4,8 +4,9 @@
 //! Such a node has unknowingly lost everything that it acknowledged since the copy was made, including votes. To detect this,
 //! each incarnation (start) of a node has a random name and a number higher than all earlier numbers. The number is on disk
 //! before the node contacts a peer ([`raftyard_storage::incarnations`]). A core records the name and the number, as it does the store
-//! id, after it has [confirmed](super::confirmation) that node and before it accepts its messages. It also shares them with the other cores of its own node. A core
-//! whose disk has no space for the record accepts the node [provisionally](super::provisional).
+//! id, after it has [confirmed](super::confirmation) that node and before it accepts its messages. It also shares them
+//! with the other cores of its own node. A core whose disk has no space for the record accepts the node
+//! [provisionally](super::provisional).
 //!
 //! A peer that later connects with a lower number, or with a different name for the recorded incarnation, is rejected with that
 //! reason. The peer records the rejection and stops. On its next start it discards all replicas that it shares with other nodes
@@ -48,7 +49,8 @@ impl Links {
         }
     }
 
-    /// Compares a peer's process with the data directory, the incarnation and the log mark that this core knows for its node.
+    /// Compares a peer's process with the data directory, the incarnation and the log mark that this core knows for its
+    /// node.
     pub(in crate::core) fn compare_with_record(
         &self,
         node: NodeId,

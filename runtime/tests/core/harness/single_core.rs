@@ -309,7 +309,8 @@ impl SingleCore {
         link
     }
 
-    /// Lets the process that sends `hello` respond at its node's address to all pending dials, and then closes those connections.
+    /// Lets the process that sends `hello` respond at its node's address to all pending dials, and then closes those
+    /// connections.
     pub(crate) fn answer_dials(&mut self, hello: &[u8]) {
         let links = self.welcome_dials(hello);
         links.into_iter().for_each(|link| self.input(Input::LinkDown(link)));

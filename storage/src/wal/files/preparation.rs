@@ -240,8 +240,8 @@ impl Preparation {
 
     /// Handles a current operation that ran out of disk space. Returns whether the log can continue.
     ///
-    /// Nothing depends on the file before the marker names it, so it does not matter what a failed write or fsync left in it.
-    /// A failed fsync of the directory is fatal, because it may have dropped other directory entries too.
+    /// Nothing depends on the file before the marker names it, so it does not matter what a failed write or fsync left
+    /// in it. A failed fsync of the directory is fatal, because it may have dropped other directory entries too.
     pub(crate) fn handle_out_of_space(&mut self) -> bool {
         self.step = match self.step {
             PreparationStep::RetractMarker { .. } => {

@@ -5,8 +5,8 @@ use super::{Drill, GROUP, NODES, Scenario, ensure};
 use raftyard_raft::Raft;
 use std::time::Duration;
 
-/// The disks of some or all nodes are copied, and the copies start repeatedly beside their originals, whose addresses they
-/// dial. No original may accept a copy, stop or discard its replica, and no acknowledged write may be lost.
+/// The disks of some or all nodes are copied, and the copies start repeatedly beside their originals, whose addresses
+/// they dial. No original may accept a copy, stop or discard its replica, and no acknowledged write may be lost.
 pub(super) const BESIDE_ORIGINALS: Scenario =
     Scenario { name: "copies beside their originals", prepare: |_, _| {}, run: beside_originals };
 

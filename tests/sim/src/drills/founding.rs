@@ -15,8 +15,8 @@ pub(super) const WITHOUT_IDS: Scenario = Scenario {
     run: without_ids,
 };
 
-/// Two of three members start without their disks while the third is away, and make the call. They must not create a second
-/// group, not even after the third has returned. With their disks back, the group has every acknowledged write.
+/// Two of three members start without their disks while the third is away, and make the call. They must not create a
+/// second group, not even after the third has returned. With their disks back, the group has every acknowledged write.
 pub(super) const EMPTIED_MAJORITY: Scenario =
     Scenario { name: "emptied majority", prepare: |shape, _| shape.needs_newest_wire = true, run: emptied_majority };
 

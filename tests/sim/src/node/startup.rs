@@ -1,5 +1,5 @@
-//! Starts a simulated node with the same steps as `NodeBuilder::open`. The process may crash at any disk operation, and the number of
-//! cores and the limits may differ from the previous start.
+//! Starts a simulated node with the same steps as `NodeBuilder::open`. The process may crash at any disk operation, and
+//! the number of cores and the limits may differ from the previous start.
 
 use crate::machine::store::MachineStore;
 use crate::node::SimNode;

@@ -32,8 +32,8 @@ pub(super) enum Story {
     MixedReleases,
     /// The spare nodes list themselves among the initial nodes.
     SparesListThemselves,
-    /// One initial node has another `sessions_max` until the storm is over. Usually, an earlier release has bootstrapped
-    /// the other two nodes, because they would otherwise wait for that node.
+    /// One initial node has another `sessions_max` until the storm is over. Usually, an earlier release has
+    /// bootstrapped the other two nodes, because they would otherwise wait for that node.
     OddSetting,
     /// The operators restore a backup, and the clients start afterwards.
     Restored,
