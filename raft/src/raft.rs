@@ -28,7 +28,7 @@ use bytes::Bytes;
 ///
 /// A replica is passive. In each turn, the caller feeds it inputs and then polls it, in this order:
 ///
-/// 1. Pass any number of inputs (`handle_*`) and commands ([`propose`](Raft::propose), [`beat`](Raft::beat), ...).
+/// 1. Pass any number of inputs (`handle_*`) and commands, such as [`propose`](Raft::propose).
 /// 2. Call [`poll_persist`](Raft::poll_persist) until it returns `None` or the batch is full, and start writing the results.
 /// 3. Call [`poll_message`](Raft::poll_message) until it returns `None`. Messages marked [`Durability::Now`] may be sent
 ///    immediately. Messages marked [`Durability::AfterPersist`] must wait until everything from step 2, in this turn and in
