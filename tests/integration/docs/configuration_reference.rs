@@ -42,7 +42,8 @@ fn fields(name: &str, source: &'static str) -> BTreeMap<&'static str, (String, S
         if let Some(text) = line.strip_prefix("///") {
             doc.push_str(text);
         } else if let Some((field, kind)) = line.strip_prefix("pub ").and_then(|line| line.split_once(": ")) {
-            fields.insert(field, (kind.trim_end_matches(',').replace("crate::", ""), std::mem::take(&mut doc)));
+            fields
+                .insert(field, (kind.trim_end_matches(',').replace("crate::settings::", ""), std::mem::take(&mut doc)));
         }
     }
     fields
