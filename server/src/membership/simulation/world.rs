@@ -80,9 +80,13 @@ impl World {
 
     /// Starts a dead node, which then reads its logs for some ticks.
     pub(super) fn start(&mut self, id: Id, loading_ticks: u64) {
+        // A single node may grow only if its settings name another member.
+        let join = self.hosts.keys().map(|node| Identity::of_test(*node).address.clients.to_string()).collect();
+        let identity = Identity { join, ..Identity::of_test(id) };
+
         let host = self.hosts.get_mut(&id).expect("a host");
         if host.process.is_none() {
-            host.process = Some(ClusterState::new(Identity::of_test(id), &host.record, self.now));
+            host.process = Some(ClusterState::new(identity, &host.record, self.now));
             host.delay = loading_ticks;
             self.history.push(format!("node {id} starts"));
             self.gossip(id, 100);
