@@ -53,9 +53,7 @@ impl Comparison {
         let tally = Tally::new(&readings);
         let findings: Vec<Finding> = readings.iter().map(|reading| tally.judge(reading)).collect();
 
-        let is_copy =
-            |reading: &&Reading| reading.is_voter && reading.is_serving_copy() && reading.checksum().is_some();
-        let copies = readings.iter().filter(is_copy).count();
+        let copies = readings.iter().filter(|reading| reading.is_replaced_voter()).count();
         let independent = readings.iter().filter(|reading| reading.has_say()).count();
 
         Comparison {
@@ -176,6 +174,12 @@ impl Reading {
 
     fn is_serving_copy(&self) -> bool {
         self.mark.as_ref().is_some_and(|mark| mark.is_unchecked_copy && !mark.is_quarantined())
+    }
+
+    /// Whether a snapshot has replaced this voter's own data. A faulty copy counts too, because that data is gone.
+    fn is_replaced_voter(&self) -> bool {
+        let is_faulty_copy = self.mark.as_ref().is_some_and(|mark| mark.is_unchecked_copy && mark.is_faulty());
+        self.is_voter && (is_faulty_copy || self.is_serving_copy() && self.checksum().is_some())
     }
 
     fn may_be_sound_voter(&self) -> bool {
