@@ -91,6 +91,13 @@ fn corruption_is_contained_and_repaired_in_a_few_storms() {
     assert!(coverage.count("replica outvoted") > 0 && coverage.count("backup checked") > 0);
 }
 
+#[test]
+fn a_move_completes_although_only_the_departing_voter_has_sent_no_faulty_copy() {
+    for seed in [1030, 1552] {
+        run_corruption(seed, false).unwrap_or_else(|violation| panic!("{violation}"));
+    }
+}
+
 /// Fourteen consecutive seeds cover each kind of work.
 #[test]
 fn load_and_the_clusters_own_work_cause_no_verdict_of_failure() {

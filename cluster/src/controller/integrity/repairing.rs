@@ -116,6 +116,13 @@ impl Auditor {
             return None;
         }
 
+        // No better source is needed while a copy waits for its comparison. That source may have to leave the group,
+        // and would then return the leadership at once.
+        let has_copy = status.configuration.learners().any(|learner| is_healthy(status, learner.replica));
+        if has_copy && !own_rank.is_quarantined {
+            return None;
+        }
+
         // Without asking first, quarantined replicas would pass the leadership around until their reports arrive.
         let rank = |voter: &Member| self.with_case(group, |case| case.rank(voter.node));
         let is_preferred = |voter: &Member| status.preferred_leader == Some(voter.node);
