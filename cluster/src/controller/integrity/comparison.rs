@@ -53,7 +53,7 @@ impl Comparison {
         let tally = Tally::new(&readings);
         let findings: Vec<Finding> = readings.iter().map(|reading| tally.judge(reading)).collect();
 
-        let copies = readings.iter().filter(|reading| reading.is_replaced_voter()).count();
+        let copies = readings.iter().zip(&findings).filter(|(reading, finding)| reading.is_replaced(**finding)).count();
         let independent = readings.iter().filter(|reading| reading.has_say()).count();
 
         Comparison {
@@ -176,10 +176,12 @@ impl Reading {
         self.mark.as_ref().is_some_and(|mark| mark.is_unchecked_copy && !mark.is_quarantined())
     }
 
-    /// Whether a snapshot has replaced this voter's own data. A faulty copy counts too, because that data is gone.
-    fn is_replaced_voter(&self) -> bool {
+    /// Whether this is a voter whose own data a snapshot has replaced. A faulty copy counts unless it is released now.
+    fn is_replaced(&self, finding: Finding) -> bool {
         let is_faulty_copy = self.mark.as_ref().is_some_and(|mark| mark.is_unchecked_copy && mark.is_faulty());
-        self.is_voter && (is_faulty_copy || self.is_serving_copy() && self.checksum().is_some())
+        let stays_faulty = is_faulty_copy && finding != Finding::Agrees;
+
+        self.is_voter && (stays_faulty || self.is_serving_copy() && self.checksum().is_some())
     }
 
     fn may_be_sound_voter(&self) -> bool {

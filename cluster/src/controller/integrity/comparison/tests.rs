@@ -47,6 +47,7 @@ fn only_a_majority_of_independent_copies_decides() {
         ("a copy waits for a second replica", "1 1u -", "ok unchecked"),
         ("all voters are copies", "1u 1u 1u", "unchecked unchecked unchecked"),
         ("the other copy is faulty", "1 2ud 1u", "ok differs unchecked"),
+        ("the other copy is released", "1 1ud 1u", "ok ok ok"),
         ("an equal checksum releases a differing replica", "1d 1 1", "ok ok ok"),
         ("an equal checksum does not disprove corruption", "1c 1 1", "corrupt ok ok"),
         ("a store without checksums", "n nu -", "ok ok"),
