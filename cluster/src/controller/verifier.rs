@@ -2,7 +2,9 @@
 
 use super::client::CatalogClient;
 use super::compat;
-use super::integrity::{Auditor, check_discard, observe_partition, publish};
+use super::integrity::{
+    Auditor, check_discard, explain_missing_voter, observe_partition, publish, rule_by_comparison_with,
+};
 use super::messages::Message;
 use super::verification::Verification;
 use super::view::{Placement, View};
@@ -89,10 +91,14 @@ impl Verifier {
         };
         let was_serving = !was_blocked && self.check_decision(&record, node).await.map_err(Rejection::Invalid)?;
 
-        let rulings = Ruling::in_favour_of(node, &record.members.configuration);
+        let rulings = if was_serving {
+            rule_by_comparison_with(&self.catalog, partition, node).await?
+        } else {
+            Ruling::in_favour_of(node, &record.members.configuration)
+        };
         publish(router, &partition.range, &rulings).await?;
 
-        // The other replicas are probably equal. If this comparison fails, the next one precedes their replacement.
+        // The leader reports a difference as unconfirmed until its own comparison has covered it.
         if was_serving {
             let _ = verify(router, partition).await;
         }
@@ -129,7 +135,7 @@ impl Verifier {
             return Err(format!("partition {group} has a sound replica on node {sound}, so it needs no decision"));
         }
         if !marks.contains_key(&chosen) {
-            return Err(format!("partition {group} has no running voter on node {chosen}; see the cluster's status"));
+            return Err(explain_missing_voter(group, chosen));
         }
         Ok(!marks.values().any(Mark::is_quarantined))
     }

@@ -299,6 +299,27 @@ fn a_partition_whose_voters_have_all_copied_one_replica_is_unchecked_until_the_o
     assert_eq!(problem_kinds(&fixture), []);
 }
 
+/// If a move removed the trusted replica during such a quarantine, the partition would have no sound copy.
+#[test]
+fn trusting_a_replica_of_a_serving_partition_never_quarantines_the_equal_replicas() {
+    let mut fixture = Fixture::simulated(3);
+    leave_behind(&mut fixture, 2);
+    leave_behind(&mut fixture, 3);
+    fixture.start(3);
+    fixture.wait_until("the partition is unchecked", || problem_kinds(&fixture) == [ProblemKind::Unchecked]);
+    (1..=3).for_each(|id| fixture.simulation().slow_down_batches(id, Duration::from_millis(50)));
+
+    let node = fixture.node(1);
+    let mut decision = node.trust_replica(&route(node, KEY), NodeId(2));
+    let result = fixture.eventually("the decision is made", || {
+        assert!([1, 3].iter().all(|id| fixture.node(*id).node().quarantined_partitions().is_empty()));
+        block_on(poll_once(&mut decision))
+    });
+
+    result.unwrap();
+    assert_eq!(problem_kinds(&fixture), []);
+}
+
 #[test]
 fn the_last_independent_follower_may_not_stop_until_a_copy_has_been_compared() {
     let mut fixture = Fixture::simulated(3);

@@ -8,11 +8,11 @@ use crate::codec::encode;
 use crate::controller::client::CatalogClient;
 use crate::controller::compat;
 use crate::controller::verification::Verification;
-use crate::error::RequestError;
+use crate::error::{OperationError, Rejection, RequestError};
 use crate::local::Digest;
 use crate::partition::{Command, Content, Reply};
 use crate::quarantine::Ruling;
-use crate::range::KeyRange;
+use crate::range::{Descriptor, KeyRange};
 use crate::router::{Payload, Router, unexpected};
 use futures_util::future::{join, join_all};
 use futures_util::stream::StreamExt;
@@ -158,6 +158,42 @@ impl Auditor {
 
         Some(comparison)
     }
+}
+
+/// Returns the rulings for the operator's choice of a replica in a partition that still serves. The replicas that equal
+/// it are not quarantined even briefly, because a move may remove the chosen replica before they are compared again.
+pub(in crate::controller) async fn rule_by_comparison_with(
+    catalog: &CatalogClient,
+    partition: &Descriptor,
+    chosen: NodeId,
+) -> Result<Vec<(NodeId, Ruling)>, OperationError> {
+    let timeout = catalog.router().request_timeout();
+    let capture = Capture::take(catalog, &partition.range, Content::Checksum, timeout).await?;
+    if capture.record.descriptor.range != partition.range {
+        return Err(Rejection::Stale(partition.group).into());
+    }
+
+    let members = &capture.record.members.configuration;
+    let readings = members.members().iter().map(|member| read(catalog, &capture, *member, Limit::Fixed(timeout)));
+    let readings = join_all(readings).await;
+
+    let reading_of = |node| readings.iter().find(|reading| reading.member.node == node);
+    let Some(reference) = reading_of(chosen).filter(|reading| reading.digest != Digest::Missing) else {
+        return Err(Rejection::Invalid(explain_missing_voter(partition.group, chosen)).into());
+    };
+
+    let mut rulings = Ruling::in_favour_of(chosen, members);
+    for (node, ruling) in rulings.iter_mut().filter(|(node, _)| *node != chosen) {
+        let checksum = reading_of(*node).and_then(Reading::checksum);
+        if checksum.is_some() && checksum == reference.checksum() {
+            *ruling = Ruling::Release(capture.version());
+        }
+    }
+    Ok(rulings)
+}
+
+pub(in crate::controller) fn explain_missing_voter(group: GroupId, node: NodeId) -> String {
+    format!("partition {group} has no running voter on node {node}; see the cluster's status")
 }
 
 async fn read(catalog: &CatalogClient, capture: &Capture<'_>, member: Member, limit: Limit) -> Reading {

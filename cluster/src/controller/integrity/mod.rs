@@ -17,7 +17,7 @@ mod unblocking;
 pub(super) use calls::list_doubts;
 pub(crate) use capture::Capture;
 pub(super) use capture::catch_up;
-pub(super) use comparing::publish;
+pub(super) use comparing::{explain_missing_voter, publish, rule_by_comparison_with};
 pub(super) use investigating::investigate_symptoms;
 pub(crate) use observations::explain_stop;
 pub(super) use observations::observe_partition;
