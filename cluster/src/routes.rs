@@ -154,8 +154,12 @@ impl Routes {
         Some(self.destination(group, Arc::clone(&self.partitions.get(group).or_else(neighbour)?.nodes)))
     }
 
+    pub(crate) fn leader_of(&self, group: GroupId) -> Option<NodeId> {
+        self.leaders.get(&group).copied()
+    }
+
     pub(crate) fn destination(&self, group: GroupId, nodes: Arc<[NodeId]>) -> Destination {
-        Destination { group, leader: self.leaders.get(&group).copied(), nodes }
+        Destination { group, leader: self.leader_of(group), nodes }
     }
 }
 

@@ -12,9 +12,9 @@ use raftyard_node::{GroupId, NodeId};
 use std::collections::{BTreeMap, VecDeque};
 
 /// The number of poll intervals between two reports. Each report costs some time for every partition with a new entry.
-const REPORT_INTERVALS: u32 = 2;
+const REPORT_INTERVALS: u32 = 4;
 /// A hash is kept for at least this many reports, unless the node applies very many commands meanwhile.
-const KEPT_FOR: u32 = 60;
+const KEPT_FOR: u32 = 30;
 
 pub(super) async fn report_trails(catalog: &CatalogClient) {
     let router = catalog.router();
@@ -56,8 +56,7 @@ fn group_by_leader(local: &Local, groups: Vec<GroupId>) -> BTreeMap<NodeId, VecD
     let mut by_leader = BTreeMap::<NodeId, VecDeque<GroupId>>::new();
 
     for group in groups {
-        let leader = routes.locate_group(group).and_then(|destination| destination.leader);
-        if let Some(leader) = leader.filter(|leader| *leader != local.node_id()) {
+        if let Some(leader) = routes.leader_of(group).filter(|leader| *leader != local.node_id()) {
             by_leader.entry(leader).or_default().push_back(group);
         }
     }

@@ -7,7 +7,7 @@ mod integrity;
 use super::gate::Scope;
 use super::loads::Load;
 use super::monitor::Work;
-use super::trails::{self, Effect, Effects};
+use super::trails::{self, Effect, Effects, EntryEffect};
 use super::{Hosted, Local, Transaction, invalid_request, no_record, unknown_command};
 use crate::catalog::CATALOG;
 use crate::codec::{decode, encode, is_stray};
@@ -108,7 +108,7 @@ fn apply_together(local: &Local, batch: &mut [GroupBatch<'_>]) -> io::Result<()>
 
     let mut scratch = Scratch {
         loads: Vec::with_capacity(batch.len()),
-        effects: Effects::with_capacity(batch.len(), commands),
+        effects: Effects::with_capacity(commands),
         ..Scratch::default()
     };
     transaction.timer.set_size(commands, bytes + commands * size_of::<Entry>());
@@ -175,7 +175,8 @@ fn apply_part(
             let reply = partition.write_with(call, token.as_ref())?;
 
             if let Some(writes) = &mut writes {
-                scratch.effects.push(group, position.index, effect_of(&reply, *writes.get_mut()));
+                let effect = effect_of(&reply, *writes.get_mut());
+                scratch.effects.push(EntryEffect { group, index: position.index, effect });
             }
             partition.respond(part, reply);
             partition.hosted.position = position;

@@ -8,6 +8,7 @@ use raftyard_node::entries::LogIndex;
 use raftyard_node::{GroupId, NodeId};
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::{Mutex, MutexGuard};
@@ -20,6 +21,8 @@ const GAP_MAX: u64 = 1 << 16;
 const RUN_BYTES_MAX: usize = 24;
 /// The capacity of a new trail, which spares a quiet partition any reallocation.
 const INITIAL_CAPACITY: usize = 16;
+/// A batch with at most this many commands collects its effects without an allocation.
+const INLINE_EFFECTS_MAX: usize = 32;
 
 /// A hash of a command's outcome and writes.
 pub(super) type Effect = [u8; 4];
@@ -48,27 +51,16 @@ impl Run {
     }
 }
 
-/// The effects of some commands of several partitions.
-#[derive(Default)]
-pub(super) struct Effects {
-    runs: Vec<Run>,
-    values: Vec<Effect>,
+/// The effect of one entry.
+#[derive(Clone, Copy)]
+pub(super) struct EntryEffect {
+    pub(super) group: GroupId,
+    pub(super) index: LogIndex,
+    pub(super) effect: Effect,
 }
 
-impl Effects {
-    pub(super) fn with_capacity(partitions: usize, commands: usize) -> Effects {
-        Effects { runs: Vec::with_capacity(partitions), values: Vec::with_capacity(commands) }
-    }
-
-    #[inline]
-    pub(super) fn push(&mut self, group: GroupId, index: LogIndex, effect: Effect) {
-        match self.runs.last_mut() {
-            Some(last) if last.group == group && last.end() == index.0 => last.length += 1,
-            _ => self.runs.push(Run { group, first: index.0, length: 1 }),
-        }
-        self.values.push(effect);
-    }
-}
+/// The effects of one batch.
+pub(super) type Effects = SmallVec<[EntryEffect; INLINE_EFFECTS_MAX]>;
 
 /// The parts of trails that a follower sends to a leader. The hashes of all runs share one buffer.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -92,7 +84,7 @@ pub(crate) struct Difference {
 
 pub(crate) struct Trails {
     /// The effects that are not in `state` yet. Applying a batch locks only its own shard.
-    fresh: Sharded<Mutex<Effects>>,
+    fresh: Sharded<Mutex<Vec<EntryEffect>>>,
     state: Mutex<State>,
     /// A message means that a shard is no longer empty.
     added: (flume::Sender<()>, flume::Receiver<()>),
@@ -102,7 +94,7 @@ pub(crate) struct Trails {
 struct State {
     trails: FxHashMap<GroupId, Trail>,
     /// Empty buffers, which replace those that are taken from the shards.
-    spare: Vec<Effects>,
+    spare: Vec<Vec<EntryEffect>>,
     differences: BTreeMap<GroupId, Difference>,
     /// The first difference of each partition that its running comparison may not cover.
     later_differences: BTreeMap<GroupId, Difference>,
@@ -126,19 +118,18 @@ impl Default for Trails {
 }
 
 impl Trails {
-    pub(super) fn add(&self, effects: &Effects) {
-        if effects.values.is_empty() {
+    pub(super) fn add(&self, effects: &[EntryEffect]) {
+        if effects.is_empty() {
             return;
         }
 
         let mut shard = lock(self.fresh.own());
-        if shard.values.is_empty() {
+        if shard.is_empty() {
             // If the channel is full, the receiver is about to run.
             let _ = self.added.0.try_send(());
         }
-        if shard.values.len() < HASHES_MAX {
-            shard.runs.extend_from_slice(&effects.runs);
-            shard.values.extend_from_slice(&effects.values);
+        if shard.len() < HASHES_MAX {
+            shard.extend_from_slice(effects);
         }
     }
 
@@ -290,8 +281,8 @@ impl Trails {
 
         // All shards are taken at one instant, so that no batch is seen before an earlier batch of its partition.
         let mut shards = self.fresh.lock_all();
-        let used = shards.iter_mut().filter(|shard| !shard.values.is_empty());
-        let mut fresh: Vec<Effects> =
+        let used = shards.iter_mut().filter(|shard| !shard.is_empty());
+        let mut fresh: Vec<Vec<EntryEffect>> =
             used.map(|shard| std::mem::replace(&mut **shard, state.spare.pop().unwrap_or_default())).collect();
         drop(shards);
 
@@ -307,22 +298,22 @@ impl Trails {
 
 impl State {
     /// Moves effects into the trails.
-    fn take(&mut self, Effects { runs, values }: &mut Effects) {
-        let mut remaining = &values[..];
-
-        for run in runs.drain(..) {
-            let effects = remaining.split_off(..run.length).expect("the runs cover the values");
-            let trail = self.trails.entry(run.group).or_insert_with(|| Trail::starting_at(run.first));
-
-            if run.first == trail.end() {
-                trail.effects.extend_from_slice(effects);
-            } else {
-                self.added += trail.insert(run.first, effects);
+    fn take(&mut self, effects: &mut Vec<EntryEffect>) {
+        for &EntryEffect { group, index, effect } in effects.iter() {
+            match self.trails.get_mut(&group) {
+                Some(trail) if index.0 == trail.end() => trail.effects.push(effect),
+                _ => self.insert(group, index.0, effect),
             }
         }
 
-        self.added += values.len();
-        values.clear();
+        self.added += effects.len();
+        effects.clear();
+    }
+
+    #[cold]
+    fn insert(&mut self, group: GroupId, index: u64, effect: Effect) {
+        let trail = self.trails.entry(group).or_insert_with(|| Trail::starting_at(index));
+        self.added += trail.insert(index, effect);
     }
 
     /// Returns whether the partition had no difference before.
@@ -363,24 +354,23 @@ impl Trail {
         &self.effects[(indexes.start - self.first) as usize..(indexes.end - self.first) as usize]
     }
 
-    /// Adds effects that do not continue the trail, and returns by how much the trail has grown. Some entries are not
-    /// commands, a restarted replica applies entries again, and the shards may deliver batches in any order.
-    #[cold]
-    fn insert(&mut self, first: u64, effects: &[Effect]) -> usize {
-        if first > self.end() + GAP_MAX || first + GAP_MAX < self.first {
-            *self = Trail::starting_at(first);
+    /// Adds an effect that does not continue the trail, and returns by how much the trail has grown. Some entries are
+    /// not commands, a restarted replica applies entries again, and the shards may deliver batches in any order.
+    fn insert(&mut self, index: u64, effect: Effect) -> usize {
+        if index > self.end() + GAP_MAX || index + GAP_MAX < self.first {
+            *self = Trail::starting_at(index);
         }
         let old_length = self.effects.len();
 
-        let missing = self.first.saturating_sub(first);
+        let missing = self.first.saturating_sub(index);
         self.effects.splice(..0, (0..missing).map(|_| UNKNOWN));
         self.first -= missing;
 
-        let offset = (first - self.first) as usize;
-        self.effects.resize(self.effects.len().max(offset + effects.len()), UNKNOWN);
-        self.effects[offset..][..effects.len()].copy_from_slice(effects);
+        let offset = (index - self.first) as usize;
+        self.effects.resize(self.effects.len().max(offset + 1), UNKNOWN);
+        self.effects[offset] = effect;
 
-        self.compared_until = self.compared_until.min(first);
+        self.compared_until = self.compared_until.min(index);
         self.effects.len() - old_length
     }
 
@@ -392,7 +382,13 @@ impl Trail {
             return None;
         }
 
-        let mut pairs = self.slice(start..end).iter().zip(&hashes[(start - indexes.start) as usize..]);
+        let own = self.slice(start..end);
+        let others = &hashes[(start - indexes.start) as usize..];
+        if others.as_flattened().starts_with(own.as_flattened()) {
+            return None;
+        }
+
+        let mut pairs = own.iter().zip(others);
         let offset = pairs.position(|(own, other)| own != other && *own != UNKNOWN && *other != UNKNOWN)?;
         Some(LogIndex(start + offset as u64))
     }

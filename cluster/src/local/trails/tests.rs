@@ -9,7 +9,7 @@ fn apply(trails: &Trails, indexes: Range<u64>, failing: &[u64]) {
     let mut effects = Effects::default();
     for index in indexes {
         let effect = if failing.contains(&index) { FAILED } else { effect_of_writes(index) };
-        effects.push(GROUP, LogIndex(index), effect);
+        effects.push(EntryEffect { group: GROUP, index: LogIndex(index), effect });
     }
 
     trails.add(&effects);
