@@ -86,8 +86,7 @@ type NodeStatus struct {
 	CapacityBytes, FreeBytes uint64
 	// Name is the node's NAME:PORT if it was given a host name, and is otherwise empty.
 	Name string
-	// Format is the newest format that the node supports. It and IODriver are known only if the node is alive and runs
-	// release 0.1.5 or later.
+	// Format is the newest format that the node supports. It and IODriver are known only if the node is alive.
 	Format   int
 	IODriver string
 	// UnhealthyFor is how long the node has not worked, or 0.

@@ -55,7 +55,7 @@ func (c *Cluster) Scan(ctx context.Context, keys Range, direction Direction, lim
 // ScanPage reads the first page of a range, in one linearizable read of one partition. The page has at most limit
 // pairs, and at most 256 KiB unless its only pair is larger. To continue, pass its Rest to any node.
 //
-// It fails with [ErrUnsupported] if the store is not a [PairScanner], or while a node may run a release before 0.1.5.
+// It fails with [ErrUnsupported] if the store is not a [PairScanner].
 func (c *Cluster) ScanPage(ctx context.Context, keys Range, direction Direction, limit int) (Page, error) {
 	if direction != Forward && direction != Backward {
 		return Page{}, invalid("the direction is invalid; pass Forward or Backward")
@@ -71,7 +71,7 @@ func (c *Cluster) ScanPage(ctx context.Context, keys Range, direction Direction,
 // Each bound can have up to 4,096 bytes, and each partition has its own "request_timeout".
 //
 // THE DELETION IS NOT ATOMIC across partitions. After an error whose outcome is unknown, a part of the range may have
-// been deleted. It fails with [ErrUnsupported] while a node may run a release before 0.1.5.
+// been deleted.
 func (c *Cluster) DeleteRange(ctx context.Context, keys Range) error {
 	return c.await(ctx, func(n *C.raftyard_node, r C.raftyard_reply) {
 		C.raftyard_cluster_delete_range(n, cRange(keys), r)

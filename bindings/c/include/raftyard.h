@@ -471,7 +471,7 @@ typedef struct raftyard_node_info {
     // The node's `NAME:PORT` if it was given a host name, or an empty string.
     raftyard_string name;
     // The newest format that the node supports. This field, `io_driver` and `jobs` are 0 or empty unless the node is
-    // alive and runs release 0.1.5 or later.
+    // alive.
     uint32_t format;
     raftyard_string io_driver;
     // The backups and restores that run on the node.
@@ -1862,7 +1862,7 @@ raftyard_code raftyard_cluster_keep_boundaries(const struct raftyard_node *node,
 // page's `rest` to any node.
 //
 // Each page is linearizable, but A SCAN IS NOT ATOMIC across partitions or pages. The request fails with
-// `RAFTYARD_UNSUPPORTED` if the store cannot scan, or while a node may run a release before 0.1.5.
+// `RAFTYARD_UNSUPPORTED` if the store cannot scan.
 raftyard_code raftyard_cluster_scan_page(const struct raftyard_node *node,
                                          struct raftyard_range range,
                                          bool is_backward,
@@ -1873,7 +1873,7 @@ raftyard_code raftyard_cluster_scan_page(const struct raftyard_node *node,
 // bound can have up to 4,096 bytes, and each partition has its own `request_timeout`.
 //
 // THE DELETION IS NOT ATOMIC across partitions. After an error with `is_outcome_unknown`, a part of the range may
-// have been deleted. The request fails with `RAFTYARD_UNSUPPORTED` while a node may run a release before 0.1.5.
+// have been deleted.
 raftyard_code raftyard_cluster_delete_range(const struct raftyard_node *node,
                                             struct raftyard_range range,
                                             struct raftyard_reply reply);

@@ -149,7 +149,7 @@ pub struct NodeStatus {
     /// The node's `NAME:PORT` if it was given a host name, or an empty string.
     name: Text,
     /// The newest format that the node supports. This field, `io_driver` and `jobs` are 0 or empty unless the node is
-    /// alive and runs release 0.1.5 or later.
+    /// alive.
     format: u32,
     io_driver: Text,
     /// The backups and restores that run on the node.

@@ -34,7 +34,7 @@ pub struct Page {
 /// page's `rest` to any node.
 ///
 /// Each page is linearizable, but A SCAN IS NOT ATOMIC across partitions or pages. The request fails with
-/// `RAFTYARD_UNSUPPORTED` if the store cannot scan, or while a node may run a release before 0.1.5.
+/// `RAFTYARD_UNSUPPORTED` if the store cannot scan.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_cluster_scan_page(
     node: Option<&Node>,
@@ -58,7 +58,7 @@ pub extern "C" fn raftyard_cluster_scan_page(
 /// bound can have up to 4,096 bytes, and each partition has its own `request_timeout`.
 ///
 /// THE DELETION IS NOT ATOMIC across partitions. After an error with `is_outcome_unknown`, a part of the range may
-/// have been deleted. The request fails with `RAFTYARD_UNSUPPORTED` while a node may run a release before 0.1.5.
+/// have been deleted.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_cluster_delete_range(node: Option<&Node>, range: Range, reply: Reply) -> Code {
     reply.deliver(node, |node| {

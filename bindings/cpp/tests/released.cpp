@@ -75,7 +75,7 @@ struct Released : Fixture {
         std::ostringstream expected;
         expected << std::ifstream(root / "pairs").rdbuf();
 
-        // A cluster of 0.1.4 rejects scans until it has raised its format.
+        // An older cluster serves no requests until it has raised its format.
         std::string found;
         eventually([&] {
             found.clear();

@@ -111,7 +111,7 @@ func (l *ledger) entry(raft uint64) ledgerEntry {
 	return entry
 }
 
-// assume adds an entry that version 0.1.4 or an earlier installation has not recorded.
+// assume adds an entry that an earlier release or an earlier installation has not recorded.
 func (l *ledger) assume(raft uint64, entry ledgerEntry) { l.rafts.LoadOrStore(raft, entry) }
 
 // recordReplica must return before any peer learns that the log has the replica.

@@ -68,7 +68,7 @@ func TestTheLogsThatAReleaseWroteToSeveralDisksOpen(t *testing.T) {
 		c.equal(strings.HasPrefix(homeOf(raft), top), raft.dir != "")
 	}
 
-	// This raft was created with a third member that behaved like version 0.1.4.
+	// This raft was created with a third member that had only a plain log.
 	plain := releasedRaft{id: 7, members: []uint64{1, 2}, commands: 20, dir: "log", disk: "disk1"}
 	c.checkReleased(plain)
 	c.equal(homeOf(plain), filepath.Join(first.config.DataDir, layout.PlainName))

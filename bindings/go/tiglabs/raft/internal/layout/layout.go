@@ -19,8 +19,8 @@ const (
 	RootName = ".raftyard"
 	// IDName is the file in a home that has the log's [Identity]. A plain log has no such file.
 	IDName = "LOG"
-	// PlainName is the home in DataDir in which version 0.1.5 has created the rafts with members of version 0.1.4,
-	// unless DataDir's own log is plain.
+	// PlainName is the home in DataDir in which an earlier release has created the rafts whose other members had only
+	// plain logs, unless DataDir's own log is plain.
 	PlainName = "plain"
 )
 
