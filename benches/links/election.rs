@@ -1,12 +1,12 @@
 //! Compares a small group's elections on an idle link with its elections on a link that other groups saturate.
 
 use crate::Failure;
-use crate::cluster::{Cluster, NODES, Setup};
 use crate::load::{SMALL_GROUP, Workload};
 use crate::node::Request;
 use crate::options::{MIB, Options};
 use crate::relay::Link;
 use crate::report::{Report, percent, progress, verdict};
+use crate::testbed::{NODES, Setup, Testbed};
 use raftyard::settings::NodeConfig;
 use std::time::{Duration, Instant};
 
@@ -45,21 +45,21 @@ pub(crate) fn run(options: &Options) -> Result<Report, Failure> {
 }
 
 fn measure(options: &Options, link: Link, workload: Workload) -> Result<Vec<String>, Failure> {
-    let mut cluster = Cluster::start(&options.rig, Setup::Links(link))?;
-    cluster.create(1..=workload.groups, NODES)?;
-    cluster.create(SMALL_GROUP..=SMALL_GROUP, VOTERS)?;
+    let mut testbed = Testbed::start(&options.rig, Setup::Links(link))?;
+    testbed.create(1..=workload.groups, NODES)?;
+    testbed.create(SMALL_GROUP..=SMALL_GROUP, VOTERS)?;
     progress(format_args!("election: {link}; idle"));
-    let idle = run_trials(&mut cluster, options.trials())?.ok_or("no leader was elected on the idle link")?;
+    let idle = run_trials(&mut testbed, options.trials())?.ok_or("no leader was elected on the idle link")?;
 
     progress(format_args!("election: {link}; {workload}"));
-    let before = cluster.leadership(1..=workload.groups)?;
-    cluster.start_load(workload.saturating(&options.rig))?;
+    let before = testbed.leadership(1..=workload.groups)?;
+    testbed.start_load(workload.saturating(&options.rig))?;
     std::thread::sleep(options.ramp());
-    let first = cluster.counters()?;
-    let saturated = run_trials(&mut cluster, options.trials())?;
-    let last = cluster.counters()?;
-    let usage = cluster.usage(&first, &last);
-    let after = cluster.leadership(1..=workload.groups)?;
+    let first = testbed.counters()?;
+    let saturated = run_trials(&mut testbed, options.trials())?;
+    let last = testbed.counters()?;
+    let usage = testbed.usage(&first, &last);
+    let after = testbed.leadership(1..=workload.groups)?;
 
     let target = idle.map(|time| time * 2 + NodeConfig::default().election_timeout_min);
     let is_fast = saturated.is_some_and(|times| times.iter().zip(&target).all(|(time, target)| time <= target));
@@ -78,10 +78,10 @@ fn measure(options: &Options, link: Link, workload: Workload) -> Result<Vec<Stri
 }
 
 /// Returns the median and the maximum of the election times, or `None` if a trial timed out.
-fn run_trials(cluster: &mut Cluster<'_>, trials: u64) -> Result<Option<[Duration; 2]>, Failure> {
+fn run_trials(testbed: &mut Testbed<'_>, trials: u64) -> Result<Option<[Duration; 2]>, Failure> {
     let mut times = Vec::new();
     for trial in 1..=trials {
-        let Some(time) = elect(cluster)? else { return Ok(None) };
+        let Some(time) = elect(testbed)? else { return Ok(None) };
         progress(format_args!("  trial {trial} of {trials}: {time:.2?}"));
         times.push(time);
     }
@@ -90,15 +90,15 @@ fn run_trials(cluster: &mut Cluster<'_>, trials: u64) -> Result<Option<[Duration
 }
 
 /// Restarts all replicas of the small group, and returns the time until one of them leads.
-fn elect(cluster: &mut Cluster<'_>) -> Result<Option<Duration>, Failure> {
-    (0..VOTERS).try_for_each(|node| cluster.call::<()>(node, &Request::Close(SMALL_GROUP)))?;
+fn elect(testbed: &mut Testbed<'_>) -> Result<Option<Duration>, Failure> {
+    (0..VOTERS).try_for_each(|node| testbed.call::<()>(node, &Request::Close(SMALL_GROUP)))?;
     // A leader that is closed asks another voter to take over. Let that request reach the closed replica, because a restarted
     // replica would skip its election timeout.
     std::thread::sleep(NodeConfig::default().heartbeat_interval * 3);
-    (0..VOTERS).try_for_each(|node| cluster.call::<()>(node, &Request::Restart(SMALL_GROUP)))?;
+    (0..VOTERS).try_for_each(|node| testbed.call::<()>(node, &Request::Restart(SMALL_GROUP)))?;
     let started = Instant::now();
     while started.elapsed() < TRIAL_TIMEOUT {
-        if cluster.leadership(SMALL_GROUP..=SMALL_GROUP)?.led == 1 {
+        if testbed.leadership(SMALL_GROUP..=SMALL_GROUP)?.led == 1 {
             return Ok(Some(started.elapsed()));
         }
         std::thread::sleep(POLL_INTERVAL);

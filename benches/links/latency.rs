@@ -1,10 +1,10 @@
 //! Measures the latency of writes at a low rate. A write should take one round trip more than on loopback.
 
 use crate::Failure;
-use crate::cluster::{Cluster, NODES, Setup, Window};
 use crate::load::{Load, Outcomes, SMALL_GROUP};
 use crate::options::{Options, SMALL_VALUE_BYTES};
 use crate::report::{Report, millis, progress, verdict};
+use crate::testbed::{NODES, Setup, Testbed, Window};
 use std::time::Duration;
 
 const ROUND_TRIPS_MAX: f64 = 1.1;
@@ -37,10 +37,10 @@ pub(crate) fn run(options: &Options) -> Result<Report, Failure> {
 
 /// Measures the small group's writes on otherwise idle nodes.
 pub(crate) fn measure_idle(options: &Options, setup: Setup) -> Result<Window, Failure> {
-    let mut cluster = Cluster::start(&options.rig, setup)?;
-    cluster.create(SMALL_GROUP..=SMALL_GROUP, NODES)?;
-    cluster.start_load(Load::light())?;
-    cluster.measure(RAMP, options.window())
+    let mut testbed = Testbed::start(&options.rig, setup)?;
+    testbed.create(SMALL_GROUP..=SMALL_GROUP, NODES)?;
+    testbed.start_load(Load::light())?;
+    testbed.measure(RAMP, options.window())
 }
 
 fn row(round_trip: String, outcomes: &Outcomes, target_ms: Option<f64>) -> Vec<String> {

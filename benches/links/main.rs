@@ -3,7 +3,6 @@
 //!
 //! Run it through `scripts/links.sh`, which creates the network namespaces and the disk throttles.
 
-mod cluster;
 mod election;
 mod latency;
 mod load;
@@ -13,6 +12,7 @@ mod options;
 mod overload;
 mod relay;
 mod report;
+mod testbed;
 mod throughput;
 
 use clap::Parser;

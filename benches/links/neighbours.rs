@@ -1,12 +1,12 @@
 //! Compares the latency of a small group on an idle link with its latency while other groups fill the link.
 
 use crate::Failure;
-use crate::cluster::{Cluster, NODES, Setup, Window};
 use crate::latency::measure_idle;
 use crate::load::{Load, SMALL_GROUP, Workload};
 use crate::options::{MIB, Options, SMALL_VALUE_BYTES};
 use crate::relay::Link;
 use crate::report::{Report, millis, percent, progress, verdict};
+use crate::testbed::{NODES, Setup, Testbed, Window};
 
 /// The busy groups may add this much to the small group's p99.
 const ADDED_MS_MAX: f64 = 100.0;
@@ -35,12 +35,12 @@ pub(crate) fn run(options: &Options) -> Result<Report, Failure> {
 }
 
 fn measure_busy(options: &Options, link: Link, workload: Workload) -> Result<Window, Failure> {
-    let mut cluster = Cluster::start(&options.rig, Setup::Links(link))?;
-    cluster.create(SMALL_GROUP..=SMALL_GROUP, NODES)?;
-    cluster.create(1..=workload.groups, NODES)?;
-    cluster.start_load(Load::light())?;
-    cluster.start_load(workload.saturating(&options.rig))?;
-    cluster.measure(options.ramp(), options.window())
+    let mut testbed = Testbed::start(&options.rig, Setup::Links(link))?;
+    testbed.create(SMALL_GROUP..=SMALL_GROUP, NODES)?;
+    testbed.create(1..=workload.groups, NODES)?;
+    testbed.start_load(Load::light())?;
+    testbed.start_load(workload.saturating(&options.rig))?;
+    testbed.measure(options.ramp(), options.window())
 }
 
 fn row(link: Link, busy_load: String, window: &Window, target_ms: Option<f64>) -> Vec<String> {

@@ -2,10 +2,10 @@
 //! the peak, and the accepted writes should succeed.
 
 use crate::Failure;
-use crate::cluster::{Cluster, NODES, Setup};
 use crate::load::{Pace, Workload};
 use crate::options::{Bottleneck, MIB, Options, SMALL_VALUE_BYTES};
 use crate::report::{Report, millis, percent, progress, rate, verdict};
+use crate::testbed::{NODES, Setup, Testbed};
 
 const PEAK_SHARE_MIN: f64 = 0.9;
 const UNKNOWN_SHARE_MAX: f64 = 0.01;
@@ -56,16 +56,16 @@ pub(crate) fn run(options: &Options) -> Result<Report, Failure> {
 /// A write commits with one follower. While the other follower falls behind, the leader can therefore commit more writes than
 /// its link can replicate. That rate cannot be sustained, so the peak counts only the share that reached the followers.
 fn measure_peak(options: &Options, setup: Setup, workload: Workload) -> Result<f64, Failure> {
-    let mut cluster = Cluster::start(&options.rig, setup)?;
-    cluster.create(1..=workload.groups, NODES)?;
+    let mut testbed = Testbed::start(&options.rig, setup)?;
+    testbed.create(1..=workload.groups, NODES)?;
     let concurrencies = workload.concurrencies();
     let window = options.overload_window() / if options.quick { 3 } else { 2 };
     let mut peak = 0.0_f64;
     for &writes in if options.quick { &concurrencies[1..2] } else { &concurrencies } {
-        cluster.start_load(workload.at(Pace::InFlight(writes)))?;
-        let measured = cluster.measure(options.duration(3, 1), window)?;
+        testbed.start_load(workload.at(Pace::InFlight(writes)))?;
+        let measured = testbed.measure(options.duration(3, 1), window)?;
         let applied = measured.outcomes[0].applied_per_second() * measured.replicated.min(1.0);
-        cluster.stop_loads()?;
+        testbed.stop_loads()?;
         progress(format_args!("overload: {setup}; {workload}; {writes} in flight reach {}/s", rate(applied)));
         peak = peak.max(applied);
     }
@@ -81,12 +81,12 @@ fn measure_overload(
     times: u64,
 ) -> Result<Vec<String>, Failure> {
     progress(format_args!("overload: {setup}; {workload}; {times} times the peak"));
-    let mut cluster = Cluster::start(&options.rig, setup)?;
-    cluster.create(1..=workload.groups, NODES)?;
-    let before = cluster.leadership(1..=workload.groups)?;
-    cluster.start_load(workload.at(Pace::PerSecond(peak * times as f64)))?;
-    let window = cluster.measure(options.ramp(), options.overload_window())?;
-    let elections = cluster.leadership(1..=workload.groups)?.terms - before.terms;
+    let mut testbed = Testbed::start(&options.rig, setup)?;
+    testbed.create(1..=workload.groups, NODES)?;
+    let before = testbed.leadership(1..=workload.groups)?;
+    testbed.start_load(workload.at(Pace::PerSecond(peak * times as f64)))?;
+    let window = testbed.measure(options.ramp(), options.overload_window())?;
+    let elections = testbed.leadership(1..=workload.groups)?.terms - before.terms;
 
     let outcomes = window.outcomes[0];
     let offered = outcomes.offered as f64 / outcomes.seconds / peak;

@@ -3,7 +3,7 @@
 //! `scripts/links.sh` routes all packets from node N through a rate limit into the TUN device `delayN`. The relay writes each
 //! packet back into the same device after the delay, and the kernel then routes the packet to its destination.
 
-use crate::cluster::NODES;
+use crate::testbed::NODES;
 use raftyard_testkit::Rng;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::collections::VecDeque;

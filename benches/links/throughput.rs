@@ -1,11 +1,11 @@
 //! Measures how much of the leader's link large writes can use.
 
 use crate::Failure;
-use crate::cluster::{Cluster, NODES, Setup};
 use crate::load::{Pace, Workload};
 use crate::options::{MIB, Options};
 use crate::relay::Link;
 use crate::report::{Report, percent, progress, rate, verdict};
+use crate::testbed::{NODES, Setup, Testbed};
 
 const LINK_SHARE_MIN: f64 = 0.8;
 
@@ -36,11 +36,11 @@ pub(crate) fn run(options: &Options) -> Result<Report, Failure> {
 }
 
 fn measure(options: &Options, link: Link, workload: Workload) -> Result<Vec<String>, Failure> {
-    let mut cluster = Cluster::start(&options.rig, Setup::Links(link))?;
-    cluster.create(1..=workload.groups, NODES)?;
+    let mut testbed = Testbed::start(&options.rig, Setup::Links(link))?;
+    testbed.create(1..=workload.groups, NODES)?;
     let [_, medium, _] = workload.concurrencies();
-    cluster.start_load(workload.at(Pace::InFlight(medium)))?;
-    let window = cluster.measure(options.duration(3, 1), options.window())?;
+    testbed.start_load(workload.at(Pace::InFlight(medium)))?;
+    let window = testbed.measure(options.duration(3, 1), options.window())?;
     let outcomes = window.outcomes[0];
     Ok(vec![
         link.to_string(),

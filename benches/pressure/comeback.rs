@@ -3,8 +3,8 @@
 //! up but leads no groups.
 
 use crate::Failure;
-use crate::cluster::Cluster;
 use crate::load::{Load, Tally};
+use crate::testbed::Testbed;
 use clap::Args;
 use raftyard::settings::NodeConfig;
 use raftyard_benches::clock::nanos;
@@ -31,7 +31,7 @@ pub(crate) struct Options {
 }
 
 struct Run<'a> {
-    cluster: Cluster,
+    testbed: Testbed,
     options: &'a crate::Options,
     rate: f64,
     /// For each group, the node that clients try first.
@@ -41,30 +41,30 @@ struct Run<'a> {
 
 pub(crate) fn run(options: &crate::Options, comeback: &Options) -> Result<(), Failure> {
     let config = NodeConfig { leader_handovers_per_second: comeback.handovers, ..NodeConfig::default() };
-    let cluster = Cluster::open(options, &config)?;
-    let leaders = cluster.leaders.clone();
-    let mut run = Run { cluster, options, rate: comeback.rate, leaders, rng: Rng::new(5) };
+    let testbed = Testbed::open(options, &config)?;
+    let leaders = testbed.leaders.clone();
+    let mut run = Run { testbed, options, rate: comeback.rate, leaders, rng: Rng::new(5) };
     let window = Duration::from_secs(comeback.seconds);
     println!(
         "{:>26}{:>10}{:>10}{:>10}{:>10}{:>10}{:>10}",
         "", "seconds", "p50 ms", "p99 ms", "p99.9 ms", "max ms", "unknown"
     );
     run.load("all nodes", window, |_| Ok(false))?;
-    run.cluster.stop(0)?;
+    run.testbed.stop(0)?;
     run.load("one node down", window, |_| Ok(false))?;
-    run.cluster.start(0)?;
-    let (led, displaced) = run.cluster.led()?;
+    run.testbed.start(0)?;
+    let (led, displaced) = run.testbed.led()?;
     // Leadership returns to the node only after it has been healthy for a while.
     run.load("node restarted", window, |_| Ok(false))?;
     let patience = Duration::from_secs(if comeback.handovers == 0 { comeback.seconds } else { comeback.patience });
-    let took = run.load("rebalancing", patience, |cluster| Ok(cluster.led()? == (led.max(1), 0)))?;
+    let took = run.load("rebalancing", patience, |testbed| Ok(testbed.led()? == (led.max(1), 0)))?;
     run.load("balanced", window, |_| Ok(false))?;
-    let (_, left) = run.cluster.led()?;
+    let (_, left) = run.testbed.led()?;
     println!(
         "{displaced} of {led} groups were not led by their preferred node; {left} remain after {:.0} s",
         (took + window).as_secs_f64()
     );
-    run.cluster.shutdown()
+    run.testbed.shutdown()
 }
 
 impl Run<'_> {
@@ -73,11 +73,11 @@ impl Run<'_> {
         &mut self,
         label: &str,
         window: Duration,
-        done: impl Fn(&Cluster) -> Result<bool, Failure>,
+        done: impl Fn(&Testbed) -> Result<bool, Failure>,
     ) -> Result<Duration, Failure> {
         let (started, mut last_check) = (nanos(), nanos());
         let end = started + window.as_nanos() as u64;
-        let mut load = Load::persistent(&self.cluster, std::mem::take(&mut self.leaders), self.options.value_bytes);
+        let mut load = Load::persistent(&self.testbed, std::mem::take(&mut self.leaders), self.options.value_bytes);
         let mut ended_at = None;
         while ended_at.is_none() || load.in_flight() > 0 {
             let now = nanos();
@@ -90,7 +90,7 @@ impl Run<'_> {
                     ended_at = Some(now);
                 } else if now - last_check >= CHECK_INTERVAL.as_nanos() as u64 {
                     last_check = now;
-                    ended_at = done(&self.cluster)?.then_some(now);
+                    ended_at = done(&self.testbed)?.then_some(now);
                 }
             }
             load.collect();

@@ -2,8 +2,8 @@
 //! each response, on one node, and replicated.
 
 use crate::Failure;
-use crate::cluster::Cluster;
 use crate::load::median;
+use crate::testbed::Testbed;
 use clap::Args;
 use raftyard::entries::{LogIndex, Term};
 use raftyard::machine::{ApplyThreads, Command};
@@ -63,7 +63,7 @@ fn standalone(options: &crate::Options, engine: &Options, synced: bool) -> Resul
 }
 
 fn hosted(options: &crate::Options, engine: &Options) -> Result<f64, Failure> {
-    let cluster = Cluster::open_with(
+    let testbed = Testbed::open_with(
         options,
         &NodeConfig { leader_handovers_per_second: 0, ..NodeConfig::default() },
         |config| {
@@ -75,11 +75,11 @@ fn hosted(options: &crate::Options, engine: &Options) -> Result<f64, Failure> {
     )?;
     let mut in_flight = VecDeque::new();
     let rate = rate(options, engine, |_, partition, data| {
-        in_flight.push_back(cluster.handle(partition, cluster.leaders[partition]).propose(data));
+        in_flight.push_back(testbed.handle(partition, testbed.leaders[partition]).propose(data));
         let full = in_flight.len() as u64 == engine.writers;
         Ok(in_flight.pop_front_if(|_| full).map(raftyard::requests::Propose::wait).transpose()?.is_some().into())
     });
-    cluster.shutdown()?;
+    testbed.shutdown()?;
     rate
 }
 

@@ -1,8 +1,8 @@
 //! Measures the latency of lightly loaded groups, alternately with and without a greedy group.
 
 use crate::Failure;
-use crate::cluster::Cluster;
 use crate::load::{Load, Tally, median};
+use crate::testbed::Testbed;
 use clap::Args;
 use raftyard::settings::NodeConfig;
 use raftyard_benches::clock::nanos;
@@ -29,7 +29,7 @@ pub(crate) fn run(options: &crate::Options, fairness: &Options) -> Result<(), Fa
     if options.groups < 2 {
         return Err("--groups: at least 2 are required, one greedy and one light".into());
     }
-    let cluster = Cluster::open(options, &NodeConfig::default())?;
+    let testbed = Testbed::open(options, &NodeConfig::default())?;
     let mut ratios = Vec::new();
     println!(
         "{:>8}{:>12}{:>12}{:>12}{:>12}{:>9}{:>14}",
@@ -38,7 +38,7 @@ pub(crate) fn run(options: &crate::Options, fairness: &Options) -> Result<(), Fa
     for round in 0..=fairness.rounds {
         // Alternate the order, so that neither half benefits from running first.
         let order = if round % 2 == 0 { [0, fairness.greed] } else { [fairness.greed, 0] };
-        let mut halves = order.map(|greed| (greed, half(&cluster, options, fairness, greed)));
+        let mut halves = order.map(|greed| (greed, half(&testbed, options, fairness, greed)));
         halves.sort_by_key(|(greed, _)| *greed);
         let [(_, (without, _)), (_, (with, greedy))] = halves;
         if round == 0 {
@@ -59,19 +59,19 @@ pub(crate) fn run(options: &crate::Options, fairness: &Options) -> Result<(), Fa
         ratios.push(ratio);
     }
     println!("median: the light groups' p99 is {:.2} times their p99 without the greedy group", median(ratios));
-    cluster.shutdown()
+    testbed.shutdown()
 }
 
 /// Runs half a round. Returns the results of the light groups and of the greedy group, which has index 0.
-fn half(cluster: &Cluster, options: &crate::Options, fairness: &Options, greed: usize) -> (Tally, Tally) {
-    let leader = cluster.leaders[0];
+fn half(testbed: &Testbed, options: &crate::Options, fairness: &Options, greed: usize) -> (Tally, Tally) {
+    let leader = testbed.leaders[0];
     // Use only the groups that are led by the same core as the greedy group.
-    let light: Vec<usize> = (1..options.groups as usize).filter(|&group| cluster.leaders[group] == leader).collect();
+    let light: Vec<usize> = (1..options.groups as usize).filter(|&group| testbed.leaders[group] == leader).collect();
     let mut rng = Rng::new(3);
     let started = nanos();
     let window = Duration::from_secs(fairness.seconds).as_nanos() as u64;
-    let mut load = Load::new(cluster, options.value_bytes);
-    let mut greedy = Load::new(cluster, options.value_bytes);
+    let mut load = Load::new(testbed, options.value_bytes);
+    let mut greedy = Load::new(testbed, options.value_bytes);
     loop {
         let elapsed = nanos() - started;
         if elapsed >= window && load.in_flight() + greedy.in_flight() == 0 {

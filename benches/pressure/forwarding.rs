@@ -1,8 +1,8 @@
 //! Measures the latency that forwarding adds to a write, and compares it with one round trip between the same two nodes.
 
 use crate::Failure;
-use crate::cluster::Cluster;
 use crate::load::median;
+use crate::testbed::Testbed;
 use clap::Args;
 use raftyard::errors::ForwardError;
 use raftyard::settings::NodeConfig;
@@ -20,12 +20,12 @@ pub(crate) fn run(options: &crate::Options, forwarding: &Options) -> Result<(), 
     if options.nodes < 2 {
         return Err("--nodes: at least 2 are required".into());
     }
-    let cluster = Cluster::open(options, &NodeConfig { leader_handovers_per_second: 0, ..NodeConfig::default() })?;
-    let (leader, follower) = (cluster.leaders[0], (cluster.leaders[0] + 1) % cluster.len());
+    let testbed = Testbed::open(options, &NodeConfig { leader_handovers_per_second: 0, ..NodeConfig::default() })?;
+    let (leader, follower) = (testbed.leaders[0], (testbed.leaders[0] + 1) % testbed.len());
     let command = Bytes::from(vec![7; options.value_bytes]);
-    let missing = cluster.nodes().nth(follower).ok_or("the follower is down")?.group(GroupId(u64::MAX));
-    let local = || Ok(cluster.handle(0, leader).propose(command.clone()).wait().map(drop)?);
-    let forwarded = || Ok(cluster.handle(0, follower).propose_on_leader(command.clone()).wait().map(drop)?);
+    let missing = testbed.nodes().nth(follower).ok_or("the follower is down")?.group(GroupId(u64::MAX));
+    let local = || Ok(testbed.handle(0, leader).propose(command.clone()).wait().map(drop)?);
+    let forwarded = || Ok(testbed.handle(0, follower).propose_on_leader(command.clone()).wait().map(drop)?);
     // The leader's node rejects this request without writing anything, because it has no such group.
     let round_trip = || match missing.propose_on(NodeId(leader as u64 + 1), command.clone()).wait() {
         Err(ForwardError::Failed { .. }) => Ok(()),
@@ -46,5 +46,5 @@ pub(crate) fn run(options: &crate::Options, forwarding: &Options) -> Result<(), 
         println!("{name:<22}{p50:>8.0} µs at p50");
     }
     println!("forwarding adds {:.2} round trips", (forwarded - local) / round_trip);
-    cluster.shutdown()
+    testbed.shutdown()
 }

@@ -1,6 +1,6 @@
 //! Generates proposals and counts every outcome.
 
-use crate::cluster::Cluster;
+use crate::testbed::Testbed;
 use hdrhistogram::Histogram;
 use raftyard::errors::{NotProposed, ProposeError};
 use raftyard::requests::{Applied, Propose};
@@ -61,7 +61,7 @@ struct Retry {
 
 /// One thread's proposals.
 pub(crate) struct Load<'a> {
-    cluster: &'a Cluster,
+    testbed: &'a Testbed,
     /// For each group, the presumed leader.
     leaders: Vec<usize>,
     value: Bytes,
@@ -74,11 +74,11 @@ pub(crate) struct Load<'a> {
 }
 
 impl<'a> Load<'a> {
-    pub(crate) fn new(cluster: &'a Cluster, value_bytes: usize) -> Load<'a> {
-        let in_flight = (0..cluster.len()).map(|_| VecDeque::new()).collect();
+    pub(crate) fn new(testbed: &'a Testbed, value_bytes: usize) -> Load<'a> {
+        let in_flight = (0..testbed.len()).map(|_| VecDeque::new()).collect();
         Load {
-            cluster,
-            leaders: cluster.leaders.clone(),
+            testbed,
+            leaders: testbed.leaders.clone(),
             value: vec![7; value_bytes].into(),
             in_flight,
             retries: None,
@@ -87,8 +87,8 @@ impl<'a> Load<'a> {
     }
 
     /// Creates a load that retries rejected proposals, so its latencies include the time to find the leader.
-    pub(crate) fn persistent(cluster: &'a Cluster, leaders: Vec<usize>, value_bytes: usize) -> Load<'a> {
-        Load { leaders, retries: Some(VecDeque::new()), ..Load::new(cluster, value_bytes) }
+    pub(crate) fn persistent(testbed: &'a Testbed, leaders: Vec<usize>, value_bytes: usize) -> Load<'a> {
+        Load { leaders, retries: Some(VecDeque::new()), ..Load::new(testbed, value_bytes) }
     }
 
     /// Returns the tally and the presumed leaders.
@@ -108,7 +108,7 @@ impl<'a> Load<'a> {
 
     fn propose(&mut self, group: usize, started: u64) {
         let node = self.leaders[group];
-        let mut response = self.cluster.handle(group, node).propose(self.value.clone());
+        let mut response = self.testbed.handle(group, node).propose(self.value.clone());
         match poll(&mut response) {
             Some(response) => self.count(group, started, response),
             None => self.in_flight[node].push_back(InFlight { group, started, response }),
@@ -144,7 +144,7 @@ impl<'a> Load<'a> {
                 if let NotProposed::NotLeader { leader: Some(NodeId(leader)) } = reason {
                     self.leaders[group] = leader as usize - 1;
                 } else if self.retries.is_some() {
-                    self.leaders[group] = (self.leaders[group] + 1) % self.cluster.len();
+                    self.leaders[group] = (self.leaders[group] + 1) % self.testbed.len();
                 }
                 if let Some(retries) = &mut self.retries {
                     retries.push_back(Retry { group, started, due: nanos() + PAUSE_NANOS });

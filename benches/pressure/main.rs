@@ -2,7 +2,6 @@
 //! core, and the effect of a node restart on writers.
 //! `cargo run --release -p raftyard-benches --bin pressure -- --help`
 
-mod cluster;
 mod comeback;
 mod cores;
 mod engine;
@@ -12,6 +11,7 @@ mod load;
 mod neighbours;
 mod overload;
 mod retries;
+mod testbed;
 
 use clap::{Parser, Subcommand};
 

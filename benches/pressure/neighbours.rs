@@ -2,8 +2,8 @@
 //! snapshot.
 
 use crate::Failure;
-use crate::cluster::Cluster;
 use crate::load::{Load, Tally, median};
+use crate::testbed::Testbed;
 use clap::Args;
 use raftyard::entries::{LogIndex, LogPosition};
 use raftyard::machine::{ApplyThreads, Base, Engine, EngineSink, SnapshotSource};
@@ -181,16 +181,16 @@ fn compare(
     let engine = move |group: GroupId| Ok(if group.0 > groups { other.clone() } else { Neighbour::default() });
     let open =
         |config| Ok(NodeBuilder::from_settings(config, Default::default()).open(ApplyThreads::new(2, engine.clone()))?);
-    let cluster =
-        Cluster::open_with(options, &NodeConfig { leader_handovers_per_second: 0, ..NodeConfig::default() }, open)?;
-    let nodes: Vec<&Node> = cluster.nodes().collect();
+    let testbed =
+        Testbed::open_with(options, &NodeConfig { leader_handovers_per_second: 0, ..NodeConfig::default() }, open)?;
+    let nodes: Vec<&Node> = testbed.nodes().collect();
     let terms = || {
         nodes[0]
             .statuses()
             .wait()
             .map(|all| all.iter().filter(|of| of.group.0 <= groups).map(|of| of.term.0).sum::<u64>())
     };
-    under_load(&cluster, options, light, || std::thread::sleep(Duration::from_secs(3)));
+    under_load(&testbed, options, light, || std::thread::sleep(Duration::from_secs(3)));
     let (terms_before, mut ratios) = (terms()?, Vec::new());
     println!(
         "{:>8}{:>10}{:>12}{:>12}{:>12}{:>12}{:>9}{:>9}",
@@ -198,10 +198,10 @@ fn compare(
     );
     for round in 1..=light.rounds {
         let started = Instant::now();
-        let (with, done) = under_load(&cluster, options, light, || disturb(&nodes, GroupId(groups + round)));
+        let (with, done) = under_load(&testbed, options, light, || disturb(&nodes, GroupId(groups + round)));
         done?;
         let took = started.elapsed();
-        let (without, ()) = under_load(&cluster, options, light, || std::thread::sleep(took));
+        let (without, ()) = under_load(&testbed, options, light, || std::thread::sleep(took));
         let [p50, p99, p50_with, p99_with] =
             [without.quantile(0.5), without.quantile(0.99), with.quantile(0.5), with.quantile(0.99)];
         let (seconds, ratio, failed) = (took.as_secs_f64(), p99_with / p99, with.offered - with.applied);
@@ -214,15 +214,15 @@ fn compare(
     println!(
         "median: the light groups' p99 is {ratio:.2} times their p99 without the other group; {elections} elections"
     );
-    cluster.shutdown()
+    testbed.shutdown()
 }
 
 /// Measures the light groups while `work` runs.
-fn under_load<T>(cluster: &Cluster, options: &crate::Options, light: &Light, work: impl FnOnce() -> T) -> (Tally, T) {
+fn under_load<T>(testbed: &Testbed, options: &crate::Options, light: &Light, work: impl FnOnce() -> T) -> (Tally, T) {
     let (keep_running, stop_signal) = std::sync::mpsc::channel::<()>();
     std::thread::scope(|scope| {
         let load = scope.spawn(move || {
-            let (mut load, mut rng, started) = (Load::new(cluster, options.value_bytes), Rng::new(3), Instant::now());
+            let (mut load, mut rng, started) = (Load::new(testbed, options.value_bytes), Rng::new(3), Instant::now());
             while stop_signal.recv_timeout(Duration::from_micros(400))
                 == Err(std::sync::mpsc::RecvTimeoutError::Timeout)
             {

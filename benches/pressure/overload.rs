@@ -2,8 +2,8 @@
 //! stay at its peak, accepted proposals should complete promptly, and every proposal must get a response.
 
 use crate::Failure;
-use crate::cluster::Cluster;
 use crate::load::{Load, Tally};
+use crate::testbed::Testbed;
 use clap::Args;
 use raftyard::settings::NodeConfig;
 use raftyard_benches::clock::nanos;
@@ -45,18 +45,18 @@ pub(crate) fn run(options: &crate::Options, overload: &Options) -> Result<(), Fa
     let config = NodeConfig { mailbox_bytes_max: 16 << 20, send_buffer_bytes_max: 16 << 20, ..config };
     // Compact the logs continuously, so that the metadata about their entries stops growing.
     let config = NodeConfig { retain_entries: 1000, ..config };
-    let cluster = Cluster::open(options, &config)?;
+    let testbed = Testbed::open(options, &config)?;
     let resident = resident_bytes()?;
     let peak_for = Duration::from_secs(overload.peak_seconds);
-    let before = peak(&cluster, options, overload.peak, peak_for)?;
+    let before = peak(&testbed, options, overload.peak, peak_for)?;
     println!("peak before     {before:>12.0} operations/s");
 
     let rate = before * overload.times;
     let window = Duration::from_secs(overload.seconds);
-    let (tally, highest) = offer(&cluster, options, rate, window)?;
+    let (tally, highest) = offer(&testbed, options, rate, window)?;
     let offered = tally.offered as f64 / window.as_secs_f64();
     let applied = tally.applied as f64 / window.as_secs_f64();
-    let after = peak(&cluster, options, overload.peak, peak_for)?;
+    let after = peak(&testbed, options, overload.peak, peak_for)?;
     println!("peak after      {after:>12.0} operations/s");
     println!("offered         {offered:>12.0} operations/s, {:.1} times the peak before", offered / before);
     println!(
@@ -76,7 +76,7 @@ pub(crate) fn run(options: &crate::Options, overload: &Options) -> Result<(), Fa
         budget >> 20,
         options.nodes
     );
-    cluster.shutdown()?;
+    testbed.shutdown()?;
     if tally.responses() == tally.offered { Ok(()) } else { Err("some proposals got no response".into()) }
 }
 
@@ -88,9 +88,9 @@ fn budget(config: &NodeConfig) -> usize {
 }
 
 /// Measures peak throughput in a closed loop with `in_flight` proposals in flight.
-fn peak(cluster: &Cluster, options: &crate::Options, in_flight: usize, window: Duration) -> Result<f64, Failure> {
+fn peak(testbed: &Testbed, options: &crate::Options, in_flight: usize, window: Duration) -> Result<f64, Failure> {
     let groups = options.groups;
-    let mut load = Load::new(cluster, options.value_bytes);
+    let mut load = Load::new(testbed, options.value_bytes);
     let mut rng = Rng::new(1);
     let warm = Instant::now() + window / 5;
     let mut started = None;
@@ -118,8 +118,8 @@ fn peak(cluster: &Cluster, options: &crate::Options, in_flight: usize, window: D
 }
 
 /// Offers `rate` operations per second in an open loop. Returns the tally and the peak resident memory.
-fn offer(cluster: &Cluster, options: &crate::Options, rate: f64, window: Duration) -> Result<(Tally, u64), Failure> {
-    let mut load = Load::new(cluster, options.value_bytes);
+fn offer(testbed: &Testbed, options: &crate::Options, rate: f64, window: Duration) -> Result<(Tally, u64), Failure> {
+    let mut load = Load::new(testbed, options.value_bytes);
     let mut rng = Rng::new(2);
     let (started, mut highest) = (nanos(), 0);
     let mut shown = (0, 0);

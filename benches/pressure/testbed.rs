@@ -9,7 +9,7 @@ use raftyard_testkit::{TIMEOUT, free_addresses, poll_within};
 use std::collections::BTreeMap;
 use tempfile::TempDir;
 
-pub(crate) struct Cluster {
+pub(crate) struct Testbed {
     /// `None` while a node is down.
     nodes: Vec<Option<Node>>,
     /// The configuration of each node, for restarts.
@@ -21,10 +21,10 @@ pub(crate) struct Cluster {
     _dir: TempDir,
 }
 
-impl Cluster {
+impl Testbed {
     /// Opens single-core nodes with the limits of `config`, and creates all groups.
-    pub(crate) fn open(options: &Options, config: &NodeConfig) -> Result<Cluster, Failure> {
-        Cluster::open_with(options, config, |config| {
+    pub(crate) fn open(options: &Options, config: &NodeConfig) -> Result<Testbed, Failure> {
+        Testbed::open_with(options, config, |config| {
             Ok(NodeBuilder::from_settings(config, Default::default()).open(|_| Clock)?)
         })
     }
@@ -34,7 +34,7 @@ impl Cluster {
         options: &Options,
         config: &NodeConfig,
         open: impl Fn(NodeConfig) -> Result<Node, Failure>,
-    ) -> Result<Cluster, Failure> {
+    ) -> Result<Testbed, Failure> {
         let dir = tempfile::Builder::new().prefix("raftyard-pressure-").tempdir_in(&options.dir)?;
         let peers: BTreeMap<_, _> = (1..).map(NodeId).zip(free_addresses(options.nodes as usize)).collect();
         let configs = peers.iter().map(|(&node, &listen)| {
@@ -57,10 +57,10 @@ impl Cluster {
         let handles = (1..=options.groups).map(GroupId);
         let handles = handles.map(|group| nodes.iter().map(|node| node.group(group)).collect()).collect();
         let nodes = nodes.into_iter().map(Some).collect();
-        let mut cluster = Cluster { nodes, configs, handles, leaders: Vec::new(), _dir: dir };
-        let leaders = poll_within(TIMEOUT, || cluster.find_leaders().transpose());
-        cluster.leaders = leaders.ok_or("some groups have no leader")??;
-        Ok(cluster)
+        let mut testbed = Testbed { nodes, configs, handles, leaders: Vec::new(), _dir: dir };
+        let leaders = poll_within(TIMEOUT, || testbed.find_leaders().transpose());
+        testbed.leaders = leaders.ok_or("some groups have no leader")??;
+        Ok(testbed)
     }
 
     /// Returns the index of each group's leader, or `None` if a group has no leader yet.

@@ -47,7 +47,7 @@ impl fmt::Display for Setup {
 }
 
 /// The fields are dropped in this order, so the nodes exit before their network and their files disappear.
-pub(crate) struct Cluster<'a> {
+pub(crate) struct Testbed<'a> {
     nodes: Vec<Process>,
     relay: Option<Relay>,
     rig: &'a Rig,
@@ -92,8 +92,8 @@ pub(crate) struct Leadership {
     pub(crate) led: u64,
 }
 
-impl<'a> Cluster<'a> {
-    pub(crate) fn start(rig: &'a Rig, setup: Setup) -> Result<Cluster<'a>, Failure> {
+impl<'a> Testbed<'a> {
+    pub(crate) fn start(rig: &'a Rig, setup: Setup) -> Result<Testbed<'a>, Failure> {
         let dir = tempfile::tempdir_in(&rig.dir)?;
         let (relay, addresses) = match setup {
             Setup::Links(link) => {
@@ -109,10 +109,10 @@ impl<'a> Cluster<'a> {
             command.args(["--listen", &listen, "--dir"]).arg(dir.path().join(format!("node-{id}")));
             nodes.push(Process::spawn(&mut command)?);
         }
-        let mut cluster = Cluster { nodes, relay, rig, _dir: dir };
+        let mut testbed = Testbed { nodes, relay, rig, _dir: dir };
         // Wait until all nodes are open, so that they create their groups at the same time.
-        cluster.broadcast::<Disk>(&Request::Disk)?;
-        Ok(cluster)
+        testbed.broadcast::<Disk>(&Request::Disk)?;
+        Ok(testbed)
     }
 
     /// Creates groups on the nodes from 1 to `voters`, and waits until node 1 serves all of these groups.
