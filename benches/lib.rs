@@ -3,9 +3,9 @@
 
 #[cfg(feature = "nodes")]
 pub mod clock;
+#[cfg(feature = "nodes")]
+pub mod cluster;
 pub mod count;
 pub mod cpu;
 pub mod log;
 pub mod memory;
-#[cfg(feature = "nodes")]
-pub mod process;

@@ -5,14 +5,14 @@
 use clap::Parser;
 use raftyard::settings::NodeConfig;
 use raftyard::status::RoleName;
-use raftyard::{Configuration, GroupConfig, GroupId, Member, Node, NodeBuilder, NodeId, ReplicaId};
+use raftyard::{GroupId, Node};
+use raftyard_benches::cluster::{Cluster, Failure, group_configs};
 use raftyard_benches::count::Count;
 use raftyard_benches::memory::resident_bytes;
+use raftyard_testkit::free_port_ranges;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
-
-type Failure = Box<dyn std::error::Error>;
 
 /// Measures how long one node takes to create many groups
 #[derive(Clone, Debug, Parser)]
@@ -40,24 +40,18 @@ fn main() -> ExitCode {
 }
 
 fn run(options: &Options) -> Result<(), Failure> {
-    let dir = tempfile::Builder::new().prefix("raftyard-groups-").tempdir_in(&options.dir)?;
-    let config = NodeConfig {
-        node: NodeId(1),
-        data_dir: dir.path().join("node"),
-        cores: options.cores,
-        ..NodeConfig::default()
-    };
-    let config = NodeConfig { listen: raftyard_testkit::free_address(), pin: false, ..config };
-    let node = NodeBuilder::from_settings(config, Default::default()).open(|_| Count::default())?;
+    let mut cluster = Cluster::new(&options.dir, free_port_ranges(1, options.cores))?;
+    cluster
+        .start(0, |args| Ok(args.builder(NodeConfig::default()).cores(options.cores).open(|_| Count::default())?))?;
+    let node = cluster.node(0)?;
+
     let before = resident_bytes()?;
-    let configuration = Configuration::new(vec![Member { replica: ReplicaId(1), node: NodeId(1) }])?;
-    let group = |id| GroupConfig { group: GroupId(id), configuration: configuration.clone(), preferred_leader: None };
-    let groups: Vec<GroupConfig> = (1..=options.groups).map(group).collect();
+    let groups = group_configs(1..=options.groups, [1], |_| None)?;
 
     let started = Instant::now();
     node.create_groups(groups).wait()?;
     print("created, durable", started.elapsed());
-    while (1..=options.groups).rev().any(|id| !leads(&node, id)) {
+    while (1..=options.groups).rev().any(|id| !leads(node, id)) {
         std::thread::sleep(Duration::from_millis(5));
     }
     print("all have leaders", started.elapsed());
@@ -73,8 +67,7 @@ fn run(options: &Options) -> Result<(), Failure> {
         assert!(unhealthy.is_empty(), "every group leads");
     }
     println!("{:24}{:>10} B per group, resident", "memory", bytes / options.groups);
-    node.shutdown()?;
-    Ok(())
+    cluster.shutdown()
 }
 
 fn leads(node: &Node, id: u64) -> bool {

@@ -17,9 +17,8 @@ mod throughput;
 
 use clap::Parser;
 use options::{Arguments, Measurement, Options, Role};
+use raftyard_benches::cluster::Failure;
 use std::process::ExitCode;
-
-type Failure = Box<dyn std::error::Error>;
 
 /// The allocator of the `raftyard` binary. It also makes the load generator cheaper, whose requests are freed by another thread.
 #[global_allocator]

@@ -4,13 +4,12 @@ use crate::Failure;
 use crate::load::{Generator, Load};
 use raftyard::settings::NodeConfig;
 use raftyard::status::RoleName;
-use raftyard::{Configuration, GroupConfig, GroupId, Member, Node, NodeBuilder, NodeId, ReplicaId};
+use raftyard::{GroupId, Node, NodeId};
 use raftyard_benches::clock::Clock;
+use raftyard_benches::cluster::{NodeArgs, group_configs, serve};
 use raftyard_testkit::poll_within;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use std::io::{self, BufRead, Write};
-use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -21,13 +20,8 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The arguments of a node process.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Start {
-    #[arg(long)]
-    id: u64,
-    #[arg(long)]
-    dir: PathBuf,
-    /// The listen addresses of all nodes, starting with node 1.
-    #[arg(long, value_delimiter = ',')]
-    listen: Vec<SocketAddr>,
+    #[command(flatten)]
+    node: NodeArgs,
     /// The directory of a cgroup that the process joins.
     #[arg(long)]
     cgroup: Option<PathBuf>,
@@ -79,22 +73,10 @@ pub(crate) fn run(start: &Start) -> Result<(), Failure> {
     if let Some(cgroup) = &start.cgroup {
         std::fs::write(cgroup.join("cgroup.procs"), std::process::id().to_string())?;
     }
-    let config = NodeConfig {
-        node: NodeId(start.id),
-        data_dir: start.dir.clone(),
-        listen: start.listen[start.id as usize - 1],
-        peers: (1..).map(NodeId).zip(start.listen.iter().copied()).collect(),
-        // The three nodes share a host.
-        pin: false,
-        ..NodeConfig::default()
-    };
-    let node = NodeBuilder::from_settings(config, Default::default()).open(|_| Clock)?;
+
+    let node = start.node.builder(NodeConfig::default()).open(|_| Clock)?;
     let mut generators = Vec::new();
-    for line in io::stdin().lock().lines() {
-        let response = respond(&node, &mut generators, serde_json::from_str(&line?)?)?;
-        writeln!(io::stdout(), "{response}")?;
-    }
-    Ok(())
+    serve(|request| respond(&node, &mut generators, request))
 }
 
 fn respond(node: &Node, generators: &mut Vec<Generator>, request: Request) -> Result<Value, Failure> {
@@ -116,14 +98,9 @@ fn create(node: &Node, groups: RangeInclusive<u64>, voters: u64) -> Result<(), F
     if node.id().0 > voters {
         return Ok(());
     }
-    let members = (1..=voters).map(|n| Member { replica: ReplicaId(n), node: NodeId(n) }).collect();
-    let configuration = Configuration::new(members)?;
-    let config = |id| GroupConfig {
-        group: GroupId(id),
-        configuration: configuration.clone(),
-        preferred_leader: Some(NodeId(1)),
-    };
-    Ok(node.create_groups(groups.map(config).collect()).wait()?)
+
+    let configs = group_configs(groups, 1..=voters, |_| Some(NodeId(1)))?;
+    Ok(node.create_groups(configs).wait()?)
 }
 
 fn hand_over(node: &Node, groups: &RangeInclusive<u64>) -> Result<(), Failure> {

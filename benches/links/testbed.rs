@@ -5,7 +5,7 @@ use crate::load::{Load, Outcomes};
 use crate::node::{Disk, Replica, Request};
 use crate::options::{MIB, Rig};
 use crate::relay::{Link, Relay};
-use raftyard_benches::process::Process;
+use raftyard_benches::cluster::{Cluster, NodeArgs, Process};
 use raftyard_testkit::free_addresses;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
@@ -14,7 +14,6 @@ use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::process::Command;
 use std::time::{Duration, Instant};
-use tempfile::TempDir;
 
 pub(crate) const NODES: usize = 3;
 /// The index of node 1.
@@ -46,12 +45,11 @@ impl fmt::Display for Setup {
     }
 }
 
-/// The fields are dropped in this order, so the nodes exit before their network and their files disappear.
+/// The fields are dropped in this order, so the nodes exit before their network disappears.
 pub(crate) struct Testbed<'a> {
-    nodes: Vec<Process>,
+    cluster: Cluster<Process>,
     relay: Option<Relay>,
     rig: &'a Rig,
-    _dir: TempDir,
 }
 
 /// The observations of one window.
@@ -94,7 +92,6 @@ pub(crate) struct Leadership {
 
 impl<'a> Testbed<'a> {
     pub(crate) fn start(rig: &'a Rig, setup: Setup) -> Result<Testbed<'a>, Failure> {
-        let dir = tempfile::tempdir_in(&rig.dir)?;
         let (relay, addresses) = match setup {
             Setup::Links(link) => {
                 let addresses = (1..=NODES as u8).map(|id| SocketAddr::from(([10, 0, id, 2], 7000)));
@@ -102,22 +99,18 @@ impl<'a> Testbed<'a> {
             }
             Setup::Loopback | Setup::SlowDisks => (None, free_addresses(NODES)),
         };
-        let listen = addresses.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(",");
-        let mut nodes = Vec::new();
-        for id in 1..=NODES {
-            let mut command = node_command(rig, setup, id)?;
-            command.args(["--listen", &listen, "--dir"]).arg(dir.path().join(format!("node-{id}")));
-            nodes.push(Process::spawn(&mut command)?);
-        }
-        let mut testbed = Testbed { nodes, relay, rig, _dir: dir };
+
+        let mut cluster = Cluster::new(&rig.dir, addresses)?;
+        cluster.start_all(|args| spawn_node(rig, setup, args))?;
+
         // Wait until all nodes are open, so that they create their groups at the same time.
-        testbed.broadcast::<Disk>(&Request::Disk)?;
-        Ok(testbed)
+        cluster.broadcast::<Disk>(&Request::Disk)?;
+        Ok(Testbed { cluster, relay, rig })
     }
 
     /// Creates groups on the nodes from 1 to `voters`, and waits until node 1 serves all of these groups.
     pub(crate) fn create(&mut self, groups: RangeInclusive<u64>, voters: usize) -> Result<(), Failure> {
-        self.broadcast::<()>(&Request::Create { groups: groups.clone(), voters: voters as u64 })?;
+        self.cluster.broadcast::<()>(&Request::Create { groups: groups.clone(), voters: voters as u64 })?;
         let deadline = Instant::now() + START_TIMEOUT;
         while Instant::now() < deadline {
             let replicas: Vec<Replica> = self.call(LEADER, &Request::Replicas(groups.clone()))?;
@@ -147,7 +140,7 @@ impl<'a> Testbed<'a> {
         let deadline = Instant::now() + window;
         let (mut file_bytes_max, mut live_bytes_max) = (0, 0);
         while let Some(remaining) = deadline.checked_duration_since(Instant::now()) {
-            let disks: Vec<Disk> = self.broadcast(&Request::Disk)?;
+            let disks: Vec<Disk> = self.cluster.broadcast(&Request::Disk)?;
             file_bytes_max = disks.iter().map(|disk| disk.file_bytes).fold(file_bytes_max, u64::max);
             live_bytes_max = disks.iter().map(|disk| disk.live_bytes).fold(live_bytes_max, u64::max);
             std::thread::sleep(remaining.min(SAMPLE_INTERVAL));
@@ -161,7 +154,7 @@ impl<'a> Testbed<'a> {
     }
 
     pub(crate) fn counters(&mut self) -> Result<Counters, Failure> {
-        let disks = self.broadcast(&Request::Disk)?;
+        let disks = self.cluster.broadcast(&Request::Disk)?;
         let sent_bytes = self.relay.as_ref().map_or(0, |relay| relay.sent_bytes(LEADER));
         Ok(Counters { at: Instant::now(), sent_bytes, disks })
     }
@@ -181,7 +174,7 @@ impl<'a> Testbed<'a> {
 
     pub(crate) fn leadership(&mut self, groups: RangeInclusive<u64>) -> Result<Leadership, Failure> {
         let mut newest = BTreeMap::<u64, (u64, bool)>::new();
-        for replica in self.broadcast::<Vec<Replica>>(&Request::Replicas(groups))?.into_iter().flatten() {
+        for replica in self.cluster.broadcast::<Vec<Replica>>(&Request::Replicas(groups))?.into_iter().flatten() {
             let state = newest.entry(replica.group).or_default();
             *state = (*state).max((replica.term, replica.leads));
         }
@@ -193,28 +186,25 @@ impl<'a> Testbed<'a> {
 
     /// Sends a request to one node. Node indexes start at 0.
     pub(crate) fn call<T: DeserializeOwned>(&mut self, node: usize, request: &Request) -> Result<T, Failure> {
-        self.nodes[node].send(request)?;
-        Ok(self.nodes[node].receive()?)
-    }
-
-    fn broadcast<T: DeserializeOwned>(&mut self, request: &Request) -> Result<Vec<T>, Failure> {
-        self.nodes.iter_mut().try_for_each(|node| node.send(request))?;
-        Ok(self.nodes.iter_mut().map(Process::receive).collect::<Result<_, _>>()?)
+        self.cluster.call(node, request)
     }
 }
 
-/// Returns a command that runs a node in the namespace or the cgroup that `setup` requires.
-fn node_command(rig: &Rig, setup: Setup, id: usize) -> Result<Command, Failure> {
+/// Runs a node in the namespace or the cgroup that `setup` requires.
+fn spawn_node(rig: &Rig, setup: Setup, args: &NodeArgs) -> Result<Process, Failure> {
+    let id = args.id;
     let program = std::env::current_exe()?;
     let mut command = Command::new(&program);
     if let Setup::Links(_) = setup {
         command = Command::new("nsenter");
         command.arg(format!("--net={}-{id}", rig.namespaces)).arg(&program);
     }
-    command.args(["node", "--id", &id.to_string()]);
+
+    command.arg("node");
     if let Setup::SlowDisks = setup {
         let cgroups = rig.cgroups.as_ref().ok_or("no cgroup can throttle this disk")?;
         command.args(["--cgroup", &format!("{cgroups}-{id}")]);
     }
-    Ok(command)
+
+    Process::spawn(&mut command, args)
 }

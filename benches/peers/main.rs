@@ -3,19 +3,19 @@
 //!
 //! Each peer is a process that knows only the measured node, and heartbeats are rare, so a small host can run them all.
 
-use clap::Parser;
-use raftyard::{
-    Bytes, Commands, Configuration, GroupConfig, GroupId, Member, Node, NodeId, ReplicaId, Responses, StateMachine,
-};
+use clap::{Parser, Subcommand};
+use raftyard::{Bytes, Commands, GroupId, Node, NodeId, Responses, StateMachine};
+use raftyard_benches::cluster::{Cluster, Failure, NodeArgs, Process, group_configs};
 use std::io::Read;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::path::PathBuf;
+use std::process::Command;
 use std::time::Duration;
 
-type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
+type Result<T> = std::result::Result<T, Failure>;
 
-const MEASURED: u16 = 1;
+/// The id of the measured node, which runs in this process.
+const MEASURED: u64 = 1;
 const FIRST_PORT: u16 = 13_000;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of intervals until all groups have leaders.
@@ -39,9 +39,15 @@ struct Options {
     /// Parent of the nodes' temporary directory
     #[arg(long, value_name = "DIR", default_value = ".")]
     dir: PathBuf,
-    /// Runs as the peer with this id, until the standard input closes
-    #[arg(long, hide = true)]
-    id: Option<u16>,
+    #[command(subcommand)]
+    role: Option<Role>,
+}
+
+#[derive(Debug, Subcommand)]
+enum Role {
+    /// Runs one peer until the standard input closes; the benchmark starts these processes itself
+    #[command(hide = true)]
+    Node(NodeArgs),
 }
 
 struct Nothing;
@@ -54,42 +60,38 @@ impl StateMachine for Nothing {
 
 fn main() -> Result<()> {
     let options = Options::parse();
-    if let Some(id) = options.id {
-        let _node = open(&options, &options.dir, id, &[MEASURED])?;
+    if let Some(Role::Node(args)) = &options.role {
+        let _node = open(&options, args, &[MEASURED])?;
         std::io::stdin().read_to_end(&mut Vec::new())?;
         return Ok(());
     }
 
-    let directory = tempfile::tempdir_in(&options.dir)?;
-    let ids: Vec<u16> = (MEASURED + 1..=MEASURED + options.peers).collect();
-    let node = open(&options, directory.path(), MEASURED, &ids)?;
-    let peers = ids.iter().map(|id| spawn_peer(&options, directory.path(), *id)).collect::<Result<Vec<_>>>()?;
+    let addresses =
+        (1..=options.peers + 1).map(|id| SocketAddr::from(([127, 0, 0, 1], FIRST_PORT + options.cores * id)));
+    let mut cluster = Cluster::new(&options.dir, addresses.collect())?;
 
-    let result = wait_until_idle(&node).and_then(|()| measure(&options));
-
-    for mut peer in peers {
-        peer.kill()?;
-        peer.wait()?;
+    let peers: Vec<u64> = (MEASURED + 1..=MEASURED + u64::from(options.peers)).collect();
+    let node = open(&options, &cluster.args(0), &peers)?;
+    for index in 1..=peers.len() {
+        cluster.start(index, |args| spawn_peer(&options, args))?;
     }
-    result
+
+    wait_until_idle(&node)?;
+    measure(&options, cluster.addresses()[0].port())
 }
 
-fn spawn_peer(options: &Options, directory: &Path, id: u16) -> Result<Child> {
+fn spawn_peer(options: &Options, args: &NodeArgs) -> Result<Process> {
     let mut command = Command::new(std::env::current_exe()?);
-    command.arg(format!("--id={id}")).arg(format!("--cores={}", options.cores)).arg("--dir").arg(directory);
+    command.arg(format!("--cores={}", options.cores)).arg("node");
 
-    Ok(command.stdin(Stdio::piped()).spawn()?)
+    Process::spawn(&mut command, args)
 }
 
-fn address(options: &Options, id: u16) -> SocketAddr {
-    ([127, 0, 0, 1], FIRST_PORT + options.cores * id).into()
-}
-
-/// Opens a node that shares one group per core with each of its peers.
-fn open(options: &Options, directory: &Path, id: u16, peers: &[u16]) -> Result<Node> {
-    let node = Node::builder(NodeId(id.into()), directory.join(id.to_string()))
-        .listen(address(options, id))
-        .peers(peers.iter().map(|&peer| (NodeId(peer.into()), address(options, peer))))
+/// Opens a node that knows only `peers`, and shares one group per core with each of them.
+fn open(options: &Options, args: &NodeArgs, peers: &[u64]) -> Result<Node> {
+    let node = Node::builder(NodeId(args.id), &args.dir)
+        .listen(args.address(args.id))
+        .peers(peers.iter().map(|&peer| (NodeId(peer), args.address(peer))))
         .cores(options.cores)
         .segment_bytes(256 << 10)
         .mailbox_max(1024)
@@ -100,15 +102,11 @@ fn open(options: &Options, directory: &Path, id: u16, peers: &[u16]) -> Result<N
         .open(|_| Nothing)?;
 
     let mut configs = Vec::new();
-    for other in peers.iter().map(|&peer| u64::from(peer.max(id))) {
-        let members = [MEASURED.into(), other].map(|id| Member { replica: ReplicaId(id), node: NodeId(id) });
-        let configuration = Configuration::new(members.to_vec())?;
-        let preferred_leader = Some(members[0].node);
+    for other in peers.iter().map(|&peer| peer.max(args.id)) {
+        let group_on = |core| (other * 10_000..).find(|group| node.core_of(GroupId(*group)).0 == core);
+        let groups = (0..options.cores).filter_map(group_on);
 
-        let group_on = |core| (other * 10_000..).map(GroupId).find(|group| node.core_of(*group).0 == core);
-        for group in (0..options.cores).filter_map(group_on) {
-            configs.push(GroupConfig { group, configuration: configuration.clone(), preferred_leader });
-        }
+        configs.extend(group_configs(groups, [MEASURED, other], |_| Some(NodeId(MEASURED)))?);
     }
 
     node.create_groups(configs).wait()?;
@@ -128,13 +126,13 @@ fn wait_until_idle(node: &Node) -> Result<()> {
     Err("some groups have elected no leader; use fewer peers or cores".into())
 }
 
-fn measure(options: &Options) -> Result<()> {
+fn measure(options: &Options, first_port: u16) -> Result<()> {
     let before = [cpu_time_of(0)?, cpu_time_of(1)?];
     std::thread::sleep(INTERVAL * options.intervals);
 
     for (core, before) in (0..).zip(before) {
         let per_interval = (cpu_time_of(core)? - before) / options.intervals;
-        let accepted = connections_on(address(options, MEASURED).port() + core)?;
+        let accepted = connections_on(first_port + core)?;
         println!("core {core}: {accepted} accepted connections, {per_interval:.2?} of CPU per heartbeat interval");
     }
     Ok(())

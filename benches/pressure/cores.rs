@@ -5,8 +5,10 @@ use crate::Failure;
 use crate::load::median;
 use clap::Args;
 use raftyard::entries::LogPosition;
+use raftyard::settings::NodeConfig;
 use raftyard::store::{GroupBatch, Offer, Snapshot, Store};
-use raftyard::{Bytes, Configuration, GroupConfig, GroupId, Member, Node, NodeId, ReplicaId};
+use raftyard::{Bytes, GroupId};
+use raftyard_benches::cluster::{Cluster, group_configs};
 use raftyard_testkit::{Rng, TIMEOUT, free_port_ranges};
 use std::collections::VecDeque;
 use std::io;
@@ -86,13 +88,12 @@ pub(crate) fn run(options: &crate::Options, scaling: &Options) -> Result<(), Fai
 
 /// Returns the writes per second of a single node.
 fn rate(options: &crate::Options, cores: u16, store: Sleeping) -> Result<f64, Failure> {
-    let dir = tempfile::Builder::new().prefix("raftyard-pressure-").tempdir_in(&options.dir)?;
-    let builder = Node::builder(NodeId(1), dir.path().join("node")).listen(free_port_ranges(1, cores)[0]);
-    let node = builder.cores(cores).pin(false).open_store(Arc::new(store))?;
-    let configuration = Configuration::new(vec![Member { replica: ReplicaId(1), node: NodeId(1) }])?;
+    let mut cluster = Cluster::new(&options.dir, free_port_ranges(1, cores))?;
+    cluster.start(0, |args| Ok(args.builder(NodeConfig::default()).cores(cores).open_store(Arc::new(store))?))?;
+    let node = cluster.node(0)?;
+
+    node.create_groups(group_configs(1..=options.groups, [1], |_| None)?).wait()?;
     let groups: Vec<_> = (1..=options.groups).map(|id| node.group(GroupId(id))).collect();
-    let config = |group| GroupConfig { group, configuration: configuration.clone(), preferred_leader: None };
-    node.create_groups(groups.iter().map(|group| config(group.id())).collect()).wait()?;
     groups.iter().try_for_each(|group| group.wait_for_leader(TIMEOUT).map(drop))?;
 
     let (value, mut rng) = (Bytes::from(vec![7; options.value_bytes]), Rng::new(1));
@@ -105,6 +106,6 @@ fn rate(options: &crate::Options, cores: u16, store: Sleeping) -> Result<f64, Fa
         in_flight.extend((started.elapsed() < DURATION).then(&mut propose));
     }
     let rate = f64::from(applied) / started.elapsed().as_secs_f64();
-    node.shutdown()?;
+    cluster.shutdown()?;
     Ok(rate)
 }

@@ -8,7 +8,7 @@ use clap::Args;
 use raftyard::entries::{LogIndex, Term};
 use raftyard::machine::{ApplyThreads, Command};
 use raftyard::settings::NodeConfig;
-use raftyard::{Bytes, GroupId, NodeBuilder};
+use raftyard::{Bytes, GroupId};
 use raftyard_redb_engine::{Partition, open_store};
 use raftyard_testkit::Rng;
 use std::collections::VecDeque;
@@ -66,11 +66,11 @@ fn hosted(options: &crate::Options, engine: &Options) -> Result<f64, Failure> {
     let testbed = Testbed::open_with(
         options,
         &NodeConfig { leader_handovers_per_second: 0, ..NodeConfig::default() },
-        |config| {
-            let store = open_store(&config.data_dir.with_extension("redb"))?;
+        |builder, data_dir| {
+            let store = open_store(&data_dir.with_extension("redb"))?;
             let partitions = move |group: GroupId| Partition::open(&store, group.0).map_err(io::Error::other);
             // Use one thread, because the database allows only one writer at a time.
-            Ok(NodeBuilder::from_settings(config, Default::default()).open(ApplyThreads::new(1, partitions))?)
+            Ok(builder.open(ApplyThreads::new(1, partitions))?)
         },
     )?;
     let mut in_flight = VecDeque::new();

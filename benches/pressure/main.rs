@@ -14,11 +14,9 @@ mod retries;
 mod testbed;
 
 use clap::{Parser, Subcommand};
-
+use raftyard_benches::cluster::Failure;
 use std::path::PathBuf;
 use std::process::ExitCode;
-
-type Failure = Box<dyn std::error::Error>;
 
 /// Measures a cluster under overload and other disturbances
 #[derive(Clone, Debug, Parser)]

@@ -9,8 +9,7 @@ use raftyard::entries::{LogIndex, LogPosition};
 use raftyard::machine::{ApplyThreads, Base, Engine, EngineSink, SnapshotSource};
 use raftyard::settings::NodeConfig;
 use raftyard::{
-    Bytes, Commands, Configuration, GroupConfig, GroupId, Member, Node, NodeBuilder, NodeId, ReplicaId, Responses,
-    StateMachine,
+    Bytes, Commands, Configuration, GroupConfig, GroupId, Member, Node, NodeId, ReplicaId, Responses, StateMachine,
 };
 use raftyard_benches::clock::Clock;
 use raftyard_testkit::Rng;
@@ -179,10 +178,9 @@ fn compare(
 ) -> Result<(), Failure> {
     let groups = options.groups;
     let engine = move |group: GroupId| Ok(if group.0 > groups { other.clone() } else { Neighbour::default() });
-    let open =
-        |config| Ok(NodeBuilder::from_settings(config, Default::default()).open(ApplyThreads::new(2, engine.clone()))?);
+    let config = NodeConfig { leader_handovers_per_second: 0, ..NodeConfig::default() };
     let testbed =
-        Testbed::open_with(options, &NodeConfig { leader_handovers_per_second: 0, ..NodeConfig::default() }, open)?;
+        Testbed::open_with(options, &config, |builder, _| Ok(builder.open(ApplyThreads::new(2, engine.clone()))?))?;
     let nodes: Vec<&Node> = testbed.nodes().collect();
     let terms = || {
         nodes[0]

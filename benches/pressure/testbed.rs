@@ -1,63 +1,50 @@
-//! An in-process cluster whose state machines report when they applied each command.
+//! The groups of an in-process cluster, whose state machines report when they applied each command.
 
 use crate::Failure;
 use crate::Options;
 use raftyard::settings::NodeConfig;
-use raftyard::{Configuration, GroupConfig, GroupHandle, GroupId, Member, Node, NodeBuilder, NodeId, ReplicaId};
+use raftyard::{GroupHandle, GroupId, Node, NodeBuilder, NodeId};
 use raftyard_benches::clock::Clock;
+use raftyard_benches::cluster::{Cluster, group_configs};
 use raftyard_testkit::{TIMEOUT, free_addresses, poll_within};
-use std::collections::BTreeMap;
-use tempfile::TempDir;
+use std::path::Path;
 
 pub(crate) struct Testbed {
-    /// `None` while a node is down.
-    nodes: Vec<Option<Node>>,
-    /// The configuration of each node, for restarts.
-    configs: Vec<NodeConfig>,
+    cluster: Cluster<Node>,
+    /// The settings that all nodes share, for restarts.
+    config: NodeConfig,
     /// Indexed by group, then by node.
     handles: Vec<Vec<GroupHandle>>,
     /// For each group, the index of its initial leader.
     pub(crate) leaders: Vec<usize>,
-    _dir: TempDir,
 }
 
 impl Testbed {
     /// Opens single-core nodes with the limits of `config`, and creates all groups.
     pub(crate) fn open(options: &Options, config: &NodeConfig) -> Result<Testbed, Failure> {
-        Testbed::open_with(options, config, |config| {
-            Ok(NodeBuilder::from_settings(config, Default::default()).open(|_| Clock)?)
-        })
+        Testbed::open_with(options, config, |builder, _| Ok(builder.open(|_| Clock)?))
     }
 
-    /// Like `open`, but the caller opens each node and so chooses the state machines.
+    /// Like `open`, but the caller opens each node and so chooses the state machines. `open` also receives the node's
+    /// data directory.
     pub(crate) fn open_with(
         options: &Options,
         config: &NodeConfig,
-        open: impl Fn(NodeConfig) -> Result<Node, Failure>,
+        open: impl Fn(NodeBuilder, &Path) -> Result<Node, Failure>,
     ) -> Result<Testbed, Failure> {
-        let dir = tempfile::Builder::new().prefix("raftyard-pressure-").tempdir_in(&options.dir)?;
-        let peers: BTreeMap<_, _> = (1..).map(NodeId).zip(free_addresses(options.nodes as usize)).collect();
-        let configs = peers.iter().map(|(&node, &listen)| {
-            let data_dir = dir.path().join(format!("node-{node}"));
-            let config = NodeConfig { node, data_dir, listen, peers: peers.clone(), pin: false, ..config.clone() };
-            config.with_segment_bytes(options.segment_mib << 20)
-        });
-        let configs: Vec<NodeConfig> = configs.collect();
-        let nodes: Vec<Node> = configs.iter().cloned().map(open).collect::<Result<_, _>>()?;
-        let members = (1..=options.nodes).map(|n| Member { replica: ReplicaId(n), node: NodeId(n) }).collect();
-        let configuration = Configuration::new(members)?;
-        let group = |id| GroupConfig {
-            group: GroupId(id),
-            configuration: configuration.clone(),
-            preferred_leader: Some(NodeId(id % options.nodes + 1)),
-        };
-        let created: Vec<_> =
-            nodes.iter().map(|node| node.create_groups((1..=options.groups).map(group).collect())).collect();
+        let config = config.clone().with_segment_bytes(options.segment_mib << 20);
+        let mut cluster = Cluster::new(&options.dir, free_addresses(options.nodes as usize))?;
+        cluster.start_all(|args| open(args.builder(config.clone()), &args.dir))?;
+
+        let preferred_leader = |group: GroupId| Some(NodeId(group.0 % options.nodes + 1));
+        let groups = group_configs(1..=options.groups, 1..=options.nodes, preferred_leader)?;
+        let created: Vec<_> = cluster.nodes().map(|node| node.create_groups(groups.clone())).collect();
         created.into_iter().try_for_each(|created| created.wait())?;
-        let handles = (1..=options.groups).map(GroupId);
-        let handles = handles.map(|group| nodes.iter().map(|node| node.group(group)).collect()).collect();
-        let nodes = nodes.into_iter().map(Some).collect();
-        let mut testbed = Testbed { nodes, configs, handles, leaders: Vec::new(), _dir: dir };
+
+        let handles_of = |group| cluster.nodes().map(|node| node.group(GroupId(group))).collect();
+        let handles = (1..=options.groups).map(handles_of).collect();
+        let mut testbed = Testbed { cluster, config, handles, leaders: Vec::new() };
+
         let leaders = poll_within(TIMEOUT, || testbed.find_leaders().transpose());
         testbed.leaders = leaders.ok_or("some groups have no leader")??;
         Ok(testbed)
@@ -66,32 +53,32 @@ impl Testbed {
     /// Returns the index of each group's leader, or `None` if a group has no leader yet.
     fn find_leaders(&self) -> Result<Option<Vec<usize>>, Failure> {
         let mut leaders = vec![None; self.handles.len()];
-        for status in self.nodes().next().ok_or("no node is up")?.statuses().wait()? {
+        for status in self.cluster.node(0)?.statuses().wait()? {
             leaders[status.group.0 as usize - 1] = status.leader.map(|node| node.0 as usize - 1);
         }
         Ok(leaders.into_iter().collect())
     }
 
     pub(crate) fn nodes(&self) -> impl Iterator<Item = &Node> {
-        self.nodes.iter().flatten()
+        self.cluster.nodes()
     }
 
     /// Number of nodes, including stopped nodes.
     pub(crate) fn len(&self) -> usize {
-        self.nodes.len()
+        self.cluster.addresses().len()
     }
 
-    /// Shuts a node down. Its peers see the connections close, as they would if it were killed.
     pub(crate) fn stop(&mut self, node: usize) -> Result<(), Failure> {
-        Ok(self.nodes[node].take().ok_or("the node is down")?.shutdown()?)
+        self.cluster.stop(node)
     }
 
     pub(crate) fn start(&mut self, node: usize) -> Result<(), Failure> {
-        let opened = NodeBuilder::from_settings(self.configs[node].clone(), Default::default()).open(|_| Clock)?;
+        self.cluster.start(node, |args| Ok(args.builder(self.config.clone()).open(|_| Clock)?))?;
+
+        let opened = self.cluster.node(node)?;
         for (handles, group) in self.handles.iter_mut().zip(1..) {
             handles[node] = opened.group(GroupId(group));
         }
-        self.nodes[node] = Some(opened);
         Ok(())
     }
 
@@ -113,9 +100,6 @@ impl Testbed {
     }
 
     pub(crate) fn shutdown(self) -> Result<(), Failure> {
-        for node in self.nodes.into_iter().flatten() {
-            node.shutdown()?;
-        }
-        Ok(())
+        self.cluster.shutdown()
     }
 }

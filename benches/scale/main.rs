@@ -2,19 +2,18 @@
 //! optionally JSON.
 //! `cargo run --release -p raftyard-benches --bin scale -- --help`
 
-mod cluster;
 mod node;
 
 use clap::{Parser, Subcommand};
-use cluster::{Cluster, NODES};
-use node::{Request, clock};
+use node::{Request, Usage, clock};
+use raftyard_benches::cluster::{Cluster, Failure, NodeArgs, Process};
+use raftyard_testkit::free_addresses;
 use serde::Serialize;
 use std::path::PathBuf;
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 use std::time::Duration;
 
-type Failure = Box<dyn std::error::Error>;
-
+const NODES: usize = 3;
 /// Maximum time for the groups to start serving before the run fails.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -23,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 #[command(name = "scale", args_conflicts_with_subcommands = true)]
 struct Options {
     #[command(subcommand)]
-    process: Option<Process>,
+    role: Option<Role>,
     /// Numbers of groups, with one run for each
     #[arg(long, value_name = "N,..", value_delimiter = ',', default_value = "100,10000,100000",
         value_parser = clap::value_parser!(u64).range(1..=4_000_000))]
@@ -40,10 +39,10 @@ struct Options {
 }
 
 #[derive(Debug, Subcommand)]
-enum Process {
+enum Role {
     /// Runs one node; the benchmark starts these processes itself
     #[command(hide = true)]
-    Node(node::Start),
+    Node(NodeArgs),
 }
 
 /// The results for one group count.
@@ -66,8 +65,8 @@ struct Figures {
 
 fn main() -> ExitCode {
     let options = Options::parse();
-    let done = match &options.process {
-        Some(Process::Node(start)) => node::run(start),
+    let done = match &options.role {
+        Some(Role::Node(args)) => node::run(args),
         None => run(&options),
     };
     match done {
@@ -98,25 +97,26 @@ fn run(options: &Options) -> Result<(), Failure> {
 }
 
 fn measure(groups: u64, options: &Options) -> Result<Figures, Failure> {
-    let dir = tempfile::Builder::new().prefix("raftyard-scale-").tempdir_in(&options.dir)?;
-    let mut cluster = Cluster::start(dir.path().to_owned())?;
-    let empty = cluster.usage()?;
+    let mut cluster = Cluster::new(&options.dir, free_addresses(NODES))?;
+    cluster.start_all(spawn_node)?;
+
+    let empty = usage(&mut cluster)?;
     let started = clock();
     let created: Vec<f64> = cluster.broadcast(&Request::Create(groups))?;
-    let served = cluster.serving(started, groups as usize, TIMEOUT)?;
+    let served = wait_until_serving(&mut cluster, started, groups as usize)?;
     let (idle_cpu_percent, heartbeat_bytes_a_second) = measure_idle(&mut cluster, options)?;
-    let full = cluster.usage()?;
+    let full = usage(&mut cluster)?;
     let grown = full.iter().zip(&empty).map(|(full, empty)| full.resident_bytes.saturating_sub(empty.resident_bytes));
 
     let led: Vec<usize> = cluster.broadcast(&Request::Led)?;
     let killed = clock();
     cluster.kill(0);
-    let taken_over = cluster.serving(killed, led[0], TIMEOUT)?;
+    let taken_over = wait_until_serving(&mut cluster, killed, led[0])?;
 
     (0..NODES).for_each(|node| cluster.kill(node));
     let restarted = clock();
-    (0..NODES).try_for_each(|node| cluster.start_node(node))?;
-    let back = cluster.serving(restarted, groups as usize, TIMEOUT)?;
+    cluster.start_all(spawn_node)?;
+    let back = wait_until_serving(&mut cluster, restarted, groups as usize)?;
     Ok(Figures {
         groups,
         create_seconds: highest(created),
@@ -130,8 +130,30 @@ fn measure(groups: u64, options: &Options) -> Result<Figures, Failure> {
     })
 }
 
+fn spawn_node(args: &NodeArgs) -> Result<Process, Failure> {
+    Process::spawn(Command::new(std::env::current_exe()?).arg("node"), args)
+}
+
+/// Waits until `groups` groups have started serving after `moment`. Returns their delays in milliseconds, in ascending
+/// order.
+fn wait_until_serving(cluster: &mut Cluster<Process>, moment: u64, groups: usize) -> Result<Vec<f64>, Failure> {
+    loop {
+        let served: Vec<Vec<u64>> = cluster.broadcast(&Request::ServedSince(moment))?;
+        let mut times: Vec<f64> = served.iter().flatten().map(|at| (at - moment) as f64 / 1e6).collect();
+        if times.len() >= groups {
+            times.sort_by(f64::total_cmp);
+            return Ok(times);
+        }
+
+        if clock() - moment > TIMEOUT.as_nanos() as u64 {
+            return Err(format!("only {} of {groups} groups serve after {TIMEOUT:?}", times.len()).into());
+        }
+        std::thread::sleep(Duration::from_millis(200));
+    }
+}
+
 /// Measures idle nodes. Returns the percentage of one core, and the bytes per second between a pair of nodes.
-fn measure_idle(cluster: &mut Cluster, options: &Options) -> Result<(f64, Option<f64>), Failure> {
+fn measure_idle(cluster: &mut Cluster<Process>, options: &Options) -> Result<(f64, Option<f64>), Failure> {
     // Wait until leadership has returned to the preferred nodes, and the first heartbeats have synchronised the lists of
     // groups.
     let started = clock();
@@ -142,14 +164,28 @@ fn measure_idle(cluster: &mut Cluster, options: &Options) -> Result<(f64, Option
         std::thread::sleep(Duration::from_millis(200));
     }
     std::thread::sleep(Duration::from_secs(5));
-    let (usage, bytes, started) = (cluster.usage()?, cluster.bytes_sent(), clock());
+    let (earlier, bytes, started) = (usage(cluster)?, bytes_sent(cluster), clock());
     std::thread::sleep(Duration::from_secs(options.rest));
-    let (later, sent) = (cluster.usage()?, cluster.bytes_sent());
+    let (later, sent) = (usage(cluster)?, bytes_sent(cluster));
     let seconds = (clock() - started) as f64 / 1e9;
-    let used = later.iter().zip(&usage).map(|(later, usage)| later.cpu_seconds - usage.cpu_seconds);
+    let used = later.iter().zip(&earlier).map(|(later, earlier)| later.cpu_seconds - earlier.cpu_seconds);
     let pairs = (NODES * (NODES - 1) / 2) as f64;
     let bytes = bytes.zip(sent).map(|(before, after)| after.saturating_sub(before) as f64 / pairs / seconds);
     Ok((highest(used) / seconds * 100.0, bytes))
+}
+
+fn usage(cluster: &mut Cluster<Process>) -> Result<Vec<Usage>, Failure> {
+    cluster.broadcast(&Request::Usage)
+}
+
+/// Bytes that the nodes have sent each other so far, as the kernel counts them; `None` without `ss` (iproute2).
+fn bytes_sent(cluster: &Cluster<Process>) -> Option<u64> {
+    let ports = cluster.addresses().iter().map(|address| format!("sport = :{0} or dport = :{0}", address.port()));
+    let filter = ports.collect::<Vec<_>>().join(" or ");
+
+    let output = Command::new("ss").args(["-tniH", &filter]).output().ok().filter(|output| output.status.success())?;
+    let text = String::from_utf8(output.stdout).ok()?;
+    Some(text.split_whitespace().filter_map(|word| word.strip_prefix("bytes_sent:")?.parse::<u64>().ok()).sum())
 }
 
 fn highest(values: impl IntoIterator<Item = f64>) -> f64 {

@@ -5,38 +5,20 @@
 
 use raftyard::entries::Term;
 use raftyard::settings::NodeConfig;
-use raftyard::{
-    Bytes, Commands, Configuration, GroupConfig, GroupId, Member, Node, NodeBuilder, NodeId, ReplicaId, Responses,
-    StateMachine,
-};
+use raftyard::{Bytes, Commands, GroupId, Node, NodeId, Responses, StateMachine};
+use raftyard_benches::cluster::{Failure, NodeArgs, group_configs, serve};
 use raftyard_benches::cpu::cpu_time;
 use raftyard_benches::memory::resident_bytes;
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 use std::collections::{HashMap, VecDeque};
-use std::io::{self, BufRead, Write};
-use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::Duration;
-
-use crate::Failure;
 
 /// Maximum number of probe commands in flight.
 const PROBES_MAX: usize = 4096;
 /// Delay before retrying a failed probe.
 const PAUSE: Duration = Duration::from_millis(10);
-
-/// The arguments of a node process.
-#[derive(Clone, Debug, clap::Args)]
-pub(crate) struct Start {
-    #[arg(long)]
-    pub(crate) id: u64,
-    #[arg(long)]
-    pub(crate) dir: PathBuf,
-    /// The listen addresses of all nodes, starting with node 1.
-    #[arg(long, value_delimiter = ',')]
-    pub(crate) listen: Vec<SocketAddr>,
-}
 
 /// A request to a node process.
 #[derive(Debug, Serialize, Deserialize)]
@@ -105,17 +87,8 @@ fn lock(leading: &Shared) -> MutexGuard<'_, Leading> {
 }
 
 /// Serves until stdin is closed.
-pub(crate) fn run(start: &Start) -> Result<(), Failure> {
-    let addresses = (1..).map(NodeId).zip(start.listen.iter().copied());
-    let node = NodeId(start.id);
-    let config = NodeConfig {
-        node,
-        data_dir: start.dir.clone(),
-        listen: start.listen[start.id as usize - 1],
-        peers: addresses.filter(|(other, _)| *other != node).collect(),
-        pin: false,
-        ..NodeConfig::default()
-    };
+pub(crate) fn run(args: &NodeArgs) -> Result<(), Failure> {
+    let node = NodeId(args.id);
     let (leads, led) = mpsc::channel();
     let leading = Shared::default();
     let machine = {
@@ -127,42 +100,32 @@ pub(crate) fn run(start: &Start) -> Result<(), Failure> {
             Count { group, node, applied: 0, leads, leading: Arc::clone(&leading) }
         }
     };
-    let opened = Arc::new(NodeBuilder::from_settings(config, Default::default()).open(machine)?);
+
+    let opened = Arc::new(args.builder(NodeConfig::default()).open(machine)?);
     let prober = { (Arc::clone(&opened), Arc::clone(&leading)) };
     std::thread::spawn(move || probe(&prober.0, &led, &prober.1));
-    for line in io::stdin().lock().lines() {
-        let response = respond(&opened, &leading, serde_json::from_str(&line?)?, start.listen.len() as u64)?;
-        let mut out = io::stdout().lock();
-        writeln!(out, "{response}")?;
-        out.flush()?;
-    }
-    Ok(())
+
+    serve(|request| respond(&opened, &leading, request, args.listen.len() as u64))
 }
 
-fn respond(node: &Node, leading: &Shared, request: Request, nodes: u64) -> Result<String, Failure> {
+fn respond(node: &Node, leading: &Shared, request: Request, nodes: u64) -> Result<Value, Failure> {
     Ok(match request {
         Request::Create(groups) => {
-            let members = (1..=nodes).map(|n| Member { replica: ReplicaId(n), node: NodeId(n) }).collect();
-            let configuration = Configuration::new(members)?;
-            let config =
-                |id| GroupConfig { group: GroupId(id), configuration: configuration.clone(), preferred_leader: None };
             let started = clock();
-            node.create_groups((1..=groups).map(config).collect()).wait()?;
-            serde_json::to_string(&((clock() - started) as f64 / 1e9))?
+            node.create_groups(group_configs(1..=groups, 1..=nodes, |_| None)?).wait()?;
+            json!((clock() - started) as f64 / 1e9)
         }
-        Request::Led => serde_json::to_string(&lock(leading).groups.len())?,
+        Request::Led => json!(lock(leading).groups.len()),
         Request::Displaced => {
             let cores = node.load().wait()?;
-            serde_json::to_string(&cores.iter().map(|core| core.leads_for_others).sum::<usize>())?
+            json!(cores.iter().map(|core| core.leads_for_others).sum::<usize>())
         }
         Request::ServedSince(moment) => {
             let leading = lock(leading);
             let times: Vec<u64> = leading.groups.values().filter_map(|at| at.filter(|at| *at > moment)).collect();
-            serde_json::to_string(&times)?
+            json!(times)
         }
-        Request::Usage => {
-            serde_json::to_string(&Usage { cpu_seconds: cpu_time().as_secs_f64(), resident_bytes: resident_bytes()? })?
-        }
+        Request::Usage => json!(Usage { cpu_seconds: cpu_time().as_secs_f64(), resident_bytes: resident_bytes()? }),
     })
 }
 
