@@ -290,4 +290,26 @@ TEST_F(RocksStore, UnsuitableDirectoriesAndOptionsAreRejected) {
     }
 }
 
+TEST_F(RocksStore, ADatabaseThatIsLockedDuringTheStartIsInUse) {
+    // Grants the lock only to the check that precedes RocksDB's recovery.
+    struct ContendedFiles : rocksdb::FileSystemWrapper {
+        using FileSystemWrapper::FileSystemWrapper;
+        const char *Name() const override { return "ContendedFiles"; }
+
+        rocksdb::IOStatus LockFile(const std::string &path, const rocksdb::IOOptions &options, rocksdb::FileLock **lock,
+                                   rocksdb::IODebugContext *debug) override {
+            if (++attempts > 1) return rocksdb::IOStatus::IOError("another process was faster");
+            return target()->LockFile(path, options, lock, debug);
+        }
+
+        int attempts = 0;
+    };
+
+    auto env = rocksdb::NewCompositeEnv(std::make_shared<ContendedFiles>(rocksdb::FileSystem::Default()));
+    rocksdb::Options tuning;
+    tuning.env = env.get();
+
+    EXPECT_EQ(error_of([&] { ScriptStore(local.directory(3), tuning); }).code, RAFTYARD_IN_USE);
+}
+
 } // namespace

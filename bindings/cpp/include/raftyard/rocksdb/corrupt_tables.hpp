@@ -1,6 +1,7 @@
 // Remembers the tables that are corrupt, and keeps the database writable while the cluster replaces their replicas.
 #pragma once
 
+#include "errors.hpp"
 #include "keys.hpp"
 #include "markers.hpp"
 
@@ -42,15 +43,11 @@ public:
 
     // Remembers the table that a failure names. Returns false if it names none.
     bool note(const rocksdb::Status &failure) {
-        std::string message = failure.ToString();
-        size_t end = message.rfind(".sst");
-        if (end == std::string::npos) return false;
-
-        size_t start = message.find_last_not_of("0123456789", end - 1) + 1;
-        std::string number = message.substr(start, end - start);
+        std::optional<std::string> number = table_number(failure);
+        if (!number) return false;
 
         std::lock_guard lock(mutex_);
-        if (names_.insert(number).second) markers_.add(number).PermitUncheckedError();
+        if (names_.insert(*number).second) markers_.add(*number).PermitUncheckedError();
         return true;
     }
 

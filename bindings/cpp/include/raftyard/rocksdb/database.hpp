@@ -225,7 +225,13 @@ private:
         }
 
         OpenedDatabase db{};
-        check_lock(rocksdb::DB::Open(options, path, families, &handles, &db));
+        rocksdb::Status status = rocksdb::DB::Open(options, path, families, &handles, &db);
+        if (status.IsIOError()) {
+            // Another store may have taken the lock after this store's check. RocksDB has no code for that cause.
+            DatabaseLock probe(*options.env, path);
+        }
+        check(status);
+
         db_ = std::unique_ptr<rocksdb::DB>(std::move(db));
         data_.reset(handles[0]);
         records_.reset(handles[1]);

@@ -1,4 +1,7 @@
 // Turns RocksDB's statuses into exceptions that tell the cluster what has gone wrong.
+//
+// A status has neither the number of an operating system's error nor the name of its file, except in its message. Only
+// `is_disk_full`, `names_file_in` and `table_number` read that message. Other code must use them or the status's codes.
 #pragma once
 
 #include "../values.hpp"
@@ -6,6 +9,7 @@
 #include <rocksdb/status.h>
 
 #include <filesystem>
+#include <optional>
 #include <system_error>
 
 namespace raftyard::rocks::detail {
@@ -16,15 +20,26 @@ namespace raftyard::rocks::detail {
     throw error;
 }
 
-inline bool mentions(const rocksdb::Status &status, const std::string &text) {
-    return status.ToString().find(text) != std::string::npos;
-}
-
 inline bool is_corrupt(const rocksdb::Status &status) { return status.IsCorruption() || status.IsPathNotFound(); }
 
 // RocksDB has no code for an exceeded quota.
 inline bool is_disk_full(const rocksdb::Status &status) {
-    return status.IsNoSpace() || (status.IsIOError() && mentions(status, std::generic_category().message(EDQUOT)));
+    if (status.IsNoSpace()) return true;
+    return status.IsIOError() && status.ToString().find(std::generic_category().message(EDQUOT)) != std::string::npos;
+}
+
+inline bool names_file_in(const rocksdb::Status &status, const std::string &directory) {
+    return status.ToString().find(directory + "/") != std::string::npos;
+}
+
+// Returns the digits in the name of the table that a failure concerns, if the failure names a table.
+inline std::optional<std::string> table_number(const rocksdb::Status &failure) {
+    std::string message = failure.ToString();
+    size_t end = message.rfind(".sst");
+    if (end == std::string::npos) return std::nullopt;
+
+    size_t start = message.find_last_not_of("0123456789", end - 1) + 1;
+    return message.substr(start, end - start);
 }
 
 // For the files of a transfer. Their corruption or loss is no reason to quarantine a replica.

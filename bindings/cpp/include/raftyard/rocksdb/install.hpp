@@ -135,7 +135,7 @@ private:
         KeepIngestedTables::Scope scope;
         auto status = database_->IngestExternalFiles(ingestions);
 
-        if (mentions(status, database_->GetName() + "/")) database_.check_read(status);
+        if (names_file_in(status, database_->GetName())) database_.check_read(status);
         check_transfer(status);
     }
 

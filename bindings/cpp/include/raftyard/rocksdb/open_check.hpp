@@ -25,13 +25,25 @@ inline std::unique_ptr<rocksdb::DB> open_read_only(const std::string &path, cons
     return std::unique_ptr<rocksdb::DB>(std::move(db));
 }
 
-inline void check_lock(const rocksdb::Status &status) {
-    if (status.IsIOError() && !status.IsNoSpace() && mentions(status, "/LOCK")) {
-        throw Error(RAFTYARD_IN_USE, "cannot lock the database (" + status.ToString() +
-                                         "); stop the node that uses it, or choose another directory");
+// Holds the lock of a database that is not open. Throws RAFTYARD_IN_USE if another store has that lock.
+class DatabaseLock {
+public:
+    DatabaseLock(rocksdb::Env &env, const std::string &path) : env_(env) {
+        rocksdb::Status status = env.LockFile(path + "/LOCK", &lock_);
+        if (status.IsIOError() && !status.IsNoSpace()) {
+            throw Error(RAFTYARD_IN_USE, "cannot lock the database (" + status.ToString() +
+                                             "); stop the node that uses it, or choose another directory");
+        }
+        check(status);
     }
-    check(status);
-}
+
+    DatabaseLock(const DatabaseLock &) = delete;
+    ~DatabaseLock() { env_.UnlockFile(lock_).PermitUncheckedError(); }
+
+private:
+    rocksdb::Env &env_;
+    rocksdb::FileLock *lock_ = nullptr;
+};
 
 [[noreturn]] inline void fail_as_lost(const std::string &file) {
     fail(StoreErrorKind::corrupt, file + " is missing, truncated or corrupt, so the store has lost fsynced writes; "
@@ -40,10 +52,7 @@ inline void check_lock(const rocksdb::Status &status) {
 
 inline void check_nothing_is_lost(const std::string &path, const rocksdb::Options &options, SyncedFiles &synced) {
     // The files of a running node would change during the check.
-    rocksdb::FileLock *lock = nullptr;
-    check_lock(options.env->LockFile(path + "/LOCK", &lock));
-    auto unlock = [&](rocksdb::FileLock *held) { options.env->UnlockFile(held).PermitUncheckedError(); };
-    std::unique_ptr<rocksdb::FileLock, decltype(unlock)> guard(lock, unlock);
+    DatabaseLock lock(*options.env, path);
 
     std::vector<std::string> marked = synced.load();
     std::vector<std::string> present;
