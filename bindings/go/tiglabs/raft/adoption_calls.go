@@ -159,10 +159,6 @@ func callAdopter(r *replica, node uint64, request adoptionRequest) (reply adopti
 		return reply, err
 	}
 
-	// An older release replies with the number 0.
-	if request.Report != nil && len(data) == 8 {
-		return adoptionReply{Report: adoptionReport{Abstains: true}}, nil
-	}
 	if err = json.Unmarshal(data, &reply); err == nil && reply.Error != "" {
 		err = errors.New(reply.Error)
 	}
