@@ -108,10 +108,7 @@ fn add(cluster_state: &ClusterState, next: &Topology, joining: Report, replaces:
     if let Some((id, _)) = there.find(|(id, _)| stays(id) && Some(**id) != replaces) {
         return Err(format!("{address} is the address of node {id}: run `raftyard cluster replace {id}`"));
     }
-    // A repair must not depend on the restart of another node.
-    if replaces.is_none() {
-        contradiction::check_growth(cluster_state, next, &identity)?;
-    }
+    contradiction::check_growth(cluster_state, next, &identity)?;
     Ok(Box::new(move |next| next.add(identity.asked, identity.record(), replaces)))
 }
 

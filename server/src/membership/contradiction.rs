@@ -162,34 +162,48 @@ fn objection(cluster_state: &ClusterState, own: &Topology, witness: &Witness) ->
     ))
 }
 
-/// Rejects a new member while a running member would serve alone after losing its data directory, or from an old copy.
+/// Rejects a new member while any running node would serve alone after losing its data directory, or from an old copy.
+///
+/// That includes the new node. It also includes a node that is being removed or replaced, because the operator can
+/// cancel its removal.
 pub(super) fn check_growth(
     cluster_state: &ClusterState,
     topology: &Topology,
     joining: &Identity,
 ) -> Result<(), String> {
-    let members = || topology.nodes.iter().filter(|(_, node)| node.state != NodeState::Leaving).map(|(id, _)| *id);
-    let addresses = members().filter_map(|id| cluster_state.addresses.get(&id)).chain([&joining.address]);
+    let staying = topology.nodes.iter().filter(|(_, node)| node.state != NodeState::Leaving);
+    let addresses = staying.filter_map(|(id, _)| cluster_state.addresses.get(id)).chain([&joining.address]);
     let addresses: Vec<String> = addresses.map(|ports| ports.clients.to_string()).collect();
 
-    let lacks_witness = |Report { identity, .. }: &&Report| {
-        let is_witness = |seed: &String| *seed != identity.address.clients.to_string() && addresses.contains(seed);
-        let needs_witness = match identity.founding.nodes.len() {
-            // With `join` and without `peers`, a node never bootstraps, but it serves from its old copies.
-            0 => topology.was_always_single_node(),
-            listed => listed == 1,
-        };
-        needs_witness && !identity.join.iter().any(is_witness)
+    let has_witness = |identity: &Identity| {
+        let own = identity.address.clients.to_string();
+        identity.join.iter().any(|seed| *seed != own && addresses.contains(seed))
     };
-    match members().filter_map(|id| cluster_state.report(id)).find(lacks_witness) {
-        None => Ok(()),
-        Some(Report { node, .. }) => Err(format!(
+    let needs_witness = |identity: &Identity| match identity.founding.nodes.len() {
+        // With `join` and without `peers`, a node never bootstraps, but it serves from its old copies.
+        0 => topology.was_always_single_node(),
+        listed => listed == 1,
+    };
+
+    let mut reports = topology.nodes.keys().filter_map(|id| cluster_state.report(*id));
+    let unwitnessed = reports.find(|report| needs_witness(&report.identity) && !has_witness(&report.identity));
+    if let Some(Report { node, .. }) = unwitnessed {
+        return Err(format!(
             "node {node} would serve alone from an empty data directory or an old copy, because its settings name no \
              other member: restart node {node} with --join {} (the setting `join`) and its current --data-dir, keep \
-             both, and add the new node again",
+             both, and repeat the command",
             joining.address.clients
-        )),
+        ));
     }
+
+    if joining.founding.nodes.len() == 1 && !has_witness(joining) {
+        return Err(format!(
+            "the node at {} would create a new cluster from an empty data directory, because its `peers` lists only \
+             itself: restart it without `peers`, or with --join {}, and repeat the command",
+            joining.address.clients, cluster_state.own.identity.address.clients
+        ));
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -333,5 +347,31 @@ mod tests {
             }
         }
         assert_eq!([check(&[1], &["a:2"]), check(&[], &["a:2"]), check(&[1, 2], &[])], [Ok(()), Ok(()), Ok(())]);
+    }
+
+    #[test]
+    fn a_node_that_is_being_removed_needs_a_witness_too() {
+        let mut leaving = Topology::clone(&topology(7, 2, &[1, 2]));
+        leaving.remove(1, Some(1)).expect("node 2 stays");
+
+        let mut first = node(1, Some(Arc::new(leaving.clone())));
+        first.own.identity.founding.nodes = [1].into();
+        assert!(check_growth(&first, &leaving, &Identity::of_test(3)).is_err());
+
+        first.own.identity.join = vec!["a:2".to_owned()];
+        assert_eq!(check_growth(&first, &leaving, &Identity::of_test(3)), Ok(()));
+    }
+
+    #[test]
+    fn a_new_node_that_lists_only_itself_needs_a_witness() {
+        let members = topology(7, 1, &[1, 2]);
+        let check = |join: &str| {
+            let mut joining = Identity { join: vec![join.to_owned()], ..Identity::of_test(3) };
+            joining.founding.nodes = [3].into();
+            check_growth(&node(1, Some(members.clone())), &members, &joining)
+        };
+
+        assert!(check("elsewhere:1").is_err_and(|why| why.contains("--join a:1")));
+        assert_eq!(check("a:2"), Ok(()));
     }
 }

@@ -94,6 +94,24 @@ fn a_rolled_back_or_wiped_first_node_waits_for_the_node_in_its_settings() {
 }
 
 #[test]
+fn a_replacement_is_rejected_while_the_first_node_would_bootstrap_again() {
+    let mut cluster = single_node_cluster();
+    cluster.start_node(0);
+    cluster.write_keys();
+    let joined = cluster.start_joining_node();
+
+    let replace = format!("replace 1 --with {joined}");
+    let rejection = cluster.cluster_command(0, &replace, 1);
+    assert!(rejection.contains(&format!("restart node 1 with --join {joined}")), "{rejection}");
+
+    cluster.kill(0);
+    cluster.flags[0].push(format!("--join={joined}"));
+    cluster.start_node(0);
+    cluster.assert_has_all_keys(0);
+    cluster.cluster_command(0, &format!("{replace} --dry-run"), 0);
+}
+
+#[test]
 fn a_contradicted_node_stays_stopped_after_a_restart_without_its_peers() {
     let mut cluster = start_single_node_with_copy();
     let joined = cluster.start_joining_node();
