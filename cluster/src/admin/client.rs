@@ -2,6 +2,7 @@
 //!
 //! This module has no HTTP client. Implement [`Connection`] with yours. All calls block.
 
+pub use super::proof::proof;
 pub use crate::tasks::Progress;
 
 use super::reply::Reply;
@@ -22,7 +23,7 @@ const PAUSE_STEP: Duration = Duration::from_millis(500);
 
 /// The connection to one node's handler, and to the operator.
 pub trait Connection {
-    /// Sends `POST /command` once, with the token. Unless the request is repeatable, use a new connection, because the
+    /// Sends `POST /command` once, with the token or its [`proof`]. Unless the request is repeatable, use a new connection, because the
     /// client does not send it again after an error.
     ///
     /// # Errors

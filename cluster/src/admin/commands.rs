@@ -3,7 +3,7 @@
 use super::privacy::Access;
 use super::reply::Reply;
 use super::syntax::{self, Command, Flags};
-use super::{HttpResponse, backups, inspection, partitions, polls, recovery, risks, settings};
+use super::{HttpResponse, backups, inspection, partitions, polls, proof, recovery, risks, settings};
 use crate::backup::JobKind;
 use crate::catalog::NodeState;
 use crate::cluster::Cluster;
@@ -89,7 +89,7 @@ async fn run(cluster: &Cluster, command: Command, task: &Arc<Task>) -> Result<Re
     let partition = |group| partitions::find(cluster, group);
 
     match command {
-        Command::Help(topic) => Ok(syntax::help(topic.as_deref())),
+        Command::Help(topic) => Ok(syntax::help(topic.as_deref()).with("audience", proof::audience(cluster))),
         Command::Status | Command::List => unreachable!("these reports have their own formats"),
         Command::Settled => check_settled(cluster).await,
         Command::MayStop(node) => check_stop(&current_status(cluster).await?, node),

@@ -14,7 +14,7 @@
 //!
 //! A command that changes or copies data needs the header `Authorization: Bearer TOKEN`. Everything else works without
 //! the token, but then hides the partitions' keys and the errors that may quote stored data. The page has a field for
-//! the token.
+//! the token. `raftyard partitions` sends a [proof](client::proof) in that header instead, so pass the header unchanged.
 //!
 //! # Examples
 //!
@@ -42,6 +42,7 @@ mod page;
 mod partitions;
 mod polls;
 mod privacy;
+mod proof;
 mod recovery;
 mod reply;
 mod report;
@@ -135,7 +136,9 @@ impl Admin {
     pub fn respond(&self, cluster: &Cluster, request: HttpRequest<'_>) -> Operation<HttpResponse> {
         let path = request.path.split('?').next().unwrap_or_default().trim_matches('/');
         match (request.method, path) {
-            ("GET" | "HEAD", "" | "metrics" | "node") => inspection::show(cluster, request.path, self.access(request)),
+            ("GET" | "HEAD", "" | "metrics" | "node") => {
+                inspection::show(cluster, request.path, self.access(cluster, request))
+            }
             ("POST", "command") => self.post(cluster, request).unwrap_or_else(|error| Operation::new(async { error })),
             (_, "" | "metrics" | "node") => Operation::new(async { HttpResponse::text(405, "use GET for this path") }),
             (_, "command") => {
@@ -147,7 +150,8 @@ impl Admin {
 
     fn post(&self, cluster: &Cluster, request: HttpRequest<'_>) -> Result<Operation<HttpResponse>, HttpResponse> {
         if request.body.starts_with(polls::PREFIX) && request.body.len() <= BODY_BYTES_MAX {
-            let result = self.authorize(request).and_then(|()| commands::respond_to_poll(cluster, request.body));
+            let result =
+                self.authorize(cluster, request).and_then(|()| commands::respond_to_poll(cluster, request.body));
             return result.map_err(|reply| reply.render(false));
         }
         if request.body.len() > COMMAND_BYTES_MAX {
@@ -159,30 +163,32 @@ impl Admin {
         let command = Command::parse(&words, flags).map_err(|text| Reply::new(400, text).render(flags.wants_json))?;
 
         if command.needs_token() {
-            self.authorize(request).map_err(|reply| reply.render(flags.wants_json))?;
+            self.authorize(cluster, request).map_err(|reply| reply.render(flags.wants_json))?;
         }
-        Ok(commands::respond(cluster, command, flags, self.access(request), words.join(" ")))
+        Ok(commands::respond(cluster, command, flags, self.access(cluster, request), words.join(" ")))
     }
 
-    fn access(&self, request: HttpRequest<'_>) -> Access {
+    fn access(&self, cluster: &Cluster, request: HttpRequest<'_>) -> Access {
         match self.token {
-            Some(_) if self.authorize(request).is_ok() => Access::Granted,
+            Some(_) if self.authorize(cluster, request).is_ok() => Access::Granted,
             Some(_) => Access::NeedsToken,
             None => Access::Unavailable,
         }
     }
 
-    fn authorize(&self, request: HttpRequest<'_>) -> Result<(), Reply> {
-        let offered =
-            request.authorization.trim().split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
+    fn authorize(&self, cluster: &Cluster, request: HttpRequest<'_>) -> Result<(), Reply> {
+        let Some(token) = &self.token else {
+            return Err(Reply::new(403, "this node has no token, so it changes nothing; restart it with a token"));
+        };
 
-        match (&self.token, offered) {
-            (Some(token), Some((_, offered))) if offered.trim().as_bytes().ct_eq(token.as_bytes()).into() => Ok(()),
-            (Some(_), _) => {
-                Err(Reply::new(401, "the token is missing or wrong; pass the node's token with --token-file"))
-            }
-            (None, _) => Err(Reply::new(403, "this node has no token, so it changes nothing; restart it with a token")),
+        let header = request.authorization.trim().split_once(' ');
+        let offered = header.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")).map(|(_, value)| value.trim());
+        let is_offered = |expected: &str| offered.is_some_and(|own| own.as_bytes().ct_eq(expected.as_bytes()).into());
+
+        if is_offered(token) || is_offered(&proof::proof(token, &proof::audience(cluster), request.body)) {
+            return Ok(());
         }
+        Err(Reply::new(401, "the token is missing or wrong; pass the node's token with --token-file"))
     }
 }
 

@@ -11,7 +11,7 @@ use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use raftyard_beacon::Address;
 use raftyard_cluster::admin::client::Response;
-use raftyard_terminal::{text_file, value};
+use raftyard_terminal::value;
 use std::fmt::Display;
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -24,8 +24,6 @@ use tokio_rustls::TlsConnector;
 /// The list of a million partitions fits into this size.
 const REPLY_BYTES_MAX: usize = 512 << 20;
 const INTERRUPT_INTERVAL: Duration = Duration::from_millis(50);
-/// A command that needs no token, and whose reply identifies the handler.
-const PROBE: &[u8] = b"--json help";
 
 type Sender = SendRequest<Full<Bytes>>;
 
@@ -38,13 +36,16 @@ pub(super) struct Endpoint {
 pub(super) struct HttpClient {
     endpoint: Endpoint,
     tls: Option<TlsConnector>,
-    authorization: Option<HeaderValue>,
-    /// Whether the token may be sent. The operator's own CA or a reply to [`PROBE`] must first identify the server,
-    /// because the address may be mistyped.
-    is_identified: bool,
     idle: Option<Sender>,
     /// This is `None` only during the drop.
     runtime: Option<Runtime>,
+}
+
+/// When the client gives up a request.
+#[derive(Clone, Copy)]
+pub(super) struct Limit<'a> {
+    pub(super) timeout: Duration,
+    pub(super) is_interrupted: &'a dyn Fn() -> bool,
 }
 
 impl Endpoint {
@@ -68,8 +69,7 @@ impl Endpoint {
 }
 
 impl HttpClient {
-    pub(super) fn new(endpoint: Endpoint, ca: Option<&Path>, token_file: Option<&Path>) -> io::Result<HttpClient> {
-        let is_identified = ca.is_some();
+    pub(super) fn new(endpoint: Endpoint, ca: Option<&Path>) -> io::Result<HttpClient> {
         let ca = match ca {
             None if endpoint.needs_tls => {
                 let missing = || io::Error::other("this system has no file of trusted CAs; pass --tls-ca");
@@ -82,44 +82,23 @@ impl HttpClient {
         Ok(HttpClient {
             endpoint,
             tls: config.map(TlsConnector::from),
-            authorization: token_file.map(read_authorization).transpose()?,
-            is_identified,
             idle: None,
             runtime: Some(tokio::runtime::Builder::new_current_thread().enable_all().build()?),
         })
     }
 
-    pub(super) fn disconnect(&mut self) {
-        self.idle = None;
-    }
-
-    /// The error has the kind `NotConnected` if the node may only be down for the moment.
+    /// Sends a request with a bearer credential. The error has the kind `NotConnected` if the node may only be down for
+    /// the moment.
     pub(super) fn post(
         &mut self,
         body: &[u8],
-        timeout: Duration,
-        is_interrupted: &dyn Fn() -> bool,
+        credential: Option<&str>,
+        is_repeatable: bool,
+        Limit { timeout, is_interrupted }: Limit<'_>,
     ) -> io::Result<Response> {
-        if self.authorization.is_some() && !self.is_identified {
-            let response = self.send(PROBE, timeout, is_interrupted)?;
-            // The server may be closing the connection, and the command may not be repeatable.
-            self.disconnect();
-
-            // The program may still be starting.
-            if response.status == StatusCode::SERVICE_UNAVAILABLE {
-                return Ok(response);
-            }
-            if !lists_commands(&response) {
-                return Err(self.no_handler());
-            }
-            self.is_identified = true;
-        }
-
-        self.send(body, timeout, is_interrupted)
-    }
-
-    fn send(&mut self, body: &[u8], timeout: Duration, is_interrupted: &dyn Fn() -> bool) -> io::Result<Response> {
-        let idle = self.idle.take();
+        // The server may be closing an idle connection.
+        let idle = self.idle.take().filter(|_| is_repeatable);
+        let request = self.request(body, credential)?;
         let started = Instant::now();
 
         let watch = async {
@@ -129,13 +108,17 @@ impl HttpClient {
             Err(if is_interrupted() { ErrorKind::Interrupted.into() } else { self.no_reply(&"the time is up") })
         };
         let runtime = self.runtime.as_ref().expect("the client has not been dropped");
-        let (response, sender) = runtime.block_on(watch.or(self.exchange(idle, body)))?;
+        let (response, sender) = runtime.block_on(watch.or(self.exchange(idle, request)))?;
 
         self.idle = Some(sender);
         Ok(response)
     }
 
-    async fn exchange(&self, mut idle: Option<Sender>, body: &[u8]) -> io::Result<(Response, Sender)> {
+    async fn exchange(
+        &self,
+        mut idle: Option<Sender>,
+        request: Request<Full<Bytes>>,
+    ) -> io::Result<(Response, Sender)> {
         if let Some(sender) = &mut idle
             && sender.ready().await.is_err()
         {
@@ -147,7 +130,7 @@ impl HttpClient {
         };
 
         let failed = |error: hyper::Error| if error.is_parse() { self.no_handler() } else { self.no_reply(&error) };
-        let (head, body) = sender.send_request(self.request(body)?).await.map_err(failed)?.into_parts();
+        let (head, body) = sender.send_request(request).await.map_err(failed)?.into_parts();
         let body = Limited::new(body, REPLY_BYTES_MAX).collect().await.map_err(|error| self.no_reply(&error))?;
 
         let kind = head.headers.get(header::CONTENT_TYPE).map_or(&[][..], HeaderValue::as_bytes);
@@ -162,12 +145,12 @@ impl HttpClient {
         Ok((Response::new(head.status.as_u16(), text), sender))
     }
 
-    fn request(&self, body: &[u8]) -> io::Result<Request<Full<Bytes>>> {
+    fn request(&self, body: &[u8], credential: Option<&str>) -> io::Result<Request<Full<Bytes>>> {
         let mut request = Request::post(format!("{}/command", self.endpoint.path))
             .header(header::HOST, self.endpoint.address.to_string())
             .header(header::CONTENT_TYPE, "application/octet-stream");
-        if let Some(authorization) = self.authorization.as_ref().filter(|_| self.is_identified) {
-            request = request.header(header::AUTHORIZATION, authorization);
+        if let Some(credential) = credential {
+            request = request.header(header::AUTHORIZATION, format!("Bearer {credential}"));
         }
 
         request.body(Full::new(Bytes::copy_from_slice(body))).map_err(|_| self.no_handler())
@@ -196,7 +179,7 @@ impl HttpClient {
         io::Error::new(ErrorKind::NotConnected, format!("{address} has not replied ({cause}); {advice}"))
     }
 
-    fn no_handler(&self) -> io::Error {
+    pub(super) fn no_handler(&self) -> io::Error {
         let address = &self.endpoint.address;
         io::Error::other(format!(
             "{address} did not reply like Raftyard's admin handler; check the port, the path and --tls-ca"
@@ -213,24 +196,10 @@ impl Drop for HttpClient {
     }
 }
 
-/// Whether a response is the admin handler's reply to [`PROBE`].
-fn lists_commands(response: &Response) -> bool {
-    let reply: serde_json::Value = serde_json::from_str(&response.body).unwrap_or_default();
-    ["usage", "purpose"].iter().all(|field| reply["commands"][0][field].is_string())
-}
-
 async fn handshake(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> io::Result<Sender> {
     let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
     tokio::spawn(connection);
     Ok(sender)
-}
-
-fn read_authorization(file: &Path) -> io::Result<HeaderValue> {
-    let unreadable = |error| io::Error::other(format!("cannot read the token from {}: {error}", file.display()));
-    let token = text_file::read(file).map_err(unreadable)?;
-
-    HeaderValue::from_str(&format!("Bearer {}", token.trim()))
-        .map_err(|_| io::Error::other("the token file must contain one line of printable ASCII characters"))
 }
 
 #[cfg(test)]
@@ -245,45 +214,5 @@ mod tests {
         assert_eq!(parse("http://[::1]").unwrap(), "[::1]:80");
         assert_eq!(parse(" '7201'").unwrap(), "127.0.0.1:7201");
         assert!(parse("status").is_err());
-    }
-
-    /// Posts a command with a token to a server that gives this reply to every request. Returns the requests' headers.
-    fn headers_received(status: u16, body: &'static str) -> Vec<String> {
-        use std::io::{BufRead, BufReader, Read, Write};
-
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let endpoint = Endpoint::parse(&listener.local_addr().unwrap().to_string()).unwrap();
-        let (sender, requests) = std::sync::mpsc::channel();
-        std::thread::spawn(move || {
-            for socket in listener.incoming().take(2) {
-                let mut stream = BufReader::new(socket.unwrap());
-                let lines = stream.by_ref().lines().map_while(Result::ok);
-                let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
-                let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")).unwrap();
-                stream.read_exact(&mut vec![0; length.parse().unwrap()]).unwrap();
-                sender.send(head.concat()).unwrap();
-
-                let headers = format!("content-type: application/json\r\ncontent-length: {}", body.len());
-                write!(stream.get_mut(), "HTTP/1.1 {status} Status\r\n{headers}\r\n\r\n{body}").unwrap();
-            }
-        });
-
-        let token = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&token, "s3cret").unwrap();
-        let mut client = HttpClient::new(endpoint, None, Some(token.path())).unwrap();
-        drop(client.post(b"drain 1", Duration::from_secs(60), &|| false));
-        requests.try_iter().collect()
-    }
-
-    #[test]
-    fn the_token_goes_only_to_a_server_that_has_replied_like_the_admin_handler() {
-        let with_token = |status, body| {
-            Vec::from_iter(headers_received(status, body).iter().map(|headers| headers.contains("s3cret")))
-        };
-
-        for status in [200, 401, 503] {
-            assert_eq!(with_token(status, r#"{"ok":true}"#), [false], "{status}");
-        }
-        assert_eq!(with_token(200, r#"{"commands":[{"usage":"status","purpose":""}]}"#), [false, true]);
     }
 }

@@ -1,9 +1,12 @@
 //! `raftyard partitions`: sends a command to the admin handler of a program that is built on `Cluster`. The handler
 //! parses the command, so this client works with every release of it.
 
+mod handler;
 mod http;
+mod previous_release;
 mod session;
 
+use handler::Handler;
 use http::{Endpoint, HttpClient};
 use raftyard_cluster::admin::client::{Client, Connection, Progress, Response};
 use raftyard_terminal::exit::{self, CommandError};
@@ -18,6 +21,7 @@ use std::time::{Duration, Instant};
 
 const OK: u16 = 200;
 const BAD_REQUEST: u16 = 400;
+const UNAUTHORIZED: u16 = 401;
 const CONFLICT: u16 = 409;
 const NEEDS_CONFIRMATION: u16 = 428;
 const UNAVAILABLE: u16 = 503;
@@ -102,7 +106,8 @@ impl Invocation<'_> {
             words.insert(0, args.admin.clone());
         } else {
             let endpoint = Endpoint::parse(&args.admin).map_err(usage)?;
-            self.session.http = Some(HttpClient::new(endpoint, args.tls_ca.as_deref(), token_file(args)?.as_deref())?);
+            let http = HttpClient::new(endpoint, args.tls_ca.as_deref())?;
+            self.session.handler = Some(Handler::new(http, token_file(args)?.as_deref())?);
         }
 
         // A whole command may be in one pair of quotes.
@@ -124,7 +129,7 @@ impl Invocation<'_> {
         }
 
         let response = self.dispatch(&name, &words)?;
-        if args.wait && !args.dry_run && response.status == OK && self.session.http.is_some() {
+        if args.wait && !args.dry_run && response.status == OK && self.session.handler.is_some() {
             self.await_settling()?;
         }
         Ok(response)
@@ -138,7 +143,7 @@ impl Invocation<'_> {
         };
 
         match name {
-            "help" if self.session.http.is_none() => Ok(self.client().help(words.get(1).map(String::as_str))),
+            "help" if self.session.handler.is_none() => Ok(self.client().help(words.get(1).map(String::as_str))),
             "check" => self.client().check(&file()?),
             "backup" if args.dry_run => file().and_then(|_| self.client().run("--dry-run backup")),
             "restore" if args.dry_run => {

@@ -1,6 +1,7 @@
 //! Connects a command to its node and to the terminal: shows the progress, and notices Ctrl-C.
 
-use super::http::HttpClient;
+use super::handler::Handler;
+use super::http::Limit;
 use raftyard_cluster::admin::client::{Connection, Progress, Response};
 use raftyard_terminal::interrupt::Interrupt;
 use raftyard_terminal::print_error;
@@ -21,7 +22,7 @@ const BAR_STEPS: u64 = 1000;
 #[derive(Default)]
 pub(super) struct Session {
     /// This is `None` for a command that needs no node.
-    pub(super) http: Option<HttpClient>,
+    pub(super) handler: Option<Handler>,
     /// This exists once a command has shown progress. Until then, Ctrl-C ends the process.
     display: Option<Display>,
 }
@@ -34,20 +35,18 @@ struct Display {
 
 impl Connection for Session {
     fn post(&mut self, body: &[u8], is_repeatable: bool) -> io::Result<Response> {
-        let http = self.http.as_mut().ok_or_else(|| io::Error::other("this command needs the address of a node"))?;
+        let handler =
+            self.handler.as_mut().ok_or_else(|| io::Error::other("this command needs the address of a node"))?;
         let is_interrupted = || self.display.as_ref().is_some_and(|display| display.interrupt.is_set());
 
-        if is_repeatable {
-            return http.post(body, POLL_TIMEOUT, &is_interrupted);
-        }
-
-        // The server may be closing an idle connection.
-        http.disconnect();
-        if is_interrupted() {
-            http.post(body, STOP_TIMEOUT, &|| false)
+        let limit = if is_repeatable {
+            Limit { timeout: POLL_TIMEOUT, is_interrupted: &is_interrupted }
+        } else if is_interrupted() {
+            Limit { timeout: STOP_TIMEOUT, is_interrupted: &|| false }
         } else {
-            http.post(body, COMMAND_TIMEOUT, &is_interrupted)
-        }
+            Limit { timeout: COMMAND_TIMEOUT, is_interrupted: &is_interrupted }
+        };
+        handler.post(body, is_repeatable, limit)
     }
 
     fn show(&mut self, progress: &Progress) -> io::Result<()> {
