@@ -40,7 +40,7 @@ pub(crate) struct Problem {
     /// The affected node or core.
     pub(crate) subject: Option<u64>,
     pub(crate) message: String,
-    /// A path in the source distribution. Earlier releases omit this field.
+    /// A path in the source distribution.
     pub(crate) runbook: String,
 }
 

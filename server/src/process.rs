@@ -177,8 +177,7 @@ impl Process<'_> {
         if !self.wait_for(certify)? {
             return Ok(());
         }
-        let (usage, applied_rules) = (&self.membership.memory.usage, &self.membership.applied_rules);
-        let clocks = Arc::new(Clocks::new(config.node, Arc::clone(usage), Arc::clone(applied_rules)));
+        let clocks = Arc::new(Clocks::new(config.node, Arc::clone(&self.membership.memory.usage)));
         let (of_groups, descriptors) = (Arc::clone(&clocks), config.descriptors_max());
         let boundary = Arc::clone(&self.membership.boundary);
         let machines = move |group| Machine::of_group(group, Some(of_groups.of(group)), Some(Arc::clone(&boundary)));

@@ -87,7 +87,19 @@ impl Nodes {
 }
 
 fn check_directories(root: &Path) {
-    Nodes::start(root, &["node-1", "node-2", "node-3"]).check_keys(root);
+    let mut nodes = Nodes::start(root, &["node-1", "node-2", "node-3"]);
+    nodes.check_keys(root);
+
+    // The cluster gets all features without a request of the operator.
+    let copy = [("return redis.call('copy', KEYS[1], KEYS[2], 'replace')", 2, "a new key", "{a new key} copy")];
+    assert_eq!(nodes.request::<u64>("EVAL", &copy), [1]);
+    wait_until("the record has the current format", || {
+        std::fs::read_to_string(root.join("node-1/cluster.json")).unwrap().starts_with(r#"{"format":3,"#)
+    });
+
+    let target = format!("--target={}", nodes.addresses[0]);
+    let output = Command::new(PROGRAM).args(["cluster", "finalise", &target]).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
 }
 
 fn check_directories_and_backup(release: &str) {

@@ -16,9 +16,8 @@ use crate::log;
 use crate::membership::survey::{ProblemQuery, QUERIES_MAX};
 use crate::membership::{self, Membership, View};
 use crate::problem::Problem;
-use crate::slots::Slots;
 use raftyard_node::Node;
-use raftyard_node::health::{GroupProblem, Health, HealthQuery};
+use raftyard_node::health::{Health, HealthQuery};
 use raftyard_node::status::{Event, Events};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError, Weak};
@@ -254,10 +253,7 @@ impl Monitor {
         }
     }
 
-    fn set_health(&self, mut health: Health) {
-        if !self.membership.all_upgraded() {
-            discount_topology(&mut health);
-        }
+    fn set_health(&self, health: Health) {
         self.state().health = Arc::new(health);
     }
 
@@ -360,21 +356,6 @@ impl Monitor {
 
 fn unix_seconds() -> u64 {
     UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
-}
-
-/// Nodes of the first release do not create the topology group, so their absence from that group is not a problem.
-fn discount_topology(health: &mut Health) {
-    let is_topology =
-        |group| Slots::from_group_id(group).is_some_and(|slots| slots.group(slots.groups().into()) == group);
-    let Some(index) = health.unhealthy.iter().position(|found| is_topology(found.group)) else { return };
-    match health.unhealthy[index].problem {
-        GroupProblem::Leaderless => health.groups.leaderless -= 1,
-        GroupProblem::ReplicaDown(_) => {
-            health.peers.iter_mut().for_each(|peer| peer.replicas_down = peer.replicas_down.saturating_sub(1));
-        }
-        _ => return,
-    }
-    health.unhealthy.remove(index);
 }
 
 /// Returns the filesystem with the least free space among those of the data directory and its logs. A log may be on

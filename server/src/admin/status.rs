@@ -93,7 +93,6 @@ pub(super) struct Resharding {
     pub(super) moved_slots: u16,
     /// The time since the resharding last made progress.
     pub(super) stalled_seconds: u64,
-    /// Earlier releases omit this field and the following fields.
     pub(super) stage: Option<Stage>,
     pub(super) old_groups: u16,
     pub(super) old_without_leader: u64,

@@ -6,7 +6,7 @@ pub(crate) use super::store::Store;
 pub(crate) use crate::machine::calls::table::Topic;
 
 use super::job::Route;
-use super::long_form::{LongForm, rules_for};
+use super::long_form::LongForm;
 use super::scripts::run_throttled;
 use super::transaction::{Transaction, Watches};
 use super::{describe, keyspace};
@@ -185,12 +185,8 @@ impl Client {
         let draft = match short_form(spec, slot, words)? {
             Some(draft) => draft,
             None => {
-                let logged = spec.writes && slot != NO_SLOT;
-                if logged {
-                    store.require_rules(spec.name, spec.since)?;
-                }
                 let call = LongForm::new(store, spec, words)?;
-                call.draft(Operation::call(rules_for(store, call.rules(), logged).max(spec.since)), slot)
+                call.draft(Operation::call(call.rules()), slot)
             }
         };
         let route = if spec.writes { Route::Write } else { Route::Read(self.mode) };
@@ -227,17 +223,14 @@ impl Client {
                 let (transaction, watches) = self.end_transaction().ok_or("ERR EXEC without MULTI")?;
                 return transaction.execute(store, &watches, self.mode);
             }
-            Control::Watch => return self.watches.add(store, spec.slot(words)?, &words[1..], room).map(Plan::Job),
+            Control::Watch => return self.watches.add(spec.slot(words)?, &words[1..], room).map(Plan::Job),
             Control::Command => return describe::answer(words).map(Plan::Reply),
             Control::Script => return store.scripts.answer(words).map(Plan::Reply),
             Control::Size => return Ok(Plan::Job(keyspace::size(self.core))),
             Control::Keys => return Ok(Plan::Job(keyspace::keys(self.core, words[1]))),
             Control::Scan => return keyspace::scan(self.core, words).map(Plan::Job),
             Control::Wait => return keyspace::wait(self.core, words).map(Plan::Job),
-            Control::Flush => {
-                store.require_upgrade(spec.name)?;
-                return keyspace::flush(self.core, words).map(|job| Plan::Job(job.writing()));
-            }
+            Control::Flush => return keyspace::flush(self.core, words).map(|job| Plan::Job(job.writing())),
         }
         Ok(Plan::Reply(OK))
     }

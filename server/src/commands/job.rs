@@ -3,7 +3,7 @@
 use super::admission::Reservation;
 use super::store::{Store, is_transient};
 use crate::machine::clock::{Role, wall};
-use crate::machine::command::{Draft, Operation, Rules, Tail};
+use crate::machine::command::{Draft, Operation, Tail};
 use crate::reply::Reply;
 use crate::reply::answer::{is_late, not_served_by, packed_reply, ticket_of};
 use bytes::Bytes;
@@ -218,7 +218,7 @@ impl Running {
         let group = store.group(slot);
         let (role, command) = {
             let clock = group.clock.lock();
-            let by_wall = clock.role != Role::Leader && clock.follows_wall(store.membership.all_upgraded());
+            let by_wall = clock.role != Role::Leader && clock.follows_wall();
             (clock.role, draft.stamp(if by_wall { wall() } else { clock.now() }, clock.lag()))
         };
         Running(match (route, role) {
@@ -296,11 +296,11 @@ pub(super) async fn run(store: Arc<Store>, draft: Draft, route: Route) -> Outcom
 /// Runs a command, after setting the group's clock if this node has just been elected, and after waiting for admission.
 async fn run_once(store: Arc<Store>, mut draft: Draft, route: Route) -> Outcome {
     let (group, mut reservation) = (store.group(draft.slot), Reservation::default());
-    let ready = group.take_over(draft.slot, store.membership.all_upgraded()).await;
+    let ready = group.take_over(draft.slot).await;
     // Reads can proceed on followers, and when the disk is full.
     if !matches!(route, Route::Read(_)) {
         ready?;
-        reservation = match store.admission.admit(group, &mut draft, store.rules() >= Rules::Restricted).await {
+        reservation = match store.admission.admit(group, &mut draft).await {
             Ok(reservation) => reservation,
             Err(refusal) => return Ok(Reply::error(refusal)),
         };
@@ -323,10 +323,6 @@ async fn retry_read(store: Arc<Store>, slot: u16, mode: ReadMode, query: Bytes) 
             return outcome_of(slot, answer);
         }
         if group.tick(1).await.is_none() {
-            // A leader of an earlier version logs the time only with a write.
-            if !store.membership.all_upgraded() {
-                return outcome_of(slot, answer);
-            }
             Delay::new(LATE_INTERVAL).await;
         }
     }

@@ -196,8 +196,7 @@ pub(super) fn flush(core: Option<u16>, words: Words<'_>) -> Result<Job, ErrorTex
 
         for group_index in led {
             let slot = *store.layout.current.range(group_index).start();
-            let operation = if store.is_incremental() { Operation::BoundedFlush } else { Operation::Flush };
-            let draft = Draft::new(operation, slot, std::iter::empty(), None);
+            let draft = Draft::new(Operation::BoundedFlush, slot, std::iter::empty(), None);
             let flushed = job::run(Arc::clone(&store), draft, Route::Write).await;
             flushed.map_err(|_| {
                 format!(

@@ -1,7 +1,6 @@
 //! Commands that are logged verbatim, and the choice of the rules under which they run.
 //!
-//! An earlier release cannot replay an entry with newer rules. The rules therefore depend only on the name of the command
-//! and on the feature level of the cluster, and never on the text of a script or on an argument.
+//! The rules depend only on the name of the command, and never on the text of a script or on an argument.
 
 use super::store::Store;
 use crate::machine::calls::Words;
@@ -38,9 +37,4 @@ impl<'a> LongForm<'a> {
         });
         Draft::new(operation, slot, words, None)
     }
-}
-
-/// Lowers the wanted rules to those that the cluster has enabled. A command that is not logged runs only on this node.
-pub(super) fn rules_for(store: &Store, wanted: Rules, logged: bool) -> Rules {
-    if logged { wanted.min(store.rules()) } else { wanted }
 }

@@ -7,12 +7,10 @@ use super::scripts::Scripts;
 use super::transfer::{self, Transport};
 use crate::layout::Layout;
 use crate::machine::clock::{ClockReading, Role, SharedClock};
-use crate::machine::command::{Rules, tick};
+use crate::machine::command::tick;
 use crate::machine::keys::{NEVER, Time};
 use crate::machine::{Clocks, background};
 use crate::membership::Membership;
-use crate::membership::topology::{EXTENDED_LEVEL, INCREMENTAL_LEVEL, METER_LEVEL};
-use crate::reply::answer::ErrorText;
 use bytes::Bytes;
 use futures_timer::Delay;
 use raftyard_node::errors::ReadError;
@@ -123,7 +121,7 @@ impl Store {
             let moment = ClockReading::now();
             for (group, task) in self.groups.iter().zip(&mut tasks) {
                 if group.is_due(moment, idle_max) && task.as_ref().is_none_or(JoinHandle::is_finished) {
-                    *task = Some(tokio::spawn(group.clone().expire(self.membership.all_upgraded())));
+                    *task = Some(tokio::spawn(group.clone().expire()));
                 }
             }
         }
@@ -170,37 +168,6 @@ impl Store {
             }
         })
     }
-
-    /// The newest rules that the cluster has enabled.
-    pub(super) fn rules(&self) -> Rules {
-        match self.membership.usable_level() {
-            EXTENDED_LEVEL.. => Rules::Restricted,
-            METER_LEVEL => Rules::Metered,
-            _ => Rules::Unmetered,
-        }
-    }
-
-    /// Whether the cluster has enabled the commands that move slots and flush groups with bounded work.
-    pub(super) fn is_incremental(&self) -> bool {
-        self.membership.usable_level() >= INCREMENTAL_LEVEL
-    }
-
-    /// Rejects a command that a node of an earlier version could not apply from its log.
-    pub(super) fn require_upgrade(&self, name: &str) -> Result<(), ErrorText> {
-        self.require_rules(name, Rules::Unmetered)
-    }
-
-    /// Rejects a command unless all nodes can apply it under `rules`.
-    pub(super) fn require_rules(&self, name: &str, rules: Rules) -> Result<(), ErrorText> {
-        if self.membership.all_upgraded() && rules <= self.rules() {
-            return Ok(());
-        }
-        Err(format!(
-            "ERR this '{name}' command needs a newer version on some nodes, or a finalised upgrade: upgrade all nodes \
-             first, then run `raftyard cluster finalise`"
-        )
-        .into())
-    }
 }
 
 /// Whether the error is transient, so that a read without a lease may succeed shortly.
@@ -225,7 +192,7 @@ impl Group {
     }
 
     /// Initializes the clock of a new leader, or returns the reason why this node cannot write to `slot`.
-    pub(super) async fn take_over(&self, slot: u16, all_upgraded: bool) -> Result<(), Failure> {
+    pub(super) async fn take_over(&self, slot: u16) -> Result<(), Failure> {
         let term = loop {
             let term = match &*self.clock.lock() {
                 clock if clock.role == Role::Leader => return Ok(()),
@@ -242,7 +209,7 @@ impl Group {
         let mark = {
             let Some(mut clock) = in_term() else { return Err(changed) };
             let moment = ClockReading::now();
-            clock.take_over(moment, all_upgraded);
+            clock.take_over(moment);
             clock.mark(moment)
         };
         self.handle.propose(mark).await.map_err(|error| Failure::harmless(slot, error))?;
@@ -271,8 +238,8 @@ impl Group {
     }
 
     /// Advances the log's time to the present. Failures are retried in the next round.
-    async fn expire(self, all_upgraded: bool) -> Option<()> {
-        self.take_over(0, all_upgraded).await.ok()?;
+    async fn expire(self) -> Option<()> {
+        self.take_over(0).await.ok()?;
         let mark = {
             let (clock, moment) = (self.clock.lock(), ClockReading::now());
             (clock.role == Role::Leader && clock.changed_lag(moment).is_some()).then(|| clock.mark(moment))

@@ -2,7 +2,7 @@
 
 use super::client::Plan;
 use super::job::{self, Failure, Job, Route};
-use super::long_form::{LongForm, rules_for};
+use super::long_form::LongForm;
 use super::store::Store;
 use crate::machine::calls::Words;
 use crate::machine::calls::table::{Action, CROSS_SLOT, Control, Spec};
@@ -26,9 +26,8 @@ pub(super) struct Transaction {
     slots: BTreeSet<u16>,
     bytes: usize,
     writes: bool,
-    /// The rules that its commands should run under, and the rules without which they cannot run.
-    wanted: Rules,
-    required: Rules,
+    /// The rules that its commands should run under.
+    rules: Rules,
     aborted: bool,
     /// Whether the `MULTI` was rejected. If so, the client may not know that a transaction is open.
     refused: bool,
@@ -86,12 +85,9 @@ impl Transaction {
             self.slots.insert(slot);
         }
         if !self.aborted {
-            if spec.since > Rules::Unmetered {
-                store.require_rules(spec.name, spec.since)?;
-            }
             let call = LongForm::new(store, spec, words)?;
             let command = call.draft(Operation::Call, NO_SLOT).stamp(0, 0);
-            (self.wanted, self.required) = (self.wanted.max(call.rules()), self.required.max(spec.since));
+            self.rules = self.rules.max(call.rules());
             self.bytes += Some(command.len() + OVERHEAD_BYTES).filter(|bytes| *bytes <= room).ok_or(TOO_LARGE)?;
             self.writes |= spec.writes;
             self.commands.push(command);
@@ -109,15 +105,11 @@ impl Transaction {
         }
         let slot = self.slots.first().copied().unwrap_or(NO_SLOT);
         let logged = slot != NO_SLOT && (self.writes || !watches.keys.is_empty());
-        if logged {
-            store.require_rules("exec", self.required)?;
-        }
         let Some(tokens) = watches.tokens(slot) else { return Ok(Plan::Reply(Reply::MissingList)) };
         let count = (tokens.len() as u64).to_le_bytes();
         let commands = self.commands.iter().map(|command| &command[..]);
         let arguments = [&count[..]].into_iter().chain(tokens.iter().flatten().copied()).chain(commands);
-        let operation =
-            Operation::transaction(rules_for(store, self.wanted.max(Rules::Metered), logged).max(self.required));
+        let operation = Operation::transaction(self.rules.max(Rules::Metered));
         let draft = Draft::new(operation, slot, arguments, None);
         Ok(Plan::run(store, draft, if logged { Route::Write } else { Route::Read(mode) }, true))
     }
@@ -155,8 +147,7 @@ impl Watches {
     }
 
     /// Watches keys of at most `room` bytes.
-    pub(super) fn add(&mut self, store: &Store, slot: u16, keys: Words<'_>, room: usize) -> Result<Job, ErrorText> {
-        store.require_upgrade("watch")?;
+    pub(super) fn add(&mut self, slot: u16, keys: Words<'_>, room: usize) -> Result<Job, ErrorText> {
         if keys.iter().map(|key| key.len() + OVERHEAD_BYTES).sum::<usize>() > room {
             return Err(TOO_LARGE.into());
         }

@@ -7,7 +7,6 @@
 //!
 //! The state machine sets the clock but never reads it, so the effect of a command depends only on the log.
 
-use super::AppliedRules;
 use super::command::{Operation, encode};
 use super::keys::{CLOCKS_DIFFER_MAX, Keys, NEVER, Time};
 use crate::memory::{Gauge, Usage};
@@ -21,7 +20,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// The mark is stored as an ordinary key, so earlier versions preserve it. Clients cannot access the key, because it is
+/// The mark is stored as an ordinary key. Clients cannot access the key, because it is
 /// stored in a different bucket than its name hashes to.
 pub(super) const MARK_KEY: &[u8] = b"raftyard:clock";
 pub(super) const MARK_SLOT: u16 = 0;
@@ -84,28 +83,23 @@ pub(crate) struct Clocks {
     own: NodeId,
     source: u64,
     usage: Arc<Usage>,
-    applied_rules: Arc<AppliedRules>,
     clocks: Mutex<HashMap<GroupId, SharedClock>>,
 }
 
 impl Clocks {
-    /// The groups add their memory to `usage`, and record the rules of their entries in `applied_rules`.
-    pub(crate) fn new(own: NodeId, usage: Arc<Usage>, applied_rules: Arc<AppliedRules>) -> Clocks {
+    /// The groups add their memory to `usage`.
+    pub(crate) fn new(own: NodeId, usage: Arc<Usage>) -> Clocks {
         super::background::start();
         // If the boot id is unavailable, each process start is treated as a new boot.
         let boot = std::fs::read("/proc/sys/kernel/random/boot_id").map_err(|_| SystemTime::now());
         let mut hasher = DefaultHasher::new();
         (own, boot).hash(&mut hasher);
-        Clocks { own, source: hasher.finish(), usage, applied_rules, clocks: Mutex::default() }
+        Clocks { own, source: hasher.finish(), usage, clocks: Mutex::default() }
     }
 
     pub(crate) fn of(&self, group: GroupId) -> SharedClock {
         let new = || {
-            let clock = Clock {
-                memory: Gauge::new(Arc::clone(&self.usage)),
-                applied_rules: Arc::clone(&self.applied_rules),
-                ..Clock::new(self.own, self.source)
-            };
+            let clock = Clock { memory: Gauge::new(Arc::clone(&self.usage)), ..Clock::new(self.own, self.source) };
             SharedClock(Arc::new(Mutex::new(clock)))
         };
         self.clocks.lock().unwrap_or_else(PoisonError::into_inner).entry(group).or_insert_with(new).clone()
@@ -159,7 +153,7 @@ pub(crate) struct Clock {
     /// The group's time minus the monotonic clock.
     offset: i64,
     mark: Option<Mark>,
-    /// Whether a leader has written commands without first committing a mark, as earlier versions do.
+    /// Whether a leader has written commands without first committing a mark, as in the logs of release 0.1.0.
     unmarked: bool,
     /// The time of the last applied command.
     pub(crate) logged: Time,
@@ -171,7 +165,6 @@ pub(crate) struct Clock {
     /// The slots whose keys the group has not deleted in a resharding.
     pub(crate) retained: Range<u16>,
     pub(crate) memory: Gauge,
-    pub(super) applied_rules: Arc<AppliedRules>,
 }
 
 impl Clock {
@@ -191,17 +184,12 @@ impl Clock {
             awaited: 0..0,
             retained: 0..0,
             memory: Gauge::default(),
-            applied_rules: Arc::default(),
         }
     }
 
     /// Resets the clock after the replica has been removed.
     pub(super) fn reset(&mut self) {
-        *self = Clock {
-            memory: self.memory.new_sibling(),
-            applied_rules: Arc::clone(&self.applied_rules),
-            ..Clock::new(self.own, self.source)
-        };
+        *self = Clock { memory: self.memory.new_sibling(), ..Clock::new(self.own, self.source) };
     }
 
     pub(super) fn handle_leader(&mut self, leader: Option<NodeId>, term: Term) {
@@ -243,20 +231,24 @@ impl Clock {
         self.mark.map_or(0, |mark| mark.lag)
     }
 
-    /// Whether the last leader ran an earlier version, which timestamps commands with its wall clock and does not
-    /// expire keys in the background.
-    pub(crate) fn follows_wall(&self, all_upgraded: bool) -> bool {
-        self.mark.is_none() || (self.unmarked && !all_upgraded)
+    /// Whether no leader has committed a mark yet, so that the group's time is the wall clock.
+    pub(crate) fn follows_wall(&self) -> bool {
+        self.mark.is_none()
+    }
+
+    /// Whether the mark describes the time of the last applied command.
+    pub(super) fn is_marked(&self) -> bool {
+        self.mark.is_some() && !self.unmarked
     }
 
     /// Sets the clock of a new leader that has applied all earlier commands.
-    pub(crate) fn take_over(&mut self, reading: ClockReading, all_upgraded: bool) {
+    pub(crate) fn take_over(&mut self, reading: ClockReading) {
         if self.role != Role::Elected {
             return;
         }
         let by_wall = reading.wall - reading.monotonic;
         let witnessed = self.first_term.unwrap_or(self.term).0..self.term.0;
-        let certain = match self.mark.filter(|_| self.next_expiry != NEVER && !self.follows_wall(all_upgraded)) {
+        let certain = match self.mark.filter(|_| self.next_expiry != NEVER) {
             None => by_wall,
             Some(mark) if mark.source == self.source => mark.offset,
             Some(mark) if witnessed.contains(&mark.term) => self.offset,
@@ -297,31 +289,30 @@ mod tests {
     }
 
     /// How far the group's time jumps if the wall clock is `ahead` of the previous leader's wall clock.
-    fn jump(mut clock: Clock, ahead: i64, all_upgraded: bool) -> i64 {
-        clock.take_over(ClockReading { monotonic: 0, wall: LOGGED + 5000 + ahead }, all_upgraded);
+    fn jump(mut clock: Clock, ahead: i64) -> i64 {
+        clock.take_over(ClockReading { monotonic: 0, wall: LOGGED + 5000 + ahead });
         clock.offset - LOGGED
     }
 
     #[test]
     fn a_successor_ignores_its_wall_clock() {
         for ahead in [-HOUR, -20_000, 20_000, HOUR] {
-            assert_eq!(jump(elected(true), ahead, true), 0);
+            assert_eq!(jump(elected(true), ahead), 0);
         }
     }
 
     #[test]
     fn downtime_is_counted_minus_the_maximum_clock_skew() {
-        assert_eq!(jump(elected(false), 60_000, true), 0);
-        assert_eq!(jump(elected(false), HOUR, true), HOUR - 60_000);
-        assert_eq!(jump(Clock { source: 2, ..elected(false) }, HOUR, true), 700, "by the same steady clock");
+        assert_eq!(jump(elected(false), 60_000), 0);
+        assert_eq!(jump(elected(false), HOUR), HOUR - 60_000);
+        assert_eq!(jump(Clock { source: 2, ..elected(false) }, HOUR), 700, "by the same steady clock");
     }
 
     #[test]
-    fn the_wall_clock_is_used_if_no_key_has_a_ttl_or_after_an_earlier_version() {
-        assert_eq!(jump(Clock { next_expiry: NEVER, ..elected(true) }, 0, true), 5000);
-        assert_eq!(jump(Clock { unmarked: true, ..elected(true) }, 0, false), 5000);
-        assert_eq!(jump(Clock { mark: None, ..elected(true) }, 0, true), 5000);
-        assert_eq!(jump(Clock { mark: None, ..elected(true) }, -20_000, true), 0, "never back");
+    fn the_wall_clock_is_used_if_no_key_has_a_ttl_or_there_is_no_mark() {
+        assert_eq!(jump(Clock { next_expiry: NEVER, ..elected(true) }, 0), 5000);
+        assert_eq!(jump(Clock { mark: None, ..elected(true) }, 0), 5000);
+        assert_eq!(jump(Clock { mark: None, ..elected(true) }, -20_000), 0, "never back");
     }
 
     /// A leader's last commands are applied only after the next leader is elected, however long that takes.

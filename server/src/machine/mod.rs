@@ -1,6 +1,5 @@
 //! The state machine of a group of slots, which keeps keys and values in memory. Its results depend only on the log.
 
-mod applied;
 pub(super) mod background;
 pub(super) mod calls;
 pub(super) mod clock;
@@ -23,14 +22,13 @@ mod snapshot;
 #[cfg(test)]
 pub(super) mod tests;
 
-pub(super) use applied::AppliedRules;
 pub(super) use clock::Clocks;
 
 use crate::layout::Boundary;
 use crate::reply::answer::{late, not_served, refused};
 use bytes::Bytes;
 use clock::{Clock, SharedClock};
-use command::{Command, Operation, Rules};
+use command::{Command, Operation};
 use keys::{Keys, Time};
 use ownership::Ownership;
 use raftyard_node::entries::Term;
@@ -109,7 +107,7 @@ impl Machine {
     fn time_of(&self, query: Command<'_>) -> Time {
         let matters = query.operation != Operation::Get || query.now >= self.keys.next_expiry();
         let clock = self.clock.as_ref().filter(|_| matters).map(SharedClock::lock);
-        clock.filter(|clock| !clock.follows_wall(false)).map_or(query.now, |clock| clock.now().min(query.now))
+        clock.filter(|clock| clock.is_marked()).map_or(query.now, |clock| clock.now().min(query.now))
     }
 
     fn notify(&self, change: impl FnOnce(&mut Clock)) {
@@ -124,17 +122,15 @@ impl StateMachine for Machine {
     /// Panics if a later version wrote the command, because this replica can neither apply nor skip it. The group stops
     /// on this node and resumes after the node is upgraded.
     fn apply(&mut self, commands: Commands<'_>, responses: &mut Responses) {
-        let (mut term, mut peak_bytes, mut rules) = (None, 0, Rules::Unmetered);
+        let (mut term, mut peak_bytes) = (None, 0);
         for command in commands {
             responses.push(self.change(command.data, command.index.0));
             term = Some(command.term);
-            rules = rules.max(applied::rules_of(command.data));
             peak_bytes = peak_bytes.max(self.keys.size() as u64);
         }
         if term.is_some() {
             self.notify(|clock| {
                 clock.handle_applied(&self.keys, term);
-                clock.applied_rules.record(rules);
                 clock.memory.peak_bytes = clock.memory.peak_bytes.max(peak_bytes);
             });
         }

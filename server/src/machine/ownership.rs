@@ -4,7 +4,7 @@
 //! and sends each piece to the new group in chunks. The new group serves the slots once it has applied the last piece. Every
 //! command here may be lost, delayed or repeated. `docs/internals/resharding.md` has the safety argument.
 //!
-//! Until an upgrade is finalised, the groups use `Give`, `Export` and `Import`, which handle whole slots.
+//! `Give`, `Export` and `Import` handle whole slots. They occur in old logs, and a node of release 0.1.5 may still use them.
 
 use super::clock::{MARK_KEY, MARK_SLOT};
 use super::command::{Command, Draft, Operation};
@@ -186,7 +186,7 @@ impl Ownership {
         }
     }
 
-    /// Applies [`give`]. Neither bound of the frozen slots ever decreases.
+    /// Applies `Give`. Neither bound of the frozen slots ever decreases.
     pub(super) fn give(&mut self, keys: &mut Keys, mut command: Command<'_>) -> Outcome {
         let old = self.frozen()?;
         let start = old.start.max(command.expect_number() as u16);
@@ -326,14 +326,15 @@ impl Staged {
     }
 }
 
-/// The command that freezes all slots below `slots.end`, and deletes the keys of all slots below `slots.start`. The new
-/// groups must have received the latter.
+/// As [`freeze`], but deletes all keys at once.
+#[cfg(test)]
 pub(crate) fn give(slots: Range<u16>) -> Draft {
     with_numbers(Operation::Give, slots.start, [slots.start.into(), slots.end.into()])
 }
 
-/// As [`give`], but deletes only about `work_max` keys. It returns nil and must be repeated if keys remain. `id` must never
-/// have been used before.
+/// The command that freezes all slots below `slots.end`, and deletes about `work_max` keys of the slots below `slots.start`.
+/// The new groups must have received the latter. It returns nil and must be repeated if keys remain. `id` must never have
+/// been used before.
 pub(crate) fn freeze(slots: Range<u16>, id: u64, work_max: u64) -> Draft {
     with_numbers(Operation::Freeze, slots.start, [slots.start.into(), slots.end.into(), id, work_max])
 }
@@ -367,6 +368,7 @@ impl Receipt {
 }
 
 impl Export {
+    #[cfg(test)]
     pub(crate) fn query() -> Draft {
         Draft::new(Operation::Export, 0, std::iter::empty(), None)
     }

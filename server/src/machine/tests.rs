@@ -381,7 +381,7 @@ fn ordinary_work_fits_into_a_script() {
 /// up.
 #[test]
 fn a_read_that_waited_for_the_log_uses_the_time_of_the_log() {
-    let clock = Clocks::new(NodeId(1), Default::default(), Default::default()).of(raftyard_node::GroupId(1));
+    let clock = Clocks::new(NodeId(1), Default::default()).of(raftyard_node::GroupId(1));
     let m = &mut Machine::of_group(GroupId(1), Some(clock.clone()), None);
     m.change(&clock.lock().mark(clock::ClockReading::now()), 0);
     m.ask(1_000_000, "set k 1 ex 1000");

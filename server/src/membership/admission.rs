@@ -29,7 +29,6 @@ pub(super) fn decide(cluster_state: &ClusterState, seeds: &[Address]) -> Admissi
     if let Some((id, topology)) =
         topologies().find_map(|topology| Some((assigned_id(cluster_state, topology)?, topology)))
     {
-        // A coordinator of an earlier version does not check the number of groups of a node that it adds.
         return own
             .check_groups(topology)
             .map_or_else(Admission::Wait, |()| Admission::Member(id, Arc::clone(topology)));

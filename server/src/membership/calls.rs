@@ -9,8 +9,6 @@ use std::time::{Duration, Instant};
 
 /// How long a node counts as starting after its last call. Reading large logs can starve the thread that calls.
 pub(super) const STARTING_MEMORY: Duration = Duration::from_secs(10);
-/// The corresponding time for a node of an earlier version, whose calls do not specify whether it is starting.
-const UNKNOWN_MEMORY: Duration = Duration::from_secs(3);
 
 /// The last call of each member that has not replied since.
 #[derive(Debug, Default)]
@@ -25,14 +23,11 @@ struct Call {
 impl Calls {
     /// Records a call from a member. `starting` is the state that the member reports, and `replies` is whether this
     /// node's last request to the member succeeded.
-    pub(super) fn handle_call(&mut self, node: Id, starting: Option<bool>, replies: bool, now: Instant) {
+    pub(super) fn handle_call(&mut self, node: Id, starting: bool, replies: bool, now: Instant) {
         self.0.retain(|id, call| *id != node && now < call.expires);
-        let call = match starting {
-            Some(false) if replies => return,
-            Some(starting) => Call { expires: now + STARTING_MEMORY, starting },
-            None => Call { expires: now + UNKNOWN_MEMORY, starting: true },
-        };
-        self.0.insert(node, call);
+        if starting || !replies {
+            self.0.insert(node, Call { expires: now + STARTING_MEMORY, starting });
+        }
     }
 
     /// Records that a member was seen serving, so its earlier calls no longer matter.
@@ -58,11 +53,11 @@ mod tests {
     fn a_member_that_calls_but_does_not_reply_is_running() {
         let (mut calls, now) = (Calls::default(), Instant::now());
         let state = |calls: &Calls, now| (calls.is_starting(1, now), calls.is_running(1, now));
-        calls.handle_call(1, Some(true), false, now);
+        calls.handle_call(1, true, false, now);
         assert_eq!(state(&calls, now), (true, true));
-        calls.handle_call(1, Some(false), false, now);
+        calls.handle_call(1, false, false, now);
         assert_eq!([state(&calls, now), state(&calls, now + STARTING_MEMORY)], [(false, true), (false, false)]);
-        calls.handle_call(1, Some(false), true, now);
+        calls.handle_call(1, false, true, now);
         assert_eq!(state(&calls, now), (false, false));
     }
 }

@@ -4,7 +4,7 @@ use super::capacity::Forecast;
 use super::cluster_state::ClusterState;
 use super::protocol::{Change, Failure, Lead, NodePreview, Preview, Report};
 use super::topology::{Id, NodeRecord, NodeState, Topology};
-use super::{Phase, compatibility, contradiction, resharding, upgrade};
+use super::{Phase, contradiction, migrate, resharding};
 use raftyard_node::GroupId;
 use std::time::Instant;
 
@@ -18,11 +18,6 @@ pub(super) fn check(cluster_state: &ClusterState, change: &Change, now: Instant)
         Change::Abandon { nodes } => nodes,
         _ => &[],
     };
-    let mut older = cluster_state.not_upgraded();
-    older.retain(|id| going.is_empty() || cluster_state.is_up(*id));
-    if !older.is_empty() {
-        return Err(Failure::not_upgraded(&older));
-    }
     cluster_state.check_not_starting(going.iter().copied(), now)?;
     let is_resharding = cluster_state.layout().is_some_and(|layout| layout.next.is_some());
     if matches!(change, Change::Reshard { .. }) && !is_resharding {
@@ -30,7 +25,10 @@ pub(super) fn check(cluster_state: &ClusterState, change: &Change, now: Instant)
     }
     match change {
         Change::Abandon { .. } => {
-            match going.iter().find(|id| cluster_state.is_up(**id) || cluster_state.is_inbound_only(**id, now)) {
+            match going
+                .iter()
+                .find(|id| cluster_state.is_up(**id) || cluster_state.is_running_without_report(**id, now))
+            {
                 Some(id) => Err(Failure::Later(format!("node {id} is not lost: it is still serving"))),
                 None => Ok(()),
             }
@@ -38,8 +36,7 @@ pub(super) fn check(cluster_state: &ClusterState, change: &Change, now: Instant)
         Change::CancelRemoval { node, .. } if cluster_state.is_superseded(*node) => Err(Failure::Refused(format!(
             "cannot cancel the removal of node {node}: its replacement already uses its address"
         ))),
-        Change::CancelRemoval { .. } => Ok(()),
-        Change::Finalise => upgrade::check_finalise(cluster_state),
+        Change::CancelRemoval { .. } | Change::Finalise => Ok(()),
         Change::Reshard { .. } if is_resharding => Ok(()),
         _ => match cluster_state.leads().iter().filter(|lead| lead.is_none()).count() {
             0 => Ok(()),
@@ -60,7 +57,7 @@ pub(super) fn edit(
 ) -> Result<Edit, String> {
     let add = |replaces| add(cluster_state, next, joining.ok_or("the new node has not replied")?, replaces);
     Ok(match change {
-        Change::Finalise => Box::new(upgrade::finalise),
+        Change::Finalise => Box::new(|_| Ok(())),
         Change::Add { .. } => add(None)?,
         Change::Replace { node, .. } => add(Some(node))?,
         Change::Remove { node, replicas } => Box::new(move |next| next.remove(node, replicas)),
@@ -103,7 +100,6 @@ fn add(cluster_state: &ClusterState, next: &Topology, joining: Report, replaces:
         ));
     }
     identity.check_groups(next)?;
-    compatibility::check_joining(cluster_state, &identity)?;
     let mut there = cluster_state.addresses.iter().filter(|(_, ports)| ports.clients == *address);
     if let Some((id, _)) = there.find(|(id, _)| stays(id) && Some(**id) != replaces) {
         return Err(format!("{address} is the address of node {id}: run `raftyard cluster replace {id}`"));
@@ -136,14 +132,14 @@ pub(super) fn preview(cluster_state: &ClusterState, before: &Topology, after: &T
         groups: [before, after].map(|topology| topology.layout().current.groups().into()),
         created: missing(before, after),
         deleted: missing(after, before),
-        memory: Some(memory),
+        memory,
     }
 }
 
 /// Returns the topology, updated with the nodes' latest reports and without the nodes that have finished leaving.
 pub(super) fn updated(cluster_state: &ClusterState, current: &Topology) -> Topology {
     let (mut next, leads) = (current.clone(), cluster_state.leads());
-    next.feature_level = Some(upgrade::next_level(cluster_state, current));
+    migrate::raise_level(&mut next);
     for (id, node) in &mut next.nodes {
         if let Some(report) = cluster_state.report(*id) {
             let mark = report.mark.filter(|_| report.epoch() == current.epoch).or(node.mark);
@@ -151,7 +147,6 @@ pub(super) fn updated(cluster_state: &ClusterState, current: &Topology) -> Topol
             *node =
                 NodeRecord { disk: node.disk, mark, state: node.state, has_lost_records, ..report.identity.record() };
         }
-        node.level = cluster_state.level(*id).unwrap_or(node.level);
         node.address = node.address.take().or_else(|| cluster_state.addresses.get(id).cloned());
     }
     for (id, _) in current.nodes.iter().filter(|(_, node)| node.state == NodeState::Leaving) {

@@ -6,8 +6,8 @@ use super::data_dir::Record;
 use super::protocol::{Failure, Identity, Lead, Report, Sender};
 use super::replay::Replay;
 use super::rollback_guard::RollbackGuard;
-use super::topology::{Id, LEVEL, NODES_MAX, NodeState, TOPOLOGY_LEVEL, Topology};
-use super::{Phase, random, upgrade};
+use super::topology::{Id, NODES_MAX, NodeState, Topology};
+use super::{Phase, random};
 use crate::address::Ports;
 use crate::layout::{Boundary, Layout};
 use crate::nodes::Nodes;
@@ -60,8 +60,6 @@ pub(super) struct ClusterState {
     calls: Calls,
     /// See [`Record::earlier_disks`].
     pub(super) earlier_disks: Vec<u64>,
-    /// The last known feature level of each node.
-    levels: BTreeMap<Id, u32>,
     /// The nodes with which this node's replicas are in contact.
     in_contact: BTreeSet<Id>,
     /// A recent sample of the commit indexes, and the time at which it was taken.
@@ -86,7 +84,7 @@ impl ClusterState {
                 called_by: None,
                 mark: None,
                 memory: None,
-                log_level: 0,
+                previous_release: Default::default(),
                 beacon_trouble: None,
                 has_lost_records: false,
                 boundary: 0,
@@ -114,7 +112,6 @@ impl ClusterState {
             announced: BTreeMap::new(),
             calls: Calls::default(),
             earlier_disks: record.earlier_disks.clone(),
-            levels: BTreeMap::new(),
             in_contact: BTreeSet::new(),
             committed: (now, BTreeMap::new()),
             replay: None,
@@ -183,25 +180,18 @@ impl ClusterState {
             return;
         }
         if is_later || other.removed.contains(&self.own.node) {
-            self.set_topology(upgrade::with_level_of(other, own));
-        } else if other.feature_level > own.feature_level {
-            self.set_topology(upgrade::with_level_of(own, other));
+            self.set_topology(Arc::clone(other));
         }
     }
 
     pub(super) fn handle_report(&mut self, address: Address, mut answer: Result<Report, Failure>) {
         let id = self.addresses.iter().filter(|(_, ports)| ports.clients == address).map(|(id, _)| *id).next_back();
-        match &answer {
-            Ok(Report { topology: Some(topology), node, identity, boundary, pieces, .. }) => {
-                self.adopt(topology);
-                if self.own.topology.as_ref().is_some_and(|own| own.uid == topology.uid) {
-                    self.boundary.merge(*boundary);
-                    self.boundary.merge_pieces(*pieces);
-                }
-                self.levels.extend(id.filter(|id| id == node).map(|id| (id, identity.level)));
+        if let Ok(Report { topology: Some(topology), boundary, pieces, .. }) = &answer {
+            self.adopt(topology);
+            if self.own.topology.as_ref().is_some_and(|own| own.uid == topology.uid) {
+                self.boundary.merge(*boundary);
+                self.boundary.merge_pieces(*pieces);
             }
-            Err(Failure::Older) => self.levels.extend(id.map(|id| (id, 1))),
-            _ => {}
         }
         if let Ok(report) = &mut answer
             && let Some((theirs, own)) = report.layout().zip(self.layout())
@@ -219,7 +209,7 @@ impl ClusterState {
     /// Introduces this node in its requests, once it is a member.
     pub(super) fn sender(&self) -> Option<Sender> {
         let Report { identity, node, topology, phase, .. } = &self.own;
-        let (address, starting) = (identity.address.clone(), Some(*phase == Phase::Loading));
+        let (address, starting) = (identity.address.clone(), *phase == Phase::Loading);
         Some(Sender { uid: topology.as_ref()?.uid, node: *node, address, starting })
     }
 
@@ -303,12 +293,11 @@ impl ClusterState {
         self.own.topology.as_ref()?.is_related(report.topology.as_ref()?).then_some(report)
     }
 
-    /// Whether a member is serving. If there is no report, because the member runs an older version or a password is
-    /// being changed, the result depends on whether this node's replicas are in contact with the member.
+    /// Whether a member is serving. If there is no report, for example because a password is being changed, the result
+    /// depends on whether this node's replicas are in contact with the member.
     pub(super) fn is_up(&self, id: Id) -> bool {
         match self.answer(id) {
             Some(Ok(_)) => self.report(id).is_some_and(Report::serves),
-            Some(Err(Failure::Older)) => true,
             _ => self.in_contact.contains(&id),
         }
     }
@@ -323,31 +312,18 @@ impl ClusterState {
         }
     }
 
-    /// Returns whether a member does not reply although it has recently called this node. Such a member is not lost.
-    pub(super) fn is_inbound_only(&self, id: Id, now: Instant) -> bool {
-        !matches!(self.answer(id), Some(Ok(_))) && self.calls.is_running(id, now)
+    /// Returns whether a member sends no usable report although it runs. Such a member is not lost.
+    pub(super) fn is_running_without_report(&self, id: Id, now: Instant) -> bool {
+        match self.answer(id) {
+            Some(Ok(_)) => false,
+            Some(Err(Failure::Older)) => true,
+            _ => self.calls.is_running(id, now),
+        }
     }
 
     /// Fails if one of these members is starting, because a command is about to treat them as lost.
     pub(super) fn check_not_starting(&self, ids: impl IntoIterator<Item = Id>, now: Instant) -> Result<(), Failure> {
         ids.into_iter().find(|id| self.is_starting(*id, now)).map_or(Ok(()), |id| Err(Failure::starting(id)))
-    }
-
-    pub(super) fn level(&self, id: Id) -> Option<u32> {
-        if id == self.own.node { Some(LEVEL) } else { self.levels.get(&id).copied() }
-    }
-
-    /// The members that may run a version without topology support.
-    pub(super) fn not_upgraded(&self) -> Vec<Id> {
-        self.members_below_level(TOPOLOGY_LEVEL)
-    }
-
-    /// The members that are not known to have reached a feature level. A member that is down and being removed is
-    /// ignored.
-    pub(super) fn members_below_level(&self, level: u32) -> Vec<Id> {
-        let nodes = self.own.topology.iter().flat_map(|topology| &topology.nodes);
-        let outdated = nodes.filter(|(id, node)| self.level(**id).unwrap_or(node.level) < level);
-        outdated.filter(|(id, node)| node.state != NodeState::Leaving || self.is_up(**id)).map(|(id, _)| *id).collect()
     }
 
     /// For each group, the leader with the highest term among the reports.

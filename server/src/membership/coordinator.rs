@@ -1,6 +1,6 @@
 //! Changes the topology. The coordinator runs on the leader of the topology group.
 //!
-//! That group uses the same state machine as all other groups, so a node at feature level 1 can host it. Each epoch is
+//! That group uses the same state machine as all other groups. Each epoch is
 //! stored in a key that can be set only once. If two changes compete for an epoch, one fails and is retried on top of
 //! the other.
 
@@ -8,8 +8,8 @@ use super::capacity::{self, Forecast};
 use super::changes::{self, updated};
 use super::client::{Access, Client};
 use super::protocol::{Change, Failure, Preview, Report};
-use super::topology::{Id, LEVEL, Topology};
-use super::{Membership, blocking, random, resharding, upgrade};
+use super::topology::{Id, Topology};
+use super::{Membership, blocking, random, resharding};
 use crate::machine::command::{Operation, encode};
 use crate::reply::answer::reply;
 use crate::reply::{OK, Reply};
@@ -106,11 +106,6 @@ impl Membership {
         joining: Option<Report>,
     ) -> Result<(Topology, Forecast), Failure> {
         let mut census = self.census(&next).await?;
-        let layout = next.layout();
-        if layout.next.is_none() && matches!(change, Change::Reshard { groups } if groups != layout.current.groups()) {
-            let (slot, bytes) = census.largest_slot();
-            upgrade::check_slot(upgrade::level(&self.cluster_state()), slot, bytes).map_err(Failure::Refused)?;
-        }
         census.joining_limit = joining.as_ref().map(Report::memory_limit);
         let edit = changes::edit(&self.cluster_state(), &next, change.clone(), joining).map_err(Failure::Refused)?;
         // Placing thousands of groups takes seconds, and the node must keep serving report requests during that time.
@@ -121,11 +116,6 @@ impl Membership {
     /// Asks a node that is to be added for its report, and checks that it is reachable at the address it advertises.
     async fn report_of_joining(&self, address: &Address, access: Access) -> Result<Report, Failure> {
         let report = self.report_of(&mut Client::new(address.clone(), access.clone()), None).await;
-        if report.as_ref().is_ok_and(|report| report.identity.level < LEVEL) {
-            // Whether an older node may join depends on the commands that the members have applied by now.
-            self.wait_for_reports().await;
-            self.publish();
-        }
         let report = report.map_err(|failure| match failure {
             Failure::Unreachable(why) => {
                 Failure::Later(format!("{address}: {why}; start an empty node at that address first"))

@@ -6,8 +6,9 @@
 //! operator can delete it.
 
 use super::contradiction::Contradiction;
+use super::migrate::{self, FORMAT, FORMAT_FIRST};
 use super::random;
-use super::topology::{INCREMENTAL_LEVEL, Id, LEVEL, Topology};
+use super::topology::{Id, LEVEL, Topology};
 use crate::address::Ports;
 use crate::error::ServeError;
 use crate::files;
@@ -22,11 +23,6 @@ use std::sync::Arc;
 
 const FILE: &str = "cluster.json";
 pub(super) const CONTRADICTION_FILE: &str = "contradiction.json";
-const FORMAT: u32 = 1;
-/// The format of a record whose cluster has been resharded.
-const FORMAT_RESHARDED: u32 = 2;
-/// The format of a record whose cluster has a feature level that releases without [`upgrade`](super::upgrade) lack.
-const FORMAT_FINALISED: u32 = 3;
 const EARLIER_DISKS_MAX: usize = 16;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,7 +91,7 @@ impl DataDir {
             Some(waiting) => [waiting.disk].into_iter().chain(waiting.earlier_disks).take(EARLIER_DISKS_MAX).collect(),
             None => Vec::new(),
         };
-        let record = Record { format: FORMAT, disk: random(), earlier_disks, ..Record::default() };
+        let record = Record { format: FORMAT_FIRST, disk: random(), earlier_disks, ..Record::default() };
         if !has_logs {
             self.save(&record)?;
         }
@@ -116,11 +112,7 @@ impl DataDir {
     }
 
     pub(super) fn save(&self, record: &Record) -> Result<(), ServeError> {
-        let format = match &record.topology {
-            Some(topology) if topology.feature_level >= Some(INCREMENTAL_LEVEL) => FORMAT_FINALISED,
-            Some(topology) if topology.layout().was_resharded() => FORMAT_RESHARDED,
-            _ => record.format,
-        };
+        let format = migrate::format_of(record);
         let json = serde_json::to_string(&Record { format, ..record.clone() }).expect("plain data");
         let (path, text) = (self.path.join(FILE), format!("{json}\n{}\n", crc32c::crc32c(json.as_bytes())));
         files::replace(&path, text.as_bytes()).map_err(failed(&path))
@@ -184,7 +176,7 @@ fn decode(bytes: &[u8]) -> io::Result<Record> {
         return Err(damaged());
     }
     let record = serde_json::from_str::<Record>(json).ok().filter(|record| {
-        matches!(record.format, FORMAT..=FORMAT_FINALISED)
+        matches!(record.format, FORMAT_FIRST..=FORMAT)
             && record.topology.as_ref().is_none_or(|topology| topology.feature_level <= Some(LEVEL))
     });
     record.ok_or_else(|| io::Error::other("the file was written by a newer version of Raftyard: run that version"))

@@ -1,6 +1,6 @@
 //! Exports of groups that a backup is reading. Each export is an unlinked file in the data directory.
 
-use super::protocol::{Exported, Failure, RESHARDING_PREVENTS_BACKUP};
+use super::protocol::{Exported, Failure};
 use super::{Membership, blocking, coordinator, lock, random};
 use crate::archive;
 use raftyard_node::GroupId;
@@ -60,22 +60,10 @@ impl Exports {
 }
 
 impl Membership {
-    /// Exports a group for the command of an earlier release, which cannot reassemble the groups of a resharding.
-    pub(super) async fn export(&self, group_index: usize) -> Result<Exported, Failure> {
-        let exported = match self.running().map(|(_, topology)| topology.layout().next)? {
-            None => self.export_group(self.group(group_index)?.id()).await?,
-            Some(_) => None,
-        };
-        exported.ok_or_else(|| Failure::refused(RESHARDING_PREVENTS_BACKUP))
-    }
-
     /// Exports a group, including every write that was acknowledged before this call.
     pub(super) async fn export_group(&self, id: GroupId) -> Result<Option<Exported>, Failure> {
         let Some(group_index) = self.running()?.1.layout().index_of(id) else { return Ok(None) };
-        let group = self.led(group_index).map_err(|failure| match (failure, self.cluster_state().not_upgraded()) {
-            (Failure::Later(_), older) if !older.is_empty() => Failure::not_upgraded(&older),
-            (failure, _) => failure,
-        })?;
+        let group = self.led(group_index)?;
         if group.id() != id {
             return Err(Failure::later("the groups have just changed"));
         }

@@ -4,7 +4,7 @@ use super::client::Client;
 use super::cluster_state::ClusterState;
 use super::contradiction::{self, Witness};
 use super::protocol::{Failure, Report, Request, Sender};
-use super::{Membership, TICK};
+use super::{Membership, TICK, previous_release};
 use raftyard_beacon::Address;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -105,6 +105,7 @@ impl Membership {
         let report: Report = client.ask(&Request::Report { from, known }, REPORT_MAX).await?;
         let (theirs, ours) = (report.identity.cluster_id, self.cluster_state().own.identity.cluster_id);
         match last.filter(|last| last.serial == report.serial) {
+            _ if previous_release::is_older(&report.identity.version) => Err(Failure::Older),
             _ if theirs != ours => Err(Failure::Refused(format!("the node's cluster_id is {theirs}, not {ours}"))),
             Some(Report { topology, leads, .. }) => Ok(Report { topology, leads, ..report }),
             None => Ok(report),
@@ -117,7 +118,6 @@ impl Membership {
         if let Some(sender) = from {
             cluster_state.handle_sender(sender, Instant::now());
         }
-        cluster_state.own.log_level = self.log_level();
         cluster_state.own.boundary = self.boundary.encode();
         cluster_state.own.pieces = self.boundary.pieces();
         cluster_state.own.memory = Some(Arc::new(self.memory.report()));

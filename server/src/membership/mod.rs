@@ -11,13 +11,14 @@ pub(super) mod capacity;
 mod changes;
 pub(super) mod client;
 mod cluster_state;
-mod compatibility;
 mod contradiction;
 mod coordinator;
 mod data_dir;
 mod exports;
 mod gossip;
+mod migrate;
 mod placement;
+pub(super) mod previous_release;
 pub(super) mod protocol;
 mod reconcile;
 pub(super) mod recovery;
@@ -32,7 +33,6 @@ mod status;
 pub(super) mod survey;
 pub(super) mod topology;
 mod trust;
-pub(super) mod upgrade;
 mod view;
 
 pub(super) use data_dir::DataDir;
@@ -52,7 +52,7 @@ use raftyard_node::requests::CallReply;
 use raftyard_node::{Node, NodeId};
 use serde::{Deserialize, Serialize};
 use std::hash::{BuildHasher, RandomState};
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 use topology::{NodeState, Topology};
@@ -85,8 +85,7 @@ pub(super) struct Membership {
     data_dir: DataDir,
     /// Whether the logs already existed when this version first opened the directory.
     inherited: bool,
-    /// Whether there are logs that may contain groups. A node at feature level 1 ignores the record when it writes
-    /// logs.
+    /// Whether there are logs that may contain groups. Release 0.1.0 has ignored the record when it wrote logs.
     may_have_groups: AtomicBool,
     /// The record that is currently stored in the data directory.
     saved: tokio::sync::Mutex<Record>,
@@ -104,11 +103,8 @@ pub(super) struct Membership {
     last_poll: tokio::sync::Mutex<Instant>,
     view: Mutex<Arc<View>>,
     own: AtomicU64,
-    all_upgraded: AtomicBool,
-    usable_level: AtomicU32,
     pub(super) boundary: Arc<Boundary>,
     pub(super) memory: Arc<super::memory::Memory>,
-    pub(super) applied_rules: Arc<super::machine::AppliedRules>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -174,16 +170,6 @@ impl Membership {
     /// Whether the node is serving, has caught up since it started, and is in contact with a majority.
     pub(super) fn is_ready(&self) -> bool {
         self.cluster_state().is_ready()
-    }
-
-    /// The highest feature level whose commands this node may write to a log.
-    pub(super) fn usable_level(&self) -> u32 {
-        self.usable_level.load(Ordering::Relaxed)
-    }
-
-    /// Whether all nodes support the topology and the commands that were introduced with it.
-    pub(super) fn all_upgraded(&self) -> bool {
-        self.all_upgraded.load(Ordering::Relaxed)
     }
 
     /// Whether this node has been removed from the cluster.
@@ -280,11 +266,8 @@ impl Membership {
             let addresses = present.map(|(id, ports)| (NodeId(*id), ports.node_address(None)));
             self.resolver.set_others(addresses.collect());
         }
-        cluster_state.own.log_level = self.log_level();
         cluster_state.own.beacon_trouble = self.nodes.beacon_trouble();
         self.own.store(cluster_state.own.node, Ordering::Relaxed);
-        self.usable_level.store(upgrade::usable_level(&cluster_state), Ordering::Relaxed);
-        self.all_upgraded.store(cluster_state.not_upgraded().is_empty(), Ordering::Relaxed);
         let view = Arc::new(View::new(&cluster_state, &self.view(), Instant::now()));
         *lock(&self.view) = view;
     }

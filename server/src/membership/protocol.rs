@@ -4,23 +4,17 @@
 use super::Phase;
 use super::calls::STARTING_MEMORY;
 use super::capacity::Forecast;
+use super::previous_release::{self, ReportFields, StatusFields};
 use super::topology::{Id, NodeRecord, NodeState, Topology, replicas_expected};
 use crate::address::Ports;
 use crate::layout::Layout;
-use crate::options::GROUPS;
 use crate::slots::Slots;
-use crate::text::list;
 use raftyard_beacon::Address;
 use raftyard_cluster::reconcile::Mismatch;
 use raftyard_node::{Configuration, GroupId, Member, ReplicaId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-
-pub(crate) const RESHARDING_PREVENTS_BACKUP: &str = "a backup must not overlap a resharding unless this command and all nodes \
-     are upgraded: run the backup again when `raftyard cluster reshard` has finished";
-/// The start of every release's reply to a request that it does not know.
-pub(crate) const UNSUPPORTED: &str = "this node does not support the request";
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -35,8 +29,7 @@ pub(crate) enum Request {
     Survey,
     /// Returns the epoch that contains the change. The request is idempotent.
     Change(Change),
-    /// Returns the [`Preview`] of a change. It is a separate request, because an earlier version would ignore a new
-    /// field of `Change` and make the change.
+    /// Returns the [`Preview`] of a change.
     Preview(Change),
     /// As `Change`, even if a node would exceed its memory limit.
     ForcedChange(Change),
@@ -57,12 +50,7 @@ pub(crate) enum Request {
         #[serde(rename = "place")]
         group_index: usize,
     },
-    /// Returns [`Exported`]. Must be sent to the group's leader.
-    Export {
-        #[serde(rename = "place")]
-        group_index: usize,
-    },
-    /// As `Export`, but also during a resharding. Returns null if the node's layout does not have the group.
+    /// Returns [`Exported`], or null if the node's layout does not have the group. Must be sent to the group's leader.
     ExportGroup { group: GroupId },
     /// Returns [`Verified`]. Must be sent to the group's leader.
     Verify {
@@ -91,22 +79,43 @@ pub(crate) struct Sender {
     pub(super) uid: u64,
     pub(super) node: Id,
     pub(super) address: Ports,
-    /// Whether the member is still reading its logs. Earlier versions omit this field.
+    /// Whether the member is still reading its logs.
     #[serde(default)]
-    pub(super) starting: Option<bool>,
+    pub(super) starting: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Change {
-    Add { address: String },
-    Replace { node: Id, address: Option<String> },
-    Remove { node: Id, replicas: Option<usize> },
-    CancelRemoval { node: Id, replicas: Option<usize> },
-    Drain { node: Id, undo: bool },
-    Rebalance { replicas: Option<usize> },
-    Abandon { nodes: Vec<Id> },
-    Reshard { groups: u16 },
+    Add {
+        address: String,
+    },
+    Replace {
+        node: Id,
+        address: Option<String>,
+    },
+    Remove {
+        node: Id,
+        replicas: Option<usize>,
+    },
+    CancelRemoval {
+        node: Id,
+        replicas: Option<usize>,
+    },
+    Drain {
+        node: Id,
+        undo: bool,
+    },
+    Rebalance {
+        replicas: Option<usize>,
+    },
+    Abandon {
+        nodes: Vec<Id>,
+    },
+    Reshard {
+        groups: u16,
+    },
+    /// Has no effect on a coordinator of this release, which raises the feature level without a request.
     Finalise,
 }
 
@@ -114,15 +123,12 @@ pub(crate) enum Change {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Preview {
     pub(crate) replicas: [usize; 2],
-    /// Earlier versions omit this field.
-    #[serde(default)]
     pub(crate) groups: [usize; 2],
     pub(crate) nodes: Vec<NodePreview>,
     /// The number of replicas that would be copied to another node.
     pub(crate) created: usize,
     pub(crate) deleted: usize,
-    /// Earlier versions omit this field.
-    pub(crate) memory: Option<Forecast>,
+    pub(crate) memory: Forecast,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -145,7 +151,10 @@ pub(crate) enum Failure {
     Later(String),
     #[error("the request must be sent to the node at {0}")]
     Redirect(Address),
-    #[error("the node runs an older version: upgrade it, or use another node")]
+    #[error(
+        "the node runs a release before 0.1.5: upgrade all nodes to 0.1.5 first, or stop all of them and start them with \
+         this release (docs/server/runbooks/upgrade.md)"
+    )]
     Older,
     #[error("{0}")]
     Unreachable(String),
@@ -158,13 +167,6 @@ impl Failure {
 
     pub(super) fn refused(error: impl ToString) -> Failure {
         Failure::Refused(error.to_string())
-    }
-
-    pub(crate) fn not_upgraded(nodes: &[Id]) -> Failure {
-        Failure::Refused(format!(
-            "this operation requires all nodes to be upgraded; nodes not yet upgraded: {}",
-            list(nodes)
-        ))
     }
 
     pub(crate) fn starting(node: Id) -> Failure {
@@ -191,7 +193,7 @@ impl Failure {
             ("REDIRECT", address) => address.parse().map_or_else(Failure::refused, Failure::Redirect),
             ("REFUSED", text) => Failure::refused(text),
             ("NOAUTH", _) => Failure::refused("the password is missing or wrong (RAFTYARD_PASSWORD, --password-file)"),
-            ("ERR", text) if text.starts_with("unknown command") => Failure::Older,
+            _ if previous_release::is_first_release(line) => Failure::Older,
             _ => Failure::Unreachable(line.to_owned()),
         }
     }
@@ -211,10 +213,10 @@ pub(super) struct Identity {
     pub(super) version: String,
     pub(super) level: u32,
     pub(super) founding: BootstrapSettings,
-    /// The number of groups, if the settings specify it. Earlier versions omit this field.
+    /// The number of groups, if the settings specify it.
     #[serde(default)]
     pub(super) groups: Option<u16>,
-    /// The addresses in the setting `join`. Earlier versions omit this field.
+    /// The addresses in the setting `join`. Release 0.1.5 omits this field.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) join: Vec<String>,
 }
@@ -223,9 +225,7 @@ impl Identity {
     /// Fails if the node's settings contradict the number of groups that a cluster has. The setting is ignored once the
     /// cluster has been resharded.
     pub(super) fn check_groups(&self, topology: &Topology) -> Result<(), String> {
-        // A node of an earlier version reports only the number with which it would bootstrap a cluster.
-        let implied = Some(self.founding.groups).filter(|groups| *groups != GROUPS);
-        match (self.groups.or(implied), topology.layout().current.groups()) {
+        match (self.groups, topology.layout().current.groups()) {
             (Some(own), groups) if own != groups && !topology.layout().was_resharded() => Err(format!(
                 "the node at {} has groups = {own}, but the cluster has {groups} groups: remove or correct the \
                  setting, and restart the node",
@@ -256,7 +256,12 @@ impl Identity {
             core_port: None,
             version: String::new(),
             level: super::topology::LEVEL,
-            founding: BootstrapSettings { nodes: BTreeSet::new(), groups: GROUPS, replicas: None, backup: None },
+            founding: BootstrapSettings {
+                nodes: BTreeSet::new(),
+                groups: crate::options::GROUPS,
+                replicas: None,
+                backup: None,
+            },
             groups: None,
             join: Vec::new(),
         }
@@ -289,23 +294,21 @@ pub(crate) struct Report {
     pub(super) called_by: Option<Ports>,
     /// The last mark that the [rollback guard](super::rollback_guard) has stored on its disk.
     pub(super) mark: Option<u64>,
-    /// Absent in the reports of earlier releases.
     pub(super) memory: Option<Arc<crate::memory::Report>>,
-    /// The level that a node needs in order to apply this node's logs. Zero in the reports of earlier releases.
-    #[serde(default)]
-    pub(super) log_level: u32,
-    /// The problem of this node's beacon member. Absent in the reports of earlier releases.
+    #[serde(flatten)]
+    pub(super) previous_release: ReportFields,
+    /// The problem of this node's beacon member.
     pub(super) beacon_trouble: Option<String>,
     /// See [`NodeRecord::has_lost_records`]. False until the node has read its logs.
     #[serde(default)]
     pub(super) has_lost_records: bool,
-    /// The node's encoded [`Boundary`](crate::layout::Boundary). Zero in the reports of earlier releases.
+    /// The node's encoded [`Boundary`](crate::layout::Boundary).
     #[serde(default)]
     pub(super) boundary: u32,
     /// See [`Boundary::pieces`](crate::layout::Boundary::pieces).
     #[serde(default)]
     pub(super) pieces: u32,
-    /// The groups whose leaders must change their members for this node. Earlier releases omit and ignore this field.
+    /// The groups whose leaders must change their members for this node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) mismatches: Vec<(GroupId, Mismatch)>,
     /// Changes whenever one of the next two fields changes.
@@ -338,7 +341,6 @@ impl Report {
         }
     }
 
-    /// Releases that report nothing about their memory have no limit.
     pub(super) fn memory_limit(&self) -> u64 {
         self.memory.as_ref().map_or(crate::memory::UNLIMITED, |memory| memory.limit())
     }
@@ -393,13 +395,8 @@ pub(crate) struct ClusterStatus {
     pub(crate) without_leader: usize,
     /// Groups that are not yet on their assigned nodes, or are led by a drained node.
     pub(crate) moving: usize,
-    /// The nodes that must be upgraded before newer features become available.
-    pub(crate) not_upgraded: Vec<Id>,
-    /// The nodes that must be upgraded before the stricter script limits apply.
-    #[serde(default)]
-    pub(crate) without_script_meter: Vec<Id>,
-    /// Earlier versions omit this field.
-    pub(crate) upgrade: Option<super::upgrade::Upgrade>,
+    #[serde(flatten)]
+    pub(crate) previous_release: StatusFields,
     /// Increases with each resharding that finishes.
     #[serde(default)]
     pub(crate) generation: u16,
@@ -503,12 +500,11 @@ mod tests {
         let requests = [
             Request::Force { group_index: 7 },
             Request::Recreate { group_index: 7 },
-            Request::Export { group_index: 7 },
             Request::Verify { group_index: 7, timeout_seconds: 1 },
         ];
         let lead = Lead { group_index: 7, term: 1, members: Vec::new(), highest: 1, committed: true };
         let replica = Replica { group_index: 7, id: 1, last: (1, 1), voters: Vec::new(), restricted: false };
         let json = serde_json::to_string(&(requests, lead, replica)).expect("plain data");
-        assert_eq!(json.matches(r#""place":7"#).count(), 6, "{json}");
+        assert_eq!(json.matches(r#""place":7"#).count(), 5, "{json}");
     }
 }

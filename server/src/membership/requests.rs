@@ -1,6 +1,6 @@
 //! Handles the command `RAFTYARD`.
 
-use super::protocol::{Failure, Replica, Request, UNSUPPORTED, Verified};
+use super::protocol::{Failure, Replica, Request, Verified};
 use super::recovery::{self, has_state};
 use super::{Membership, status};
 use crate::reply::Reply;
@@ -35,9 +35,9 @@ impl Membership {
     /// Handles `RAFTYARD`, given the arguments after the command name. Runs on any executor.
     pub(crate) async fn answer(self: &Arc<Self>, arguments: Vec<Bytes>) -> Reply {
         let Some(Ok(request)) = arguments.first().map(|request| serde_json::from_slice(request)) else {
-            return Reply::error(format!(
-                "REFUSED {UNSUPPORTED}: run `raftyard cluster` from the same release as the node"
-            ));
+            return Reply::error(
+                "REFUSED this node does not support the request: run the command from the same release as the node",
+            );
         };
         let this = Arc::clone(self);
         let answer = self.executor.spawn(async move { this.handle(request).await }).await;
@@ -74,7 +74,6 @@ impl Membership {
             Request::Replicas => self.replicas().await.map(json),
             Request::Force { group_index } => self.force(group_index).await.map(json),
             Request::Recreate { group_index } => self.recreate(group_index).await.map(json),
-            Request::Export { group_index } => self.export(group_index).await.map(json),
             Request::ExportGroup { group } => self.export_group(group).await.map(json),
             Request::Verify { group_index, timeout_seconds } => {
                 self.verify(group_index, timeout_seconds).await.map(json)

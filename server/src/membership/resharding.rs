@@ -9,12 +9,19 @@
 use super::cluster_state::ClusterState;
 use super::placement;
 use super::protocol::Failure;
-use super::topology::{Id, NodeState, RESHARD_LEVEL, Topology};
+use super::topology::{Id, NodeState, Topology};
 use crate::slots::SLOTS;
 
-/// Rejects a new resharding unless every node is known to support it.
+/// Rejects a new resharding unless every node is up and has left epoch 0. A node at that epoch recognises its cluster by
+/// the initial placement, which a resharding clears.
 pub(super) fn check_nodes(cluster_state: &ClusterState) -> Result<(), Failure> {
-    super::upgrade::check_enabled(cluster_state, RESHARD_LEVEL)
+    let mut members = cluster_state.own.topology.iter().flat_map(|topology| topology.nodes.keys());
+    let is_up = |id: Id| cluster_state.report(id).is_some_and(|report| report.serves() && report.epoch() > 0);
+
+    match members.find(|id| !is_up(**id)) {
+        Some(id) => Err(Failure::Later(format!("node {id} is not up: start, replace or remove it first"))),
+        None => Ok(()),
+    }
 }
 
 /// Starts a resharding. Asking for the current number of groups cancels a resharding that has not moved any slot.
@@ -257,15 +264,13 @@ mod tests {
     }
 
     #[test]
-    fn a_resharding_needs_all_nodes_to_be_up_and_upgraded() {
+    fn a_resharding_needs_all_nodes_to_be_up() {
         let mut coordinator = member(1, &three_nodes(), []);
         receive(&mut coordinator, member(2, &three_nodes(), []).own);
         assert!(check_nodes(&coordinator).expect_err("no report").to_string().starts_with("node 3 is not up"));
-        for (level, is_allowed) in [(RESHARD_LEVEL - 1, false), (RESHARD_LEVEL, true)] {
-            let identity = Identity { level, ..Identity::of_test(3) };
-            receive(&mut coordinator, Report { identity, ..member(3, &three_nodes(), []).own });
-            assert_eq!(check_nodes(&coordinator).is_ok(), is_allowed);
-        }
+
+        receive(&mut coordinator, member(3, &three_nodes(), []).own);
+        assert_eq!(check_nodes(&coordinator), Ok(()));
     }
 
     #[test]
@@ -278,14 +283,5 @@ mod tests {
             receive(&mut coordinator, member(2, theirs, []).own);
             assert_eq!(check_nodes(&coordinator).is_ok(), is_allowed);
         }
-    }
-
-    #[test]
-    fn only_a_resharded_topology_lacks_a_field_that_earlier_releases_require() {
-        let fields = |topology: &Topology| {
-            let json = serde_json::to_value(topology).expect("plain data");
-            ["initial", "resharded", "creating"].map(|field| json.get(field).is_some())
-        };
-        assert_eq!([three_nodes(), creating(2)].each_ref().map(fields), [[true, false, false], [false, true, true]]);
     }
 }

@@ -76,10 +76,7 @@ impl Membership {
             last_poll: Instant::now().into(),
             view: Mutex::default(),
             own: Default::default(),
-            all_upgraded: Default::default(),
-            usable_level: Default::default(),
             memory: Arc::new(crate::memory::Memory::new(options.maxmemory)),
-            applied_rules: Arc::default(),
         });
         membership.publish();
         let gossip = Arc::clone(&membership).gossip();
@@ -193,22 +190,6 @@ impl Membership {
         (config, further)
     }
 
-    /// Derives the topology for a node that was opened without one, because its cluster was bootstrapped at feature
-    /// level 1.
-    pub(crate) fn derive_topology(&self, node: &Node, options: &Options) -> Result<Progress, ServeError> {
-        if self.topology().is_some() {
-            return Ok(Progress::Done);
-        }
-        let slots = check_groups(node, options, &self.nodes.initial_members)?;
-        if !self.inherited && slots.is_none() {
-            self.may_have_groups.store(false, Ordering::Relaxed);
-            return Ok(Progress::Again);
-        }
-        let topology = Topology::implied(&self.nodes.initial_members, slots.unwrap_or(options.slots_of_new()));
-        self.cluster_state().set_topology(Arc::new(topology));
-        Ok(self.reason_not_to_serve().map_or(Progress::Done, |_| Progress::Again))
-    }
-
     /// Creates the groups of which this node is an initial member, and starts serving requests about the node.
     pub(crate) fn attach(self: &Arc<Self>, node: &Arc<Node>) -> Result<(), ServeError> {
         let topology = self.topology().expect("it was admitted, or has implied one");
@@ -298,7 +279,7 @@ fn identity(options: &Options, nodes: &Nodes, record: &Record) -> Result<Identit
     })
 }
 
-fn check_slots(options: &Options, found: Slots) -> Result<(), ServeError> {
+pub(super) fn check_slots(options: &Options, found: Slots) -> Result<(), ServeError> {
     match options.slots {
         Some(wanted) if wanted.groups() != found.groups() => {
             Err(ServeError::Groups { wanted: wanted.groups(), found: found.groups() })
@@ -346,25 +327,6 @@ fn check_settings(options: &Options, nodes: &Nodes, record: &Record) -> Result<(
             Ok(())
         }
         checked => checked,
-    }
-}
-
-/// Compares the settings with the groups in the log. Returns how those groups divide the slots, or `None` if there are
-/// no groups.
-fn check_groups(node: &Node, options: &Options, listed: &BTreeSet<Id>) -> Result<Option<Slots>, ServeError> {
-    let statuses = node.statuses().wait()?;
-    let Some(first) = statuses.iter().map(|status| status.group).min() else {
-        return Ok(None);
-    };
-    let slots =
-        Slots::from_group_id(first).filter(|slots| slots.generation() == 0).ok_or(ServeError::Foreign(first))?;
-    check_slots(options, slots)?;
-    let members = statuses.iter().flat_map(|status| status.configuration.members());
-    let found: BTreeSet<Id> = members.map(|member| member.node.0).collect();
-    match found {
-        // A replica whose data was lost has an empty member list.
-        found if found.is_empty() || found == *listed => Ok(Some(slots)),
-        found => Err(ServeError::Nodes { listed: list(listed), found: list(found) }),
     }
 }
 

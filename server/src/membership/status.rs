@@ -1,9 +1,9 @@
 //! The cluster status that operators see.
 
 use super::cluster_state::ClusterState;
-use super::protocol::{ClusterStatus, Failure, NodeStatus, Report, Resharding};
-use super::topology::{Id, METER_LEVEL, NodeRecord, NodeState, Topology};
-use super::{Membership, Phase, View, compatibility};
+use super::protocol::{ClusterStatus, NodeStatus, Report, Resharding};
+use super::topology::{Id, NodeRecord, NodeState, Topology};
+use super::{Membership, Phase, View};
 use raftyard_node::NodeId;
 use std::time::Instant;
 
@@ -23,13 +23,12 @@ pub(super) fn of_cluster(
     view: &View,
     now: Instant,
 ) -> ClusterStatus {
-    let (leads, not_upgraded) = (cluster_state.leads(), cluster_state.not_upgraded());
+    let leads = cluster_state.leads();
     let is_active = |id: Id| topology.nodes.get(&id).is_some_and(|node| node.state == NodeState::Active);
     let moving = leads.iter().flatten();
     let moving =
         moving.filter(|(report, lead)| !lead.is_on(&topology.placement[lead.group_index]) || !is_active(report.node));
-    // Nodes at feature level 1 do not create the topology group.
-    let topology_is_down = leads[topology.topology_group_index()].is_none() && not_upgraded.is_empty();
+    let topology_is_down = leads[topology.topology_group_index()].is_none();
     // Without the leader's report, it is unknown whether a group has finished moving.
     let unreported = view.groups.iter().zip(&leads).filter(|(group, lead)| group.leader.is_some() && lead.is_none());
     let (layout, moved_slots) = (topology.layout(), topology.layout().moved_slots(&cluster_state.boundary));
@@ -42,10 +41,8 @@ pub(super) fn of_cluster(
         next_id: topology.next_id(),
         without_leader: view.groups.iter().filter(|group| group.leader.is_none()).count()
             + usize::from(topology_is_down),
-        moving: moving.count() + if not_upgraded.is_empty() { unreported.count() } else { 0 },
-        not_upgraded,
-        without_script_meter: cluster_state.members_below_level(METER_LEVEL),
-        upgrade: Some(super::upgrade::status(cluster_state)),
+        moving: moving.count() + unreported.count(),
+        previous_release: Default::default(),
         generation: layout.current.generation(),
         resharding: layout.next.map(|next| Resharding {
             groups: next.groups(),
@@ -61,8 +58,6 @@ fn of_node(cluster_state: &ClusterState, view: &View, id: Id, record: &NodeRecor
         _ if cluster_state.is_superseded(id) => Some("being replaced".to_owned()),
         _ if starting => Some("starting, and still reading its logs".to_owned()),
         None => Some("no reply yet".to_owned()),
-        _ if compatibility::is_too_old(cluster_state, id) => Some(compatibility::TOO_OLD.to_owned()),
-        Some(Err(Failure::Older)) => None,
         Some(Err(failure)) => Some(failure.to_string()),
         Some(Ok(Report { phase: Phase::Waiting(reason), .. })) => Some(reason.clone()),
         Some(Ok(_)) if report.is_none() => Some("its address is in use by another node".to_owned()),
@@ -88,8 +83,10 @@ fn of_node(cluster_state: &ClusterState, view: &View, id: Id, record: &NodeRecor
         trouble,
         beacon_trouble: report.and_then(|report| report.beacon_trouble.clone()),
         version: view.nodes.get(&NodeId(id)).map(|node| node.version.clone()).unwrap_or_default(),
-        // The `recover` command, including that of earlier versions, removes every node that has no epoch.
-        epoch: report.map(Report::epoch).or(cluster_state.is_inbound_only(id, now).then(|| cluster_state.own.epoch())),
+        // The `recover` command removes every node that has no epoch.
+        epoch: report
+            .map(Report::epoch)
+            .or(cluster_state.is_running_without_report(id, now).then(|| cluster_state.own.epoch())),
         groups: view.groups.iter().filter(|group| group.members.iter().any(|(node, _)| node.0 == id)).count(),
         leads: view.groups.iter().filter(|group| group.leader == Some(NodeId(id))).count(),
     }

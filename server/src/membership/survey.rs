@@ -19,8 +19,8 @@ pub(crate) const QUERIES_MAX: usize = 64;
 /// The timeout for a node's problems. Its monitor waits up to a second for the cores.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
-/// The problems of each member that sends reports, or `None` for a member whose release cannot list them.
-pub(crate) type Survey = BTreeMap<Id, Option<Vec<Problem>>>;
+/// The problems of each member that sends reports.
+pub(crate) type Survey = BTreeMap<Id, Vec<Problem>>;
 /// A request to this node's monitor.
 pub(crate) type ProblemQuery = oneshot::Sender<Vec<Problem>>;
 
@@ -51,16 +51,10 @@ impl Membership {
             asked.spawn(async move { (id, client.ask(&Request::Problems, ANSWER_MAX).await) });
         }
         let answers = [(own, self.own_problems().await)].into_iter().chain(asked.join_all().await);
-        answers.map(|(id, answer)| (id, problems_in(id, answer))).collect()
+        answers.map(|(id, answer)| (id, answer.unwrap_or_else(|failure| unreachable(id, &failure)))).collect()
     }
 }
 
-fn problems_in(id: Id, answer: Result<Vec<Problem>, Failure>) -> Option<Vec<Problem>> {
-    match answer {
-        Ok(problems) => Some(problems),
-        Err(Failure::Refused(why)) if why.starts_with(super::protocol::UNSUPPORTED) => None,
-        Err(failure) => {
-            Some(vec![Problem::new("peer_down", Some(id), format!("cannot query the node's problems: {failure}"))])
-        }
-    }
+fn unreachable(id: Id, failure: &Failure) -> Vec<Problem> {
+    vec![Problem::new("peer_down", Some(id), format!("cannot query the node's problems: {failure}"))]
 }

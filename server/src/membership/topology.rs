@@ -13,15 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A node's id.
 pub(crate) type Id = u64;
 
-/// The feature level of this version. Level 1 supports neither the topology nor the commands that were introduced with
-/// it. Level 2 runs scripts without a meter. Level 3 cannot rename or copy keys, and cannot restrict a script to
-/// deleting. Level 4 cannot change the number of groups. Level 5 moves a slot only in one piece.
-pub(crate) const LEVEL: u32 = 6;
-pub(crate) const INCREMENTAL_LEVEL: u32 = 6;
-pub(super) const RESHARD_LEVEL: u32 = 5;
-pub(crate) const EXTENDED_LEVEL: u32 = 4;
-pub(crate) const METER_LEVEL: u32 = 3;
-pub(super) const TOPOLOGY_LEVEL: u32 = 2;
+/// The feature level of this release. It identifies the set of entries that a node can apply.
+pub(super) const LEVEL: u32 = 6;
 /// Maximum number of nodes in a cluster. There is a limit because every node polls every other node.
 pub(super) const NODES_MAX: usize = 256;
 const REPLICAS_DEFAULT: usize = 3;
@@ -30,8 +23,7 @@ const REPLICAS_DEFAULT: usize = 3;
 pub(crate) struct Topology {
     /// Random, and the same for all epochs from 1 on.
     pub(super) uid: u64,
-    /// Increases by one with each change. Epoch 0 is derived from the peer list of a cluster that was bootstrapped at
-    /// feature level 1.
+    /// Increases by one with each change. Epoch 0 is [derived](super::migrate) from the peer list of an old cluster.
     pub(super) epoch: u64,
     /// Whether the cluster started with epoch 0.
     pub(super) upgraded: bool,
@@ -41,8 +33,7 @@ pub(crate) struct Topology {
     pub(super) removed: BTreeSet<Id>,
     /// The nodes of each group of the [layout](Topology::layout), its preferred leader first.
     pub(super) placement: Vec<Vec<Id>>,
-    /// The placement with which the initial members create the groups. The first resharding clears it. Earlier releases
-    /// require the field, so they then reject the topology instead of misreading its placement.
+    /// The placement with which the initial members create the groups. The first resharding clears it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) initial: Vec<Vec<Id>>,
     /// The layout from the first resharding on.
@@ -51,7 +42,7 @@ pub(crate) struct Topology {
     /// The placement with which the nodes create the next groups of a resharding. No slot moves until this is empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) creating: Vec<Vec<Id>>,
-    /// The level whose features the cluster uses. See [`upgrade`](super::upgrade). Earlier releases omit this field.
+    /// The level that a node needs in order to apply the logs. An [old topology](super::migrate) may have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) feature_level: Option<u32>,
 }
@@ -108,7 +99,6 @@ impl Topology {
         let replicas = replicas.unwrap_or(nodes.len().clamp(REPLICAS_DEFAULT, Configuration::MEMBERS_MAX));
         let placement = placement::initial(&nodes, slots, replicas);
         let (initial, removed, resharded, creating) = (placement.clone(), BTreeSet::new(), None, Vec::new());
-        let feature_level = nodes.values().map(|node| node.level).min().filter(|level| *level >= TOPOLOGY_LEVEL);
         Topology {
             uid,
             epoch: 1,
@@ -120,14 +110,8 @@ impl Topology {
             initial,
             resharded,
             creating,
-            feature_level,
+            feature_level: Some(LEVEL),
         }
-    }
-
-    /// The topology of a cluster that was bootstrapped at feature level 1, in which every node hosts every group.
-    pub(super) fn implied(nodes: &BTreeSet<Id>, slots: Slots) -> Topology {
-        let nodes = nodes.iter().map(|id| (*id, NodeRecord::default())).collect();
-        Topology { epoch: 0, upgraded: true, ..Topology::bootstrap(0, nodes, slots, None) }
     }
 
     pub(super) fn layout(&self) -> Layout {

@@ -1,7 +1,7 @@
 //! What a node knows of its cluster at one moment.
 
 use super::cluster_state::ClusterState;
-use super::protocol::{Failure, Lead, Report};
+use super::protocol::{Lead, Report};
 use super::topology::{Id, replicas_expected};
 use crate::address::Ports;
 use crate::layout::Layout;
@@ -62,14 +62,13 @@ impl View {
         let node = |(id, ports): (&Id, &Ports)| {
             let (record, identity) =
                 (topology.nodes.get(id)?, cluster_state.report(*id).map(|report| &report.identity));
-            let older = if let Some(Err(Failure::Older)) = cluster_state.answer(*id) { "older" } else { "" };
             let view = NodeView {
                 ports: ports.clone(),
                 cores: identity.map_or(record.cores, |identity| identity.cores).max(1),
                 core_port: identity.and_then(|identity| identity.core_port),
                 up: cluster_state.is_up(*id),
                 starting: cluster_state.is_starting(*id, now),
-                version: identity.map_or(older, |identity| &identity.version).to_owned(),
+                version: identity.map(|identity| identity.version.clone()).unwrap_or_default(),
                 zone: record.zone.clone(),
                 memory: cluster_state.report(*id).and_then(|report| report.memory.clone()),
             };

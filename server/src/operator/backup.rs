@@ -113,5 +113,5 @@ fn each_group(
         progress.draw(Instant::now(), sums.len() as u64, format!("{} of {groups}", sums.len()));
     }
     progress.clear();
-    download.finish().map(|()| sums)
+    Ok(sums)
 }

@@ -101,7 +101,7 @@ enum Action {
         #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(SLOTS)))]
         groups: u16,
     },
-    /// Enable the features of this version once all nodes run it. Afterwards, no node can be downgraded.
+    /// Enable all features in a cluster of release 0.1.5. Later releases enable them automatically.
     #[command(alias = "finalize")]
     Finalise,
     /// Recover from a lost majority by removing the nodes that are down. This can lose acknowledged writes, so the
@@ -127,7 +127,7 @@ pub(super) fn run(args: &ClusterArgs) -> Result<(), OperatorError> {
     let change = match args.action {
         Action::Status { json } => return status::show(&health::check(target, before, &args.health)?, json),
         Action::Verify => return verify::run(target, &before),
-        Action::Finalise => return upgrade::finalise(target, &before, args.dry_run, timeout),
+        Action::Finalise => return upgrade::finalise(target, args.dry_run),
         Action::Add { ref address } => Change::Add { address: address.to_string() },
         Action::Remove { node, replicas, cancel: false } => Change::Remove { node, replicas },
         Action::Remove { node, replicas, cancel: true } => Change::CancelRemoval { node, replicas },
@@ -147,15 +147,12 @@ pub(super) fn run(args: &ClusterArgs) -> Result<(), OperatorError> {
             };
         }
     };
-    if matches!(args.action, Action::Reshard { .. }) {
-        print(&upgrade::resharding_warning(&before))?;
-    }
     if args.dry_run {
         let preview = target.ask(&Request::Preview(change))?;
         print(&preview::text(&preview))?;
         return memory::check_preview(&preview, args.force);
     }
-    let epoch = memory::change(target, &before, change, args.force)?;
+    let epoch = memory::change(target, change, args.force)?;
     let after = watch(target, epoch, timeout)?;
     match args.action {
         Action::Reshard { groups } if groups != after.groups => Err(OperatorError::Refused(format!(

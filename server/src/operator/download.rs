@@ -5,7 +5,7 @@ use super::target::Target;
 use crate::archive::{self, state_file};
 use crate::layout::Layout;
 use crate::machine::regroup::{self, Assembler, GroupCopy};
-use crate::membership::protocol::{Exported, RESHARDING_PREVENTS_BACKUP, Report, Request};
+use crate::membership::protocol::{Exported, Report, Request};
 use crate::slots::Slots;
 use raftyard_node::GroupId;
 use std::io;
@@ -25,27 +25,18 @@ pub(super) struct Download<'a> {
     /// The last known layout.
     layout: Layout,
     assembler: Assembler,
-    /// Whether a node of an earlier release has exported a group. Such a node knows a group only by its index.
-    has_used_index: bool,
 }
 
 impl Download<'_> {
     pub(super) fn new(target: &mut Target) -> Result<Download<'_>, OperatorError> {
         let layout = layout_of(target)?;
-        Ok(Download { target, slots: layout.current, layout, assembler: Assembler::default(), has_used_index: false })
+        Ok(Download { target, slots: layout.current, layout, assembler: Assembler::default() })
     }
 
     /// Returns a group's file, with all writes that were acknowledged before the download started.
     pub(super) fn file(&mut self, group_index: usize) -> Result<Vec<u8>, OperatorError> {
         let (group, slots) = (self.slots.group(group_index), self.slots.half_open_range(group_index));
-        let file = match fetch(self.target, &Request::ExportGroup { group }) {
-            Err(error) if error.is_unsupported() => {
-                self.has_used_index = true;
-                fetch(self.target, &Request::Export { group_index })?
-            }
-            file => file?,
-        };
-        if let Some(file) = file {
+        if let Some(file) = fetch(self.target, &Request::ExportGroup { group })? {
             let snapshot = state_file::decode(&file)?;
             if regroup::is_whole(&snapshot) {
                 return Ok(file);
@@ -66,14 +57,6 @@ impl Download<'_> {
             slots.start,
             slots.end - 1
         )))
-    }
-
-    /// Fails if the indexes of the groups may have changed while they were in use.
-    pub(super) fn finish(self) -> Result<(), OperatorError> {
-        if self.has_used_index && layout_of(self.target)?.current != self.slots {
-            return Err(OperatorError::Refused(RESHARDING_PREVENTS_BACKUP.to_owned()));
-        }
-        Ok(())
     }
 
     /// Returns `None` if the attempt must be repeated, because slots have moved or the layout has changed.

@@ -1,7 +1,7 @@
 //! Decides whether a cluster is healthy, from its status and from the problems that its nodes report.
 
+use super::OperatorError;
 use super::target::Target;
-use super::{OperatorError, upgrade};
 use crate::membership::protocol::{ClusterStatus, Request, Resharding};
 use crate::membership::survey::Survey;
 use crate::membership::topology::Id;
@@ -40,7 +40,7 @@ pub(super) struct Health {
     pub(super) status: ClusterStatus,
     /// Worst first.
     pub(super) problems: Vec<Finding>,
-    /// The running nodes whose release cannot list its problems.
+    /// The running nodes that the survey has missed.
     pub(super) unchecked: Vec<Id>,
 }
 
@@ -56,16 +56,7 @@ pub(super) struct Finding {
 /// Checks a cluster for `raftyard cluster status`.
 pub(super) fn check(target: &mut Target, status: ClusterStatus, args: &HealthArgs) -> Result<Health, OperatorError> {
     let may_end = |found: &Finding| found.is_one_of(&BRIEF) && !found.reported_by.is_empty();
-    let mut health = wait(target, status, args, STATUS_WAIT_MAX, may_end)?;
-    if let Some(problem) = upgrade::blocked_resharding(target, &health.status) {
-        health.problems.push(Finding {
-            ignored: args.ignore.contains(&problem.kind),
-            problem,
-            reported_by: Vec::new(),
-        });
-        health.problems.sort_by_key(|found| found.problem.rank());
-    }
-    Ok(health)
+    wait(target, status, args, STATUS_WAIT_MAX, may_end)
 }
 
 /// Fails if a request for this number of groups would start a resharding on an unhealthy cluster. Waiting for a
@@ -94,7 +85,7 @@ fn wait(
 ) -> Result<Health, OperatorError> {
     let started_at = Instant::now();
     loop {
-        let survey = survey(target, &status)?;
+        let survey = target.ask(&Request::Survey)?;
         let health = Health::new(status, survey, &args.ignore);
         if health.counted().next().is_none() || !health.counted().all(&may_end) || started_at.elapsed() >= time_max {
             return Ok(health);
@@ -104,27 +95,15 @@ fn wait(
     }
 }
 
-/// If the target runs an earlier release, any upgraded node collects the problems instead.
-fn survey(target: &mut Target, status: &ClusterStatus) -> Result<Survey, OperatorError> {
-    match target.ask(&Request::Survey) {
-        Err(error) if error.is_unsupported() => {
-            let reporting = status.nodes.iter().filter(|node| node.trouble.is_none());
-            let mut addresses = reporting.filter_map(|node| node.address.as_ref());
-            Ok(addresses.find_map(|ports| target.ask_node(&ports.clients, &Request::Survey).ok()).unwrap_or_default())
-        }
-        result => result,
-    }
-}
-
 impl Health {
     fn new(status: ClusterStatus, survey: Survey, ignore: &[String]) -> Health {
         let running = status.nodes.iter().filter(|node| node.trouble.is_none()).map(|node| node.id);
-        let unchecked = running.filter(|id| !matches!(survey.get(id), Some(Some(_)))).collect();
+        let unchecked = running.filter(|id| !survey.contains_key(id)).collect();
         let finding =
             |problem: Problem, reported_by| Finding { ignored: ignore.contains(&problem.kind), problem, reported_by };
         let mut problems = Vec::from_iter(of_status(&status).into_iter().map(|problem| finding(problem, Vec::new())));
         for (id, reported) in survey {
-            for problem in reported.into_iter().flatten() {
+            for problem in reported {
                 match problems.iter_mut().find(|found| found.problem == problem) {
                     Some(found) => found.reported_by.push(id),
                     None => problems.push(finding(problem, vec![id])),
@@ -218,14 +197,14 @@ mod tests {
             |id| json!({ "id": id, "zone": "", "state": "active", "up": true, "version": "", "groups": 1, "leads": 0 });
         let nodes = [1, 2, 3].map(node);
         let status = json!({ "epoch": 1, "groups": 1, "replicas": 3, "nodes": nodes, "removed": [], "next_id": 4,
-            "without_leader": 0, "moving": 0, "not_upgraded": [] });
+            "without_leader": 0, "moving": 0 });
         serde_json::from_value(status).expect("a status")
     }
 
     #[test]
     fn ignoring_is_recommended_only_if_the_resharding_could_then_run() {
         let rejection = |status| {
-            let survey = Survey::from([(1, Some(vec![Problem::new("disk_slow", None, String::new())]))]);
+            let survey = Survey::from([(1, vec![Problem::new("disk_slow", None, String::new())])]);
             Health::new(status, survey, &[]).resharding_rejection().expect("a problem")
         };
         assert!(rejection(three_healthy_nodes()).ends_with("--ignore disk_slow"));
@@ -237,16 +216,10 @@ mod tests {
     }
 
     #[test]
-    fn the_reply_of_an_older_node_is_not_attributed_to_the_target() {
-        let line = upgrade::describe(&three_healthy_nodes());
-        assert!(line.contains("ask an upgraded node") && !line.contains("target"), "{line}");
-    }
-
-    #[test]
     fn every_kind_of_problem_makes_the_cluster_unhealthy_unless_it_is_ignored() {
         let later = Problem { kind: "of_a_later_release".into(), runbook: "later.md".into(), ..Problem::default() };
         for problem in RUNBOOKS.iter().map(|(kind, _)| Problem::new(kind, None, String::new())).chain([later]) {
-            let survey = Survey::from([(1, None), (2, Some(vec![problem.clone()])), (3, Some(vec![problem.clone()]))]);
+            let survey = Survey::from([(2, vec![problem.clone()]), (3, vec![problem.clone()])]);
             let health = Health::new(three_healthy_nodes(), survey.clone(), &[]);
             assert_eq!(health.summary(), Some(format!("nodes report {}", problem.kind)));
             let line = list(&health.problems);

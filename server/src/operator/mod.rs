@@ -14,7 +14,7 @@ mod target;
 mod upgrade;
 mod verify;
 
-use super::membership::protocol::{Failure, UNSUPPORTED};
+use super::membership::protocol::Failure;
 use super::tls::TlsError;
 use raftyard_beacon::Address;
 use raftyard_terminal::exit::CommandError;
@@ -84,11 +84,6 @@ impl OperatorError {
             OperatorError::Corrupt(_) | OperatorError::Diverged(_) => 4,
             _ => 1,
         }
-    }
-
-    /// Whether the node runs a release that does not know the request.
-    fn is_unsupported(&self) -> bool {
-        matches!(self, OperatorError::Refused(why) if why.starts_with(UNSUPPORTED))
     }
 
     fn at(address: &Address, failure: &Failure) -> OperatorError {

@@ -13,7 +13,7 @@ pub(super) fn text(preview: &Preview) -> String {
     let mut table = Table::new(["node", "address", "state", "groups", "leads", "memory", "peak", "maxmemory"]);
     for node in &preview.nodes {
         let address = node.address.as_ref().map_or("-".to_owned(), |ports| ports.clients.to_string());
-        let predicted = preview.memory.as_ref().and_then(|forecast| forecast.nodes.get(&node.id));
+        let predicted = preview.memory.nodes.get(&node.id);
         let [usage, peak, limit] = predicted.map_or(["-"; 3].map(str::to_owned), memory);
         table.row([
             node.id.to_string(),

@@ -4,7 +4,6 @@ use super::OperatorError;
 use super::health::Health;
 use crate::membership::protocol::{ClusterStatus, NodeStatus};
 use crate::membership::topology::NodeState;
-use crate::text::list;
 use raftyard_terminal::stdout::print;
 use raftyard_terminal::table::Table;
 
@@ -15,11 +14,6 @@ pub(super) fn show(health: &Health, json: bool) -> Result<(), OperatorError> {
 
 fn report(health: &Health) -> String {
     let mut text = table(&health.status);
-    if !health.unchecked.is_empty() {
-        let older = list(&health.unchecked);
-        text +=
-            &format!("these nodes cannot list their problems here, so check them with `raftyard status`: {older}\n");
-    }
     text.extend(health.problems.iter().map(|found| format!("! {found}\n")));
     text
 }
@@ -42,23 +36,10 @@ pub(super) fn table(status: &ClusterStatus) -> String {
     }
     let ClusterStatus { groups, replicas, epoch, next_id, .. } = status;
     let mut text = format!("{table}\ngroups {groups}, replicas {replicas}, epoch {epoch}, next id {next_id}\n");
-    text += &super::upgrade::describe(status);
     if status.nodes.len() < *replicas {
         text += &format!(
             "each group has only {} of its {replicas} replicas until more nodes are added\n",
             status.nodes.len()
-        );
-    }
-    if !status.not_upgraded.is_empty() {
-        let older = list(&status.not_upgraded);
-        text += &format!(
-            "membership changes, backups and the Redis commands that newer versions added are unavailable until these \
-             nodes are upgraded: {older}\n"
-        );
-    } else if !status.without_script_meter.is_empty() {
-        let older = list(&status.without_script_meter);
-        text += &format!(
-            "this version's stricter script limits are not enforced until these nodes are upgraded: {older}\n"
         );
     }
     for node in &status.nodes {

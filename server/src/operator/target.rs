@@ -4,6 +4,7 @@ use super::OperatorError;
 use crate::address::client_address;
 use crate::credentials::{Credentials, Password, Passwords};
 use crate::membership::client::{Access, Client, Trust};
+use crate::membership::previous_release;
 use crate::membership::protocol::{ClusterStatus, Failure, NodeStatus, Request};
 use crate::tls;
 use futures_lite::future::or;
@@ -80,6 +81,10 @@ impl Target {
 
     pub(super) fn status(&mut self) -> Result<ClusterStatus, OperatorError> {
         let status: ClusterStatus = self.ask(&Request::Status)?;
+        if previous_release::is_older_cluster(&status) {
+            return Err(OperatorError::at(&self.client.address, &Failure::Older));
+        }
+
         let up = status.nodes.iter().filter(|node| node.up);
         self.others = up.filter_map(|node| Some(node.address.clone()?.clients)).collect();
         self.nodes = Some(status.nodes.clone());
@@ -144,7 +149,7 @@ impl Target {
     fn ask_once<T: DeserializeOwned>(&mut self, request: &Request) -> Result<T, Failure> {
         if !matches!(
             request,
-            Request::Export { .. }
+            Request::ExportGroup { .. }
                 | Request::Verify { .. }
                 | Request::Change(_)
                 | Request::ForcedChange(_)

@@ -226,16 +226,6 @@ fn large_replies_are_discarded_while_many_clients_do_not_read() {
 }
 
 #[test]
-fn a_node_reports_that_its_logs_need_the_release_that_added_rename() {
-    let node = start("0");
-    let needs =
-        |level: u32| node.request("RAFTYARD '{\"report\":{}}'\r\n").contains(&format!("\"log_level\":{level},"));
-    assert!(needs(0));
-    assert_eq!(node.request("RENAME k {k}2\r\n"), "+OK\r\n");
-    assert!(needs(4));
-}
-
-#[test]
 fn the_log_index_keeps_to_its_limit_although_the_retention_is_raised() {
     let node = SingleNode::start_with_settings(
         "groups = 16\ncores = 1\nretain_bytes = 1000000000\nwal_index_bytes_max = 32768",

@@ -185,7 +185,7 @@ fn an_operator_command_that_reconnects_sends_no_password() {
     let address = free_address();
     let node = serde_json::json!({
         "id": 1, "address": format!("{address}@1"), "zone": "", "state": "active", "up": true,
-        "version": "0.1.0", "epoch": 1, "groups": 1, "leads": 1,
+        "version": "0.1.5", "epoch": 1, "groups": 1, "leads": 1,
     });
     let status = serde_json::json!({
         "epoch": 1, "groups": 1, "replicas": 1, "nodes": [node], "removed": [], "next_id": 2,
@@ -334,4 +334,24 @@ fn tls_beacon_rejects_callers_without_a_certificate() {
     let (cluster, beacon) = start_with_beacons(true);
     assert!(!succeeds(&cluster, &format!("beacon status --url {beacon}")));
     assert!(!cluster.log(0).contains("has no authentication"));
+}
+
+#[test]
+fn a_peer_of_an_older_release_is_rejected_with_the_steps_to_upgrade() {
+    let mut cluster = Cluster::new();
+    let listener = TcpListener::bind(cluster.addresses[2]).expect("a free port");
+    (0..2).for_each(|index| cluster.start_node(index));
+
+    wait_until("the second node listens", || TcpStream::connect(cluster.addresses[1]).is_ok());
+    let socket = TcpStream::connect(cluster.addresses[1]).expect("the node is running");
+    let reply = exchange(socket, b"RAFTYARD '{\"report\":{}}'\r\n");
+    let report = reply.lines().nth(1).expect("a report").replace(env!("CARGO_PKG_VERSION"), "0.1.4");
+
+    wait_until("the first node names the remedy", || {
+        let mut socket = accept(&listener);
+        serve_commands(&socket, |_| WRONGPASS.to_owned());
+        drop(write!(socket, "${}\r\n{report}\r\n", report.len()));
+
+        cluster.log(0).contains("before 0.1.5: upgrade all nodes to 0.1.5 first")
+    });
 }

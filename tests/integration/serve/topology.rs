@@ -7,7 +7,6 @@ mod resharding;
 mod resharding_operations;
 mod runbooks;
 mod scans;
-mod upgrades;
 
 use crate::program::PROGRAM;
 use crate::serve::harness::{Cluster, exchange, send_to};

@@ -126,14 +126,9 @@ impl Admission {
         (fits && self.fits_startup_limit(account, &estimate)).then_some(reservation)
     }
 
-    /// Waits until a command can be admitted. If memory is full and `may_restrict` is set, the command's scripts are
+    /// Waits until a command can be admitted. If memory is full, the command's scripts are
     /// restricted to reading and deleting instead of being rejected.
-    pub(super) async fn admit(
-        &self,
-        group: &Group,
-        draft: &mut Draft,
-        may_restrict: bool,
-    ) -> Result<Reservation, ErrorText> {
+    pub(super) async fn admit(&self, group: &Group, draft: &mut Draft) -> Result<Reservation, ErrorText> {
         let (account, mut estimate) = (&*group.account, ResourceEstimate::of(draft));
         let reserve = async {
             let copy_permit = measure_copies(group, draft.slot, &mut estimate).await?;
@@ -151,7 +146,7 @@ impl Admission {
         };
         let mut reservation = or(reserve, timeout).await?;
         let restricts = estimate.script_bytes > 0 && self.is_full(account);
-        if !self.has_capacity(account, &estimate) || (restricts && !may_restrict) {
+        if !self.has_capacity(account, &estimate) {
             return Err(self.reject(draft));
         }
         if restricts {

@@ -8,7 +8,7 @@ mod simulation;
 use super::store::{Group, Store};
 use crate::machine::clock::{Clock, Role};
 use crate::machine::command::Draft;
-use crate::machine::ownership::{Chunk, Export, Receipt};
+use crate::machine::ownership::{Chunk, Export, Receipt, freeze};
 use crate::machine::piece::DELETION_WORK_MAX;
 use crate::membership::random;
 use crate::reply::Reply;
@@ -31,8 +31,6 @@ const INTERVAL: Duration = Duration::from_millis(20);
 const REPAIR_INTERVAL: Duration = Duration::from_millis(500);
 /// How long attempts must fail before the reason is logged, and the interval between such messages.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
-/// How often a slot is measured while it waits for the finalisation of an upgrade.
-const FINALISATION_INTERVAL: Duration = Duration::from_secs(1);
 /// About 3,000 small keys, which take a core a few milliseconds.
 const PIECE_BYTES: u64 = 512 << 10;
 const CHUNK_BYTES_MAX: usize = 256 << 10;
@@ -84,9 +82,6 @@ async fn send(store: &Store) {
             } else {
                 tracing::debug!(target: LOG_TARGET, "retrying to move slots: {reason}");
             }
-            if reason == sender::NEEDS_FINALISATION {
-                sleep(FINALISATION_INTERVAL).await;
-            }
         }
         sleep(INTERVAL).await;
     }
@@ -120,10 +115,6 @@ async fn import(store: &Store, target: GroupId, chunk: Chunk) -> Result<Receipt,
     Ok(receipt)
 }
 
-fn limits(is_incremental: bool, chunk_bytes_max: usize) -> Limits {
-    Limits { is_incremental, piece_bytes: PIECE_BYTES, chunk_bytes_max, deletion_work_max: DELETION_WORK_MAX }
-}
-
 /// Brings groups that a forced recovery has rolled back in line with the boundary.
 async fn repair(store: &Store) {
     loop {
@@ -132,7 +123,7 @@ async fn repair(store: &Store) {
         for (indexes, slots) in store.layout.generations() {
             let served = if slots == store.layout.current { moved..SLOTS } else { 0..moved };
             for group in store.groups[indexes].iter().filter(|group| group.role().leads()) {
-                let command = repair_command(&group.clock.lock(), &served, Leader { store, group }.limits());
+                let command = repair_command(&group.clock.lock(), &served);
                 if let Some(command) = command {
                     drop(Leader { store, group }.propose(command).await);
                 }
@@ -143,13 +134,13 @@ async fn repair(store: &Store) {
 
 /// Returns the next command that a group needs, if its generation should serve the slots `served`. On a replica that is
 /// only lagging, the command has no effect, because it is applied after the real import or freeze.
-fn repair_command(Clock { awaited, retained, .. }: &Clock, served: &Range<u16>, limits: Limits) -> Option<Draft> {
+fn repair_command(Clock { awaited, retained, .. }: &Clock, served: &Range<u16>) -> Option<Draft> {
     let lost = awaited.start..awaited.end.min(served.end);
     if !lost.is_empty() {
         return Export::empty(lost).chunks(random(), CHUNK_BYTES_MAX).next().map(|chunk| chunk.command());
     }
     let moved = retained.start..retained.end.min(served.start);
-    (!moved.is_empty()).then(|| limits.freeze(moved.end..moved.end, random()))
+    (!moved.is_empty()).then(|| freeze(moved.end..moved.end, random(), DELETION_WORK_MAX))
 }
 
 /// A group that this node should lead.
@@ -168,7 +159,7 @@ impl Leader<'_> {
     async fn stamp(&self, draft: Draft) -> Result<Bytes, String> {
         let not_leader =
             || format!("node {} does not lead group {}", self.store.membership.own(), self.group.handle.id());
-        self.group.take_over(draft.slot, true).await.map_err(|_| not_leader())?;
+        self.group.take_over(draft.slot).await.map_err(|_| not_leader())?;
         let clock = self.group.clock.lock();
         (clock.role == Role::Leader).then(|| draft.stamp(clock.now(), clock.lag())).ok_or_else(not_leader)
     }
@@ -193,7 +184,11 @@ fn checked(answer: Bytes) -> Result<Reply, String> {
 
 impl Source for Leader<'_> {
     fn limits(&self) -> Limits {
-        limits(self.store.is_incremental(), self.store.transport.chunk_bytes_max)
+        Limits {
+            piece_bytes: PIECE_BYTES,
+            chunk_bytes_max: self.store.transport.chunk_bytes_max,
+            deletion_work_max: DELETION_WORK_MAX,
+        }
     }
 
     fn new_attempt(&self) -> u64 {
@@ -249,13 +244,11 @@ mod tests {
     #[test]
     fn a_recreated_group_is_repaired_to_serve_only_its_side_of_the_boundary() {
         let cases = [(0, 100..SLOTS), (1, 100..SLOTS), (1, 0..100), (1, 0..0), (0, 0..SLOTS)];
-        for ((generation, served), is_incremental) in
-            cases.into_iter().flat_map(|case| [(case.clone(), false), (case, true)])
-        {
+        for (generation, served) in cases {
             let group = Slots::new(1).with_generation(generation).group(0);
-            let clock = Clocks::new(NodeId(1), Arc::default(), Arc::default()).of(group);
+            let clock = Clocks::new(NodeId(1), Arc::default()).of(group);
             let mut machine = Machine::of_group(group, Some(clock.clone()), None);
-            let next_command = || repair_command(&clock.lock(), &served, limits(is_incremental, CHUNK_BYTES_MAX));
+            let next_command = || repair_command(&clock.lock(), &served);
             let commands = std::iter::from_fn(next_command).map(|command| machine.change(&command.stamp(1, 0), 0));
             assert!(commands.take(3).count() < 3, "the repair does not end");
             for slot in [0, 99, 100, SLOTS - 1] {

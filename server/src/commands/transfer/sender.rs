@@ -3,8 +3,8 @@
 
 use crate::layout::Boundary;
 use crate::machine::command::Draft;
-use crate::machine::ownership::{Chunk, Export, Receipt, fitting, freeze, give};
-use crate::membership::upgrade::WHOLE_SLOT_BYTES_MAX;
+use crate::machine::ownership::{Chunk, Export, Receipt, fitting, freeze};
+use crate::machine::piece::Cursor;
 use crate::reply::Reply;
 use crate::slots::Slots;
 use raftyard_node::GroupId;
@@ -12,26 +12,15 @@ use std::ops::Range;
 
 /// Maximum number of slots in one step.
 const STEP_SLOTS_MAX: u16 = 256;
-pub(super) const NEEDS_FINALISATION: &str =
-    "a slot of more than 32 MiB moves only after the upgrade is finalised: run `raftyard cluster finalise`";
 
 /// How much work one command or query may cause.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limits {
-    /// Whether the cluster has enabled pieces.
-    pub(super) is_incremental: bool,
     /// The intended size of a piece. A step has as many slots as fit into one piece, or else one slot. Requests for the
     /// slots of a step wait until the step is complete.
     pub(super) piece_bytes: u64,
     pub(super) chunk_bytes_max: usize,
     pub(super) deletion_work_max: u64,
-}
-
-impl Limits {
-    /// The command that freezes `slots`, and deletes keys of the slots below them.
-    pub(super) fn freeze(self, slots: Range<u16>, id: u64) -> Draft {
-        if self.is_incremental { freeze(slots, id, self.deletion_work_max) } else { give(slots) }
-    }
 }
 
 /// An old group, as its leader sees it. A request that fails may still take effect later.
@@ -40,6 +29,16 @@ pub(super) trait Source {
 
     /// Returns a number that no node has returned before.
     fn new_attempt(&self) -> u64;
+
+    /// The command that freezes `slots`, and deletes keys of the slots below them.
+    fn freeze(&self, slots: Range<u16>, limits: Limits) -> Draft {
+        freeze(slots, self.new_attempt(), limits.deletion_work_max)
+    }
+
+    /// The query for the next piece of the frozen slots.
+    fn export(&self, from: Option<Cursor>, limits: Limits) -> Draft {
+        Export::piece_query(from, limits.piece_bytes)
+    }
 
     async fn propose(&self, draft: Draft) -> Result<Reply, String>;
 
@@ -63,7 +62,7 @@ pub(super) async fn move_slots(
         let (start, limits) = (boundary.of(next).min(slots.end), source.limits());
         // The empty step at the end deletes the keys of the last slots.
         let end = if start < slots.end { end_of_step(source, start..slots.end, next, limits).await? } else { start };
-        if source.propose(limits.freeze(start..end, source.new_attempt())).await? == Reply::Missing {
+        if source.propose(source.freeze(start..end, limits)).await? == Reply::Missing {
             boundary.count_piece();
         } else if start == slots.end {
             return Ok(());
@@ -78,19 +77,12 @@ async fn end_of_step(source: &impl Source, slots: Range<u16>, next: Slots, limit
     // The old group should keep serving slots that cannot move yet.
     source.check_leader(next.group(target_index))?;
     let end_max = (start + STEP_SLOTS_MAX).min(slots.end).min(next.half_open_range(target_index).end);
-    let end = end_of_fitting(source, start..end_max, limits.piece_bytes).await?;
-    if end > start {
-        Ok(end)
-    } else if limits.is_incremental || end_of_fitting(source, start..start + 1, WHOLE_SLOT_BYTES_MAX).await? > start {
-        Ok(start + 1)
-    } else {
-        Err(NEEDS_FINALISATION.to_owned())
-    }
-}
+    let Reply::Integer(end) = source.read(fitting(start..end_max, limits.piece_bytes)).await? else {
+        unreachable!("a slot is a number")
+    };
 
-async fn end_of_fitting(source: &impl Source, slots: Range<u16>, bytes_max: u64) -> Result<u16, String> {
-    let Reply::Integer(end) = source.read(fitting(slots, bytes_max)).await? else { unreachable!("a slot is a number") };
-    Ok(end as u16)
+    // A slot that is larger than a piece moves alone.
+    Ok((end as u16).max(start + 1))
 }
 
 /// Sends pieces until the new group serves the frozen slots. The receipt for the first piece shows how far an earlier
@@ -98,7 +90,7 @@ async fn end_of_fitting(source: &impl Source, slots: Range<u16>, bytes_max: u64)
 async fn send_frozen(source: &impl Source, next: Slots, boundary: &Boundary, limits: Limits) -> Result<(), String> {
     let mut from = None;
     loop {
-        let query = if limits.is_incremental { Export::piece_query(from, limits.piece_bytes) } else { Export::query() };
+        let query = source.export(from, limits);
         let Reply::Value(export) = source.read(query).await? else { unreachable!("an export is a value") };
         // Another leader may have frozen more slots, or may have moved some.
         let export = Export::decode(export);

@@ -3,7 +3,7 @@
 //! Any node may act as the leader of any old group, and may crash at any point. Requests and replies are lost, and requests
 //! are applied late or repeatedly. Replicas install snapshots. Clients send each command to both groups of its slot, and
 //! compare the result with that of a state machine that is never resharded. Pieces are so small that they divide slots and
-//! hashes. The seed decides whether none, some or all senders know that the upgrade is finalised.
+//! hashes. The seed decides whether none, some or all senders move whole slots, as a node of 0.1.5 may do.
 //!
 //! Set `RAFTYARD_RESHARDING_SEEDS` to run more seeds.
 
@@ -15,7 +15,8 @@ use crate::layout::{Boundary, Layout};
 use crate::machine::Machine;
 use crate::machine::command::{Draft, Operation, encode};
 use crate::machine::keys::Time;
-use crate::machine::ownership::{Chunk, Receipt};
+use crate::machine::ownership::{Chunk, Export, Receipt, freeze, give};
+use crate::machine::piece::Cursor;
 use crate::machine::tests::line;
 use crate::reply::Reply;
 use crate::reply::answer::{not_served_by, reply};
@@ -24,7 +25,8 @@ use bytes::Bytes;
 use futures_lite::future::{BoxedLocal, block_on, poll_once, yield_now};
 use raftyard_node::{GroupId, StateMachine};
 use raftyard_testkit::Rng;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -49,7 +51,7 @@ struct World {
     /// Requests that their senders have given up on, or that the network has duplicated.
     delayed: Vec<(usize, Bytes)>,
     boundaries: [Arc<Boundary>; NODES],
-    finalised_percent: u64,
+    pieces_percent: u64,
     backup: backup::Backup,
 }
 
@@ -57,6 +59,8 @@ struct World {
 struct Sender {
     world: Rc<RefCell<World>>,
     group_index: usize,
+    /// Whether the current step moves pieces instead of whole slots.
+    uses_pieces: Cell<bool>,
 }
 
 /// Half of the keys share two slots.
@@ -77,10 +81,10 @@ impl World {
             Group { leader, follower, unapplied: Vec::new(), now: 1 + rng.below(1 << 40) }
         };
         let groups = (0..layout.groups()).map(group).collect();
-        let finalised_percent = [100, 70, 100, 0][seed as usize % 4];
+        let pieces_percent = [100, 70, 100, 0][seed as usize % 4];
         World {
             rng,
-            finalised_percent,
+            pieces_percent,
             layout,
             groups,
             reference: Machine::new(),
@@ -225,10 +229,11 @@ impl Sender {
 
 impl Source for Sender {
     fn limits(&self) -> Limits {
-        let World { rng, finalised_percent, .. } = &mut *self.world.borrow_mut();
+        let World { rng, pieces_percent, .. } = &mut *self.world.borrow_mut();
+        self.uses_pieces.set(rng.chance(*pieces_percent));
+
         // Competing senders choose steps of different sizes.
         Limits {
-            is_incremental: rng.chance(*finalised_percent),
             piece_bytes: 1 + rng.below(40).pow(2),
             chunk_bytes_max: 100 + rng.index(400),
             deletion_work_max: 1 + rng.below(8),
@@ -237,6 +242,15 @@ impl Source for Sender {
 
     fn new_attempt(&self) -> u64 {
         self.world.borrow_mut().rng.next_u64()
+    }
+
+    fn freeze(&self, slots: Range<u16>, limits: Limits) -> Draft {
+        let id = self.new_attempt();
+        if self.uses_pieces.get() { freeze(slots, id, limits.deletion_work_max) } else { give(slots) }
+    }
+
+    fn export(&self, from: Option<Cursor>, limits: Limits) -> Draft {
+        if self.uses_pieces.get() { Export::piece_query(from, limits.piece_bytes) } else { Export::query() }
     }
 
     async fn propose(&self, draft: Draft) -> Result<Reply, String> {
@@ -262,8 +276,10 @@ impl Source for Sender {
 /// Moves the slots of one old group, from where a node believes that the boundary is.
 fn start_sender(world: &Rc<RefCell<World>>, node: usize, group_index: usize) -> BoxedLocal<Result<(), String>> {
     let (current, next) = (world.borrow().layout.current, world.borrow().next());
-    let (boundary, sender) =
-        (Arc::clone(&world.borrow().boundaries[node]), Sender { world: Rc::clone(world), group_index });
+    let (boundary, sender) = (
+        Arc::clone(&world.borrow().boundaries[node]),
+        Sender { world: Rc::clone(world), group_index, uses_pieces: Cell::new(true) },
+    );
     Box::pin(async move { move_slots(&sender, current.half_open_range(group_index), next, &boundary).await })
 }
 
@@ -288,8 +304,8 @@ fn run(seed: u64) {
     }
     let node = (0..NODES).find(|node| moved(*node) == SLOTS).expect("the loop has ended");
     // In the end, all nodes know of a finalisation.
-    if world.borrow().finalised_percent > 0 {
-        world.borrow_mut().finalised_percent = 100;
+    if world.borrow().pieces_percent > 0 {
+        world.borrow_mut().pieces_percent = 100;
     }
     for group_index in 0..usize::from(current.groups()) {
         while block_on(start_sender(&world, node, group_index)).is_err() {}

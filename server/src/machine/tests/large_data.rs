@@ -25,7 +25,7 @@ impl Drop for Probe {
 
 /// A state machine with many fields in the hash `k`, or with many keys in its slot.
 fn large(is_hash: bool, entries: usize) -> (Machine, Receiver<ThreadId>) {
-    let clock = Clocks::new(NodeId(1), Arc::default(), Arc::default()).of(GroupId(1));
+    let clock = Clocks::new(NodeId(1), Arc::default()).of(GroupId(1));
     let (mut machine, mut fields) = (Machine { clock: Some(clock), ..Machine::new() }, Fields::default());
     let (sender, freed_by) = channel();
     let value = Bytes::from_owner(Probe(sender));

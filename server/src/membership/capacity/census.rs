@@ -102,11 +102,6 @@ impl Census {
         self.slot_bytes.range(slots.start.min(slots.end)..slots.end).map(|(_, bytes)| bytes).sum()
     }
 
-    /// The largest slot and its size.
-    pub(in crate::membership) fn largest_slot(&self) -> (u16, u64) {
-        self.slot_bytes.iter().map(|(slot, bytes)| (*slot, *bytes)).max_by_key(|(_, bytes)| *bytes).unwrap_or_default()
-    }
-
     /// The nodes that have a replica of a group, or are receiving one.
     pub(super) fn holders(&self, group: GroupId) -> &[Id] {
         self.holders.get(&group).map_or(&[], Vec::as_slice)

@@ -1,6 +1,7 @@
 //! Predicts each node's memory during and after a change, if clients add no data meanwhile.
 
-use super::{Census, FORCE_HINT};
+use super::Census;
+use crate::membership::previous_release::FORCE_HINT;
 use crate::membership::topology::{Id, NodeState, Topology};
 use crate::memory::UNLIMITED;
 use crate::slots::{SLOTS, Slots};

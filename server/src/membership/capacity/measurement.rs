@@ -1,4 +1,4 @@
-//! Asks the nodes for the sizes of their groups and slots. Nodes of earlier releases reject the request.
+//! Asks the nodes for the sizes of their groups and slots.
 
 use super::Census;
 use crate::machine::slot_sizes;

@@ -19,9 +19,6 @@ use super::protocol::Change;
 use super::topology::Topology;
 use super::{placement, resharding};
 
-/// The end of a rejection. `raftyard cluster --force` recognizes the rejection by it, so it must not change.
-pub(crate) const FORCE_HINT: &str = "; --force makes the change anyway";
-
 /// Applies the edit of a change, and places the groups by their memory.
 pub(super) fn plan(topology: &mut Topology, change: &Change, edit: Edit, census: &Census) -> Result<Forecast, String> {
     let before = topology.clone();

@@ -12,7 +12,7 @@ mod memory;
 mod world;
 
 use super::protocol::{Change, Failure};
-use super::topology::{Id, LEVEL};
+use super::topology::Id;
 use raftyard_testkit::Rng;
 use std::collections::{BTreeSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -32,8 +32,6 @@ enum Command {
     Pause,
     /// The operator waits until the first slots have moved.
     AwaitSlots,
-    /// The operator waits until all nodes use the newest features.
-    AwaitFeatures,
     /// A node dies. It returns only if the schedule chooses it as a victim.
     Kill(Id),
     /// See [`World::create_orphans`].
@@ -111,8 +109,7 @@ impl Scenario {
                 Some(Command::Change(change, joining)) => world.change(change, *joining),
                 Some(Command::Recover) => recover(world, &mut suspected, tick),
                 Some(Command::AwaitSlots) if !world.has_moved_slots() => Err(Failure::later("no slot has moved")),
-                Some(Command::AwaitFeatures) if world.levels() != [LEVEL].into() => Err(Failure::later("they are off")),
-                Some(Command::Pause | Command::AwaitSlots | Command::AwaitFeatures) => Ok(()),
+                Some(Command::Pause | Command::AwaitSlots) => Ok(()),
                 Some(Command::Fill(limits)) => {
                     world.memory = Some(memory::Memory::new(limits));
                     Ok(())
@@ -146,9 +143,6 @@ impl Scenario {
                 Err(failure) => panic!("{failure}"),
             }
             world.tick();
-            if commands.iter().any(|command| matches!(command, Command::Change(Change::Finalise, _))) {
-                assert!(!world.levels().contains(&LEVEL), "a node uses new features before the finalisation");
-            }
         }
         panic!("the cluster did not settle; remaining commands: {commands:?}");
     }
@@ -269,14 +263,6 @@ fn a_replica_that_its_group_never_added_is_deleted() {
 fn a_member_that_its_node_has_deleted_is_replaced() {
     scenario(3, 0, &[], &[Command::DeleteMembers(3)]).explore();
     scenario(4, 0, &[], &[Command::DeleteMembers(3), drain(1, false)]).explore();
-}
-
-#[test]
-fn new_features_start_with_the_finalisation_and_survive_a_recovery() {
-    let finalise = [Command::Change(Change::Finalise, None), Command::AwaitFeatures];
-    scenario(3, 1, &[], &[&[add(4)], &finalise[..]].concat()).explore();
-    let recover = [Command::Kill(1), Command::Kill(2), Command::Recover, remove(1, Some(1)), remove(2, Some(1))];
-    scenario(3, 0, &[], &[&finalise[..], &recover, &[Command::AwaitFeatures]].concat()).explore();
 }
 
 #[test]

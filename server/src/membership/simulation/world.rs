@@ -7,8 +7,8 @@ use crate::membership::cluster_state::ClusterState;
 use crate::membership::data_dir::Record;
 use crate::membership::protocol::{self, Change, Failure, Identity, Report};
 use crate::membership::reconcile::{self, Action};
-use crate::membership::topology::{Id, LEVEL, NodeState, Topology, initial_config};
-use crate::membership::{Phase, View, changes, recovery, resharding, status, upgrade};
+use crate::membership::topology::{Id, NodeState, Topology, initial_config};
+use crate::membership::{Phase, View, changes, recovery, resharding, status};
 use crate::slots::{SLOTS, Slots};
 use raftyard_node::{Configuration, GroupId, ReplicaId};
 use raftyard_testkit::Rng;
@@ -51,8 +51,7 @@ impl World {
         let (slots, initial_members) =
             (Slots::new(GROUPS), (1..=members).map(|id| (id, Identity::of_test(id).record())));
         let topology = Topology::bootstrap(1, initial_members.collect(), slots, Some(replicas));
-        // The nodes have been upgraded, and the upgrade is not finalised.
-        let topology = Arc::new(Topology { feature_level: Some(LEVEL - 1), ..topology });
+        let topology = Arc::new(topology);
         let configs =
             topology.initial.iter().enumerate().flat_map(|(index, nodes)| initial_config(slots.group(index), nodes));
         let groups = configs.map(|config| (config.group, Group::running(&config)));
@@ -207,11 +206,6 @@ impl World {
             && layout.next.is_none()
             && obsolete.all(|group| group.replicas.keys().all(|id| self.topology.removed.contains(id)))
             && self.topology.nodes.values().all(|node| node.state != NodeState::Leaving)
-    }
-
-    /// The feature levels that the serving nodes use.
-    pub(super) fn levels(&self) -> BTreeSet<u32> {
-        self.serving().into_iter().map(|id| upgrade::usable_level(self.cluster_state(id))).collect()
     }
 
     pub(super) fn has_moved_slots(&self) -> bool {

@@ -33,7 +33,7 @@ fn admin_operations_need_the_admin_password_and_are_logged_with_their_source() {
         r#"{"change":{"remove":{"node":1}}}"#,
         r#"{"force":{"place":0}}"#,
         r#"{"recreate":{"place":0}}"#,
-        r#"{"export":{"place":0}}"#,
+        r#"{"export_group":{"group":1}}"#,
         r#"{"read":{"export":1,"offset":1}}"#,
     ] {
         let replies = node.request(&format!("AUTH app-secret\r\nRAFTYARD '{request}'\r\n"));

@@ -200,8 +200,6 @@ fn a_resharding_that_waits_for_a_lost_node_rejects_conflicts_and_finishes_after_
         let reply = send_to(cluster.addresses[0], &format!("{command}\r\n"));
         assert!(reply.starts_with("-TRYAGAIN a resharding is in progress"), "{command}: {reply}");
     }
-    let earlier_backup = send_to(cluster.addresses[0], "RAFTYARD '{\"export\":{\"place\":0}}'\r\n");
-    assert!(earlier_backup.contains("must not overlap a resharding"), "{earlier_backup}");
 
     assert!(cluster.cluster_command(0, "recover --yes", 0).contains("200 of 600 new groups have no surviving replica"));
     assert_eq!(cluster.groups_per_node(1), [(1, 300), (2, 300)]);
@@ -211,4 +209,25 @@ fn a_resharding_that_waits_for_a_lost_node_rejects_conflicts_and_finishes_after_
     let check = |key, response: &str| assert!(!is_kept(key) || response.ends_with(&format!("\n{key}\r\n")), "{key}");
     cluster.for_each_key(0, |key| format!("GET {key}\r\n"), check);
     cluster.write_keys();
+}
+
+#[test]
+fn a_slot_that_is_larger_than_many_pieces_moves_whole() {
+    let mut cluster = Cluster::with_size(1);
+    cluster.flags[0].push("--groups=1".to_owned());
+    cluster.start_node(0);
+    cluster.wait_until_serving();
+
+    let mut client = cluster.connect(0);
+    (0..9).for_each(|key| assert_eq!(client.request(&format!("SETRANGE {{k}}{key} 3999999 x")), ":4000000"));
+    for first in (0..9000).step_by(1000) {
+        let fields: String = (first..first + 1000).map(|field| format!(" {field} v")).collect();
+        assert_eq!(client.request(&format!("HSET k{fields}")), ":1000");
+    }
+    let fields = client.request("HKEYS k");
+    assert!(fields.starts_with("*9000 $1 0 $1 1 "));
+
+    cluster.cluster_command(0, "reshard --groups 2 --ignore disk_slow", 0);
+    wait_until("the client port uses the new groups", || !client.request("DBSIZE").starts_with("-TRYAGAIN"));
+    assert_eq!(client.request_all(&["DBSIZE", "STRLEN {k}8", "HKEYS k"]), [":10", ":4000000", &fields]);
 }
