@@ -43,8 +43,8 @@ mod layering;
 
 pub use admin::command::StatusArgs;
 pub use admin::partitions::PartitionsArgs;
-pub use credentials::proof::log_in;
 pub use log::{exit_as_json, start as start_log};
+pub use membership::client::log_in_blocking as log_in;
 pub use operator::OperatorCommand;
 pub use options::ServeArgs;
 pub use tls::certs::{CertsArgs, CertsError, ephemeral as ephemeral_node_tls};

@@ -11,13 +11,11 @@ use super::Password;
 use raftyard_beacon::Address;
 use ring::hmac;
 use ring::rand::{SecureRandom, SystemRandom};
-use std::{fmt, io};
+use std::fmt;
 use subtle::ConstantTimeEq;
 
 pub(crate) const CHALLENGE_USER: &str = "raftyard-challenge";
 pub(crate) const PROOF_USER: &str = "raftyard-proof";
-pub(crate) const UNPROVEN: &str = "the peer did not prove that it knows the password: check the address, and that the \
-                                   node there has the same password";
 const NONCE_BYTES: usize = 16;
 
 /// The side that gives a proof. The sides' proofs differ, so that a peer cannot send a proof back to its sender.
@@ -33,28 +31,6 @@ pub(crate) struct Challenge {
     node_nonce: String,
     /// The client address that the node advertises. It lets the caller detect a peer that relays the login to a node.
     pub(crate) address: Address,
-}
-
-/// Logs in to a node on a blocking connection, without sending the password. A node without passwords is accepted.
-///
-/// `auth` sends `AUTH` with the given two arguments, and returns the text of a successful reply.
-///
-/// # Errors
-///
-/// Fails if `auth` fails, if the password is empty, or if the peer does not prove that it knows the password.
-pub fn log_in(password: &str, mut auth: impl FnMut(&str, &str) -> io::Result<Vec<u8>>) -> io::Result<()> {
-    let password = Password::new(password).ok_or(io::ErrorKind::InvalidInput)?;
-    let unproven = || io::Error::other(UNPROVEN);
-
-    let nonce = nonce();
-    let reply = auth(CHALLENGE_USER, &nonce)?;
-    if reply == b"OK" {
-        return Ok(());
-    }
-
-    let challenge = Challenge::parse(&reply, &nonce).ok_or_else(unproven)?;
-    let proof = auth(PROOF_USER, &challenge.prove(Side::Caller, &password))?;
-    challenge.verify(Side::Node, &password, &proof).then_some(()).ok_or_else(unproven)
 }
 
 /// Returns a random value for one login.

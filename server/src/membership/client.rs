@@ -1,8 +1,8 @@
 //! Sends [`Request`]s to a node. It never sends a password, because another process may be listening at the address.
 
 use super::protocol::{Failure, Request};
-use crate::credentials::Credentials;
-use crate::credentials::proof::{self, CHALLENGE_USER, Challenge, PROOF_USER, Side, UNPROVEN};
+use crate::credentials::proof::{self, CHALLENGE_USER, Challenge, PROOF_USER, Side};
+use crate::credentials::{Credentials, Password, Passwords};
 use crate::tls::server_name;
 use raftyard_beacon::Address;
 use rustls::ClientConfig;
@@ -20,6 +20,8 @@ const CONNECT_MAX: Duration = Duration::from_secs(3);
 const CONNECT_STAGGER: Duration = Duration::from_millis(100);
 const LINE_BYTES_MAX: u64 = 16 << 10;
 const ANSWER_BYTES_MAX: usize = 64 << 20;
+const UNPROVEN: &str = "the peer did not prove that it knows the password: check the address, and that the node there has \
+                        the same password and runs release 0.1.5 or later";
 
 /// The credentials and the policy for connecting to a node's client port.
 #[derive(Clone, Debug, Default)]
@@ -109,24 +111,63 @@ async fn connect(address: &Address, access: &Access) -> io::Result<Result<Connec
     if access.credentials.is_empty() {
         return Ok(Ok(connection));
     }
-    Ok(log_in(&mut connection, address, access).await?.map(|()| connection))
+    Ok(log_in(&mut AsyncPeer(&mut connection), Some(address), access).await?.map(|()| connection))
 }
 
-/// Authenticates both sides with the [challenge-response login](proof).
-async fn log_in(connection: &mut Connection, address: &Address, access: &Access) -> io::Result<Result<(), Failure>> {
-    let (credentials, trust) = (&access.credentials, access.trust);
+/// Logs in to a node on a blocking connection, without sending the password. A node without passwords is accepted.
+///
+/// `auth` sends `AUTH` with the given two arguments, and returns the text of a successful reply.
+///
+/// # Errors
+///
+/// Fails if `auth` fails, if the password is empty, or if the peer does not prove that it knows the password.
+pub fn log_in_blocking(password: &str, auth: impl FnMut(&str, &str) -> io::Result<Vec<u8>>) -> io::Result<()> {
+    let current = Some(Password::new(password).ok_or(io::ErrorKind::InvalidInput)?);
+    let credentials = Credentials { client: Passwords { current, alternate: None }, ..Credentials::default() };
+    let access = Access { credentials, tls: None, trust: Trust::Exempt };
+
+    futures_lite::future::block_on(log_in(&mut BlockingPeer(auth), None, &access))?.map_err(io::Error::other)
+}
+
+/// The other side of a login.
+trait Peer {
+    /// Sends `AUTH` with two arguments.
+    async fn auth(&mut self, user: &str, argument: &str) -> io::Result<Result<Vec<u8>, Failure>>;
+}
+
+struct AsyncPeer<'a>(&'a mut Connection);
+
+struct BlockingPeer<F>(F);
+
+impl Peer for AsyncPeer<'_> {
+    async fn auth(&mut self, user: &str, argument: &str) -> io::Result<Result<Vec<u8>, Failure>> {
+        command(self.0, &["AUTH", user, argument]).await
+    }
+}
+
+impl<F: FnMut(&str, &str) -> io::Result<Vec<u8>>> Peer for BlockingPeer<F> {
+    async fn auth(&mut self, user: &str, argument: &str) -> io::Result<Result<Vec<u8>, Failure>> {
+        self.0(user, argument).map(Ok)
+    }
+}
+
+/// Authenticates both sides with the [challenge-response login](proof). An unverified peer must advertise `address`.
+async fn log_in(peer: &mut impl Peer, address: Option<&Address>, access: &Access) -> io::Result<Result<(), Failure>> {
+    let Access { credentials, trust, .. } = access;
+
     let nonce = proof::nonce();
-    let reply = command(connection, &["AUTH", CHALLENGE_USER, &nonce]).await?;
+    let reply = peer.auth(CHALLENGE_USER, &nonce).await?;
     let Some(challenge) = reply.as_ref().ok().and_then(|reply| Challenge::parse(reply, &nonce)) else {
         // A node without passwords accepts every `AUTH`.
-        let is_accepted = trust == Trust::Exempt && reply.is_ok();
+        let is_accepted = *trust == Trust::Exempt && reply.is_ok();
         return Ok(if is_accepted { Ok(()) } else { Err(Failure::refused(UNPROVEN)) });
     };
-    if trust == Trust::Unverified && challenge.address != *address {
+    if *trust == Trust::Unverified && Some(&challenge.address) != address {
         return Ok(Err(Failure::Refused(format!("the node at this address advertises {}", challenge.address))));
     }
+
     let proofs: Vec<_> = credentials.iter().map(|(_, password)| challenge.prove(Side::Caller, password)).collect();
-    Ok(match command(connection, &["AUTH", PROOF_USER, &proofs.join(" ")]).await? {
+    Ok(match peer.auth(PROOF_USER, &proofs.join(" ")).await? {
         Ok(proof) if credentials.iter().any(|(_, password)| challenge.verify(Side::Node, password, &proof)) => Ok(()),
         Ok(_) => Err(Failure::refused(UNPROVEN)),
         Err(_) if credentials.admin.is_set() => Err(Failure::refused(
