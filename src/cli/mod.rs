@@ -141,13 +141,24 @@ fn one_line(error: &clap::Error) -> String {
         return format!("raftyard: this build lacks the command '{command}'; build it with --features {feature}");
     }
 
+    // The first paragraph describes the problem.
     let text = error.to_string();
-    let mut paragraphs = text.split("\n\n");
-    let problem = paragraphs.next().unwrap_or_default().replacen("error:", "raftyard:", 1);
-    let similar = |tip: &&str| tip.contains("similar");
-    let advice = paragraphs.find_map(|paragraph| paragraph.trim_start().strip_prefix("tip:").filter(similar));
-    let line = format!("{problem}; {}", advice.unwrap_or("see --help for usage"));
+    let problem = text.split("\n\n").next().unwrap_or_default().replacen("error:", "raftyard:", 1);
+
+    let advice = suggestion(error).map_or("see --help for usage".to_owned(), |name| format!("did you mean '{name}'?"));
+    let line = format!("{problem}; {advice}");
     line.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+/// Returns the command, flag or value that is most similar to a mistyped one.
+fn suggestion(error: &clap::Error) -> Option<&String> {
+    let kinds = [ContextKind::SuggestedSubcommand, ContextKind::SuggestedArg, ContextKind::SuggestedValue];
+
+    kinds.into_iter().find_map(|kind| match error.get(kind)? {
+        ContextValue::String(name) => Some(name),
+        ContextValue::Strings(names) => names.last(),
+        _ => None,
+    })
 }
 
 /// Returns the features that would add a command to this build.

@@ -76,8 +76,7 @@ impl<'a> Client<'a> {
     /// Runs a command that needs no file, such as `verify` or `replicas 1 --yes`, and waits for its result.
     ///
     /// # Errors
-    /// Returns the errors of the connection. The kind is `Unsupported` if the node runs release 0.1.4, which has then
-    /// ignored the command.
+    /// Returns the errors of the connection.
     pub fn run(&mut self, command: &str) -> io::Result<Response> {
         let response = self.start(command)?;
         let Some(task) = task_of(&response) else { return Ok(response) };
@@ -178,15 +177,8 @@ impl<'a> Client<'a> {
     }
 
     fn start(&mut self, command: &str) -> io::Result<Response> {
-        // A flag comes first, so that release 0.1.4 rejects the line instead of taking a later flag for a zone.
         let format = if self.wants_json { "--json " } else { "" };
-        let response = self.connection.post(format!("--client {format}{command}").as_bytes(), false)?;
-
-        if response.status == 400 && response.body.starts_with("\"--client\" is not a command") {
-            let problem = "this node runs release 0.1.4, which lacks this command or flag; use an upgraded node";
-            return Err(io::Error::new(io::ErrorKind::Unsupported, problem));
-        }
-        Ok(response)
+        self.connection.post(format!("--client {format}{command}").as_bytes(), false)
     }
 
     fn follow_or_stop(&mut self, task: u64, server: Server<'_>) -> io::Result<Response> {

@@ -201,7 +201,11 @@ fn obstacle(status: &ClusterStatus) -> Option<String> {
 }
 
 fn check_stop(status: &ClusterStatus, node: NodeId) -> Result<Reply, Reply> {
-    status.may_stop(node)?;
+    match status.may_stop(node) {
+        // A client must not keep waiting for a mistyped id.
+        Err(unknown @ Rejection::UnknownNode(_)) => return Err(Reply::from(unknown).with("is_unknown_node", true)),
+        result => result?,
+    }
 
     let is_in_maintenance = status.nodes.iter().any(|own| own.spec.id == node && own.is_in_maintenance);
     if is_in_maintenance && status.partitions.iter().any(|partition| partition.leader == Some(node)) {

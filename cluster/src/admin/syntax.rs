@@ -125,7 +125,7 @@ impl Command {
             ("backup", []) if flags.is_client => Ok(Command::Backup),
             ("restore", []) if flags.is_client => Ok(Command::Restore),
             ("backup" | "restore" | "check", _) => {
-                Err(format!("the file is on your host, so run this with raftyard partitions 0.1.5 or later: {usage}"))
+                Err(format!("the file is on your host, so run this with raftyard partitions: {usage}"))
             }
             // A mistyped flag would otherwise become a zone.
             _ if name != "help" && arguments.iter().any(|word| word.starts_with("--")) => {

@@ -182,7 +182,8 @@ impl HttpClient {
     pub(super) fn no_handler(&self) -> io::Error {
         let address = &self.endpoint.address;
         io::Error::other(format!(
-            "{address} did not reply like Raftyard's admin handler; check the port, the path and --tls-ca"
+            "{address} did not reply like Raftyard's admin handler; check the port, the path and --tls-ca, and upgrade \
+             a node that runs a release before 0.1.5"
         ))
     }
 }

@@ -1,5 +1,5 @@
 //! `raftyard partitions`: sends a command to the admin handler of a program that is built on `Cluster`. The handler
-//! parses the command, so this client works with every release of it.
+//! parses the command, so this client need not know the commands of the handler's release.
 
 mod handler;
 mod http;
@@ -30,8 +30,6 @@ const UNAVAILABLE: u16 = 503;
 const WAIT_PAUSE: Duration = Duration::from_millis(250);
 /// The commands that `--wait` repeats.
 const CHECKS: [&str; 3] = ["status", "settled", "may-stop"];
-/// In every release, `may-stop` reports a mistyped id with these words. Waiting does not help then.
-const UNKNOWN_NODE: &str = "is not part of the cluster";
 
 /// `raftyard partitions`.
 #[derive(Debug, clap::Args)]
@@ -185,22 +183,15 @@ impl Invocation<'_> {
     fn send(&mut self, line: &str, is_confirmed: bool) -> io::Result<Response> {
         let flag = if is_confirmed { "--yes " } else { "" };
 
-        match self.client().run(&format!("{flag}{line}")) {
-            Err(error) if error.kind() == ErrorKind::Unsupported && !self.args.json => {
-                self.send_to_old_node(line, is_confirmed)
-            }
-            result => result,
-        }
+        self.client().run(&format!("{flag}{line}"))
     }
 
-    /// A node of release 0.1.4 knows no flags, and asks for no confirmation.
-    fn send_to_old_node(&mut self, line: &str, is_confirmed: bool) -> io::Result<Response> {
-        if !is_confirmed && line.to_lowercase().starts_with("replicas ") {
-            let text = "If this count is lower than the current count, every partition loses its other copies.\n\
-                        Nothing was changed. To confirm, repeat the command with --yes.\n";
-            return Ok(Response::new(NEEDS_CONFIRMATION, text.to_owned()));
-        }
-        self.session.post(line.as_bytes(), false)
+    /// Whether `may-stop` fails because of a mistyped id, for which waiting does not help.
+    fn names_unknown_node(&mut self, line: &str) -> bool {
+        let response = Client::new(&mut self.session, true).run(line);
+        let reply = response.ok().and_then(|response| serde_json::from_str::<Value>(&response.body).ok());
+
+        reply.is_some_and(|reply| reply["is_unknown_node"] == true || previous_release::names_unknown_node(&reply))
     }
 
     fn await_settling(&mut self) -> io::Result<()> {
@@ -215,6 +206,7 @@ impl Invocation<'_> {
     /// Repeats a check until it succeeds. The node may be restarting meanwhile.
     fn repeat(&mut self, line: &str) -> io::Result<Response> {
         let started = Instant::now();
+        let has_argument = line.contains(' ');
         let timeout = self.args.timeout.map_or(Duration::MAX, |seconds| Duration::from_secs(seconds.into()));
 
         loop {
@@ -224,7 +216,9 @@ impl Invocation<'_> {
             let mut progress = Progress::default();
             progress.text = match &result {
                 _ if started.elapsed() >= timeout => return result,
-                Ok(response) if summary(response).ends_with(UNKNOWN_NODE) => return result,
+                Ok(response) if response.status == CONFLICT && has_argument && self.names_unknown_node(line) => {
+                    return result;
+                }
                 Ok(response) if [CONFLICT, UNAVAILABLE].contains(&response.status) => summary(response),
                 Err(error) if error.kind() == ErrorKind::NotConnected => error.to_string(),
                 _ => return result,

@@ -3,6 +3,7 @@
 use super::UNAUTHORIZED;
 use raftyard_cluster::admin::client::Response;
 use raftyard_terminal::print_error;
+use serde_json::Value;
 
 /// The login to a handler that can neither check a proof nor give one, and that accepts only the token itself.
 ///
@@ -29,4 +30,9 @@ impl Login {
             );
         }
     }
+}
+
+/// Whether a reply to `may-stop` reports a mistyped id. The reply has no field for that.
+pub(super) fn names_unknown_node(reply: &Value) -> bool {
+    reply["message"].as_str().is_some_and(|message| message.ends_with("is not part of the cluster"))
 }
