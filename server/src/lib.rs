@@ -42,13 +42,11 @@ mod tls;
 mod layering;
 
 pub use admin::command::StatusArgs;
-pub use admin::partitions::PartitionsArgs;
 pub use log::{exit_as_json, start as start_log};
 pub use membership::client::log_in_blocking as log_in;
 pub use operator::OperatorCommand;
 pub use options::ServeArgs;
 pub use tls::certs::{CertsArgs, CertsError, ephemeral as ephemeral_node_tls};
-pub use tls::{TlsError, client_config as tls_client_config, server_name as tls_server_name};
 
 use error::ServeError;
 use raftyard_terminal::exit::{self, CommandError};
@@ -64,11 +62,6 @@ pub fn serve(args: &ServeArgs) -> Result<(), CommandError> {
 /// `raftyard status`: prints the status of a running node.
 pub fn status(args: &StatusArgs) -> Result<(), CommandError> {
     admin::command::run(args).map_err(CommandError::failed)
-}
-
-/// `raftyard partitions`: operates a program that is built on `Cluster`.
-pub fn partitions(args: &PartitionsArgs) -> Result<(), CommandError> {
-    admin::partitions::run(args)
 }
 
 /// `raftyard certs`: creates a certificate authority and certificates for nodes.

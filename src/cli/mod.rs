@@ -12,10 +12,12 @@ use clap::{Parser, Subcommand};
 use raftyard_bench::BenchCommand;
 #[cfg(all(feature = "beacon", feature = "cli"))]
 use raftyard_ctl::beacon;
+#[cfg(feature = "partitions")]
+use raftyard_ctl::partitions::{self, PartitionsArgs};
 #[cfg(feature = "cli")]
 use raftyard_ctl::wal::{self, Wal};
 #[cfg(feature = "serve")]
-use raftyard_server::{CertsArgs, OperatorCommand, PartitionsArgs, ServeArgs, StatusArgs};
+use raftyard_server::{CertsArgs, OperatorCommand, ServeArgs, StatusArgs};
 use raftyard_terminal::exit::{self, CommandError};
 use raftyard_terminal::log_writer::LogWriter;
 use raftyard_terminal::{flags, log_level, password, print_error};
@@ -48,7 +50,7 @@ enum Command {
     #[command(flatten)]
     Operator(OperatorCommand),
     /// Show or change the cluster of a program that is built on the library's `Cluster`.
-    #[cfg(feature = "serve")]
+    #[cfg(feature = "partitions")]
     Partitions(PartitionsArgs),
     /// Create a certificate authority and TLS certificates for nodes.
     #[cfg(feature = "serve")]
@@ -112,8 +114,8 @@ fn dispatch(command: Command) -> (&'static str, Result<(), CommandError>) {
         Command::Operator(command) => (command.name(), command.run()),
         #[cfg(feature = "serve")]
         Command::Status(args) => ("status", raftyard_server::status(&args)),
-        #[cfg(feature = "serve")]
-        Command::Partitions(args) => ("partitions", raftyard_server::partitions(&args)),
+        #[cfg(feature = "partitions")]
+        Command::Partitions(args) => ("partitions", partitions::run(&args)),
         #[cfg(feature = "serve")]
         Command::Certs(args) => ("certs", raftyard_server::certs(&args)),
         #[cfg(feature = "serve")]
@@ -166,7 +168,8 @@ fn missing_feature(command: &str) -> Option<&'static str> {
     match command {
         "wal" if !cfg!(feature = "cli") => Some("cli"),
         "beacon" if !cfg!(all(feature = "beacon", feature = "cli")) => Some("beacon,cli"),
-        "serve" | "partitions" if !cfg!(feature = "serve") => Some("serve"),
+        "partitions" if !cfg!(feature = "partitions") => Some("partitions"),
+        "serve" if !cfg!(feature = "serve") => Some("serve"),
         _ => None,
     }
 }

@@ -2,13 +2,13 @@
 
 use super::PORT_OFFSET;
 use super::status::Status;
-use crate::tls::{self, TlsError};
 use http_body_util::{BodyExt, Limited};
 use hyper::{Request, header};
 use hyper_util::rt::TokioIo;
 use raftyard_beacon::Address;
 use raftyard_terminal::interrupt::Interrupt;
 use raftyard_terminal::stdout::print;
+use raftyard_terminal::tls::{self, FileError};
 use rustls::ClientConfig;
 use serde::Deserialize;
 use serde_json::Value;
@@ -67,7 +67,7 @@ pub(crate) enum StatusError {
     #[error("the node is not ready")]
     NotReady,
     #[error(transparent)]
-    Tls(#[from] TlsError),
+    Tls(#[from] FileError),
     #[error(transparent)]
     System(#[from] io::Error),
 }
@@ -88,7 +88,7 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), StatusError> {
     result
 }
 
-pub(super) fn address(text: &str) -> Result<Address, &'static str> {
+fn address(text: &str) -> Result<Address, &'static str> {
     let text = text.split_once("://").map_or(text, |(_, rest)| rest);
     let text = text.split_once('/').map_or(text, |(authority, _)| authority).trim();
     let address = text.parse().map_or_else(|_| text.parse(), |port| Address::new("127.0.0.1", port));

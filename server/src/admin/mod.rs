@@ -13,7 +13,6 @@ mod metrics;
 mod monitor;
 mod notify_socket;
 mod page;
-pub(crate) mod partitions;
 mod problem_log;
 mod problems;
 mod resharding;

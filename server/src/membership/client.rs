@@ -3,8 +3,8 @@
 use super::protocol::{Failure, Request};
 use crate::credentials::proof::{self, CHALLENGE_USER, Challenge, PROOF_USER, Side};
 use crate::credentials::{Credentials, Password, Passwords};
-use crate::tls::server_name;
 use raftyard_beacon::Address;
+use raftyard_terminal::tls::server_name;
 use rustls::ClientConfig;
 use serde::de::DeserializeOwned;
 use std::io;

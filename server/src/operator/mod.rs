@@ -15,9 +15,9 @@ mod upgrade;
 mod verify;
 
 use super::membership::protocol::Failure;
-use super::tls::TlsError;
 use raftyard_beacon::Address;
 use raftyard_terminal::exit::CommandError;
+use raftyard_terminal::tls::FileError;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -50,7 +50,7 @@ pub(crate) enum OperatorError {
     #[error("{0}")]
     Diverged(String),
     #[error(transparent)]
-    Tls(#[from] TlsError),
+    Tls(#[from] FileError),
     #[error(transparent)]
     System(#[from] io::Error),
 }

@@ -1,11 +1,12 @@
 //! `raftyard certs`: a certificate authority, and certificates that it signs. It never overwrites a file.
 
-use super::{AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE, server_name};
+use super::{CERTIFICATE_FILE, KEY_FILE};
 use raftyard_node::NodeId;
 use raftyard_node::errors::CertificateError;
 use raftyard_node::files::create_dir_durably;
 use raftyard_node::settings::NodeTls;
 use raftyard_terminal::stdout;
+use raftyard_terminal::tls::{AUTHORITY_FILE, server_name};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };

@@ -8,29 +8,21 @@ use raftyard_beacon::TlsFiles;
 use raftyard_node::NodeId;
 use raftyard_node::errors::CertificateError;
 use raftyard_node::settings::{NodeTls, TlsMode};
-use rustls::crypto::{CryptoProvider, ring};
-use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use raftyard_terminal::tls::{AUTHORITY_FILE, FileError, Pem, client_config_for, provider};
 use rustls::version::TLS13;
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
-use std::io;
+use rustls::{ClientConfig, ServerConfig};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock};
 
-/// The authorities that are trusted.
-const AUTHORITY_FILE: &str = "ca.crt";
 /// The node's certificate, followed by intermediate ones.
 const CERTIFICATE_FILE: &str = "tls.crt";
 const KEY_FILE: &str = "tls.key";
 
 /// Why certificates can't be used.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the variants")]
-pub enum TlsError {
-    #[error("cannot read {path:?}: {error}; use `raftyard certs` to create the TLS files")]
-    Read { path: PathBuf, error: pem::Error },
-    #[error("{path:?} cannot be used for TLS: {error}")]
-    Invalid { path: PathBuf, error: rustls::Error },
+pub(crate) enum TlsError {
+    #[error(transparent)]
+    File(#[from] FileError),
     #[error("tls_dir = {directory:?}: {error}")]
     Unusable { directory: PathBuf, error: CertificateError },
     #[error(
@@ -53,12 +45,6 @@ struct Configs {
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
     expiry: Expiry,
-}
-
-/// A file in PEM.
-struct Pem {
-    path: PathBuf,
-    bytes: Vec<u8>,
 }
 
 impl Tls {
@@ -113,7 +99,7 @@ fn read<T>(
     let server = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])
         .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, secret))
-        .map_err(|error| TlsError::Invalid { path: key.path, error })?;
+        .map_err(|error| FileError::Invalid { path: key.path, error })?;
     let peers = for_peers(&authorities.bytes, &certificate.bytes, &key.bytes)
         .map_err(|error| TlsError::Unusable { directory: directory.to_owned(), error })?;
     let expiry = Expiry::parse(&certificate.bytes, &authorities.bytes);
@@ -134,52 +120,4 @@ pub(crate) fn mode(text: &str) -> Result<TlsMode, String> {
         "require" => Ok(TlsMode::Require),
         _ => Err("allow, prefer or require".to_owned()),
     }
-}
-
-/// For a client that has only the authority's certificate. `path` is that file, or a directory with it.
-pub fn client_config(path: &Path) -> Result<Arc<ClientConfig>, TlsError> {
-    client_config_for(&Pem::read(if path.is_dir() { path.join(AUTHORITY_FILE) } else { path.to_owned() })?)
-}
-
-fn client_config_for(authorities: &Pem) -> Result<Arc<ClientConfig>, TlsError> {
-    let invalid = |error| TlsError::Invalid { path: authorities.path.clone(), error };
-    let mut roots = RootCertStore::empty();
-    for certificate in authorities.certificates()? {
-        roots.add(certificate).map_err(invalid)?;
-    }
-    let builder = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]).map_err(invalid)?;
-    Ok(Arc::new(builder.with_root_certificates(roots).with_no_client_auth()))
-}
-
-/// The name that the certificate of a host must have. An IPv6 address may be in brackets.
-pub fn server_name(host: &str) -> io::Result<ServerName<'static>> {
-    ServerName::try_from(host.trim_matches(['[', ']']).to_owned())
-        .map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "neither a host name nor an IP address"))
-}
-
-impl Pem {
-    fn read(path: PathBuf) -> Result<Pem, TlsError> {
-        match raftyard_terminal::text_file::read_bytes(&path) {
-            Ok(bytes) => Ok(Pem { path, bytes }),
-            Err(error) => Err(TlsError::Read { path, error: pem::Error::Io(error) }),
-        }
-    }
-
-    fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-        CertificateDer::pem_slice_iter(&self.bytes)
-            .collect::<Result<Vec<_>, _>>()
-            .and_then(|found| if found.is_empty() { Err(pem::Error::NoItemsFound) } else { Ok(found) })
-            .map_err(|error| TlsError::Read { path: self.path.clone(), error })
-    }
-
-    fn key(&self) -> Result<PrivateKeyDer<'static>, TlsError> {
-        // Discard the parser's error, because it quotes the key.
-        PrivateKeyDer::from_pem_slice(&self.bytes)
-            .map_err(|_| TlsError::Read { path: self.path.clone(), error: pem::Error::NoItemsFound })
-    }
-}
-
-#[allow(deprecated, reason = "ring has no post-quantum key exchange, which docs/security.md says")]
-fn provider() -> Arc<CryptoProvider> {
-    Arc::new(ring::default_provider())
 }

@@ -1,4 +1,4 @@
-//! The commands `raftyard wal` and `raftyard beacon`.
+//! The commands `raftyard wal`, `raftyard beacon` and `raftyard partitions`.
 //!
 //! The Rust API of this crate may change in any release.
 
@@ -6,4 +6,6 @@
 
 #[cfg(feature = "beacon")]
 pub mod beacon;
+#[cfg(feature = "partitions")]
+pub mod partitions;
 pub mod wal;

@@ -19,6 +19,8 @@ pub mod progress;
 pub mod stdout;
 pub mod table;
 pub mod text_file;
+#[cfg(feature = "tls")]
+pub mod tls;
 #[cfg(feature = "beacon")]
 pub mod toml_file;
 pub mod value;

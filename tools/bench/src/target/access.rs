@@ -33,7 +33,7 @@ impl Access {
         Ok(Access {
             password: login.map(|login| login.password),
             #[cfg(feature = "tls")]
-            tls: args.tls_ca.as_deref().map(raftyard_server::tls_client_config).transpose()?,
+            tls: args.tls_ca.as_deref().map(raftyard_terminal::tls::client_config).transpose()?,
         })
     }
 

@@ -41,7 +41,7 @@ pub(crate) enum TargetError {
     Password(String),
     #[cfg(feature = "tls")]
     #[error("--tls-ca: {0}")]
-    Tls(#[from] raftyard_server::TlsError),
+    Tls(#[from] raftyard_terminal::tls::FileError),
     #[error(
         "--target: {groups} groups stopped responding, so the benchmark's keys ({prefix}*) may be left behind; check \
          the nodes and run again"

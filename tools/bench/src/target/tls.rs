@@ -2,7 +2,7 @@
 //! commands while its replies are unread. To avoid that deadlock, this stream keeps the two directions independent.
 
 use super::access::Stream;
-use raftyard_server::tls_server_name;
+use raftyard_terminal::tls::server_name;
 use rustls::{ClientConfig, ClientConnection};
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -17,7 +17,7 @@ impl TlsStream {
     /// Performs the handshake with the node named `HOST:PORT`, on a blocking socket.
     pub(super) fn open(mut socket: TcpStream, name: &str, config: &Arc<ClientConfig>) -> io::Result<TlsStream> {
         let host = name.rsplit_once(':').map_or(name, |(host, _)| host);
-        let mut tls = ClientConnection::new(Arc::clone(config), tls_server_name(host)?).map_err(io::Error::other)?;
+        let mut tls = ClientConnection::new(Arc::clone(config), server_name(host)?).map_err(io::Error::other)?;
         while tls.is_handshaking() {
             tls.complete_io(&mut socket)
                 .map_err(|error| io::Error::other(format!("the TLS handshake failed: {error}")))?;

@@ -1,7 +1,5 @@
 //! Posts to an admin handler over HTTP or HTTPS, and keeps the connection open.
 
-use crate::admin::command::address;
-use crate::tls;
 use futures_lite::FutureExt;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Bytes;
@@ -9,11 +7,12 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::{self, HeaderValue};
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
-use raftyard_beacon::Address;
 use raftyard_cluster::admin::client::Response;
-use raftyard_terminal::value;
+use raftyard_node::settings::HostPort;
+use raftyard_terminal::{tls, value};
 use std::fmt::Display;
 use std::io::{self, ErrorKind};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -28,7 +27,7 @@ const INTERRUPT_INTERVAL: Duration = Duration::from_millis(50);
 type Sender = SendRequest<Full<Bytes>>;
 
 pub(super) struct Endpoint {
-    address: Address,
+    address: HostPort,
     path: String,
     needs_tls: bool,
 }
@@ -55,8 +54,8 @@ impl Endpoint {
         let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
 
         let needs_tls = scheme.eq_ignore_ascii_case("https");
-        let address = match address(authority) {
-            Err(_) if !scheme.is_empty() => address(&format!("{authority}:{}", if needs_tls { 443 } else { 80 })),
+        let address = match parse_address(authority) {
+            Err(_) if !scheme.is_empty() => parse_address(&format!("{authority}:{}", if needs_tls { 443 } else { 80 })),
             result => result,
         };
 
@@ -65,6 +64,19 @@ impl Endpoint {
             path: path.trim_end_matches('/').trim_end_matches("/command").to_owned(),
             needs_tls,
         })
+    }
+
+    fn host(&self) -> String {
+        let address = self.address.to_string();
+        address.rsplit_once(':').map_or(&*address, |(host, _)| host).to_owned()
+    }
+}
+
+/// Parses `HOST:PORT`, or a port on this host.
+fn parse_address(text: &str) -> io::Result<HostPort> {
+    match text.trim().parse::<u16>() {
+        Ok(port) => Ok(SocketAddr::from((Ipv4Addr::LOCALHOST, port)).into()),
+        Err(_) => text.parse(),
     }
 }
 
@@ -166,7 +178,7 @@ impl HttpClient {
         socket.set_nodelay(true)?;
 
         let Some(tls) = &self.tls else { return handshake(socket).await };
-        let stream = tls.connect(tls::server_name(address.host())?, socket).await.map_err(|error| {
+        let stream = tls.connect(tls::server_name(&self.endpoint.host())?, socket).await.map_err(|error| {
             let advice = "check that the port serves TLS 1.3, and pass its CA with --tls-ca";
             io::Error::other(format!("the TLS handshake with {address} failed: {error}; {advice}"))
         })?;

@@ -74,7 +74,8 @@ struct Invocation<'a> {
     session: Session,
 }
 
-pub(crate) fn run(args: &PartitionsArgs) -> Result<(), CommandError> {
+/// Runs the command.
+pub fn run(args: &PartitionsArgs) -> Result<(), CommandError> {
     let mut invocation = Invocation { args, session: Session::default() };
     let result = invocation.run();
     drop(invocation);
