@@ -15,7 +15,7 @@ seeds)
         --nocapture simulation::
     ;;
 kills)
-    RAFTYARD_BEACON_KILLS="${2:-120}" exec cargo test -p raftyard --test integration --locked -- \
+    RAFTYARD_BEACON_KILLS="${2:-120}" exec cargo test -p raftyard-cli --test integration --locked -- \
         --exact --nocapture beacon::kills::confirmed_publications_survive_killed_processes
     ;;
 python)
@@ -29,7 +29,7 @@ python)
         "$venv/bin/pip" install --quiet --disable-pip-version-check --only-binary :all: "${PACKAGES[@]}"
     fi
     if [[ -z "${2:-}" ]]; then
-        cargo build -p raftyard --bin raftyard --locked
+        cargo build -p raftyard-cli --bin raftyard --locked
     fi
     exec "$venv/bin/python" tests/beacon_interop/python_members.py "${2:-target/debug/raftyard}"
     ;;

@@ -53,12 +53,14 @@ check_other_builds() {
     step bash scripts/bugs.sh beacon
     # The synchronous core, without the executor that drives it.
     step cargo check -p raftyard-runtime --no-default-features --locked
-    # The beacon without the command line.
+    # The library with only the beacon.
     step cargo check -p raftyard --lib --no-default-features --features beacon --locked
     # The command line alone.
-    step cargo check -p raftyard --bin raftyard --no-default-features --features cli --locked
+    step cargo check -p raftyard-cli --no-default-features --features cli --locked
     # The command line and the beacon, without the server.
-    step cargo check -p raftyard --bin raftyard --no-default-features --features beacon,cli --locked
+    step cargo check -p raftyard-cli --no-default-features --features beacon,cli --locked
+    # The operator's command for a Cluster, without the server.
+    step cargo check -p raftyard-cli --no-default-features --features partitions --locked
     # TLS without the server.
     step cargo check -p raftyard --lib --no-default-features --features tls --locked
     # The library must compile for other platforms. Install them with `rustup target add`.
@@ -90,16 +92,25 @@ set +m
 trap 'kill -- "-$independent_checks" 2>/dev/null || true' EXIT
 
 step cargo clippy --workspace --all-targets --features raftyard-benches/rival,raftyard-benches/criterion --locked -- -D warnings
-RUSTDOCFLAGS="-D warnings" step cargo doc --workspace --no-deps --locked
+RUSTDOCFLAGS="-D warnings" step cargo doc --workspace --no-deps --locked \
+    --features raftyard/beacon,raftyard/executor,raftyard/metrics,raftyard/serde,raftyard/tls
 # Only the benchmark, as in the README's quick start.
-step cargo check -p raftyard --bin raftyard --no-default-features --features bench --locked
-# The library as another program links it, without the command line's and the beacon's crates.
+step cargo check -p raftyard-cli --no-default-features --features bench --locked
+# The library without its optional parts.
 step cargo check -p raftyard --lib --no-default-features --locked
 [[ ${1:-} != --all-builds ]] || check_other_builds
 tree=$(cargo tree -p raftyard --no-default-features --edges normal --prefix none --locked)
 for crate in glommio-ng mimalloc cc clap indicatif hdrhistogram serde_json toml tracing-subscriber tonic prost tokio hyper rustls mlua crc16 comfy-table raft raft-engine slog lsm-tree; do
     if grep -q "^$crate " <<<"$tree"; then
         echo "the library alone pulls in $crate" >&2
+        exit 1
+    fi
+done
+# The default features and the admin handler must build without a C compiler.
+tree=$(cargo tree -p raftyard --features metrics,serde --edges normal,build --prefix none --locked)
+for crate in cc ring mlua tonic; do
+    if grep -q "^$crate " <<<"$tree"; then
+        echo "the library's default features pull in $crate" >&2
         exit 1
     fi
 done

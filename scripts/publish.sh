@@ -40,7 +40,7 @@ export CARGO_TARGET_DIR="$target" CARGO_INCREMENTAL=0
 rm -rf "$target/package" "$target/unpacked"
 # The published crates, each after its dependencies.
 packages=()
-for crate in raftyard-{raft,storage,runtime,node,cluster,lsm,beacon,terminal,ctl,server,bench} raftyard; do
+for crate in raftyard-{raft,storage,runtime,node,cluster,lsm,beacon,terminal,ctl,server,bench,cli} raftyard; do
     packages+=(--package "$crate")
 done
 # Uncommitted changes can be tested, but are never published.
@@ -60,9 +60,9 @@ for package in "$target"/package/*.crate; do
     echo '[workspace]' >>"$unpacked/$crate/Cargo.toml"
 done
 # Keep the tested versions of all other crates.
-sed -i '/^name = "raftyard-/,/^dependencies/{/^source/d;/^checksum/d}' "$unpacked/raftyard/Cargo.lock"
+sed -i '/^name = "raftyard-/,/^dependencies/{/^source/d;/^checksum/d}' "$unpacked"/raftyard{,-cli}/Cargo.lock
 
-cd "$unpacked/raftyard"
+cd "$unpacked/raftyard-cli"
 cargo run "${profile[@]}" -- bench --duration 3s
 
 cd "$unpacked/program"
@@ -74,7 +74,7 @@ name = "program"
 edition = "2024"
 
 [dependencies]
-raftyard = { version = "*", default-features = false, features = ["lsm"] }
+raftyard = { version = "*" }
 
 [workspace]
 END
@@ -82,7 +82,7 @@ expect_output "be: 2"
 echo "the packages work: $(cd "$target/package" && echo *.crate)"
 
 # Install from a git URL, which contains only committed changes.
-cargo install "${debug[@]}" --locked --git "file://$clone" --root "$unpacked/installed" raftyard
+cargo install "${debug[@]}" --locked --git "file://$clone" --root "$unpacked/installed" raftyard-cli
 "$unpacked/installed/bin/raftyard" bench --duration 3s
 sed -i "s|version = \"\*\"|git = \"file://$clone\"|" Cargo.toml
 expect_output "be: 4"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds a program that depends on Raftyard with its default features against another glibc, and runs it with that glibc.
+# Builds a program that depends on Raftyard with all its features against another glibc, and runs it with that glibc.
 # Usage: scripts/sysroot.sh SYSROOT
 #
 # SYSROOT has the layout of Debian on x86-64. To create it, unpack the packages libc6, libc6-dev, libgcc-s1 and
@@ -20,7 +20,7 @@ name = "dependent"
 edition = "2024"
 
 [dependencies]
-raftyard = { path = "$repository" }
+raftyard = { path = "$repository", features = ["beacon", "executor", "metrics", "tls"] }
 
 [workspace]
 END
@@ -32,8 +32,9 @@ for flag in "--sysroot=$sysroot" "-B$libraries" "-Wl,--dynamic-linker=$libraries
     "-Wl,--disable-new-dtags,-rpath=$libraries"; do
     RUSTFLAGS+=" -C link-arg=$flag"
 done
+cargo build --target "$triple" --target-dir target
 # Only the command line links all of the C code: Lua, mimalloc and ring.
-cargo build --target "$triple" --target-dir target -p dependent -p raftyard --bins
+cargo build --target "$triple" --target-dir target --manifest-path "$repository/tools/cli/Cargo.toml" --locked
 programs=$PWD/target/$triple/debug
 
 "$libraries/ld-linux-x86-64.so.2" --version | sed -n 1p

@@ -267,16 +267,16 @@ def upgrade(product: Product, old: Path, new: Path) -> None:
         load.check(index)
 
 
-def build(source: Path, target: Path) -> Path:
+def build(source: Path, target: Path, package: str) -> Path:
     command = ["cargo", "build", "--locked", "--target-dir", str(target), "--bin", "raftyard", "--bin", "ranges"]
-    subprocess.run([*command, "-p", "raftyard", "-p", "raftyard-ranges-example"], cwd=source, check=True)
+    subprocess.run([*command, "-p", package, "-p", "raftyard-ranges-example"], cwd=source, check=True)
     return target / "debug"
 
 
 def build_previous_release(work: Path) -> Path:
     archive = ["git", "archive", f"--prefix={PREVIOUS_RELEASE}/", PREVIOUS_RELEASE]
     subprocess.run(["tar", "-x"], input=subprocess.check_output(archive, cwd=TARGET.parent), cwd=work, check=True)
-    return build(work / PREVIOUS_RELEASE, work / "target")
+    return build(work / PREVIOUS_RELEASE, work / "target", "raftyard")
 
 
 def main() -> None:
@@ -289,7 +289,7 @@ def main() -> None:
     work = TARGET / "upgrade"
     work.mkdir(parents=True, exist_ok=True)
     old = arguments.old or build_previous_release(work)
-    new = arguments.new or build(TARGET.parent, TARGET)
+    new = arguments.new or build(TARGET.parent, TARGET, "raftyard-cli")
 
     for product in (Ranges, Server):
         home = Path(tempfile.mkdtemp(dir=work))

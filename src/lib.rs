@@ -105,11 +105,9 @@
 //! | `serde` | `Serialize` for the status and health types. |
 //! | `executor` | Async tasks and engines on the cores' threads, using glommio. |
 //! | `beacon` | The gRPC-based configuration service. |
-//! | `cli`, `serve` | The `raftyard` binary and its key-value server. |
-//! | `bench` | A binary with only `raftyard bench`, and without its benchmarks of `Cluster`. |
 //!
-//! The default features include the server. A program that only needs the library should set
-//! `default-features = false`.
+//! The default features are `cluster` and `lsm`, which need no C compiler. The `raftyard` binary is in the package
+//! `raftyard-cli`.
 #![forbid(unsafe_code)]
 
 #[cfg(doctest)]

@@ -17,7 +17,7 @@ from .results import Origin, Sample
 
 REPOSITORY = install.REPOSITORY
 TARGET = REPOSITORY / os.environ.get("CARGO_TARGET_DIR", "target")
-PACKAGES = ["raftyard", "raftyard-benches", "raftyard-ranges-example"]
+PACKAGES = ["raftyard-cli", "raftyard-benches", "raftyard-ranges-example"]
 PROGRAMS = ["raftyard", "pressure", "scale", "links", "ranges-bench"]
 # The script writes these files, so changes to them do not make a build differ from its commit.
 OUTPUTS = ["README.md", "docs", "benches/figures/results"]
@@ -47,7 +47,7 @@ class Step:
 
 def build() -> None:
     command = ["cargo", "build", "--release", "--locked", "--no-default-features"]
-    command += ["--features", "raftyard/cli,raftyard/lsm,raftyard-benches/nodes"]
+    command += ["--features", "raftyard-cli/cli,raftyard-cli/lsm,raftyard-benches/nodes"]
     command += [f"--package={package}" for package in PACKAGES] + [f"--bin={program}" for program in PROGRAMS]
     if subprocess.run(command, cwd=REPOSITORY, check=False).returncode:
         raise RunError("the build failed")

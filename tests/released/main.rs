@@ -1,7 +1,8 @@
 //! Opens the directories and backups that the releases wrote. README.md describes the archives.
 //!
 //! The stored catalogs name fixed ports, so these tests have their own program, which runs while no other test does.
-#![cfg(all(feature = "lsm", feature = "serve"))]
+//! It belongs to the package in `tools/cli`, because it also runs the `raftyard` binary.
+#![cfg(feature = "serve")]
 #![allow(clippy::unwrap_used, reason = "a failure is a failed test")]
 
 mod cluster;
@@ -25,7 +26,7 @@ fn unpack(name: &str) -> TempDir {
     RESERVATION.get_or_init(|| TcpListener::bind(("127.0.0.1", RESERVED_PORT)).ok());
 
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/released/data/{name}.tar.xz"));
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../tests/released/data/{name}.tar.xz"));
 
     let status = Command::new("tar").arg("-xof").arg(archive).current_dir(&directory).status();
     assert!(status.unwrap().success(), "tar needs xz");

@@ -16,7 +16,7 @@ fn error_line(arguments: &[&str], dir: &Path) -> String {
 }
 
 fn golden(name: &str) -> Vec<u8> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("storage/tests/golden").join(name);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../storage/tests/golden").join(name);
     std::fs::read(path).expect("a golden file")
 }
 

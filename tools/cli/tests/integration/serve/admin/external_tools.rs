@@ -52,7 +52,7 @@ fn check_metrics(admin: SocketAddr, series: &str) {
 #[test]
 #[ignore = "needs promtool"]
 fn promtool_accepts_the_example_configuration_and_alerts() {
-    let examples = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/monitoring");
+    let examples = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/monitoring");
     for arguments in [
         "check config prometheus.yml",
         "check rules alerts.yml cluster-alerts.yml",
@@ -65,7 +65,7 @@ fn promtool_accepts_the_example_configuration_and_alerts() {
 #[test]
 #[ignore = "needs systemd-analyze"]
 fn systemd_analyze_accepts_the_example_unit() {
-    const UNIT: &str = include_str!("../../../../examples/deploy/raftyard.service");
+    const UNIT: &str = include_str!("../../../../../../examples/deploy/raftyard.service");
     let dir = tempfile::tempdir().expect("a directory");
     let unit = dir.path().join("raftyard.service");
     // The tool requires that the program exists.

@@ -92,9 +92,9 @@ fn a_node_that_waits_for_its_peers_is_live_but_not_ready() {
 
 #[test]
 fn alerts_dashboard_and_manual_name_the_metrics_that_exist() {
-    const ALERTS: &str = include_str!("../../../examples/monitoring/alerts.yml");
-    const DASHBOARD: &str = include_str!("../../../examples/monitoring/dashboard.json");
-    const MANUAL: &str = include_str!("../../../docs/server/monitoring.md");
+    const ALERTS: &str = include_str!("../../../../../examples/monitoring/alerts.yml");
+    const DASHBOARD: &str = include_str!("../../../../../examples/monitoring/dashboard.json");
+    const MANUAL: &str = include_str!("../../../../../docs/server/monitoring.md");
     let (mut cluster, admins) = cluster();
     cluster.start_all();
     wait_until("the cores have reported their status", || status(admins[0])["cores"][0].is_object());
