@@ -29,7 +29,7 @@ pub struct Credentials {
 pub enum Conflict {
     /// The peer belongs to the cluster with this identity.
     Identity(u64),
-    /// This node's cluster has an identity, and the peer's release knows no identities.
+    /// The peer's wire version is too old, or this node's cluster has an identity and the peer presents no credentials.
     OlderRelease,
     /// The peer's application has this version, which is too low.
     PeerVersion(u64),
@@ -63,7 +63,7 @@ struct State {
 impl Credentials {
     pub(crate) const BYTES: usize = 24;
 
-    /// Returns why a peer with these credentials must be rejected. A peer of an older release has none.
+    /// Returns why a peer with these credentials must be rejected. A peer without a catalog has none.
     #[must_use]
     pub fn conflict_with(self, peer: Option<Credentials>) -> Option<Conflict> {
         let Some(peer) = peer else { return (self.identity != 0).then_some(Conflict::OlderRelease) };
@@ -154,7 +154,6 @@ impl Affiliation {
 
         let Some(conflict) = own.conflict_with(peer) else { return Ok(()) };
         self.note_conflict(node, conflict);
-        // Older releases must understand the reason.
         Err(if matches!(conflict, Conflict::Identity(_)) { Refusal::Cluster(own.identity) } else { Refusal::Format })
     }
 

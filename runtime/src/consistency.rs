@@ -115,9 +115,6 @@ pub enum ChecksumOutcome {
     /// The state machine returned no checksum.
     #[error("its state machine does not provide a checksum")]
     NotOffered,
-    /// The node runs a release that has no consistency check.
-    #[error("its node runs an older release that has no consistency check; upgrade that node")]
-    OlderRelease,
     /// The replica could not provide a checksum. The replica may be unreachable, may have failed or moved, or may
     /// already be past the checked index. It is also possible that the checksum computation failed.
     #[error("it is unreachable or could not compute the checksum; try again")]

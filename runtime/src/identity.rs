@@ -18,7 +18,7 @@ pub struct GroupIdentity(u64);
 
 impl GroupIdentity {
     /// The identity of a replica that has joined and has not been contacted by a leader yet, and of replicas that were
-    /// created before wire version 7.
+    /// created by a release without identities.
     pub const UNKNOWN: GroupIdentity = GroupIdentity(0);
 
     /// The lowest bit is not part of an identity. In the log it marks a replica that was created for an import.
@@ -53,7 +53,7 @@ impl GroupIdentity {
         self.0.to_le_bytes()
     }
 
-    /// Reads the identity at the start of a frame's payload. Older releases send none.
+    /// Reads the identity at the start of a frame's payload. A sender that does not know its identity sends none.
     pub(crate) fn read(payload: &[u8]) -> GroupIdentity {
         GroupIdentity::from_bits(payload.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes)))
     }

@@ -140,9 +140,7 @@ fn head(id: u64, number: u64) -> Vec<u8> {
 ///   transaction as the effects of the commands. It loads the table with [`from_rows`](Sessions::from_rows).
 ///
 /// The data that you pass to `export_state` may include the table. A group that imports this data starts a new log.
-/// Clients cannot use their old sessions in that group, and must open new sessions. In an imported group, use sessions
-/// only when every member runs version 0.1.2 or later. Replicas that run an earlier version would skip the commands of
-/// the new sessions, and would therefore diverge.
+/// Clients cannot use their old sessions in that group, and must open new sessions.
 #[derive(Clone, Debug)]
 pub struct Sessions {
     max: usize,

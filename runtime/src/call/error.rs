@@ -61,7 +61,8 @@ pub enum NotHandled {
     /// No connection to the target was established in time.
     #[error("there is no connection to node {0}; check that it is running, and try again")]
     Unreachable(NodeId),
-    /// The target runs version 0.1.1 or earlier.
+    /// The target runs a release that lacks this kind of request. This does not happen with the previous release, and
+    /// a node does not connect to older releases, so such a target is [`Unreachable`](NotHandled::Unreachable).
     #[error("node {0} runs a release that does not accept requests from other nodes; upgrade it")]
     OlderRelease(NodeId),
     /// Too many requests from this node to the target are in flight.

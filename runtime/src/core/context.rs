@@ -66,6 +66,8 @@ pub(super) struct Context {
     pub(super) response_time: Smoothed,
     /// A service's limit for snapshots in bytes per second, in addition to the limit in the settings.
     pub(super) snapshot_pace: u64,
+    /// Whether a test has turned off the commit notices and the read checks that this core sends.
+    pub(super) forces_fallbacks: bool,
     pub(super) throughput: CoreThroughput,
     /// The calls of a store, which all groups share.
     pub(super) store_cost: CallCost,
@@ -105,6 +107,7 @@ impl Context {
             behind: false,
             response_time: Smoothed::default(),
             snapshot_pace: u64::MAX,
+            forces_fallbacks: false,
             latencies: Box::default(),
             counters: Counters::default(),
             close_reasons: LogThrottle::default(),

@@ -12,7 +12,7 @@ use super::operations::reads::{confirm_by_heartbeats, serve_confirmed};
 use super::transport::accepted::RemoteCore;
 use super::transport::outbox::Outbox;
 use crate::wire::read_check::{
-    ANSWERS_KIND, EncodedQuestion, QUESTIONS_KIND, Question, RoundId, VERSION, encode_answer, read_answers,
+    ANSWERS_KIND, EncodedQuestion, QUESTIONS_KIND, Question, RoundId, encode_answer, read_answers,
 };
 use crate::wire::{Frame, FrameError};
 use raftyard_raft::{Instant, LogIndex, LogPosition, NodeId, ReadCheck, ReadState};
@@ -171,7 +171,7 @@ impl Round {
             let questions = std::mem::take(&mut asked.unsent);
             let payload = questions.as_flattened().as_flattened();
 
-            !view.links.supports(node, VERSION)
+            view.cx.forces_fallbacks
                 || !view.links.send_to_core(node, core, QUESTIONS_KIND, payload, body.as_flattened())
         });
 

@@ -34,7 +34,6 @@ pub struct KnownMembers {
 
 const FLAG_FOUNDERS: u8 = 1;
 const FLAG_LEADS: u8 = 2;
-/// Version 0.1.4 ignores this flag, and sees a replica that does not know the members yet.
 const FLAG_UNUSED: u8 = 4;
 
 impl Presence {

@@ -1,5 +1,5 @@
 //! Reports of apply progress. The body of a [`FrameKind::ApplyReports`](super::FrameKind::ApplyReports) frame is a
-//! sequence of fixed-size records. Only peers that support wire version 7 receive such frames.
+//! sequence of fixed-size records.
 
 use super::frame::FrameError;
 use crate::apply::ApplyState;
@@ -21,8 +21,6 @@ pub(crate) struct ApplyReport {
 }
 
 impl ApplyReport {
-    /// The wire version that introduced these reports.
-    pub(crate) const WIRE_VERSION: u8 = 7;
     /// The size of one record.
     pub(crate) const BYTES: usize = 26;
 
@@ -70,7 +68,7 @@ mod tests {
     const GOLDEN: [u8; 26] = [2, 1, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 5, 4, 0, 0, 0, 0, 0, 0, 1, 1];
 
     #[test]
-    fn the_layout_of_version_7_is_stable() {
+    fn the_layout_is_stable() {
         let (group, replica, applied) = (GroupId(0x0102), ReplicaId(3), LogIndex(0x0405));
         let report = ApplyReport { group, replica, applied, state: ApplyState::Lagging, wants_reply: true };
         let mut body = Vec::new();

@@ -1,9 +1,7 @@
 //! A frame with a batch of protocol messages: the messages are laid out by rkyv in the body, the data of entries is raw
 //! in the payload.
 //!
-//! From wire version 7 on, the body starts with the [`GroupIdentity`] of each message's sender. rkyv finds its root at
-//! the end of the body, so the layout of the messages is the same with and without the identities. From version 9 on, the
-//! body starts with one [`Head`] per message instead, and rkyv's list has only the messages that lack a compact form.
+//! The body starts with one [`Head`] per message. rkyv's list follows, and has only the messages that lack a compact form.
 
 mod reader;
 
@@ -71,7 +69,7 @@ pub struct BatchWriter {
     batch: WireBatch,
     /// Where the open frame starts in the send buffer.
     start: Option<usize>,
-    /// The body of the open frame, which so far contains only the identities.
+    /// The memory in which rkyv lays out the list of each frame.
     scratch: AlignedVec,
     heads: Vec<[u8; HEAD_BYTES]>,
     /// An upper estimate of the size of the body, without the heads.
@@ -121,17 +119,6 @@ impl BatchWriter {
         (!self.shared.is_empty()).then(|| std::mem::take(&mut self.shared))
     }
 
-    /// Adds the identity of the last message's sender. Call it after every message of a frame, or after none.
-    pub fn push_identity(&mut self, identity: GroupIdentity) {
-        self.scratch.extend_from_slice(&identity.to_bytes());
-        self.body_bytes += size_of::<GroupIdentity>();
-    }
-
-    /// Adds the head of the last message. A frame with heads needs one for every message, and has no identities.
-    pub(crate) fn push_head(&mut self, group: GroupId, identity: GroupIdentity) {
-        self.heads.push(Head::archived(group, identity).to_bytes());
-    }
-
     /// Adds a message in its compact form, which is `head`.
     #[inline(always)]
     pub(crate) fn push_compact<const WIDE: bool>(
@@ -163,13 +150,21 @@ impl BatchWriter {
         }
     }
 
-    /// Adds a message. The data of its entries is copied straight into `out`, unless this writer shares it.
+    /// Adds a message whose sender has no known identity. The data of its entries is copied straight into `out`, unless
+    /// this writer shares it.
     pub fn push(&mut self, out: &mut Vec<u8>, message: &Message<'_>) {
-        self.push_archived(out, message, &mut ChecksumCache::new(usize::MAX));
+        self.push_archived(out, GroupIdentity::UNKNOWN, message, &mut ChecksumCache::new(usize::MAX));
     }
 
-    /// Like [`push`](BatchWriter::push), but takes the checksums of shared entries from the cache.
-    pub(crate) fn push_archived(&mut self, out: &mut Vec<u8>, message: &Message<'_>, checksums: &mut ChecksumCache) {
+    /// Adds a message in its rkyv form, with a head that refers to it. The checksums of shared entries come from the cache.
+    pub(crate) fn push_archived(
+        &mut self,
+        out: &mut Vec<u8>,
+        identity: GroupIdentity,
+        message: &Message<'_>,
+        checksums: &mut ChecksumCache,
+    ) {
+        self.heads.push(Head::archived(message.group, identity).to_bytes());
         if self.start.is_none() {
             self.start = Some(start_frame(out));
         }
@@ -223,7 +218,7 @@ impl BatchWriter {
     /// Closes the open frame, if there is one.
     pub fn finish(&mut self, out: &mut Vec<u8>) {
         let Some(start) = self.start.take() else { return };
-        /// The archived form of a batch without messages, which ends most frames with heads.
+        /// The archived form of a batch without messages, which ends most frames.
         static EMPTY: LazyLock<AlignedVec> = LazyLock::new(|| archive(&WireBatch::default(), AlignedVec::new()));
         let archived = if self.batch.messages.is_empty() {
             &*EMPTY
@@ -334,6 +329,9 @@ pub fn format_descriptor() -> u32 {
         writer
             .push(&mut out, &Message { group: GroupId(7), from: ReplicaId(8), to: ReplicaId(9), term: Term(10), body });
     }
+
+    // The heads are encoded by hand, so the sample has only rkyv's list.
+    writer.heads.clear();
     writer.finish(&mut out);
     crc32c::crc32c(&out)
 }
@@ -462,7 +460,7 @@ mod tests {
                     let body = Body::Append { previous: position(5, 2), commit: LogIndex(4), entries: (&entries, &[]) };
                     let (from, to) = (ReplicaId(2), ReplicaId(3));
                     let message = Message { group: GroupId(1), from, to, term: Term(2), body };
-                    writer.push_archived(&mut out, &message, &mut ChecksumCache::new(40));
+                    writer.push_archived(&mut out, GroupIdentity::UNKNOWN, &message, &mut ChecksumCache::new(40));
                     estimates.push(writer.open_bytes(&out));
                 }
                 writer.finish(&mut out);
@@ -510,6 +508,15 @@ mod tests {
             assert!(read(&Frame { body: &frame.body[..cut], ..frame }).is_err());
         }
         assert!(read(&Frame { payload: &frame.payload[1..], ..frame }).is_err());
+    }
+
+    #[test]
+    fn a_batch_without_heads_is_rejected() {
+        let bytes = sample();
+        let (frame, _) = Frame::parse(&bytes, 1 << 20).unwrap().unwrap();
+        let list = &frame.body[15 * HEAD_BYTES..];
+
+        assert!(BatchReader::default().open(&Frame { body: list, ..frame }).is_err());
     }
 
     #[test]

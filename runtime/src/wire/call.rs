@@ -1,6 +1,6 @@
-//! The frames of a call and its reply (wire version 8). The payload of each frame is the application's data.
+//! The frames of a call and its reply. The payload of each frame is the application's data.
 //!
-//! Since version 10, many small calls and replies can share one frame, which is called a *batch*.
+//! Many small calls and replies can share one frame, which is called a *batch*.
 
 use super::frame::{Frame, FrameError, FrameKind};
 use crate::call::{CallId, Operation, Response};
@@ -11,11 +11,6 @@ use bytes::Bytes;
 use raftyard_raft::{GroupId, Instant, LogIndex, NodeId, Term};
 use std::time::Duration;
 
-/// The first wire version that has calls.
-pub(crate) const CALLS_VERSION: u8 = 8;
-
-/// The first wire version that has batches.
-pub(crate) const CALL_BATCH_VERSION: u8 = 10;
 /// The kind of a batch's frame. Its empty body distinguishes it from a single call.
 pub(crate) const CALL_BATCH_KIND: FrameKind = FrameKind::Call;
 /// Maximum size of the data of a call or a reply in a batch. Larger data would gain little for its additional copy.
@@ -59,13 +54,8 @@ pub(crate) fn take_batched<'a>(batch: &mut &'a [u8]) -> Result<Frame<'a>, FrameE
     Ok(Frame { kind, payload, body })
 }
 
-/// The first wire version that has an operation.
-pub(crate) const fn version_of(operation: Operation) -> u8 {
-    if matches!(operation, Operation::Presence(_)) { 10 } else { CALLS_VERSION }
-}
-
-/// Returns the fields of a call's body that every release has.
-pub(crate) fn encode_call(id: CallId, operation: Operation) -> [[u8; 8]; 4] {
+/// Returns the body of a call's frame.
+pub(crate) fn encode_call(id: CallId, operation: Operation, times: CallTimes) -> [[u8; 8]; 6] {
     let code = match operation {
         Operation::Application => 0,
         Operation::Propose(_) => 1,
@@ -74,10 +64,12 @@ pub(crate) fn encode_call(id: CallId, operation: Operation) -> [[u8; 8]; 4] {
         Operation::Read(_, ReadMode::Follower) => 4,
         Operation::Presence(_) => 5,
     };
-    [id.boot, id.number, code, operation.group().map_or(0, |group| group.0)].map(u64::to_le_bytes)
+    let group = operation.group().map_or(0, |group| group.0);
+
+    [id.boot, id.number, code, group, times.remaining_nanos, times.sent.0].map(u64::to_le_bytes)
 }
 
-/// The fields that follow a call's operation. Releases before 0.1.5 neither send nor read them.
+/// The fields that follow a call's operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CallTimes {
     /// How long the caller still waits.
@@ -86,19 +78,12 @@ pub(crate) struct CallTimes {
     pub(crate) sent: Instant,
 }
 
-/// Returns the body of a call's frame, with its times.
-pub(crate) fn encode_timed_call(id: CallId, operation: Operation, times: CallTimes) -> [[u8; 8]; 6] {
-    let [boot, number, code, group] = encode_call(id, operation);
-    [boot, number, code, group, times.remaining_nanos.to_le_bytes(), times.sent.0.to_le_bytes()]
+pub(crate) fn read_call_times(body: &[u8]) -> Result<CallTimes, FrameError> {
+    let [_, _, _, _, remaining_nanos, sent] = numbers(body)?;
+    Ok(CallTimes { remaining_nanos, sent: Instant(sent) })
 }
 
-pub(crate) fn read_call_times(body: &[u8]) -> Option<CallTimes> {
-    let [_, _, _, _, remaining_nanos, sent] = numbers(body).ok()?;
-    Some(CallTimes { remaining_nanos, sent: Instant(sent) })
-}
-
-/// Returns the body of a frame that cancels a forwarded proposal. It looks like a call with the number zero, which
-/// releases before 0.1.5 ignore as a repetition.
+/// Returns the body of a frame that cancels a forwarded proposal. It looks like a call with the number zero.
 pub(crate) fn encode_cancellation(id: CallId, group: GroupId) -> [[u8; 8]; 5] {
     [id.boot, 0, 0, group.0, id.number].map(u64::to_le_bytes)
 }
@@ -119,7 +104,7 @@ pub(crate) struct ClockSample {
 impl ClockSample {
     pub(crate) const BYTES: usize = 48;
 
-    /// Returns the body of a frame. As with a cancellation, releases before 0.1.5 see a repeated call.
+    /// Returns the body of a frame. Like a cancellation, it looks like a call with the number zero.
     pub(crate) fn encode(self) -> [[u8; 8]; Self::BYTES / 8] {
         [0, 0, 1, 0, self.dialled.0, self.sent.0].map(u64::to_le_bytes)
     }
@@ -312,11 +297,15 @@ mod tests {
             read(ReadMode::Follower),
             Operation::Presence(GroupId(5)),
         ];
+        let times = CallTimes { remaining_nanos: 3, sent: Instant(4) };
+        assert_eq!(read_call_times(&body([7, 9, 0, 0, 3, 4])), Ok(times));
+        assert!(read_call_times(&body([7, 9, 0, 0])).is_err());
+
         for (code, operation) in (1..).zip(operations) {
-            assert_eq!(encode_call(ID, operation).as_flattened(), body([7, 9, code, 5]));
+            assert_eq!(encode_call(ID, operation, times).as_flattened(), body([7, 9, code, 5, 3, 4]));
             assert_eq!(read_call(&body([7, 9, code, 5])), Ok((ID, operation)));
         }
-        assert_eq!(encode_call(ID, Operation::Application).as_flattened(), body([7, 9, 0, 0]));
+        assert_eq!(encode_call(ID, Operation::Application, times).as_flattened(), body([7, 9, 0, 0, 3, 4]));
         assert_eq!(read_call(&body([7, 9, 0, 0, 1])), Ok((ID, Operation::Application)));
         assert!(read_call(&body([7, 9, 6, 5])).is_err() && read_call(&body([7, 9, 1])).is_err());
     }

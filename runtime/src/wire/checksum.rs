@@ -1,4 +1,4 @@
-//! The frames of a consistency check (wire version 7).
+//! The frames of a consistency check.
 
 use super::frame::FrameError;
 use crate::consistency::ChecksumOutcome;
@@ -45,7 +45,7 @@ impl ChecksumReply {
             ChecksumOutcome::Witness => (2, 0),
             ChecksumOutcome::NotOffered => (3, 0),
             ChecksumOutcome::TimedOut => (4, 0),
-            ChecksumOutcome::OlderRelease | ChecksumOutcome::Unavailable => (0, 0),
+            ChecksumOutcome::Unavailable => (0, 0),
         };
         encode([self.token, self.replica.0, code, checksum])
     }

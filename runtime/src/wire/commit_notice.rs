@@ -4,9 +4,6 @@
 use super::frame::{Frame, FrameError, FrameKind};
 use raftyard_raft::{GroupId, LogIndex, LogPosition, ReplicaId, Term};
 
-/// The first wire version with commit notices.
-pub(crate) const NOTICES_VERSION: u8 = 10;
-
 /// States that an entry of a group is committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CommitNotice {
@@ -41,7 +38,7 @@ impl CommitNotice {
 }
 
 /// The body of a frame with commit notices, or of its confirmation. These frames have the kinds of a coalescing request and of an
-/// agreement, whose bodies are always longer. Since wire version 10.
+/// agreement, whose bodies are always longer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NoticeHead {
@@ -78,7 +75,7 @@ mod tests {
     use crate::wire::CoreHeartbeat;
 
     #[test]
-    fn encoding_matches_version_10() {
+    fn encoding_is_stable() {
         let notice = CommitNotice {
             group: GroupId(1),
             committed: LogPosition { index: LogIndex(2), term: Term(3) },

@@ -1,7 +1,7 @@
-//! The 32-byte heads of wire version 9. A head encodes a whole acknowledgement, or a whole append of a few small commands apart
+//! The 32-byte heads of messages. A head encodes a whole acknowledgement, or a whole append of a few small commands apart
 //! from their data. These are nearly all messages of a busy node. Any other message has a head that refers to its rkyv form.
 //!
-//! From version 10 on, a *wide* head has space for the large replica ids of partitions, and less space for the term.
+//! A *wide* head has space for the large replica ids of partitions, and less space for the term.
 
 use super::frame::FrameError;
 use crate::identity::GroupIdentity;
@@ -224,6 +224,7 @@ mod tests {
     use super::*;
     use crate::wire::{BatchReader, BatchWriter, Frame};
     use bytes::Bytes;
+    use raftyard_storage::checksum::ChecksumCache;
 
     const IDENTITY: [u8; 8] = *b"historic";
 
@@ -254,10 +255,9 @@ mod tests {
         let mut push = |message: &Message<'_>| {
             let head = Head::<WIDE>::of(identity, message);
             if let Some(head) = head {
-                writer.push_compact(&mut out, head, message, &mut raftyard_storage::checksum::ChecksumCache::new(1));
+                writer.push_compact(&mut out, head, message, &mut ChecksumCache::new(1));
             } else {
-                writer.push(&mut out, message);
-                writer.push_head(message.group, identity);
+                writer.push_archived(&mut out, identity, message, &mut ChecksumCache::new(1));
             }
             head.is_some()
         };

@@ -1,8 +1,8 @@
 //! Whether a core is willing to lead. An unwilling core reports this with every heartbeat. The report is the payload of
-//! a coalescing request that belongs to no pairing, which older versions ignore.
+//! a coalescing request that belongs to no pairing.
 //!
 //! A core with free space sends the same report to each core whose disk is full, and appends the nodes that it knows to be able
-//! to write. Older versions read only the first byte.
+//! to write.
 
 use raftyard_raft::NodeId;
 

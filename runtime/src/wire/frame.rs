@@ -9,11 +9,7 @@ use super::shared::SharedEntries;
 use raftyard_storage::checksum::append_known;
 
 /// The version in the header of every frame. A connection that uses a different version is closed.
-pub const WIRE_VERSION: u8 = 5;
-
-/// The newest version that this build supports. Features added after [`WIRE_VERSION`] are used only with peers that
-/// also support them ([`Introduction`](super::Introduction)).
-pub const WIRE_VERSION_NEWEST: u8 = 11;
+pub(super) const FRAME_VERSION: u8 = 5;
 
 /// Bytes of a frame's header.
 pub const HEADER_BYTES: usize = 20;
@@ -49,24 +45,24 @@ pub enum FrameKind {
     /// The leader's reply to a replacement request.
     ReplacementAnswer = 11,
     /// The heartbeats of all cores of a node. They replace the individual heartbeats of coalesced groups. On a message
-    /// connection, a frame of this kind is a receipt (version 10).
+    /// connection, a frame of this kind is a receipt.
     Heartbeats = 12,
     /// A leader's core asks to coalesce groups, which means to replace their individual heartbeats with the heartbeats
-    /// between the two cores. With a [shorter body](super::NoticeHead), the frame has commit notices (version 10).
+    /// between the two cores. With a [shorter body](super::NoticeHead), the frame has commit notices.
     CoalesceRequest = 13,
     /// A follower's core accepts a coalescing request, or confirms commit notices.
     CoalesceAnswer = 14,
     /// A group is on another core of the sender's node.
     Redirect = 15,
-    /// How far replicas have applied their logs. Since wire version 7.
+    /// How far replicas have applied their logs.
     ApplyReports = 16,
-    /// A leader asks for the checksum of a member's state (version 7).
+    /// A leader asks for the checksum of a member's state.
     ChecksumRequest = 20,
-    /// The member's reply (version 7).
+    /// The member's reply.
     ChecksumReply = 21,
-    /// A forwarded request, or a call from the application (version 8).
+    /// A forwarded request, or a call from the application.
     Call = 22,
-    /// The reply to a call (version 8).
+    /// The reply to a call.
     CallReply = 23,
 }
 
@@ -91,10 +87,10 @@ pub enum FrameError {
     /// The bytes are a TLS record.
     #[error("the other end speaks TLS, and this end doesn't: configure certificates on this node and enable TLS")]
     Tls,
-    /// The peer has another wire version.
+    /// The peer has another frame layout.
     #[error(
-        "the other end speaks wire version {found}, but this node supports {WIRE_VERSION} to \
-         {WIRE_VERSION_NEWEST}: upgrade one release at a time"
+        "the other end uses frame layout {found}, but this node uses layout {FRAME_VERSION}: upgrade one release at a \
+         time, or stop all nodes and then upgrade them"
     )]
     Version {
         /// The version found.
@@ -150,7 +146,7 @@ pub(super) fn finish_shared_frame(
     let body_len = body.iter().map(|part| part.len()).sum();
     let header = &mut out[start..start + HEADER_BYTES];
     header[0..4].copy_from_slice(&MAGIC);
-    header[4] = WIRE_VERSION;
+    header[4] = FRAME_VERSION;
     header[5] = kind as u8;
     header[8..12].copy_from_slice(&len_u32(payload_len).to_le_bytes());
     header[12..16].copy_from_slice(&len_u32(body_len).to_le_bytes());
@@ -215,7 +211,7 @@ fn check_start(bytes: &[u8]) -> Result<(), FrameError> {
         return Err(if matches!(bytes, [21 | 22, 3, ..]) { FrameError::Tls } else { FrameError::Magic });
     }
     match bytes.get(4) {
-        Some(&found) if found != WIRE_VERSION => Err(FrameError::Version { found }),
+        Some(&found) if found != FRAME_VERSION => Err(FrameError::Version { found }),
         _ => Ok(()),
     }
 }

@@ -1,11 +1,17 @@
 //! The handshake between two cores. Encoded by hand, because it has to be readable before the two sides know that they
 //! agree on the layout of anything else.
 
-use super::frame::{FrameError, WIRE_VERSION, WIRE_VERSION_NEWEST};
+use super::frame::{FRAME_VERSION, FrameError};
 use crate::core::port::CoreId;
 use raftyard_raft::NodeId;
 use raftyard_storage::incarnations::{BootIds, Lineage};
 use raftyard_storage::wal::{BatchSeq, StoreId};
+
+/// The wire version that this build announces.
+pub const WIRE_VERSION: u8 = 11;
+
+/// The oldest wire version that a peer may announce, which is the version of the previous release.
+pub const WIRE_VERSION_MIN: u8 = 11;
 
 /// What a connection is used for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -13,8 +19,8 @@ pub enum Purpose {
     /// Protocol messages, and reports on snapshot transfers.
     #[default]
     Messages,
-    /// Bulk data, which uses separate connections because it would delay messages. One such connection carries snapshots. From
-    /// wire version 10 on, another one carries large appends and calls.
+    /// Bulk data, which uses separate connections because it would delay messages. One such connection carries snapshots, and
+    /// another one carries large appends and calls.
     Snapshots,
     /// The heartbeats of all cores of a node. They use a separate connection because messages would delay them.
     Heartbeats,
@@ -67,8 +73,7 @@ pub struct Welcome {
     pub boot: u64,
 }
 
-/// Additional handshake data. Since wire version 6, both sides send it in the payload of their handshake frames. Version 5
-/// ignores the payload, and later versions append to it. Two nodes use the lower of their versions.
+/// Additional handshake data, which both sides send in the payload of their handshake frames. Later versions may append to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Introduction {
     /// The newest wire version that the node supports.
@@ -84,7 +89,7 @@ pub struct Introduction {
 /// Why a core rejects a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// The two nodes lay out messages differently.
+    /// The two nodes lay out messages differently, or one of them runs a release that is too old for the other.
     #[error("the nodes use different message formats: run the same release, built the same way, on both nodes")]
     Format,
     /// The accepting node belongs to another cluster, which has this id.
@@ -137,27 +142,13 @@ pub enum Refusal {
          runs on a copy or belongs to another deployment: stop it, or correct its peer addresses"
     )]
     Duplicate,
-    /// The dialling node may send larger commands than the accepting node allows. The value is the limit in bytes. Only
-    /// older releases send this reason.
-    #[error(
-        "the accepting node limits commands to {0} bytes, but the connecting node may send larger commands: on the \
-         connecting node, keep `entry_bytes_max` at or below that limit until all nodes are upgraded"
-    )]
-    EntryLimit(u32),
-    /// The dialling node may send larger frames than the accepting node allows. The value is the limit in bytes. Only
-    /// older releases send this reason.
-    #[error(
-        "the accepting node limits frames to {0} bytes, but the connecting node may send larger frames: on the \
-         connecting node, keep `entry_bytes_max` at or below half of that limit until all nodes are upgraded"
-    )]
-    FrameLimit(u32),
 }
 
 impl Introduction {
     /// Creates the introduction that this build sends.
     #[must_use]
     pub const fn new(start: u64, names: BootIds, opened_at: BatchSeq) -> Introduction {
-        Introduction { speaks: WIRE_VERSION_NEWEST, start, names, opened_at }
+        Introduction { speaks: WIRE_VERSION, start, names, opened_at }
     }
 
     /// Returns the sender's startup history, given the `boot` value of its process. Returns `None` if the sender does
@@ -177,24 +168,24 @@ impl Introduction {
         out
     }
 
-    /// Reads the payload of a handshake frame. An empty payload means version 5.
+    /// Returns the wire version that the payload of a handshake frame announces. This works for every release.
+    #[must_use]
+    pub fn version_in(payload: &[u8]) -> u8 {
+        // The first release sent no payload, and had only the version in the frame's header.
+        payload.first().copied().unwrap_or(FRAME_VERSION)
+    }
+
+    /// Reads the payload of a handshake frame.
     ///
     /// # Errors
-    /// Fails if the payload is truncated but not empty.
+    /// Fails if the payload is truncated.
     pub fn read(mut payload: &[u8]) -> Result<Introduction, FrameError> {
-        if payload.is_empty() {
-            return Ok(Introduction {
-                speaks: WIRE_VERSION,
-                start: 0,
-                names: BootIds::UNKNOWN,
-                opened_at: BatchSeq(0),
-            });
-        }
         let [speaks] = take(&mut payload)?;
         let start = u64::from_le_bytes(take(&mut payload)?);
-        let mut rest = payload.get(BootIds::BYTES..).unwrap_or_default();
-        let opened_at = BatchSeq(take(&mut rest).map_or(0, u64::from_le_bytes));
-        Ok(Introduction { speaks, start, names: BootIds::decode(payload), opened_at })
+        let names = BootIds::decode(&take::<{ BootIds::BYTES }>(&mut payload)?);
+        let opened_at = BatchSeq(u64::from_le_bytes(take(&mut payload)?));
+
+        Ok(Introduction { speaks, start, names, opened_at })
     }
 }
 
@@ -283,13 +274,10 @@ impl Refusal {
             Refusal::Cluster(cluster) => (2, cluster),
             Refusal::Node(node) => (3, node.0),
             Refusal::Core(core) => (4, u64::from(core)),
-            // Version 5 ignores the values of reasons 5 and 6.
             Refusal::Stranger => (5, 0),
             Refusal::Retired => (5, 1),
             Refusal::Store => (6, 0),
             Refusal::Outdated(met) => (6, met),
-            Refusal::EntryLimit(bytes) => (7, u64::from(bytes)),
-            Refusal::FrameLimit(bytes) => (8, u64::from(bytes)),
             Refusal::Unconfirmed => (9, 0),
             Refusal::Duplicate => (10, 0),
         };
@@ -314,8 +302,6 @@ impl Refusal {
             5 => Ok(Refusal::Stranger),
             6 if value > 0 => Ok(Refusal::Outdated(value)),
             6 => Ok(Refusal::Store),
-            7 => Ok(Refusal::EntryLimit(value as u32)),
-            8 => Ok(Refusal::FrameLimit(value as u32)),
             9 => Ok(Refusal::Unconfirmed),
             10 => Ok(Refusal::Duplicate),
             _ => Err(FrameError::Body("a handshake was rejected with an unknown reason code")),
@@ -354,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn handshake_encoding_matches_version_3() {
+    fn handshake_encoding_is_stable() {
         let (node, core, store) = (NodeId(0x0102), CoreId(0x0304), StoreId(0x05));
         let hello = Hello {
             format: 0x0a0b_0c0d,
@@ -415,7 +401,6 @@ mod tests {
             Refusal::Store,
             Refusal::Outdated(7),
             Refusal::Retired,
-            Refusal::EntryLimit(5),
             Refusal::Unconfirmed,
             Refusal::Duplicate,
         ] {
@@ -426,11 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_introduction_means_version_5_and_extra_bytes_are_ignored() {
-        assert_eq!(
-            Introduction::read(&[]),
-            Ok(Introduction { speaks: 5, start: 0, names: BootIds::UNKNOWN, opened_at: BatchSeq(0) })
-        );
+    fn an_introduction_ignores_extra_bytes() {
         let introduction = Introduction::new(0x0102, BootIds::UNKNOWN.and(0x0304).and(0x0506), BatchSeq(7));
         let mut bytes = introduction.encode();
         assert_eq!(
@@ -439,6 +420,8 @@ mod tests {
         );
         bytes.push(9);
         assert_eq!(Introduction::read(&bytes), Ok(introduction));
-        assert!(Introduction::read(&bytes[..8]).is_err());
+        for cut in 0..bytes.len() - 1 {
+            assert!(Introduction::read(&bytes[..cut]).is_err());
+        }
     }
 }

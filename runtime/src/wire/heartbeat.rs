@@ -207,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn heartbeat_encoding_matches_version_5() {
+    fn heartbeat_encoding_is_stable() {
         let group = CoalescedGroup {
             group: GroupId(5),
             replica: ReplicaId(6),

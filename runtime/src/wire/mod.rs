@@ -25,17 +25,15 @@ pub(crate) use batch::{Batch, CompactMessage, LARGE_APPEND_BYTES};
 pub use batch::{BatchReader, BatchWriter, format_descriptor};
 pub(crate) use checksum::{ChecksumReply, ChecksumRequest};
 pub use commit_notice::NoticeHead;
-pub(crate) use commit_notice::{CommitNotice, EncodedNotice, NOTICES_VERSION};
+pub(crate) use commit_notice::{CommitNotice, EncodedNotice};
 pub(crate) use compact::Head;
 pub(crate) use decoder::FrameBuffer;
 pub use decoder::{Decoder, PartialFrame};
 pub use drain_level::DrainLevel;
-pub use frame::{
-    Frame, FrameError, FrameKind, HEADER_BYTES, WIRE_VERSION, WIRE_VERSION_NEWEST, finish_frame, start_frame,
-};
-pub use handshake::{Hello, Introduction, Purpose, Refusal, Welcome};
+pub use frame::{Frame, FrameError, FrameKind, HEADER_BYTES, finish_frame, start_frame};
+pub use handshake::{Hello, Introduction, Purpose, Refusal, WIRE_VERSION, WIRE_VERSION_MIN, Welcome};
 pub use heartbeat::{Bucket, CoalescedGroup, CoreHeartbeat, HeartbeatPart};
-pub(crate) use receipt::{BULK_VERSION, RECEIPT_KIND, Receipt};
+pub(crate) use receipt::{RECEIPT_KIND, Receipt};
 pub use redirect::Redirect;
 pub use replacement::{ReplacementAnswer, ReplacementRequest};
 pub use shared::SharedEntries;

@@ -4,8 +4,6 @@ use super::frame::{Frame, FrameError, FrameKind};
 use crate::identity::GroupIdentity;
 use raftyard_raft::{GroupId, LogIndex, ReplicaId, Term};
 
-/// The first wire version with read checks.
-pub(crate) const VERSION: u8 = 11;
 /// The frames share their kinds with those for coalescing, whose bodies are always longer.
 pub(crate) const QUESTIONS_KIND: FrameKind = FrameKind::CoalesceRequest;
 pub(crate) const ANSWERS_KIND: FrameKind = FrameKind::CoalesceAnswer;
@@ -94,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn encoding_matches_version_10() {
+    fn encoding_is_stable() {
         let golden = [1, 2, 3, 4, 5, 6].map(u64::to_le_bytes);
         let bytes = golden.as_flattened();
         let question = Question {

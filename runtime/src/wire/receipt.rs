@@ -2,8 +2,6 @@
 
 use super::frame::{FrameError, FrameKind};
 
-/// The first wire version with receipts and bulk connections.
-pub(crate) const BULK_VERSION: u8 = 10;
 /// A receipt has the kind of a heartbeat frame, but travels on a message connection.
 pub(crate) const RECEIPT_KIND: FrameKind = FrameKind::Heartbeats;
 

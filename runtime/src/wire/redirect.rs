@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn redirect_encoding_matches_version_3() {
+    fn redirect_encoding_is_stable() {
         let redirect = Redirect { group: GroupId(0x0102), core: CoreId(0x0304) };
         let golden = [2, 1, 0, 0, 0, 0, 0, 0, 4, 3];
         assert_eq!((redirect.encode(), Redirect::read(&golden)), (golden, Ok(redirect)));

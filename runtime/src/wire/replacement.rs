@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replacement_encoding_matches_version_3() {
+    fn replacement_encoding_is_stable() {
         let request = ReplacementRequest { group: GroupId(0x0102), token: 3, newcomer: ReplicaId(4) };
         let mut golden = [0; 24];
         (golden[0], golden[1], golden[8], golden[16]) = (2, 1, 3, 4);

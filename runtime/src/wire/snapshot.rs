@@ -66,18 +66,18 @@ pub enum TransferState {
     Busy,
     /// The receiver rejects the snapshot, or the received data is corrupt.
     Failed,
-    /// The request for a berth waits in the receiver's queue. Since wire version 7.
+    /// The request for a berth waits in the receiver's queue.
     Queued,
-    /// The receiver has reserved a berth, so the transfer may start. Since wire version 7.
+    /// The receiver has reserved a berth, so the transfer may start.
     Reserved,
-    /// A witness asks its leader how far it may compact its log. It refers to no transfer. Since wire version 7.
+    /// A witness asks its leader how far it may compact its log. It refers to no transfer.
     FloorQuery {
         /// The group.
         group: GroupId,
         /// The index after which the witness's log starts.
         base: LogIndex,
     },
-    /// The leader's reply to [`FloorQuery`](TransferState::FloorQuery). Since wire version 7.
+    /// The leader's reply to [`FloorQuery`](TransferState::FloorQuery).
     Floor {
         /// The group.
         group: GroupId,
@@ -86,15 +86,7 @@ pub enum TransferState {
     },
 }
 
-impl TransferState {
-    /// The first wire version that has [`FloorQuery`](TransferState::FloorQuery).
-    pub(crate) const FLOOR_VERSION: u8 = 7;
-}
-
 impl SnapshotBegin {
-    /// The first wire version that has [requests](SnapshotBegin::is_request).
-    pub(crate) const REQUEST_VERSION: u8 = 7;
-
     /// Returns whether this frame only asks the receiver to reserve capacity (a berth) for a transfer. In such a request, the
     /// position is zero, because the sender has no snapshot yet.
     #[must_use]
@@ -261,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn snapshot_frame_encoding_matches_version_3() {
+    fn snapshot_frame_encoding_is_stable() {
         let mut bytes = Vec::new();
         begin().write(&mut bytes);
         let expected = "1100000000000000 1200000000000000 1300000000000000 1400000000000000 1500000000000000 \

@@ -74,7 +74,7 @@ fn partitions_survive_a_few_storms_deterministically() {
 
 #[test]
 fn no_write_is_lost_if_nodes_start_with_empty_volumes_or_an_old_copy() {
-    for (seed, class) in [(16, "old copy of the first node started"), (41, "majority started with empty volumes")] {
+    for (seed, class) in [(16, "old copy of the first node started"), (7, "majority started with empty volumes")] {
         let report = run_partitions(seed, false).unwrap_or_else(|violation| panic!("{violation}"));
         assert!(report.coverage.count(class) > 0, "never hit: {class}");
     }

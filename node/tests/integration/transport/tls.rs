@@ -6,7 +6,10 @@ use raftyard::cores::CoreId;
 use raftyard::errors::Cause;
 use raftyard::settings::{NodeTls, TlsMode};
 use raftyard::{Node, NodeId};
-use raftyard_runtime::wire::{FrameKind, HEADER_BYTES, Hello, Purpose, finish_frame, format_descriptor, start_frame};
+use raftyard_runtime::wire::{
+    FrameKind, HEADER_BYTES, Hello, Introduction, Purpose, finish_frame, format_descriptor, start_frame,
+};
+use raftyard_storage::incarnations::BootIds;
 use raftyard_storage::wal::StoreId;
 use raftyard_testkit::TIMEOUT;
 use raftyard_testkit::cluster::Cluster;
@@ -76,6 +79,7 @@ fn hello() -> Vec<u8> {
     };
     hello.write(&mut body);
     let start = start_frame(&mut frame);
+    frame.extend(Introduction::new(0, BootIds::UNKNOWN, Default::default()).encode());
     finish_frame(&mut frame, start, FrameKind::Hello, &body);
     frame
 }

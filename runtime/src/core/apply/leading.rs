@@ -44,12 +44,10 @@ impl LeaderApplyState {
 impl ApplyTracker {
     /// Holds back the automatic promotion of learners until they report that they have applied the log. Call this when a
     /// replica becomes the leader, and when a leader's configuration changes.
-    pub(in crate::core) fn hold_promotions(&mut self, replicas: &mut ReplicaTable, links: &Links, row: Row) {
+    pub(in crate::core) fn hold_promotions(&mut self, replicas: &mut ReplicaTable, row: Row) {
         for learner in promoting_learners(replicas, row) {
-            if !runs_older_release(replicas, links, row, learner) {
-                replicas[row].raft.hold_promotion(learner.replica);
-                self.watch_replica(replicas, row);
-            }
+            replicas[row].raft.hold_promotion(learner.replica);
+            self.watch_replica(replicas, row);
         }
     }
 
@@ -87,7 +85,7 @@ impl ApplyTracker {
             {
                 *heard = now;
             }
-            view.links.supports(node, ApplyReport::WIRE_VERSION)
+            true
         });
         view.replicas.lagging.put(row, lagging);
         let learners = promoting_learners(view.replicas, row);
@@ -96,18 +94,7 @@ impl ApplyTracker {
         let applied = view.replicas[row].applied_index();
         leading.promotion = (!learners.is_empty()).then(|| current.unwrap_or((applied, now)));
         for learner in learners {
-            if !runs_older_release(view.replicas, &view.links, row, learner) {
-                self.send_report(view.replicas, &view.links, row, state, learner.node, true);
-            } else if view
-                .replicas
-                .peers_of(view.cx, &view.links, row)
-                .iter()
-                .any(|peer| peer.replica == learner.replica && peer.is_healthy())
-            {
-                view.replicas.update(view.cx, &view.links, row, |replica, _| {
-                    replica.raft_mut().release_promotion(learner.replica)
-                });
-            }
+            self.send_report(view.replicas, &view.links, row, state, learner.node, true);
         }
     }
 
@@ -132,11 +119,6 @@ fn promoting_learners(replicas: &ReplicaTable, row: Row) -> Vec<Member> {
     let configuration = replicas[row].raft.configuration();
     let is_promoting = |member: &&Member| configuration.is_promoting(member.replica);
     configuration.members().iter().filter(is_promoting).copied().collect()
-}
-
-/// Whether a member is known to send no reports. The wire version of a node is unknown until it is connected.
-fn runs_older_release(replicas: &ReplicaTable, links: &Links, row: Row, member: Member) -> bool {
-    links.reaches(member.node, replicas[row].raft.group()) && !links.supports(member.node, ApplyReport::WIRE_VERSION)
 }
 
 impl ApplyTracker {
@@ -208,9 +190,8 @@ fn successors_of_stalled(view: &ApplyView<'_>, row: Row, backlog: &ApplyBacklog)
         successors.retain(|(peer, _)| !is_stalled(peer.replica));
     }
     successors.sort_by_key(|(peer, drain_level)| {
-        let is_unknown = !view.links.supports(peer.node, ApplyReport::WIRE_VERSION);
         let lags = lagging.report(row, peer.replica).is_some();
-        (lags, is_unknown, *drain_level, peer.match_index < hosted.raft.commit())
+        (lags, *drain_level, peer.match_index < hosted.raft.commit())
     });
     successors.iter().map(|(peer, _)| Member { replica: peer.replica, node: peer.node }).collect()
 }

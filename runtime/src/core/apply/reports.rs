@@ -45,7 +45,7 @@ impl ApplyTracker {
                 }
             }
             if report.wants_reply {
-                self.queue_report(view.replicas, &view.links, row, self.state(row), (node, remote.core), false);
+                self.queue_report(view.replicas, row, self.state(row), (node, remote.core), false);
             }
         }
         self.flush_reports(&mut view.links);
@@ -81,26 +81,23 @@ impl ApplyTracker {
         wants_reply: bool,
     ) -> bool {
         let group = replicas[row].raft.group();
-        let core = links.core_hosting(node, group).filter(|_| links.reaches(node, group));
-        core.is_some_and(|core| self.queue_report(replicas, links, row, state, (node, core), wants_reply))
+        let Some(core) = links.core_hosting(node, group).filter(|_| links.reaches(node, group)) else { return false };
+
+        self.queue_report(replicas, row, state, (node, core), wants_reply);
+        true
     }
 
     fn queue_report(
         &mut self,
         replicas: &ReplicaTable,
-        links: &Links,
         row: Row,
         state: ApplyState,
         to: (NodeId, CoreId),
         wants_reply: bool,
-    ) -> bool {
-        if !links.supports(to.0, ApplyReport::WIRE_VERSION) {
-            return false;
-        }
+    ) {
         let hosted = &replicas[row];
         let (group, replica, applied) = (hosted.raft.group(), hosted.raft.replica(), hosted.applied_index());
         ApplyReport { group, replica, applied, state, wants_reply }.write(self.outbox.entry(to).or_default());
-        true
     }
 
     /// Sends the queued reports. They arrive before the Raft messages that are polled later in this turn.

@@ -33,20 +33,14 @@ struct Arrivals {
 impl Incoming {
     /// Returns the deadline of a new call, or `None` if the call is not new. TCP neither repeats nor reorders frames, but
     /// Raft's messages tolerate both, and applying a command only once should not depend on a stronger assumption.
-    pub(super) fn note_arrival(
-        &mut self,
-        cx: &Context,
-        link: LinkId,
-        id: CallId,
-        times: Option<CallTimes>,
-    ) -> Option<Instant> {
+    pub(super) fn note_arrival(&mut self, cx: &Context, link: LinkId, id: CallId, times: CallTimes) -> Option<Instant> {
         let arrivals = self.links.entry(link).or_default();
         if id.number <= arrivals.highest_number {
             return None;
         }
         arrivals.highest_number = id.number;
 
-        let Some(CallTimes { remaining_nanos, sent }) = times else { return Some(Instant::NEVER) };
+        let CallTimes { remaining_nanos, sent } = times;
         let passage = Passage { sent, received: cx.now };
         let transit = arrivals.transit.get_or_insert_with(|| Transit::new(passage));
         let delay = transit.note(passage, cx.settings.clock_drift_max_ppm);

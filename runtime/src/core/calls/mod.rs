@@ -19,8 +19,7 @@ use crate::core::transport::accepted::RemoteCore;
 use crate::core::transport::outbox::Outbox;
 use crate::request::Unavailable;
 use crate::wire::call::{
-    CALL_BATCH_VERSION, ClockSample, batch_of, encode_cancellation, read_call, read_call_times, read_cancellation,
-    read_reply, take_batched,
+    ClockSample, batch_of, encode_cancellation, read_call, read_call_times, read_cancellation, read_reply, take_batched,
 };
 use crate::wire::{Frame, FrameError, FrameKind};
 use bytes::Bytes;
@@ -73,8 +72,7 @@ impl Calls {
         remote: RemoteCore,
         frame: &Frame<'_>,
     ) -> Result<(), FrameError> {
-        // A node that is limited to an earlier version rejects a batch, as that release would.
-        let Some(mut batch) = batch_of(frame).filter(|_| view.links.uses(CALL_BATCH_VERSION)) else {
+        let Some(mut batch) = batch_of(frame) else {
             return self.handle_single(view, link, remote, frame);
         };
         while !batch.is_empty() {
@@ -132,7 +130,7 @@ impl Calls {
         }
 
         let (id, operation) = read_call(frame.body)?;
-        if let Some(deadline) = self.incoming.note_arrival(view.cx, link, id, read_call_times(frame.body)) {
+        if let Some(deadline) = self.incoming.note_arrival(view.cx, link, id, read_call_times(frame.body)?) {
             let ticket =
                 Ticket { id, core: remote.core, share: Share::new(remote.from.node, operation, frame.payload) };
             self.admit(view, ticket, operation, Bytes::copy_from_slice(frame.payload), deadline);

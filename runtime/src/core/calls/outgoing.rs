@@ -15,7 +15,7 @@ use crate::core::transport::Links;
 use crate::deadline::{Cancellation, Deadline};
 use crate::request::{Answer, Limit};
 use crate::wire::FrameKind;
-use crate::wire::call::{CallTimes, encode_timed_call, version_of};
+use crate::wire::call::{CallTimes, encode_call};
 use bytes::Bytes;
 use raftyard_raft::{GroupId, Instant, NodeId};
 use rustc_hash::FxHashMap;
@@ -243,12 +243,11 @@ impl Outgoing {
         let error = match view.links.connected_core(node, route) {
             None if view.cx.now < call.connect_by => return self.unsent.push(call),
             None => NotHandled::Unreachable(node),
-            Some(_) if !view.links.supports(node, version_of(call.operation)) => NotHandled::OlderRelease(node),
             Some(core) => {
                 // The number is assigned only now, so that the numbers on each connection increase.
                 let id = self.next_id(view.cx);
                 let remaining_nanos = call.deadline.at.min(call.waiter.expires).0.saturating_sub(view.cx.now.0);
-                let body = encode_timed_call(id, call.operation, CallTimes { remaining_nanos, sent: view.cx.now });
+                let body = encode_call(id, call.operation, CallTimes { remaining_nanos, sent: view.cx.now });
                 if view.links.send_call((node, core), FrameKind::Call, &call.data, body.as_flattened(), is_next) {
                     self.sent.insert(id.number, Sent::new(call.waiter, core, call.operation, call.deadline));
                     return;

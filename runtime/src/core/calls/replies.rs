@@ -6,7 +6,7 @@ use super::CallView;
 use crate::call::{CallId, Response, Ticket};
 use crate::core::ids::CoreId;
 use crate::wire::FrameKind;
-use crate::wire::call::{CALLS_VERSION, encode_reply};
+use crate::wire::call::encode_reply;
 use raftyard_raft::{Instant, NodeId};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -97,8 +97,6 @@ impl Replies {
 impl Reply {
     fn try_send(&self, view: &mut CallView<'_>, to: (NodeId, CoreId), is_next: bool) -> bool {
         let body = encode_reply(self.id, &self.response);
-        // The sender of the call may have restarted with an older release.
-        view.links.supports(to.0, CALLS_VERSION)
-            && view.links.send_call(to, FrameKind::CallReply, self.response.data(), body.as_flattened(), is_next)
+        view.links.send_call(to, FrameKind::CallReply, self.response.data(), body.as_flattened(), is_next)
     }
 }

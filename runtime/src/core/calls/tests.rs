@@ -2,10 +2,11 @@ use super::*;
 use crate::call::{CallError, ForwardedProposal, NoReply, NotHandled, Received, Target};
 use crate::core::config::CoreConfig;
 use crate::core::ids::CoreId;
+use crate::core::testing::network::SentFrame;
 use crate::core::testing::{TestHost, is_awaited};
 use crate::deadline::Deadline;
 use crate::request::Request;
-use crate::wire::call::{BATCHED_BYTES_MAX, CALL_BATCH_VERSION, CALLS_VERSION, encode_call, encode_reply};
+use crate::wire::call::{BATCHED_BYTES_MAX, CallTimes, encode_call, encode_reply};
 use asyncband::oneshot;
 use raftyard_raft::{GroupId, NodeId, Sender};
 use std::time::Duration;
@@ -40,13 +41,19 @@ impl Fixture {
 
     fn connected(adjust: impl FnOnce(&mut CoreConfig)) -> Fixture {
         let mut fixture = Fixture::new(adjust);
-        fixture.connect(PEER, CALLS_VERSION);
+        fixture.connect(PEER);
         fixture
     }
 
-    fn connect(&mut self, node: NodeId, version: u8) {
+    /// Large and small frames share one connection, so that their order is defined.
+    fn with_small_send_buffer() -> Fixture {
+        let mut fixture = Fixture::connected(|config| config.send_buffer_bytes_max = 10_000);
+        fixture.host.links.fail_bulk_dial(PEER);
+        fixture
+    }
+
+    fn connect(&mut self, node: NodeId) {
         self.host.connect(node.0);
-        self.host.links.set_wire_version_of(node, version);
         self.calls.resume(&mut self.host.call_view());
     }
 
@@ -67,20 +74,38 @@ impl Fixture {
         result
     }
 
+    /// The calls and replies that were sent since the last call, taken out of their batches.
+    fn sent(&mut self) -> Vec<SentFrame> {
+        let mut singles = Vec::new();
+        for sent in self.host.sent() {
+            let frame = Frame { kind: sent.kind, payload: &sent.payload, body: &sent.body };
+            let Some(mut batch) = batch_of(&frame) else {
+                singles.push(sent);
+                continue;
+            };
+
+            while !batch.is_empty() {
+                let Frame { kind, payload, body } = take_batched(&mut batch).unwrap();
+                singles.push(SentFrame { to: sent.to, kind, payload: payload.to_vec(), body: body.to_vec() });
+            }
+        }
+        singles
+    }
+
     /// Receives the one call that was sent, as if the peer had sent it.
     fn reflect(&mut self) -> Received {
-        let frame = self.host.sent().into_iter().find(|frame| frame.kind == FrameKind::Call).unwrap();
+        let frame = self.sent().into_iter().find(|frame| frame.kind == FrameKind::Call).unwrap();
         self.receive(PEER, FrameKind::Call, &frame.payload, frame.body.as_chunks().0);
         self.calls.poll_call().unwrap().0
     }
 
     fn sent_calls(&mut self) -> Vec<(CallId, Vec<u8>)> {
-        let frames = self.host.sent().into_iter().filter(|frame| frame.kind == FrameKind::Call);
+        let frames = self.sent().into_iter().filter(|frame| frame.kind == FrameKind::Call);
         frames.map(|frame| (read_call(&frame.body).unwrap().0, frame.payload)).collect()
     }
 
     fn sent_replies(&mut self) -> Vec<Response> {
-        let frames = self.host.sent().into_iter().filter(|frame| frame.kind == FrameKind::CallReply);
+        let frames = self.sent().into_iter().filter(|frame| frame.kind == FrameKind::CallReply);
         frames.map(|frame| read_reply(&frame.payload, &frame.body).unwrap().1).collect()
     }
 
@@ -96,7 +121,8 @@ impl Fixture {
     }
 
     fn receive_call(&mut self, number: u64, operation: Operation) {
-        self.receive(PEER, FrameKind::Call, b"call", &encode_call(CallId { boot: 5, number }, operation));
+        let times = CallTimes { remaining_nanos: u64::MAX, sent: self.host.cx.now };
+        self.receive(PEER, FrameKind::Call, b"call", &encode_call(CallId { boot: 5, number }, operation, times));
     }
 
     fn serve(&mut self, number: u64, operation: Operation, response: Response) {
@@ -127,7 +153,7 @@ impl Fixture {
 fn calls_wait_for_a_connection_and_are_sent_once() {
     let mut fixture = Fixture::new(|_| ());
     let results = ["first", "second"].map(|data| fixture.call(PEER, data));
-    fixture.connect(PEER, CALLS_VERSION);
+    fixture.connect(PEER);
     let sent = fixture.sent_calls();
     assert_eq!([&sent[0].1[..], &sent[1].1], [&b"first"[..], b"second"]);
     fixture.receive_reply(PEER, sent[1].0);
@@ -135,7 +161,7 @@ fn calls_wait_for_a_connection_and_are_sent_once() {
 
     fixture.disconnect(FROM_PEER);
     assert_eq!(results[0].try_recv(), Ok(Err(NoReply::ConnectionLost(PEER).into())));
-    fixture.connect(PEER, CALLS_VERSION);
+    fixture.connect(PEER);
     assert_eq!(fixture.sent_calls(), []);
 }
 
@@ -146,7 +172,7 @@ fn small_calls_and_replies_share_a_frame_and_keep_their_order() {
         Err(_) => unreachable!(),
     };
     let (mut sender, mut receiver) = (Fixture::new(|_| ()), Fixture::new(|_| ()));
-    sender.connect(PEER, CALL_BATCH_VERSION);
+    sender.connect(PEER);
     let all = ["first", "second", LARGE, "last"];
     let _results = all.map(|data| sender.call(PEER, data));
     sender.serve(1, Operation::Application, Response::Application("reply".into()));
@@ -165,8 +191,7 @@ fn call_that_was_never_sent_is_not_handled() {
     let result = fixture.call(PEER, "call");
     fixture.pass(fixture.host.cx.settings.election_timeout_max);
     assert_eq!(result.try_recv(), Ok(Err(NotHandled::Unreachable(PEER).into())));
-    fixture.connect(PEER, CALLS_VERSION - 1);
-    assert_eq!(fixture.call(PEER, "call").try_recv(), Ok(Err(NotHandled::OlderRelease(PEER).into())));
+    fixture.connect(PEER);
     assert_eq!(fixture.call(NodeId(9), "call").try_recv(), Ok(Err(NotHandled::UnknownNode(NodeId(9)).into())));
     assert_eq!(fixture.sent_calls(), []);
 }
@@ -235,7 +260,7 @@ fn reply_waits_for_a_connection_and_must_fit_the_limit() {
     for (number, data) in [(1, "fits"), (2, "too large")] {
         fixture.serve(number, Operation::Application, Response::Application(data.into()));
     }
-    fixture.connect(PEER, CALLS_VERSION);
+    fixture.connect(PEER);
     assert_eq!(
         fixture.sent_replies(),
         [Response::Application("fits".into()), Response::TooLarge { bytes: 9, bytes_max: 4 }]
@@ -244,7 +269,7 @@ fn reply_waits_for_a_connection_and_must_fit_the_limit() {
 
 #[test]
 fn burst_of_large_replies_keeps_the_send_buffer_short_and_every_caller_gets_a_result() {
-    let mut fixture = Fixture::connected(|config| config.send_buffer_bytes_max = 10_000);
+    let mut fixture = Fixture::with_small_send_buffer();
     let large = Response::Application(vec![0; 1000].into());
     (1..=20).for_each(|number| fixture.serve(number, Operation::Application, large.clone()));
     let mut replies = Vec::new();
@@ -261,7 +286,7 @@ fn burst_of_large_replies_keeps_the_send_buffer_short_and_every_caller_gets_a_re
 
 #[test]
 fn reply_that_waits_too_long_for_a_slow_link_is_reported_to_its_caller() {
-    let mut fixture = Fixture::connected(|config| config.send_buffer_bytes_max = 10_000);
+    let mut fixture = Fixture::with_small_send_buffer();
     let large = Response::Application(vec![0; 1000].into());
     (1..=5).for_each(|number| fixture.serve(number, Operation::Application, large.clone()));
     fixture.pass(fixture.host.cx.config.proposal_timeout);
@@ -307,7 +332,7 @@ fn a_shutdown_gives_the_applications_reply_time_to_leave() {
 /// Uses the order of `finish_turn`: `Sent`, `end_turn`, and only then `flush`.
 #[test]
 fn waiting_reply_is_not_overtaken_by_later_large_replies() {
-    let mut fixture = Fixture::connected(|config| config.send_buffer_bytes_max = 10_000);
+    let mut fixture = Fixture::with_small_send_buffer();
     let large = |byte: u8| Response::Application(vec![byte; 1000].into());
     (1..=3).for_each(|number| fixture.serve(number, Operation::Application, large(number as u8)));
     let mut replies = Vec::new();
@@ -322,7 +347,7 @@ fn waiting_reply_is_not_overtaken_by_later_large_replies() {
 
 #[test]
 fn large_call_is_not_starved_by_large_replies() {
-    let mut fixture = Fixture::connected(|config| config.send_buffer_bytes_max = 10_000);
+    let mut fixture = Fixture::with_small_send_buffer();
     let large = Response::Application(vec![0; 1000].into());
     (1..=8).for_each(|number| fixture.serve(number, Operation::Application, large.clone()));
     let _result = fixture.call(PEER, "x".repeat(1000).leak());
@@ -370,22 +395,6 @@ fn the_remaining_time_and_a_cancellation_reach_the_receiver() {
 }
 
 #[test]
-fn a_release_that_reads_only_four_fields_ignores_a_cancellation() {
-    let mut fixture = Fixture::connected(|_| ());
-    let body = encode_cancellation(CallId { boot: 5, number: 1 }, GroupId(7));
-    fixture.receive(PEER, FrameKind::Call, &[], &body[..4]);
-    assert!(fixture.calls.poll_call().is_none());
-}
-
-#[test]
-fn a_release_that_reads_only_four_fields_ignores_a_clock_sample() {
-    let mut fixture = Fixture::connected(|_| ());
-    let body = ClockSample { dialled: Instant(1), sent: Instant(2) }.encode();
-    fixture.receive(PEER, FrameKind::Call, &[], &body[..4]);
-    assert!(fixture.calls.poll_call().is_none());
-}
-
-#[test]
 fn a_call_is_not_sent_after_its_caller_has_given_up() {
     let mut fixture = Fixture::new(|_| ());
     let soon = Deadline::at(fixture.host.cx.now.after(Duration::from_millis(1)));
@@ -393,7 +402,7 @@ fn a_call_is_not_sent_after_its_caller_has_given_up() {
     drop(fixture.forward(7, Deadline::NONE.or_drop()));
 
     fixture.host.pass(Duration::from_millis(1));
-    fixture.connect(PEER, CALLS_VERSION);
+    fixture.connect(PEER);
     let _late = fixture.forward(7, soon);
     assert_eq!(fixture.sent_calls(), []);
 }

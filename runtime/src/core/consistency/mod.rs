@@ -81,7 +81,7 @@ impl Checks {
         // A reply to a check of an earlier process must not be mistaken for a reply to this one.
         let (token, index) = (view.cx.config.boot.rotate_left(32).wrapping_add(self.started), raft.last().index);
         let members: Vec<Member> = std::iter::once(leader).chain(raft.peers().map(|peer| peer.member)).collect();
-        let identity = identity_payload(view.replicas, &view.links, group);
+        let identity = identity_payload(view.replicas, group);
         let replicas = members.into_iter().map(|Member { replica, node }| {
             let request = ChecksumRequest { token, group, replica, index, timeout };
             let failure = if replica == leader.replica {
@@ -184,9 +184,6 @@ fn send_request(
 ) -> Result<(), ChecksumOutcome> {
     if !links.reaches(to, request.group) {
         return Err(ChecksumOutcome::Unavailable);
-    }
-    if !links.supports(to, 7) {
-        return Err(ChecksumOutcome::OlderRelease);
     }
     let sent = links.send_before_appends(to, request.group, FrameKind::ChecksumRequest, identity, &request.encode());
     if sent { Ok(()) } else { Err(ChecksumOutcome::Unavailable) }

@@ -7,7 +7,7 @@ use crate::core::port::{Notice, Output};
 use crate::core::transport::Accepted;
 use crate::core::transport::confirmation::{Claim, Process};
 use crate::core::transport::error::LinkError;
-use crate::core::transport::handshake::PeerCheck;
+use crate::core::transport::handshake::{PeerCheck, check_version};
 use crate::core::transport::peers::announce_peer;
 use crate::core::transport::retired::RetireReply;
 use crate::event::Event;
@@ -25,10 +25,11 @@ impl Core {
         welcome: &Welcome,
         payload: &[u8],
     ) -> Result<(), LinkError> {
-        let introduction = Introduction::read(payload)?;
         if welcome.node != node {
             return Err(LinkError::Refused { node, refusal: Refusal::Node(welcome.node) });
         }
+        check_version(node, payload)?;
+        let introduction = Introduction::read(payload)?;
         self.host.links.check_credentials(node, payload).map_err(|refusal| LinkError::Refused { node, refusal })?;
 
         // A welcome is not recorded, because this core relies on a peer only through the connections that it accepts.
@@ -38,17 +39,16 @@ impl Core {
             Ok(()) => {}
             Err(Refusal::Outdated(_)) => return Err(LinkError::Outdated { node }),
             Err(refusal) => {
-                self.host.links.refuse_welcome(&mut self.host.cx, link, introduction);
+                self.host.links.refuse_welcome(&mut self.host.cx, link);
                 return Err(LinkError::Refused { node, refusal });
             }
         }
 
         self.host.links.last_welcomed = Some(link);
-        self.host.links.note_version(node, link, introduction);
         self.host.links.affiliation.iter().for_each(|affiliation| affiliation.note_connected(node));
         self.host.links.note_boot(link, welcome.boot);
 
-        let layout = self.host.links.read_layout(node, welcome.cores, payload);
+        let layout = self.host.links.read_layout(welcome.cores, payload);
         let has_new_routes = self.host.learn_layout(node, layout);
         self.host.links.connect_counterpart(node);
         self.host.links.finish_probe(link, &mut self.host.cx.outputs);
@@ -132,6 +132,12 @@ impl Core {
         hello: &Hello,
         payload: &[u8],
     ) -> Result<(), LinkError> {
+        if let Err(error) = check_version(hello.node, payload) {
+            // Every release understands this reason.
+            self.host.links.reply(&mut self.host.cx, link, FrameKind::Refusal, |body| Refusal::Format.write(body));
+            return Err(error);
+        }
+
         let (introduction, links) = (Introduction::read(payload)?, &self.host.links);
         let checked =
             links.check_credentials(hello.node, payload).and_then(|()| links.check_hello(&self.host.cx, hello));
@@ -193,7 +199,6 @@ impl Core {
             PeerCheck::Refused(refusal) => return Err(LinkError::of_hello(node, refusal)),
         };
 
-        self.host.links.note_version(node, link, introduction);
         self.host.links.peers.entry(node).and_modify(|peer| peer.boot = hello.boot);
 
         // Replies to the calls of the new run would be lost on these connections. Closing them also ends the pairings

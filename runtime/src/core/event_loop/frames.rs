@@ -10,11 +10,11 @@ use crate::core::transport::error::LinkError;
 use crate::core::transport::handshake::{HANDSHAKE_BYTES_MAX, RECEIVED_BYTES_MAX};
 use crate::core::transport::{Accepted, DialState};
 use crate::identity::GroupIdentity;
-use crate::wire::read_check::{self, RoundId};
+use crate::wire::read_check::RoundId;
 use crate::wire::{
-    BULK_VERSION, Batch, BatchReader, Frame, FrameBuffer, FrameKind, Hello, PartialFrame, Purpose, RECEIPT_KIND,
-    Receipt, Redirect, Refusal, ReplacementAnswer, ReplacementRequest, SnapshotAnswer, SnapshotBegin, SnapshotChunk,
-    SnapshotEnd, TransferId, Welcome,
+    Batch, BatchReader, Frame, FrameBuffer, FrameKind, Hello, PartialFrame, Purpose, RECEIPT_KIND, Receipt, Redirect,
+    Refusal, ReplacementAnswer, ReplacementRequest, SnapshotAnswer, SnapshotBegin, SnapshotChunk, SnapshotEnd,
+    TransferId, Welcome,
 };
 use bytes::Bytes;
 use raftyard_raft::{Body, Entry, Instant, Member, Message, NodeId, Raft, Sender};
@@ -118,7 +118,7 @@ impl Core {
         let from = remote.from;
         match frame.kind {
             FrameKind::Messages => self.handle_batch(now, remote, reader.open(frame)?.sharing(buffer)),
-            RECEIPT_KIND if self.host.links.uses(BULK_VERSION) => {
+            RECEIPT_KIND => {
                 self.host.links.handle_receipt(from.node, remote.core, Receipt::read(frame.body)?);
                 Ok(())
             }
@@ -169,14 +169,10 @@ impl Core {
             FrameKind::ChecksumRequest | FrameKind::ChecksumReply => {
                 Ok(self.checks.handle_frame(&mut self.host.check_view(), remote, frame)?)
             }
-            FrameKind::CoalesceRequest | FrameKind::CoalesceAnswer => {
-                match RoundId::read(frame).filter(|_| self.host.links.uses(read_check::VERSION)) {
-                    Some(id) => {
-                        Ok(self.read_checks.handle_frame(&mut self.host.read_check_view(), remote, id, frame)?)
-                    }
-                    None => self.host.liveness().handle_coalescing(now, remote, frame),
-                }
-            }
+            FrameKind::CoalesceRequest | FrameKind::CoalesceAnswer => match RoundId::read(frame) {
+                Some(id) => Ok(self.read_checks.handle_frame(&mut self.host.read_check_view(), remote, id, frame)?),
+                None => self.host.liveness().handle_coalescing(now, remote, frame),
+            },
             kind => Err(LinkError::OutOfPlace(kind)),
         }
     }

@@ -201,11 +201,11 @@ impl Core {
         }
     }
 
-    /// Makes the core behave on the wire like an older release, for tests of mixed-version clusters. Call it before the
-    /// first input.
+    /// Makes the core send coalescing requests instead of commit notices, and confirm reads by heartbeats instead of read
+    /// checks. Tests rarely reach these fallbacks otherwise. Call it before the first input.
     #[doc(hidden)]
-    pub fn limit_wire_version(&mut self, version: u8) {
-        self.host.links.limit_wire_version(version);
+    pub const fn force_fallbacks(&mut self) {
+        self.host.cx.forces_fallbacks = true;
     }
 
     /// Makes the core handle steady groups with its general code, for tests that compare the two.

@@ -378,7 +378,7 @@ impl Core {
     #[inline(always)]
     pub(super) fn note_leader(&mut self, row: Row) {
         if self.leadership.note_leader(&self.host.cx, &mut self.host.replicas, row) {
-            self.host.watch.hold_promotions(&mut self.host.replicas, &self.host.links, row);
+            self.host.watch.hold_promotions(&mut self.host.replicas, row);
         }
     }
 }

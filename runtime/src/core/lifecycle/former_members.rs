@@ -64,7 +64,7 @@ impl Lifecycle {
     }
 }
 
-/// Sends a pre-vote for an empty log. It changes no state, and every released version responds with `NotMember` if the sender
+/// Sends a pre-vote for an empty log. It changes no state, and its receiver responds with `NotMember` if the sender
 /// was removed.
 fn ask_for_membership(replicas: &ReplicaTable, links: &mut Outbox<'_>, row: Row) {
     let raft = &replicas[row].raft;
@@ -81,8 +81,6 @@ fn ask_for_membership(replicas: &ReplicaTable, links: &mut Outbox<'_>, row: Row)
 /// Notifies a node that has lost its replica that it is not a member of the group. The lost replica's id is not known here.
 pub(super) fn notify_lost_replica(replicas: &ReplicaTable, links: &mut Outbox<'_>, row: Row, node: NodeId) {
     let raft = &replicas[row].raft;
-    if links.supports(node, 7) {
-        let (term, index) = (raft.term(), raft.configuration_index());
-        send_as_replica(replicas, links, row, Member { replica: ReplicaId(0), node }, term, Body::NotMember { index });
-    }
+    let (term, index) = (raft.term(), raft.configuration_index());
+    send_as_replica(replicas, links, row, Member { replica: ReplicaId(0), node }, term, Body::NotMember { index });
 }

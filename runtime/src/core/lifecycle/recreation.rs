@@ -208,7 +208,7 @@ impl Lifecycle {
                 continue;
             };
             let body = ReplacementRequest { group, token: request.token, newcomer }.encode();
-            let identity = identity_payload(replicas, links, group);
+            let identity = identity_payload(replicas, group);
             for node in request_targets(cx, replicas, links, row, newcomer, request.attempts) {
                 links.send_with_payload(node, group, FrameKind::ReplacementRequest, &identity, &body);
             }

@@ -16,9 +16,7 @@ use crate::core::ids::{CoreId, LinkId, Row};
 use crate::core::transport::accepted::{Received, RemoteCore};
 use crate::core::transport::error::LinkError;
 use crate::request::Unknown;
-use crate::wire::{
-    Bucket, CoalescedGroup, CoreHeartbeat, DrainLevel, Frame, FrameKind, HeartbeatPart, NOTICES_VERSION, NoticeHead,
-};
+use crate::wire::{Bucket, CoalescedGroup, CoreHeartbeat, DrainLevel, Frame, FrameKind, HeartbeatPart, NoticeHead};
 use raftyard_raft::{GroupId, Instant, Member, NodeId, Role, Sender, Settings};
 use std::time::Duration;
 
@@ -354,7 +352,7 @@ impl Liveness<'_> {
             {
                 let pairing = &mut self.heartbeats.pairings[pairing_index];
                 if !std::mem::replace(&mut pairing.up, true) {
-                    pairing.notices.is_supported = self.links.supports(from.node, NOTICES_VERSION);
+                    pairing.notices.is_enabled = !self.cx.forces_fallbacks;
                 }
                 self.apply_heartbeat(now, pairing_index, heartbeat);
                 self.heartbeats.queue_response(pairing_index);
@@ -369,7 +367,7 @@ impl Liveness<'_> {
         remote: RemoteCore,
         frame: &Frame<'_>,
     ) -> Result<(), LinkError> {
-        if let Some(head) = NoticeHead::read(frame).filter(|_| self.links.uses(NOTICES_VERSION)) {
+        if let Some(head) = NoticeHead::read(frame) {
             return self.handle_notices(remote, head, frame);
         }
         let CoreHeartbeat { own, heard, groups, buckets, .. } = CoreHeartbeat::read(frame.body)?;

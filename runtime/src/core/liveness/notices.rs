@@ -23,8 +23,8 @@ const REPEAT_INTERVALS: u32 = 3;
 /// The commit notices of a pairing, in both directions.
 #[derive(Debug, Default)]
 pub(super) struct Notices {
-    /// Whether the pairing is up and the peer understands notices.
-    pub(super) is_supported: bool,
+    /// Whether notices may be sent, which requires that the pairing is up.
+    pub(super) is_enabled: bool,
     /// The number of notices that the peer has confirmed, and the notices that follow them.
     confirmed: u64,
     unconfirmed: Vec<EncodedNotice>,
@@ -50,7 +50,7 @@ impl Notices {
 
     /// Returns false if the pairing cannot deliver the notice.
     fn try_push(&mut self, notice: EncodedNotice) -> bool {
-        let has_capacity = self.is_supported && self.unconfirmed.len() < UNCONFIRMED_MAX;
+        let has_capacity = self.is_enabled && self.unconfirmed.len() < UNCONFIRMED_MAX;
         if has_capacity {
             self.unconfirmed.push(notice);
         }

@@ -2,7 +2,6 @@
 
 use crate::core::group::ReplicaTable;
 use crate::core::ids::Row;
-use crate::core::transport::Links;
 use crate::identity::GroupIdentity;
 use raftyard_raft::GroupId;
 use raftyard_storage::wal::{StateChange, Wal};
@@ -28,9 +27,9 @@ pub(in crate::core) fn set_identity(
     true
 }
 
-/// The payload that carries a group's identity in a frame other than a batch of messages. Older releases ignore it.
-pub(in crate::core) fn identity_payload(replicas: &ReplicaTable, links: &Links, group: GroupId) -> Vec<u8> {
+/// The payload that carries a group's identity in a frame other than a batch of messages. It is empty if the identity is unknown.
+pub(in crate::core) fn identity_payload(replicas: &ReplicaTable, group: GroupId) -> Vec<u8> {
     let identity = replicas.index.get(&group).map(|&row| replicas[row].identity());
-    let identity = identity.filter(|identity| identity.is_known() && links.uses(7));
+    let identity = identity.filter(|identity| identity.is_known());
     identity.map_or_else(Vec::new, |identity| identity.to_bytes().into())
 }

@@ -51,7 +51,7 @@ impl Snapshots {
     /// transfer, which can be repeated.
     #[cold]
     fn is_held(&mut self, cx: &Context, replicas: &ReplicaTable, wal: &Wal, links: &mut Outbox<'_>, row: Row) -> bool {
-        let Some(floor) = self.witness_floor(cx, replicas, links, row) else {
+        let Some(floor) = self.witness_floor(cx, replicas, row) else {
             return !wal.is_full() && self.blocks_compaction(cx, replicas, row);
         };
         self.ask_for_floor(cx, replicas, links, row);
@@ -163,7 +163,7 @@ impl Snapshots {
         let replica = &view.replicas[row];
         let retains_all = keeps || replica.is_compacted_manually();
         let retained = if retains_all { u64::MAX } else { replica.retained(&view.cx.config, full) };
-        let floor = self.witness_floor(view.cx, view.replicas, &view.links, row).unwrap_or(held);
+        let floor = self.witness_floor(view.cx, view.replicas, row).unwrap_or(held);
         let expired = if retains_all { LogIndex(0) } else { self.expiry.discardable(view, row) };
         let Replica { raft, stored, .. } = &mut view.replicas[row];
         if held >= expired {

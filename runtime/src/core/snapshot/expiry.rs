@@ -15,7 +15,6 @@
 use crate::core::ids::Row;
 use crate::core::log::meter::Meter;
 use crate::core::snapshot::views::CompactionView;
-use crate::wire::TransferState;
 use raftyard_raft::{LogIndex, Role};
 use raftyard_storage::wal::Wal;
 
@@ -124,11 +123,6 @@ impl Expiry {
     pub(super) fn discardable(&self, view: &CompactionView<'_>, row: Row) -> LogIndex {
         let expired = self.marks.get(row as usize).map_or(LogIndex(0), |mark| mark.expired);
         let raft = &view.replicas[row].raft;
-        // A leader of an earlier release does not tell a witness which entries the other voters still need.
-        let is_old = |node| node != view.cx.config.node && !view.links.supports(node, TransferState::FLOOR_VERSION);
-        if view.replicas[row].is_witness() && raft.leader().is_some_and(|leader| is_old(leader.node)) {
-            return LogIndex(0);
-        }
         if expired == LogIndex(0) || self.is_index_full(view.wal) {
             return expired.min(raft.applied());
         }

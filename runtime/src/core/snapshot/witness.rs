@@ -12,7 +12,6 @@ use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::ids::Row;
 use crate::core::snapshot::views::SnapshotView;
-use crate::core::transport::Links;
 use crate::core::transport::outbox::Outbox;
 use crate::wire::{SnapshotAnswer, TransferId, TransferState};
 use raftyard_raft::{GroupId, Instant, LogIndex, NodeId, Role};
@@ -50,25 +49,16 @@ impl Floors {
 
 impl Snapshots {
     /// The index up to which a replica may compact its log automatically. `None` means that there is no such limit.
-    pub(super) fn witness_floor(
-        &self,
-        cx: &Context,
-        replicas: &ReplicaTable,
-        links: &Links,
-        row: Row,
-    ) -> Option<LogIndex> {
+    pub(super) fn witness_floor(&self, cx: &Context, replicas: &ReplicaTable, row: Row) -> Option<LogIndex> {
         let (replica, own) = (&replicas[row], cx.config.node);
         if !replica.is_witness() {
             return None;
         }
-        match replica.raft.leader().map(|leader| leader.node) {
-            _ if replica.raft.role() == Role::Leader => {
-                Some(self.floor_as_leader(replicas, row, own, replica.stored.base()))
-            }
-            // An older leader never reports a floor, and the log must not grow for as long as that node leads.
-            Some(leader) if !links.supports(leader, TransferState::FLOOR_VERSION) => None,
-            _ => Some(self.floors.known.get(&row).map_or(LogIndex(0), |floor| floor.index)),
+        if replica.raft.role() == Role::Leader {
+            return Some(self.floor_as_leader(replicas, row, own, replica.stored.base()));
         }
+
+        Some(self.floors.known.get(&row).map_or(LogIndex(0), |floor| floor.index))
     }
 
     /// Asks the leader for the floor, at most once per heartbeat interval.
@@ -76,7 +66,6 @@ impl Snapshots {
         let (replica, floor) = (&replicas[row], self.floors.known.entry(row).or_default());
         if let Some(leader) = replica.raft.leader().filter(|leader| leader.node != cx.config.node)
             && floor.ask_at <= cx.now
-            && links.supports(leader.node, TransferState::FLOOR_VERSION)
         {
             floor.ask_at = cx.now.after(cx.config.heartbeat_interval);
             let group = replica.raft.group();

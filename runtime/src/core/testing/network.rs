@@ -7,7 +7,7 @@ use crate::core::ids::{CoreId, LinkId};
 use crate::core::port::Output;
 use crate::core::transport::Accepted;
 use crate::core::transport::accepted::RemoteCore;
-use crate::wire::{BatchReader, Frame, FrameKind, HEADER_BYTES};
+use crate::wire::{BatchReader, Frame, FrameKind, HEADER_BYTES, RECEIPT_KIND, Receipt};
 use raftyard_raft::{GroupId, NodeId, Sender};
 use std::collections::VecDeque;
 
@@ -70,6 +70,12 @@ impl TestHost {
             let bytes = HEADER_BYTES + payload.len() + body.len();
             other.links.note_received(now, link, bytes);
             let frame = Frame { kind, payload: &payload, body: &body };
+            // A receipt has the kind of a heartbeat frame, but no log mark.
+            if kind == RECEIPT_KIND && payload.is_empty() {
+                other.links.handle_receipt(from.node, CoreId(0), Receipt::read(&body).expect("a receipt"));
+                said += bytes;
+                continue;
+            }
             if kind == FrameKind::Heartbeats {
                 other.liveness().dispatch_heartbeats(now, link, from, &frame).expect("the frame is well-formed");
                 continue;

@@ -4,15 +4,14 @@
 //! use the *bulk connection* to the same core, which is dialled when it is first needed. Its send buffer is kept short. Groups whose
 //! appends do not fit wait in a fair queue, and their entries stay in their logs.
 //!
-//! If there is no bulk connection, because the peer runs an older release or the dial has failed, bulk data uses the message
-//! connection under the same limits.
+//! If there is no bulk connection, because the dial has failed, bulk data uses the message connection under the same limits.
 
 use super::sending::put_frame;
 use super::{BACKOFF_MIN, DialState, Links, OutLink, Traffic};
 use crate::core::ids::{CoreId, LinkId, Row};
 use crate::identity::GroupIdentity;
 use crate::wire::call::ClockSample;
-use crate::wire::{BULK_VERSION, FrameKind, HEADER_BYTES, RECEIPT_KIND, Receipt};
+use crate::wire::{FrameKind, HEADER_BYTES, RECEIPT_KIND, Receipt};
 use raftyard_raft::{Channel, GroupId, Message, NodeId, Offer, Pace, ReplicaId};
 
 /// A group without appends in flight may take one in this many of the window's free bytes. As the window fills, ever smaller appends
@@ -82,7 +81,7 @@ impl OutLink {
 
     #[inline]
     pub(super) fn uses_receipts(&self) -> bool {
-        self.traffic == Traffic::Messages && self.version >= BULK_VERSION
+        self.traffic == Traffic::Messages && self.is_up()
     }
 
     pub(super) fn put_receipt(&mut self, receipt: Receipt) {
@@ -274,8 +273,8 @@ impl Links {
     pub(super) fn note_sent(&mut self, sent: usize) {
         let out = &mut self.out[sent];
         match out.traffic {
-            // An older release sends no receipts, so only the bytes in this core's buffers can be counted.
-            Traffic::Messages if out.version < BULK_VERSION => out.window.note_delivered(out.sent_bytes),
+            // The hello needs no receipt.
+            Traffic::Messages if !out.is_up() => out.window.note_delivered(out.sent_bytes),
             // The kernel accepts a clock sample even if the network drops all packets, so a sample is no progress.
             Traffic::Bulk if out.sending_bytes != (HEADER_BYTES + ClockSample::BYTES) as u64 => {
                 let (place, bytes) = ((out.node, out.core, Traffic::Messages), out.sending_bytes);
@@ -288,10 +287,8 @@ impl Links {
     }
 
     pub(super) fn dial_bulk(&mut self, index: usize) {
-        let OutLink { node, core, version, .. } = self.out[index];
-        if version >= BULK_VERSION {
-            self.link_to(node, core, Traffic::Bulk);
-        }
+        let OutLink { node, core, .. } = self.out[index];
+        self.link_to(node, core, Traffic::Bulk);
     }
 
     /// The connection that bulk data may use now.
@@ -305,11 +302,10 @@ impl Links {
 
     fn bulk_route(&self, index: usize) -> BulkRoute {
         let out = &self.out[index];
-        let bulk = self.out_by_place.get(&(out.node, out.core, Traffic::Bulk)).filter(|_| out.version >= BULK_VERSION);
+        let bulk = self.out_by_place.get(&(out.node, out.core, Traffic::Bulk)).filter(|_| out.is_up());
         let Some(&bulk) = bulk else { return BulkRoute::Shared };
         match self.out[bulk] {
-            OutLink { state: DialState::Up { .. }, version: BULK_VERSION.., .. } => BulkRoute::Separate(bulk),
-            OutLink { state: DialState::Up { .. }, .. } => BulkRoute::Shared,
+            OutLink { state: DialState::Up { .. }, .. } => BulkRoute::Separate(bulk),
             OutLink { backoff: BACKOFF_MIN, .. } => BulkRoute::Dialling,
             _ => BulkRoute::Shared,
         }

@@ -4,8 +4,8 @@
 use super::sending::put_frame;
 use super::{Links, OutLink, Traffic};
 use crate::core::ids::{CoreId, LinkId};
-use crate::wire::call::{BATCHED_BYTES_MAX, CALL_BATCH_KIND, CALL_BATCH_VERSION, ClockSample, push_batched};
-use crate::wire::{BULK_VERSION, Frame, FrameKind};
+use crate::wire::call::{BATCHED_BYTES_MAX, CALL_BATCH_KIND, ClockSample, push_batched};
+use crate::wire::{Frame, FrameKind};
 use raftyard_raft::{Instant, NodeId};
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ impl Links {
         // A frame without data reports a result, such as a discarded reply, and must never wait.
         let used = out.window.in_flight(out.position()) + out.call_batch.len();
         let is_small = data.is_empty() || used + bytes * CALL_SHARE <= 2 * window;
-        if is_small && data.len() <= BATCHED_BYTES_MAX && out.version >= CALL_BATCH_VERSION {
+        if is_small && data.len() <= BATCHED_BYTES_MAX {
             return self.put_in_batch(index, Frame { kind, payload: data, body });
         }
         // The numbers of the calls on a connection must increase.
@@ -56,7 +56,7 @@ impl Links {
         let Some(&index) = self.out_by_link.get(&link) else { return };
         let out = &self.out[index];
 
-        if matches!(out.traffic, Traffic::Messages | Traffic::Bulk) && out.version >= BULK_VERSION {
+        if matches!(out.traffic, Traffic::Messages | Traffic::Bulk) {
             self.put_clock_sample(now, index);
         }
     }

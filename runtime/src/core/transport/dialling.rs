@@ -3,7 +3,7 @@
 use super::peers::Peer;
 use super::usage::Usage;
 use super::window::Window;
-use super::{BACKOFF_MAX, BACKOFF_MIN, DialState, HANDSHAKE_TIMEOUT, Links, MessageLayout, OutLink, Traffic};
+use super::{BACKOFF_MAX, BACKOFF_MIN, DialState, HANDSHAKE_TIMEOUT, Links, OutLink, Traffic};
 use crate::core::fair_queue::FairQueue;
 use crate::core::ids::{CoreId, LinkId, MULTIPLEXER};
 use crate::core::port::Output;
@@ -112,11 +112,9 @@ impl Links {
             backoff: BACKOFF_MIN,
             decoder: Decoder::default(),
             writer: BatchWriter::sharing(self.shared_bytes_min),
-            version: 0,
             dialled_at: Instant(0),
             next_clock_sample: Instant::NEVER,
             boot: 0,
-            layout: MessageLayout::Plain,
             buffer: Vec::new(),
             call_batch: Vec::new(),
             is_unflushed: false,
@@ -136,7 +134,7 @@ impl Links {
         self.dialled += 1;
         let link = LinkId::dialled(self.dialled);
         let out = &mut self.out[index];
-        (out.link, out.version, out.layout) = (link, 0, MessageLayout::Plain);
+        out.link = link;
         let until = now.after(HANDSHAKE_TIMEOUT);
         out.state = DialState::Handshaking { until };
         self.deadline = self.deadline.min(until);

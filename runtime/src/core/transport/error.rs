@@ -1,6 +1,6 @@
 //! Why a connection is closed by this side.
 
-use crate::wire::{FrameError, FrameKind, Refusal};
+use crate::wire::{FrameError, FrameKind, Refusal, WIRE_VERSION_MIN};
 use raftyard_raft::NodeId;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -13,6 +13,12 @@ pub(in crate::core) enum LinkError {
     RefusedBy { node: NodeId, refusal: Refusal },
     #[error("node {node} is refused: {refusal}")]
     Refused { node: NodeId, refusal: Refusal },
+    #[error(
+        "node {node} is refused: it runs a release with wire version {version}, but this node needs version \
+         {WIRE_VERSION_MIN} or later. Upgrade one release at a time, or stop all nodes and then upgrade them; see \
+         docs/runbooks/upgrade.md"
+    )]
+    OlderRelease { node: NodeId, version: u8 },
     #[error(
         "the log has no space to record the identity of node {node}, because its current batch is full; the \
          connection will be retried"
@@ -46,6 +52,7 @@ impl LinkError {
     pub(in crate::core) const fn refusal(self) -> Option<Refusal> {
         match self {
             LinkError::Refused { refusal, .. } | LinkError::RefusedBy { refusal, .. } => Some(refusal),
+            LinkError::OlderRelease { .. } => Some(Refusal::Format),
             _ => None,
         }
     }

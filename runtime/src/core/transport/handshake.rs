@@ -11,7 +11,7 @@ use crate::core::log::Log;
 use crate::core::log::durable::Waiting;
 use crate::core::placement::CoreLayout;
 use crate::core::port::Output;
-use crate::wire::{FrameKind, Hello, Introduction, Refusal, finish_frame, start_frame};
+use crate::wire::{FrameKind, Hello, Introduction, Refusal, WIRE_VERSION_MIN, finish_frame, start_frame};
 use raftyard_raft::NodeId;
 use raftyard_storage::incarnations::Lineage;
 use raftyard_storage::wal::{BatchSeq, StoreId, Wal, WalConfig};
@@ -23,12 +23,6 @@ pub(crate) const HANDSHAKE_BYTES_MAX: usize = 256;
 /// contain entries from another node, or from a time when the limit was higher, and every member needs those entries.
 pub(in crate::core) const RECEIVED_BYTES_MAX: usize = WalConfig::SEGMENT_BYTES_MAX as usize;
 
-/// From this wire version on, the slices of the node's [`CoreLayout`] follow the introduction and any credentials.
-const LAYOUT_VERSION: u8 = 11;
-
-/// From this wire version on, a node understands a refusal in response to its welcome.
-const REFUSED_WELCOME_VERSION: u8 = 11;
-
 /// The result of comparing a peer's identity with the record in this core's log.
 pub(in crate::core) enum PeerCheck {
     /// The identity is durable, or the peer is [provisional](super::provisional).
@@ -37,6 +31,15 @@ pub(in crate::core) enum PeerCheck {
     Refused(Refusal),
     /// The current batch has no space to record the identity.
     Busy,
+}
+
+/// Rejects a peer that is older than the previous release, according to the payload of its hello or welcome.
+pub(in crate::core) fn check_version(node: NodeId, payload: &[u8]) -> Result<(), LinkError> {
+    let version = Introduction::version_in(payload);
+    if version < WIRE_VERSION_MIN {
+        return Err(LinkError::OlderRelease { node, version });
+    }
+    Ok(())
 }
 
 impl Links {
@@ -63,9 +66,10 @@ impl Links {
         Ok(())
     }
 
-    /// The layout of a peer with `cores` cores, according to the payload of its welcome.
-    pub(in crate::core) fn read_layout(&self, node: NodeId, cores: u16, payload: &[u8]) -> CoreLayout {
-        let rest = payload.get(self.introduction.len()..).filter(|_| self.supports(node, LAYOUT_VERSION));
+    /// The layout of a peer with `cores` cores, according to the payload of its welcome. Its slices follow the
+    /// introduction and any credentials.
+    pub(in crate::core) fn read_layout(&self, cores: u16, payload: &[u8]) -> CoreLayout {
+        let rest = payload.get(self.introduction.len()..);
         let rest = rest.map(|rest| rest.get(Credentials::BYTES..).unwrap_or(rest));
         let slices = rest.and_then(|rest| rest.first_chunk()).map(|bytes| u16::from_le_bytes(*bytes));
 
@@ -83,6 +87,9 @@ impl Links {
         match (&self.affiliation, error) {
             (Some(affiliation), LinkError::RefusedBy { node, refusal }) => {
                 affiliation.note_conflict(node, Conflict::RejectedByPeer(refusal));
+            }
+            (Some(affiliation), LinkError::OlderRelease { node, .. }) => {
+                affiliation.note_conflict(node, Conflict::OlderRelease);
             }
             // A stranger is not a conflict, because it may be added at any moment.
             (Some(affiliation), LinkError::Refused { node, refusal }) if refusal != Refusal::Stranger => {
@@ -159,12 +166,11 @@ impl Links {
 
     /// Notifies a dialled node that it has a different data directory. An emptied node of a `Cluster` knows no peer
     /// that it could dial, so it has no other way to learn that.
-    pub(in crate::core) fn refuse_welcome(&self, cx: &mut Context, link: LinkId, introduction: Introduction) {
+    pub(in crate::core) fn refuse_welcome(&self, cx: &mut Context, link: LinkId) {
         let Some(out) = self.out_by_link.get(&link).map(|index| &self.out[*index]) else { return };
-        let version = introduction.speaks.min(self.wire_version);
 
         // A connection has at most one send in flight. If that is still the hello, the next dial notifies the node.
-        if self.affiliation.is_some() && version >= REFUSED_WELCOME_VERSION && out.spare.is_some() {
+        if self.affiliation.is_some() && out.spare.is_some() {
             self.reply(cx, link, FrameKind::Refusal, |body| Refusal::Store.write(body));
         }
     }

@@ -29,12 +29,12 @@
 //! A group whose only replica was on the node when the copy was made is kept, even if other nodes joined it later, because its
 //! data may exist on no other node.
 
+use super::Links;
 use super::confirmation::Process;
 use super::peers::Peer;
 use super::provisional::UNRECORDED;
-use super::{Links, MessageLayout};
 use crate::core::context::Context;
-use crate::core::ids::{CoreId, LinkId};
+use crate::core::ids::CoreId;
 use crate::core::port::Output;
 use crate::request::Request;
 use crate::wire::{Introduction, Refusal};
@@ -67,19 +67,6 @@ impl Links {
             return Err(Refusal::Outdated(found.start));
         }
         Ok(())
-    }
-
-    /// Notes the wire version in an acceptable handshake on `link`.
-    pub(in crate::core) fn note_version(&mut self, node: NodeId, link: LinkId, introduction: Introduction) {
-        if let Some(peer) = self.peers.get_mut(&node) {
-            peer.wire_version = introduction.speaks;
-        }
-
-        if let Some(&index) = self.out_by_link.get(&link) {
-            // The peer's entry may come from another connection, which an earlier process with a newer release has opened.
-            let version = introduction.speaks.min(self.wire_version);
-            (self.out[index].version, self.out[index].layout) = (version, MessageLayout::of(version));
-        }
     }
 
     /// If a node runs on an older copy of its data directory, returns the highest start number to which that applies.
@@ -140,6 +127,7 @@ impl Links {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::core::ids::LinkId;
     use crate::core::log::mark::MARK_LAG;
     use crate::core::testing::TestHost;
     use crate::core::transport::handshake::PeerCheck;

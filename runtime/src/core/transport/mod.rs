@@ -33,7 +33,7 @@ use crate::core::placement::CoreLayout;
 use crate::core::port::Output;
 use crate::wire::{
     BatchReader, BatchWriter, Decoder, FrameKind, Hello, Introduction, LARGE_APPEND_BYTES, Purpose, SharedEntries,
-    WIRE_VERSION_NEWEST, format_descriptor,
+    format_descriptor,
 };
 use accepted::Received;
 use bulk::Paused;
@@ -92,7 +92,7 @@ impl Traffic {
         match self {
             Traffic::Messages => Purpose::Messages,
             Traffic::Bulk | Traffic::Snapshots => Purpose::Snapshots,
-            // No release dials back for this purpose, and a first core accepts it even after its log has failed.
+            // A peer does not dial back for this purpose, and a first core accepts it even after its log has failed.
             Traffic::Heartbeats | Traffic::Probe => Purpose::Heartbeats,
         }
     }
@@ -109,14 +109,11 @@ struct OutLink {
     backoff: Duration,
     decoder: Decoder,
     writer: BatchWriter,
-    /// The wire version that both ends of this connection support, or 0 before the handshake.
-    version: u8,
     dialled_at: Instant,
     /// When the next clock sample is due, or never if the connection carries none.
     next_clock_sample: Instant,
     /// The boot id in the peer's last welcome.
     boot: u64,
-    layout: MessageLayout,
     /// Bytes that wait to be sent.
     buffer: Vec<u8>,
     /// Whether the connection is in [`Links::unflushed`].
@@ -142,30 +139,6 @@ impl OutLink {
     #[inline(always)]
     const fn is_up(&self) -> bool {
         matches!(self.state, DialState::Up { .. })
-    }
-}
-
-/// How a frame encodes its messages. This depends on the wire version that both ends of the connection support.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum MessageLayout {
-    /// Only rkyv's list of messages.
-    Plain,
-    /// Each message also has the identity of its sender. Since version 7.
-    Identities,
-    /// Each message has a [`Head`](crate::wire::Head). Since version 9.
-    Heads,
-    /// A head may be wide. Since version 10.
-    WideHeads,
-}
-
-impl MessageLayout {
-    const fn of(wire_version: u8) -> MessageLayout {
-        match wire_version {
-            ..7 => MessageLayout::Plain,
-            7 | 8 => MessageLayout::Identities,
-            9 => MessageLayout::Heads,
-            10.. => MessageLayout::WideHeads,
-        }
     }
 }
 
@@ -239,8 +212,6 @@ pub(super) struct Links {
     /// The start of the payload of every handshake frame.
     introduction: Vec<u8>,
     pub(super) affiliation: Option<Arc<Affiliation>>,
-    /// The newest wire version that this core uses.
-    wire_version: u8,
     send_buffer_bytes_max: usize,
     /// Entries of at least this size are not copied into the send buffers.
     shared_bytes_min: usize,
@@ -312,7 +283,6 @@ impl Links {
             core_layout: CoreLayout::new(config.cores, None),
             introduction: Introduction::new(config.start, config.names, opened_at).encode(),
             affiliation: None,
-            wire_version: WIRE_VERSION_NEWEST,
             send_buffer_bytes_max: config.send_buffer_bytes_max,
             shared_bytes_min: usize::MAX,
             shared: FxHashMap::default(),
@@ -330,28 +300,6 @@ impl Links {
         let slices = alignment.into_iter().flat_map(u16::to_le_bytes);
 
         self.introduction.iter().copied().chain(credentials).chain(slices).collect()
-    }
-
-    /// Whether both this node and `node` support a wire version. False until a handshake with `node` has succeeded.
-    pub(super) fn supports(&self, node: NodeId, version: u8) -> bool {
-        self.uses(version) && self.peers.get(&node).is_some_and(|peer| peer.wire_version >= version)
-    }
-
-    /// Whether this node supports a wire version.
-    pub(super) const fn uses(&self, version: u8) -> bool {
-        self.wire_version >= version
-    }
-
-    #[cfg(test)]
-    pub(super) fn set_wire_version_of(&mut self, node: NodeId, version: u8) {
-        self.peers.get_mut(&node).expect("the node is a peer").wire_version = version;
-        self.out.iter_mut().filter(|out| out.node == node).for_each(|out| out.version = version);
-    }
-
-    /// Announces and uses at most this wire version.
-    pub(super) fn limit_wire_version(&mut self, version: u8) {
-        self.wire_version = self.wire_version.min(version);
-        self.introduction[0] = self.wire_version;
     }
 
     /// Handles a new connection. On a dialled connection, this core sends its handshake. On an accepted connection, it waits for

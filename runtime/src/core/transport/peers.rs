@@ -35,8 +35,6 @@ pub(in crate::core) struct Peer {
     pub(in crate::core) mark: LogMark,
     /// Whether the peer has accepted this process. If so, it knows no other data directory or later incarnation of this node.
     pub(super) has_welcomed: bool,
-    /// The newest wire version that the peer announced in its last handshake; 0 before the first handshake.
-    pub(super) wire_version: u8,
 }
 
 impl Links {

@@ -1,6 +1,6 @@
 //! Puts messages and frames into the send buffers, and passes the buffers to the driver.
 
-use super::{DialState, Links, MessageLayout, OutLink, Traffic};
+use super::{DialState, Links, OutLink, Traffic};
 use crate::core::ids::{CoreId, LinkId, MULTIPLEXER};
 use crate::core::port::Output;
 use crate::identity::GroupIdentity;
@@ -77,7 +77,7 @@ impl Links {
         } else if open + bytes > self.frame_bytes_max {
             out.writer.finish(&mut out.buffer);
         }
-        match <Head>::of(identity, message).filter(|_| out.layout >= MessageLayout::Heads) {
+        match <Head>::of(identity, message) {
             Some(head) => out.writer.push_compact(&mut out.buffer, head, message, &mut self.checksums),
             // The copy lets the compiler keep the fields of a compact message in registers.
             None => out.put_wide_or_archived(identity, &{ *message }, bytes, &mut self.checksums),
@@ -263,15 +263,11 @@ impl OutLink {
         bytes: usize,
         checksums: &mut ChecksumCache,
     ) {
-        if let Some(head) = Head::<true>::of(identity, message).filter(|_| self.layout == MessageLayout::WideHeads) {
+        if let Some(head) = Head::<true>::of(identity, message) {
             return self.writer.push_compact(&mut self.buffer, head, message, checksums);
         }
-        self.writer.push_archived(&mut self.buffer, message, checksums);
-        match self.layout {
-            MessageLayout::Plain => {}
-            MessageLayout::Identities => self.writer.push_identity(identity),
-            MessageLayout::Heads | MessageLayout::WideHeads => self.writer.push_head(message.group, identity),
-        }
+
+        self.writer.push_archived(&mut self.buffer, identity, message, checksums);
         self.writer.finish_if_large(&mut self.buffer, bytes);
     }
 

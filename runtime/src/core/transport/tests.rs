@@ -5,6 +5,14 @@ use crate::core::testing::TestHost;
 use asyncband::oneshot;
 use raftyard_raft::{Body, LogIndex, Message, ReplicaId, Term};
 
+impl Links {
+    /// Makes it look as if the bulk connection to a node could not be dialled.
+    pub(in crate::core) fn fail_bulk_dial(&mut self, node: NodeId) {
+        let index = self.link_to(node, CoreId(0), Traffic::Bulk);
+        self.out[index].backoff = BACKOFF_MAX;
+    }
+}
+
 /// Returns the links of the second core of node 1, its outputs, and its single connection to node 2.
 fn links() -> (Links, VecDeque<Output>, LinkId) {
     let config = CoreConfig { core: CoreId(1), cores: 2, peers: vec![NodeId(2)], ..CoreConfig::default() };
@@ -209,24 +217,6 @@ fn received_bytes_are_taken_from_the_newest_message_connection() {
     assert_eq!(links.received_from(NodeId(2), CoreId(4)).expect("a message connection exists").bytes, 1000);
 }
 
-/// An old release would read the heads as entry data, so a late hello from before a downgrade must not select them.
-#[test]
-fn message_layout_follows_the_welcome_of_its_own_connection() {
-    let mut host = TestHost::new();
-    let parts = &mut host.parts;
-    let index = parts.links.out_link(NodeId(2), CoreId(0), Traffic::Messages);
-    let old = Introduction::read(&[]).unwrap();
-    let new = Introduction::new(1, raftyard_storage::incarnations::BootIds::UNKNOWN, BatchSeq(0));
-    for (welcome, late_hello, layout) in [(old, new, MessageLayout::Plain), (new, old, MessageLayout::WideHeads)] {
-        parts.links.dial(index, Instant(0), &mut VecDeque::new());
-        let link = parts.links.out[index].link;
-        parts.links.note_version(NodeId(2), link, welcome);
-        parts.links.note_version(NodeId(2), LinkId::accepted(1), late_hello);
-        parts.links.handle_dial_established(Instant(0), link);
-        assert_eq!(parts.links.out[index].layout, layout);
-    }
-}
-
 #[test]
 fn nodes_that_share_a_row_of_the_route_cache_keep_their_own_connections() {
     // There are more nodes than rows.
@@ -272,7 +262,6 @@ fn small_group_leaves_the_bulk_connection_after_one_large_write() {
     host.links.set_cores(NodeId(2), 1);
     host.links.link_to(NodeId(2), CoreId(0), Traffic::Bulk);
     host.connect(2);
-    host.links.out.iter_mut().for_each(|out| out.version = 10);
     let row = host.lead_group(1, &[1, 2], &[]);
     host.receive_message(row, 2, 1, Body::AppendAccepted { matched: LogIndex(1) });
     let write = |host: &mut TestHost, bytes: usize| {
@@ -303,7 +292,6 @@ fn small_group_leaves_the_bulk_connection_after_one_large_write() {
 fn confirmation_of_bytes_that_were_dropped_with_their_connection_is_ignored() {
     let (mut links, _, link) = links();
     links.handle_dial_established(Instant(0), link);
-    links.out[0].version = 10;
     assert!(links.put_in_order(0, FrameKind::Call, &[0; 20_000], &[]));
     links.adapt_windows();
     links.handle_down(Instant(0), link);
@@ -312,7 +300,7 @@ fn confirmation_of_bytes_that_were_dropped_with_their_connection_is_ignored() {
 }
 
 #[test]
-fn a_handshake_has_its_credentials_where_version_10_expects_them() {
+fn a_handshake_has_its_credentials_where_the_previous_release_expects_them() {
     let (mut links, ..) = links();
     let credentials = Credentials { identity: 7, version: 8, version_min: 0 };
     links.affiliation.insert(Arc::default()).set_credentials(credentials);
@@ -324,6 +312,5 @@ fn a_handshake_has_its_credentials_where_version_10_expects_them() {
     links.core_layout = CoreLayout::new(2, Some(3));
     assert!(links.introduction().starts_with(&released));
 
-    links.peers.get_mut(&NodeId(2)).unwrap().wire_version = WIRE_VERSION_NEWEST;
-    assert_eq!(links.read_layout(NodeId(2), 2, &links.introduction()), links.core_layout);
+    assert_eq!(links.read_layout(2, &links.introduction()), links.core_layout);
 }

@@ -1,7 +1,7 @@
 //! Decides to which cores of a peer this core stays connected.
 //!
 //! A core always dials one core of each peer, its *counterpart*, which hosts the same groups if possible. Through
-//! that connection and its reverse, every core learns the peer's identity, wire version and log mark, even before they
+//! that connection and its reverse, every core learns the peer's identity and log mark, even before they
 //! share a group. Any other core is dialled when there is something to send to it, or when it has dialled this core.
 //!
 //! The counterpart depends on the peer's number of cores, and only the port of the first core is certain to belong to

@@ -1,4 +1,4 @@
-//! Reads the messages of a batch, in any of its layouts.
+//! Reads the messages of a batch.
 
 use super::{ArchivedWireBatch, ArchivedWireBody, ArchivedWireEntry, ArchivedWireMessage, position};
 use crate::identity::GroupIdentity;
@@ -38,16 +38,14 @@ impl BatchReader {
         let (messages, unclaimed) = (batch.messages.as_slice(), batch.entries.as_slice());
         let prefix_bytes = messages.as_ptr().addr().saturating_sub(self.scratch.as_ptr().addr());
         let prefix = self.scratch.get(..prefix_bytes).unwrap_or_default();
-        let (identities, heads) = match (prefix.as_chunks().0, prefix.as_chunks()) {
-            (identities, _) if identities.is_empty() || identities.len() == messages.len() => (identities, &[][..]),
-            (_, (heads, [])) if heads.len() >= messages.len() => (&[][..], heads),
-            _ => return Err(FrameError::Body("a batch must have one group identity per message")),
+        let heads = match prefix.as_chunks() {
+            (heads, []) if heads.len() >= messages.len() => heads,
+            _ => return Err(FrameError::Body("a batch must have one head per message")),
         };
+
         Ok(Batch {
             heads,
-            has_heads: !heads.is_empty(),
             messages,
-            identities,
             unclaimed,
             payload: frame.payload,
             buffer: None,
@@ -60,11 +58,9 @@ impl BatchReader {
 /// The messages of a frame.
 #[expect(missing_debug_implementations, reason = "what is archived has none")]
 pub struct Batch<'a> {
-    has_heads: bool,
-    /// The unread part of the batch: heads, messages, their identities, their entries and the entries' data.
+    /// The unread part of the batch: heads, messages, their entries and the entries' data.
     heads: &'a [[u8; HEAD_BYTES]],
     messages: &'a [ArchivedWireMessage],
-    identities: &'a [[u8; 8]],
     unclaimed: &'a [ArchivedWireEntry],
     payload: &'a [u8],
     /// The buffer that contains `payload`, if entries may keep it.
@@ -113,9 +109,7 @@ impl<'a> Batch<'a> {
     /// Like [`groups`](Batch::groups), and also whether each message is an acknowledgement with a narrow head.
     #[inline(always)]
     pub(crate) fn receivers(&self) -> impl Iterator<Item = (GroupId, bool)> {
-        let archived = if self.has_heads { &[] } else { self.messages };
-        let heads = self.heads.iter().map(<Head>::read).map(|head| (head.group(), head.is_acceptance()));
-        heads.chain(archived.iter().map(|message| (GroupId(message.group.to_native()), false)))
+        self.heads.iter().map(<Head>::read).map(|head| (head.group(), head.is_acceptance()))
     }
 
     /// Offers the next message to `handle` if it has this compact layout. Skips the message and returns true if `handle` does.
@@ -146,10 +140,7 @@ impl<'a> Batch<'a> {
     /// The identity of the sender of the next message.
     #[must_use]
     pub fn identity(&self) -> GroupIdentity {
-        match self.heads.first() {
-            Some(head) => <Head>::read(head).identity(),
-            None => self.identities.first().map_or(GroupIdentity::UNKNOWN, |bytes| GroupIdentity::read(bytes)),
-        }
+        self.heads.first().map_or(GroupIdentity::UNKNOWN, |head| <Head>::read(head).identity())
     }
 
     /// Reads the next message, or returns `None` at the end of the batch. The data of an append's
@@ -175,7 +166,6 @@ impl<'a> Batch<'a> {
             Some((head, _)) if head.is_archived() => self.read_archived().map(Some),
             Some((_, wide)) if wide.is_compact() => self.read_compact(wide).map(Some),
             Some((head, _)) => self.read_compact(head).map(Some),
-            None if !self.has_heads && !self.messages.is_empty() => self.read_archived().map(Some),
             None if self.messages.is_empty() && self.unclaimed.is_empty() && self.payload.is_empty() => Ok(None),
             None => Err(FrameError::Body("a message batch has data that belongs to no message")),
         }
@@ -195,7 +185,6 @@ impl<'a> Batch<'a> {
         let (message, rest) =
             self.messages.split_first().ok_or(FrameError::Body("a batch has a head that belongs to no message"))?;
         self.messages = rest;
-        self.identities.split_off_first();
         if let ArchivedWireBody::Append { previous_index, entries: count, .. } = &message.body {
             let Some((mine, rest)) = self.unclaimed.split_at_checked(count.to_native() as usize) else {
                 return Err(FrameError::Body("an append message declares more entries than its batch contains"));

@@ -64,8 +64,13 @@ pub(crate) fn hello_body(purpose: Purpose) -> Hello {
     }
 }
 
+/// Returns the payload of a hello or a welcome from a node that does not number its startups.
+pub(crate) fn introduction() -> Vec<u8> {
+    Introduction::new(0, BootIds::UNKNOWN, Default::default()).encode()
+}
+
 pub(crate) fn hello(purpose: Purpose, to_core: CoreId) -> Vec<u8> {
-    encode(FrameKind::Hello, &[], |body| Hello { to_core, ..hello_body(purpose) }.write(body))
+    encode(FrameKind::Hello, &introduction(), |body| Hello { to_core, ..hello_body(purpose) }.write(body))
 }
 
 /// Tells a core that another core of its node has confirmed the process that sends [`hello`], which saves the probe.

@@ -6,7 +6,7 @@ use asyncband::oneshot;
 use raftyard_raft::{GroupId, Instant, NodeId, Term};
 use raftyard_runtime::core::port::{CoreId, Input};
 use raftyard_runtime::request::{CampaignError, ReadMode, Request};
-use raftyard_runtime::wire::{FrameKind, WIRE_VERSION_NEWEST};
+use raftyard_runtime::wire::FrameKind;
 use std::time::Duration;
 
 /// The successor needs the follower's vote to replace the leader.
@@ -25,17 +25,21 @@ fn ms(millis: u64) -> Duration {
 
 /// Three idle nodes. The first node leads the last group.
 fn idle_cluster(groups: &[GroupId]) -> (SimCluster, GroupId) {
-    idle_cluster_on(WIRE_VERSION_NEWEST, groups)
+    make_idle(new_cluster(), groups)
 }
 
-/// Like `idle_cluster`, on a wire version without commit notices. A write is then followed by a coalescing request.
+/// Like `idle_cluster`, but without commit notices. A write is then followed by a coalescing request.
 fn idle_cluster_without_notices(groups: &[GroupId]) -> (SimCluster, GroupId) {
-    idle_cluster_on(9, groups)
+    let mut cluster = new_cluster();
+    cluster.cores.values_mut().for_each(|core| core.force_fallbacks());
+    make_idle(cluster, groups)
 }
 
-fn idle_cluster_on(wire_version: u8, groups: &[GroupId]) -> (SimCluster, GroupId) {
-    let mut cluster = SimCluster::with_config(3, |config| set_timing(config, ms(100), TIMEOUT));
-    cluster.cores.values_mut().for_each(|core| core.limit_wire_version(wire_version));
+fn new_cluster() -> SimCluster {
+    SimCluster::with_config(3, |config| set_timing(config, ms(100), TIMEOUT))
+}
+
+fn make_idle(mut cluster: SimCluster, groups: &[GroupId]) -> (SimCluster, GroupId) {
     groups.iter().for_each(|&group| cluster.create_group(group));
     cluster.advance(ms(3_000));
     let group = *groups.last().expect("some groups");

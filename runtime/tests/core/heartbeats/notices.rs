@@ -5,17 +5,16 @@ use raftyard_raft::{Configuration, GroupId, Member, NodeId, ReplicaId};
 use raftyard_runtime::core::port::CoreId;
 use raftyard_runtime::group::GroupConfig;
 use raftyard_runtime::request::Request;
-use raftyard_runtime::wire::{FrameKind, WIRE_VERSION_NEWEST};
+use raftyard_runtime::wire::FrameKind;
 use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_millis(100);
 const LEADER: CoreAddr = (NodeId(1), CoreId(1));
 const FOLLOWER: CoreAddr = (NodeId(2), CoreId(1));
 
-/// Creates `count` idle groups that [`LEADER`] leads. Only the node of [`FOLLOWER`] is limited to `wire_version`.
-fn idle_cluster(nodes: u64, count: usize, wire_version: u8) -> (SimCluster, Vec<GroupId>) {
+/// Creates `count` idle groups that [`LEADER`] leads.
+fn idle_cluster(nodes: u64, count: usize) -> (SimCluster, Vec<GroupId>) {
     let mut cluster = SimCluster::with_config(nodes, |config| set_timing(config, INTERVAL, INTERVAL * 50));
-    cluster.cores_of(FOLLOWER.0).for_each(|core| core.limit_wire_version(wire_version));
     cluster.advance(INTERVAL);
     let (groups, members) = (groups_on_core(1, count), Vec::from_iter(1..=nodes));
     for node in cluster.nodes() {
@@ -55,8 +54,8 @@ fn write_and_delay_notice(cluster: &mut SimCluster, group: GroupId) {
 }
 
 /// The bytes that two nodes exchange from the completion of one write per group until the groups are idle.
-fn bytes_until_idle(count: usize, wire_version: u8) -> usize {
-    let (mut cluster, groups) = idle_cluster(2, count, wire_version);
+fn bytes_until_idle(count: usize) -> usize {
+    let (mut cluster, groups) = idle_cluster(2, count);
     write(&mut cluster, &groups);
     let [busy, idle] = [(); 2].map(|()| {
         cluster.network.bytes_sent = 0;
@@ -69,19 +68,13 @@ fn bytes_until_idle(count: usize, wire_version: u8) -> usize {
 
 #[test]
 fn a_group_that_becomes_idle_costs_one_notice_and_no_response() {
-    let [few, many] = [10, 50].map(|count| bytes_until_idle(count, WIRE_VERSION_NEWEST));
+    let [few, many] = [10, 50].map(|count| bytes_until_idle(count));
     assert_eq!(many - few, 40 * 32);
 }
 
 #[test]
-fn a_peer_on_wire_version_9_gets_requests_instead_of_notices() {
-    let [few, many] = [10, 50].map(|count| bytes_until_idle(count, 9));
-    assert_eq!(many - few, 40 * (40 + 40));
-}
-
-#[test]
 fn a_lost_notice_is_repeated_although_a_later_notice_arrives() {
-    let (mut cluster, groups) = idle_cluster(3, 2, WIRE_VERSION_NEWEST);
+    let (mut cluster, groups) = idle_cluster(3, 2);
     write_and_delay_notice(&mut cluster, groups[0]);
     cluster.lose_delayed(LEADER, FOLLOWER, Traffic::Messages);
     drop(cluster.propose(LEADER.0, groups[1]));
@@ -92,7 +85,7 @@ fn a_lost_notice_is_repeated_although_a_later_notice_arrives() {
 
 #[test]
 fn a_notice_that_is_lost_with_its_connection_is_replaced_by_a_request() {
-    let (mut cluster, groups) = idle_cluster(3, 2, WIRE_VERSION_NEWEST);
+    let (mut cluster, groups) = idle_cluster(3, 2);
     write_and_delay_notice(&mut cluster, groups[0]);
     cluster.lose_delayed(LEADER, FOLLOWER, Traffic::Messages);
     cluster.reset_second_core_connections();
@@ -108,7 +101,7 @@ fn a_notice_that_is_lost_with_its_connection_is_replaced_by_a_request() {
 
 #[test]
 fn the_audit_does_not_mistake_a_delayed_notice_for_a_disagreement() {
-    let (mut cluster, groups) = idle_cluster(3, 1, WIRE_VERSION_NEWEST);
+    let (mut cluster, groups) = idle_cluster(3, 1);
     write_and_delay_notice(&mut cluster, groups[0]);
     // The audit has time for all of its attempts, but the pairing does not end yet.
     cluster.advance(INTERVAL * 45);
@@ -119,7 +112,7 @@ fn the_audit_does_not_mistake_a_delayed_notice_for_a_disagreement() {
 
 #[test]
 pub(crate) fn an_entry_without_a_majority_is_not_announced() {
-    let (mut cluster, groups) = idle_cluster(5, 1, WIRE_VERSION_NEWEST);
+    let (mut cluster, groups) = idle_cluster(5, 1);
     (3..=5).for_each(|node| cluster.delays.start(LEADER, (NodeId(node), CoreId(1)), Traffic::Messages));
     let proposal = cluster.propose(LEADER.0, groups[0]);
     cluster.advance(INTERVAL * 5);
@@ -128,7 +121,7 @@ pub(crate) fn an_entry_without_a_majority_is_not_announced() {
 
 #[test]
 fn only_a_rarely_written_group_sends_its_notice_before_an_interval_has_passed() {
-    let (mut cluster, groups) = idle_cluster(3, 1, WIRE_VERSION_NEWEST);
+    let (mut cluster, groups) = idle_cluster(3, 1);
     write(&mut cluster, &groups);
     // The write has taken the first millisecond after a check for idle groups.
     let until_next_check = INTERVAL - Duration::from_millis(1);
@@ -143,7 +136,7 @@ fn only_a_rarely_written_group_sends_its_notice_before_an_interval_has_passed() 
 #[test]
 fn a_notice_for_a_removed_group_commits_nothing_in_its_successor() {
     let tick = Duration::from_millis(1);
-    let (mut cluster, groups) = idle_cluster(5, 1, WIRE_VERSION_NEWEST);
+    let (mut cluster, groups) = idle_cluster(5, 1);
     let group = groups[0];
     write(&mut cluster, &groups);
     let announced = cluster.raft(LEADER.0, group).expect("the leader runs").last();

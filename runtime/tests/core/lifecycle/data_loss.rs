@@ -9,7 +9,7 @@ use raftyard_runtime::request::{RemoveError, Request, RestartError};
 use std::time::Duration;
 
 /// Two of three nodes have the acknowledged writes. One of them loses its disk and the other stops. The third node,
-/// which missed the writes, must not form a majority with the emptied node. As in wire version 5, these nodes do not
+/// which missed the writes, must not form a majority with the emptied node. These nodes do not
 /// number their startups, so only the directory's id reveals the empty disk.
 #[test]
 pub(crate) fn a_node_with_an_emptied_disk_cannot_vote() {

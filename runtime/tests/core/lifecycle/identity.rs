@@ -1,11 +1,9 @@
-//! Replicas that no longer belong to their group must stay out of it. The identity of a group survives moves and
-//! upgrades.
+//! Replicas that no longer belong to their group must stay out of it. The identity of a group survives moves.
 
 use crate::harness::SimCluster;
 use asyncband::oneshot;
 use bytes::Bytes;
 use raftyard_raft::{Configuration, GroupId, LogIndex, Member, MemberChange, NodeId, ReplicaId};
-use raftyard_runtime::consistency::ChecksumOutcome;
 use raftyard_runtime::core::core_of;
 use raftyard_runtime::core::port::{CoreId, Input};
 use raftyard_runtime::group::GroupConfig;
@@ -49,16 +47,6 @@ fn failure(cluster: &SimCluster, node: u64) -> Option<String> {
     cores.flat_map(|(_, core)| core.failures()).map(|(_, reason)| reason).next()
 }
 
-fn applied(cluster: &SimCluster, node: u64) -> LogIndex {
-    cluster.cores[&cluster.core_hosting(NodeId(node), GROUP)].replica(GROUP).expect("the core is running").applied()
-}
-
-fn restart(cluster: &mut SimCluster, node: u64, wire_version: u8) {
-    cluster.kill(NodeId(node));
-    cluster.start(NodeId(node));
-    cluster.cores_of(NodeId(node)).for_each(|core| core.limit_wire_version(wire_version));
-}
-
 /// Replaces the group on nodes 1 and 2 while node 3 is down, and expects that node 3 stays out of the new group.
 fn assert_leftover_is_stopped(cluster: &mut SimCluster, compacts: bool) {
     cluster.kill(NodeId(3));
@@ -88,26 +76,6 @@ fn a_leftover_replica_accepts_no_entries_or_snapshots_even_after_a_move() {
         write(&mut cluster, 5);
         cluster.move_group(NodeId(3), GROUP, CoreId(1 - core_of(GROUP, 2).0));
         assert_leftover_is_stopped(&mut cluster, compacts);
-    }
-}
-
-#[test]
-fn nodes_of_the_previous_release_work_in_a_new_group_and_are_not_asked_for_checksums() {
-    for older in [1, 3] {
-        let mut cluster = SimCluster::new(3);
-        restart(&mut cluster, older, 6);
-        (1..=3).rev().for_each(|node| create(&mut cluster, node, [1, 2, 3]));
-        let index = write(&mut cluster, 5);
-        assert_eq!([1, 2, 3].map(|node| applied(&cluster, node)), [index; 3]);
-        let (leader, _) = cluster.leader(GROUP).expect("a leader");
-        let verify = |reply| Request::Verify { group: GROUP, timeout: SECOND, reply };
-        let report = call(&mut cluster, leader.0, verify).expect("the node is the leader");
-        assert!(report.replicas.iter().any(|replica| replica.outcome == ChecksumOutcome::OlderRelease), "{report:?}");
-
-        restart(&mut cluster, older, 7);
-        let index = write(&mut cluster, 5);
-        cluster.advance(SECOND);
-        assert_eq!([1, 2, 3].map(|node| applied(&cluster, node)), [index; 3]);
     }
 }
 

@@ -155,7 +155,7 @@ fn a_peer_is_not_trusted_before_its_directory_is_verified() {
         let links = std::mem::take(&mut sim.peer().dialled);
         let welcome = Welcome { node: NodeId(2), core: CoreId(0), cores, store: StoreId(store), boot: 1 };
         for &link in &links {
-            sim.receive(link, &frames::encode(FrameKind::Welcome, &[], |body| welcome.write(body)));
+            sim.receive(link, &frames::encode(FrameKind::Welcome, &frames::introduction(), |body| welcome.write(body)));
         }
         sim.advance(Duration::from_millis(500));
         links.iter().for_each(|&link| sim.input(Input::LinkDown(link)));

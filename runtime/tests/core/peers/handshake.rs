@@ -4,9 +4,9 @@ use crate::harness::{DialResponse, EIO, SingleCore, config, frames};
 use raftyard_raft::NodeId;
 use raftyard_runtime::CoreConfig;
 use raftyard_runtime::core::Directory;
-use raftyard_runtime::core::port::{CoreId, LinkId};
+use raftyard_runtime::core::port::{CoreId, LinkId, Notice};
 use raftyard_runtime::request::{Request, Unavailable};
-use raftyard_runtime::wire::{Frame, FrameKind, Hello, Introduction, Purpose, Refusal};
+use raftyard_runtime::wire::{Frame, FrameKind, Hello, Introduction, Purpose, Refusal, WIRE_VERSION, WIRE_VERSION_MIN};
 use raftyard_storage::incarnations::BootIds;
 use raftyard_storage::sim::FaultTarget;
 use raftyard_storage::wal::{BatchSeq, StoreId};
@@ -130,8 +130,57 @@ fn a_core_that_cannot_add_peers_does_not_report_a_known_node_as_unknown() {
     assert_eq!((sim.peer().received.len(), sim.notices.len()), (0, notices));
 }
 
+/// Returns a hello of a release with this wire version. Version 5 sends no payload.
+fn hello_with_version(speaks: u8) -> Vec<u8> {
+    let introduction = Introduction { speaks, ..Introduction::new(1, BootIds::UNKNOWN.and(1), BatchSeq(1)) };
+    let payload = if speaks == 5 { Vec::new() } else { introduction.encode() };
+
+    frames::encode(FrameKind::Hello, &payload, |body| frames::hello_body(Purpose::Messages).write(body))
+}
+
+fn assert_upgrade_is_explained_once(sim: &SingleCore, version: u8) {
+    let [Notice::Refused(text)] = &sim.notices[..] else { panic!("{:?}", sim.notices) };
+
+    assert!(text.starts_with(&format!("node 2 is refused: it runs a release with wire version {version},")), "{text}");
+    assert!(text.contains("Upgrade one release at a time, or stop all nodes"), "{text}");
+}
+
 #[test]
-fn a_peer_with_another_wire_version_gets_a_rejection() {
+fn the_hello_of_an_older_release_is_rejected_until_the_node_is_upgraded() {
+    for version in 5..WIRE_VERSION_MIN {
+        let mut sim = SingleCore::new(config());
+        for _ in 0..3 {
+            assert_eq!(send_hello(&mut sim, &hello_with_version(version)), Err(Refusal::Format));
+        }
+        assert_upgrade_is_explained_once(&sim, version);
+
+        assert!(connect(&mut sim, &hello_with_version(WIRE_VERSION_MIN)).is_ok());
+    }
+}
+
+#[test]
+fn the_welcome_of_an_older_release_closes_the_connection() {
+    for version in 5..WIRE_VERSION_MIN {
+        let mut sim = SingleCore::new(config());
+        sim.peer().dial_response = DialResponse::Accept;
+        sim.advance(Duration::from_secs(6));
+
+        let link = *sim.peer().dialled.last().expect("the core has dialled its peer");
+        assert!(!sim.peer().closed.contains(&link));
+        sim.receive(link, &frames::welcome_of(&hello_with_version(version)));
+
+        assert!(sim.peer().closed.contains(&link));
+        assert_upgrade_is_explained_once(&sim, version);
+    }
+}
+
+#[test]
+fn a_peer_with_a_later_wire_version_is_accepted() {
+    assert!(connect(&mut SingleCore::new(config()), &hello_with_version(WIRE_VERSION + 1)).is_ok());
+}
+
+#[test]
+fn a_peer_with_another_frame_layout_gets_a_rejection() {
     let mut hello = hello(5);
     hello[4] = 99;
     assert_eq!(connect(&mut SingleCore::new(config()), &hello), Err(Refusal::Format));
@@ -203,7 +252,7 @@ fn all_cores_of_all_peers_are_accepted_but_unidentified_connections_are_limited(
                 ..frames::hello_body(purpose)
             };
             let link = sim.accept();
-            sim.receive(link, &frames::encode(FrameKind::Hello, &[], |body| hello.write(body)));
+            sim.receive(link, &frames::encode(FrameKind::Hello, &frames::introduction(), |body| hello.write(body)));
         }
     }
     assert_eq!(sim.peer().closed, []);

@@ -31,12 +31,7 @@ fn senders(cluster: &mut SimCluster, node: NodeId) -> Vec<Vec<u16>> {
 
 #[test]
 fn each_core_accepts_connections_only_from_its_counterpart() {
-    for wire_version in [10, 11] {
-        let mut cluster = start([4, 4]);
-        cluster.cores_of(TWO).for_each(|core| core.limit_wire_version(wire_version));
-
-        assert_eq!(senders(&mut cluster, ONE), [vec![0, 0], vec![1], vec![2], vec![3]]);
-    }
+    assert_eq!(senders(&mut start([4, 4]), ONE), [vec![0, 0], vec![1], vec![2], vec![3]]);
 }
 
 #[test]
@@ -76,12 +71,11 @@ fn groups() -> impl Iterator<Item = GroupId> {
 }
 
 /// Starts a node with four cores and a node with three cores, and creates groups on both.
-fn start_mixed(placement_cores: Option<u16>, wire_version: u8) -> SimCluster {
+fn start_mixed(placement_cores: Option<u16>) -> SimCluster {
     let mut cluster = SimCluster::stopped(Spec::new(2));
     cluster.placement_cores.extend(placement_cores.map(|cores| (TWO, cores)));
     cluster.start_with_cores(ONE, 4);
     cluster.start_with_cores(TWO, 3);
-    cluster.cores_of(ONE).for_each(|core| core.limit_wire_version(wire_version));
 
     for (node, layout) in [(ONE, CoreLayout::new(4, None)), (TWO, CoreLayout::new(3, placement_cores))] {
         for group in groups() {
@@ -97,19 +91,14 @@ fn start_mixed(placement_cores: Option<u16>, wire_version: u8) -> SimCluster {
 
 #[test]
 fn aligned_nodes_with_different_numbers_of_cores_need_no_full_mesh() {
-    assert_eq!(senders(&mut start_mixed(None, 11), TWO)[1], [0, 1, 2, 3]);
-    assert_eq!(senders(&mut start_mixed(Some(4), 11), TWO), [vec![0, 0, 1], vec![1, 2], vec![2, 3]]);
-}
-
-#[test]
-fn an_earlier_release_finds_the_groups_of_an_aligned_node() {
-    start_mixed(Some(4), 10);
+    assert_eq!(senders(&mut start_mixed(None), TWO)[1], [0, 1, 2, 3]);
+    assert_eq!(senders(&mut start_mixed(Some(4)), TWO), [vec![0, 0, 1], vec![1, 2], vec![2, 3]]);
 }
 
 #[test]
 fn stored_groups_are_found_after_the_alignment_has_changed() {
     for (before, after) in [(None, Some(4)), (Some(4), None)] {
-        let mut cluster = start_mixed(before, 11);
+        let mut cluster = start_mixed(before);
         cluster.kill(TWO);
         cluster.placement_cores = after.map(|cores| (TWO, cores)).into_iter().collect();
         assert_eq!(cluster.start_with_cores(TWO, 3), []);

@@ -118,7 +118,7 @@ fn welcome(sim: &mut SingleCore) {
     sim.advance(Duration::from_secs(1));
     let welcome = Welcome { node: NodeId(2), core: CoreId(0), cores: 1, store: StoreId(2), boot: 1 };
     for link in std::mem::take(&mut sim.peer().dialled) {
-        sim.receive(link, &frames::encode(FrameKind::Welcome, &[], |body| welcome.write(body)));
+        sim.receive(link, &frames::encode(FrameKind::Welcome, &frames::introduction(), |body| welcome.write(body)));
     }
 }
 

@@ -9,16 +9,13 @@ use raftyard_runtime::founding::{CreateOrJoinError, create_or_join};
 /// Two founders create a group, a newcomer joins before or after it is added, the third founder calls at any time, and a removed
 /// node returns. All make the same call under faults. A node that is cut off must create nothing, and every other node must end up
 /// with the replica that the group expects.
-pub(super) const WITHOUT_IDS: Scenario = Scenario {
-    name: "create or join",
-    prepare: |shape, _| (shape.spares, shape.needs_newest_wire) = (1, true),
-    run: without_ids,
-};
+pub(super) const WITHOUT_IDS: Scenario =
+    Scenario { name: "create or join", prepare: |shape, _| shape.spares = 1, run: without_ids };
 
 /// Two of three members start without their disks while the third is away, and make the call. They must not create a
 /// second group, not even after the third has returned. With their disks back, the group has every acknowledged write.
 pub(super) const EMPTIED_MAJORITY: Scenario =
-    Scenario { name: "emptied majority", prepare: |shape, _| shape.needs_newest_wire = true, run: emptied_majority };
+    Scenario { name: "emptied majority", prepare: |_, _| (), run: emptied_majority };
 
 const ALL: [usize; 4] = [0, 1, 2, SPARE];
 

@@ -19,10 +19,10 @@ mod opening;
 mod outages;
 mod priorities;
 mod removals;
+mod restarts;
 mod rollbacks;
 mod saturation;
 mod snapshot_limits;
-mod upgrades;
 mod witnesses;
 
 pub(crate) use drill::Drill;
@@ -76,7 +76,7 @@ const SCENARIOS: &[Scenario] = &[
     snapshot_limits::HELD_LOG,
     snapshot_limits::HUNG_RECEIVER,
     snapshot_limits::RATE,
-    upgrades::ROLLING,
+    restarts::ROLLING,
     witnesses::DATA_DISK_LOST,
 ];
 

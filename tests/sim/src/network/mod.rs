@@ -6,7 +6,7 @@ mod traffic;
 
 use raftyard_raft::{Instant, Message};
 use raftyard_runtime::core::port::LinkId;
-use raftyard_runtime::wire::{BatchReader, Frame, FrameKind, HEADER_BYTES, Hello, Purpose, SnapshotBegin};
+use raftyard_runtime::wire::{BatchReader, Frame, FrameKind, HEADER_BYTES, SnapshotBegin};
 use raftyard_testkit::Rng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -29,8 +29,6 @@ pub(crate) struct Connection {
     /// The bytes for each end that a partition is holding back.
     pub(crate) blocked: [Vec<u8>; 2],
     pub(crate) open: bool,
-    /// The purpose in its hello.
-    purpose: Purpose,
     /// Whether the accepting core has recorded the caller.
     is_accepted: bool,
 }
@@ -79,7 +77,6 @@ impl Net {
             arrives: [now; 2],
             blocked: Default::default(),
             open: true,
-            purpose: Purpose::default(),
             is_accepted: false,
         });
         position
@@ -175,15 +172,6 @@ pub(crate) fn snapshot_begin(frame: &[u8]) -> Option<SnapshotBegin> {
     }
     let (frame, _) = Frame::parse(frame, usize::MAX).ok()??;
     SnapshotBegin::read(frame.body).ok()
-}
-
-/// The purpose of a connection, if the frame is its hello.
-fn hello_purpose(frame: &[u8]) -> Option<Purpose> {
-    if kind(frame) != FrameKind::Hello as u8 {
-        return None;
-    }
-    let (frame, _) = Frame::parse(frame, usize::MAX).ok()??;
-    Hello::read(frame.body).ok().map(|hello| hello.purpose)
 }
 
 /// The size of a frame's payload.

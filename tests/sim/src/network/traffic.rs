@@ -1,6 +1,6 @@
 //! Transports bytes between nodes: dials, sends, delays, delivers and resets.
 
-use crate::network::{Delivery, End, frames, hello_purpose, kind, payload_bytes};
+use crate::network::{Delivery, End, frames, kind, payload_bytes};
 use crate::world::{Event, World};
 use raftyard_runtime::core::port::{Input, LinkId};
 use raftyard_runtime::wire::{Frame, FrameKind, NoticeHead};
@@ -39,14 +39,6 @@ impl World {
         let is_unreliable = self.now < self.net.unreliable_until;
         for frame in frames(&buffer) {
             let to = self.net.connections[connection].ends[1 - side].node;
-            let purpose = hello_purpose(frame).unwrap_or(self.net.connections[connection].purpose);
-            self.net.connections[connection].purpose = purpose;
-            if self.nodes[to].old && !self.shape.old_release.accepts(kind(frame), purpose) {
-                let (from, to, kind) = (node + 1, to + 1, kind(frame));
-                return Err(format!(
-                    "node {from} sent a frame of kind {kind} to node {to}, whose release rejects it on a connection for {purpose:?}"
-                ));
-            }
             if kind(frame) == FrameKind::SnapshotChunk as u8 {
                 self.nodes[node].snapshot_bytes_sent += payload_bytes(frame) as u64;
             }

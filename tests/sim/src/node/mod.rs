@@ -109,8 +109,6 @@ pub(crate) struct SimNode {
     pub(crate) rolled_back: bool,
     /// The disk may have been too full to record this incarnation, so the peers may not know its number.
     pub(crate) incarnation_unrecorded: bool,
-    /// It runs an earlier release.
-    pub(crate) old: bool,
     /// Bytes of snapshot chunks that it has sent.
     pub(crate) snapshot_bytes_sent: u64,
     /// The cluster's store, between opening the cores and starting the controller.
@@ -158,7 +156,6 @@ impl SimNode {
             copy: None,
             rolled_back: false,
             incarnation_unrecorded: false,
-            old: shape.old_nodes.contains(&(id.0 as usize - 1)),
             snapshot_bytes_sent: 0,
             prepared: None,
             installation: None,

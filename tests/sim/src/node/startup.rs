@@ -236,15 +236,10 @@ impl SimNode {
             }
             // The commands are small, so the limit is low. Some nodes share every entry, some a few, and some none.
             opened_core.share_entries([1, 64, usize::MAX][self.id.0 as usize % 3]);
-            if self.old {
-                opened_core.limit_wire_version(shape.old_release.wire_version);
-            } else if boot.is_multiple_of(4)
-                && !shape.needs_newest_wire
-                && shape.capacity.link.is_none_or(|_| !shape.scripted)
+            // Few schedules have the faults that cause the fallbacks.
+            if boot.is_multiple_of(4) && !shape.needs_newest_wire && shape.capacity.link.is_none_or(|_| !shape.scripted)
             {
-                // This version has all features but the compact messages, so restarts change the layout of a link's frames.
-                // A drill on slow links needs the current version, which lets small messages overtake appends.
-                opened_core.limit_wire_version(8);
+                opened_core.force_fallbacks();
             }
             // Few schedules have the load at which followers start to collect entries.
             if !boot.is_multiple_of(3) {
@@ -296,13 +291,6 @@ impl World {
         let before = self.nodes[node].options;
         self.choose_layout(node);
         self.choose_options(node);
-        if self.nodes[node].old
-            && self.nodes[node].incarnation > 0
-            && !self.shape.scripted
-            && self.callers.rng.chance(30)
-        {
-            self.upgrade(node);
-        }
         self.choose_release(node);
         let crash_at = self.choose_crash_point(node);
         let started = self.nodes[node].start(&self.shape, self.now, crash_at, &mut self.rng);
@@ -327,13 +315,6 @@ impl World {
         Ok(())
     }
 
-    /// Installs the current release on a node. It takes effect with the next start.
-    pub(crate) fn upgrade(&mut self, node: usize) {
-        self.coverage.record("node upgraded");
-        self.log(|_| format!("node {} is upgraded", node + 1));
-        self.nodes[node].old = false;
-    }
-
     /// Gives a new node its own number of cores, and sometimes changes how a node aligns its groups.
     fn choose_layout(&mut self, node: usize) {
         if !self.shape.mixes_cores {
@@ -355,8 +336,8 @@ impl World {
             self.coverage.record("alignment changed");
         }
 
-        for peer in self.nodes.iter().filter(|peer| peer.core.is_some() && peer.options.cores != own.options.cores) {
-            self.coverage.record(if peer.old == own.old { "mixed core counts" } else { "mixed cores and releases" });
+        if self.nodes.iter().any(|peer| peer.core.is_some() && peer.options.cores != own.options.cores) {
+            self.coverage.record("mixed core counts");
         }
     }
 

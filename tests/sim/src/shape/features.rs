@@ -6,33 +6,7 @@ use crate::machine::MachineProfile;
 use crate::shape::Shape;
 use crate::shape::capacity::{LinkCapacity, Rate};
 use raftyard_raft::Term;
-use raftyard_runtime::wire::{FrameKind, Purpose};
 use raftyard_testkit::Rng;
-
-/// An earlier release, as its peers see it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Release {
-    pub(crate) wire_version: u8,
-    /// The last kind of frame that it can parse. It closes the connection on any later kind.
-    frame_kind_max: FrameKind,
-}
-
-impl Release {
-    pub(crate) const OLDEST: Release = Release { wire_version: 6, frame_kind_max: FrameKind::Redirect };
-    pub(crate) const PREVIOUS: Release = Release { wire_version: 10, frame_kind_max: FrameKind::CallReply };
-    pub(crate) const BEFORE_PREVIOUS: Release = Release { wire_version: 9, frame_kind_max: FrameKind::CallReply };
-
-    /// Whether the release understands a kind of frame on a connection that was dialled for `purpose`.
-    pub(crate) fn accepts(self, kind: u8, purpose: Purpose) -> bool {
-        let is_any_of = |kinds: &[FrameKind]| kinds.iter().any(|other| *other as u8 == kind);
-        let is_misplaced = match purpose {
-            Purpose::Snapshots => is_any_of(&[FrameKind::Messages, FrameKind::Call, FrameKind::CallReply]),
-            Purpose::Messages => is_any_of(&[FrameKind::Heartbeats]),
-            Purpose::Heartbeats => false,
-        };
-        kind <= self.frame_kind_max as u8 && (self.wire_version >= 10 || !is_misplaced)
-    }
-}
 
 impl Shape {
     /// Turns on a random selection of features.
@@ -44,9 +18,6 @@ impl Shape {
             self.priorities = (0..self.node_count()).map(|_| rng.below(3) as u8).collect();
         }
         self.choose_stall_timeout(rng);
-        if rng.chance(15) {
-            self.old_nodes = (0..self.node_count()).filter(|_| rng.chance(60)).collect();
-        }
         self.choose_log_limits(rng);
     }
 
@@ -64,14 +35,6 @@ impl Shape {
         self.capacity.disk = has_slow_disks.then(|| Rate::between(rng, 300, 3_000));
         self.has_heavy_load = rng.chance(70);
         self.clients += if self.has_heavy_load { 3 } else { 0 };
-    }
-
-    /// Sometimes starts nodes with the previous release, unless some already start with the oldest one.
-    pub(crate) fn choose_previous_release(&mut self, rng: &mut Rng) {
-        if rng.chance(15) && self.old_nodes.is_empty() {
-            self.old_release = if rng.chance(50) { Release::PREVIOUS } else { Release::BEFORE_PREVIOUS };
-            self.old_nodes = (0..self.node_count()).filter(|_| rng.chance(60)).collect();
-        }
     }
 
     /// Sometimes gives each node one store for all its groups, and enough groups and cores for its calls to overlap.

@@ -8,7 +8,6 @@ use crate::drills::Plan;
 use crate::machine::MachineProfile;
 use crate::node::startup::Options;
 use crate::shape::capacity::Capacity;
-use crate::shape::features::Release;
 use crate::workload::single_replica::FIRST_GROUP;
 use raftyard_cluster::ClusterConfig;
 use raftyard_raft::{GroupId, NodeId, Settings, Term};
@@ -84,16 +83,13 @@ pub(crate) struct Shape {
     pub(crate) witness: Option<NodeId>,
     /// The election priority of each node's replicas. Nodes beyond the end have none.
     pub(crate) priorities: Vec<u8>,
-    /// The nodes that run `old_release` at first.
-    pub(crate) old_nodes: Vec<usize>,
-    pub(crate) old_release: Release,
     pub(crate) reads_max: usize,
     pub(crate) replay_on_open: bool,
     pub(crate) start_closed: bool,
     /// The term that state machines report instead of the real one. Outside of drills, they do so only while a node starts on an
     /// intact disk.
     pub(crate) reported_term: Option<Term>,
-    /// Whether every node always uses the newest wire version.
+    /// Whether every node always sends commit notices and read checks. Otherwise some starts use their fallbacks.
     pub(crate) needs_newest_wire: bool,
     /// `None` is the default, which the slow jobs of a storm rarely reach.
     pub(crate) engine_stall_timeout: Option<Duration>,
@@ -175,8 +171,6 @@ impl Shape {
             discoverable: None,
             witness: None,
             priorities: Vec::new(),
-            old_nodes: Vec::new(),
-            old_release: Release::OLDEST,
             reads_max: CoreConfig::default().reads_max,
             replay_on_open: false,
             start_closed: false,

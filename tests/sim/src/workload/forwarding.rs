@@ -6,7 +6,7 @@ use asyncband::oneshot;
 use asyncband::oneshot::TryRecvError;
 use bytes::Bytes;
 use raftyard_raft::{GroupId, NodeId};
-use raftyard_runtime::call::{ForwardError, NoReply, NotHandled, Target};
+use raftyard_runtime::call::{ForwardError, NoReply, Target};
 use raftyard_runtime::deadline::Deadline;
 use raftyard_runtime::request::{
     Applied, NotProposed, ProposeError, ReadAnswer, ReadError, ReadMode, Request, Unknown,
@@ -119,7 +119,6 @@ impl Receiver<ReadAnswer, ReadError> {
 fn record_outcome<T, E>(coverage: &mut Coverage, success: &'static str, result: &Result<T, ForwardError<E>>) {
     coverage.record(match result {
         Ok(_) => success,
-        Err(ForwardError::NotHandled(NotHandled::OlderRelease(_))) => "forwarded to an older release",
         Err(ForwardError::NotHandled(_)) => "forwarded request not handled",
         Err(ForwardError::NoReply(NoReply::ConnectionLost(_))) => "forwarded request lost its connection",
         Err(ForwardError::NoReply(_)) => "forwarded request without a reply",

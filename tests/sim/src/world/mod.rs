@@ -72,7 +72,7 @@ pub(crate) struct World {
 pub(crate) const FEATURES_STREAM: u64 = 1;
 /// The random stream that selects whether a seed sends requests between nodes.
 const CALLS_STREAM: u64 = 3;
-/// The random stream that selects slow hardware, the previous release and a store. The callers continue the features' stream, so another draw
+/// The random stream that selects slow hardware and a store. The callers continue the features' stream, so another draw
 /// from that stream would change every seed.
 const PLATFORM_STREAM: u64 = 6;
 pub(crate) const TICK: Duration = Duration::from_millis(10);
@@ -85,7 +85,6 @@ impl World {
         shape.choose_features(&mut features);
         let mut platform = Rng::stream(seed, PLATFORM_STREAM);
         shape.choose_capacity(&mut platform);
-        shape.choose_previous_release(&mut platform);
         shape.choose_store(&mut platform);
         shape.choose_opening(&mut platform);
         shape.mixes_cores = platform.chance(20);

@@ -1,8 +1,8 @@
 //! The queue of senders that wait for one of this core's berths, and the berths that are reserved for them.
 //!
 //! Berths are granted in arrival order. A sender that does not renew its request, or does not use its reservation, loses
-//! it. Senders on wire version 6 and imports make no requests: they start a transfer and retry if it is rejected. While
-//! requests are queued, such a rejection also joins the queue, so that the requests cannot starve these senders.
+//! it. Imports make no requests: they start a transfer and retry if it is rejected. While requests
+//! are queued, such a rejection also joins the queue, so that the requests cannot starve these senders.
 
 use super::send_snapshot_report;
 use crate::core::context::Context;

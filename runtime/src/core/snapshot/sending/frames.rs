@@ -15,9 +15,7 @@ use bytes::Bytes;
 pub(super) fn begin_transfer(replicas: &ReplicaTable, links: &mut Outbox<'_>, link: LinkId, begin: &SnapshotBegin) {
     let mut body = Vec::new();
     begin.write(&mut body);
-    // Raft messages to an older peer carry no identity, so its snapshots carry none either.
-    let identified = links.dialled_peer(link).is_some_and(|(node, ..)| links.supports(node, 7));
-    let identity = if identified { identity_payload(replicas, links, begin.group) } else { Vec::new() };
+    let identity = identity_payload(replicas, begin.group);
     links.send_begin(link, &identity, &body);
 }
 

@@ -17,7 +17,6 @@ use crate::core::snapshot::Snapshots;
 use crate::core::snapshot::streams::EngineSource;
 use crate::core::snapshot::taking::request_snapshot;
 use crate::core::snapshot::views::SnapshotView;
-use crate::core::transport::Links;
 use crate::core::transport::outbox::Outbox;
 use crate::group::SnapshotSource;
 use crate::wire::{SnapshotBegin, TransferId};
@@ -54,29 +53,19 @@ enum Stage {
     Unsent,
     Queued,
     Reserved(Instant),
-    /// The receiver's wire version has no reservations.
-    Unreserved,
 }
 
 impl BerthRequest {
-    pub(super) fn new(
-        cx: &Context,
-        links: &Links,
-        receiver: Receiver,
-        transfer: TransferId,
-        link: LinkId,
-    ) -> BerthRequest {
-        let reserves = links.supports(receiver.node, SnapshotBegin::REQUEST_VERSION);
-        let (stage, now) = (if reserves { Stage::Unsent } else { Stage::Unreserved }, cx.now);
+    pub(super) fn new(cx: &Context, receiver: Receiver, transfer: TransferId, link: LinkId) -> BerthRequest {
         BerthRequest {
             receiver,
             transfer,
             link,
-            stage,
+            stage: Stage::Unsent,
             berth: None,
             berth_first: false,
-            sent_at: now,
-            heard_at: now,
+            sent_at: cx.now,
+            heard_at: cx.now,
             unanswered_pause: None,
         }
     }
@@ -114,7 +103,7 @@ impl BerthRequest {
 
     /// Whether the receiver may be sent a snapshot.
     const fn is_admitted(&self) -> bool {
-        matches!(self.stage, Stage::Reserved(_) | Stage::Unreserved)
+        matches!(self.stage, Stage::Reserved(_))
     }
 
     /// Sends the request for the first time, or renews it, if either is due.

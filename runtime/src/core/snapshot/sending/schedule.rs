@@ -91,7 +91,7 @@ impl Snapshots {
             return false;
         }
         let transfer = self.sending.next_id();
-        self.sending.requests.push_back(BerthRequest::new(cx, links, receiver, transfer, link));
+        self.sending.requests.push_back(BerthRequest::new(cx, receiver, transfer, link));
         true
     }
 

@@ -31,14 +31,54 @@ fn request_snapshot(mut host: TestHost) -> (Snapshots, TestHost) {
     (snapshots, host)
 }
 
-/// Runs one sending step. Returns the transfers that were started or resumed, and the number of payload bytes sent.
-fn send(snapshots: &mut Snapshots, host: &mut TestHost) -> (Vec<TransferId>, u64) {
+/// What the sending side has sent in one step.
+#[derive(Default)]
+struct Step {
+    /// The requests for a berth.
+    requests: Vec<TransferId>,
+    /// The transfers that were started or resumed.
+    begun: Vec<TransferId>,
+    /// The nodes that have received the requests.
+    asked: Vec<NodeId>,
+    chunk_bytes: u64,
+}
+
+fn step(snapshots: &mut Snapshots, host: &mut TestHost) -> Step {
     snapshots.send_snapshots(&mut host.snapshot_view());
-    let sent = host.sent();
-    let begun = sent.iter().filter(|frame| frame.kind == FrameKind::SnapshotBegin);
-    let begun =
-        begun.map(|frame| SnapshotBegin::read(&frame.body).expect("the frame is well-formed").transfer).collect();
-    (begun, sent.iter().map(|frame| frame.payload.len() as u64).sum())
+
+    let mut step = Step::default();
+    for frame in host.sent() {
+        if frame.kind != FrameKind::SnapshotBegin {
+            step.chunk_bytes += frame.payload.len() as u64;
+            continue;
+        }
+
+        let begin = SnapshotBegin::read(&frame.body).expect("the frame is well-formed");
+        if begin.is_request() {
+            step.requests.push(begin.transfer);
+            step.asked.push(frame.to);
+        } else {
+            step.begun.push(begin.transfer);
+        }
+    }
+    step
+}
+
+/// Runs one sending step. If it requests berths, the receivers reserve them, and a second step follows. Returns the
+/// transfers that were started or resumed, and the number of payload bytes sent.
+fn send(snapshots: &mut Snapshots, host: &mut TestHost) -> (Vec<TransferId>, u64) {
+    let first = step(snapshots, host);
+    if first.requests.is_empty() {
+        return (first.begun, first.chunk_bytes);
+    }
+
+    for (&transfer, &node) in first.requests.iter().zip(&first.asked) {
+        let (now, answer) = (host.cx.now, SnapshotAnswer { transfer, said: TransferState::Reserved });
+        snapshots.handle_snapshot_answer(&mut host.snapshot_view(), now, node, &answer, &[]);
+    }
+
+    let second = step(snapshots, host);
+    ([first.begun, second.begun].concat(), first.chunk_bytes + second.chunk_bytes)
 }
 
 fn answer(snapshots: &mut Snapshots, host: &mut TestHost, transfer: TransferId, said: TransferState) {
@@ -288,13 +328,12 @@ fn learner_that_waits_for_its_addition_does_not_delay_other_groups() {
 fn request_for_a_berth_is_repeated_soon_until_the_receiver_has_replied() {
     let (mut snapshots, mut host) = leader(0);
     host.cx.config.snapshot_timeout = Duration::from_secs(60);
-    host.links.set_wire_version_of(NodeId(2), SnapshotBegin::REQUEST_VERSION);
-    let (requests, _) = send(&mut snapshots, &mut host);
+    let requests = step(&mut snapshots, &mut host).requests;
 
     let repetitions = |snapshots: &mut Snapshots, host: &mut TestHost| {
         [(); 4].map(|()| {
             host.pass(Duration::from_secs(1));
-            send(snapshots, host).0.len()
+            step(snapshots, host).requests.len()
         })
     };
     assert_eq!(repetitions(&mut snapshots, &mut host), [1, 0, 1, 0]);

@@ -118,11 +118,6 @@ impl EngineCluster {
         }
     }
 
-    /// Makes a node that has just started behave like the previous release on the wire.
-    fn downgrade(&mut self, node: NodeId) {
-        self.cores_of(node).for_each(|core| core.limit_wire_version(6));
-    }
-
     fn create_with_voters(&mut self, voters: u64) {
         let configuration = Configuration::new((1..=voters).map(member).collect()).expect("distinct nodes");
         for node in (1..=voters).map(NodeId) {

@@ -1,6 +1,6 @@
 //! A learner is promoted only when its engine has caught up.
 
-use super::{ELECTION_MS, EngineCluster, HANDOVER_MS, HEARTBEAT_MS, ONE, STALL_MS, TWO, run_under_load};
+use super::{ELECTION_MS, EngineCluster, HEARTBEAT_MS, ONE, STALL_MS, TWO, run_under_load};
 use crate::harness::member;
 use raftyard_raft::{MemberChange, ReplicaId};
 
@@ -17,22 +17,6 @@ fn a_learner_is_promoted_only_after_it_has_applied_the_log() {
     cluster.hung.clear();
     cluster.run(4 * HEARTBEAT_MS);
     assert!(cluster.replica(ONE).configuration().is_voter(ReplicaId(2)));
-}
-
-#[test]
-fn a_node_of_the_previous_release_is_promoted_and_takes_over_without_reports() {
-    let mut cluster = EngineCluster::without_group(2, |_| {});
-    cluster.downgrade(TWO);
-    cluster.create_with_voters(1);
-    cluster.join(TWO);
-    cluster.change(MemberChange::AddVoterWhenCaughtUp(member(2)));
-    cluster.run(4 * HEARTBEAT_MS);
-    assert!(cluster.replica(ONE).configuration().is_voter(ReplicaId(2)));
-    assert_eq!(cluster.apply_status(ONE).peers[0].applied_index, None);
-    cluster.hang(&[ONE]);
-    cluster.run(HANDOVER_MS);
-    assert!(cluster.write(TWO));
-    assert_eq!(cluster.problems(TWO), [], "the old node receives no reports");
 }
 
 #[test]

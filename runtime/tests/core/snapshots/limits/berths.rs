@@ -73,19 +73,3 @@ fn the_reservation_of_a_silent_sender_expires() {
     let took = cluster.advance_until(TIMEOUT * 3 / 2, |cluster| cluster.installed(3) == 1);
     assert!(took > TIMEOUT / 2, "the berth was never reserved: {took:?}");
 }
-
-#[test]
-fn a_sender_on_wire_version_6_is_not_starved_by_reservations() {
-    let mut cluster = SnapshotCluster::new(3, move |node, setup| {
-        setup.config.snapshots_max = if node == 3 { 1 } else { 4 };
-        setup.wire_version = if node == 2 { 6 } else { 7 };
-    });
-    (1..=30).for_each(|group| cluster.prepare_transfer(group, 1, 3, 300 * KIB));
-    cluster.limit_rate(3, MIB as u64);
-    cluster.reconnect_all();
-    cluster.advance_until(SECOND * 2, |cluster| cluster.installed(3) > 0);
-    cluster.create_compacted(31, 2, 3, KIB);
-    cluster.create(3, 31, &[2], &[3]);
-    cluster.advance_until(SECOND * 5, |cluster| has_caught_up(cluster, 31, 2, 3));
-    assert!(cluster.installed(3) < 20);
-}

@@ -122,13 +122,3 @@ fn the_index_limit_applies_without_a_budget() {
     let lagging = longest(&mut cluster);
     assert!((110..=140).contains(&lagging), "{lagging} entries, but a lagging member may use the whole limit");
 }
-
-#[test]
-fn a_witness_ignores_the_budget_under_a_leader_of_an_earlier_release() {
-    let mut cluster = three_voters(SnapshotCluster::new(3, move |node, setup| {
-        (setup.retention_budget, setup.witness) = (Some(BUDGET), node == 3);
-        setup.wire_version = if node == 1 { 6 } else { 7 };
-    }));
-    write(&mut cluster, 1, 60);
-    assert!(log_length(&cluster, 2) <= 24 && log_length(&cluster, 3) >= 60);
-}

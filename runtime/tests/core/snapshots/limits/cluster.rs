@@ -121,7 +121,6 @@ pub(super) struct SnapshotCluster {
 /// The settings that differ between nodes.
 pub(super) struct Setup {
     pub(super) config: CoreConfig,
-    pub(super) wire_version: u8,
     pub(super) witness: bool,
     pub(super) retention_budget: Option<u64>,
     pub(super) index_limit: Option<u64>,
@@ -134,14 +133,8 @@ impl SnapshotCluster {
         let setup_of = Rc::new(move |mut config: CoreConfig| {
             (config.snapshot_timeout, config.entry_bytes_max) = (TIMEOUT, 64 << 10);
             config.raft.uncommitted_bytes_max = 1 << 20;
-            let mut setup = Setup {
-                config,
-                wire_version: u8::MAX,
-                witness: false,
-                retention_budget: None,
-                index_limit: None,
-                group_retention: None,
-            };
+            let mut setup =
+                Setup { config, witness: false, retention_budget: None, index_limit: None, group_retention: None };
             adjust(setup.config.node.0, &mut setup);
             setup
         });
@@ -165,7 +158,6 @@ impl SnapshotCluster {
         self.sim.factories.insert(node, Arc::new(ApplyThreads::new(0, engine).with_options(move |_| options)));
         self.sim.start(node);
         for core in self.sim.cores_of(node) {
-            core.limit_wire_version(setup.wire_version);
             if let Some(bytes) = setup.retention_budget {
                 core.set_retention_budget(bytes);
             }

@@ -23,9 +23,8 @@ fn either_end_limits_the_rate_and_transfers_share_it_equally() {
 
 #[test]
 fn a_tiny_limit_causes_no_timeout_and_can_be_raised() {
-    for (limited, old) in [(1, 0), (2, 0), (1, 2), (2, 1)] {
-        let mut cluster =
-            SnapshotCluster::new(2, move |node, setup| setup.wire_version = if node == old { 6 } else { 7 });
+    for limited in [1, 2] {
+        let mut cluster = SnapshotCluster::new(2, |_, _| ());
         (1..=2).for_each(|group| cluster.prepare_transfer(group, 1, 2, MIB));
         cluster.limit_rate(limited, 1);
         cluster.reconnect_all();
@@ -33,7 +32,7 @@ fn a_tiny_limit_causes_no_timeout_and_can_be_raised() {
         assert!(written(&cluster, 2, 1) + written(&cluster, 2, 2) <= 65 * KIB + 2 * WINDOW);
         cluster.limit_rate(limited, u64::MAX);
         cluster.advance_until(SECOND / 10, |cluster| cluster.installed(2) == 2);
-        assert_eq!([1, 2].map(|group| snapshots(&cluster, 1, group)), [1, 1], "limit on {limited}, {old} is old");
+        assert_eq!([1, 2].map(|group| snapshots(&cluster, 1, group)), [1, 1], "limit on {limited}");
     }
 }
 

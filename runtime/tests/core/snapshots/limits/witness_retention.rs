@@ -6,16 +6,15 @@ use raftyard_raft::{GroupId, Role};
 use raftyard_runtime::request::Request;
 
 /// Node 3 is the witness, and logs retain ten entries.
-fn with_witness(leader_version: u8) -> SnapshotCluster {
+fn with_witness() -> SnapshotCluster {
     three_voters(SnapshotCluster::new(3, move |node, setup| {
         (setup.witness, setup.config.retain_entries) = (node == 3, 10);
-        setup.wire_version = if node == 1 { leader_version } else { 7 };
     }))
 }
 
 #[test]
 fn a_witness_keeps_the_entries_that_a_lagging_voter_needs() {
-    let mut cluster = with_witness(7);
+    let mut cluster = with_witness();
     (0..100).for_each(|_| cluster.write(1, 1, 1));
     assert!(log_length(&cluster, 3) <= 30, "the log is compacted while no voter lags");
     cluster.isolate(2);
@@ -29,7 +28,7 @@ fn a_witness_keeps_the_entries_that_a_lagging_voter_needs() {
 
 #[test]
 fn a_witness_compacts_its_log_when_the_voter_has_caught_up() {
-    let mut cluster = with_witness(7);
+    let mut cluster = with_witness();
     cluster.isolate(2);
     (0..100).for_each(|_| cluster.write(1, 1, 1));
     cluster.advance(SECOND * 2);
@@ -40,7 +39,7 @@ fn a_witness_compacts_its_log_when_the_voter_has_caught_up() {
 
 #[test]
 fn a_witness_with_a_full_disk_keeps_its_entries_until_the_voter_has_caught_up() {
-    let mut cluster = with_witness(7);
+    let mut cluster = with_witness();
     let disk = cluster.disk(3);
     disk.set_capacity(disk.used() + 4 * MIB as u64);
     cluster.isolate(2);
@@ -56,11 +55,4 @@ fn a_witness_with_a_full_disk_keeps_its_entries_until_the_voter_has_caught_up() 
 
     cluster.reconnect_all();
     cluster.advance_until(SECOND * 20, |cluster| log_length(cluster, 3) <= 30);
-}
-
-#[test]
-fn a_witness_compacts_its_log_under_a_leader_on_wire_version_6() {
-    let mut cluster = with_witness(6);
-    (0..100).for_each(|_| cluster.write(1, 1, 1));
-    assert!(log_length(&cluster, 3) <= 30);
 }

@@ -1,20 +1,13 @@
-//! A rolling upgrade from an earlier release, with orderly shutdowns.
+//! A rolling restart, with orderly shutdowns.
 
 use super::drill::Proposal;
 use super::{Drill, GROUP, NODES, Scenario, ensure};
 use crate::callers::shutdowns::Shutdown;
-use crate::shape::features::Release;
-use crate::shape::{PROPOSAL_TIMEOUT, Shape};
-use raftyard_testkit::Rng;
+use crate::shape::PROPOSAL_TIMEOUT;
 use std::time::Duration;
 
 /// Each node shuts down with writes in flight and must respond to all of them. The group serves at every stage.
-pub(super) const ROLLING: Scenario = Scenario { name: "rolling upgrade", prepare, run: rolling };
-
-fn prepare(shape: &mut Shape, rng: &mut Rng) {
-    shape.old_nodes = NODES.to_vec();
-    shape.old_release = [Release::OLDEST, Release::BEFORE_PREVIOUS, Release::PREVIOUS][rng.index(3)];
-}
+pub(super) const ROLLING: Scenario = Scenario { name: "rolling restart", prepare: |_, _| (), run: rolling };
 
 fn rolling(drill: &mut Drill) -> Result<(), String> {
     drill.create(GROUP, &NODES)?;
@@ -25,13 +18,12 @@ fn rolling(drill: &mut Drill) -> Result<(), String> {
         shut_down_under_load(drill, node)?;
         drill.kill(node);
         drill.write(GROUP, 6)?;
-        drill.world.upgrade(node);
         drill.revive(node)?;
     }
     drill.write_under_faults(GROUP)?;
     drill.check_converged(GROUP, &NODES)?;
     drill.expect_healthy(&NODES)?;
-    drill.world.coverage.record("rolling upgrade");
+    drill.world.coverage.record("rolling restart");
     Ok(())
 }
 
