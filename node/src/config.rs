@@ -5,9 +5,8 @@ use raftyard_raft::{NodeId, Settings, SettingsError};
 use raftyard_runtime::core::CoreConfig;
 use raftyard_runtime::core::port::CoreId;
 use raftyard_runtime::driver::address_of_core;
-use raftyard_storage::incarnations::Incarnations;
 use raftyard_storage::io::{WalId, WriteMode};
-use raftyard_storage::wal::{StoreId, WalConfig, WalConfigError};
+use raftyard_storage::wal::{WalConfig, WalConfigError};
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -277,8 +276,8 @@ impl Default for NodeConfig {
             entry_bytes_max: wal.entry_bytes_max,
             log_bytes_max: core.log_bytes_max,
             uncommitted_bytes_max: core.raft.uncommitted_bytes_max,
-            mailbox_max: 16 * 1024,
-            mailbox_bytes_max: 64 << 20,
+            mailbox_max: core.mailbox_max,
+            mailbox_bytes_max: core.mailbox_bytes_max,
             send_buffer_bytes_max: core.send_buffer_bytes_max,
             election_timeout_min: core.raft.election_timeout_min,
             election_timeout_max: core.raft.election_timeout_max,
@@ -419,7 +418,7 @@ impl NodeConfig {
         self.peers.keys().copied().filter(|&node| node != self.node)
     }
 
-    fn raft(&self, defaults: Settings) -> Settings {
+    pub(crate) fn raft(&self, defaults: Settings) -> Settings {
         // The data that is sent to a peer at once must fit into an empty send buffer. Otherwise a lagging follower
         // would never catch up.
         let sendable = self.send_buffer_bytes_max.saturating_sub(Self::SEND_OVERHEAD_BYTES).max(1);
@@ -431,47 +430,6 @@ impl NodeConfig {
             uncommitted_bytes_max: self.uncommitted_bytes_max,
             leases: self.leases,
             clock_drift_max_ppm: self.clock_drift_max_ppm,
-            ..defaults
-        }
-    }
-
-    /// Builds the configuration of one core. Settings that `NodeConfig` does not cover are taken from `defaults`.
-    pub(crate) fn core(
-        &self,
-        defaults: CoreConfig,
-        core: CoreId,
-        store: StoreId,
-        boot: u64,
-        starts: &Incarnations,
-    ) -> CoreConfig {
-        CoreConfig {
-            cluster: self.cluster,
-            node: self.node,
-            core,
-            cores: self.cores,
-            store,
-            boot,
-            start: starts.last,
-            names: starts.names,
-            peers: self.other_nodes().collect(),
-            raft: self.raft(defaults.raft.clone()),
-            heartbeat_interval: self.heartbeat_interval,
-            proposal_timeout: self.proposal_timeout,
-            proposals_max: self.proposals_max,
-            reads_max: self.reads_max,
-            retain_bytes: self.retain_bytes,
-            retain_entries: self.retain_entries,
-            snapshots_max: self.snapshots_max,
-            snapshot_timeout: self.snapshot_timeout,
-            leader_handovers_per_second: self.leader_handovers_per_second,
-            // The other delays before a leadership transfer are multiples of the election timeout too.
-            handover_pause: defaults.handover_pause.min(self.election_timeout_max.saturating_mul(30)),
-            entry_bytes_max: self.entry_bytes_max,
-            log_bytes_max: self.log_bytes_max,
-            // Leave space for the largest command and its frame header. Never go below the default, so that nodes with
-            // different limits for commands can read each other's frames up to that size.
-            frame_bytes_max: defaults.frame_bytes_max.max(self.entry_bytes_max.saturating_mul(2)),
-            send_buffer_bytes_max: self.send_buffer_bytes_max,
             ..defaults
         }
     }
@@ -506,6 +464,7 @@ pub(crate) fn saturating_usize(value: u64) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::node_settings::NodeSettings;
 
     fn valid_config() -> NodeConfig {
         NodeConfig { node: NodeId(1), data_dir: "data".into(), ..NodeConfig::default() }
@@ -515,16 +474,6 @@ mod tests {
     fn the_defaults_are_valid() {
         valid_config().validate().expect("valid");
         valid_config().with_segment_bytes(256 << 10).validate().expect("small segments are valid");
-    }
-
-    #[test]
-    fn short_election_timeouts_shorten_the_pause_after_a_failed_leadership_transfer() {
-        let pause = |election_timeout_max| {
-            let config = NodeConfig { election_timeout_max, ..valid_config() };
-            config.core(CoreConfig::default(), CoreId(0), StoreId(1), 1, &Incarnations::default()).handover_pause
-        };
-        let timeouts = [Duration::from_millis(600), valid_config().election_timeout_max, Duration::from_secs(20)];
-        assert_eq!(timeouts.map(|timeout| pause(timeout).as_secs()), [18, 60, 60]);
     }
 
     #[test]
@@ -618,7 +567,7 @@ mod tests {
             let send_buffer_bytes_max = entry_bytes_max + NodeConfig::SEND_OVERHEAD_BYTES;
             let config = NodeConfig { entry_bytes_max, send_buffer_bytes_max, ..valid_config() };
             config.validate().expect("the smallest that is allowed");
-            let core = config.core(CoreConfig::default(), CoreId(0), StoreId(1), 1, &Incarnations::default());
+            let core = NodeSettings { config: config.clone(), ..NodeSettings::default() }.core();
             let largest = core.raft.append_bytes_max.max(entry_bytes_max) + NodeConfig::SEND_OVERHEAD_BYTES;
             assert!(largest <= core.send_buffer_bytes_max && largest <= core.frame_bytes_max);
             let one_less = NodeConfig { send_buffer_bytes_max: send_buffer_bytes_max - 1, ..config };

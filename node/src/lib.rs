@@ -41,6 +41,7 @@ mod handover;
 mod io_driver;
 mod log_reader;
 mod node;
+mod node_settings;
 mod options;
 mod pending;
 mod preflight;

@@ -1,12 +1,11 @@
 //! A running node: the calls that manage its groups, and its shutdown.
 
 use crate::builder::NodeBuilder;
-use crate::config::NodeConfig;
 use crate::create_groups::CreateGroups;
 use crate::delivery::send_request;
 use crate::group::GroupHandle;
 use crate::handover::{Drain, Handover};
-use crate::options::NodeOptions;
+use crate::node_settings::NodeSettings;
 use crate::pending::Pending;
 use crate::preflight::DataDirLock;
 use crate::requests::{CloseGroup, CreateGroup, MoveGroup, RemoveGroup};
@@ -102,17 +101,13 @@ impl Node {
     }
 
     /// Starts a node on this host's disks and network. The caller must have validated the settings.
-    pub(crate) fn start(
-        config: &NodeConfig,
-        options: &NodeOptions,
-        machines: Arc<dyn StateMachineFactory>,
-    ) -> Result<Node, OpenError> {
-        let close_timeout = machines.apply_threads().map(|_| options.engine_close_timeout);
-        let Started { cores, router, lock, forgetful, io_driver } = startup::start(config, options, machines)?;
+    pub(crate) fn start(settings: &NodeSettings, machines: Arc<dyn StateMachineFactory>) -> Result<Node, OpenError> {
+        let close_timeout = machines.apply_threads().map(|_| settings.options.engine_close_timeout);
+        let Started { cores, router, lock, forgetful, io_driver } = startup::start(settings, machines)?;
         Ok(Node {
             cores,
             router,
-            node: config.node,
+            node: settings.config.node,
             lock: Some(lock),
             close_timeout,
             forgetful,
@@ -286,7 +281,7 @@ impl Node {
     /// The call fails with a retryable error whose cause is [`RemovalDelayed`](crate::errors::Cause::RemovalDelayed) in two cases:
     ///
     /// - The node is replacing a lost replica of the group. Nothing has been removed.
-    /// - The group's engine hangs (see [`NodeOptions::engine_stall_timeout`]). The replica has stopped, so a repeated call reports
+    /// - The group's engine hangs (see [`NodeOptions::engine_stall_timeout`](crate::settings::NodeOptions::engine_stall_timeout)). The replica has stopped, so a repeated call reports
     ///   that the group does not exist. The removal completes when the engine responds. If the node stops before that, repeat the
     ///   removal after the restart.
     ///
@@ -362,7 +357,7 @@ impl Node {
     /// during the move may be applied in a different order than they were proposed.
     ///
     /// If the replica has an engine, the pause begins only after the engine has finished its current calls. If those
-    /// calls take longer than [`NodeOptions::engine_stall_timeout`], the move fails with
+    /// calls take longer than [`NodeOptions::engine_stall_timeout`](crate::settings::NodeOptions::engine_stall_timeout), the move fails with
     /// [`MoveError::Restless`](crate::errors::MoveError::Restless).
     ///
     /// # Examples
@@ -579,7 +574,7 @@ impl Node {
     /// # Errors
     /// Returns an error if a core failed before or during the shutdown. The other cores have still been shut down.
     ///
-    /// Also returns an error if the engines have not closed within [`NodeOptions::engine_close_timeout`]. Its cause is
+    /// Also returns an error if the engines have not closed within [`NodeOptions::engine_close_timeout`](crate::settings::NodeOptions::engine_close_timeout). Its cause is
     /// [`EngineTimedOut`](crate::errors::Cause::EngineTimedOut). The shutdown then continues in the background, and the data directory stays locked until it completes. It is safe to exit the
     /// process.
     ///

@@ -1,24 +1,18 @@
 //! Settings of a node beyond its [`NodeConfig`].
 
 use crate::config::{check_ranges, saturating_usize};
-use crate::errors::{ConfigError, PreflightError, StartError};
+use crate::errors::{ConfigError, PreflightError};
 use crate::settings::{NodeConfig, Resolver};
 use crate::status::Trace;
 use crate::wal_dirs::WalDirs;
 use raftyard_raft::Settings;
-use raftyard_runtime::core::{CoreConfig, Permits};
-use raftyard_runtime::driver::CoreOptions;
+use raftyard_runtime::core::CoreConfig;
 use raftyard_storage::device::IoDriver;
 use raftyard_storage::manifest::Manifest;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-
-const LOG_TARGET: &str = "raftyard::options";
-
-/// The limit that applies if [`NodeOptions::wal_index_bytes_max`] is `None` and the retention was not raised.
-const WAL_INDEX_BYTES_DEFAULT: u64 = 512 << 20;
 
 /// The advanced settings of a node, as plain data.
 ///
@@ -218,77 +212,6 @@ impl NodeOptions {
     pub fn check_wal_dirs(&self, data_dir: &Path) -> Result<(), PreflightError> {
         WalDirs::check(data_dir, &self.wal_dirs)?.check_for_new_node()
     }
-
-    /// Checks that the certificate is for this node, and warns if other hosts can connect without a certificate.
-    pub(crate) fn check_tls(&self, config: &NodeConfig) -> Result<(), StartError> {
-        let address = config.listen;
-        #[cfg(feature = "tls")]
-        if let Some(tls) = &self.tls {
-            let bound = tls.bind(config.cluster, config.node);
-            bound.map_err(|error| StartError::Bind { address, error: std::io::Error::other(error) })?;
-            if tls.mode() == crate::settings::TlsMode::Require {
-                return Ok(());
-            }
-        }
-        if !address.ip().to_canonical().is_loopback() {
-            tracing::warn!(
-                target: LOG_TARGET,
-                "nodes may connect to {address} without TLS: anyone who can reach this address can read and \
-                 change all data; see docs/security.md"
-            );
-        }
-        Ok(())
-    }
-
-    /// Returns the options for each core's driver.
-    pub(crate) fn driver(&self, config: &NodeConfig) -> CoreOptions {
-        let mut options = CoreOptions::default();
-        options.retain_bytes_per_core = self.retain_bytes_per_core;
-        options.wal_index_bytes_max = self.wal_index_limit(config);
-        options.engine_stall_timeout = self.engine_stall_timeout;
-        options.engine_open_timeout = Some(self.engine_open_timeout);
-        options.busy_poll = self.busy_poll;
-        options.external_listener = self.external_listener;
-        options.placement_cores = self.placement_cores;
-        options.io_driver = self.io_driver;
-        options.trace.clone_from(&self.trace);
-        #[cfg(feature = "tls")]
-        options.tls.clone_from(&self.tls);
-        options
-    }
-
-    /// Returns the effective limit for the index of each core's log, or `None` if there is no limit.
-    fn wal_index_limit(&self, config: &NodeConfig) -> Option<u64> {
-        match self.wal_index_bytes_max {
-            Some(u64::MAX) => None,
-            Some(bytes) => Some(bytes),
-            None if self.has_explicit_retention(config) => None,
-            None => Some(WAL_INDEX_BYTES_DEFAULT),
-        }
-    }
-
-    /// Whether the program has set a budget, or has asked each group to retain more than the default.
-    pub(crate) fn has_explicit_retention(&self, config: &NodeConfig) -> bool {
-        let defaults = NodeConfig::default();
-
-        config.retain_bytes > defaults.retain_bytes
-            || config.retain_entries > defaults.retain_entries
-            || self.retain_bytes_per_core.is_some()
-    }
-
-    /// Returns the settings that all cores of a node share in addition to their [`NodeConfig`].
-    pub(crate) fn shared(&self) -> CoreConfig {
-        let NodeOptions { append_bytes_max, inflight_appends_max, inflight_bytes_max, apply_bytes_max, .. } = *self;
-        CoreConfig {
-            raft: Settings { append_bytes_max, inflight_appends_max, inflight_bytes_max, ..Settings::default() },
-            apply_bytes_max,
-            replay_on_open: self.replay_on_open,
-            start_closed: self.start_closed,
-            snapshots_out: Permits::new(self.snapshot_transfers_max),
-            snapshots_in: Permits::new(self.snapshot_transfers_max),
-            ..CoreConfig::default()
-        }
-    }
 }
 
 impl fmt::Debug for NodeOptions {
@@ -319,61 +242,6 @@ impl fmt::Debug for NodeOptions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cores::CoreId;
-    use raftyard_storage::incarnations::Incarnations;
-    use raftyard_storage::wal::StoreId;
-
-    #[test]
-    fn size_options_reach_the_core_and_are_capped_by_the_send_buffer() {
-        let (append_bytes_max, inflight_appends_max, inflight_bytes_max, apply_bytes_max) = (3, 5, 1 << 30, 7);
-        let options = NodeOptions {
-            append_bytes_max,
-            inflight_appends_max,
-            inflight_bytes_max,
-            apply_bytes_max,
-            ..NodeOptions::default()
-        };
-        let config = NodeConfig::default();
-        let core = config.core(options.shared(), CoreId(0), StoreId(1), 1, &Incarnations::default());
-        assert_eq!((core.raft.append_bytes_max, core.raft.inflight_appends_max, core.apply_bytes_max), (3, 5, 7));
-        assert_eq!(core.raft.inflight_bytes_max, config.send_buffer_bytes_max - NodeConfig::SEND_OVERHEAD_BYTES);
-        let error = NodeOptions { inflight_appends_max: 0, ..options }.validate().expect_err("nothing would be sent");
-        assert_eq!(error.to_string(), "inflight_appends_max = 0: must be from 1 to 65536");
-    }
-
-    fn index_limit(wal_index_bytes_max: Option<u64>, config: &NodeConfig) -> Option<u64> {
-        NodeOptions { wal_index_bytes_max, ..NodeOptions::default() }.driver(config).wal_index_bytes_max
-    }
-
-    #[test]
-    fn default_index_limit_is_512_mib_unless_retention_is_raised() {
-        let NodeConfig { retain_bytes: bytes, retain_entries: entries, .. } = NodeConfig::default();
-        for (retain_bytes, retain_entries, expected) in [
-            (bytes, entries, Some(512 << 20)),
-            (bytes - 1, entries - 1, Some(512 << 20)),
-            (bytes + 1, entries, None),
-            (bytes, entries + 1, None),
-            (bytes + 1, entries - 1, None),
-        ] {
-            let config = NodeConfig { retain_bytes, retain_entries, ..NodeConfig::default() };
-            assert_eq!(index_limit(None, &config), expected, "{retain_bytes} bytes, {retain_entries} entries");
-        }
-    }
-
-    #[test]
-    fn default_index_limit_does_not_override_a_budget() {
-        let options = NodeOptions { retain_bytes_per_core: Some(16 << 30), ..NodeOptions::default() };
-        assert_eq!(options.driver(&NodeConfig::default()).wal_index_bytes_max, None);
-    }
-
-    #[test]
-    fn explicit_index_limit_applies_regardless_of_retention() {
-        for config in [NodeConfig::default(), NodeConfig { retain_bytes: 1 << 30, ..NodeConfig::default() }] {
-            assert_eq!(index_limit(Some(1), &config), Some(1));
-            assert_eq!(index_limit(Some(1 << 40), &config), Some(1 << 40));
-            assert_eq!(index_limit(Some(u64::MAX), &config), None);
-        }
-    }
 
     #[test]
     fn index_limit_must_be_at_least_one() {

@@ -2,14 +2,14 @@
 
 use crate::config::{ConfigError, NodeConfig};
 use crate::io_driver::Selection;
-use crate::options::NodeOptions;
+use crate::node_settings::NodeSettings;
 use crate::preflight::{self, DataDirLock, PreflightError};
 use crate::shutdown;
 use crate::wal_dirs::WalDirs;
 use raftyard_raft::NodeId;
 use raftyard_runtime::cause::{Cause, io_cause};
 use raftyard_runtime::core::port::CoreId;
-use raftyard_runtime::core::{CoreConfig, CoreLayout, Directory};
+use raftyard_runtime::core::{CoreConfig, Directory};
 use raftyard_runtime::cores::Cores;
 use raftyard_runtime::driver::{self, CoreRunning, CoreStart, CoreStarting, StartError, address_of_core};
 use raftyard_runtime::group::StateMachineFactory;
@@ -125,12 +125,9 @@ pub(crate) struct Started {
 }
 
 /// Starts a node. The caller must have validated the settings.
-pub(crate) fn start(
-    config: &NodeConfig,
-    options: &NodeOptions,
-    machines: Arc<dyn StateMachineFactory>,
-) -> Result<Started, OpenError> {
-    options.check_tls(config)?;
+pub(crate) fn start(settings: &NodeSettings, machines: Arc<dyn StateMachineFactory>) -> Result<Started, OpenError> {
+    let NodeSettings { config, options } = settings;
+    settings.check_tls()?;
     shutdown::wait_for_background_shutdowns();
     // Check the CPUs before the limit for locked memory. Too many cores also exceed that limit, but the number of cores
     // is the setting that the user must change.
@@ -143,10 +140,11 @@ pub(crate) fn start(
     directories.extend_from_slice(&options.wal_dirs);
 
     let selection = selection.for_directories(&directories)?;
-    let options = &NodeOptions { io_driver: selection.driver, ..options.clone() };
+    let mut settings = settings.clone();
+    settings.options.io_driver = selection.driver;
 
     let path = config.data_dir.clone();
-    let mut disk = UringDisk::open_with(path.clone(), MANIFEST_RING_ENTRIES, options.io_driver)
+    let mut disk = UringDisk::open_with(path.clone(), MANIFEST_RING_ENTRIES, selection.driver)
         .map_err(|error| OpenError::Disk { path: path.clone(), error })?;
     let found = Manifest::load(&mut disk).map_err(|error| OpenError::Manifest { path: path.clone(), error })?;
     found.as_ref().map_or(Ok(()), |manifest| check_manifest(manifest, config))?;
@@ -155,11 +153,11 @@ pub(crate) fn start(
     wal_dirs.create(config.cores, config.durability, listed, random()? as u64)?;
     wal_dirs.lock(&mut lock)?;
     wal_dirs.stamp()?;
-    let found = found.map(|manifest| redistribute_if_needed(&mut disk, manifest, config, options)).transpose()?;
+    let found = found.map(|manifest| redistribute_if_needed(&mut disk, manifest, &settings)).transpose()?;
     wal_dirs.remove_unused(config.cores)?;
     let starts = Incarnations::load(&mut disk).map_err(|error| OpenError::Starts { path: path.clone(), error })?;
     let found = match found {
-        Some(manifest) if starts.outdated => Some(discard_replicas(&manifest, config, options)?),
+        Some(manifest) if starts.outdated => Some(discard_replicas(&manifest, &settings)?),
         found => found,
     };
     let start = record_startup(&mut disk, starts, &path)?;
@@ -169,7 +167,7 @@ pub(crate) fn start(
     };
     let mut starting = Vec::with_capacity(usize::from(config.cores));
     let logs = (store, found.is_some());
-    let lost = match open_cores(&mut starting, config, logs, &start, cpus.as_deref(), options, machines) {
+    let lost = match open_cores(&mut starting, &settings, logs, &start, cpus.as_deref(), machines) {
         Ok(lost) => lost,
         Err(error) => {
             shutdown::abandon(starting, lock);
@@ -238,10 +236,9 @@ fn check_manifest(manifest: &Manifest, config: &NodeConfig) -> Result<(), OpenEr
 fn redistribute_if_needed(
     disk: &mut UringDisk,
     manifest: Manifest,
-    config: &NodeConfig,
-    options: &NodeOptions,
+    settings: &NodeSettings,
 ) -> Result<Manifest, OpenError> {
-    let (path, cores) = (config.data_dir.clone(), config.cores);
+    let (path, cores) = (settings.config.data_dir.clone(), settings.config.cores);
     let failed = |error| OpenError::Redistribute { path: path.clone(), cores, error };
     if manifest.wals.len() == usize::from(cores) && !manifest.unsettled {
         clear_copies(disk, &manifest).map_err(failed)?;
@@ -253,7 +250,7 @@ fn redistribute_if_needed(
         cores,
         "the number of cores has changed; redistributing the groups, which may take a while"
     );
-    with_logs(config, options, |disk, plan| redistribute(disk, &manifest, plan))
+    with_logs(settings, |disk, plan| redistribute(disk, &manifest, plan))
 }
 
 /// Gives this startup a random name, and appends the name to the record of earlier startups.
@@ -264,27 +261,27 @@ fn record_startup(disk: &mut UringDisk, starts: Incarnations, path: &Path) -> Re
 }
 
 /// Discards the replicas of a data directory that is an older copy.
-fn discard_replicas(manifest: &Manifest, config: &NodeConfig, options: &NodeOptions) -> Result<Manifest, OpenError> {
+fn discard_replicas(manifest: &Manifest, settings: &NodeSettings) -> Result<Manifest, OpenError> {
     tracing::warn!(
         target: LOG_TARGET,
-        data_dir = %config.data_dir.display(),
+        data_dir = %settings.config.data_dir.display(),
         "the data directory is an older copy of this node's data; the node discards its replicas and receives their \
          data again from the other nodes"
     );
-    with_logs(config, options, |disk, plan| forget(disk, manifest, plan))
+    with_logs(settings, |disk, plan| forget(disk, manifest, plan))
 }
 
 /// Changes the logs of a node while none of its cores is running.
 fn with_logs(
-    config: &NodeConfig,
-    options: &NodeOptions,
+    settings: &NodeSettings,
     change: impl FnOnce(&mut UringDisk, &Plan<'_>) -> Result<Manifest, RedistributeError>,
 ) -> Result<Manifest, OpenError> {
+    let NodeSettings { config, options } = settings;
     let (path, cores) = (config.data_dir.clone(), config.cores);
     // Use a separate device, so that dropping it closes all files that are opened here.
     let disk = UringDisk::open_with(path.clone(), MANIFEST_RING_ENTRIES, options.io_driver);
     let mut disk = disk.map_err(|error| OpenError::Disk { path: path.clone(), error })?;
-    let layout = CoreLayout::new(cores, options.placement_cores);
+    let layout = settings.layout();
     let plan = Plan {
         logs: cores,
         config: &|wal, initialised| config.wal(CoreId(wal.0), initialised),
@@ -298,33 +295,39 @@ fn with_logs(
 /// trace. On an error, the caller must abandon the cores in `starting`.
 fn open_cores(
     starting: &mut Vec<CoreStarting>,
-    config: &NodeConfig,
+    settings: &NodeSettings,
     (store, initialised): (StoreId, bool),
     (boot, starts): &(u64, Incarnations),
     cpus: Option<&[usize]>,
-    options: &NodeOptions,
     machines: Arc<dyn StateMachineFactory>,
 ) -> Result<bool, OpenError> {
+    let NodeSettings { config, options } = settings;
     let resolver = &options.resolver.clone().unwrap_or_else(|| Arc::new(config.peers.clone()));
-    let shared = options.shared();
+    let shared = CoreConfig { store, boot: *boot, start: starts.last, names: starts.names, ..settings.core() };
+
     for number in 0..config.cores {
         let core = CoreId(number);
         let peers = Arc::clone(resolver);
         let directory = Directory(Some(Arc::new(move |node| peers.address(node, CoreId(0)).is_some())));
         let core_start = CoreStart {
-            config: CoreConfig { directory, ..config.core(shared.clone(), core, store, *boot, starts) },
+            config: CoreConfig { core, directory, ..shared.clone() },
             wal: config.wal(core, initialised),
             data_dir: config.data_dir.clone(),
             listen: address_of_core(config.listen, core).expect("validated: every core has a port"),
             resolver: Arc::clone(resolver),
             pin: cpus.map(|cpus| cpus[usize::from(number)]),
             machines: Arc::clone(&machines),
-            mailbox_max: config.mailbox_max,
-            mailbox_bytes_max: config.mailbox_bytes_max,
             connect_timeout: config.connect_timeout,
             seed: random()? as u64,
+            trace: options.trace.clone(),
+            engine_open_timeout: Some(options.engine_open_timeout),
+            busy_poll: options.busy_poll,
+            external_listener: options.external_listener,
+            io_driver: options.io_driver,
+            #[cfg(feature = "tls")]
+            tls: options.tls.clone(),
         };
-        starting.push(driver::start_with(core_start, options.driver(config))?);
+        starting.push(driver::start(core_start)?);
     }
     Ok(driver::opened(starting)?)
 }

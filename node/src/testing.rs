@@ -8,11 +8,11 @@ use crate::cores::CoreId;
 use crate::errors::{OpenError, StartError};
 use crate::label::Provenance;
 use crate::machine::StateMachineFactory;
-use crate::settings::{NodeConfig, NodeOptions};
+use crate::node_settings::NodeSettings;
 use crate::{Configuration, GroupConfig, GroupId, Member, Node, NodeBuilder, NodeId, ReplicaId};
-use raftyard_runtime::driver::memory::{Network, NodeSettings};
+use raftyard_runtime::core::CoreConfig;
+use raftyard_runtime::driver::memory::Network;
 use raftyard_runtime::sync::lock;
-use raftyard_storage::incarnations::Incarnations;
 use raftyard_storage::wal::StoreId;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -281,20 +281,19 @@ impl Simulation {
     /// Starts an in-memory node. The caller must have validated the settings.
     pub(crate) fn start(
         &self,
-        config: &NodeConfig,
-        options: &NodeOptions,
+        settings: &NodeSettings,
         machines: Arc<dyn StateMachineFactory>,
     ) -> Result<Node, OpenError> {
         crate::shutdown::wait_for_background_shutdowns();
-        let config = NodeConfig { cores: 1, ..config.clone() };
+
+        let config = settings.config.clone();
         let (node, boot) = (config.node, self.startups.fetch_add(1, Ordering::Relaxed) + 1);
         let store = StoreId(u128::from(*self.erasures().entry(node).or_default()) << 64 | u128::from(node.0));
-        let core = config.core(options.shared(), CoreId(0), store, boot, &Incarnations::default());
-        let mut settings = NodeSettings::default();
-        settings.options = options.driver(&config);
-        (settings.mailbox_max, settings.mailbox_bytes_max) = (config.mailbox_max, config.mailbox_bytes_max);
+        let core = CoreConfig { cores: 1, placement_cores: None, store, boot, ..settings.core() };
+        let trace = settings.options.trace.clone();
+
         let wal = move |initialised| config.wal(CoreId(0), initialised);
-        let (core, router) = self.network.start_with(core, settings, wal, machines).map_err(StartError::Core)?;
+        let (core, router) = self.network.start(core, trace, wal, machines).map_err(StartError::Core)?;
         lock(&self.provenance(node)).is_used = true;
         Ok(Node::in_memory(node, core, router))
     }

@@ -3,13 +3,13 @@
 use crate::config::{ConfigError, NodeConfig};
 use crate::label::Label;
 use crate::machine::{ApplyThreads, EngineFactory, StateMachineFactory};
+use crate::node_settings::NodeSettings;
 use crate::options::NodeOptions;
 use crate::settings::{AddressBook, GroupOptions, HostPort};
 use crate::startup::OpenError;
 use crate::store::Store;
 use crate::testing::Simulation;
 use crate::{GroupId, Node, NodeId, StateMachine};
-use raftyard_runtime::core::CoreLayout;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
@@ -49,8 +49,7 @@ type AdjustOptions = Arc<dyn Fn(GroupId, &mut GroupOptions) + Send + Sync>;
 #[derive(Clone)]
 #[must_use = "a builder does nothing until you open the node"]
 pub struct NodeBuilder {
-    config: NodeConfig,
-    options: NodeOptions,
+    settings: NodeSettings,
     /// The peers that have host names. The settings have only placeholders for them.
     peer_names: BTreeMap<NodeId, HostPort>,
     apply_threads: usize,
@@ -99,14 +98,14 @@ impl NodeBuilder {
         };
         self.validate()?;
 
-        if !self.peer_names.is_empty() && self.options.resolver.is_none() && self.simulation.is_none() {
-            let listed = self.config.peers.iter().map(|(node, address)| (*node, HostPort::from(*address)));
-            self.options.resolver = Some(Arc::new(AddressBook::new(listed.chain(self.peer_names))));
+        if !self.peer_names.is_empty() && self.settings.options.resolver.is_none() && self.simulation.is_none() {
+            let listed = self.settings.config.peers.iter().map(|(node, address)| (*node, HostPort::from(*address)));
+            self.settings.options.resolver = Some(Arc::new(AddressBook::new(listed.chain(self.peer_names))));
         }
 
         match &self.simulation {
-            Some(simulation) => simulation.start(&self.config, &self.options, machines),
-            None => Node::start(&self.config, &self.options, machines),
+            Some(simulation) => simulation.start(&self.settings, machines),
+            None => Node::start(&self.settings, machines),
         }
     }
 
@@ -131,7 +130,7 @@ impl NodeBuilder {
     /// ```
     pub fn open_engines(self, engines: impl EngineFactory + 'static) -> Result<Node, OpenError> {
         self.validate()?;
-        let threads = ApplyThreads::with_stacks(self.apply_threads, self.options.apply_stack_bytes, engines);
+        let threads = ApplyThreads::with_stacks(self.apply_threads, self.settings.options.apply_stack_bytes, engines);
         threads.grow_to(self.apply_threads_max);
         self.open(threads)
     }
@@ -142,18 +141,18 @@ impl NodeBuilder {
     /// # Errors
     /// Returns the same errors as [`open_engines`](NodeBuilder::open_engines).
     pub fn open_store(self, store: Arc<impl Store>) -> Result<Node, OpenError> {
-        if self.config.cores > 1 && !store.accepts_concurrent_batches() {
+        if self.settings.config.cores > 1 && !store.accepts_concurrent_batches() {
             tracing::warn!(
                 target: "raftyard::startup",
-                cores = self.config.cores,
+                cores = self.settings.config.cores,
                 "the store applies one batch at a time, so all cores together write at most as fast as one thread \
                  applies, and a slow batch delays all of them; return true from accepts_concurrent_batches if it is safe"
             );
         }
 
         self.validate()?;
-        let stack_bytes = self.options.apply_stack_bytes;
-        let layout = CoreLayout::new(self.config.cores, self.options.placement_cores);
+        let stack_bytes = self.settings.options.apply_stack_bytes;
+        let layout = self.settings.layout();
         let threads = ApplyThreads::with_store_per_core(self.apply_threads, layout, stack_bytes, store);
         self.open(threads)
     }
@@ -185,8 +184,7 @@ impl NodeBuilder {
     /// assert_eq!(error.to_string(), "cores = 0: must be from 1 to 1024");
     /// ```
     pub fn validate(&self) -> Result<(), ConfigError> {
-        self.config.validate()?;
-        self.options.validate()
+        self.settings.validate()
     }
 }
 
@@ -215,8 +213,7 @@ impl NodeBuilder {
         NodeBuilder {
             has_batch_bytes_max: config.batch_bytes_max != defaults.batch_bytes_max,
             has_entry_bytes_max: config.entry_bytes_max != defaults.entry_bytes_max,
-            config,
-            options,
+            settings: NodeSettings { config, options },
             peer_names: BTreeMap::new(),
             apply_threads: APPLY_THREADS_DEFAULT,
             apply_threads_max: 0,
@@ -228,13 +225,13 @@ impl NodeBuilder {
     /// Returns the current values of the basic settings.
     #[must_use]
     pub fn config(&self) -> &NodeConfig {
-        &self.config
+        &self.settings.config
     }
 
     /// Returns the current values of the advanced settings.
     #[must_use]
     pub fn options(&self) -> &NodeOptions {
-        &self.options
+        &self.settings.options
     }
 
     /// Returns the label of the node's data directory. This is not part of the supported API.
@@ -242,8 +239,8 @@ impl NodeBuilder {
     #[must_use]
     pub fn label(&self) -> Label {
         match &self.simulation {
-            Some(simulation) => Label::Memory(simulation.provenance(self.config.node)),
-            None => Label::Directory(self.config.data_dir.clone()),
+            Some(simulation) => Label::Memory(simulation.provenance(self.settings.config.node)),
+            None => Label::Directory(self.settings.config.data_dir.clone()),
         }
     }
 
@@ -251,8 +248,8 @@ impl NodeBuilder {
     /// API.
     #[doc(hidden)]
     pub fn with_default_retention(mut self, bytes_per_core: u64) -> NodeBuilder {
-        if !self.options.has_explicit_retention(&self.config) {
-            self.options.retain_bytes_per_core = Some(bytes_per_core);
+        if !self.settings.has_explicit_retention() {
+            self.settings.options.retain_bytes_per_core = Some(bytes_per_core);
         }
         self
     }
@@ -269,8 +266,8 @@ impl NodeBuilder {
 impl fmt::Debug for NodeBuilder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("NodeBuilder")
-            .field("config", &self.config)
-            .field("options", &self.options)
+            .field("config", &self.settings.config)
+            .field("options", &self.settings.options)
             .field("apply_threads", &self.apply_threads)
             .field("apply_threads_max", &self.apply_threads_max)
             .finish_non_exhaustive()

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 /// Defines methods that each assign the field of the same name, and link to that field's documentation.
 macro_rules! setters {
-    ($settings:ident: $kind:ident; $($(#[$attribute:meta])* $name:ident: $value:ty,)*) => {$(
+    ($part:ident: $kind:ident; $($(#[$attribute:meta])* $name:ident: $value:ty,)*) => {$(
         $(#[$attribute])*
         #[doc = ""]
         #[doc = concat!(
@@ -22,7 +22,7 @@ macro_rules! setters {
             "(crate::settings::", stringify!($kind), "::", stringify!($name), ") for details."
         )]
         pub fn $name(mut self, $name: $value) -> NodeBuilder {
-            self.$settings.$name = $name.into();
+            self.settings.$part.$name = $name.into();
             self
         }
     )*};
@@ -64,7 +64,7 @@ impl NodeBuilder {
     pub fn peer_hosts(mut self, peers: impl IntoIterator<Item = (NodeId, HostPort)>) -> NodeBuilder {
         for (node, address) in peers {
             let ip = address.socket_addr();
-            self.config.peers.insert(node, ip.unwrap_or((Ipv4Addr::UNSPECIFIED, 0).into()));
+            self.settings.config.peers.insert(node, ip.unwrap_or((Ipv4Addr::UNSPECIFIED, 0).into()));
 
             match ip {
                 Some(_) => self.peer_names.remove(&node),
@@ -85,7 +85,7 @@ impl NodeBuilder {
     /// times `election_timeout_max`. However, this node never forgets a node in `peers` that has yet to respond for the
     /// first time since startup.
     pub fn resolver(mut self, resolver: Arc<dyn Resolver>) -> NodeBuilder {
-        self.options.resolver = Some(resolver);
+        self.settings.options.resolver = Some(resolver);
         self
     }
 
@@ -168,19 +168,19 @@ impl NodeBuilder {
     pub fn segment_bytes(mut self, bytes: u64) -> NodeBuilder {
         // If `bytes` is too small, the error must name this setting and not one of the lowered limits.
         let fitted = NodeConfig::default().with_segment_bytes(bytes.max(WalConfig::SEGMENT_BYTES_MIN));
-        self.config.segment_bytes = bytes;
+        self.settings.config.segment_bytes = bytes;
         if !self.has_batch_bytes_max {
-            self.config.batch_bytes_max = fitted.batch_bytes_max;
+            self.settings.config.batch_bytes_max = fitted.batch_bytes_max;
         }
         if !self.has_entry_bytes_max {
-            self.config.entry_bytes_max = fitted.entry_bytes_max;
+            self.settings.config.entry_bytes_max = fitted.entry_bytes_max;
         }
         self
     }
 
     /// Sets the size at which the log stops adding records to a batch. Default: 1 MiB.
     pub fn batch_bytes_max(mut self, bytes: usize) -> NodeBuilder {
-        self.config.batch_bytes_max = bytes;
+        self.settings.config.batch_bytes_max = bytes;
         self.has_batch_bytes_max = true;
         self
     }
@@ -189,7 +189,7 @@ impl NodeBuilder {
     ///
     /// See [`NodeConfig::entry_bytes_max`] for details.
     pub fn entry_bytes_max(mut self, bytes: usize) -> NodeBuilder {
-        self.config.entry_bytes_max = bytes;
+        self.settings.config.entry_bytes_max = bytes;
         self.has_entry_bytes_max = true;
         self
     }
@@ -199,7 +199,7 @@ impl NodeBuilder {
     ///
     /// See [`NodeOptions::wal_dirs`](crate::settings::NodeOptions::wal_dirs) for details.
     pub fn wal_dirs(mut self, directories: impl IntoIterator<Item = impl Into<PathBuf>>) -> NodeBuilder {
-        self.options.wal_dirs = directories.into_iter().map(Into::into).collect();
+        self.settings.options.wal_dirs = directories.into_iter().map(Into::into).collect();
         self
     }
 }

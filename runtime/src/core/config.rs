@@ -2,6 +2,7 @@
 
 use super::ids::CoreId;
 use super::permits::Permits;
+use super::placement::CoreLayout;
 use raftyard_raft::{NodeId, Settings};
 use raftyard_storage::incarnations::BootIds;
 use raftyard_storage::wal::StoreId;
@@ -37,6 +38,8 @@ pub struct CoreConfig {
     pub core: CoreId,
     /// How many cores this node has.
     pub cores: u16,
+    /// See [`CoreLayout::new`]. All cores of a node must have the same value, and its logs must be settled for that layout.
+    pub placement_cores: Option<u16>,
     /// The id of this node's data directory.
     pub store: StoreId,
     /// A random number, new at every start of the process.
@@ -56,6 +59,10 @@ pub struct CoreConfig {
     pub heartbeat_interval: Duration,
     /// A proposal that is not applied within this time fails with `Unknown`.
     pub proposal_timeout: Duration,
+    /// Maximum number of requests in the core's mailbox.
+    pub mailbox_max: usize,
+    /// Maximum total size of the requests in the core's mailbox, in bytes.
+    pub mailbox_bytes_max: usize,
     /// Maximum number of proposals in flight.
     pub proposals_max: usize,
     /// The number of commands that one group may propose per turn while other groups are also writing. A turn is one
@@ -80,6 +87,12 @@ pub struct CoreConfig {
     /// it holds twice this number or twice `retain_bytes`. It is then compacted only if the excess is larger than the
     /// snapshot that compaction has to write.
     pub retain_entries: u64,
+    /// The approximate total size of the applied entries that all groups of this core retain for lagging peers. `None` means
+    /// no limit.
+    pub retain_bytes_per_core: Option<u64>,
+    /// Maximum size of the log's index in memory. Above half of this size, the core compacts its oldest entries. `None` means
+    /// no limit.
+    pub wal_index_bytes_max: Option<u64>,
     /// Maximum number of concurrent snapshot transfers to peers. The same limit applies to transfers from peers, and to snapshots
     /// written to the log. Further snapshots wait.
     pub snapshots_max: usize,
@@ -89,6 +102,9 @@ pub struct CoreConfig {
     pub snapshots_in: Permits,
     /// Maximum size in bytes of the entries that are passed to an engine at a time.
     pub apply_bytes_max: usize,
+    /// How long work may wait for a state machine before its replica counts as [stalled](crate::apply::ApplyState::Stalled).
+    /// `None` means 3 seconds, or `election_timeout_max` if that is longer.
+    pub engine_stall_timeout: Option<Duration>,
     /// Maximum rate at which a core sends snapshot data, in bytes per second. The same limit applies to receiving.
     pub snapshot_bytes_per_second: u64,
     /// A snapshot transfer that makes no progress for this long is aborted and restarted.
@@ -114,6 +130,7 @@ impl Default for CoreConfig {
             node: NodeId(1),
             core: CoreId(0),
             cores: 1,
+            placement_cores: None,
             store: StoreId(0),
             boot: 0,
             start: 0,
@@ -123,6 +140,8 @@ impl Default for CoreConfig {
             raft: Settings::default(),
             heartbeat_interval: Duration::from_millis(100),
             proposal_timeout: Duration::from_secs(5),
+            mailbox_max: 1 << 14,
+            mailbox_bytes_max: 64 << 20,
             proposals_max: 1 << 13,
             turn_share: 128,
             reads_max: 1 << 16,
@@ -132,10 +151,13 @@ impl Default for CoreConfig {
             send_buffer_bytes_max: 64 << 20,
             retain_bytes: 16 << 20,
             retain_entries: 100_000,
+            retain_bytes_per_core: None,
+            wal_index_bytes_max: None,
             snapshots_max: 2,
             snapshots_out: Permits::new(usize::MAX),
             snapshots_in: Permits::new(usize::MAX),
             apply_bytes_max: 1 << 20,
+            engine_stall_timeout: None,
             snapshot_bytes_per_second: 100 << 20,
             snapshot_timeout: Duration::from_secs(10),
             creations_max: 1 << 20,
@@ -148,6 +170,12 @@ impl Default for CoreConfig {
 }
 
 impl CoreConfig {
+    /// Returns how the node assigns groups to its cores.
+    #[must_use]
+    pub fn layout(&self) -> CoreLayout {
+        CoreLayout::new(self.cores, self.placement_cores)
+    }
+
     /// How long this core's replicas keep a promise, as announced to peers. 0 without leases: only with them does the
     /// log make a restarted node wait until its old promises have ended.
     pub(super) fn promise_nanos(&self) -> u64 {

@@ -82,15 +82,13 @@ pub(super) struct Context {
     pub(super) refusals: LogThrottle,
     pub(super) outputs: VecDeque<Output>,
     pub(super) jobs: Jobs,
-    /// `None` selects the default.
-    pub(super) stall_timeout: Option<Duration>,
     pub(super) tracer: Option<Box<Tracer>>,
 }
 
 impl Context {
     pub(super) fn new(config: CoreConfig, machines: Arc<dyn StateMachineFactory>, seed: u64, now: Instant) -> Context {
         Context {
-            layout: CoreLayout::new(config.cores, None),
+            layout: config.layout(),
             settings: Arc::new(config.raft.clone()),
             jobs: Jobs::new(config.core, machines.apply_threads().and_then(|threads| threads.store())),
             throughput: CoreThroughput::default(),
@@ -113,7 +111,6 @@ impl Context {
             close_reasons: LogThrottle::default(),
             refusals: LogThrottle::default(),
             outputs: VecDeque::new(),
-            stall_timeout: None,
             tracer: None,
         }
     }
@@ -125,7 +122,7 @@ impl Context {
 
     /// How long work may wait for a state machine before its replica counts as stalled.
     pub(super) fn stall_timeout(&self) -> Duration {
-        self.stall_timeout.unwrap_or(STALL_TIMEOUT_DEFAULT.max(self.settings.election_timeout_max))
+        self.config.engine_stall_timeout.unwrap_or(STALL_TIMEOUT_DEFAULT.max(self.settings.election_timeout_max))
     }
 
     pub(super) fn answer(&mut self, answer: Answer) {

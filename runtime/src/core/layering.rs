@@ -16,7 +16,7 @@ const BASE: &[(&str, &[&str])] = &[
     ("tracer", &[]),
     ("machine", &[]),
     ("placement", &["ids"]),
-    ("config", &["ids", "permits"]),
+    ("config", &["ids", "permits", "placement"]),
     ("throughput", &["config"]),
     ("call_cost", &["throughput"]),
     ("jobs", &["ids", "machine"]),

@@ -1,7 +1,7 @@
 //! In-memory cores, for programs that test their state machines without io_uring, sockets or files. The core, its log
 //! and its wire format are the production code. Only the driver that executes their outputs differs.
 
-use super::{CoreOptions, CoreRunning, clock};
+use super::{CoreRunning, clock};
 use crate::core::port::{CoreId, Input, LinkId, Notice, Output};
 use crate::core::{Core, CoreConfig, OpenError};
 use crate::cores::Cores;
@@ -10,6 +10,7 @@ use crate::mailbox::Mailbox;
 use crate::off_core::OpeningThread;
 use crate::request::Answer;
 use crate::sync::lock;
+use crate::trace::Trace;
 use raftyard_raft::NodeId;
 use raftyard_storage::io::IoId;
 use raftyard_storage::sim::SimDisk;
@@ -40,24 +41,6 @@ struct State {
     /// The other end of each connection.
     ends: BTreeMap<(NodeId, LinkId), (NodeId, LinkId)>,
     accepted: u64,
-}
-
-/// The settings of an in-memory node that its [`CoreConfig`] does not contain.
-#[derive(Clone)]
-#[non_exhaustive]
-pub struct NodeSettings {
-    /// The core's options. Those for sockets and threads have no effect.
-    pub options: CoreOptions,
-    /// Maximum number of requests in the mailbox.
-    pub mailbox_max: usize,
-    /// Maximum size in bytes of the requests in the mailbox.
-    pub mailbox_bytes_max: usize,
-}
-
-impl Default for NodeSettings {
-    fn default() -> NodeSettings {
-        NodeSettings { options: CoreOptions::default(), mailbox_max: 1 << 14, mailbox_bytes_max: 64 << 20 }
-    }
 }
 
 /// The network events that a core receives from other nodes.
@@ -112,27 +95,11 @@ impl Network {
     pub fn start(
         &self,
         config: CoreConfig,
+        trace: Option<Trace>,
         wal: impl FnOnce(bool) -> WalConfig + Send + 'static,
         machines: Arc<dyn StateMachineFactory>,
     ) -> Result<(CoreRunning, Arc<Cores>), OpenError> {
-        self.start_with(config, NodeSettings::default(), wal, machines)
-    }
-
-    /// Like [`start`](Network::start), with additional settings.
-    ///
-    /// # Errors
-    /// Fails if the groups in the log cannot be opened with these state machines.
-    ///
-    /// # Panics
-    /// Panics if the node is already running, or if a thread cannot be started.
-    pub fn start_with(
-        &self,
-        config: CoreConfig,
-        settings: NodeSettings,
-        wal: impl FnOnce(bool) -> WalConfig + Send + 'static,
-        machines: Arc<dyn StateMachineFactory>,
-    ) -> Result<(CoreRunning, Arc<Cores>), OpenError> {
-        let node = config.node;
+        let CoreConfig { node, mailbox_max, mailbox_bytes_max, .. } = config;
         let (inbox, network) = (Arc::new(Inbox::default()), self.clone());
         let disk = {
             let mut state = self.locked();
@@ -156,10 +123,11 @@ impl Network {
                     return Ok(());
                 }
             };
-            settings.options.apply_to(&mut core);
+            if let Some(trace) = trace {
+                core.trace_with(trace, clock::now);
+            }
             let notifier = Arc::clone(&inbox);
-            let mailbox =
-                Arc::new(Mailbox::new(settings.mailbox_max, settings.mailbox_bytes_max, move || notifier.wake()));
+            let mailbox = Arc::new(Mailbox::new(mailbox_max, mailbox_bytes_max, move || notifier.wake()));
             let cores = Arc::new(Cores::new(vec![Arc::clone(&mailbox)]));
             drop(report.send(Ok((Arc::clone(&mailbox), Arc::clone(&cores)))));
             let mut runner = Runner { node, core, disk, inbox, mailbox, cores, network, machines, ends: Vec::new() };

@@ -86,7 +86,7 @@ pub fn address_of_core(first: SocketAddr, core: CoreId) -> Option<SocketAddr> {
     Some(SocketAddr::new(first.ip(), port))
 }
 
-/// Everything that a core needs to start.
+/// Everything that the driver needs to start a core on this host.
 pub struct CoreStart {
     /// The configuration of the core itself.
     pub config: CoreConfig,
@@ -102,34 +102,16 @@ pub struct CoreStart {
     pub pin: Option<usize>,
     /// Creates the application's state machines.
     pub machines: Arc<dyn StateMachineFactory>,
-    /// Maximum number of requests in the core's mailbox.
-    pub mailbox_max: usize,
-    /// Maximum total size of the requests in the core's mailbox, in bytes.
-    pub mailbox_bytes_max: usize,
     /// How long connecting to a peer may take.
     pub connect_timeout: Duration,
     /// A random number that seeds election time-outs and the log's salts.
     pub seed: u64,
-}
-
-/// Optional settings of a core.
-#[derive(Clone, Default)]
-#[non_exhaustive]
-pub struct CoreOptions {
     /// Receives timestamps of proposals.
     pub trace: Option<Trace>,
-    /// See [`Core::set_engine_stall_timeout`](crate::Core::set_engine_stall_timeout). `None` selects the default.
-    pub engine_stall_timeout: Option<Duration>,
-    /// See [`Core::set_retention_budget`](crate::Core::set_retention_budget). `None` means no limit.
-    pub retain_bytes_per_core: Option<u64>,
-    /// See [`Core::set_index_limit`](crate::Core::set_index_limit). `None` means no limit.
-    pub wal_index_bytes_max: Option<u64>,
     /// Maximum time that [`opened`] waits for the engine of one group. `None` means no limit.
     pub engine_open_timeout: Option<Duration>,
     /// How long the core keeps polling after its last input before it sleeps. Zero disables busy-polling.
     pub busy_poll: Duration,
-    /// See [`CoreLayout::new`]. All cores of a node must have the same value.
-    pub placement_cores: Option<u16>,
     /// Whether the core binds no port, and gets its connections through [`Accept`](crate::request::Request::Accept).
     pub external_listener: bool,
     /// The core's I/O driver. `Auto` falls back only if the core cannot create its ring.
@@ -137,24 +119,6 @@ pub struct CoreOptions {
     /// The certificates for connections with other nodes.
     #[cfg(feature = "tls")]
     pub tls: Option<tls::NodeTls>,
-}
-
-impl CoreOptions {
-    /// Applies the options that concern the core itself, and not its driver.
-    fn apply_to(&self, core: &mut crate::Core) {
-        if let Some(timeout) = self.engine_stall_timeout {
-            core.set_engine_stall_timeout(timeout);
-        }
-        if let Some(bytes) = self.retain_bytes_per_core {
-            core.set_retention_budget(bytes);
-        }
-        if let Some(bytes) = self.wal_index_bytes_max {
-            core.set_index_limit(bytes);
-        }
-        if let Some(trace) = &self.trace {
-            core.trace_with(trace.clone(), clock::now);
-        }
-    }
 }
 
 /// A core that is opening its log.
@@ -215,24 +179,16 @@ struct Ready {
 /// # Errors
 /// Fails if the thread cannot be started. [`opened`] reports all other errors.
 pub fn start(start: CoreStart) -> Result<CoreStarting, StartError> {
-    start_with(start, CoreOptions::default())
-}
-
-/// Like [`start`], with options.
-///
-/// # Errors
-/// Returns the same errors as [`start`].
-pub fn start_with(start: CoreStart, options: CoreOptions) -> Result<CoreStarting, StartError> {
     let (reporter, report) = mpsc::sync_channel(2);
     let (go, gone) = mpsc::sync_channel(1);
     let name = format!("raftyard-{}-{}", start.config.node, start.config.core.0);
-    let opening = Arc::new(Opening::new(start.machines.apply_threads().and(options.engine_open_timeout)));
+    let opening = Arc::new(Opening::new(start.machines.apply_threads().and(start.engine_open_timeout)));
     let shared = Arc::clone(&opening);
-    let layout = CoreLayout::new(start.config.cores, options.placement_cores);
+    let layout = start.config.layout();
     let opening_thread = OpeningThread::start(&start.machines, start.config.core.0).map_err(StartError::Thread)?;
     let thread = std::thread::Builder::new()
         .name(name)
-        .spawn(move || opening_thread.serve(|| thread::run(start, options, shared, &reporter, &gone)))
+        .spawn(move || opening_thread.serve(|| thread::run(start, shared, &reporter, &gone)))
         .map_err(StartError::Thread)?;
     Ok(CoreStarting { report, go, mailbox: None, opening, layout, thread })
 }
@@ -291,7 +247,7 @@ impl CoreStarting {
         }
     }
 
-    /// Returns whether an engine has exceeded [`CoreOptions::engine_open_timeout`] and still has not returned. In that case
+    /// Returns whether an engine has exceeded [`CoreStart::engine_open_timeout`] and still has not returned. In that case
     /// [`abandon`](CoreStarting::abandon) blocks until the engine returns.
     #[must_use]
     pub fn is_stalled(&self) -> bool {

@@ -13,8 +13,8 @@ use super::tasks;
 #[cfg(feature = "tls")]
 use super::tls::Tls;
 use super::yielding::Yielding;
-use super::{CoreLost, CoreOptions, CoreStart, Ready, Stage, StartError, StartupCommand, clock, socket};
-use crate::core::{Core, CoreLayout};
+use super::{CoreLost, CoreStart, Ready, Stage, StartError, StartupCommand, clock, socket};
+use crate::core::{Core, CoreConfig};
 use crate::cores::Cores;
 use crate::engine::ApplyThreads;
 use crate::group::StateMachineFactory;
@@ -51,7 +51,6 @@ impl Drop for MailboxCloseGuard {
 /// is serving, and waits for instructions from `go` in between. If the core can't start, it reports the reason instead.
 pub(super) fn run(
     start: CoreStart,
-    options: CoreOptions,
     opening: Arc<Opening>,
     report: &mpsc::SyncSender<Result<Stage, StartError>>,
     go: &mpsc::Receiver<StartupCommand>,
@@ -59,13 +58,13 @@ pub(super) fn run(
     let machines = Arc::clone(&start.machines);
     let _threads = machines.apply_threads().map(ApplyThreads::begin_use);
     #[cfg(feature = "tls")]
-    let tls = options.tls.clone().map(|certificates| Box::new(Tls::new(certificates, start.config.cluster)));
-    let layout = CoreLayout::new(start.config.cores, options.placement_cores);
+    let tls = start.tls.clone().map(|certificates| Box::new(Tls::new(certificates, start.config.cluster)));
+    let (trace, polling) = (start.trace.clone(), Polling::new(start.busy_poll));
     // The caller may have abandoned the startup. Sending a report then fails, here or below, and the thread exits.
-    let opened = read(start, &options).and_then(|read| {
+    let opened = read(start).and_then(|read| {
         let reported = report.send(Ok(Stage::Read(read.wal.places())));
         match reported.is_ok().then(|| go.recv()) {
-            Some(Ok(StartupCommand::Settled(settled))) => read.open(&settled, layout, opening).map(Some),
+            Some(Ok(StartupCommand::Settled(settled))) => read.open(&settled, opening).map(Some),
             _ => Ok(None),
         }
     });
@@ -90,10 +89,12 @@ pub(super) fn run(
     }
     // The node has written its manifest, which records the loss.
     opened.core.note_damage();
-    options.apply_to(&mut opened.core);
+    if let Some(trace) = trace {
+        opened.core.trace_with(trace, clock::now);
+    }
     #[cfg(feature = "tls")]
     let opened = Opened { tls, ..opened };
-    serve(opened, Polling::new(options.busy_poll), cores, report)
+    serve(opened, polling, cores, report)
 }
 
 /// A core whose groups are open, before it serves.
@@ -139,13 +140,13 @@ fn pin(core: crate::core::port::CoreId, cpu: Option<usize>) -> Result<(), StartE
     }
 }
 
-fn read(start: CoreStart, options: &CoreOptions) -> Result<Read, StartError> {
+fn read(start: CoreStart) -> Result<Read, StartError> {
     // Open the device first, so that its disk threads are not confined to this core's CPU.
     let mut disk =
-        UringDisk::open_with(start.data_dir.clone(), RING_ENTRIES, options.io_driver).map_err(StartError::Ring)?;
+        UringDisk::open_with(start.data_dir.clone(), RING_ENTRIES, start.io_driver).map_err(StartError::Ring)?;
     pin(start.config.core, start.pin)?;
     let address = start.listen;
-    let socket = (!options.external_listener).then(|| socket::bind_with_retry(address, PORT_PATIENCE));
+    let socket = (!start.external_listener).then(|| socket::bind_with_retry(address, PORT_PATIENCE));
     let socket = socket.transpose().map_err(|error| StartError::listen(address, error))?;
     let notifier = Notifier::new().map_err(StartError::Notifier)?;
     let (wal, recovered) = Wal::open(&mut disk, start.wal.clone(), start.seed).map_err(StartError::Wal)?;
@@ -154,11 +155,13 @@ fn read(start: CoreStart, options: &CoreOptions) -> Result<Read, StartError> {
 
 impl Read {
     /// Opens the groups that are on this core, according to the logs of all cores together.
-    fn open(self, settled: &Settled, layout: CoreLayout, opening: Arc<Opening>) -> Result<Opened, StartError> {
+    fn open(self, settled: &Settled, opening: Arc<Opening>) -> Result<Opened, StartError> {
         let Read { mut wal, mut recovered, mut disk, socket, notifier, start } = self;
+        let layout = start.config.layout();
         let home = |group| WalId(layout.core_of(group).0);
         let lost = wal.settle_moves(&mut disk, &mut recovered, settled, &home).map_err(StartError::Wal)?;
         let id = start.config.core;
+        let CoreConfig { mailbox_max, mailbox_bytes_max, .. } = start.config;
         let now = clock::now();
         let (config, machines, seed) = (start.config, Arc::clone(&start.machines), start.seed);
         let open = move || {
@@ -173,7 +176,6 @@ impl Read {
         #[cfg(not(feature = "executor"))]
         let (core, disk) = open();
         let mut core = core.map_err(StartError::Core)?;
-        core.set_layout(layout);
         core.measure_with(clock::now);
         if !lost.is_empty() {
             tracing::error!(
@@ -186,7 +188,7 @@ impl Read {
         }
         // Until now the device was used synchronously. From now on it shares the core's ring.
         let ring = Ring::new(notifier.as_fd(), disk).map_err(StartError::Ring)?;
-        let mailbox = Arc::new(Mailbox::new(start.mailbox_max, start.mailbox_bytes_max, notifier.waker()));
+        let mailbox = Arc::new(Mailbox::new(mailbox_max, mailbox_bytes_max, notifier.waker()));
         let CoreStart { resolver, machines, connect_timeout, .. } = start;
         let start = Parts {
             id,

@@ -8,6 +8,7 @@ use raftyard_runtime::driver::{CoreLost, CoreRunning, CoreStart, Resolver, cores
 use raftyard_runtime::group::{Commands, Responses, StateMachine};
 use raftyard_runtime::mailbox::SendError;
 use raftyard_runtime::request::{Request, Unavailable};
+use raftyard_storage::device::IoDriver;
 use raftyard_storage::io::WalId;
 use raftyard_storage::wal::WalConfig;
 use std::collections::BTreeMap;
@@ -35,17 +36,22 @@ impl Resolver for PanickingResolver {
 
 fn run(dir: &Path, peers: Vec<NodeId>, resolver: Arc<dyn Resolver>) -> CoreRunning {
     let start_core = CoreStart {
-        config: CoreConfig { peers, ..CoreConfig::default() },
+        config: CoreConfig { peers, mailbox_max: 16, mailbox_bytes_max: 1 << 20, ..CoreConfig::default() },
         wal: WalConfig::new(WalId(0)).with_segment_bytes(256 << 10),
         data_dir: dir.to_owned(),
         listen: (Ipv4Addr::LOCALHOST, 0).into(),
         resolver,
         pin: None,
         machines: Arc::new(|_: GroupId| NoOpMachine),
-        mailbox_max: 16,
-        mailbox_bytes_max: 1 << 20,
         connect_timeout: Duration::from_secs(1),
         seed: 1,
+        trace: None,
+        engine_open_timeout: None,
+        busy_poll: Duration::ZERO,
+        external_listener: false,
+        io_driver: IoDriver::Auto,
+        #[cfg(feature = "tls")]
+        tls: None,
     };
     let mut starting = vec![start(start_core).expect("a thread")];
     opened(&mut starting).expect("the log opens");

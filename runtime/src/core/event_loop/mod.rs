@@ -35,7 +35,6 @@ use crate::core::lifecycle::commits::CommitRecords;
 use crate::core::lifecycle::departure::announce_moved_groups;
 use crate::core::lifecycle::restoring::SnapshotLoader;
 use crate::core::machine::opening::MachineError;
-use crate::core::placement::CoreLayout;
 use crate::core::port::{Input, LinkId, Output};
 use crate::core::read_checks::ReadChecks;
 use crate::core::readers::following::Following;
@@ -50,7 +49,6 @@ use crate::wire::{PartialFrame, Purpose, SharedEntries};
 use raftyard_raft::{GroupId, Instant, Raft, RestoreError};
 use raftyard_storage::wal::{Recovered, Share, Wal, WalError};
 use std::sync::Arc;
-use std::time::Duration;
 
 /// The reason why a core cannot be opened.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -153,7 +151,7 @@ impl Core {
         let mut core = Core {
             admission: Admission::default(),
             leadership: Leadership::new(now),
-            snapshots: Snapshots::new(seed),
+            snapshots: Snapshots::new(&config, seed),
             lifecycle: Lifecycle::default(),
             commits: CommitRecords::default(),
             calls: Calls::default(),
@@ -186,21 +184,6 @@ impl Core {
         Ok(core)
     }
 
-    /// Sets how the node assigns groups to its cores. Call it before the first input, with the layout for which the
-    /// node's logs were settled.
-    ///
-    /// # Panics
-    /// Panics if the layout is for another number of cores.
-    pub fn set_layout(&mut self, layout: CoreLayout) {
-        assert_eq!(layout.cores(), self.host.cx.config.cores, "the layout is for this node");
-
-        if std::mem::replace(&mut self.host.cx.layout, layout) != layout {
-            self.host.links.core_layout = layout;
-            self.host.cx.outputs.retain(|output| !matches!(output, Output::Placed(_)));
-            announce_moved_groups(&mut self.host.cx, &self.host.replicas);
-        }
-    }
-
     /// Makes the core send coalescing requests instead of commit notices, and confirm reads by heartbeats instead of read
     /// checks. Tests rarely reach these fallbacks otherwise. Call it before the first input.
     #[doc(hidden)]
@@ -218,24 +201,6 @@ impl Core {
     #[doc(hidden)]
     pub const fn force_follower_batching(&mut self) {
         self.host.batching.force();
-    }
-
-    /// Sets how long work may wait for a state machine before its replica counts as
-    /// [stalled](crate::apply::ApplyState::Stalled). Default: 3 seconds, or `election_timeout_max` if that is longer.
-    pub fn set_engine_stall_timeout(&mut self, timeout: Duration) {
-        self.host.cx.stall_timeout = Some(timeout);
-    }
-
-    /// Sets the approximate total size of the applied entries that all groups of this core retain for lagging followers.
-    /// `u64::MAX` means no limit, which is the default.
-    pub fn set_retention_budget(&mut self, bytes: u64) {
-        self.snapshots.set_retention_budget(bytes);
-    }
-
-    /// Limits the memory that the log's index uses. Above half of the limit, the core compacts its oldest entries, as it
-    /// does for a [budget](Core::set_retention_budget). Call this method before the first turn. Default: no limit.
-    pub fn set_index_limit(&mut self, bytes: u64) {
-        self.snapshots.set_index_limit(bytes);
     }
 
     /// Handles one input. Read the clock for `now` after the input has arrived. A follower's promise not to elect another

@@ -312,7 +312,7 @@ mod tests {
         // Normally the end of a turn updates this.
         let stored = &mut host.replicas[0].stored;
         stored.recover(LogPosition::default(), LogPosition::default(), entries * 100, None);
-        (Snapshots::new(1), host)
+        (Snapshots::new(&host.cx.config, 1), host)
     }
 
     fn base_after(snapshots: &mut Snapshots, host: &mut TestHost) -> LogIndex {

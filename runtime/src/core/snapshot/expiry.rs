@@ -12,6 +12,7 @@
 //! This module only decides which entries are no longer worth retaining. Compaction still checks that the state machine
 //! holds them durably, and that no snapshot transfer or witness needs them.
 
+use crate::core::config::CoreConfig;
 use crate::core::ids::Row;
 use crate::core::log::meter::Meter;
 use crate::core::snapshot::views::CompactionView;
@@ -51,18 +52,12 @@ struct Mark {
 }
 
 impl Expiry {
-    pub(in crate::core) fn new(budget_bytes: u64) -> Expiry {
-        Expiry { budget_bytes, index_bytes_max: u64::MAX, cursor: 0, due_at: budget_bytes / 4, marks: Vec::new() }
-    }
+    pub(super) fn new(config: &CoreConfig) -> Expiry {
+        let budget_bytes = config.retain_bytes_per_core.unwrap_or(u64::MAX);
+        let index_bytes_max = config.wal_index_bytes_max.unwrap_or(u64::MAX);
+        let due_at = budget_bytes.min(index_bytes_max) / 4;
 
-    pub(super) fn set_budget(&mut self, bytes: u64) {
-        self.budget_bytes = bytes;
-        self.due_at = self.lower_limit() / 4;
-    }
-
-    pub(super) fn set_index_limit(&mut self, bytes: u64) {
-        self.index_bytes_max = bytes;
-        self.due_at = self.lower_limit() / 4;
+        Expiry { budget_bytes, index_bytes_max, cursor: 0, due_at, marks: Vec::new() }
     }
 
     /// An entry adds fewer bytes to the index than to the log, so the lower limit can set the pace for both.
@@ -167,7 +162,7 @@ mod tests {
         host.settle(row);
         host.connect(2);
         host.links.set_cores(NodeId(3), 2);
-        let mut expiry = Expiry::new(1 << 30);
+        let mut expiry = Expiry::new(&CoreConfig { retain_bytes_per_core: Some(1 << 30), ..CoreConfig::default() });
         expiry.marks.push(Mark { applied: LogIndex(1), expired: LogIndex(1) });
         assert_eq!(expiry.discardable(&host.compaction_view(), row), LogIndex(0));
         host.connect(3);

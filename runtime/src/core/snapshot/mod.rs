@@ -15,6 +15,7 @@ pub(super) mod taking;
 pub(super) mod views;
 mod witness;
 
+use crate::core::config::CoreConfig;
 use crate::core::context::Context;
 use crate::core::ids::Row;
 use crate::core::snapshot::views::SnapshotView;
@@ -53,7 +54,7 @@ pub(super) struct Snapshots {
 }
 
 impl Snapshots {
-    pub(super) fn new(seed: u64) -> Snapshots {
+    pub(super) fn new(config: &CoreConfig, seed: u64) -> Snapshots {
         Snapshots {
             sending: Sending::new(seed),
             receiving: Receiving::default(),
@@ -62,21 +63,12 @@ impl Snapshots {
             export_number: 0,
             stalls: Stalls::default(),
             floors: Floors::default(),
-            expiry: Expiry::new(u64::MAX),
+            expiry: Expiry::new(config),
             compactions: VecDeque::new(),
             compact_cursor: 0,
             requests: VecDeque::new(),
             imports: Imports::default(),
         }
-    }
-
-    /// Sets how many bytes of entries all groups together retain.
-    pub(super) fn set_retention_budget(&mut self, bytes: u64) {
-        self.expiry.set_budget(bytes);
-    }
-
-    pub(super) fn set_index_limit(&mut self, bytes: u64) {
-        self.expiry.set_index_limit(bytes);
     }
 
     /// When a transfer times out, is retried, or may continue.

@@ -255,7 +255,7 @@ mod tests {
         host.lead_group(1, &[1], &[]);
         host.append_proposal(Instant(u64::MAX), 0, Bytes::from_static(b"x"), oneshot::channel().0);
         host.settle(0);
-        (Snapshots::new(1), host)
+        (Snapshots::new(&host.cx.config, 1), host)
     }
 
     #[test]

@@ -280,7 +280,7 @@ impl Links {
             moved: FxHashMap::default(),
             followed_up: FxHashSet::default(),
             hello,
-            core_layout: CoreLayout::new(config.cores, None),
+            core_layout: config.layout(),
             introduction: Introduction::new(config.start, config.names, opened_at).encode(),
             affiliation: None,
             send_buffer_bytes_max: config.send_buffer_bytes_max,

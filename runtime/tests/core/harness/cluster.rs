@@ -182,10 +182,9 @@ impl SimCluster {
             let disk = self.disk(addr);
             lost.extend(wal.settle_moves(disk, &mut recovered, &settled, &home).expect("the disk has no faults"));
             let mut load = |wal: &Wal, group| wal.load_snapshot(disk, group);
-            let configured_cores = config.cores;
+            let config = CoreConfig { placement_cores, ..config };
             let core = Core::open(config, wal, recovered, Arc::clone(&machines), &mut load, now, seed);
-            let mut core = core.expect("the stored data is readable");
-            core.set_layout(CoreLayout::new(configured_cores, placement_cores));
+            let core = core.expect("the stored data is readable");
             self.cores.insert(addr, core);
             self.awake.insert(addr);
         }

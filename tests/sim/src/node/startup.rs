@@ -224,16 +224,6 @@ impl SimNode {
             let mut load = |wal: &Wal, group| wal.load_snapshot(disk, group);
             let open = Core::open(config, wal, recovered, factory, &mut load, self.local(now), rng.next_u64());
             let mut opened_core = open.map_err(|error| StartError::Core(error.to_string()))?;
-            opened_core.set_layout(layout);
-            if let Some(timeout) = shape.engine_stall_timeout {
-                opened_core.set_engine_stall_timeout(timeout);
-            }
-            if let Some(bytes) = shape.retention_budget {
-                opened_core.set_retention_budget(bytes);
-            }
-            if let Some(bytes) = shape.index_limit {
-                opened_core.set_index_limit(bytes);
-            }
             // The commands are small, so the limit is low. Some nodes share every entry, some a few, and some none.
             opened_core.share_entries([1, 64, usize::MAX][self.id.0 as usize % 3]);
             // Few schedules have the faults that cause the fallbacks.

@@ -15,7 +15,7 @@ fn follower(groups: u64) -> (Snapshots, TestHost) {
     }
     host.connect(2);
     host.connect(3);
-    (Snapshots::new(1), host)
+    (Snapshots::new(&host.cx.config, 1), host)
 }
 
 fn begin(snapshots: &mut Snapshots, host: &mut TestHost, group: u64, from: u64, term: u64) -> LinkId {
@@ -132,7 +132,7 @@ fn snapshot_that_the_protocol_rejects_is_not_reported_as_done() {
     host.connect(2);
 
     // This replica has not bound the sender's member to a node yet.
-    let mut snapshots = Snapshots::new(1);
+    let mut snapshots = Snapshots::new(&host.cx.config, 1);
     let link = begin(&mut snapshots, &mut host, 1, 2, 1);
     piece(&mut snapshots, &mut host, link, 0, b"one");
 
@@ -142,7 +142,8 @@ fn snapshot_that_the_protocol_rejects_is_not_reported_as_done() {
 
 #[test]
 fn final_response_is_kept_until_the_sender_would_time_out() {
-    let (mut snapshots, mut host) = (Snapshots::new(1), TestHost::new());
+    let mut host = TestHost::new();
+    let mut snapshots = Snapshots::new(&host.cx.config, 1);
     host.add_group(1, &[1, 2, 3], &[]);
     let link = begin(&mut snapshots, &mut host, 1, 2, 1);
     piece(&mut snapshots, &mut host, link, 1, b"one");

@@ -26,7 +26,7 @@ fn request_snapshot(mut host: TestHost) -> (Snapshots, TestHost) {
     host.connect(2);
     host.links.snapshot_link(NodeId(2), GroupId(1));
     host.connect(2);
-    let mut snapshots = Snapshots::new(1);
+    let mut snapshots = Snapshots::new(&host.cx.config, 1);
     snapshots.queue_snapshot(&mut host.snapshot_view(), 0, NodeId(2), ReplicaId(2), Term(1));
     (snapshots, host)
 }

@@ -100,6 +100,7 @@ impl EngineCluster {
         let sim = SimCluster::with_config(nodes, move |config| {
             set_timing(config, Duration::from_millis(HEARTBEAT_MS), Duration::from_millis(ELECTION_MS / 2));
             config.leader_handovers_per_second = 1000;
+            config.engine_stall_timeout = Some(Duration::from_millis(STALL_MS));
             configure(config);
         });
         let mut cluster = EngineCluster { sim, storage: Arc::default(), hung: BTreeSet::new(), slow: BTreeMap::new() };
@@ -113,9 +114,6 @@ impl EngineCluster {
         self.factories.insert(node, Arc::new(engines.with_options(move |_| options)));
         self.kill(node);
         self.start(node);
-        for core in self.cores_of(node) {
-            core.set_engine_stall_timeout(Duration::from_millis(STALL_MS));
-        }
     }
 
     fn create_with_voters(&mut self, voters: u64) {

@@ -15,7 +15,7 @@ fn length(cluster: &SnapshotCluster, group: u64) -> u64 {
 /// One node that leads groups 1 to 4.
 fn four_groups(group_retention: Option<u64>, in_memory: bool) -> SnapshotCluster {
     let mut cluster = SnapshotCluster::new(1, move |_, setup| {
-        (setup.retention_budget, setup.group_retention) = (Some(BUDGET), group_retention);
+        (setup.config.retain_bytes_per_core, setup.group_retention) = (Some(BUDGET), group_retention);
     });
     for group in 1..=4 {
         cluster.engine(1, group).get().in_memory = in_memory;
@@ -75,7 +75,7 @@ fn the_budget_does_not_justify_a_snapshot_that_is_larger_than_the_gain() {
 fn no_member_discards_the_entries_that_a_lagging_member_needs() {
     for witness in [false, true] {
         let mut cluster = three_voters(SnapshotCluster::new(3, move |node, setup| {
-            (setup.retention_budget, setup.witness) = (Some(BUDGET), witness && node == 3);
+            (setup.config.retain_bytes_per_core, setup.witness) = (Some(BUDGET), witness && node == 3);
         }));
         let are_short = |cluster: &SnapshotCluster| (1..=3).all(|node| log_length(cluster, node) <= 24);
         write(&mut cluster, 1, 60);
@@ -94,7 +94,8 @@ fn no_member_discards_the_entries_that_a_lagging_member_needs() {
 #[test]
 fn a_lagging_member_does_not_make_the_index_outgrow_the_budget() {
     // The index of 128 records takes the whole budget.
-    let mut cluster = three_voters(SnapshotCluster::new(3, move |_, setup| setup.retention_budget = Some(BUDGET / 4)));
+    let mut cluster =
+        three_voters(SnapshotCluster::new(3, move |_, setup| setup.config.retain_bytes_per_core = Some(BUDGET / 4)));
     cluster.isolate(2);
     for _ in 0..200 {
         write(&mut cluster, 1, 1);
@@ -108,7 +109,8 @@ fn a_lagging_member_does_not_make_the_index_outgrow_the_budget() {
 #[test]
 fn the_index_limit_applies_without_a_budget() {
     // The index of 128 records reaches the limit.
-    let mut cluster = three_voters(SnapshotCluster::new(3, move |_, setup| setup.index_limit = Some(BUDGET / 4)));
+    let mut cluster =
+        three_voters(SnapshotCluster::new(3, move |_, setup| setup.config.wal_index_bytes_max = Some(BUDGET / 4)));
     let longest = |cluster: &mut SnapshotCluster| {
         let lengths = (0..200).map(|_| {
             write(cluster, 1, 1);

@@ -122,8 +122,6 @@ pub(super) struct SnapshotCluster {
 pub(super) struct Setup {
     pub(super) config: CoreConfig,
     pub(super) witness: bool,
-    pub(super) retention_budget: Option<u64>,
-    pub(super) index_limit: Option<u64>,
     /// The `retain_entries` option of all groups.
     pub(super) group_retention: Option<u64>,
 }
@@ -133,8 +131,7 @@ impl SnapshotCluster {
         let setup_of = Rc::new(move |mut config: CoreConfig| {
             (config.snapshot_timeout, config.entry_bytes_max) = (TIMEOUT, 64 << 10);
             config.raft.uncommitted_bytes_max = 1 << 20;
-            let mut setup =
-                Setup { config, witness: false, retention_budget: None, index_limit: None, group_retention: None };
+            let mut setup = Setup { config, witness: false, group_retention: None };
             adjust(setup.config.node.0, &mut setup);
             setup
         });
@@ -157,14 +154,6 @@ impl SnapshotCluster {
         let engine = move |group: GroupId| Ok(CountingEngine(probes.of(node.0, group.0), LogPosition::default()));
         self.sim.factories.insert(node, Arc::new(ApplyThreads::new(0, engine).with_options(move |_| options)));
         self.sim.start(node);
-        for core in self.sim.cores_of(node) {
-            if let Some(bytes) = setup.retention_budget {
-                core.set_retention_budget(bytes);
-            }
-            if let Some(bytes) = setup.index_limit {
-                core.set_index_limit(bytes);
-            }
-        }
     }
 
     pub(super) fn engine(&self, node: u64, group: u64) -> SharedProbe {
