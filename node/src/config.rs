@@ -1,13 +1,14 @@
 //! The configuration of a node, and its validation.
 
 use crate::preflight::descriptors_needed;
-use raftyard_raft::{NodeId, Settings, SettingsError};
+use raftyard_raft::{NodeId, Settings};
 use raftyard_runtime::core::CoreConfig;
 use raftyard_runtime::core::port::CoreId;
 use raftyard_runtime::driver::address_of_core;
 use raftyard_storage::io::{WalId, WriteMode};
-use raftyard_storage::wal::{WalConfig, WalConfigError};
+use raftyard_storage::wal::WalConfig;
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -174,6 +175,7 @@ pub enum Durability {
 
 /// An invalid value in a configuration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum ConfigError {
     /// The node's id is 0.
     #[error("node = 0: node ids start at 1")]
@@ -240,12 +242,16 @@ pub enum ConfigError {
         /// The configured `election_timeout_min`.
         election: Duration,
     },
-    /// A Raft setting is invalid.
-    #[error(transparent)]
-    Raft(#[from] SettingsError),
-    /// A setting of the write-ahead log is invalid.
-    #[error(transparent)]
-    Wal(#[from] WalConfigError),
+    /// A setting of the Raft protocol or of the write-ahead log is invalid.
+    #[error("{reason}")]
+    Invalid {
+        /// The name of the setting, its value and the allowed range.
+        reason: String,
+    },
+}
+
+fn invalid(error: impl Display) -> ConfigError {
+    ConfigError::Invalid { reason: error.to_string() }
 }
 
 /// Checks that each field's value is between 1 and the field's maximum.
@@ -371,7 +377,7 @@ impl NodeConfig {
                 return Err(ConfigError::Duration { field, value });
             }
         }
-        self.wal(CoreId(0), false).check()?;
+        self.wal(CoreId(0), false).check().map_err(invalid)?;
         for (field, bytes, overhead) in [
             ("log_bytes_max", self.log_bytes_max, 0),
             ("uncommitted_bytes_max", self.uncommitted_bytes_max, 0),
@@ -387,8 +393,7 @@ impl NodeConfig {
             let (interval, election) = (self.heartbeat_interval, self.election_timeout_min);
             return Err(ConfigError::Heartbeat { interval, election });
         }
-        self.raft(Settings::default()).validate()?;
-        Ok(())
+        self.raft(Settings::default()).validate().map_err(invalid)
     }
 
     fn validate_identity(&self) -> Result<(), ConfigError> {

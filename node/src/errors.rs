@@ -10,18 +10,17 @@
 pub use crate::backup::{BackupError, BackupGroupsError};
 pub use crate::config::ConfigError;
 pub use crate::create_groups::CreateGroupsError;
-pub use crate::preflight::PreflightError;
+pub use crate::open_error::OpenError;
 pub use crate::session_client::SessionProposeError;
-pub use crate::startup::OpenError;
 #[cfg(feature = "executor")]
 pub use crate::tasks::TaskLost;
 pub use raftyard_raft::{ConfigurationError, DecodeError, RestoreError};
 pub use raftyard_runtime::call::{CallError, ForwardError, NoReply, NotHandled};
 pub use raftyard_runtime::cause::Cause;
 pub use raftyard_runtime::consistency::VerifyError;
+pub use raftyard_runtime::driver::CoreLost;
 #[cfg(feature = "tls")]
 pub use raftyard_runtime::driver::tls::CertificateError;
-pub use raftyard_runtime::driver::{CoreLost, StartError};
 pub use raftyard_runtime::founding::CreateOrJoinError;
 pub use raftyard_runtime::request::{
     CampaignError, ChangeError, ChangeIfError, CompactError, CreateGroupError, EntriesError, ForceError, Limit,
@@ -30,13 +29,5 @@ pub use raftyard_runtime::request::{
 };
 pub use raftyard_runtime::session::SessionError;
 
-// The causes that come from the protocol, the core and the log.
-pub use raftyard_raft::{CampaignError as NoCampaign, ForceError as NotForced, SettingsError};
-pub use raftyard_runtime::core::{MachineError, OpenError as OpenCoreError};
-pub use raftyard_storage::device::ProbeError;
-pub use raftyard_storage::format::record::RecordFault;
-pub use raftyard_storage::incarnations::StartsError;
-pub use raftyard_storage::io::IoError;
-pub use raftyard_storage::manifest::ManifestError;
-pub use raftyard_storage::redistribute::RedistributeError;
-pub use raftyard_storage::wal::{WalConfigError, WalError, WalFailure};
+// The reasons why the protocol rejects a request.
+pub use raftyard_raft::{CampaignError as NoCampaign, ForceError as NotForced};

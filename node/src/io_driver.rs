@@ -1,12 +1,10 @@
 //! Selects a node's I/O driver from its setting, the environment, the kernel and its filesystems.
 
+use crate::open_error::OpenError;
 use crate::preflight::{self, PreflightError};
-use crate::startup::OpenError;
-use raftyard_runtime::cause::{Cause, io_error};
-use raftyard_runtime::driver::StartError;
+use raftyard_runtime::cause::Cause;
 use raftyard_storage::device::{self, DirectoryError, IoDriver};
 use raftyard_storage::io::BLOCK_BYTES;
-use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::Once;
 
@@ -106,7 +104,7 @@ impl Selection {
 }
 
 fn invalid(reason: String) -> OpenError {
-    StartError::Ring(io_error(ErrorKind::InvalidInput, Cause::InvalidSettings, reason)).into()
+    OpenError::failed(Cause::InvalidSettings, format!("can't set up the I/O driver: {reason}"))
 }
 
 #[cfg(test)]

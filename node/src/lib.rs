@@ -42,6 +42,7 @@ mod io_driver;
 mod log_reader;
 mod node;
 mod node_settings;
+mod open_error;
 mod options;
 mod pending;
 mod preflight;

@@ -6,13 +6,14 @@ use crate::delivery::send_request;
 use crate::group::GroupHandle;
 use crate::handover::{Drain, Handover};
 use crate::node_settings::NodeSettings;
+use crate::open_error::OpenError;
 use crate::pending::Pending;
 use crate::preflight::DataDirLock;
 use crate::requests::{CloseGroup, CreateGroup, MoveGroup, RemoveGroup};
 use crate::service::Service;
 use crate::settings::IoDriver;
 use crate::shutdown::{self, StoppingNode};
-use crate::startup::{self, OpenError, Started};
+use crate::startup::{self, Started};
 use crate::statuses::Statuses;
 use asyncband::oneshot;
 use raftyard_raft::{GroupId, LogPosition, NodeId, ReplicaId};
@@ -278,7 +279,7 @@ impl Node {
     /// timeouts after its last contact with the leader.
     ///
     /// # Errors
-    /// The call fails with a retryable error whose cause is [`RemovalDelayed`](crate::errors::Cause::RemovalDelayed) in two cases:
+    /// The call fails with the retryable error [`RemoveError::Delayed`](crate::errors::RemoveError::Delayed) in two cases:
     ///
     /// - The node is replacing a lost replica of the group. Nothing has been removed.
     /// - The group's engine hangs (see [`NodeOptions::engine_stall_timeout`](crate::settings::NodeOptions::engine_stall_timeout)). The replica has stopped, so a repeated call reports

@@ -1,7 +1,7 @@
 //! All settings of a node in one struct, and the configuration that follows from them for its cores.
 
 use crate::config::{ConfigError, NodeConfig};
-use crate::errors::StartError;
+use crate::errors::OpenError;
 use crate::options::NodeOptions;
 use raftyard_raft::Settings;
 use raftyard_runtime::core::{CoreConfig, CoreLayout, Permits};
@@ -99,12 +99,14 @@ impl NodeSettings {
     }
 
     /// Checks that the certificate is for this node, and warns if other hosts can connect without a certificate.
-    pub(crate) fn check_tls(&self) -> Result<(), StartError> {
+    pub(crate) fn check_tls(&self) -> Result<(), OpenError> {
         let address = self.config.listen;
         #[cfg(feature = "tls")]
         if let Some(tls) = &self.options.tls {
-            let bound = tls.bind(self.config.cluster, self.config.node);
-            bound.map_err(|error| StartError::Bind { address, error: std::io::Error::other(error) })?;
+            if let Err(error) = tls.bind(self.config.cluster, self.config.node) {
+                let problem = format!("the setting `tls` is invalid: {error}");
+                return Err(OpenError::failed(crate::errors::Cause::Certificate, problem));
+            }
             if tls.mode() == crate::settings::TlsMode::Require {
                 return Ok(());
             }

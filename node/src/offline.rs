@@ -4,7 +4,7 @@
 //! show that, because a node drops corrupt entries without an error and expects its peers to send them again.
 
 use crate::entries::{LogIndex, LogPosition, Term};
-use crate::errors::{ManifestError, WalError};
+use crate::errors::{Cause, OpenError};
 use crate::{GroupId, NodeId, ReplicaId};
 use raftyard_raft::{DiskLoss, Entry};
 use raftyard_storage::device::ReadOnlyDisk;
@@ -13,6 +13,7 @@ use raftyard_storage::manifest::Manifest;
 use raftyard_storage::wal::read;
 use raftyard_storage::wal::tools::{Finding, inspect, verify};
 use std::collections::BTreeMap;
+use std::error::Error;
 use std::path::{Path, PathBuf};
 
 /// The data directory of a stopped node.
@@ -58,8 +59,8 @@ impl StoppedNode {
     ///
     /// # Errors
     /// Fails if the manifest cannot be read or is invalid.
-    pub fn open(data_dir: &Path) -> Result<Option<StoppedNode>, ManifestError> {
-        let manifest = Manifest::read(&mut ReadOnlyDisk::new(data_dir.to_owned()))?;
+    pub fn open(data_dir: &Path) -> Result<Option<StoppedNode>, OpenError> {
+        let manifest = Manifest::read(&mut ReadOnlyDisk::new(data_dir.to_owned())).map_err(unreadable)?;
         Ok(manifest.map(|manifest| StoppedNode {
             data_dir: data_dir.to_owned(),
             node: manifest.node,
@@ -85,11 +86,12 @@ impl StoppedNode {
     ///
     /// # Errors
     /// Fails if a log cannot be read. Corrupt entries are reported in the result instead.
-    pub fn replicas(&self) -> Result<Vec<StoredReplica>, WalError> {
+    pub fn replicas(&self) -> Result<Vec<StoredReplica>, OpenError> {
         let (mut disk, mut replicas) = (ReadOnlyDisk::new(self.data_dir.clone()), Vec::new());
         for wal in &self.logs {
-            let findings = verify(&mut disk, *wal, &mut |_| ())?.findings;
-            for stored in inspect(&mut disk, *wal)?.groups.into_iter().map(|summary| summary.group) {
+            let findings = verify(&mut disk, *wal, &mut |_| ()).map_err(unreadable)?.findings;
+            for stored in inspect(&mut disk, *wal).map_err(unreadable)?.groups.into_iter().map(|summary| summary.group)
+            {
                 let (group, last) = (stored.group, stored.last);
                 let lost_up_to = match stored.limit {
                     DiskLoss::None => None,
@@ -118,12 +120,12 @@ impl StoppedNode {
     pub fn entries_after(
         &self,
         positions: &BTreeMap<GroupId, LogPosition>,
-    ) -> Result<BTreeMap<GroupId, Vec<Entry>>, WalError> {
+    ) -> Result<BTreeMap<GroupId, Vec<Entry>>, OpenError> {
         let (mut disk, mut tails) = (ReadOnlyDisk::new(self.data_dir.clone()), BTreeMap::<_, Vec<Entry>>::new());
         let end = |entries: &[Entry]| entries.last().map(|last| (last.term, last.index));
         for wal in &self.logs {
-            let reading = read(&mut disk, *wal)?;
-            let mut loaded = reading.load(&mut disk, *wal)?;
+            let reading = read(&mut disk, *wal).map_err(unreadable)?;
+            let mut loaded = reading.load(&mut disk, *wal).map_err(unreadable)?;
             for stored in &reading.recovered.groups {
                 let (Some(position), Some(mut entries)) = (positions.get(&stored.group), loaded.remove(&stored.group))
                 else {
@@ -140,4 +142,8 @@ impl StoppedNode {
         }
         Ok(tails)
     }
+}
+
+fn unreadable(error: impl Error + Send + Sync + 'static) -> OpenError {
+    OpenError::failed(Cause::Storage, error)
 }

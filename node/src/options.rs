@@ -1,7 +1,7 @@
 //! Settings of a node beyond its [`NodeConfig`].
 
 use crate::config::{check_ranges, saturating_usize};
-use crate::errors::{ConfigError, PreflightError};
+use crate::errors::{ConfigError, OpenError};
 use crate::settings::{NodeConfig, Resolver};
 use crate::status::Trace;
 use crate::wal_dirs::WalDirs;
@@ -209,8 +209,8 @@ impl NodeOptions {
     /// # Errors
     /// Fails if a directory in `wal_dirs` does not exist, or contains a log that belongs to another data directory. For
     /// a node that has no logs yet, it also fails if a directory is unsuitable for a write-ahead log.
-    pub fn check_wal_dirs(&self, data_dir: &Path) -> Result<(), PreflightError> {
-        WalDirs::check(data_dir, &self.wal_dirs)?.check_for_new_node()
+    pub fn check_wal_dirs(&self, data_dir: &Path) -> Result<(), OpenError> {
+        Ok(WalDirs::check(data_dir, &self.wal_dirs)?.check_for_new_node()?)
     }
 }
 

@@ -3,6 +3,7 @@
 
 use crate::config::Durability;
 use crate::files::create_dir_durably;
+use crate::open_error::OpenError;
 use crate::wal_dirs;
 use raftyard_runtime::cause::{Cause, io_cause};
 use raftyard_storage::device::{self, DirectoryError, ProbeError, probe};
@@ -19,7 +20,7 @@ const LOG_TARGET: &str = "raftyard::preflight";
 
 /// The reason why a node cannot start on this host or in this data directory.
 #[derive(Debug, thiserror::Error)]
-pub enum PreflightError {
+pub(crate) enum PreflightError {
     /// The kernel does not support or does not permit io_uring.
     #[error("{0}")]
     Uring(#[from] ProbeError),
@@ -81,24 +82,16 @@ pub enum PreflightError {
         /// The directory.
         path: PathBuf,
     },
-    /// Another node has locked the data directory.
-    #[error("data_dir = {}: in use by another node; stop that node, or choose another directory", path.display())]
-    InUse {
-        /// The directory.
-        path: PathBuf,
-    },
 }
 
 impl PreflightError {
     /// Returns the cause of the error.
-    #[must_use]
-    pub fn root_cause(&self) -> Cause {
+    pub(crate) fn root_cause(&self) -> Cause {
         match self {
             Self::Uring(_) | Self::Memlock { .. } | Self::Descriptors { .. } | Self::Cores { .. } => Cause::Host,
             Self::InMemory { .. } | Self::NoDirectIo { .. } => Cause::Host,
             Self::DataDir { error, .. } if error.kind() == io::ErrorKind::Unsupported => Cause::Host,
             Self::DataDir { error, .. } => io_cause(error, Cause::Storage),
-            Self::InUse { .. } => Cause::InUse,
         }
     }
 }
@@ -224,10 +217,7 @@ pub(crate) fn cpus(cores: u16) -> Result<Vec<usize>, PreflightError> {
 
 /// Creates the data directory if it is missing, checks that it is suitable for a log, and locks it for this process.
 /// Returns the lock, and the paths of the data directory and its logs.
-pub(crate) fn prepare_data_dir(
-    path: &Path,
-    durability: Durability,
-) -> Result<(DataDirLock, Vec<PathBuf>), PreflightError> {
+pub(crate) fn prepare_data_dir(path: &Path, durability: Durability) -> Result<(DataDirLock, Vec<PathBuf>), OpenError> {
     let failed = |error| PreflightError::DataDir { path: path.to_owned(), error };
     let lock = match durability {
         Durability::Sync => lock_data_dir(path)?,
@@ -303,7 +293,7 @@ fn directory_error(path: &Path, error: DirectoryError) -> PreflightError {
 /// # Errors
 /// Fails if the directory cannot be created, is on an in-memory filesystem, or is already locked. Also fails if the
 /// directory has never been locked and its filesystem may ignore fsync, unless `RAFTYARD_TRUST_FSYNC` is 1.
-pub fn lock_data_dir(path: &Path) -> Result<DataDirLock, PreflightError> {
+pub fn lock_data_dir(path: &Path) -> Result<DataDirLock, OpenError> {
     let failed = |error: io::Error| PreflightError::DataDir { path: path.to_owned(), error };
     create_dir_durably(path).map_err(failed)?;
 
@@ -316,15 +306,15 @@ pub fn lock_data_dir(path: &Path) -> Result<DataDirLock, PreflightError> {
     existing.map_or_else(|| lock(path), Ok)
 }
 
-fn lock(path: &Path) -> Result<DataDirLock, PreflightError> {
+fn lock(path: &Path) -> Result<DataDirLock, OpenError> {
     let failed = |error: io::Error| PreflightError::DataDir { path: path.to_owned(), error };
     let flags = OFlags::CREATE | OFlags::RDWR | OFlags::CLOEXEC;
     let file = rustix::fs::open(path.join(LOCK_FILE), flags, Mode::from_raw_mode(0o644))
         .map_err(|error| failed(error.into()))?;
     match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(DataDirLock { files: vec![file] }),
-        Err(rustix::io::Errno::WOULDBLOCK) => Err(PreflightError::InUse { path: path.to_owned() }),
-        Err(error) => Err(failed(error.into())),
+        Err(rustix::io::Errno::WOULDBLOCK) => Err(OpenError::InUse { path: path.to_owned() }),
+        Err(error) => Err(failed(error.into()).into()),
     }
 }
 

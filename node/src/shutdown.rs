@@ -4,13 +4,11 @@
 use crate::handover::Handover;
 use crate::preflight::DataDirLock;
 use crate::service::Service;
-use raftyard_runtime::cause::{Cause, io_error};
 use raftyard_runtime::core::port::CoreId;
 use raftyard_runtime::cores::Cores;
 use raftyard_runtime::driver::{CoreLost, CoreRunning, CoreStarting};
 use raftyard_runtime::sync::lock;
 use std::cell::Cell;
-use std::io;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
@@ -57,12 +55,9 @@ impl StoppingNode {
             if error == RecvTimeoutError::Disconnected {
                 return Err(CoreLost::ThreadPanicked);
             }
-            let reason = format!(
-                "the engines did not close within {timeout:?} (engine_close_timeout); data_dir stays locked until they \
-                 close, or until the process exits"
-            );
+
             let core = CoreId(current.load(Ordering::Relaxed));
-            Err(CoreLost::Ring { core, error: io_error(io::ErrorKind::TimedOut, Cause::EngineTimedOut, reason) })
+            Err(CoreLost::EngineTimedOut { core, timeout })
         })
     }
 

@@ -1,118 +1,28 @@
 //! The startup of a node: it checks the host and the data directory, and then opens and starts the cores.
 
-use crate::config::{ConfigError, NodeConfig};
+use crate::config::NodeConfig;
 use crate::io_driver::Selection;
 use crate::node_settings::NodeSettings;
-use crate::preflight::{self, DataDirLock, PreflightError};
+use crate::open_error::OpenError;
+use crate::preflight::{self, DataDirLock};
 use crate::shutdown;
 use crate::wal_dirs::WalDirs;
-use raftyard_raft::NodeId;
-use raftyard_runtime::cause::{Cause, io_cause};
+use raftyard_runtime::cause::Cause;
 use raftyard_runtime::core::port::CoreId;
 use raftyard_runtime::core::{CoreConfig, Directory};
 use raftyard_runtime::cores::Cores;
-use raftyard_runtime::driver::{self, CoreRunning, CoreStart, CoreStarting, StartError, address_of_core};
+use raftyard_runtime::driver::{self, CoreRunning, CoreStart, CoreStarting, address_of_core};
 use raftyard_runtime::group::StateMachineFactory;
 use raftyard_storage::device::{IoDriver, UringDisk};
-use raftyard_storage::incarnations::{Incarnations, StartsError};
+use raftyard_storage::incarnations::Incarnations;
 use raftyard_storage::io::WalId;
-use raftyard_storage::manifest::{ClusterId, Manifest, ManifestError};
+use raftyard_storage::manifest::{ClusterId, Manifest};
 use raftyard_storage::redistribute::{Plan, RedistributeError, clear_copies, forget, redistribute};
 use raftyard_storage::wal::StoreId;
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 const LOG_TARGET: &str = "raftyard::startup";
-
-/// The reason why a node could not start.
-#[derive(Debug, thiserror::Error)]
-pub enum OpenError {
-    /// The configuration contains an invalid value.
-    #[error(transparent)]
-    Config(#[from] ConfigError),
-    /// The host or the data directory does not meet the requirements.
-    #[error(transparent)]
-    Preflight(#[from] PreflightError),
-    /// The storage layer cannot open the data directory.
-    #[error("data_dir = {}: {error}", path.display())]
-    Disk {
-        /// The directory.
-        path: PathBuf,
-        /// The operating system's error.
-        error: io::Error,
-    },
-    /// The manifest file cannot be read or written.
-    #[error("data_dir = {}: {error}", path.display())]
-    Manifest {
-        /// The directory.
-        path: PathBuf,
-        /// The cause.
-        error: ManifestError,
-    },
-    /// The data directory belongs to another node.
-    #[error("data_dir = {}: the directory belongs to node {found}, but this is node {expected}", path.display())]
-    OtherNode {
-        /// The directory.
-        path: PathBuf,
-        /// The node id that is stored in the directory.
-        found: NodeId,
-        /// The configured node id.
-        expected: NodeId,
-    },
-    /// The data directory belongs to another cluster.
-    #[error("data_dir = {}: the directory belongs to cluster {found}, but this is cluster {expected}", path.display())]
-    OtherCluster {
-        /// The directory.
-        path: PathBuf,
-        /// The cluster id that is stored in the directory.
-        found: u64,
-        /// The configured cluster id.
-        expected: u64,
-    },
-    /// The logs could not be rewritten. A node rewrites its logs when the number of cores has changed, and when it discards the
-    /// replicas of a data directory that is an older copy.
-    #[error("data_dir = {}: the logs cannot be prepared for {cores} cores: {error}", path.display())]
-    Redistribute {
-        /// The directory.
-        path: PathBuf,
-        /// The number of cores in the configuration.
-        cores: u16,
-        /// The cause.
-        error: RedistributeError,
-    },
-    /// The file that records the node's startups cannot be read or written.
-    #[error("data_dir = {}: {error}", path.display())]
-    Starts {
-        /// The directory.
-        path: PathBuf,
-        /// The cause.
-        error: StartsError,
-    },
-    /// The operating system failed to provide random numbers.
-    #[error("cannot get random numbers from the operating system: {0}")]
-    Random(io::Error),
-    /// A core could not start.
-    #[error(transparent)]
-    Core(#[from] StartError),
-}
-
-impl OpenError {
-    /// Returns the cause of the error.
-    #[must_use]
-    pub fn root_cause(&self) -> Cause {
-        match self {
-            Self::Config(_) => Cause::InvalidSettings,
-            Self::Preflight(error) => error.root_cause(),
-            Self::Disk { error, .. } => io_cause(error, Cause::Storage),
-            Self::Redistribute { error: RedistributeError::NoRoom { .. }, .. } => Cause::DiskFull,
-            Self::Manifest { .. } | Self::Redistribute { .. } | Self::Starts { .. } => Cause::Storage,
-            Self::OtherNode { .. } | Self::OtherCluster { .. } => Cause::WrongData,
-            Self::Random(_) => Cause::Host,
-            Self::Core(error) => error.root_cause(),
-        }
-    }
-}
 
 /// The parts of a node that is serving.
 pub(crate) struct Started {
@@ -146,7 +56,7 @@ pub(crate) fn start(settings: &NodeSettings, machines: Arc<dyn StateMachineFacto
     let path = config.data_dir.clone();
     let mut disk = UringDisk::open_with(path.clone(), MANIFEST_RING_ENTRIES, selection.driver)
         .map_err(|error| OpenError::Disk { path: path.clone(), error })?;
-    let found = Manifest::load(&mut disk).map_err(|error| OpenError::Manifest { path: path.clone(), error })?;
+    let found = Manifest::load(&mut disk).map_err(|error| OpenError::storage(&path, error))?;
     found.as_ref().map_or(Ok(()), |manifest| check_manifest(manifest, config))?;
     wal_dirs.lock_dirs(&mut lock)?;
     let listed = found.as_ref().map_or(&[][..], |manifest| &manifest.wals);
@@ -155,7 +65,7 @@ pub(crate) fn start(settings: &NodeSettings, machines: Arc<dyn StateMachineFacto
     wal_dirs.stamp()?;
     let found = found.map(|manifest| redistribute_if_needed(&mut disk, manifest, &settings)).transpose()?;
     wal_dirs.remove_unused(config.cores)?;
-    let starts = Incarnations::load(&mut disk).map_err(|error| OpenError::Starts { path: path.clone(), error })?;
+    let starts = Incarnations::load(&mut disk).map_err(|error| OpenError::storage(&path, error))?;
     let found = match found {
         Some(manifest) if starts.outdated => Some(discard_replicas(&manifest, &settings)?),
         found => found,
@@ -180,7 +90,7 @@ pub(crate) fn start(settings: &NodeSettings, machines: Arc<dyn StateMachineFacto
         let marked = Manifest { forgetful, ..manifest.clone() };
         if let Err(error) = marked.replace(&mut disk) {
             starting.into_iter().for_each(CoreStarting::abandon);
-            return Err(OpenError::Manifest { path, error });
+            return Err(OpenError::storage(&path, error));
         }
     }
     if found.is_none() {
@@ -191,7 +101,7 @@ pub(crate) fn start(settings: &NodeSettings, machines: Arc<dyn StateMachineFacto
         let manifest = Manifest { node, cluster, store, wals, forgetful: false, unsettled: false };
         if let Err(error) = manifest.create(&mut disk) {
             starting.into_iter().for_each(CoreStarting::abandon);
-            return Err(OpenError::Manifest { path, error });
+            return Err(OpenError::storage(&path, error));
         }
     }
     let (cores, router) = serve_cores(starting, forgetful)?;
@@ -238,10 +148,9 @@ fn redistribute_if_needed(
     manifest: Manifest,
     settings: &NodeSettings,
 ) -> Result<Manifest, OpenError> {
-    let (path, cores) = (settings.config.data_dir.clone(), settings.config.cores);
-    let failed = |error| OpenError::Redistribute { path: path.clone(), cores, error };
+    let cores = settings.config.cores;
     if manifest.wals.len() == usize::from(cores) && !manifest.unsettled {
-        clear_copies(disk, &manifest).map_err(failed)?;
+        clear_copies(disk, &manifest).map_err(|error| logs_not_prepared(&settings.config, &error))?;
         return Ok(manifest);
     }
     tracing::warn!(
@@ -256,7 +165,7 @@ fn redistribute_if_needed(
 /// Gives this startup a random name, and appends the name to the record of earlier startups.
 fn record_startup(disk: &mut UringDisk, starts: Incarnations, path: &Path) -> Result<(u64, Incarnations), OpenError> {
     let boot = random()? as u64;
-    let updated = starts.add_startup(disk, boot).map_err(|error| OpenError::Starts { path: path.to_owned(), error })?;
+    let updated = starts.add_startup(disk, boot).map_err(|error| OpenError::storage(path, error))?;
     Ok((boot, updated))
 }
 
@@ -288,7 +197,14 @@ fn with_logs(
         home: &|group| WalId(layout.core_of(group).0),
         seed: random()? as u64,
     };
-    change(&mut disk, &plan).map_err(|error| OpenError::Redistribute { path, cores, error })
+    change(&mut disk, &plan).map_err(|error| logs_not_prepared(config, &error))
+}
+
+fn logs_not_prepared(config: &NodeConfig, error: &RedistributeError) -> OpenError {
+    let cause = if matches!(error, RedistributeError::NoRoom { .. }) { Cause::DiskFull } else { Cause::Storage };
+    let (path, cores) = (config.data_dir.display(), config.cores);
+
+    OpenError::failed(cause, format!("data_dir = {path}: the logs cannot be prepared for {cores} cores: {error}"))
 }
 
 /// Opens the logs of all cores in parallel. No core serves yet. Returns whether a log may have lost replicas without a
@@ -327,9 +243,9 @@ fn open_cores(
             #[cfg(feature = "tls")]
             tls: options.tls.clone(),
         };
-        starting.push(driver::start(core_start)?);
+        starting.push(driver::start(core_start).map_err(OpenError::of_core)?);
     }
-    Ok(driver::opened(starting)?)
+    driver::opened(starting).map_err(OpenError::of_core)
 }
 
 /// Lets all cores serve. On an error, all cores are shut down.
@@ -352,13 +268,14 @@ fn serve_cores(starting: Vec<CoreStarting>, forgetful: bool) -> Result<(Vec<Core
             tracing::error!(target: LOG_TARGET, "{lost}");
         }
     }
-    Err(error.into())
+    Err(OpenError::of_core(error))
 }
 
 fn random() -> Result<u128, OpenError> {
     let mut bytes = [0; 16];
-    let got = rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty())
-        .map_err(|error| OpenError::Random(error.into()))?;
+    let got = rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty()).map_err(|error| {
+        OpenError::failed(Cause::Host, format!("cannot get random numbers from the operating system: {error}"))
+    })?;
     // For requests of up to 256 bytes, `getrandom` never returns a partial result.
     assert_eq!(got, bytes.len(), "getrandom returns small requests in full");
     Ok(u128::from_le_bytes(bytes))

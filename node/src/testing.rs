@@ -5,12 +5,13 @@
 //! or a particular filesystem. Many tests can run in parallel. See [`TestCluster`] for an example.
 
 use crate::cores::CoreId;
-use crate::errors::{OpenError, StartError};
+use crate::errors::OpenError;
 use crate::label::Provenance;
 use crate::machine::StateMachineFactory;
 use crate::node_settings::NodeSettings;
 use crate::{Configuration, GroupConfig, GroupId, Member, Node, NodeBuilder, NodeId, ReplicaId};
 use raftyard_runtime::core::CoreConfig;
+use raftyard_runtime::driver::StartError;
 use raftyard_runtime::driver::memory::Network;
 use raftyard_runtime::sync::lock;
 use raftyard_storage::wal::StoreId;
@@ -293,7 +294,8 @@ impl Simulation {
         let trace = settings.options.trace.clone();
 
         let wal = move |initialised| config.wal(CoreId(0), initialised);
-        let (core, router) = self.network.start(core, trace, wal, machines).map_err(StartError::Core)?;
+        let (core, router) =
+            self.network.start(core, trace, wal, machines).map_err(StartError::Core).map_err(OpenError::of_core)?;
         lock(&self.provenance(node)).is_used = true;
         Ok(Node::in_memory(node, core, router))
     }

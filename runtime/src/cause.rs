@@ -1,16 +1,17 @@
 //! The causes that all errors share, and a way to carry a cause in an [`io::Error`].
 //!
-//! Most error enums are exhaustive, so they cannot get a variant for a new cause without breaking programs. Such a cause uses
-//! the closest variant, and the error's text and its [`Cause`] state what really happened.
+//! Each variant of an error has one meaning, and the error enums are `#[non_exhaustive]`, so a new cause gets a new variant.
+//! Give that variant its [`Cause`] in `diagnosis.rs`.
+//!
+//! The errors of proposals, reads, membership changes and calls are the exception. They are exhaustive, so that a caller can
+//! classify each outcome. Their variants also have codes on the wire, which a node of the previous release must understand.
 
 use std::io;
 
 /// The cause of an error, which the method `root_cause` of each operation's error type returns.
 ///
 /// Match on the cause to decide what to do, or to count errors. The cause is the same for all operations, however deeply it is
-/// nested in the error. It is also accurate where the name of the error's variant is not. For example, the cause of
-/// [`CreateGroupError::MachinePanicked`](crate::request::CreateGroupError::MachinePanicked) is
-/// [`MachineFailed`](Cause::MachineFailed), because that variant also reports a factory that returned an error.
+/// nested in the error.
 ///
 /// The cause does not state whether a request took effect. The error's variant does, and it also has the values that belong to
 /// the cause. Use the error's method `is_retryable` to decide whether to repeat a request.
@@ -29,8 +30,7 @@ pub enum Cause {
     NotReady,
     /// Another operation on the group is in progress, such as a membership change, a leadership transfer or a move.
     InProgress,
-    /// A queue or a memory limit is full. A creation also reports this cause if the apply threads did not open the group's
-    /// engine in time.
+    /// A queue or a memory limit is full.
     Overloaded,
     /// The request did not complete in time.
     TimedOut,

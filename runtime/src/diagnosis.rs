@@ -191,7 +191,8 @@ diagnoses! {
         Self::Joint | Self::ZeroReplica | Self::ZeroId | Self::NotMember { .. } => (Cause::InvalidRequest, GiveUp),
         Self::UnknownNode { .. } => (Cause::UnknownNode, GiveUp),
         Self::Machine { .. } => (Cause::MachineMismatch, GiveUp),
-        Self::MachinePanicked { .. } => (Cause::MachineFailed, GiveUp),
+        Self::MachineFailed { .. } => (Cause::MachineFailed, GiveUp),
+        Self::EngineTimedOut { .. } => (Cause::EngineTimedOut, Retry),
         Self::Forgetful { .. } => (Cause::DataLost, GiveUp),
         Self::WalFailed => (Cause::WalFailed, GiveUp),
         Self::Stopped => (Cause::Stopped, GiveUp),
@@ -206,8 +207,7 @@ diagnoses! {
     }
     RemoveError {
         Self::Member { .. } => (Cause::Conflict, GiveUp),
-        // A failed replica can be removed, so this value means that the removal must wait, for the engine or for a move that has failed.
-        Self::Unavailable(Unavailable::GroupFailed) => (Cause::RemovalDelayed, Retry),
+        Self::Delayed => (Cause::RemovalDelayed, Retry),
         Self::Unavailable(reason) => reason.diagnosis(),
     }
     RestartError {

@@ -111,7 +111,7 @@ pub enum Event {
         group: GroupId,
     },
     /// A group was not created, because its state machine or the factory returned an error, panicked or did not open in time. The
-    /// request to create the group fails with `CreateGroupError::MachinePanicked` or `Overloaded`, which cannot include the reason.
+    /// request to create the group fails with `CreateGroupError::MachineFailed` or `EngineTimedOut`, which cannot include the reason.
     #[non_exhaustive]
     GroupNotCreated {
         /// The group.

@@ -264,7 +264,9 @@ fn import(
         let joining = Joining { group, replica };
         send_request(cores.mailbox_of(group), |reply| Request::JoinToImport { joining, identity, reply }).wait()
     };
-    let is_new = match retry(join, |error| *error == CreateGroupError::Overloaded) {
+    let is_new = match retry(join, |error| {
+        matches!(error, CreateGroupError::Overloaded | CreateGroupError::EngineTimedOut { .. })
+    }) {
         Ok(()) => true,
         // A second attempt continues with the replica of the first.
         Err(CreateGroupError::Exists(_)) => false,

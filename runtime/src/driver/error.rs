@@ -5,7 +5,6 @@ use crate::core::port::CoreId;
 use crate::core::{MachineError, OpenError};
 use raftyard_raft::GroupId;
 use raftyard_storage::wal::WalError;
-use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -23,12 +22,7 @@ pub enum StartError {
         address: SocketAddr,
     },
     /// The core can't bind to the address.
-    ///
-    /// This variant also reports a TLS certificate that belongs to another node. The cause is then [`Cause::Certificate`].
-    #[error("{}: {error}", match is_certificate(error) {
-        true => "the setting `tls` is invalid".to_owned(),
-        false => format!("can't listen at {address} (check the setting `listen`)"),
-    })]
+    #[error("can't listen at {address} (check the setting `listen`): {error}")]
     Bind {
         /// The address.
         address: SocketAddr,
@@ -66,9 +60,20 @@ pub enum StartError {
     /// The write-ahead log cannot be opened.
     #[error(transparent)]
     Wal(WalError),
-    /// The core's groups cannot be recovered, or an engine did not open in time ([`Cause::EngineTimedOut`]).
-    #[error(fmt = describe_opening)]
+    /// The core's groups cannot be recovered.
+    #[error(transparent)]
     Core(OpenError),
+    /// A group's engine did not open in time.
+    #[error(
+        "group {group} was not opened: the engine did not open within {timeout:?}; repair the engine, or raise \
+         engine_open_timeout"
+    )]
+    EngineTimedOut {
+        /// The group.
+        group: GroupId,
+        /// The value of `engine_open_timeout`.
+        timeout: Duration,
+    },
     /// The thread panicked while starting.
     #[error("the core's thread panicked while starting")]
     Panicked,
@@ -81,24 +86,17 @@ impl StartError {
         match self {
             Self::PortInUse { .. } => Cause::InUse,
             Self::Listen { error, .. } if error.kind() == io::ErrorKind::AddrInUse => Cause::InUse,
-            Self::Bind { error, .. } if is_certificate(error) => Cause::Certificate,
             Self::Bind { .. } | Self::Listen { .. } | Self::Pin { .. } => Cause::Host,
             Self::Thread(_) | Self::Notifier(_) | Self::Executor(_) => Cause::Host,
             Self::Ring(error) => io_cause(error, Cause::Host),
             Self::Wal(WalError::Config(_)) => Cause::InvalidSettings,
             Self::Wal(WalError::Failed(_)) => Cause::WalFailed,
             Self::Wal(_) => Cause::Storage,
-            Self::Core(error) if engine_timeout(error).is_some() => Cause::EngineTimedOut,
+            Self::EngineTimedOut { .. } => Cause::EngineTimedOut,
             Self::Core(OpenError::Machine { error: MachineError::TakesNone, .. }) => Cause::MachineMismatch,
             Self::Core(_) => Cause::Storage,
             Self::Panicked => Cause::Panicked,
         }
-    }
-
-    pub(super) fn engine_timed_out(group: GroupId, timeout: Duration) -> StartError {
-        let reason =
-            format!("the engine did not open within {timeout:?}; repair the engine, or raise engine_open_timeout");
-        StartError::Core(OpenError::Machine { group, error: MachineError::Machine(reason) })
     }
 
     pub(super) fn listen(address: SocketAddr, error: io::Error) -> StartError {
@@ -109,34 +107,9 @@ impl StartError {
     }
 }
 
-/// Recognises [`StartError::engine_timed_out`]. The core itself never returns that value, because a state machine that fails at
-/// startup stops only its own group.
-fn engine_timeout(error: &OpenError) -> Option<(GroupId, &str)> {
-    match error {
-        OpenError::Machine { group, error: MachineError::Machine(reason) } => Some((*group, reason)),
-        _ => None,
-    }
-}
-
-fn describe_opening(error: &OpenError, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    match engine_timeout(error) {
-        Some((group, reason)) => write!(f, "group {group} was not opened: {reason}"),
-        None => write!(f, "{error}"),
-    }
-}
-
-#[cfg(feature = "tls")]
-fn is_certificate(error: &io::Error) -> bool {
-    error.get_ref().is_some_and(|payload| payload.is::<super::tls::CertificateError>())
-}
-
-#[cfg(not(feature = "tls"))]
-fn is_certificate(_: &io::Error) -> bool {
-    false
-}
-
 /// The reason why a core stopped without a shutdown request, or why a shutdown did not complete.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum CoreLost {
     /// One of the core's tasks panicked. This is a bug in Raftyard.
     #[error("core {} has stopped because one of its tasks panicked", core.0)]
@@ -159,18 +132,21 @@ pub enum CoreLost {
     },
     /// The kernel no longer accepts operations for the core's log or connections, or the executor for the core's
     /// engines cannot be created.
-    ///
-    /// A shutdown also returns this variant if it times out while waiting for an engine. In that case, the cause is
-    /// [`Cause::EngineTimedOut`], and the kind of `error` is [`TimedOut`](io::ErrorKind::TimedOut).
-    #[error("core {} {}: {error}", core.0, match io_cause(error, Cause::Host) {
-        Cause::EngineTimedOut => "has not stopped",
-        _ => "has stopped because its I/O driver or its executor failed",
-    })]
+    #[error("core {} has stopped because its I/O driver or its executor failed: {error}", core.0)]
     Ring {
         /// The core.
         core: CoreId,
         /// The operating system's error.
         error: io::Error,
+    },
+    /// A shutdown has timed out while it waited for the engines. It continues in the background.
+    #[error("core {} has not stopped: the engines did not close within {timeout:?} (engine_close_timeout); data_dir \
+         stays locked until they close, or until the process exits", core.0)]
+    EngineTimedOut {
+        /// The core for which the shutdown was waiting.
+        core: CoreId,
+        /// The value of `engine_close_timeout`.
+        timeout: Duration,
     },
 }
 
@@ -182,6 +158,7 @@ impl CoreLost {
             Self::Panicked { .. } | Self::ThreadPanicked => Cause::Panicked,
             Self::Outdated { .. } => Cause::DataLost,
             Self::Ring { error, .. } => io_cause(error, Cause::Host),
+            Self::EngineTimedOut { .. } => Cause::EngineTimedOut,
         }
     }
 }

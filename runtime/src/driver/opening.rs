@@ -35,6 +35,6 @@ impl Opening {
         let Some((group, since)) = *lock(&self.current) else {
             return Ok(timeout);
         };
-        timeout.checked_sub(since.elapsed()).ok_or_else(|| StartError::engine_timed_out(group, timeout))
+        timeout.checked_sub(since.elapsed()).ok_or(StartError::EngineTimedOut { group, timeout })
     }
 }

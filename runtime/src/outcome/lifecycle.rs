@@ -3,10 +3,10 @@
 use super::Unavailable;
 use crate::core::port::CoreId;
 use raftyard_raft::{GroupId, NodeId, ReplicaId, RestoreError};
-use std::fmt;
 
 /// The reason why a group was not created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum CreateGroupError {
     /// The group already exists on this node. If the group is being removed, it still counts as existing until the
     /// removal is durable.
@@ -49,23 +49,30 @@ pub enum CreateGroupError {
         /// The cause.
         error: RestoreError,
     },
-    /// The state machine or its factory returned an error or panicked. Despite its name, this variant covers both cases, and its
-    /// cause is [`MachineFailed`](crate::cause::Cause::MachineFailed). The node logs the reason, and sends it to
+    /// The state machine or its factory returned an error or panicked. The node logs the reason, and sends it to
     /// subscribers as [`Event::GroupNotCreated`](crate::event::Event::GroupNotCreated).
     #[error(
         "the state machine of group {group} cannot be opened: the state machine or its factory returned an error or \
          panicked; the node's log messages have the reason"
     )]
-    MachinePanicked {
+    MachineFailed {
         /// The group.
         group: GroupId,
     },
-    /// The core's mailbox is full, too many groups are being created on this core, or the group's engine did not open in
-    /// time. In the last case, subscribers receive [`Event::GroupNotCreated`](crate::event::Event::GroupNotCreated) with that cause.
-    /// The group was not created. Try again later.
+    /// The group's engine did not open in time, so the group was not created. Subscribers also receive
+    /// [`Event::GroupNotCreated`](crate::event::Event::GroupNotCreated).
     #[error(
-        "overloaded: the core's mailbox (mailbox_max) is full, too many groups are being created on this core, or the \
-         engine did not open in time; try again later"
+        "the engine of group {group} did not open in time, because it is stalled or all apply threads are busy; try \
+         again later"
+    )]
+    EngineTimedOut {
+        /// The group.
+        group: GroupId,
+    },
+    /// The core's mailbox is full, or too many groups are being created on this core. The group was not created.
+    #[error(
+        "overloaded: the core's mailbox (mailbox_max) is full, or too many groups are being created on this core; try \
+         again later"
     )]
     Overloaded,
     /// The disk that holds the core's write-ahead log is full.
@@ -141,6 +148,7 @@ pub enum GroupLocation {
 
 /// The reason why a group was not moved to another core. The group stays on its current core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum MoveError {
     /// The node has no such core.
     #[error("no core {}: this node has cores 0 to {}", core.0, cores - 1)]
@@ -167,6 +175,7 @@ pub enum MoveError {
 
 /// The reason why a group was not restarted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum RestartError {
     /// The group has not failed on this node, or is running again.
     #[error("the group has not failed on this node")]
@@ -186,6 +195,7 @@ pub enum RestartError {
 
 /// The reason why a group was not removed from this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum RemoveError {
     /// As far as this node knows, its replica is still a member of the group. First remove the replica from the
     /// membership with `GroupHandle::change_membership`. `Node::remove_group_anyway` skips this check. If you skip the
@@ -200,27 +210,23 @@ pub enum RemoveError {
         /// The replica.
         replica: ReplicaId,
     },
+    /// The removal must wait for the engine or for the replacement of a lost replica, and can be repeated.
+    #[error(
+        "the removal is delayed, because the group's engine has not deleted its data yet, or because the node is \
+         replacing a lost replica of the group; try again"
+    )]
+    Delayed,
     /// The group cannot process requests on this node.
-    ///
-    /// A failed replica can be removed, so [`Unavailable::GroupFailed`] has another meaning here: the removal is
-    /// [delayed](crate::cause::Cause::RemovalDelayed), and can be repeated.
-    #[error(fmt = describe_removal)]
+    #[error(transparent)]
     Unavailable(Unavailable),
 }
 
-// `#[from]` would also make the inner error the source, and reports would then print the meaning that does not apply here.
 impl From<Unavailable> for RemoveError {
     fn from(reason: Unavailable) -> RemoveError {
-        RemoveError::Unavailable(reason)
-    }
-}
-
-fn describe_removal(reason: &Unavailable, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    match reason {
-        Unavailable::GroupFailed => f.write_str(
-            "the removal is delayed, because the group's engine has not deleted its data yet, or because the node is \
-             replacing a lost replica of the group; try again",
-        ),
-        other => write!(f, "{other}"),
+        match reason {
+            // A failed replica can be removed, so it rejects a removal only while it is being replaced or moved.
+            Unavailable::GroupFailed => RemoveError::Delayed,
+            reason => RemoveError::Unavailable(reason),
+        }
     }
 }

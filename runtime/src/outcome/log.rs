@@ -5,6 +5,7 @@ use raftyard_raft::LogIndex;
 
 /// The reason why entries could not be read from a group's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum EntriesError {
     /// The first requested entry has been compacted from this node's log.
     ///
@@ -26,6 +27,7 @@ pub enum EntriesError {
 
 /// The reason why a log was not compacted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum CompactError {
     /// The index is above the applied index. Only applied entries can be discarded.
     #[error("index {index} is above the applied index {applied}")]
@@ -76,6 +78,7 @@ pub enum CompactError {
 
 /// The reason why a snapshot could not be exported from a group or imported into a new group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum SnapshotError {
     /// The state machine returned no snapshot. Either the state machine is not ready to produce a snapshot, or it does
     /// not support snapshots.

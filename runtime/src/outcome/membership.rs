@@ -75,6 +75,7 @@ pub enum ChangeIfError {
 
 /// The reason why a forced membership change failed or has an unknown outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum ForceError {
     /// The replica's current state does not allow a forced change.
     #[error(transparent)]
@@ -90,6 +91,7 @@ pub enum ForceError {
 
 /// The reason why a leadership transfer failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum TransferError {
     /// This replica is not the leader.
     #[error("not the leader{}", leader_hint(.leader))]
@@ -133,6 +135,7 @@ pub enum TransferError {
 
 /// The reason why a replica did not start an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum CampaignError {
     /// The replica's current state does not allow an election.
     #[error(transparent)]

@@ -112,8 +112,7 @@ fn shutdown_stops_waiting_for_an_engine_that_hangs_in_apply_or_in_drop() {
         }
         let error = node.shutdown().expect_err("the engine hangs");
         assert_eq!(error.root_cause(), Cause::EngineTimedOut);
-        // Released programs recognise the timeout in this way.
-        assert!(matches!(&error, CoreLost::Ring { error, .. } if error.kind() == io::ErrorKind::TimedOut));
+        assert!(matches!(error, CoreLost::EngineTimedOut { .. }), "{error}");
         let error = error.to_string();
         assert!(error.starts_with("core 0 has not stopped: the engines did not close"), "{error}");
         fixture.check_recovery(blocker);

@@ -107,7 +107,7 @@ fn the_error_of_a_factory_reaches_subscribers() {
     let node = cluster.open(NodeId(1), ApplyThreads::new(1, |_| Err::<Disk, _>(io::Error::other("no such volume"))));
     let events = node.events();
     let created = node.create_group(cluster.group_of_all(GROUP)).wait();
-    assert_eq!(created, Err(CreateGroupError::MachinePanicked { group: GROUP }));
+    assert_eq!(created, Err(CreateGroupError::MachineFailed { group: GROUP }));
     assert_eq!(created.map_err(|error| error.root_cause()), Err(Cause::MachineFailed));
     let has_reason =
         |event: &Event| matches!(event, Event::GroupNotCreated { reason, .. } if reason == "no such volume");

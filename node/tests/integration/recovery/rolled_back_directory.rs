@@ -1,7 +1,7 @@
 //! A node whose data directory was replaced with an older copy.
 
 use crate::support::echo::{applied_index, echo_cluster, group_on, propose};
-use raftyard::errors::{CoreLost, OpenError, StartError};
+use raftyard::errors::{Cause, CoreLost};
 use raftyard::{GroupId, ReplicaId};
 use raftyard_testkit::cluster::Cluster;
 use raftyard_testkit::{eventually, holds_within, wait_until};
@@ -62,7 +62,8 @@ fn rolled_back_directory_is_detected_after_a_failed_startup() {
     let (cluster, _) = roll_back_node_3();
     let listener = TcpListener::bind(cluster.config(3).listen).expect("the port is free");
     let error = cluster.open(3).expect_err("the port is in use");
-    assert!(matches!(error, OpenError::Core(StartError::PortInUse { .. })), "{error}");
+    assert_eq!(error.root_cause(), Cause::InUse, "{error}");
+    assert!(error.to_string().contains("check the setting `listen`"), "{error}");
     drop(listener);
     assert_rollback_is_detected(&cluster);
 }

@@ -2,7 +2,7 @@
 
 use super::{config, dev_shm_is_tmpfs, open};
 use raftyard::NodeId;
-use raftyard::errors::{ConfigError, OpenError, PreflightError, StartError};
+use raftyard::errors::{Cause, ConfigError, OpenError};
 use raftyard::settings::NodeConfig;
 use raftyard_testkit::cluster::temp_dir;
 use raftyard_testkit::{free_address, skip};
@@ -14,7 +14,7 @@ fn directory_in_use_is_rejected() {
     let dir = temp_dir();
     let _first = open(config(dir.path())).expect("the first starts");
     let error = open(config(dir.path())).expect_err("the second node is rejected");
-    assert!(matches!(error, OpenError::Preflight(PreflightError::InUse { .. })), "{error}");
+    assert!(matches!(error, OpenError::InUse { .. }), "{error}");
     assert!(error.to_string().contains("in use"), "{error}");
 }
 
@@ -47,10 +47,10 @@ fn a_node_without_durability_runs_on_tmpfs_and_locks_its_directory() {
     let dir = tempfile::tempdir_in("/dev/shm").unwrap();
     let durability = raftyard::settings::Durability::None;
     let node = open(NodeConfig { durability, ..config(dir.path()) }).unwrap();
-    assert!(matches!(raftyard::files::lock_data_dir(dir.path()), Err(PreflightError::InUse { .. })));
+    assert!(matches!(raftyard::files::lock_data_dir(dir.path()), Err(OpenError::InUse { .. })));
 
     node.shutdown().unwrap();
-    assert!(matches!(open(config(dir.path())), Err(OpenError::Preflight(PreflightError::InMemory { .. }))));
+    assert_rejected_as_tmpfs(&open(config(dir.path())).expect_err("nothing is durable there"));
 }
 
 #[test]
@@ -61,7 +61,12 @@ fn directory_on_tmpfs_is_rejected() {
         return skip("/dev/shm is not a tmpfs");
     }
     let error = open(config(shm)).expect_err("nothing is durable there");
-    assert!(matches!(error, OpenError::Preflight(PreflightError::InMemory { filesystem: "tmpfs", .. })), "{error}");
+    assert_rejected_as_tmpfs(&error);
+}
+
+fn assert_rejected_as_tmpfs(error: &OpenError) {
+    assert_eq!(error.root_cause(), Cause::Host, "{error}");
+    assert!(error.to_string().contains("the directory is in memory (tmpfs)"), "{error}");
 }
 
 #[test]
@@ -70,7 +75,7 @@ fn port_in_use_is_reported() {
     let address = free_address();
     let listener = TcpListener::bind(address).expect("the port is free");
     let error = open(NodeConfig { listen: address, ..config(dir.path()) }).expect_err("the port is taken");
-    assert!(matches!(error, OpenError::Core(StartError::PortInUse { address: named }) if named == address), "{error}");
+    assert_eq!(error.root_cause(), Cause::InUse, "{error}");
     assert!(error.to_string().contains(&address.to_string()), "{error}");
     drop(listener);
     // The failed startup must leave nothing behind that blocks the next startup.
@@ -86,9 +91,9 @@ fn more_pinned_cores_than_cpus_are_rejected() {
     // Try one core too many, and a count that also exceeds the locked-memory limit. Both errors must name the CPU count.
     for cores in [cores, NodeConfig::CORES_MAX] {
         let error = open(NodeConfig { cores, pin: true, listen, ..config(dir.path()) }).expect_err("too many");
-        let rejected = PreflightError::Cores { cores, cpus: cpus as usize };
-        assert_eq!(error.to_string(), rejected.to_string());
-        assert!(matches!(error, OpenError::Preflight(PreflightError::Cores { .. })), "{error}");
+        let expected = format!("cores = {cores}: this process may use {cpus} CPUs");
+        assert!(error.to_string().starts_with(&expected), "{error}");
+        assert_eq!(error.root_cause(), Cause::Host, "{error}");
     }
 }
 

@@ -359,7 +359,7 @@ impl Lifecycle {
         let opened = opened.map_err(|reason| {
             tracing::error!(%group, %reason, "the state machine of a new group cannot be opened");
             cx.report(Event::GroupNotCreated { group, reason, cause: Cause::MachineFailed });
-            CreateGroupError::MachinePanicked { group }
+            CreateGroupError::MachineFailed { group }
         });
         let is_adopted = position != LogPosition::default();
         let check = |opened| {

@@ -158,8 +158,7 @@ impl Lifecycle {
                     "the removal of the group is delayed, because the engine has not deleted its data yet; the removal \
                      continues when the engine responds"
                 );
-                let error = RemoveError::Unavailable(Unavailable::GroupFailed);
-                cx.outputs.extend(reply.take().map(|reply| Answer::RemoveGroup(reply, Err(error))));
+                cx.outputs.extend(reply.take().map(|reply| Answer::RemoveGroup(reply, Err(RemoveError::Delayed))));
                 self.openings.waits.end(id);
             }
             let Some((group, open_reason)) = self.openings.in_progress.get(&id) else { continue };
@@ -187,7 +186,7 @@ impl Lifecycle {
         if let Some(OpenReason::Create(_, requester)) = self.end_opening(id) {
             let reason = "the engine did not open in time; check that its factory does not hang".to_owned();
             cx.report(Event::GroupNotCreated { group, reason, cause: Cause::EngineTimedOut });
-            self.respond_to_creation(cx, requester, group, Err(CreateGroupError::Overloaded));
+            self.respond_to_creation(cx, requester, group, Err(CreateGroupError::EngineTimedOut { group }));
         }
     }
 

@@ -1,9 +1,10 @@
 //! Requests that stop waiting for an engine which does not open or close.
 
 use crate::harness::{PANIC_ONCE, SingleCore, config, group_config};
+use raftyard_raft::GroupId;
 use raftyard_runtime::cause::Cause;
 use raftyard_runtime::event::Event;
-use raftyard_runtime::request::{CreateGroupError, RemoveError, RestartError, Unavailable};
+use raftyard_runtime::request::{CreateGroupError, RemoveError, RestartError};
 use std::time::Duration;
 
 /// The time for which a core waits for an engine to open or to delete its data, and a few heartbeats.
@@ -18,7 +19,7 @@ fn a_creation_fails_if_its_engine_does_not_open_and_can_be_repeated() {
     sim.advance(ENGINE_WAIT);
     assert_eq!(
         failed.try_recv().expect("the request has completed").expect("the core is running")[0].error,
-        CreateGroupError::Overloaded
+        CreateGroupError::EngineTimedOut { group: GroupId(1) }
     );
     assert!(
         sim.events.iter().any(|event| matches!(event, Event::GroupNotCreated { cause: Cause::EngineTimedOut, .. }))
@@ -50,7 +51,7 @@ fn a_removal_stops_waiting_for_a_hung_engine_and_completes_later() {
     sim.hold_jobs = true;
     let removed = sim.force_remove(1);
     sim.advance(ENGINE_WAIT);
-    assert_eq!(removed.try_recv(), Ok(Err(RemoveError::Unavailable(Unavailable::GroupFailed))));
+    assert_eq!(removed.try_recv(), Ok(Err(RemoveError::Delayed)));
     sim.hold_jobs = false;
     sim.settle();
     sim.restart();
