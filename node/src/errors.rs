@@ -8,12 +8,12 @@
 //! startup and shutdown also have a [`Cause`].
 
 pub use crate::backup::{BackupError, BackupGroupsError};
-pub use crate::config::ConfigError;
-pub use crate::create_groups::CreateGroupsError;
-pub use crate::open_error::OpenError;
-pub use crate::session_client::SessionProposeError;
+pub use crate::node::create_groups::CreateGroupsError;
 #[cfg(feature = "executor")]
-pub use crate::tasks::TaskLost;
+pub use crate::node::tasks::TaskLost;
+pub use crate::sessions::client::SessionProposeError;
+pub use crate::settings::config::ConfigError;
+pub use crate::startup::error::OpenError;
 pub use raftyard_raft::{ConfigurationError, DecodeError, RestoreError};
 pub use raftyard_runtime::call::{CallError, ForwardError, NoReply, NotHandled};
 pub use raftyard_runtime::cause::Cause;

@@ -6,7 +6,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-pub use crate::preflight::{DataDirLock, lock_data_dir};
+pub use crate::startup::preflight::{DataDirLock, lock_data_dir};
 
 /// Returns options that open a file for writing. If they create the file, only its owner can access it.
 #[must_use]

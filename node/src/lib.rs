@@ -29,44 +29,20 @@ pub mod store;
 pub mod testing;
 
 mod addresses;
-mod blocking;
 mod builder;
-mod config;
-mod create_groups;
 mod delivery;
-mod forwarding;
-mod founding;
 mod group;
-mod handover;
-mod io_driver;
-mod log_reader;
 mod node;
-mod node_settings;
-mod open_error;
-mod options;
-mod pending;
-mod preflight;
-mod propose_within;
-mod session_client;
-mod shutdown;
-mod siblings;
 mod startup;
-mod statuses;
-#[cfg(feature = "executor")]
-mod tasks;
-mod time_limit;
-mod verify;
-mod wal_dirs;
-mod wal_stamps;
 
 // The names that almost every program needs. The `raftyard` crate lists these names and the public modules again.
 pub use builder::NodeBuilder;
 pub use bytes::Bytes;
+pub use delivery::pending::Pending;
 #[cfg(feature = "executor")]
 pub use glommio;
 pub use group::GroupHandle;
 pub use node::Node;
-pub use pending::Pending;
 pub use raftyard_raft::{Configuration, GroupId, Member, NodeId, ReplicaId};
 pub use raftyard_runtime::driver::baseline;
 pub use raftyard_runtime::group::{Commands, GroupConfig, Responses, StateMachine};

@@ -3,22 +3,22 @@
 //! Most requests return an alias of [`Pending`]. You need these names only to store a result that has not resolved yet.
 //! The error types are in [`errors`](crate::errors).
 
+use crate::delivery::pending::Pending;
 use crate::entries::{LogEntry, LogIndex, LogPosition};
 use crate::errors::{
     CallError, CampaignError, ChangeError, ChangeIfError, CompactError, CreateGroupError, CreateOrJoinError,
     EntriesError, ForceError, ForwardError, MoveError, ProposeError, ReadError, RemoveError, RestartError,
     TransferError, Unavailable,
 };
-use crate::pending::Pending;
 use crate::status::GroupStatus;
 use bytes::Bytes;
 
-pub use crate::create_groups::CreateGroups;
-pub use crate::handover::Handover;
+pub use crate::group::propose_within::ProposeWithin;
+pub use crate::group::verify::Verify;
 pub use crate::node::Shutdown;
-pub use crate::propose_within::ProposeWithin;
-pub use crate::statuses::Statuses;
-pub use crate::verify::Verify;
+pub use crate::node::create_groups::CreateGroups;
+pub use crate::node::handover::Handover;
+pub use crate::node::statuses::Statuses;
 pub use raftyard_raft::MemberChange;
 pub use raftyard_runtime::request::{Applied, Changed, GroupLocation, Lease, ReadAnswer};
 

@@ -5,7 +5,7 @@ use std::any::Any;
 use std::fmt::Debug;
 
 pub use crate::addresses::{Lookup, NameCache, is_local};
-pub use crate::blocking::{block_on, block_until};
+pub use crate::delivery::blocking::{block_on, block_until};
 pub use raftyard_runtime::affiliation::{Affiliation, Conflict, Credentials};
 pub use raftyard_runtime::cause::{io_cause, io_error};
 pub use raftyard_runtime::deadline::Deadline;
@@ -17,7 +17,7 @@ pub use raftyard_storage::prefetch::prefetch;
 
 /// Warns if the limit of open files is too low for a running node with this many peers.
 pub fn check_open_files(cores: u16, peers: usize) {
-    if let Err(error) = crate::preflight::raise_descriptor_limit(cores, peers) {
+    if let Err(error) = crate::startup::preflight::raise_descriptor_limit(cores, peers) {
         tracing::warn!(peers, "{error}");
     }
 }

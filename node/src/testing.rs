@@ -8,7 +8,7 @@ use crate::cores::CoreId;
 use crate::errors::OpenError;
 use crate::label::Provenance;
 use crate::machine::StateMachineFactory;
-use crate::node_settings::NodeSettings;
+use crate::settings::node_settings::NodeSettings;
 use crate::{Configuration, GroupConfig, GroupId, Member, Node, NodeBuilder, NodeId, ReplicaId};
 use raftyard_runtime::core::CoreConfig;
 use raftyard_runtime::driver::StartError;
@@ -285,7 +285,7 @@ impl Simulation {
         settings: &NodeSettings,
         machines: Arc<dyn StateMachineFactory>,
     ) -> Result<Node, OpenError> {
-        crate::shutdown::wait_for_background_shutdowns();
+        crate::node::shutdown::wait_for_background_shutdowns();
 
         let config = settings.config.clone();
         let (node, boot) = (config.node, self.startups.fetch_add(1, Ordering::Relaxed) + 1);

@@ -8,11 +8,11 @@ mod file;
 
 pub use directory::{BackupGroups, BackupGroupsError, exported_groups};
 
+use crate::delivery::pending::Pending;
 use crate::delivery::send_request;
 use crate::entries::{LogIndex, LogPosition, Term};
 use crate::errors::{CreateGroupError, RestoreError};
 use crate::machine::{Base, SnapshotSource};
-use crate::pending::Pending;
 use crate::{Configuration, GroupConfig, GroupHandle, GroupId, Node, NodeId};
 use asyncband::oneshot;
 use file::ChunkReader;

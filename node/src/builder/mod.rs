@@ -1,12 +1,12 @@
 //! The builder that configures and starts a node.
 
-use crate::config::{ConfigError, NodeConfig};
 use crate::label::Label;
 use crate::machine::{ApplyThreads, EngineFactory, StateMachineFactory};
-use crate::node_settings::NodeSettings;
-use crate::open_error::OpenError;
-use crate::options::NodeOptions;
+use crate::settings::config::{ConfigError, NodeConfig};
+use crate::settings::node_settings::NodeSettings;
+use crate::settings::options::NodeOptions;
 use crate::settings::{AddressBook, GroupOptions, HostPort};
+use crate::startup::error::OpenError;
 use crate::store::Store;
 use crate::testing::Simulation;
 use crate::{GroupId, Node, NodeId, StateMachine};

@@ -52,8 +52,8 @@ fn documented_default(doc: &str) -> Option<&str> {
 #[test]
 fn every_setting_has_a_builder_method_that_documents_the_same_default() {
     let methods = documented_items(include_str!("setters.rs"));
-    let mut settings = fields(include_str!("../config.rs"), "NodeConfig");
-    settings.extend(fields(include_str!("../options.rs"), "NodeOptions"));
+    let mut settings = fields(include_str!("../settings/config.rs"), "NodeConfig");
+    settings.extend(fields(include_str!("../settings/options.rs"), "NodeOptions"));
     // These two settings are the arguments of `Node::builder`.
     assert!(settings.remove("node").and(settings.remove("data_dir")).is_some());
     for (setting, doc) in settings {

@@ -293,7 +293,7 @@ fn lock_directory(path: &Path) -> io::Result<File> {
     let directory = File::open(path)?;
     let locked = directory.try_lock().or_else(|_| {
         // A node that this process has dropped may still be stopping.
-        crate::shutdown::wait_for_background_shutdowns();
+        crate::node::shutdown::wait_for_background_shutdowns();
         directory.try_lock()
     });
     match locked {

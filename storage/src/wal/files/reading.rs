@@ -10,7 +10,7 @@ use crate::io::{FileId, IoError, IoOp, IoOutput, IoResult};
 use crate::wal::operations::{Operations, Purpose};
 
 /// The maximum number of open segment files, unless more are being written. The rest of `DESCRIPTORS_PER_CORE` in
-/// node/src/preflight.rs is for connections. If a log has more segments, reading a random entry may require opening a file.
+/// node/src/startup/preflight.rs is for connections. If a log has more segments, reading a random entry may require opening a file.
 const OPEN_MAX: usize = 128;
 
 const EIO: i32 = 5;

@@ -1,13 +1,19 @@
 //! The handle of a group.
 
+mod forwarding;
+pub(crate) mod log_reader;
+pub(crate) mod propose_within;
+pub(crate) mod time_limit;
+pub(crate) mod verify;
+
+use crate::delivery::pending::Pending;
 use crate::delivery::send_request;
-use crate::log_reader::CommittedEntries;
-use crate::pending::Pending;
+use crate::group::log_reader::CommittedEntries;
+use crate::group::time_limit::TimeLimit;
 use crate::requests::{
     Campaign, ChangeMembership, ChangeMembershipIf, Compact, Entries, FirstIndex, ForceMembership, LastPosition,
     Locate, Propose, Read, ReadLease, Restart, Status, Transfer,
 };
-use crate::time_limit::TimeLimit;
 use bytes::Bytes;
 use raftyard_raft::{GroupId, LogIndex, Member, MemberChange, NodeId};
 use raftyard_runtime::apply::ApplyStatus;

@@ -8,10 +8,10 @@
 //! leave an empty directory without a link, which is ignored, but never a dangling link. This module never moves or
 //! deletes the files of a log.
 
-use crate::config::Durability;
 use crate::files::{create_dir_durably, sync_parent};
-use crate::preflight::{self, DataDirLock, PreflightError};
-use crate::wal_stamps;
+use crate::settings::config::Durability;
+use crate::startup::preflight::{self, DataDirLock, PreflightError};
+use crate::startup::wal_stamps;
 use raftyard_runtime::cause::{Cause, io_error};
 use raftyard_storage::device::check_durable;
 use raftyard_storage::io::{Directory, WalId};

@@ -1,9 +1,9 @@
 //! The shutdown of a node. A node that is dropped on a thread that must not block shuts down on a separate thread. The next
 //! node of this process waits for that thread, because it may need the same directory, ports and engines.
 
-use crate::handover::Handover;
-use crate::preflight::DataDirLock;
+use crate::node::handover::Handover;
 use crate::service::Service;
+use crate::startup::preflight::DataDirLock;
 use raftyard_runtime::core::port::CoreId;
 use raftyard_runtime::cores::Cores;
 use raftyard_runtime::driver::{CoreLost, CoreRunning, CoreStarting};

@@ -1,8 +1,8 @@
 //! The pending reply to a request that was sent to a core. It is a future for any executor, and a thread can also block
 //! on it.
 
-use crate::blocking::{block_on, block_until};
-use crate::shutdown::{record_await, record_blocking_wait};
+use crate::delivery::blocking::{block_on, block_until};
+use crate::node::shutdown::{record_await, record_blocking_wait};
 use asyncband::oneshot;
 use futures_timer::Delay;
 use std::fmt;

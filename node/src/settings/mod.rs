@@ -4,9 +4,13 @@
 //! a [`NodeOptions`], whose fields document each setting in detail. A program needs those two types only if it handles
 //! settings as data, for example to load them from a file.
 
+pub(crate) mod config;
+pub(crate) mod node_settings;
+pub(crate) mod options;
+
 pub use crate::addresses::{AddressBook, HostPort, listen_address};
-pub use crate::config::{Durability, NodeConfig};
-pub use crate::options::NodeOptions;
+pub use crate::settings::config::{Durability, NodeConfig};
+pub use crate::settings::options::NodeOptions;
 pub use raftyard_runtime::driver::Resolver;
 #[cfg(feature = "tls")]
 pub use raftyard_runtime::driver::tls::{NodeTls, TlsMode};

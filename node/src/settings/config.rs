@@ -1,6 +1,6 @@
 //! The configuration of a node, and its validation.
 
-use crate::preflight::descriptors_needed;
+use crate::startup::preflight::descriptors_needed;
 use raftyard_raft::{NodeId, Settings};
 use raftyard_runtime::core::CoreConfig;
 use raftyard_runtime::core::port::CoreId;
@@ -469,7 +469,7 @@ pub(crate) fn saturating_usize(value: u64) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node_settings::NodeSettings;
+    use crate::settings::node_settings::NodeSettings;
 
     fn valid_config() -> NodeConfig {
         NodeConfig { node: NodeId(1), data_dir: "data".into(), ..NodeConfig::default() }

@@ -1,12 +1,18 @@
 //! The startup of a node: it checks the host and the data directory, and then opens and starts the cores.
 
-use crate::config::NodeConfig;
-use crate::io_driver::Selection;
-use crate::node_settings::NodeSettings;
-use crate::open_error::OpenError;
-use crate::preflight::{self, DataDirLock};
-use crate::shutdown;
-use crate::wal_dirs::WalDirs;
+pub(crate) mod error;
+mod io_driver;
+pub(crate) mod preflight;
+pub(crate) mod wal_dirs;
+mod wal_stamps;
+
+use crate::node::shutdown;
+use crate::settings::config::NodeConfig;
+use crate::settings::node_settings::NodeSettings;
+use crate::startup::error::OpenError;
+use crate::startup::io_driver::Selection;
+use crate::startup::preflight::DataDirLock;
+use crate::startup::wal_dirs::WalDirs;
 use raftyard_runtime::cause::Cause;
 use raftyard_runtime::core::port::CoreId;
 use raftyard_runtime::core::{CoreConfig, Directory};

@@ -1,8 +1,8 @@
 //! All settings of a node in one struct, and the configuration that follows from them for its cores.
 
-use crate::config::{ConfigError, NodeConfig};
 use crate::errors::OpenError;
-use crate::options::NodeOptions;
+use crate::settings::config::{ConfigError, NodeConfig};
+use crate::settings::options::NodeOptions;
 use raftyard_raft::Settings;
 use raftyard_runtime::core::{CoreConfig, CoreLayout, Permits};
 

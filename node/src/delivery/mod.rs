@@ -1,6 +1,9 @@
 //! Sends a request to a core's mailbox, and reports a failed delivery through the request's own error type.
 
-use crate::pending::Pending;
+pub(crate) mod blocking;
+pub(crate) mod pending;
+
+use crate::delivery::pending::Pending;
 use asyncband::oneshot;
 use raftyard_runtime::call::{CallError, ForwardError, NoReply, NotHandled};
 use raftyard_runtime::consistency::VerifyError;

@@ -1,10 +1,10 @@
 //! Settings of a node beyond its [`NodeConfig`].
 
-use crate::config::{check_ranges, saturating_usize};
 use crate::errors::{ConfigError, OpenError};
+use crate::settings::config::{check_ranges, saturating_usize};
 use crate::settings::{NodeConfig, Resolver};
+use crate::startup::wal_dirs::WalDirs;
 use crate::status::Trace;
-use crate::wal_dirs::WalDirs;
 use raftyard_raft::Settings;
 use raftyard_runtime::core::CoreConfig;
 use raftyard_storage::device::IoDriver;

@@ -1,9 +1,9 @@
 //! Waits for a draining node to hand over its leaders. The cores make the transfers, and decide when they are complete.
 
-use crate::blocking::block_on;
+use crate::delivery::blocking::block_on;
 use crate::errors::CoreLost;
+use crate::node::shutdown::{record_await, record_blocking_wait};
 use crate::settings::NodeConfig;
-use crate::shutdown::{record_await, record_blocking_wait};
 use crate::{Node, Pending};
 use asyncband::oneshot;
 use futures_timer::Delay;

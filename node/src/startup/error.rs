@@ -1,8 +1,8 @@
 //! The error of a startup. The errors of the log, the driver and the checks of the host end here, so that their types stay
 //! out of the public API.
 
-use crate::config::ConfigError;
-use crate::preflight::PreflightError;
+use crate::settings::config::ConfigError;
+use crate::startup::preflight::PreflightError;
 use raftyard_raft::NodeId;
 use raftyard_runtime::cause::{Cause, io_cause};
 use raftyard_runtime::driver::StartError;

@@ -1,20 +1,29 @@
 //! A running node: the calls that manage its groups, and its shutdown.
 
+pub(crate) mod create_groups;
+mod founding;
+pub(crate) mod handover;
+pub(crate) mod shutdown;
+mod siblings;
+pub(crate) mod statuses;
+#[cfg(feature = "executor")]
+pub(crate) mod tasks;
+
 use crate::builder::NodeBuilder;
-use crate::create_groups::CreateGroups;
+use crate::delivery::pending::Pending;
 use crate::delivery::send_request;
 use crate::group::GroupHandle;
-use crate::handover::{Drain, Handover};
-use crate::node_settings::NodeSettings;
-use crate::open_error::OpenError;
-use crate::pending::Pending;
-use crate::preflight::DataDirLock;
+use crate::node::create_groups::CreateGroups;
+use crate::node::handover::{Drain, Handover};
+use crate::node::shutdown::StoppingNode;
+use crate::node::statuses::Statuses;
 use crate::requests::{CloseGroup, CreateGroup, MoveGroup, RemoveGroup};
 use crate::service::Service;
 use crate::settings::IoDriver;
-use crate::shutdown::{self, StoppingNode};
+use crate::settings::node_settings::NodeSettings;
+use crate::startup::error::OpenError;
+use crate::startup::preflight::DataDirLock;
 use crate::startup::{self, Started};
-use crate::statuses::Statuses;
 use asyncband::oneshot;
 use raftyard_raft::{GroupId, LogPosition, NodeId, ReplicaId};
 use raftyard_runtime::core::port::CoreId;

@@ -1,9 +1,9 @@
 //! The consistency check of a group.
 
 use crate::GroupHandle;
+use crate::delivery::pending::Pending;
 use crate::delivery::send_request;
 use crate::errors::VerifyError;
-use crate::pending::Pending;
 use crate::status::ConsistencyReport;
 use raftyard_runtime::request::Request;
 use std::time::Duration;

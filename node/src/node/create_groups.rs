@@ -1,7 +1,7 @@
 //! The creation of many groups with a single call.
 
+use crate::delivery::pending::Pending;
 use crate::delivery::send_request;
-use crate::pending::Pending;
 use raftyard_raft::GroupId;
 use raftyard_runtime::group::GroupConfig;
 use raftyard_runtime::mailbox::Mailbox;

@@ -1,10 +1,10 @@
 //! Checks the requirements of a node before it starts. An unmet requirement is then reported in a single line, instead
 //! of as a panic in the executor or an obscure error from the log.
 
-use crate::config::Durability;
 use crate::files::create_dir_durably;
-use crate::open_error::OpenError;
-use crate::wal_dirs;
+use crate::settings::config::Durability;
+use crate::startup::error::OpenError;
+use crate::startup::wal_dirs;
 use raftyard_runtime::cause::{Cause, io_cause};
 use raftyard_storage::device::{self, DirectoryError, ProbeError, probe};
 use raftyard_storage::io::FileName;

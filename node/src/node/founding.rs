@@ -1,7 +1,7 @@
 //! Creating or joining a group without replica ids.
 
+use crate::delivery::pending::Pending;
 use crate::errors::Unavailable;
-use crate::pending::Pending;
 use crate::requests::CreateOrJoinGroup;
 use crate::{GroupId, Node, NodeId};
 use asyncband::oneshot;

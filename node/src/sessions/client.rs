@@ -1,14 +1,14 @@
 //! A client that proposes the commands of a session and retries them safely.
 
-use crate::blocking::block_on;
+use crate::delivery::blocking::block_on;
 use crate::errors::{
     Cause, ForwardError, Limit, NoReply, NotHandled, NotProposed, Overload, ProposeError, SessionError, Unknown,
 };
+use crate::group::time_limit::core_deadline;
+use crate::node::shutdown::record_blocking_wait;
 use crate::requests::Applied;
 use crate::sessions::Session;
 use crate::settings::NodeConfig;
-use crate::shutdown::record_blocking_wait;
-use crate::time_limit::core_deadline;
 use crate::{Bytes, GroupHandle, NodeId};
 use futures_timer::Delay;
 use std::fmt;

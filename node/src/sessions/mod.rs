@@ -3,5 +3,7 @@
 //! The state machine passes its commands through a [`Sessions`] table, and the caller proposes them with a
 //! [`SessionClient`]. Use a [`Session`] directly if your own protocol carries the commands to the leader.
 
-pub use crate::session_client::{SessionClient, SessionPropose};
+pub(crate) mod client;
+
+pub use crate::sessions::client::{SessionClient, SessionPropose};
 pub use raftyard_runtime::session::{Session, Sessions};

@@ -1,7 +1,7 @@
 //! Selects a node's I/O driver from its setting, the environment, the kernel and its filesystems.
 
-use crate::open_error::OpenError;
-use crate::preflight::{self, PreflightError};
+use crate::startup::error::OpenError;
+use crate::startup::preflight::{self, PreflightError};
 use raftyard_runtime::cause::Cause;
 use raftyard_storage::device::{self, DirectoryError, IoDriver};
 use raftyard_storage::io::BLOCK_BYTES;

@@ -1,9 +1,9 @@
 //! Proposals with a per-call deadline.
 
 use crate::errors::{ProposeError, Unknown};
+use crate::group::time_limit::{TimeLimit, core_deadline};
 use crate::requests::{Applied, Propose};
 use crate::settings::NodeConfig;
-use crate::time_limit::{TimeLimit, core_deadline};
 use crate::{Bytes, GroupHandle};
 use std::pin::Pin;
 use std::task::{Context, Poll};

@@ -2,8 +2,8 @@
 
 use crate::GroupId;
 use crate::cores::CoreId;
+use crate::delivery::pending::Pending;
 use crate::delivery::send_request;
-use crate::pending::Pending;
 use raftyard_runtime::cores::{Cores, MovedGroups};
 use raftyard_runtime::group::GroupStatus;
 use raftyard_runtime::mailbox::Mailbox;
