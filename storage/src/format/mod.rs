@@ -7,9 +7,9 @@ pub mod batch;
 pub mod checkpoint;
 pub mod echo;
 pub(crate) mod field;
+mod migrate;
 pub mod record;
 pub mod segment;
-mod v1;
 
 use std::fmt;
 

@@ -4,7 +4,7 @@ mod encode;
 
 use super::checkpoint::Part;
 use super::field::{Fields, checksum_around};
-use super::{StoreId, v1};
+use super::{StoreId, migrate};
 use crate::io::WalId;
 use bytes::Bytes;
 use raftyard_raft::{
@@ -410,7 +410,7 @@ pub fn decode_any(bytes: &[u8]) -> Result<Record<'_>, RecordFault> {
 
 fn decode_next<'a>(version: u16, fields: &mut Fields<'a>, prove: bool) -> Result<(Record<'a>, usize), RecordFault> {
     if version == 1 {
-        return v1::decode(fields);
+        return migrate::decode_version_1(fields);
     }
     let bytes = fields.peek();
     let len = fields.u32().ok_or(RecordFault::Length)? as usize;

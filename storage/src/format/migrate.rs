@@ -1,4 +1,5 @@
-//! Decodes version 1 records. This version is no longer written.
+//! Decodes the records of format version 1 into today's records. That version is no longer written, but stored logs must
+//! stay readable. The headers of its segments and batches only lack some fields, so their decoders read both versions.
 
 use super::StoreId;
 use super::field::Fields;
@@ -14,8 +15,8 @@ const KIND_PEER: u8 = 3;
 const KIND_PROMISE: u8 = 4;
 const FLAG_HARD_STATE: u32 = 1;
 
-/// Decodes the next record, and returns it with its length in bytes.
-pub(super) fn decode<'a>(fields: &mut Fields<'a>) -> Result<(Record<'a>, usize), RecordFault> {
+/// Decodes the next record of version 1, and returns it with its length in bytes.
+pub(super) fn decode_version_1<'a>(fields: &mut Fields<'a>) -> Result<(Record<'a>, usize), RecordFault> {
     let len = fields.u32().ok_or(RecordFault::Length)? as usize;
     let kind = fields.u8().ok_or(RecordFault::Length)?;
     fields.zeroes::<3>().ok_or(RecordFault::Field)?;
