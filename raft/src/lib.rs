@@ -3,6 +3,8 @@
 //! This crate implements elections, replication, commitment, membership changes, reads, leases and leadership transfer. It must
 //! never access a clock, a socket, a disk, a thread or a source of randomness. Time and seeds are inputs, and every action is an
 //! output that the caller polls. The caller is a core of `raftyard-runtime`, or a test.
+//!
+//! **This crate is internal to Raftyard, and its API may change in any release.** Applications depend on the `raftyard` crate.
 #![no_std]
 #![forbid(unsafe_code)]
 

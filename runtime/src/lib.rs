@@ -1,4 +1,6 @@
 //! The core of a Raftyard node, and the driver that runs it on a real host.
+//!
+//! **This crate is internal to Raftyard, and its API may change in any release.** Applications depend on the `raftyard` crate.
 #![deny(unsafe_code)]
 
 #[doc(hidden)]
