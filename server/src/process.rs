@@ -80,7 +80,7 @@ fn check_wal_dirs(options: &Options) -> Result<(), OpenError> {
 
     let mut node_options = NodeOptions::default();
     node_options.wal_dirs.clone_from(&options.wal_dirs);
-    Ok(node_options.check_wal_dirs(&options.node.data_dir)?)
+    node_options.check_wal_dirs(&options.node.data_dir)
 }
 
 impl Process<'_> {

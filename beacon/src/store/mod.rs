@@ -15,7 +15,7 @@ mod format;
 use super::configuration::Configuration;
 use super::member::MemberId;
 use super::protocol::{Durable, Store, StoreId};
-use raftyard_node::errors::PreflightError;
+use raftyard_node::errors::OpenError;
 use raftyard_node::files::{DataDirLock, create_dir_durably, create_private_dir, lock_data_dir, private_file};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
@@ -35,7 +35,7 @@ const OLDER_MAX: usize = 4;
 pub enum StoreError {
     /// The directory cannot be created or locked.
     #[error(transparent)]
-    Directory(#[from] PreflightError),
+    Directory(#[from] OpenError),
     /// A file in the directory cannot be read or written.
     #[error("{}: {error}", path.display())]
     File {

@@ -106,7 +106,7 @@ diagnosed! {
     ForwardError<ReadError>,
     ProposeError => ProposeError::Unknown(_),
     ReadError,
-    RemoveError => RemoveError::Unavailable(Unavailable::GroupFailed | Unavailable::Stopped | Unavailable::WalFailed),
+    RemoveError => RemoveError::Delayed | RemoveError::Unavailable(Unavailable::Stopped | Unavailable::WalFailed),
     RestartError,
     TransferError,
     Unavailable,
@@ -115,8 +115,13 @@ diagnosed! {
 
 impl From<CreateGroupError> for Error {
     fn from(error: CreateGroupError) -> Error {
-        let exists = matches!(error, CreateGroupError::Exists(_));
-        Error::new(if exists { RAFTYARD_EXISTS } else { code_of(error.root_cause()) }, error)
+        let code = match error {
+            CreateGroupError::Exists(_) => RAFTYARD_EXISTS,
+            // The C API uses the code for timeouts of engines only when a node starts or stops.
+            CreateGroupError::EngineTimedOut { .. } => code_of(Cause::Overloaded),
+            _ => code_of(error.root_cause()),
+        };
+        Error::new(code, error)
             .retryable_if(error.is_retryable())
             .unknown_if(matches!(error, CreateGroupError::WalFailed | CreateGroupError::Stopped))
     }
@@ -124,6 +129,10 @@ impl From<CreateGroupError> for Error {
 
 impl From<CreateOrJoinError> for Error {
     fn from(error: CreateOrJoinError) -> Error {
+        if let CreateOrJoinError::Create(error @ CreateGroupError::EngineTimedOut { .. }) = error {
+            return error.into();
+        }
+
         let code = code_of(error.root_cause());
         Error { retry_after: error.retry_after(), ..Error::new(code, error) }
             .retryable_if(error.is_retryable())

@@ -11,7 +11,7 @@ use crate::partition::{Command, Members};
 use crate::quarantine::Ruling;
 use bytes::Bytes;
 use raftyard_node::entries::{EntryContent, LogEntry};
-use raftyard_node::errors::PreflightError;
+use raftyard_node::errors::OpenError;
 use raftyard_node::files::lock_data_dir;
 use raftyard_node::label::Label;
 use raftyard_node::offline::StoppedNode;
@@ -43,7 +43,7 @@ pub(super) fn read_tails(log_dir: &Path, loaded: &Loaded) -> Result<Tails, Recov
     let stopped = StoppedNode::open(log_dir).map_err(|error| failed(&error))?;
     let stopped = stopped.ok_or_else(|| failed(&"no node has used this directory"))?;
     // A copy of the directory may be read-only, so any other failure to lock it is harmless.
-    if matches!(lock_data_dir(log_dir), Err(PreflightError::InUse { .. })) {
+    if matches!(lock_data_dir(log_dir), Err(OpenError::InUse { .. })) {
         return Err(failed(&"the directory is in use, so its node is running; stop the node first"));
     }
     let logged = Label::Directory(log_dir.to_owned()).read().map_err(|error| failed(&error))?.identity;

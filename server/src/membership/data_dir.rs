@@ -13,7 +13,7 @@ use crate::address::Ports;
 use crate::error::ServeError;
 use crate::files;
 use crate::layout::Layout;
-use raftyard_node::errors::{OpenError, PreflightError};
+use raftyard_node::errors::OpenError;
 use raftyard_node::files::create_private_dir;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File, TryLockError};
@@ -72,9 +72,7 @@ impl DataDir {
         let lock = create_private_dir(path, is_own).and_then(|()| File::open(path)).map_err(failed(path))?;
         match lock.try_lock() {
             Ok(()) => Ok(DataDir { path: path.to_owned(), _lock: lock }),
-            Err(TryLockError::WouldBlock) => {
-                Err(OpenError::from(PreflightError::InUse { path: path.to_owned() }).into())
-            }
+            Err(TryLockError::WouldBlock) => Err(OpenError::InUse { path: path.to_owned() }.into()),
             Err(TryLockError::Error(error)) => Err(failed(path)(error)),
         }
     }

@@ -10,8 +10,8 @@ const PAGE: &str = include_str!("../../../docs/configuration.md");
 const SOURCES: [(&str, &str); 5] = [
     ("ClusterConfig", include_str!("../../../cluster/src/config.rs")),
     ("PartitionConfig", include_str!("../../../cluster/src/config.rs")),
-    ("NodeConfig", include_str!("../../../node/src/config.rs")),
-    ("NodeOptions", include_str!("../../../node/src/options.rs")),
+    ("NodeConfig", include_str!("../../../node/src/settings/config.rs")),
+    ("NodeOptions", include_str!("../../../node/src/settings/options.rs")),
     ("GroupOptions", include_str!("../../../runtime/src/group.rs")),
 ];
 
@@ -96,7 +96,7 @@ fn check_defaults(section: &str, actual: BTreeMap<&str, String>) {
 #[test]
 fn every_exported_settings_type_is_checked() {
     let exports = concat!(
-        include_str!("../../../node/src/settings.rs"),
+        include_str!("../../../node/src/settings/mod.rs"),
         include_str!("../../../cluster/src/lib.rs"),
         include_str!("../../../beacon/src/lib.rs"),
     );

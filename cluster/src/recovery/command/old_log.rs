@@ -2,7 +2,7 @@
 //! because the log directory may be a mount point or may contain the store.
 
 use super::files::SurvivingNode;
-use raftyard_node::errors::PreflightError;
+use raftyard_node::errors::OpenError;
 use raftyard_node::files::{create_dir_durably, lock_data_dir, sync_parent};
 use raftyard_node::offline::StoppedNode;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use std::{fs, io};
 const MANIFEST: &str = "manifest";
 
 pub(super) fn check_stopped(log_dir: &Path) -> Result<(), String> {
-    if log_dir.is_dir() && matches!(lock_data_dir(log_dir), Err(PreflightError::InUse { .. })) {
+    if log_dir.is_dir() && matches!(lock_data_dir(log_dir), Err(OpenError::InUse { .. })) {
         return Err(format!("{} is in use, so its node is running; stop the node first", log_dir.display()));
     }
     Ok(())
