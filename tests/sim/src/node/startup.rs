@@ -227,7 +227,7 @@ impl SimNode {
             // The commands are small, so the limit is low. Some nodes share every entry, some a few, and some none.
             opened_core.share_entries([1, 64, usize::MAX][self.id.0 as usize % 3]);
             // Few schedules have the faults that cause the fallbacks.
-            if boot.is_multiple_of(4) && !shape.needs_newest_wire && shape.capacity.link.is_none_or(|_| !shape.scripted)
+            if boot.is_multiple_of(4) && !shape.avoids_fallbacks && shape.capacity.link.is_none_or(|_| !shape.scripted)
             {
                 opened_core.force_fallbacks();
             }

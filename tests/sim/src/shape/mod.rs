@@ -90,7 +90,7 @@ pub(crate) struct Shape {
     /// intact disk.
     pub(crate) reported_term: Option<Term>,
     /// Whether every node always sends commit notices and read checks. Otherwise some starts use their fallbacks.
-    pub(crate) needs_newest_wire: bool,
+    pub(crate) avoids_fallbacks: bool,
     /// `None` is the default, which the slow jobs of a storm rarely reach.
     pub(crate) engine_stall_timeout: Option<Duration>,
     pub(crate) timeouts: Timeouts,
@@ -175,7 +175,7 @@ impl Shape {
             replay_on_open: false,
             start_closed: false,
             reported_term: None,
-            needs_newest_wire: false,
+            avoids_fallbacks: false,
             engine_stall_timeout: None,
             timeouts: Timeouts {
                 heartbeat: Duration::from_millis(50),

@@ -205,7 +205,7 @@ fn random_shape(work: Work, rng: &mut Rng) -> Shape {
         rebalances_leaders: true,
         discoverable: None,
         witness: None,
-        needs_newest_wire: true,
+        avoids_fallbacks: true,
         engine_stall_timeout: Some(STALL_TIMEOUT),
         timeouts: TIMEOUTS,
         scripted: true,
