@@ -90,8 +90,6 @@ impl Cluster {
             resolver: builder.options().resolver.clone(),
             listen,
             names: NameCache::default(),
-            #[cfg(feature = "simulation")]
-            is_previous_release: false,
         };
         let mut prepared = PreparedCluster::new(setup, config, store)?;
         let node = builder.resolver(prepared.resolver()).open_store(Arc::clone(&prepared.local))?;
@@ -231,7 +229,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Returns the errors of [`read`](Cluster::read). The cause is `Unsupported` if the store lacks
-    /// [`scan_pairs`](PartitionStore::scan_pairs), or while a node may run a release before 0.1.5.
+    /// [`scan_pairs`](PartitionStore::scan_pairs).
     pub fn scan_page(
         &self,
         range: KeyRange,
@@ -250,7 +248,7 @@ impl Cluster {
     /// # Errors
     /// After [`RequestError::Unknown`], a part of the range may have been deleted, and the step in flight may still be
     /// applied. The other errors mean that nothing was deleted. The cause is `TooLarge` if a bound has more than 4,096
-    /// bytes, and `Unsupported` while a node may run a release before 0.1.5.
+    /// bytes.
     pub fn delete_range(&self, range: KeyRange) -> Operation<Result<(), RequestError>> {
         Arc::clone(&self.router).delete_range(range, None)
     }
@@ -375,7 +373,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Returns a [`Rejection`] if a `lost` node responds or another node does not, if the catalog has lost its
-    /// majority, during a restore, or while a node may run a release before 0.1.5.
+    /// majority, or during a restore.
     pub fn plan_recovery(
         &self,
         lost: impl IntoIterator<Item = NodeId>,
@@ -494,8 +492,8 @@ impl Cluster {
     /// then serves requests, and accepts any backup. If no restore has started, the call deletes nothing.
     ///
     /// # Errors
-    /// Returns [`Rejection::AlreadyRestored`] if the restore has completed, and another [`Rejection`] while a node may
-    /// run a release before 0.1.5. After any other error, repeat the call on any node.
+    /// Returns [`Rejection::AlreadyRestored`] if the restore has completed. After any other error, repeat the call
+    /// on any node.
     pub fn cancel_restore(&self) -> Operation<Result<(), BackupError>> {
         let catalog = Arc::clone(&self.parts.catalog);
         let jobs = self.jobs.clone();
@@ -509,8 +507,7 @@ impl Cluster {
     /// # Errors
     /// Returns a [`Rejection`] if the id was used before, if another node has the address, or while a member lists only
     /// itself in `initial_nodes` and so would create a second cluster from an empty directory. A host name is stored
-    /// in a second step, so repeat the call after any other error. While the cluster has no identity, the name must
-    /// resolve, and this node takes the second step later. If it restarts before then, repeat the call.
+    /// in a second step, so repeat the call after any other error.
     pub fn add_node(&self, node: NodeSpec) -> Operation<Result<(), OperationError>> {
         let parts = self.parts.clone();
         let change = format!("add node {} at {}", node.id, node.host_port());

@@ -90,8 +90,7 @@ pub struct PartitionConfig {
     /// The pause between two attempts of the background work, and between two polls of the catalog. Default: 250 ms.
     pub poll_interval: Duration,
     /// Maximum number of clients whose last command a partition remembers, for `propose_exactly_once`. Each request in flight is
-    /// one client. It must be the same on the initial nodes. Without a `Cluster`, it cannot be changed after the first start.
-    /// Default: 1,024.
+    /// one client. It must be the same on the initial nodes. Default: 1,024.
     pub sessions_max: u32,
     /// Whether a node with an empty store may take part in creating a cluster. Without a `Cluster`, it is whether the
     /// node creates the first partition. Default: true.

@@ -120,10 +120,10 @@ pub enum Rejection {
     /// The command did not carry the identity of the catalog that has received it.
     #[error("the catalog belongs to another cluster than this node; check the addresses of the nodes")]
     OtherCluster,
-    /// The operation needs the cluster's identity, which the cluster gets when all of its nodes run this release.
+    /// The cluster has no identity yet, or still has the format of a release before 0.1.5.
     #[error(
-        "the cluster has no identity yet, because a node has not announced support for this release; upgrade, start or remove the \
-         nodes whose status shows no release"
+        "the cluster has no identity yet, or has the format of a release before 0.1.5; start a majority of the nodes, \
+         and upgrade all running nodes to this release"
     )]
     UpgradeIncomplete,
     /// A node that should create a cluster already belongs to one.

@@ -11,7 +11,7 @@ const LAYERS: &[&[&str]] = &[
     &["audit", "partition"],
     &["config", "routes", "scan", "store"],
     &["catalog", "testing", "units"],
-    &["conformance"],
+    &["conformance", "migrate"],
     // The decisions of the catalog's leader.
     &["scheduler"],
     &["health"],
@@ -32,7 +32,7 @@ const CONTROLLER_LAYERS: &[&[&str]] = &[
     &["lease", "merging", "presync", "view", "write_behind"],
     // The access to the catalog, and the parts that need little else.
     &["client"],
-    &["compat", "core_mover", "throttle", "trails"],
+    &["core_mover", "throttle", "trails"],
     &["integrity", "mismatches", "naming", "reporter", "requested_merges", "rollback"],
     &["importer", "recovering", "relocation", "replacing", "splitter", "survey", "watchdog"],
     &["last_known", "node_report"],

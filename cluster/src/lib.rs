@@ -63,6 +63,7 @@ mod lag;
 mod layering;
 mod local;
 mod lock;
+mod migrate;
 mod names;
 mod pacing;
 mod partition;
@@ -121,10 +122,10 @@ pub mod simulation {
     pub use crate::backup::simulation::{pack_backup, unpack_backup};
     pub use crate::environment::{BoxFuture, Environment};
     pub use crate::local::simulation::{
-        ApplicationVersions, DedupTables, StoredPartition, has_stored_identity, stored_application_versions,
-        stored_catalog_members, stored_partitions,
+        ApplicationVersions, DedupTables, StoredPartition, stored_application_versions, stored_catalog_members,
+        stored_partitions, uses_newest_format,
     };
     pub use crate::scheduler::model::Model;
-    pub use crate::startup::{NodeSetup, PreparedCluster};
+    pub use crate::startup::{NodeSetup, PreparedCluster, bootstrap_store};
     pub use crate::vitals::Finding;
 }

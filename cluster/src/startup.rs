@@ -47,21 +47,6 @@ pub struct NodeSetup {
     pub listen: Option<SocketAddr>,
     /// Resolves host names.
     pub names: NameCache,
-    /// Whether the node behaves like version 0.1.3, which lets the simulator mix releases.
-    #[cfg(feature = "simulation")]
-    pub is_previous_release: bool,
-}
-
-impl NodeSetup {
-    #[cfg(feature = "simulation")]
-    const fn imitates_format_1(&self) -> bool {
-        self.is_previous_release
-    }
-
-    #[cfg(not(feature = "simulation"))]
-    const fn imitates_format_1(&self) -> bool {
-        false
-    }
 }
 
 /// A cluster's store, before its node has started.
@@ -96,10 +81,7 @@ impl PreparedCluster {
             Local::load(setup.id, true, Box::new(store))?;
         local.limit_pages(setup.entry_bytes_max);
 
-        let supported = match setup.imitates_format_1() {
-            true => Versions { format: 1, application: 0 },
-            false => Versions { format: FORMAT, application: config.application_version },
-        };
+        let supported = Versions { format: FORMAT, application: config.application_version };
         let applied = local.catalog().as_ref().and_then(|catalog| catalog.manifest.clone());
         check_versions(supported, metadata.binding_promise(applied.as_ref()))?;
         local.set_withdrawing(supported.application < metadata.promised.application);
@@ -124,18 +106,17 @@ impl PreparedCluster {
         }
 
         let log = setup.label.read()?;
-        if !setup.imitates_format_1() {
-            let identity = check_identities(&local, &metadata, log, &config)?.map_or(0, ClusterId::get);
-            let version_min = metadata.manifest.as_ref().map_or(0, |manifest| manifest.versions.application);
-            local.set_credentials(Credentials { identity, version: supported.application, version_min });
-        }
+        let identity = check_identities(&local, &metadata, log, &config)?.map_or(0, ClusterId::get);
+        let version_min = metadata.manifest.as_ref().map_or(0, |manifest| manifest.versions.application);
+        local.set_credentials(Credentials { identity, version: supported.application, version_min });
+
         let is_initial = config.initial_nodes.iter().any(|node| node.id == setup.id);
-        let asks_others = config.initial_nodes.len() > 1 && !setup.imitates_format_1();
+        let asks_others = config.initial_nodes.len() > 1;
         if local.is_store_new() && config.adopt_data && !config.is_join_only() && !(is_initial && config.may_create()) {
             return Err(OpenError::Config("adopt_data needs a node that may create the cluster".to_owned()));
         }
 
-        let may_be_lost = local.is_store_new() && (log.is_used || log.identity.is_some()) && !setup.imitates_format_1();
+        let may_be_lost = local.is_store_new() && (log.is_used || log.identity.is_some());
         local.prepare(|transaction| {
             if transaction.is_store_new() && is_initial && config.may_create() && !asks_others && !may_be_lost {
                 let catalog = bootstrap(&config);
@@ -201,11 +182,18 @@ impl PreparedCluster {
         Ok(())
     }
 
-    /// Makes the node check its promise and announce its format as a release with that format does.
+    /// Makes the node announce the format of the previous release. Returns false, and changes nothing, if that release
+    /// would reject the store.
     #[cfg(feature = "simulation")]
-    pub fn imitate_format(&mut self, format: u32) -> Result<(), OpenError> {
-        self.supported.format = format;
-        check_versions(self.supported, self.metadata.promised)
+    #[must_use]
+    pub fn imitate_previous_release(&mut self) -> bool {
+        let format = crate::catalog::FORMAT_MIN;
+        let may_start = self.metadata.promised.format <= format;
+
+        if may_start {
+            self.supported.format = format;
+        }
+        may_start
     }
 
     /// The resolver that the node's cores must use.
@@ -232,6 +220,14 @@ impl fmt::Debug for NodeSetup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("NodeSetup").field("id", &self.id).finish_non_exhaustive()
     }
+}
+
+/// Stores a node's part of a new cluster without asking the other initial nodes. Release 0.1.3 has left such stores.
+#[cfg(feature = "simulation")]
+pub fn bootstrap_store(id: NodeId, config: &ClusterConfig, store: impl PartitionStore) -> Result<(), OpenError> {
+    let (local, _) = Local::load(id, true, Box::new(store))?;
+    local.prepare(|transaction| transaction.bootstrap(bootstrap(config), config.partitions.sessions_max))?;
+    Ok(())
 }
 
 /// Returns the nodes of all groups in the log of a node that has just opened, or `None` if it has never had a replica.
@@ -380,7 +376,7 @@ fn unknown_seeds(own: NodeId, config: &ClusterConfig, head: Option<&Head>, addre
 /// Returns the nodes that could show that the directories are an old copy, if this node could serve without any peer.
 fn awaited_nodes(setup: &NodeSetup, config: &ClusterConfig, head: &Head, addresses: &Addresses) -> Names {
     let has_other_voter = head.members.configuration.voters().any(|voter| voter.node != setup.id);
-    if has_other_voter || setup.imitates_format_1() {
+    if has_other_voter {
         return Names::new();
     }
 

@@ -77,7 +77,7 @@ pub(crate) struct Vitals {
     pub(crate) unresponsive: Vec<(NodeId, GroupId)>,
     /// The last [`Verdicts::memory`] that this node has received, unless that was long ago.
     pub(crate) remembered: Memory,
-    /// It travels as an extension, which version 0.1.4 ignores.
+    /// It travels as an extension.
     #[serde(skip)]
     pub(crate) progress: Progress,
 }
@@ -122,12 +122,12 @@ pub(crate) struct Memory {
     /// How much longer the cluster waits after an outage.
     pub(crate) outage_for: Duration,
     pub(crate) handover: Handover,
-    /// The nodes that are known never to have polled. The list travels as an extension, which version 0.1.4 ignores.
+    /// The nodes that are known never to have polled. The list travels as an extension.
     #[serde(skip)]
     pub(crate) unstarted: Vec<NodeId>,
 }
 
-/// The fields of a [`Memory`] that version 0.1.4 lacks.
+/// The fields of a [`Memory`] that travel as an extension.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct MemoryExtension {
     accounts: Vec<(NodeId, SpaceAccount, Duration)>,
@@ -145,7 +145,7 @@ pub(crate) struct Handover {
     /// The nodes that neither work nor have a replica.
     pub(crate) vacant: Vec<NodeId>,
     /// The nodes whose free space may not show their moves yet, each with the age of its last departure. The list
-    /// travels as an extension, which version 0.1.4 ignores.
+    /// travels as an extension.
     #[serde(skip)]
     pub(crate) accounts: Vec<(NodeId, SpaceAccount, Duration)>,
     /// The nodes that the balancer is filling. They travel in the same extension.
@@ -171,13 +171,6 @@ pub(crate) struct SpaceAccount {
 
 /// Is added to a node's clock, so that an inherited time can reach back to before the node's start.
 pub(crate) const EPOCH: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
-
-impl Vitals {
-    /// Version 0.1.3 reports nothing. Its number of replicas is unknown, so no number of lagging replicas is most of them.
-    pub(crate) fn of_previous_release() -> Vitals {
-        Vitals { followers: u64::MAX, ..Vitals::default() }
-    }
-}
 
 impl Memory {
     pub(crate) fn extension(&self) -> MemoryExtension {

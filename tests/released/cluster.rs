@@ -48,7 +48,7 @@ fn key(number: usize) -> String {
     format!("key-{number:03}")
 }
 
-/// Opens the three nodes, and waits until each store has replayed the last round.
+/// Opens a node for each store, and waits until each store has replayed the last round.
 fn replay(root: &Path, specs: &[NodeSpec], config: &ClusterConfig, stores: &[OwnStore], value: &str) -> Vec<Cluster> {
     for store in stores {
         assert!(store.values().iter().any(|stored| stored != value), "the logs must have unapplied entries");
@@ -88,6 +88,20 @@ fn a_cluster_of_0_1_3_opens() {
     let status = eventually("an identity", || nodes[0].status().wait().ok().filter(|status| status.identity.is_some()));
     assert_eq!(status.partitions.len(), 8);
     check_new_writes(&nodes[0], &stores, "abcd");
+    nodes.into_iter().for_each(|node| node.shutdown().unwrap());
+
+    let root = unpack("cluster-0.1.3");
+    let stores = [1, 2].map(|id| OwnStore::from_plain_file(&root.path().join(format!("store-{id}"))));
+    check_majority(root.path(), &specs, &ClusterConfig::new(specs.clone()), &stores, "abcd");
+}
+
+/// Opens only the first two nodes, which must raise the cluster to the oldest format that they serve.
+fn check_majority(root: &Path, specs: &[NodeSpec], config: &ClusterConfig, stores: &[OwnStore; 2], value: &str) {
+    let nodes = replay(root, specs, config, stores, value);
+
+    check_new_writes(&nodes[0], stores, value);
+    assert_eq!(nodes[0].status().wait().unwrap().format, 3);
+    nodes.into_iter().for_each(|node| node.shutdown().unwrap());
 }
 
 /// The two archives have the same ports.
@@ -97,18 +111,26 @@ fn the_clusters_and_the_backups_of_0_1_4_and_0_1_5_open() {
         let root = unpack(archive);
         check_directories(root.path());
 
+        let copy = unpack(archive);
+        let stores = [1, 2].map(|id| OwnStore::from_redb(&copy.path().join(format!("store-{id}.redb"))));
+        check_majority(copy.path(), &specs(12900), &joining(&specs(12900)[0]), &stores, "abcde");
+
         let store = OwnStore::default();
         check_new_writes(&restore(root.path(), 3, store.clone()), &[store], "abc");
     }
 }
 
+fn joining(seed: &NodeSpec) -> ClusterConfig {
+    let mut config = ClusterConfig::join([seed.address]);
+    config.application_version = 3;
+    config
+}
+
 fn check_directories(root: &Path) {
     let specs = specs(12900);
     let stores = [1, 2, 3].map(|id| OwnStore::from_redb(&root.join(format!("store-{id}.redb"))));
-    let mut config = ClusterConfig::join([specs[0].address]);
-    config.application_version = 3;
 
-    let nodes = replay(root, &specs, &config, &stores, "abcde");
+    let nodes = replay(root, &specs, &joining(&specs[0]), &stores, "abcde");
     let status = nodes[0].status().wait().unwrap();
     assert_eq!(status.identity.unwrap().to_string(), std::fs::read_to_string(root.join("identity")).unwrap());
     assert_eq!((status.settings.split_bytes, status.settings.sessions_max), (1 << 30, 777));

@@ -106,7 +106,7 @@ impl<'a> Copier<'a> {
     /// Returns `None` if the range can only be copied without a check.
     async fn capture(&self, range: &KeyRange) -> Result<Option<Capture<'a>>, RequestError> {
         let local = self.catalog.router().local();
-        if self.is_log_full.load(Ordering::Relaxed) || local.is_restoring() || !local.has_integrity_format() {
+        if self.is_log_full.load(Ordering::Relaxed) || local.is_restoring() {
             return Ok(None);
         }
 
@@ -165,10 +165,6 @@ impl<'a> Copier<'a> {
 
                 let result = lease.keep_during(self.copy(node, export, range, task)).await?;
                 Ok(result.map(|copied| Copied { end, bytes: copied.bytes, is_checked: false }))
-            }
-            Reply::Rejected(_) => {
-                let problem = Problem::new(Cause::Unsupported, "a leader runs version 0.1.3; upgrade it");
-                Err(problem.into_unavailable().into())
             }
             other => Err(unexpected(&other).into()),
         }

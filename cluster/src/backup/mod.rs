@@ -82,7 +82,7 @@ impl From<RequestError> for BackupError {
 
 impl Backup {
     /// Returns whether every partition was checked against a second replica. Otherwise, the backup may contain corruption
-    /// that one node's store has not noticed. A check needs a second sound replica, and version 0.1.5 on all nodes.
+    /// that one node's store has not noticed. A check needs a second sound replica.
     #[must_use]
     pub const fn is_checked(&self) -> bool {
         self.checked_partitions == self.partitions

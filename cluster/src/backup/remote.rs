@@ -57,7 +57,7 @@ struct RemoteOutput {
 pub(crate) async fn write(catalog: &CatalogClient, job: &Job, task: Arc<Task>) -> Result<Backup, BackupError> {
     let work = async {
         let earlier = Index::request(&task).await?;
-        let new = writing::new_contents(catalog.router()).await;
+        let new = writing::new_contents(catalog.router()).await?;
         let contents = writing::choose_contents(earlier.contents()?, new)?;
         call::<()>(&task, &FileRequest::Truncate(contents.length)).await?;
 

@@ -11,20 +11,17 @@ use futures_util::stream::{self, TryStreamExt};
 
 /// Writes a new backup.
 pub(crate) async fn write(catalog: &CatalogClient, job: &Job, output: Output) -> Result<Backup, BackupError> {
-    job.unless_cancelled(async { complete(catalog, job, new_contents(catalog.router()).await, output).await }).await
+    job.unless_cancelled(async { complete(catalog, job, new_contents(catalog.router()).await?, output).await }).await
 }
 
-pub(super) async fn new_contents(router: &Router) -> Contents {
-    router.expected_manifest().await;
-
-    // While a node may run version 0.1.4, that version must be able to restore the backup.
-    let is_interleaved = router.local().has_integrity_format();
-    Contents::new(Header { id: router.environment().nonce(), identity: router.local().identity(), is_interleaved })
+pub(super) async fn new_contents(router: &Router) -> Result<Contents, BackupError> {
+    let identity = Some(router.established_manifest().await?.identity);
+    Ok(Contents::new(Header { id: router.environment().nonce(), identity, is_interleaved: true }))
 }
 
 /// Returns the intact snapshots in the output of an earlier call. That output may be empty, and may end anywhere.
 pub(super) async fn salvage(router: &Router, earlier: impl Input) -> Result<Contents, BackupError> {
-    let new = new_contents(router).await;
+    let new = new_contents(router).await?;
     let (result, found) = Blocking::new(Reader::new(Box::new(earlier) as Box<dyn Input>)).scan(router).await;
 
     match result {

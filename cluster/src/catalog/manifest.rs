@@ -1,7 +1,7 @@
-//! The part of the catalog that format 2 has added: the cluster's identity, its versions and its shared settings.
+//! The part of the catalog that has the cluster's identity, its versions and its shared settings.
 //!
-//! A catalog starts without a manifest. Its leader establishes the manifest when every node has promised to support it,
-//! so a new cluster and an upgraded cluster take the same steps.
+//! The initial nodes compute their first catalog separately, so it cannot have a random identity. The catalog's first
+//! leader therefore proposes the manifest, and no node serves a request before that.
 
 use super::{Claim, Entry, Head, Restore};
 use crate::controls::{Boundaries, Controls, RUNS_MAX};
@@ -13,12 +13,12 @@ use raftyard_node::{Configuration, GroupId, NodeId, ReplicaId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// The newest format of commands and records that this release supports. Version 0.1.5 supports format 3.
+/// The newest format of commands and records that this release supports.
 pub(crate) const FORMAT: u32 = 4;
+/// The oldest format in which this release serves requests. It is the newest format of release 0.1.5.
+pub(crate) const FORMAT_MIN: u32 = 3;
 /// The format that has added the manifest.
 pub(crate) const MANIFEST_FORMAT: u32 = 2;
-/// The format that has added quarantines, the fences of request ids, imports, and requests over a range.
-const INTEGRITY_FORMAT: u32 = 3;
 /// The format that has added the commands that can fail alone, and whose effects the replicas compare.
 const CHECKED_FORMAT: u32 = 4;
 /// Maximum number of differing replicas that the catalog lists.
@@ -75,8 +75,9 @@ pub(crate) enum Amendment {
 }
 
 impl Versions {
-    pub(crate) const fn has_integrity_format(self) -> bool {
-        self.format >= INTEGRITY_FORMAT
+    /// Whether this release serves requests in a cluster with these versions.
+    pub(crate) const fn is_served(self) -> bool {
+        self.format >= FORMAT_MIN
     }
 
     pub(crate) const fn covers(self, other: Versions) -> bool {
@@ -112,31 +113,17 @@ impl Manifest {
     /// Balancing would be wasted while a restore has not announced all of its sizes, or deletes its data.
     pub(crate) const fn is_balancing_paused(&self) -> bool {
         let are_sizes_changing = matches!(self.restore, Restore::InProgress(_) | Restore::Cancelling(_));
-        self.controls.is_balancing_paused || are_sizes_changing && self.has_integrity_format()
+        self.controls.is_balancing_paused || are_sizes_changing
     }
 
-    pub(crate) const fn has_integrity_format(&self) -> bool {
-        self.versions.has_integrity_format()
+    /// Whether the cluster has a format in which this release serves requests.
+    pub(crate) const fn is_established(&self) -> bool {
+        self.versions.is_served()
     }
 
     /// Whether all nodes know the command `Apply`, and everything else that version 0.2.0 has added.
     pub(crate) const fn has_checked_commands(&self) -> bool {
         self.versions.format >= CHECKED_FORMAT
-    }
-
-    /// Whether all nodes know the command `DeleteRange` and the query `Page`.
-    pub(crate) const fn has_range_requests(&self) -> bool {
-        self.has_integrity_format()
-    }
-
-    /// Whether all nodes know the commands `WriteUnique` and `EndEpoch`.
-    pub(crate) const fn has_fences(&self) -> bool {
-        self.has_integrity_format()
-    }
-
-    /// Whether all nodes know the amendments `RaiseAt` and `Withdraw`.
-    pub(crate) const fn has_withdrawals(&self) -> bool {
-        self.has_integrity_format()
     }
 
     pub(super) fn amend(
@@ -146,7 +133,7 @@ impl Manifest {
         entries: &RangeMap<Entry>,
     ) -> Result<(), Rejection> {
         match amendment {
-            Amendment::Raise(versions, nodes) if head.has_only(&nodes) && !self.has_withdrawals() => {
+            Amendment::Raise(versions, nodes) if head.has_only(&nodes) && !self.is_established() => {
                 self.versions = self.versions.highest(versions);
             }
             Amendment::RaiseAt(versions, version) if version == head.version => {

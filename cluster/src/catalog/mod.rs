@@ -9,7 +9,7 @@ mod nodes;
 mod restore;
 
 pub(crate) use bootstrap::{BootstrapPlan, Origin, alternate_zones, bootstrap, round_robin};
-pub(crate) use manifest::{Amendment, FORMAT, MANIFEST_FORMAT, Manifest, Versions};
+pub(crate) use manifest::{Amendment, FORMAT, FORMAT_MIN, MANIFEST_FORMAT, Manifest, Versions};
 pub use nodes::NodeState;
 pub(crate) use nodes::{NodeChange, NodeRecord};
 pub(crate) use restore::{Claim, Restore};

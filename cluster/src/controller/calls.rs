@@ -9,8 +9,8 @@ use super::messages::{Briefing, Message, Presence};
 use super::node_report::NodeReporter;
 use super::recovering::Participant;
 use super::verifier::Verifier;
-use super::{compat, merging, mismatches, presync, survey, trails};
-use crate::codec::{decode_extended, encode, starts_with_variant};
+use super::{merging, mismatches, presync, survey, trails};
+use crate::codec::{encode, starts_with_variant};
 use crate::router::{Envelope, Router, decline_request};
 use bytes::Bytes;
 use futures_util::future::join4;
@@ -105,15 +105,7 @@ impl CallServer {
 
     /// A call that this release does not understand is dropped, which its sender sees as an error.
     async fn serve(&self, sender: NodeId, data: Bytes, call: Call, syncs: &flume::Sender<Call>) {
-        let Ok((mut message, mut presence)) = decode_extended::<Message, Presence>(&data) else { return };
-        if let Message::Greeting(introduction) = &mut message
-            && let Ok((_, Some((_, locations)))) = decode_extended::<Message, (Presence, _)>(&data)
-        {
-            introduction.locations = locations;
-        }
-        if let (Message::Poll { .. }, Some(presence)) = (&message, &mut presence) {
-            presence.read_extensions(&data);
-        }
+        let Some((message, presence)) = Message::decode(&data) else { return };
 
         let slot = message.may_wait_for_store().then(|| Arc::clone(&self.store_calls));
         if slot.as_ref().is_some_and(|slot| Arc::strong_count(slot) - 1 > STORE_CALLS_MAX) {
@@ -166,12 +158,10 @@ impl ClusterCalls {
 
     async fn serve(&self, sender: NodeId, message: Message, presence: Option<Presence>) -> Option<Bytes> {
         let router = self.catalog.router();
-        let is_format_1 = compat::imitates_format_1(self.catalog.supported());
 
         Some(match message {
-            Message::Greeting(_) | Message::Verify(..) | Message::Discard(..) if is_format_1 => return None,
             Message::Poll { version, cores, replicas_missing } => {
-                let contact = Contact { at: router.now(), version, cores, replicas_missing, presence };
+                let contact = Contact { at: router.now(), version, cores, replicas_missing, presence: presence? };
                 let (reply, notes) = self.leader.handle_poll(sender, contact).await;
                 reply.encode(notes.as_ref())
             }

@@ -15,7 +15,7 @@ use crate::router::{OUT_OF_CONTACT, Payload, Router, decode_reply, uncertain};
 use crate::routes::SharedRoutes;
 use crate::settings::SharedSettings;
 use raftyard_node::errors::Cause;
-use raftyard_node::{GroupId, NodeId};
+use raftyard_node::{GroupId, NodeId, ReplicaId};
 use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::sync::{Arc, Mutex};
@@ -99,17 +99,15 @@ impl CatalogClient {
     }
 
     /// Repeats a request that waits for a store's work on the partition of `key`, for as long as a majority works. The
-    /// request must have a nonce. Before format 3, it is not repeated, because version 0.1.4 would restart that work.
+    /// request must have a nonce.
     pub(crate) async fn repeat_while_slow<T, F: Future<Output = Result<T, RequestError>>>(
         &self,
         key: &[u8],
         request: impl Fn() -> F,
     ) -> Result<T, RequestError> {
-        let may_complete = || self.router.local().has_integrity_format() && self.majority_works(key);
-
         loop {
             match request().await {
-                Err(error) if error.may_be_slowness() && may_complete() => {}
+                Err(error) if error.may_be_slowness() && self.majority_works(key) => {}
                 result => return result,
             }
         }
@@ -161,26 +159,15 @@ impl CatalogClient {
         found.filter(|_| router.permanent_failure().is_none()).ok_or_else(|| router.unavailable_or_failed(problem()))
     }
 
-    /// Returns the manifest. If the cluster has none yet, waits for it unless a node prevents it.
+    /// Returns a manifest that includes every earlier change. Waits until the cluster is established.
     pub(crate) async fn current_manifest(&self) -> Result<Arc<Manifest>, OperationError> {
         let router = self.router();
         self.with_current_view(|_, _| ()).await?;
-        if let Some(manifest) = router.expected_manifest().await {
-            return Ok(manifest);
-        }
 
-        let asked_at = router.now();
-        let check = |view: &View| match router.local().manifest() {
-            Some(manifest) => Some(Ok(manifest)),
-            None if view.complete_at > Some(asked_at) && view.has_node_without_release() => {
-                Some(Err(Rejection::UpgradeIncomplete.into()))
-            }
-            None => None,
-        };
-
-        self.wait_for(router.request_timeout(), check).await.unwrap_or_else(|| {
-            let details = "the nodes have not stored the cluster's identity yet; try again, and check their logs";
-            Err(router.unavailable_or_failed(Problem::new(Cause::CatalogUnavailable, details)).into())
+        let established = |_: &View| router.local().manifest().filter(|manifest| manifest.is_established());
+        self.wait_for(router.request_timeout(), established).await.ok_or_else(|| match router.permanent_failure() {
+            Some(problem) => problem.into_failed().into(),
+            None => Rejection::UpgradeIncomplete.into(),
         })
     }
 
@@ -248,9 +235,24 @@ impl CatalogClient {
 
     /// Changes the manifest, and waits until this node has seen the change.
     pub(crate) async fn amend(&self, amendment: Amendment) -> Result<(), OperationError> {
-        // Without a manifest, an earlier release might receive the command.
-        self.router.local().manifest().ok_or(Rejection::UpgradeIncomplete)?;
+        if !self.router.local().is_established() {
+            return Err(Rejection::UpgradeIncomplete.into());
+        }
+
         self.command_and_wait(&Command::Amend(Box::new(amendment))).await
+    }
+
+    /// Removes replicas from the differing replicas that the manifest has listed before format 3.
+    pub(super) async fn unlist(&self, group: GroupId, replicas: &[ReplicaId]) -> Result<(), OperationError> {
+        let Some(manifest) = self.router.local().manifest() else { return Ok(()) };
+
+        let listed = replicas.iter().filter(|replica| manifest.differing.contains(&(group, **replica)));
+        let cleared: Vec<_> = listed.map(|replica| (*replica, false)).collect();
+        if cleared.is_empty() {
+            return Ok(());
+        }
+
+        self.amend(Amendment::Compared(group, cleared)).await
     }
 
     /// Starts the copy with the head that this node has bootstrapped.

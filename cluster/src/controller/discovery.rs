@@ -66,6 +66,9 @@ impl Discovery {
             let leads = router.local().activities().get(CATALOG).leads;
             let is_current = self.catalog.is_current();
             let mut nodes = nodes_to_greet(&self.catalog.view(), router.node_id(), is_current, leads);
+            if nodes.is_empty() && !is_current {
+                nodes = self.unconfirmed_nodes();
+            }
             if is_probing {
                 nodes.extend(self.doubted_seeds());
             }
@@ -88,6 +91,15 @@ impl Discovery {
             rounds = rounds.saturating_add(1);
             router.sleep(router.poll_interval()).await;
         }
+    }
+
+    /// Without the catalog, only a greeting can confirm a node, so that requests may be sent to it.
+    fn unconfirmed_nodes(&self) -> Vec<NodeId> {
+        let router = self.catalog.router();
+        let view = self.catalog.view();
+        let listed = view.head.iter().flat_map(|head| head.nodes.keys()).copied();
+
+        listed.filter(|node| router.local().is_established() && !router.is_confirmed(*node)).collect()
     }
 
     /// When this node has started.

@@ -4,8 +4,8 @@
 //! its own monotonic clock, so a new leader can only lengthen an epoch. A partition without sessions gets no commands.
 
 use super::client::CatalogClient;
-use super::compat;
 use crate::local::Local;
+use crate::partition::{Command, epoch_length};
 use crate::router::Router;
 use futures_util::stream::{self, StreamExt};
 use raftyard_node::GroupId;
@@ -26,7 +26,10 @@ pub(super) async fn expire_sessions(catalog: &CatalogClient) {
     loop {
         router.sleep(PAUSE_MAX.min(catalog.settings().session_timeout / CHECKS_PER_TIMEOUT)).await;
 
-        let Some(manifest) = router.local().manifest() else { continue };
+        if !router.local().is_established() {
+            continue;
+        }
+
         let survey = |local: &Local| {
             // The monitor reports a failed write, and the next check tries again.
             let _ = local.trim_journal();
@@ -36,13 +39,12 @@ pub(super) async fn expire_sessions(catalog: &CatalogClient) {
         epochs.retain(|(group, _)| router.local().activities().get(*group).leads);
 
         let now = router.now();
-        let length = compat::session_epoch_length(&manifest);
+        let length = epoch_length(catalog.settings().session_timeout);
         first_seen = epochs.into_iter().map(|epoch| (epoch, first_seen.get(&epoch).copied().unwrap_or(now))).collect();
         let due: Vec<_> = first_seen.iter().filter(|(_, since)| now - **since >= length).map(|(key, _)| *key).collect();
 
-        let manifest = &*manifest;
         let expire = |(group, epoch)| async move {
-            let _ = router.step(group, &compat::end_epoch(manifest, epoch), router.poll_interval()).await;
+            let _ = router.step(group, &Command::EndEpoch { epoch }, router.poll_interval()).await;
         };
         stream::iter(due).for_each_concurrent(CONCURRENCY, expire).await;
     }

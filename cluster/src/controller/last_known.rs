@@ -12,7 +12,6 @@ use crate::range_map::RangeMap;
 use crate::router::Router;
 use futures_util::future::join_all;
 use raftyard_node::NodeId;
-use raftyard_node::errors::{CallError, NoReply};
 use std::time::Duration;
 
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
@@ -66,10 +65,5 @@ fn hosted_entries(local: &Local) -> RangeMap<Entry> {
 }
 
 async fn replies(router: &Router, node: NodeId) -> bool {
-    match router.call(PING_TIMEOUT, node, encode(&Message::Ping)).await {
-        Ok(_) => true,
-        // Release 0.1.3 drops pings.
-        Err(CallError::NoReply(NoReply::Dropped(dropper))) => dropper == node,
-        Err(_) => node == router.node_id(),
-    }
+    router.call(PING_TIMEOUT, node, encode(&Message::Ping)).await.is_ok() || node == router.node_id()
 }

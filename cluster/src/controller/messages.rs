@@ -1,7 +1,7 @@
 //! The calls between the controllers of two nodes. The order of all fields and variants is part of the wire format.
 
 use crate::catalog::{BootstrapPlan, Entry, Head, Manifest, Versions};
-use crate::codec::{decode_extended, encode, encode_extended};
+use crate::codec::{decode, decode_extended, encode, encode_extended};
 use crate::health::Diagnosis;
 use crate::identity::ClusterId;
 use crate::local::Excerpts;
@@ -28,8 +28,7 @@ pub(crate) enum Message {
     /// The reply is a `bool`.
     Confirm(Attempt, Confirmation),
     /// Asks the catalog's leader for the changes after `version`, and shows that the sender is alive. The reply is a
-    /// [`PollReply`]. Since format 2, the call is extended by a [`Presence`], and the reply by [`Notes`]. Since
-    /// format 3, [`Vitals::progress`] follows the presence, and both end with the extension of the leader's memory.
+    /// [`PollReply`]. The call is extended by a [`Presence`], and the reply by [`Notes`].
     Poll {
         version: u64,
         cores: u16,
@@ -63,7 +62,6 @@ pub(crate) enum Message {
     /// Asks the catalog's leader for the health of the nodes and for its operations. The reply is an
     /// `Option<Briefing>`.
     Brief,
-    /// Version 0.1.4 drops these and all later calls.
     Integrity(IntegrityCall),
     /// A call for the stream with this id. The reply is an [`ImportReply`].
     Import(u64, ImportCall),
@@ -76,6 +74,19 @@ pub(crate) enum Message {
 }
 
 impl Message {
+    /// Decodes a call with its extensions. Only a poll has a presence.
+    pub(super) fn decode(call: &[u8]) -> Option<(Message, Option<Presence>)> {
+        match decode(call).ok()? {
+            poll @ Message::Poll { .. } => Some((poll, Some(Presence::of_poll(call)?))),
+            Message::Greeting(mut introduction) => {
+                let (_, extension) = decode_extended::<Message, (Presence, Locations)>(call).ok()?;
+                introduction.locations = extension.map(|(_, locations)| locations).unwrap_or_default();
+                Some((Message::Greeting(introduction), None))
+            }
+            message => Some((message, None)),
+        }
+    }
+
     /// Whether the reply may have to wait for a call of the receiver's store.
     pub(super) const fn may_wait_for_store(&self) -> bool {
         !matches!(
@@ -101,7 +112,7 @@ pub(crate) struct Introduction {
     pub(super) intent: Intent,
     /// In a reply, why the node does not join the sender.
     pub(super) objection: Option<String>,
-    /// It travels as an extension, which version 0.1.4 ignores.
+    /// It travels as an extension.
     #[serde(skip)]
     pub(super) locations: Locations,
 }
@@ -115,7 +126,7 @@ pub(super) struct Locations {
 }
 
 impl Introduction {
-    /// Version 0.1.4 drops any call whose extension does not start with a [`Presence`], so an unused one comes first.
+    /// Release 0.1.5 drops any call whose extension does not start with a [`Presence`], so an unused one comes first.
     pub(super) fn encode_greeting(&self, settings: SharedSettings) -> Bytes {
         let extension = self.extension().map(|locations| (Presence::empty(settings), locations));
         encode_extended(&Message::Greeting(Box::new(self.clone())), extension)
@@ -169,16 +180,17 @@ impl Presence {
         }
     }
 
-    /// The presence in a poll, followed by the fields that version 0.1.4 ignores.
+    /// The presence in a poll, followed by the fields that travel as extensions.
     pub(super) fn with_extensions(&self) -> impl Serialize {
         (self, &self.vitals.progress, self.vitals.remembered.extension())
     }
 
-    pub(super) fn read_extensions(&mut self, poll: &[u8]) {
-        if let Ok((_, Some((progress, memory)))) = decode_extended::<(Message, Presence), _>(poll) {
-            self.vitals.progress = progress;
-            self.vitals.remembered.set_extension(memory);
-        }
+    fn of_poll(poll: &[u8]) -> Option<Presence> {
+        let (_, mut presence, progress, memory): (Message, Presence, _, _) = decode(poll).ok()?;
+
+        presence.vitals.progress = progress;
+        presence.vitals.remembered.set_extension(memory);
+        Some(presence)
     }
 }
 
@@ -189,7 +201,7 @@ pub(crate) struct Notes {
     pub(super) manifest: Option<Arc<Manifest>>,
     /// The versions that the node should promise.
     pub(super) promise: Versions,
-    /// The nodes that are alive, unless they run version 0.1.3.
+    /// The nodes that are alive.
     pub(crate) nodes: BTreeMap<NodeId, NodeNotes>,
     /// The nodes that may not have counted their missing replicas of the newest partitions.
     pub(crate) lagging: BTreeSet<NodeId>,
@@ -263,7 +275,7 @@ pub(crate) struct Briefing {
 }
 
 impl Briefing {
-    /// Version 0.1.4 cannot decode the conditions of busy nodes, so they travel as an extension.
+    /// The conditions of busy nodes travel as an extension.
     pub(super) fn encode(mut briefing: Option<Briefing>) -> Bytes {
         let diagnoses = briefing.iter_mut().flat_map(|briefing| &mut briefing.diagnoses);
         let busy = diagnoses.filter(|(_, diagnosis)| diagnosis.condition.is_busy());
@@ -412,8 +424,7 @@ mod tests {
             Presence { vitals: Vitals { remembered, ..Vitals::default() }, ..Presence::empty(config(&[]).shared()) };
         let poll = encode(&(Message::Poll { version: 0, cores: 1, replicas_missing: 0 }, sent.with_extensions()));
 
-        let mut received = decode_extended::<Message, Presence>(&poll).unwrap().1.unwrap();
-        received.read_extensions(&poll);
+        let received = Message::decode(&poll).unwrap().1.unwrap();
         assert_eq!(received.vitals.remembered.handover.accounts, accounts);
         assert_eq!(received.vitals.remembered.unstarted, [NodeId(3)]);
         assert_eq!(received.vitals.remembered.handover.filling, BTreeSet::from([NodeId(3)]));

@@ -7,7 +7,6 @@
 mod bootstrap;
 mod calls;
 mod client;
-mod compat;
 mod conflicts;
 mod core_mover;
 mod discovery;
@@ -75,7 +74,6 @@ use crate::router::{Membership, Router};
 use crate::startup::{PreparedCluster, key_bytes_max};
 use bootstrap::{Bootstrap, History, OldCopyGuard};
 use calls::{CallServer, ClusterCalls};
-use compat::FillLimit;
 use conflicts::Conflicts;
 use faults::ReplicaFaults;
 use follower::{CatalogFollower, MetadataWriter};
@@ -141,7 +139,6 @@ pub(crate) fn for_cluster(
     let auditor = Arc::new(Auditor::new(Arc::clone(router)));
     let conflicts = Arc::new(Conflicts::new(&local));
     let faults = Arc::new(ReplicaFaults::default());
-    let fills = Arc::new(FillLimit::default());
     let warnings = Arc::new(Warnings::default());
 
     // These parts enter the cluster, and follow or lead its catalog.
@@ -152,7 +149,7 @@ pub(crate) fn for_cluster(
     let discovery = Arc::new(Discovery::new(&catalog, &bootstrap, &addresses, &conflicts, &warnings));
     let watchdog = Arc::new(Watchdog::new(&catalog, &auditor, &faults, policy_interval));
     let writer = Arc::new(MetadataWriter::new(router, setup.label, supported, metadata));
-    let mut follower = CatalogFollower::new(&catalog, &addresses, &faults, &fills, &warnings, &writer, initial_nodes);
+    let mut follower = CatalogFollower::new(&catalog, &addresses, &faults, &warnings, &writer, initial_nodes);
     let polls = PollServer::new(&catalog, &addresses, &conflicts);
     let leader = Arc::new(CatalogLeader::new(&catalog, polls, policy_interval));
 
@@ -160,7 +157,7 @@ pub(crate) fn for_cluster(
     let reporter = Arc::new(Reporter::new(&catalog));
     let splitter = Arc::new(Splitter::new(&catalog, &reporter, key_bytes_max(setup.entry_bytes_max)));
     let verifier = Arc::new(Verifier::new(&catalog, &auditor));
-    let group_leader = GroupLeader::new(router, &auditor, Some(Placing::new(&catalog, &splitter, &fills)));
+    let group_leader = GroupLeader::new(router, &auditor, Some(Placing::new(&catalog, &splitter)));
     let replicas = Replicas::new(router, &auditor, group_leader, Some(Reporting::new(&catalog, &reporter, &faults)));
 
     let node_reporter = NodeReporter::new(&catalog, &watchdog, list_jobs);
@@ -188,12 +185,10 @@ pub(crate) fn for_cluster(
         let balancing = core_mover::balance_cores(&catalog, policy_interval);
         let measuring = join3(splitter.measure_load(policy_interval), watchdog.run(), balancing);
         let upkeep = async {
-            if !compat::imitates_format_1(supported) {
-                let moving = OptionFuture::from(relocation.as_ref().map(|relocation| relocation.run(&naming)));
-                let names = join(naming.run(), moving);
-                let expiry = join(expiring::expire_sessions(&catalog), expiring::close_abandoned_captures(&router));
-                join5(discovery.run(), names, verifier.run(), expiry, rollback::withdraw_promise(&catalog)).await;
-            }
+            let moving = OptionFuture::from(relocation.as_ref().map(|relocation| relocation.run(&naming)));
+            let names = join(naming.run(), moving);
+            let expiry = join(expiring::expire_sessions(&catalog), expiring::close_abandoned_captures(&router));
+            join5(discovery.run(), names, verifier.run(), expiry, rollback::withdraw_promise(&catalog)).await;
         };
 
         let cluster = join5(following, reporter.run(&warnings), measuring, leader.run(), upkeep);
@@ -214,9 +209,6 @@ fn prepare_router(router: &Router, prepared: &PreparedCluster) {
     );
     router.reach().set_peers(prepared.addresses.nodes().into_iter().filter(|node| *node != own).collect());
 
-    if !compat::imitates_format_1(prepared.supported) {
-        router.expect_manifest();
-    }
     if prepared.seen_head.as_ref().is_some_and(|head| head.removed.contains(&own)) {
         router.end_membership(Membership::Removed);
     }

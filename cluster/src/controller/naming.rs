@@ -9,16 +9,14 @@ use crate::addresses::Addresses;
 use crate::catalog::{CATALOG, Command, NodeChange};
 use crate::config::NodeSpec;
 use crate::error::{OperationError, Rejection};
-use crate::lock::lock;
 use crate::names::stand_in;
 use crate::router::Router;
 use raftyard_node::NodeId;
 use raftyard_node::service::{Lookup, NameCache};
 use raftyard_node::settings::HostPort;
-use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Maximum length of an invalid address in an error message.
@@ -32,13 +30,11 @@ const LOOKUP_ROUNDS: usize = 30;
 pub(crate) struct Naming {
     catalog: Arc<CatalogClient>,
     addresses: Arc<Addresses>,
-    /// The addresses and names of the nodes that this node has added before the cluster had a manifest.
-    deferred: Arc<Mutex<BTreeMap<NodeId, (SocketAddr, HostPort)>>>,
 }
 
 impl Naming {
     pub(super) fn new(catalog: &Arc<CatalogClient>, addresses: &Arc<Addresses>) -> Naming {
-        Naming { catalog: Arc::clone(catalog), addresses: Arc::clone(addresses), deferred: Arc::default() }
+        Naming { catalog: Arc::clone(catalog), addresses: Arc::clone(addresses) }
     }
 
     /// Returns a node's name, even if the cluster has no manifest yet.
@@ -62,19 +58,7 @@ impl Naming {
         check_usable(name, spec.address)?;
 
         let resolved = self.look_up(name, self.catalog.router().call_timeout()).await.current();
-        match (self.catalog.current_manifest().await, resolved.first()) {
-            (Err(OperationError::Rejected(Rejection::UpgradeIncomplete)), Some(&address)) => {
-                self.catalog.command_and_wait(&Command::Node(NodeChange::Add(NodeSpec { address, ..spec }))).await?;
-                lock(&self.deferred).insert(node, (address, name.clone()));
-
-                tracing::warn!(
-                    "the cluster has no identity yet, so it stores {address} instead of {name} until all nodes run; \
-                     if this node restarts before then, call set_node_address"
-                );
-                return Ok(());
-            }
-            (manifest, _) => drop(manifest?),
-        }
+        self.catalog.current_manifest().await?;
         self.check_unique(node, name)?;
 
         // A dead node's address may have been given to the new node, but a live node's address is a mistake.
@@ -137,8 +121,6 @@ impl Naming {
         let router = self.catalog.router();
 
         for round in (0..LOOKUP_ROUNDS).cycle() {
-            self.store_deferred().await;
-
             for (node, name) in self.addresses.names() {
                 let has_failed = self.addresses.cache.get(&name).error.is_some();
                 if round == 0 || has_failed {
@@ -152,24 +134,6 @@ impl Naming {
             }
 
             router.sleep(router.poll_interval() * ROUND_INTERVALS).await;
-        }
-    }
-
-    /// Stores the deferred names once there is a manifest, unless the operator has changed those nodes since.
-    async fn store_deferred(&self) {
-        if self.catalog.router().local().manifest().is_none() || !self.catalog.is_current() {
-            return;
-        }
-
-        let deferred = lock(&self.deferred).clone();
-        for (node, (address, name)) in deferred {
-            let is_changed = self.listed(node) != Some(address) || self.name(node).is_some();
-            let is_obsolete = is_changed || self.check_unique(node, &name).is_err();
-            let naming = Command::SetAddress(node, address, Some(name.to_string()));
-
-            if is_obsolete || self.catalog.command_and_wait(&naming).await.is_ok() {
-                lock(&self.deferred).remove(&node);
-            }
         }
     }
 

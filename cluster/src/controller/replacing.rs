@@ -2,8 +2,7 @@
 //!
 //! The catalog rejects a duplicate address, and cannot remove the old node before the new node exists. The old node
 //! therefore keeps its address only as a name. Both ids are then dialled there, and the handshake decides which node
-//! is present. No step cuts a node off, so an interrupted or mistaken call loses nothing. Release 0.1.4 knows all of
-//! these commands.
+//! is present. No step cuts a node off, so an interrupted or mistaken call loses nothing.
 
 use super::client::CatalogClient;
 use super::naming::Naming;

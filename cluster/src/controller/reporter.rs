@@ -67,6 +67,10 @@ impl Reporter {
         let router = self.catalog.router();
 
         while self.has_reports.1.recv_async().await.is_ok() {
+            while !router.local().is_established() {
+                router.sleep(router.poll_interval()).await;
+            }
+
             // After a split, the catalog's writes then usually follow the child's election instead of delaying it.
             router.sleep(router.poll_interval() / REPORT_DELAY_DIVISOR).await;
 
@@ -88,10 +92,7 @@ impl Reporter {
         let mut batches = vec![batch];
 
         while let Some(mut batch) = batches.pop() {
-            let command = match router.local().has_integrity_format() {
-                true => Command::ReportWithMoves(batch.clone()),
-                false => Command::Report(batch.clone()),
-            };
+            let command = Command::ReportWithMoves(batch.clone());
 
             match self.catalog.command(&command, router.poll_interval() * FRESH_FOR).await {
                 Ok(_) => {}

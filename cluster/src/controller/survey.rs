@@ -6,7 +6,7 @@ use super::integrity::list_doubts;
 use super::messages::{Briefing, Message, take_message};
 use super::view::View;
 use crate::catalog::{Head, Versions};
-use crate::codec::{decode_extended, encode};
+use crate::codec::{decode, encode};
 use crate::config::FRESH_FOR;
 use crate::error::RequestError;
 use crate::job_status::JobStatus;
@@ -47,7 +47,6 @@ pub(crate) struct Survey {
     pub(crate) lagging: LaggingVoters,
     /// The requests per second of the groups that are not idle, by their leader.
     pub(crate) loads: BTreeMap<(GroupId, NodeId), u64>,
-    /// Release 0.1.4 sends no report.
     pub(crate) reports: BTreeMap<NodeId, NodeReport>,
 }
 
@@ -90,7 +89,7 @@ impl LaggingVoters {
 /// Some of the groups that a node leads, in ascending order, and whether more follow.
 type Page = (Vec<(GroupId, Vec<NodeId>)>, bool);
 
-/// Follows a [`Page`] since format 3.
+/// Follows a [`Page`].
 #[derive(Default, Serialize, Deserialize)]
 struct Extension {
     unsplittable: Vec<GroupId>,
@@ -135,7 +134,7 @@ pub(crate) async fn with_survey<T>(
     }
 }
 
-/// Returns `None` while a node may run a release that does not know these calls.
+/// Returns `None` while the cluster has no identity.
 pub(super) async fn take_survey(catalog: &CatalogClient, nodes: &[NodeId], leader: Option<NodeId>) -> Option<Survey> {
     let router = catalog.router();
     router.local().manifest()?;
@@ -203,13 +202,13 @@ async fn ask_for_led(router: &Router, node: NodeId) -> Led {
     loop {
         let call = encode(&Message::Led { after: led.rows.last().map_or(GroupId(0), |(group, _)| *group) });
         let reply = router.call(router.call_timeout() + router.poll_interval() * CAUGHT_UP_WITHIN, node, call).await;
-        let decoded = reply.ok().and_then(|reply| decode_extended::<Page, Extension>(&reply).ok());
+        let decoded = reply.ok().and_then(|reply| decode::<(Page, Extension)>(&reply).ok());
         let Some(((rows, has_more), extension)) = decoded else {
             led.lagging.nodes.insert(node);
             return led;
         };
 
-        let Extension { unsplittable, lagging, report, loads } = extension.unwrap_or_default();
+        let Extension { unsplittable, lagging, report, loads } = extension;
         led.loads.extend(loads.into_iter().map(|(group, load)| ((group, node), load)));
         led.report = led.report.or(report);
         led.rows.extend(rows);

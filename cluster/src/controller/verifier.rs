@@ -1,7 +1,6 @@
 //! The operator's requests to compare, replace and trust replicas, and the periodic comparison.
 
 use super::client::CatalogClient;
-use super::compat;
 use super::integrity::{
     Auditor, check_discard, explain_missing_voter, observe_partition, publish, rule_by_comparison_with,
 };
@@ -65,11 +64,7 @@ impl Verifier {
     /// Ends the quarantine of one voter, and marks all other members as differing from it.
     pub(crate) async fn trust_replica(&self, partition: &Descriptor, node: NodeId) -> Result<(), OperationError> {
         let router = self.catalog.router();
-        router.expected_manifest().await;
-        if !router.local().has_integrity_format() {
-            let problem = "trusting a replica needs version 0.1.5 on all nodes; complete the upgrade";
-            return Err(Rejection::Invalid(problem.to_owned()).into());
-        }
+        router.established_manifest().await?;
 
         // The leader of a blocked partition resigns from time to time, so a single attempt might not find it.
         let mut backoff = router.backoff(router.request_timeout());
@@ -77,7 +72,7 @@ impl Verifier {
         let record = loop {
             was_blocked = was_blocked || self.auditor.unblock(partition, node).await;
             if was_blocked && let Some(replica) = self.listed_replica(partition.group, node) {
-                compat::unlist(&self.catalog, partition.group, &[replica]).await?;
+                self.catalog.unlist(partition.group, &[replica]).await?;
             }
 
             match current_record(router, partition, router.call_timeout()).await {
@@ -142,13 +137,11 @@ impl Verifier {
 
     /// Compares the replicas, and quarantines those that differ. Returns `None` unless this node leads the partition.
     pub(super) async fn compare(&self, group: GroupId, timeout: Duration) -> Option<Result<Verification, Rejection>> {
-        let router = self.catalog.router();
-        router.expected_manifest().await;
-
-        match router.local().has_integrity_format() {
-            true => self.auditor.verify(&self.catalog, group, timeout).await.map(Ok),
-            false => compat::compare_in_format_2(&self.catalog, group, timeout).await.map(Ok),
+        if !self.catalog.router().local().is_established() {
+            return None;
         }
+
+        self.auditor.verify(&self.catalog, group, timeout).await.map(Ok)
     }
 
     /// Removes a member. Its node is still wanted, so the leader then adds a new replica there. Returns `None` unless
@@ -216,6 +209,7 @@ impl Verifier {
 
 /// Asks a partition's leader to compare the replicas.
 pub(crate) async fn verify(router: &Router, partition: &Descriptor) -> Result<Verification, OperationError> {
+    router.established_manifest().await?;
     ask_leader(router, partition, &Message::Verify(partition.group, router.request_timeout())).await
 }
 
@@ -258,7 +252,7 @@ async fn ask_leader<T: DeserializeOwned>(
         }
 
         if router.permanent_failure().is_some() || !backoff.pause().await {
-            let cause = format!("partition {group} has no leader that runs version 0.1.4 or later");
+            let cause = format!("partition {group} has no leader that replies");
             return Err(router.unavailable_or_failed(Problem::new(Cause::NoLeader, cause)).into());
         }
     }

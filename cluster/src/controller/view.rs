@@ -83,12 +83,6 @@ impl View {
         self.head.as_ref().is_some_and(|head| head.knows(node))
     }
 
-    /// Whether a node runs a release without manifests, or does not poll although it has had the time for that.
-    pub(super) fn has_node_without_release(&self) -> bool {
-        let mut nodes = self.head.iter().flat_map(|head| head.nodes.keys());
-        nodes.any(|node| !self.notes.nodes.contains_key(node) && (self.is_judged || self.alive.contains(node)))
-    }
-
     /// Whether a node other than `own` is alive.
     pub(super) fn has_live_peer(&self, own: NodeId) -> bool {
         self.alive.iter().any(|node| *node != own)

@@ -157,15 +157,6 @@ fn a_node_in_maintenance_is_replaced_much_later() {
 }
 
 #[test]
-fn one_lagging_replica_does_not_condemn_a_node_of_the_previous_release() {
-    let mut rig = Rig::new();
-    *rig.node(5) = Vitals::of_previous_release();
-    rig.node(1).behind = vec![(NodeId(5), 1)];
-    rig.run(60);
-    assert!(!rig.is_down(5));
-}
-
-#[test]
 fn nodes_that_were_replaced_long_ago_do_not_count_towards_an_outage() {
     let mut rig = Rig::new();
     (4..=5).for_each(|id| rig.silence(id));

@@ -92,7 +92,7 @@ impl Integrity {
 
     pub(super) fn follow_manifest(&self, manifest: &Manifest) {
         self.has_listed.store(!manifest.differing.is_empty(), Ordering::SeqCst);
-        if manifest.has_integrity_format() {
+        if manifest.is_established() {
             self.start_storing_copies();
         }
     }
@@ -180,7 +180,7 @@ impl Local {
         let mark_of = |group: &GroupId| Some(self.mark_of(&self.hosted(*group)?.record));
         let waits = |group: &GroupId| mark_of(group).is_some_and(|mark| !mark.is_quarantined());
 
-        self.marked_partitions().into_iter().filter(|_| self.has_integrity_format()).filter(waits).collect()
+        self.marked_partitions().into_iter().filter(|_| self.is_established()).filter(waits).collect()
     }
 
     /// Notes the failure of a replica, unless the command that it still fails on is already known.

@@ -31,6 +31,7 @@ impl Local {
         self.has_checked_commands.fetch_or(manifest.has_checked_commands(), Ordering::Relaxed);
         self.integrity.follow_manifest(&manifest);
         let old = self.manifest.update(|known| known.replace(Arc::clone(&manifest)));
+        self.is_established.fetch_or(manifest.is_established(), Ordering::Release);
 
         // The marked replicas may now have something to report.
         if old.is_none_or(|old| old.versions != manifest.versions || old.differing != manifest.differing) {
@@ -41,9 +42,11 @@ impl Local {
         }
     }
 
-    /// Whether all nodes understand the commands that compare and quarantine replicas.
-    pub(crate) fn has_integrity_format(&self) -> bool {
-        self.with_manifest(|manifest| manifest.is_some_and(Manifest::has_integrity_format))
+    /// Whether this node knows that its cluster has an identity, and a format in which this release serves requests.
+    /// It is false on a node without a catalog.
+    #[inline]
+    pub(crate) fn is_established(&self) -> bool {
+        self.is_established.load(Ordering::Acquire)
     }
 
     /// See [`Manifest::has_checked_commands`].

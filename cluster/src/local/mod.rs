@@ -102,6 +102,8 @@ pub(crate) struct Local {
     captures: Captures,
     integrity: Integrity,
     trails: Trails,
+    /// A copy from the manifest. Every request checks this.
+    is_established: AtomicBool,
     /// A copy from the manifest. Every command checks this.
     has_checked_commands: AtomicBool,
     /// Whether the manifest shows a restore in progress. Every request checks this.
@@ -189,6 +191,7 @@ impl Local {
             captures: Captures::default(),
             integrity: Integrity::new(loaded.marks),
             trails: Trails::default(),
+            is_established: loaded.metadata.manifest.as_deref().is_some_and(Manifest::is_established).into(),
             has_checked_commands: loaded
                 .metadata
                 .manifest
@@ -207,7 +210,7 @@ impl Local {
             page_bytes_max: AtomicUsize::new(PAGE_BYTES_MAX),
             this: Weak::clone(this),
         });
-        if loaded.metadata.promised.has_integrity_format() {
+        if loaded.metadata.promised.is_served() {
             local.integrity.start_storing_copies();
         }
         if let Some(manifest) = &loaded.metadata.manifest {

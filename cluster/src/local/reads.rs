@@ -127,7 +127,7 @@ pub(super) fn read(local: &Local, group: GroupId, encoded: &Bytes) -> io::Result
 }
 
 /// Runs a long query unless it is a repetition. The first attempt ran within the same call of the sender, so its reply
-/// is linearizable too. Version 0.1.4 sends no nonce.
+/// is linearizable too.
 fn run_once(local: &Local, query: &[u8], run: impl FnOnce() -> io::Result<Reply>) -> io::Result<Reply> {
     let Ok((_, Some(nonce))) = decode_extended::<Query, u64>(query) else { return run() };
     if let Some(reply) = local.captures.repeat_reply(nonce) {

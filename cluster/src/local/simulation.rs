@@ -3,7 +3,7 @@
 use super::Row;
 use super::aux_state::AuxState;
 use super::records::{Key, load};
-use crate::catalog::Head;
+use crate::catalog::{FORMAT, Head, Manifest};
 use crate::codec::{decode, encode};
 use crate::partition::{Dedup, Phase};
 use crate::quarantine::QuarantineReason;
@@ -73,11 +73,13 @@ pub fn stored_catalog_members(records: &[(Bytes, Bytes)]) -> io::Result<Option<A
     Ok(head.transpose()?.map(|head| head.members.configuration))
 }
 
-/// Returns whether a node's replica of the catalog has an identity.
+/// Returns whether a node's replica of the catalog has the newest format.
 #[must_use]
-pub fn has_stored_identity(records: &[(Bytes, Bytes)]) -> bool {
+pub fn uses_newest_format(records: &[(Bytes, Bytes)]) -> bool {
     let manifest_key = encode(&Key::Manifest);
-    records.iter().any(|(key, _)| *key == manifest_key)
+    let manifest = records.iter().find(|(key, _)| *key == manifest_key);
+
+    manifest.is_some_and(|(_, value)| decode::<Manifest>(value).is_ok_and(|own| own.versions.format == FORMAT))
 }
 
 /// Decodes the partitions in a node's records.

@@ -466,7 +466,7 @@ impl<'a> Transaction<'a> {
         self.records.insert(Key::NodeMetadata, Some(encode(metadata)));
         self.effects.push(Effect::AllowDeltas);
 
-        if metadata.promised.has_integrity_format() {
+        if metadata.promised.is_served() {
             self.local.integrity.start_storing_copies();
         }
     }

@@ -1,5 +1,5 @@
-//! The sessions of format 1: the last command of each client, so that a retry is applied once. Partitions use them until their cluster
-//! has a manifest, and permanently if they have no catalog.
+//! The sessions of format 1: the last command of each client, so that a retry is applied once. Only the logged commands
+//! of earlier releases create them.
 //!
 //! A client has one command in flight, and gives each command a higher stamp than the one before. Unlike the sessions of a single
 //! group, this needs no log index, so two tables can be merged.

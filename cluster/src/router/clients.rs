@@ -1,7 +1,7 @@
 //! The clients and the stamps of this process's exactly-once commands.
 
 use crate::lock::{Sharded, lock};
-use crate::partition::{ClientId, SessionId};
+use crate::partition::ClientId;
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -102,12 +102,6 @@ impl Clients {
         if oldest > known + newest.saturating_sub(known) / ADVANCE_FRACTION {
             self.finished_below.fetch_max(oldest, Ordering::Relaxed);
         }
-    }
-}
-
-impl Client<'_> {
-    pub(super) fn session_id(&self) -> SessionId {
-        (u128::from(self.id.0) << 64 | u128::from(self.id.1)).to_le_bytes()
     }
 }
 

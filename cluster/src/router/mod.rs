@@ -29,9 +29,9 @@ use crate::catalog::Manifest;
 use crate::codec::decode;
 use crate::config::{FRESH_FOR, PartitionConfig};
 use crate::environment::{Backoff, BoxFuture, Environment};
-use crate::error::RequestError;
+use crate::error::{Rejection, RequestError};
 use crate::local::Local;
-use crate::lock::{Published, lock};
+use crate::lock::Published;
 use crate::partition::Reply;
 use crate::problem::Problem;
 use bytes::Bytes;
@@ -43,19 +43,17 @@ use raftyard_node::errors::Cause;
 use raftyard_node::{Node, NodeId};
 use reach::Reach;
 use request_ids::KnownEpochs;
+use retries::Attempts;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeSet;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use waiting::WaitingRequests;
 
 /// Maximum number of poll intervals for which a step of background work waits.
 const PACED_PAUSE_INTERVALS: u32 = 2;
-
-/// Maximum number of poll intervals for which commands wait for the first leader of a new catalog.
-const FIRST_ELECTION_INTERVALS: u32 = 40;
 
 /// The advice for the clients of a node that cannot reach the catalog.
 pub(crate) const OUT_OF_CONTACT: &str = "this node cannot reach the catalog's leader. Its status shows the catalog's \
@@ -76,11 +74,8 @@ pub(crate) struct Router {
     membership: Published<Membership>,
     /// Whether the membership has ever been a permanent failure. Until then, a request need not load it.
     may_have_failed: AtomicBool,
-    manifest_expected_until: Mutex<Duration>,
-    /// Whether the catalog's leader has replied to this node since the node started.
-    has_polled: AtomicBool,
-    /// The nodes that are known to belong to this node's cluster. The set matters only until the cluster has an identity.
-    confirmed: Mutex<BTreeSet<NodeId>>,
+    /// The nodes that are known to belong to this node's cluster. The set matters only below the newest format.
+    confirmed: Published<BTreeSet<NodeId>>,
     clients: Clients,
     buffers: Buffers,
     reach: Reach,
@@ -129,9 +124,7 @@ impl Router {
             refresh: flume::bounded(1),
             membership: Published::default(),
             may_have_failed: AtomicBool::new(false),
-            manifest_expected_until: Mutex::default(),
-            has_polled: AtomicBool::new(false),
-            confirmed: Mutex::default(),
+            confirmed: Published::default(),
             clients,
             buffers: Buffers::default(),
             reach: Reach::default(),
@@ -183,18 +176,22 @@ impl Router {
         self.environment.sleep(duration)
     }
 
-    /// Whether requests may be sent to a voter. An initial node is a voter even if it has never started, so it may run a foreign store
-    /// whose groups have the same ids. A cluster gets its identity only when all of its nodes have accepted its catalog.
+    /// Whether requests may be sent to a voter. An initial node is a voter even if it has never started, so it may run
+    /// a foreign store whose groups have the same ids. A majority can give a cluster its identity, but the cluster gets
+    /// the newest format only when all of its nodes have accepted its catalog.
     pub(crate) fn is_confirmed(&self, node: NodeId) -> bool {
-        node == self.local.node_id()
+        self.local.has_checked_commands()
+            || node == self.local.node_id()
             || !self.local.has_catalog()
-            || self.local.identity().is_some()
-            || lock(&self.confirmed).contains(&node)
+            || self.confirmed.load().contains(&node)
     }
 
     /// Notes that nodes belong to this cluster, according to their own catalog or to a node that is already confirmed.
     pub(crate) fn confirm(&self, nodes: impl IntoIterator<Item = NodeId>) {
-        lock(&self.confirmed).extend(nodes);
+        let new: Vec<NodeId> = nodes.into_iter().filter(|node| !self.is_confirmed(*node)).collect();
+        if !new.is_empty() {
+            self.confirmed.update(|confirmed| confirmed.extend(new));
+        }
     }
 
     pub(crate) fn backoff(&self, timeout: Duration) -> Backoff<'_> {
@@ -284,61 +281,34 @@ impl Router {
         }
     }
 
-    /// Notes that the cluster will probably get its manifest within a few polls.
-    pub(crate) fn expect_manifest(&self) {
-        *lock(&self.manifest_expected_until) = self.environment.now() + self.config.poll_interval * FRESH_FOR;
+    /// Whether this node may send the application's requests. In a cluster, they wait until it is established.
+    #[inline]
+    fn may_serve(&self) -> bool {
+        self.local.is_established() || !self.local.has_catalog()
     }
 
-    /// Notes a reply of the catalog's leader. The first leader of a catalog creates the manifest.
-    pub(crate) fn note_poll(&self) {
-        if !self.has_polled.swap(true, Ordering::Relaxed) {
-            self.expect_manifest();
-        }
+    /// Returns the last manifest that this node has seen. Waits until the cluster is established.
+    pub(crate) async fn established_manifest(&self) -> Result<Arc<Manifest>, RequestError> {
+        self.wait_for_manifest(&mut self.attempts(self.request_timeout(), true)).await
     }
 
-    pub(crate) fn stop_expecting_manifest(&self) {
-        *lock(&self.manifest_expected_until) = Duration::ZERO;
-    }
-
-    /// Returns the manifest. If the cluster is about to get one, waits for that.
-    pub(crate) async fn expected_manifest(&self) -> Option<Arc<Manifest>> {
+    async fn wait_for_manifest(&self, attempts: &mut Attempts<'_>) -> Result<Arc<Manifest>, RequestError> {
         loop {
-            let manifest = self.local.manifest();
-            if manifest.is_some() || self.environment.now() >= *lock(&self.manifest_expected_until) {
-                return manifest;
+            if self.local.is_established()
+                && let Some(manifest) = self.local.manifest()
+            {
+                return Ok(manifest);
             }
-            self.environment.sleep(self.config.poll_interval / 25).await;
-        }
-    }
-
-    /// Returns the manifest, which decides how a command for `key` is encoded. Without a manifest, a bad command would
-    /// stop its partition, so the commands of a new cluster wait. A cluster that cannot get a manifest still serves.
-    async fn manifest_for_command(
-        &self,
-        key: &[u8],
-        bytes: usize,
-        limit: TimeLimit,
-    ) -> Result<Option<Arc<Manifest>>, RequestError> {
-        let mut attempts = self.request_attempts(limit, bytes, false);
-
-        while self.local.has_catalog() && self.local.manifest().is_none() && self.permanent_failure().is_none() {
-            if self.local.with_route(key, |_| ()).is_none() {
-                attempts.pause(retries::no_route()).await?;
-            } else if self.is_manifest_imminent() {
-                let problem = Problem::new(Cause::NotReady, "this node does not know the cluster's identity yet");
-                attempts.pause_without_refresh(problem).await?;
-            } else {
-                break;
+            if let Some(problem) = self.permanent_failure() {
+                return Err(problem.into_failed());
             }
+
+            let problem = match self.advice() {
+                Some(_) => Problem::new(Cause::CatalogUnavailable, "this node has not learned the cluster's identity"),
+                None => Problem::new(Cause::NotReady, Rejection::UpgradeIncomplete),
+            };
+            attempts.pause(problem).await?;
         }
-        Ok(self.local.manifest())
-    }
-
-    fn is_manifest_imminent(&self) -> bool {
-        let until = *lock(&self.manifest_expected_until);
-        let election = if self.has_polled.load(Ordering::Relaxed) { 0 } else { FIRST_ELECTION_INTERVALS };
-
-        !until.is_zero() && self.now() < until + self.poll_interval() * election
     }
 
     /// Returns the error for an operation that has changed nothing. It is retryable unless the node has stopped or was removed.

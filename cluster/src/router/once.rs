@@ -11,12 +11,11 @@ use crate::catalog::Manifest;
 use crate::codec::encode;
 use crate::environment::Operation;
 use crate::error::RequestError;
-use crate::partition::{Command, Reply, SessionId, Stamp, Ticket, Token, Write};
+use crate::partition::{Command, Reply, Stamp, Token, Write};
 use crate::problem::Problem;
 use crate::range::KeyRange;
 use bytes::Bytes;
 use futures_util::future::{Either, FutureExt};
-use raftyard_node::NodeId;
 use raftyard_node::errors::Cause;
 use raftyard_raft::Instant;
 use std::sync::Arc;
@@ -25,7 +24,7 @@ use std::sync::Arc;
 pub(super) enum Change {
     /// Applies this command of the application.
     Write(Bytes),
-    /// Deletes the range that starts at the key and has this end. This needs format 3.
+    /// Deletes the range that starts at the key and has this end.
     DeleteUpTo(Option<Bytes>),
 }
 
@@ -38,26 +37,16 @@ impl Change {
     }
 }
 
-/// The format and the limits of a call. All its attempts have the same format, because each has its own sessions.
+/// The limits on a partition's sessions, which travel with each command.
 #[derive(Clone, Copy)]
-pub(super) struct Rules {
-    /// Whether the cluster has format 3.
-    pub(super) has_tokens: bool,
+struct SessionLimits {
     sessions_max: u32,
-    pub(super) bytes_max: u64,
+    bytes_max: u64,
 }
 
-impl Rules {
-    pub(super) const fn of(manifest: &Manifest) -> Rules {
-        Rules {
-            has_tokens: manifest.has_fences(),
-            sessions_max: manifest.settings.sessions_max,
-            bytes_max: manifest.settings.session_bytes_max,
-        }
-    }
-
-    pub(super) const fn ticket(self, id: SessionId, stamp: Option<(NodeId, u64)>) -> Ticket {
-        Ticket { id, stamp, sessions_max: self.sessions_max, bytes_max: self.bytes_max }
+impl SessionLimits {
+    const fn of(manifest: &Manifest) -> SessionLimits {
+        SessionLimits { sessions_max: manifest.settings.sessions_max, bytes_max: manifest.settings.session_bytes_max }
     }
 }
 
@@ -80,18 +69,18 @@ impl Router {
             let limit = self.limit_or_default(limit, now);
             let awaited = Awaited::new(&self, limit.started);
 
-            let result = match self.local.with_manifest(|manifest| manifest.map(Rules::of)) {
+            let result = match self.session_limits() {
                 None => Box::pin(self.send_exactly_once(key, change, limit)).await,
-                rules => {
+                Some(limits) => {
                     let mut client = self.clients.take();
-                    let command = self.encode_change(&key, &change, &client, rules);
+                    let command = self.encode_change(&key, &change, &client, limits);
 
                     match self.first_proposal(&key, command, limit, now).await {
                         Ok(response) => {
                             client.is_reusable = true;
                             Ok(response)
                         }
-                        Err(first) => Box::pin(self.send_as(client, rules, &key, &change, limit, first)).await,
+                        Err(first) => Box::pin(self.send_as(client, limits, &key, &change, limit, first)).await,
                     }
                 }
             };
@@ -123,23 +112,30 @@ impl Router {
         change: Change,
         limit: TimeLimit,
     ) -> Result<Bytes, RequestError> {
-        let manifest = self.manifest_for_command(&key, change.bytes(), limit).await;
-        let rules = manifest.inspect_err(|error| self.note_failure(error))?.as_deref().map(Rules::of);
+        let limits = match self.session_limits() {
+            Some(limits) => limits,
+            None => SessionLimits::of(&*self.wait_until_served(change.bytes(), limit).await?),
+        };
 
-        let mut client = self.clients.take();
-        if rules.is_none() {
-            // A legacy session stays on both sides of a split, so it still rejects the client's earlier commands.
-            client.is_reusable = true;
-            // All nodes share one horizon, so their stamps should be close.
-            self.clients.renew(&mut client, self.environment.timestamp());
+        self.send_as(self.clients.take(), limits, &key, &change, limit, None).await
+    }
+
+    /// Returns `None` until the cluster is established.
+    #[inline]
+    fn session_limits(&self) -> Option<SessionLimits> {
+        if self.local.is_established() {
+            self.local.with_manifest(|manifest| manifest.map(SessionLimits::of))
+        } else if self.local.has_catalog() {
+            None
+        } else {
+            Some(SessionLimits { sessions_max: self.config.sessions_max, bytes_max: u64::MAX })
         }
-        self.send_as(client, rules, &key, &change, limit, None).await
     }
 
     async fn send_as(
         &self,
         mut client: Client<'_>,
-        rules: Option<Rules>,
+        limits: SessionLimits,
         key: &Bytes,
         change: &Change,
         limit: TimeLimit,
@@ -149,13 +145,13 @@ impl Router {
         attempts.unhandled = first;
 
         let result = loop {
-            let command = self.encode_change(key, change, &client, rules);
+            let command = self.encode_change(key, change, &client, limits);
 
             match attempts.send_request(key, || Payload::Propose(command.clone())).await {
                 Ok(Reply::Expired(_)) if attempts.may_be_applied => {
-                    let remedy = match rules {
-                        Some(_) => "; raise sessions_max, session_bytes_max or session_timeout with the command `set`",
-                        None => " because more than sessions_max clients use it",
+                    let remedy = match self.local.has_catalog() {
+                        true => "; raise sessions_max, session_bytes_max or session_timeout with the command `set`",
+                        false => " because more than sessions_max clients use it",
                     };
                     let details = format!("the partition has evicted the session{remedy}");
                     break Err(Problem::new(Cause::SessionLimit, details).into_unknown());
@@ -175,35 +171,28 @@ impl Router {
         result.inspect_err(|error| self.note_failure(error))
     }
 
-    fn encode_change(&self, key: &Bytes, change: &Change, client: &Client<'_>, rules: Option<Rules>) -> Bytes {
-        match (change, rules) {
-            (Change::Write(data), Some(rules)) if rules.has_tokens => {
-                let token = Some(self.token_of(client, rules));
-                Write { key, data, token, is_checked: self.local.has_checked_commands() }.encode(&self.buffers)
+    fn encode_change(&self, key: &Bytes, change: &Change, client: &Client<'_>, limits: SessionLimits) -> Bytes {
+        let token = self.token_of(client, limits);
+
+        match change {
+            Change::Write(data) => {
+                let is_checked = self.local.has_checked_commands();
+                Write { key, data, token: Some(token), is_checked }.encode(&self.buffers)
             }
-            (Change::Write(data), Some(rules)) => {
-                let ticket = rules.ticket(client.session_id(), Some((self.node_id(), client.stamp)));
-                encode(&Command::WriteOnce { key: key.clone(), data: data.clone(), ticket })
-            }
-            (Change::Write(data), None) => {
-                let session = Some((client.id, client.stamp));
-                encode(&Command::Write { key: key.clone(), data: data.clone(), session })
-            }
-            (Change::DeleteUpTo(end), rules) => {
-                let token = self.token_of(client, rules.expect("the caller has waited for the manifest"));
+            Change::DeleteUpTo(end) => {
                 encode(&Command::DeleteRange { range: KeyRange { start: key.clone(), end: end.clone() }, token })
             }
         }
     }
 
-    fn token_of(&self, client: &Client<'_>, rules: Rules) -> Token {
+    fn token_of(&self, client: &Client<'_>, limits: SessionLimits) -> Token {
         Token::Client(Stamp {
             node: self.node_id(),
             client: (client.id.0.to_le_bytes(), client.id.1),
             number: client.stamp,
             window: client.stamp.saturating_sub(self.clients.finished_below()),
-            sessions_max: rules.sessions_max,
-            bytes_max: rules.bytes_max,
+            sessions_max: limits.sessions_max,
+            bytes_max: limits.bytes_max,
         })
     }
 }

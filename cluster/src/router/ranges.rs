@@ -30,7 +30,7 @@ impl Router {
             }
 
             let limit = self.limit_or_default(limit, self.instant());
-            self.check_range_support(limit).await?;
+            self.check_range_support()?;
 
             let mut query = PageQuery { range, direction, pairs_max: pairs_max as u64 };
             loop {
@@ -78,7 +78,7 @@ impl Router {
 
     /// Deletes the keys that are in the same partition as the start of `range`, and returns the remaining range.
     async fn delete_first_part(&self, range: &KeyRange, limit: TimeLimit) -> Result<Option<KeyRange>, RequestError> {
-        self.check_range_support(limit).await?;
+        self.check_range_support()?;
 
         let change = Change::DeleteUpTo(range.end.clone());
         let response = self.send_exactly_once(range.start.clone(), change, limit).await?;
@@ -87,19 +87,12 @@ impl Router {
         Ok(end.and_then(|end| range.after_boundary(end, Direction::Forward)))
     }
 
-    /// Fails unless all nodes know these requests. A replica of an earlier release would skip a deletion or stop at it.
-    async fn check_range_support(&self, limit: TimeLimit) -> Result<(), RequestError> {
-        if !self.local.has_catalog() {
-            return Err(Problem::new(Cause::InvalidRequest, "requests over a range need a Cluster").into_failed());
-        }
-
-        let manifest = self.wait_for_manifest(&mut self.request_attempts(limit, 0, true)).await?;
-        if manifest.has_range_requests() {
+    fn check_range_support(&self) -> Result<(), RequestError> {
+        if self.local.has_catalog() {
             return Ok(());
         }
 
-        let details = "requests over a range need release 0.1.5 on all nodes; upgrade or remove the older nodes";
-        Err(Problem::new(Cause::Unsupported, details).into_failed())
+        Err(Problem::new(Cause::InvalidRequest, "requests over a range need a Cluster").into_failed())
     }
 }
 

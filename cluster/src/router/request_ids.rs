@@ -5,15 +5,14 @@
 //! Each attempt carries a [`Fence`] that this node knew within that time, and is applied only if the partition has
 //! forgotten no id since then. It does not matter how long the attempt is delayed.
 
-use super::once::Rules;
 use super::patience::Awaited;
 use super::retries::{Attempted, Attempts};
 use super::{Membership, Payload, Router, TimeLimit, response};
 use crate::catalog::Manifest;
 use crate::codec::{ByteString, encode};
 use crate::environment::Operation;
-use crate::error::{Rejection, RequestError};
-use crate::partition::{Command, EPOCHS_KEPT, Fence, Fingerprint, Reply, SessionId, Token, Write, epoch_length};
+use crate::error::RequestError;
+use crate::partition::{EPOCHS_KEPT, Fence, Fingerprint, Reply, SessionId, Token, Write, epoch_length};
 use crate::problem::Problem;
 use bytes::Bytes;
 use raftyard_node::GroupId;
@@ -62,7 +61,7 @@ struct Call {
     id: SessionId,
     key: Bytes,
     data: Bytes,
-    rules: Rules,
+    bytes_max: u64,
     fence: Fence,
     remembered_until: Instant,
 }
@@ -105,29 +104,25 @@ impl Router {
         limit: TimeLimit,
     ) -> Result<Bytes, RequestError> {
         let terms = |manifest: &Manifest| {
-            (Rules::of(manifest), limit.started.after(epoch_length(manifest.settings.session_timeout)))
+            let settings = &manifest.settings;
+            (settings.session_bytes_max, limit.started.after(epoch_length(settings.session_timeout)))
         };
-        let (rules, remembered_until) = match self.local.with_manifest(|manifest| manifest.map(terms)) {
+        let known = self.local.with_manifest(|manifest| manifest.filter(|own| own.is_established()).map(terms));
+        let (bytes_max, remembered_until) = match known {
             Some(terms) => terms,
-            None => {
-                let mut attempts = Box::new(self.request_attempts(limit, data.len(), true));
-                terms(&*Box::pin(self.wait_for_manifest(&mut attempts)).await?)
-            }
+            None => terms(&*Box::pin(self.wait_until_served(data.len(), limit)).await?),
         };
 
         // The clock is read after the fence, so a pause of this thread cannot make a late fence look early.
         let fence = self.known_fence(&key);
         let now = self.instant();
         let fence = fence.filter(|_| now < remembered_until).unwrap_or_default();
-        let call = Call { id, key, data, rules, fence, remembered_until };
+        let call = Call { id, key, data, bytes_max, fence, remembered_until };
 
-        let mut first = None;
-        if rules.has_tokens {
-            match self.first_proposal(&call.key, self.encode_call(&call), limit, now).await {
-                Ok(response) => return Ok(response),
-                Err(attempted) => first = attempted,
-            }
-        }
+        let first = match self.first_proposal(&call.key, self.encode_call(&call), limit, now).await {
+            Ok(response) => return Ok(response),
+            Err(attempted) => attempted,
+        };
         Box::pin(self.retry_with_id(call, limit, first)).await.inspect_err(|error| self.note_failure(error))
     }
 
@@ -139,10 +134,6 @@ impl Router {
     ) -> Result<Bytes, RequestError> {
         let mut attempts = self.request_attempts(limit, call.data.len(), true);
         attempts.unhandled = first;
-        if !call.rules.has_tokens {
-            // Until all nodes are upgraded, only the deadline keeps an attempt from outliving its id.
-            attempts.end_by(call.remembered_until);
-        }
 
         loop {
             let current = match self.send_named(&mut attempts, &mut call).await? {
@@ -188,23 +179,6 @@ impl Router {
         })
     }
 
-    pub(super) async fn wait_for_manifest(&self, attempts: &mut Attempts<'_>) -> Result<Arc<Manifest>, RequestError> {
-        loop {
-            if let Some(manifest) = self.local.manifest() {
-                return Ok(manifest);
-            }
-            if let Some(problem) = self.permanent_failure() {
-                return Err(problem.into_failed());
-            }
-
-            let problem = match self.advice() {
-                Some(_) => Problem::new(Cause::CatalogUnavailable, "this node has not learned the cluster's identity"),
-                None => Problem::new(Cause::Unsupported, Rejection::UpgradeIncomplete),
-            };
-            attempts.pause_without_refresh(problem).await?;
-        }
-    }
-
     /// Returns a fence that may be outdated, but is never ahead of its partition.
     fn known_fence(&self, key: &[u8]) -> Option<Fence> {
         let (group, generation) =
@@ -215,12 +189,7 @@ impl Router {
     }
 
     fn encode_call(&self, call: &Call) -> Bytes {
-        if !call.rules.has_tokens {
-            let ticket = call.rules.ticket(call.id, None);
-            return encode(&Command::WriteOnce { key: call.key.clone(), data: call.data.clone(), ticket });
-        }
-
-        let Call { id, fence, rules: Rules { bytes_max, .. }, .. } = *call;
+        let Call { id, fence, bytes_max, .. } = *call;
         let is_checked = self.local.has_checked_commands();
         let token = if is_checked {
             Token::Named { id, fence, bytes_max, command: Fingerprint::of(&call.data) }

@@ -7,6 +7,7 @@ use super::patience::Awaited;
 use super::queries::query_response;
 use super::retries::Attempted;
 use super::{Payload, Router, TimeLimit, response};
+use crate::catalog::Manifest;
 use crate::codec::encode;
 use crate::environment::Operation;
 use crate::error::RequestError;
@@ -40,14 +41,25 @@ impl Router {
         limit: Option<TimeLimit>,
     ) -> Result<Bytes, RequestError> {
         let limit = self.limit_or_default(limit, self.instant());
-        let manifest = self.manifest_for_command(key_of_request(&encoded), encoded.len(), limit);
-        Box::pin(manifest).await.inspect_err(|error| self.note_failure(error))?;
+        if !self.may_serve() {
+            Box::pin(self.wait_until_served(encoded.len(), limit)).await?;
+        }
 
         if self.local.has_checked_commands() {
             let unchecked = Write::decode(&encoded).expect("this node has encoded the command");
             encoded = Write { is_checked: true, ..unchecked }.encode(&self.buffers);
         }
         self.request(None, encoded, Some(limit)).await
+    }
+
+    /// Waits until the cluster is established, because its format decides how a command of `bytes` bytes is encoded.
+    pub(super) async fn wait_until_served(
+        &self,
+        bytes: usize,
+        limit: TimeLimit,
+    ) -> Result<Arc<Manifest>, RequestError> {
+        let manifest = self.wait_for_manifest(&mut self.request_attempts(limit, bytes, false)).await;
+        manifest.inspect_err(|error| self.note_failure(error))
     }
 
     pub(crate) fn read(
@@ -154,7 +166,7 @@ impl Router {
 
     /// Returns the partition of a key and its leader, if a request can go there at once.
     pub(super) fn known_leader(&self, key: &[u8]) -> Option<(GroupId, NodeId)> {
-        if self.local.is_restoring() || self.permanent_failure().is_some() {
+        if !self.may_serve() || self.local.is_restoring() || self.permanent_failure().is_some() {
             return None;
         }
         let (group, leader) = self.local.leader_of(key)?;

@@ -13,7 +13,6 @@ use bytes::Bytes;
 use futures_lite::FutureExt;
 use raftyard_node::errors::Cause;
 use raftyard_node::{GroupId, NodeId};
-use raftyard_raft::Instant;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -75,7 +74,7 @@ impl Attempted {
     }
 }
 
-pub(super) fn no_route() -> Problem {
+fn no_route() -> Problem {
     Problem::new(Cause::PartitionChanging, "this node does not know the partition or its nodes yet")
 }
 
@@ -105,14 +104,6 @@ impl Router {
 }
 
 impl Attempts<'_> {
-    /// Moves the deadline of an application's request forward.
-    pub(super) fn end_by(&mut self, deadline: Instant) {
-        if let Some(limit) = self.limit.as_mut().filter(|limit| deadline < limit.deadline) {
-            limit.deadline = deadline;
-            self.backoff = self.router.backoff(deadline.since(self.router.instant()));
-        }
-    }
-
     /// Sends a request until a leader responds.
     pub(crate) async fn send(&mut self, locate: Locate<'_>, payload: MakePayload<'_>) -> Result<Bytes, RequestError> {
         let (router, mut was_redirected, mut last_problem) = (self.router, false, None::<Problem>);
@@ -208,12 +199,17 @@ impl Attempts<'_> {
         Ok(self.router.attempt_limit(limit, now, is_command))
     }
 
-    /// Sends a request that must not see a partly restored cluster.
+    /// Sends a request that needs an established cluster, and must not see a partly restored one.
     pub(crate) async fn send_request(
         &mut self,
         key: &[u8],
         payload: impl Fn() -> Payload + Sync,
     ) -> Result<Reply, RequestError> {
+        let router = self.router;
+        if !router.may_serve() {
+            Box::pin(router.wait_for_manifest(self)).await?;
+        }
+
         while self.unhandled.is_none() && self.router.local.is_restoring() && self.router.permanent_failure().is_none()
         {
             let details = "the cluster is restoring a backup; if that was interrupted, call restore again or cancel it";

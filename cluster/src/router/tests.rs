@@ -77,8 +77,9 @@ fn a_request_continues_at_once_if_an_election_ends_during_a_retry() {
     futures_lite::future::block_on(three_attempts.or(send).or(timeout));
 }
 
+/// An attempt of a dropped request may still be in flight, and a later command of its client would replace its session.
 #[test]
-fn a_dropped_request_returns_its_client() {
+fn the_client_of_a_dropped_request_is_never_used_again() {
     let network = TestCluster::new(1);
     let (local, _) = Local::load(NodeId(1), false, Box::new(MemoryStore::default())).unwrap();
     let node = network.builder(NodeId(1)).open_store(Arc::clone(&local)).unwrap();
@@ -89,29 +90,40 @@ fn a_dropped_request_returns_its_client() {
         let write = router.send_exactly_once("a".into(), change, router.limit_after(Duration::from_secs(30)));
         assert!(futures_lite::future::block_on(futures_lite::future::poll_once(write)).is_none());
     }
-    assert_eq!(router.clients.take().id.1, 1);
+    assert_eq!(router.clients.take().id.1, 4);
 }
 
 #[test]
-fn requests_over_a_range_are_rejected_while_a_node_may_not_know_them() {
-    for (has_catalog, cause) in [(true, Cause::Unsupported), (false, Cause::InvalidRequest)] {
-        let network = TestCluster::new(1);
-        let (local, _) = Local::load(NodeId(1), has_catalog, Box::new(MemoryStore::default())).unwrap();
-        let versions = Versions { format: MANIFEST_FORMAT, application: 0 };
+fn requests_over_a_range_need_a_cluster() {
+    let network = TestCluster::new(1);
+    let (local, _) = Local::load(NodeId(1), false, Box::new(MemoryStore::default())).unwrap();
+    let node = network.builder(NodeId(1)).open_store(Arc::clone(&local)).unwrap();
+    let clock = Arc::new(OneSleep::default());
+    let router = Arc::new(Router::new(node, local, clock, PartitionConfig::default(), Duration::from_secs(5)));
+
+    let scan = Arc::clone(&router).scan_page(KeyRange::default(), Direction::Forward, 1, None);
+    let deletion = Arc::clone(&router).delete_range(KeyRange::default(), None);
+    let scanned = scan.wait_timeout(Duration::from_secs(60)).unwrap();
+    let deleted = deletion.wait_timeout(Duration::from_secs(60)).unwrap();
+
+    for error in [scanned.unwrap_err(), deleted.unwrap_err()] {
+        assert!(matches!(error, RequestError::Failed(_)) && error.root_cause() == Cause::InvalidRequest, "{error}");
+    }
+}
+
+#[test]
+fn a_cluster_of_an_older_format_is_not_served() {
+    let network = TestCluster::new(1);
+    let (local, _) = Local::load(NodeId(1), true, Box::new(MemoryStore::default())).unwrap();
+    let node = network.builder(NodeId(1)).open_store(Arc::clone(&local)).unwrap();
+    let clock = Arc::new(OneSleep::default());
+    let router = Router::new(node, local, clock, PartitionConfig::default(), Duration::from_secs(5));
+
+    for (format, is_served) in [(MANIFEST_FORMAT, false), (MANIFEST_FORMAT + 1, true)] {
+        let versions = Versions { format, application: 0 };
         let manifest = Manifest::new(ClusterId::new(7).unwrap(), versions, ClusterConfig::new([]).shared());
-        local.set_manifest(Arc::new(manifest));
+        router.local.set_manifest(Arc::new(manifest));
 
-        let node = network.builder(NodeId(1)).open_store(Arc::clone(&local)).unwrap();
-        let clock = Arc::new(OneSleep::default());
-        let router = Arc::new(Router::new(node, local, clock, PartitionConfig::default(), Duration::from_secs(5)));
-
-        let scan = Arc::clone(&router).scan_page(KeyRange::default(), Direction::Forward, 1, None);
-        let deletion = Arc::clone(&router).delete_range(KeyRange::default(), None);
-        let scanned = scan.wait_timeout(Duration::from_secs(60)).unwrap();
-        let deleted = deletion.wait_timeout(Duration::from_secs(60)).unwrap();
-
-        for error in [scanned.unwrap_err(), deleted.unwrap_err()] {
-            assert!(matches!(error, RequestError::Failed(_)) && error.root_cause() == cause, "{error}");
-        }
+        assert_eq!(router.may_serve(), is_served);
     }
 }

@@ -48,8 +48,6 @@ pub(crate) struct Policy {
     /// Whether so many nodes have failed at once that no data is moved.
     pub(crate) is_outage: bool,
     pub(crate) is_restoring: bool,
-    /// Whether all replicas of the catalog understand the commands of format 2.
-    pub(crate) has_manifest: bool,
     pub(crate) kept: Boundaries,
 }
 

@@ -128,7 +128,7 @@ impl Merges {
             let aborts = source.descriptor.generation - merge.source_generation;
             let has_failed =
                 aborts >= ABORTS_MAX || situation.now >= merge.deadline || is_blocked(target, source, situation);
-            if has_failed && situation.facts.policy.has_manifest {
+            if has_failed {
                 commands.push(Command::CancelMerge(*group, source_group));
                 board.back_off(*group, OperationReason::Merge);
                 board.back_off(source_group, OperationReason::Merge);

@@ -73,7 +73,6 @@ impl Model {
             is_paused: false,
             is_outage: false,
             is_restoring: false,
-            has_manifest: true,
             kept: Default::default(),
         };
         let mut model = Model {

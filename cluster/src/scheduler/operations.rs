@@ -14,7 +14,7 @@ use std::time::Duration;
 
 /// The number of poll intervals without progress after which an operation fails.
 const PATIENCE: u32 = 240;
-/// A node of version 0.1.4 reports no progress. The patience therefore also covers a whole copy at this rate.
+/// A target may report no progress for a while, so the patience also covers a whole copy at this rate.
 const BYTES_PER_SECOND_MIN: u64 = 1 << 20;
 /// Other moves stop waiting for a target that has made no progress for this many poll intervals.
 const AWAITED_FOR: u32 = 64;

@@ -64,7 +64,7 @@ pub struct OperationStatus {
     pub remaining: Option<Duration>,
     /// The number of earlier attempts that have failed.
     pub failures: u32,
-    /// The part of `bytes` that the targets have received. A target on release 0.1.4 reports no progress.
+    /// The part of `bytes` that the targets have received.
     #[serde(skip)]
     pub bytes_done: u64,
     /// The estimated size of the copies of a running operation. It is zero if nothing is copied, or if it is unknown.

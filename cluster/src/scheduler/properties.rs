@@ -542,9 +542,9 @@ fn a_move_that_would_crowd_a_zone_is_not_resumed() {
     assert_eq!(model.zones_min(), 3);
 }
 
-/// A node may return to version 0.1.4 just after the format has risen. Its replica of the catalog must not diverge.
+/// The logs of earlier releases have this command, and it must keep its effect.
 #[test]
-fn a_report_that_the_previous_release_decodes_passes_on_no_move() {
+fn a_report_of_format_2_passes_on_no_move() {
     let mut model = settled(3, 0, 4);
     model.start_filling(4, MIB);
     let parent = model.entry(model.copies_to(4)[0]);

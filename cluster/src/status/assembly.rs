@@ -287,7 +287,7 @@ impl Sources<'_> {
         all.filter(|(node, _)| members.voters().any(|voter| voter.node == *node))
     }
 
-    /// A leader of release 0.1.4 reports its load only to the catalog.
+    /// The catalog has the last load of a leader that has not replied.
     fn current_load(&self, entry: &Entry, leader: NodeId) -> u64 {
         match self.survey.filter(|survey| survey.reports.contains_key(&leader)) {
             Some(survey) => survey.loads.get(&(entry.descriptor.group, leader)).copied().unwrap_or(0),

@@ -43,14 +43,14 @@ pub struct ClusterStatus {
     /// Whether all copies are in place, and no copy or merge is running or can start. Every group has a leader, all of its replicas have
     /// their data and keep up with that leader, and their nodes work.
     pub is_settled: bool,
-    /// The cluster's identity. It is `None` until every node has run this release at the same time.
+    /// The cluster's identity. It is `None` for a moment after the cluster was created or upgraded from 0.1.3.
     pub identity: Option<ClusterId>,
     /// The settings that are in effect. They are those of the responding node while the cluster has no identity.
     pub settings: SharedSettings,
     /// See [`Cluster::application_version`](crate::Cluster::application_version).
     pub application_version: u64,
-    /// The format of Raftyard's commands and records. It is 1 without an identity, 2 while nodes can return to release
-    /// 0.1.4, and 3 from then on.
+    /// The format of Raftyard's commands and records. It is 3 while nodes can return to release 0.1.5, and 4 from then
+    /// on. With a lower format, this node serves no requests.
     pub format: u32,
     /// Whether a [restore](crate::Cluster::restore) has started and not completed. The cluster serves no requests meanwhile.
     /// If no node lists its [job](crate::Cluster::jobs), call `restore` again, or call `cancel_restore`.
@@ -115,8 +115,8 @@ pub struct NodeStatus {
     /// The number of the node's replicas, including the catalog's, that have failed, or that are voters and lack their data. The node
     /// reports this number itself, so it is zero unless the node is alive. The child of a split may count for a moment.
     pub replicas_missing: usize,
-    /// The version of Raftyard on the node. It is `None` unless the node is alive, and both it and the catalog's leader run version
-    /// 0.1.4 or later. A last known state also has the last known release of an unreachable node.
+    /// The version of Raftyard on the node. It is `None` unless the node is alive.
+    /// A last known state also has the last known release of an unreachable node.
     pub release: Option<String>,
     /// The node's [`application_version`](crate::ClusterConfig::application_version), under the same conditions.
     pub application_version: Option<u64>,

@@ -96,7 +96,7 @@ fn a_member_with_the_setting_identity_starts_although_another_cluster_has_its_jo
 fn requests_do_not_reach_an_initial_node_with_a_foreign_store() {
     let (network, mut config) = (TestCluster::new(3), config(3, ""));
     let (_, leftover) = trial(&network, 3);
-    // A majority has bootstrapped without node 3. That node is a voter, and the cluster gets no identity.
+    // A majority has bootstrapped without node 3. That node is a voter.
     let (nodes, stores) = open_bootstrapped(&network, 2, &config);
     nodes[0].propose_exactly_once("a", "1").wait().unwrap();
     nodes.into_iter().for_each(|node| node.shutdown().unwrap());

@@ -201,12 +201,6 @@ impl Fixture {
         Fixture::new(Simulation::default(), nodes, 3 * VALUE_BYTES)
     }
 
-    fn with_format_2() -> Fixture {
-        let mut simulation = Simulation::default();
-        simulation.has_format_2 = true;
-        Fixture::new(simulation, 1, 3 * VALUE_BYTES)
-    }
-
     fn filled(nodes: u64) -> Fixture {
         let fixture = Fixture::empty(nodes);
         fixture.restore_on(0).unwrap();
@@ -360,18 +354,6 @@ fn cancelling_deletes_nothing_if_no_restore_has_started() {
         nodes[0].cancel_restore().wait_on(simulation).unwrap();
     }
     assert_eq!(nodes[0].read("a", "").wait_on(simulation).unwrap(), "kept");
-}
-
-#[test]
-fn a_cluster_of_format_2_writes_files_of_version_1_and_restores_nothing() {
-    let fixture = Fixture::with_format_2();
-    let Fixture { simulation, nodes, .. } = &fixture;
-    assert!(fixture.restore_on(0).unwrap_err().to_string().contains("complete the upgrade"));
-
-    let directory = tempfile::tempdir().unwrap();
-    let path = directory.path().join("backup");
-    nodes[0].backup(&path).wait_on(simulation).unwrap();
-    assert!(std::fs::read(path).unwrap().starts_with(b"raftyard cluster backup 1\n"));
 }
 
 #[test]
@@ -575,7 +557,7 @@ fn a_restore_fails_on_a_cluster_whose_data_is_slow_to_measure() {
 
 #[test]
 fn an_unchecked_backup_waits_for_a_slow_snapshot() {
-    let fixture = Fixture::with_format_2();
+    let fixture = Fixture::empty(1);
     fixture.nodes[0].propose("a", "value").wait_on(&fixture.simulation).unwrap();
     fixture.slow_down();
 

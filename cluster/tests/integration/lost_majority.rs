@@ -160,16 +160,6 @@ fn a_mistake_or_a_dry_run_bans_no_node() {
     fixture.assert_values(["1"; 5]);
 }
 
-#[test]
-fn an_incomplete_upgrade_gets_no_new_command() {
-    let mut simulation = Simulation::default();
-    simulation.has_format_2 = true;
-
-    let fixture = Fixture::new(simulation, 3);
-    fixture.lose_nodes();
-    fixture.assert_rejected(&[4, 5], "upgrade");
-}
-
 #[cfg(feature = "metrics")]
 #[test]
 fn the_command_needs_the_token_and_a_confirmation() {

@@ -56,15 +56,13 @@ mod upgrades;
 mod verification;
 mod workloads;
 
-use raftyard_cluster::simulation::{NodeSetup, PreparedCluster};
+use raftyard_cluster::simulation::bootstrap_store;
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{
     Cluster, ClusterConfig, ClusterId, ClusterStatus, Descriptor, NodeSpec, OpenError, PartitionStore,
 };
 use raftyard_node::NodeId;
 use raftyard_node::errors::Cause;
-use raftyard_node::label::Label;
-use raftyard_node::service::NameCache;
 use raftyard_node::testing::TestCluster;
 use raftyard_testkit::{eventually, wait_until};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -93,17 +91,7 @@ fn join_config(members: &[u64]) -> ClusterConfig {
 /// Stores a node's part of a new cluster without asking the other initial nodes, as earlier releases could. Returns
 /// settings with which the node creates no other cluster, so that a cluster of one node can grow.
 fn bootstrap(id: u64, config: &ClusterConfig, store: &(impl PartitionStore + Clone)) -> ClusterConfig {
-    let setup = NodeSetup {
-        id: NodeId(id),
-        entry_bytes_max: 64 << 10,
-        proposal_timeout: config.partitions.request_timeout,
-        label: Label::Memory(Default::default()),
-        resolver: None,
-        listen: None,
-        names: NameCache::simulated(|_| Ok(Vec::new())),
-        is_previous_release: true,
-    };
-    drop(PreparedCluster::new(setup, config.clone(), store.clone()).unwrap());
+    bootstrap_store(NodeId(id), config, store.clone()).unwrap();
 
     let mut config = config.clone();
     config.partitions.may_bootstrap = false;

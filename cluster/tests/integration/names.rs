@@ -301,7 +301,7 @@ fn a_recovered_cluster_has_the_names_of_its_plan() {
 }
 
 #[test]
-fn a_node_that_is_added_before_the_cluster_has_an_identity_keeps_its_name() {
+fn a_node_that_is_added_before_an_initial_node_has_started_keeps_its_name() {
     let config = initial([1, 2, 3].map(named));
     let mut pods = Pods::default();
     for id in [1, 2] {
@@ -318,7 +318,6 @@ fn a_node_that_is_added_before_the_cluster_has_an_identity_keeps_its_name() {
     pods.expect(&[11, 12, 13, 14]);
 }
 
-/// Version 0.1.4 would dial a stand-in.
 #[test]
 fn an_added_name_that_resolves_is_listed_with_its_address_at_once() {
     let pods = created(&joining([ip(1)]), numbered([1, 2, 3]));

@@ -261,7 +261,7 @@ fn a_node_whose_fsyncs_take_several_poll_intervals_can_join() {
 }
 
 #[test]
-fn a_node_may_not_stop_while_another_has_failed_replicas_even_before_the_cluster_has_an_identity() {
+fn a_node_may_not_stop_while_another_has_failed_replicas_and_an_initial_node_has_never_run() {
     let network = TestCluster::new(4);
     let stores = Faulty(vec![FaultyStore::default(), FaultyStore::default(), FaultyStore::default()]);
     let open = |(id, store): (u64, &FaultyStore)| store.open(&network, id, &bootstrap(id, &config(4, ""), store));
@@ -269,8 +269,11 @@ fn a_node_may_not_stop_while_another_has_failed_replicas_even_before_the_cluster
     write_all(&nodes[0]);
     stores.0[2].faults().is_read_only = true;
     let _write = nodes[0].propose("a", "value").start();
-    let status = status_with(&nodes[0], "the failure", |status| status.nodes[2].replicas_missing > 0);
-    assert!(status.identity.is_none() && status.may_stop(NodeId(2)).is_err());
+    status_with(&nodes[0], "the failure", |status| status.nodes[2].replicas_missing > 0);
+
+    // The survey of that status may have ended before the failure.
+    let status = nodes[0].status().wait().unwrap();
+    assert!(status.may_stop(NodeId(2)).is_err(), "{status:?}");
 }
 
 #[test]

@@ -17,9 +17,9 @@ struct Upgrade {
 }
 
 impl Upgrade {
-    fn new(has_format_2: bool) -> Upgrade {
+    fn new(has_format_3: bool) -> Upgrade {
         let mut simulation = Simulation::default();
-        simulation.has_format_2 = has_format_2;
+        simulation.has_format_3 = has_format_3;
 
         let (nodes, stores) = simulation.open_all(3, &config(3, ""));
         simulation.settled(&nodes[0], "the cluster has started", |_| true);
@@ -97,7 +97,7 @@ fn a_node_that_returns_too_late_applies_nothing() {
 fn the_previous_release_starts_whenever_the_status_shows_its_format() {
     for (rollbacks, delay) in (0..).step_by(40).map(Duration::from_millis).enumerate() {
         let mut upgrade = Upgrade::new(true);
-        upgrade.simulation.has_format_2 = false;
+        upgrade.simulation.has_format_3 = false;
         upgrade.restart(&[1, 2], 1);
         upgrade.status_after_a_while();
 
@@ -110,7 +110,7 @@ fn the_previous_release_starts_whenever_the_status_shows_its_format() {
             return upgrade.simulation.wait_until("version 1", || upgrade.nodes[0].application_version() == 1);
         }
 
-        upgrade.simulation.has_format_2 = true;
+        upgrade.simulation.has_format_3 = true;
         upgrade.start(2, 0);
         upgrade.restart(&[1, 3], 0);
         upgrade.write_to_all();

@@ -71,7 +71,6 @@ fn sessions_are_bounded_in_bytes_are_not_multiplied_by_splits_and_expire() {
     let (mut config, store) = (config(1, ""), MemoryStore::default());
     config.session_bytes_max = 50_000;
     let cluster = open(&TestCluster::new(1), 1, &config, &store);
-    // The limit does not apply to the legacy sessions of a cluster without an identity.
     identity(&cluster);
     let writes = (0..100).map(|number| cluster.propose_exactly_once(format!("a{number}"), vec![7; 1000]));
     assert!(futures_lite::future::block_on(join_all(writes)).iter().all(Result::is_ok));

@@ -1,9 +1,11 @@
 //! Nodes of different releases, and of different versions of an application.
 
-use crate::{config, explains, identity, open, open_all, open_error, settled, spec};
+use crate::simulated::{Driver, Simulation, WaitOn};
+use crate::{config, explains, open, open_all, open_error, settled, spec};
 use raftyard_cluster::simulation::stored_application_versions;
 use raftyard_cluster::testing::MemoryStore;
-use raftyard_cluster::{Cluster, PartitionStore, Rejection};
+use raftyard_cluster::{Cluster, PartitionStore};
+use raftyard_node::errors::Cause;
 use raftyard_node::testing::TestCluster;
 use raftyard_node::{GroupId, NodeId};
 use raftyard_testkit::{eventually, wait_until};
@@ -28,18 +30,41 @@ fn a_replica_stops_at_a_command_of_a_later_release() {
     }
 }
 
+/// Starts a node with a store that release 0.1.3 could have left, before the other nodes have run.
+fn open_old(simulation: &Simulation, id: u64) -> Cluster {
+    let store = MemoryStore::default();
+    simulation.open(id, &crate::bootstrap(id, &config(3, ""), &store), &store)
+}
+
 #[test]
-fn a_cluster_gets_no_identity_while_an_initial_node_has_never_run() {
-    let (network, config) = (TestCluster::new(3), config(3, ""));
-    let (nodes, _) = crate::open_bootstrapped(&network, 2, &config);
-    assert_eq!(
-        nodes[0].change_settings(|settings| settings.split_load = 9).wait(),
-        Err(Rejection::UpgradeIncomplete.into())
-    );
-    let status = nodes[0].status().wait().unwrap();
-    assert_eq!((status.identity, &status.nodes[2].release), (None, &None));
-    let _third = open(&network, 3, &config, &MemoryStore::default());
-    identity(&nodes[0]);
+fn a_majority_raises_an_old_cluster_to_the_format_of_the_previous_release() {
+    let mut simulation = Simulation::default();
+    let nodes = [1, 2].map(|id| open_old(&simulation, id));
+
+    nodes[0].propose_exactly_once("a", "x").wait_on(&simulation).unwrap();
+    let status = nodes[0].status().wait_on(&simulation).unwrap();
+    assert!(status.identity.is_some() && status.format == 3, "{status:?}");
+
+    simulation.has_format_3 = true;
+    let third = open_old(&simulation, 3);
+    simulation.settled(&third, "the previous release has joined", |status| status.format == 3);
+    assert_eq!(third.read("a", "").wait_on(&simulation).unwrap(), "x");
+}
+
+#[test]
+fn an_old_cluster_serves_nothing_while_a_node_is_absent_and_another_runs_the_previous_release() {
+    let mut simulation = Simulation::default();
+    let first = open_old(&simulation, 1);
+    simulation.has_format_3 = true;
+    let _second = open_old(&simulation, 2);
+
+    for request in [first.propose("a", "x"), first.propose_exactly_once("a", "x"), first.read("a", "")] {
+        let error = request.wait_on(&simulation).unwrap_err();
+        assert!(error.is_retryable() && error.root_cause() == Cause::NotReady, "{error}");
+    }
+
+    let _third = open_old(&simulation, 3);
+    assert_eq!(first.propose("a", "x").wait_on(&simulation).unwrap(), "x");
 }
 
 #[test]

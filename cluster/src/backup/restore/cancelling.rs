@@ -10,10 +10,6 @@ use bytes::Bytes;
 
 pub(crate) async fn cancel_restore(catalog: &CatalogClient, jobs: &Jobs) -> Result<(), BackupError> {
     current_state(catalog).await?;
-    if !catalog.router().local().has_integrity_format() {
-        let problem = "cancelling a restore needs version 0.1.5 on all nodes; complete the upgrade";
-        return Err(Rejection::Invalid(problem.to_owned()).into());
-    }
 
     jobs.cancel(|job| job.kind == JobKind::Restore);
     let Some(claim) = begin(catalog).await? else { return Ok(()) };

@@ -99,11 +99,6 @@ async fn check_cluster(
 ) -> Result<Restore, BackupError> {
     let state = current_state(catalog).await?;
 
-    if !catalog.router().local().has_integrity_format() {
-        let problem = "a restore needs version 0.1.5 or later on all nodes; complete the upgrade";
-        return Err(Rejection::Invalid(problem.to_owned()).into());
-    }
-
     let needed = backup.application_version;
     let found = catalog.router().local().manifest().map_or(0, |manifest| manifest.versions.application);
     if found < needed {

@@ -12,7 +12,6 @@ pub(super) use old_copy::OldCopyGuard;
 pub(super) use state::History;
 
 use super::client::CatalogClient;
-use super::compat::{self, Format1Node};
 use super::conflicts::{Conflicts, different_clusters};
 use super::messages::{Intent, Introduction, Locations};
 use super::naming::{Naming, look_up_all};
@@ -37,7 +36,7 @@ use raftyard_node::settings::HostPort;
 use state::{Reaction, Stage, State};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
-use votes::{belongs_to_cluster, check_agreement, check_vote};
+use votes::{check_agreement, check_vote};
 
 /// The number of call timeouts for which a node is reserved for a `create`. A waiting call renews its reservations.
 const RESERVED_FOR: u32 = 4;
@@ -285,6 +284,8 @@ impl Bootstrap {
             (_, None) => Ok(()),
             (None, Some(head)) => self.enter_cluster(node, head, other),
             (Some(known), Some(head)) if identity.is_some() && other.identity == identity => {
+                router.confirm([node]);
+
                 // The other nodes may have changed their addresses while this node was down.
                 if head.version > known.version {
                     self.addresses.extend_names(parse_names(&other.locations.names));
@@ -467,14 +468,6 @@ impl Bootstrap {
 
         match self.greet(node).await {
             Ok(reply) => check_vote(router.node_id(), plan, router.local().identity(), node, &reply),
-            Err(CallError::NoReply(NoReply::Dropped(_))) => {
-                match compat::probe_format_1(router, node, plan).await {
-                    Format1Node::InGrownCluster => _ = self.decide(None),
-                    Format1Node::Leader(introduction) => _ = self.handle_introduction(node, &introduction),
-                    Format1Node::Unknown => {}
-                }
-                Err(belongs_to_cluster(node))
-            }
             Err(_) => Err(self.conflicts.explain_handshake(node).unwrap_or_else(|| self.explain_absence(node))),
         }
     }
@@ -512,7 +505,6 @@ impl Bootstrap {
 
         self.addresses.set_members(head.addresses().collect());
         self.catalog.handle_bootstrap(head);
-        router.expect_manifest();
         lock(&self.state).finish_bootstrap();
 
         // The other initial nodes bootstrap as soon as they learn of this.

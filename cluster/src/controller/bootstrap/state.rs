@@ -181,7 +181,7 @@ impl State {
             ));
         }
 
-        // A cluster gets its identity only after all initial nodes have joined it.
+        // A cluster gets its identity only when no partition depends on the bootstrap of an absent node.
         if self.stage != Stage::Waiting || !self.may_bootstrap || member.identity.is_some() {
             return Reaction::Join;
         }

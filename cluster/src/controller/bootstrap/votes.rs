@@ -19,7 +19,7 @@ pub(super) fn check_vote(
     reply: &Introduction,
 ) -> Result<(), String> {
     match &reply.plan {
-        _ if reply.head.is_some() => Err(belongs_to_cluster(node)),
+        _ if reply.head.is_some() => Err(format!("node {node} already belongs to a cluster")),
         _ if reply.identity != identity => {
             Err(format!("the log directories of nodes {own} and {node} do not come from the same cluster"))
         }
@@ -46,10 +46,6 @@ pub(super) fn check_agreement(
         Some(difference) => Err(Rejection::Invalid(format!("{difference}; use the same settings"))),
         None => Ok(()),
     }
-}
-
-pub(super) fn belongs_to_cluster(node: NodeId) -> String {
-    format!("node {node} already belongs to a cluster")
 }
 
 #[cfg(test)]

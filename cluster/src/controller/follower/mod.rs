@@ -8,7 +8,6 @@ mod writer;
 pub(super) use writer::MetadataWriter;
 
 use super::client::CatalogClient;
-use super::compat::{self, FillLimit};
 use super::conflicts::different_clusters;
 use super::faults::ReplicaFaults;
 use super::messages::{Changes, Message, Notes, PollReply, Presence};
@@ -16,7 +15,7 @@ use super::warnings::Warnings;
 use super::watchdog::Watchdog;
 use crate::addresses::Addresses;
 use crate::catalog::{CATALOG, Head, Manifest};
-use crate::codec::encode_extended;
+use crate::codec::encode;
 use crate::names::{format_names, parse_names};
 use crate::router::Membership;
 use crate::settings::SharedSettings;
@@ -31,7 +30,6 @@ pub(super) struct CatalogFollower {
     catalog: Arc<CatalogClient>,
     addresses: Arc<Addresses>,
     faults: Arc<ReplicaFaults>,
-    fills: Arc<FillLimit>,
     warnings: Arc<Warnings>,
     writer: Arc<MetadataWriter>,
     initial_nodes: Vec<NodeId>,
@@ -45,7 +43,6 @@ impl CatalogFollower {
         catalog: &Arc<CatalogClient>,
         addresses: &Arc<Addresses>,
         faults: &Arc<ReplicaFaults>,
-        fills: &Arc<FillLimit>,
         warnings: &Arc<Warnings>,
         writer: &Arc<MetadataWriter>,
         initial_nodes: Vec<NodeId>,
@@ -54,7 +51,6 @@ impl CatalogFollower {
             catalog: Arc::clone(catalog),
             addresses: Arc::clone(addresses),
             faults: Arc::clone(faults),
-            fills: Arc::clone(fills),
             warnings: Arc::clone(warnings),
             writer: Arc::clone(writer),
             initial_nodes,
@@ -96,7 +92,7 @@ impl CatalogFollower {
         let reply = router.call(router.call_timeout(), target, poll).await;
 
         match reply.ok().and_then(|reply| PollReply::decode(&reply)) {
-            Some((PollReply::Changes(changes), notes)) => match self.check_sender(target, &changes, notes.as_ref()) {
+            Some((PollReply::Changes(changes), Some(notes))) => match self.check_sender(target, &changes, &notes) {
                 Ok(()) => self.handle_changes(target, *changes, notes, sent_at).await,
                 Err(conflict) => {
                     self.warnings.log(&conflict);
@@ -109,7 +105,7 @@ impl CatalogFollower {
                 self.addresses.extend(unknown);
                 Outcome::NotLeader(hint.map(|(leader, _)| leader))
             }
-            None => Outcome::NoReply(target),
+            Some((PollReply::Changes(_), None)) | None => Outcome::NoReply(target),
         }
     }
 
@@ -134,15 +130,14 @@ impl CatalogFollower {
             vitals: watchdog.vitals(),
         };
 
-        let extension = presence.with_extensions();
-        encode_extended(&poll, (!compat::imitates_format_1(supported)).then_some(extension))
+        encode(&(poll, presence.with_extensions()))
     }
 
     /// Checks that the changes come from this node's cluster, and not from an old copy of it.
-    fn check_sender(&self, node: NodeId, changes: &Changes, notes: Option<&Notes>) -> Result<(), String> {
+    fn check_sender(&self, node: NodeId, changes: &Changes, notes: &Notes) -> Result<(), String> {
         let router = self.catalog.router();
         let ours = router.local().identity();
-        let theirs = notes.and_then(|notes| notes.manifest.as_ref()).map(|manifest| manifest.identity);
+        let theirs = notes.manifest.as_ref().map(|manifest| manifest.identity);
         let sender =
             Sender { node, is_confirmed: router.is_confirmed(node), head: changes.head.as_ref(), identity: theirs };
 
@@ -162,19 +157,12 @@ impl CatalogFollower {
         Ok(())
     }
 
-    async fn handle_changes(
-        &mut self,
-        leader: NodeId,
-        changes: Changes,
-        notes: Option<Notes>,
-        sent_at: Duration,
-    ) -> Outcome {
+    async fn handle_changes(&mut self, leader: NodeId, changes: Changes, notes: Notes, sent_at: Duration) -> Outcome {
         let catalog = Arc::clone(&self.catalog);
         let router = catalog.router();
 
         router.confirm(changes.alive.iter().copied().chain([leader]));
         router.local().routes().set_leader(CATALOG, Some(leader));
-        let notes = compat::handle_notes(router, &self.fills, &changes.alive, notes);
 
         let is_first_manifest = notes.manifest.is_some() && router.local().manifest().is_none();
         let is_first_read = catalog.view().complete_at.is_none();

@@ -3,7 +3,6 @@
 use super::Visit;
 use crate::catalog::{self, Catalog};
 use crate::controller::client::CatalogClient;
-use crate::controller::compat::FillLimit;
 use crate::controller::integrity::Auditor;
 use crate::controller::merging;
 use crate::controller::splitter::Splitter;
@@ -14,7 +13,7 @@ use crate::router::Router;
 use crate::steps::{Group, Step, Zones, has_missed_cancellation, has_only_voters_on};
 use raftyard_node::requests::MemberChange;
 use raftyard_node::status::{GroupStatus, PeerStatus, RoleName};
-use raftyard_node::{GroupId, Member, NodeId, ReplicaId};
+use raftyard_node::{Member, NodeId, ReplicaId};
 use std::sync::Arc;
 
 pub(in crate::controller) struct GroupLeader {
@@ -28,16 +27,11 @@ pub(in crate::controller) struct GroupLeader {
 pub(in crate::controller) struct Placing {
     catalog: Arc<CatalogClient>,
     splitter: Arc<Splitter>,
-    fills: Arc<FillLimit>,
 }
 
 impl Placing {
-    pub(in crate::controller) fn new(
-        catalog: &Arc<CatalogClient>,
-        splitter: &Arc<Splitter>,
-        fills: &Arc<FillLimit>,
-    ) -> Placing {
-        Placing { catalog: Arc::clone(catalog), splitter: Arc::clone(splitter), fills: Arc::clone(fills) }
+    pub(in crate::controller) fn new(catalog: &Arc<CatalogClient>, splitter: &Arc<Splitter>) -> Placing {
+        Placing { catalog: Arc::clone(catalog), splitter: Arc::clone(splitter) }
     }
 }
 
@@ -80,6 +74,7 @@ impl GroupLeader {
             (None, _) => Work::Done,
             (Some(cluster), Placement::Listed { members, wanted })
                 if cluster.catalog.is_current()
+                    && self.router.local().is_established()
                     && !has_missed_cancellation(&members.configuration, &status.configuration, wanted) =>
             {
                 // A merge waits too, because it would combine the faulty replicas of both partitions.
@@ -92,15 +87,6 @@ impl GroupLeader {
             (Some(_), _) => Work::Pending,
         };
         if is_aborting { Work::Pending } else { work }
-    }
-
-    /// Call this after every visit, because this node may have lost the leadership during a move.
-    pub(super) fn end_visit(&self, group: GroupId, visit: &Visit) {
-        if let Some(cluster) = &self.cluster
-            && !visit.is_filling
-        {
-            cluster.fills.release(group);
-        }
     }
 
     /// Takes one step towards the wanted nodes.
@@ -135,8 +121,7 @@ impl GroupLeader {
         let is_draining = |node| cluster.catalog.view().should_drain(node) || is_in_maintenance(node);
 
         let zones = Zones { share_zone: &share_zone, is_given_up: &is_given_up, is_draining: &is_draining };
-        let step = group.next_step_in_zones(cluster.fills.may_add_learner(), zones);
-        visit.is_filling = cluster.fills.note_step(&group, step.as_ref());
+        let step = group.next_step_in_zones(true, zones);
 
         let has_arrived =
             has_only_voters_on(configuration, &wanted) && status.preferred_leader == wanted.first().copied();

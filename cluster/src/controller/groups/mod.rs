@@ -31,8 +31,6 @@ struct Visit {
     since: Duration,
     /// The commit index at the previous visit.
     committed: Option<LogIndex>,
-    /// Whether a learner is catching up, so that the group counts towards the limit on moves.
-    is_filling: bool,
     /// The number of restarts of a failed replica, and the earliest time of the next one.
     restarts: u32,
     restart_at: Duration,

@@ -71,9 +71,7 @@ impl Replicas {
 
     /// Takes the next step for one group.
     pub(super) async fn visit(&self, group: GroupId, visit: &mut Visit) -> Work {
-        visit.is_filling = false;
         let work = self.take_step(group, visit).await;
-        self.leader.end_visit(group, visit);
 
         // A replica that fails again soon after its restart must keep its backoff.
         let may_fail_again = visit.restarts > 0 && self.router.now() < visit.restart_at;

@@ -140,7 +140,7 @@ impl Auditor {
     /// a recovery may need this replica, however old its data is.
     pub(in crate::controller) async fn has_other_copies(&self, group: GroupId) -> bool {
         let local = self.router.local();
-        let Some(hosted) = local.hosted(group).filter(|_| local.has_integrity_format()) else { return true };
+        let Some(hosted) = local.hosted(group).filter(|_| local.is_established()) else { return true };
         let range = &hosted.record.descriptor.range;
 
         let mut next = Some(range.start.clone());

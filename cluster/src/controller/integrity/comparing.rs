@@ -6,7 +6,6 @@ use super::capture::{Capture, catch_up};
 use super::comparison::{Comparison, Finding, Reading};
 use crate::codec::encode;
 use crate::controller::client::CatalogClient;
-use crate::controller::compat;
 use crate::controller::verification::Verification;
 use crate::error::{OperationError, Rejection, RequestError};
 use crate::local::Digest;
@@ -154,7 +153,7 @@ impl Auditor {
 
         // After a failure, a listed replica stays disputed, which causes another comparison.
         let judged: Vec<_> = comparison.marks().map(|(member, _)| member.replica).collect();
-        let _ = compat::unlist(catalog, group, &judged).await;
+        let _ = catalog.unlist(group, &judged).await;
 
         Some(comparison)
     }

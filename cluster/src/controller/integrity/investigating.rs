@@ -55,8 +55,8 @@ pub(in crate::controller) async fn investigate_symptoms(catalog: &CatalogClient)
             }
         }
 
-        // Before format 3, the cluster could not replace the replica, and the mark would prevent a downgrade.
-        if router.local().has_integrity_format() {
+        // Only an established cluster can replace the replica.
+        if router.local().is_established() {
             let run = |(group, symptom)| async move { investigate(catalog, group, &symptom).await };
             stream::iter(symptoms).for_each_concurrent(INVESTIGATIONS_MAX, run).await;
         }

@@ -47,7 +47,7 @@ impl Auditor {
         let Some(condition) = self.condition(status) else { return Work::Done };
         let awaits_check = condition.mark.is_unchecked_copy
             && status.configuration.is_voter(status.replica)
-            && router.local().has_integrity_format();
+            && router.local().is_established();
         let is_doubtful = awaits_check || condition.mark.is_quarantined() || condition.failed_copies > 0;
         if !is_doubtful && last.take().is_none() {
             return Work::Done;
@@ -94,7 +94,7 @@ impl Auditor {
             (case.quarantined().next().is_some(), case.has_undecided_voter(&status.configuration))
         });
 
-        let needs_comparison = has_undecided && local.has_integrity_format();
+        let needs_comparison = has_undecided && local.is_established();
         if needs_comparison {
             self.request_comparison(status.group);
         }
@@ -166,14 +166,9 @@ impl Auditor {
         is_excluded: fn(&Mark) -> bool,
     ) -> Vec<(Member, bool)> {
         let router = &*self.router;
-        let listed = router.local().differing_nodes(status.group, &status.configuration);
 
         let check = async |voter: Member| {
-            let Some(condition) = inspect(router, status.group, voter, router.call_timeout()).await else {
-                // Version 0.1.4 does not reply.
-                let may_be_sound = !router.local().has_integrity_format() && !listed.contains(&voter.node);
-                return may_be_sound.then_some((voter, false));
-            };
+            let condition = inspect(router, status.group, voter, router.call_timeout()).await?;
 
             self.with_case(status.group, |case| case.note(voter.node, &condition));
             (!is_excluded(&condition.mark)).then_some((voter, condition.is_draining))
@@ -192,7 +187,7 @@ impl Auditor {
     ) -> Option<Step> {
         let router = &*self.router;
         let group = status.group;
-        let manifest = router.local().manifest().filter(|manifest| manifest.has_integrity_format())?;
+        let manifest = router.local().manifest().filter(|manifest| manifest.is_established())?;
 
         // A replica keeps its vote for as long as its node could not take a new copy.
         let is_learner = |member: &Member| status.configuration.is_learner(member.replica);
@@ -239,7 +234,7 @@ impl Auditor {
             }
         }
 
-        let can_compare = local.has_integrity_format() && local.hosted(status.group).is_some();
+        let can_compare = local.is_established() && local.hosted(status.group).is_some();
         if !can_compare || promoted.is_empty() && removed.is_empty() {
             return true;
         }

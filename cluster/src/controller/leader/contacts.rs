@@ -6,7 +6,7 @@
 use crate::catalog::{Amendment, Head, MANIFEST_FORMAT, Manifest, Versions};
 use crate::controller::messages::{NodeNotes, Presence};
 use crate::health::Poll;
-use crate::vitals::Vitals;
+use crate::migrate::{self, Attendee};
 use raftyard_node::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,8 +18,7 @@ pub(crate) struct Contact {
     pub(crate) version: u64,
     pub(crate) cores: u16,
     pub(crate) replicas_missing: usize,
-    /// `None` if the node has format 1.
-    pub(crate) presence: Option<Presence>,
+    pub(crate) presence: Presence,
 }
 
 /// The last poll of each node.
@@ -37,7 +36,7 @@ impl Contact {
     /// Whether the node counts as alive, so that it may be given replicas. A node of another cluster rejects the
     /// catalog, and so never finishes reading it.
     pub(super) fn is_from_member(&self, manifest: Option<&Manifest>) -> bool {
-        let Some(presence) = &self.presence else { return manifest.is_none() };
+        let presence = &self.presence;
 
         // The nodes promise a later format only after the manifest has it.
         let fits = |versions: Versions| {
@@ -57,7 +56,7 @@ impl Contacts {
     }
 
     pub(super) fn note_member(&mut self, node: NodeId, contact: Contact) {
-        let supported = |contact: &Contact| contact.presence.as_ref().map(|presence| presence.supported);
+        let supported = |contact: &Contact| contact.presence.supported;
         if self.recent(node, contact.at).map(supported) != Some(supported(&contact)) {
             self.announced_at.insert(node, contact.at);
         }
@@ -102,10 +101,8 @@ impl Contacts {
 
     /// The input of the failure detection.
     pub(super) fn polls(&self) -> BTreeMap<NodeId, Poll> {
-        let poll = |contact: &Contact| {
-            let vitals = contact.presence.as_ref().map(|presence| presence.vitals.clone());
-            Poll { at: contact.at, cores: contact.cores, vitals: vitals.unwrap_or_else(Vitals::of_previous_release) }
-        };
+        let poll =
+            |contact: &Contact| Poll { at: contact.at, cores: contact.cores, vitals: contact.presence.vitals.clone() };
 
         self.members.iter().map(|(node, contact)| (*node, poll(contact))).collect()
     }
@@ -113,26 +110,35 @@ impl Contacts {
     /// The versions that the nodes should promise.
     pub(super) fn requested_promise(&self, head: &Head, manifest: Option<&Manifest>, now: Duration) -> Versions {
         let Some(manifest) = manifest else {
-            return self.common_versions(head, now, |presence| presence.supported).unwrap_or_default();
+            let supported = self.common_versions(head, now, |presence| presence.supported);
+            let by_majority = || migrate::promise_of_majority(head, &self.attendees(head, now));
+            return supported.or_else(by_majority).unwrap_or_default();
         };
 
         // The format rises first, because an older release may be unable to withdraw a promise.
         let running = self.running_versions(head, now).filter(|running| running.format == manifest.versions.format);
-        let mut requested = running.unwrap_or_default();
-
-        // A promise would be final, so only an upgrade that a leader of version 0.1.4 has started continues.
-        if !manifest.has_withdrawals() {
-            let promises = head.nodes.keys().filter_map(|node| Some(self.presence(*node)?.promised));
-            requested = requested.lowest(promises.fold(manifest.versions, Versions::highest));
-        }
-
-        manifest.versions.highest(requested)
+        manifest.versions.highest(running.unwrap_or_default())
     }
 
-    /// The versions that all nodes have promised, if those versions allow a manifest.
-    pub(super) fn common_promise(&self, head: &Head, now: Duration) -> Option<Versions> {
-        let promised = self.common_versions(head, now, |presence| presence.promised)?;
-        (promised.format >= MANIFEST_FORMAT).then_some(promised)
+    /// The listed nodes that have polled recently.
+    pub(super) fn attendees(&self, head: &Head, now: Duration) -> Vec<Attendee> {
+        let attendee = |&node| {
+            let Presence { supported, promised, .. } = self.recent(node, now)?.presence;
+            Some(Attendee { node, supported, promised })
+        };
+
+        head.nodes.keys().filter_map(attendee).collect()
+    }
+
+    /// The versions of the first manifest, once all nodes have promised everything that they support together.
+    pub(super) fn first_versions(&self, head: &Head, now: Duration) -> Option<Versions> {
+        let supported = self.common_versions(head, now, |presence| presence.supported)?;
+        self.common_promise(head, now)?.covers(supported).then_some(supported)
+    }
+
+    /// The versions that all nodes have promised.
+    fn common_promise(&self, head: &Head, now: Duration) -> Option<Versions> {
+        self.common_versions(head, now, |presence| presence.promised)
     }
 
     /// The amendment that raises the format or the application's version, if the nodes are ready for that.
@@ -153,7 +159,7 @@ impl Contacts {
         let may_be_withdrawn = self.lagging(last_withdrawal).iter().any(|node| head.nodes.contains_key(node));
         if may_be_withdrawn || manifest.versions.covers(versions) {
             None
-        } else if manifest.has_withdrawals() {
+        } else if manifest.is_established() {
             Some(Amendment::RaiseAt(versions, head.version))
         } else {
             Some(Amendment::Raise(versions, head.nodes.keys().copied().collect()))
@@ -182,7 +188,7 @@ impl Contacts {
     /// The lowest of a kind of versions among all nodes, if each of them has reported its versions recently.
     fn common_versions(&self, head: &Head, now: Duration, kind: fn(&Presence) -> Versions) -> Option<Versions> {
         let contacts = head.nodes.keys().map(|node| self.recent(*node, now));
-        let versions = contacts.map(|contact| contact?.presence.as_ref().map(kind));
+        let versions = contacts.map(|contact| Some(kind(&contact?.presence)));
         versions.reduce(|left, right| Some(left?.lowest(right?)))?
     }
 
@@ -191,7 +197,7 @@ impl Contacts {
     }
 
     fn presence(&self, node: NodeId) -> Option<&Presence> {
-        self.members.get(&node)?.presence.as_ref()
+        Some(&self.members.get(&node)?.presence)
     }
 }
 
@@ -202,6 +208,7 @@ mod tests {
     use crate::controller::fixtures::{config, head, manifest, versions};
     use crate::identity::ClusterId;
     use crate::partition::INITIAL_POSITION;
+    use crate::vitals::Vitals;
 
     const NOW: Duration = Duration::from_secs(10);
 
@@ -217,51 +224,50 @@ mod tests {
         }
     }
 
-    fn contact(at: Duration, presence: Option<Presence>) -> Contact {
+    fn contact(at: Duration, presence: Presence) -> Contact {
         Contact { at, version: 0, cores: 1, replicas_missing: 0, presence }
     }
 
     #[test]
     fn a_node_is_a_member_once_it_has_read_the_catalog_and_promised_its_versions() {
         let cases = [
-            ("ready", Some(presence(3, 3)), true, true),
-            ("still reading", Some(Presence { has_read: false, ..presence(3, 3) }), false, false),
-            ("format just raised", Some(presence(3, 2)), true, true),
-            ("older release", Some(presence(2, 2)), true, false),
-            ("no promise", Some(presence(3, 0)), true, false),
-            ("other identity", Some(Presence { identity: ClusterId::new(8), ..presence(3, 3) }), false, false),
-            ("format 1", None, true, false),
+            ("ready", presence(4, 4), true, true),
+            ("still reading", Presence { has_read: false, ..presence(4, 4) }, false, false),
+            ("format just raised", presence(4, 3), true, true),
+            ("older release", presence(3, 3), true, false),
+            ("no promise", presence(4, 0), true, false),
+            ("other identity", Presence { identity: ClusterId::new(8), ..presence(4, 4) }, false, false),
         ];
 
         for (name, presence, without_manifest, with_manifest) in cases {
             let contact = contact(NOW, presence);
             assert_eq!(contact.is_from_member(None), without_manifest, "{name}");
-            assert_eq!(contact.is_from_member(Some(&manifest(7, 3))), with_manifest, "{name}");
+            assert_eq!(contact.is_from_member(Some(&manifest(7, 4))), with_manifest, "{name}");
         }
     }
 
     fn two_nodes(first: Presence, second: Presence, second_at: Duration) -> Contacts {
         let mut contacts = Contacts::new(Duration::from_secs(2));
-        contacts.note_member(NodeId(1), contact(NOW, Some(first)));
-        contacts.note_member(NodeId(2), contact(second_at, Some(second)));
+        contacts.note_member(NodeId(1), contact(NOW, first));
+        contacts.note_member(NodeId(2), contact(second_at, second));
         contacts
     }
 
     #[test]
     fn the_format_rises_without_a_promise_after_all_nodes_have_run_it_together() {
         let head = head(&[1, 2]);
-        let manifest = manifest(7, 2);
+        let manifest = manifest(7, 3);
         let cases = [
-            ("older release", NOW, 2, false),
-            ("announced", NOW, 3, true),
-            ("just stopped", NOW / 10 * 9, 3, false),
-            ("silent", Duration::ZERO, 3, false),
+            ("older release", NOW, 3, false),
+            ("announced", NOW, 4, true),
+            ("just stopped", NOW / 10 * 9, 4, false),
+            ("silent", Duration::ZERO, 4, false),
         ];
 
         for (name, at, format, raises) in cases {
-            let contacts = two_nodes(presence(3, 2), presence(format, 2), at);
+            let contacts = two_nodes(presence(4, 3), presence(format, 3), at);
 
-            assert_eq!(contacts.requested_promise(&head, Some(&manifest), NOW).format, 2, "{name}");
+            assert_eq!(contacts.requested_promise(&head, Some(&manifest), NOW).format, 3, "{name}");
             assert_eq!(contacts.next_raise(&head, &manifest, 0, NOW).is_some(), raises, "{name}");
         }
     }
@@ -283,15 +289,10 @@ mod tests {
     }
 
     #[test]
-    fn no_final_promise_is_requested_unless_a_node_has_already_made_it() {
-        let new = Versions { format: 2, application: 1 };
-
-        for promised in [versions(2), new] {
-            let current = Presence { supported: Versions { format: 3, ..new }, ..presence(3, 2) };
-            let previous = Presence { supported: new, promised, ..presence(2, 2) };
-            let contacts = two_nodes(current, previous, NOW);
-
-            assert_eq!(contacts.requested_promise(&head(&[1, 2]), Some(&manifest(7, 2)), NOW), promised);
+    fn a_new_cluster_starts_with_the_newest_format_although_a_majority_has_promised_less() {
+        for (promised, expected) in [(3, None), (4, Some(versions(4)))] {
+            let contacts = two_nodes(presence(4, 4), presence(4, promised), NOW);
+            assert_eq!(contacts.first_versions(&head(&[1, 2]), NOW), expected);
         }
     }
 

@@ -122,7 +122,7 @@ impl CatalogLeader {
             #[cfg(feature = "simulation")]
             router.environment().observe_judgement(judgement.findings());
 
-            let mut commands = Vec::from_iter(self.polls.next_manifest_command());
+            let mut commands = Vec::from_iter(self.polls.next_manifest_command(judgement.is_complete));
             for &(node, is_down) in &judgement.changes {
                 let condition = judgement.diagnoses[&node].condition;
                 match is_down {
@@ -156,7 +156,8 @@ impl CatalogLeader {
             router.sleep(router.poll_interval()).await;
 
             let earlier = tenure.take();
-            let Some(conclusions) = self.complete_conclusions().filter(|_| self.leads()) else {
+            let may_schedule = self.leads() && router.local().is_established();
+            let Some(conclusions) = self.complete_conclusions().filter(|_| may_schedule) else {
                 if earlier.is_some() {
                     // Freeing the copy of a large catalog takes a while.
                     let free = move |_: &Local| {
@@ -189,7 +190,6 @@ impl CatalogLeader {
             is_paused: manifest.is_some_and(Manifest::is_balancing_paused),
             is_outage: conclusions.judgement.is_outage,
             is_restoring: manifest.is_some_and(Manifest::is_restoring),
-            has_manifest: manifest.is_some(),
             kept: manifest.map(|manifest| manifest.controls.kept.clone()).unwrap_or_default(),
         };
 

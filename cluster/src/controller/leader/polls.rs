@@ -2,15 +2,15 @@
 
 use super::contacts::{Contact, Contacts};
 use crate::addresses::Addresses;
-use crate::catalog::{CATALOG, Catalog, Command, Manifest};
+use crate::catalog::{CATALOG, Catalog, Command, Head, Manifest, Versions};
 use crate::config::FRESH_FOR;
 use crate::controller::client::CatalogClient;
-use crate::controller::compat;
 use crate::controller::conflicts::Conflicts;
 use crate::controller::messages::{Changes, Notes, PollReply};
 use crate::health::Poll;
 use crate::identity::ClusterId;
 use crate::lock::lock;
+use crate::migrate;
 use crate::names::format_names;
 use raftyard_node::{NodeId, ReadMode};
 use std::collections::BTreeMap;
@@ -53,52 +53,59 @@ impl PollServer {
         }
         let Some(replica) = &*router.local().catalog() else { return (PollReply::NotLeader(None), None) };
 
-        let is_format_1 = compat::imitates_format_1(self.catalog.supported());
-        let wants_notes = contact.presence.is_some() && !is_format_1;
         let mut contacts = lock(&self.contacts);
-        if contact.is_from_member(replica.manifest.as_ref()) || is_format_1 {
+        if contact.is_from_member(replica.manifest.as_ref()) {
             contacts.note_member(sender, contact);
-        } else if wants_notes {
-            contacts.note_newcomer(sender, contact);
         } else {
-            return (PollReply::NotLeader(None), None);
+            contacts.note_newcomer(sender, contact);
         }
 
         let alive = contacts.alive(at);
         let replicas_missing = contacts.replicas_missing(&alive);
         let head = (replica.head.version != version).then(|| replica.head.clone());
-        let notes = wants_notes.then(|| self.notes(&contacts, replica, &alive, head.is_some()));
+        let notes = self.notes(&contacts, replica, &alive, head.is_some());
         let (entries, version) = replica.changes_after(version, self.catalog.message_bytes());
 
-        (PollReply::Changes(Box::new(Changes { head, entries, version, alive, replicas_missing })), notes)
+        (PollReply::Changes(Box::new(Changes { head, entries, version, alive, replicas_missing })), Some(notes))
     }
 
     pub(super) fn last_polls(&self) -> BTreeMap<NodeId, Poll> {
         lock(&self.contacts).polls()
     }
 
-    /// The command that establishes or changes the manifest, if the polls call for one.
-    pub(super) fn next_manifest_command(&self) -> Option<Command> {
+    /// The command that establishes or changes the manifest, if the polls call for one. `has_waited` is whether all
+    /// nodes have had the time to poll this leader.
+    pub(super) fn next_manifest_command(&self, has_waited: bool) -> Option<Command> {
         let router = self.catalog.router();
-        let Some(Catalog { head, manifest, last_withdrawal, .. }) = &*router.local().catalog() else { return None };
+        let now = router.now();
+        let Some(replica) = &*router.local().catalog() else { return None };
+        let Catalog { head, manifest, last_withdrawal, .. } = replica;
         let contacts = lock(&self.contacts);
 
-        let command = match manifest {
-            Some(manifest) => {
-                let raise = contacts.next_raise(head, manifest, *last_withdrawal, router.now());
-                Command::Amend(Box::new(raise.or_else(|| contacts.next_settings(head, manifest))?))
+        let attendees = contacts.attendees(head, now);
+        if has_waited && attendees.len() < head.nodes.len() {
+            let create = |versions| self.first_manifest(head, versions);
+            if let Some(command) = migrate::raise_by_majority(replica, &attendees, create) {
+                return Some(command);
             }
-            None => {
-                let versions = contacts.common_promise(head, router.now())?;
-                let identity = ClusterId::new(router.environment().nonce())?;
+        }
 
-                let mut manifest = Manifest::new(identity, versions, self.catalog.configured());
-                manifest.controls.names = format_names(&self.addresses.names());
-                manifest.controls.names.retain(|node, _| head.nodes.contains_key(node));
-                Command::Establish(Box::new(manifest), head.nodes.keys().copied().collect())
-            }
+        let Some(manifest) = manifest else {
+            let manifest = self.first_manifest(head, contacts.first_versions(head, now)?)?;
+            return Some(Command::Establish(Box::new(manifest), head.nodes.keys().copied().collect()));
         };
-        (!compat::imitates_format_1(self.catalog.supported())).then_some(command)
+
+        let raise = contacts.next_raise(head, manifest, *last_withdrawal, now);
+        Some(Command::Amend(Box::new(raise.or_else(|| contacts.next_settings(head, manifest))?)))
+    }
+
+    fn first_manifest(&self, head: &Head, versions: Versions) -> Option<Manifest> {
+        let identity = ClusterId::new(self.catalog.router().environment().nonce())?;
+
+        let mut manifest = Manifest::new(identity, versions, self.catalog.configured());
+        manifest.controls.names = format_names(&self.addresses.names());
+        manifest.controls.names.retain(|node, _| head.nodes.contains_key(node));
+        Some(manifest)
     }
 
     fn redirect(&self, hint: Option<NodeId>) -> PollReply {
@@ -131,7 +138,7 @@ impl PollServer {
     fn explain_newcomer(&self, node: NodeId, contact: &Contact, manifest: Option<&Manifest>) -> Option<String> {
         let router = self.catalog.router();
         let is_recent = router.now() < contact.at + router.call_timeout() * NEWCOMER_FRESH_FOR;
-        let presence = contact.presence.as_ref().filter(|_| is_recent)?;
+        let presence = is_recent.then_some(&contact.presence)?;
 
         if manifest.is_some_and(|manifest| presence.supported.format < manifest.versions.format) {
             return Some(format!("its release {} is too old for this cluster; upgrade it", presence.release));

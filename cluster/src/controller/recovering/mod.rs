@@ -162,8 +162,8 @@ async fn check_request(catalog: &CatalogClient, lost: &BTreeSet<NodeId>) -> Resu
     catalog.view().head.as_ref().map(|head| head.check_expulsion(lost)).transpose()?;
     current?;
 
-    if !router.local().has_integrity_format() {
-        return reject("the upgrade to release 0.1.5 is incomplete; rebuild the cluster (docs/runbooks/recovery.md)");
+    if !router.local().is_established() {
+        return Err(Rejection::UpgradeIncomplete.into());
     }
     if router.local().is_restoring() {
         return reject("the cluster has not completed its restore; restore the backup into a new cluster");

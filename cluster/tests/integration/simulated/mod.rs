@@ -97,9 +97,7 @@ pub(crate) struct Simulation {
     dns: Arc<Mutex<BTreeMap<HostPort, Option<SocketAddr>>>>,
     /// The nodes that open with a lower limit than [`ENTRY_BYTES_MAX`].
     pub(crate) entry_bytes_max: BTreeMap<u64, usize>,
-    /// Whether the nodes that open from now on have the format of release 0.1.4.
-    pub(crate) has_format_2: bool,
-    /// The same for release 0.1.5.
+    /// Whether the nodes that open from now on have the format of release 0.1.5.
     pub(crate) has_format_3: bool,
     pub(crate) applies_one_entry_per_job: bool,
 }
@@ -124,13 +122,10 @@ impl Simulation {
             resolver: None,
             listen: self.network.borrow().addresses.get(&id).copied(),
             names: NameCache::simulated(look_up),
-            is_previous_release: false,
         };
         let mut prepared = PreparedCluster::new(setup, config.clone(), store.clone()).unwrap();
-        if self.has_format_2 {
-            prepared.imitate_format(2).unwrap();
-        } else if self.has_format_3 {
-            prepared.imitate_format(3).unwrap();
+        if self.has_format_3 {
+            assert!(prepared.imitate_previous_release(), "the previous release rejects the store");
         }
 
         let mut limits = CoreConfig { entry_bytes_max, ..CoreConfig::default() };

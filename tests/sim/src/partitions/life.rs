@@ -9,7 +9,7 @@ use crate::node::SimNode;
 use crate::shape::PROPOSAL_TIMEOUT;
 use crate::world::World;
 use bytes::Bytes;
-use raftyard_cluster::simulation::{NodeSetup, PreparedCluster, has_stored_identity, pack_backup};
+use raftyard_cluster::simulation::{NodeSetup, PreparedCluster, pack_backup, uses_newest_format};
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{ClusterConfig, KeyRange, OpenError, PartitionStore, Request};
 use raftyard_raft::NodeId;
@@ -40,7 +40,7 @@ pub(super) enum Story {
     /// The operators replace healthy replicas, so no disk may be lost.
     Replacements,
     /// A majority has bootstrapped without the last initial node, which then starts with a foreign store. That node is a voter, and
-    /// keeps the cluster from getting its identity.
+    /// keeps the cluster from getting the newest format.
     ForeignVoter,
     /// The first node creates the cluster alone from existing data, and the operators add the other nodes.
     Adopted,
@@ -53,13 +53,14 @@ pub(super) enum Story {
 pub(crate) struct Installation {
     config: ClusterConfig,
     is_previous_release: bool,
+    has_run_current_release: bool,
     /// Whether the node has the store of another cluster.
     pub(super) is_foreign: bool,
 }
 
 impl Installation {
     pub(super) const fn new(config: ClusterConfig) -> Installation {
-        Installation { config, is_previous_release: false, is_foreign: false }
+        Installation { config, is_previous_release: false, has_run_current_release: false, is_foreign: false }
     }
 }
 
@@ -76,21 +77,23 @@ impl SimNode {
             resolver: None,
             listen: None,
             names: name_cache(self.id),
-            is_previous_release: installation.is_previous_release,
         };
         match PreparedCluster::new(
             setup,
             installation.config.clone(),
             TimedStore::new(FlawedStore(store), &self.store_timing),
         ) {
-            Err(OpenError::Mismatch(_)) if std::mem::take(&mut installation.is_previous_release) => {
-                self.prepare_cluster(rng)
-            }
             Err(OpenError::Mismatch(text)) if text.contains("application_version") => {
                 installation.config.application_version = NEW_VERSION;
                 self.prepare_cluster(rng)
             }
-            prepared => Some(prepared.expect("the store is intact")),
+            prepared => {
+                let mut prepared = prepared.expect("the store is intact");
+                installation.is_previous_release =
+                    installation.is_previous_release && prepared.imitate_previous_release();
+                installation.has_run_current_release |= !installation.is_previous_release;
+                Some(prepared)
+            }
         }
     }
 
@@ -99,8 +102,8 @@ impl SimNode {
         &mut self.installation.as_mut().expect("it is installed").config
     }
 
-    pub(super) fn runs_previous_release(&self) -> bool {
-        self.installation.as_ref().is_some_and(|installation| installation.is_previous_release)
+    fn has_run_only_previous_release(&self) -> bool {
+        self.installation.as_ref().is_some_and(|own| own.is_previous_release && !own.has_run_current_release)
     }
 
     pub(super) fn application_version(&self) -> u64 {
@@ -154,7 +157,7 @@ impl World {
                 _ => {}
             }
             let is_previous_release = story == Story::MixedReleases && rng.chance(80);
-            node.installation = Some(Installation { config, is_previous_release, is_foreign: false });
+            node.installation = Some(Installation { is_previous_release, ..Installation::new(config) });
         }
         if story == Story::Adopted {
             let data = self.make_old_data();
@@ -197,8 +200,7 @@ impl World {
         old.initial_nodes.iter().zip(stores).for_each(|(spec, store)| bootstrap_store(spec.id, &old, store));
         recover(&recovered, stores).expect("the stores have partitions");
         // The checks and the operator treat the node like one whose disk is lost.
-        (node.installation, node.lost) =
-            (Some(Installation { config, is_previous_release: false, is_foreign: true }), true);
+        (node.installation, node.lost) = (Some(Installation { is_foreign: true, ..Installation::new(config) }), true);
         self.coverage.record("node with a foreign store");
     }
 
@@ -258,10 +260,11 @@ impl World {
         }
     }
 
-    /// Checks that no node of the previous release has a replica once the cluster has an identity. It would skip the new commands.
+    /// Checks that the format rises only after every node with a replica has run the current release. A node may still
+    /// return to the previous release before it learns of the new format.
     pub(super) fn check_releases(&mut self, node: usize, records: &[(Bytes, Bytes)]) -> Result<(), String> {
         let is_mixed = self.partitions.shared.borrow().story == Story::MixedReleases;
-        if !is_mixed || self.nodes[node].lost || !has_stored_identity(records) {
+        if !is_mixed || self.nodes[node].lost || !uses_newest_format(records) {
             return Ok(());
         }
         if self.in_storm {
@@ -273,7 +276,7 @@ impl World {
         let may_be_unlisted = |index: &usize| *index >= INITIAL && self.partitions.learner_hosts.contains(index);
         let has_replicas = |(index, other): &(usize, &SimNode)| {
             other.core.is_some()
-                && other.runs_previous_release()
+                && other.has_run_only_previous_release()
                 && !is_excused(other)
                 && !may_be_unlisted(index)
                 && !self.stored_partitions(*index).is_empty()

@@ -3,12 +3,11 @@
 //! During every storm, the simulator rehearses recoveries on copies of the stores, which it takes at different times and so in the
 //! middle of splits, merges and moves. Some schedules also start from a recovery, so that a recovered cluster meets all faults.
 
-use super::{KEYS, StoreDisk, Story, name_cache, node_spec};
-use crate::shape::PROPOSAL_TIMEOUT;
+use super::{KEYS, StoreDisk, Story, node_spec};
 use crate::world::World;
 use bytes::Bytes;
 use raftyard_cluster::recovery::{Condition, RecoveryError, RecoveryPlan, Survivor};
-use raftyard_cluster::simulation::{NodeSetup, PreparedCluster, stored_partitions};
+use raftyard_cluster::simulation::stored_partitions;
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{ClusterConfig, KeyRange, PartitionStore, Request};
 use raftyard_raft::NodeId;
@@ -137,19 +136,9 @@ impl World {
     }
 }
 
-/// Stores a node's part of a new cluster, as the previous release did without asking the other nodes.
+/// Stores a node's part of a new cluster, as release 0.1.3 did without asking the other nodes.
 pub(super) fn bootstrap_store(id: NodeId, config: &ClusterConfig, store: &StoreDisk) {
-    let setup = NodeSetup {
-        id,
-        entry_bytes_max: 4 << 10,
-        proposal_timeout: PROPOSAL_TIMEOUT,
-        label: store.label(),
-        resolver: None,
-        listen: None,
-        names: name_cache(NodeId(1)),
-        is_previous_release: true,
-    };
-    drop(PreparedCluster::new(setup, config.clone(), store.clone()).expect("the settings are valid"));
+    raftyard_cluster::simulation::bootstrap_store(id, config, store.clone()).expect("the store is new");
 }
 
 /// Recovers the stores, which are in the order of `initial_nodes`.

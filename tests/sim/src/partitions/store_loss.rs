@@ -43,10 +43,8 @@ impl World {
             loss.copies.entry(node).or_insert_with(|| store.copy().current());
         }
 
-        // The previous release bootstraps over its log.
-        let is_mixed = self.partitions.shared.borrow().story == Story::MixedReleases;
         let all_intact = self.nodes.iter().all(|node| !node.lost && !node.corrupted);
-        if loss.rng.chance(30) && !is_mixed && all_intact && self.can_lose(node) {
+        if loss.rng.chance(30) && all_intact && self.can_lose(node) {
             self.coverage.record("store lost during a storm");
             self.lose_store(node);
         }

@@ -92,7 +92,6 @@ impl Task {
         self.check_without_victim(
             differing.map_or(Ok(()), |partition| Err(format!("the replicas of {partition:?} differ"))),
         );
-        // A leader of the previous release does not tell which nodes lag.
         if status.is_settled && status.identity.is_some() {
             self.record("settled during a storm", String::new());
             let replicas = status

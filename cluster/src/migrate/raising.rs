@@ -1,0 +1,131 @@
+//! Raises a cluster to the oldest format that this release serves, although some of its nodes are down.
+//!
+//! Versions normally rise only when all nodes run. A cluster below [`FORMAT_MIN`] serves nothing, so a dead node must
+//! not hold it back. An absent node may return with any release. If that release is older than 0.1.5, the transport
+//! rejects it, so it never receives a new command. Otherwise it supports the format. Its application version is
+//! unknown, so that version does not rise.
+
+use crate::catalog::{Amendment, Catalog, Command, Entry, FORMAT, FORMAT_MIN, Head, Manifest, Versions};
+use raftyard_node::NodeId;
+
+/// A listed node that has polled recently.
+pub(crate) struct Attendee {
+    pub(crate) node: NodeId,
+    pub(crate) supported: Versions,
+    pub(crate) promised: Versions,
+}
+
+const LOWEST: Versions = Versions { format: FORMAT_MIN, application: 0 };
+
+/// The versions that the nodes should promise while the cluster has no manifest, and some nodes are absent.
+pub(crate) fn promise_of_majority(head: &Head, attendees: &[Attendee]) -> Option<Versions> {
+    may_decide(head, attendees).then_some(LOWEST)
+}
+
+/// Returns the command that raises the cluster, if it needs that and the attendees may decide. `create` makes the
+/// first manifest.
+pub(crate) fn raise_by_majority(
+    catalog: &Catalog,
+    attendees: &[Attendee],
+    create: impl FnOnce(Versions) -> Option<Manifest>,
+) -> Option<Command> {
+    let Catalog { head, manifest, entries, .. } = catalog;
+    if manifest.as_ref().is_some_and(Manifest::is_established) || !may_decide(head, attendees) {
+        return None;
+    }
+
+    let nodes = head.nodes.keys().copied().collect();
+    if manifest.is_some() {
+        return Some(Command::Amend(Box::new(Amendment::Raise(LOWEST, nodes))));
+    }
+
+    // A node without a promise would stop counting as alive.
+    if !attendees.iter().all(|attendee| attendee.promised.covers(LOWEST)) {
+        return None;
+    }
+    if entries.values().any(|entry| may_need_bootstrap(entry, head, attendees)) {
+        return None;
+    }
+
+    Some(Command::Establish(Box::new(create(LOWEST)?), nodes))
+}
+
+/// A node of 0.1.5 still accepts older peers, and could replicate a new command to them, so it must be upgraded first.
+/// Leaving nodes do not count, so the operator can remove lost nodes until the others are a majority.
+fn may_decide(head: &Head, attendees: &[Attendee]) -> bool {
+    let staying = head.nodes.keys().filter(|node| head.is_staying(**node)).count();
+    let present = attendees.iter().filter(|attendee| head.is_staying(attendee.node)).count();
+
+    present * 2 > staying && attendees.iter().all(|attendee| attendee.supported.format >= FORMAT)
+}
+
+/// Whether a partition may never have had a leader, and needs an absent node to elect one. An initial node creates its
+/// first replicas only while the cluster has no identity.
+fn may_need_bootstrap(entry: &Entry, head: &Head, attendees: &[Attendee]) -> bool {
+    let configuration = &entry.members.configuration;
+    let is_settled = |node| !head.is_staying(node) || attendees.iter().any(|attendee| attendee.node == node);
+
+    entry.usage.is_none() && !configuration.has_quorum(|replica| configuration.node_of(replica).is_some_and(is_settled))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::catalog::{NodeState, bootstrap};
+    use crate::config::{ClusterConfig, NodeSpec};
+    use crate::identity::ClusterId;
+    use std::collections::BTreeSet;
+
+    fn catalog(nodes: u16) -> Catalog {
+        let spec = |id: u16| NodeSpec::new(NodeId(id.into()), ([127, 0, 0, 1], id).into());
+        bootstrap(&ClusterConfig::new((1..=nodes).map(spec)))
+    }
+
+    fn manifest(versions: Versions) -> Option<Manifest> {
+        Some(Manifest::new(ClusterId::new(7)?, versions, ClusterConfig::new([]).shared()))
+    }
+
+    /// The first nodes, which support these formats.
+    fn attendees(formats: &[u32]) -> Vec<Attendee> {
+        let attendee = |(id, &format)| {
+            let supported = Versions { format, application: 9 };
+            Attendee { node: NodeId(id), supported, promised: supported }
+        };
+        (1..).zip(formats).map(attendee).collect()
+    }
+
+    #[test]
+    fn a_majority_raises_the_format_but_not_the_application_version() {
+        for old in [None, manifest(Versions { format: 2, application: 5 })] {
+            let application = old.as_ref().map_or(0, |old| old.versions.application);
+            let mut catalog = catalog(3).with_manifest(old);
+            let raise = |catalog: &Catalog| raise_by_majority(catalog, &attendees(&[FORMAT; 2]), manifest);
+
+            let command = raise(&catalog).unwrap();
+            catalog.apply(command, &mut BTreeSet::new()).unwrap();
+
+            assert!(raise(&catalog).is_none());
+            assert_eq!(catalog.manifest.unwrap().versions, Versions { format: FORMAT_MIN, application });
+        }
+    }
+
+    #[test]
+    fn a_cluster_gets_no_identity_while_an_absent_node_must_create_a_partition() {
+        let spec = |id: u16| NodeSpec::new(NodeId(id.into()), ([127, 0, 0, 1], id).into());
+        let mut config = ClusterConfig::new([1, 2, 3].map(spec));
+        config.replicas = 1;
+        config.initial_splits = vec!["g".into(), "p".into()];
+
+        assert!(raise_by_majority(&bootstrap(&config), &attendees(&[FORMAT; 2]), manifest).is_none());
+    }
+
+    #[test]
+    fn neither_a_minority_nor_a_node_of_the_previous_release_may_decide() {
+        let mut head = catalog(4).head;
+        assert!(!may_decide(&head, &attendees(&[FORMAT; 2])));
+        assert!(!may_decide(&head, &attendees(&[FORMAT, FORMAT, FORMAT_MIN])));
+
+        head.nodes.get_mut(&NodeId(4)).unwrap().state = NodeState::Leaving;
+        assert!(may_decide(&head, &attendees(&[FORMAT; 2])));
+    }
+}
