@@ -1,6 +1,6 @@
 //! The errors of requests and operations.
 
-use crate::problem::{Problem, read_label};
+use crate::problem::Problem;
 use raftyard_node::errors::Cause;
 use raftyard_node::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
@@ -37,15 +37,15 @@ pub enum OpenError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RequestError {
-    /// No leader accepted the request in time. It has had no effect, so you can repeat it. The text describes the last attempt.
+    /// No leader accepted the request in time. It has had no effect, so you can repeat it. The problem is that of the last attempt.
     #[error("the request was not handled within request_timeout; the last attempt failed: {0}")]
-    Unavailable(String),
+    Unavailable(Problem),
     /// The command may have been applied, or may be applied later.
     #[error("the outcome of the command is unknown: {0}")]
-    Unknown(String),
+    Unknown(Problem),
     /// The request cannot succeed, for example because it is too large or this node has stopped or was removed. It has had no effect.
     #[error("the request was rejected: {0}")]
-    Failed(String),
+    Failed(Problem),
 }
 
 /// Why a split, a merge or a change to the cluster has not completed.
@@ -162,17 +162,21 @@ impl RequestError {
 
     /// Returns what went wrong. The error's text has the details.
     #[must_use]
-    pub fn root_cause(&self) -> Cause {
-        let (RequestError::Unavailable(text) | RequestError::Unknown(text) | RequestError::Failed(text)) = self;
-        read_label(text).0
+    pub const fn root_cause(&self) -> Cause {
+        self.problem().cause
     }
 
     /// Returns how long to wait before you repeat the request, if it is [retryable](RequestError::is_retryable) and the cluster has
     /// suggested a delay, as an overloaded node does.
     #[must_use]
     pub fn retry_after(&self) -> Option<Duration> {
-        let RequestError::Unavailable(text) = self else { return None };
-        read_label(text).1
+        self.problem().retry_after.filter(|delay| self.is_retryable() && !delay.is_zero())
+    }
+
+    pub(crate) const fn problem(&self) -> &Problem {
+        let (RequestError::Unavailable(problem) | RequestError::Unknown(problem) | RequestError::Failed(problem)) =
+            self;
+        problem
     }
 
     /// Whether a store that works on a large partition can cause this error.
@@ -182,16 +186,16 @@ impl RequestError {
 }
 
 impl Problem {
-    pub(crate) fn into_unavailable(self) -> RequestError {
-        RequestError::Unavailable(self.to_string())
+    pub(crate) const fn into_unavailable(self) -> RequestError {
+        RequestError::Unavailable(self)
     }
 
     pub(crate) fn into_unknown(self) -> RequestError {
-        RequestError::Unknown(self.with_retry_after(None).to_string())
+        RequestError::Unknown(self.with_retry_after(None))
     }
 
     pub(crate) fn into_failed(self) -> RequestError {
-        RequestError::Failed(self.with_retry_after(None).to_string())
+        RequestError::Failed(self.with_retry_after(None))
     }
 }
 
@@ -222,11 +226,13 @@ mod tests {
 
     #[test]
     fn only_temporary_errors_without_an_effect_are_retryable() {
+        let problem = || Problem::new(Cause::Other, "");
+
         for (error, is_retryable) in [
             (OperationError::InProgress, false),
-            (RequestError::Unknown(String::new()).into(), false),
-            (RequestError::Failed(String::new()).into(), false),
-            (RequestError::Unavailable(String::new()).into(), true),
+            (RequestError::Unknown(problem()).into(), false),
+            (RequestError::Failed(problem()).into(), false),
+            (RequestError::Unavailable(problem()).into(), true),
             (Rejection::NotAdjacent.into(), false),
             (Rejection::Stale(GroupId(2)).into(), true),
             (Rejection::Conflict(GroupId(2)).into(), true),

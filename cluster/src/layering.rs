@@ -9,7 +9,7 @@ const LAYERS: &[&[&str]] = &[
     &["buffers", "names", "pacing", "quarantine", "settings", "steps", "store_error", "vitals"],
     &["addresses", "core_balance", "environment", "error", "events", "lag", "range_map"],
     &["audit", "partition"],
-    &["config", "routes", "scan", "store"],
+    &["config", "previous_release", "routes", "scan", "store"],
     &["catalog", "testing", "units"],
     &["conformance", "migrate"],
     // The decisions of the catalog's leader.

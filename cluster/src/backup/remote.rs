@@ -4,7 +4,7 @@
 use super::file::{Contents, Cursor, Header, Part, Window};
 use super::restore::{Archive, restore_archive};
 use super::{Backup, BackupError, Job, writing};
-use crate::codec::{decode, decode_extended, encode};
+use crate::codec::{decode, decode_tagged, encode, encode_tagged, take};
 use crate::controller::{CatalogClient, Splitter};
 use crate::router::Router;
 use crate::tasks::Task;
@@ -40,8 +40,14 @@ pub(super) struct Index {
     length: u64,
     application_version: u64,
     checked_partitions: usize,
-    /// It travels as an extension, which the command of release 0.1.5 omits.
     #[serde(skip)]
+    tagged: IndexFields,
+}
+
+/// The tagged fields of an [`Index`]. The command of release 0.1.5 sends none.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct IndexFields {
     generation: u64,
 }
 
@@ -96,24 +102,24 @@ impl Index {
             length: contents.length,
             application_version: backup.map_or(0, |backup| backup.application_version),
             checked_partitions: backup.map_or(0, |backup| backup.checked_partitions),
-            generation: contents.generation,
+            tagged: IndexFields { generation: contents.generation },
         }
     }
 
     pub(super) fn encode(&self) -> Bytes {
-        encode(&(self, self.generation))
+        encode_tagged(self, &self.tagged)
     }
 
     async fn request(task: &Task) -> io::Result<Index> {
         let reply = task.send(encode(&FileRequest::Index)).into_recv_async().await.map_err(ended)?;
-        let (index, generation) = decode_extended::<Index, u64>(&reply)?;
+        let (index, rest) = take::<Index>(&reply)?;
 
-        Ok(Index { generation: generation.unwrap_or(0), ..index })
+        Ok(Index { tagged: decode_tagged(rest)?.unwrap_or_default(), ..index })
     }
 
     fn contents(&self) -> Result<Contents, BackupError> {
         let mut contents = Contents::new(Header { is_interleaved: self.is_interleaved, ..self.header });
-        contents.generation = self.generation;
+        contents.generation = self.tagged.generation;
 
         for part in &self.parts {
             contents.add_part(part.clone(), self.length)?;

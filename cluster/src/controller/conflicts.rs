@@ -10,14 +10,24 @@ use raftyard_node::service::{Conflict, Refusal};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock};
 
-/// Objections travel as text, and nodes of all releases recognise a foreign cluster by these words.
-const DIFFERENT_CLUSTERS: &str =
-    "check the addresses, or empty the store and the log directory of the node that is misplaced";
+/// Why a greeting has shown that two nodes cannot be in one cluster.
+#[derive(Clone)]
+pub(super) struct Objection {
+    /// Whether the other node belongs to another cluster. Each node finds that out itself, so only the text travels.
+    pub(super) is_foreign: bool,
+    pub(super) text: String,
+}
+
+impl From<String> for Objection {
+    fn from(text: String) -> Objection {
+        Objection { is_foreign: false, text }
+    }
+}
 
 pub(super) struct Conflicts {
     local: Arc<Local>,
     /// The objection in the last greeting with each node.
-    objections: Mutex<BTreeMap<NodeId, String>>,
+    objections: Mutex<BTreeMap<NodeId, Objection>>,
     /// Why this node's directories are an old copy. That does not change while the node runs.
     outdated: OnceLock<String>,
 }
@@ -35,7 +45,7 @@ impl Conflicts {
         self.outdated.get().cloned()
     }
 
-    pub(super) fn set_objection(&self, node: NodeId, objection: Option<String>) {
+    pub(super) fn set_objection(&self, node: NodeId, objection: Option<Objection>) {
         let mut objections = lock(&self.objections);
         match objection {
             Some(objection) => objections.insert(node, objection),
@@ -44,18 +54,22 @@ impl Conflicts {
     }
 
     pub(super) fn first_objection(&self) -> Option<String> {
-        lock(&self.objections).values().next().cloned()
+        lock(&self.objections).values().next().map(|objection| objection.text.clone())
+    }
+
+    fn objection(&self, node: NodeId) -> Option<String> {
+        lock(&self.objections).get(&node).map(|objection| objection.text.clone())
     }
 
     /// The nodes whose last greeting has shown that they belong to another cluster.
     pub(super) fn foreign_by_greeting(&self) -> Vec<NodeId> {
         let objections = lock(&self.objections);
-        objections.iter().filter(|(_, text)| text.contains(DIFFERENT_CLUSTERS)).map(|(node, _)| *node).collect()
+        objections.iter().filter(|(_, objection)| objection.is_foreign).map(|(node, _)| *node).collect()
     }
 
     /// Describes why a node and this node reject each other, if they do.
     pub(super) fn explain(&self, node: NodeId) -> Option<String> {
-        self.explain_handshake(node).or_else(|| lock(&self.objections).get(&node).cloned())
+        self.explain_handshake(node).or_else(|| self.objection(node))
     }
 
     /// Like [`explain`](Conflicts::explain), but only with the conflicts that can make `node` seem silent.
@@ -64,7 +78,7 @@ impl Conflicts {
         let own = self.local.node_id();
 
         let handshake = conflict.and_then(|conflict| describe_silence(own, node, conflict, self.local.identity()));
-        handshake.or_else(|| lock(&self.objections).get(&node).cloned())
+        handshake.or_else(|| self.objection(node))
     }
 
     pub(super) fn explain_handshake(&self, node: NodeId) -> Option<String> {
@@ -95,7 +109,11 @@ pub(super) fn different_clusters(
     let ours = name(ours, "one cluster");
     let theirs = name(theirs, "another cluster");
 
-    format!("node {own} belongs to {ours}, but node {node} belongs to {theirs}; {DIFFERENT_CLUSTERS}")
+    // A node of 0.1.5 searches an objection for the remedy.
+    format!(
+        "node {own} belongs to {ours}, but node {node} belongs to {theirs}; check the addresses, or empty the store and \
+         the log directory of the node that is misplaced"
+    )
 }
 
 /// A node that takes over an address rejects the connections for its predecessor. The transport remembers those

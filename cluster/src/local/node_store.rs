@@ -66,7 +66,7 @@ impl Store for Local {
     }
 
     fn read(&self, group: GroupId, query: &Bytes) -> io::Result<Bytes> {
-        reads::read(self, group, query).map(|reply| reads::encode_reply(&reply))
+        reads::read(self, group, query).map(|reply| reply.encode())
     }
 
     fn concurrent_reads(&self) -> Option<ConcurrentReads> {

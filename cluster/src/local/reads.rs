@@ -6,7 +6,7 @@
 
 use super::{Hosted, Local, Symptom, invalid_request, no_record};
 use crate::catalog::CATALOG;
-use crate::codec::{FIRST_VARIANT, decode, decode_extended, encode, first_field, length_of, starts_with_variant};
+use crate::codec::{decode, decode_extended, encode, first_field, starts_with_variant};
 use crate::error::Rejection;
 use crate::partition::{Content, PageQuery, PageWriter, Query, Record, Reply};
 use crate::range::KeyRange;
@@ -63,14 +63,6 @@ pub(super) fn is_long(query: &[u8]) -> bool {
     [EXPORT_VARIANT, EXPORT_RANGE_VARIANT, INSPECT_VARIANT]
         .into_iter()
         .any(|variant| starts_with_variant(query, variant))
-}
-
-/// Like [`encode`], but copies a response only once.
-pub(super) fn encode_reply(reply: &Reply) -> Bytes {
-    match reply {
-        Reply::Response(response) => [FIRST_VARIANT, length_of(response, &mut [0; 10]), response].concat().into(),
-        other => encode(other),
-    }
 }
 
 /// Like [`decode`], but does not copy the key and the data of a read.

@@ -12,11 +12,13 @@ pub(crate) use import::{Import, ImportStep};
 pub(crate) use legacy_sessions::{ClientId, LastCommand, LegacySessions};
 pub use pages::Page;
 pub(crate) use pages::{PAGE_BYTES_MAX, PageQuery, PageWriter};
-pub(crate) use query_failure::QueryFailure;
+pub(crate) use query_failure::{FailureFields, QueryFailure};
 pub(crate) use sessions::{EPOCHS_KEPT, Fence, Horizons, Session, SessionId, Sessions, Ticket, Verdict, epoch_length};
 
 use crate::buffers::Buffers;
-use crate::codec::{FIRST_VARIANT, NONE, VERSION, decode, first_field, length_of, starts_with_variant, variant};
+use crate::codec::{
+    FIRST_VARIANT, NONE, VERSION, decode, encode, first_field, length_of, starts_with_variant, variant,
+};
 use crate::error::Rejection;
 use crate::quarantine::Ruling;
 use crate::range::{Descriptor, KeyRange};
@@ -271,6 +273,10 @@ pub(crate) enum Reply {
     /// A different command with the request's id has been applied. This attempt has had no effect.
     IdReused,
     HasFailed(bool),
+    /// The store has failed on a query, with this text. Only [`Reply::encode`] can encode this variant, which must
+    /// remain the last one.
+    #[serde(skip)]
+    QueryFailed(QueryFailure, String),
 }
 
 impl<'a> Write<'a> {
@@ -333,6 +339,15 @@ impl Query {
 impl Reply {
     /// The encoded reply to a command whose response is empty.
     pub(crate) const EMPTY_RESPONSE: Bytes = Bytes::from_static(&[1, 0, 0]);
+
+    /// Encodes the reply to a query. It copies a response only once.
+    pub(crate) fn encode(&self) -> Bytes {
+        match self {
+            Reply::Response(response) => [FIRST_VARIANT, length_of(response, &mut [0; 10]), response].concat().into(),
+            Reply::QueryFailed(kind, text) => query_failure::encode_failure(*kind, text),
+            other => encode(other),
+        }
+    }
 
     /// Returns the application's response in an encoded reply without copying it. Any other reply is returned as the error.
     pub(crate) fn into_response(mut encoded: Bytes) -> Result<Bytes, Bytes> {
@@ -546,7 +561,6 @@ impl Record {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::codec::encode;
 
     #[test]
     fn the_commands_of_sessions_count_as_writes() {

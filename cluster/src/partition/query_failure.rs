@@ -1,28 +1,34 @@
 //! The replies of a replica that cannot serve a query.
 //!
-//! Routers of earlier releases must understand these replies, so each is a rejection that those releases know. The text
-//! of the rejection starts with a fixed label, which this module writes and reads.
+//! A failure travels as a rejection with its text, followed by its kind as a tagged field. Release 0.1.5 ignores that
+//! field, and classifies the text by its first words.
 
 use super::Reply;
+use crate::codec::encode_tagged;
 use crate::error::Rejection;
 use crate::store_error::StoreErrorKind;
+use bytes::Bytes;
 use raftyard_node::{GroupId, NodeId};
+use serde::{Deserialize, Serialize};
 use std::io;
 
-/// Version 0.1.4 uses this label for every error.
-const UNEXPLAINED: &str = "the store of node";
-const BAD_QUERY: &str = "the store has rejected the query";
-const CANNOT_SCAN: &str = "scan_pairs is not implemented by the store of node";
-const NO_SPACE: &str = "the query needs more free space on node";
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum QueryFailure {
     Quarantined,
     BadQuery,
     CannotScan,
     NoSpace,
-    /// The query or the replica may be at fault.
+    /// The query or the replica may be at fault. This also stands for the kinds of later releases.
+    #[default]
+    #[serde(other)]
     Unexplained,
+}
+
+/// The tagged fields of a failed query.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct FailureFields {
+    pub(crate) kind: QueryFailure,
 }
 
 impl Reply {
@@ -31,28 +37,32 @@ impl Reply {
     }
 
     pub(crate) fn failed_query(node: NodeId, error: &io::Error) -> Reply {
-        Reply::Rejected(Rejection::Invalid(match StoreErrorKind::of(error) {
-            Some(StoreErrorKind::BadQuery) => format!("{BAD_QUERY}: {error}"),
-            Some(StoreErrorKind::NoSpace) => format!("{NO_SPACE} {node}: {error}"),
-            _ => format!("{UNEXPLAINED} {node} failed on the query: {error}"),
-        }))
+        let (kind, text) = match StoreErrorKind::of(error) {
+            Some(StoreErrorKind::BadQuery) => (QueryFailure::BadQuery, "the store has rejected the query".to_owned()),
+            Some(StoreErrorKind::NoSpace) => {
+                (QueryFailure::NoSpace, format!("the query needs more free space on node {node}"))
+            }
+            _ => (QueryFailure::Unexplained, format!("the store of node {node} failed on the query")),
+        };
+
+        Reply::QueryFailed(kind, format!("{text}: {error}"))
     }
 
     pub(crate) fn cannot_scan(node: NodeId) -> Reply {
-        Reply::Rejected(Rejection::Invalid(format!("{CANNOT_SCAN} {node}")))
+        let text = format!("scan_pairs is not implemented by the store of node {node}");
+        Reply::QueryFailed(QueryFailure::CannotScan, text)
     }
 
     /// Classifies the reply to a query.
-    pub(crate) fn query_failure(&self) -> Option<QueryFailure> {
-        let Reply::Rejected(rejection) = self else { return None };
-
-        match rejection {
-            Rejection::Conflict(_) => Some(QueryFailure::Quarantined),
-            Rejection::Invalid(text) if text.starts_with(BAD_QUERY) => Some(QueryFailure::BadQuery),
-            Rejection::Invalid(text) if text.starts_with(CANNOT_SCAN) => Some(QueryFailure::CannotScan),
-            Rejection::Invalid(text) if text.starts_with(NO_SPACE) => Some(QueryFailure::NoSpace),
-            Rejection::Invalid(text) if text.starts_with(UNEXPLAINED) => Some(QueryFailure::Unexplained),
+    pub(crate) const fn query_failure(&self) -> Option<QueryFailure> {
+        match self {
+            Reply::Rejected(Rejection::Conflict(_)) => Some(QueryFailure::Quarantined),
+            Reply::QueryFailed(kind, _) => Some(*kind),
             _ => None,
         }
     }
+}
+
+pub(super) fn encode_failure(kind: QueryFailure, text: &str) -> Bytes {
+    encode_tagged(&Reply::Rejected(Rejection::Invalid(text.to_owned())), &FailureFields { kind })
 }

@@ -26,13 +26,14 @@ pub(crate) use time_limit::TimeLimit;
 
 use crate::buffers::Buffers;
 use crate::catalog::Manifest;
-use crate::codec::decode;
+use crate::codec::{decode, decode_tagged, take};
 use crate::config::{FRESH_FOR, PartitionConfig};
 use crate::environment::{Backoff, BoxFuture, Environment};
 use crate::error::{Rejection, RequestError};
 use crate::local::Local;
 use crate::lock::Published;
-use crate::partition::Reply;
+use crate::partition::{FailureFields, Reply};
+use crate::previous_release;
 use crate::problem::Problem;
 use bytes::Bytes;
 use clients::Clients;
@@ -349,7 +350,22 @@ impl Router {
 }
 
 pub(crate) fn decode_reply<T: DeserializeOwned>(response: &[u8]) -> Result<T, RequestError> {
-    decode(response).map_err(|error| Problem::new(Cause::Unsupported, error).into_unknown())
+    decode(response).map_err(undecodable)
+}
+
+/// Decodes a reply that may be a [`Reply::QueryFailed`].
+fn decode_partition_reply(response: &[u8]) -> Result<Reply, RequestError> {
+    let (reply, rest) = take(response).map_err(undecodable)?;
+    let Reply::Rejected(Rejection::Invalid(text)) = reply else { return Ok(reply) };
+
+    Ok(match decode_tagged(rest).map_err(undecodable)? {
+        Some(FailureFields { kind }) => Reply::QueryFailed(kind, text),
+        None => previous_release::read_rejection(text),
+    })
+}
+
+fn undecodable(error: io::Error) -> RequestError {
+    Problem::new(Cause::Unsupported, error).into_unknown()
 }
 
 fn response(reply: Reply) -> Result<Bytes, RequestError> {

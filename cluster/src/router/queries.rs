@@ -2,11 +2,11 @@
 
 use super::retries::Attempts;
 use super::time_limit::AttemptLimit;
-use super::{Payload, Router, decode_reply, response};
+use super::{Payload, Router, decode_partition_reply, response};
 use crate::codec::encode;
 use crate::error::RequestError;
 use crate::partition::{Query, QueryFailure, Reply};
-use crate::problem::{Problem, UNSUPPORTED};
+use crate::problem::Problem;
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use raftyard_node::errors::Cause;
@@ -111,7 +111,7 @@ impl Attempts<'_> {
             let limit = self.attempt_limit(false).map_err(|error| error.root_cause())?;
 
             match router.attempt_read(group, node, ReadMode::Follower, query.clone(), limit).await {
-                Ok(reply) => return decode_reply(&reply).map_err(|error| error.root_cause()),
+                Ok(reply) => return decode_partition_reply(&reply).map_err(|error| error.root_cause()),
                 Err(miss) if is_passing(miss.problem.cause) && backoff.pause().await => {}
                 Err(miss) => return Err(miss.problem.cause),
             }
@@ -134,7 +134,7 @@ impl Router {
         }
 
         let reply = self.attempt_read(group, node, ReadMode::Follower, query, AttemptLimit::NONE).await.ok()?;
-        decode_reply(&reply).ok().filter(|reply| !matches!(reply, Reply::Elsewhere(_)))
+        decode_partition_reply(&reply).ok().filter(|reply| !matches!(reply, Reply::Elsewhere(_)))
     }
 
     /// Notifies a replica that a query on which it has failed works elsewhere. The caller does not wait for that.
@@ -156,13 +156,20 @@ fn no_sound_replica(group: GroupId) -> Problem {
 }
 
 pub(super) fn query_response(reply: Reply) -> Result<Bytes, RequestError> {
-    let Reply::Rejected(rejection) = &reply else { return response(reply) };
-
-    let cause = match reply.query_failure() {
-        Some(QueryFailure::BadQuery) => Cause::InvalidRequest,
-        Some(QueryFailure::CannotScan) => return Err(RequestError::Failed(format!("{UNSUPPORTED}: {rejection}"))),
-        Some(QueryFailure::NoSpace) => Cause::DiskFull,
-        _ => Cause::MachineFailed,
+    let problem = match reply {
+        Reply::QueryFailed(kind, text) => Problem::new(cause_of_failure(kind), text),
+        Reply::Rejected(rejection) => Problem::new(Cause::MachineFailed, rejection),
+        reply => return response(reply),
     };
-    Err(Problem::new(cause, rejection).into_failed())
+
+    Err(problem.into_failed())
+}
+
+const fn cause_of_failure(kind: QueryFailure) -> Cause {
+    match kind {
+        QueryFailure::BadQuery => Cause::InvalidRequest,
+        QueryFailure::CannotScan => Cause::Unsupported,
+        QueryFailure::NoSpace => Cause::DiskFull,
+        QueryFailure::Quarantined | QueryFailure::Unexplained => Cause::MachineFailed,
+    }
 }

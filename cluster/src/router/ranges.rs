@@ -10,7 +10,7 @@ use crate::codec::encode;
 use crate::environment::Operation;
 use crate::error::RequestError;
 use crate::partition::{KEY_BYTES_MAX, Page, PageQuery, Query};
-use crate::problem::{Problem, read_problem};
+use crate::problem::Problem;
 use crate::range::{Direction, KeyRange};
 use bytes::Bytes;
 use raftyard_node::errors::Cause;
@@ -109,9 +109,8 @@ fn check_bounds(range: &KeyRange) -> Result<(), RequestError> {
 
 /// Converts the error of a later step, because all other variants promise that the request has had no effect.
 fn partly_deleted(error: RequestError, next: &[u8]) -> RequestError {
-    let (RequestError::Unavailable(text) | RequestError::Unknown(text) | RequestError::Failed(text)) = error;
-    let Problem { cause, details, .. } = read_problem(&text);
+    let Problem { cause, details, .. } = error.problem();
 
-    Problem::new(cause, format_args!("{details}; the keys before \"{}\" are deleted", next.escape_ascii()))
+    Problem::new(*cause, format_args!("{details}; the keys before \"{}\" are deleted", next.escape_ascii()))
         .into_unknown()
 }

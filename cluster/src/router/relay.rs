@@ -4,9 +4,10 @@ use super::Router;
 use super::attempt::{Miss, MissKind, Payload};
 use super::reach::may_be_unreachable;
 use super::time_limit::AttemptLimit;
-use crate::codec::{decode, encode};
+use crate::codec::{decode, decode_tagged, encode, encode_tagged, take};
 use crate::identity::ClusterId;
-use crate::problem::{Problem, read_problem};
+use crate::previous_release;
+use crate::problem::{Problem, cause_of, label_of};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
@@ -14,6 +15,7 @@ use raftyard_node::errors::{CallError, Cause, NoReply, NotHandled};
 use raftyard_node::{GroupId, NodeId, ReadMode};
 use raftyard_raft::Instant;
 use serde::{Deserialize, Serialize};
+use std::io;
 use std::time::Duration;
 
 /// The first byte of an envelope. No other call starts with it, because it is not a version of the codec.
@@ -31,8 +33,18 @@ pub(crate) enum Envelope {
     Forwarded { from: NodeId, data: Bytes },
 }
 
-/// The node that was tried, and the response or the parts of a [`Miss`].
+/// The node that was tried, and the response or the parts of a [`Miss`]. A miss is followed by [`MissFields`].
 type Outcome = (NodeId, Result<Bytes, (MissKind, String, Option<NodeId>)>);
+
+/// The tagged fields of a [`Miss`].
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct MissFields {
+    /// The label of the cause.
+    cause: String,
+    retry_after: Option<Duration>,
+    details: String,
+}
 
 /// The read modes, by their numbers in an envelope.
 const MODES: [ReadMode; 3] = [ReadMode::Index, ReadMode::Lease, ReadMode::Follower];
@@ -111,8 +123,7 @@ impl Router {
         if let Err(miss) = &result {
             self.local.routes().correct_leader(group, known, miss.leader);
         }
-        let outcome: Outcome = (node, result.map_err(|miss| (miss.kind, miss.problem.to_string(), miss.leader)));
-        encode(&outcome)
+        encode_outcome(node, result)
     }
 
     /// Makes one attempt through `peer`. Returns the node that the peer has tried, and the result.
@@ -143,10 +154,10 @@ impl Router {
         };
 
         let reply =
-            reply.and_then(|reply| decode::<Outcome>(&reply).map_err(|_| CallError::NoReply(NoReply::Invalid(peer))));
+            reply.and_then(|reply| decode_outcome(&reply).map_err(|_| CallError::NoReply(NoReply::Invalid(peer))));
         let (node, mut miss) = match reply {
             Ok((node, Ok(response))) => return (node, Ok(response)),
-            Ok((node, Err((kind, text, leader)))) => (node, Miss { kind, problem: read_problem(&text), leader }),
+            Ok((node, Err(miss))) => (node, miss),
             Err(error) => {
                 self.reach.doubt(may_be_unreachable(&error).then_some(peer));
                 let (kind, details) = match error {
@@ -178,9 +189,36 @@ impl Router {
 
 /// The reply to an [`Envelope::Request`] that its receiver has not sent on.
 pub(crate) fn decline_request(leader: NodeId, details: &str) -> Bytes {
-    let outcome: Outcome =
-        (leader, Err((MissKind::Temporary, Problem::new(Cause::Unreachable, details).to_string(), None)));
-    encode(&outcome)
+    let problem = Problem::new(Cause::Unreachable, details);
+    encode_outcome(leader, Err(Miss { kind: MissKind::Temporary, problem, leader: None }))
+}
+
+fn encode_outcome(node: NodeId, result: Result<Bytes, Miss>) -> Bytes {
+    let Miss { kind, problem, leader } = match result {
+        Ok(response) => {
+            let outcome: Outcome = (node, Ok(response));
+            return encode(&outcome);
+        }
+        Err(miss) => miss,
+    };
+
+    let outcome: Outcome = (node, Err((kind, problem.to_string(), leader)));
+    let cause = label_of(problem.cause).unwrap_or_default().to_owned();
+    encode_tagged(&outcome, &MissFields { cause, retry_after: problem.retry_after, details: problem.details })
+}
+
+fn decode_outcome(reply: &[u8]) -> io::Result<(NodeId, Result<Bytes, Miss>)> {
+    let ((node, result), rest): (Outcome, _) = take(reply)?;
+    let (kind, text, leader) = match result {
+        Ok(response) => return Ok((node, Ok(response))),
+        Err(parts) => parts,
+    };
+
+    let problem = match decode_tagged(rest)? {
+        Some(MissFields { cause, retry_after, details }) => Problem { cause: cause_of(&cause), retry_after, details },
+        None => previous_release::read_problem(&text),
+    };
+    Ok((node, Err(Miss { kind, problem, leader })))
 }
 
 const fn kind_of_lost_reply(reason: NoReply, is_read: bool) -> MissKind {
@@ -189,5 +227,24 @@ const fn kind_of_lost_reply(reason: NoReply, is_read: bool) -> MissKind {
         (NoReply::TooLarge { .. }, false) => MissKind::ResponseTooLarge,
         (_, true) => MissKind::Temporary,
         (_, false) => MissKind::Unknown,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_miss_keeps_its_problem_with_and_without_its_tagged_fields() {
+        let problem = Problem::new(Cause::Overloaded, "busy").with_retry_after(Some(Duration::from_millis(3)));
+        let miss = Miss { kind: MissKind::Temporary, problem: problem.clone(), leader: None };
+
+        let current = encode_outcome(NodeId(2), Err(miss));
+        let previous = encode(&decode::<Outcome>(&current).unwrap());
+        assert!(previous.len() < current.len());
+
+        for reply in [current, previous] {
+            assert_eq!(decode_outcome(&reply).unwrap().1.err().unwrap().problem, problem);
+        }
     }
 }

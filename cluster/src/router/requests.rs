@@ -8,7 +8,6 @@ use super::queries::query_response;
 use super::retries::Attempted;
 use super::{Payload, Router, TimeLimit, response};
 use crate::catalog::Manifest;
-use crate::codec::encode;
 use crate::environment::Operation;
 use crate::error::RequestError;
 use crate::local::ShortQuery;
@@ -102,7 +101,7 @@ impl Router {
         let run = |()| is_running().then(|| query.run(&self.local, group, &encoded))?.filter(|_| is_running());
         let result = match barrier.map(run).transpose() {
             Some(Ok(Reply::Response(response))) => return Ok(response),
-            other => other.map(|result| result.map(|reply| encode(&reply))),
+            other => other.map(|result| result.map(|reply| reply.encode())),
         };
 
         let first = result.map(|result| Box::new(Attempted { group, hint: Some(node), node, election: None, result }));

@@ -3,7 +3,7 @@
 use super::attempt::{Miss, MissKind, Payload};
 use super::time_limit::{AttemptLimit, TimeLimit};
 use super::waiting::Waiter;
-use super::{Router, decode_reply, unexpected};
+use super::{Router, decode_partition_reply, decode_reply, unexpected};
 use crate::environment::Backoff;
 use crate::error::{OperationError, RequestError};
 use crate::partition::{QueryFailure, Record, Reply};
@@ -227,7 +227,7 @@ impl Attempts<'_> {
         let mut last = None;
         loop {
             let response = self.send(&|routes| routes.locate_key(key), &|_| payload()).await?;
-            let record = match decode_reply(&response)? {
+            let record = match decode_partition_reply(&response)? {
                 Reply::Elsewhere(record) => record,
                 Reply::Withheld(group) => {
                     self.wait_for_sound_leader(group).await?;

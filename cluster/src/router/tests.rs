@@ -1,14 +1,17 @@
 use super::*;
 use crate::catalog::{MANIFEST_FORMAT, Versions};
+use crate::codec::encode_tagged;
 use crate::config::ClusterConfig;
 use crate::environment::BoxFuture;
 use crate::identity::ClusterId;
+use crate::partition::QueryFailure;
 use crate::range::{Direction, KeyRange};
 use crate::testing::MemoryStore;
 use futures_lite::FutureExt;
 use raftyard_node::GroupId;
 use raftyard_node::store::Store;
 use raftyard_node::testing::TestCluster;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// A clock on which only the first sleep ends.
@@ -126,4 +129,14 @@ fn a_cluster_of_an_older_format_is_not_served() {
 
         assert_eq!(router.may_serve(), is_served);
     }
+}
+
+#[test]
+fn the_kind_of_a_failed_query_does_not_depend_on_its_text() {
+    let sent = Reply::QueryFailed(QueryFailure::NoSpace, "any text".to_owned());
+    assert_eq!(decode_partition_reply(&sent.encode()).unwrap().query_failure(), Some(QueryFailure::NoSpace));
+
+    let rejection = Reply::Rejected(Rejection::Invalid("any text".to_owned()));
+    let later = encode_tagged(&rejection, &BTreeMap::from([("kind", "OfLaterRelease")]));
+    assert_eq!(decode_partition_reply(&later).unwrap().query_failure(), Some(QueryFailure::Unexplained));
 }

@@ -2,7 +2,7 @@
 //! and has every command that the advice names.
 
 use super::{NodeStatus, PartitionProblem};
-use crate::problem::LABELS;
+use crate::problem::cause_of;
 use crate::scheduler::OperationState;
 use crate::vitals::NodeCondition;
 use raftyard_node::errors::Cause;
@@ -129,13 +129,11 @@ pub(super) const fn for_operation(state: OperationState) -> Option<Remedy> {
 }
 
 pub(super) fn for_requests(label: &str) -> Remedy {
-    let cause = LABELS.iter().find(|(_, known)| *known == label).map(|(cause, _)| *cause);
-
-    let advice = match cause {
-        Some(Cause::Overloaded | Cause::TimedOut) => "If there is no other problem, lower the load or `add` a node.",
-        Some(Cause::SessionLimit) => "Raise the limit that the client's error names with `set`.",
-        Some(Cause::DiskFull) => "Free space, or `add` a node.",
-        Some(Cause::MachineFailed) => "The client's error has the message of the store.",
+    let advice = match cause_of(label) {
+        Cause::Overloaded | Cause::TimedOut => "If there is no other problem, lower the load or `add` a node.",
+        Cause::SessionLimit => "Raise the limit that the client's error names with `set`.",
+        Cause::DiskFull => "Free space, or `add` a node.",
+        Cause::MachineFailed => "The client's error has the message of the store.",
         _ => "Solve the other problems first. A few such failures are normal after a node has failed.",
     };
     remedy(REQUESTS, advice)
@@ -144,6 +142,7 @@ pub(super) fn for_requests(label: &str) -> Remedy {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::problem::LABELS;
     use NodeCondition::{Failing, Full, Lagging, Silent, Slow, Unreachable};
     use PartitionProblem::{Differs, DividesUnit, LacksCopy, NoLeader, NoMajority, NoSoundCopy, TooLarge};
 

@@ -41,7 +41,8 @@ fn a_removed_node_sends_its_clients_to_another_node() {
     simulation.settled(&nodes[3], "the cluster has started", |_| true);
 
     nodes[0].remove_node(NodeId(4)).wait_on(&simulation).unwrap();
-    let is_removed = |error| matches!(error, Some(RequestError::Failed(cause)) if cause.contains("was removed"));
+    let is_removed =
+        |error| matches!(error, Some(RequestError::Failed(problem)) if problem.to_string().contains("was removed"));
     simulation.wait_until("node 4 knows of its removal", || is_removed(nodes[3].status().wait_on(&simulation).err()));
     assert!(is_removed(nodes[3].propose("a", "x").wait_on(&simulation).err()));
     assert_eq!(nodes[3].read("a", "").wait_on(&simulation).unwrap_err().root_cause(), Cause::NodeRemoved);

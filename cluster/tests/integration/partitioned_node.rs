@@ -55,7 +55,7 @@ fn the_node_of_a_cluster_and_a_node_without_partitions_reject_splits_and_merges(
     for (node, remedy) in [(cluster.node(), "Cluster::split"), (&plain, "Node::open_partitions")] {
         for error in [node.split(&left, "f", GroupId(99)).wait().err(), node.merge(&left, &right).wait().err()] {
             assert!(
-                matches!(error, Some(OperationError::Request(RequestError::Failed(text))) if text.contains(remedy))
+                matches!(error, Some(OperationError::Request(RequestError::Failed(problem))) if problem.to_string().contains(remedy))
             );
         }
     }

@@ -104,7 +104,7 @@ fn the_last_copy_is_kept_but_serves_nothing_even_after_a_restart() {
     let node = fixture.node(1);
     assert_eq!(node.read("a", "").wait_on(&fixture).unwrap_err().root_cause(), Cause::Corrupt);
     assert!(
-        matches!(node.propose(KEY, "y").wait_on(&fixture), Err(RequestError::Unknown(text)) if text.contains("withheld"))
+        matches!(node.propose(KEY, "y").wait_on(&fixture), Err(RequestError::Unknown(problem)) if problem.to_string().contains("withheld"))
     );
     assert!(node.backup_to(std::io::sink()).wait_on(&fixture).unwrap_err().to_string().contains("quarantined"));
 

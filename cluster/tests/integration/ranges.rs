@@ -184,7 +184,10 @@ fn an_unavailable_partition_fails_both_requests_where_it_starts() {
     let untouched = requests.delete_range(scan.rest().unwrap()).wait_on(&simulation).unwrap_err();
     assert!(untouched.is_retryable(), "{untouched}");
     let partial = requests.delete_range(ALL).wait_on(&simulation).unwrap_err();
-    assert!(matches!(&partial, RequestError::Unknown(text) if text.contains("before \"p\"")), "{partial}");
+    assert!(
+        matches!(&partial, RequestError::Unknown(problem) if problem.to_string().contains("before \"p\"")),
+        "{partial}"
+    );
 
     simulation.cut_off(3, false);
     assert_eq!(all_keys(&nodes[0], &simulation), ["z"]);

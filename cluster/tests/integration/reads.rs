@@ -67,7 +67,10 @@ fn a_query_on_which_the_store_fails_runs_once_and_stops_no_replica() {
         cluster.propose("a", "1").wait().unwrap();
         for (query, cause) in [("error", "a block is corrupt"), ("panic", "the store panicked")] {
             let error = cluster.read("a", query).wait().unwrap_err();
-            assert!(matches!(&error, RequestError::Failed(text) if text.contains(cause)), "{error:?}");
+            assert!(
+                matches!(&error, RequestError::Failed(problem) if problem.to_string().contains(cause)),
+                "{error:?}"
+            );
             assert_eq!(error.root_cause(), Cause::MachineFailed);
             assert_eq!(cluster.node().group(route(&cluster, "a").group()).status().wait().unwrap().failure, None);
         }
@@ -85,7 +88,10 @@ fn a_forwarded_query_that_takes_too_long_is_not_repeated() {
     let leader = eventually("a leader", || nodes[0].leader_of(b"a"));
     let _gate = store.gate.write().unwrap();
     let error = nodes[leader.0 as usize % 3].read("a", "scan").wait().unwrap_err();
-    assert!(matches!(&error, RequestError::Failed(text) if text.contains("proposal_timeout")), "{error:?}");
+    assert!(
+        matches!(&error, RequestError::Failed(problem) if problem.to_string().contains("proposal_timeout")),
+        "{error:?}"
+    );
     assert_eq!(store.calls().queries, ["scan"]);
 }
 

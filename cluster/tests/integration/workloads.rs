@@ -78,7 +78,7 @@ fn a_merge_that_keeps_aborting_is_given_up() {
     stores.0[2].faults().sync_time = Duration::from_millis(400);
     let result = nodes[0].merge(&route(&nodes[0], "a"), &route(&nodes[0], "z")).wait();
     assert!(
-        matches!(&result, Err(OperationError::Request(RequestError::Unknown(text))) if text.contains("given up")),
+        matches!(&result, Err(OperationError::Request(RequestError::Unknown(problem))) if problem.to_string().contains("given up")),
         "{result:?}"
     );
     eventually("a split", || nodes[0].split(&route(&nodes[0], "a"), "c").wait().ok());

@@ -12,7 +12,7 @@ pub(super) use old_copy::OldCopyGuard;
 pub(super) use state::History;
 
 use super::client::CatalogClient;
-use super::conflicts::{Conflicts, different_clusters};
+use super::conflicts::{Conflicts, Objection, different_clusters};
 use super::messages::{Intent, Introduction, Locations};
 use super::naming::{Naming, look_up_all};
 use super::warnings::Warnings;
@@ -249,7 +249,7 @@ impl Bootstrap {
         let reply = self.send_greeting(node, &self.introduction()).await?;
 
         if self.handle_introduction(node, &reply).is_ok() && reply.objection.is_some() {
-            self.conflicts.set_objection(node, reply.objection.clone());
+            self.conflicts.set_objection(node, reply.objection.clone().map(Objection::from));
         }
         Ok(reply)
     }
@@ -282,7 +282,7 @@ impl Bootstrap {
 
         let result = match (known, &other.head) {
             (_, None) => Ok(()),
-            (None, Some(head)) => self.enter_cluster(node, head, other),
+            (None, Some(head)) => self.enter_cluster(node, head, other).map_err(Objection::from),
             (Some(known), Some(head)) if identity.is_some() && other.identity == identity => {
                 router.confirm([node]);
 
@@ -300,7 +300,10 @@ impl Bootstrap {
                 router.confirm([node]);
                 Ok(())
             }
-            (Some(_), Some(_)) => Err(different_clusters(router.node_id(), identity, node, other.identity)),
+            (Some(_), Some(_)) => {
+                let text = different_clusters(router.node_id(), identity, node, other.identity);
+                Err(Objection { is_foreign: true, text })
+            }
         };
 
         if let Some(address) = other.locations.moved_to.filter(|_| result.is_ok()) {
@@ -308,7 +311,7 @@ impl Bootstrap {
         }
 
         self.conflicts.set_objection(node, result.clone().err());
-        result
+        result.map_err(|objection| objection.text)
     }
 
     /// Enters the cluster of a member, while this node has not seen a catalog. Returns why the node stays out.

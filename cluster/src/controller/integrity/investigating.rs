@@ -132,9 +132,9 @@ async fn fails_only_here<F: Future<Output = Trial>>(
 async fn try_query(router: &Router, group: GroupId, member: Member, query: &Bytes) -> Trial {
     let Some(reply) = router.query_replica(group, member.node, query.clone()).await else { return Trial::NoResult };
 
-    match (reply.query_failure(), reply) {
-        (Some(QueryFailure::Unexplained), Reply::Rejected(rejection)) => Trial::Failed(rejection.to_string()),
-        (_, Reply::Response(_)) => Trial::Succeeded,
+    match reply {
+        Reply::QueryFailed(QueryFailure::Unexplained, text) => Trial::Failed(text),
+        Reply::Response(_) => Trial::Succeeded,
         _ => Trial::NoResult,
     }
 }

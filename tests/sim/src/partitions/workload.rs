@@ -10,7 +10,7 @@ use crate::shape::Shape;
 use bytes::Bytes;
 use futures_lite::FutureExt;
 use raftyard_cluster::simulation::Environment;
-use raftyard_cluster::{Cluster, Descriptor, OperationError, RequestError};
+use raftyard_cluster::{Cluster, Descriptor, OperationError, Problem, RequestError};
 use raftyard_node::errors::Cause;
 use raftyard_node::status::{GroupStatus, RoleName};
 use raftyard_raft::{GroupId, Instant, NodeId};
@@ -309,7 +309,7 @@ impl Task {
             .node()
             .close_group(partition.group())
             .await
-            .map_err(|error| RequestError::Failed(error.to_string()).into())
+            .map_err(|error| RequestError::Failed(Problem::new(error.root_cause(), error)).into())
     }
 
     pub(super) fn any_key(&mut self) -> u8 {
