@@ -3,6 +3,7 @@
 mod deletion;
 mod importing;
 mod integrity;
+mod migrate;
 
 use super::gate::Scope;
 use super::loads::Load;
@@ -14,8 +15,7 @@ use crate::codec::{decode, encode, is_stray};
 use crate::error::Rejection;
 use crate::events::PartitionEvent;
 use crate::partition::{
-    Attempt, ClientId, Command, EPOCHS_KEPT, FailedCommand, LastCommand, Members, Phase, Record, Reply, Ticket, Token,
-    Verdict, Write,
+    Attempt, Command, EPOCHS_KEPT, FailedCommand, Members, Phase, Record, Reply, Token, Verdict, Write,
 };
 use crate::store::Request;
 use crate::store_error::StoreErrorKind;
@@ -329,29 +329,6 @@ impl Applying<'_, '_> {
         (self.hosted.record, self.has_new_record) = (Arc::new(record), true);
     }
 
-    fn write(
-        &mut self,
-        key: &Bytes,
-        data: &Bytes,
-        session: Option<(ClientId, u64)>,
-        position: LogPosition,
-    ) -> io::Result<Reply> {
-        let call = Call::unchecked(key, data, position);
-        let Some((client, stamp)) = session else { return self.write_if_new(call, Verdict::New) };
-        let (group, &Record { horizon, sessions_max, .. }) = (self.hosted.record.group(), &*self.hosted.record);
-        let verdict =
-            self.transaction.with_aux_state(group, |aux_state, _| aux_state.legacy.check(client, stamp, horizon));
-
-        let is_new = verdict == Verdict::New;
-        let reply = self.write_if_new(call, verdict)?;
-        if let (true, Reply::Response(response)) = (is_new, &reply) {
-            let session = vec![(client, LastCommand { stamp, response: response.clone() })];
-            self.transaction.with_aux_state(group, |aux_state, records| aux_state.add_legacy(group, session, records));
-            self.limit_legacy_sessions(sessions_max);
-        }
-        Ok(reply)
-    }
-
     #[inline]
     fn write_with(&mut self, call: Call<'_>, token: Option<&Token>) -> io::Result<Reply> {
         match token {
@@ -377,20 +354,6 @@ impl Applying<'_, '_> {
         let reply = self.write_if_new(call, verdict)?;
         if is_new && let Reply::Response(response) = &reply {
             self.transaction.record_response(group, token, call.key, response);
-        }
-        Ok(reply)
-    }
-
-    fn write_once(&mut self, key: &Bytes, data: &Bytes, ticket: &Ticket, position: LogPosition) -> io::Result<Reply> {
-        let group = self.hosted.record.group();
-        let verdict = self.transaction.with_aux_state(group, |aux_state, _| aux_state.check_ticket(ticket));
-
-        let is_new = verdict == Verdict::New;
-        let reply = self.write_if_new(Call::unchecked(key, data, position), verdict)?;
-        if let (true, Reply::Response(response)) = (is_new, &reply) {
-            self.transaction.with_aux_state(group, |aux_state, _| {
-                aux_state.sessions.record(ticket, key, response.clone(), position.index)
-            });
         }
         Ok(reply)
     }
@@ -442,17 +405,6 @@ impl Applying<'_, '_> {
             self.limit_legacy_sessions(0);
         }
         Reply::Record(Arc::clone(&self.hosted.record))
-    }
-
-    fn limit_legacy_sessions(&mut self, sessions_max: u32) {
-        let (group, record) = (self.hosted.record.group(), &mut self.hosted.record);
-        if let Some(stamp) = self
-            .transaction
-            .with_aux_state(group, |aux_state, records| aux_state.evict_legacy(group, sessions_max, records))
-        {
-            Arc::make_mut(record).horizon = record.horizon.max(stamp);
-            self.has_new_record = true;
-        }
     }
 
     /// Checks that this node has the state that a step depends on. If not, only this replica can be at fault.
@@ -547,28 +499,6 @@ impl Applying<'_, '_> {
         self.limit_legacy_sessions(self.hosted.record.sessions_max);
         self.save();
         self.transaction.commit()?;
-        Ok(Reply::Record(Arc::clone(&self.hosted.record)))
-    }
-
-    fn import(&mut self, attempt: u64, chunks: u32, position: LogPosition) -> io::Result<Reply> {
-        let group = self.hosted.record.group();
-        if self.transaction.with_aux_state(group, |aux_state, _| aux_state.staged_of(attempt)) != chunks {
-            return Ok(Reply::Rejected(Rejection::Stale(group)));
-        }
-        let staged = self.transaction.with_aux_state(group, |aux_state, records| aux_state.take_staged(group, records));
-        let range = self.hosted.record.descriptor.range.clone();
-        self.transaction.timer.set_bulk();
-        let mut sink = self.transaction.local.store.restore(&range)?;
-        // An empty snapshot has no chunks, so the staged chunks may belong to another attempt.
-        staged.into_iter().take(chunks as usize).try_for_each(|chunk| sink.write(&chunk))?;
-        let mut record = Record::clone(&self.hosted.record);
-        record.descriptor.generation += 1;
-        self.transaction.notify(PartitionEvent::Replaced { partition: record.descriptor.clone(), position });
-        self.set_record(record);
-        self.hosted.position = position;
-        self.save();
-        self.transaction.commit_with(|records| sink.finish(&range, records))?;
-        self.transaction.local.activities().note_outdated_report(group);
         Ok(Reply::Record(Arc::clone(&self.hosted.record)))
     }
 

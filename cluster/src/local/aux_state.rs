@@ -4,9 +4,8 @@ use super::journal::{Journal, JournalWrite, StoredDedup};
 use super::records::Key;
 use crate::codec::{corrupt, encode, encode_extended, take};
 use crate::lock::{GroupMap, Published, lock};
-use crate::partition::{
-    ClientId, Dedup, Fence, Horizons, LastCommand, LegacySessions, Session, SessionId, Sessions, Ticket, Token, Verdict,
-};
+use crate::migrate::{LastCommand, LegacySessions};
+use crate::partition::{ClientId, Dedup, Fence, Horizons, Session, SessionId, Sessions, Ticket, Token, Verdict};
 use crate::range::{Descriptor, KeyRange};
 use bytes::Bytes;
 use raftyard_node::GroupId;

@@ -5,8 +5,11 @@
 //! | 1 | 0.1.3 | The manifest, and so the identity |
 //! | 2 | 0.1.4 | Quarantines, the fences of request ids, imports, and requests over a range |
 //!
-//! A node serves no request in these formats. It only applies their logged commands, and raises the cluster.
+//! A node serves no request in these formats. It only raises the cluster, and applies their logged commands. That
+//! needs the store, so it is in `local/apply/migrate.rs`.
 
 mod raising;
+mod sessions;
 
 pub(crate) use raising::{Attendee, promise_of_majority, raise_by_majority};
+pub(crate) use sessions::{LastCommand, LegacySessions};

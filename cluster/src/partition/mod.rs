@@ -2,14 +2,12 @@
 
 mod dedup;
 mod import;
-mod legacy_sessions;
 mod pages;
 mod query_failure;
 mod sessions;
 
 pub(crate) use dedup::{Dedup, Fingerprint, PAGE_BYTES, PageQueue, Stamp, Summary, Token, key_prefix};
 pub(crate) use import::{Import, ImportStep};
-pub(crate) use legacy_sessions::{ClientId, LastCommand, LegacySessions};
 pub use pages::Page;
 pub(crate) use pages::{PAGE_BYTES_MAX, PageQuery, PageWriter};
 pub(crate) use query_failure::{FailureFields, QueryFailure};
@@ -39,6 +37,9 @@ const WRITE_UNIQUE: u8 = 14;
 const APPLY: u8 = 20;
 /// Maximum size of an encoded `Option<Token>`.
 const TOKEN_BYTES_MAX: usize = 72;
+
+/// The nonce of the client's process, and the client's number in that process.
+pub(crate) type ClientId = (u64, u32);
 
 /// The members of a group, and the index of the entry that contains them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

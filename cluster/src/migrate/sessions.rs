@@ -4,13 +4,10 @@
 //! A client has one command in flight, and gives each command a higher stamp than the one before. Unlike the sessions of a single
 //! group, this needs no log index, so two tables can be merged.
 
-use super::Verdict;
+use crate::partition::{ClientId, Verdict};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// The nonce of the client's process, and the client's number in that process.
-pub(crate) type ClientId = (u64, u32);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LastCommand {
