@@ -2,10 +2,10 @@
 
 use crate::audit::logged;
 use crate::backup::{self, Backup, BackupError, Earlier, JobKind, JobStatus, Jobs, OpenInput};
+use crate::catalog::controls::Boundaries;
 use crate::catalog::{Amendment, Catalog, Command, NodeChange, NodeState};
 use crate::config::{ClusterConfig, NodeSpec, RETAIN_BYTES_PER_CORE};
 use crate::controller::{self, Handles, Verification, View, replacing};
-use crate::controls::Boundaries;
 #[cfg(feature = "simulation")]
 use crate::environment::BoxFuture;
 use crate::environment::{Environment, Operation};
@@ -16,8 +16,8 @@ use crate::partitioned_node::PartitionedNode;
 use crate::range::{Descriptor, Direction, KeyRange};
 use crate::recovery::PartialRecovery;
 use crate::requests::Requests;
+use crate::requests::scan::Scan;
 use crate::router::{Membership, Router, check_split};
-use crate::scan::Scan;
 use crate::service::PartitionService;
 use crate::settings::SharedSettings;
 use crate::startup::{NodeSetup, PreparedCluster, logged_members};

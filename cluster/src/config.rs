@@ -1,7 +1,7 @@
 //! The settings of partitions and of a cluster.
 
+use crate::addresses::names::{Names, stand_in};
 use crate::identity::ClusterId;
-use crate::names::{Names, stand_in};
 use crate::partition::KEY_BYTES_MAX;
 use crate::settings::{SharedSettings, check_duration};
 use bytes::Bytes;

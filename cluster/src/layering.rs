@@ -5,12 +5,12 @@ use raftyard_testkit::layers::{assert_layered, assert_module_layered, read_sourc
 /// The modules, from the lowest layer to the highest.
 const LAYERS: &[&[&str]] = &[
     // Values and pure functions.
-    &["codec", "controls", "display", "identity", "job_status", "lock", "placement", "problem", "range", "reconcile"],
-    &["buffers", "names", "pacing", "quarantine", "settings", "steps", "store_error", "vitals"],
-    &["addresses", "core_balance", "environment", "error", "events", "lag", "range_map"],
+    &["display", "identity", "job_status", "lock", "placement", "problem", "range", "reconcile"],
+    &["addresses", "codec", "quarantine", "settings", "steps", "vitals"],
+    &["environment", "error", "store"],
     &["audit", "partition"],
-    &["config", "previous_release", "routes", "scan", "store"],
-    &["catalog", "testing", "units"],
+    &["config", "previous_release", "routes"],
+    &["catalog", "testing"],
     &["conformance", "migrate"],
     // The decisions of the catalog's leader.
     &["scheduler"],
@@ -28,7 +28,7 @@ const LAYERS: &[&[&str]] = &[
 /// The parts of the controller, from the lowest layer to the highest. Only `controller/mod.rs` sees all of them.
 const CONTROLLER_LAYERS: &[&[&str]] = &[
     // Values, and small records that several parts share.
-    &["conflicts", "faults", "history", "messages", "verification", "warnings", "work"],
+    &["conflicts", "core_balance", "faults", "history", "lag", "messages", "verification", "warnings", "work"],
     &["lease", "merging", "presync", "view", "write_behind"],
     // The access to the catalog, and the parts that need little else.
     &["client"],

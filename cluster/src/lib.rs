@@ -42,41 +42,32 @@ pub mod testing;
 mod addresses;
 mod audit;
 mod backup;
-mod buffers;
 mod catalog;
 mod cluster;
 mod codec;
 mod config;
 mod controller;
-mod controls;
-mod core_balance;
 mod display;
 #[cfg_attr(not(feature = "simulation"), allow(unreachable_pub))]
 mod environment;
 mod error;
-mod events;
 mod health;
 mod identity;
 mod job_status;
-mod lag;
 #[cfg(test)]
 mod layering;
 mod local;
 mod lock;
 mod migrate;
-mod names;
-mod pacing;
 mod partition;
 mod partitioned_node;
 mod previous_release;
 mod problem;
 mod quarantine;
 mod range;
-mod range_map;
 mod requests;
 mod router;
 mod routes;
-mod scan;
 mod scheduler;
 mod service;
 mod settings;
@@ -84,22 +75,19 @@ mod settings;
 mod startup;
 mod status;
 mod store;
-mod store_error;
 #[cfg(feature = "metrics")]
 mod tasks;
-mod units;
 mod vitals;
 
 pub use backup::{Backup, BackupError, JobKind, JobStatus};
-#[doc(hidden)]
-pub use buffers::Buffers;
 pub use catalog::{NodeState, Usage};
 pub use cluster::Cluster;
+#[doc(hidden)]
+pub use codec::buffers::Buffers;
 pub use config::{ClusterConfig, NodeSpec, PartitionConfig};
 pub use controller::{ClusterEvent, Verification};
 pub use environment::Operation;
 pub use error::{OpenError, OperationError, Rejection, RequestError};
-pub use events::PartitionEvent;
 pub use identity::ClusterId;
 pub use partition::Page;
 pub use partitioned_node::PartitionedNode;
@@ -107,14 +95,15 @@ pub use problem::Problem;
 pub use quarantine::{QuarantineReason, QuarantinedReplica};
 pub use range::{Descriptor, Direction, KeyRange};
 pub use requests::Requests;
-pub use scan::Scan;
+pub use requests::scan::Scan;
 pub use scheduler::{OperationReason, OperationState, OperationStatus};
 pub use settings::SharedSettings;
 pub use status::{
     CatalogStatus, ClusterProblem, ClusterStatus, NodeStatus, PartitionProblem, PartitionStatus, ProblemKind,
 };
+pub use store::error::StoreErrorKind;
+pub use store::events::PartitionEvent;
 pub use store::{PairVisitor, PartitionSink, PartitionStore, RecordChange, Request, Size, WriteBatch, checksum_of};
-pub use store_error::StoreErrorKind;
 pub use vitals::{NodeCondition, Space};
 
 /// The parts that the simulator needs to run a cluster without threads. They are not part of the supported API.

@@ -44,7 +44,7 @@ mod tests {
     use super::*;
     use crate::codec::decode;
     use crate::problem::LABELS;
-    use crate::store_error::StoreErrorKind;
+    use crate::store::error::StoreErrorKind;
     use raftyard_node::NodeId;
     use std::io;
 

@@ -3,17 +3,17 @@
 //! A store without records is either new or lost, and only the log shows which. A lost store must never be
 //! bootstrapped, because the log would be replayed over initial partitions that lack any adopted or recovered data.
 
+use crate::addresses::names::{NameTexts, Names, parse_names, stand_in};
 use crate::addresses::{Addresses, is_same_address};
 use crate::catalog::{CATALOG, FORMAT, Head, MANIFEST_FORMAT, Versions, bootstrap};
 use crate::config::ClusterConfig;
 use crate::error::OpenError;
 use crate::identity::ClusterId;
 use crate::local::{Local, NodeMetadata, Remembered};
-use crate::names::{NameTexts, Names, parse_names, stand_in};
 use crate::partition::{INITIAL_POSITION, KEY_BYTES_MAX};
 use crate::range::KeyRange;
+use crate::store::units::check_boundary;
 use crate::store::{PartitionStore, finds_data};
-use crate::units::check_boundary;
 use raftyard_node::label::{Label, Provenance};
 use raftyard_node::service::{Credentials, NameCache};
 use raftyard_node::settings::{HostPort, Resolver};

@@ -4,10 +4,10 @@
 //! leader therefore proposes the manifest, and no node serves a request before that.
 
 use super::{Claim, Entry, Head, Restore};
-use crate::controls::{Boundaries, Controls, RUNS_MAX};
+use crate::catalog::controls::{Boundaries, Controls, RUNS_MAX};
 use crate::error::Rejection;
 use crate::identity::ClusterId;
-use crate::range_map::RangeMap;
+use crate::range::map::RangeMap;
 use crate::settings::{SettingsChange, SharedSettings};
 use raftyard_node::{Configuration, GroupId, NodeId, ReplicaId};
 use serde::{Deserialize, Serialize};

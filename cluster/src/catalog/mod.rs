@@ -4,6 +4,7 @@
 //! decides where partitions should be, and which of them should be merged.
 
 mod bootstrap;
+pub(crate) mod controls;
 mod manifest;
 mod nodes;
 mod restore;
@@ -19,7 +20,7 @@ use crate::error::Rejection;
 use crate::identity::ClusterId;
 use crate::partition::Members;
 use crate::range::Descriptor;
-use crate::range_map::{RangeMap, Versioned};
+use crate::range::map::{RangeMap, Versioned};
 use crate::steps::has_missed_cancellation;
 use bytes::Bytes;
 use raftyard_node::entries::{LogIndex, LogPosition};

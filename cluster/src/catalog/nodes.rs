@@ -1,11 +1,11 @@
 //! The nodes in the catalog, and the rules for changing them.
 
 use super::{Entry, Head};
+use crate::addresses::names::is_stand_in;
 use crate::config::{NODES_MAX, NodeSpec, check_replicas, check_zone};
 use crate::error::Rejection;
-use crate::names::is_stand_in;
 use crate::partition::Members;
-use crate::range_map::RangeMap;
+use crate::range::map::RangeMap;
 use raftyard_node::NodeId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;

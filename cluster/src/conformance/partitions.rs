@@ -3,10 +3,10 @@
 use super::instance::{Capture, Instance, Responses, Sink};
 use super::outcome::{Checked, Rule, blame, quote, require};
 use super::workload::{Call, Part, Shard, range_of};
-use crate::events::PartitionEvent;
 use crate::range::Descriptor;
+use crate::store::error::StoreErrorKind;
+use crate::store::events::PartitionEvent;
 use crate::store::{PartitionSink, PartitionStore, RecordChange, Request, WriteBatch};
-use crate::store_error::StoreErrorKind;
 use bytes::Bytes;
 use raftyard_node::machine::Checksum;
 use std::collections::BTreeMap;

@@ -9,7 +9,7 @@ use super::ranges::pairs_in;
 use super::reference::{Reference, View, compute};
 use super::workload::{Part, Shard, Workload};
 use crate::store::PartitionStore;
-use crate::store_error::StoreErrorKind;
+use crate::store::error::StoreErrorKind;
 use bytes::Bytes;
 use std::io;
 use std::ops::Range;

@@ -9,7 +9,7 @@ use super::transfer::Transfer;
 use super::workload::{Call, Part, Shard, Workload, range_of};
 use super::{Fixture, concurrency, partitions, ranges};
 use crate::store::PartitionStore;
-use crate::store_error::StoreErrorKind;
+use crate::store::error::StoreErrorKind;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::{fs, slice};

@@ -1,7 +1,7 @@
 //! Moves busy partitions between the cores of this node, one at a time.
 
 use super::client::CatalogClient;
-use crate::core_balance::{CoreBalance, CoreMove, ReplicaLoad};
+use crate::controller::core_balance::{CoreBalance, CoreMove, ReplicaLoad};
 use crate::router::Router;
 use raftyard_node::GroupId;
 use std::time::Duration;

@@ -8,7 +8,7 @@ use super::view::View;
 use crate::catalog::Entry;
 use crate::codec::encode;
 use crate::local::Local;
-use crate::range_map::RangeMap;
+use crate::range::map::RangeMap;
 use crate::router::Router;
 use futures_util::future::join_all;
 use raftyard_node::NodeId;

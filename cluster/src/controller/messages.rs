@@ -1,11 +1,11 @@
 //! The calls between the controllers of two nodes. The order of all fields and variants is part of the wire format.
 
+use crate::addresses::names::NameTexts;
 use crate::catalog::{BootstrapPlan, Entry, Head, Manifest, Versions};
 use crate::codec::{decode, decode_extended, encode, encode_extended};
 use crate::health::Diagnosis;
 use crate::identity::ClusterId;
 use crate::local::Excerpts;
-use crate::names::NameTexts;
 use crate::partition::{Attempt, Import};
 use crate::quarantine::Mark;
 use crate::range::{Descriptor, KeyRange};

@@ -6,10 +6,10 @@
 
 use super::client::CatalogClient;
 use crate::addresses::Addresses;
+use crate::addresses::names::stand_in;
 use crate::catalog::{CATALOG, Command, NodeChange};
 use crate::config::NodeSpec;
 use crate::error::{OperationError, Rejection};
-use crate::names::stand_in;
 use crate::router::Router;
 use raftyard_node::NodeId;
 use raftyard_node::service::{Lookup, NameCache};

@@ -7,10 +7,10 @@
 use super::client::CatalogClient;
 use super::naming::Naming;
 use super::view::View;
+use crate::addresses::names::stand_in;
 use crate::catalog::{Command, Head, NodeChange, NodeState};
 use crate::config::{FRESH_FOR, NodeSpec};
 use crate::error::{OperationError, Rejection};
-use crate::names::stand_in;
 use crate::problem::Problem;
 use raftyard_node::NodeId;
 use raftyard_node::errors::Cause;

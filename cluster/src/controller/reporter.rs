@@ -8,7 +8,7 @@ use crate::config::FRESH_FOR;
 use crate::error::OperationError;
 use crate::lock::lock;
 use crate::partition::Record;
-use crate::range_map::Versioned;
+use crate::range::map::Versioned;
 use crate::settings::SharedSettings;
 use raftyard_node::GroupId;
 use raftyard_node::errors::Cause;

@@ -13,7 +13,7 @@ use crate::problem::Problem;
 use crate::range::{Descriptor, KeyRange};
 use crate::router::check_split;
 use crate::settings::SharedSettings;
-use crate::units::SplitKeys;
+use crate::store::units::SplitKeys;
 use bytes::Bytes;
 use raftyard_node::GroupId;
 use raftyard_node::errors::Cause;

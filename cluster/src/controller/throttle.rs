@@ -1,7 +1,7 @@
 //! Gives the pacer the latencies of this node's clients, and applies its limit to the node's snapshots.
 
 use super::client::CatalogClient;
-use crate::pacing::{ClientWork, Latencies};
+use crate::local::pacing::{ClientWork, Latencies};
 use raftyard_node::health::{CoreHealth, WriteLatency};
 
 pub(super) fn review_pace(catalog: &CatalogClient, cores: &[CoreHealth]) {

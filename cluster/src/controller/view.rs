@@ -4,7 +4,7 @@ use super::history::History;
 use super::messages::Notes;
 use crate::catalog::{CATALOG, Entry, Head, NodeState};
 use crate::partition::Members;
-use crate::range_map::RangeMap;
+use crate::range::map::RangeMap;
 use crate::vitals::Verdicts;
 use raftyard_node::{GroupId, NodeId, ReplicaId};
 use std::collections::BTreeMap;

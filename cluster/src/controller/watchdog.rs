@@ -9,7 +9,7 @@ use super::throttle::review_pace;
 use super::view::Placement;
 use crate::codec::encode;
 use crate::config::FRESH_FOR;
-use crate::lag::{Behind, LagSample};
+use crate::controller::lag::{Behind, LagSample};
 use crate::local::Local;
 use crate::lock::lock;
 use crate::partition::Phase;

@@ -2,9 +2,9 @@
 
 mod progress;
 
+use crate::catalog::controls::Controls;
 use crate::catalog::{Head, NodeRecord, NodeState};
 use crate::config::FRESH_FOR;
-use crate::controls::Controls;
 use crate::scheduler::{Host, number_zones};
 use crate::vitals::{EPOCH, Handover, Memory, NodeCondition, Space, Verdicts, Vitals};
 use progress::{Advances, is_degraded};

@@ -13,12 +13,12 @@ use super::{Hosted, Local, Transaction, invalid_request, no_record, unknown_comm
 use crate::catalog::CATALOG;
 use crate::codec::{decode, encode, is_stray};
 use crate::error::Rejection;
-use crate::events::PartitionEvent;
 use crate::partition::{
     Attempt, Command, EPOCHS_KEPT, FailedCommand, Members, Phase, Record, Reply, Token, Verdict, Write,
 };
 use crate::store::Request;
-use crate::store_error::StoreErrorKind;
+use crate::store::error::StoreErrorKind;
+use crate::store::events::PartitionEvent;
 use bytes::Bytes;
 use raftyard_node::GroupId;
 use raftyard_node::entries::{LogIndex, LogPosition};

@@ -4,7 +4,7 @@ use super::{Local, Symptom};
 use crate::lock::lock;
 use crate::partition::{Content, Phase, Record, Reply, capture_id};
 use crate::range::KeyRange;
-use crate::store_error::StoreErrorKind;
+use crate::store::error::StoreErrorKind;
 use bytes::Bytes;
 use raftyard_node::machine::{Checksum, SnapshotSource};
 use serde::{Deserialize, Serialize};

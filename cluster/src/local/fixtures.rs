@@ -1,7 +1,7 @@
 //! A store for the tests of overlapping transactions.
 
-use crate::events::PartitionEvent;
 use crate::range::KeyRange;
+use crate::store::events::PartitionEvent;
 use crate::store::{PartitionSink, PartitionStore, RecordChange, Request, Size, WriteBatch};
 use crate::testing::MemoryStore;
 use bytes::Bytes;

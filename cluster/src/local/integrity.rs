@@ -12,7 +12,7 @@ use crate::lock::lock;
 use crate::partition::Record;
 use crate::quarantine::{Mark, QuarantineReason, QuarantinedReplica, Stop};
 use crate::range::{Descriptor, KeyRange};
-use crate::store_error::StoreErrorKind;
+use crate::store::error::StoreErrorKind;
 use bytes::Bytes;
 use raftyard_node::GroupId;
 use raftyard_node::entries::LogIndex;

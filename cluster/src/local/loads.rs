@@ -1,7 +1,7 @@
 //! Counts the requests of each partition, without a lock that the cores share.
 
+use crate::local::pacing::Latencies;
 use crate::lock::{Sharded, lock};
-use crate::pacing::Latencies;
 use raftyard_node::GroupId;
 use rustc_hash::FxHashMap;
 use std::sync::Mutex;

@@ -8,7 +8,7 @@ pub(super) use timing::Work;
 use crate::catalog::CATALOG;
 use crate::environment::Environment;
 use crate::lock::{Sharded, lock};
-use crate::store_error::StoreErrorKind;
+use crate::store::error::StoreErrorKind;
 use crate::vitals::{NodeCondition, Progress};
 use batches::CoreBatches;
 use raftyard_node::service::Gauge;

@@ -3,8 +3,8 @@
 use super::monitor::Work;
 use super::{Hosted, Local, Symptom, apply, reads, snapshots};
 use crate::catalog::CATALOG;
-use crate::events::PartitionEvent;
 use crate::partition::{Command, Phase};
+use crate::store::events::PartitionEvent;
 use bytes::Bytes;
 use raftyard_node::entries::{LogIndex, LogPosition};
 use raftyard_node::machine::Checksum;

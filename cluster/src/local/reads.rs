@@ -10,8 +10,8 @@ use crate::codec::{decode, decode_extended, encode, first_field, starts_with_var
 use crate::error::Rejection;
 use crate::partition::{Content, PageQuery, PageWriter, Query, Record, Reply};
 use crate::range::KeyRange;
+use crate::store::error::StoreErrorKind;
 use crate::store::{Request, finds_data};
-use crate::store_error::StoreErrorKind;
 use bytes::Bytes;
 use raftyard_node::GroupId;
 use raftyard_node::service::ConcurrentReads;

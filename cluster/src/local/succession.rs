@@ -3,9 +3,9 @@
 use super::gate::Scope;
 use super::writes::REPLAY_BATCH;
 use super::{Local, Transaction, apply, no_record};
-use crate::events::PartitionEvent;
 use crate::partition::{INITIAL_POSITION, Phase, Record};
 use crate::range::{Descriptor, KeyRange};
+use crate::store::events::PartitionEvent;
 use raftyard_node::GroupId;
 use raftyard_node::store::Store;
 use raftyard_raft::Entry;

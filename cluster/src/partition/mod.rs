@@ -13,7 +13,7 @@ pub(crate) use pages::{PAGE_BYTES_MAX, PageQuery, PageWriter};
 pub(crate) use query_failure::{FailureFields, QueryFailure};
 pub(crate) use sessions::{EPOCHS_KEPT, Fence, Horizons, Session, SessionId, Sessions, Ticket, Verdict, epoch_length};
 
-use crate::buffers::Buffers;
+use crate::codec::buffers::Buffers;
 use crate::codec::{
     FIRST_VARIANT, NONE, VERSION, decode, encode, first_field, length_of, starts_with_variant, variant,
 };

@@ -6,7 +6,7 @@
 use super::Reply;
 use crate::codec::encode_tagged;
 use crate::error::Rejection;
-use crate::store_error::StoreErrorKind;
+use crate::store::error::StoreErrorKind;
 use bytes::Bytes;
 use raftyard_node::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};

@@ -24,8 +24,8 @@ pub(crate) use relay::{Envelope, decline_request};
 pub(crate) use restructuring::{check_merge, check_split, uncertain};
 pub(crate) use time_limit::TimeLimit;
 
-use crate::buffers::Buffers;
 use crate::catalog::Manifest;
+use crate::codec::buffers::Buffers;
 use crate::codec::{decode, decode_tagged, take};
 use crate::config::{FRESH_FOR, PartitionConfig};
 use crate::environment::{Backoff, BoxFuture, Environment};

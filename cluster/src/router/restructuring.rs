@@ -7,7 +7,7 @@ use crate::local::Local;
 use crate::partition::{Command, KEY_BYTES_MAX, Members, Phase, Query, Record};
 use crate::problem::Problem;
 use crate::range::Descriptor;
-use crate::units::check_boundary;
+use crate::store::units::check_boundary;
 use bytes::Bytes;
 use raftyard_node::errors::Cause;
 use raftyard_node::{Configuration, GroupId, ReadMode};

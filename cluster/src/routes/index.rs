@@ -2,7 +2,7 @@
 //! can keep using an earlier version of the tree.
 
 use super::Route;
-use crate::range_map::{HEAD_BYTES, head_of};
+use crate::range::map::{HEAD_BYTES, head_of};
 use raftyard_node::service::prefetch;
 use std::sync::Arc;
 

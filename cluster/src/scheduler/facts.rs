@@ -1,7 +1,7 @@
 //! The scheduler's input for one round: the state of the nodes, and the settings.
 
+use crate::catalog::controls::Boundaries;
 use crate::catalog::{CATALOG, Head, NodeState};
-use crate::controls::Boundaries;
 use crate::settings::SharedSettings;
 use crate::vitals::Space;
 use raftyard_node::{GroupId, NodeId};

@@ -5,8 +5,8 @@
 
 use super::facts::Policy;
 use crate::catalog::{CATALOG, Entry, Head, Usage};
+use crate::range::map::RangeMap;
 use crate::range::{Descriptor, KeyRange};
-use crate::range_map::RangeMap;
 use raftyard_node::cores::default_core_of;
 use raftyard_node::{GroupId, NodeId};
 use rustc_hash::{FxHashMap, FxHashSet};

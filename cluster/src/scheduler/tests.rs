@@ -1,7 +1,7 @@
 use super::inventory::voters_of;
 use super::model::Model;
 use super::*;
-use crate::controls::Boundaries;
+use crate::catalog::controls::Boundaries;
 use crate::vitals::Space;
 use raftyard_testkit::Rng;
 

@@ -8,7 +8,7 @@ use crate::scheduler::{OperationReason, OperationStatus};
 use crate::settings::SharedSettings;
 use crate::steps::has_only_voters_on;
 use crate::store::PartitionStore;
-use crate::units::divided_unit;
+use crate::store::units::divided_unit;
 use crate::vitals::NodeCondition;
 use raftyard_node::{Configuration, GroupId, NodeId};
 use std::collections::BTreeMap;

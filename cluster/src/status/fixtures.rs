@@ -5,7 +5,7 @@ use super::problems::{self, RequestFailures};
 use crate::catalog::{Head, Usage, bootstrap};
 use crate::config::{ClusterConfig, NodeSpec};
 use crate::controller::{NodeReport, Survey, View};
-use crate::range_map::RangeMap;
+use crate::range::map::RangeMap;
 use crate::scheduler::{OperationReason, OperationState, OperationStatus};
 use bytes::Bytes;
 use raftyard_node::{GroupId, NodeId};

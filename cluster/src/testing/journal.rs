@@ -1,8 +1,8 @@
 //! Drops the unsynced writes of any store, by replaying its synced writes into an empty store.
 
-use crate::events::PartitionEvent;
 use crate::lock::lock;
 use crate::range::{Descriptor, Direction, KeyRange};
+use crate::store::events::PartitionEvent;
 use crate::store::{PairVisitor, PartitionSink, PartitionStore, RecordChange, Request, Size, WriteBatch};
 use bytes::Bytes;
 use raftyard_node::entries::LogPosition;

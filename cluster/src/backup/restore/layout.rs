@@ -7,7 +7,7 @@ use crate::controller::{CatalogClient, Splitter, View, request_merge};
 use crate::error::OperationError;
 use crate::partition::Record;
 use crate::range::KeyRange;
-use crate::units::divided_unit;
+use crate::store::units::divided_unit;
 use std::sync::Arc;
 
 /// The restore stops waiting for the placement when the catalog has not changed for this many poll intervals.

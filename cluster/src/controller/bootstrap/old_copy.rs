@@ -8,13 +8,13 @@
 //! serve after each restart until the next contact.
 
 use super::Bootstrap;
+use crate::addresses::names::Names;
 use crate::catalog::{BootstrapPlan, CATALOG, Head};
 use crate::config::{FRESH_FOR, NodeSpec};
 use crate::controller::messages::{Intent, Introduction};
 use crate::controller::warnings::Warnings;
 use crate::local::Transaction;
 use crate::lock::lock;
-use crate::names::Names;
 use crate::router::Membership;
 use futures_util::future::join_all;
 use raftyard_node::NodeId;

@@ -3,11 +3,11 @@
 //! The writes run in a separate task, because a node must keep polling while its store is busy or hangs. A write that
 //! fails is repeated after the next poll.
 
+use crate::addresses::names::NameTexts;
 use crate::catalog::{Head, MANIFEST_FORMAT, Manifest, Versions};
 use crate::controller::warnings::Warnings;
 use crate::local::{Local, NodeMetadata};
 use crate::lock::lock;
-use crate::names::NameTexts;
 use crate::router::Router;
 use raftyard_node::label::Label;
 use std::io;

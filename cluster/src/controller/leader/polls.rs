@@ -2,6 +2,7 @@
 
 use super::contacts::{Contact, Contacts};
 use crate::addresses::Addresses;
+use crate::addresses::names::format_names;
 use crate::catalog::{CATALOG, Catalog, Command, Head, Manifest, Versions};
 use crate::config::FRESH_FOR;
 use crate::controller::client::CatalogClient;
@@ -11,7 +12,6 @@ use crate::health::Poll;
 use crate::identity::ClusterId;
 use crate::lock::lock;
 use crate::migrate;
-use crate::names::format_names;
 use raftyard_node::{NodeId, ReadMode};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

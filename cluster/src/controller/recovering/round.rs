@@ -1,11 +1,11 @@
 //! One round of a recovery: it surveys the survivors, and carries out what they show. Each error is a reason to retry.
 
+use crate::catalog::controls::Boundaries;
 use crate::catalog::{Amendment, CATALOG, Command as CatalogCommand, Head, NodeState};
 use crate::codec::{decode, encode};
 use crate::controller::client::CatalogClient;
 use crate::controller::messages::{Message, RecoveryCall, ReplicaPage};
 use crate::controller::view::View;
-use crate::controls::Boundaries;
 use crate::error::OperationError;
 use crate::partition::Command;
 use crate::range::{Descriptor, KeyRange};

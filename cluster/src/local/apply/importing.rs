@@ -2,8 +2,8 @@
 
 use super::Applying;
 use crate::error::Rejection;
-use crate::events::PartitionEvent;
 use crate::partition::{Import, ImportStep, Phase, Record};
+use crate::store::events::PartitionEvent;
 use raftyard_node::entries::LogPosition;
 use std::io;
 

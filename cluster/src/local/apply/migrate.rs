@@ -2,9 +2,9 @@
 
 use super::{Applying, Call};
 use crate::error::Rejection;
-use crate::events::PartitionEvent;
 use crate::migrate::LastCommand;
 use crate::partition::{ClientId, Record, Reply, Ticket, Verdict};
+use crate::store::events::PartitionEvent;
 use bytes::Bytes;
 use raftyard_node::entries::LogPosition;
 use std::io;

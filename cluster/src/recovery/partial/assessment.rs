@@ -2,8 +2,8 @@
 
 use super::groups::{Census, Group, StoredCopy};
 use crate::partition::{Attempt, Phase};
+use crate::range::map::Versioned;
 use crate::range::{Descriptor, KeyRange};
-use crate::range_map::Versioned;
 use crate::recovery::choice::{Choice, Condition};
 use crate::recovery::coverage::Unclaimed;
 use crate::recovery::generations::generation_after;

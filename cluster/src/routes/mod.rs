@@ -7,7 +7,7 @@ pub(crate) use shared::{LockedRoutes, SharedRoutes};
 
 use crate::partition::{Members, Record};
 use crate::range::Descriptor;
-use crate::range_map::{RangeMap, Versioned, head_of};
+use crate::range::map::{RangeMap, Versioned, head_of};
 use index::RouteIndex;
 use raftyard_node::entries::LogIndex;
 use raftyard_node::{GroupId, NodeId};

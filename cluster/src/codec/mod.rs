@@ -8,6 +8,8 @@
 //! of the wire format. Older calls and snapshots are instead *extended* by a second value in postcard's format. A
 //! command must never have either, because replicas would apply it differently.
 
+pub(crate) mod buffers;
+
 use bytes::Bytes;
 use postcard::ser_flavors::{Flavor, Size};
 use serde::de::DeserializeOwned;

@@ -1,5 +1,7 @@
 //! Key ranges, and the descriptors of partitions.
 
+pub(crate) mod map;
+
 use bytes::Bytes;
 use raftyard_node::GroupId;
 use serde::{Deserialize, Serialize};

@@ -1,7 +1,11 @@
 //! The traits that a storage engine implements.
 
-use crate::events::PartitionEvent;
+pub(crate) mod error;
+pub(crate) mod events;
+pub(crate) mod units;
+
 use crate::range::{Descriptor, Direction, KeyRange};
+use crate::store::events::PartitionEvent;
 use crate::vitals::Space;
 use bytes::Bytes;
 use raftyard_node::GroupId;

@@ -1,11 +1,13 @@
 //! The handle for requests that have their own timeout.
 
+pub(crate) mod scan;
+
 use crate::environment::Operation;
 use crate::error::RequestError;
 use crate::partition::Page;
 use crate::range::{Direction, KeyRange};
+use crate::requests::scan::Scan;
 use crate::router::{Router, TimeLimit};
-use crate::scan::Scan;
 use bytes::Bytes;
 use std::fmt;
 use std::sync::Arc;

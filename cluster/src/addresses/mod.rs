@@ -3,7 +3,9 @@
 //! A node may have several candidates, which the transport tries in turn. A wrong candidate is harmless, because the
 //! handshake decides who a peer is.
 
-use crate::names::{Names, is_stand_in, stand_in};
+pub(crate) mod names;
+
+use crate::addresses::names::{Names, is_stand_in, stand_in};
 use raftyard_node::NodeId;
 use raftyard_node::cores::CoreId;
 use raftyard_node::service::{NameCache, address_of_core, check_open_files};
