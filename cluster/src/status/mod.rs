@@ -259,7 +259,10 @@ impl ClusterStatus {
         let catalog = needs_node(&self.catalog.members, &unready, self.has_diagnoses || !has_survey).then_some(CATALOG);
         let partitions = self.partitions.iter().filter(|own| {
             // A quarantined replica votes, but it cannot serve, and it is about to be removed.
-            let unusable = [&own.unavailable[..], &own.catching_up, &own.differing].concat();
+            let mut unusable = [&own.unavailable[..], &own.catching_up, &own.differing].concat();
+
+            // A replica that keeps retrying an entry seems healthy to its leader after each restart.
+            unusable.extend(own.stopped.iter().map(|(node, _)| *node));
             needs_node(&own.members, &unusable, own.leader.is_some() || !has_survey)
         });
         let mut needing = catalog.into_iter().chain(partitions.map(|own| own.descriptor.group));
