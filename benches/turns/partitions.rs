@@ -53,7 +53,6 @@ impl Partitions {
                 resolver: None,
                 listen: None,
                 names: Default::default(),
-                is_previous_release: false,
             };
             PreparedCluster::new(setup, config.clone(), Nothing)
         };
