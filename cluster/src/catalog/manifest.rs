@@ -19,6 +19,8 @@ pub(crate) const FORMAT: u32 = 4;
 pub(crate) const FORMAT_MIN: u32 = 3;
 /// The format that has added the manifest.
 pub(crate) const MANIFEST_FORMAT: u32 = 2;
+/// The format that has added the amendments `RaiseAt` and `Withdraw`.
+const WITHDRAWAL_FORMAT: u32 = 3;
 /// The format that has added the commands that can fail alone, and whose effects the replicas compare.
 const CHECKED_FORMAT: u32 = 4;
 /// Maximum number of differing replicas that the catalog lists.
@@ -126,6 +128,11 @@ impl Manifest {
         self.versions.format >= CHECKED_FORMAT
     }
 
+    /// Whether a promise can be withdrawn. The effect of logged commands depends on this, so it must never change.
+    pub(crate) const fn has_withdrawals(&self) -> bool {
+        self.versions.format >= WITHDRAWAL_FORMAT
+    }
+
     pub(super) fn amend(
         &mut self,
         amendment: Amendment,
@@ -133,7 +140,7 @@ impl Manifest {
         entries: &RangeMap<Entry>,
     ) -> Result<(), Rejection> {
         match amendment {
-            Amendment::Raise(versions, nodes) if head.has_only(&nodes) && !self.is_established() => {
+            Amendment::Raise(versions, nodes) if head.has_only(&nodes) && !self.has_withdrawals() => {
                 self.versions = self.versions.highest(versions);
             }
             Amendment::RaiseAt(versions, version) if version == head.version => {

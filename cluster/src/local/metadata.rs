@@ -17,7 +17,7 @@ pub(crate) struct NodeMetadata {
 impl NodeMetadata {
     /// The part of the promise that the node cannot withdraw. `applied` is the manifest in its replica of the catalog.
     pub(crate) fn binding_promise(&self, applied: Option<&Manifest>) -> Versions {
-        let Some(seen) = self.manifest.as_ref().filter(|seen| seen.is_established()) else { return self.promised };
+        let Some(seen) = self.manifest.as_ref().filter(|seen| seen.has_withdrawals()) else { return self.promised };
 
         let in_use = applied.map_or(seen.versions, |applied| applied.versions.highest(seen.versions));
         self.promised.lowest(in_use)

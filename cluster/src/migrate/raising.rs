@@ -1,9 +1,9 @@
-//! Raises a cluster to the oldest format that this release serves, although some of its nodes are down.
+//! Raises a cluster to the oldest format that this release serves, although some of its nodes do not work.
 //!
 //! Versions normally rise only when all nodes run. A cluster below [`FORMAT_MIN`] serves nothing, so a dead node must
 //! not hold it back. An absent node may return with any release. If that release is older than 0.1.5, the transport
 //! rejects it, so it never receives a new command. Otherwise it supports the format. Its application version is
-//! unknown, so that version does not rise.
+//! unknown, so that version does not rise beyond what the nodes have already promised.
 
 use crate::catalog::{Amendment, Catalog, Command, Entry, FORMAT, FORMAT_MIN, Head, Manifest, Versions};
 use raftyard_node::NodeId;
@@ -39,41 +39,45 @@ pub(crate) fn raise_by_majority(
         return Some(Command::Amend(Box::new(Amendment::Raise(LOWEST, nodes))));
     }
 
-    // A node without a promise would stop counting as alive.
-    if !attendees.iter().all(|attendee| attendee.promised.covers(LOWEST)) {
-        return None;
-    }
-    if entries.values().any(|entry| may_need_bootstrap(entry, head, attendees)) {
+    // A node whose store cannot write never promises. It stops counting as alive, as it would in any other cluster.
+    let promising = || attendees.iter().filter(|attendee| attendee.promised.covers(LOWEST));
+    if !is_majority(head, promising()) || entries.values().any(|entry| may_need_bootstrap(entry, head, attendees)) {
         return None;
     }
 
-    Some(Command::Establish(Box::new(create(LOWEST)?), nodes))
+    // A recovery keeps the application's version as a promise, which a manifest with a lower version would cancel.
+    let application = promising().map(|attendee| attendee.promised.application).min()?;
+    Some(Command::Establish(Box::new(create(Versions { application, ..LOWEST })?), nodes))
 }
 
 /// A node of 0.1.5 still accepts older peers, and could replicate a new command to them, so it must be upgraded first.
-/// Leaving nodes do not count, so the operator can remove lost nodes until the others are a majority.
 fn may_decide(head: &Head, attendees: &[Attendee]) -> bool {
-    let staying = head.nodes.keys().filter(|node| head.is_staying(**node)).count();
-    let present = attendees.iter().filter(|attendee| head.is_staying(attendee.node)).count();
+    is_majority(head, attendees.iter()) && attendees.iter().all(|attendee| attendee.supported.format >= FORMAT)
+}
 
-    present * 2 > staying && attendees.iter().all(|attendee| attendee.supported.format >= FORMAT)
+/// Leaving nodes do not count, so the operator can remove lost nodes until the others are a majority.
+fn is_majority<'a>(head: &Head, attendees: impl Iterator<Item = &'a Attendee>) -> bool {
+    let staying = head.nodes.keys().filter(|node| head.is_staying(**node)).count();
+    attendees.filter(|attendee| head.is_staying(attendee.node)).count() * 2 > staying
 }
 
 /// Whether a partition may never have had a leader, and needs an absent node to elect one. An initial node creates its
-/// first replicas only while the cluster has no identity.
+/// first replicas only while the cluster has no identity. A later generation comes from a split or a recovery instead.
 fn may_need_bootstrap(entry: &Entry, head: &Head, attendees: &[Attendee]) -> bool {
     let configuration = &entry.members.configuration;
     let is_settled = |node| !head.is_staying(node) || attendees.iter().any(|attendee| attendee.node == node);
+    let may_be_new = entry.usage.is_none() && entry.descriptor.generation == 1;
 
-    entry.usage.is_none() && !configuration.has_quorum(|replica| configuration.node_of(replica).is_some_and(is_settled))
+    may_be_new && !configuration.has_quorum(|replica| configuration.node_of(replica).is_some_and(is_settled))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::{NodeState, bootstrap};
+    use crate::catalog::{NodeState, Origin, bootstrap};
     use crate::config::{ClusterConfig, NodeSpec};
     use crate::identity::ClusterId;
+    use crate::range::KeyRange;
     use std::collections::BTreeSet;
 
     fn catalog(nodes: u16) -> Catalog {
@@ -89,7 +93,7 @@ mod tests {
     fn attendees(formats: &[u32]) -> Vec<Attendee> {
         let attendee = |(id, &format)| {
             let supported = Versions { format, application: 9 };
-            Attendee { node: NodeId(id), supported, promised: supported }
+            Attendee { node: NodeId(id), supported, promised: LOWEST }
         };
         (1..).zip(formats).map(attendee).collect()
     }
@@ -117,6 +121,31 @@ mod tests {
         config.initial_splits = vec!["g".into(), "p".into()];
 
         assert!(raise_by_majority(&bootstrap(&config), &attendees(&[FORMAT; 2]), manifest).is_none());
+    }
+
+    #[test]
+    fn a_node_that_cannot_store_its_promise_does_not_hold_back_a_majority() {
+        let mut attendees = attendees(&[FORMAT; 3]);
+
+        attendees[2].promised = Versions::default();
+        assert!(raise_by_majority(&catalog(3), &attendees, manifest).is_some());
+
+        attendees[1].promised = Versions::default();
+        assert!(raise_by_majority(&catalog(3), &attendees, manifest).is_none());
+    }
+
+    #[test]
+    fn a_recovered_cluster_keeps_its_application_version_and_waits_for_no_late_survivor() {
+        let ring = catalog(3).head.nodes.into_values().map(|node| node.spec).collect();
+        let partitions = vec![(KeyRange::default(), vec![NodeId(3)])];
+        let origin = Origin { ring, removed: BTreeSet::new(), replicas: 1, checksum: 0, generation: 9, partitions };
+
+        let promised = Versions { application: 5, ..LOWEST };
+        let mut attendees = attendees(&[FORMAT; 2]);
+        attendees.iter_mut().for_each(|attendee| attendee.promised = promised);
+
+        let command = raise_by_majority(&origin.catalog(), &attendees, manifest);
+        assert!(matches!(command, Some(Command::Establish(manifest, _)) if manifest.versions == promised));
     }
 
     #[test]

@@ -105,7 +105,7 @@ impl MetadataWriter {
         *lock(&self.durable) = written;
 
         let format = promised.format;
-        if has_promised && format > stored.promised.format {
+        if stored.manifest.is_some() && format > stored.promised.format {
             tracing::warn!("all nodes support format {format}, and this node can no longer be downgraded");
         }
 

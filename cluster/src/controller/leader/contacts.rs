@@ -159,7 +159,7 @@ impl Contacts {
         let may_be_withdrawn = self.lagging(last_withdrawal).iter().any(|node| head.nodes.contains_key(node));
         if may_be_withdrawn || manifest.versions.covers(versions) {
             None
-        } else if manifest.is_established() {
+        } else if manifest.has_withdrawals() {
             Some(Amendment::RaiseAt(versions, head.version))
         } else {
             Some(Amendment::Raise(versions, head.nodes.keys().copied().collect()))

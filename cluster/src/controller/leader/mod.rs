@@ -122,7 +122,8 @@ impl CatalogLeader {
             #[cfg(feature = "simulation")]
             router.environment().observe_judgement(judgement.findings());
 
-            let mut commands = Vec::from_iter(self.polls.next_manifest_command(judgement.is_complete));
+            let has_waited = now >= *since + interval * FRESH_FOR;
+            let mut commands = Vec::from_iter(self.polls.next_manifest_command(has_waited));
             for &(node, is_down) in &judgement.changes {
                 let condition = judgement.diagnoses[&node].condition;
                 match is_down {

@@ -15,6 +15,7 @@ use crate::migrate;
 use raftyard_node::{NodeId, ReadMode};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 /// The number of call timeouts for which a newcomer's poll counts as recent. Each of its polls may wait for a timeout,
 /// and it also tries the other nodes.
@@ -74,21 +75,24 @@ impl PollServer {
     }
 
     /// The command that establishes or changes the manifest, if the polls call for one. `has_waited` is whether all
-    /// nodes have had the time to poll this leader.
+    /// nodes have had the time to poll this leader and to store their promises.
     pub(super) fn next_manifest_command(&self, has_waited: bool) -> Option<Command> {
         let router = self.catalog.router();
         let now = router.now();
         let Some(replica) = &*router.local().catalog() else { return None };
-        let Catalog { head, manifest, last_withdrawal, .. } = replica;
         let contacts = lock(&self.contacts);
 
-        let attendees = contacts.attendees(head, now);
-        if has_waited && attendees.len() < head.nodes.len() {
-            let create = |versions| self.first_manifest(head, versions);
-            if let Some(command) = migrate::raise_by_majority(replica, &attendees, create) {
-                return Some(command);
-            }
+        let unanimous = self.unanimous_command(replica, &contacts, now);
+        if unanimous.is_some() || !has_waited {
+            return unanimous;
         }
+
+        let attendees = contacts.attendees(&replica.head, now);
+        migrate::raise_by_majority(replica, &attendees, |versions| self.first_manifest(&replica.head, versions))
+    }
+
+    fn unanimous_command(&self, replica: &Catalog, contacts: &Contacts, now: Duration) -> Option<Command> {
+        let Catalog { head, manifest, last_withdrawal, .. } = replica;
 
         let Some(manifest) = manifest else {
             let manifest = self.first_manifest(head, contacts.first_versions(head, now)?)?;
