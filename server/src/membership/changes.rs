@@ -104,7 +104,12 @@ fn add(cluster_state: &ClusterState, next: &Topology, joining: Report, replaces:
     if let Some((id, _)) = there.find(|(id, _)| stays(id) && Some(**id) != replaces) {
         return Err(format!("{address} is the address of node {id}: run `raftyard cluster replace {id}`"));
     }
-    contradiction::check_growth(cluster_state, next, &identity)?;
+
+    // The repair of a failed node must not depend on the restart of another node, which would cost the majority.
+    let is_repair = replaces.is_some_and(|id| cluster_state.report(id).is_none());
+    if !is_repair {
+        contradiction::check_growth(cluster_state, next, &identity)?;
+    }
     Ok(Box::new(move |next| next.add(identity.asked, identity.record(), replaces)))
 }
 
