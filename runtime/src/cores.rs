@@ -69,7 +69,7 @@ impl Cores {
         }
     }
 
-    /// Uses the layout that the cores [use](crate::Core::set_layout).
+    /// Uses the layout that the cores [use](crate::core::CoreConfig::layout).
     #[must_use]
     pub fn with_layout(self, layout: CoreLayout) -> Cores {
         Cores { layout, ..self }

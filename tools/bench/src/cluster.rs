@@ -199,7 +199,7 @@ impl Cluster {
         creation: raftyard_node::requests::CreateGroup,
     ) -> Result<(), ClusterError> {
         let mut result = creation.wait();
-        while matches!(result, Err(CreateGroupError::Overloaded)) {
+        while matches!(result, Err(CreateGroupError::Overloaded | CreateGroupError::EngineTimedOut { .. })) {
             std::thread::sleep(POLL_INTERVAL);
             result = self.host(node).node().create_group(self.config_of(group)).wait();
         }

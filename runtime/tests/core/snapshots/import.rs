@@ -16,9 +16,13 @@ const GROUP: u64 = 1;
 
 type PendingStep = oneshot::Receiver<Result<bool, SnapshotError>>;
 
-/// The first step of an import.
 fn begin_step() -> ImportStep {
-    let members = vec![Member { replica: ReplicaId(1), node: NodeId(1) }];
+    begin_step_on(1)
+}
+
+/// The first step of an import into a group whose only member is on `node`.
+pub(super) fn begin_step_on(node: u64) -> ImportStep {
+    let members = vec![Member { replica: ReplicaId(1), node: NodeId(node) }];
     let configuration = Arc::new(Configuration::new(members).expect("one member"));
     let position = LogPosition { index: LogIndex(5), term: Term(2) };
     ImportStep::Begin(Base { position, configuration, configuration_index: LogIndex(5) })

@@ -2,7 +2,10 @@
 
 use super::cluster::{SnapshotCluster, TIMEOUT};
 use super::{KIB, MIB, SECOND, has_caught_up, one_berth, snapshots, written};
-use raftyard_raft::NodeId;
+use crate::snapshots::import::begin_step_on;
+use raftyard_raft::{GroupId, NodeId, ReplicaId};
+use raftyard_runtime::group::Joining;
+use raftyard_runtime::request::{Request, SnapshotError};
 
 #[test]
 fn no_snapshot_is_taken_for_a_busy_receiver() {
@@ -72,4 +75,30 @@ fn the_reservation_of_a_silent_sender_expires() {
     cluster.create(3, 2, &[2], &[3]);
     let took = cluster.advance_until(TIMEOUT * 3 / 2, |cluster| cluster.installed(3) == 1);
     assert!(took > TIMEOUT / 2, "the berth was never reserved: {took:?}");
+}
+
+#[test]
+fn an_import_is_not_starved_by_reservations() {
+    let mut cluster = SnapshotCluster::new(3, |node, setup| setup.config.snapshots_max = if node == 3 { 1 } else { 4 });
+    (1..=30).for_each(|group| cluster.prepare_transfer(group, 1, 3, 300 * KIB));
+    cluster.limit_rate(3, MIB as u64);
+    cluster.reconnect_all();
+    cluster.advance_until(SECOND * 2, |cluster| cluster.installed(3) > 0);
+
+    let group = GroupId(31);
+    let joining = Joining { group, replica: ReplicaId(1) };
+    let joined = cluster.request(3, |reply| Request::JoinGroup { joining, reply });
+    cluster.wait(&joined, SECOND).expect("the group is new");
+
+    for number in 1.. {
+        let begun = cluster.request(3, |reply| Request::Import { group, number, step: begin_step_on(3), reply });
+        match cluster.wait(&begun, SECOND) {
+            Err(SnapshotError::Busy) => cluster.advance(SECOND / 20),
+            result => {
+                assert_eq!(result, Ok(false));
+                break;
+            }
+        }
+    }
+    assert!(cluster.installed(3) < 20);
 }
