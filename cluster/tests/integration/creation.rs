@@ -2,7 +2,8 @@
 
 use crate::simulated::{Driver, Simulation, WaitOn};
 use crate::{
-    config, explains, identity, join_config, open, open_all, open_bootstrapped, refusal, replicas_on, settled, spec,
+    config, config_without_redundancy, explains, identity, join_config, open, open_all, open_bootstrapped, refusal,
+    replicas_on, settled, spec,
 };
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{Cluster, ClusterConfig, KeyRange, OpenError, PartitionStore, Rejection, Request};
@@ -180,9 +181,8 @@ fn a_member_with_erased_disks_names_the_cause_and_does_not_create_a_cluster() {
 
 #[test]
 fn an_initial_node_with_another_setting_stays_out_until_it_is_corrected() {
-    let (network, config, store) = (TestCluster::new(3), config(3, ""), MemoryStore::default());
+    let (network, config, store) = (TestCluster::new(3), config_without_redundancy(), MemoryStore::default());
     let (nodes, _) = open_bootstrapped(&network, 2, &config);
-    nodes[0].propose_exactly_once("a", "x").wait().unwrap();
     let mut odd = config.clone();
     odd.partitions.sessions_max = 7;
     let expected = "sessions_max is 7 on node 3 and 1024 on node";
@@ -197,6 +197,7 @@ fn an_initial_node_with_another_setting_stays_out_until_it_is_corrected() {
 
     let _third = open(&network, 3, &config, &store);
     settled(&nodes[0], "node 3 has joined", |status| status.identity.is_some());
+    nodes[0].propose_exactly_once("z", "x").wait().unwrap();
     wait_until("node 3 has the data", || store.pairs().len() == 1);
 }
 

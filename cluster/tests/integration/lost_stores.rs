@@ -2,7 +2,8 @@
 
 use crate::creation::store_with_data;
 use crate::{
-    bootstrap, config, identity, join_config, open, open_all, open_bootstrapped, open_error, replicas_on, settled, spec,
+    bootstrap, config, config_without_redundancy, identity, join_config, open, open_all, open_bootstrapped, open_error,
+    replicas_on, settled, spec,
 };
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{Cluster, NodeSpec, PartitionConfig, PartitionStore, PartitionedNode, Rejection};
@@ -74,9 +75,8 @@ fn the_only_node_does_not_start_without_its_store() {
 fn a_used_log_without_an_identity_prevents_create() {
     let network = TestCluster::new(3);
 
-    // The cluster gets no identity while its third node is absent.
-    let (nodes, _) = open_bootstrapped(&network, 2, &config(3, ""));
-    nodes[0].propose_exactly_once("a", "x").wait().unwrap();
+    let (nodes, _) = open_bootstrapped(&network, 2, &config_without_redundancy());
+    assert_eq!(nodes[0].status().wait().unwrap().identity, None);
     nodes.into_iter().for_each(|node| node.shutdown().unwrap());
 
     let emptied = open(&network, 1, &join_config(&[1]), &MemoryStore::default());

@@ -81,6 +81,13 @@ fn config(nodes: u64, splits: &str) -> ClusterConfig {
     config
 }
 
+/// Three nodes, each of which must create one partition. The cluster gets no identity until all of them have run.
+fn config_without_redundancy() -> ClusterConfig {
+    let mut config = config(3, "gp");
+    config.replicas = 1;
+    config
+}
+
 /// The settings of a node that only joins, given the addresses of the nodes `members`.
 fn join_config(members: &[u64]) -> ClusterConfig {
     let mut config = config(0, "");

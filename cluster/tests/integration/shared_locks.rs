@@ -53,7 +53,7 @@ const UNCOUNTED: &[(&str, &[&str])] = &[
             "runtime::driver::watchdog",
             "runtime::off_core",
             "node::addresses::names",
-            "node::shutdown",
+            "node::node::shutdown",
         ],
     ),
     (
