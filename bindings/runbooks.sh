@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the C++ and Go examples, and runs the commands of the runbooks against them with scripts/runbooks.py.
+# Builds the C++ and Go examples, and runs the commands of the runbooks against them with scripts/cluster/runbooks.py.
 # RAFTYARD names a build of the raftyard command, and RAFTYARD_ARCHIVE a libraftyard_c.a.
 # Both default to new release builds.
 # Usage: bindings/runbooks.sh [cpp|go]...    (default: both)
@@ -35,5 +35,5 @@ for language in "$@"; do
         go -C "$root/bindings/go/examples/pebbledb" build -o "$program"
     fi
 
-    python3 "$root/scripts/runbooks.py" "$RAFTYARD" "$program"
+    python3 "$root/scripts/cluster/runbooks.py" "$RAFTYARD" "$program"
 done

@@ -35,11 +35,11 @@ run_ignored_tests() {
 
 # These checks have their own target directories, and none of them depends on timing.
 run_independent_checks() {
-    step bash scripts/lint.sh
+    step bash scripts/checks/lint.sh
     # The simulator must find these planted bugs, and must pass without them. One build serves both runs.
-    step bash scripts/bugs.sh 1,3,4,5,170,171,180,184,188,192,221,223,250,251,252,253,260,263 0..2000
+    step bash scripts/simulator/bugs.sh 1,3,4,5,170,171,180,184,188,192,221,223,250,251,252,253,260,263 0..2000
     # These runs overlap with the tests, which run real clusters. They must use only the CPU time that the tests leave idle.
-    step nice -n 19 bash scripts/instructions.sh
+    step nice -n 19 bash scripts/checks/instructions.sh
     step nice -n 19 target/planted/release/raftyard-sim sim --seeds 0..1000
     step nice -n 19 target/planted/release/raftyard-sim sim --partitions --seeds 0..100
     step nice -n 19 target/planted/release/raftyard-sim sim --corruption --seeds 0..60
@@ -50,7 +50,7 @@ run_independent_checks() {
 
 # Each of these builds compiles the workspace again, which does not fit into the time that CI has on two cores.
 check_other_builds() {
-    step bash scripts/bugs.sh beacon
+    step bash scripts/simulator/bugs.sh beacon
     # The synchronous core, without the executor that drives it.
     step cargo check -p raftyard-runtime --no-default-features --locked
     # The library with only the beacon.
@@ -74,7 +74,7 @@ check_other_builds() {
 }
 
 step cargo fmt --all --check
-step python3 scripts/plant.py check
+step python3 scripts/simulator/plant.py check
 # The check for advisories is not included, because it downloads a database. Run it with `cargo deny check advisories`.
 if command -v cargo-deny >/dev/null; then
     step cargo deny --locked check licenses bans sources
@@ -116,7 +116,7 @@ for crate in cc ring mlua tonic; do
 done
 step cargo test --workspace --locked --no-run
 step cargo test --workspace --locked
-step python3 scripts/runbooks.py target/debug/raftyard target/debug/ranges
+step python3 scripts/cluster/runbooks.py target/debug/raftyard target/debug/ranges
 # Check the metrics and the example files with the tools that read them.
 for tool in promtool systemd-analyze; do
     if command -v "$tool" >/dev/null; then
@@ -135,12 +135,12 @@ fi
 # reuses the build above.
 RAFTYARD_TEST_ENGINES=1 step cargo test --workspace --locked --test core -- --skip driver::
 # Run the tests of the device and the transport and the kill campaign again, on the other I/O drivers.
-step python3 scripts/restricted.py cargo test --workspace --locked --test integration -- device:: transport:: \
+step python3 scripts/checks/restricted.py cargo test --workspace --locked --test integration -- device:: transport:: \
     busy_polling::a_core_serves crashes::nothing_acknowledged_is_lost_when_processes --skip io_uring_probe
 RAFTYARD_IO_DRIVER=epoll step cargo test --workspace --locked --lib -- driver::ring:: driver::incoming:: --skip eventfd
 RAFTYARD_IO_DRIVER=epoll_buffered step cargo test --workspace --locked --test integration -- device:: --skip io_uring_probe
 # Test the beacon against Python members, using the binary that the tests built.
-step bash scripts/beacon.sh python target/debug/raftyard
+step bash scripts/server/beacon.sh python target/debug/raftyard
 step bash bindings/test.sh
 
 status=0

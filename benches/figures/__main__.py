@@ -23,7 +23,7 @@ STEP_ERRORS = (RunError, OSError, LookupError, TypeError, ValueError, Arithmetic
 
 def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
-        prog="scripts/figures.sh",
+        prog="scripts/bench/figures.sh",
         description="Regenerates the tables of docs/performance.md, the chart and the README's headline. "
         "Without arguments, it measures all subjects with one build. The defaults are chosen to fit into an hour.",
     )
@@ -63,7 +63,7 @@ def main() -> int:
 def check() -> int:
     outdated = [path for path, text in render().items() if path.read_text(encoding="utf-8") != text]
     for path in outdated:
-        log(f"{path} does not match the stored results; run scripts/figures.sh --render")
+        log(f"{path} does not match the stored results; run scripts/bench/figures.sh --render")
     return int(bool(outdated))
 
 
@@ -80,7 +80,7 @@ def measure(options: argparse.Namespace) -> int:
     if not options.build_only:
         failed += measure_subjects(plans, options)
     if failed:
-        log(f"some runs failed; repeat them with: scripts/figures.sh {' '.join(failed)}")
+        log(f"some runs failed; repeat them with: scripts/bench/figures.sh {' '.join(failed)}")
     return int(bool(failed))
 
 
@@ -102,7 +102,7 @@ def measure_subjects(plans: dict[str, list[Step]], options: argparse.Namespace) 
                 failed.append(name)
     log(f"== the measurements took {time.monotonic() - started:.0f} s")
     if others := from_other_runs(origin):
-        log(f"the page mixes several runs; complete it with: scripts/figures.sh {' '.join(others)}")
+        log(f"the page mixes several runs; complete it with: scripts/bench/figures.sh {' '.join(others)}")
     return failed
 
 

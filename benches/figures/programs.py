@@ -216,11 +216,11 @@ def retry_table(results: Results) -> str:
 
 
 def _links_step(arguments: str, labels: int) -> Step:
-    """Runs scripts/links.sh. Each row of its table is a case, which is named by its first `labels` cells."""
+    """Runs scripts/bench/links.sh. Each row of its table is a case, which is named by its first `labels` cells."""
 
     def measure(host: Host) -> dict[str, Sample]:
         rig: list[str] = [f"--binary={host.binaries / 'links'}", f"--dir={host.scratch}", "--quick"]
-        lines = host.run(REPOSITORY / "scripts" / "links.sh", *rig, *arguments.split()).splitlines()
+        lines = host.run(REPOSITORY / "scripts" / "bench" / "links.sh", *rig, *arguments.split()).splitlines()
         headings, _, *rows = ([cell.strip() for cell in line.split("|")[1:-1]] for line in lines if line[:1] == "|")
         return {"; ".join(row[:labels]): dict(zip(headings, row, strict=True)) for row in rows}
 

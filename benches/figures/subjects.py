@@ -88,7 +88,7 @@ def _replace(page: Path, regions: dict[str, str]) -> str:
     try:
         return replace_regions(page.read_text(encoding="utf-8"), regions)
     except LookupError as error:
-        raise RunError(f"{page}: {error}; restore them, and run scripts/figures.sh --render") from error
+        raise RunError(f"{page}: {error}; restore them, and run scripts/bench/figures.sh --render") from error
 
 
 def _describe(origin: Origin) -> str:

@@ -1,7 +1,7 @@
 //! Measures three node processes with default settings on links with a set rate, delay and loss, and on throttled disks. Prints
 //! Markdown tables that compare the results with their targets. Progress goes to stderr.
 //!
-//! Run it through `scripts/links.sh`, which creates the network namespaces and the disk throttles.
+//! Run it through `scripts/bench/links.sh`, which creates the network namespaces and the disk throttles.
 
 mod election;
 mod latency;

@@ -20,8 +20,8 @@ pub(crate) struct Arguments {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Role {
-    /// Measures three nodes on slow links and slow disks; run it through scripts/links.sh
-    #[command(override_usage = "scripts/links.sh [OPTIONS] [MEASUREMENT]...")]
+    /// Measures three nodes on slow links and slow disks; run it through scripts/bench/links.sh
+    #[command(override_usage = "scripts/bench/links.sh [OPTIONS] [MEASUREMENT]...")]
     Measure(Box<Options>),
     /// Runs one node; the benchmark starts these processes itself
     #[command(hide = true)]
@@ -84,7 +84,7 @@ pub(crate) enum Bottleneck {
     Disk,
 }
 
-/// The resources that `scripts/links.sh` has created. The script passes these flags.
+/// The resources that `scripts/bench/links.sh` has created. The script passes these flags.
 #[derive(Debug, Args)]
 pub(crate) struct Rig {
     /// The nodes' network namespaces are the files with this prefix and the suffixes `-1` to `-3`.

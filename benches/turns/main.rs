@@ -158,7 +158,7 @@ fn open_groups(path: Path, groups: u64, turn: Duration) -> Nodes {
     nodes
 }
 
-/// `scripts/instructions.sh` counts the instructions inside this function and the next, and finds them by name.
+/// `scripts/checks/instructions.sh` counts the instructions inside this function and the next, and finds them by name.
 #[inline(never)]
 fn measured_writes<T>(writes: impl FnOnce() -> T) -> T {
     std::hint::black_box(writes())

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the benchmarks of the bindings and of the ready-made stores, with an optimised library. The subjects `bindings`
-# and `stores` of scripts/figures.sh run this script and the programs.
+# and `stores` of scripts/bench/figures.sh run this script and the programs.
 # Usage: bindings/bench/build.sh DIRECTORY
 set -euo pipefail
 programs=$(realpath -m "${1:?usage: bindings/bench/build.sh DIRECTORY}")

@@ -1,4 +1,4 @@
-//! Runs the database as separate processes. `scripts/splits.sh` runs the crash test for much longer.
+//! Runs the database as separate processes. `scripts/cluster/splits.sh` runs the crash test for much longer.
 
 mod faults;
 

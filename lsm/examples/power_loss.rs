@@ -1,4 +1,4 @@
-//! The workload of `scripts/store_power_loss.sh`, and the check of the store after the power loss.
+//! The workload of `scripts/disks/store_power_loss.sh`, and the check of the store after the power loss.
 
 use clap::{Parser, Subcommand};
 use raftyard_cluster::{KeyRange, PartitionStore, Request};

@@ -1,6 +1,6 @@
 """Checks that an independent Python implementation of the documented messages can take part in a live cluster.
 
-Usage: python_members.py RAFTYARD (path of the binary; scripts/beacon.sh python builds it and installs the dependencies)
+Usage: python_members.py RAFTYARD (path of the binary; scripts/server/beacon.sh python builds it and installs the dependencies)
 
 Members 1 to 3 are `raftyard beacon` processes. This script acts as members 4 and 5, which reply to requests and send
 requests that no Raftyard member would send. Every response is compared with docs/beacon.md.

@@ -1,4 +1,4 @@
-"""Repeats the steps of scripts/lifecycle.sh in rounds until the time limit."""
+"""Repeats the steps of scripts/server/lifecycle.sh in rounds until the time limit."""
 
 import argparse
 import json
@@ -148,7 +148,7 @@ class Scenario:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="scripts/lifecycle.sh")
+    parser = argparse.ArgumentParser(prog="scripts/server/lifecycle.sh")
     for name in ("--program", "--work"):
         parser.add_argument(name, type=Path, required=True, help=argparse.SUPPRESS)
     parser.add_argument("--minutes", type=float, default=60, help="no round starts after this time")

@@ -1,1 +1,1 @@
-"""Runs Raftyard and its rivals in interleaved rounds. scripts/rivals.sh starts it."""
+"""Runs Raftyard and its rivals in interleaved rounds. scripts/bench/rivals.sh starts it."""

@@ -36,7 +36,7 @@ fn histograms_show_a_slow_engine_and_the_page_shows_a_failed_group() {
     node.close_group(GroupId(7)).wait().unwrap();
     let page = get("/").unwrap();
     assert!(page.contains("Node 1: needs attention") && page.contains("<td>7<td>failed on this node"), "{page}");
-    // scripts/page.sh opens this file in a browser.
+    // scripts/pages/page.sh opens this file in a browser.
     if let Some(path) = std::env::var_os("PAGE_FILE") {
         std::fs::write(path, page).unwrap();
     }

@@ -1,4 +1,4 @@
-//! Checks that each planted bug makes its test fail. Planting a bug affects the whole process, so `scripts/bugs.sh` runs this test
+//! Checks that each planted bug makes its test fail. Planting a bug affects the whole process, so `scripts/simulator/bugs.sh` runs this test
 //! separately from the others.
 
 use raftyard_raft::planted::{Bug, plant};

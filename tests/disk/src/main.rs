@@ -1,4 +1,4 @@
-//! The workload for the disk fault scripts (`scripts/power_loss.sh`, `scripts/disk_full.sh`, `scripts/disk_error.sh`). It
+//! The workload for the disk fault scripts (`scripts/disks/power_loss.sh`, `scripts/disks/disk_full.sh`, `scripts/disks/disk_error.sh`). It
 //! writes numbered values, records the acknowledged values on a healthy disk, and verifies them later. The scripts create,
 //! break and repair the disks.
 //!

@@ -62,7 +62,7 @@ enum Command {
     },
     /// Enable each planted bug in turn, and check that the simulator finds it.
     ///
-    /// This requires the build that scripts/bugs.sh makes.
+    /// This requires the build that scripts/simulator/bugs.sh makes.
     Bugs {
         /// The range of seeds to search for each bug, A..B.
         #[arg(long, value_parser = seeds, default_value = "0..2000")]
@@ -200,7 +200,7 @@ fn plant_by_number(number: Option<u32>) {
 
 #[cfg(not(raftyard_planted))]
 fn bugs(_: &Range<u64>, _: &[u32]) -> ExitCode {
-    eprintln!("this build has no planted bugs; run scripts/bugs.sh");
+    eprintln!("this build has no planted bugs; run scripts/simulator/bugs.sh");
     ExitCode::from(2)
 }
 

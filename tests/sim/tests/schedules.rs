@@ -1,4 +1,4 @@
-//! Runs a small number of simulator schedules. `scripts/sim.sh` runs many more.
+//! Runs a small number of simulator schedules. `scripts/simulator/sim.sh` runs many more.
 
 use raftyard_sim::{Coverage, Report, compare_shortcuts, run, run_corruption, run_drill, run_load, run_partitions};
 use std::ops::Range;

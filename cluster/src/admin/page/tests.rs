@@ -139,7 +139,7 @@ fn a_card_shows_the_health_and_the_driver_of_its_node() {
 }
 
 #[test]
-#[ignore = "scripts/cluster_page.sh runs it, and opens the page in a browser"]
+#[ignore = "scripts/pages/cluster_page.sh runs it, and opens the page in a browser"]
 fn write_the_page_of_a_large_cluster() {
     let mut inputs = Inputs::new(12, (1..100_000).map(|index| format!("user/{index:06}")));
     for (id, node) in &mut inputs.head.nodes {

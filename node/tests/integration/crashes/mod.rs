@@ -4,7 +4,7 @@
 //! acknowledged operation may be lost or duplicated. The `transient_faults` module checks the same properties when a disk
 //! stalls or a link is temporarily blocked.
 //!
-//! `RAFTYARD_KILL_ROUNDS` and `RAFTYARD_KILL_SEED` set the number of rounds and the first seed (see scripts/kill.sh). Each node
+//! `RAFTYARD_KILL_ROUNDS` and `RAFTYARD_KILL_SEED` set the number of rounds and the first seed (see scripts/node/kill.sh). Each node
 //! process is this test binary, re-executed with [`node::ENVIRONMENT`] set.
 
 mod churn;
@@ -54,7 +54,7 @@ fn nothing_acknowledged_is_lost_when_drivers_are_mixed_and_swapped() {
 }
 
 #[test]
-#[ignore = "takes minutes; run scripts/churn.sh"]
+#[ignore = "takes minutes; run scripts/node/churn.sh"]
 fn engines_lose_no_writes_while_nodes_are_killed_and_replaced() {
     let _lock = heavy_load_lock();
     churn::run(number_from_env("RAFTYARD_CHURN_KILLS", 50), number_from_env("RAFTYARD_CHURN_SEED", 1));
@@ -74,9 +74,9 @@ fn blocked_link_changes_only_the_leaders_of_affected_groups() {
 }
 
 #[test]
-#[ignore = "needs the disk that scripts/stall.sh creates"]
+#[ignore = "needs the disk that scripts/disks/stall.sh creates"]
 fn stalled_disk_changes_only_the_leaders_of_affected_groups() {
-    let variable = |name: &str| std::env::var(name).unwrap_or_else(|_| panic!("{name}: set by scripts/stall.sh"));
+    let variable = |name: &str| std::env::var(name).unwrap_or_else(|_| panic!("{name}: set by scripts/disks/stall.sh"));
     let disk = transient_faults::Disk {
         directory: variable("RAFTYARD_STALL_DISK").into(),
         process: variable("RAFTYARD_STALL_PROCESS"),

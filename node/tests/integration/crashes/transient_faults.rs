@@ -32,7 +32,7 @@ pub(crate) fn block_links(groups: u64, observation: Duration) {
     block("core 1 of node 1 receives nothing", &|_, to, core| (to, core) == (FAULTY_NODE, 1), &[1]);
 }
 
-/// A disk that is served by a process of `scripts/stall.sh`. Stopping that process stalls the disk.
+/// A disk that is served by a process of `scripts/disks/stall.sh`. Stopping that process stalls the disk.
 pub(crate) struct Disk {
     pub(crate) directory: PathBuf,
     pub(crate) process: String,

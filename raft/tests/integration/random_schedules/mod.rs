@@ -52,7 +52,7 @@ fn random_schedules_preserve_the_invariants() {
 }
 
 /// Each of these bugs must violate an invariant in some schedule. This test needs a build with `--cfg raftyard_planted`
-/// and must run alone in its process; see `scripts/bugs.sh`.
+/// and must run alone in its process; see `scripts/simulator/bugs.sh`.
 #[cfg(raftyard_planted)]
 #[test]
 fn planted_bugs_are_found_by_random_schedules() {

@@ -92,7 +92,7 @@ impl StateMachine for Idle {
 
 /// Leaves the page in the file that `PAGE_FILE` names.
 #[test]
-#[ignore = "scripts/page.sh runs it, and opens the page in a browser"]
+#[ignore = "scripts/pages/page.sh runs it, and opens the page in a browser"]
 fn a_hundred_thousand_groups_make_a_small_page() {
     const LED: u64 = 99_980;
     let (home, own) = (tempfile::tempdir().expect("a directory"), NodeId(1));

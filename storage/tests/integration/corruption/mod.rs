@@ -570,7 +570,7 @@ fn restrictions_and_truncations_survive_restarts() {
 }
 
 /// Checks that these tests detect each bug that is planted in recovery. No other test may run concurrently.
-/// `scripts/bugs.sh` runs this test.
+/// `scripts/simulator/bugs.sh` runs this test.
 #[cfg(raftyard_planted)]
 #[test]
 fn each_planted_bug_is_found() {

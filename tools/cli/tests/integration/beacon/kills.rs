@@ -1,5 +1,5 @@
 //! Runs three `raftyard beacon` processes with a publisher and subscribers. Every second, one process is killed with SIGKILL
-//! and restarted. `RAFTYARD_BEACON_KILLS` sets the number of kills (see `scripts/beacon.sh kills`).
+//! and restarted. `RAFTYARD_BEACON_KILLS` sets the number of kills (see `scripts/server/beacon.sh kills`).
 
 use crate::program::{PROGRAM, capture};
 use raftyard::beacon::{Client, ClientError, Stamp};

@@ -1,4 +1,4 @@
-//! `raftyard bench --hosts`, with one process per node on loopback. `scripts/bench_hosts.sh` adds separate networks and
+//! `raftyard bench --hosts`, with one process per node on loopback. `scripts/bench/bench_hosts.sh` adds separate networks and
 //! clocks.
 
 use super::{entries, error_line, number};
