@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Runs the campaign of scripts/cluster/splits.sh against another program that has the flags and the protocol of the ranges example.
+# Runs the campaign of scripts/cluster/splits.sh against another program that has the flags and the protocol of the
+# ranges example.
 # Usage: bindings/campaign.sh PROGRAM [OPERATIONS] [SEED]    (default: 1000 splits and merges, seed 1)
 set -euo pipefail
 program=$(realpath -e "${1:?usage: bindings/campaign.sh PROGRAM [OPERATIONS] [SEED]}")

@@ -1,7 +1,8 @@
 //! Delays and drops IP packets, as netem would. The relay acts below TCP, so TCP sees the round trip and the loss.
 //!
-//! `scripts/bench/links.sh` routes all packets from node N through a rate limit into the TUN device `delayN`. The relay writes each
-//! packet back into the same device after the delay, and the kernel then routes the packet to its destination.
+//! `scripts/bench/links.sh` routes all packets from node N through a rate limit into the TUN device `delayN`. The relay
+//! writes each packet back into the same device after the delay, and the kernel then routes the packet to its
+//! destination.
 
 use crate::testbed::NODES;
 use raftyard_testkit::Rng;

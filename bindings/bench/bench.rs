@@ -1,5 +1,6 @@
-//! The Rust program with which `scripts/bench/figures.sh bindings` compares the other languages. Three nodes in this process have storage
-//! that does nothing, and one thread keeps 1,024 durable writes in flight. Like the C library, it uses the system's allocator.
+//! The Rust program with which `scripts/bench/figures.sh bindings` compares the other languages. Three nodes in this
+//! process have storage that does nothing, and one thread keeps 1,024 durable writes in flight. Like the C library, it
+//! uses the system's allocator.
 //!
 //! It prints the writes per second, and the CPU time per write in microseconds.
 

@@ -1,5 +1,5 @@
-//! Runs the database under faults that last: stores that fail, hang, are slow or are full, and broken links. `scripts/cluster/repair.sh` runs
-//! this test for much longer.
+//! Runs the database under faults that last: stores that fail, hang, are slow or are full, and broken links.
+//! `scripts/cluster/repair.sh` runs this test for much longer.
 //!
 //! Each node is this test's executable, and has the example's store and protocol. Its connections pass through relays in the test.
 #![allow(clippy::unwrap_used, reason = "a test may panic")]

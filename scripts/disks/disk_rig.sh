@@ -1,7 +1,7 @@
 # shellcheck shell=bash
-# Provides a disk for fault injection: an ext4 image on a loop device. scripts/disks/power_loss.sh, disk_full.sh, disk_error.sh and
-# stall.sh source this file. Its files are below $rig. When the script exits, nothing stays mounted, attached or running, and
-# the files are kept only after a failure.
+# Provides a disk for fault injection: an ext4 image on a loop device. scripts/disks/power_loss.sh, disk_full.sh,
+# disk_error.sh and stall.sh source this file. Its files are below $rig. When the script exits, nothing stays mounted,
+# attached or running, and the files are kept only after a failure.
 #
 #   rig_attach_nbdkit    ext4 at $mount - loop device - nbdfuse file - nbdkit with its filters - $image
 #   rig_attach_plain     ext4 at $mount - loop device - $image

@@ -3,8 +3,8 @@
 //! conditionally, some lose their responses, and other clients watch. Each restart may change a member's size limit. A seed
 //! determines the whole run.
 //!
-//! `RAFTYARD_BEACON_SEEDS=0..10000` selects the seeds (see `scripts/server/beacon.sh seeds`). A failure prints its seed.
-//! `scripts/simulator/bugs.sh beacon` checks that the simulation finds deliberate bugs.
+//! `RAFTYARD_BEACON_SEEDS=0..10000` selects the seeds (see `scripts/server/beacon.sh seeds`). A failure prints its
+//! seed. `scripts/simulator/bugs.sh beacon` checks that the simulation finds deliberate bugs.
 
 mod checks;
 mod go_member;

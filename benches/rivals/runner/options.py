@@ -15,7 +15,8 @@ CASES = "1000x64,1000x1024,48x64,48x1024,10000x64,10000x1024"
 
 def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
-        prog="scripts/bench/rivals.sh", description="Measures Raftyard and its rivals in interleaved rounds, all durable."
+        prog="scripts/bench/rivals.sh",
+        description="Measures Raftyard and its rivals in interleaved rounds, all durable.",
     )
     add = parser.add_argument
     add("--rivals", type=_rivals, help=f"some of {','.join(RIVALS)}, or none (default: all that can run the load)")

@@ -1,5 +1,5 @@
-//! Checks that each planted bug makes its test fail. Planting a bug affects the whole process, so `scripts/simulator/bugs.sh` runs this test
-//! separately from the others.
+//! Checks that each planted bug makes its test fail. Planting a bug affects the whole process, so
+//! `scripts/simulator/bugs.sh` runs this test separately from the others.
 
 use raftyard_raft::planted::{Bug, plant};
 

@@ -1,6 +1,6 @@
-//! The workload for the disk fault scripts (`scripts/disks/power_loss.sh`, `scripts/disks/disk_full.sh`, `scripts/disks/disk_error.sh`). It
-//! writes numbered values, records the acknowledged values on a healthy disk, and verifies them later. The scripts create,
-//! break and repair the disks.
+//! The workload for the disk fault scripts (`scripts/disks/power_loss.sh`, `scripts/disks/disk_full.sh`,
+//! `scripts/disks/disk_error.sh`). It writes numbered values, records the acknowledged values on a healthy disk, and
+//! verifies them later. The scripts create, break and repair the disks.
 //!
 //! This program never shuts a node down cleanly. The process simply exits, as in a crash.
 

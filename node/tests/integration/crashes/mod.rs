@@ -4,8 +4,8 @@
 //! acknowledged operation may be lost or duplicated. The `transient_faults` module checks the same properties when a disk
 //! stalls or a link is temporarily blocked.
 //!
-//! `RAFTYARD_KILL_ROUNDS` and `RAFTYARD_KILL_SEED` set the number of rounds and the first seed (see scripts/node/kill.sh). Each node
-//! process is this test binary, re-executed with [`node::ENVIRONMENT`] set.
+//! `RAFTYARD_KILL_ROUNDS` and `RAFTYARD_KILL_SEED` set the number of rounds and the first seed (see
+//! scripts/node/kill.sh). Each node process is this test binary, re-executed with [`node::ENVIRONMENT`] set.
 
 mod churn;
 mod cluster;

@@ -75,7 +75,8 @@ fn scenarios_produce_their_expected_output() {
     assert!(wrong.is_empty(), "{} scenarios end otherwise\n{}", wrong.len(), wrong.join("\n"));
 }
 
-/// Each of these bugs must change the output of its scenario. This test must run alone in its process; see `scripts/simulator/bugs.sh`.
+/// Each of these bugs must change the output of its scenario. This test must run alone in its process; see
+/// `scripts/simulator/bugs.sh`.
 #[cfg(raftyard_planted)]
 #[test]
 fn planted_bugs_are_found_by_scenarios() {

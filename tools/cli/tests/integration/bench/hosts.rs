@@ -1,5 +1,5 @@
-//! `raftyard bench --hosts`, with one process per node on loopback. `scripts/bench/bench_hosts.sh` adds separate networks and
-//! clocks.
+//! `raftyard bench --hosts`, with one process per node on loopback. `scripts/bench/bench_hosts.sh` adds separate
+//! networks and clocks.
 
 use super::{entries, error_line, number};
 use crate::program::raftyard;
