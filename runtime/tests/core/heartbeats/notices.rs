@@ -68,7 +68,7 @@ fn bytes_until_idle(count: usize) -> usize {
 
 #[test]
 fn a_group_that_becomes_idle_costs_one_notice_and_no_response() {
-    let [few, many] = [10, 50].map(|count| bytes_until_idle(count));
+    let [few, many] = [10, 50].map(bytes_until_idle);
     assert_eq!(many - few, 40 * 32);
 }
 
