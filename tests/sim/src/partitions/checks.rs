@@ -30,6 +30,8 @@ pub(super) struct Ownership {
     hosted: BTreeMap<usize, BTreeMap<GroupId, StoredPartition>>,
     /// The nodes whose stores had the catalog at the last check, each with its replica according to that catalog.
     catalog_hosts: BTreeMap<usize, Option<ReplicaId>>,
+    /// The nodes whose stores have named them as the only voter of the catalog, as after the other nodes were drained.
+    lone_voters: BTreeSet<usize>,
     /// The groups that a node has deleted. Their replicas may outlive their data until the removal is durable. The value is
     /// the id of the replica at the last deletion, if the node had a replica.
     deleted: BTreeMap<(usize, GroupId), Option<ReplicaId>>,
@@ -314,7 +316,12 @@ impl World {
     fn record_catalog(&mut self, node: usize, records: &[(Bytes, Bytes)]) {
         let hosts = &mut self.partitions.ownership.catalog_hosts;
         if let Some(members) = stored_catalog_members(records).expect("the records are valid") {
-            let member = members.member_on(NodeId(node as u64 + 1)).map(|member| member.replica);
+            let id = NodeId(node as u64 + 1);
+            if members.voters().all(|voter| voter.node == id) {
+                self.partitions.ownership.lone_voters.insert(node);
+            }
+
+            let member = members.member_on(id).map(|member| member.replica);
             // The replica may have applied its own removal.
             let known = hosts.entry(node).or_default();
             *known = member.or(*known);
@@ -340,9 +347,11 @@ impl World {
 
         // A node that was rolled back keeps its partitions closed until it has withdrawn its promise.
         // The only voter of a catalog does so until the nodes in its settings have replied.
+        let may_be_only_voter =
+            node == 0 || self.nodes[node].is_foreign() || self.partitions.ownership.lone_voters.contains(&node);
         let is_closed = |reason: &str| {
             self.partitions.has_mixed_applications && reason.contains("application_version")
-                || (node == 0 || self.nodes[node].is_foreign()) && reason.contains("the nodes in the settings")
+                || may_be_only_voter && reason.contains("the nodes in the settings")
         };
 
         match self.failures(node).into_iter().find(|(group, reason)| !is_excused(*group) && !is_closed(reason)) {
