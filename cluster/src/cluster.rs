@@ -17,7 +17,7 @@ use crate::range::{Descriptor, Direction, KeyRange};
 use crate::recovery::PartialRecovery;
 use crate::requests::Requests;
 use crate::requests::scan::Scan;
-use crate::router::{Membership, Router, check_split};
+use crate::router::{Membership, Router};
 use crate::service::PartitionService;
 use crate::settings::SharedSettings;
 use crate::startup::{NodeSetup, PreparedCluster, logged_members};
@@ -113,7 +113,7 @@ impl Cluster {
         let (router, parts) = created.expect("the controller was created");
 
         if let Some(listen) = listen {
-            addresses.set_listen(router.node_id(), listen);
+            addresses.set_listen(router.context().node_id(), listen);
         }
         Cluster::new(router, parts, jobs, node).check_with_peers()
     }
@@ -286,12 +286,13 @@ impl Cluster {
         key: impl Into<Bytes>,
     ) -> Operation<Result<(Descriptor, Descriptor), OperationError>> {
         let catalog = Arc::clone(&self.parts.catalog);
+        let groups = self.parts.views.groups.clone();
         let splitter = Arc::clone(&self.parts.splitter);
         let partition = partition.clone();
         let key = key.into();
 
         logged(format!("split partition {}", partition.group), async move {
-            check_split(catalog.router().local(), &partition, &key)?;
+            groups.check_split(&partition, &key)?;
             let is_merging = |view: &View| {
                 view.entries.get(partition.group).is_some_and(|entry| Catalog::is_merging(&view.entries, entry))
             };
@@ -318,11 +319,12 @@ impl Cluster {
     /// because it would fill a node or reduce the spread over zones.
     pub fn merge(&self, left: &Descriptor, right: &Descriptor) -> Operation<Result<Descriptor, OperationError>> {
         let catalog = Arc::clone(&self.parts.catalog);
+        let groups = self.parts.views.groups.clone();
         let left = left.clone();
         let right = right.clone();
 
         let change = format!("merge the partitions {} and {}", left.group, right.group);
-        logged(change, async move { controller::request_merge(&catalog, &left, &right).await })
+        logged(change, async move { controller::request_merge(&catalog, &groups, &left, &right).await })
     }
 
     /// Compares the [checksums](PartitionStore::checksum) of a partition's replicas at one log position. The partition keeps serving. A
@@ -332,10 +334,10 @@ impl Cluster {
     /// # Errors
     /// Returns an error if the partition was merged away, or has no leader within `request_timeout`.
     pub fn verify(&self, partition: &Descriptor) -> Operation<Result<Verification, OperationError>> {
-        let router = Arc::clone(&self.router);
+        let groups = self.parts.views.groups.clone();
         let partition = partition.clone();
 
-        Operation::new(async move { controller::verify(&router, &partition).await })
+        Operation::new(async move { controller::verify(&groups, &partition).await })
     }
 
     /// Discards a partition's replica on `node`. The cluster then copies the partition to that node again, and the partition has one
@@ -379,9 +381,10 @@ impl Cluster {
         lost: impl IntoIterator<Item = NodeId>,
     ) -> Operation<Result<PartialRecovery, OperationError>> {
         let catalog = Arc::clone(&self.parts.catalog);
+        let groups = self.parts.views.groups.clone();
         let lost = lost.into_iter().collect();
 
-        Operation::new(async move { controller::plan_recovery(&catalog, &lost).await })
+        Operation::new(async move { controller::plan_recovery(&catalog, &groups, &lost).await })
     }
 
     /// **Permanently bans the `lost` nodes,** and recovers the partitions that have no majority without them. Each such
@@ -396,12 +399,12 @@ impl Cluster {
         lost: impl IntoIterator<Item = NodeId>,
     ) -> Operation<Result<PartialRecovery, OperationError>> {
         let catalog = Arc::clone(&self.parts.catalog);
+        let groups = self.parts.views.groups.clone();
         let lost = lost.into_iter().collect();
 
-        logged(
-            "recover the partitions of lost nodes",
-            async move { controller::recover_partitions(&catalog, &lost).await },
-        )
+        logged("recover the partitions of lost nodes", async move {
+            controller::recover_partitions(&catalog, &groups, &lost).await
+        })
     }
 
     /// Writes a backup of the whole cluster to a new file on this host. The cluster keeps serving. The backup contains every write that
@@ -447,10 +450,10 @@ impl Cluster {
     /// # Errors
     /// See `backup`. After an error, the data that was written is recognised as incomplete.
     pub fn backup_to(&self, writer: impl Write + Send + 'static) -> Operation<Result<Backup, BackupError>> {
-        let catalog = Arc::clone(&self.parts.catalog);
+        let cluster = backup::ClusterClient::new(&self.parts);
         let job = self.jobs.start(JobKind::Backup);
 
-        logged("write a backup", async move { backup::write(&catalog, &job, Box::new(writer)).await })
+        logged("write a backup", async move { backup::write(&cluster, &job, Box::new(writer)).await })
     }
 
     /// Resumes a backup without a file. This is not part of the supported API.
@@ -461,10 +464,10 @@ impl Cluster {
         earlier: Bytes,
         writer: Box<dyn Write + Send>,
     ) -> Operation<Result<Backup, BackupError>> {
-        let catalog = Arc::clone(&self.parts.catalog);
+        let cluster = backup::ClusterClient::new(&self.parts);
         let job = self.jobs.start(JobKind::Backup);
 
-        Operation::new(async move { backup::simulation::resume(&catalog, &job, earlier, writer).await })
+        Operation::new(async move { backup::simulation::resume(&cluster, &job, earlier, writer).await })
     }
 
     /// Restores a backup like [`restore`](Cluster::restore), but from any reader. The backup must start at the reader's offset 0.
@@ -495,10 +498,10 @@ impl Cluster {
     /// Returns [`Rejection::AlreadyRestored`] if the restore has completed. After any other error, repeat the call
     /// on any node.
     pub fn cancel_restore(&self) -> Operation<Result<(), BackupError>> {
-        let catalog = Arc::clone(&self.parts.catalog);
+        let cluster = backup::ClusterClient::new(&self.parts);
         let jobs = self.jobs.clone();
 
-        logged("cancel the restore", async move { backup::cancel_restore(&catalog, &jobs).await })
+        logged("cancel the restore", async move { backup::cancel_restore(&cluster, &jobs).await })
     }
 
     /// Adds a node, which then receives its share of the partitions. Start it before or after this call, with an empty directory and
@@ -737,11 +740,11 @@ impl Cluster {
     /// Gives the other nodes a moment to show that this node must not start. The same checks continue in the background.
     fn check_with_peers(self) -> Result<Cluster, OpenError> {
         let started = Instant::now();
-        let candidacy_timeout = PROBE_TIMEOUT.min(self.router.poll_interval());
+        let candidacy_timeout = PROBE_TIMEOUT.min(self.router.context().poll_interval());
 
         loop {
             self.parts.discovery.check_membership();
-            if let Membership::Refused(reason) = self.router.membership() {
+            if let Membership::Refused(reason) = self.router.membership().state() {
                 // The mismatch is the error that the caller needs.
                 let _ = self.shutdown();
                 return Err(OpenError::Mismatch(reason));
@@ -757,18 +760,18 @@ impl Cluster {
     }
 
     fn backup_to_file(&self, path: PathBuf, earlier: Earlier) -> Operation<Result<Backup, BackupError>> {
-        let catalog = Arc::clone(&self.parts.catalog);
+        let cluster = backup::ClusterClient::new(&self.parts);
         let job = self.jobs.start(JobKind::Backup);
 
-        logged("write a backup", async move { backup::write_file(&catalog, &job, path, earlier).await })
+        logged("write a backup", async move { backup::write_file(&cluster, &job, path, earlier).await })
     }
 
     fn restore_input(&self, open: OpenInput) -> Operation<Result<Backup, BackupError>> {
-        let catalog = Arc::clone(&self.parts.catalog);
+        let cluster = backup::ClusterClient::new(&self.parts);
         let splitter = Arc::clone(&self.parts.splitter);
         let job = self.jobs.start(JobKind::Restore);
 
-        logged("restore a backup", async move { backup::restore(&catalog, &splitter, &job, open).await })
+        logged("restore a backup", async move { backup::restore(&cluster, &splitter, &job, open).await })
     }
 
     fn amend(&self, amendment: Amendment) -> Operation<Result<(), OperationError>> {

@@ -46,6 +46,7 @@ mod catalog;
 mod cluster;
 mod codec;
 mod config;
+mod context;
 mod controller;
 mod display;
 #[cfg_attr(not(feature = "simulation"), allow(unreachable_pub))]

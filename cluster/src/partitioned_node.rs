@@ -5,13 +5,13 @@ use crate::config::PartitionConfig;
 use crate::controller::{self, sync_and_split};
 use crate::environment::Operation;
 use crate::error::{OpenError, OperationError, Rejection, RequestError};
-use crate::local::Local;
+use crate::local::{BlockingStore, Local};
 use crate::partition::{Members, Record};
 use crate::problem::Problem;
 use crate::quarantine::QuarantinedReplica;
 use crate::range::{Descriptor, KeyRange};
 use crate::requests::Requests;
-use crate::router::{Router, check_merge, check_split, unavailable_problem};
+use crate::router::{GroupClient, Router, unavailable_problem};
 use crate::service::PartitionService;
 use crate::startup::{check_lost_store, logged_members};
 use crate::store::PartitionStore;
@@ -245,7 +245,7 @@ impl PartitionedNode for Node {
             let router = router?;
             router.local().end_quarantine(&range);
 
-            let stored = router.unblock(Local::sync_with_marks).await;
+            let stored = router.storage().unblock(BlockingStore::sync_with_marks).await;
             stored.map_err(|error| Problem::new(Cause::MachineFailed, error).into_unknown())
         })
     }
@@ -259,7 +259,8 @@ impl PartitionedNode for Node {
         let (router, partition, key) = (router_without_catalog(self), partition.clone(), key.into());
         Operation::new(async move {
             let router = router?;
-            check_split(router.local(), &partition, &key)?;
+            let groups = GroupClient::new(&router);
+            groups.check_split(&partition, &key)?;
             let is_known = router.local().routes().descriptor(child).is_some();
             let location = router.node().group(child).locate().await.map_err(|error| match error.is_retryable() {
                 true => unavailable_problem(error).into_unavailable(),
@@ -268,16 +269,16 @@ impl PartitionedNode for Node {
             if child <= CATALOG || is_known || location != raftyard_node::requests::GroupLocation::Unknown {
                 return Err(Rejection::GroupExists(child).into());
             }
-            sync_and_split(&router, &partition, &key, child).await
+            sync_and_split(&groups, &partition, &key, child).await
         })
     }
 
     fn merge(&self, left: &Descriptor, right: &Descriptor) -> Operation<Result<Descriptor, OperationError>> {
         let (router, left, right) = (router_without_catalog(self), left.clone(), right.clone());
         Operation::new(async move {
-            let router = router?;
-            check_merge(router.local(), &left, &right)?;
-            router.merge(&left, &right).await
+            let groups = GroupClient::new(&router?);
+            groups.check_merge(&left, &right)?;
+            groups.merge(&left, &right).await
         })
     }
 }

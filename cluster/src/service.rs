@@ -30,7 +30,7 @@ impl PartitionService {
         let stopping = Arc::clone(&router);
         let thread = std::thread::Builder::new().name("raftyard-cluster".to_owned()).spawn(move || {
             futures_lite::future::block_on(async { stopped.recv_async().await.unwrap_or_default() }.or(controller));
-            stopping.end_membership(Membership::Stopped);
+            stopping.membership().end(Membership::Stopped);
             drop((stopping, in_use));
             let _ = released.recv();
         })?;

@@ -89,7 +89,7 @@ impl Tasks {
         task: Arc<Task>,
         work: impl Future<Output = Outcome> + Send + 'static,
     ) -> io::Result<u64> {
-        let now = router.now();
+        let now = router.context().now();
         let is_running = |task: &Task| lock(&task.state).outcome.is_none();
 
         let mut tasks = lock(&self.0);
@@ -104,7 +104,7 @@ impl Tasks {
         let thread = std::thread::Builder::new().name("raftyard-admin".to_owned());
         thread.spawn(move || running.finish(futures_lite::future::block_on(work)))?;
 
-        let id = router.environment().nonce();
+        let id = router.context().environment().nonce();
         tasks.insert(id, task);
         Ok(id)
     }
@@ -141,28 +141,28 @@ impl Task {
     /// Resolves with the reason when the task must stop. It must not keep the store of a stopped node open.
     pub(crate) async fn interruption(&self, router: &Router) -> String {
         loop {
-            if let Some(problem) = router.permanent_failure() {
+            if let Some(problem) = router.membership().permanent_failure() {
                 return problem.to_string();
             }
             if lock(&self.state).must_stop {
                 return "the client has stopped the command".to_owned();
             }
-            if lock(&self.state).is_abandoned(router.now()) {
+            if lock(&self.state).is_abandoned(router.context().now()) {
                 return format!("the client has been silent for {IDLE_MAX:?}; repeat the command");
             }
-            router.sleep(CHECK_INTERVAL).await;
+            router.context().sleep(CHECK_INTERVAL).await;
         }
     }
 
     pub(crate) async fn handle_poll(&self, router: &Router, poll: Poll) -> Update {
-        lock(&self.state).handle_poll(poll, router.now());
+        lock(&self.state).handle_poll(poll, router.context().now());
 
         let news = async {
             while !lock(&self.state).has_news() {
                 let _ = self.notified.recv_async().await;
             }
         };
-        news.or(router.sleep(POLL_DURATION_MAX)).await;
+        news.or(router.context().sleep(POLL_DURATION_MAX)).await;
 
         lock(&self.state).update()
     }

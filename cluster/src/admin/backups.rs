@@ -3,7 +3,7 @@
 use super::reply::Reply;
 use super::report::{Table, job_progress, size};
 use crate::audit::logged;
-use crate::backup::{Backup, JobKind, JobStatus, remote};
+use crate::backup::{Backup, ClusterClient, JobKind, JobStatus, remote};
 use crate::cluster::Cluster;
 use crate::tasks::{Progress, Task};
 use futures_lite::FutureExt;
@@ -17,19 +17,20 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) async fn transfer(cluster: &Cluster, task: &Arc<Task>, kind: JobKind) -> Result<Reply, Reply> {
     let job = cluster.jobs.start(kind);
     let id = job.id;
-    let parts = cluster.parts.clone();
+    let access = ClusterClient::new(&cluster.parts);
+    let splitter = Arc::clone(&cluster.parts.splitter);
     let client = Arc::clone(task);
 
     let work = logged(format!("stream a {}", name(kind)), async move {
         match kind {
-            JobKind::Backup => remote::write(&parts.catalog, &job, client).await,
-            JobKind::Restore => remote::restore(&parts.catalog, &parts.splitter, &job, client).await,
+            JobKind::Backup => remote::write(&access, &job, client).await,
+            JobKind::Restore => remote::restore(&access, &splitter, &job, client).await,
         }
     });
     let reporting = async {
         loop {
             task.set_progress(cluster.jobs().iter().find(|job| job.id == id).map(progress).unwrap_or_default());
-            cluster.router.sleep(PROGRESS_INTERVAL).await;
+            cluster.router.context().sleep(PROGRESS_INTERVAL).await;
         }
     };
 

@@ -162,7 +162,7 @@ async fn current_status(cluster: &Cluster) -> Result<ClusterStatus, Reply> {
 
 async fn check_settled(cluster: &Cluster) -> Result<Reply, Reply> {
     // A client must not keep waiting at a node that was removed.
-    if let Some(problem) = cluster.router.permanent_failure() {
+    if let Some(problem) = cluster.router.membership().permanent_failure() {
         return Err(Reply::new(410, problem));
     }
 

@@ -80,7 +80,7 @@ fn node_page(cluster: &Cluster) -> Operation<HttpResponse> {
 fn all_metrics(cluster: &Cluster) -> Operation<HttpResponse> {
     let health = cluster.node().health();
     let status = cluster.last_known_status();
-    let timeout = cluster.router.sleep(METRICS_TIMEOUT);
+    let timeout = cluster.router.context().sleep(METRICS_TIMEOUT);
 
     Operation::new(async move {
         let health = match health.await {

@@ -75,7 +75,7 @@ fn check_membership(cluster: &Cluster) -> Result<(), Reply> {
     // A node that has just entered a cluster counts as waiting until its first poll has ended.
     let has_cluster = cluster.router.local().manifest().is_some();
 
-    match cluster.router.membership() {
+    match cluster.router.membership().state() {
         Membership::Waiting(reason) if !has_cluster => Err(Reply::new(503, reason)),
         _ => Ok(()),
     }

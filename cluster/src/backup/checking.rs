@@ -3,7 +3,8 @@
 //! A second replica hashes its snapshot, so the check covers the very bytes in the file and needs no checksums from the
 //! store. A third replica reads its data only if the second replica cannot confirm the copy.
 
-use crate::controller::{Capture, CatalogClient, verify};
+use super::ClusterClient;
+use crate::controller::{Capture, verify};
 use crate::local::{Digest, Fingerprint};
 use crate::partition::Content;
 use crate::quarantine::Mark;
@@ -21,7 +22,7 @@ const TIMEOUT_DIVISOR: u32 = 4;
 
 /// The state that the checks of one backup share.
 pub(super) struct Checker<'a> {
-    catalog: &'a CatalogClient,
+    cluster: &'a ClusterClient,
     /// Whether three replicas with equal checksums have had three different snapshots. Hashing is useless then.
     has_unique_snapshots: AtomicBool,
 }
@@ -41,18 +42,18 @@ pub(super) struct Check<'a> {
 }
 
 impl<'a> Checker<'a> {
-    pub(super) const fn new(catalog: &'a CatalogClient) -> Checker<'a> {
-        Checker { catalog, has_unique_snapshots: AtomicBool::new(false) }
+    pub(super) const fn new(cluster: &'a ClusterClient) -> Checker<'a> {
+        Checker { cluster, has_unique_snapshots: AtomicBool::new(false) }
     }
 
     pub(super) fn patience(&self) -> Duration {
-        self.catalog.router().request_timeout() / TIMEOUT_DIVISOR
+        self.cluster.context.request_timeout() / TIMEOUT_DIVISOR
     }
 
     /// Returns the mark of a voter, if it takes its view in time.
     async fn mark_on(&self, capture: &Capture<'_>, voter: Member) -> Option<Mark> {
-        let is_troubled = self.catalog.view().is_troubled(voter.node);
-        let patience = if is_troubled { self.catalog.router().call_timeout() } else { self.patience() };
+        let is_troubled = self.cluster.catalog.view().is_troubled(voter.node);
+        let patience = if is_troubled { self.cluster.context.call_timeout() } else { self.patience() };
 
         let condition = capture.wait_for(voter, patience).await?;
         capture.is_reached_by(&condition).then_some(condition.mark)
@@ -74,13 +75,13 @@ impl<'a> Check<'a> {
         range: &'a KeyRange,
         tried: &[NodeId],
     ) -> Option<Check<'a>> {
-        let catalog = checker.catalog;
-        let leader = catalog.router().local().routes().locate_group(capture.record.group()).and_then(|to| to.leader);
+        let cluster = checker.cluster;
+        let leader = cluster.groups.routes().locate_group(capture.record.group()).and_then(|to| to.leader);
 
         let mut unasked: VecDeque<Member> = capture.record.members.configuration.voters().collect();
         unasked.make_contiguous().sort_by_cached_key(|voter| {
             let failures = tried.iter().filter(|node| **node == voter.node).count();
-            (failures, Some(voter.node) != leader, catalog.view().is_troubled(voter.node))
+            (failures, Some(voter.node) != leader, cluster.catalog.view().is_troubled(voter.node))
         });
 
         let (source, mark) = loop {
@@ -142,7 +143,8 @@ impl<'a> Check<'a> {
         let checker = self.checker;
         let Some(other) = self.unasked.front() else { return false };
 
-        let result = Capture::take(checker.catalog, self.range, Content::Checksum, checker.patience()).await;
+        let ClusterClient { catalog, groups, .. } = checker.cluster;
+        let result = Capture::take(catalog, groups, self.range, Content::Checksum, checker.patience()).await;
         let Some(capture) = result.ok().filter(|new| new.record.descriptor == self.capture.record.descriptor) else {
             return false;
         };
@@ -154,11 +156,10 @@ impl<'a> Check<'a> {
     /// Decides about a copy whose bytes differ from those of other replicas. The snapshots of some stores differ even
     /// if their data is equal, so the store's checksums decide where they exist.
     async fn resolve_mismatch(&self, copied: Fingerprint) -> Result<bool, String> {
-        let router = self.checker.catalog.router();
         let partition = &self.capture.record.descriptor;
         let hashes = &self.hashes[..];
         let source = self.source();
-        let verification = verify(router, partition).await.map_err(|error| error.to_string())?;
+        let verification = verify(&self.checker.cluster.groups, partition).await.map_err(|error| error.to_string())?;
 
         // Equal data may give other bytes, so only the checksums can quarantine the source. The backup just avoids it.
         let is_outvoted = matches!(hashes, [first, second] if first == second);

@@ -7,9 +7,9 @@ use super::checking::{Check, Checker};
 use super::file::Writer;
 use super::job::Tally;
 use super::slots::Slots;
-use super::{BackupError, Blocking, Job, Output};
+use super::{BackupError, Blocking, ClusterClient, Job, Output};
 use crate::codec::{decode, encode, encode_extended};
-use crate::controller::{Capture, CatalogClient, Lease, Message, explain_stop};
+use crate::controller::{Capture, Lease, Message, explain_stop};
 use crate::error::RequestError;
 use crate::local::{Fingerprint, SnapshotHasher};
 use crate::partition::{Content, Query, Reply};
@@ -29,7 +29,7 @@ const ATTEMPTS_MAX: usize = 10;
 const CALLS_MAX: usize = 3;
 
 pub(super) struct Copier<'a> {
-    catalog: &'a CatalogClient,
+    cluster: &'a ClusterClient,
     job: &'a Job,
     writer: &'a Blocking<Writer<Output>>,
     checker: Checker<'a>,
@@ -57,9 +57,9 @@ struct Copied {
 type Attempted<T> = Result<Result<T, String>, BackupError>;
 
 impl<'a> Copier<'a> {
-    pub(super) fn new(catalog: &'a CatalogClient, job: &'a Job, writer: &'a Blocking<Writer<Output>>) -> Copier<'a> {
-        let checker = Checker::new(catalog);
-        Copier { catalog, job, writer, checker, slots: Slots::default(), is_log_full: false.into() }
+    pub(super) fn new(cluster: &'a ClusterClient, job: &'a Job, writer: &'a Blocking<Writer<Output>>) -> Copier<'a> {
+        let checker = Checker::new(cluster);
+        Copier { cluster, job, writer, checker, slots: Slots::default(), is_log_full: false.into() }
     }
 
     /// Each snapshot starts where the previous one has ended, so splits and merges leave no gap.
@@ -75,8 +75,7 @@ impl<'a> Copier<'a> {
 
     /// Copies the keys that the first partition of `range` has in that range, and returns their end.
     async fn copy_partition(&self, range: &KeyRange) -> Result<Option<Bytes>, BackupError> {
-        let router = self.catalog.router();
-        let slot = self.slots.acquire(router, &range.start).await;
+        let slot = self.slots.acquire(&self.cluster.groups, &range.start).await;
 
         let mut task = Task { range, slot: slot.number, tally: self.job.tally(), tried: Vec::new() };
         let mut last_failure = String::new();
@@ -90,7 +89,7 @@ impl<'a> Copier<'a> {
             match result {
                 Ok(Copied { end, bytes, is_checked }) => {
                     let slot = task.slot;
-                    self.writer.run(router, move |writer| writer.end_range(slot, is_checked)).await?;
+                    self.writer.run(&self.cluster.context, move |writer| writer.end_range(slot, is_checked)).await?;
                     task.tally.complete(bytes);
                     return Ok(end);
                 }
@@ -100,17 +99,17 @@ impl<'a> Copier<'a> {
 
         let key = range.start.escape_ascii();
         let details = format!("cannot copy the partition of the key \"{key}\": {last_failure}");
-        Err(router.unavailable_or_failed(Problem::new(Cause::Interrupted, details)).into())
+        Err(self.cluster.groups.unavailable_or_failed(Problem::new(Cause::Interrupted, details)).into())
     }
 
     /// Returns `None` if the range can only be copied without a check.
     async fn capture(&self, range: &KeyRange) -> Result<Option<Capture<'a>>, RequestError> {
-        let local = self.catalog.router().local();
-        if self.is_log_full.load(Ordering::Relaxed) || local.is_restoring() {
+        if self.is_log_full.load(Ordering::Relaxed) || self.cluster.catalog.is_restoring() {
             return Ok(None);
         }
 
-        match Capture::take(self.catalog, range, Content::Snapshot, self.checker.patience()).await {
+        let ClusterClient { catalog, groups, .. } = self.cluster;
+        match Capture::take(catalog, groups, range, Content::Snapshot, self.checker.patience()).await {
             Err(error @ RequestError::Failed(_)) if error.root_cause() == Cause::MachineFailed => Err(error),
             Err(error) if error.root_cause() == Cause::DiskFull => {
                 self.is_log_full.store(true, Ordering::Relaxed);
@@ -146,22 +145,22 @@ impl<'a> Copier<'a> {
 
     /// Copies a snapshot that one replica takes after a linearizable read.
     async fn copy_unchecked(&self, task: &mut Task<'_>) -> Attempted<Copied> {
-        let router = self.catalog.router();
+        let context = &self.cluster.context;
         let start = &task.range.start;
         let query = match task.range.end {
             Some(_) => Query::ExportRange(task.range.clone()),
             None => Query::Export { start: start.clone() },
         };
-        let query = encode_extended(&query, Some(router.environment().nonce()));
+        let query = encode_extended(&query, Some(context.environment().nonce()));
 
         let request = || async {
-            let mut attempts = router.attempts(router.request_timeout(), true);
-            explain_stop(router, start, attempts.query(start, ReadMode::Index, &query).await).await
+            let mut attempts = self.cluster.groups.attempts(context.request_timeout(), true);
+            explain_stop(&self.cluster.groups, start, attempts.query(start, ReadMode::Index, &query).await).await
         };
-        match self.catalog.repeat_while_slow(start, request).await? {
+        match self.cluster.catalog.repeat_while_slow(start, request).await? {
             Reply::Export { node, export, range } => {
                 let end = range.end.clone();
-                let lease = Lease::of_views(router, [node].into(), export);
+                let lease = Lease::of_views(&self.cluster.network, [node].into(), export);
 
                 let result = lease.keep_during(self.copy(node, export, range, task)).await?;
                 Ok(result.map(|copied| Copied { end, bytes: copied.bytes, is_checked: false }))
@@ -172,10 +171,10 @@ impl<'a> Copier<'a> {
 
     /// Writes a snapshot to the file, and returns its hash.
     async fn copy(&self, node: NodeId, export: u64, range: KeyRange, task: &mut Task<'_>) -> Attempted<Fingerprint> {
-        let router = self.catalog.router();
+        let context = &self.cluster.context;
         let slot = task.slot;
         task.tried.push(node);
-        self.writer.run(router, move |writer| writer.begin_range(slot, &range)).await?;
+        self.writer.run(context, move |writer| writer.begin_range(slot, &range)).await?;
 
         let mut hasher = SnapshotHasher::default();
         let mut number = 0;
@@ -186,7 +185,7 @@ impl<'a> Copier<'a> {
             hasher.update(&chunk);
             task.tally.set(hasher.bytes());
 
-            let write = self.writer.run(router, move |writer| writer.write_chunk(slot, &chunk));
+            let write = self.writer.run(context, move |writer| writer.write_chunk(slot, &chunk));
             let (written, next) = join(write, self.fetch_chunk(node, export, number)).await;
             written?;
             fetched = next;
@@ -195,18 +194,18 @@ impl<'a> Copier<'a> {
     }
 
     async fn fetch_chunk(&self, node: NodeId, export: u64, number: u64) -> Result<Option<Bytes>, String> {
-        let router = self.catalog.router();
-        let call = encode(&Message::Chunk { export, number, bytes_max: self.catalog.message_bytes() });
+        let context = &self.cluster.context;
+        let call = encode(&Message::Chunk { export, number, bytes_max: self.cluster.catalog.message_bytes() });
         let mut calls = 0;
 
         loop {
             calls += 1;
-            match router.call(router.request_timeout(), node, call.clone()).await {
+            match self.cluster.network.call(context.request_timeout(), node, call.clone()).await {
                 Ok(reply) => return decode(&reply).map_err(|error| error.to_string())?,
                 Err(error) if calls == CALLS_MAX || error.root_cause() == Cause::TimedOut => {
                     return Err(error.to_string());
                 }
-                Err(_) => router.sleep(router.poll_interval()).await,
+                Err(_) => context.sleep(context.poll_interval()).await,
             }
         }
     }

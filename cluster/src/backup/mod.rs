@@ -4,6 +4,7 @@
 //! every write that was acknowledged before it started. Different partitions are from different moments.
 
 mod checking;
+mod client;
 mod copying;
 mod file;
 mod job;
@@ -19,15 +20,17 @@ mod slots;
 mod writing;
 
 pub use crate::job_status::{JobKind, JobStatus};
+pub(crate) use client::ClusterClient;
 pub(crate) use job::{Job, Jobs};
 pub(crate) use partial::{Earlier, write_file};
 pub(crate) use restore::{cancel_restore, restore};
 pub(crate) use writing::write;
 
+use crate::context::NodeContext;
 use crate::error::{OperationError, Rejection, RequestError};
 use crate::identity::ClusterId;
+use crate::local::Storage;
 use crate::lock::lock;
-use crate::router::Router;
 use file::{Contents, Reader};
 use std::fs::File;
 use std::io::{self, Read, Seek, Write};
@@ -118,20 +121,20 @@ impl<T: Send + 'static> Blocking<T> {
 
     async fn run<R: Send + 'static>(
         &self,
-        router: &Router,
+        context: &NodeContext,
         work: impl FnOnce(&mut T) -> Result<R, BackupError> + Send + 'static,
     ) -> Result<R, BackupError> {
         let value = Arc::clone(&self.0);
-        router.unblock(move |_| Ok(work(&mut lock(&value)))).await?
+        context.unblock(move || Ok(work(&mut lock(&value)))).await?
     }
 }
 
 impl Blocking<Reader<Box<dyn Input>>> {
     /// Checks the whole input in steps, so that its job can be cancelled. Also returns the contents up to any error.
-    async fn scan(&self, router: &Router) -> (Result<Backup, BackupError>, Contents) {
+    async fn scan(&self, storage: &Storage) -> (Result<Backup, BackupError>, Contents) {
         loop {
             let reader = Arc::clone(&self.0);
-            let step = router.unblock_paced(move |_| Ok(lock(&reader).scan_step())).await;
+            let step = storage.unblock_paced(move |_| Ok(lock(&reader).scan_step())).await;
 
             if let Some(result) = step.map_err(BackupError::from).flatten().transpose() {
                 return (result, std::mem::take(&mut lock(&self.0).contents));

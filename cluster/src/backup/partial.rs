@@ -1,8 +1,8 @@
 //! Writes a backup to a file on this host. The file has another name until it is complete, and stores the progress.
 
-use super::{Backup, BackupError, Job, name_path, writing};
-use crate::controller::CatalogClient;
-use crate::router::Router;
+use super::{Backup, BackupError, ClusterClient, Job, name_path, writing};
+use crate::context::NodeContext;
+use crate::router::GroupClient;
 use raftyard_node::files::{private_file, sync_parent};
 use rustix::fs::{Advice, fadvise};
 use std::fs::{self, File, TryLockError};
@@ -32,7 +32,7 @@ pub(super) struct PartialFile {
 /// Decides whether an unfinished file stays, when its call ends or is dropped.
 struct Cleanup<'a> {
     partial: &'a PartialFile,
-    router: &'a Router,
+    groups: &'a GroupClient,
     job: &'a Job,
 }
 
@@ -42,47 +42,46 @@ pub(super) struct SyncedOutput {
 }
 
 pub(crate) async fn write_file(
-    catalog: &CatalogClient,
+    cluster: &ClusterClient,
     job: &Job,
     target: PathBuf,
     earlier: Earlier,
 ) -> Result<Backup, BackupError> {
-    let router = catalog.router();
-    let partial = open_when_unlocked(router, &target, earlier).await?;
+    let partial = open_when_unlocked(&cluster.context, &target, earlier).await?;
 
-    let cleanup = Cleanup { partial: &partial, router, job };
-    let result = job.unless_cancelled(fill(catalog, job, &partial.file)).await;
+    let cleanup = Cleanup { partial: &partial, groups: &cluster.groups, job };
+    let result = job.unless_cancelled(fill(cluster, job, &partial.file)).await;
     drop(cleanup);
 
     // Deleting a large file blocks too.
-    let end = move |_: &_| match result {
+    let end = move || match result {
         Ok(_) => partial.publish(&target).map(|()| result),
         Err(_) => Ok(result),
     };
-    router.unblock(end).await?
+    cluster.context.unblock(end).await?
 }
 
 /// A call that was dropped keeps its lock until its last write has returned.
-async fn open_when_unlocked(router: &Router, target: &Path, earlier: Earlier) -> io::Result<PartialFile> {
-    let mut backoff = router.backoff(router.call_timeout());
+async fn open_when_unlocked(context: &NodeContext, target: &Path, earlier: Earlier) -> io::Result<PartialFile> {
+    let mut backoff = context.backoff(context.call_timeout());
 
     loop {
         let target = target.to_owned();
-        match router.unblock(move |_| PartialFile::open(&target, earlier)).await {
+        match context.unblock(move || PartialFile::open(&target, earlier)).await {
             Err(error) if error.kind() == ErrorKind::ResourceBusy && backoff.pause().await => {}
             result => return result,
         }
     }
 }
 
-async fn fill(catalog: &CatalogClient, job: &Job, file: &Arc<File>) -> Result<Backup, BackupError> {
-    let contents = writing::salvage(catalog.router(), Arc::clone(file)).await?;
+async fn fill(cluster: &ClusterClient, job: &Job, file: &Arc<File>) -> Result<Backup, BackupError> {
+    let contents = writing::salvage(&cluster.groups, &cluster.storage, Arc::clone(file)).await?;
     let length = contents.length;
 
     let file = Arc::clone(file);
-    let output = catalog.router().unblock(move |_| SyncedOutput::truncate(file, length)).await?;
+    let output = cluster.context.unblock(move || SyncedOutput::truncate(file, length)).await?;
 
-    writing::complete(catalog, job, contents, Box::new(output)).await
+    writing::complete(cluster, job, contents, Box::new(output)).await
 }
 
 impl PartialFile {
@@ -146,7 +145,7 @@ impl Drop for Cleanup<'_> {
     fn drop(&mut self) {
         if self.job.is_cancelled() {
             self.partial.is_kept.store(false, Ordering::Relaxed);
-        } else if self.router.permanent_failure().is_some() && self.job.partitions_done() > 0 {
+        } else if self.groups.permanent_failure().is_some() && self.job.partitions_done() > 0 {
             // A shutdown loses no more progress than a crash.
             self.partial.keep();
         }

@@ -3,10 +3,10 @@
 
 use super::file::{Contents, Cursor, Header, Part, Window};
 use super::restore::{Archive, restore_archive};
-use super::{Backup, BackupError, Job, writing};
+use super::{Backup, BackupError, ClusterClient, Job, writing};
 use crate::codec::{decode, decode_tagged, encode, encode_tagged, take};
-use crate::controller::{CatalogClient, Splitter};
-use crate::router::Router;
+use crate::controller::Splitter;
+use crate::local::Storage;
 use crate::tasks::Task;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -60,27 +60,27 @@ struct RemoteOutput {
     in_flight: Option<flume::Receiver<Bytes>>,
 }
 
-pub(crate) async fn write(catalog: &CatalogClient, job: &Job, task: Arc<Task>) -> Result<Backup, BackupError> {
+pub(crate) async fn write(cluster: &ClusterClient, job: &Job, task: Arc<Task>) -> Result<Backup, BackupError> {
     let work = async {
         let earlier = Index::request(&task).await?;
-        let new = writing::new_contents(catalog.router()).await?;
+        let new = writing::new_contents(&cluster.groups).await?;
         let contents = writing::choose_contents(earlier.contents()?, new)?;
         call::<()>(&task, &FileRequest::Truncate(contents.length)).await?;
 
         let output = RemoteOutput { task, buffer: Vec::new(), in_flight: None };
-        writing::complete(catalog, job, contents, Box::new(output)).await
+        writing::complete(cluster, job, contents, Box::new(output)).await
     };
     job.unless_cancelled(work).await
 }
 
 pub(crate) async fn restore(
-    catalog: &CatalogClient,
+    cluster: &ClusterClient,
     splitter: &Splitter,
     job: &Job,
     task: Arc<Task>,
 ) -> Result<Backup, BackupError> {
     let file: Box<dyn Archive> = Box::new(RemoteFile(task));
-    restore_archive(catalog, splitter, job, Box::pin(std::future::ready(Ok(file)))).await
+    restore_archive(cluster, splitter, job, Box::pin(std::future::ready(Ok(file)))).await
 }
 
 async fn call<T: DeserializeOwned>(task: &Task, request: &FileRequest) -> io::Result<T> {
@@ -129,7 +129,7 @@ impl Index {
 }
 
 impl Archive for RemoteFile {
-    fn check<'a>(&'a self, _: &'a Router) -> BoxFuture<'a, Result<(Backup, Contents), BackupError>> {
+    fn check<'a>(&'a self, _: &'a Storage) -> BoxFuture<'a, Result<(Backup, Contents), BackupError>> {
         Box::pin(async {
             let index = Index::request(&self.0).await?;
             let contents = index.contents()?;
@@ -140,7 +140,7 @@ impl Archive for RemoteFile {
 
     fn read<'a>(
         &'a self,
-        _: &'a Router,
+        _: &'a Storage,
         cursor: Cursor,
         bytes_max: usize,
     ) -> BoxFuture<'a, Result<Window, BackupError>> {

@@ -1,8 +1,7 @@
 //! Writes and reads backups without files, for the simulator's checks.
 
 use super::file::{Contents, Header, Reader, Writer};
-use super::{Backup, BackupError, Job, Output, writing};
-use crate::controller::CatalogClient;
+use super::{Backup, BackupError, ClusterClient, Job, Output, writing};
 use crate::range::KeyRange;
 use crate::store::PartitionStore;
 use bytes::Bytes;
@@ -46,13 +45,13 @@ pub fn unpack_backup(bytes: &[u8], store: &impl PartitionStore) -> Result<(), Ba
 
 /// Writes a backup that starts with the usable part of an earlier output.
 pub(crate) async fn resume(
-    catalog: &CatalogClient,
+    cluster: &ClusterClient,
     job: &Job,
     earlier: Bytes,
     mut output: Output,
 ) -> Result<Backup, BackupError> {
-    let contents = writing::salvage(catalog.router(), Cursor::new(earlier.clone())).await?;
+    let contents = writing::salvage(&cluster.groups, &cluster.storage, Cursor::new(earlier.clone())).await?;
     output.write_all(&earlier[..contents.length as usize])?;
 
-    job.unless_cancelled(writing::complete(catalog, job, contents, output)).await
+    job.unless_cancelled(writing::complete(cluster, job, contents, output)).await
 }

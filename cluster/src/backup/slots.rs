@@ -2,7 +2,7 @@
 
 use crate::controller::STREAMS_PER_NODE;
 use crate::lock::lock;
-use crate::router::Router;
+use crate::router::GroupClient;
 use raftyard_node::NodeId;
 use std::sync::Mutex;
 
@@ -30,9 +30,8 @@ pub(super) struct Slot<'a> {
 
 impl Slots {
     /// Waits until the nodes that have `key` can take part in another copy, and returns the lowest free slot.
-    pub(super) async fn acquire(&self, router: &Router, key: &[u8]) -> Slot<'_> {
-        self.acquire_on(|| router.local().routes().locate_key(key).map(|to| to.nodes.to_vec()).unwrap_or_default())
-            .await
+    pub(super) async fn acquire(&self, groups: &GroupClient, key: &[u8]) -> Slot<'_> {
+        self.acquire_on(|| groups.routes().locate_key(key).map(|to| to.nodes.to_vec()).unwrap_or_default()).await
     }
 
     async fn acquire_on(&self, find_nodes: impl Fn() -> Vec<NodeId>) -> Slot<'_> {

@@ -3,26 +3,30 @@
 use super::copying::Copier;
 use super::file::{Contents, Header, Reader, Writer};
 use super::slots::CANDIDATES_MAX;
-use super::{Backup, BackupError, Blocking, Input, Job, Output};
-use crate::controller::CatalogClient;
+use super::{Backup, BackupError, Blocking, ClusterClient, Input, Job, Output};
+use crate::local::Storage;
 use crate::range::{Descriptor, Direction, KeyRange};
-use crate::router::Router;
+use crate::router::GroupClient;
 use futures_util::stream::{self, TryStreamExt};
 
 /// Writes a new backup.
-pub(crate) async fn write(catalog: &CatalogClient, job: &Job, output: Output) -> Result<Backup, BackupError> {
-    job.unless_cancelled(async { complete(catalog, job, new_contents(catalog.router()).await?, output).await }).await
+pub(crate) async fn write(cluster: &ClusterClient, job: &Job, output: Output) -> Result<Backup, BackupError> {
+    job.unless_cancelled(async { complete(cluster, job, new_contents(&cluster.groups).await?, output).await }).await
 }
 
-pub(super) async fn new_contents(router: &Router) -> Result<Contents, BackupError> {
-    let identity = Some(router.established_manifest().await?.identity);
-    Ok(Contents::new(Header { id: router.environment().nonce(), identity, is_interleaved: true }))
+pub(super) async fn new_contents(groups: &GroupClient) -> Result<Contents, BackupError> {
+    let identity = Some(groups.established_manifest().await?.identity);
+    Ok(Contents::new(Header { id: groups.context().environment().nonce(), identity, is_interleaved: true }))
 }
 
 /// Returns the intact snapshots in the output of an earlier call. That output may be empty, and may end anywhere.
-pub(super) async fn salvage(router: &Router, earlier: impl Input) -> Result<Contents, BackupError> {
-    let new = new_contents(router).await?;
-    let (result, found) = Blocking::new(Reader::new(Box::new(earlier) as Box<dyn Input>)).scan(router).await;
+pub(super) async fn salvage(
+    groups: &GroupClient,
+    storage: &Storage,
+    earlier: impl Input,
+) -> Result<Contents, BackupError> {
+    let new = new_contents(groups).await?;
+    let (result, found) = Blocking::new(Reader::new(Box::new(earlier) as Box<dyn Input>)).scan(storage).await;
 
     match result {
         Err(error @ BackupError::File(_)) => Err(error),
@@ -44,15 +48,13 @@ pub(super) fn choose_contents(found: Contents, new: Contents) -> Result<Contents
 
 /// Appends the snapshots that `contents` lacks, and the trailer.
 pub(super) async fn complete(
-    catalog: &CatalogClient,
+    cluster: &ClusterClient,
     job: &Job,
     contents: Contents,
     output: Output,
 ) -> Result<Backup, BackupError> {
-    let router = catalog.router();
-
-    let bytes = catalog.view().entries.values().filter_map(|entry| entry.usage).map(|usage| usage.bytes).sum();
-    job.set_totals(catalog.view().entries.len(), bytes);
+    let bytes = cluster.catalog.view().entries.values().filter_map(|entry| entry.usage).map(|usage| usage.bytes).sum();
+    job.set_totals(cluster.catalog.view().entries.len(), bytes);
     for part in contents.parts.values() {
         job.tally().complete(part.bytes);
     }
@@ -61,16 +63,17 @@ pub(super) async fn complete(
     let is_interleaved = contents.header.is_interleaved;
     let mut gaps = contents.gaps();
     gaps.reverse();
-    let ranges = std::iter::from_fn(|| if is_interleaved { take_range(router, &mut gaps) } else { gaps.pop() });
+    let ranges =
+        std::iter::from_fn(|| if is_interleaved { take_range(&cluster.groups, &mut gaps) } else { gaps.pop() });
 
     let writer = Blocking::new(Writer::new(output, contents));
-    let copier = Copier::new(catalog, job, &writer);
+    let copier = Copier::new(cluster, job, &writer);
     stream::iter(ranges.map(Ok)).try_for_each_concurrent(CANDIDATES_MAX, |range| copier.copy_range(range)).await?;
 
     // A version that was raised during the backup may have changed the data. The catalog need not be available, though.
-    let version = router.local().manifest().map_or(0, |manifest| manifest.versions.application);
-    let generation = highest_generation(router);
-    let backup = writer.run(router, move |writer| writer.finish(version, generation)).await?;
+    let version = cluster.catalog.manifest().map_or(0, |manifest| manifest.versions.application);
+    let generation = highest_generation(&cluster.groups);
+    let backup = writer.run(&cluster.context, move |writer| writer.finish(version, generation)).await?;
 
     if !backup.is_checked() {
         let unchecked = backup.partitions - backup.checked_partitions;
@@ -80,17 +83,17 @@ pub(super) async fn complete(
 }
 
 /// The backup has just used the routes of all keys, so they are recent even without the catalog.
-fn highest_generation(router: &Router) -> u64 {
-    let routes = router.local().routes();
+fn highest_generation(groups: &GroupClient) -> u64 {
+    let routes = groups.routes();
     let next = |partition: &&Descriptor| routes.descriptor_of(partition.range.end.as_ref()?);
 
     std::iter::successors(routes.descriptor_of(&[]), next).map(|partition| partition.generation).max().unwrap_or(0)
 }
 
 /// Takes the keys of one partition from the last gap. An outdated route only costs concurrency, or adds a boundary.
-fn take_range(router: &Router, gaps: &mut Vec<KeyRange>) -> Option<KeyRange> {
+fn take_range(groups: &GroupClient, gaps: &mut Vec<KeyRange>) -> Option<KeyRange> {
     let gap = gaps.pop()?;
-    let end = router.local().routes().descriptor_of(&gap.start).and_then(|partition| partition.range.end.clone());
+    let end = groups.routes().descriptor_of(&gap.start).and_then(|partition| partition.range.end.clone());
     let Some(rest) = end.and_then(|end| gap.after_boundary(end, Direction::Forward)) else { return Some(gap) };
 
     let range = KeyRange::new(gap.start, rest.start.clone());

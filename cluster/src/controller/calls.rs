@@ -11,12 +11,14 @@ use super::recovering::Participant;
 use super::verifier::Verifier;
 use super::{merging, mismatches, presync, survey, trails};
 use crate::codec::{encode, starts_with_variant};
-use crate::router::{Envelope, Router, decline_request};
+use crate::context::NodeContext;
+use crate::local::{LocalGroups, ReplicaIntegrity, Storage};
+use crate::router::{Envelope, GroupClient, Network, NodeViews, decline_request};
 use bytes::Bytes;
 use futures_util::future::join4;
 use futures_util::stream::{self, StreamExt};
-use raftyard_node::NodeId;
 use raftyard_node::calls::Call;
+use raftyard_node::{Node, NodeId};
 use std::sync::Arc;
 
 /// Maximum number of calls that are served concurrently.
@@ -29,7 +31,12 @@ const RELAYS_MAX: usize = 4096;
 const GREETING_VARIANT: u8 = 4;
 
 pub(super) struct CallServer {
-    router: Arc<Router>,
+    node: Arc<Node>,
+    network: Arc<Network>,
+    groups: GroupClient,
+    local: LocalGroups,
+    integrity: ReplicaIntegrity,
+    storage: Storage,
     auditor: Arc<Auditor>,
     importer: Importer,
     cluster: Option<ClusterCalls>,
@@ -39,6 +46,10 @@ pub(super) struct CallServer {
 
 /// Serves the calls that need a catalog.
 pub(super) struct ClusterCalls {
+    context: NodeContext,
+    node: Arc<Node>,
+    local: LocalGroups,
+    storage: Storage,
     catalog: Arc<CatalogClient>,
     bootstrap: Arc<Bootstrap>,
     leader: Arc<CatalogLeader>,
@@ -48,13 +59,18 @@ pub(super) struct ClusterCalls {
 }
 
 impl CallServer {
-    pub(super) fn new(router: &Arc<Router>, auditor: &Arc<Auditor>, cluster: Option<ClusterCalls>) -> CallServer {
-        router.local().accept_greetings(|call| starts_with_variant(call, GREETING_VARIANT));
+    pub(super) fn new(views: &NodeViews, auditor: &Arc<Auditor>, cluster: Option<ClusterCalls>) -> CallServer {
+        views.network.accept_greetings(|call| starts_with_variant(call, GREETING_VARIANT));
 
         CallServer {
-            router: Arc::clone(router),
+            node: Arc::clone(&views.node),
+            network: Arc::clone(&views.network),
+            groups: views.groups.clone(),
+            local: views.local.clone(),
+            integrity: views.integrity.clone(),
+            storage: views.storage.clone(),
             auditor: Arc::clone(auditor),
-            importer: Importer::new(router),
+            importer: Importer::new(views),
             cluster,
             store_calls: Arc::default(),
         }
@@ -64,8 +80,7 @@ impl CallServer {
         let (syncs, waiting) = flume::bounded(presync::WAITING_MAX);
         let (relays, relayed) = flume::bounded(RELAYS_MAX);
 
-        let calls =
-            stream::unfold(self.router.node().calls(), |calls| async move { Some((calls.next().await?, calls)) });
+        let calls = stream::unfold(self.node.calls(), |calls| async move { Some((calls.next().await?, calls)) });
         let dispatch =
             async move { calls.for_each_concurrent(CALLS_MAX, |call| self.dispatch(call, &syncs, &relays)).await };
 
@@ -75,11 +90,11 @@ impl CallServer {
         let relay =
             async { relayed.for_each_concurrent(RELAYS_MAX, |(envelope, call)| self.relay(envelope, call)).await };
 
-        join4(dispatch, relay, presync::serve(&self.router, waiting), self.importer.run()).await;
+        join4(dispatch, relay, presync::serve(&self.node, &self.storage, waiting), self.importer.run()).await;
     }
 
     async fn dispatch(&self, call: Call, syncs: &flume::Sender<Call>, relays: &flume::Sender<(Envelope, Call)>) {
-        match self.router.open_envelope(call.data()) {
+        match self.network.open_envelope(call.data()) {
             None => self.serve(call.sender(), call.data().clone(), call, syncs).await,
             Some((Envelope::Forwarded { from, data }, true)) => self.serve(from, data, call, syncs).await,
             Some((envelope, true)) if !relays.is_full() => drop(relays.try_send((envelope, call))),
@@ -93,9 +108,9 @@ impl CallServer {
     async fn relay(&self, envelope: Envelope, call: Call) {
         let reply = match envelope {
             Envelope::Request { group, leader, mode, data } => {
-                Some(self.router.serve_request(group, leader, mode, data, call.deadline()).await)
+                Some(self.groups.serve_request(group, leader, mode, data, call.deadline()).await)
             }
-            Envelope::Forward { to, timeout, data } => self.router.forward(call.sender(), to, timeout, data).await,
+            Envelope::Forward { to, timeout, data } => self.network.forward(call.sender(), to, timeout, data).await,
             Envelope::Forwarded { .. } => None,
         };
         if let Some(reply) = reply {
@@ -114,7 +129,7 @@ impl CallServer {
 
         match message {
             Message::Confirm(attempt, stage) => {
-                call.reply(encode(&merging::confirm(&self.router, attempt, stage).await))
+                call.reply(encode(&merging::confirm(&self.local, &self.storage, attempt, stage).await))
             }
             Message::Integrity(request) => call.reply(self.auditor.serve(sender, request).await),
             Message::Import(id, request) => call.reply(encode(&self.importer.serve(id, request).await)),
@@ -123,7 +138,7 @@ impl CallServer {
                 call.reply(Bytes::new());
             }
             Message::Trails(excerpts) => {
-                call.reply(encode(&trails::compare_trails(self.router.local(), sender, &excerpts)))
+                call.reply(encode(&trails::compare_trails(&self.local, &self.integrity, sender, &excerpts)))
             }
             Message::Ping => call.reply(Bytes::new()),
             Message::Sync => drop(syncs.try_send(call)),
@@ -140,6 +155,7 @@ impl CallServer {
 
 impl ClusterCalls {
     pub(super) fn new(
+        views: &NodeViews,
         catalog: &Arc<CatalogClient>,
         bootstrap: &Arc<Bootstrap>,
         leader: &Arc<CatalogLeader>,
@@ -147,27 +163,29 @@ impl ClusterCalls {
         node_reporter: NodeReporter,
     ) -> ClusterCalls {
         ClusterCalls {
+            context: views.context.clone(),
+            node: Arc::clone(&views.node),
+            local: views.local.clone(),
+            storage: views.storage.clone(),
             catalog: Arc::clone(catalog),
             bootstrap: Arc::clone(bootstrap),
             leader: Arc::clone(leader),
             verifier: Arc::clone(verifier),
             node_reporter,
-            recovery: Participant::new(catalog),
+            recovery: Participant::new(views, catalog),
         }
     }
 
     async fn serve(&self, sender: NodeId, message: Message, presence: Option<Presence>) -> Option<Bytes> {
-        let router = self.catalog.router();
-
         Some(match message {
             Message::Poll { version, cores, replicas_missing } => {
-                let contact = Contact { at: router.now(), version, cores, replicas_missing, presence: presence? };
+                let contact = Contact { at: self.context.now(), version, cores, replicas_missing, presence: presence? };
                 let (reply, notes) = self.leader.handle_poll(sender, contact).await;
                 reply.encode(notes.as_ref())
             }
             Message::Greeting(other) => self.bootstrap.handle_greeting(sender, &other).await.encode_reply(),
             Message::Mismatch(group, mismatch) => {
-                mismatches::resolve(&self.catalog, group, sender, mismatch).await;
+                mismatches::resolve(&self.catalog, &self.node, group, sender, mismatch).await;
                 encode(&())
             }
             Message::Recovery(call) => self.recovery.serve(call).await,
@@ -176,11 +194,13 @@ impl ClusterCalls {
             Message::Chunk { export, number, bytes_max } => {
                 let bytes_max = bytes_max.clamp(1, self.catalog.message_bytes());
                 let chunk =
-                    router.unblock_paced(move |local| local.captures().read(local, export, number, bytes_max)).await;
+                    self.storage.unblock_paced(move |store| store.read_capture(export, number, bytes_max)).await;
                 encode(&chunk.map_err(|error| error.to_string()))
             }
             Message::Led { after } => {
-                survey::list_led(router, after, self.catalog.message_bytes(), || self.node_reporter.report()).await?
+                let report = || self.node_reporter.report();
+                survey::list_led(&self.context, &self.node, &self.local, after, self.catalog.message_bytes(), report)
+                    .await?
             }
             Message::Brief => Briefing::encode(self.leader.briefing()),
             Message::Confirm(..) | Message::Integrity(_) | Message::Ping | Message::Sync => return None,

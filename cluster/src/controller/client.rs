@@ -1,17 +1,18 @@
 //! Owns this node's copy of the catalog, and proposes commands to the catalog.
 //!
-//! Other parts can only read the copy. Its lock comes before the locks of `Local`, so do not ask for the copy while
-//! you hold the routes, the table or the activities.
+//! Other parts can only read the copy. Its lock comes before the locks of [`LocalGroups`], so do not ask for the copy
+//! while you hold the routes, the table or the activities.
 
 use super::messages::{Changes, Notes};
 use super::view::View;
 use crate::catalog::{Amendment, CATALOG, Command, Entry, Head, Manifest, Versions};
 use crate::config::FRESH_FOR;
+use crate::context::NodeContext;
 use crate::error::{OperationError, Rejection, RequestError};
-use crate::local::Local;
+use crate::local::LocalGroups;
 use crate::lock::lock;
 use crate::problem::Problem;
-use crate::router::{OUT_OF_CONTACT, Payload, Router, decode_reply, uncertain};
+use crate::router::{GroupClient, MembershipTracker, NodeViews, OUT_OF_CONTACT, Payload, decode_reply, uncertain};
 use crate::routes::SharedRoutes;
 use crate::settings::SharedSettings;
 use raftyard_node::errors::Cause;
@@ -24,7 +25,10 @@ use std::time::Duration;
 const MESSAGE_BYTES_MAX: usize = 256 << 10;
 
 pub(crate) struct CatalogClient {
-    router: Arc<Router>,
+    context: NodeContext,
+    groups: GroupClient,
+    membership: Arc<MembershipTracker>,
+    local: LocalGroups,
     configured: SharedSettings,
     supported: Versions,
     message_bytes: usize,
@@ -43,14 +47,17 @@ pub(super) struct Update {
 
 impl CatalogClient {
     pub(super) fn new(
-        router: &Arc<Router>,
+        views: &NodeViews,
         head: Option<Head>,
         configured: SharedSettings,
         supported: Versions,
         entry_bytes_max: usize,
     ) -> CatalogClient {
         CatalogClient {
-            router: Arc::clone(router),
+            context: views.context.clone(),
+            groups: views.groups.clone(),
+            membership: Arc::clone(&views.membership),
+            local: views.local.clone(),
             configured,
             supported,
             message_bytes: (entry_bytes_max / 4).min(MESSAGE_BYTES_MAX),
@@ -58,8 +65,27 @@ impl CatalogClient {
         }
     }
 
-    pub(crate) fn router(&self) -> &Router {
-        &self.router
+    pub(crate) const fn context(&self) -> &NodeContext {
+        &self.context
+    }
+
+    /// The newest manifest that this node has seen.
+    pub(crate) fn manifest(&self) -> Option<Arc<Manifest>> {
+        self.local.manifest()
+    }
+
+    /// Whether the manifest has a format in which this release serves requests.
+    pub(crate) fn is_established(&self) -> bool {
+        self.local.is_established()
+    }
+
+    pub(crate) fn is_restoring(&self) -> bool {
+        self.local.is_restoring()
+    }
+
+    /// See [`MembershipTracker::unavailable_or_failed`].
+    pub(super) fn unavailable_or_failed(&self, problem: Problem) -> RequestError {
+        self.membership.unavailable_or_failed(problem)
     }
 
     /// The size at which a list of entries is continued in another message.
@@ -79,7 +105,7 @@ impl CatalogClient {
 
     /// The settings that are in effect.
     pub(crate) fn settings(&self) -> SharedSettings {
-        self.router.local().manifest().map_or(self.configured, |manifest| manifest.settings)
+        self.manifest().map_or(self.configured, |manifest| manifest.settings)
     }
 
     /// Locks the copy for reading.
@@ -89,8 +115,8 @@ impl CatalogClient {
 
     /// Whether the copy is recent enough to move replicas by. An old copy would undo the moves of an earlier leader.
     pub(super) fn is_current(&self) -> bool {
-        let age = self.view().complete_at.map(|at| self.router.now().saturating_sub(at));
-        age.is_some_and(|age| age <= self.router.poll_interval() * FRESH_FOR)
+        let age = self.view().complete_at.map(|at| self.context.now().saturating_sub(at));
+        age.is_some_and(|age| age <= self.context.poll_interval() * FRESH_FOR)
     }
 
     /// Whether the catalog's leader has recently found that all nodes work.
@@ -115,11 +141,11 @@ impl CatalogClient {
 
     /// Like `all_nodes_work`, but only for this node and a majority of the voters that have `key`.
     fn majority_works(&self, key: &[u8]) -> bool {
-        let voters = self.router.local().routes().locate_key(key).map(|to| to.nodes).unwrap_or_default();
+        let voters = self.local.routes().locate_key(key).map(|to| to.nodes).unwrap_or_default();
         let works = |node: NodeId| !self.view().is_troubled(node);
         let working = voters.iter().filter(|node| works(**node)).count();
 
-        self.is_current() && works(self.router.node_id()) && working * 2 > voters.len()
+        self.is_current() && works(self.context.node_id()) && working * 2 > voters.len()
     }
 
     /// Whether a node is alive, and has the same `application_version` as this node.
@@ -129,15 +155,15 @@ impl CatalogClient {
 
     /// Waits until `check` returns a value for the copy. Returns `None` early if the node stops or is removed.
     pub(crate) async fn wait_for<T>(&self, timeout: Duration, mut check: impl FnMut(&View) -> Option<T>) -> Option<T> {
-        let mut backoff = self.router.backoff(timeout);
+        let mut backoff = self.context.backoff(timeout);
 
         loop {
             let found = check(&self.view());
-            if found.is_some() || self.router.permanent_failure().is_some() {
+            if found.is_some() || self.membership.permanent_failure().is_some() {
                 return found;
             }
 
-            self.router.request_refresh();
+            self.membership.request_refresh();
             if !backoff.pause().await {
                 return None;
             }
@@ -146,37 +172,41 @@ impl CatalogClient {
 
     /// Calls `read` with a copy that includes every change that the catalog has completed before this call.
     pub(crate) async fn with_current_view<T>(&self, read: impl Fn(&View, &Head) -> T) -> Result<T, RequestError> {
-        let router = self.router();
-        let asked_at = router.now();
+        let asked_at = self.context.now();
 
         let check = |view: &View| {
             let head = view.head.as_ref().filter(|_| view.complete_at > Some(asked_at))?;
             Some(read(view, head))
         };
-        let found = self.wait_for(router.request_timeout(), check).await;
+        let found = self.wait_for(self.context.request_timeout(), check).await;
 
-        let problem = || Problem::new(Cause::CatalogUnavailable, router.advice().as_deref().unwrap_or(OUT_OF_CONTACT));
-        found.filter(|_| router.permanent_failure().is_none()).ok_or_else(|| router.unavailable_or_failed(problem()))
+        let membership = &self.membership;
+        let problem =
+            || Problem::new(Cause::CatalogUnavailable, membership.advice().as_deref().unwrap_or(OUT_OF_CONTACT));
+        found
+            .filter(|_| membership.permanent_failure().is_none())
+            .ok_or_else(|| membership.unavailable_or_failed(problem()))
     }
 
     /// Returns a manifest that includes every earlier change. Waits until the cluster is established.
     pub(crate) async fn current_manifest(&self) -> Result<Arc<Manifest>, OperationError> {
-        let router = self.router();
         self.with_current_view(|_, _| ()).await?;
 
-        let established = |_: &View| router.local().manifest().filter(|manifest| manifest.is_established());
-        self.wait_for(router.request_timeout(), established).await.ok_or_else(|| match router.permanent_failure() {
-            Some(problem) => problem.into_failed().into(),
-            None => Rejection::UpgradeIncomplete.into(),
+        let established = |_: &View| self.manifest().filter(|manifest| manifest.is_established());
+        self.wait_for(self.context.request_timeout(), established).await.ok_or_else(|| {
+            match self.membership.permanent_failure() {
+                Some(problem) => problem.into_failed().into(),
+                None => Rejection::UpgradeIncomplete.into(),
+            }
         })
     }
 
     /// Proposes a command to the catalog, and returns its result.
     pub(crate) async fn command(&self, command: &Command, timeout: Duration) -> Result<u64, OperationError> {
-        let mut attempts = self.router.attempts(timeout, true);
+        let mut attempts = self.groups.attempts(timeout, true);
 
         loop {
-            let identity = self.router.local().manifest().map(|manifest| manifest.identity);
+            let identity = self.manifest().map(|manifest| manifest.identity);
             let encoded = command.encode(identity);
 
             // If the catalog has moved to other nodes, the polls find its leader.
@@ -191,7 +221,7 @@ impl CatalogClient {
             let locate = |routes: &SharedRoutes| Some(routes.locked().destination(CATALOG, Arc::clone(&nodes)));
             let reply = attempts.send(&locate, &|_| Payload::Propose(encoded.clone())).await?;
             let result: Result<u64, Rejection> = decode_reply(&reply)?;
-            self.router.request_refresh();
+            self.membership.request_refresh();
 
             match result {
                 Err(Rejection::OtherCluster) if identity.is_none() => {
@@ -213,7 +243,7 @@ impl CatalogClient {
             self.with_current_view(|view, _| self.dry_run(command, view)).await??;
         }
 
-        self.command(command, self.router.request_timeout()).await
+        self.command(command, self.context.request_timeout()).await
     }
 
     fn dry_run(&self, command: &Command, view: &View) -> Result<(), Rejection> {
@@ -221,12 +251,12 @@ impl CatalogClient {
         let is_partial = |head: &Head| view.complete_at.is_some() && head.version > view.version;
         let Some(head) = view.head.as_ref().filter(|head| !is_partial(head)) else { return Ok(()) };
 
-        command.dry_run(head, &view.entries, self.router.local().manifest().as_deref())
+        command.dry_run(head, &view.entries, self.manifest().as_deref())
     }
 
     /// Proposes a command, and waits until the copy shows its effect.
     pub(super) async fn command_and_wait(&self, command: &Command) -> Result<(), OperationError> {
-        let timeout = self.router.request_timeout();
+        let timeout = self.context.request_timeout();
         let version = self.checked_command(command).await?;
 
         self.wait_for(timeout, |view| (view.version >= version).then_some(())).await;
@@ -235,7 +265,7 @@ impl CatalogClient {
 
     /// Changes the manifest, and waits until this node has seen the change.
     pub(crate) async fn amend(&self, amendment: Amendment) -> Result<(), OperationError> {
-        if !self.router.local().is_established() {
+        if !self.is_established() {
             return Err(Rejection::UpgradeIncomplete.into());
         }
 
@@ -244,7 +274,7 @@ impl CatalogClient {
 
     /// Removes replicas from the differing replicas that the manifest has listed before format 3.
     pub(super) async fn unlist(&self, group: GroupId, replicas: &[ReplicaId]) -> Result<(), OperationError> {
-        let Some(manifest) = self.router.local().manifest() else { return Ok(()) };
+        let Some(manifest) = self.manifest() else { return Ok(()) };
 
         let listed = replicas.iter().filter(|replica| manifest.differing.contains(&(group, **replica)));
         let cleared: Vec<_> = listed.map(|replica| (*replica, false)).collect();
@@ -262,7 +292,7 @@ impl CatalogClient {
 
     /// See [`View::introduce`].
     pub(super) fn handle_introduction(&self, head: &Head) -> bool {
-        lock(&self.view).introduce(self.router.node_id(), head)
+        lock(&self.view).introduce(self.context.node_id(), head)
     }
 
     /// Applies the reply to a poll. The routes change under the same lock, so they are never older than the copy.
@@ -275,11 +305,11 @@ impl CatalogClient {
     ) -> Update {
         let Changes { head, entries, version, alive, replicas_missing } = changes;
         let is_complete = head.as_ref().is_none_or(|head| head.version <= version);
-        let local = self.router.local();
+        let local = &self.local;
         let mut view = lock(&self.view);
         let mut affected = BTreeSet::new();
 
-        view.history.handle_reply(leader, self.router.environment().timestamp());
+        view.history.handle_reply(leader, self.context.environment().timestamp());
         record_events(&mut view, head.as_ref(), &alive, &notes);
 
         if let Some(head) = head {
@@ -340,7 +370,7 @@ fn record_events(view: &mut View, head: Option<&Head>, alive: &[NodeId], notes: 
     }
 }
 
-fn insert_entry(view: &mut View, local: &Local, entry: Entry, affected: &mut BTreeSet<GroupId>) {
+fn insert_entry(view: &mut View, local: &LocalGroups, entry: Entry, affected: &mut BTreeSet<GroupId>) {
     let group = entry.descriptor.group;
 
     // A group that is stored here may have been merged away, although this copy has never listed it.

@@ -3,8 +3,8 @@
 //! There are two sources. The transport records each rejected handshake, and a greeting can end in an *objection*.
 
 use crate::identity::ClusterId;
-use crate::local::Local;
 use crate::lock::lock;
+use crate::router::{MembershipTracker, NodeViews};
 use raftyard_node::NodeId;
 use raftyard_node::service::{Conflict, Refusal};
 use std::collections::BTreeMap;
@@ -25,7 +25,8 @@ impl From<String> for Objection {
 }
 
 pub(super) struct Conflicts {
-    local: Arc<Local>,
+    membership: Arc<MembershipTracker>,
+    own: NodeId,
     /// The objection in the last greeting with each node.
     objections: Mutex<BTreeMap<NodeId, Objection>>,
     /// Why this node's directories are an old copy. That does not change while the node runs.
@@ -33,8 +34,13 @@ pub(super) struct Conflicts {
 }
 
 impl Conflicts {
-    pub(super) fn new(local: &Arc<Local>) -> Conflicts {
-        Conflicts { local: Arc::clone(local), objections: Mutex::default(), outdated: OnceLock::new() }
+    pub(super) fn new(views: &NodeViews) -> Conflicts {
+        Conflicts {
+            membership: Arc::clone(&views.membership),
+            own: views.context.node_id(),
+            objections: Mutex::default(),
+            outdated: OnceLock::new(),
+        }
     }
 
     pub(super) fn set_outdated(&self, reason: String) {
@@ -74,16 +80,16 @@ impl Conflicts {
 
     /// Like [`explain`](Conflicts::explain), but only with the conflicts that can make `node` seem silent.
     pub(super) fn explain_silence(&self, node: NodeId) -> Option<String> {
-        let conflict = self.local.conflicts().remove(&node);
-        let own = self.local.node_id();
+        let conflict = self.membership.conflicts().remove(&node);
 
-        let handshake = conflict.and_then(|conflict| describe_silence(own, node, conflict, self.local.identity()));
+        let handshake =
+            conflict.and_then(|conflict| describe_silence(self.own, node, conflict, self.membership.identity()));
         handshake.or_else(|| self.objection(node))
     }
 
     pub(super) fn explain_handshake(&self, node: NodeId) -> Option<String> {
-        let conflict = self.local.conflicts().remove(&node)?;
-        Some(describe(self.local.node_id(), node, conflict, self.local.identity()))
+        let conflict = self.membership.conflicts().remove(&node)?;
+        Some(describe(self.own, node, conflict, self.membership.identity()))
     }
 
     /// Returns the reason if a peer rejects this node's id as removed, or as used with another log directory.
@@ -92,7 +98,7 @@ impl Conflicts {
             matches!(conflict, Conflict::RejectedByPeer(Refusal::Store | Refusal::Retired))
         };
 
-        let (node, _) = self.local.conflicts().into_iter().find(is_reused)?;
+        let (node, _) = self.membership.conflicts().into_iter().find(is_reused)?;
         self.explain(node)
     }
 }

@@ -2,34 +2,32 @@
 
 use super::client::CatalogClient;
 use crate::controller::core_balance::{CoreBalance, CoreMove, ReplicaLoad};
-use crate::router::Router;
-use raftyard_node::GroupId;
+use crate::local::LocalGroups;
+use raftyard_node::{GroupId, Node};
 use std::time::Duration;
 
 /// A core is busy above this many requests per second, or above a quarter of `split_load` if that is lower.
 const BUSY_LOAD: u64 = 5000;
 
-pub(super) async fn balance_cores(catalog: &CatalogClient, interval: Duration) {
-    let router = catalog.router();
-    let node = router.node();
+pub(super) async fn balance_cores(catalog: &CatalogClient, node: &Node, local: &LocalGroups, interval: Duration) {
     if node.cores() == 1 {
         return;
     }
 
     let mut balance = CoreBalance::new(node.cores());
     loop {
-        router.sleep(interval).await;
-        if router.local().manifest().is_none_or(|manifest| manifest.is_balancing_paused()) {
+        catalog.context().sleep(interval).await;
+        if catalog.manifest().is_none_or(|manifest| manifest.is_balancing_paused()) {
             continue;
         }
 
-        let loads = router.local().activities().recent_loads();
+        let loads = local.activities().recent_loads();
         let locate = |(group, load)| ReplicaLoad { group, core: node.core_of(group), load };
         let replicas: Vec<_> = loads.into_iter().map(locate).collect();
 
         let busy_load = BUSY_LOAD.min(catalog.settings().split_load / 4);
         let Some(CoreMove { group, to }) = balance.handle_window(&replicas, busy_load) else { continue };
-        if may_need_copy(router, group).await {
+        if may_need_copy(node, group).await {
             continue;
         }
 
@@ -41,8 +39,8 @@ pub(super) async fn balance_cores(catalog: &CatalogClient, interval: Duration) {
 }
 
 /// A move would abort the snapshots that the replica is sending.
-async fn may_need_copy(router: &Router, group: GroupId) -> bool {
-    let Ok(status) = router.node().group(group).status().await else { return true };
+async fn may_need_copy(node: &Node, group: GroupId) -> bool {
+    let Ok(status) = node.group(group).status().await else { return true };
 
     status.configuration.learners().next().is_some() || status.peers.iter().any(|peer| peer.pending)
 }

@@ -9,9 +9,11 @@ use super::warnings::Warnings;
 use crate::addresses::Addresses;
 use crate::catalog::{CATALOG, Head};
 use crate::config::FRESH_FOR;
-use crate::router::{Membership, OUT_OF_CONTACT};
-use raftyard_node::NodeId;
+use crate::context::NodeContext;
+use crate::local::LocalGroups;
+use crate::router::{Membership, MembershipTracker, Network, NodeViews, OUT_OF_CONTACT};
 use raftyard_node::service::{Conflict, Refusal};
+use raftyard_node::{Node, NodeId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,6 +27,11 @@ const WARN_AFTER: u32 = FRESH_FOR * 4;
 const REUSE_INTERVALS: u32 = 240;
 
 pub(crate) struct Discovery {
+    context: NodeContext,
+    node: Arc<Node>,
+    network: Arc<Network>,
+    membership: Arc<MembershipTracker>,
+    local: LocalGroups,
     catalog: Arc<CatalogClient>,
     bootstrap: Arc<Bootstrap>,
     addresses: Arc<Addresses>,
@@ -35,6 +42,7 @@ pub(crate) struct Discovery {
 
 impl Discovery {
     pub(super) fn new(
+        views: &NodeViews,
         catalog: &Arc<CatalogClient>,
         bootstrap: &Arc<Bootstrap>,
         addresses: &Arc<Addresses>,
@@ -42,19 +50,24 @@ impl Discovery {
         warnings: &Arc<Warnings>,
     ) -> Discovery {
         Discovery {
+            context: views.context.clone(),
+            node: Arc::clone(&views.node),
+            network: Arc::clone(&views.network),
+            membership: Arc::clone(&views.membership),
+            local: views.local.clone(),
             catalog: Arc::clone(catalog),
             bootstrap: Arc::clone(bootstrap),
             addresses: Arc::clone(addresses),
             conflicts: Arc::clone(conflicts),
             warnings: Arc::clone(warnings),
-            started_at: catalog.router().now(),
+            started_at: views.context.now(),
         }
     }
 
     pub(super) async fn run(&self) {
-        let router = self.catalog.router();
+        let context = &self.context;
         let mut rounds = 0;
-        let mut in_contact_at = router.now();
+        let mut in_contact_at = context.now();
         let mut has_checked_log = false;
 
         loop {
@@ -63,9 +76,9 @@ impl Discovery {
                 has_checked_log = self.accept_logged_members().await;
             }
 
-            let leads = router.local().activities().get(CATALOG).leads;
+            let leads = self.local.activities().get(CATALOG).leads;
             let is_current = self.catalog.is_current();
-            let mut nodes = nodes_to_greet(&self.catalog.view(), router.node_id(), is_current, leads);
+            let mut nodes = nodes_to_greet(&self.catalog.view(), context.node_id(), is_current, leads);
             if nodes.is_empty() && !is_current {
                 nodes = self.unconfirmed_nodes();
             }
@@ -73,7 +86,7 @@ impl Discovery {
                 nodes.extend(self.doubted_seeds());
             }
             if self.addresses.announcement().is_some() {
-                nodes.extend(if is_current { router.reach().unreachable() } else { self.addresses.nodes() });
+                nodes.extend(if is_current { self.network.reach().unreachable() } else { self.addresses.nodes() });
                 nodes.sort_unstable();
                 nodes.dedup();
             }
@@ -81,25 +94,24 @@ impl Discovery {
             self.check_membership();
             self.check_bans();
 
-            if router.membership() != Membership::OutOfContact {
-                in_contact_at = router.now();
-            } else if router.now() - in_contact_at >= router.poll_interval() * WARN_AFTER {
+            if self.membership.state() != Membership::OutOfContact {
+                in_contact_at = context.now();
+            } else if context.now() - in_contact_at >= context.poll_interval() * WARN_AFTER {
                 let conflict = self.addresses.nodes().into_iter().find_map(|node| self.conflicts.explain(node));
                 self.warnings.log(conflict.as_deref().unwrap_or(OUT_OF_CONTACT));
             }
 
             rounds = rounds.saturating_add(1);
-            router.sleep(router.poll_interval()).await;
+            context.sleep(context.poll_interval()).await;
         }
     }
 
     /// Without the catalog, only a greeting can confirm a node, so that requests may be sent to it.
     fn unconfirmed_nodes(&self) -> Vec<NodeId> {
-        let router = self.catalog.router();
         let view = self.catalog.view();
         let listed = view.head.iter().flat_map(|head| head.nodes.keys()).copied();
 
-        listed.filter(|node| router.local().is_established() && !router.is_confirmed(*node)).collect()
+        listed.filter(|node| self.catalog.is_established() && !self.network.is_confirmed(*node)).collect()
     }
 
     /// When this node has started.
@@ -114,19 +126,17 @@ impl Discovery {
 
     /// Stops or resumes serving requests, depending on whether the other nodes show that this node is misplaced.
     pub(crate) fn check_membership(&self) {
-        let router = self.catalog.router();
-
         if let Some(reason) = self.conflicts.outdated().or_else(|| self.reason_to_stay_out()) {
             self.warnings.log(&reason);
-            router.note_membership(Membership::Refused(reason));
+            self.membership.note(Membership::Refused(reason));
         } else if !self.bootstrap.is_candidate() && self.catalog.view().head.is_some() {
-            router.withdraw_refusal();
+            self.membership.withdraw_refusal();
         }
     }
 
     /// The nodes in the settings that the stored cluster does not know, unless another node of that cluster is alive.
     pub(crate) fn doubted_seeds(&self) -> Vec<NodeId> {
-        if self.catalog.view().has_live_peer(self.catalog.router().node_id()) {
+        if self.catalog.view().has_live_peer(self.context.node_id()) {
             return Vec::new();
         }
         self.addresses.unknown_seeds.keys().copied().collect()
@@ -134,24 +144,23 @@ impl Discovery {
 
     /// A node that was down or stalled during its removal can no longer poll, so only the bans show that removal.
     fn check_bans(&self) {
-        let router = self.catalog.router();
-        if router.membership() != Membership::OutOfContact {
+        if self.membership.state() != Membership::OutOfContact {
             return;
         }
 
-        let handshakes = router.local().conflicts();
+        let handshakes = self.membership.conflicts();
         let is_removed =
-            self.catalog.view().head.as_ref().is_some_and(|head| is_banned(head, router.node_id(), &handshakes));
+            self.catalog.view().head.as_ref().is_some_and(|head| is_banned(head, self.context.node_id(), &handshakes));
         if is_removed {
-            router.note_membership(Membership::Removed);
-            self.warnings.log(&router.permanent_failure().map(|problem| problem.details).unwrap_or_default());
+            self.membership.note(Membership::Removed);
+            self.warnings.log(&self.membership.permanent_failure().map(|problem| problem.details).unwrap_or_default());
         }
     }
 
     /// An older copy of the store lacks the addresses of the nodes that were added since, so this node would reject
     /// their greetings. Returns false if the log cannot be queried now.
     async fn accept_logged_members(&self) -> bool {
-        let Ok(statuses) = self.catalog.router().node().statuses().await else { return false };
+        let Ok(statuses) = self.node.statuses().await else { return false };
         let mut members = statuses.iter().flat_map(|status| status.configuration.members());
 
         let view = self.catalog.view();
@@ -163,7 +172,7 @@ impl Discovery {
     }
 
     fn reason_to_stay_out(&self) -> Option<String> {
-        let mut handshakes = self.catalog.router().local().conflicts();
+        let mut handshakes = self.membership.conflicts();
         handshakes.retain(|node, conflict| !self.may_be_reused_address(*node, *conflict));
 
         let foreign = self.conflicts.foreign_by_greeting();
@@ -184,10 +193,9 @@ impl Discovery {
     /// Whether a conflict may come from a stranger instead of the member `node`. A name may still have its old address,
     /// and another cluster with the same node ids may still dial the address that this node has now.
     fn may_be_reused_address(&self, node: NodeId, conflict: Conflict) -> bool {
-        let router = self.catalog.router();
         let in_contact_at = self.catalog.view().complete_at;
-        let silence = router.now().saturating_sub(in_contact_at.unwrap_or(self.started_at));
-        let is_recent = silence < router.poll_interval() * REUSE_INTERVALS;
+        let silence = self.context.now().saturating_sub(in_contact_at.unwrap_or(self.started_at));
+        let is_recent = silence < self.context.poll_interval() * REUSE_INTERVALS;
 
         let is_member = !self.addresses.unknown_seeds.contains_key(&node);
         let is_doubtful = is_member && (in_contact_at.is_some() || self.addresses.name(node).is_some());

@@ -4,9 +4,9 @@
 //! its own monotonic clock, so a new leader can only lengthen an epoch. A partition without sessions gets no commands.
 
 use super::client::CatalogClient;
-use crate::local::Local;
+use crate::local::{BlockingStore, LocalGroups, Storage};
 use crate::partition::{Command, epoch_length};
-use crate::router::Router;
+use crate::router::GroupClient;
 use futures_util::stream::{self, StreamExt};
 use raftyard_node::GroupId;
 use std::collections::BTreeMap;
@@ -19,48 +19,53 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// Maximum number of commands in flight.
 const CONCURRENCY: usize = 64;
 
-pub(super) async fn expire_sessions(catalog: &CatalogClient) {
-    let router = catalog.router();
+pub(super) async fn expire_sessions(
+    catalog: &CatalogClient,
+    groups: &GroupClient,
+    local: &LocalGroups,
+    storage: &Storage,
+) {
+    let context = catalog.context();
     let mut first_seen = BTreeMap::<(GroupId, u64), Duration>::new();
 
     loop {
-        router.sleep(PAUSE_MAX.min(catalog.settings().session_timeout / CHECKS_PER_TIMEOUT)).await;
+        context.sleep(PAUSE_MAX.min(catalog.settings().session_timeout / CHECKS_PER_TIMEOUT)).await;
 
-        if !router.local().is_established() {
+        if !catalog.is_established() {
             continue;
         }
 
-        let survey = |local: &Local| {
+        let survey = |store: &BlockingStore| {
             // The monitor reports a failed write, and the next check tries again.
-            let _ = local.trim_journal();
-            Ok(local.session_epochs())
+            let _ = store.trim_journal();
+            Ok(store.session_epochs())
         };
-        let Ok(mut epochs) = router.unblock(survey).await else { continue };
-        epochs.retain(|(group, _)| router.local().activities().get(*group).leads);
+        let Ok(mut epochs) = storage.unblock(survey).await else { continue };
+        epochs.retain(|(group, _)| local.activities().get(*group).leads);
 
-        let now = router.now();
+        let now = context.now();
         let length = epoch_length(catalog.settings().session_timeout);
         first_seen = epochs.into_iter().map(|epoch| (epoch, first_seen.get(&epoch).copied().unwrap_or(now))).collect();
         let due: Vec<_> = first_seen.iter().filter(|(_, since)| now - **since >= length).map(|(key, _)| *key).collect();
 
         let expire = |(group, epoch)| async move {
-            let _ = router.step(group, &Command::EndEpoch { epoch }, router.poll_interval()).await;
+            let _ = groups.step(group, &Command::EndEpoch { epoch }, context.poll_interval()).await;
         };
         stream::iter(due).for_each_concurrent(CONCURRENCY, expire).await;
     }
 }
 
 /// A snapshot keeps the store from freeing old data, so it must not outlive a backup that has failed.
-pub(super) async fn close_abandoned_captures(router: &Router) {
+pub(super) async fn close_abandoned_captures(storage: &Storage) {
     loop {
-        router.sleep(router.request_timeout()).await;
+        storage.context().sleep(storage.context().request_timeout()).await;
 
-        if !router.local().captures().is_empty() {
-            let close = |local: &Local| {
-                local.captures().close_abandoned();
+        if !storage.captures().is_empty() {
+            let close = |store: &BlockingStore| {
+                store.captures().close_abandoned();
                 Ok(())
             };
-            let _ = router.unblock(close).await;
+            let _ = storage.unblock(close).await;
         }
     }
 }

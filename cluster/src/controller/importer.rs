@@ -5,14 +5,14 @@
 
 use super::integrity::catch_up;
 use super::messages::{ImportCall, ImportReply, ImportTarget};
-use crate::local::{ImportSink, Local};
+use crate::context::NodeContext;
+use crate::local::{BlockingStore, ImportSink, LocalGroups, Storage};
 use crate::lock::lock;
-use crate::router::Router;
+use crate::router::{GroupClient, NodeViews};
 use bytes::Bytes;
 use futures_lite::FutureExt;
 use futures_util::stream::StreamExt;
-use raftyard_node::GroupId;
-use raftyard_node::store::Store;
+use raftyard_node::{GroupId, Node};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -26,7 +26,11 @@ pub(crate) const WINDOW_CHUNKS: u64 = 8;
 const WAITING_MAX: usize = 16;
 
 pub(super) struct Importer {
-    router: Arc<Router>,
+    context: NodeContext,
+    node: Arc<Node>,
+    groups: GroupClient,
+    local: LocalGroups,
+    storage: Storage,
     streams: Mutex<BTreeMap<u64, Stream>>,
     waiting: (flume::Sender<Opened>, flume::Receiver<Opened>),
 }
@@ -52,8 +56,16 @@ struct Opened {
 }
 
 impl Importer {
-    pub(super) fn new(router: &Arc<Router>) -> Importer {
-        Importer { router: Arc::clone(router), streams: Mutex::default(), waiting: flume::bounded(WAITING_MAX) }
+    pub(super) fn new(views: &NodeViews) -> Importer {
+        Importer {
+            context: views.context.clone(),
+            node: Arc::clone(&views.node),
+            groups: views.groups.clone(),
+            local: views.local.clone(),
+            storage: views.storage.clone(),
+            streams: Mutex::default(),
+            waiting: flume::bounded(WAITING_MAX),
+        }
     }
 
     pub(super) async fn run(&self) {
@@ -81,9 +93,9 @@ impl Importer {
             _ => {}
         }
 
-        let mut backoff = self.router.backoff(self.router.poll_interval());
+        let mut backoff = self.context.backoff(self.context.poll_interval());
         loop {
-            let reply = lock(&self.streams).get_mut(&id).map(|stream| stream.handle_call(&call, self.router.now()));
+            let reply = lock(&self.streams).get_mut(&id).map(|stream| stream.handle_call(&call, self.context.now()));
             if reply != Some(ImportReply::Pending) || !backoff.pause().await {
                 return reply.unwrap_or_else(|| ImportReply::Failed("the node no longer has the stream".to_owned()));
             }
@@ -94,16 +106,16 @@ impl Importer {
     pub(super) async fn compact(&self, group: GroupId) {
         self.catch_up(group).await;
 
-        if let Some(hosted) = self.router.local().hosted(group)
-            && self.router.unblock(Local::sync).await.is_ok()
+        if let Some(hosted) = self.local.hosted(group)
+            && self.storage.unblock(BlockingStore::sync).await.is_ok()
         {
-            let _ = self.router.node().group(group).compact(hosted.position.index).await;
+            let _ = self.node.group(group).compact(hosted.position.index).await;
         }
     }
 
     async fn catch_up(&self, group: GroupId) {
-        if let Some(hosted) = self.router.local().hosted(group) {
-            catch_up(&self.router, &hosted.record, self.router.node_id(), self.router.poll_interval()).await;
+        if let Some(hosted) = self.local.hosted(group) {
+            catch_up(&self.groups, &hosted.record, self.context.node_id(), self.context.poll_interval()).await;
         }
     }
 
@@ -126,30 +138,30 @@ impl Importer {
 
         let (sender, changed) = flume::bounded(1);
         if !streams.contains_key(&id) && self.waiting.0.try_send(Opened { id, target, changed }).is_ok() {
-            streams.insert(id, Stream::new(target, sender, self.router.now()));
+            streams.insert(id, Stream::new(target, sender, self.context.now()));
         }
         streams.contains_key(&id)
     }
 
     /// The node may still have the data of an earlier replica, which it is about to delete.
     fn is_ready_for(&self, target: ImportTarget) -> bool {
-        let hosted = self.router.local().importing(target.group, target.import);
+        let hosted = self.local.importing(target.group, target.import);
         let node = hosted.and_then(|hosted| hosted.record.members.configuration.node_of(target.replica));
-        node == Some(self.router.node_id())
+        node == Some(self.context.node_id())
     }
 
     fn is_abandoned(&self, stream: &Stream) -> bool {
-        self.router.now() > stream.called_at + self.router.request_timeout()
+        self.context.now() > stream.called_at + self.context.request_timeout()
     }
 
     async fn receive(&self, opened: &Opened) -> io::Result<()> {
         let ImportTarget { group, import, .. } = opened.target;
         self.with_stream(opened, |_| ())?;
 
-        if let Some(sink) = self.router.unblock(move |local| ImportSink::open(local, group, import)).await? {
+        if let Some(sink) = self.storage.unblock(move |store| ImportSink::open(store, group, import)).await? {
             self.fill(sink, opened).await?;
         }
-        self.router.unblock(Local::sync).await
+        self.storage.unblock(BlockingStore::sync).await
     }
 
     async fn fill(&self, mut sink: ImportSink, opened: &Opened) -> io::Result<()> {
@@ -157,14 +169,14 @@ impl Importer {
             let chunks = match self.next_chunks(opened).await {
                 Ok(Some(chunks)) => chunks,
                 // After an error, this drops the sink on a thread that may block.
-                end => return self.router.unblock(move |local| end.and_then(|_| sink.finish(local))).await,
+                end => return self.storage.unblock(move |store| end.and_then(|_| sink.finish(store))).await,
             };
 
-            let write = move |local: &Local| {
-                chunks.iter().try_for_each(|chunk| sink.write(local, chunk))?;
+            let write = move |store: &BlockingStore| {
+                chunks.iter().try_for_each(|chunk| sink.write(store, chunk))?;
                 Ok(sink)
             };
-            sink = self.router.unblock(write).await?;
+            sink = self.storage.unblock(write).await?;
         }
     }
 
@@ -177,7 +189,7 @@ impl Importer {
             }
 
             let changed = async { opened.changed.recv_async().await.unwrap_or_default() };
-            changed.or(self.router.sleep(self.router.poll_interval())).await;
+            changed.or(self.context.sleep(self.context.poll_interval())).await;
         }
     }
 

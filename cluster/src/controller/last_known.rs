@@ -7,9 +7,9 @@ use super::survey::{Survey, take_survey};
 use super::view::View;
 use crate::catalog::Entry;
 use crate::codec::encode;
-use crate::local::Local;
+use crate::local::LocalGroups;
 use crate::range::map::RangeMap;
-use crate::router::Router;
+use crate::router::Network;
 use futures_util::future::join_all;
 use raftyard_node::NodeId;
 use std::time::Duration;
@@ -17,20 +17,22 @@ use std::time::Duration;
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns a view in which the nodes that reply to this node are alive, and a survey of those nodes.
-pub(crate) async fn survey_without_catalog(catalog: &CatalogClient) -> (View, Option<Survey>) {
-    let router = catalog.router();
-    let mut view = last_view(catalog);
+pub(crate) async fn survey_without_catalog(
+    catalog: &CatalogClient,
+    network: &Network,
+    local: &LocalGroups,
+) -> (View, Option<Survey>) {
+    let mut view = last_view(catalog, local);
 
     let nodes: Vec<NodeId> = view.head.iter().flat_map(|head| head.nodes.keys().copied()).collect();
-    let pings = nodes.into_iter().map(async |node| replies(router, node).await.then_some(node));
+    let pings = nodes.into_iter().map(async |node| replies(network, node).await.then_some(node));
     view.alive = join_all(pings).await.into_iter().flatten().collect();
 
-    let survey = take_survey(catalog, &view.alive, None).await;
+    let survey = take_survey(catalog, network, &view.alive, None).await;
     (view, survey)
 }
 
-fn last_view(catalog: &CatalogClient) -> View {
-    let local = catalog.router().local();
+fn last_view(catalog: &CatalogClient, local: &LocalGroups) -> View {
     let known = catalog.view();
     let mut view = View {
         head: known.head.clone().or_else(|| known.introduced.clone()),
@@ -50,7 +52,7 @@ fn last_view(catalog: &CatalogClient) -> View {
     view
 }
 
-fn hosted_entries(local: &Local) -> RangeMap<Entry> {
+fn hosted_entries(local: &LocalGroups) -> RangeMap<Entry> {
     let table = local.table();
     let entries = table.owners().map(|row| Entry {
         descriptor: row.record.descriptor.clone(),
@@ -64,6 +66,6 @@ fn hosted_entries(local: &Local) -> RangeMap<Entry> {
     RangeMap::restore(entries.collect())
 }
 
-async fn replies(router: &Router, node: NodeId) -> bool {
-    router.call(PING_TIMEOUT, node, encode(&Message::Ping)).await.is_ok() || node == router.node_id()
+async fn replies(network: &Network, node: NodeId) -> bool {
+    network.call(PING_TIMEOUT, node, encode(&Message::Ping)).await.is_ok() || node == network.context().node_id()
 }

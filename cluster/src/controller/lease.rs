@@ -2,7 +2,7 @@
 
 use super::messages::{IntegrityCall, Message};
 use crate::codec::encode;
-use crate::router::Router;
+use crate::router::Network;
 use bytes::Bytes;
 use futures_lite::FutureExt;
 use futures_util::future::{join, join_all};
@@ -13,7 +13,7 @@ const RENEWALS_PER_TIMEOUT: u32 = 4;
 
 /// Dropping this value ends the lease.
 pub(crate) struct Lease<'a> {
-    router: &'a Router,
+    network: &'a Network,
     nodes: BTreeSet<NodeId>,
     /// The encoded calls.
     keep: Bytes,
@@ -21,27 +21,28 @@ pub(crate) struct Lease<'a> {
 }
 
 impl<'a> Lease<'a> {
-    pub(crate) const fn new(router: &'a Router, nodes: BTreeSet<NodeId>, keep: Bytes, close: Bytes) -> Lease<'a> {
-        Lease { router, nodes, keep, close }
+    pub(crate) const fn new(network: &'a Network, nodes: BTreeSet<NodeId>, keep: Bytes, close: Bytes) -> Lease<'a> {
+        Lease { network, nodes, keep, close }
     }
 
     /// The lease of the views that a capture or an export has opened.
-    pub(crate) fn of_views(router: &'a Router, nodes: BTreeSet<NodeId>, id: u64) -> Lease<'a> {
+    pub(crate) fn of_views(network: &'a Network, nodes: BTreeSet<NodeId>, id: u64) -> Lease<'a> {
         let keep = encode(&Message::Integrity(IntegrityCall::Keep(id)));
         let close = encode(&Message::Integrity(IntegrityCall::Close(id)));
-        Lease::new(router, nodes, keep, close)
+        Lease::new(network, nodes, keep, close)
     }
 
     /// Renews the lease while `work` runs, which may wait for a slow file or for other nodes.
     pub(crate) fn keep_during<T>(&self, work: impl Future<Output = T>) -> impl Future<Output = T> {
-        let router = self.router;
-        let interval = router.request_timeout() / RENEWALS_PER_TIMEOUT;
+        let context = self.network.context();
+        let interval = context.request_timeout() / RENEWALS_PER_TIMEOUT;
 
         let renew = async move {
-            router.sleep(interval).await;
+            context.sleep(interval).await;
             loop {
-                let calls = join_all(self.nodes.iter().map(|node| router.call(interval, *node, self.keep.clone())));
-                join(calls, router.sleep(interval)).await;
+                let calls =
+                    join_all(self.nodes.iter().map(|node| self.network.call(interval, *node, self.keep.clone())));
+                join(calls, context.sleep(interval)).await;
             }
         };
         Box::pin(work).or(renew)
@@ -51,7 +52,7 @@ impl<'a> Lease<'a> {
 impl Drop for Lease<'_> {
     fn drop(&mut self) {
         for node in &self.nodes {
-            drop(self.router.node().call_within(self.router.call_timeout(), *node, self.close.clone()));
+            drop(self.network.begin_call(self.network.context().call_timeout(), *node, self.close.clone()));
         }
     }
 }

@@ -8,27 +8,27 @@ use super::messages::Message;
 use crate::codec::encode;
 use crate::partition::Members;
 use crate::reconcile::Mismatch;
-use crate::router::Router;
+use crate::router::Network;
 use futures_util::future::join_all;
 use raftyard_node::status::RoleName;
-use raftyard_node::{GroupId, Member, NodeId};
+use raftyard_node::{GroupId, Member, Node, NodeId};
 
 /// Sends a mismatch to all confirmed voters, because a node that is not a member does not know the leader. The caller
 /// repeats this until the catalog shows the result.
-pub(super) async fn report(router: &Router, group: GroupId, members: &Members, mismatch: Mismatch) {
+pub(super) async fn report(network: &Network, group: GroupId, members: &Members, mismatch: Mismatch) {
     let message = encode(&Message::Mismatch(group, mismatch));
-    let send = |voter: Member| router.call(router.poll_interval(), voter.node, message.clone());
+    let send = |voter: Member| network.call(network.context().poll_interval(), voter.node, message.clone());
 
-    join_all(members.configuration.voters().filter(|voter| router.is_confirmed(voter.node)).map(send)).await;
+    join_all(members.configuration.voters().filter(|voter| network.is_confirmed(voter.node)).map(send)).await;
 }
 
-pub(super) async fn resolve(catalog: &CatalogClient, group: GroupId, sender: NodeId, mismatch: Mismatch) {
+pub(super) async fn resolve(catalog: &CatalogClient, node: &Node, group: GroupId, sender: NodeId, mismatch: Mismatch) {
     // A node of another cluster would become a learner, and would receive this cluster's data.
     if !catalog.view().knows(sender) {
         return;
     }
 
-    let handle = catalog.router().node().group(group);
+    let handle = node.group(group);
     let Ok(status) = handle.status().await else { return };
     let configuration = &status.configuration;
     let index = status.configuration_index;

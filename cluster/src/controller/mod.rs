@@ -1,5 +1,6 @@
 //! The background work of a node. This file only connects the parts, and each part keeps its state private.
-//! `docs/internals/partitions.md` has a diagram, and `layering.rs` lists which part may use which.
+//! `docs/internals/partitions.md` has a diagram, and `layering.rs` lists which part may use which other part, and
+//! which of the [`NodeViews`].
 //!
 //! All tasks run in one future. No task stores its progress: each step follows from the replicated state and is safe
 //! to repeat, so any node may fail at any point.
@@ -72,7 +73,7 @@ use crate::codec::encode;
 use crate::config::ClusterConfig;
 use crate::environment::BoxFuture;
 use crate::job_status::ListJobs;
-use crate::router::{Membership, Router};
+use crate::router::{Membership, NodeViews, Router};
 use crate::startup::{PreparedCluster, key_bytes_max};
 use bootstrap::{Bootstrap, History, OldCopyGuard};
 use calls::{CallServer, ClusterCalls};
@@ -81,7 +82,7 @@ use faults::ReplicaFaults;
 use follower::{CatalogFollower, MetadataWriter};
 use futures_util::future::{OptionFuture, join, join3, join4, join5};
 use groups::{GroupLeader, Placing, Replicas, Reporting};
-use integrity::{Auditor, investigate_symptoms};
+use integrity::{Auditor, Investigator};
 use leader::{CatalogLeader, PollServer};
 use node_report::NodeReporter;
 use relocation::Relocation;
@@ -94,6 +95,7 @@ use watchdog::Watchdog;
 /// The parts that the methods of `Cluster` call. No part receives this struct.
 #[derive(Clone)]
 pub(crate) struct Handles {
+    pub(crate) views: Arc<NodeViews>,
     pub(crate) config: Arc<ClusterConfig>,
     pub(crate) catalog: Arc<CatalogClient>,
     pub(crate) bootstrap: Arc<Bootstrap>,
@@ -105,11 +107,12 @@ pub(crate) struct Handles {
 
 /// Returns the background work of a node without a catalog. The future runs until it is dropped.
 pub(crate) fn for_partitioned_node(router: &Arc<Router>) -> BoxFuture<()> {
-    let auditor = Arc::new(Auditor::new(Arc::clone(router)));
-    let replicas = Replicas::new(router, &auditor, GroupLeader::new(router, &auditor, None), None);
-    let calls = CallServer::new(router, &auditor, None);
+    let views = Arc::new(NodeViews::new(router));
+    let auditor = Arc::new(Auditor::new(&views));
+    let replicas = Replicas::new(&views, &auditor, GroupLeader::new(&views, &auditor, None), None);
+    let calls = CallServer::new(&views, &auditor, None);
 
-    Box::pin(run_partitions(Arc::clone(router), auditor, replicas, calls))
+    Box::pin(run_partitions(views, auditor, replicas, calls))
 }
 
 /// Returns the parts of a cluster's node, and its background work. The future runs until it is dropped.
@@ -118,7 +121,9 @@ pub(crate) fn for_cluster(
     prepared: PreparedCluster,
     list_jobs: ListJobs,
 ) -> (Handles, BoxFuture<()>) {
-    prepare_router(router, &prepared);
+    let views = Arc::new(NodeViews::new(router));
+    prepare_views(&views, &prepared);
+
     let PreparedCluster {
         local,
         config,
@@ -137,35 +142,38 @@ pub(crate) fn for_cluster(
 
     // Several parts share these.
     let catalog =
-        Arc::new(CatalogClient::new(router, seen_head.clone(), config.shared(), supported, setup.entry_bytes_max));
-    let auditor = Arc::new(Auditor::new(Arc::clone(router)));
-    let conflicts = Arc::new(Conflicts::new(&local));
+        Arc::new(CatalogClient::new(&views, seen_head.clone(), config.shared(), supported, setup.entry_bytes_max));
+    let auditor = Arc::new(Auditor::new(&views));
+    let conflicts = Arc::new(Conflicts::new(&views));
     let faults = Arc::new(ReplicaFaults::default());
     let warnings = Arc::new(Warnings::default());
 
     // These parts enter the cluster, and follow or lead its catalog.
-    let naming = Naming::new(&catalog, &addresses);
-    let relocation = setup.listen.and_then(|listen| Relocation::new(&catalog, &addresses, config.seeds(), listen));
+    let naming = Naming::new(&views, &catalog, &addresses);
+    let relocation =
+        setup.listen.and_then(|listen| Relocation::new(&views, &catalog, &addresses, config.seeds(), listen));
     let history = History { is_store_new: local.is_store_new(), head: seen_head.as_ref(), former_peers };
-    let bootstrap = Arc::new(Bootstrap::new(&catalog, &addresses, &conflicts, config, history));
-    let discovery = Arc::new(Discovery::new(&catalog, &bootstrap, &addresses, &conflicts, &warnings));
-    let watchdog = Arc::new(Watchdog::new(&catalog, &auditor, &faults, policy_interval));
-    let writer = Arc::new(MetadataWriter::new(router, setup.label, supported, metadata));
-    let mut follower = CatalogFollower::new(&catalog, &addresses, &faults, &warnings, &writer, initial_nodes);
-    let polls = PollServer::new(&catalog, &addresses, &conflicts);
-    let leader = Arc::new(CatalogLeader::new(&catalog, polls, policy_interval));
+    let bootstrap = Arc::new(Bootstrap::new(&views, &catalog, &addresses, &conflicts, &naming, config, history));
+    let discovery = Arc::new(Discovery::new(&views, &catalog, &bootstrap, &addresses, &conflicts, &warnings));
+    let watchdog = Arc::new(Watchdog::new(&views, &catalog, &auditor, &faults, policy_interval));
+    let writer = Arc::new(MetadataWriter::new(&views, setup.label, supported, metadata));
+    let mut follower = CatalogFollower::new(&views, &catalog, &addresses, &faults, &warnings, &writer, initial_nodes);
+    let polls = PollServer::new(&views, &catalog, &addresses, &conflicts);
+    let leader = Arc::new(CatalogLeader::new(&views, &catalog, polls, policy_interval));
 
     // These parts look after the node's replicas.
-    let reporter = Arc::new(Reporter::new(&catalog));
-    let splitter = Arc::new(Splitter::new(&catalog, &reporter, key_bytes_max(setup.entry_bytes_max)));
-    let verifier = Arc::new(Verifier::new(&catalog, &auditor));
-    let group_leader = GroupLeader::new(router, &auditor, Some(Placing::new(&catalog, &splitter)));
-    let replicas = Replicas::new(router, &auditor, group_leader, Some(Reporting::new(&catalog, &reporter, &faults)));
+    let reporter = Arc::new(Reporter::new(&views, &catalog));
+    let splitter = Arc::new(Splitter::new(&views, &catalog, &reporter, key_bytes_max(setup.entry_bytes_max)));
+    let verifier = Arc::new(Verifier::new(&views, &catalog, &auditor));
+    let investigator = Investigator::new(&views, &catalog);
+    let group_leader = GroupLeader::new(&views, &auditor, Some(Placing::new(&catalog, &splitter)));
+    let replicas = Replicas::new(&views, &auditor, group_leader, Some(Reporting::new(&catalog, &reporter, &faults)));
 
-    let node_reporter = NodeReporter::new(&catalog, &watchdog, list_jobs);
-    let cluster_calls = ClusterCalls::new(&catalog, &bootstrap, &leader, &verifier, node_reporter);
-    let calls = CallServer::new(router, &auditor, Some(cluster_calls));
+    let node_reporter = NodeReporter::new(&views, &catalog, &watchdog, list_jobs);
+    let cluster_calls = ClusterCalls::new(&views, &catalog, &bootstrap, &leader, &verifier, node_reporter);
+    let calls = CallServer::new(&views, &auditor, Some(cluster_calls));
     let handles = Handles {
+        views: Arc::clone(&views),
         config: Arc::clone(bootstrap.config()),
         catalog: Arc::clone(&catalog),
         bootstrap: Arc::clone(&bootstrap),
@@ -175,52 +183,56 @@ pub(crate) fn for_cluster(
         verifier: Arc::clone(&verifier),
     };
 
-    let router = Arc::clone(router);
     let work = async move {
-        let partitions = run_partitions(Arc::clone(&router), Arc::clone(&auditor), replicas, calls);
+        let NodeViews { node, network, groups, membership, local, integrity, storage, .. } = &*views;
+
+        let partitions = run_partitions(Arc::clone(&views), Arc::clone(&auditor), replicas, calls);
         let following = async {
             bootstrap.run(&warnings).await;
 
             let follow = join(follower.run(&watchdog), writer.run(&warnings));
-            OldCopyGuard::new(&bootstrap).run(awaited, witness, &warnings, follow).await;
+            OldCopyGuard::new(&views, &bootstrap).run(awaited, witness, &warnings, follow).await;
         };
-        let balancing = core_mover::balance_cores(&catalog, policy_interval);
+        let balancing = core_mover::balance_cores(&catalog, node, local, policy_interval);
         let measuring = join3(splitter.measure_load(policy_interval), watchdog.run(), balancing);
         let upkeep = async {
             let moving = OptionFuture::from(relocation.as_ref().map(|relocation| relocation.run(&naming)));
             let names = join(naming.run(), moving);
-            let expiry = join(expiring::expire_sessions(&catalog), expiring::close_abandoned_captures(&router));
-            join5(discovery.run(), names, verifier.run(), expiry, rollback::withdraw_promise(&catalog)).await;
+            let sessions = expiring::expire_sessions(&catalog, groups, local, storage);
+            let expiry = join(sessions, expiring::close_abandoned_captures(storage));
+            join5(discovery.run(), names, verifier.run(), expiry, rollback::withdraw_promise(&catalog, membership))
+                .await;
         };
 
         let cluster = join5(following, reporter.run(&warnings), measuring, leader.run(), upkeep);
-        let checks =
-            join3(auditor.run_comparisons(&catalog), investigate_symptoms(&catalog), trails::report_trails(&catalog));
+        let trails = trails::report_trails(&catalog, network, local, integrity);
+        let checks = join3(auditor.run_comparisons(&catalog), investigator.run(), trails);
         join3(partitions, cluster, checks).await;
     };
     (handles, Box::pin(work))
 }
 
-/// Gives the router what the node knows before its first poll.
-fn prepare_router(router: &Router, prepared: &PreparedCluster) {
-    let own = router.node_id();
-    router.local().monitor().start(
-        Arc::clone(router.environment()),
-        router.poll_interval(),
-        prepared.config.slow_after,
-    );
-    router.reach().set_peers(prepared.addresses.nodes().into_iter().filter(|node| *node != own).collect());
+/// Gives the views what the node knows before its first poll.
+fn prepare_views(views: &NodeViews, prepared: &PreparedCluster) {
+    let NodeViews { context, network, membership, storage, .. } = views;
+    let own = context.node_id();
+
+    storage.monitor().start(Arc::clone(context.environment()), context.poll_interval(), prepared.config.slow_after);
+    network.reach().set_peers(prepared.addresses.nodes().into_iter().filter(|node| *node != own).collect());
 
     if prepared.seen_head.as_ref().is_some_and(|head| head.removed.contains(&own)) {
-        router.end_membership(Membership::Removed);
+        membership.end(Membership::Removed);
     }
 }
 
 /// Runs the tasks that a node needs with or without a catalog.
-async fn run_partitions(router: Arc<Router>, auditor: Arc<Auditor>, replicas: Replicas, calls: CallServer) {
-    let groups = join3(groups::visit_groups(&router, &replicas), groups::watch_events(&router), calls.run());
-    let pings = join(watchdog::ping_doubted_nodes(&router), router.find_bridges(encode(&Message::Ping)));
-    let timers = join(presync::sync_at_intervals(&router), pings);
+async fn run_partitions(views: Arc<NodeViews>, auditor: Arc<Auditor>, replicas: Replicas, calls: CallServer) {
+    let NodeViews { context, node, network, local, storage, .. } = &*views;
 
-    join4(groups, timers, auditor.save_marks(), write_behind::store_catalog(&router)).await;
+    let visits = groups::visit_groups(context, local, &replicas);
+    let groups = join3(visits, groups::watch_events(node, network, local), calls.run());
+    let pings = join(watchdog::ping_doubted_nodes(network), network.find_bridges(encode(&Message::Ping)));
+    let timers = join(presync::sync_at_intervals(storage), pings);
+
+    join4(groups, timers, auditor.save_marks(), write_behind::store_catalog(storage)).await;
 }

@@ -9,8 +9,10 @@ use crate::addresses::Addresses;
 use crate::addresses::names::stand_in;
 use crate::catalog::{CATALOG, Command, NodeChange};
 use crate::config::NodeSpec;
+use crate::context::NodeContext;
 use crate::error::{OperationError, Rejection};
-use crate::router::Router;
+use crate::local::LocalGroups;
+use crate::router::NodeViews;
 use raftyard_node::NodeId;
 use raftyard_node::service::{Lookup, NameCache};
 use raftyard_node::settings::HostPort;
@@ -28,13 +30,20 @@ const LOOKUP_ROUNDS: usize = 30;
 
 #[derive(Clone)]
 pub(crate) struct Naming {
+    context: NodeContext,
+    local: LocalGroups,
     catalog: Arc<CatalogClient>,
     addresses: Arc<Addresses>,
 }
 
 impl Naming {
-    pub(super) fn new(catalog: &Arc<CatalogClient>, addresses: &Arc<Addresses>) -> Naming {
-        Naming { catalog: Arc::clone(catalog), addresses: Arc::clone(addresses) }
+    pub(super) fn new(views: &NodeViews, catalog: &Arc<CatalogClient>, addresses: &Arc<Addresses>) -> Naming {
+        Naming {
+            context: views.context.clone(),
+            local: views.local.clone(),
+            catalog: Arc::clone(catalog),
+            addresses: Arc::clone(addresses),
+        }
     }
 
     /// Returns a node's name, even if the cluster has no manifest yet.
@@ -57,7 +66,7 @@ impl Naming {
         let node = spec.id;
         check_usable(name, spec.address)?;
 
-        let resolved = self.look_up(name, self.catalog.router().call_timeout()).await.current();
+        let resolved = self.look_up(name, self.context.call_timeout()).await.current();
         self.catalog.current_manifest().await?;
         self.check_unique(node, name)?;
 
@@ -90,7 +99,7 @@ impl Naming {
         let target: HostPort = text.parse().map_err(|error| unusable(&text.trim(), &error))?;
 
         // A mistyped name would cut a member off at its next restart.
-        let lookup = self.look_up(&target, self.catalog.router().request_timeout()).await;
+        let lookup = self.look_up(&target, self.context.request_timeout()).await;
         let cause = lookup.error.clone().unwrap_or_else(|| "the lookup has timed out".to_owned());
         let address = *lookup.current().first().ok_or_else(|| unusable(&target, &cause))?;
         check_usable(&target, address)?;
@@ -105,8 +114,8 @@ impl Naming {
 
     /// Stores this node's new address, even if another node that has moved is still listed there.
     pub(super) async fn relocate(&self, target: &HostPort) -> Result<(), OperationError> {
-        let own = self.catalog.router().node_id();
-        self.catalog.router().local().manifest().ok_or(Rejection::UpgradeIncomplete)?;
+        let own = self.context.node_id();
+        self.catalog.manifest().ok_or(Rejection::UpgradeIncomplete)?;
 
         let command = match target.socket_addr().filter(|address| self.holder(*address, own).is_none()) {
             Some(address) => Command::SetAddress(own, address, None),
@@ -118,8 +127,6 @@ impl Naming {
 
     /// Keeps the listed addresses of the names up to date while this node leads the catalog.
     pub(super) async fn run(&self) {
-        let router = self.catalog.router();
-
         for round in (0..LOOKUP_ROUNDS).cycle() {
             for (node, name) in self.addresses.names() {
                 let has_failed = self.addresses.cache.get(&name).error.is_some();
@@ -127,13 +134,13 @@ impl Naming {
                     self.addresses.cache.refresh(&name);
                 }
 
-                if router.local().activities().get(CATALOG).leads {
+                if self.local.activities().get(CATALOG).leads {
                     // The next round repeats a command that fails.
                     let _ = self.follow_name(node, &name).await;
                 }
             }
 
-            router.sleep(router.poll_interval() * ROUND_INTERVALS).await;
+            self.context.sleep(self.context.poll_interval() * ROUND_INTERVALS).await;
         }
     }
 
@@ -154,7 +161,7 @@ impl Naming {
         let Some(holder) = self.holder(address, heir) else { return Ok(None) };
         let Some(name) = self.name(holder) else { return Ok(Some(holder)) };
 
-        if self.look_up(&name, self.catalog.router().call_timeout()).await.current().contains(&address) {
+        if self.look_up(&name, self.context.call_timeout()).await.current().contains(&address) {
             return Ok(Some(holder));
         }
 
@@ -164,7 +171,7 @@ impl Naming {
 
     /// Changes a node's listed address, if the manifest has this name for the node.
     async fn list(&self, node: NodeId, name: &HostPort, address: SocketAddr) -> Result<(), OperationError> {
-        let manifest = self.catalog.router().local().manifest();
+        let manifest = self.catalog.manifest();
         let stored = manifest.and_then(|manifest| manifest.controls.names.get(&node).cloned());
 
         match stored.filter(|text| text.parse::<HostPort>().is_ok_and(|stored| stored == *name)) {
@@ -194,14 +201,14 @@ impl Naming {
     }
 
     async fn look_up(&self, name: &HostPort, timeout: Duration) -> Lookup {
-        look_up_all(self.catalog.router(), &self.addresses.cache, std::slice::from_ref(name), timeout).await;
+        look_up_all(&self.context, &self.addresses.cache, std::slice::from_ref(name), timeout).await;
         self.addresses.cache.get(name)
     }
 }
 
 /// Resolves names again, and waits at most `timeout` until the cache has the results.
-pub(super) async fn look_up_all(router: &Router, cache: &NameCache, names: &[HostPort], timeout: Duration) {
-    let mut backoff = router.backoff(timeout);
+pub(super) async fn look_up_all(context: &NodeContext, cache: &NameCache, names: &[HostPort], timeout: Duration) {
+    let mut backoff = context.backoff(timeout);
     for name in names {
         cache.refresh(name);
     }

@@ -5,47 +5,63 @@ use super::survey::NodeReport;
 use super::watchdog::Watchdog;
 use crate::catalog::Entry;
 use crate::job_status::ListJobs;
+use crate::local::LocalGroups;
+use crate::router::{GroupClient, NodeViews};
 use crate::vitals::Vitals;
-use raftyard_node::GroupId;
+use raftyard_node::{GroupId, Node};
 use std::sync::Arc;
 
 /// Maximum number of jobs, and of copies in each stage, that a report lists.
 const LISTED_MAX: usize = 64;
 
 pub(super) struct NodeReporter {
+    node: Arc<Node>,
+    groups: GroupClient,
+    local: LocalGroups,
     catalog: Arc<CatalogClient>,
     watchdog: Arc<Watchdog>,
     list_jobs: ListJobs,
 }
 
 impl NodeReporter {
-    pub(super) fn new(catalog: &Arc<CatalogClient>, watchdog: &Arc<Watchdog>, list_jobs: ListJobs) -> NodeReporter {
-        NodeReporter { catalog: Arc::clone(catalog), watchdog: Arc::clone(watchdog), list_jobs }
+    pub(super) fn new(
+        views: &NodeViews,
+        catalog: &Arc<CatalogClient>,
+        watchdog: &Arc<Watchdog>,
+        list_jobs: ListJobs,
+    ) -> NodeReporter {
+        NodeReporter {
+            node: Arc::clone(&views.node),
+            groups: views.groups.clone(),
+            local: views.local.clone(),
+            catalog: Arc::clone(catalog),
+            watchdog: Arc::clone(watchdog),
+            list_jobs,
+        }
     }
 
     pub(super) fn report(&self) -> NodeReport {
-        let router = self.catalog.router();
         let Vitals { storage, space, .. } = self.watchdog.vitals();
 
         NodeReport {
             release: env!("CARGO_PKG_VERSION").to_owned(),
             supported: self.catalog.supported(),
-            io_driver: router.node().io_driver().map(|driver| driver.name().to_owned()),
+            io_driver: self.node.io_driver().map(|driver| driver.name().to_owned()),
             storage,
             space,
-            failures: router.recent_failures(),
-            receiving: router.local().received_bytes().into_iter().take(LISTED_MAX).collect(),
+            failures: self.groups.recent_failures(),
+            receiving: self.local.received_bytes().into_iter().take(LISTED_MAX).collect(),
             installed: self.learners_with_data(),
             jobs: (self.list_jobs)().into_iter().take(LISTED_MAX).collect(),
         }
     }
 
     fn learners_with_data(&self) -> Vec<GroupId> {
-        let local = self.catalog.router().local();
-        let is_learner = |entry: &&Entry| entry.members.configuration.learners().any(|own| own.node == local.node_id());
+        let is_learner =
+            |entry: &&Entry| entry.members.configuration.learners().any(|own| own.node == self.local.node_id());
 
         let view = self.catalog.view();
         let groups = view.entries.values().filter(is_learner).map(|entry| entry.descriptor.group);
-        groups.filter(|group| local.activities().get(*group).has_data).take(LISTED_MAX).collect()
+        groups.filter(|group| self.local.activities().get(*group).has_data).take(LISTED_MAX).collect()
     }
 }

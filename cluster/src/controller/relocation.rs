@@ -7,6 +7,8 @@
 use super::client::CatalogClient;
 use super::naming::Naming;
 use crate::addresses::{Addresses, Search, is_same_address};
+use crate::context::NodeContext;
+use crate::router::NodeViews;
 use raftyard_node::NodeId;
 use raftyard_node::service::is_local;
 use raftyard_node::settings::HostPort;
@@ -15,6 +17,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 pub(super) struct Relocation {
+    context: NodeContext,
     catalog: Arc<CatalogClient>,
     addresses: Arc<Addresses>,
     seeds: Vec<HostPort>,
@@ -28,23 +31,31 @@ pub(super) struct Relocation {
 impl Relocation {
     /// Returns `None` unless this node is a member that does not listen on its listed IP address.
     pub(super) fn new(
+        views: &NodeViews,
         catalog: &Arc<CatalogClient>,
         addresses: &Arc<Addresses>,
         seeds: Vec<HostPort>,
         listen: SocketAddr,
     ) -> Option<Relocation> {
         let stored = catalog.view().head.as_ref()?.addresses().collect();
-        let old = addresses.host_port(catalog.router().node_id())?.socket_addr()?;
+        let old = addresses.host_port(views.context.node_id())?.socket_addr()?;
 
-        let relocation =
-            Relocation { catalog: Arc::clone(catalog), addresses: Arc::clone(addresses), seeds, listen, old, stored };
+        let relocation = Relocation {
+            context: views.context.clone(),
+            catalog: Arc::clone(catalog),
+            addresses: Arc::clone(addresses),
+            seeds,
+            listen,
+            old,
+            stored,
+        };
         (listen.port() != 0 && !relocation.is_own(old)).then_some(relocation)
     }
 
     /// Runs until the node's address in the catalog changes, so it never undoes a later decision of the operator.
     pub(super) async fn run(&self, naming: &Naming) {
-        let router = self.catalog.router();
-        let own = router.node_id();
+        let context = &self.context;
+        let own = context.node_id();
 
         while self.addresses.host_port(own) == Some(self.old.into()) {
             let (search, confirmed) = match self.addresses.configured.get(&own) {
@@ -58,7 +69,7 @@ impl Relocation {
             {
                 tracing::info!("node {own} has moved from {} to {target}, as its settings specify", self.old);
             }
-            router.sleep(router.poll_interval()).await;
+            context.sleep(context.poll_interval()).await;
         }
 
         self.addresses.set_search(Search::default());

@@ -90,26 +90,26 @@ fn host_port(naming: &Naming, head: &Head, node: NodeId) -> Result<HostPort, Rej
 /// A node that has just stopped still counts as alive, and a new leader of the catalog counts no node as alive.
 /// The silence must therefore last for a while.
 async fn wait_until_silent(catalog: &CatalogClient, node: NodeId) -> Result<(), OperationError> {
-    let router = catalog.router();
-    let period = router.poll_interval() * FRESH_FOR;
-    let started = router.now();
+    let context = catalog.context();
+    let period = context.poll_interval() * FRESH_FOR;
+    let started = context.now();
 
     let mut seen_at = started;
     let mut leader = None;
     let is_running = |view: &View| {
         let is_alive = view.alive.contains(&node);
-        if node == router.node_id() || is_alive && view.complete_at > Some(started + period * 3) {
+        if node == context.node_id() || is_alive && view.complete_at > Some(started + period * 3) {
             return Some(true);
         }
 
         if is_alive || view.catalog_leader != leader {
-            seen_at = router.now();
+            seen_at = context.now();
             leader = view.catalog_leader;
         }
         (view.complete_at > Some(seen_at + period / 2)).then_some(false)
     };
 
-    match catalog.wait_for(router.request_timeout() + period * 3, is_running).await {
+    match catalog.wait_for(context.request_timeout() + period * 3, is_running).await {
         Some(false) => Ok(()),
         Some(true) => {
             let problem = format!("node {node} is running at that address; stop it first, or use another address");
@@ -117,7 +117,7 @@ async fn wait_until_silent(catalog: &CatalogClient, node: NodeId) -> Result<(), 
         }
         None => {
             let problem = Problem::new(Cause::CatalogUnavailable, "the catalog has no stable leader; try again");
-            Err(router.unavailable_or_failed(problem).into())
+            Err(catalog.unavailable_or_failed(problem).into())
         }
     }
 }

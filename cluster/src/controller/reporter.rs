@@ -5,10 +5,13 @@ use super::messages::take_message;
 use super::warnings::Warnings;
 use crate::catalog::{Command, Report, Usage};
 use crate::config::FRESH_FOR;
+use crate::context::NodeContext;
 use crate::error::OperationError;
+use crate::local::LocalGroups;
 use crate::lock::lock;
 use crate::partition::Record;
 use crate::range::map::Versioned;
+use crate::router::NodeViews;
 use crate::settings::SharedSettings;
 use raftyard_node::GroupId;
 use raftyard_node::errors::Cause;
@@ -22,6 +25,8 @@ const FOLLOWERS_REPORT_AFTER: u32 = 2;
 const REPORT_DELAY_DIVISOR: u32 = 25;
 
 pub(super) struct Reporter {
+    context: NodeContext,
+    local: LocalGroups,
     catalog: Arc<CatalogClient>,
     /// The newest unsent report of each partition.
     queue: Mutex<BTreeMap<GroupId, Report>>,
@@ -29,14 +34,19 @@ pub(super) struct Reporter {
 }
 
 impl Reporter {
-    pub(super) fn new(catalog: &Arc<CatalogClient>) -> Reporter {
-        Reporter { catalog: Arc::clone(catalog), queue: Mutex::default(), has_reports: flume::bounded(1) }
+    pub(super) fn new(views: &NodeViews, catalog: &Arc<CatalogClient>) -> Reporter {
+        Reporter {
+            context: views.context.clone(),
+            local: views.local.clone(),
+            catalog: Arc::clone(catalog),
+            queue: Mutex::default(),
+            has_reports: flume::bounded(1),
+        }
     }
 
     /// Reports a local partition that is newer than its entry. Returns whether the catalog is known to be up to date.
     pub(super) fn report_if_newer(&self, group: GroupId, waited: Duration) -> bool {
-        let router = self.catalog.router();
-        let Some(hosted) = router.local().hosted(group) else { return true };
+        let Some(hosted) = self.local.hosted(group) else { return true };
 
         let version = (hosted.record.descriptor.generation, hosted.record.members.index);
         if self.catalog.view().entries.get(group).is_some_and(|entry| entry.version() >= version) {
@@ -44,8 +54,8 @@ impl Reporter {
         }
 
         let has_read = self.catalog.view().complete_at.is_some();
-        let leads = router.local().activities().get(group).leads;
-        if has_read && (leads || waited >= router.poll_interval() * FOLLOWERS_REPORT_AFTER) {
+        let leads = self.local.activities().get(group).leads;
+        if has_read && (leads || waited >= self.context.poll_interval() * FOLLOWERS_REPORT_AFTER) {
             self.report(&hosted.record, None);
         }
         false
@@ -64,15 +74,15 @@ impl Reporter {
     }
 
     pub(super) async fn run(&self, warnings: &Warnings) {
-        let router = self.catalog.router();
+        let context = &self.context;
 
         while self.has_reports.1.recv_async().await.is_ok() {
-            while !router.local().is_established() {
-                router.sleep(router.poll_interval()).await;
+            while !self.catalog.is_established() {
+                context.sleep(context.poll_interval()).await;
             }
 
             // After a split, the catalog's writes then usually follow the child's election instead of delaying it.
-            router.sleep(router.poll_interval() / REPORT_DELAY_DIVISOR).await;
+            context.sleep(context.poll_interval() / REPORT_DELAY_DIVISOR).await;
 
             while let Some(batch) = self.take_batch() {
                 self.send(batch, warnings).await;
@@ -88,13 +98,13 @@ impl Reporter {
 
     /// A report that can never fit into the catalog's log is dropped, so that it does not hold up the others.
     async fn send(&self, batch: Vec<Report>, warnings: &Warnings) {
-        let router = self.catalog.router();
+        let context = &self.context;
         let mut batches = vec![batch];
 
         while let Some(mut batch) = batches.pop() {
             let command = Command::ReportWithMoves(batch.clone());
 
-            match self.catalog.command(&command, router.poll_interval() * FRESH_FOR).await {
+            match self.catalog.command(&command, context.poll_interval() * FRESH_FOR).await {
                 Ok(_) => {}
                 Err(OperationError::Request(error)) if error.root_cause() == Cause::TooLarge && batch.len() > 1 => {
                     let second_half = batch.split_off(batch.len() / 2);
@@ -105,7 +115,7 @@ impl Reporter {
                 }
                 Err(_) => {
                     self.requeue(batch.into_iter().chain(batches.drain(..).flatten()));
-                    router.sleep(router.poll_interval()).await;
+                    context.sleep(context.poll_interval()).await;
                 }
             }
         }

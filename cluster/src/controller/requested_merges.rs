@@ -6,17 +6,17 @@ use crate::catalog::Command;
 use crate::error::{OperationError, Rejection};
 use crate::problem::Problem;
 use crate::range::Descriptor;
-use crate::router::check_merge;
+use crate::router::GroupClient;
 use raftyard_node::errors::Cause;
 
 pub(crate) async fn request_merge(
     catalog: &CatalogClient,
+    groups: &GroupClient,
     left: &Descriptor,
     right: &Descriptor,
 ) -> Result<Descriptor, OperationError> {
-    let router = catalog.router();
-    let timeout = router.request_timeout();
-    check_merge(router.local(), left, right)?;
+    let timeout = catalog.context().request_timeout();
+    groups.check_merge(left, right)?;
 
     // The catalog learns of a split a moment after its caller does.
     let is_listed = |view: &View, descriptor: &Descriptor| {
@@ -27,7 +27,7 @@ pub(crate) async fn request_merge(
     let listed =
         catalog.wait_for(timeout, |view| (is_listed(view, left) && is_listed(view, right)).then_some(())).await;
     let problem = || Problem::new(Cause::PartitionChanging, "the catalog does not list both partitions");
-    listed.ok_or_else(|| router.unavailable_or_failed(problem()))?;
+    listed.ok_or_else(|| catalog.unavailable_or_failed(problem()))?;
 
     let version = catalog.checked_command(&Command::Merge(left.clone(), right.clone())).await?;
     let outcome = |view: &View| merge_outcome(view, left, right, version);

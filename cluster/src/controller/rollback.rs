@@ -6,10 +6,11 @@
 use super::client::CatalogClient;
 use super::view::View;
 use crate::catalog::{Amendment, Command};
+use crate::router::MembershipTracker;
 
-pub(super) async fn withdraw_promise(catalog: &CatalogClient) {
-    let router = catalog.router();
-    if !router.local().is_withdrawing() {
+pub(super) async fn withdraw_promise(catalog: &CatalogClient, membership: &MembershipTracker) {
+    let context = catalog.context();
+    if !membership.is_withdrawing() {
         return;
     }
 
@@ -19,12 +20,12 @@ pub(super) async fn withdraw_promise(catalog: &CatalogClient) {
     let required = loop {
         match try_withdrawal(catalog).await {
             Some(required) => break required,
-            None => router.sleep(router.poll_interval()).await,
+            None => context.sleep(context.poll_interval()).await,
         }
     };
 
     if own >= required {
-        router.local().set_withdrawing(false);
+        membership.set_withdrawing(false);
     } else {
         tracing::error!("the cluster requires application_version {required}; upgrade this node");
     }
@@ -32,11 +33,10 @@ pub(super) async fn withdraw_promise(catalog: &CatalogClient) {
 
 /// Returns the cluster's application version after the withdrawal.
 async fn try_withdrawal(catalog: &CatalogClient) -> Option<u64> {
-    let router = catalog.router();
-    let timeout = router.request_timeout();
+    let timeout = catalog.context().request_timeout();
 
     let version = catalog.command(&Command::Amend(Box::new(Amendment::Withdraw)), timeout).await.ok()?;
     catalog.wait_for(timeout, |view: &View| (view.version >= version).then_some(())).await?;
 
-    Some(router.local().manifest()?.versions.application)
+    Some(catalog.manifest()?.versions.application)
 }

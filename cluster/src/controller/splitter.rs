@@ -5,13 +5,14 @@ use super::presync::sync_and_split;
 use super::reporter::{Reporter, is_worth_reporting};
 use super::work::Work;
 use crate::catalog::{Command, Usage};
+use crate::context::NodeContext;
 use crate::error::{OperationError, Rejection};
-use crate::local::{Local, Samples};
+use crate::local::{BlockingStore, LocalGroups, ReplicaIntegrity, Samples, Storage};
 use crate::lock::lock;
 use crate::partition::Record;
 use crate::problem::Problem;
 use crate::range::{Descriptor, KeyRange};
-use crate::router::check_split;
+use crate::router::{GroupClient, NodeViews};
 use crate::settings::SharedSettings;
 use crate::store::units::SplitKeys;
 use bytes::Bytes;
@@ -31,6 +32,11 @@ const IDS_PER_ALLOCATION: u32 = 64;
 const SWEEP_WINDOWS_MIN: u32 = 16;
 
 pub(crate) struct Splitter {
+    context: NodeContext,
+    groups: GroupClient,
+    local: LocalGroups,
+    integrity: ReplicaIntegrity,
+    storage: Storage,
     catalog: Arc<CatalogClient>,
     reporter: Arc<Reporter>,
     /// Maximum length of a split key. The four bounds of a merge must fit into one entry of the catalog's log.
@@ -39,8 +45,18 @@ pub(crate) struct Splitter {
 }
 
 impl Splitter {
-    pub(super) fn new(catalog: &Arc<CatalogClient>, reporter: &Arc<Reporter>, key_bytes_max: usize) -> Splitter {
+    pub(super) fn new(
+        views: &NodeViews,
+        catalog: &Arc<CatalogClient>,
+        reporter: &Arc<Reporter>,
+        key_bytes_max: usize,
+    ) -> Splitter {
         Splitter {
+            context: views.context.clone(),
+            groups: views.groups.clone(),
+            local: views.local.clone(),
+            integrity: views.integrity.clone(),
+            storage: views.storage.clone(),
             catalog: Arc::clone(catalog),
             reporter: Arc::clone(reporter),
             key_bytes_max,
@@ -59,7 +75,7 @@ impl Splitter {
         }
 
         let child = self.allocate_id().await?;
-        sync_and_split(self.catalog.router(), parent, key, child).await
+        sync_and_split(&self.groups, parent, key, child).await
     }
 
     async fn allocate_id(&self) -> Result<GroupId, OperationError> {
@@ -67,11 +83,11 @@ impl Splitter {
             return Ok(GroupId(id));
         }
 
-        let router = self.catalog.router();
-        let allocated = self.catalog.command(&Command::Allocate(IDS_PER_ALLOCATION), router.request_timeout()).await;
+        let allocated =
+            self.catalog.command(&Command::Allocate(IDS_PER_ALLOCATION), self.context.request_timeout()).await;
         let first = allocated.map_err(|error| {
             let details = format!("the catalog has not allocated an id: {error}");
-            router.unavailable_or_failed(Problem::new(Cause::CatalogUnavailable, details))
+            self.catalog.unavailable_or_failed(Problem::new(Cause::CatalogUnavailable, details))
         })?;
 
         *lock(&self.reserved_ids) = first + 1..first + u64::from(IDS_PER_ALLOCATION);
@@ -80,17 +96,17 @@ impl Splitter {
 
     /// Computes the load of the partitions once per `interval`, and wakes those that need to be measured.
     pub(super) async fn measure_load(&self, interval: Duration) {
-        let router = self.catalog.router();
+        let context = &self.context;
 
         loop {
-            let start = router.now();
-            router.sleep(interval).await;
-            let length = router.now().saturating_sub(start).max(interval);
+            let start = context.now();
+            context.sleep(interval).await;
+            let length = context.now().saturating_sub(start).max(interval);
 
             let SharedSettings { split_bytes, split_load, merge_after, .. } = self.catalog.settings();
             let sweep_length = merge_after.max(interval * SWEEP_WINDOWS_MIN);
 
-            let mut activities = router.local().activities();
+            let mut activities = self.local.activities();
             activities.sweep(interval.div_duration_f64(sweep_length));
             activities.end_window(length, (split_bytes / 16).max(1), (split_load / 16).max(1));
         }
@@ -98,13 +114,13 @@ impl Splitter {
 
     /// `usage` is what the catalog has. A partition that outgrows a merge is split, which cancels the merge.
     pub(super) async fn measure_and_split(&self, record: &Record, usage: Option<Usage>, is_merging: bool) -> Work {
-        let router = self.catalog.router();
+        let local = &self.local;
         let group = record.group();
         let settings = self.catalog.settings();
-        let activity = router.local().activities().get(group);
+        let activity = local.activities().get(group);
 
         // A restore chooses the ranges, and its sizes stay in effect until it ends, so that no data has to move.
-        if record.import().is_some() || router.local().is_restoring() {
+        if record.import().is_some() || self.catalog.is_restoring() {
             let expected = record.import().map(|import| Usage { bytes: import.bytes, load: 0 });
             if expected.is_some() && usage != expected {
                 self.reporter.report(record, expected);
@@ -116,29 +132,29 @@ impl Splitter {
         if usage.is_some() && !activity.needs_measuring && (!is_oversized || is_merging) {
             // An earlier leader may have reported a load that has ended since.
             if usage.is_some_and(|usage| is_worth_reporting(&settings, usage, Usage { load: activity.load, ..usage })) {
-                router.local().activities().note_outdated_report(group);
+                local.activities().note_outdated_report(group);
             }
             return Work::Done;
         }
 
-        router.local().activities().note_measured(group);
-        let samples = router.local().sampler().restart(group, activity.load > settings.split_load);
+        local.activities().note_measured(group);
+        let samples = local.sampler().restart(group, activity.load > settings.split_load);
         let range = record.descriptor.range.clone();
         let key_bytes_max = self.key_bytes_max;
 
-        let measure = move |local: &Local| measure(local, group, &range, &settings, samples, key_bytes_max);
-        let (bytes, key) = match router.unblock(measure).await {
+        let measure = move |store: &BlockingStore| measure(store, group, &range, &settings, samples, key_bytes_max);
+        let (bytes, key) = match self.storage.unblock(measure).await {
             Ok(measured) => measured,
             Err(error) => {
                 tracing::warn!(%group, %error, "cannot measure a partition");
-                router.local().note_store_error(&record.descriptor, &error, None);
-                router.local().activities().note_outdated_report(group);
+                self.integrity.note_store_error(&record.descriptor, &error, None);
+                local.activities().note_outdated_report(group);
                 return Work::Done;
             }
         };
 
         let is_unsplittable = bytes > settings.split_bytes && key.is_none();
-        router.local().activities().note_unsplittable(group, is_unsplittable);
+        local.activities().note_unsplittable(group, is_unsplittable);
 
         let measured = Usage { bytes, load: activity.load };
         if usage.is_none_or(|usage| is_worth_reporting(&self.catalog.settings(), usage, measured)) {
@@ -146,34 +162,33 @@ impl Splitter {
         }
 
         let may_split = !is_merging || activity.needs_measuring;
-        let Some(key) = key.filter(|key| may_split && check_split(router.local(), &record.descriptor, key).is_ok())
-        else {
+        let Some(key) = key.filter(|key| may_split && self.groups.check_split(&record.descriptor, key).is_ok()) else {
             return Work::Done;
         };
 
         let result = self.split(&record.descriptor, &key).await;
         let error = result.as_ref().err().map(tracing::field::display);
         tracing::info!(%group, bytes, load = measured.load, is_done = result.is_ok(), error, "splitting a partition");
-        router.local().activities().note_split_attempt(group, result.is_ok());
+        local.activities().note_split_attempt(group, result.is_ok());
         Work::Pending
     }
 }
 
 /// Returns the size of a range, and the key at which it should be split.
 fn measure(
-    local: &Local,
+    blocking: &BlockingStore,
     group: GroupId,
     range: &KeyRange,
     settings: &SharedSettings,
     samples: Option<Samples>,
     key_bytes_max: usize,
 ) -> io::Result<(u64, Option<Bytes>)> {
-    // The empty write waits for a batch whose commands were counted, but are not visible yet.
-    local.write_group(group, |_| Ok(()))?;
+    // A batch's commands may have been counted, although they are not visible yet.
+    blocking.wait_for_writes(group)?;
 
-    let store = local.store();
+    let store = blocking.store();
     let keys = SplitKeys { store, key_bytes_max };
-    let size = local.monitor().time_bulk(|| store.measure(range))?;
+    let size = blocking.monitor().time_bulk(|| store.measure(range))?;
     let bytes = size.bytes;
 
     match samples.filter(Samples::can_be_divided) {

@@ -8,15 +8,17 @@ use super::view::View;
 use crate::catalog::{Head, Versions};
 use crate::codec::{decode, encode};
 use crate::config::FRESH_FOR;
+use crate::context::NodeContext;
 use crate::controller::lag::LagSample;
 use crate::error::RequestError;
 use crate::job_status::JobStatus;
+use crate::local::LocalGroups;
 use crate::quarantine::{Observation, QuarantinedReplica};
-use crate::router::Router;
+use crate::router::Network;
 use crate::vitals::{NodeCondition, Space};
 use bytes::Bytes;
 use futures_util::future::{join_all, join3};
-use raftyard_node::{GroupId, NodeId};
+use raftyard_node::{GroupId, Node, NodeId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -112,6 +114,7 @@ struct Led {
 /// Calls `read` with a survey, and with a copy of the catalog that includes the changes that the survey has seen.
 pub(crate) async fn with_survey<T>(
     catalog: &CatalogClient,
+    network: &Network,
     read: impl Fn(&View, &Head, Option<&Survey>) -> T,
 ) -> Result<T, RequestError> {
     catalog.with_current_view(|_, _| ()).await?;
@@ -121,7 +124,7 @@ pub(crate) async fn with_survey<T>(
         wait_for_verdicts(catalog).await;
         let alive = catalog.view().alive.clone();
         let leader = catalog.view().catalog_leader;
-        let survey = take_survey(catalog, &alive, leader).await;
+        let survey = take_survey(catalog, network, &alive, leader).await;
         surveys += 1;
 
         // After an election or a stall during the survey, the leader lists only the first nodes that have polled it.
@@ -135,13 +138,18 @@ pub(crate) async fn with_survey<T>(
 }
 
 /// Returns `None` while the cluster has no identity.
-pub(super) async fn take_survey(catalog: &CatalogClient, nodes: &[NodeId], leader: Option<NodeId>) -> Option<Survey> {
-    let router = catalog.router();
-    router.local().manifest()?;
+pub(super) async fn take_survey(
+    catalog: &CatalogClient,
+    network: &Network,
+    nodes: &[NodeId],
+    leader: Option<NodeId>,
+) -> Option<Survey> {
+    catalog.manifest()?;
 
-    let led = join_all(nodes.iter().copied().map(|node| ask_for_led(router, node)));
-    let briefing = async { ask_for_briefing(router, leader?).await };
-    let (mut led, briefing, (quarantined, observations)) = join3(led, briefing, ask_for_doubts(catalog, nodes)).await;
+    let led = join_all(nodes.iter().copied().map(|node| ask_for_led(network, node)));
+    let briefing = async { ask_for_briefing(network, leader?).await };
+    let (mut led, briefing, (quarantined, observations)) =
+        join3(led, briefing, ask_for_doubts(catalog, network, nodes)).await;
     let reports = nodes.iter().zip(&mut led).filter_map(|(node, led)| Some((*node, led.report.take()?))).collect();
 
     let mut lagging = LaggingVoters::default();
@@ -169,7 +177,7 @@ pub(super) async fn take_survey(catalog: &CatalogClient, nodes: &[NodeId], leade
 /// Gives the nodes time to poll a new leader of the catalog. They would be reported as silent before that.
 async fn wait_for_verdicts(catalog: &CatalogClient) {
     let all_poll = |view: &View| view.head.iter().flat_map(|head| head.nodes.keys()).all(|id| view.alive.contains(id));
-    let timeout = VERDICTS_WAIT_MAX.min(catalog.router().poll_interval() * FRESH_FOR);
+    let timeout = VERDICTS_WAIT_MAX.min(catalog.context().poll_interval() * FRESH_FOR);
 
     catalog.wait_for(timeout, |view| (view.is_judged || all_poll(view)).then_some(())).await;
 }
@@ -177,9 +185,10 @@ async fn wait_for_verdicts(catalog: &CatalogClient) {
 /// A node speaks for its own replicas. The leaders speak only for the nodes that do not reply.
 async fn ask_for_doubts(
     catalog: &CatalogClient,
+    network: &Network,
     nodes: &[NodeId],
 ) -> (BTreeMap<(GroupId, NodeId), QuarantinedReplica>, Observations) {
-    let ask = async |node: NodeId| Some((node, list_doubts(catalog.router(), node, catalog.message_bytes()).await?));
+    let ask = async |node: NodeId| Some((node, list_doubts(network, node, catalog.message_bytes()).await?));
     let replies: BTreeMap<_, _> = join_all(nodes.iter().copied().map(ask)).await.into_iter().flatten().collect();
 
     let mut quarantined = BTreeMap::new();
@@ -196,12 +205,14 @@ async fn ask_for_doubts(
     (quarantined, observations)
 }
 
-async fn ask_for_led(router: &Router, node: NodeId) -> Led {
+async fn ask_for_led(network: &Network, node: NodeId) -> Led {
     let mut led = Led::default();
 
     loop {
         let call = encode(&Message::Led { after: led.rows.last().map_or(GroupId(0), |(group, _)| *group) });
-        let reply = router.call(router.call_timeout() + router.poll_interval() * CAUGHT_UP_WITHIN, node, call).await;
+        let reply = network
+            .call(network.context().call_timeout() + network.context().poll_interval() * CAUGHT_UP_WITHIN, node, call)
+            .await;
         let decoded = reply.ok().and_then(|reply| decode::<(Page, Extension)>(&reply).ok());
         let Some(((rows, has_more), extension)) = decoded else {
             led.lagging.nodes.insert(node);
@@ -220,34 +231,36 @@ async fn ask_for_led(router: &Router, node: NodeId) -> Led {
     }
 }
 
-async fn ask_for_briefing(router: &Router, leader: NodeId) -> Option<Briefing> {
-    let reply = router.call(router.call_timeout(), leader, encode(&Message::Brief)).await.ok()?;
+async fn ask_for_briefing(network: &Network, leader: NodeId) -> Option<Briefing> {
+    let reply = network.call(network.context().call_timeout(), leader, encode(&Message::Brief)).await.ok()?;
     Briefing::decode(&reply)
 }
 
 /// Returns an encoded [`Page`], or `None` if the node cannot query its groups now.
 pub(super) async fn list_led(
-    router: &Router,
+    context: &NodeContext,
+    node: &Node,
+    local: &LocalGroups,
     after: GroupId,
     bytes_max: usize,
     report: impl FnOnce() -> NodeReport,
 ) -> Option<Bytes> {
     let is_first = after == GroupId(0);
-    let lagging = if is_first { find_lagging(router, bytes_max).await? } else { LaggingVoters::default() };
+    let lagging = if is_first { find_lagging(context, node, bytes_max).await? } else { LaggingVoters::default() };
 
-    let unhealthy = router.node().unhealthy_groups().await.ok()?;
+    let unhealthy = node.unhealthy_groups().await.ok()?;
     let behind = unhealthy.into_iter().map(|status| {
         (status.group, status.peers.iter().filter(|peer| !peer.is_healthy()).map(|peer| peer.node).collect())
     });
     let mut behind: BTreeMap<GroupId, Vec<NodeId>> = behind.collect();
 
-    let mut led = router.local().activities().led().into_iter().filter(|group| *group > after).peekable();
+    let mut led = local.activities().led().into_iter().filter(|group| *group > after).peekable();
     let rows = take_message(bytes_max, || led.next().map(|group| (group, behind.remove(&group).unwrap_or_default())));
 
-    let is_unsplittable = |group: &GroupId| router.local().activities().get(*group).is_unsplittable;
+    let is_unsplittable = |group: &GroupId| local.activities().get(*group).is_unsplittable;
     let unsplittable: Vec<GroupId> = rows.iter().map(|(group, _)| *group).filter(is_unsplittable).collect();
 
-    let loads = rows.iter().map(|(group, _)| (*group, router.local().activities().get(*group).load));
+    let loads = rows.iter().map(|(group, _)| (*group, local.activities().get(*group).load));
     let loads = loads.filter(|(_, load)| *load > 0).collect();
 
     let page: Page = (rows, led.peek().is_some());
@@ -256,10 +269,10 @@ pub(super) async fn list_led(
 }
 
 /// Waits briefly for the voters that lack committed entries, and returns those that still lack the same entries.
-async fn find_lagging(router: &Router, bytes_max: usize) -> Option<LaggingVoters> {
-    let sample = async || Some(LagSample::new(router.node_id(), &router.node().trailing_groups().await.ok()?));
+async fn find_lagging(context: &NodeContext, node: &Node, bytes_max: usize) -> Option<LaggingVoters> {
+    let sample = async || Some(LagSample::new(context.node_id(), &node.trailing_groups().await.ok()?));
     let first = sample().await?;
-    let started = router.now();
+    let started = context.now();
 
     let voters_behind = |later: &LagSample| -> Vec<(GroupId, NodeId)> {
         later.behind(&first).filter(|replica| replica.is_voter).map(|replica| (replica.group, replica.node)).collect()
@@ -271,9 +284,9 @@ async fn find_lagging(router: &Router, bytes_max: usize) -> Option<LaggingVoters
             break;
         }
 
-        let due = started + router.poll_interval() * CAUGHT_UP_WITHIN / (1 << halvings);
-        if let Some(pause) = due.checked_sub(router.now()) {
-            router.sleep(pause).await;
+        let due = started + context.poll_interval() * CAUGHT_UP_WITHIN / (1 << halvings);
+        if let Some(pause) = due.checked_sub(context.now()) {
+            context.sleep(pause).await;
             behind = voters_behind(&sample().await?);
         }
     }

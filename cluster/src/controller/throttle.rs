@@ -2,21 +2,27 @@
 
 use super::client::CatalogClient;
 use crate::local::pacing::{ClientWork, Latencies};
+use crate::local::{LocalGroups, Storage};
+use raftyard_node::Node;
 use raftyard_node::health::{CoreHealth, WriteLatency};
 
-pub(super) fn review_pace(catalog: &CatalogClient, cores: &[CoreHealth]) {
-    let router = catalog.router();
-
-    let (requests, written_bytes) = router.local().activities().totals();
+pub(super) fn review_pace(
+    catalog: &CatalogClient,
+    node: &Node,
+    local: &LocalGroups,
+    storage: &Storage,
+    cores: &[CoreHealth],
+) {
+    let (requests, written_bytes) = local.activities().totals();
     let proposals = total(cores.iter().map(|core| &core.proposal_latency));
     let batches = total(cores.iter().map(|core| &core.apply_latency));
-    let queries = router.local().loads().query_latencies();
+    let queries = local.loads().query_latencies();
     let has_backlog = cores.iter().any(|core| core.apply.lag_entries_max > 0);
     let work = ClientWork { requests, written_bytes, proposals, batches, queries, has_backlog };
 
     let is_repairing = is_repairing(catalog);
-    let limit = router.local().pacer().review(router.now(), work, is_repairing);
-    router.node().pace_snapshots_for_service(limit);
+    let limit = storage.pacer().review(catalog.context().now(), work, is_repairing);
+    node.pace_snapshots_for_service(limit);
 }
 
 /// Whether the cluster is replacing the replicas of a node that does not work.

@@ -5,7 +5,8 @@
 use super::client::CatalogClient;
 use super::messages::Message;
 use crate::codec::{decode, encode};
-use crate::local::{Excerpts, Local};
+use crate::local::{Excerpts, LocalGroups, ReplicaIntegrity};
+use crate::router::Network;
 use futures_util::future::join_all;
 use raftyard_node::entries::LogIndex;
 use raftyard_node::{GroupId, NodeId};
@@ -16,16 +17,22 @@ const REPORT_INTERVALS: u32 = 4;
 /// A hash is kept for at least this many reports, unless the node applies very many commands meanwhile.
 const KEPT_FOR: u32 = 30;
 
-pub(super) async fn report_trails(catalog: &CatalogClient) {
-    let router = catalog.router();
-    let trails = router.local().trails();
+pub(super) async fn report_trails(
+    catalog: &CatalogClient,
+    network: &Network,
+    local: &LocalGroups,
+    integrity: &ReplicaIntegrity,
+) {
+    let context = catalog.context();
+    let trails = integrity.trails();
 
     for round in (1..=KEPT_FOR).cycle() {
         trails.wait_until_used().await;
-        router.sleep(router.poll_interval() * REPORT_INTERVALS).await;
+        context.sleep(context.poll_interval() * REPORT_INTERVALS).await;
 
-        let by_leader = group_by_leader(router.local(), trails.uncompared());
-        join_all(by_leader.into_iter().map(|(leader, groups)| report_to(catalog, leader, groups))).await;
+        let by_leader = group_by_leader(local, trails.uncompared());
+        join_all(by_leader.into_iter().map(|(leader, groups)| report_to(catalog, network, integrity, leader, groups)))
+            .await;
 
         if round == KEPT_FOR {
             trails.shorten();
@@ -35,7 +42,12 @@ pub(super) async fn report_trails(catalog: &CatalogClient) {
 
 /// Compares a follower's excerpts, and returns the reply. An excerpt of a partition that this node does not lead stays
 /// uncompared, because only a leader can act on a difference.
-pub(super) fn compare_trails(local: &Local, sender: NodeId, excerpts: &Excerpts) -> Vec<LogIndex> {
+pub(super) fn compare_trails(
+    local: &LocalGroups,
+    integrity: &ReplicaIntegrity,
+    sender: NodeId,
+    excerpts: &Excerpts,
+) -> Vec<LogIndex> {
     let applied: Vec<LogIndex> = {
         let partitions = local.partitions();
         let activities = local.activities();
@@ -43,7 +55,7 @@ pub(super) fn compare_trails(local: &Local, sender: NodeId, excerpts: &Excerpts)
         excerpts.groups().map(|group| led(group).map_or(LogIndex(0), |row| row.position().index)).collect()
     };
 
-    let (ends, differing) = local.trails().compare(sender, excerpts, &applied);
+    let (ends, differing) = integrity.trails().compare(sender, excerpts, &applied);
     for group in differing {
         local.activities().wake(group);
     }
@@ -51,7 +63,7 @@ pub(super) fn compare_trails(local: &Local, sender: NodeId, excerpts: &Excerpts)
 }
 
 /// Omits the groups that have no known leader, or that this node leads.
-fn group_by_leader(local: &Local, groups: Vec<GroupId>) -> BTreeMap<NodeId, VecDeque<GroupId>> {
+fn group_by_leader(local: &LocalGroups, groups: Vec<GroupId>) -> BTreeMap<NodeId, VecDeque<GroupId>> {
     let routes = local.routes();
     let mut by_leader = BTreeMap::<NodeId, VecDeque<GroupId>>::new();
 
@@ -63,13 +75,19 @@ fn group_by_leader(local: &Local, groups: Vec<GroupId>) -> BTreeMap<NodeId, VecD
     by_leader
 }
 
-async fn report_to(catalog: &CatalogClient, leader: NodeId, mut groups: VecDeque<GroupId>) {
-    let router = catalog.router();
-    let trails = router.local().trails();
+async fn report_to(
+    catalog: &CatalogClient,
+    network: &Network,
+    integrity: &ReplicaIntegrity,
+    leader: NodeId,
+    mut groups: VecDeque<GroupId>,
+) {
+    let trails = integrity.trails();
 
     while let Some(&first) = groups.front() {
         let excerpts = trails.excerpts(&mut groups, catalog.message_bytes());
-        let reply = router.call(router.call_timeout(), leader, encode(&Message::Trails(excerpts.clone()))).await;
+        let reply =
+            network.call(catalog.context().call_timeout(), leader, encode(&Message::Trails(excerpts.clone()))).await;
         let Some(ends) = reply.ok().and_then(|reply| decode::<Vec<LogIndex>>(&reply).ok()) else { return };
 
         // A long trail that the leader cannot compare yet must not hold up the other partitions.

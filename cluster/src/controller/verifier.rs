@@ -9,18 +9,20 @@ use super::verification::Verification;
 use super::view::{Placement, View};
 use crate::catalog::{CATALOG, Entry};
 use crate::codec::{decode, encode};
+use crate::context::NodeContext;
 use crate::error::{OperationError, Rejection};
+use crate::local::LocalGroups;
 use crate::partition::Record;
 use crate::problem::Problem;
 use crate::quarantine::{Mark, Observation, Ruling, is_beyond_checking};
 use crate::range::Descriptor;
-use crate::router::Router;
+use crate::router::{GroupClient, Network, NodeViews};
 use bytes::Bytes;
 use futures_lite::FutureExt;
 use raftyard_node::errors::Cause;
 use raftyard_node::requests::MemberChange;
 use raftyard_node::status::RoleName;
-use raftyard_node::{GroupId, NodeId, ReplicaId};
+use raftyard_node::{GroupId, Node, NodeId, ReplicaId};
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,37 +39,47 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 const PARTITION_BYTES_MIN: u64 = 256 << 10;
 
 pub(crate) struct Verifier {
+    context: NodeContext,
+    node: Arc<Node>,
+    groups: GroupClient,
+    local: LocalGroups,
     catalog: Arc<CatalogClient>,
     auditor: Arc<Auditor>,
 }
 
 impl Verifier {
-    pub(super) fn new(catalog: &Arc<CatalogClient>, auditor: &Arc<Auditor>) -> Verifier {
-        Verifier { catalog: Arc::clone(catalog), auditor: Arc::clone(auditor) }
+    pub(super) fn new(views: &NodeViews, catalog: &Arc<CatalogClient>, auditor: &Arc<Auditor>) -> Verifier {
+        Verifier {
+            context: views.context.clone(),
+            node: Arc::clone(&views.node),
+            groups: views.groups.clone(),
+            local: views.local.clone(),
+            catalog: Arc::clone(catalog),
+            auditor: Arc::clone(auditor),
+        }
     }
 
     pub(crate) async fn replace_replica(&self, partition: &Descriptor, node: NodeId) -> Result<(), OperationError> {
-        let router = self.catalog.router();
         let group = partition.group;
-        let record = current_record(router, partition, router.request_timeout()).await?;
+        let record = current_record(&self.groups, partition, self.context.request_timeout()).await?;
 
         let absent = || Rejection::Invalid(format!("partition {group} has no replica on node {node}"));
         let replica = record.members.configuration.member_on(node).ok_or_else(absent)?.replica;
-        ask_leader::<()>(router, partition, &Message::Discard(group, replica)).await?;
+        ask_leader::<()>(&self.groups, partition, &Message::Discard(group, replica)).await?;
 
         // The status would otherwise still be settled.
         let is_listed = |entry: &Entry| entry.members.configuration.node_of(replica).is_some();
         let is_gone = |view: &View| (!view.entries.get(group).is_some_and(is_listed)).then_some(());
-        self.catalog.wait_for(router.request_timeout(), is_gone).await.ok_or(OperationError::InProgress)
+        self.catalog.wait_for(self.context.request_timeout(), is_gone).await.ok_or(OperationError::InProgress)
     }
 
     /// Ends the quarantine of one voter, and marks all other members as differing from it.
     pub(crate) async fn trust_replica(&self, partition: &Descriptor, node: NodeId) -> Result<(), OperationError> {
-        let router = self.catalog.router();
-        router.established_manifest().await?;
+        let context = &self.context;
+        self.groups.established_manifest().await?;
 
         // The leader of a blocked partition resigns from time to time, so a single attempt might not find it.
-        let mut backoff = router.backoff(router.request_timeout());
+        let mut backoff = context.backoff(context.request_timeout());
         let mut was_blocked = false;
         let record = loop {
             was_blocked = was_blocked || self.auditor.unblock(partition, node).await;
@@ -75,7 +87,7 @@ impl Verifier {
                 self.catalog.unlist(partition.group, &[replica]).await?;
             }
 
-            match current_record(router, partition, router.call_timeout()).await {
+            match current_record(&self.groups, partition, context.call_timeout()).await {
                 Err(OperationError::Request(error)) if error.is_retryable() && backoff.pause().await => {}
                 Err(OperationError::Request(_)) if was_blocked => {
                     let details = "the other voters are still receiving the trusted data; repeat the request";
@@ -87,15 +99,15 @@ impl Verifier {
         let was_serving = !was_blocked && self.check_decision(&record, node).await.map_err(Rejection::Invalid)?;
 
         let rulings = if was_serving {
-            rule_by_comparison_with(&self.catalog, partition, node).await?
+            rule_by_comparison_with(&self.catalog, &self.groups, partition, node).await?
         } else {
             Ruling::in_favour_of(node, &record.members.configuration)
         };
-        publish(router, &partition.range, &rulings).await?;
+        publish(&self.groups, &partition.range, &rulings).await?;
 
         // The leader reports a difference as unconfirmed until its own comparison has covered it.
         if was_serving {
-            let _ = verify(router, partition).await;
+            let _ = verify(&self.groups, partition).await;
         }
         Ok(())
     }
@@ -122,7 +134,7 @@ impl Verifier {
         let copies = marks.values().filter(|mark| mark.is_unchecked_copy && !mark.is_quarantined()).count();
         let is_unchecked = is_beyond_checking(copies, partition.members.configuration.voters().count() - copies);
 
-        let observations = observe_partition(self.catalog.router(), group).await;
+        let observations = observe_partition(&self.groups, group).await;
         let is_unconfirmed = observations.iter().filter_map(Observation::divergence).any(|own| own.is_unconfirmed);
 
         let is_needed = may_be_repeated || is_unchecked || is_unconfirmed;
@@ -137,7 +149,7 @@ impl Verifier {
 
     /// Compares the replicas, and quarantines those that differ. Returns `None` unless this node leads the partition.
     pub(super) async fn compare(&self, group: GroupId, timeout: Duration) -> Option<Result<Verification, Rejection>> {
-        if !self.catalog.router().local().is_established() {
+        if !self.catalog.is_established() {
             return None;
         }
 
@@ -147,7 +159,7 @@ impl Verifier {
     /// Removes a member. Its node is still wanted, so the leader then adds a new replica there. Returns `None` unless
     /// this node leads the partition and can change its members.
     pub(super) async fn discard(&self, group: GroupId, replica: ReplicaId) -> Option<Result<(), Rejection>> {
-        let handle = self.catalog.router().node().group(group);
+        let handle = self.node.group(group);
         let status = handle.status().await.ok().filter(|status| status.role == RoleName::Leader)?;
         if status.configuration.node_of(replica).is_none() {
             return (status.configuration_index <= status.commit_index).then_some(Ok(()));
@@ -172,17 +184,17 @@ impl Verifier {
 
     /// Compares the partitions that this node leads, one at a time, once per `verify_interval`.
     pub(super) async fn run(&self) {
-        let router = self.catalog.router();
-        let mut round_started = router.now();
+        let context = &self.context;
+        let mut round_started = context.now();
         let mut pause_max = FIRST_PAUSE_MAX;
 
         loop {
             let interval = self.catalog.settings().verify_interval;
             let pause = if interval.is_zero() { CHECK_INTERVAL_MAX } else { interval.min(CHECK_INTERVAL_MAX) };
-            router.sleep(pause).await;
+            context.sleep(pause).await;
 
-            if !interval.is_zero() && router.now() - round_started >= interval.min(pause_max) {
-                round_started = router.now();
+            if !interval.is_zero() && context.now() - round_started >= interval.min(pause_max) {
+                round_started = context.now();
                 pause_max = Duration::MAX;
                 self.compare_led_partitions().await;
             }
@@ -190,8 +202,7 @@ impl Verifier {
     }
 
     async fn compare_led_partitions(&self) {
-        let router = self.catalog.router();
-        let led = router.local().activities().led();
+        let led = self.local.activities().led();
 
         for group in led {
             if group == CATALOG || self.catalog.settings().verify_interval.is_zero() {
@@ -202,24 +213,24 @@ impl Verifier {
             let usage = self.catalog.view().entries.get(group).and_then(|entry| entry.usage).unwrap_or_default();
             let bytes = usage.bytes.max(PARTITION_BYTES_MIN);
             let seconds = bytes as f64 / self.catalog.settings().verify_bytes_per_second as f64;
-            router.sleep(Duration::from_secs_f64(seconds.min(FIRST_PAUSE_MAX.as_secs_f64()))).await;
+            self.context.sleep(Duration::from_secs_f64(seconds.min(FIRST_PAUSE_MAX.as_secs_f64()))).await;
         }
     }
 }
 
 /// Asks a partition's leader to compare the replicas.
-pub(crate) async fn verify(router: &Router, partition: &Descriptor) -> Result<Verification, OperationError> {
-    router.established_manifest().await?;
-    ask_leader(router, partition, &Message::Verify(partition.group, router.request_timeout())).await
+pub(crate) async fn verify(groups: &GroupClient, partition: &Descriptor) -> Result<Verification, OperationError> {
+    groups.established_manifest().await?;
+    ask_leader(groups, partition, &Message::Verify(partition.group, groups.context().request_timeout())).await
 }
 
 /// Reads a partition's record, and checks that its range is still the one that the operator has named.
 async fn current_record(
-    router: &Router,
+    groups: &GroupClient,
     partition: &Descriptor,
     timeout: Duration,
 ) -> Result<Arc<Record>, OperationError> {
-    let record = router.describe(partition.group, timeout).await?;
+    let record = groups.describe(partition.group, timeout).await?;
     if record.descriptor.range != partition.range {
         return Err(Rejection::Stale(partition.group).into());
     }
@@ -228,45 +239,45 @@ async fn current_record(
 
 /// Calls the members of a partition until its leader has replied.
 async fn ask_leader<T: DeserializeOwned>(
-    router: &Router,
+    groups: &GroupClient,
     partition: &Descriptor,
     message: &Message,
 ) -> Result<T, OperationError> {
     let group = partition.group;
-    let timeout = router.request_timeout();
-    let mut backoff = router.backoff(timeout);
+    let timeout = groups.context().request_timeout();
+    let mut backoff = groups.context().backoff(timeout);
 
     loop {
-        if router.local().routes().is_merged_away(partition) {
+        if groups.routes().is_merged_away(partition) {
             return Err(Rejection::Stale(group).into());
         }
 
-        let destination = router.local().routes().locate_group(group);
+        let destination = groups.routes().locate_group(group);
         let nodes: Vec<NodeId> =
             destination.iter().flat_map(|to| to.leader.iter().chain(&*to.nodes)).copied().collect();
-        for node in nodes.into_iter().filter(|node| router.is_confirmed(*node)) {
-            let reply = call_while_responsive(router, node, message).await;
+        for node in nodes.into_iter().filter(|node| groups.network().is_confirmed(*node)) {
+            let reply = call_while_responsive(groups.network(), node, message).await;
             if let Some(result) = reply.and_then(|reply| decode::<Option<Result<T, Rejection>>>(&reply).ok()?) {
                 return Ok(result?);
             }
         }
 
-        if router.permanent_failure().is_some() || !backoff.pause().await {
+        if groups.permanent_failure().is_some() || !backoff.pause().await {
             let cause = format!("partition {group} has no leader that replies");
-            return Err(router.unavailable_or_failed(Problem::new(Cause::NoLeader, cause)).into());
+            return Err(groups.unavailable_or_failed(Problem::new(Cause::NoLeader, cause)).into());
         }
     }
 }
 
 /// The time of a comparison depends on the partition's size, and the leader limits each of its steps.
-async fn call_while_responsive(router: &Router, node: NodeId, message: &Message) -> Option<Bytes> {
-    let timeout = router.request_timeout();
-    let call = async { router.call(CALL_TIMEOUT, node, encode(message)).await.ok() };
+async fn call_while_responsive(network: &Network, node: NodeId, message: &Message) -> Option<Bytes> {
+    let timeout = network.context().request_timeout();
+    let call = async { network.call(CALL_TIMEOUT, node, encode(message)).await.ok() };
 
     let watch = async {
         loop {
-            router.sleep(timeout).await;
-            router.call(timeout, node, encode(&Message::Ping)).await.ok()?;
+            network.context().sleep(timeout).await;
+            network.call(timeout, node, encode(&Message::Ping)).await.ok()?;
         }
     };
     call.or(watch).await

@@ -9,16 +9,17 @@ use super::throttle::review_pace;
 use super::view::Placement;
 use crate::codec::encode;
 use crate::config::FRESH_FOR;
+use crate::context::NodeContext;
 use crate::controller::lag::{Behind, LagSample};
-use crate::local::Local;
+use crate::local::{BlockingStore, LocalGroups, Storage};
 use crate::lock::lock;
 use crate::partition::Phase;
-use crate::router::Router;
+use crate::router::{Network, NodeViews};
 use crate::vitals::{Memory, NodeCondition, Progress, Space, Vitals};
 use futures_util::future::{join_all, join4};
 use raftyard_node::health::{Health, PeerHealth};
 use raftyard_node::status::{GroupStatus, PeerStatus, RoleName};
-use raftyard_node::{GroupId, NodeId};
+use raftyard_node::{GroupId, Node, NodeId};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -38,6 +39,11 @@ const VERDICTS_KEPT_FOR: u32 = 80;
 const PROBES_PER_DOWN_AFTER: u32 = 4;
 
 pub(super) struct Watchdog {
+    context: NodeContext,
+    node: Arc<Node>,
+    network: Arc<Network>,
+    local: LocalGroups,
+    storage: Storage,
     catalog: Arc<CatalogClient>,
     auditor: Arc<Auditor>,
     faults: Arc<ReplicaFaults>,
@@ -59,28 +65,35 @@ struct Observations {
 }
 
 /// Pings the nodes that this node doubts or cannot reach.
-pub(super) async fn ping_doubted_nodes(router: &Router) {
-    let interval = router.poll_interval();
+pub(super) async fn ping_doubted_nodes(network: &Network) {
+    let interval = network.context().poll_interval();
 
     loop {
-        router.sleep(interval).await;
+        network.context().sleep(interval).await;
 
         let ping = async |node: NodeId| {
-            let result = router.node().call_within(interval * FRESH_FOR / 2, node, encode(&Message::Ping)).await;
-            router.reach().note_ping(node, &result);
+            let result = network.begin_call(interval * FRESH_FOR / 2, node, encode(&Message::Ping)).await;
+            network.reach().note_ping(node, &result);
         };
-        join_all(router.reach().take_due().into_iter().filter(|node| *node != router.node_id()).map(ping)).await;
+        join_all(network.reach().take_due().into_iter().filter(|node| *node != network.context().node_id()).map(ping))
+            .await;
     }
 }
 
 impl Watchdog {
     pub(super) fn new(
+        views: &NodeViews,
         catalog: &Arc<CatalogClient>,
         auditor: &Arc<Auditor>,
         faults: &Arc<ReplicaFaults>,
         space_interval: Duration,
     ) -> Watchdog {
         Watchdog {
+            context: views.context.clone(),
+            node: Arc::clone(&views.node),
+            network: Arc::clone(&views.network),
+            local: views.local.clone(),
+            storage: views.storage.clone(),
             catalog: Arc::clone(catalog),
             auditor: Arc::clone(auditor),
             faults: Arc::clone(faults),
@@ -95,21 +108,20 @@ impl Watchdog {
 
     /// The evidence that each poll carries.
     pub(super) fn vitals(&self) -> Vitals {
-        let router = self.catalog.router();
         let (storage, error) = self.storage_condition();
         let progress = self.progress();
         let Observations { space, followers, behind, unresponsive, .. } = &*lock(&self.observations);
 
         let view = self.catalog.view();
-        let age = view.complete_at.map_or(Duration::MAX, |at| router.now().saturating_sub(at));
-        let is_recent = age < router.poll_interval() * VERDICTS_KEPT_FOR;
+        let age = view.complete_at.map_or(Duration::MAX, |at| self.context.now().saturating_sub(at));
+        let is_recent = age < self.context.poll_interval() * VERDICTS_KEPT_FOR;
 
         Vitals {
             storage,
             error,
             space: *space,
             followers: *followers,
-            unreachable: router.reach().unreachable(),
+            unreachable: self.network.reach().unreachable(),
             behind: behind.clone(),
             unresponsive: unresponsive.clone(),
             broken: self.faults.broken(BROKEN_MAX),
@@ -120,42 +132,40 @@ impl Watchdog {
 
     fn progress(&self) -> Progress {
         let Progress { behind, advancing, filling, .. } = lock(&self.observations).progress.clone();
-        Progress { behind, advancing, filling, ..self.catalog.router().local().monitor().progress() }
+        Progress { behind, advancing, filling, ..self.storage.monitor().progress() }
     }
 
     fn storage_condition(&self) -> (NodeCondition, String) {
-        let router = self.catalog.router();
-
         match lock(&self.observations).log_error.clone() {
             Some(error) => (NodeCondition::Failing, error),
-            None => router.local().monitor().condition(router.poll_interval()),
+            None => self.storage.monitor().condition(self.context.poll_interval()),
         }
     }
 
     async fn watch_groups(&self) {
-        let router = self.catalog.router();
+        let context = &self.context;
         let mut groups = 0;
         let mut broken_for = 0;
         let mut lags = LagSample::default();
 
         loop {
-            let pause = router.poll_interval() * HEALTH_INTERVALS + HEALTH_PAUSE_PER_GROUP * groups;
-            router.sleep(pause).await;
-            let Ok(Health { groups: counts, peers, cores, .. }) = router.node().health().await else { continue };
-            review_pace(&self.catalog, &cores);
+            let pause = context.poll_interval() * HEALTH_INTERVALS + HEALTH_PAUSE_PER_GROUP * groups;
+            context.sleep(pause).await;
+            let Ok(Health { groups: counts, peers, cores, .. }) = self.node.health().await else { continue };
+            review_pace(&self.catalog, &self.node, &self.local, &self.storage, &cores);
 
-            let works = router.local().monitor().condition(router.poll_interval()).0.is_working();
+            let works = self.storage.monitor().condition(context.poll_interval()).0.is_working();
             broken_for = if works { 0 } else { broken_for + 1 };
             if broken_for > 1 && counts.led > 0 {
                 self.hand_over_remaining_leaders(broken_for).await;
             }
 
             let doubted = peers.iter().filter(|peer| !peer.connected || peer.replicas_down > 0);
-            router.reach().doubt(doubted.map(|peer| peer.node));
+            self.network.reach().doubt(doubted.map(|peer| peer.node));
 
             let is_partly_down = peers.iter().any(|peer| peer.replicas_down > 0 && self.is_running(peer.node));
             let unhealthy = match is_partly_down {
-                true => router.node().unhealthy_groups().await.unwrap_or_default(),
+                true => self.node.unhealthy_groups().await.unwrap_or_default(),
                 false => Vec::new(),
             };
 
@@ -169,8 +179,8 @@ impl Watchdog {
             }
             let behind = peers.iter().map(|peer| (peer.node, replicas_behind(peer, &excused)));
 
-            let trailing = router.node().trailing_groups().await.unwrap_or_default();
-            let earlier = std::mem::replace(&mut lags, LagSample::new(router.node_id(), &trailing));
+            let trailing = self.node.trailing_groups().await.unwrap_or_default();
+            let earlier = std::mem::replace(&mut lags, LagSample::new(context.node_id(), &trailing));
             self.note_largest_partition();
 
             let mut observations = lock(&self.observations);
@@ -187,7 +197,7 @@ impl Watchdog {
 
     /// Only a long call needs this size, so an idle node does not visit the catalog's entries.
     fn note_largest_partition(&self) {
-        let monitor = self.catalog.router().local().monitor();
+        let monitor = self.storage.monitor();
 
         if monitor.progress().is_busy {
             let largest = self.catalog.view().entries.values().filter_map(|entry| Some(entry.usage?.bytes)).max();
@@ -200,7 +210,7 @@ impl Watchdog {
     async fn hand_over_remaining_leaders(&self, round: usize) {
         let troubled: Vec<NodeId> =
             self.catalog.view().verdicts.memory.troubled.iter().map(|(node, _)| *node).collect();
-        let statuses = self.catalog.router().node().statuses().await.unwrap_or_default();
+        let statuses = self.node.statuses().await.unwrap_or_default();
 
         let handovers = statuses.iter().filter(|status| status.role == RoleName::Leader).filter_map(|status| {
             let mut successors = status.peers.iter().filter(|peer| {
@@ -211,18 +221,18 @@ impl Watchdog {
         });
 
         for (group, successor) in handovers.take(HANDOVERS_MAX) {
-            drop(self.catalog.router().node().group(group).transfer_leadership(successor));
+            drop(self.node.group(group).transfer_leadership(successor));
         }
     }
 
     /// Whether a node replies to this node, or at least polls the catalog.
     fn is_running(&self, node: NodeId) -> bool {
-        !self.catalog.router().reach().is_unreachable(node) || self.catalog.view().alive.contains(&node)
+        !self.network.reach().is_unreachable(node) || self.catalog.view().alive.contains(&node)
     }
 
     /// Whether a merge has frozen or absorbed a partition.
     fn is_source(&self, group: GroupId) -> bool {
-        let hosted = self.catalog.router().local().hosted(group);
+        let hosted = self.local.hosted(group);
         hosted.is_some_and(|hosted| matches!(hosted.record.phase, Phase::Frozen(_) | Phase::Merged))
     }
 
@@ -245,46 +255,45 @@ impl Watchdog {
     /// Measures the store's space, and writes to a store that is idle or failing. Its condition would otherwise never
     /// change.
     async fn watch_store(&self) {
-        let router = self.catalog.router();
+        let context = &self.context;
         let mut measure_at = Duration::ZERO;
 
         loop {
-            if router.now() >= measure_at {
-                measure_at = router.now() + self.space_interval;
-                if let Ok(space) = router.unblock(|local| local.store().space()).await {
+            if context.now() >= measure_at {
+                measure_at = context.now() + self.space_interval;
+                if let Ok(space) = self.storage.unblock(|store| store.store().space()).await {
                     lock(&self.observations).space = space.filter(|space| space.capacity > 0);
                 }
             }
 
-            if router.local().monitor().needs_probe(self.catalog.settings().down_after / PROBES_PER_DOWN_AFTER)
+            if self.storage.monitor().needs_probe(self.catalog.settings().down_after / PROBES_PER_DOWN_AFTER)
                 && self.catalog.view().head.is_some()
             {
-                let _ = router.unblock(Local::probe).await;
+                let _ = self.storage.unblock(BlockingStore::probe).await;
             }
 
-            router.sleep(router.poll_interval() * 2).await;
+            context.sleep(context.poll_interval() * 2).await;
         }
     }
 
     /// Notifies the cores that the store is busy, so that their snapshot transfers wait for it.
     async fn update_gauge(&self) {
-        let router = self.catalog.router();
-        let monitor = router.local().monitor();
+        let monitor = self.storage.monitor();
 
         loop {
             // One job can take long although each of its chunks is quick.
             let Progress { is_busy, is_copying, .. } = monitor.progress();
             monitor.gauge().set_busy(is_busy || is_copying);
 
-            router.sleep(router.poll_interval()).await;
+            self.context.sleep(self.context.poll_interval()).await;
         }
     }
 
     /// The node changes its flag only when its own reasons change, so it does not keep overwriting the application's
     /// choice.
     async fn watch_leadership(&self) {
-        let router = self.catalog.router();
-        let own = router.node_id();
+        let context = &self.context;
+        let own = context.node_id();
         let mut is_draining = false;
 
         loop {
@@ -292,18 +301,18 @@ impl Watchdog {
             let is_down = self.catalog.view().is_down(own);
             let is_urgent = is_down
                 || self.auditor.needs_draining()
-                || router.local().manifest().is_some_and(|manifest| manifest.controls.maintenance.contains(&own))
+                || self.catalog.manifest().is_some_and(|manifest| manifest.controls.maintenance.contains(&own))
                 || !self.storage_condition().0.is_working();
 
             let should_drain = is_unwanted || is_urgent;
-            router.local().monitor().gauge().set_drains_patiently(is_unwanted && !is_urgent);
+            self.storage.monitor().gauge().set_drains_patiently(is_unwanted && !is_urgent);
 
             if std::mem::replace(&mut is_draining, should_drain) != should_drain {
-                router.node().set_draining_for_service(should_drain);
+                self.node.set_draining_for_service(should_drain);
                 self.auditor.note_draining(should_drain);
             }
 
-            router.sleep(router.poll_interval()).await;
+            context.sleep(context.poll_interval()).await;
         }
     }
 }

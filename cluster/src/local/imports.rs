@@ -1,6 +1,6 @@
 //! Installs the data of an import. This happens outside of the log, while the partition serves nothing.
 
-use super::{Hosted, Local};
+use super::{BlockingStore, Hosted, Local};
 use crate::partition::{Import, Phase};
 use crate::store::PartitionSink;
 use raftyard_node::GroupId;
@@ -17,7 +17,8 @@ pub(crate) struct ImportSink {
 
 impl ImportSink {
     /// Returns `None` if the replica has already installed the data.
-    pub(crate) fn open(local: &Local, group: GroupId, import: Import) -> io::Result<Option<ImportSink>> {
+    pub(crate) fn open(store: &BlockingStore, group: GroupId, import: Import) -> io::Result<Option<ImportSink>> {
+        let local = &*store.local;
         let Hosted { record, .. } = local.importing(group, import).ok_or_else(has_ended)?;
         if record.has_uncommitted_data() {
             return Ok(None);
@@ -28,13 +29,15 @@ impl ImportSink {
         Ok(Some(ImportSink { group, import, data, bytes: 0 }))
     }
 
-    pub(crate) fn write(&mut self, local: &Local, chunk: &[u8]) -> io::Result<()> {
+    pub(crate) fn write(&mut self, store: &BlockingStore, chunk: &[u8]) -> io::Result<()> {
+        let local = &*store.local;
         self.bytes += chunk.len() as u64;
         local.monitor.watch_snapshot(local.monitor.time_chunk(|| self.data.write(chunk)))
     }
 
     /// Replaces the partition's data, and records that in the same write.
-    pub(crate) fn finish(self, local: &Local) -> io::Result<()> {
+    pub(crate) fn finish(self, store: &BlockingStore) -> io::Result<()> {
+        let local = &*store.local;
         let ImportSink { group, import, data, bytes } = self;
         local.monitor.note_received(bytes);
 

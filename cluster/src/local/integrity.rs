@@ -4,9 +4,9 @@
 //! before the next write that is not a concurrent batch of commands. A mark is removed only after its data was deleted
 //! or replaced, so a crash cannot leave bad data unmarked.
 
-use super::Local;
 use super::aux_state::Changes;
 use super::marks::Marks;
+use super::{Local, ReplicaIntegrity};
 use crate::catalog::Manifest;
 use crate::lock::lock;
 use crate::partition::Record;
@@ -175,41 +175,6 @@ impl Local {
         self.marked_partitions().into_iter().filter_map(describe).collect()
     }
 
-    /// The partitions whose data has come from a snapshot, and waits for a comparison.
-    pub(crate) fn unchecked_copies(&self) -> Vec<GroupId> {
-        let mark_of = |group: &GroupId| Some(self.mark_of(&self.hosted(*group)?.record));
-        let waits = |group: &GroupId| mark_of(group).is_some_and(|mark| !mark.is_quarantined());
-
-        self.marked_partitions().into_iter().filter(|_| self.is_established()).filter(waits).collect()
-    }
-
-    /// Notes the failure of a replica, unless the command that it still fails on is already known.
-    pub(crate) fn note_stop(&self, group: GroupId, stop: Stop) {
-        let known = lock(&self.integrity.stops).get(&group).cloned();
-        if !known.is_some_and(|known| self.is_before(group, known.index)) {
-            lock(&self.integrity.stops).insert(group, stop);
-        }
-    }
-
-    /// The partitions whose replica has not passed the entry on which it has failed.
-    pub(crate) fn stops(&self) -> BTreeMap<GroupId, Stop> {
-        let mut stops = lock(&self.integrity.stops).clone();
-        stops.retain(|group, stop| self.is_before(*group, stop.index));
-        stops
-    }
-
-    /// Drops the failure of a replica that has recovered, or was removed.
-    pub(crate) fn forget_passed_stop(&self, group: GroupId) {
-        let known = lock(&self.integrity.stops).get(&group).map(|stop| stop.index);
-        if known.is_some_and(|index| !self.is_before(group, index)) {
-            lock(&self.integrity.stops).remove(&group);
-        }
-    }
-
-    fn is_before(&self, group: GroupId, index: LogIndex) -> bool {
-        self.hosted(group).is_some_and(|hosted| hosted.position.index < index)
-    }
-
     pub(super) fn marked_partitions(&self) -> BTreeSet<GroupId> {
         let ranges = lock(&self.integrity.marks).ranges();
         let table = self.table();
@@ -273,5 +238,42 @@ impl Local {
             // If the channel is full, the marks are about to be saved.
             let _ = self.integrity.changed.0.try_send(());
         }
+    }
+}
+
+impl ReplicaIntegrity {
+    /// The partitions whose data has come from a snapshot, and waits for a comparison.
+    pub(crate) fn unchecked_copies(&self) -> Vec<GroupId> {
+        let mark_of = |group: &GroupId| Some(self.local.mark_of(&self.local.hosted(*group)?.record));
+        let waits = |group: &GroupId| mark_of(group).is_some_and(|mark| !mark.is_quarantined());
+
+        self.local.marked_partitions().into_iter().filter(|_| self.local.is_established()).filter(waits).collect()
+    }
+
+    /// Notes the failure of a replica, unless the command that it still fails on is already known.
+    pub(crate) fn note_stop(&self, group: GroupId, stop: Stop) {
+        let known = lock(&self.local.integrity.stops).get(&group).cloned();
+        if !known.is_some_and(|known| self.is_before(group, known.index)) {
+            lock(&self.local.integrity.stops).insert(group, stop);
+        }
+    }
+
+    /// The partitions whose replica has not passed the entry on which it has failed.
+    pub(crate) fn stops(&self) -> BTreeMap<GroupId, Stop> {
+        let mut stops = lock(&self.local.integrity.stops).clone();
+        stops.retain(|group, stop| self.is_before(*group, stop.index));
+        stops
+    }
+
+    /// Drops the failure of a replica that has recovered, or was removed.
+    pub(crate) fn forget_passed_stop(&self, group: GroupId) {
+        let known = lock(&self.local.integrity.stops).get(&group).map(|stop| stop.index);
+        if known.is_some_and(|index| !self.is_before(group, index)) {
+            lock(&self.local.integrity.stops).remove(&group);
+        }
+    }
+
+    fn is_before(&self, group: GroupId, index: LogIndex) -> bool {
+        self.local.hosted(group).is_some_and(|hosted| hosted.position.index < index)
     }
 }

@@ -3,9 +3,8 @@
 use super::Local;
 use crate::catalog::Manifest;
 use crate::identity::ClusterId;
-use raftyard_node::service::{Conflict, Credentials};
+use raftyard_node::service::{Affiliation, Credentials};
 use raftyard_node::{Configuration, GroupId, NodeId};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -73,21 +72,14 @@ impl Local {
         ClusterId::new(self.affiliation.get()?.identity())
     }
 
+    /// The state of the handshakes. Only a `Cluster` has it.
+    pub(crate) fn affiliation(&self) -> Option<&Affiliation> {
+        self.affiliation.get().map(Arc::as_ref)
+    }
+
     /// Sets the credentials for the handshakes. Call this before the node starts.
     pub(crate) fn set_credentials(&self, credentials: Credentials) {
         self.affiliation.get_or_init(Arc::default).set_credentials(credentials);
-    }
-
-    /// Selects the calls that a peer may send before this node knows its address.
-    pub(crate) fn accept_greetings(&self, is_greeting: fn(&[u8]) -> bool) {
-        if let Some(affiliation) = self.affiliation.get() {
-            affiliation.accept_greetings(is_greeting);
-        }
-    }
-
-    /// The peers whose handshakes with this node have failed.
-    pub(crate) fn conflicts(&self) -> BTreeMap<NodeId, Conflict> {
-        self.affiliation.get().map(|affiliation| affiliation.conflicts()).unwrap_or_default()
     }
 
     /// The nodes whose replica has differed in a comparison before format 3.

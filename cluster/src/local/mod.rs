@@ -38,6 +38,7 @@ mod syncs;
 mod table;
 mod trails;
 mod transaction;
+mod views;
 mod writer;
 mod writes;
 
@@ -52,9 +53,11 @@ pub(crate) use samples::Samples;
 pub(crate) use table::{Hosted, Row, Table};
 pub(crate) use trails::{Excerpts, Trails};
 pub(crate) use transaction::Transaction;
+pub(crate) use views::{BlockingStore, LocalGroups, ReplicaIntegrity, Storage};
 
 use crate::addresses::names::NameTexts;
 use crate::catalog::{CATALOG, Catalog, Head, Manifest};
+use crate::context::catch_panic;
 use crate::error::Rejection;
 use crate::local::pacing::Pacer;
 use crate::lock::{Published, Snapshot, lock};
@@ -75,7 +78,6 @@ use samples::Sampler;
 use snapshots::Reservations;
 use std::io;
 use std::ops::Deref;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use syncs::Syncs;
@@ -251,24 +253,8 @@ impl Local {
         &self.captures
     }
 
-    pub(crate) const fn integrity(&self) -> &Integrity {
-        &self.integrity
-    }
-
-    pub(crate) const fn trails(&self) -> &Trails {
-        &self.trails
-    }
-
-    pub(crate) const fn monitor(&self) -> &Monitor {
-        &self.monitor
-    }
-
     pub(crate) fn loads(&self) -> &Loads {
         &self.loads
-    }
-
-    pub(crate) const fn sampler(&self) -> &Sampler {
-        &self.sampler
     }
 
     pub(crate) fn pacer(&self) -> MutexGuard<'_, Pacer> {
@@ -326,10 +312,6 @@ impl Local {
         self.writer.is_store_new()
     }
 
-    pub(crate) fn has_unsynced(&self) -> bool {
-        self.has_unsynced.load(Ordering::SeqCst)
-    }
-
     pub(crate) fn hosted(&self, group: GroupId) -> Option<Hosted> {
         self.partitions().get(group).map(Row::to_hosted)
     }
@@ -344,7 +326,7 @@ impl Local {
 
     /// Runs `work` outside of the apply threads, and turns a panic of the store into an error.
     pub(crate) fn catch_panic<T>(&self, work: impl FnOnce(&Local) -> io::Result<T>) -> io::Result<T> {
-        catch_unwind(AssertUnwindSafe(|| work(self))).unwrap_or_else(|_| Err(io::Error::other("the store panicked")))
+        catch_panic(|| work(self))
     }
 
     /// Returns the serving partitions that have sessions, each with its current epoch.

@@ -7,7 +7,7 @@
 
 use super::gate::Scope;
 use super::metered_sink::MeteredSink;
-use super::{Hosted, Local, Symptom, Table, Transaction};
+use super::{Hosted, Local, LocalGroups, Symptom, Table, Transaction};
 use crate::catalog::{CATALOG, Catalog, Entry, Head};
 use crate::codec::{corrupt, decode_extended, encode_extended};
 use crate::lock::lock;
@@ -33,15 +33,15 @@ pub(super) struct Reservations {
     next: u64,
 }
 
-impl Local {
+impl LocalGroups {
     /// Whether a snapshot of the partition may still be installed.
     pub(crate) fn is_receiving(&self, group: GroupId) -> bool {
-        lock(&self.reservations).ranges.values().any(|(receiver, _)| *receiver == group)
+        lock(&self.local.reservations).ranges.values().any(|(receiver, _)| *receiver == group)
     }
 
     /// Returns the bytes that have arrived of each snapshot that is being received.
     pub(crate) fn received_bytes(&self) -> BTreeMap<GroupId, u64> {
-        let Reservations { ranges, received, .. } = &*lock(&self.reservations);
+        let Reservations { ranges, received, .. } = &*lock(&self.local.reservations);
         received.iter().filter_map(|(number, bytes)| Some((ranges.get(number)?.0, *bytes))).collect()
     }
 }

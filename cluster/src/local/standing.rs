@@ -1,8 +1,6 @@
-//! Whether this node may act as a member of its cluster, and which members have contacted it.
+//! Whether this node may act as a member of its cluster.
 
 use super::Local;
-use raftyard_node::NodeId;
-use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 impl Local {
@@ -20,10 +18,5 @@ impl Local {
         if let Some(affiliation) = self.affiliation.get() {
             affiliation.set_listed(is_listed);
         }
-    }
-
-    /// The nodes that have presented this node's identity in a handshake, even if that handshake has failed.
-    pub(crate) fn members_met(&self) -> BTreeSet<NodeId> {
-        self.affiliation.get().map(|affiliation| affiliation.members_met()).unwrap_or_default()
     }
 }

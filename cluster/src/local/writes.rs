@@ -95,12 +95,6 @@ impl Local {
         })
     }
 
-    /// Waits until the catalog's replica has applied commands, which [`store_catalog`](Local::store_catalog) must
-    /// write.
-    pub(crate) async fn catalog_applied(&self) {
-        self.catalog.applied().await;
-    }
-
     /// Writes the changes of the catalog's replica to the store. This blocks.
     pub(crate) fn store_catalog(&self) -> io::Result<()> {
         if !self.catalog.has_unstored() {

@@ -102,7 +102,7 @@ impl Router {
         if let ForwardError::NotHandled(NotHandled::Unreachable(node))
         | ForwardError::NoReply(NoReply::TimedOut(node) | NoReply::ConnectionLost(node)) = error
         {
-            self.reach.doubt([*node]);
+            self.network.reach.doubt([*node]);
         }
     }
 

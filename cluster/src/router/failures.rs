@@ -2,7 +2,7 @@
 //!
 //! An overloaded node fails requests at a high rate, so counting takes no lock. The counts are approximate.
 
-use super::Router;
+use super::{GroupClient, Router};
 use crate::error::RequestError;
 use crate::problem::LABELS;
 use raftyard_node::errors::Cause;
@@ -47,8 +47,8 @@ impl Router {
 
         let index = LABELS.iter().position(|(known, _)| *known == cause).unwrap_or(LABELS.len());
         let series = &self.failures.0[index];
-        let now = self.now();
-        let expires_at = now + self.poll_interval() * REMEMBERED_FOR;
+        let now = self.context.now();
+        let expires_at = now + self.context.poll_interval() * REMEMBERED_FOR;
 
         if series.expires_at_millis.swap(expires_at.as_millis() as u64, Relaxed) <= now.as_millis() as u64 {
             series.count.store(1, Relaxed);
@@ -56,14 +56,16 @@ impl Router {
             series.count.fetch_add(1, Relaxed);
         }
     }
+}
 
+impl GroupClient {
     /// Returns the label of each cause with recent failures, and their number.
     pub(crate) fn recent_failures(&self) -> Vec<(String, u64)> {
-        let now_millis = self.now().as_millis() as u64;
+        let now_millis = self.context().now().as_millis() as u64;
         let labels = LABELS.iter().map(|(_, label)| *label).chain(["other"]);
 
         labels
-            .zip(&self.failures.0)
+            .zip(&self.router.failures.0)
             .filter(|(_, series)| now_millis < series.expires_at_millis.load(Relaxed))
             .map(|(label, series)| (label.to_owned(), series.count.load(Relaxed).max(1)))
             .collect()

@@ -4,6 +4,8 @@ mod attempt;
 mod clients;
 mod failed_commands;
 mod failures;
+mod membership;
+mod network;
 mod once;
 mod patience;
 mod queries;
@@ -17,69 +19,51 @@ mod retries;
 #[cfg(test)]
 mod started_tests;
 mod time_limit;
+mod views;
 mod waiting;
 
 pub(crate) use attempt::{Payload, unavailable_problem};
+pub(crate) use membership::{Membership, MembershipTracker, OUT_OF_CONTACT};
+pub(crate) use network::Network;
 pub(crate) use relay::{Envelope, decline_request};
-pub(crate) use restructuring::{check_merge, check_split, uncertain};
+pub(crate) use restructuring::uncertain;
 pub(crate) use time_limit::TimeLimit;
+pub(crate) use views::{GroupClient, NodeViews};
 
 use crate::catalog::Manifest;
 use crate::codec::buffers::Buffers;
 use crate::codec::{decode, decode_tagged, take};
-use crate::config::{FRESH_FOR, PartitionConfig};
-use crate::environment::{Backoff, BoxFuture, Environment};
+use crate::config::PartitionConfig;
+use crate::context::NodeContext;
+use crate::environment::Environment;
 use crate::error::{Rejection, RequestError};
-use crate::local::Local;
-use crate::lock::Published;
+use crate::local::{Local, Storage};
 use crate::partition::{FailureFields, Reply};
 use crate::previous_release;
 use crate::problem::Problem;
 use bytes::Bytes;
 use clients::Clients;
 use failures::Failures;
-use futures_lite::future::or;
 use patience::Patience;
+use raftyard_node::Node;
 use raftyard_node::errors::Cause;
-use raftyard_node::{Node, NodeId};
-use reach::Reach;
 use request_ids::KnownEpochs;
 use retries::Attempts;
 use serde::de::DeserializeOwned;
-use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use waiting::WaitingRequests;
 
-/// Maximum number of poll intervals for which a step of background work waits.
-const PACED_PAUSE_INTERVALS: u32 = 2;
-
-/// The advice for the clients of a node that cannot reach the catalog.
-pub(crate) const OUT_OF_CONTACT: &str = "this node cannot reach the catalog's leader. Its status shows the catalog's \
-    voters and the unreachable nodes. If another node has the catalog, check in its status that this node has been \
-    added and has not been removed";
-
-/// Requests that miss their partition cause at most this many additional polls per interval.
-const REFRESHES_MAX: u32 = 25;
-
-/// A node's means to reach groups. The public handles and the controller share it.
+/// A node's means to reach groups. The public handles use it directly, and the background work through [`NodeViews`].
 pub(crate) struct Router {
     node: Node,
     local: Arc<Local>,
-    environment: Arc<dyn Environment>,
-    config: PartitionConfig,
-    /// A message makes the node poll the catalog now.
-    refresh: (flume::Sender<()>, flume::Receiver<()>),
-    membership: Published<Membership>,
-    /// Whether the membership has ever been a permanent failure. Until then, a request need not load it.
-    may_have_failed: AtomicBool,
-    /// The nodes that are known to belong to this node's cluster. The set matters only below the newest format.
-    confirmed: Published<BTreeSet<NodeId>>,
+    context: NodeContext,
+    network: Arc<Network>,
+    membership: Arc<MembershipTracker>,
     clients: Clients,
     buffers: Buffers,
-    reach: Reach,
     /// The longest time that an attempt takes. A detour waits this long for the peer's own attempt, which takes up to 1.25
     /// times `proposal_timeout`.
     attempt_timeout: Duration,
@@ -87,22 +71,6 @@ pub(crate) struct Router {
     waiting: WaitingRequests,
     epochs: KnownEpochs,
     failures: Box<Failures>,
-}
-
-/// What this node knows about its own part in a cluster.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Membership {
-    #[default]
-    Member,
-    /// The node cannot reach the catalog. It may have been removed while it was down.
-    OutOfContact,
-    /// The node has not entered a cluster yet. The text has the reason.
-    Waiting(String),
-    /// The node's data, settings or version do not fit the nodes around it. The text has the reason.
-    Refused(String),
-    Removed,
-    /// The node's background work has stopped.
-    Stopped,
 }
 
 impl Router {
@@ -117,18 +85,16 @@ impl Router {
         let clients = Clients::new(nonce, environment.timestamp());
         local.captures().start_ids_after(nonce);
 
+        let context = NodeContext::new(local.node_id(), environment, config);
+
         Router {
+            network: Arc::new(Network::new(&context, &node, &local)),
+            membership: Arc::new(MembershipTracker::new(&context, &local)),
             node,
             local,
-            environment,
-            config,
-            refresh: flume::bounded(1),
-            membership: Published::default(),
-            may_have_failed: AtomicBool::new(false),
-            confirmed: Published::default(),
+            context,
             clients,
             buffers: Buffers::default(),
-            reach: Reach::default(),
             attempt_timeout: proposal_timeout * 3 / 2,
             patience: Patience::default(),
             waiting: WaitingRequests::default(),
@@ -141,156 +107,26 @@ impl Router {
         &self.node
     }
 
-    pub(crate) fn node_id(&self) -> NodeId {
-        self.local.node_id()
-    }
-
     pub(crate) const fn local(&self) -> &Arc<Local> {
         &self.local
     }
 
-    pub(crate) const fn environment(&self) -> &Arc<dyn Environment> {
-        &self.environment
+    pub(crate) const fn context(&self) -> &NodeContext {
+        &self.context
     }
 
-    pub(crate) const fn reach(&self) -> &Reach {
-        &self.reach
+    pub(crate) fn membership(&self) -> &MembershipTracker {
+        &self.membership
     }
 
-    pub(crate) const fn config(&self) -> &PartitionConfig {
-        &self.config
-    }
-
-    pub(crate) const fn poll_interval(&self) -> Duration {
-        self.config.poll_interval
-    }
-
-    pub(crate) const fn request_timeout(&self) -> Duration {
-        self.config.request_timeout
-    }
-
-    pub(crate) fn now(&self) -> Duration {
-        self.environment.now()
-    }
-
-    pub(crate) fn sleep(&self, duration: Duration) -> BoxFuture<()> {
-        self.environment.sleep(duration)
-    }
-
-    /// Whether requests may be sent to a voter. An initial node is a voter even if it has never started, so it may run
-    /// a foreign store whose groups have the same ids. A majority can give a cluster its identity, but the cluster gets
-    /// the newest format only when all of its nodes have accepted its catalog.
-    pub(crate) fn is_confirmed(&self, node: NodeId) -> bool {
-        self.local.has_checked_commands()
-            || node == self.local.node_id()
-            || !self.local.has_catalog()
-            || self.confirmed.load().contains(&node)
-    }
-
-    /// Notes that nodes belong to this cluster, according to their own catalog or to a node that is already confirmed.
-    pub(crate) fn confirm(&self, nodes: impl IntoIterator<Item = NodeId>) {
-        let new: Vec<NodeId> = nodes.into_iter().filter(|node| !self.is_confirmed(*node)).collect();
-        if !new.is_empty() {
-            self.confirmed.update(|confirmed| confirmed.extend(new));
-        }
-    }
-
-    pub(crate) fn backoff(&self, timeout: Duration) -> Backoff<'_> {
-        Backoff::new(&*self.environment, timeout)
-    }
-
-    /// The timeout of a call that the receiver serves without waiting for its store.
-    pub(crate) fn call_timeout(&self) -> Duration {
-        self.config.poll_interval * FRESH_FOR / 2
-    }
-
-    pub(crate) fn request_refresh(&self) {
-        // If the channel is full, a refresh is already due.
-        let _ = self.refresh.0.try_send(());
-    }
-
-    /// Pauses, but continues early if a refresh is requested.
-    pub(crate) async fn pause_between_polls(&self, pause: Duration) {
-        self.sleep(pause / REFRESHES_MAX).await;
-
-        let requested = async { self.refresh.1.recv_async().await.unwrap_or_default() };
-        or(self.sleep(pause), requested).await;
-    }
-
-    pub(crate) fn membership(&self) -> Membership {
-        Membership::clone(&self.membership.load())
-    }
-
-    /// Records that the node was removed or has stopped, whatever its state was.
-    pub(crate) fn end_membership(&self, last: Membership) {
-        self.change_membership(|_| Some(last));
-    }
-
-    /// Returns the reason why no request can succeed, if this node has stopped or knows that it was removed.
-    pub(crate) fn permanent_failure(&self) -> Option<Problem> {
-        if !self.may_have_failed.load(Ordering::Acquire) {
-            return None;
-        }
-
-        let own = self.local.node_id();
-        match &**self.membership.load() {
-            Membership::Member | Membership::OutOfContact | Membership::Waiting(_) => None,
-            Membership::Refused(reason) => Some(Problem::new(Cause::WrongData, reason)),
-            Membership::Removed => Some(Problem::new(
-                Cause::NodeRemoved,
-                format_args!(
-                    "node {own} was removed from the cluster; send requests to another node, and stop this node"
-                ),
-            )),
-            Membership::Stopped => Some(Problem::new(
-                Cause::Stopped,
-                format_args!("node {own} has stopped; send requests to another node"),
-            )),
-        }
-    }
-
-    /// Records a state, unless the node is in a state that ends only with a restart or with [`withdraw_refusal`](Router::withdraw_refusal).
-    pub(crate) fn note_membership(&self, new: Membership) {
-        self.change_membership(|old| match (old, &new) {
-            (Membership::Removed | Membership::Stopped, _) => None,
-            (Membership::Refused(_), Membership::Member | Membership::OutOfContact | Membership::Waiting(_)) => None,
-            _ => Some(new),
-        });
-    }
-
-    pub(crate) fn withdraw_refusal(&self) {
-        self.change_membership(|old| matches!(old, Membership::Refused(_)).then_some(Membership::OutOfContact));
-    }
-
-    fn change_membership(&self, next: impl FnOnce(&Membership) -> Option<Membership>) {
-        self.membership.update(|membership| {
-            let Some(new) = next(membership) else { return };
-
-            if !matches!(new, Membership::Member | Membership::OutOfContact | Membership::Waiting(_)) {
-                self.may_have_failed.store(true, Ordering::Release);
-            }
-            *membership = new;
-        });
-    }
-
-    /// Returns what the operator can do if this node has no contact with a catalog.
-    pub(crate) fn advice(&self) -> Option<String> {
-        match &**self.membership.load() {
-            Membership::OutOfContact => Some(OUT_OF_CONTACT.to_owned()),
-            Membership::Waiting(reason) => Some(reason.clone()),
-            _ => None,
-        }
+    pub(crate) fn storage(&self) -> Storage {
+        Storage::new(&self.local, &self.context)
     }
 
     /// Whether this node may send the application's requests. In a cluster, they wait until it is established.
     #[inline]
     fn may_serve(&self) -> bool {
         self.local.is_established() || !self.local.has_catalog()
-    }
-
-    /// Returns the last manifest that this node has seen. Waits until the cluster is established.
-    pub(crate) async fn established_manifest(&self) -> Result<Arc<Manifest>, RequestError> {
-        self.wait_for_manifest(&mut self.attempts(self.request_timeout(), true)).await
     }
 
     async fn wait_for_manifest(&self, attempts: &mut Attempts<'_>) -> Result<Arc<Manifest>, RequestError> {
@@ -300,52 +136,16 @@ impl Router {
             {
                 return Ok(manifest);
             }
-            if let Some(problem) = self.permanent_failure() {
+            if let Some(problem) = self.membership.permanent_failure() {
                 return Err(problem.into_failed());
             }
 
-            let problem = match self.advice() {
+            let problem = match self.membership.advice() {
                 Some(_) => Problem::new(Cause::CatalogUnavailable, "this node has not learned the cluster's identity"),
                 None => Problem::new(Cause::NotReady, Rejection::UpgradeIncomplete),
             };
             attempts.pause(problem).await?;
         }
-    }
-
-    /// Returns the error for an operation that has changed nothing. It is retryable unless the node has stopped or was removed.
-    pub(crate) fn unavailable_or_failed(&self, problem: Problem) -> RequestError {
-        self.permanent_failure().map_or_else(|| problem.into_unavailable(), Problem::into_failed)
-    }
-
-    /// Calls the store on a thread that may block.
-    pub(crate) async fn unblock<T: Send + 'static>(
-        &self,
-        work: impl FnOnce(&Local) -> io::Result<T> + Send + 'static,
-    ) -> io::Result<T> {
-        let (local, (sender, receiver)) = (Arc::clone(&self.local), flume::bounded(1));
-        self.environment.unblock(Box::new(move || drop(sender.send(local.catch_panic(work))))).await;
-        receiver.try_recv().map_err(io::Error::other)?
-    }
-
-    /// Runs one short step of background work, such as reading a chunk of a backup, when the pacer allows it.
-    pub(crate) async fn unblock_paced<T: Send + 'static>(
-        &self,
-        work: impl FnOnce(&Local) -> io::Result<T> + Send + 'static,
-    ) -> io::Result<T> {
-        let pause = self.local.pacer().pause(self.now());
-        if !pause.is_zero() {
-            self.sleep(pause).await;
-        }
-
-        let environment = Arc::clone(&self.environment);
-        let pause_max = self.poll_interval() * PACED_PAUSE_INTERVALS;
-        let step = move |local: &Local| {
-            let started = environment.now();
-            let result = work(local);
-            local.pacer().note_step(started, environment.now(), pause_max);
-            result
-        };
-        self.unblock(step).await
     }
 }
 

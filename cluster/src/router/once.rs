@@ -128,7 +128,7 @@ impl Router {
         } else if self.local.has_catalog() {
             None
         } else {
-            Some(SessionLimits { sessions_max: self.config.sessions_max, bytes_max: u64::MAX })
+            Some(SessionLimits { sessions_max: self.context.config().sessions_max, bytes_max: u64::MAX })
         }
     }
 
@@ -160,7 +160,7 @@ impl Router {
                 Ok(Reply::Expired(expired)) => {
                     let problem = Problem::new(Cause::SessionLimit, "too many sessions are in use");
                     match attempts.pause_without_refresh(problem).await {
-                        Ok(()) => self.clients.renew(&mut client, self.environment.timestamp().max(expired)),
+                        Ok(()) => self.clients.renew(&mut client, self.context.environment().timestamp().max(expired)),
                         Err(error) => break Err(error),
                     }
                 }
@@ -187,7 +187,7 @@ impl Router {
 
     fn token_of(&self, client: &Client<'_>, limits: SessionLimits) -> Token {
         Token::Client(Stamp {
-            node: self.node_id(),
+            node: self.context.node_id(),
             client: (client.id.0.to_le_bytes(), client.id.1),
             number: client.stamp,
             window: client.stamp.saturating_sub(self.clients.finished_below()),

@@ -2,7 +2,7 @@
 
 use super::retries::Attempts;
 use super::time_limit::AttemptLimit;
-use super::{Payload, Router, decode_partition_reply, response};
+use super::{GroupClient, Payload, Router, decode_partition_reply, response};
 use crate::codec::encode;
 use crate::error::RequestError;
 use crate::partition::{Query, QueryFailure, Reply};
@@ -65,7 +65,7 @@ impl Attempts<'_> {
 
     async fn ask_other_voters(&self, group: GroupId, failed: NodeId, query: &Bytes) -> SecondOpinion {
         let voters = self.router.local.routes().locate_group(group).map(|to| to.nodes).unwrap_or_default();
-        let others = voters.iter().filter(|other| **other != failed && self.router.is_confirmed(**other));
+        let others = voters.iter().filter(|other| **other != failed && self.router.network.is_confirmed(**other));
 
         // A faulty leader hands over, which interrupts the reads of what may be the only sound replica.
         let ask = |other: &NodeId| self.wait_for_voter(group, *other, query, Duration::MAX);
@@ -92,7 +92,7 @@ impl Attempts<'_> {
 
     /// Asks a voter whose reply is not worth more than a short wait.
     pub(super) async fn ask_voter(&self, group: GroupId, node: NodeId, query: &Bytes) -> Option<Reply> {
-        self.wait_for_voter(group, node, query, self.router.call_timeout()).await.ok()
+        self.wait_for_voter(group, node, query, self.router.context.call_timeout()).await.ok()
     }
 
     /// Repeats an attempt for as long as the voter may become able to run the query, but not beyond `patience` or the
@@ -105,9 +105,9 @@ impl Attempts<'_> {
         patience: Duration,
     ) -> Result<Reply, Cause> {
         let router = self.router;
-        let mut backoff = router.backoff(patience.min(self.backoff.remaining()));
+        let mut backoff = router.context.backoff(patience.min(self.backoff.remaining()));
 
-        while !router.reach.is_unreachable(node) {
+        while !router.network.reach.is_unreachable(node) {
             let limit = self.attempt_limit(false).map_err(|error| error.root_cause())?;
 
             match router.attempt_read(group, node, ReadMode::Follower, query.clone(), limit).await {
@@ -126,17 +126,20 @@ const fn is_passing(cause: Cause) -> bool {
     lacks_leader || matches!(cause, Cause::NotReady | Cause::Overloaded | Cause::TimedOut | Cause::Interrupted)
 }
 
-impl Router {
+impl GroupClient {
     /// Makes one linearizable attempt at one replica. Returns `None` if that replica does not serve the key now.
     pub(crate) async fn query_replica(&self, group: GroupId, node: NodeId, query: Bytes) -> Option<Reply> {
-        if self.reach.is_unreachable(node) {
+        let router = &*self.router;
+        if router.network.reach.is_unreachable(node) {
             return None;
         }
 
-        let reply = self.attempt_read(group, node, ReadMode::Follower, query, AttemptLimit::NONE).await.ok()?;
+        let reply = router.attempt_read(group, node, ReadMode::Follower, query, AttemptLimit::NONE).await.ok()?;
         decode_partition_reply(&reply).ok().filter(|reply| !matches!(reply, Reply::Elsewhere(_)))
     }
+}
 
+impl Router {
     /// Notifies a replica that a query on which it has failed works elsewhere. The caller does not wait for that.
     fn report_suspicion(&self, group: GroupId, node: NodeId, query: &Bytes) {
         let handle = self.node.group(group);

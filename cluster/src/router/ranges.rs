@@ -70,7 +70,7 @@ impl Router {
         let encoded = encode(&Query::Page(query.clone()));
 
         let mut attempts = self.request_attempts(limit, encoded.len(), true);
-        let reply = attempts.query(&key, self.config.read_mode, &encoded).await;
+        let reply = attempts.query(&key, self.context.config().read_mode, &encoded).await;
         let response = reply.and_then(query_response).inspect_err(|error| self.note_failure(error))?;
 
         query.decode_page(&response).map_err(|error| Problem::new(Cause::Unsupported, error).into_failed())

@@ -4,7 +4,6 @@
 //! and it is *unreachable* from its first failed ping until it replies again. Meanwhile, it is also pinged through
 //! peers. A peer that gets a reply is the node's *bridge*. A dead node has no bridge.
 
-use super::Router;
 use crate::lock::{Published, lock};
 use bytes::Bytes;
 use raftyard_node::NodeId;
@@ -145,13 +144,6 @@ impl Reach {
 impl State {
     fn reachable_peers(&self, except: NodeId) -> Vec<NodeId> {
         self.peers.iter().copied().filter(|peer| *peer != except && !self.unreachable.contains_key(peer)).collect()
-    }
-}
-
-impl Router {
-    /// Whether all nodes understand the messages that pass through a peer.
-    pub(crate) fn may_relay(&self) -> bool {
-        self.local.manifest().is_some()
     }
 }
 

@@ -1,9 +1,9 @@
 //! Sends requests and calls through a peer, when this node cannot reach their receiver. A relayed message takes one detour at most.
 
-use super::Router;
 use super::attempt::{Miss, MissKind, Payload};
 use super::reach::may_be_unreachable;
 use super::time_limit::AttemptLimit;
+use super::{GroupClient, Network, Router};
 use crate::codec::{decode, decode_tagged, encode, encode_tagged, take};
 use crate::identity::ClusterId;
 use crate::previous_release;
@@ -49,7 +49,7 @@ struct MissFields {
 /// The read modes, by their numbers in an envelope.
 const MODES: [ReadMode; 3] = [ReadMode::Index, ReadMode::Lease, ReadMode::Follower];
 
-impl Router {
+impl Network {
     /// Returns the envelope in a call, and whether it comes from this node's cluster. A node that was added with a wrong address may
     /// belong to another cluster, whose groups have the same ids.
     pub(crate) fn open_envelope(&self, call: &[u8]) -> Option<(Envelope, bool)> {
@@ -57,24 +57,14 @@ impl Router {
         Some((envelope, identity.is_some() && identity == self.local.identity()))
     }
 
-    fn seal(&self, envelope: Envelope) -> Bytes {
+    pub(super) fn seal(&self, envelope: Envelope) -> Bytes {
         [&[MARK], &encode(&(self.local.identity(), envelope))[..]].concat().into()
-    }
-
-    /// Calls the controller of a node, through a peer if that node is unreachable.
-    pub(crate) async fn call(&self, timeout: Duration, node: NodeId, data: Bytes) -> Result<Bytes, CallError> {
-        let needs_peer = self.reach.is_unreachable(node) && self.may_relay();
-        let Some(peer) = needs_peer.then(|| self.reach.choose_peer(node)).flatten() else {
-            return self.call_directly(timeout, node, data).await;
-        };
-        let result = self.call_directly(timeout, peer, self.seal(Envelope::Forward { to: node, timeout, data })).await;
-        result.inspect_err(|_| self.reach.try_another_peer())
     }
 
     /// Keeps looking for the bridges of the unreachable nodes. `ping` is a call that every node replies to.
     pub(crate) async fn find_bridges(&self, ping: Bytes) {
         for round in 0..usize::MAX {
-            self.sleep(self.poll_interval()).await;
+            self.context.sleep(self.context.poll_interval()).await;
 
             let unreachable = self.reach.unreachable().into_iter().filter(|_| self.may_relay());
             join_all(unreachable.map(|node| self.find_bridge(node, round, &ping))).await;
@@ -82,7 +72,7 @@ impl Router {
     }
 
     async fn find_bridge(&self, node: NodeId, round: usize, ping: &Bytes) {
-        let timeout = self.call_timeout();
+        let timeout = self.context.call_timeout();
         let envelope = self.seal(Envelope::Forward { to: node, timeout, data: ping.clone() });
         let try_peer = async |peer| self.call_directly(timeout, peer, envelope.clone()).await.is_ok().then_some(peer);
 
@@ -97,7 +87,9 @@ impl Router {
         }
         self.call_directly(timeout, to, self.seal(Envelope::Forwarded { from, data })).await.ok()
     }
+}
 
+impl GroupClient {
     /// Handles [`Envelope::Request`].
     pub(crate) async fn serve_request(
         &self,
@@ -107,25 +99,28 @@ impl Router {
         data: Bytes,
         deadline: Instant,
     ) -> Bytes {
+        let router = &*self.router;
         let limit = AttemptLimit::relayed(deadline);
-        let known = self.local.routes().destination(group, [].into()).leader;
-        let node = known.filter(|known| !self.reach.is_unreachable(*known)).unwrap_or(leader);
+        let known = router.local.routes().destination(group, [].into()).leader;
+        let node = known.filter(|known| !router.network.reach.is_unreachable(*known)).unwrap_or(leader);
 
         let mode = mode.map(|mode| MODES.get(usize::from(mode)).copied());
         let result = match mode {
-            _ if self.reach.is_unreachable(node) => {
-                let details = format!("node {} cannot reach node {node} either", self.local.node_id());
+            _ if router.network.reach.is_unreachable(node) => {
+                let details = format!("node {} cannot reach node {node} either", router.local.node_id());
                 return decline_request(node, &details);
             }
-            Some(mode) => self.attempt_read(group, node, mode.unwrap_or(ReadMode::Index), data, limit).await,
-            None => self.attempt_proposal(group, node, data, limit).await,
+            Some(mode) => router.attempt_read(group, node, mode.unwrap_or(ReadMode::Index), data, limit).await,
+            None => router.attempt_proposal(group, node, data, limit).await,
         };
         if let Err(miss) = &result {
-            self.local.routes().correct_leader(group, known, miss.leader);
+            router.local.routes().correct_leader(group, known, miss.leader);
         }
         encode_outcome(node, result)
     }
+}
 
+impl Router {
     /// Makes one attempt through `peer`. Returns the node that the peer has tried, and the result.
     pub(super) async fn attempt_through(
         &self,
@@ -142,13 +137,13 @@ impl Router {
             }
         };
 
-        let envelope = self.seal(Envelope::Request { group, leader, mode, data });
+        let envelope = self.network.seal(Envelope::Request { group, leader, mode, data });
         let call = self.node.call_until(self.attempt_timeout, limit.deadline, peer, envelope);
         let if_late = kind_of_lost_reply(NoReply::TimedOut(peer), mode.is_some());
         let reply = match self.within(limit, peer, if_late, call.map(Ok)).await {
             Ok(reply) => reply,
             Err(miss) => {
-                self.reach.try_another_peer();
+                self.network.reach.try_another_peer();
                 return (leader, Err(miss));
             }
         };
@@ -159,7 +154,7 @@ impl Router {
             Ok((node, Ok(response))) => return (node, Ok(response)),
             Ok((node, Err(miss))) => (node, miss),
             Err(error) => {
-                self.reach.doubt(may_be_unreachable(&error).then_some(peer));
+                self.network.reach.doubt(may_be_unreachable(&error).then_some(peer));
                 let (kind, details) = match error {
                     CallError::NotHandled(reason @ NotHandled::TooLarge { .. }) => {
                         (MissKind::Permanent, reason.to_string())
@@ -177,13 +172,8 @@ impl Router {
             // The peer is stopping, and this node is not.
             (miss.kind, miss.problem.cause) = (MissKind::Temporary, Cause::Unreachable);
         }
-        self.reach.try_another_peer();
+        self.network.reach.try_another_peer();
         (node, Err(miss))
-    }
-
-    async fn call_directly(&self, timeout: Duration, node: NodeId, data: Bytes) -> Result<Bytes, CallError> {
-        let result = self.node.call_within(timeout, node, data).await;
-        result.inspect_err(|error| self.reach.doubt(may_be_unreachable(error).then_some(node)))
     }
 }
 

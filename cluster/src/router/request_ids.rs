@@ -171,7 +171,7 @@ impl Router {
     }
 
     fn is_within_current_epoch_length(&self, limit: TimeLimit) -> bool {
-        let is_in_contact = self.membership() == Membership::Member;
+        let is_in_contact = self.membership.state() == Membership::Member;
         let manifest = self.local.manifest().filter(|_| is_in_contact);
 
         manifest.is_some_and(|manifest| {
@@ -219,7 +219,7 @@ impl Router {
             let details =
                 "the partition remembers too many request ids; raise session_bytes_max, or lower session_timeout";
             let problem = Problem::new(Cause::SessionLimit, details);
-            attempts.pause(problem.with_retry_after(Some(self.config.poll_interval))).await?;
+            attempts.pause(problem.with_retry_after(Some(self.context.poll_interval()))).await?;
         }
     }
 }

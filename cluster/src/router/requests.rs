@@ -68,7 +68,7 @@ impl Router {
         limit: Option<TimeLimit>,
     ) -> Operation<Result<Bytes, RequestError>> {
         let encoded = Query::encode_read(&self.buffers, key, data);
-        let mode = self.config.read_mode;
+        let mode = self.context.config().read_mode;
         let store = self.local.store();
 
         if store.is_short_query(key, data) && store.accepts_concurrent_reads() {
@@ -97,7 +97,7 @@ impl Router {
         let barrier = self.attempt_barrier(group, mode, self.attempt_limit(limit, now, false)).await;
 
         // After this node has stopped, a successor may change the store.
-        let is_running = || self.permanent_failure().is_none();
+        let is_running = || self.membership.permanent_failure().is_none();
         let run = |()| is_running().then(|| query.run(&self.local, group, &encoded))?.filter(|_| is_running());
         let result = match barrier.map(run).transpose() {
             Some(Ok(Reply::Response(response))) => return Ok(response),
@@ -165,11 +165,11 @@ impl Router {
 
     /// Returns the partition of a key and its leader, if a request can go there at once.
     pub(super) fn known_leader(&self, key: &[u8]) -> Option<(GroupId, NodeId)> {
-        if !self.may_serve() || self.local.is_restoring() || self.permanent_failure().is_some() {
+        if !self.may_serve() || self.local.is_restoring() || self.membership.permanent_failure().is_some() {
             return None;
         }
         let (group, leader) = self.local.leader_of(key)?;
-        (self.is_confirmed(leader) && !self.reach.is_avoided(leader)).then_some((group, leader))
+        (self.network.is_confirmed(leader) && !self.network.reach.is_avoided(leader)).then_some((group, leader))
     }
 
     async fn retry(

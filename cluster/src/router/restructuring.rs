@@ -1,9 +1,8 @@
 //! The requests that split and merge partitions.
 
-use super::{Payload, Router};
+use super::{GroupClient, Payload};
 use crate::codec::encode;
 use crate::error::{OperationError, Rejection};
-use crate::local::Local;
 use crate::partition::{Command, KEY_BYTES_MAX, Members, Phase, Query, Record};
 use crate::problem::Problem;
 use crate::range::Descriptor;
@@ -14,7 +13,7 @@ use raftyard_node::{Configuration, GroupId, ReadMode};
 use std::sync::Arc;
 use std::time::Duration;
 
-impl Router {
+impl GroupClient {
     /// Reads a partition's current record from its leader.
     pub(crate) async fn describe(&self, group: GroupId, timeout: Duration) -> Result<Arc<Record>, OperationError> {
         self.attempts(timeout, true)
@@ -61,14 +60,15 @@ impl Router {
         };
         let (left, right) = parent.split(key, child);
         if record.descriptor == left {
-            self.local.routes().learn(&right, &Members::initial(Configuration::clone(&record.members.configuration)));
+            self.routes().learn(&right, &Members::initial(Configuration::clone(&record.members.configuration)));
         }
         Ok((left, right))
     }
 
     /// Starts a merge, and waits until the target has committed or aborted it.
     pub(crate) async fn merge(&self, left: &Descriptor, right: &Descriptor) -> Result<Descriptor, OperationError> {
-        let (mut backoff, timeout) = (self.backoff(self.config.request_timeout), self.config.request_timeout);
+        let timeout = self.context().request_timeout();
+        let mut backoff = self.context().backoff(timeout);
         let (target, source) = (self.describe(left.group, timeout).await?, self.describe(right.group, timeout).await?);
         for (record, expected) in [(&target, left), (&source, right)] {
             if record.descriptor != *expected {
@@ -117,36 +117,37 @@ impl Router {
             record = self.describe(left.group, backoff.remaining()).await.map_err(|_| OperationError::InProgress)?;
         }
     }
+
+    /// Checks a split before anything is proposed.
+    pub(crate) fn check_split(&self, parent: &Descriptor, key: &[u8]) -> Result<(), Rejection> {
+        if key.len() > KEY_BYTES_MAX {
+            Err(Rejection::KeyTooLong(KEY_BYTES_MAX))
+        } else if !parent.range.can_split_at(key) {
+            Err(Rejection::KeyOutsideRange)
+        } else {
+            check_boundary(self.router.local.store(), key).map_err(Rejection::Invalid)?;
+            self.check_current(parent)
+        }
+    }
+
+    /// Checks a merge before anything is proposed.
+    pub(crate) fn check_merge(&self, left: &Descriptor, right: &Descriptor) -> Result<(), Rejection> {
+        if left.range.end.as_ref() != Some(&right.range.start) {
+            return Err(Rejection::NotAdjacent);
+        }
+        self.check_current(left).and(self.check_current(right))
+    }
+
+    fn check_current(&self, descriptor: &Descriptor) -> Result<(), Rejection> {
+        let routes = self.routes();
+        let has_changed =
+            routes.descriptor(descriptor.group).is_some_and(|known| known.generation > descriptor.generation);
+        if has_changed || routes.is_merged_away(descriptor) { Err(Rejection::Stale(descriptor.group)) } else { Ok(()) }
+    }
 }
 
 /// The error for a rejection that follows an attempt without a reply. That attempt may have caused it, or may still be in flight.
 pub(crate) fn uncertain(rejection: &Rejection) -> OperationError {
     let details = format!("an attempt had no reply, and the next one was rejected: {rejection}");
     Problem::new(Cause::Conflict, details).into_unknown().into()
-}
-
-/// Checks a split before anything is proposed.
-pub(crate) fn check_split(local: &Local, parent: &Descriptor, key: &[u8]) -> Result<(), Rejection> {
-    if key.len() > KEY_BYTES_MAX {
-        Err(Rejection::KeyTooLong(KEY_BYTES_MAX))
-    } else if !parent.range.can_split_at(key) {
-        Err(Rejection::KeyOutsideRange)
-    } else {
-        check_boundary(local.store(), key).map_err(Rejection::Invalid)?;
-        check_current(local, parent)
-    }
-}
-
-/// Checks a merge before anything is proposed.
-pub(crate) fn check_merge(local: &Local, left: &Descriptor, right: &Descriptor) -> Result<(), Rejection> {
-    if left.range.end.as_ref() != Some(&right.range.start) {
-        return Err(Rejection::NotAdjacent);
-    }
-    check_current(local, left).and(check_current(local, right))
-}
-
-fn check_current(local: &Local, descriptor: &Descriptor) -> Result<(), Rejection> {
-    let routes = local.routes();
-    let has_changed = routes.descriptor(descriptor.group).is_some_and(|known| known.generation > descriptor.generation);
-    if has_changed || routes.is_merged_away(descriptor) { Err(Rejection::Stale(descriptor.group)) } else { Ok(()) }
 }

@@ -79,10 +79,10 @@ fn no_route() -> Problem {
 }
 
 impl Router {
-    pub(crate) fn attempts(&self, timeout: Duration, is_repeatable: bool) -> Attempts<'_> {
+    pub(super) fn attempts(&self, timeout: Duration, is_repeatable: bool) -> Attempts<'_> {
         Attempts {
             router: self,
-            backoff: self.backoff(timeout),
+            backoff: self.context.backoff(timeout),
             is_repeatable,
             may_be_applied: false,
             is_urgent: false,
@@ -134,7 +134,7 @@ impl Attempts<'_> {
                 _ => {}
             }
             self.may_be_applied |= matches!(miss.kind, MissKind::Unknown | MissKind::ResponseTooLarge);
-            router.confirm(miss.leader);
+            router.network.confirm(miss.leader);
             if miss.problem.retry_after.is_none() {
                 // A follower's failure to serve a read says nothing about the leader.
                 let was_leader_tried = self.needs_leader || hint.is_none_or(|leader| leader == node);
@@ -161,7 +161,7 @@ impl Attempts<'_> {
     async fn attempt(&mut self, locate: Locate<'_>, payload: MakePayload<'_>) -> Result<Attempted, RequestError> {
         let router = self.router;
         loop {
-            if let Some(problem) = router.permanent_failure() {
+            if let Some(problem) = router.membership.permanent_failure() {
                 return Err(if self.may_be_applied { problem.into_unknown() } else { problem.into_failed() });
             }
             let destination = locate(router.local.shared_routes());
@@ -210,7 +210,9 @@ impl Attempts<'_> {
             Box::pin(router.wait_for_manifest(self)).await?;
         }
 
-        while self.unhandled.is_none() && self.router.local.is_restoring() && self.router.permanent_failure().is_none()
+        while self.unhandled.is_none()
+            && self.router.local.is_restoring()
+            && self.router.membership.permanent_failure().is_none()
         {
             let details = "the cluster is restoring a backup; if that was interrupted, call restore again or cancel it";
             self.pause(Problem::new(Cause::Restoring, details)).await?;
@@ -236,7 +238,7 @@ impl Attempts<'_> {
                 reply if reply.query_failure() == Some(QueryFailure::Quarantined) => return Ok(reply),
                 reply => {
                     if let Some(waiter) = self.waiter.take() {
-                        waiter.leave_with_reply(self.router.environment.now());
+                        waiter.leave_with_reply(self.router.context.now());
                     }
                     return match reply {
                         Reply::CommandFailed(failure) => Err(Box::pin(self.confirm_failure(&failure)).await),
@@ -266,7 +268,7 @@ impl Attempts<'_> {
         }
 
         // Each attempt adds an entry to the log.
-        self.pause(problem.with_retry_after(Some(self.router.config.poll_interval))).await
+        self.pause(problem.with_retry_after(Some(self.router.context.poll_interval()))).await
     }
 
     pub(super) async fn send_to_group(
@@ -293,25 +295,26 @@ impl Attempts<'_> {
             return Some((router.local.node_id(), None));
         }
         let in_turn = to.nodes.iter().copied().cycle().skip((own.unwrap_or(0) + self.turn) % to.nodes.len().max(1));
-        let voters = in_turn.take(to.nodes.len()).filter(|node| router.is_confirmed(*node));
-        let reachable = voters.clone().filter(|node| !router.reach.is_unreachable(*node));
-        let leader = to.leader.filter(|leader| router.is_confirmed(*leader));
+        let voters = in_turn.take(to.nodes.len()).filter(|node| router.network.is_confirmed(*node));
+        let reachable = voters.clone().filter(|node| !router.network.reach.is_unreachable(*node));
+        let leader = to.leader.filter(|leader| router.network.is_confirmed(*leader));
 
         // The reachable voters may be cut off from their leader too, so a voter with a bridge also gets its turn.
-        let has_path = |node: &NodeId| !router.reach.is_unreachable(*node) || router.reach.bridge(*node).is_some();
+        let has_path =
+            |node: &NodeId| !router.network.reach.is_unreachable(*node) || router.network.reach.bridge(*node).is_some();
         let node = leader.or_else(|| voters.clone().find(has_path)).or(voters.clone().next())?;
 
-        if !router.reach.is_unreachable(node) {
+        if !router.network.reach.is_unreachable(node) {
             // A node that has just shut down has handed over its leaders, and the other voters know the successor.
-            let is_skipped = (self.turn == 0 || leader.is_none()) && router.reach.is_avoided(node);
-            let connected = voters.clone().find(|voter| is_skipped && !router.reach.is_avoided(*voter));
+            let is_skipped = (self.turn == 0 || leader.is_none()) && router.network.reach.is_avoided(node);
+            let connected = voters.clone().find(|voter| is_skipped && !router.network.reach.is_avoided(*voter));
             Some((connected.unwrap_or(node), None))
-        } else if let Some(bridge) = router.reach.bridge(node) {
+        } else if let Some(bridge) = router.network.reach.bridge(node) {
             Some((node, Some(bridge)))
-        } else if router.may_relay() {
+        } else if router.network.may_relay() {
             // Another voter knows whether the leader has changed.
             let voter = reachable.clone().find(|voter| *voter != router.local.node_id());
-            Some((node, voter.or_else(|| router.reach.choose_peer(node))))
+            Some((node, voter.or_else(|| router.network.reach.choose_peer(node))))
         } else {
             Some((reachable.clone().next().unwrap_or(node), None))
         }
@@ -321,7 +324,7 @@ impl Attempts<'_> {
     /// outdated route, so the node then polls the catalog.
     pub(crate) async fn pause(&mut self, problem: Problem) -> Result<(), RequestError> {
         if problem.retry_after.is_none() {
-            self.router.request_refresh();
+            self.router.membership.request_refresh();
         }
         self.pause_without_refresh(problem).await
     }
@@ -345,13 +348,13 @@ impl Attempts<'_> {
         }
 
         let is_overloaded = problem.cause == Cause::Overloaded;
-        self.waiter = self.router.waiting.enter(self.group, self.bytes, is_overloaded, self.router.environment.now());
+        self.waiter = self.router.waiting.enter(self.group, self.bytes, is_overloaded, self.router.context.now());
         if self.waiter.is_some() {
             return Ok(());
         }
 
         let details = format_args!("too many requests are waiting for the partition ({problem})");
-        let retry_after = Some(self.router.config.poll_interval);
+        let retry_after = Some(self.router.context.poll_interval());
         Err(self.give_up(Problem::new(Cause::Overloaded, details).with_retry_after(retry_after)))
     }
 
@@ -360,7 +363,7 @@ impl Attempts<'_> {
         let router = self.router;
         let Some((waiter, limit)) = self.waiter.as_mut().zip(self.limit) else { return true };
 
-        waiter.wait_for_turn(&*router.environment, limit.last_retry().since(router.instant())).await;
+        waiter.wait_for_turn(&**router.context.environment(), limit.last_retry().since(router.instant())).await;
         if router.instant() < limit.last_retry() {
             return true;
         }
@@ -371,7 +374,7 @@ impl Attempts<'_> {
     }
 
     fn give_up(&self, mut problem: Problem) -> RequestError {
-        if let Some(advice) = self.router.advice() {
+        if let Some(advice) = self.router.membership.advice() {
             if matches!(problem.cause, Cause::PartitionChanging | Cause::NotReady) {
                 problem.cause = Cause::CatalogUnavailable;
             }

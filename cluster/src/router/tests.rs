@@ -8,9 +8,9 @@ use crate::partition::QueryFailure;
 use crate::range::{Direction, KeyRange};
 use crate::testing::MemoryStore;
 use futures_lite::FutureExt;
-use raftyard_node::GroupId;
 use raftyard_node::store::Store;
 use raftyard_node::testing::TestCluster;
+use raftyard_node::{GroupId, NodeId};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
 

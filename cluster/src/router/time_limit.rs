@@ -56,7 +56,7 @@ impl Router {
     /// The time on the clock of the node's cores.
     #[inline]
     pub(super) fn instant(&self) -> Instant {
-        Instant(0).after(self.environment.now())
+        Instant(0).after(self.context.now())
     }
 
     /// Starts the time of a request whose caller has chosen a timeout.
@@ -70,7 +70,7 @@ impl Router {
     pub(super) fn limit_or_default(&self, limit: Option<TimeLimit>, now: Instant) -> TimeLimit {
         limit.unwrap_or(TimeLimit {
             started: now,
-            deadline: now.after(self.config.request_timeout),
+            deadline: now.after(self.context.request_timeout()),
             is_explicit: false,
         })
     }
@@ -103,7 +103,7 @@ impl Router {
         if_late: MissKind,
         mut attempt: impl Future<Output = Result<T, Miss>> + Unpin,
     ) -> impl Future<Output = Result<T, Miss>> {
-        let mut timer = limit.timer.map(|timeout| self.environment.sleep(timeout));
+        let mut timer = limit.timer.map(|timeout| self.context.sleep(timeout));
 
         poll_fn(move |context| {
             let polled = Pin::new(&mut attempt).poll(context);
@@ -117,7 +117,7 @@ impl Router {
     #[cold]
     fn timed_out(&self, node: NodeId, kind: MissKind) -> Miss {
         // If all callers have short timeouts, no other error reveals a node that drops packets.
-        self.reach.doubt((node != self.local.node_id()).then_some(node));
+        self.network.reach.doubt((node != self.local.node_id()).then_some(node));
 
         let details = format_args!("node {node} did not respond before the request's deadline");
         Miss { kind, problem: Problem::new(Cause::TimedOut, details), leader: None }

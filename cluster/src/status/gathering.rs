@@ -5,7 +5,7 @@ use super::problems::{self, RequestFailures};
 use crate::catalog::Head;
 use crate::controller::{CatalogClient, Discovery, Handles, Naming, Survey, View, survey_without_catalog, with_survey};
 use crate::error::RequestError;
-use crate::router::Membership;
+use crate::router::{Membership, NodeViews};
 use futures_lite::FutureExt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -14,6 +14,7 @@ use std::time::{Duration, SystemTime};
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(4);
 
 pub(crate) struct Gatherer {
+    views: Arc<NodeViews>,
     catalog: Arc<CatalogClient>,
     discovery: Arc<Discovery>,
     naming: Naming,
@@ -22,6 +23,7 @@ pub(crate) struct Gatherer {
 impl Gatherer {
     pub(crate) fn new(parts: &Handles) -> Gatherer {
         Gatherer {
+            views: Arc::clone(&parts.views),
             catalog: Arc::clone(&parts.catalog),
             discovery: Arc::clone(&parts.discovery),
             naming: parts.naming.clone(),
@@ -34,11 +36,11 @@ impl Gatherer {
             status.catalog.is_reachable = true;
             status.catalog.age = Some(Duration::ZERO);
 
-            status.assemble(view, head, self.catalog.router().local().manifest().as_deref(), survey);
+            status.assemble(view, head, self.catalog.manifest().as_deref(), survey);
             (status, self.failures(survey))
         };
 
-        let (status, failures) = with_survey(&self.catalog, assemble).await?;
+        let (status, failures) = with_survey(&self.catalog, &self.views.network, assemble).await?;
         Ok(self.complete(status, &failures))
     }
 
@@ -57,14 +59,14 @@ impl Gatherer {
 
     /// A large cluster may need long for its status, so only the state of the polls ends the wait.
     async fn wait_for_lost_contact(&self) {
-        let router = self.catalog.router();
+        let NodeViews { context, membership, .. } = &*self.views;
 
         loop {
             // After a stall of this process, the next poll may succeed.
-            router.sleep(router.poll_interval().min(CONTACT_TIMEOUT)).await;
+            context.sleep(context.poll_interval().min(CONTACT_TIMEOUT)).await;
 
             let contact_at = self.catalog.view().complete_at.unwrap_or(self.discovery.started_at());
-            if router.advice().is_some() && router.now() >= contact_at + CONTACT_TIMEOUT {
+            if membership.advice().is_some() && context.now() >= contact_at + CONTACT_TIMEOUT {
                 return;
             }
         }
@@ -77,13 +79,13 @@ impl Gatherer {
             return status;
         }
 
-        let router = self.catalog.router();
-        let (view, survey) = survey_without_catalog(&self.catalog).await;
+        let NodeViews { context, network, local, .. } = &*self.views;
+        let (view, survey) = survey_without_catalog(&self.catalog, network, local).await;
 
         let mut status = self.blank();
-        status.catalog.age = view.complete_at.map(|at| router.now().saturating_sub(at));
+        status.catalog.age = view.complete_at.map(|at| context.now().saturating_sub(at));
         if let Some(head) = &view.head {
-            status.assemble(&view, head, router.local().manifest().as_deref(), survey.as_ref());
+            status.assemble(&view, head, self.catalog.manifest().as_deref(), survey.as_ref());
         }
 
         for node in status.nodes.iter_mut().filter(|node| !node.is_alive) {
@@ -93,32 +95,32 @@ impl Gatherer {
     }
 
     fn reason_for_exclusion(&self) -> Option<String> {
-        let router = self.catalog.router();
+        let membership = &self.views.membership;
 
-        match router.membership() {
+        match membership.state() {
             Membership::Waiting(reason) => Some(reason),
-            _ => router.permanent_failure().map(|problem| problem.details),
+            _ => membership.permanent_failure().map(|problem| problem.details),
         }
     }
 
     fn blank(&self) -> ClusterStatus {
-        let router = self.catalog.router();
-        let time = SystemTime::UNIX_EPOCH + Duration::from_micros(router.environment().timestamp());
+        let context = &self.views.context;
+        let time = SystemTime::UNIX_EPOCH + Duration::from_micros(context.environment().timestamp());
 
-        ClusterStatus::blank(router.node_id(), time, self.catalog.settings())
+        ClusterStatus::blank(context.node_id(), time, self.catalog.settings())
     }
 
     fn failures(&self, survey: Option<&Survey>) -> RequestFailures {
-        let router = self.catalog.router();
+        let NodeViews { context, groups, .. } = &*self.views;
         let reports = survey.into_iter().flat_map(|survey| &survey.reports);
 
         let reported = reports.map(|(node, report)| (*node, report.failures.clone()));
-        reported.chain([(router.node_id(), router.recent_failures())]).collect()
+        reported.chain([(context.node_id(), groups.recent_failures())]).collect()
     }
 
     /// These steps are separate, because the application's code must not run while the copy of the catalog is locked.
     fn complete(&self, mut status: ClusterStatus, failures: &RequestFailures) -> ClusterStatus {
-        status.find_divided_units(self.catalog.router().local().store());
+        status.find_divided_units(self.views.storage.store());
 
         for node in &mut status.nodes {
             node.spec.name = self.naming.name(node.spec.id);

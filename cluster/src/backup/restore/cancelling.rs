@@ -1,43 +1,42 @@
 //! Cancels a restore, and deletes the installed data. As with a restore, a later call takes over.
 
 use super::steps::{amend, announce, current_state, locate, retry, step_import};
-use crate::backup::{BackupError, JobKind, Jobs};
+use crate::backup::{BackupError, ClusterClient, JobKind, Jobs};
 use crate::catalog::{Amendment, Claim, Restore};
-use crate::controller::CatalogClient;
 use crate::error::Rejection;
 use crate::partition::{Import, ImportStep};
 use bytes::Bytes;
 
-pub(crate) async fn cancel_restore(catalog: &CatalogClient, jobs: &Jobs) -> Result<(), BackupError> {
-    current_state(catalog).await?;
+pub(crate) async fn cancel_restore(cluster: &ClusterClient, jobs: &Jobs) -> Result<(), BackupError> {
+    current_state(cluster).await?;
 
     jobs.cancel(|job| job.kind == JobKind::Restore);
-    let Some(claim) = begin(catalog).await? else { return Ok(()) };
+    let Some(claim) = begin(cluster).await? else { return Ok(()) };
 
     let mut next = Some(Bytes::new());
     while let Some(key) = next {
-        next = retry(catalog, || clear_partition(catalog, &key, claim)).await?;
+        next = retry(cluster, || clear_partition(cluster, &key, claim)).await?;
     }
 
-    amend(catalog, Amendment::EndCancelling(claim)).await?;
-    if matches!(current_state(catalog).await?, Restore::Cancelling(_)) {
+    amend(cluster, Amendment::EndCancelling(claim)).await?;
+    if matches!(current_state(cluster).await?, Restore::Cancelling(_)) {
         return Err(lost_claim());
     }
 
-    announce(catalog.router()).await;
+    announce(&cluster.context).await;
     Ok(())
 }
 
 /// Claims the cancellation. Returns `None` if there is nothing to delete.
-async fn begin(catalog: &CatalogClient) -> Result<Option<Claim>, BackupError> {
-    let nonce = catalog.router().environment().nonce();
-    let mut state = current_state(catalog).await?;
+async fn begin(cluster: &ClusterClient) -> Result<Option<Claim>, BackupError> {
+    let nonce = cluster.context.environment().nonce();
+    let mut state = current_state(cluster).await?;
 
     while !matches!(state, Restore::Done(_)) {
         let claim = Claim { backup: 0, round: state.next_round(), nonce };
-        amend(catalog, Amendment::BeginCancelling(claim)).await?;
+        amend(cluster, Amendment::BeginCancelling(claim)).await?;
 
-        state = current_state(catalog).await?;
+        state = current_state(cluster).await?;
         match state {
             Restore::Cancelling(current) if current == claim => return Ok(Some(claim)),
             Restore::Cancelling(_) => return Err(lost_claim()),
@@ -49,16 +48,16 @@ async fn begin(catalog: &CatalogClient) -> Result<Option<Claim>, BackupError> {
 }
 
 /// Deletes the data of the partition that has `key`, and returns the end of that partition.
-async fn clear_partition(catalog: &CatalogClient, key: &Bytes, claim: Claim) -> Result<Option<Bytes>, BackupError> {
-    let record = locate(catalog, key).await?;
-    if current_state(catalog).await? != Restore::Cancelling(claim) {
+async fn clear_partition(cluster: &ClusterClient, key: &Bytes, claim: Claim) -> Result<Option<Bytes>, BackupError> {
+    let record = locate(cluster, key).await?;
+    if current_state(cluster).await? != Restore::Cancelling(claim) {
         return Err(lost_claim());
     }
 
     // No restore knows this import, so only an abort can end it.
     let fresh = Import { generation: record.descriptor.generation, bytes: 0 };
     for step in [ImportStep::Begin, ImportStep::Abort] {
-        step_import(catalog, record.group(), fresh, step).await?;
+        step_import(cluster, record.group(), fresh, step).await?;
     }
     Ok(record.descriptor.range.end.clone())
 }

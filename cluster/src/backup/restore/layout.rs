@@ -1,9 +1,9 @@
 //! Gives the cluster the ranges of a backup, and lets the scheduler spread them while they are empty.
 
 use super::steps::{locate_once, persist, retry};
-use crate::backup::BackupError;
 use crate::backup::file::Part;
-use crate::controller::{CatalogClient, Splitter, View, request_merge};
+use crate::backup::{BackupError, ClusterClient};
+use crate::controller::{Splitter, View, request_merge};
 use crate::error::OperationError;
 use crate::partition::Record;
 use crate::range::KeyRange;
@@ -17,13 +17,13 @@ const CHANGES_MAX: usize = 32;
 
 /// Splits and merges partitions until one of them has exactly `range`.
 pub(super) async fn align(
-    catalog: &CatalogClient,
+    cluster: &ClusterClient,
     splitter: &Splitter,
     range: &KeyRange,
 ) -> Result<Arc<Record>, BackupError> {
     let attempt = || async {
         loop {
-            let record = unite(catalog, range).await?;
+            let record = unite(cluster, range).await?;
             let partition = &record.descriptor;
 
             let mut bounds = [&range.start].into_iter().chain(&range.end);
@@ -31,59 +31,59 @@ pub(super) async fn align(
             splitter.split(partition, key).await?;
         }
     };
-    persist(catalog, attempt).await
+    persist(cluster, attempt).await
 }
 
 /// Removes the boundaries that divide a unit. The backup may be older than the store's units.
-pub(super) async fn reunite_units(catalog: &CatalogClient, parts: &[Part]) -> Result<(), BackupError> {
+pub(super) async fn reunite_units(cluster: &ClusterClient, parts: &[Part]) -> Result<(), BackupError> {
     for part in parts {
-        if let Some(unit) = divided_unit(catalog.router().local().store(), &part.range.start) {
-            retry(catalog, || persist(catalog, || unite(catalog, &unit))).await?;
+        if let Some(unit) = divided_unit(cluster.storage.store(), &part.range.start) {
+            retry(cluster, || persist(cluster, || unite(cluster, &unit))).await?;
         }
     }
     Ok(())
 }
 
 /// Merges partitions until one of them has all keys of `range`.
-async fn unite(catalog: &CatalogClient, range: &KeyRange) -> Result<Arc<Record>, OperationError> {
+async fn unite(cluster: &ClusterClient, range: &KeyRange) -> Result<Arc<Record>, OperationError> {
     loop {
-        let left = locate_once(catalog.router(), &range.start).await?;
+        let left = locate_once(&cluster.groups, &range.start).await?;
         let Some(end) = left.descriptor.range.end.as_ref().filter(|end| range.contains(end)) else { return Ok(left) };
 
         // The merge of an earlier attempt may complete between the two reads.
-        let right = locate_once(catalog.router(), end).await?;
+        let right = locate_once(&cluster.groups, end).await?;
         if right.descriptor.range.start == end {
-            request_merge(catalog, &left.descriptor, &right.descriptor).await?;
+            request_merge(&cluster.catalog, &cluster.groups, &left.descriptor, &right.descriptor).await?;
         }
     }
 }
 
 /// Waits until the leaders have reported the sizes that their partitions are going to have.
-pub(super) async fn wait_for_sizes(catalog: &CatalogClient, parts: &[Part]) {
+pub(super) async fn wait_for_sizes(cluster: &ClusterClient, parts: &[Part]) {
     let has_sizes = |view: &View| {
         let reported = view.entries.values().map(|entry| entry.usage.map(|usage| usage.bytes));
         reported.eq(parts.iter().map(|part| Some(part.bytes)))
     };
-    wait_while_changing(catalog, has_sizes).await;
+    wait_while_changing(cluster, has_sizes).await;
 }
 
-pub(super) async fn wait_for_placement(catalog: &CatalogClient) {
-    wait_while_changing(catalog, |view| view.head.as_ref().is_some_and(|head| head.unreviewed.is_none())).await;
+pub(super) async fn wait_for_placement(cluster: &ClusterClient) {
+    wait_while_changing(cluster, |view| view.head.as_ref().is_some_and(|head| head.unreviewed.is_none())).await;
 }
 
 /// A placement that is not complete only costs additional copies later.
-async fn wait_while_changing(catalog: &CatalogClient, is_done: impl Fn(&View) -> bool) {
-    let timeout = catalog.router().poll_interval() * QUIET_POLLS;
-    let changes_max = CHANGES_MAX * catalog.view().entries.len();
-    if catalog.view().head.as_ref().is_some_and(|head| head.nodes.len() <= head.replicas) {
+async fn wait_while_changing(cluster: &ClusterClient, is_done: impl Fn(&View) -> bool) {
+    let timeout = cluster.context.poll_interval() * QUIET_POLLS;
+    let changes_max = CHANGES_MAX * cluster.catalog.view().entries.len();
+    if cluster.catalog.view().head.as_ref().is_some_and(|head| head.nodes.len() <= head.replicas) {
         return;
     }
 
     for _ in 0..changes_max {
-        let version = catalog.view().version;
+        let version = cluster.catalog.view().version;
         let has_changed = |view: &View| (view.version != version).then_some(());
 
-        if is_done(&catalog.view()) || catalog.wait_for(timeout, has_changed).await.is_none() {
+        if is_done(&cluster.catalog.view()) || cluster.catalog.wait_for(timeout, has_changed).await.is_none() {
             return;
         }
     }

@@ -49,12 +49,11 @@ pub(super) async fn load_all(restorer: &Restorer<'_>) -> Result<(), BackupError>
 
 impl Load<'_> {
     async fn run(&mut self, slots: &Slots) -> Result<(), BackupError> {
-        let catalog = self.restorer.catalog;
-        let router = catalog.router();
+        let cluster = self.restorer.cluster;
         let range = &self.part.range;
 
-        let mut slot = slots.acquire(router, &range.start).await;
-        let mut record = locate(catalog, &range.start).await?;
+        let mut slot = slots.acquire(&cluster.groups, &range.start).await;
+        let mut record = locate(cluster, &range.start).await?;
 
         let mut attempt = 0;
         while attempt < ATTEMPTS_MAX {
@@ -68,11 +67,11 @@ impl Load<'_> {
                     result => return result,
                 }
             } else {
-                router.sleep(router.poll_interval() * attempt as u32).await;
+                cluster.context.sleep(cluster.context.poll_interval() * attempt as u32).await;
                 slot = slot.covering(receivers.iter().map(|member| member.node).collect()).await;
                 self.transfer(&record, import, receivers).await?;
             }
-            record = describe(catalog, record.group()).await?;
+            record = describe(cluster, record.group()).await?;
 
             if attempt == 0 || !self.waits_for_learner(&record) {
                 attempt += 1;
@@ -80,7 +79,7 @@ impl Load<'_> {
         }
 
         let details = format!("cannot restore the partition {range}: {}", self.last_failure);
-        Err(router.unavailable_or_failed(Problem::new(Cause::Interrupted, details)).into())
+        Err(cluster.groups.unavailable_or_failed(Problem::new(Cause::Interrupted, details)).into())
     }
 
     /// This wait needs no limit, because the scheduler promotes or removes every learner.
@@ -90,7 +89,7 @@ impl Load<'_> {
 
     /// The members that lack the data. Those on dead nodes are included only if the majority needs them.
     fn receivers(&self, record: &Record) -> Vec<Member> {
-        let view = self.restorer.catalog.view();
+        let view = self.restorer.cluster.catalog.view();
         let members = record.members.configuration.members().iter().copied();
 
         let is_alive = |member: &Member| view.alive.contains(&member.node) || !view.is_troubled(member.node);
@@ -101,8 +100,8 @@ impl Load<'_> {
     }
 
     async fn transfer(&mut self, record: &Record, import: Import, receivers: Vec<Member>) -> Result<(), BackupError> {
-        let Restorer { catalog, claim, .. } = *self.restorer;
-        let mut transfer = Transfer::new(catalog, record, receivers, self.confirmed.clone());
+        let Restorer { cluster, claim, .. } = *self.restorer;
+        let mut transfer = Transfer::new(cluster, record, receivers, self.confirmed.clone());
 
         let lease = transfer.lease();
         let work = async {
@@ -134,18 +133,18 @@ impl Load<'_> {
     }
 
     async fn commit(&self, record: &Record, import: Import) -> Result<(), BackupError> {
-        let catalog = self.restorer.catalog;
-        let router = catalog.router();
+        let cluster = self.restorer.cluster;
 
-        raise_generation(catalog, record.group(), self.restorer.generation).await?;
-        step_import(catalog, record.group(), import, ImportStep::Commit(self.confirmed.clone())).await?;
+        raise_generation(cluster, record.group(), self.restorer.generation).await?;
+        step_import(cluster, record.group(), import, ImportStep::Commit(self.confirmed.clone())).await?;
 
         // A member that receives the commit without the data fails until its repair. A snapshot spares it that.
         let members = &record.members.configuration;
         let nodes: Vec<_> = self.confirmed.iter().filter_map(|replica| members.node_of(*replica)).collect();
         if nodes.len() < members.members().len() {
             let call = encode(&Message::Compact(record.group()));
-            join_all(nodes.into_iter().map(|node| router.call(router.call_timeout(), node, call.clone()))).await;
+            let timeout = cluster.context.call_timeout();
+            join_all(nodes.into_iter().map(|node| cluster.network.call(timeout, node, call.clone()))).await;
         }
         Ok(())
     }

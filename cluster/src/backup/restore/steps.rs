@@ -1,13 +1,13 @@
 //! The requests of a restore. Each of them is harmless to repeat.
 
-use crate::backup::BackupError;
+use crate::backup::{BackupError, ClusterClient};
 use crate::catalog::{Amendment, Restore};
 use crate::codec::{encode, encode_extended};
-use crate::controller::CatalogClient;
+use crate::context::NodeContext;
 use crate::error::{OperationError, RequestError};
 use crate::partition::{Attempt, Command, Import, ImportStep, Query, Record, Reply};
 use crate::problem::Problem;
-use crate::router::{Payload, Router, unexpected};
+use crate::router::{GroupClient, Payload, unexpected};
 use bytes::Bytes;
 use raftyard_node::entries::LogIndex;
 use raftyard_node::errors::Cause;
@@ -26,12 +26,12 @@ pub(super) struct Inspection {
 
 /// Repeats a step that reads a partition's record, if that partition changes meanwhile.
 pub(super) async fn retry<T, F: Future<Output = Result<T, BackupError>>>(
-    catalog: &CatalogClient,
+    cluster: &ClusterClient,
     step: impl Fn() -> F,
 ) -> Result<T, BackupError> {
     for _ in 1..ATTEMPTS_MAX {
         match step().await {
-            Err(error) if is_conflict(&error) => catalog.router().sleep(catalog.router().poll_interval()).await,
+            Err(error) if is_conflict(&error) => cluster.context.sleep(cluster.context.poll_interval()).await,
             result => return result,
         }
     }
@@ -45,80 +45,77 @@ pub(super) const fn is_conflict(error: &BackupError) -> bool {
 /// Repeats a request until it has a result. The request may wait for a store that installs or deletes a large
 /// partition, so a timeout counts as a failure only while some node does not work.
 pub(super) async fn persist<T, F: Future<Output = Result<T, OperationError>>>(
-    catalog: &CatalogClient,
+    cluster: &ClusterClient,
     request: impl Fn() -> F,
 ) -> Result<T, BackupError> {
-    let router = catalog.router();
     let mut failures = 0;
 
     loop {
         let result = request().await;
         let is_excused = match &result {
-            _ if failures == ATTEMPTS_MAX || router.permanent_failure().is_some() => return Ok(result?),
-            Err(OperationError::InProgress) => catalog.all_nodes_work(),
-            Err(OperationError::Request(error)) if error.may_be_slowness() => catalog.all_nodes_work(),
+            _ if failures == ATTEMPTS_MAX || cluster.groups.permanent_failure().is_some() => return Ok(result?),
+            Err(OperationError::InProgress) => cluster.catalog.all_nodes_work(),
+            Err(OperationError::Request(error)) if error.may_be_slowness() => cluster.catalog.all_nodes_work(),
             Err(OperationError::Request(RequestError::Unknown(_))) => false,
             _ => return Ok(result?),
         };
 
         failures += usize::from(!is_excused);
-        router.sleep(router.poll_interval()).await;
+        cluster.context.sleep(cluster.context.poll_interval()).await;
     }
 }
 
 /// A cluster that has just been created may not have its manifest yet.
-pub(super) async fn current_state(catalog: &CatalogClient) -> Result<Restore, BackupError> {
-    retry(catalog, || async { Ok(catalog.current_manifest().await?.restore) }).await
+pub(super) async fn current_state(cluster: &ClusterClient) -> Result<Restore, BackupError> {
+    retry(cluster, || async { Ok(cluster.catalog.current_manifest().await?.restore) }).await
 }
 
-pub(super) async fn amend(catalog: &CatalogClient, amendment: Amendment) -> Result<(), BackupError> {
-    persist(catalog, || catalog.amend(amendment.clone())).await
+pub(super) async fn amend(cluster: &ClusterClient, amendment: Amendment) -> Result<(), BackupError> {
+    persist(cluster, || cluster.catalog.amend(amendment.clone())).await
 }
 
-pub(super) async fn announce(router: &Router) {
-    router.sleep(router.poll_interval() * ANNOUNCEMENT_POLLS).await;
+pub(super) async fn announce(context: &NodeContext) {
+    context.sleep(context.poll_interval() * ANNOUNCEMENT_POLLS).await;
 }
 
-async fn propose(catalog: &CatalogClient, group: GroupId, command: Command) -> Result<(), BackupError> {
-    let router = catalog.router();
-    persist(catalog, || router.step(group, &command, router.request_timeout())).await.map(drop)
+async fn propose(cluster: &ClusterClient, group: GroupId, command: Command) -> Result<(), BackupError> {
+    persist(cluster, || cluster.groups.step(group, &command, cluster.context.request_timeout())).await.map(drop)
 }
 
-pub(super) async fn describe(catalog: &CatalogClient, group: GroupId) -> Result<Arc<Record>, BackupError> {
-    let router = catalog.router();
-    persist(catalog, || router.describe(group, router.request_timeout())).await
+pub(super) async fn describe(cluster: &ClusterClient, group: GroupId) -> Result<Arc<Record>, BackupError> {
+    persist(cluster, || cluster.groups.describe(group, cluster.context.request_timeout())).await
 }
 
 pub(super) async fn step_import(
-    catalog: &CatalogClient,
+    cluster: &ClusterClient,
     group: GroupId,
     import: Import,
     step: ImportStep,
 ) -> Result<(), BackupError> {
-    propose(catalog, group, Command::StepImport(import, step)).await
+    propose(cluster, group, Command::StepImport(import, step)).await
 }
 
 /// Gives an importing partition a higher generation than `floor`. That is the only effect of ending a merge in which
 /// the partition takes no part, and the replicas of all releases know this command.
-pub(super) async fn raise_generation(catalog: &CatalogClient, group: GroupId, floor: u64) -> Result<(), BackupError> {
+pub(super) async fn raise_generation(cluster: &ClusterClient, group: GroupId, floor: u64) -> Result<(), BackupError> {
     let attempt = Attempt { target: group, index: LogIndex(0), source: group, generation: floor };
-    propose(catalog, group, Command::Unfreeze(attempt)).await
+    propose(cluster, group, Command::Unfreeze(attempt)).await
 }
 
 /// Reads the record of the partition that has `key`. This does not call the store.
-pub(super) async fn locate(catalog: &CatalogClient, key: &[u8]) -> Result<Arc<Record>, BackupError> {
-    persist(catalog, || locate_once(catalog.router(), key)).await
+pub(super) async fn locate(cluster: &ClusterClient, key: &[u8]) -> Result<Arc<Record>, BackupError> {
+    persist(cluster, || locate_once(&cluster.groups, key)).await
 }
 
-pub(super) async fn locate_once(router: &Router, key: &[u8]) -> Result<Arc<Record>, OperationError> {
+pub(super) async fn locate_once(groups: &GroupClient, key: &[u8]) -> Result<Arc<Record>, OperationError> {
     let query = encode(&Query::Describe);
-    let mut attempts = router.attempts(router.request_timeout(), true);
+    let mut attempts = groups.attempts(groups.context().request_timeout(), true);
 
     loop {
         let reply = attempts.send_to_key(key, || Payload::Read(ReadMode::Index, query.clone())).await?;
         let Reply::Record(record) = reply else { return Err(unexpected(&reply).into()) };
 
-        router.local().routes().learn_record(&record);
+        groups.routes().learn_record(&record);
         if record.owns(key) {
             return Ok(record);
         }
@@ -127,17 +124,16 @@ pub(super) async fn locate_once(router: &Router, key: &[u8]) -> Result<Arc<Recor
 }
 
 /// Checks whether the partition of `key` has data.
-pub(super) async fn inspect(catalog: &CatalogClient, key: &Bytes) -> Result<Inspection, OperationError> {
-    let router = catalog.router();
-    let query = encode_extended(&Query::Inspect { key: key.clone() }, Some(router.environment().nonce()));
+pub(super) async fn inspect(cluster: &ClusterClient, key: &Bytes) -> Result<Inspection, OperationError> {
+    let query = encode_extended(&Query::Inspect { key: key.clone() }, Some(cluster.context.environment().nonce()));
 
     let request = || async {
-        let mut attempts = router.attempts(router.request_timeout(), true);
+        let mut attempts = cluster.groups.attempts(cluster.context.request_timeout(), true);
         attempts.send_to_key(key, || Payload::Read(ReadMode::Index, query.clone())).await
     };
-    match catalog.repeat_while_slow(key, request).await? {
+    match cluster.catalog.repeat_while_slow(key, request).await? {
         Reply::Inspected(record, has_data) => {
-            router.local().routes().learn_record(&record);
+            cluster.groups.routes().learn_record(&record);
             Ok(Inspection { record, has_data })
         }
         Reply::Rejected(rejection) => Err(rejection.into()),

@@ -1,9 +1,10 @@
 //! Sends one snapshot to the members of its partition. All members take each step together, so the file is read once.
 
+use crate::backup::ClusterClient;
 use crate::codec::{decode, encode};
-use crate::controller::{CatalogClient, ImportCall, ImportReply, ImportTarget, Lease, Message, WINDOW_CHUNKS};
+use crate::controller::{ImportCall, ImportReply, ImportTarget, Lease, Message, WINDOW_CHUNKS};
 use crate::partition::{Import, Record};
-use crate::router::Router;
+use crate::router::Network;
 use bytes::Bytes;
 use futures_lite::FutureExt;
 use futures_util::stream::{self, FuturesUnordered, StreamExt};
@@ -14,7 +15,7 @@ use std::time::Duration;
 const RETRY_POLLS: u32 = 16;
 
 pub(super) struct Transfer<'a> {
-    catalog: &'a CatalogClient,
+    cluster: &'a ClusterClient,
     record: &'a Record,
     id: u64,
     /// The members that have taken all steps so far.
@@ -27,19 +28,19 @@ pub(super) struct Transfer<'a> {
 
 impl<'a> Transfer<'a> {
     pub(super) fn new(
-        catalog: &'a CatalogClient,
+        cluster: &'a ClusterClient,
         record: &'a Record,
         receivers: Vec<Member>,
         confirmed: Vec<ReplicaId>,
     ) -> Transfer<'a> {
-        let id = catalog.router().environment().nonce();
-        Transfer { catalog, record, id, receivers, chunks: 0, confirmed, last_failure: String::new() }
+        let id = cluster.context.environment().nonce();
+        Transfer { cluster, record, id, receivers, chunks: 0, confirmed, last_failure: String::new() }
     }
 
     /// The receivers keep their sinks for as long as this lease lasts.
     pub(super) fn lease(&self) -> Lease<'a> {
         let nodes = self.receivers.iter().map(|member| member.node).collect();
-        Lease::new(self.catalog.router(), nodes, self.encode(ImportCall::Keep), self.encode(ImportCall::Close))
+        Lease::new(&self.cluster.network, nodes, self.encode(ImportCall::Keep), self.encode(ImportCall::Close))
     }
 
     pub(super) const fn has_receivers(&self) -> bool {
@@ -59,7 +60,7 @@ impl<'a> Transfer<'a> {
         let calls = numbered.map(|(number, chunk)| self.encode(ImportCall::Write { number, chunk })).collect();
         self.chunks += chunks.len() as u64;
 
-        self.take_step(vec![calls; self.receivers.len()], self.catalog.router().request_timeout()).await;
+        self.take_step(vec![calls; self.receivers.len()], self.cluster.context.request_timeout()).await;
     }
 
     pub(super) async fn finish(&mut self) {
@@ -74,24 +75,24 @@ impl<'a> Transfer<'a> {
     /// Makes the calls of each receiver. A majority leaves the other members behind if their nodes do not work, or if
     /// they need `lag_max` longer.
     async fn take_step(&mut self, calls: Vec<Vec<Bytes>>, lag_max: Duration) {
-        let router = self.catalog.router();
+        let ClusterClient { context, network, .. } = self.cluster;
         let mut pending = std::mem::take(&mut self.receivers);
-        let mut replied_at = router.now();
+        let mut replied_at = context.now();
 
-        let send = |(member, calls): (Member, _)| async move { (member, call_all(router, member.node, calls).await) };
+        let send = |(member, calls): (Member, _)| async move { (member, call_all(network, member.node, calls).await) };
         let mut replies: FuturesUnordered<_> = pending.iter().copied().zip(calls).map(send).collect();
 
         while !pending.is_empty() {
             let tick = async {
-                router.sleep(router.call_timeout()).await;
+                context.sleep(context.call_timeout()).await;
                 None
             };
 
             if let Some((member, reply)) = replies.next().or(tick).await {
-                replied_at = router.now();
+                replied_at = context.now();
                 pending.retain(|other| *other != member);
                 self.handle_reply(member, reply);
-            } else if self.has_majority() && (self.are_troubled(&pending) || router.now() - replied_at > lag_max) {
+            } else if self.has_majority() && (self.are_troubled(&pending) || context.now() - replied_at > lag_max) {
                 return;
             }
         }
@@ -116,14 +117,14 @@ impl<'a> Transfer<'a> {
     }
 
     fn are_troubled(&self, members: &[Member]) -> bool {
-        let view = self.catalog.view();
+        let view = self.cluster.catalog.view();
         members.iter().all(|member| view.is_troubled(member.node))
     }
 }
 
 /// Makes concurrent calls, and returns the first reply that is not `Accepted`.
-async fn call_all(router: &Router, node: NodeId, calls: Vec<Bytes>) -> ImportReply {
-    let mut replies = stream::iter(calls).map(|data| call(router, node, data)).buffered(WINDOW_CHUNKS as usize);
+async fn call_all(network: &Network, node: NodeId, calls: Vec<Bytes>) -> ImportReply {
+    let mut replies = stream::iter(calls).map(|data| call(network, node, data)).buffered(WINDOW_CHUNKS as usize);
 
     while let Some(reply) = replies.next().await {
         if reply != ImportReply::Accepted {
@@ -134,15 +135,16 @@ async fn call_all(router: &Router, node: NodeId, calls: Vec<Bytes>) -> ImportRep
 }
 
 /// Repeats a call for as long as its receiver works on it.
-async fn call(router: &Router, node: NodeId, data: Bytes) -> ImportReply {
-    let patience = router.poll_interval() * RETRY_POLLS;
-    let mut backoff = router.backoff(patience);
+async fn call(network: &Network, node: NodeId, data: Bytes) -> ImportReply {
+    let context = network.context();
+    let patience = context.poll_interval() * RETRY_POLLS;
+    let mut backoff = context.backoff(patience);
 
     loop {
-        let result = router.call(router.request_timeout(), node, data.clone()).await;
+        let result = network.call(context.request_timeout(), node, data.clone()).await;
         let failure = match result.map_err(std::io::Error::other).and_then(|reply| decode(&reply)) {
             Ok(ImportReply::Pending) => {
-                backoff = router.backoff(patience);
+                backoff = context.backoff(patience);
                 continue;
             }
             Ok(ImportReply::Absent) => ImportReply::Absent,
@@ -150,7 +152,7 @@ async fn call(router: &Router, node: NodeId, data: Bytes) -> ImportReply {
             Err(error) => ImportReply::Failed(error.to_string()),
         };
 
-        if !backoff.pause_at_least(router.poll_interval() / 4).await {
+        if !backoff.pause_at_least(context.poll_interval() / 4).await {
             return failure;
         }
     }

@@ -21,12 +21,13 @@ use crate::addresses::names::{Names, format_names, parse_names};
 use crate::catalog::{BootstrapPlan, Head};
 use crate::codec::decode_extended;
 use crate::config::{ClusterConfig, FRESH_FOR, NodeSpec, check_nodes, names_of};
+use crate::context::NodeContext;
 use crate::error::{OperationError, Rejection};
 use crate::identity::ClusterId;
-use crate::local::Local;
+use crate::local::{BlockingStore, LocalGroups, Storage};
 use crate::lock::lock;
 use crate::problem::Problem;
-use crate::router::Membership;
+use crate::router::{Membership, MembershipTracker, Network, NodeViews};
 use crate::routes::Routes;
 use crate::startup::explain_lone_creator;
 use futures_util::future::join_all;
@@ -42,9 +43,15 @@ use votes::{check_agreement, check_vote};
 const RESERVED_FOR: u32 = 4;
 
 pub(crate) struct Bootstrap {
+    context: NodeContext,
+    network: Arc<Network>,
+    membership: Arc<MembershipTracker>,
+    local: LocalGroups,
+    storage: Storage,
     catalog: Arc<CatalogClient>,
     addresses: Arc<Addresses>,
     conflicts: Arc<Conflicts>,
+    naming: Naming,
     config: Arc<ClusterConfig>,
     state: Mutex<State>,
     /// The highest version of the catalog that a member has shown in a greeting, and that member.
@@ -53,28 +60,35 @@ pub(crate) struct Bootstrap {
 
 impl Bootstrap {
     pub(super) fn new(
+        views: &NodeViews,
         catalog: &Arc<CatalogClient>,
         addresses: &Arc<Addresses>,
         conflicts: &Arc<Conflicts>,
+        naming: &Naming,
         config: ClusterConfig,
         history: History<'_>,
     ) -> Bootstrap {
-        let local = catalog.router().local();
-        let state = State::new(local.node_id(), Arc::new(config), history);
+        let state = State::new(views.local.node_id(), Arc::new(config), history);
         let config = Arc::clone(state.config());
 
         // Requests can be routed before the bootstrap has finished.
         if let Some(plan) = state.plan().filter(|_| state.stage() == Stage::Waiting) {
-            let mut routes = local.routes();
+            let mut routes = views.local.routes();
             for entry in plan.catalog(&config.initial_splits).entries.into_values() {
                 routes.learn(&entry.descriptor, &entry.members);
             }
         }
 
         Bootstrap {
+            context: views.context.clone(),
+            network: Arc::clone(&views.network),
+            membership: Arc::clone(&views.membership),
+            local: views.local.clone(),
+            storage: views.storage.clone(),
             catalog: Arc::clone(catalog),
             addresses: Arc::clone(addresses),
             conflicts: Arc::clone(conflicts),
+            naming: naming.clone(),
             config,
             state: Mutex::new(state),
             newest_greeting: Mutex::default(),
@@ -92,8 +106,8 @@ impl Bootstrap {
 
     /// Returns when this node has bootstrapped a cluster, or knows nodes that it can ask for the catalog.
     pub(super) async fn run(&self, warnings: &Warnings) {
-        let router = self.catalog.router();
-        let started = router.now();
+        let context = &self.context;
+        let started = context.now();
 
         loop {
             let (stage, plan) = self.progress();
@@ -108,21 +122,21 @@ impl Bootstrap {
             let Some(obstacle) = result.err().filter(|_| lock(&self.state).stage() == stage) else { continue };
 
             let conflict = self.conflicts.reused_id_rejection().or_else(|| self.conflicts.first_objection());
-            let text = format!("node {} has not entered a cluster: {}", router.node_id(), conflict.unwrap_or(obstacle));
-            if router.now().saturating_sub(started) >= router.poll_interval() * FRESH_FOR {
+            let text =
+                format!("node {} has not entered a cluster: {}", context.node_id(), conflict.unwrap_or(obstacle));
+            if context.now().saturating_sub(started) >= context.poll_interval() * FRESH_FOR {
                 warnings.log(&text);
             }
 
-            router.note_membership(Membership::Waiting(text));
-            router.pause_between_polls(router.poll_interval()).await;
+            self.membership.note(Membership::Waiting(text));
+            self.membership.pause_between_polls(context.poll_interval()).await;
         }
     }
 
     /// Creates a cluster of nodes that only join.
     pub(crate) async fn create(&self, nodes: Vec<NodeSpec>) -> Result<ClusterId, OperationError> {
-        let router = self.catalog.router();
-        let own = router.node_id();
-        let timeout = router.request_timeout();
+        let own = self.context.node_id();
+        let timeout = self.context.request_timeout();
 
         check_nodes("the new cluster", &nodes).map_err(Rejection::Invalid)?;
         if lock(&self.state).has_cluster() {
@@ -149,18 +163,18 @@ impl Bootstrap {
             return Err(Rejection::ClusterExists(own).into());
         }
 
-        let manifest = self.catalog.wait_for(timeout, |_| router.local().manifest()).await;
+        let manifest = self.catalog.wait_for(timeout, |_| self.catalog.manifest()).await;
         let identity = manifest.ok_or(OperationError::InProgress)?.identity;
 
         for node in added_later {
-            Naming::new(&self.catalog, &self.addresses).add_node(node).await?;
+            self.naming.add_node(node).await?;
         }
         Ok(identity)
     }
 
     /// Checks that no running member would create a second cluster if it lost its directory after `new` was added.
     pub(crate) async fn check_addition(&self, new: NodeId) -> Result<(), OperationError> {
-        let own = self.catalog.router().node_id();
+        let own = self.context.node_id();
         let reject = |node| Err(Rejection::Invalid(explain_lone_creator(node)).into());
 
         // The catalog decides about a repeated call.
@@ -214,12 +228,12 @@ impl Bootstrap {
             }
             (_, Intent::Bootstrap) if reply.intent == Intent::Bootstrap && lock(&self.state).note_candidate(sender) => {
                 // This node can now count the sender too.
-                self.catalog.router().request_refresh();
+                self.membership.request_refresh();
             }
             _ => {}
         }
 
-        if reply.head.is_some() && self.config.creates_alone(self.catalog.router().node_id()) {
+        if reply.head.is_some() && self.config.creates_alone(self.context.node_id()) {
             reply.intent = Intent::Bootstrap;
         }
         reply
@@ -241,7 +255,7 @@ impl Bootstrap {
 
     /// Exchanges introductions with these nodes, and reacts to their replies.
     pub(super) async fn greet_all(&self, mut nodes: Vec<NodeId>) {
-        nodes.retain(|node| *node != self.catalog.router().node_id());
+        nodes.retain(|node| *node != self.context.node_id());
         join_all(nodes.into_iter().map(|node| self.greet(node))).await;
     }
 
@@ -255,17 +269,16 @@ impl Bootstrap {
     }
 
     async fn send_greeting(&self, node: NodeId, own: &Introduction) -> Result<Introduction, CallError> {
-        let router = self.catalog.router();
         let greeting = own.encode_greeting(self.catalog.configured());
 
-        let reply = router.node().call_within(router.poll_interval() * 2, node, greeting).await?;
+        let reply = self.network.begin_call(self.context.poll_interval() * 2, node, greeting).await?;
         let (reply, locations) = decode_extended::<Introduction, Locations>(&reply)
             .map_err(|_| CallError::NoReply(NoReply::Dropped(node)))?;
         Ok(Introduction { locations: locations.unwrap_or_default(), ..reply })
     }
 
     fn introduction(&self) -> Introduction {
-        let identity = self.catalog.router().local().identity();
+        let identity = self.membership.identity();
         let head = self.catalog.view().head.clone();
         let locations =
             Locations { names: format_names(&self.addresses.names()), moved_to: self.addresses.announcement() };
@@ -276,15 +289,14 @@ impl Bootstrap {
 
     /// Reacts to another node's introduction. Returns why the two nodes cannot be in one cluster.
     fn handle_introduction(&self, node: NodeId, other: &Introduction) -> Result<(), String> {
-        let router = self.catalog.router();
-        let identity = router.local().identity();
+        let identity = self.membership.identity();
         let known = self.catalog.view().head.clone();
 
         let result = match (known, &other.head) {
             (_, None) => Ok(()),
             (None, Some(head)) => self.enter_cluster(node, head, other).map_err(Objection::from),
             (Some(known), Some(head)) if identity.is_some() && other.identity == identity => {
-                router.confirm([node]);
+                self.network.confirm([node]);
 
                 // The other nodes may have changed their addresses while this node was down.
                 if head.version > known.version {
@@ -297,11 +309,11 @@ impl Bootstrap {
                 Ok(())
             }
             (Some(known), Some(head)) if known.descends_from(head) || head.descends_from(&known) => {
-                router.confirm([node]);
+                self.network.confirm([node]);
                 Ok(())
             }
             (Some(_), Some(_)) => {
-                let text = different_clusters(router.node_id(), identity, node, other.identity);
+                let text = different_clusters(self.context.node_id(), identity, node, other.identity);
                 Err(Objection { is_foreign: true, text })
             }
         };
@@ -316,7 +328,6 @@ impl Bootstrap {
 
     /// Enters the cluster of a member, while this node has not seen a catalog. Returns why the node stays out.
     fn enter_cluster(&self, sender: NodeId, head: &Head, member: &Introduction) -> Result<(), String> {
-        let router = self.catalog.router();
         let names = parse_names(&member.locations.names);
         let nodes: Vec<NodeSpec> = head.nodes.values().map(|node| node.spec.clone()).collect();
 
@@ -329,7 +340,7 @@ impl Bootstrap {
             }
         }
 
-        let reaction = lock(&self.state).react(sender, head, member, router.local().identity(), has_seed);
+        let reaction = lock(&self.state).react(sender, head, member, self.membership.identity(), has_seed);
         match reaction {
             Reaction::Bootstrap(plan) => {
                 self.addresses.extend_names(names);
@@ -344,7 +355,7 @@ impl Bootstrap {
             }
             Reaction::Object(reason) => return Err(reason),
             Reaction::Refuse(reason) => {
-                router.note_membership(Membership::Refused(reason.clone()));
+                self.membership.note(Membership::Refused(reason.clone()));
                 return Err(reason);
             }
         }
@@ -360,12 +371,11 @@ impl Bootstrap {
 
     /// Resolves the names if a call of `create` and the setting `join` may write one address in different ways.
     async fn resolve_seeds(&self, nodes: &[NodeSpec], names: &Names) {
-        let router = self.catalog.router();
         let mut hosts = self.unlisted_seeds(nodes, names);
 
         if !hosts.is_empty() {
             hosts.extend(names.values().cloned());
-            look_up_all(router, &self.addresses.cache, &hosts, router.call_timeout()).await;
+            look_up_all(&self.context, &self.addresses.cache, &hosts, self.context.call_timeout()).await;
         }
     }
 
@@ -376,17 +386,16 @@ impl Bootstrap {
 
     /// Calls [`State::decide`], and wakes [`run`](Bootstrap::run).
     fn decide(&self, plan: Option<BootstrapPlan>) -> bool {
-        let router = self.catalog.router();
         let mut state = lock(&self.state);
 
         let is_other_plan = state.plan() != plan.as_ref();
         let is_accepted = state.decide(plan);
         if is_accepted && is_other_plan {
             // These routes describe partitions that will never exist.
-            *router.local().routes() = Routes::default();
+            *self.local.routes() = Routes::default();
         }
 
-        router.request_refresh();
+        self.membership.request_refresh();
         is_accepted
     }
 
@@ -403,15 +412,14 @@ impl Bootstrap {
     }
 
     fn reserve(&self, nodes: &[NodeSpec]) -> Result<(), String> {
-        let router = self.catalog.router();
-        lock(&self.state).reserve(nodes, router.now(), router.call_timeout() * RESERVED_FOR)
+        lock(&self.state).reserve(nodes, self.context.now(), self.context.call_timeout() * RESERVED_FOR)
     }
 
     /// Waits until all other nodes have agreed to a call of `create`.
     async fn wait_for_agreement(&self, plan: &BootstrapPlan, names: &Names) -> Result<(), OperationError> {
-        let router = self.catalog.router();
-        let own = router.node_id();
-        let mut backoff = router.backoff(router.request_timeout());
+        let context = &self.context;
+        let own = context.node_id();
+        let mut backoff = context.backoff(context.request_timeout());
 
         let locations = Locations { names: format_names(names), moved_to: None };
         let request =
@@ -435,15 +443,15 @@ impl Bootstrap {
             }
 
             let Some(obstacle) = obstacle else { return Ok(()) };
-            if !backoff.pause_at_least(router.poll_interval() / 4).await {
+            if !backoff.pause_at_least(context.poll_interval() / 4).await {
                 let details = self.explain_timeout(plan, names, &obstacle);
-                return Err(router.unavailable_or_failed(Problem::new(Cause::Unreachable, details)).into());
+                return Err(self.membership.unavailable_or_failed(Problem::new(Cause::Unreachable, details)).into());
             }
         }
     }
 
     fn explain_timeout(&self, plan: &BootstrapPlan, names: &Names, obstacle: &str) -> String {
-        let own = self.catalog.router().node_id();
+        let own = self.context.node_id();
         let listed = plan.ring.iter().find(|node| node.id == own).map(|node| node.address.into());
         let listed = names.get(&own).cloned().or(listed);
 
@@ -457,7 +465,7 @@ impl Bootstrap {
 
     /// Asks the other initial nodes, and decides to bootstrap if all of them agree.
     async fn collect_votes(&self, plan: BootstrapPlan) -> Result<(), String> {
-        let own = self.catalog.router().node_id();
+        let own = self.context.node_id();
         let others = plan.ring.iter().map(|node| node.id).filter(|node| *node != own);
         let votes = join_all(others.map(|node| self.request_vote(node, &plan))).await;
 
@@ -467,10 +475,8 @@ impl Bootstrap {
     }
 
     async fn request_vote(&self, node: NodeId, plan: &BootstrapPlan) -> Result<(), String> {
-        let router = self.catalog.router();
-
         match self.greet(node).await {
-            Ok(reply) => check_vote(router.node_id(), plan, router.local().identity(), node, &reply),
+            Ok(reply) => check_vote(self.context.node_id(), plan, self.membership.identity(), node, &reply),
             Err(_) => Err(self.conflicts.explain_handshake(node).unwrap_or_else(|| self.explain_absence(node))),
         }
     }
@@ -486,14 +492,13 @@ impl Bootstrap {
 
     /// Writes the first catalog and this node's initial partitions to the store.
     async fn bootstrap(&self, plan: BootstrapPlan) -> Result<(), String> {
-        let router = self.catalog.router();
-        let sessions_max = router.config().sessions_max;
+        let sessions_max = self.context.config().sessions_max;
         let catalog = plan.catalog(&self.config.initial_splits);
         let head = catalog.head.clone();
         let names = format_names(&self.addresses.names());
 
-        let store = move |local: &Local| {
-            local.write_durably(|transaction| {
+        let write = move |store: &BlockingStore| {
+            store.write_durably(|transaction| {
                 // An earlier attempt may have been stored although it has failed.
                 if transaction.is_store_new() {
                     let head = catalog.head.clone();
@@ -503,7 +508,7 @@ impl Bootstrap {
                 Ok(())
             })
         };
-        router.unblock(store).await.map_err(|error| format!("cannot bootstrap the store: {error}"))?;
+        self.storage.unblock(write).await.map_err(|error| format!("cannot bootstrap the store: {error}"))?;
         tracing::info!(nodes = plan.ring.len(), "bootstrapped a new cluster");
 
         self.addresses.set_members(head.addresses().collect());

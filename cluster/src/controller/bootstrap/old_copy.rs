@@ -11,20 +11,26 @@ use super::Bootstrap;
 use crate::addresses::names::Names;
 use crate::catalog::{BootstrapPlan, CATALOG, Head};
 use crate::config::{FRESH_FOR, NodeSpec};
+use crate::context::NodeContext;
 use crate::controller::messages::{Intent, Introduction};
 use crate::controller::warnings::Warnings;
-use crate::local::Transaction;
+use crate::local::{LocalGroups, Storage, Transaction};
 use crate::lock::lock;
-use crate::router::Membership;
+use crate::router::{Membership, MembershipTracker, NodeViews};
 use futures_util::future::join_all;
-use raftyard_node::NodeId;
 use raftyard_node::entries::LogIndex;
 use raftyard_node::errors::Unavailable;
 use raftyard_node::service::{Conflict, Refusal};
 use raftyard_node::settings::HostPort;
+use raftyard_node::{Node, NodeId};
 use std::sync::Arc;
 
 pub(in crate::controller) struct OldCopyGuard {
+    context: NodeContext,
+    node: Arc<Node>,
+    membership: Arc<MembershipTracker>,
+    local: LocalGroups,
+    storage: Storage,
     bootstrap: Arc<Bootstrap>,
 }
 
@@ -47,8 +53,15 @@ enum Testimony {
 }
 
 impl OldCopyGuard {
-    pub(in crate::controller) fn new(bootstrap: &Arc<Bootstrap>) -> OldCopyGuard {
-        OldCopyGuard { bootstrap: Arc::clone(bootstrap) }
+    pub(in crate::controller) fn new(views: &NodeViews, bootstrap: &Arc<Bootstrap>) -> OldCopyGuard {
+        OldCopyGuard {
+            context: views.context.clone(),
+            node: Arc::clone(&views.node),
+            membership: Arc::clone(&views.membership),
+            local: views.local.clone(),
+            storage: views.storage.clone(),
+            bootstrap: Arc::clone(bootstrap),
+        }
     }
 
     /// Runs `follow`, which follows the catalog, unless or until a member shows a newer history. An old copy must not
@@ -89,18 +102,18 @@ impl OldCopyGuard {
         mut witness: Option<NodeId>,
         warnings: &Warnings,
     ) -> Option<NodeId> {
-        let Bootstrap { catalog, addresses, .. } = &*self.bootstrap;
-        let router = catalog.router();
+        let addresses = &self.bootstrap.addresses;
+        let context = &self.context;
 
-        let started = router.now();
+        let started = context.now();
         let lone = self.lone_catalog().await?;
 
         while let Some((node, address)) = awaited.first_key_value() {
             let reason = self.explain_wait(*node, address);
-            if router.now().saturating_sub(started) >= router.poll_interval() * FRESH_FOR / 4 {
+            if context.now().saturating_sub(started) >= context.poll_interval() * FRESH_FOR / 4 {
                 warnings.log(&reason);
             }
-            router.note_membership(Membership::Waiting(reason));
+            self.membership.note(Membership::Waiting(reason));
 
             addresses.set_awaited(awaited.clone());
             let testimonies = join_all(awaited.keys().map(|node| self.ask(*node, &lone, witness == Some(*node)))).await;
@@ -113,7 +126,7 @@ impl OldCopyGuard {
                     Testimony::Silent => drop(awaited.insert(node, address)),
                 }
             }
-            router.sleep(router.poll_interval() / 4).await;
+            context.sleep(context.poll_interval() / 4).await;
         }
 
         addresses.set_awaited(Names::new());
@@ -121,46 +134,45 @@ impl OldCopyGuard {
     }
 
     async fn end_suspension(&self, stored_witness: Option<NodeId>, warnings: &Warnings) {
-        let router = self.bootstrap.catalog.router();
         while stored_witness.is_some() && !self.store_witness(None, warnings).await {
-            router.sleep(router.poll_interval()).await;
+            self.context.sleep(self.context.poll_interval()).await;
         }
 
-        router.local().set_suspended(false);
-        router.note_membership(Membership::OutOfContact);
+        self.membership.set_suspended(false);
+        self.membership.note(Membership::OutOfContact);
 
-        let mut activities = router.local().activities();
+        let mut activities = self.local.activities();
         let groups: Vec<_> = activities.groups().collect();
         groups.into_iter().for_each(|group| activities.wake(group));
     }
 
     /// Returns whether the write has succeeded.
     async fn store_witness(&self, witness: Option<NodeId>, warnings: &Warnings) -> bool {
-        let store = move |transaction: &mut Transaction<'_>| {
+        let change = move |transaction: &mut Transaction<'_>| {
             transaction.store_witness(witness);
             Ok(())
         };
 
-        let result = self.bootstrap.catalog.router().unblock(move |local| local.write_durably(store)).await;
+        let result = self.storage.unblock(move |store| store.write_durably(change)).await;
         result.inspect_err(|error| warnings.log(&format!("cannot store whether this is an old copy: {error}"))).is_ok()
     }
 
     /// Returns `None` if the log has further voters. Only the store is old then, and it catches up like any other.
     async fn lone_catalog(&self) -> Option<LoneCatalog> {
-        let router = self.bootstrap.catalog.router();
+        let context = &self.context;
         let head = self.bootstrap.catalog.view().head.clone()?;
 
         let logged = loop {
-            match router.node().group(CATALOG).status().await {
+            match self.node.group(CATALOG).status().await {
                 Ok(status) => break Some(status),
                 Err(Unavailable::NoSuchGroup) => break None,
-                Err(_) => router.sleep(router.poll_interval()).await,
+                Err(_) => context.sleep(context.poll_interval()).await,
             }
         };
 
         let mut configured_at = head.members.index;
         if let Some(status) = logged.filter(|status| status.configuration_index > head.members.index) {
-            if status.configuration.voters().any(|voter| voter.node != router.node_id()) {
+            if status.configuration.voters().any(|voter| voter.node != context.node_id()) {
                 return None;
             }
             configured_at = status.configuration_index;
@@ -169,10 +181,8 @@ impl OldCopyGuard {
     }
 
     async fn ask(&self, node: NodeId, lone: &LoneCatalog, is_witness: bool) -> Testimony {
-        let local = self.bootstrap.catalog.router().local();
-
         if let Ok(reply) = self.bootstrap.send_greeting(node, &self.question(lone)).await {
-            let has_same_identity = reply.identity.is_some() && reply.identity == local.identity();
+            let has_same_identity = reply.identity.is_some() && reply.identity == self.membership.identity();
             let is_newer = |head: &Head| {
                 // The witness may have shown changes of the catalog that have left its configuration alone.
                 let still_knows_more = is_witness && (head.version > lone.head.version || !lone.head.knows(node));
@@ -184,9 +194,9 @@ impl OldCopyGuard {
         }
 
         // An address in `join` is first dialled with a placeholder id, and the rejection names the real id.
-        match local.conflicts().get(&node) {
+        match self.membership.conflicts().get(&node) {
             Some(Conflict::RejectedByPeer(Refusal::Node(other))) => {
-                let is_exempt = *other == local.node_id() || lone.head.removed.contains(other);
+                let is_exempt = *other == self.local.node_id() || lone.head.removed.contains(other);
                 if is_exempt { Testimony::Harmless } else { Testimony::OtherId(*other) }
             }
             // A node that is not a member has another directory than at an earlier wait, so it has no history to show.
@@ -203,8 +213,8 @@ impl OldCopyGuard {
 
     /// A greeting without a head, which an empty node could join. Its plan only carries the address for the reply.
     fn question(&self, lone: &LoneCatalog) -> Introduction {
-        let Bootstrap { catalog, addresses, config, .. } = &*self.bootstrap;
-        let own = catalog.router().node_id();
+        let Bootstrap { addresses, config, .. } = &*self.bootstrap;
+        let own = self.context.node_id();
 
         let address = addresses.announcement().or(lone.head.nodes.get(&own).map(|node| node.spec.address));
         let plan = address.map(|address| BootstrapPlan::new(config, &[NodeSpec::new(own, address)]));
@@ -213,7 +223,7 @@ impl OldCopyGuard {
     }
 
     fn explain_wait(&self, node: NodeId, address: &HostPort) -> String {
-        let own = self.bootstrap.catalog.router().node_id();
+        let own = self.context.node_id();
         let setting = if self.bootstrap.config.is_join_only() { "join" } else { "initial_nodes" };
         let conflict = self.bootstrap.conflicts.explain_handshake(node).map(|text| format!(" ({text})"));
 
@@ -228,12 +238,11 @@ impl OldCopyGuard {
     /// Resolves to a member that knows more than the catalog that this node follows.
     async fn watch_members(&self) -> NodeId {
         let catalog = &self.bootstrap.catalog;
-        let router = catalog.router();
 
         loop {
-            router.sleep(router.poll_interval()).await;
+            self.context.sleep(self.context.poll_interval()).await;
 
-            let met = router.local().members_met();
+            let met = self.membership.members_met();
             let greeted = *lock(&self.bootstrap.newest_greeting);
             let find_newer = |head: &Head| {
                 // A handshake is not confirmed, and may come from a copy. It counts only if no peer vouches for this
@@ -254,20 +263,19 @@ impl OldCopyGuard {
     }
 
     fn is_only_voter(&self, head: &Head) -> bool {
-        let own = self.bootstrap.catalog.router().node_id();
+        let own = self.context.node_id();
         head.members.configuration.voters().all(|voter| voter.node == own)
     }
 
     /// Closes the replicas, which other nodes could still use, and rejects all requests.
     async fn stop_serving(&self, witness: NodeId, warnings: &Warnings) {
         let catalog = &self.bootstrap.catalog;
-        let router = catalog.router();
-        let own = router.node_id();
+        let own = self.context.node_id();
 
         // A replica that is being restarted cannot be closed, but it fails to open.
-        router.local().set_suspended(true);
-        for status in router.node().statuses().await.unwrap_or_default() {
-            let _ = router.node().close_group(status.group).await;
+        self.membership.set_suspended(true);
+        for status in self.node.statuses().await.unwrap_or_default() {
+            let _ = self.node.close_group(status.group).await;
         }
 
         // The write precedes the refusal, on which the program may exit.
@@ -281,6 +289,6 @@ impl OldCopyGuard {
              cluster; mount the current volumes, or start the node empty under a new id and run `replace {own} NEW`"
         );
         self.bootstrap.conflicts.set_outdated(reason.clone());
-        router.note_membership(Membership::Refused(reason));
+        self.membership.note(Membership::Refused(reason));
     }
 }

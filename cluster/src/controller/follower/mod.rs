@@ -17,16 +17,23 @@ use crate::addresses::Addresses;
 use crate::addresses::names::{format_names, parse_names};
 use crate::catalog::{CATALOG, Head, Manifest};
 use crate::codec::encode;
-use crate::router::Membership;
+use crate::context::NodeContext;
+use crate::local::LocalGroups;
+use crate::router::{Membership, MembershipTracker, Network, NodeViews};
 use crate::settings::SharedSettings;
 use bytes::Bytes;
 use peers::Peers;
 use polling::{LeaderSearch, Outcome, OwnCluster, Sender};
-use raftyard_node::NodeId;
+use raftyard_node::{Node, NodeId};
 use std::sync::Arc;
 use std::time::Duration;
 
 pub(super) struct CatalogFollower {
+    context: NodeContext,
+    node: Arc<Node>,
+    network: Arc<Network>,
+    membership: Arc<MembershipTracker>,
+    local: LocalGroups,
     catalog: Arc<CatalogClient>,
     addresses: Arc<Addresses>,
     faults: Arc<ReplicaFaults>,
@@ -40,6 +47,7 @@ pub(super) struct CatalogFollower {
 
 impl CatalogFollower {
     pub(super) fn new(
+        views: &NodeViews,
         catalog: &Arc<CatalogClient>,
         addresses: &Arc<Addresses>,
         faults: &Arc<ReplicaFaults>,
@@ -48,6 +56,11 @@ impl CatalogFollower {
         initial_nodes: Vec<NodeId>,
     ) -> CatalogFollower {
         CatalogFollower {
+            context: views.context.clone(),
+            node: Arc::clone(&views.node),
+            network: Arc::clone(&views.network),
+            membership: Arc::clone(&views.membership),
+            local: views.local.clone(),
             catalog: Arc::clone(catalog),
             addresses: Arc::clone(addresses),
             faults: Arc::clone(faults),
@@ -62,34 +75,28 @@ impl CatalogFollower {
     /// Polls until this node has seen its own removal.
     pub(super) async fn run(&mut self, watchdog: &Watchdog) {
         let catalog = Arc::clone(&self.catalog);
-        let router = catalog.router();
         let mut search = LeaderSearch::default();
 
         loop {
             let target = search.next_target(catalog.view().head.as_ref(), self.addresses.nodes());
             let outcome = self.poll(target, watchdog).await;
-            if matches!(outcome, Outcome::Complete(_)) && router.membership() == Membership::Removed {
+            if matches!(outcome, Outcome::Complete(_)) && self.membership.state() == Membership::Removed {
                 break;
             }
 
-            if let Some(pause) = search.handle_outcome(outcome, router.poll_interval()) {
-                router.note_membership(if catalog.is_current() {
-                    Membership::Member
-                } else {
-                    Membership::OutOfContact
-                });
-                router.pause_between_polls(pause).await;
+            if let Some(pause) = search.handle_outcome(outcome, self.context.poll_interval()) {
+                self.membership.note(if catalog.is_current() { Membership::Member } else { Membership::OutOfContact });
+                self.membership.pause_between_polls(pause).await;
             }
         }
 
-        tracing::warn!("{}", router.permanent_failure().map(|problem| problem.details).unwrap_or_default());
+        tracing::warn!("{}", self.membership.permanent_failure().map(|problem| problem.details).unwrap_or_default());
     }
 
     async fn poll(&mut self, target: NodeId, watchdog: &Watchdog) -> Outcome {
-        let router = self.catalog.router();
-        let sent_at = router.now();
+        let sent_at = self.context.now();
         let poll = self.encode_poll(target, watchdog);
-        let reply = router.call(router.call_timeout(), target, poll).await;
+        let reply = self.network.call(self.context.call_timeout(), target, poll).await;
 
         match reply.ok().and_then(|reply| PollReply::decode(&reply)) {
             Some((PollReply::Changes(changes), Some(notes))) => match self.check_sender(target, &changes, &notes) {
@@ -110,18 +117,16 @@ impl CatalogFollower {
     }
 
     fn encode_poll(&self, target: NodeId, watchdog: &Watchdog) -> Bytes {
-        let router = self.catalog.router();
         let supported = self.catalog.supported();
         let has_read = self.catalog.view().complete_at.is_some();
 
         // An older version makes this cluster's catalog send its head, which confirms the node.
         let version = self.catalog.view().version;
-        let version = if router.is_confirmed(target) { version } else { version.saturating_sub(1) };
+        let version = if self.network.is_confirmed(target) { version } else { version.saturating_sub(1) };
 
-        let poll =
-            Message::Poll { version, cores: router.node().cores(), replicas_missing: self.faults.missing_count() };
+        let poll = Message::Poll { version, cores: self.node.cores(), replicas_missing: self.faults.missing_count() };
         let presence = Presence {
-            identity: router.local().identity(),
+            identity: self.membership.identity(),
             release: env!("CARGO_PKG_VERSION").to_owned(),
             supported,
             promised: self.writer.promised(),
@@ -135,15 +140,18 @@ impl CatalogFollower {
 
     /// Checks that the changes come from this node's cluster, and not from an old copy of it.
     fn check_sender(&self, node: NodeId, changes: &Changes, notes: &Notes) -> Result<(), String> {
-        let router = self.catalog.router();
-        let ours = router.local().identity();
+        let ours = self.membership.identity();
         let theirs = notes.manifest.as_ref().map(|manifest| manifest.identity);
-        let sender =
-            Sender { node, is_confirmed: router.is_confirmed(node), head: changes.head.as_ref(), identity: theirs };
+        let is_confirmed = self.network.is_confirmed(node);
+        let sender = Sender { node, is_confirmed, head: changes.head.as_ref(), identity: theirs };
 
         let view = self.catalog.view();
-        let own =
-            OwnCluster { node: router.node_id(), identity: ours, initial_nodes: &self.initial_nodes, view: &view };
+        let own = OwnCluster {
+            node: self.context.node_id(),
+            identity: ours,
+            initial_nodes: &self.initial_nodes,
+            view: &view,
+        };
         if own.is_foreign(&sender) {
             return Err(different_clusters(own.node, ours, node, theirs));
         }
@@ -159,12 +167,11 @@ impl CatalogFollower {
 
     async fn handle_changes(&mut self, leader: NodeId, changes: Changes, notes: Notes, sent_at: Duration) -> Outcome {
         let catalog = Arc::clone(&self.catalog);
-        let router = catalog.router();
 
-        router.confirm(changes.alive.iter().copied().chain([leader]));
-        router.local().routes().set_leader(CATALOG, Some(leader));
+        self.network.confirm(changes.alive.iter().copied().chain([leader]));
+        self.local.routes().set_leader(CATALOG, Some(leader));
 
-        let is_first_manifest = notes.manifest.is_some() && router.local().manifest().is_none();
+        let is_first_manifest = notes.manifest.is_some() && catalog.manifest().is_none();
         let is_first_read = catalog.view().complete_at.is_none();
         self.follow_versions(&notes);
         self.follow_nodes(&changes, &notes);
@@ -178,15 +185,15 @@ impl CatalogFollower {
             self.faults.set_missing(group, true);
         }
         for group in update.affected {
-            router.local().activities().wake(group);
+            self.local.activities().wake(group);
         }
         if !update.is_complete {
             return Outcome::Partial(leader);
         }
 
         // The leader waits for this fact before it counts this node as alive.
-        if is_first_read && router.membership() != Membership::Removed {
-            router.request_refresh();
+        if is_first_read && self.membership.state() != Membership::Removed {
+            self.membership.request_refresh();
         }
         Outcome::Complete(leader)
     }
@@ -216,26 +223,23 @@ impl CatalogFollower {
     }
 
     fn adopt_manifest(&self, manifest: Arc<Manifest>) {
-        let local = self.catalog.router().local();
-        let has_differing_changed = local.manifest().is_some_and(|known| known.differing != manifest.differing);
+        let has_differing_changed = self.catalog.manifest().is_some_and(|known| known.differing != manifest.differing);
         let has_new_settings = manifest.settings != self.catalog.settings();
-        let has_restore_ended = local.is_restoring() && !manifest.is_restoring();
-        local.set_manifest(manifest);
+        let has_restore_ended = self.catalog.is_restoring() && !manifest.is_restoring();
+        self.membership.set_manifest(manifest);
 
         if has_new_settings || has_restore_ended {
-            local.activities().note_new_limits();
+            self.local.activities().note_new_limits();
         }
         if has_new_settings || has_restore_ended || has_differing_changed {
-            local.activities().wake_leaders();
+            self.local.activities().wake_leaders();
         }
     }
 
     /// Passes the changes of the nodes to the transport and to the store.
     fn follow_nodes(&mut self, changes: &Changes, notes: &Notes) {
-        let router = self.catalog.router();
-
         if let Some(head) = &changes.head
-            && self.peers.handle_head(router.node_id(), head)
+            && self.peers.handle_head(self.context.node_id(), head)
         {
             self.update_transport(head);
             self.writer.queue_head(head.clone(), format_names(&self.addresses.stored_names()));
@@ -247,26 +251,25 @@ impl CatalogFollower {
         self.doubt_nodes(&changes.alive, notes);
         for node in self.peers.take_banned(&changes.alive) {
             self.addresses.remove(node);
-            drop(router.node().begin_retire_node(node));
+            drop(self.node.begin_retire_node(node));
         }
     }
 
     fn update_transport(&self, head: &Head) {
-        let router = self.catalog.router();
-        let own = router.node_id();
+        let own = self.context.node_id();
 
         let removed = self.peers.departing().filter_map(|node| Some((node, self.addresses.host_port(node)?)));
         self.addresses.note_removed(removed.collect());
-        router.local().set_listed(head.knows(own));
+        self.membership.set_listed(head.knows(own));
 
         let departing = self.peers.departing().filter_map(|node| Some((node, self.addresses.get(node)?)));
         self.addresses.set_members(departing.chain(head.addresses()).collect());
         self.addresses.check_listen(own);
 
         if head.removed.contains(&own) {
-            router.end_membership(Membership::Removed);
+            self.membership.end(Membership::Removed);
         }
-        router.reach().set_peers(head.nodes.keys().copied().filter(|node| *node != own).collect());
+        self.network.reach().set_peers(head.nodes.keys().copied().filter(|node| *node != own).collect());
     }
 
     /// Checks the nodes that other nodes cannot reach, and those that have just stopped polling.
@@ -275,6 +278,6 @@ impl CatalogFollower {
         let suspected = notes.verdicts.iter().flat_map(|verdicts| &verdicts.suspected);
         let silent = view.alive.iter().filter(|node| !alive.contains(node));
 
-        self.catalog.router().reach().doubt(suspected.chain(silent).copied());
+        self.network.reach().doubt(suspected.chain(silent).copied());
     }
 }

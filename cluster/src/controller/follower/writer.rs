@@ -5,16 +5,19 @@
 
 use crate::addresses::names::NameTexts;
 use crate::catalog::{Head, MANIFEST_FORMAT, Manifest, Versions};
+use crate::context::NodeContext;
 use crate::controller::warnings::Warnings;
-use crate::local::{Local, NodeMetadata};
+use crate::local::{BlockingStore, NodeMetadata, Storage};
 use crate::lock::lock;
-use crate::router::Router;
+use crate::router::{MembershipTracker, NodeViews};
 use raftyard_node::label::Label;
 use std::io;
 use std::sync::{Arc, Mutex};
 
 pub(crate) struct MetadataWriter {
-    router: Arc<Router>,
+    context: NodeContext,
+    membership: Arc<MembershipTracker>,
+    storage: Storage,
     label: Label,
     supported: Versions,
     /// What the store has durably.
@@ -26,9 +29,11 @@ pub(crate) struct MetadataWriter {
 }
 
 impl MetadataWriter {
-    pub(crate) fn new(router: &Arc<Router>, label: Label, supported: Versions, stored: NodeMetadata) -> MetadataWriter {
+    pub(crate) fn new(views: &NodeViews, label: Label, supported: Versions, stored: NodeMetadata) -> MetadataWriter {
         MetadataWriter {
-            router: Arc::clone(router),
+            context: views.context.clone(),
+            membership: Arc::clone(&views.membership),
+            storage: views.storage.clone(),
             label,
             supported,
             durable: Mutex::new(stored),
@@ -71,7 +76,7 @@ impl MetadataWriter {
     /// Waits briefly for the node's first manifest, so that a node which reports an identity has normally stored it.
     pub(super) async fn wait_for_identity(&self) {
         let is_stored = || lock(&self.durable).manifest.is_some() && lock(&self.unstored_head).is_none();
-        let mut backoff = self.router.backoff(self.router.call_timeout());
+        let mut backoff = self.context.backoff(self.context.call_timeout());
 
         while !is_stored() && backoff.pause().await {}
     }
@@ -79,29 +84,29 @@ impl MetadataWriter {
     /// Stores a promise and the node's current manifest, if either is new.
     async fn store_promise(&self, promise: Versions) -> io::Result<()> {
         let stored = lock(&self.durable).clone();
-        let local = self.router.local();
 
         // A promise beyond the supported versions must stay until it has been withdrawn.
-        let ceiling = if local.is_withdrawing() { self.supported.highest(stored.promised) } else { self.supported };
-        let Some(new) = next_metadata(&stored, promise, ceiling, local.manifest()) else { return Ok(()) };
+        let ceiling =
+            if self.membership.is_withdrawing() { self.supported.highest(stored.promised) } else { self.supported };
+        let Some(new) = next_metadata(&stored, promise, ceiling, self.membership.manifest()) else { return Ok(()) };
 
         let promised = new.promised;
         let unlabelled = new.identity().filter(|_| stored.manifest.is_none());
         let has_promised = stored.promised.format >= MANIFEST_FORMAT;
         let label = self.label.clone();
 
-        let write = move |local: &Local| {
+        let write = move |store: &BlockingStore| {
             if let Some(identity) = unlabelled {
                 // A node that was added after the manifest has not promised yet. At startup, a used store without a
                 // promise counts as foreign to a labelled log directory.
                 if !has_promised {
-                    store_metadata(local, &NodeMetadata { promised, manifest: None })?;
+                    store_metadata(store, &NodeMetadata { promised, manifest: None })?;
                 }
                 label.write(identity.get())?;
             }
-            store_metadata(local, &new).map(|()| new)
+            store_metadata(store, &new).map(|()| new)
         };
-        let written = self.router.unblock(write).await?;
+        let written = self.storage.unblock(write).await?;
         *lock(&self.durable) = written;
 
         let format = promised.format;
@@ -111,7 +116,7 @@ impl MetadataWriter {
 
         // The leader waits for the promise before it counts this node as alive.
         if promised != stored.promised {
-            self.router.request_refresh();
+            self.membership.request_refresh();
         }
         Ok(())
     }
@@ -120,14 +125,14 @@ impl MetadataWriter {
     async fn store_head(&self) -> io::Result<()> {
         let Some((head, names)) = lock(&self.unstored_head).clone() else { return Ok(()) };
 
-        let write = move |local: &Local| {
-            local.write_durably(|transaction| {
+        let write = move |store: &BlockingStore| {
+            store.write_durably(|transaction| {
                 transaction.store_seen_head(&head, &names);
                 Ok(())
             })?;
             Ok(head)
         };
-        let written = self.router.unblock(write).await?;
+        let written = self.storage.unblock(write).await?;
 
         lock(&self.unstored_head).take_if(|(newest, _)| *newest == written);
         Ok(())
@@ -145,8 +150,8 @@ fn next_metadata(
     (new != *stored && new.promised.format >= MANIFEST_FORMAT).then_some(new)
 }
 
-fn store_metadata(local: &Local, metadata: &NodeMetadata) -> io::Result<()> {
-    local.write_durably(|transaction| {
+fn store_metadata(store: &BlockingStore, metadata: &NodeMetadata) -> io::Result<()> {
+    store.write_durably(|transaction| {
         transaction.store_metadata(metadata);
         Ok(())
     })

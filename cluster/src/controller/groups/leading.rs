@@ -2,22 +2,28 @@
 
 use super::Visit;
 use crate::catalog::{self, Catalog};
+use crate::context::NodeContext;
 use crate::controller::client::CatalogClient;
 use crate::controller::integrity::Auditor;
 use crate::controller::merging;
 use crate::controller::splitter::Splitter;
 use crate::controller::view::Placement;
 use crate::controller::work::Work;
+use crate::local::{LocalGroups, ReplicaIntegrity};
 use crate::partition::{Command, Phase, Record};
-use crate::router::Router;
+use crate::router::{GroupClient, NodeViews};
 use crate::steps::{Group, Step, Zones, has_missed_cancellation, has_only_voters_on};
 use raftyard_node::requests::MemberChange;
 use raftyard_node::status::{GroupStatus, PeerStatus, RoleName};
-use raftyard_node::{Member, NodeId, ReplicaId};
+use raftyard_node::{Member, Node, NodeId, ReplicaId};
 use std::sync::Arc;
 
 pub(in crate::controller) struct GroupLeader {
-    router: Arc<Router>,
+    context: NodeContext,
+    node: Arc<Node>,
+    groups: GroupClient,
+    local: LocalGroups,
+    integrity: ReplicaIntegrity,
     auditor: Arc<Auditor>,
     /// `None` on a node without a catalog, where the application moves and splits the partitions.
     cluster: Option<Placing>,
@@ -37,11 +43,19 @@ impl Placing {
 
 impl GroupLeader {
     pub(in crate::controller) fn new(
-        router: &Arc<Router>,
+        views: &NodeViews,
         auditor: &Arc<Auditor>,
         cluster: Option<Placing>,
     ) -> GroupLeader {
-        GroupLeader { router: Arc::clone(router), auditor: Arc::clone(auditor), cluster }
+        GroupLeader {
+            context: views.context.clone(),
+            node: Arc::clone(&views.node),
+            groups: views.groups.clone(),
+            local: views.local.clone(),
+            integrity: views.integrity.clone(),
+            auditor: Arc::clone(auditor),
+            cluster,
+        }
     }
 
     /// Takes the next step, if this node leads the group.
@@ -51,11 +65,11 @@ impl GroupLeader {
             return Work::Done;
         }
 
-        let record = self.router.local().hosted(group).map(|hosted| hosted.record);
+        let record = self.local.hosted(group).map(|hosted| hosted.record);
         match record.as_ref().map(|record| record.phase) {
-            Some(Phase::Merging(attempt)) => return merging::complete_merge(&self.router, attempt).await,
+            Some(Phase::Merging(attempt)) => return merging::complete_merge(&self.groups, &self.local, attempt).await,
             // The source may be unreachable for a long time, and meanwhile this group may need repairs.
-            Some(Phase::Aborting(attempt)) => merging::release_source(&self.router, attempt).await,
+            Some(Phase::Aborting(attempt)) => merging::release_source(&self.groups, attempt).await,
             Some(Phase::Frozen(_) | Phase::Merged) => return Work::Done,
             Some(Phase::Serving | Phase::Importing(_) | Phase::Imported(_)) | None => {}
         }
@@ -65,7 +79,7 @@ impl GroupLeader {
         if let Some(step) = self.auditor.hand_over(status).await {
             return self.perform(status, step).await;
         }
-        if record.as_ref().is_some_and(|record| self.router.local().is_quarantined(record)) {
+        if record.as_ref().is_some_and(|record| self.integrity.is_quarantined(record)) {
             // This replica can neither send a copy nor choose a split key.
             return Work::Pending;
         }
@@ -74,7 +88,7 @@ impl GroupLeader {
             (None, _) => Work::Done,
             (Some(cluster), Placement::Listed { members, wanted })
                 if cluster.catalog.is_current()
-                    && self.router.local().is_established()
+                    && self.local.is_established()
                     && !has_missed_cancellation(&members.configuration, &status.configuration, wanted) =>
             {
                 // A merge waits too, because it would combine the faulty replicas of both partitions.
@@ -105,7 +119,7 @@ impl GroupLeader {
             return self.perform(status, step).await;
         }
 
-        let differing = self.router.local().differing_nodes(status.group, configuration);
+        let differing = self.integrity.differing_nodes(status.group, configuration);
         let mut wanted = wanted.to_vec();
         self.auditor.sort_leaders(status.group, &mut wanted);
         wanted.sort_by_key(|node| differing.contains(node));
@@ -117,7 +131,7 @@ impl GroupLeader {
             |left, right| cluster.catalog.view().head.as_ref().is_some_and(|head| head.share_zone(left, right));
         let is_given_up = |node| cluster.catalog.view().head.as_ref().is_some_and(|head| head.is_given_up(node));
         let is_in_maintenance =
-            |node| self.router.local().manifest().is_some_and(|manifest| manifest.controls.maintenance.contains(&node));
+            |node| self.local.manifest().is_some_and(|manifest| manifest.controls.maintenance.contains(&node));
         let is_draining = |node| cluster.catalog.view().should_drain(node) || is_in_maintenance(node);
 
         let zones = Zones { share_zone: &share_zone, is_given_up: &is_given_up, is_draining: &is_draining };
@@ -134,7 +148,7 @@ impl GroupLeader {
 
     /// Takes a step. The next visit checks its result.
     async fn perform(&self, status: &GroupStatus, step: Step) -> Work {
-        let handle = self.router.node().group(status.group);
+        let handle = self.node.group(status.group);
         let changes = match step {
             Step::Transfer(to) => {
                 let _ = handle.transfer_leadership(to).await;
@@ -154,7 +168,6 @@ impl GroupLeader {
 
     /// Splits the partition if it is too large or too busy, and otherwise starts a requested merge.
     async fn apply_policy(&self, cluster: &Placing, status: &GroupStatus, record: Arc<Record>, moves: Work) -> Work {
-        let router = &self.router;
         let group = record.group();
 
         let listed = {
@@ -168,21 +181,22 @@ impl GroupLeader {
         let Some(source) = absorbs.filter(|_| work == Work::Done) else { return work };
         if record.import().is_some() {
             // The request would keep the restore from giving the source another range.
-            let _ = cluster.catalog.command(&catalog::Command::CancelMerge(group, source), router.call_timeout()).await;
+            let cancel = catalog::Command::CancelMerge(group, source);
+            let _ = cluster.catalog.command(&cancel, self.context.call_timeout()).await;
             return Work::Pending;
         }
 
         let is_ready =
             |source: &Arc<Record>| source.phase == Phase::Serving && source.members.nodes() == record.members.nodes();
-        if let Some(source) = router.local().hosted(source).map(|source| source.record).filter(is_ready)
-            && !router.local().is_quarantined(&source)
+        if let Some(source) = self.local.hosted(source).map(|source| source.record).filter(is_ready)
+            && !self.integrity.is_quarantined(&source)
             && moves == Work::Done
             && status.peers.iter().all(PeerStatus::is_healthy)
         {
             let generation = record.descriptor.generation;
             let source_generation = source.descriptor.generation;
             let begin = Command::BeginMerge { generation, source: source.group(), source_generation };
-            let _ = router.step(group, &begin, router.config().merge_timeout).await;
+            let _ = self.groups.step(group, &begin, self.context.config().merge_timeout).await;
         }
         Work::Pending
     }

@@ -12,13 +12,15 @@ pub(super) use replicas::{Replicas, Reporting};
 use super::integrity::Report;
 use super::work::Work;
 use crate::catalog::CATALOG;
+use crate::context::NodeContext;
 use crate::environment::BoxFuture;
-use crate::router::Router;
+use crate::local::LocalGroups;
+use crate::router::Network;
 use futures_util::future::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use raftyard_node::GroupId;
 use raftyard_node::entries::LogIndex;
 use raftyard_node::status::{Event, RoleName};
+use raftyard_node::{GroupId, Node};
 use schedule::Schedule;
 use std::future::poll_fn;
 use std::task::{Context, Poll};
@@ -38,36 +40,35 @@ struct Visit {
     reported: Option<Report>,
 }
 
-pub(super) async fn visit_groups(router: &Router, replicas: &Replicas) {
-    let interval = router.poll_interval();
+pub(super) async fn visit_groups(context: &NodeContext, local: &LocalGroups, replicas: &Replicas) {
+    let interval = context.poll_interval();
     let mut schedule = Schedule::default();
     let mut visits = FuturesUnordered::new();
     let mut timer = None::<BoxFuture<()>>;
 
-    let step = |context: &mut Context<'_>| {
-        while let Poll::Ready(Some((group, visit))) = visits.poll_next_unpin(context) {
+    let step = |task: &mut Context<'_>| {
+        while let Poll::Ready(Some((group, visit))) = visits.poll_next_unpin(task) {
             schedule.finish(group, visit);
         }
 
-        if schedule.has_pending() && timer.get_or_insert_with(|| router.sleep(interval)).poll_unpin(context).is_ready()
-        {
+        if schedule.has_pending() && timer.get_or_insert_with(|| context.sleep(interval)).poll_unpin(task).is_ready() {
             timer = None;
             schedule.retry();
-            context.waker().wake_by_ref();
+            task.waker().wake_by_ref();
         }
 
-        let mut woken = router.local().activities().take_woken(context.waker());
+        let mut woken = local.activities().take_woken(task.waker());
         while let Some(group) = woken.pop_first() {
             schedule.note_change(group);
         }
 
         while let Some((group, visit)) = schedule.start() {
-            let mut visit = visit.unwrap_or_else(|| Visit { since: router.now(), ..Visit::default() });
+            let mut visit = visit.unwrap_or_else(|| Visit { since: context.now(), ..Visit::default() });
             visits.push(async move {
                 let work = replicas.visit(group, &mut visit).await;
                 (group, (work == Work::Pending).then_some(visit))
             });
-            context.waker().wake_by_ref();
+            task.waker().wake_by_ref();
         }
         Poll::<()>::Pending
     };
@@ -77,9 +78,9 @@ pub(super) async fn visit_groups(router: &Router, replicas: &Replicas) {
 
 /// Wakes all groups at startup, and later those that fail. Also notices closed connections, and deposed leaders, of
 /// which a hung or failed store is not notified.
-pub(super) async fn watch_events(router: &Router) {
-    let local = router.local();
-    let mut events = router.node().events();
+pub(super) async fn watch_events(node: &Node, network: &Network, local: &LocalGroups) {
+    let context = network.context();
+    let mut events = node.events();
     let mut may_have_missed = true;
 
     let stored: Vec<GroupId> = local.table().values().map(|hosted| hosted.record.group()).collect();
@@ -89,8 +90,8 @@ pub(super) async fn watch_events(router: &Router) {
 
     loop {
         while may_have_missed {
-            may_have_missed = make_up_for_missed_events(router).await.is_none();
-            router.sleep(router.poll_interval()).await;
+            may_have_missed = make_up_for_missed_events(node, local).await.is_none();
+            context.sleep(context.poll_interval()).await;
         }
 
         match events.next().await {
@@ -102,7 +103,7 @@ pub(super) async fn watch_events(router: &Router) {
             Some(Event::LeaderChanged { group, leader, .. }) => {
                 local.activities().note_role(group, leader == Some(local.node_id()))
             }
-            Some(Event::PeerUnreachable { node, .. }) => router.reach().note_disconnection(node),
+            Some(Event::PeerUnreachable { node, .. }) => network.reach().note_disconnection(node),
             Some(Event::Missed { .. }) => may_have_missed = true,
             Some(_) => {}
             None => return,
@@ -111,9 +112,9 @@ pub(super) async fn watch_events(router: &Router) {
 }
 
 /// Returns `None` if the node cannot query its groups now.
-async fn make_up_for_missed_events(router: &Router) -> Option<()> {
-    let statuses = router.node().unhealthy_groups().await.ok()?;
-    let mut activities = router.local().activities();
+async fn make_up_for_missed_events(node: &Node, local: &LocalGroups) -> Option<()> {
+    let statuses = node.unhealthy_groups().await.ok()?;
+    let mut activities = local.activities();
     activities.forget_roles();
 
     for status in statuses {

@@ -4,6 +4,7 @@ use super::Visit;
 use super::action::{Action, next_action};
 use super::leading::GroupLeader;
 use crate::catalog::CATALOG;
+use crate::context::NodeContext;
 use crate::controller::client::CatalogClient;
 use crate::controller::faults::ReplicaFaults;
 use crate::controller::integrity::Auditor;
@@ -11,14 +12,15 @@ use crate::controller::mismatches;
 use crate::controller::reporter::Reporter;
 use crate::controller::view::Placement;
 use crate::controller::work::Work;
+use crate::local::{LocalGroups, Storage};
 use crate::partition::{INITIAL_POSITION, Members, Phase};
 use crate::reconcile::{Listing, Mismatch, Standing};
-use crate::router::Router;
+use crate::router::{Network, NodeViews};
 use crate::steps::has_only_voters_on;
 use raftyard_node::entries::{LogIndex, LogPosition};
 use raftyard_node::errors::{CreateGroupError, RemoveError, Unavailable};
 use raftyard_node::status::{GroupStatus, RoleName};
-use raftyard_node::{Configuration, GroupConfig, GroupId, ReadMode, ReplicaId};
+use raftyard_node::{Configuration, GroupConfig, GroupId, Node, ReadMode, ReplicaId};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,7 +37,11 @@ const CAMPAIGN_TIMEOUT: Duration = Duration::from_secs(1);
 const RESTART_BACKOFF_MAX: u32 = 6;
 
 pub(in crate::controller) struct Replicas {
-    router: Arc<Router>,
+    context: NodeContext,
+    node: Arc<Node>,
+    network: Arc<Network>,
+    local: LocalGroups,
+    storage: Storage,
     auditor: Arc<Auditor>,
     leader: GroupLeader,
     /// `None` on a node without a catalog.
@@ -61,12 +67,21 @@ impl Reporting {
 
 impl Replicas {
     pub(in crate::controller) fn new(
-        router: &Arc<Router>,
+        views: &NodeViews,
         auditor: &Arc<Auditor>,
         leader: GroupLeader,
         cluster: Option<Reporting>,
     ) -> Replicas {
-        Replicas { router: Arc::clone(router), auditor: Arc::clone(auditor), leader, cluster }
+        Replicas {
+            context: views.context.clone(),
+            node: Arc::clone(&views.node),
+            network: Arc::clone(&views.network),
+            local: views.local.clone(),
+            storage: views.storage.clone(),
+            auditor: Arc::clone(auditor),
+            leader,
+            cluster,
+        }
     }
 
     /// Takes the next step for one group.
@@ -74,7 +89,7 @@ impl Replicas {
         let work = self.take_step(group, visit).await;
 
         // A replica that fails again soon after its restart must keep its backoff.
-        let may_fail_again = visit.restarts > 0 && self.router.now() < visit.restart_at;
+        let may_fail_again = visit.restarts > 0 && self.context.now() < visit.restart_at;
         if let Some(cluster) = &self.cluster {
             let keeps_failing =
                 may_fail_again && visit.restarts > 1 && self.waited(visit) >= cluster.catalog.settings().down_after;
@@ -88,10 +103,10 @@ impl Replicas {
     }
 
     async fn take_step(&self, group: GroupId, visit: &mut Visit) -> Work {
-        let node = self.router.node();
-        let local = self.router.local();
+        let node = &self.node;
+        let local = &self.local;
 
-        if local.is_suspended() || group != CATALOG && local.is_withdrawing() {
+        if !local.may_run(group) {
             self.note_missing(group, true);
             return Work::Pending;
         }
@@ -139,7 +154,7 @@ impl Replicas {
             }
             // An empty replica has no range, so nothing proves that its group was merged away.
             Placement::Unlisted if state.is_none() && status.is_some() => {
-                let is_due = self.waited(visit) >= self.router.poll_interval() * UNLISTED_AFTER;
+                let is_due = self.waited(visit) >= self.context.poll_interval() * UNLISTED_AFTER;
                 if !is_due || !self.cluster.as_ref().is_some_and(|cluster| cluster.catalog.is_current()) {
                     return Work::Pending;
                 }
@@ -176,7 +191,7 @@ impl Replicas {
         let is_reported =
             self.cluster.as_ref().is_none_or(|cluster| cluster.reporter.report_if_newer(group, self.waited(visit)));
         if let (Standing::NotAdded, Some(status), Placement::Listed { members, .. }) = (standing, &status, &placement) {
-            mismatches::report(&self.router, group, members, Mismatch::NotAdded(status.replica)).await;
+            mismatches::report(&self.network, group, members, Mismatch::NotAdded(status.replica)).await;
             return Work::Pending;
         }
 
@@ -194,7 +209,7 @@ impl Replicas {
     }
 
     fn waited(&self, visit: &Visit) -> Duration {
-        self.router.now().saturating_sub(visit.since)
+        self.context.now().saturating_sub(visit.since)
     }
 
     /// Creates an initial replica over the data that a split or the bootstrap has stored.
@@ -204,8 +219,8 @@ impl Replicas {
             return Work::Pending;
         }
 
-        let node = self.router.node();
-        let local = self.router.local();
+        let node = &self.node;
+        let local = &self.local;
 
         let is_preferred = members.configuration.preferred_leader() == Some(local.node_id());
         let led_parent = local.activities().get(group).parent.filter(|_| is_preferred);
@@ -236,8 +251,8 @@ impl Replicas {
 
     /// The preferred leader campaigns when it is created, but the other members may not have applied the split by then.
     async fn campaign(&self, parent: GroupId, child: GroupId) {
-        let handle = self.router.node().group(child);
-        let mut backoff = self.router.backoff(CAMPAIGN_TIMEOUT);
+        let handle = self.node.group(child);
+        let mut backoff = self.context.backoff(CAMPAIGN_TIMEOUT);
 
         while backoff.pause().await {
             match handle.status().await.map(|status| (status.role, status.term <= INITIAL_POSITION.term)) {
@@ -256,12 +271,12 @@ impl Replicas {
     /// Followers learn of a commit with the next message, which may be two heartbeat intervals away. A barrier sends
     /// one now.
     fn announce_commit(&self, group: GroupId) {
-        drop(self.router.node().group(group).read_barrier(ReadMode::Index));
+        drop(self.node.group(group).read_barrier(ReadMode::Index));
     }
 
     /// Creates an empty replica if the catalog lists this node as a member.
     async fn join(&self, group: GroupId, placement: &Placement, visit: &Visit) -> Work {
-        let local = self.router.local();
+        let local = &self.local;
         let member = match placement {
             Placement::Listed { members, .. } => members.configuration.member_on(local.node_id()).zip(Some(members)),
             Placement::Unlisted | Placement::Unknown => None,
@@ -269,8 +284,8 @@ impl Replicas {
         let Some((member, members)) = member else {
             // The node may be creating a replacement. It opens the store before the replica exists, and reports nothing
             // afterwards.
-            let may_be_created =
-                local.activities().is_known(group) && self.waited(visit) < self.router.poll_interval() * UNLISTED_AFTER;
+            let may_be_created = local.activities().is_known(group)
+                && self.waited(visit) < self.context.poll_interval() * UNLISTED_AFTER;
             return if may_be_created { Work::Pending } else { Work::Done };
         };
 
@@ -281,11 +296,11 @@ impl Replicas {
 
         let range = local.routes().descriptor(group).map(|descriptor| descriptor.range.clone());
         let may_split_here = range.is_some_and(|range| local.table().overlapping(&range).next().is_some());
-        if !may_split_here || self.waited(visit) >= self.router.poll_interval() * JOIN_AFTER {
-            let result = self.router.node().join_group(group, member.replica).await;
+        if !may_split_here || self.waited(visit) >= self.context.poll_interval() * JOIN_AFTER {
+            let result = self.node.join_group(group, member.replica).await;
             tracing::debug!(%group, replica = %member.replica, ?result, "joining a group");
             if matches!(result, Err(CreateGroupError::Removed { .. })) && self.is_routed(group) {
-                mismatches::report(&self.router, group, members, Mismatch::Removed(member.replica)).await;
+                mismatches::report(&self.network, group, members, Mismatch::Removed(member.replica)).await;
             }
         }
         Work::Pending
@@ -294,7 +309,7 @@ impl Replicas {
     /// The catalog still lists the source of a merge for a moment after this node has removed it, but the routes do
     /// not.
     fn is_routed(&self, group: GroupId) -> bool {
-        group == CATALOG || self.router.local().routes().descriptor(group).is_some()
+        group == CATALOG || self.local.routes().descriptor(group).is_some()
     }
 
     /// Handles a replica that has joined, and whose data has then arrived through the parent's split. Reopening it
@@ -306,8 +321,8 @@ impl Replicas {
 
         // The leader offers snapshots until its next probe shows that the replica needs only the log.
         let defer_snapshots = || {
-            let until = self.router.now() + self.router.poll_interval() * PROBED_AFTER;
-            self.router.local().activities().defer_snapshots(status.group, until);
+            let until = self.context.now() + self.context.poll_interval() * PROBED_AFTER;
+            self.local.activities().defer_snapshots(status.group, until);
         };
 
         defer_snapshots();
@@ -318,15 +333,15 @@ impl Replicas {
 
     /// Makes a running replica read its position from the store again.
     async fn reopen(&self, group: GroupId) -> Work {
-        if self.router.node().close_group(group).await.is_ok() {
-            let _ = self.router.node().group(group).restart().await;
+        if self.node.close_group(group).await.is_ok() {
+            let _ = self.node.group(group).restart().await;
         }
         Work::Pending
     }
 
     /// Whether a replica has failed to open because the store lacks the data that precedes its log.
     fn has_lost_data(&self, status: &GroupStatus) -> bool {
-        let local = self.router.local();
+        let local = &self.local;
         let was_opened = local.activities().is_known(status.group);
         let has_failed_to_open =
             was_opened && status.failure.as_ref().is_some_and(|failure| failure.index == LogIndex(0));
@@ -339,44 +354,43 @@ impl Replicas {
     }
 
     async fn restart(&self, group: GroupId, visit: &mut Visit) -> Work {
-        let router = &self.router;
-        let now = router.now();
+        let now = self.context.now();
         if now < visit.restart_at {
             return Work::Pending;
         }
 
-        visit.restart_at = now + router.poll_interval() * (2 << visit.restarts.min(RESTART_BACKOFF_MAX));
+        visit.restart_at = now + self.context.poll_interval() * (2 << visit.restarts.min(RESTART_BACKOFF_MAX));
         visit.restarts += 1;
 
-        let lacks_source = router.local().activities().get(group).lacks_source;
+        let lacks_source = self.local.activities().get(group).lacks_source;
         if lacks_source && self.has_been_overtaken(group) {
             // Without its data, the replica discards its log and receives a snapshot from after that command.
             self.forget(group).await;
         }
 
-        let result = router.node().group(group).restart().await;
+        let result = self.node.group(group).restart().await;
         tracing::info!(%group, ?result, "restarting a failed replica");
         Work::Pending
     }
 
     /// Whether another replica of a partition has a newer range than this node's replica.
     fn has_been_overtaken(&self, group: GroupId) -> bool {
-        let Some(hosted) = self.router.local().hosted(group) else { return false };
+        let Some(hosted) = self.local.hosted(group) else { return false };
         let own = &hosted.record.descriptor;
-        self.router.local().routes().descriptor(group).is_some_and(|known| known.generation > own.generation)
+        self.local.routes().descriptor(group).is_some_and(|known| known.generation > own.generation)
     }
 
     /// A replacement may open just after the removal, so the wait for it starts again then.
     async fn remove_and_watch(&self, group: GroupId, visit: &mut Visit) -> Work {
         let work = self.remove(group).await;
-        visit.since = self.router.now();
+        visit.since = self.context.now();
         work
     }
 
     /// Removes a replica and its data, as soon as no merge can need them.
     async fn remove(&self, group: GroupId) -> Work {
-        if !self.router.local().table().is_pinned(group) {
-            match self.router.node().remove_group_anyway(group).await {
+        if !self.local.table().is_pinned(group) {
+            match self.node.remove_group_anyway(group).await {
                 Ok(()) | Err(RemoveError::Unavailable(Unavailable::NoSuchGroup)) => self.forget(group).await,
                 Err(error) => tracing::debug!(%group, %error, "cannot remove a replica yet"),
             }
@@ -387,8 +401,8 @@ impl Replicas {
     }
 
     async fn forget(&self, group: GroupId) {
-        if self.router.local().state_of(group).is_some()
-            && let Err(error) = self.router.unblock(move |local| local.forget(group)).await
+        if self.local.state_of(group).is_some()
+            && let Err(error) = self.storage.unblock(move |store| store.forget(group)).await
         {
             let what = if group == CATALOG { "the catalog" } else { "a partition" };
             tracing::warn!(%group, %error, "cannot delete the data of {what}");

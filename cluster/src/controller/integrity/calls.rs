@@ -4,10 +4,10 @@ use super::Auditor;
 use super::observations::Observations;
 use crate::codec::{decode, decode_extended, encode, encode_extended};
 use crate::controller::messages::{Condition, IntegrityCall, Message, take_message};
-use crate::local::{Digest, Local};
+use crate::local::{BlockingStore, Digest};
 use crate::partition::{Query, Record};
 use crate::quarantine::{Mark, QuarantinedReplica};
-use crate::router::Router;
+use crate::router::Network;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -31,21 +31,21 @@ pub(in crate::controller) struct Doubts {
 }
 
 pub(super) async fn ask<T: DeserializeOwned>(
-    router: &Router,
+    network: &Network,
     node: NodeId,
     request: IntegrityCall,
     timeout: Duration,
 ) -> Option<T> {
-    decode(&call(router, node, request, timeout).await?).ok()
+    decode(&call(network, node, request, timeout).await?).ok()
 }
 
 /// Makes a call, and repeats it only while a node is overloaded.
-async fn call(router: &Router, node: NodeId, request: IntegrityCall, timeout: Duration) -> Option<Bytes> {
+async fn call(network: &Network, node: NodeId, request: IntegrityCall, timeout: Duration) -> Option<Bytes> {
     let message = encode(&Message::Integrity(request));
-    let mut backoff = router.backoff(timeout);
+    let mut backoff = network.context().backoff(timeout);
 
     loop {
-        match router.call(timeout, node, message.clone()).await {
+        match network.call(timeout, node, message.clone()).await {
             Ok(reply) => return Some(reply),
             Err(error) if error.root_cause() == Cause::Overloaded && backoff.pause().await => {}
             Err(_) => return None,
@@ -54,18 +54,19 @@ async fn call(router: &Router, node: NodeId, request: IntegrityCall, timeout: Du
 }
 
 /// Returns a member's condition, if that member replies and has the partition's data.
-pub(super) async fn inspect(router: &Router, group: GroupId, member: Member, timeout: Duration) -> Option<Condition> {
-    let condition: Option<Condition> = ask(router, member.node, IntegrityCall::Inspect(group), timeout).await?;
+pub(super) async fn inspect(network: &Network, group: GroupId, member: Member, timeout: Duration) -> Option<Condition> {
+    let condition: Option<Condition> = ask(network, member.node, IntegrityCall::Inspect(group), timeout).await?;
     condition.filter(|condition| condition.replica == member.replica)
 }
 
 /// Returns `None` if a call fails.
-pub(in crate::controller) async fn list_doubts(router: &Router, node: NodeId, bytes_max: usize) -> Option<Doubts> {
+pub(in crate::controller) async fn list_doubts(network: &Network, node: NodeId, bytes_max: usize) -> Option<Doubts> {
     let mut doubts = Doubts::default();
 
     loop {
         let after = doubts.quarantined.last().map(|(group, replica)| (*group, replica.node));
-        let reply = call(router, node, IntegrityCall::List { after, bytes_max }, router.call_timeout()).await?;
+        let reply =
+            call(network, node, IntegrityCall::List { after, bytes_max }, network.context().call_timeout()).await?;
 
         let (page, observations) = decode_extended::<Page, Observations>(&reply).ok()?;
         doubts.observations.extend(observations.unwrap_or_default());
@@ -84,31 +85,29 @@ impl Auditor {
                 encode(&status.and_then(|status| self.condition(&status)))
             }
             IntegrityCall::Report(group, condition) => {
-                let local = self.router.local();
-                let leads = local.activities().get(group).leads;
+                let leads = self.local.activities().get(group).leads;
 
                 // A repeated report needs a visit too, because the sender may have been unavailable at the last visit.
                 if leads {
                     self.with_case(group, |case| case.note(sender, &condition));
-                    local.activities().wake(group);
+                    self.local.activities().wake(group);
                 }
                 encode(&())
             }
             IntegrityCall::Hash { capture, is_probe } => {
-                let digest =
-                    self.router.unblock_paced(move |local| Ok(local.captures().hash(local, capture, is_probe))).await;
+                let digest = self.storage.unblock_paced(move |store| Ok(store.hash_capture(capture, is_probe))).await;
                 encode(&digest.unwrap_or(Some(Digest::Missing)))
             }
             IntegrityCall::Keep(capture) => {
-                self.router.local().captures().renew(capture);
+                self.storage.captures().renew(capture);
                 encode(&())
             }
             IntegrityCall::Close(capture) => {
-                let close = move |local: &Local| {
-                    local.captures().close(capture);
+                let close = move |store: &BlockingStore| {
+                    store.captures().close(capture);
                     Ok(())
                 };
-                let _ = self.router.unblock(close).await;
+                let _ = self.storage.unblock(close).await;
                 encode(&())
             }
             IntegrityCall::List { after, bytes_max } => {
@@ -118,7 +117,7 @@ impl Auditor {
                 encode(&self.unblock_as_leader(&partition, node).await.is_some())
             }
             IntegrityCall::EndQuarantine(range) => {
-                self.router.local().end_quarantine(&range);
+                self.integrity.end_quarantine(&range);
                 encode(&())
             }
         }
@@ -126,10 +125,9 @@ impl Auditor {
 
     /// Returns the marks of the voters that reply, and that can apply the partition's latest entries.
     pub(in crate::controller) async fn marks_of_voters(&self, partition: &Record) -> BTreeMap<NodeId, Mark> {
-        let router = &*self.router;
         let read = async |voter: Member| {
-            router.query_replica(partition.group(), voter.node, encode(&Query::Describe)).await?;
-            let condition = inspect(router, partition.group(), voter, router.request_timeout()).await?;
+            self.groups.query_replica(partition.group(), voter.node, encode(&Query::Describe)).await?;
+            let condition = inspect(&self.network, partition.group(), voter, self.context.request_timeout()).await?;
             Some((voter.node, condition.mark))
         };
 
@@ -139,7 +137,7 @@ impl Auditor {
     /// Whether the current partitions of an obsolete replica's keys each have a sound copy on a running node. Otherwise
     /// a recovery may need this replica, however old its data is.
     pub(in crate::controller) async fn has_other_copies(&self, group: GroupId) -> bool {
-        let local = self.router.local();
+        let local = &self.local;
         let Some(hosted) = local.hosted(group).filter(|_| local.is_established()) else { return true };
         let range = &hosted.record.descriptor.range;
 
@@ -156,11 +154,11 @@ impl Auditor {
 
     /// This node's replica of `obsolete` does not count.
     async fn has_sound_copy(&self, group: GroupId, obsolete: GroupId) -> bool {
-        let router = &*self.router;
-        let voters = router.local().routes().locate_group(group).map(|to| to.nodes).unwrap_or_default();
-        let others = voters.iter().filter(|node| (group, **node) != (obsolete, router.node_id()));
+        let voters = self.local.routes().locate_group(group).map(|to| to.nodes).unwrap_or_default();
+        let others = voters.iter().filter(|node| (group, **node) != (obsolete, self.context.node_id()));
 
-        let inspect = |node: &NodeId| ask(router, *node, IntegrityCall::Inspect(group), router.call_timeout());
+        let inspect =
+            |node: &NodeId| ask(&self.network, *node, IntegrityCall::Inspect(group), self.context.call_timeout());
         let mut replies: FuturesUnordered<_> = others.map(inspect).collect();
         while let Some(reply) = replies.next().await {
             if reply.flatten().is_some_and(|condition: Condition| !condition.mark.is_faulty()) {
@@ -172,10 +170,10 @@ impl Auditor {
 
     /// Returns the status of a local replica. A full mailbox must not make the replica look absent.
     pub(super) async fn status_of(&self, group: GroupId) -> Option<GroupStatus> {
-        let mut backoff = self.router.backoff(self.router.call_timeout());
+        let mut backoff = self.context.backoff(self.context.call_timeout());
 
         loop {
-            match self.router.node().group(group).status().await {
+            match self.node.group(group).status().await {
                 Err(Unavailable::Overloaded(_)) if backoff.pause().await => {}
                 result => return result.ok(),
             }
@@ -183,8 +181,8 @@ impl Auditor {
     }
 
     pub(super) fn condition(&self, status: &GroupStatus) -> Option<Condition> {
-        let hosted = self.router.local().hosted(status.group)?;
-        let mark = self.router.local().mark_of(&hosted.record);
+        let hosted = self.local.hosted(status.group)?;
+        let mark = self.integrity.mark_of(&hosted.record);
         let state = self.state();
 
         Some(Condition {
@@ -198,15 +196,14 @@ impl Auditor {
     }
 
     fn list(&self, after: Option<(GroupId, NodeId)>, bytes_max: usize) -> Page {
-        let local = self.router.local();
         let mut known = BTreeMap::new();
 
         for (group, case) in &self.state().cases {
-            let peers = case.quarantined().filter(|replica| replica.node != local.node_id());
+            let peers = case.quarantined().filter(|replica| replica.node != self.local.node_id());
             known.extend(peers.map(|replica| ((*group, replica.node), replica)));
         }
-        for (partition, own) in local.quarantined_partitions() {
-            known.insert((partition.group, local.node_id()), own);
+        for (partition, own) in self.integrity.quarantined_partitions() {
+            known.insert((partition.group, self.local.node_id()), own);
         }
 
         let mut rows = known.into_iter().filter(|(key, _)| Some(*key) > after);

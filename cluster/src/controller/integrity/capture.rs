@@ -11,7 +11,7 @@ use crate::local::Digest;
 use crate::partition::{Command, Content, Query, Record, Reply, capture_id};
 use crate::quarantine::DataVersion;
 use crate::range::KeyRange;
-use crate::router::{Payload, Router, unexpected};
+use crate::router::{GroupClient, Payload, unexpected};
 use futures_lite::FutureExt;
 use raftyard_node::entries::LogIndex;
 use raftyard_node::{Member, NodeId};
@@ -20,7 +20,7 @@ use std::time::Duration;
 
 /// The views of a partition's replicas. Dropping this value closes them.
 pub(crate) struct Capture<'a> {
-    router: &'a Router,
+    groups: &'a GroupClient,
     pub(crate) record: Arc<Record>,
     index: LogIndex,
     pub(crate) lease: Lease<'a>,
@@ -35,27 +35,28 @@ impl<'a> Capture<'a> {
     /// may need long for the view of a large partition, so its timeout is extended while a majority works.
     pub(crate) async fn take(
         catalog: &'a CatalogClient,
+        groups: &'a GroupClient,
         range: &KeyRange,
         content: Content,
         timeout: Duration,
     ) -> Result<Capture<'a>, RequestError> {
-        let router = catalog.router();
-        let started = router.now();
-        let command = encode(&Command::Capture { range: range.clone(), content, nonce: router.environment().nonce() });
+        let context = catalog.context();
+        let started = context.now();
+        let command = encode(&Command::Capture { range: range.clone(), content, nonce: context.environment().nonce() });
 
         let request = || async {
-            let mut attempts = router.attempts(timeout, true);
+            let mut attempts = groups.attempts(timeout, true);
             attempts.is_urgent = true;
 
             let result = attempts.send_to_key(&range.start, || Payload::Propose(command.clone())).await;
-            explain_stop(router, &range.start, result).await
+            explain_stop(groups, &range.start, result).await
         };
         let reply = catalog.repeat_while_slow(&range.start, request).await?;
         let Reply::Captured(record, index) = reply else { return Err(unexpected(&reply)) };
 
-        let duration = router.now().saturating_sub(started);
-        let lease = Lease::of_views(router, record.members.nodes(), capture_id(record.group(), index));
-        Ok(Capture { router, record, index, lease, duration, step_timeout: router.request_timeout() })
+        let duration = context.now().saturating_sub(started);
+        let lease = Lease::of_views(groups.network(), record.members.nodes(), capture_id(record.group(), index));
+        Ok(Capture { groups, record, index, lease, duration, step_timeout: context.request_timeout() })
     }
 
     pub(crate) fn id(&self) -> u64 {
@@ -75,14 +76,14 @@ impl<'a> Capture<'a> {
     pub(crate) async fn wait_for(&self, member: Member, patience: Duration) -> Option<Condition> {
         let group = self.record.group();
         let patience = patience + self.duration;
-        let mut backoff = self.router.backoff(patience);
+        let mut backoff = self.groups.context().backoff(patience);
 
         loop {
-            let condition = inspect(self.router, group, member, patience).await?;
+            let condition = inspect(self.groups.network(), group, member, patience).await?;
             if self.is_reached_by(&condition) || !condition.is_running || !backoff.pause().await {
                 return Some(condition);
             }
-            catch_up(self.router, &self.record, member.node, backoff.remaining()).await;
+            catch_up(self.groups, &self.record, member.node, backoff.remaining()).await;
         }
     }
 
@@ -90,7 +91,7 @@ impl<'a> Capture<'a> {
     pub(crate) async fn digest(&self, node: NodeId, is_probe: bool) -> Digest {
         loop {
             let call = IntegrityCall::Hash { capture: self.id(), is_probe };
-            match ask(self.router, node, call, self.step_timeout).await {
+            match ask(self.groups.network(), node, call, self.step_timeout).await {
                 Some(Some(digest)) => return digest,
                 Some(None) => {}
                 None => return Digest::Missing,
@@ -101,9 +102,9 @@ impl<'a> Capture<'a> {
 
 /// Waits at most `timeout` for a replica to apply all committed entries. Without the read, a follower would learn of the
 /// last commit only with its leader's next message.
-pub(in crate::controller) async fn catch_up(router: &Router, partition: &Record, node: NodeId, timeout: Duration) {
+pub(in crate::controller) async fn catch_up(groups: &GroupClient, partition: &Record, node: NodeId, timeout: Duration) {
     let query = encode(&Query::Describe);
-    let read = async { drop(router.query_replica(partition.group(), node, query).await) };
+    let read = async { drop(groups.query_replica(partition.group(), node, query).await) };
 
-    read.or(router.sleep(timeout)).await;
+    read.or(groups.context().sleep(timeout)).await;
 }

@@ -12,7 +12,7 @@ use crate::local::Digest;
 use crate::partition::{Command, Content, Reply};
 use crate::quarantine::Ruling;
 use crate::range::{Descriptor, KeyRange};
-use crate::router::{Payload, Router, unexpected};
+use crate::router::{GroupClient, Network, Payload, unexpected};
 use futures_util::future::{join, join_all};
 use futures_util::stream::StreamExt;
 use raftyard_node::status::RoleName;
@@ -72,7 +72,7 @@ impl Auditor {
 
         // In a tie, earlier releases have listed only the followers, and a program may act on the first node.
         let mut verification = summarise(&comparison);
-        verification.differing.sort_by_key(|node| *node == self.router.node_id());
+        verification.differing.sort_by_key(|node| *node == self.context.node_id());
 
         self.note_comparison(group, Some(comparison));
         Some(verification)
@@ -95,8 +95,8 @@ impl Auditor {
 
     /// Returns whether a recent comparison meets a requirement. Otherwise, it requests another comparison.
     pub(super) fn require_comparison(&self, group: GroupId, is_enough: impl FnOnce(&Comparison) -> bool) -> bool {
-        let now = self.router.now();
-        let import = self.router.local().hosted(group).and_then(|hosted| hosted.record.import());
+        let now = self.context.now();
+        let import = self.local.hosted(group).and_then(|hosted| hosted.record.import());
         let is_usable = |comparison: &Comparison| comparison.import == import && is_enough(comparison);
         let is_met = self.with_case(group, |case| case.recent_comparison(now).is_some_and(is_usable));
 
@@ -107,7 +107,7 @@ impl Auditor {
     }
 
     pub(super) fn request_comparison(&self, group: GroupId) {
-        let now = self.router.now();
+        let now = self.context.now();
         let Some(attempts) = self.with_case(group, |case| case.next_attempt(now)) else { return };
 
         if self.state().comparing.insert(group) {
@@ -116,31 +116,32 @@ impl Auditor {
     }
 
     fn note_comparison(&self, group: GroupId, comparison: Option<Comparison>) {
-        let now = self.router.now();
+        let now = self.context.now();
 
-        self.with_case(group, |case| case.note_comparison(comparison, now, self.router.poll_interval()));
-        self.router.local().activities().wake(group);
+        self.with_case(group, |case| case.note_comparison(comparison, now, self.context.poll_interval()));
+        self.local.activities().wake(group);
     }
 
     async fn compare(&self, catalog: &CatalogClient, group: GroupId, limit: Limit) -> Option<Comparison> {
-        let router = &*self.router;
         self.status_of(group).await.filter(|status| status.role == RoleName::Leader)?;
 
-        let start = router.local().hosted(group)?.record.descriptor.range.start.clone();
+        let start = self.local.hosted(group)?.record.descriptor.range.start.clone();
         let range = KeyRange { start, end: None };
-        let mut capture = Capture::take(catalog, &range, Content::Checksum, router.request_timeout()).await.ok()?;
+        let timeout = self.context.request_timeout();
+        let mut capture = Capture::take(catalog, &self.groups, &range, Content::Checksum, timeout).await.ok()?;
         if capture.record.group() != group {
             return None;
         }
 
         capture.step_timeout = match limit {
             Limit::Fixed(timeout) => timeout,
-            Limit::AfterAttempts(attempts) => router.request_timeout().saturating_mul(1 << attempts),
+            Limit::AfterAttempts(attempts) => timeout.saturating_mul(1 << attempts),
         };
 
-        let listed = router.local().differing_nodes(group, &capture.record.members.configuration);
+        let listed = self.integrity.differing_nodes(group, &capture.record.members.configuration);
         let members = capture.record.members.configuration.members();
-        let readings = join_all(members.iter().map(|member| read(catalog, &capture, *member, limit))).await;
+        let readings =
+            join_all(members.iter().map(|member| read(catalog, &self.network, &capture, *member, limit))).await;
         let mut comparison = Comparison::new(capture.version(), readings);
         comparison.import = capture.record.import();
 
@@ -149,7 +150,7 @@ impl Auditor {
             tracing::error!(%group, ?differing, "a partition has quarantined replicas; see the cluster's status");
         }
 
-        publish(router, &capture.record.descriptor.range, &comparison.rulings(&listed)).await.ok()?;
+        publish(&self.groups, &capture.record.descriptor.range, &comparison.rulings(&listed)).await.ok()?;
 
         // After a failure, a listed replica stays disputed, which causes another comparison.
         let judged: Vec<_> = comparison.marks().map(|(member, _)| member.replica).collect();
@@ -163,18 +164,19 @@ impl Auditor {
 /// it are not quarantined even briefly, because a move may remove the chosen replica before they are compared again.
 pub(in crate::controller) async fn rule_by_comparison_with(
     catalog: &CatalogClient,
+    groups: &GroupClient,
     partition: &Descriptor,
     chosen: NodeId,
 ) -> Result<Vec<(NodeId, Ruling)>, OperationError> {
-    let timeout = catalog.router().request_timeout();
-    let capture = Capture::take(catalog, &partition.range, Content::Checksum, timeout).await?;
+    let timeout = catalog.context().request_timeout();
+    let capture = Capture::take(catalog, groups, &partition.range, Content::Checksum, timeout).await?;
     if capture.record.descriptor.range != partition.range {
         return Err(Rejection::Stale(partition.group).into());
     }
 
     let members = &capture.record.members.configuration;
-    let readings = members.members().iter().map(|member| read(catalog, &capture, *member, Limit::Fixed(timeout)));
-    let readings = join_all(readings).await;
+    let read_member = |member: &Member| read(catalog, groups.network(), &capture, *member, Limit::Fixed(timeout));
+    let readings = join_all(members.members().iter().map(read_member)).await;
 
     let reading_of = |node| readings.iter().find(|reading| reading.member.node == node);
     let Some(reference) = reading_of(chosen).filter(|reading| reading.digest != Digest::Missing) else {
@@ -195,8 +197,13 @@ pub(in crate::controller) fn explain_missing_voter(group: GroupId, node: NodeId)
     format!("partition {group} has no running voter on node {node}; see the cluster's status")
 }
 
-async fn read(catalog: &CatalogClient, capture: &Capture<'_>, member: Member, limit: Limit) -> Reading {
-    let router = catalog.router();
+async fn read(
+    catalog: &CatalogClient,
+    network: &Network,
+    capture: &Capture<'_>,
+    member: Member,
+    limit: Limit,
+) -> Reading {
     let is_voter = capture.record.members.possible_leaders().contains(&member.node);
     let mut reading = Reading { member, is_voter, mark: None, digest: Digest::Missing };
 
@@ -204,7 +211,7 @@ async fn read(catalog: &CatalogClient, capture: &Capture<'_>, member: Member, li
     let intervals = if catalog.view().is_troubled(member.node) { 1 } else { PATIENCE };
     let patience = match limit {
         Limit::Fixed(timeout) => timeout,
-        Limit::AfterAttempts(attempts) => router.poll_interval() * (intervals << attempts),
+        Limit::AfterAttempts(attempts) => catalog.context().poll_interval() * (intervals << attempts),
     };
 
     let Some(condition) = capture.wait_for(member, patience).await else { return reading };
@@ -216,7 +223,7 @@ async fn read(catalog: &CatalogClient, capture: &Capture<'_>, member: Member, li
 
     // The store may have reported corruption meanwhile.
     reading.digest = capture.digest(member.node, false).await;
-    if let Some(latest) = inspect(router, capture.record.group(), member, patience).await {
+    if let Some(latest) = inspect(network, capture.record.group(), member, patience).await {
         reading.mark = reading.mark.take().map(|mark| mark.combine(&latest.mark));
     }
     reading
@@ -225,7 +232,7 @@ async fn read(catalog: &CatalogClient, capture: &Capture<'_>, member: Member, li
 /// Commits rulings in the log of each partition that has keys of `range` by now. A replica applies its ruling before it
 /// serves any later read, even if it is down at the moment.
 pub(in crate::controller) async fn publish(
-    router: &Router,
+    groups: &GroupClient,
     range: &KeyRange,
     rulings: &[(NodeId, Ruling)],
 ) -> Result<(), RequestError> {
@@ -235,7 +242,7 @@ pub(in crate::controller) async fn publish(
         let rest = KeyRange { start: start.clone(), end: range.end.clone() };
         let command = encode(&Command::Judge { range: rest, rulings: rulings.to_vec() });
 
-        let mut attempts = router.attempts(router.request_timeout(), true);
+        let mut attempts = groups.attempts(groups.context().request_timeout(), true);
         attempts.is_urgent = true;
         let record = match attempts.send_to_key(&start, || Payload::Propose(command.clone())).await? {
             Reply::Record(record) => record,
@@ -243,8 +250,8 @@ pub(in crate::controller) async fn publish(
         };
 
         // A status that follows should show the result.
-        let timeout = router.poll_interval() * PATIENCE;
-        join_all(rulings.iter().map(|(node, _)| catch_up(router, &record, *node, timeout))).await;
+        let timeout = groups.context().poll_interval() * PATIENCE;
+        join_all(rulings.iter().map(|(node, _)| catch_up(groups, &record, *node, timeout))).await;
         next = record.descriptor.range.end.clone();
     }
     Ok(())

@@ -45,11 +45,11 @@ enum Stage {
 impl Auditor {
     /// Takes the next step for a difference that this node has noticed, whether or not it still leads the partition.
     pub(super) fn follow_difference(&self, status: &GroupStatus) -> Work {
-        let local = self.router.local();
         let group = status.group;
-        let Some(difference) = local.trails().difference(group) else { return Work::Done };
+        let Some(difference) = self.integrity.trails().difference(group) else { return Work::Done };
 
-        let is_own_quarantined = local.hosted(group).is_some_and(|hosted| local.is_quarantined(&hosted.record));
+        let is_own_quarantined =
+            self.local.hosted(group).is_some_and(|hosted| self.integrity.is_quarantined(&hosted.record));
         let is_member = status.configuration.member_on(difference.node).is_some();
         let mut state = self.state();
         let is_other_quarantined =
@@ -63,15 +63,15 @@ impl Auditor {
             inquiry.stage = Stage::Ruled;
         } else if inquiry.stage == Stage::Ruled || !is_member {
             state.inquiries.remove(&group);
-            local.trails().clear_difference(group);
+            self.integrity.trails().clear_difference(group);
             return Work::Done;
-        } else if self.router.now() >= inquiry.retry_at {
-            if self.router.now() >= inquiry.retry_at + self.pause_after(BACKOFF_MAX) {
+        } else if self.context.now() >= inquiry.retry_at {
+            if self.context.now() >= inquiry.retry_at + self.pause_after(BACKOFF_MAX) {
                 inquiry.attempts = 0;
             }
 
             inquiry.is_running = true;
-            local.trails().note_data_comparison(group);
+            self.integrity.trails().note_data_comparison(group);
             self.inquiries.0.send((group, difference.node)).expect("the auditor owns the receiver");
         }
         Work::Pending
@@ -79,15 +79,14 @@ impl Auditor {
 
     /// Drops the difference of a replica that no longer exists.
     pub(super) fn forget_difference(&self, group: GroupId) {
-        let local = self.router.local();
-        if local.hosted(group).is_none() {
-            local.trails().clear_difference(group);
+        if self.local.hosted(group).is_none() {
+            self.integrity.trails().clear_difference(group);
             self.state().inquiries.remove(&group);
         }
     }
 
     pub(super) fn observed_differences(&self) -> Vec<(GroupId, Observation)> {
-        let differences = self.router.local().trails().differences();
+        let differences = self.integrity.trails().differences();
         let state = self.state();
 
         let observations = differences.into_iter().map(|(group, difference)| {
@@ -108,27 +107,25 @@ impl Auditor {
     }
 
     async fn request_verification(&self, catalog: &CatalogClient, group: GroupId) -> Option<Verification> {
-        let router = &*self.router;
         let leader = self.status_of(group).await?.leader?;
         let attempts = self.state().inquiries.get(&group)?.attempts;
-        if leader == router.node_id() {
+        if leader == self.context.node_id() {
             return self.verify_in_background(catalog, group, attempts).await;
         }
 
-        let timeout = router.request_timeout();
+        let timeout = self.context.request_timeout();
         let call = encode(&Message::Verify(group, timeout));
-        let reply = router.call(timeout.saturating_mul(2 << attempts), leader, call).await.ok()?;
+        let reply = self.network.call(timeout.saturating_mul(2 << attempts), leader, call).await.ok()?;
         decode::<Option<Result<Verification, Rejection>>>(&reply).ok()??.ok()
     }
 
     fn note_verification(&self, group: GroupId, other: NodeId, verification: Option<&Verification>) {
-        let local = self.router.local();
-        let has_either = |nodes: &[NodeId]| nodes.contains(&other) || nodes.contains(&local.node_id());
+        let has_either = |nodes: &[NodeId]| nodes.contains(&other) || nodes.contains(&self.local.node_id());
 
         let mut state = self.state();
         let Some(inquiry) = state.inquiries.get_mut(&group) else { return };
         inquiry.is_running = false;
-        inquiry.retry_at = self.router.now() + self.pause_after(inquiry.attempts);
+        inquiry.retry_at = self.context.now() + self.pause_after(inquiry.attempts);
         inquiry.attempts = BACKOFF_MAX.min(inquiry.attempts + 1);
 
         match verification {
@@ -136,13 +133,13 @@ impl Auditor {
             Some(result) if has_either(&result.unverified) => inquiry.stage = Stage::Unconfirmed,
             Some(_) => {
                 inquiry.stage = Stage::Open;
-                local.trails().note_equal_data(group);
+                self.integrity.trails().note_equal_data(group);
             }
             None => {}
         }
     }
 
     fn pause_after(&self, attempts: u32) -> Duration {
-        self.router.poll_interval() * (1 << attempts)
+        self.context.poll_interval() * (1 << attempts)
     }
 }

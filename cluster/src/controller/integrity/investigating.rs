@@ -6,17 +6,19 @@
 
 use super::calls::inspect;
 use super::capture::Capture;
+use crate::context::NodeContext;
 use crate::controller::client::CatalogClient;
-use crate::local::{Digest, Symptom};
+use crate::local::{Digest, LocalGroups, ReplicaIntegrity, Symptom};
 use crate::partition::{Content, QueryFailure, Record, Reply};
 use crate::quarantine::QuarantineReason;
-use crate::router::Router;
+use crate::router::{GroupClient, Network, NodeViews};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt};
 use raftyard_node::entries::LogIndex;
-use raftyard_node::{GroupId, Member};
+use raftyard_node::{GroupId, Member, Node};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// Maximum number of partitions that are investigated at a time.
 const INVESTIGATIONS_MAX: usize = 8;
@@ -37,83 +39,108 @@ enum Trial {
     NoResult,
 }
 
-pub(in crate::controller) async fn investigate_symptoms(catalog: &CatalogClient) {
-    let router = catalog.router();
-    let mut failed_queries = BTreeMap::<GroupId, u32>::new();
+pub(in crate::controller) struct Investigator {
+    context: NodeContext,
+    node: Arc<Node>,
+    network: Arc<Network>,
+    groups: GroupClient,
+    local: LocalGroups,
+    integrity: ReplicaIntegrity,
+    catalog: Arc<CatalogClient>,
+}
 
-    loop {
-        router.sleep(router.poll_interval()).await;
-        let mut symptoms = router.local().integrity().take_symptoms();
+impl Investigator {
+    pub(in crate::controller) fn new(views: &NodeViews, catalog: &Arc<CatalogClient>) -> Investigator {
+        Investigator {
+            context: views.context.clone(),
+            node: Arc::clone(&views.node),
+            network: Arc::clone(&views.network),
+            groups: views.groups.clone(),
+            local: views.local.clone(),
+            integrity: views.integrity.clone(),
+            catalog: Arc::clone(catalog),
+        }
+    }
 
-        // Two unreadable replicas excuse each other for a query, but not for a snapshot. The scans become ever rarer.
-        failed_queries.retain(|group, _| router.local().hosted(*group).is_some());
-        for (group, symptom) in symptoms.iter_mut().filter(|(_, symptom)| matches!(symptom, Symptom::Query(_))) {
-            let count = failed_queries.entry(*group).or_default();
-            *count = count.saturating_add(1);
-            if *count >= QUERIES_PER_SCAN && count.is_power_of_two() {
-                *symptom = Symptom::Snapshot;
+    pub(in crate::controller) async fn run(&self) {
+        let mut failed_queries = BTreeMap::<GroupId, u32>::new();
+
+        loop {
+            self.context.sleep(self.context.poll_interval()).await;
+            let mut symptoms = self.integrity.take_symptoms();
+
+            // Two unreadable replicas excuse each other for a query, but not for a snapshot. The scans become ever rarer.
+            failed_queries.retain(|group, _| self.local.hosted(*group).is_some());
+            for (group, symptom) in symptoms.iter_mut().filter(|(_, symptom)| matches!(symptom, Symptom::Query(_))) {
+                let count = failed_queries.entry(*group).or_default();
+                *count = count.saturating_add(1);
+                if *count >= QUERIES_PER_SCAN && count.is_power_of_two() {
+                    *symptom = Symptom::Snapshot;
+                }
+            }
+
+            // Only an established cluster can replace the replica.
+            if self.catalog.is_established() {
+                let run = |(group, symptom)| async move { self.investigate(group, &symptom).await };
+                stream::iter(symptoms).for_each_concurrent(INVESTIGATIONS_MAX, run).await;
             }
         }
+    }
 
-        // Only an established cluster can replace the replica.
-        if router.local().is_established() {
-            let run = |(group, symptom)| async move { investigate(catalog, group, &symptom).await };
-            stream::iter(symptoms).for_each_concurrent(INVESTIGATIONS_MAX, run).await;
+    async fn investigate(&self, group: GroupId, symptom: &Symptom) {
+        let (rounds, period) = match symptom {
+            Symptom::Query(_) => (QUERY_ROUNDS, PERIOD),
+            Symptom::Snapshot | Symptom::Checksum => (OTHER_ROUNDS, PERIOD),
+            Symptom::Command(..) => (OTHER_ROUNDS, COMMAND_PERIOD),
+        };
+
+        for round in 1..=rounds {
+            self.context.sleep(self.context.poll_interval() * period / rounds).await;
+
+            let hosted = self.local.hosted(group).filter(|hosted| !self.integrity.mark_of(&hosted.record).is_faulty());
+            let Some(hosted) = hosted else { return };
+            let Some(error) = self.run_round(&hosted.record, symptom).await else { return };
+
+            if round == rounds {
+                self.integrity.quarantine(&hosted.record.descriptor.range, QuarantineReason::Unreadable, &error);
+            }
         }
     }
-}
 
-async fn investigate(catalog: &CatalogClient, group: GroupId, symptom: &Symptom) {
-    let router = catalog.router();
-    let (rounds, period) = match symptom {
-        Symptom::Query(_) => (QUERY_ROUNDS, PERIOD),
-        Symptom::Snapshot | Symptom::Checksum => (OTHER_ROUNDS, PERIOD),
-        Symptom::Command(..) => (OTHER_ROUNDS, COMMAND_PERIOD),
-    };
+    /// Returns the local error if only this node's replica fails.
+    async fn run_round(&self, record: &Record, symptom: &Symptom) -> Option<String> {
+        let context = &self.context;
+        let members = &record.members.configuration;
 
-    for round in 1..=rounds {
-        router.sleep(router.poll_interval() * period / rounds).await;
+        // After the loss of its log, a new replica runs on the data of the replica that the record names.
+        let replica = self.node.group(record.group()).status().await.ok()?.replica;
+        let own = Member { replica, node: context.node_id() };
 
-        let hosted = router.local().hosted(group).filter(|hosted| !router.local().mark_of(&hosted.record).is_faulty());
-        let Some(hosted) = hosted else { return };
-        let Some(error) = run_round(catalog, &hosted.record, symptom).await else { return };
+        // Another version of the application may understand other requests.
+        let is_peer = |voter: &Member| voter.node != own.node && self.catalog.runs_same_application(voter.node);
+        let peers = members.voters().filter(is_peer).collect();
 
-        if round == rounds {
-            router.local().quarantine(&hosted.record.descriptor.range, QuarantineReason::Unreadable, &error);
+        let content = match symptom {
+            Symptom::Query(query) => {
+                let repeat = |member| try_query(&self.groups, record.group(), member, query);
+                return fails_only_here(own, peers, repeat).await;
+            }
+            Symptom::Command(index, error) => {
+                let repeat = |member| try_command(&self.network, record.group(), member, *index, error);
+                return fails_only_here(own, peers, repeat).await;
+            }
+            Symptom::Snapshot => Content::Snapshot,
+            Symptom::Checksum => Content::Checksum,
+        };
+
+        let range = &record.descriptor.range;
+        let capture =
+            Capture::take(&self.catalog, &self.groups, range, content, context.request_timeout()).await.ok()?;
+        if capture.record.descriptor.range != *range {
+            return None;
         }
+        capture.lease.keep_during(fails_only_here(own, peers, |member| try_capture(context, &capture, member))).await
     }
-}
-
-/// Returns the local error if only this node's replica fails.
-async fn run_round(catalog: &CatalogClient, record: &Record, symptom: &Symptom) -> Option<String> {
-    let router = catalog.router();
-    let members = &record.members.configuration;
-
-    // After the loss of its log, a new replica runs on the data of the replica that the record names.
-    let replica = router.node().group(record.group()).status().await.ok()?.replica;
-    let own = Member { replica, node: router.node_id() };
-
-    // Another version of the application may understand other requests.
-    let peers =
-        members.voters().filter(|peer| peer.node != own.node && catalog.runs_same_application(peer.node)).collect();
-
-    let content = match symptom {
-        Symptom::Query(query) => {
-            return fails_only_here(own, peers, |member| try_query(router, record.group(), member, query)).await;
-        }
-        Symptom::Command(index, error) => {
-            return fails_only_here(own, peers, |member| try_command(router, record.group(), member, *index, error))
-                .await;
-        }
-        Symptom::Snapshot => Content::Snapshot,
-        Symptom::Checksum => Content::Checksum,
-    };
-
-    let capture = Capture::take(catalog, &record.descriptor.range, content, router.request_timeout()).await.ok()?;
-    if capture.record.descriptor.range != record.descriptor.range {
-        return None;
-    }
-    capture.lease.keep_during(fails_only_here(own, peers, |member| try_capture(router, &capture, member))).await
 }
 
 async fn fails_only_here<F: Future<Output = Trial>>(
@@ -129,8 +156,8 @@ async fn fails_only_here<F: Future<Output = Trial>>(
     (has_success && !has_failure).then_some(error)
 }
 
-async fn try_query(router: &Router, group: GroupId, member: Member, query: &Bytes) -> Trial {
-    let Some(reply) = router.query_replica(group, member.node, query.clone()).await else { return Trial::NoResult };
+async fn try_query(groups: &GroupClient, group: GroupId, member: Member, query: &Bytes) -> Trial {
+    let Some(reply) = groups.query_replica(group, member.node, query.clone()).await else { return Trial::NoResult };
 
     match reply {
         Reply::QueryFailed(QueryFailure::Unexplained, text) => Trial::Failed(text),
@@ -140,17 +167,17 @@ async fn try_query(router: &Router, group: GroupId, member: Member, query: &Byte
 }
 
 /// The controller restarts a failed replica, which repeats the command. This function only observes the result.
-async fn try_command(router: &Router, group: GroupId, member: Member, index: LogIndex, error: &str) -> Trial {
-    match inspect(router, group, member, router.call_timeout()).await {
+async fn try_command(network: &Network, group: GroupId, member: Member, index: LogIndex, error: &str) -> Trial {
+    match inspect(network, group, member, network.context().call_timeout()).await {
         Some(condition) if condition.applied < index && !condition.is_running => Trial::Failed(error.to_owned()),
         Some(condition) if condition.applied >= index && !condition.mark.is_faulty() => Trial::Succeeded,
         _ => Trial::NoResult,
     }
 }
 
-async fn try_capture(router: &Router, capture: &Capture<'_>, member: Member) -> Trial {
-    let is_own = member.node == router.node_id();
-    let Some(condition) = capture.wait_for(member, router.call_timeout()).await else { return Trial::NoResult };
+async fn try_capture(context: &NodeContext, capture: &Capture<'_>, member: Member) -> Trial {
+    let is_own = member.node == context.node_id();
+    let Some(condition) = capture.wait_for(member, context.call_timeout()).await else { return Trial::NoResult };
 
     match capture.digest(member.node, true).await {
         Digest::Value(_) | Digest::Snapshot(_) if !condition.mark.is_faulty() => Trial::Succeeded,

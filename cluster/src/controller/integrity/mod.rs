@@ -18,17 +18,18 @@ pub(super) use calls::list_doubts;
 pub(crate) use capture::Capture;
 pub(super) use capture::catch_up;
 pub(super) use comparing::{explain_missing_voter, publish, rule_by_comparison_with};
-pub(super) use investigating::investigate_symptoms;
+pub(super) use investigating::Investigator;
 pub(crate) use observations::explain_stop;
 pub(super) use observations::observe_partition;
 pub(super) use repairing::{Report, check_discard};
 
-use crate::local::Local;
+use crate::context::NodeContext;
+use crate::local::{BlockingStore, LocalGroups, ReplicaIntegrity, Storage};
 use crate::lock::lock;
-use crate::router::Router;
+use crate::router::{GroupClient, Network, NodeViews};
 use case::Case;
 use differences::Inquiry;
-use raftyard_node::{GroupId, NodeId};
+use raftyard_node::{GroupId, Node, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -37,7 +38,13 @@ const SAVE_RETRY_AFTER: u32 = 4;
 
 /// A node's part in checking and repairing replicas.
 pub(crate) struct Auditor {
-    router: Arc<Router>,
+    context: NodeContext,
+    node: Arc<Node>,
+    network: Arc<Network>,
+    groups: GroupClient,
+    local: LocalGroups,
+    integrity: ReplicaIntegrity,
+    storage: Storage,
     state: Mutex<State>,
     /// The comparisons that wait to start. A partition has at most one.
     queue: (flume::Sender<Queued>, flume::Receiver<Queued>),
@@ -65,28 +72,39 @@ struct State {
 }
 
 impl Auditor {
-    pub(super) fn new(router: Arc<Router>) -> Auditor {
-        Auditor { router, state: Mutex::default(), queue: flume::unbounded(), inquiries: flume::unbounded() }
+    pub(super) fn new(views: &NodeViews) -> Auditor {
+        Auditor {
+            context: views.context.clone(),
+            node: Arc::clone(&views.node),
+            network: Arc::clone(&views.network),
+            groups: views.groups.clone(),
+            local: views.local.clone(),
+            integrity: views.integrity.clone(),
+            storage: views.storage.clone(),
+            state: Mutex::default(),
+            queue: flume::unbounded(),
+            inquiries: flume::unbounded(),
+        }
     }
 
     /// Makes each change of a quarantine durable, even if the store gets no other writes.
     pub(super) async fn save_marks(&self) {
         loop {
-            self.router.local().integrity().changed().await;
+            self.integrity.changed().await;
 
-            while let Err(error) = self.router.unblock(Local::sync_with_marks).await {
+            while let Err(error) = self.storage.unblock(BlockingStore::sync_with_marks).await {
                 tracing::debug!(%error, "cannot store a quarantine yet");
-                self.router.sleep(self.router.poll_interval() * SAVE_RETRY_AFTER).await;
+                self.context.sleep(self.context.poll_interval() * SAVE_RETRY_AFTER).await;
             }
         }
     }
 
     /// Drops the state of a partition that needs no more visits.
     pub(super) fn forget(&self, group: GroupId) {
-        self.router.local().forget_passed_stop(group);
+        self.integrity.forget_passed_stop(group);
         self.forget_difference(group);
 
-        let leads = self.router.local().activities().get(group).leads;
+        let leads = self.local.activities().get(group).leads;
         let mut state = self.state();
         state.failed_copies.remove(&group);
 

@@ -6,7 +6,7 @@ use crate::controller::messages::take_message;
 use crate::error::RequestError;
 use crate::problem::Problem;
 use crate::quarantine::{Observation, Stop};
-use crate::router::Router;
+use crate::router::GroupClient;
 use futures_util::future::join_all;
 use raftyard_node::GroupId;
 use raftyard_node::entries::LogIndex;
@@ -22,15 +22,14 @@ impl Auditor {
     /// Remembers the failure of a replica, whose status no longer shows that failure after a restart.
     pub(super) fn note_failure(&self, status: &GroupStatus) {
         if let Some(failure) = status.failure.as_ref().filter(|failure| failure.index > LogIndex(0)) {
-            self.router.local().note_stop(status.group, Stop::new(failure.index, &failure.reason));
+            self.integrity.note_stop(status.group, Stop::new(failure.index, &failure.reason));
         }
     }
 
     /// Returns as many observations as fit into a message, the most serious first.
     pub(super) fn observations(&self, bytes_max: usize) -> Observations {
-        let local = self.router.local();
-        let stops = local.stops().into_iter().map(|(group, stop)| (group, Observation::Stopped(stop)));
-        let copies = local.unchecked_copies().into_iter().map(|group| (group, Observation::UncheckedCopy));
+        let stops = self.integrity.stops().into_iter().map(|(group, stop)| (group, Observation::Stopped(stop)));
+        let copies = self.integrity.unchecked_copies().into_iter().map(|group| (group, Observation::UncheckedCopy));
 
         let mut all = stops.chain(self.observed_differences()).chain(copies);
         take_message(bytes_max, || all.next())
@@ -39,15 +38,15 @@ impl Auditor {
 
 /// Replaces the error of a request for `key` if so many voters have stopped on an entry that no retry can help.
 pub(crate) async fn explain_stop<T>(
-    router: &Router,
+    groups: &GroupClient,
     key: &[u8],
     result: Result<T, RequestError>,
 ) -> Result<T, RequestError> {
     let Err(error) = result else { return result };
-    let Some(partition) = router.local().routes().locate_key(key) else { return Err(error) };
+    let Some(partition) = groups.routes().locate_key(key) else { return Err(error) };
 
     let group = partition.group;
-    let observations = observe_partition(router, group).await;
+    let observations = observe_partition(groups, group).await;
     let stops: Vec<Stop> = observations.into_iter().filter_map(Observation::stop).collect();
 
     match stops.iter().min().filter(|_| stops.len() * 2 >= partition.nodes.len()) {
@@ -60,9 +59,9 @@ pub(crate) async fn explain_stop<T>(
 }
 
 /// Asks the voters of one partition.
-pub(in crate::controller) async fn observe_partition(router: &Router, group: GroupId) -> Vec<Observation> {
-    let voters = router.local().routes().locate_group(group).map(|to| to.nodes).unwrap_or_default();
-    let replies = join_all(voters.iter().map(|node| list_doubts(router, *node, EXCERPT_BYTES_MAX))).await;
+pub(in crate::controller) async fn observe_partition(groups: &GroupClient, group: GroupId) -> Vec<Observation> {
+    let voters = groups.routes().locate_group(group).map(|to| to.nodes).unwrap_or_default();
+    let replies = join_all(voters.iter().map(|node| list_doubts(groups.network(), *node, EXCERPT_BYTES_MAX))).await;
 
     let observations = replies.into_iter().flatten().flat_map(|doubts| doubts.observations);
     observations.filter(|(own, _)| *own == group).map(|(_, observation)| observation).collect()

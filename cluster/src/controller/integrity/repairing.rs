@@ -36,7 +36,7 @@ impl Auditor {
 
     /// Keeps the leader informed while this node's replica is doubtful.
     async fn report_to_leader(&self, status: &GroupStatus, last: &mut Option<Report>) -> Work {
-        let router = &*self.router;
+        let context = &self.context;
         if status.role == RoleName::Leader {
             *last = None;
             return Work::Done;
@@ -47,26 +47,27 @@ impl Auditor {
         let Some(condition) = self.condition(status) else { return Work::Done };
         let awaits_check = condition.mark.is_unchecked_copy
             && status.configuration.is_voter(status.replica)
-            && router.local().is_established();
+            && self.local.is_established();
         let is_doubtful = awaits_check || condition.mark.is_quarantined() || condition.failed_copies > 0;
         if !is_doubtful && last.take().is_none() {
             return Work::Done;
         }
 
-        let now = router.now();
+        let now = context.now();
         let leader = status.leader.filter(|_| condition.is_running);
         let reason = condition.mark.reason;
         if last.is_some_and(|last| last.leader == leader && last.reason == reason && now < last.repeat_at) {
             return Work::Pending;
         }
 
-        let repeat_at = now + router.poll_interval() * REPORT_AGAIN_AFTER;
+        let repeat_at = now + context.poll_interval() * REPORT_AGAIN_AFTER;
         *last = is_doubtful.then_some(Report { leader, reason, repeat_at });
 
         let voters = status.configuration.voters().map(|voter| voter.node);
-        let receivers = voters.filter(|node| leader.is_none_or(|leader| leader == *node) && router.is_confirmed(*node));
+        let receivers =
+            voters.filter(|node| leader.is_none_or(|leader| leader == *node) && self.network.is_confirmed(*node));
         let call = IntegrityCall::Report(status.group, condition);
-        join_all(receivers.map(|node| ask::<()>(router, node, call.clone(), router.poll_interval()))).await;
+        join_all(receivers.map(|node| ask::<()>(&self.network, node, call.clone(), context.poll_interval()))).await;
         Work::Pending
     }
 
@@ -82,19 +83,18 @@ impl Auditor {
 
     /// Updates a leader's knowledge at the start of its visit, and compares the replicas if one of them is undecided.
     pub(in crate::controller) fn review(&self, status: &GroupStatus) -> Work {
-        let local = self.router.local();
         let Some(own) = self.condition(status) else { return Work::Done };
         let members = status.configuration.members().iter().map(|member| member.replica);
         let available: Vec<ReplicaId> = members.filter(|replica| is_healthy(status, *replica)).collect();
 
         let (has_quarantined, has_undecided) = self.with_case(status.group, |case| {
-            case.note_visit(self.router.now(), self.router.poll_interval());
-            case.note(local.node_id(), &own);
+            case.note_visit(self.context.now(), self.context.poll_interval());
+            case.note(self.local.node_id(), &own);
             case.note_members(&status.configuration, &available);
             (case.quarantined().next().is_some(), case.has_undecided_voter(&status.configuration))
         });
 
-        let needs_comparison = has_undecided && local.is_established();
+        let needs_comparison = has_undecided && self.local.is_established();
         if needs_comparison {
             self.request_comparison(status.group);
         }
@@ -109,9 +109,8 @@ impl Auditor {
     /// Returns the next step that moves the leadership away, if this replica is quarantined or its copies have failed,
     /// and if another voter is better.
     pub(in crate::controller) async fn hand_over(&self, status: &GroupStatus) -> Option<Step> {
-        let local = self.router.local();
         let group = status.group;
-        let own_rank = self.with_case(group, |case| case.rank(local.node_id()));
+        let own_rank = self.with_case(group, |case| case.rank(self.local.node_id()));
         if own_rank == Rank::default() {
             return None;
         }
@@ -147,10 +146,11 @@ impl Auditor {
     /// Whether this node must drain too. A draining leader would otherwise return the leadership to a quarantined
     /// replica on this node.
     pub(in crate::controller) fn needs_draining(&self) -> bool {
-        let local = self.router.local();
         let groups = &mut self.state().led_by_draining;
 
-        groups.retain(|group| local.hosted(*group).is_some_and(|hosted| local.is_quarantined(&hosted.record)));
+        groups.retain(|group| {
+            self.local.hosted(*group).is_some_and(|hosted| self.integrity.is_quarantined(&hosted.record))
+        });
         !groups.is_empty()
     }
 
@@ -165,10 +165,8 @@ impl Auditor {
         status: &GroupStatus,
         is_excluded: fn(&Mark) -> bool,
     ) -> Vec<(Member, bool)> {
-        let router = &*self.router;
-
         let check = async |voter: Member| {
-            let condition = inspect(router, status.group, voter, router.call_timeout()).await?;
+            let condition = inspect(&self.network, status.group, voter, self.context.call_timeout()).await?;
 
             self.with_case(status.group, |case| case.note(voter.node, &condition));
             (!is_excluded(&condition.mark)).then_some((voter, condition.is_draining))
@@ -185,9 +183,8 @@ impl Auditor {
         status: &GroupStatus,
         wanted: &[NodeId],
     ) -> Option<Step> {
-        let router = &*self.router;
         let group = status.group;
-        let manifest = router.local().manifest().filter(|manifest| manifest.is_established())?;
+        let manifest = self.local.manifest().filter(|manifest| manifest.is_established())?;
 
         // A replica keeps its vote for as long as its node could not take a new copy.
         let is_learner = |member: &Member| status.configuration.is_learner(member.replica);
@@ -199,9 +196,9 @@ impl Auditor {
         let faulty: Vec<Member> = self.with_case(group, |case| case.faulty().collect());
         let next = faulty.iter().copied().find(is_learner).or_else(|| faulty.into_iter().find(is_replaceable));
 
-        let now = router.now();
+        let now = self.context.now();
         let replica = next.map(|member| member.replica);
-        let is_due = self.with_case(group, |case| case.is_replacement_due(replica, now, router.poll_interval()));
+        let is_due = self.with_case(group, |case| case.is_replacement_due(replica, now, self.context.poll_interval()));
         let member = next.filter(|_| is_due)?;
 
         if is_learner(&member) {
@@ -217,7 +214,6 @@ impl Auditor {
 
     /// Whether a step may be taken. A step that promotes a learner or removes a voter needs a recent comparison.
     pub(in crate::controller) fn allows(&self, catalog: &CatalogClient, status: &GroupStatus, step: &Step) -> bool {
-        let local = self.router.local();
         let changes = match step {
             Step::Add(_) => return true,
             Step::Transfer(node) => return !self.with_case(status.group, |case| case.rank(*node).is_quarantined),
@@ -234,7 +230,7 @@ impl Auditor {
             }
         }
 
-        let can_compare = local.is_established() && local.hosted(status.group).is_some();
+        let can_compare = self.local.is_established() && self.local.hosted(status.group).is_some();
         if !can_compare || promoted.is_empty() && removed.is_empty() {
             return true;
         }

@@ -18,25 +18,24 @@ use raftyard_node::{Member, NodeId};
 impl Auditor {
     /// Ends the quarantine of the voter on `chosen` if the partition is blocked, and returns whether it was.
     pub(in crate::controller) async fn unblock(&self, partition: &Descriptor, chosen: NodeId) -> bool {
-        let router = &*self.router;
-        let voters = router.local().routes().locate_group(partition.group).map(|to| to.nodes).unwrap_or_default();
+        let voters = self.groups.routes().locate_group(partition.group).map(|to| to.nodes).unwrap_or_default();
 
         let call = IntegrityCall::Unblock(partition.clone(), chosen);
-        let replies = voters.iter().map(|voter| ask(router, *voter, call.clone(), router.call_timeout() * 3));
+        let replies =
+            voters.iter().map(|voter| ask(&self.network, *voter, call.clone(), self.context.call_timeout() * 3));
         join_all(replies).await.contains(&Some(true))
     }
 
     /// Returns `None` unless this node leads the blocked partition, and has ended the quarantine.
     pub(super) async fn unblock_as_leader(&self, partition: &Descriptor, chosen: NodeId) -> Option<()> {
-        let router = &*self.router;
         let group = partition.group;
-        router.local().hosted(group).filter(|hosted| hosted.record.descriptor.range == partition.range)?;
+        self.local.hosted(group).filter(|hosted| hosted.record.descriptor.range == partition.range)?;
 
         let status = self.status_of(group).await.filter(waits_for_snapshot)?;
         let current = healthy_voters(&status);
         current.iter().find(|voter| voter.node == chosen)?;
 
-        let conditions = current.iter().map(|voter| inspect(router, group, *voter, router.call_timeout()));
+        let conditions = current.iter().map(|voter| inspect(&self.network, group, *voter, self.context.call_timeout()));
         for condition in join_all(conditions).await {
             condition.filter(|condition| condition.mark.is_quarantined())?;
         }
@@ -44,9 +43,10 @@ impl Auditor {
         // This entry commits when the snapshot has arrived, even if the operator has stopped waiting by then. If the
         // entry is rejected or lost, the other voters stay quarantined, and the caller publishes the decision again.
         let rulings = Ruling::in_favour_of(chosen, &status.configuration);
-        drop(router.node().group(group).propose(encode(&Command::Judge { range: partition.range.clone(), rulings })));
+        drop(self.node.group(group).propose(encode(&Command::Judge { range: partition.range.clone(), rulings })));
 
-        ask(router, chosen, IntegrityCall::EndQuarantine(partition.range.clone()), router.call_timeout()).await
+        ask(&self.network, chosen, IntegrityCall::EndQuarantine(partition.range.clone()), self.context.call_timeout())
+            .await
     }
 }
 

@@ -13,19 +13,24 @@ use super::client::CatalogClient;
 use super::messages::{Briefing, Notes, PollReply, take_message};
 use crate::catalog::{CATALOG, Command, Head, Manifest, NodeChange};
 use crate::config::FRESH_FOR;
+use crate::context::NodeContext;
 use crate::health::{Diagnosis, Evidence, Judge, Judgement};
-use crate::local::Local;
+use crate::local::LocalGroups;
 use crate::lock::lock;
 use crate::partition::INITIAL_POSITION;
+use crate::router::NodeViews;
 use crate::scheduler::{Facts, Overview, Plan, Policy, Scheduler};
 use futures_util::future::{join, join_all};
-use raftyard_node::NodeId;
 use raftyard_node::status::RoleName;
+use raftyard_node::{Node, NodeId};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 pub(super) struct CatalogLeader {
+    context: NodeContext,
+    node: Arc<Node>,
+    local: LocalGroups,
     catalog: Arc<CatalogClient>,
     polls: PollServer,
     policy_interval: Duration,
@@ -55,8 +60,21 @@ struct Tenure {
 }
 
 impl CatalogLeader {
-    pub(super) fn new(catalog: &Arc<CatalogClient>, polls: PollServer, policy_interval: Duration) -> CatalogLeader {
-        CatalogLeader { catalog: Arc::clone(catalog), polls, policy_interval, results: Mutex::default() }
+    pub(super) fn new(
+        views: &NodeViews,
+        catalog: &Arc<CatalogClient>,
+        polls: PollServer,
+        policy_interval: Duration,
+    ) -> CatalogLeader {
+        CatalogLeader {
+            context: views.context.clone(),
+            node: Arc::clone(&views.node),
+            local: views.local.clone(),
+            catalog: Arc::clone(catalog),
+            polls,
+            policy_interval,
+            results: Mutex::default(),
+        }
     }
 
     /// Runs on every node, and is idle unless the node leads the catalog.
@@ -86,17 +104,17 @@ impl CatalogLeader {
     }
 
     async fn detect_failures(&self) {
-        let router = self.catalog.router();
-        let interval = router.poll_interval();
+        let context = &self.context;
+        let interval = context.poll_interval();
         let mut current = None;
         let mut has_judged = false;
         let mut working = BTreeSet::new();
 
         loop {
-            router.sleep(interval).await;
-            let now = router.now();
+            context.sleep(interval).await;
+            let now = context.now();
 
-            let replica = router.local().catalog().as_ref().map(|own| (own.head.clone(), own.manifest.clone()));
+            let replica = self.local.catalog().as_ref().map(|own| (own.head.clone(), own.manifest.clone()));
             let Some((head, manifest)) = replica.filter(|_| self.leads()) else {
                 current = None;
                 working.clear();
@@ -120,7 +138,7 @@ impl CatalogLeader {
             log_new_failures(&mut working, &judgement);
 
             #[cfg(feature = "simulation")]
-            router.environment().observe_judgement(judgement.findings());
+            context.environment().observe_judgement(judgement.findings());
 
             let has_waited = now >= *since + interval * FRESH_FOR;
             let mut commands = Vec::from_iter(self.polls.next_manifest_command(has_waited));
@@ -144,35 +162,36 @@ impl CatalogLeader {
         let handover = lock(&self.results).overview.as_ref().map(|overview| overview.handover.clone());
 
         // Another node with a shorter poll interval may have chosen the setting.
-        let down_after = self.catalog.settings().down_after.max(self.catalog.router().poll_interval() * FRESH_FOR);
+        let down_after = self.catalog.settings().down_after.max(self.context.poll_interval() * FRESH_FOR);
 
         judge.judge(Evidence { head, controls: &controls, polls: &polls, handover: handover.as_ref(), down_after, now })
     }
 
     async fn schedule(&self) {
-        let router = self.catalog.router();
+        let context = &self.context;
         let mut tenure = None::<Tenure>;
 
         loop {
-            router.sleep(router.poll_interval()).await;
+            context.sleep(context.poll_interval()).await;
 
             let earlier = tenure.take();
-            let may_schedule = self.leads() && router.local().is_established();
+            let may_schedule = self.leads() && self.catalog.is_established();
             let Some(conclusions) = self.complete_conclusions().filter(|_| may_schedule) else {
                 if earlier.is_some() {
                     // Freeing the copy of a large catalog takes a while.
-                    let free = move |_: &Local| {
+                    let free = move || {
                         drop(earlier);
                         Ok(())
                     };
-                    let _ = router.unblock(free).await;
+                    let _ = context.unblock(free).await;
                 }
                 continue;
             };
 
             let facts = self.facts(&conclusions);
-            let now = router.now();
-            let round = router.unblock(move |local| Ok(run_round(local, earlier, &conclusions, facts, now)));
+            let now = context.now();
+            let local = self.local.clone();
+            let round = context.unblock(move || Ok(run_round(&local, earlier, &conclusions, facts, now)));
             let Ok(Some((plan, overview, current))) = round.await else { continue };
 
             tenure = Some(current);
@@ -186,7 +205,7 @@ impl CatalogLeader {
         let policy = Policy {
             settings: manifest.map_or(self.catalog.configured(), |manifest| manifest.settings),
             replicas: conclusions.head.replicas,
-            poll_interval: self.catalog.router().poll_interval(),
+            poll_interval: self.context.poll_interval(),
             policy_interval: self.policy_interval,
             is_paused: manifest.is_some_and(Manifest::is_balancing_paused),
             is_outage: conclusions.judgement.is_outage,
@@ -215,7 +234,7 @@ impl CatalogLeader {
 
     /// A command from a node that has lost the leadership would undo the decisions of the new leader.
     async fn submit(&self, command: Command) -> bool {
-        self.leads() && self.catalog.command(&command, self.catalog.router().poll_interval()).await.is_ok()
+        self.leads() && self.catalog.command(&command, self.context.poll_interval()).await.is_ok()
     }
 
     /// Returns `None` until every node has polled this leader, or has had the time for it.
@@ -224,18 +243,18 @@ impl CatalogLeader {
     }
 
     fn leads(&self) -> bool {
-        let leads = self.catalog.router().local().activities().get(CATALOG).leads;
+        let leads = self.local.activities().get(CATALOG).leads;
         leads && self.catalog.is_current()
     }
 
     /// Whether the catalog cannot have had an earlier leader.
     async fn is_in_first_term(&self) -> bool {
-        let status = self.catalog.router().node().group(CATALOG).status().await;
+        let status = self.node.group(CATALOG).status().await;
         status.is_ok_and(|status| status.term.0 == INITIAL_POSITION.term.0 + 1)
     }
 
     async fn core_leads(&self) -> bool {
-        let status = self.catalog.router().node().group(CATALOG).status().await;
+        let status = self.node.group(CATALOG).status().await;
         status.is_ok_and(|status| status.role == RoleName::Leader)
     }
 }
@@ -253,7 +272,7 @@ fn log_new_failures(working: &mut BTreeSet<NodeId>, judgement: &Judgement) {
 
 /// Runs the scheduler once, on a thread that may block. Returns `None` if the scheduler cannot read the catalog.
 fn run_round(
-    local: &Local,
+    local: &LocalGroups,
     earlier: Option<Tenure>,
     conclusions: &Conclusions,
     facts: Facts,

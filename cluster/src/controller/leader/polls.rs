@@ -5,14 +5,17 @@ use crate::addresses::Addresses;
 use crate::addresses::names::format_names;
 use crate::catalog::{CATALOG, Catalog, Command, Head, Manifest, Versions};
 use crate::config::FRESH_FOR;
+use crate::context::NodeContext;
 use crate::controller::client::CatalogClient;
 use crate::controller::conflicts::Conflicts;
 use crate::controller::messages::{Changes, Notes, PollReply};
 use crate::health::Poll;
 use crate::identity::ClusterId;
+use crate::local::LocalGroups;
 use crate::lock::lock;
 use crate::migrate;
-use raftyard_node::{NodeId, ReadMode};
+use crate::router::{Network, NodeViews};
+use raftyard_node::{Node, NodeId, ReadMode};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -22,6 +25,10 @@ use std::time::Duration;
 const NEWCOMER_FRESH_FOR: u32 = 16;
 
 pub(crate) struct PollServer {
+    context: NodeContext,
+    node: Arc<Node>,
+    network: Arc<Network>,
+    local: LocalGroups,
     catalog: Arc<CatalogClient>,
     addresses: Arc<Addresses>,
     conflicts: Arc<Conflicts>,
@@ -31,28 +38,32 @@ pub(crate) struct PollServer {
 
 impl PollServer {
     pub(in crate::controller) fn new(
+        views: &NodeViews,
         catalog: &Arc<CatalogClient>,
         addresses: &Arc<Addresses>,
         conflicts: &Arc<Conflicts>,
     ) -> PollServer {
         PollServer {
+            context: views.context.clone(),
+            node: Arc::clone(&views.node),
+            network: Arc::clone(&views.network),
+            local: views.local.clone(),
             catalog: Arc::clone(catalog),
             addresses: Arc::clone(addresses),
             conflicts: Arc::clone(conflicts),
-            contacts: Mutex::new(Contacts::new(catalog.router().poll_interval() * FRESH_FOR)),
+            contacts: Mutex::new(Contacts::new(views.context.poll_interval() * FRESH_FOR)),
         }
     }
 
     /// Returns the reply and its notes, which still lack the verdicts.
     pub(super) async fn serve(&self, sender: NodeId, contact: Contact) -> (PollReply, Option<Notes>) {
-        let router = self.catalog.router();
         let Contact { at, version, .. } = contact;
 
         // Nodes delete replicas because of this reply, so it must never be older than an earlier one.
-        if let Err(error) = router.node().group(CATALOG).read_barrier(ReadMode::Index).await {
+        if let Err(error) = self.node.group(CATALOG).read_barrier(ReadMode::Index).await {
             return (self.redirect(error.leader()), None);
         }
-        let Some(replica) = &*router.local().catalog() else { return (PollReply::NotLeader(None), None) };
+        let Some(replica) = &*self.local.catalog() else { return (PollReply::NotLeader(None), None) };
 
         let mut contacts = lock(&self.contacts);
         if contact.is_from_member(replica.manifest.as_ref()) {
@@ -77,9 +88,8 @@ impl PollServer {
     /// The command that establishes or changes the manifest, if the polls call for one. `has_waited` is whether all
     /// nodes have had the time to poll this leader and to store their promises.
     pub(super) fn next_manifest_command(&self, has_waited: bool) -> Option<Command> {
-        let router = self.catalog.router();
-        let now = router.now();
-        let Some(replica) = &*router.local().catalog() else { return None };
+        let now = self.context.now();
+        let Some(replica) = &*self.local.catalog() else { return None };
         let contacts = lock(&self.contacts);
 
         let unanimous = self.unanimous_command(replica, &contacts, now);
@@ -104,7 +114,7 @@ impl PollServer {
     }
 
     fn first_manifest(&self, head: &Head, versions: Versions) -> Option<Manifest> {
-        let identity = ClusterId::new(self.catalog.router().environment().nonce())?;
+        let identity = ClusterId::new(self.context.environment().nonce())?;
 
         let mut manifest = Manifest::new(identity, versions, self.catalog.configured());
         manifest.controls.names = format_names(&self.addresses.names());
@@ -113,9 +123,8 @@ impl PollServer {
     }
 
     fn redirect(&self, hint: Option<NodeId>) -> PollReply {
-        let router = self.catalog.router();
-        let routed = router.local().routes().destination(CATALOG, [].into()).leader;
-        let leader = hint.or(routed.filter(|leader| *leader != router.node_id()));
+        let routed = self.local.routes().destination(CATALOG, [].into()).leader;
+        let leader = hint.or(routed.filter(|leader| *leader != self.context.node_id()));
 
         PollReply::NotLeader(leader.and_then(|leader| Some((leader, self.addresses.get(leader)?))))
     }
@@ -130,7 +139,7 @@ impl PollServer {
 
         Notes {
             manifest: manifest.filter(|_| has_changed).cloned().map(Arc::new),
-            promise: contacts.requested_promise(&replica.head, manifest, self.catalog.router().now()),
+            promise: contacts.requested_promise(&replica.head, manifest, self.context.now()),
             nodes: alive.iter().filter_map(|node| Some((*node, contacts.describe(*node, manifest)?))).collect(),
             lagging: contacts.lagging(replica.last_listed),
             problems: absent.filter_map(|node| Some((*node, explain(*node)?))).collect(),
@@ -140,8 +149,7 @@ impl PollServer {
 
     /// Returns why the polls of a node do not count.
     fn explain_newcomer(&self, node: NodeId, contact: &Contact, manifest: Option<&Manifest>) -> Option<String> {
-        let router = self.catalog.router();
-        let is_recent = router.now() < contact.at + router.call_timeout() * NEWCOMER_FRESH_FOR;
+        let is_recent = self.context.now() < contact.at + self.context.call_timeout() * NEWCOMER_FRESH_FOR;
         let presence = is_recent.then_some(&contact.presence)?;
 
         if manifest.is_some_and(|manifest| presence.supported.format < manifest.versions.format) {
@@ -152,7 +160,7 @@ impl PollServer {
         }
 
         // A node that has restarted on a wrong address never receives the catalog.
-        let address = self.addresses.host_port(node).filter(|_| router.reach().is_unreachable(node))?;
+        let address = self.addresses.host_port(node).filter(|_| self.network.reach().is_unreachable(node))?;
         Some(format!(
             "it polls, but the catalog's leader cannot connect to it at {address}; check its address and the network"
         ))

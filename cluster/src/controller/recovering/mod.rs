@@ -15,7 +15,7 @@ use crate::codec::encode;
 use crate::error::{OperationError, Rejection};
 use crate::problem::Problem;
 use crate::recovery::PartialRecovery;
-use crate::router::Router;
+use crate::router::{GroupClient, Network};
 use futures_util::future::join_all;
 use raftyard_node::NodeId;
 use raftyard_node::errors::Cause;
@@ -29,13 +29,14 @@ const PATIENCE: u32 = 40;
 /// Returns what a recovery would do now, and changes nothing.
 pub(crate) async fn plan_recovery(
     catalog: &CatalogClient,
+    groups: &GroupClient,
     lost: &BTreeSet<NodeId>,
 ) -> Result<PartialRecovery, OperationError> {
-    check_request(catalog, lost).await?;
-    let retries = Retries::new(catalog.router());
+    check_request(catalog, groups.network(), lost).await?;
+    let retries = Retries::new(groups);
 
     loop {
-        let assess = async { Round::observe(catalog, lost).await?.assess(retries.is_patient()).await };
+        let assess = async { Round::observe(catalog, groups, lost).await?.assess(retries.is_patient()).await };
         let obstacle = match assess.await {
             Ok(assessment) => {
                 let mut plan = PartialRecovery::new(lost);
@@ -48,25 +49,27 @@ pub(crate) async fn plan_recovery(
         check_survivors(catalog, lost)?;
         if !retries.pause().await {
             let details = format!("cannot plan the recovery, because {obstacle}; check the status, and try again");
-            return Err(catalog.router().unavailable_or_failed(Problem::new(Cause::NotReady, details)).into());
+            return Err(catalog.unavailable_or_failed(Problem::new(Cause::NotReady, details)).into());
         }
     }
 }
 
 pub(crate) async fn recover_partitions(
     catalog: &CatalogClient,
+    groups: &GroupClient,
     lost: &BTreeSet<NodeId>,
 ) -> Result<PartialRecovery, OperationError> {
     // The ban cannot be undone, so it waits until the rest is known to be possible.
-    plan_recovery(catalog, lost).await?;
+    plan_recovery(catalog, groups, lost).await?;
     catalog.command_and_wait(&Command::Node(NodeChange::Expel(lost.clone()))).await?;
     tracing::warn!(nodes = ?Vec::from_iter(lost.iter().map(|node| node.0)), "a recovery has banned the lost nodes");
 
     let mut recovery = Recovery {
         catalog,
+        groups,
         lost,
         outcome: PartialRecovery::new(lost),
-        retries: Retries::new(catalog.router()),
+        retries: Retries::new(groups),
         have_leaders_replied: false,
     };
 
@@ -86,6 +89,7 @@ pub(crate) async fn recover_partitions(
 
 struct Recovery<'a> {
     catalog: &'a CatalogClient,
+    groups: &'a GroupClient,
     lost: &'a BTreeSet<NodeId>,
     outcome: PartialRecovery,
     retries: Retries<'a>,
@@ -96,14 +100,14 @@ struct Recovery<'a> {
 impl Recovery<'_> {
     /// Returns whether the recovery is complete.
     async fn run_round(&mut self) -> Result<bool, String> {
-        let round = Round::begin(self.catalog, self.lost).await?;
+        let round = Round::begin(self.catalog, self.groups, self.lost).await?;
         let assessment = round.assess(self.retries.is_patient()).await?;
 
         if assessment.has_work() {
             self.have_leaders_replied = false;
             self.outcome.add(&assessment);
             round.carry_out(&assessment).await?;
-            self.retries = Retries::new(self.catalog.router());
+            self.retries = Retries::new(self.groups);
             return Ok(false);
         }
         if self.have_leaders_replied {
@@ -119,38 +123,42 @@ impl Recovery<'_> {
 
 /// Limits the time without progress.
 struct Retries<'a> {
-    router: &'a Router,
+    groups: &'a GroupClient,
     patient_until: Duration,
 }
 
 impl Retries<'_> {
-    fn new(router: &Router) -> Retries<'_> {
-        Retries { router, patient_until: router.now() + router.poll_interval() * PATIENCE }
+    fn new(groups: &GroupClient) -> Retries<'_> {
+        let context = groups.context();
+        Retries { groups, patient_until: context.now() + context.poll_interval() * PATIENCE }
     }
 
     fn is_patient(&self) -> bool {
-        self.router.now() < self.patient_until
+        self.groups.context().now() < self.patient_until
     }
 
     /// Returns whether to try again. The pause is random, so that two recoveries stop interrupting each other.
     async fn pause(&self) -> bool {
-        let router = self.router;
-        let intervals = 1 + router.environment().nonce() % 4;
-        router.sleep(router.poll_interval() * intervals as u32).await;
+        let context = self.groups.context();
+        let intervals = 1 + context.environment().nonce() % 4;
+        context.sleep(context.poll_interval() * intervals as u32).await;
 
-        router.now() < self.patient_until + router.request_timeout() && router.permanent_failure().is_none()
+        context.now() < self.patient_until + context.request_timeout() && self.groups.permanent_failure().is_none()
     }
 }
 
-async fn check_request(catalog: &CatalogClient, lost: &BTreeSet<NodeId>) -> Result<(), OperationError> {
-    let router = catalog.router();
+async fn check_request(
+    catalog: &CatalogClient,
+    network: &Network,
+    lost: &BTreeSet<NodeId>,
+) -> Result<(), OperationError> {
     let reject = |text: &str| Err(Rejection::Invalid(text.to_owned()).into());
     if lost.is_empty() {
         return reject("name the nodes that are permanently lost");
     }
 
     let ping = async |node: &NodeId| {
-        let reply = router.call(router.call_timeout(), *node, encode(&Message::Ping)).await;
+        let reply = network.call(catalog.context().call_timeout(), *node, encode(&Message::Ping)).await;
         reply.is_ok().then_some(*node)
     };
     if let Some(node) = join_all(lost.iter().map(ping)).await.into_iter().flatten().next() {
@@ -162,10 +170,10 @@ async fn check_request(catalog: &CatalogClient, lost: &BTreeSet<NodeId>) -> Resu
     catalog.view().head.as_ref().map(|head| head.check_expulsion(lost)).transpose()?;
     current?;
 
-    if !router.local().is_established() {
+    if !catalog.is_established() {
         return Err(Rejection::UpgradeIncomplete.into());
     }
-    if router.local().is_restoring() {
+    if catalog.is_restoring() {
         return reject("the cluster has not completed its restore; restore the backup into a new cluster");
     }
     Ok(())

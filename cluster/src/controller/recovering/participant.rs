@@ -2,18 +2,20 @@
 
 use crate::catalog::CATALOG;
 use crate::codec::encode;
+use crate::context::NodeContext;
 use crate::controller::client::CatalogClient;
 use crate::controller::messages::{RecoveryCall, ReplicaPage};
-use crate::local::{Hosted, Transaction};
+use crate::local::{Hosted, LocalGroups, ReplicaIntegrity, Storage, Transaction};
 use crate::lock::lock;
 use crate::partition::{Members, Phase, Record};
 use crate::quarantine::QuarantineReason;
 use crate::range::Descriptor;
 use crate::recovery::{LogReport, ReplicaReport, Source, StoredCopy, Tail};
+use crate::router::NodeViews;
 use bytes::Bytes;
 use raftyard_node::errors::{EntriesError, Unavailable};
 use raftyard_node::status::{GroupStatus, RoleName};
-use raftyard_node::{Configuration, GroupId, Member, NodeId, ReplicaId};
+use raftyard_node::{Configuration, GroupId, Member, Node, NodeId, ReplicaId};
 use raftyard_raft::Entry;
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -25,6 +27,11 @@ const PAGE_REPLICAS_MAX: usize = 512;
 type CallResult<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 pub(in crate::controller) struct Participant {
+    context: NodeContext,
+    node: Arc<Node>,
+    local: LocalGroups,
+    integrity: ReplicaIntegrity,
+    storage: Storage,
     catalog: Arc<CatalogClient>,
     /// Identifies the only round that may change this node. A restart ends that round.
     token: Mutex<Option<u64>>,
@@ -33,8 +40,17 @@ pub(in crate::controller) struct Participant {
 }
 
 impl Participant {
-    pub(in crate::controller) fn new(catalog: &Arc<CatalogClient>) -> Participant {
-        Participant { catalog: Arc::clone(catalog), token: Mutex::default(), replacements: Arc::default() }
+    pub(in crate::controller) fn new(views: &NodeViews, catalog: &Arc<CatalogClient>) -> Participant {
+        Participant {
+            context: views.context.clone(),
+            node: Arc::clone(&views.node),
+            local: views.local.clone(),
+            integrity: views.integrity.clone(),
+            storage: views.storage.clone(),
+            catalog: Arc::clone(catalog),
+            token: Mutex::default(),
+            replacements: Arc::default(),
+        }
     }
 
     pub(in crate::controller) async fn serve(&self, call: RecoveryCall) -> Bytes {
@@ -48,12 +64,11 @@ impl Participant {
     }
 
     async fn begin_round(&self, lost: BTreeSet<NodeId>) -> CallResult<u64> {
-        let router = self.catalog.router();
         for node in &lost {
-            drop(router.node().begin_retire_node(*node));
+            drop(self.node.begin_retire_node(*node));
         }
 
-        let token = router.environment().nonce();
+        let token = self.context.environment().nonce();
         *lock(&self.token) = Some(token);
         if Arc::strong_count(&self.replacements) > 1 {
             return Err("it is still recovering a partition".into());
@@ -65,7 +80,7 @@ impl Participant {
         };
 
         // An earlier replacement may have taken effect despite an error. This write also makes it visible and durable.
-        router.unblock(move |local| local.write_durably(store_bans)).await?;
+        self.storage.unblock(move |store| store.write_durably(store_bans)).await?;
         Ok(token)
     }
 
@@ -79,9 +94,8 @@ impl Participant {
     async fn list(&self, token: Option<u64>, lost: &BTreeSet<NodeId>, after: GroupId) -> CallResult<ReplicaPage> {
         token.map(|token| self.check_token(token)).transpose()?;
 
-        let local = self.catalog.router().local();
-        let mut groups: BTreeSet<GroupId> = local.activities().groups().collect();
-        groups.extend(local.table().values().map(|row| row.record.group()));
+        let mut groups: BTreeSet<GroupId> = self.local.activities().groups().collect();
+        groups.extend(self.local.table().values().map(|row| row.record.group()));
 
         let mut page = ReplicaPage { replicas: Vec::new(), is_last: true };
         let mut bytes = 0;
@@ -101,7 +115,7 @@ impl Participant {
 
     /// The store is read last, so that it has the result of any work that the report does not show as in progress.
     async fn report(&self, group: GroupId, lost: &BTreeSet<NodeId>) -> CallResult<ReplicaReport> {
-        let local = self.catalog.router().local();
+        let local = &self.local;
         let mut report = ReplicaReport { group, copy: None, log: None, is_busy: local.is_receiving(group) };
         let mut has_leader = false;
 
@@ -120,7 +134,8 @@ impl Participant {
                 applied: hosted.position.index,
                 replayed: (replayed.term, replayed.index),
                 commands_skipped: tail.skipped,
-                is_quarantined: local.is_quarantined(&hosted.record) || tail.quarantines.contains_key(&local.node_id()),
+                is_quarantined: self.integrity.is_quarantined(&hosted.record)
+                    || tail.quarantines.contains_key(&local.node_id()),
                 record: hosted.record,
             });
         }
@@ -128,7 +143,7 @@ impl Participant {
     }
 
     async fn status(&self, group: GroupId) -> CallResult<Option<GroupStatus>> {
-        match self.catalog.router().node().group(group).status().await {
+        match self.node.group(group).status().await {
             Err(Unavailable::NoSuchGroup) => Ok(None),
             result => Ok(Some(result?)),
         }
@@ -137,7 +152,7 @@ impl Participant {
     async fn report_log(&self, status: &GroupStatus) -> CallResult<LogReport> {
         let last = match status.role {
             RoleName::Failed => None,
-            _ => Some(self.catalog.router().node().group(status.group).last_position().await?),
+            _ => Some(self.node.group(status.group).last_position().await?),
         };
         let members = Members { configuration: Arc::clone(&status.configuration), index: status.configuration_index };
 
@@ -151,17 +166,16 @@ impl Participant {
 
     /// Reads the entries after the stored position, as far as the log can provide them.
     async fn read_tail(&self, hosted: &Hosted) -> CallResult<Tail> {
-        let router = self.catalog.router();
         let group = hosted.record.group();
         let Some(status) = self.status(group).await? else { return Ok(Tail::default()) };
 
         // A store that has failed on this data would probably fail on the replay too.
-        let is_usable = status.role != RoleName::Failed && !router.local().mark_of(&hosted.record).has_store_failed();
+        let is_usable = status.role != RoleName::Failed && !self.integrity.mark_of(&hosted.record).has_store_failed();
         let mut entries = Vec::new();
         let mut read = hosted.position.index;
 
         while is_usable && read < status.last_index {
-            let page = match router.node().group(group).log_tail(read.next()).await {
+            let page = match self.node.group(group).log_tail(read.next()).await {
                 Err(EntriesError::Compacted { .. } | EntriesError::Unreadable) => break,
                 result => result?,
             };
@@ -180,11 +194,10 @@ impl Participant {
         let _in_progress = Arc::clone(&self.replacements);
         self.check_token(token)?;
 
-        let router = self.catalog.router();
         let ended = source.as_ref().filter(|source| source.has_ended).map(|source| source.descriptor.group);
-        if let Some(hosted) = ended.and_then(|group| router.local().hosted(group)) {
+        if let Some(hosted) = ended.and_then(|group| self.local.hosted(group)) {
             let tail = self.read_tail(&hosted).await?;
-            router.unblock(move |local| local.replay_ended(hosted.record.group(), &tail.replayable)).await?;
+            self.storage.unblock(move |store| store.replay_ended(hosted.record.group(), &tail.replayable)).await?;
         }
 
         if let Some(source) = source.as_ref().filter(|source| source.is_quarantined) {
@@ -193,38 +206,35 @@ impl Participant {
 
         let source = source.map(|source| source.descriptor);
         let records: Vec<Record> = successors.iter().map(|new| self.first_record(new, source.as_ref())).collect();
-        router.unblock(move |local| local.create_successors(source.as_ref(), &records)).await?;
+        self.storage.unblock(move |store| store.create_successors(source.as_ref(), &records)).await?;
         for Descriptor { group, range, .. } in successors {
             tracing::warn!(%group, %range, "recovered a range, which may have lost acknowledged writes");
         }
 
         // If this fails, the controller removes the empty replica later.
         if let Some(group) = ended {
-            let _ = router.node().remove_group_anyway(group).await;
+            let _ = self.node.remove_group_anyway(group).await;
         }
         Ok(())
     }
 
     /// The replay may have stopped before the ruling against a copy, and the successors inherit only stored marks.
     async fn store_quarantine(&self, group: GroupId) -> CallResult<()> {
-        let router = self.catalog.router();
-        let local = router.local();
-
-        if let Some(hosted) = local.hosted(group).filter(|hosted| !local.is_quarantined(&hosted.record)) {
-            local.quarantine(&hosted.record.descriptor.range, QuarantineReason::Differs, &"");
+        if let Some(hosted) = self.local.hosted(group).filter(|hosted| !self.integrity.is_quarantined(&hosted.record)) {
+            self.integrity.quarantine(&hosted.record.descriptor.range, QuarantineReason::Differs, &"");
         }
-        Ok(router.unblock(|local| local.sync_with_marks()).await?)
+        Ok(self.storage.unblock(|store| store.sync_with_marks()).await?)
     }
 
     /// This node is the only voter, so no other node needs the same data.
     fn first_record(&self, descriptor: &Descriptor, source: Option<&Descriptor>) -> Record {
-        let local = self.catalog.router().local();
-        let voter = Member { replica: ReplicaId(1), node: local.node_id() };
+        let voter = Member { replica: ReplicaId(1), node: self.local.node_id() };
         let configuration = Configuration::new(vec![voter]).expect("one voter is valid").preferring(voter.node);
 
         let record =
             Record::new(descriptor.clone(), Members::initial(configuration), self.catalog.settings().sessions_max);
-        let horizon = source.and_then(|source| local.hosted(source.group)).map_or(0, |source| source.record.horizon);
+        let horizon =
+            source.and_then(|source| self.local.hosted(source.group)).map_or(0, |source| source.record.horizon);
         Record { horizon, ..record }
     }
 }

@@ -10,6 +10,7 @@ use crate::error::OperationError;
 use crate::partition::Command;
 use crate::range::{Descriptor, KeyRange};
 use crate::recovery::{Assessment, Census, Replacement, ReplicaReport};
+use crate::router::GroupClient;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use futures_util::stream::{self, StreamExt};
@@ -25,6 +26,7 @@ type Starts = BTreeMap<Bytes, GroupId>;
 
 pub(super) struct Round<'a> {
     catalog: &'a CatalogClient,
+    groups: &'a GroupClient,
     /// This includes the nodes of an earlier recovery that are still listed.
     lost: BTreeSet<NodeId>,
     survivors: Vec<NodeId>,
@@ -34,12 +36,17 @@ pub(super) struct Round<'a> {
 
 impl<'a> Round<'a> {
     /// Starts a round that can change nothing.
-    pub(super) async fn observe(catalog: &'a CatalogClient, lost: &BTreeSet<NodeId>) -> Result<Round<'a>, String> {
+    pub(super) async fn observe(
+        catalog: &'a CatalogClient,
+        groups: &'a GroupClient,
+        lost: &BTreeSet<NodeId>,
+    ) -> Result<Round<'a>, String> {
         let head = catalog.with_current_view(|_, head| head.clone()).await.map_err(catalog_failure)?;
         let expelled = head.nodes.keys().filter(|node| head.removed.contains(node));
 
         Ok(Round {
             catalog,
+            groups,
             lost: expelled.chain(lost).copied().collect(),
             survivors: head.survivors(lost).collect(),
             tokens: BTreeMap::new(),
@@ -47,8 +54,12 @@ impl<'a> Round<'a> {
     }
 
     /// Makes all survivors ban the lost nodes, and ends all earlier rounds.
-    pub(super) async fn begin(catalog: &'a CatalogClient, lost: &BTreeSet<NodeId>) -> Result<Round<'a>, String> {
-        let mut round = Round::observe(catalog, lost).await?;
+    pub(super) async fn begin(
+        catalog: &'a CatalogClient,
+        groups: &'a GroupClient,
+        lost: &BTreeSet<NodeId>,
+    ) -> Result<Round<'a>, String> {
+        let mut round = Round::observe(catalog, groups, lost).await?;
 
         let begin = |node: &NodeId| round.call::<u64>(*node, RecoveryCall::Begin { lost: round.lost.clone() });
         let tokens = try_join_all(round.survivors.iter().map(begin)).await?;
@@ -92,7 +103,7 @@ impl<'a> Round<'a> {
         let hosts = if suitable.is_empty() { self.survivors.clone() } else { suitable };
 
         let survivors = self.survivors.iter().copied().zip(reports).collect();
-        Ok(Census { survivors, entries, hosts, micros: self.catalog.router().environment().timestamp() })
+        Ok(Census { survivors, entries, hosts, micros: self.groups.context().environment().timestamp() })
     }
 
     async fn list_replicas(&self, node: NodeId) -> Result<Vec<ReplicaReport>, String> {
@@ -152,13 +163,13 @@ impl<'a> Round<'a> {
             replacements.iter().flat_map(Replacement::ranges).map(|range| range.start.clone()).collect();
 
         let allocate = CatalogCommand::Allocate(keys.len() as u32);
-        let first = self.catalog.command(&allocate, self.catalog.router().request_timeout()).await?;
+        let first = self.catalog.command(&allocate, self.groups.context().request_timeout()).await?;
         Ok(keys.into_iter().zip((first..).map(GroupId)).collect())
     }
 
     /// The catalog names a kept boundary by the group that starts there.
     async fn keep_boundaries(&self, new: &Starts) {
-        let Some(manifest) = self.catalog.router().local().manifest() else { return };
+        let Some(manifest) = self.catalog.manifest() else { return };
         let is_kept = |key: &Bytes| {
             let view = self.catalog.view();
             let old = view.entries.floor(key).map(|entry| &entry.descriptor);
@@ -198,11 +209,10 @@ impl<'a> Round<'a> {
     }
 
     async fn contact_leader(&self, partition: &Descriptor) -> Result<(), String> {
-        let router = self.catalog.router();
         let group = partition.group;
 
-        match router.describe(group, router.call_timeout() * 2).await {
-            Err(error) if !router.local().routes().is_merged_away(partition) => {
+        match self.groups.describe(group, self.groups.context().call_timeout() * 2).await {
+            Err(error) if !self.groups.routes().is_merged_away(partition) => {
                 Err(format!("partition {group} does not serve, although a majority has survived ({error})"))
             }
             _ => Ok(()),
@@ -210,15 +220,17 @@ impl<'a> Round<'a> {
     }
 
     async fn step(&self, group: GroupId, command: Command) -> Result<(), String> {
-        let router = self.catalog.router();
-        let result = router.step(group, &command, router.config().merge_timeout).await;
+        let result = self.groups.step(group, &command, self.groups.context().config().merge_timeout).await;
 
         result.map(drop).map_err(|error| format!("partition {group} has not accepted its new neighbour ({error})"))
     }
 
     async fn call<T: DeserializeOwned>(&self, node: NodeId, call: RecoveryCall) -> Result<T, String> {
-        let router = self.catalog.router();
-        let reply = router.call(router.request_timeout() / 2, node, encode(&Message::Recovery(call))).await;
+        let reply = self
+            .groups
+            .network()
+            .call(self.groups.context().request_timeout() / 2, node, encode(&Message::Recovery(call)))
+            .await;
         let reply = reply.map_err(|error| format!("node {node} does not respond ({error})"))?;
 
         let result: Result<T, String> = decode(&reply).unwrap_or_else(|error| Err(error.to_string()));
