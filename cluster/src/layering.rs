@@ -28,16 +28,15 @@ const LAYERS: &[&[&str]] = &[
 /// The parts of the controller, from the lowest layer to the highest. Only `controller/mod.rs` sees all of them.
 const CONTROLLER_LAYERS: &[&[&str]] = &[
     // Values, and small records that several parts share.
-    &["conflicts", "core_balance", "faults", "history", "lag", "messages", "verification", "warnings", "work"],
-    &["lease", "merging", "presync", "view", "write_behind"],
+    &["conflicts", "faults", "history", "lag", "messages", "warnings", "work"],
+    &["lease", "presync", "view", "write_behind"],
     // The access to the catalog, and the parts that need little else.
     &["client"],
-    &["core_mover", "throttle", "trails"],
-    &["integrity", "mismatches", "naming", "reporter", "requested_merges", "rollback"],
-    &["importer", "recovering", "relocation", "replacing", "splitter", "survey", "watchdog"],
-    &["last_known", "node_report"],
+    &["cores", "integrity", "merging", "mismatches", "naming", "reporter", "rollback"],
+    &["importer", "recovering", "splitter", "watchdog"],
+    &["survey"],
     // The main tasks, which do not know each other.
-    &["bootstrap", "expiring", "follower", "groups", "leader", "verifier"],
+    &["bootstrap", "expiring", "follower", "groups", "leader"],
     &["calls", "discovery"],
 ];
 
@@ -61,30 +60,24 @@ const VIEWS_OF_PARTS: &[(&str, &[&str])] = &[
     ("calls", &["node", "network", "groups", "local", "integrity", "storage"]),
     ("client", &["groups", "membership", "local"]),
     ("conflicts", &["membership"]),
-    ("core_mover", &["node", "local"]),
+    ("cores", &["node", "local"]),
     ("discovery", &["node", "network", "membership", "local"]),
     ("expiring", &["groups", "local", "storage"]),
     ("follower", &["node", "network", "membership", "local", "storage"]),
     ("groups", &["node", "network", "groups", "local", "integrity", "storage"]),
     ("importer", &["node", "groups", "local", "storage"]),
     ("integrity", &["node", "network", "groups", "local", "integrity", "storage"]),
-    ("last_known", &["network", "local"]),
     ("leader", &["node", "network", "local"]),
     ("lease", &["network"]),
     ("merging", &["groups", "local", "storage"]),
     ("mismatches", &["node", "network"]),
     ("naming", &["local"]),
-    ("node_report", &["node", "groups", "local"]),
     ("presync", &["node", "groups", "storage"]),
     ("recovering", &["node", "network", "groups", "local", "integrity", "storage"]),
     ("reporter", &["local"]),
-    ("requested_merges", &["groups"]),
     ("rollback", &["membership"]),
     ("splitter", &["groups", "local", "integrity", "storage"]),
-    ("survey", &["node", "network", "local"]),
-    ("throttle", &["node", "local", "storage"]),
-    ("trails", &["network", "local", "integrity"]),
-    ("verifier", &["node", "network", "groups", "local"]),
+    ("survey", &["node", "network", "groups", "local"]),
     ("watchdog", &["node", "network", "local", "storage"]),
     ("write_behind", &["storage"]),
 ];
@@ -93,6 +86,7 @@ const VIEWS_OF_PARTS: &[(&str, &[&str])] = &[
 const PURE_MODULES: &[&str] = &[
     "bootstrap::state",
     "bootstrap::votes",
+    "cores::balance",
     "follower::peers",
     "follower::polling",
     "groups::action",

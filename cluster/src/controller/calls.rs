@@ -3,13 +3,12 @@
 use super::bootstrap::Bootstrap;
 use super::client::CatalogClient;
 use super::importer::Importer;
-use super::integrity::Auditor;
+use super::integrity::{Auditor, Verifier, trails};
 use super::leader::{CatalogLeader, Contact};
 use super::messages::{Briefing, Message, Presence};
-use super::node_report::NodeReporter;
 use super::recovering::Participant;
-use super::verifier::Verifier;
-use super::{merging, mismatches, presync, survey, trails};
+use super::survey::NodeReporter;
+use super::{merging, mismatches, presync, survey};
 use crate::codec::{encode, starts_with_variant};
 use crate::context::NodeContext;
 use crate::local::{LocalGroups, ReplicaIntegrity, Storage};

@@ -55,7 +55,7 @@ pub(crate) enum Message {
     },
     /// The reply is empty.
     Ping,
-    /// Asks for the groups that a node leads, after this id. `survey.rs` has the reply.
+    /// Asks for the groups that a node leads, after this id. `survey/` has the reply.
     Led {
         after: GroupId,
     },

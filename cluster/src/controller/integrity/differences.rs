@@ -4,10 +4,10 @@
 //! quarantine has ended. Without a difference, this module does nothing.
 
 use super::Auditor;
+use super::verification::Verification;
 use crate::codec::{decode, encode};
 use crate::controller::client::CatalogClient;
 use crate::controller::messages::Message;
-use crate::controller::verification::Verification;
 use crate::controller::work::Work;
 use crate::error::Rejection;
 use crate::quarantine::{Divergence, Observation};

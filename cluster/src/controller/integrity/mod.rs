@@ -12,16 +12,19 @@ mod differences;
 mod investigating;
 mod observations;
 mod repairing;
+pub(super) mod trails;
 mod unblocking;
+mod verification;
+mod verifier;
 
 pub(super) use calls::list_doubts;
 pub(crate) use capture::Capture;
 pub(super) use capture::catch_up;
-pub(super) use comparing::{explain_missing_voter, publish, rule_by_comparison_with};
 pub(super) use investigating::Investigator;
 pub(crate) use observations::explain_stop;
-pub(super) use observations::observe_partition;
-pub(super) use repairing::{Report, check_discard};
+pub(super) use repairing::Report;
+pub use verification::Verification;
+pub(crate) use verifier::{Verifier, verify};
 
 use crate::context::NodeContext;
 use crate::local::{BlockingStore, LocalGroups, ReplicaIntegrity, Storage};

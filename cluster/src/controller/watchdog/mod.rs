@@ -1,11 +1,12 @@
 //! Collects this node's evidence about its own health and that of its peers, and hands over its leaders when it should
 //! not lead.
 
+mod throttle;
+
 use super::client::CatalogClient;
 use super::faults::ReplicaFaults;
 use super::integrity::Auditor;
 use super::messages::Message;
-use super::throttle::review_pace;
 use super::view::Placement;
 use crate::codec::encode;
 use crate::config::FRESH_FOR;
@@ -22,6 +23,7 @@ use raftyard_node::status::{GroupStatus, PeerStatus, RoleName};
 use raftyard_node::{GroupId, Node, NodeId};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use throttle::review_pace;
 
 /// The number of poll intervals between two queries of the node's health. A query visits every group, so each group
 /// adds a pause.

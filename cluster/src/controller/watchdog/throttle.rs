@@ -1,6 +1,6 @@
 //! Gives the pacer the latencies of this node's clients, and applies its limit to the node's snapshots.
 
-use super::client::CatalogClient;
+use crate::controller::client::CatalogClient;
 use crate::local::pacing::{ClientWork, Latencies};
 use crate::local::{LocalGroups, Storage};
 use raftyard_node::Node;

@@ -1,8 +1,8 @@
 //! Asks the catalog for a merge, and waits for its outcome.
 
-use super::client::CatalogClient;
-use super::view::View;
 use crate::catalog::Command;
+use crate::controller::client::CatalogClient;
+use crate::controller::view::View;
 use crate::error::{OperationError, Rejection};
 use crate::problem::Problem;
 use crate::range::Descriptor;

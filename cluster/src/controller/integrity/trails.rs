@@ -2,9 +2,9 @@
 //!
 //! One call covers all partitions of a leader's node. A node whose partitions are idle sends nothing.
 
-use super::client::CatalogClient;
-use super::messages::Message;
 use crate::codec::{decode, encode};
+use crate::controller::client::CatalogClient;
+use crate::controller::messages::Message;
 use crate::local::{Excerpts, LocalGroups, ReplicaIntegrity};
 use crate::router::Network;
 use futures_util::future::join_all;
@@ -17,7 +17,7 @@ const REPORT_INTERVALS: u32 = 4;
 /// A hash is kept for at least this many reports, unless the node applies very many commands meanwhile.
 const KEPT_FOR: u32 = 30;
 
-pub(super) async fn report_trails(
+pub(in crate::controller) async fn report_trails(
     catalog: &CatalogClient,
     network: &Network,
     local: &LocalGroups,
@@ -42,7 +42,7 @@ pub(super) async fn report_trails(
 
 /// Compares a follower's excerpts, and returns the reply. An excerpt of a partition that this node does not lead stays
 /// uncompared, because only a leader can act on a difference.
-pub(super) fn compare_trails(
+pub(in crate::controller) fn compare_trails(
     local: &LocalGroups,
     integrity: &ReplicaIntegrity,
     sender: NodeId,

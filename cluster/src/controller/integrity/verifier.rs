@@ -1,15 +1,16 @@
 //! The operator's requests to compare, replace and trust replicas, and the periodic comparison.
 
-use super::client::CatalogClient;
-use super::integrity::{
-    Auditor, check_discard, explain_missing_voter, observe_partition, publish, rule_by_comparison_with,
-};
-use super::messages::Message;
+use super::Auditor;
+use super::comparing::{explain_missing_voter, publish, rule_by_comparison_with};
+use super::observations::observe_partition;
+use super::repairing::check_discard;
 use super::verification::Verification;
-use super::view::{Placement, View};
 use crate::catalog::{CATALOG, Entry};
 use crate::codec::{decode, encode};
 use crate::context::NodeContext;
+use crate::controller::client::CatalogClient;
+use crate::controller::messages::Message;
+use crate::controller::view::{Placement, View};
 use crate::error::{OperationError, Rejection};
 use crate::local::LocalGroups;
 use crate::partition::Record;
@@ -48,7 +49,11 @@ pub(crate) struct Verifier {
 }
 
 impl Verifier {
-    pub(super) fn new(views: &NodeViews, catalog: &Arc<CatalogClient>, auditor: &Arc<Auditor>) -> Verifier {
+    pub(in crate::controller) fn new(
+        views: &NodeViews,
+        catalog: &Arc<CatalogClient>,
+        auditor: &Arc<Auditor>,
+    ) -> Verifier {
         Verifier {
             context: views.context.clone(),
             node: Arc::clone(&views.node),
@@ -148,7 +153,11 @@ impl Verifier {
     }
 
     /// Compares the replicas, and quarantines those that differ. Returns `None` unless this node leads the partition.
-    pub(super) async fn compare(&self, group: GroupId, timeout: Duration) -> Option<Result<Verification, Rejection>> {
+    pub(in crate::controller) async fn compare(
+        &self,
+        group: GroupId,
+        timeout: Duration,
+    ) -> Option<Result<Verification, Rejection>> {
         if !self.catalog.is_established() {
             return None;
         }
@@ -158,7 +167,11 @@ impl Verifier {
 
     /// Removes a member. Its node is still wanted, so the leader then adds a new replica there. Returns `None` unless
     /// this node leads the partition and can change its members.
-    pub(super) async fn discard(&self, group: GroupId, replica: ReplicaId) -> Option<Result<(), Rejection>> {
+    pub(in crate::controller) async fn discard(
+        &self,
+        group: GroupId,
+        replica: ReplicaId,
+    ) -> Option<Result<(), Rejection>> {
         let handle = self.node.group(group);
         let status = handle.status().await.ok().filter(|status| status.role == RoleName::Leader)?;
         if status.configuration.node_of(replica).is_none() {
@@ -183,7 +196,7 @@ impl Verifier {
     }
 
     /// Compares the partitions that this node leads, one at a time, once per `verify_interval`.
-    pub(super) async fn run(&self) {
+    pub(in crate::controller) async fn run(&self) {
         let context = &self.context;
         let mut round_started = context.now();
         let mut pause_max = FIRST_PAUSE_MAX;

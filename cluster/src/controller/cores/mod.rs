@@ -1,8 +1,10 @@
 //! Moves busy partitions between the cores of this node, one at a time.
 
+mod balance;
+
 use super::client::CatalogClient;
-use crate::controller::core_balance::{CoreBalance, CoreMove, ReplicaLoad};
 use crate::local::LocalGroups;
+use balance::{CoreBalance, CoreMove, ReplicaLoad};
 use raftyard_node::{GroupId, Node};
 use std::time::Duration;
 

@@ -1,5 +1,11 @@
 //! Drives a merge from the target's leader. The target's log decides the outcome, so a new leader simply starts over.
 
+mod requested;
+
+#[cfg(test)]
+pub(crate) use requested::merge_outcome;
+pub(crate) use requested::request_merge;
+
 use super::messages::{Confirmation, Message};
 use super::work::Work;
 use crate::codec::{decode, encode};

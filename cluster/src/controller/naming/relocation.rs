@@ -4,10 +4,10 @@
 //! settings, and announces its own address to them. It stores that address in the catalog only if the settings confirm
 //! the move, because a node behind address translation never listens on its listed address.
 
-use super::client::CatalogClient;
-use super::naming::Naming;
+use super::Naming;
 use crate::addresses::{Addresses, Search, is_same_address};
 use crate::context::NodeContext;
+use crate::controller::client::CatalogClient;
 use crate::router::NodeViews;
 use raftyard_node::NodeId;
 use raftyard_node::service::is_local;
@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-pub(super) struct Relocation {
+pub(in crate::controller) struct Relocation {
     context: NodeContext,
     catalog: Arc<CatalogClient>,
     addresses: Arc<Addresses>,
@@ -30,7 +30,7 @@ pub(super) struct Relocation {
 
 impl Relocation {
     /// Returns `None` unless this node is a member that does not listen on its listed IP address.
-    pub(super) fn new(
+    pub(in crate::controller) fn new(
         views: &NodeViews,
         catalog: &Arc<CatalogClient>,
         addresses: &Arc<Addresses>,
@@ -53,7 +53,7 @@ impl Relocation {
     }
 
     /// Runs until the node's address in the catalog changes, so it never undoes a later decision of the operator.
-    pub(super) async fn run(&self, naming: &Naming) {
+    pub(in crate::controller) async fn run(&self, naming: &Naming) {
         let context = &self.context;
         let own = context.node_id();
 

@@ -4,12 +4,12 @@
 //! therefore keeps its address only as a name. Both ids are then dialled there, and the handshake decides which node
 //! is present. No step cuts a node off, so an interrupted or mistaken call loses nothing.
 
-use super::client::CatalogClient;
-use super::naming::Naming;
-use super::view::View;
+use super::Naming;
 use crate::addresses::names::stand_in;
 use crate::catalog::{Command, Head, NodeChange, NodeState};
 use crate::config::{FRESH_FOR, NodeSpec};
+use crate::controller::client::CatalogClient;
+use crate::controller::view::View;
 use crate::error::{OperationError, Rejection};
 use crate::problem::Problem;
 use raftyard_node::NodeId;

@@ -1,9 +1,9 @@
 //! Describes this node in its reply to a survey. The description needs neither the catalog's leader nor the store.
 
-use super::client::CatalogClient;
-use super::survey::NodeReport;
-use super::watchdog::Watchdog;
+use super::NodeReport;
 use crate::catalog::Entry;
+use crate::controller::client::CatalogClient;
+use crate::controller::watchdog::Watchdog;
 use crate::job_status::ListJobs;
 use crate::local::LocalGroups;
 use crate::router::{GroupClient, NodeViews};
@@ -14,7 +14,7 @@ use std::sync::Arc;
 /// Maximum number of jobs, and of copies in each stage, that a report lists.
 const LISTED_MAX: usize = 64;
 
-pub(super) struct NodeReporter {
+pub(in crate::controller) struct NodeReporter {
     node: Arc<Node>,
     groups: GroupClient,
     local: LocalGroups,
@@ -24,7 +24,7 @@ pub(super) struct NodeReporter {
 }
 
 impl NodeReporter {
-    pub(super) fn new(
+    pub(in crate::controller) fn new(
         views: &NodeViews,
         catalog: &Arc<CatalogClient>,
         watchdog: &Arc<Watchdog>,
@@ -40,7 +40,7 @@ impl NodeReporter {
         }
     }
 
-    pub(super) fn report(&self) -> NodeReport {
+    pub(in crate::controller) fn report(&self) -> NodeReport {
         let Vitals { storage, space, .. } = self.watchdog.vitals();
 
         NodeReport {

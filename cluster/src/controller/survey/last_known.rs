@@ -1,12 +1,12 @@
 //! Finds out as much as possible about the cluster while the catalog's leader is unreachable. The result may be
 //! outdated, so it is only displayed, and no decision may depend on it.
 
-use super::client::CatalogClient;
-use super::messages::Message;
-use super::survey::{Survey, take_survey};
-use super::view::View;
+use super::{Survey, take_survey};
 use crate::catalog::Entry;
 use crate::codec::encode;
+use crate::controller::client::CatalogClient;
+use crate::controller::messages::Message;
+use crate::controller::view::View;
 use crate::local::LocalGroups;
 use crate::range::map::RangeMap;
 use crate::router::Network;

@@ -1,6 +1,12 @@
 //! Asks all nodes which groups they lead, and the catalog's leader what it is doing. Only a request for the status
 //! causes this work.
 
+mod last_known;
+mod node_report;
+
+pub(crate) use last_known::survey_without_catalog;
+pub(super) use node_report::NodeReporter;
+
 use super::client::CatalogClient;
 use super::integrity::list_doubts;
 use super::messages::{Briefing, Message, take_message};

@@ -4,6 +4,11 @@
 //! while DNS is down. The catalog rejects duplicate addresses, so a node whose name no longer has its listed address
 //! gets its stand-in back before another node takes that address.
 
+mod relocation;
+pub(crate) mod replacing;
+
+pub(super) use relocation::Relocation;
+
 use super::client::CatalogClient;
 use crate::addresses::Addresses;
 use crate::addresses::names::stand_in;
