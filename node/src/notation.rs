@@ -1,4 +1,4 @@
-//! The notation of numbers in flags, files, options and an operator's commands. This is not part of the supported API.
+//! The notation of values in flags, files, options and an operator's commands. This is not part of the supported API.
 //!
 //! Crates that parse sizes read `mb` as a million bytes, or read both `m` and `mb` as 2^20 bytes. Redis distinguishes the
 //! two units, so this module has its own parser of numbers with units.
@@ -28,6 +28,22 @@ pub fn bare(text: &str) -> &str {
 
 fn trim(text: &str) -> &str {
     text.trim_matches(|character: char| character.is_whitespace() || character == '\u{feff}')
+}
+
+/// The entries of a list, which commas or line breaks separate. Empty entries are ignored.
+pub fn entries(list: &str) -> impl Iterator<Item = &str> {
+    // In `"a","b"`, the outer quotes belong to the entries.
+    let list = Some(bare(list)).filter(|inner| !inner.contains(['"', '\''])).unwrap_or(list);
+    list.split([',', '\n']).map(bare).filter(|entry| !entry.is_empty())
+}
+
+/// Parses the booleans of TOML, Redis and systemd.
+pub fn boolean(text: &str) -> Option<bool> {
+    match bare(text).to_ascii_lowercase().as_str() {
+        "true" | "yes" | "on" | "1" => Some(true),
+        "false" | "no" | "off" | "0" => Some(false),
+        _ => None,
+    }
 }
 
 impl Unit {
@@ -119,6 +135,13 @@ mod tests {
             (Unit::Seconds, &["500ms", "1.5", "1m30s", "1mb"], None),
         ] {
             texts.iter().for_each(|text| assert_eq!(unit.parse(text), number, "{text}"));
+        }
+    }
+
+    #[test]
+    fn a_list_or_its_entries_may_be_quoted() {
+        for list in ["a,b", " a , b ,", "'a,b'", "\"a\", \"b\"", "a\r\nb\r\n"] {
+            assert_eq!(Vec::from_iter(entries(list)), ["a", "b"], "{list}");
         }
     }
 }
