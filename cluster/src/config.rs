@@ -3,9 +3,9 @@
 use crate::addresses::names::{Names, stand_in};
 use crate::identity::ClusterId;
 use crate::partition::KEY_BYTES_MAX;
-use crate::settings::{SharedSettings, check_duration};
 use bytes::Bytes;
 use raftyard_node::settings::HostPort;
+use raftyard_node::settings::table::{Parsed, count, host_port, list};
 use raftyard_node::{Configuration, NodeBuilder, NodeId, ReadMode};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -22,6 +22,7 @@ pub(crate) const REPLICAS_MAX: usize = Configuration::MEMBERS_MAX / 2;
 pub(crate) const ZONE_BYTES_MAX: usize = 128;
 /// The retention budget of a node whose program has not chosen its retention.
 pub(crate) const RETAIN_BYTES_PER_CORE: u64 = 256 << 20;
+const DURATION_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
 /// A node of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,6 +68,25 @@ impl NodeSpec {
     #[must_use]
     pub fn in_zone(self, zone: impl Into<String>) -> NodeSpec {
         NodeSpec { zone: zone.into(), ..self }
+    }
+
+    /// Parses a list such as `1=10.0.0.1:7000/east, 2=10.0.0.2:7000`. This is not part of the supported API.
+    #[doc(hidden)]
+    pub fn parse_list(text: &str) -> Parsed<Vec<NodeSpec>> {
+        let nodes = list(NodeSpec::parse)(text)?;
+
+        let ids: BTreeSet<_> = nodes.iter().map(|node| node.id).collect();
+        require(ids.len() == nodes.len(), "a list that has each node id only once")?;
+        Ok(nodes)
+    }
+
+    fn parse(entry: &str) -> Parsed<NodeSpec> {
+        let allowed = "a list of ID=HOST:PORT with ids above 0, such as 1=10.0.0.1:7000,2=10.0.0.2:7000";
+        let (id, rest) = entry.split_once('=').ok_or(allowed)?;
+        let id = count(id).ok().filter(|id| *id > 0).ok_or(allowed)?;
+
+        let (address, zone) = rest.split_once('/').unwrap_or((rest, ""));
+        Ok(NodeSpec::at(NodeId(id), host_port(address)?).in_zone(zone.trim()))
     }
 
     pub(crate) fn without_name(self) -> NodeSpec {
@@ -138,8 +158,9 @@ impl PartitionConfig {
 
 /// The settings of a cluster. Start from [`ClusterConfig::join`], and use the same values on all nodes.
 ///
-/// The catalog stores the settings that are also in [`SharedSettings`], and its values take precedence. The initial nodes must agree on
-/// `initial_nodes`, `initial_splits`, `replicas` and `sessions_max`, or they do not create a cluster together.
+/// The catalog stores the settings that are also in [`SharedSettings`](crate::SharedSettings), and its values take
+/// precedence. The initial nodes must agree on `initial_nodes`, `initial_splits`, `replicas` and `sessions_max`, or they
+/// do not create a cluster together.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClusterConfig {
@@ -261,23 +282,8 @@ impl ClusterConfig {
         self.may_create() && matches!(&self.initial_nodes[..], [only] if only.id == own)
     }
 
-    pub(crate) const fn shared(&self) -> SharedSettings {
-        SharedSettings {
-            split_bytes: self.split_bytes,
-            split_load: self.split_load,
-            merge_bytes: self.merge_bytes,
-            merge_after: self.merge_after,
-            down_after: self.down_after,
-            sessions_max: self.partitions.sessions_max,
-            session_bytes_max: self.session_bytes_max,
-            session_timeout: self.session_timeout,
-            verify_interval: self.verify_interval,
-            verify_bytes_per_second: self.verify_bytes_per_second,
-            fill_percent_max: self.fill_percent_max,
-        }
-    }
-
-    pub(crate) fn validate(&self) -> Result<(), String> {
+    /// Checks the settings that the catalog does not store.
+    pub(crate) fn validate_unshared(&self) -> Result<(), String> {
         if self.seeds().is_empty() {
             check_nodes("initial_nodes", &self.initial_nodes)?;
         } else {
@@ -296,17 +302,7 @@ impl ClusterConfig {
         check_replicas(self.replicas)?;
         check_duration("policy_interval", self.policy_interval)?;
         check_duration("slow_after", self.slow_after)?;
-        self.partitions.validate()?;
-        self.check_shared(&self.shared())
-    }
-
-    pub(crate) fn check_shared(&self, settings: &SharedSettings) -> Result<(), String> {
-        settings.validate()?;
-        // One lost poll must not mark the node as down.
-        require(
-            settings.down_after >= self.partitions.poll_interval * FRESH_FOR,
-            format!("down_after must be at least {FRESH_FOR} times poll_interval"),
-        )
+        self.partitions.validate()
     }
 }
 
@@ -333,6 +329,11 @@ pub(crate) fn check_replicas(replicas: usize) -> Result<(), String> {
     (1..=REPLICAS_MAX).contains(&replicas).then_some(()).ok_or_else(problem)
 }
 
-fn require(holds: bool, problem: impl Into<String>) -> Result<(), String> {
+pub(crate) fn check_duration(name: &str, value: Duration) -> Result<(), String> {
+    let is_valid = (Duration::from_millis(1)..=DURATION_MAX).contains(&value);
+    is_valid.then_some(()).ok_or_else(|| format!("{name} must be from 1 ms to 10 years"))
+}
+
+pub(crate) fn require(holds: bool, problem: impl Into<String>) -> Result<(), String> {
     holds.then_some(()).ok_or_else(|| problem.into())
 }

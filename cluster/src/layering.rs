@@ -6,10 +6,11 @@ use raftyard_testkit::layers::{Source, assert_layered, assert_module_layered, is
 const LAYERS: &[&[&str]] = &[
     // Values and pure functions.
     &["display", "identity", "job_status", "lock", "placement", "problem", "range", "reconcile"],
-    &["addresses", "codec", "quarantine", "settings", "steps", "vitals"],
+    &["addresses", "codec", "quarantine", "steps", "vitals"],
     &["environment", "error", "store"],
     &["audit", "partition"],
     &["config", "previous_release", "routes"],
+    &["settings"],
     &["catalog", "context", "testing"],
     &["conformance", "migrate"],
     // The decisions of the catalog's leader.

@@ -1,24 +1,104 @@
-//! The settings that all nodes of a cluster share.
+//! The table of a cluster's settings, and the settings that all nodes share.
 
+use crate::config::{ClusterConfig, FRESH_FOR, NodeSpec, check_duration, require};
+use raftyard_node::notation::Unit;
+use raftyard_node::settings::table::{Setting, boolean, choice, count, duration, host_port, list, optional, size};
+use raftyard_node::{ReadMode, settings_table};
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 use std::time::Duration;
 
-const DURATION_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+/// Defines everything that lists the settings. A row is a field of `ClusterConfig` with its parser.
+macro_rules! settings {
+    (
+        shared { $($name:ident $(in $part:ident)?: $parse:ident,)* }
+        unshared { $($unshared:tt)* }
+    ) => {
+        /// The names of the shared settings, in the order in which they are stored.
+        pub(crate) const NAMES: &[&str] = &[$(stringify!($name)),*];
+        const UNITS: &[Unit] = &[$(unit_of!($parse)),*];
 
-/// The names of the settings, in the order in which they are stored.
-pub(crate) const NAMES: [&str; 11] = [
-    "split_bytes",
-    "split_load",
-    "merge_bytes",
-    "merge_after",
-    "down_after",
-    "sessions_max",
-    "session_bytes_max",
-    "session_timeout",
-    "verify_interval",
-    "verify_bytes_per_second",
-    "fill_percent_max",
-];
+        impl ClusterConfig {
+            /// The settings that can be set by name. This is not part of the supported API.
+            #[doc(hidden)]
+            pub const SETTINGS: &[Setting<ClusterConfig>] = settings_table!(ClusterConfig {
+                $($name $(in $part)?: $parse,)*
+                $($unshared)*
+            });
+
+            pub(crate) const fn shared(&self) -> SharedSettings {
+                SharedSettings { $($name: self$(.$part)?.$name),* }
+            }
+        }
+
+        impl SharedSettings {
+            /// The settings in the order in which they are stored. This is not part of the supported API.
+            #[doc(hidden)]
+            pub const SETTINGS: &[Setting<SharedSettings>] = settings_table!(SharedSettings { $($name: $parse,)* });
+        }
+
+        impl From<SharedSettings> for Values {
+            fn from(settings: SharedSettings) -> Values {
+                [$(settings.$name.to_stored()),*]
+            }
+        }
+
+        impl From<Values> for SharedSettings {
+            fn from([$($name),*]: Values) -> SharedSettings {
+                SharedSettings { $($name: Stored::from_stored($name)),* }
+            }
+        }
+    };
+}
+
+macro_rules! unit_of {
+    (count) => {
+        Unit::Count
+    };
+    (size) => {
+        Unit::Bytes
+    };
+    (duration) => {
+        Unit::Microseconds
+    };
+}
+
+settings! {
+    // The catalog and the messages between nodes have these values in this order.
+    shared {
+        split_bytes: size,
+        split_load: count,
+        merge_bytes: size,
+        merge_after: duration,
+        down_after: duration,
+        sessions_max in partitions: count,
+        session_bytes_max: size,
+        session_timeout: duration,
+        verify_interval: duration,
+        verify_bytes_per_second: size,
+        fill_percent_max: count,
+    }
+    unshared {
+        initial_nodes: NodeSpec::parse_list,
+        join_hosts: list(host_port),
+        identity: optional(|text| text.parse().map_err(|_| "the identity that the cluster's status shows".to_owned())),
+        adopt_data: boolean,
+        replicas: count,
+        policy_interval: duration,
+        slow_after: duration,
+        application_version: count,
+        request_timeout in partitions: duration,
+        merge_timeout in partitions: duration,
+        poll_interval in partitions: duration,
+        sync_interval in partitions: duration,
+        may_bootstrap in partitions: boolean,
+        read_mode in partitions: choice([
+            ("index", ReadMode::Index),
+            ("lease", ReadMode::Lease),
+            ("follower", ReadMode::Follower),
+        ]),
+    }
+}
 
 /// One number per setting. Durations are in microseconds.
 pub(crate) type Values = [u64; NAMES.len()];
@@ -26,7 +106,7 @@ pub(crate) type Values = [u64; NAMES.len()];
 pub(crate) type SettingsChange = [Option<u64>; NAMES.len()];
 
 /// The settings that the catalog stores for all nodes. Each field has the meaning of the field with the same name in
-/// [`ClusterConfig`](crate::ClusterConfig), which supplies its first value.
+/// [`ClusterConfig`], which supplies its first value.
 ///
 /// [`Cluster::change_settings`](crate::Cluster::change_settings) changes them while the cluster runs. A setting also changes when all
 /// nodes have been restarted with the same new value.
@@ -56,6 +136,22 @@ pub struct SharedSettings {
     pub verify_bytes_per_second: u64,
     /// The share of its capacity up to which a node receives replicas.
     pub fill_percent_max: u64,
+}
+
+impl ClusterConfig {
+    pub(crate) fn validate(&self) -> Result<(), String> {
+        self.validate_unshared()?;
+        self.check_shared(&self.shared())
+    }
+
+    pub(crate) fn check_shared(&self, settings: &SharedSettings) -> Result<(), String> {
+        settings.validate()?;
+        // One lost poll must not mark the node as down.
+        require(
+            settings.down_after >= self.partitions.poll_interval * FRESH_FOR,
+            format!("down_after must be at least {FRESH_FOR} times poll_interval"),
+        )
+    }
 }
 
 impl SharedSettings {
@@ -111,56 +207,74 @@ impl SharedSettings {
 
     /// Returns the names of the settings in a result of [`differences`](SharedSettings::differences).
     pub(crate) fn names(differences: u32) -> Vec<&'static str> {
-        (0..).zip(NAMES).filter(|(bit, _)| differences >> bit & 1 == 1).map(|(_, name)| name).collect()
+        (0..).zip(NAMES).filter(|(bit, _)| differences >> bit & 1 == 1).map(|(_, name)| *name).collect()
+    }
+
+    /// Returns the name, the unit and the value of each setting.
+    pub(crate) fn entries(self) -> impl Iterator<Item = (&'static str, Unit, u64)> {
+        let values = Values::from(self);
+        (0..NAMES.len()).map(move |index| (NAMES[index], UNITS[index], values[index]))
+    }
+
+    /// In JSON, sizes are in bytes and durations are in seconds.
+    pub(crate) fn to_json(self) -> Map<String, Value> {
+        let field = |(name, unit, value): (&str, Unit, u64)| match unit {
+            Unit::Microseconds => (format!("{name}_seconds"), Value::from(value as f64 / 1e6)),
+            _ => (name.to_owned(), Value::from(value)),
+        };
+        self.entries().map(field).collect()
     }
 }
 
-impl From<SharedSettings> for Values {
-    fn from(settings: SharedSettings) -> Values {
-        let micros = |duration: Duration| u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
-        [
-            settings.split_bytes,
-            settings.split_load,
-            settings.merge_bytes,
-            micros(settings.merge_after),
-            micros(settings.down_after),
-            settings.sessions_max.into(),
-            settings.session_bytes_max,
-            micros(settings.session_timeout),
-            micros(settings.verify_interval),
-            settings.verify_bytes_per_second,
-            settings.fill_percent_max,
-        ]
+/// Converts the value of a shared setting to and from its number in [`Values`]. A value that is too large saturates.
+trait Stored {
+    fn to_stored(self) -> u64;
+    fn from_stored(number: u64) -> Self;
+}
+
+impl Stored for u64 {
+    fn to_stored(self) -> u64 {
+        self
+    }
+
+    fn from_stored(number: u64) -> u64 {
+        number
     }
 }
 
-impl From<Values> for SharedSettings {
-    fn from(values: Values) -> SharedSettings {
-        SharedSettings {
-            split_bytes: values[0],
-            split_load: values[1],
-            merge_bytes: values[2],
-            merge_after: Duration::from_micros(values[3]),
-            down_after: Duration::from_micros(values[4]),
-            sessions_max: u32::try_from(values[5]).unwrap_or(u32::MAX),
-            session_bytes_max: values[6],
-            session_timeout: Duration::from_micros(values[7]),
-            verify_interval: Duration::from_micros(values[8]),
-            verify_bytes_per_second: values[9],
-            fill_percent_max: values[10],
-        }
+impl Stored for u32 {
+    fn to_stored(self) -> u64 {
+        self.into()
+    }
+
+    fn from_stored(number: u64) -> u32 {
+        u32::try_from(number).unwrap_or(u32::MAX)
     }
 }
 
-pub(crate) fn check_duration(name: &str, value: Duration) -> Result<(), String> {
-    let is_valid = (Duration::from_millis(1)..=DURATION_MAX).contains(&value);
-    is_valid.then_some(()).ok_or_else(|| format!("{name} must be from 1 ms to 10 years"))
+impl Stored for Duration {
+    fn to_stored(self) -> u64 {
+        u64::try_from(self.as_micros()).unwrap_or(u64::MAX)
+    }
+
+    fn from_stored(number: u64) -> Duration {
+        Duration::from_micros(number)
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ClusterConfig;
+
+    #[test]
+    fn the_stored_order_of_the_settings_never_changes() {
+        let stored =
+            [256 << 20, 20_000, 32 << 20, 3_600_000_000, 300_000_000, 1024, 8 << 20, 60_000_000, 86_400_000_000, 7, 85];
+        let settings = SharedSettings { verify_bytes_per_second: 7, ..ClusterConfig::new([]).shared() };
+
+        assert_eq!(Values::from(settings), stored);
+        assert_eq!(SharedSettings::from(stored), settings);
+    }
 
     #[test]
     fn only_values_on_which_all_nodes_agree_are_a_change() {

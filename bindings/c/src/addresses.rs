@@ -4,7 +4,6 @@ use crate::lock;
 use raftyard_node::NodeId;
 use raftyard_node::cores::CoreId;
 use raftyard_node::settings::{AddressBook, HostPort, Resolver};
-use raftyard_terminal::value::bare;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Mutex;
@@ -14,8 +13,6 @@ use std::time::{Duration, Instant};
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of reports that wait for the subscriber.
 const REPORTS_MAX: usize = 1024;
-
-const ADDRESS_FORM: &str = "an address of the form HOST:PORT, such as 10.0.0.1:7000";
 
 pub(crate) struct Addresses {
     book: AddressBook,
@@ -83,17 +80,4 @@ impl Resolver for Addresses {
         self.report(node);
         self.book.addresses(node, core)
     }
-}
-
-/// Parses `HOST:PORT` without resolving it.
-pub(crate) fn host_port(text: &str) -> Result<HostPort, String> {
-    bare(text).parse().map_err(|_| ADDRESS_FORM.to_owned())
-}
-
-/// Parses `HOST:PORT` or `:PORT`, and may block to resolve a name.
-pub(crate) fn listen_address(text: &str) -> Result<SocketAddr, String> {
-    raftyard_node::settings::listen_address(bare(text)).map_err(|error| match host_port(text) {
-        Ok(_) => format!("an IP address, a name that resolves, or :PORT for all interfaces ({error})"),
-        Err(form) => form,
-    })
 }

@@ -1,6 +1,5 @@
 //! The requests of a cluster.
 
-use crate::addresses::host_port;
 use crate::cluster_status::Partition;
 use crate::codes::*;
 use crate::error::{Error, Result};
@@ -15,6 +14,7 @@ use crate::values::{Slice, Text, id_or_zero};
 use futures_util::{FutureExt, TryFutureExt};
 use raftyard_cluster::admin::{Admin, HttpRequest};
 use raftyard_cluster::{Cluster, ClusterId, Descriptor, NodeSpec, Operation, RequestError};
+use raftyard_node::settings::table::host_port;
 use raftyard_node::{Bytes, NodeId};
 
 /// The node gets its share of the replicas and the leaders.
@@ -30,7 +30,7 @@ pub const RAFTYARD_NODE_LEAVING: u32 = 2;
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_cluster_create(node: Option<&Node>, nodes: Text, reply: Reply) -> Code {
     reply.deliver(node, |node| {
-        let nodes = parse("nodes", nodes, settings::nodes)?;
+        let nodes = parse("nodes", nodes, NodeSpec::parse_list)?;
         node.with_cluster(|cluster| Ok(cluster.create(nodes).map_ok(ClusterId::get)))
     })
 }

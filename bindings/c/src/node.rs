@@ -1,6 +1,6 @@
 //! Starts and stops a node, and changes its settings while it runs.
 
-use crate::addresses::{Addresses, host_port};
+use crate::addresses::Addresses;
 use crate::calls::OpenCalls;
 use crate::codes::{Code, RAFTYARD_ENGINE_TIMED_OUT, RAFTYARD_TIMED_OUT, RAFTYARD_UNSUPPORTED};
 use crate::error::{Error, Result, guard, required};
@@ -22,6 +22,7 @@ use raftyard_cluster::{Buffers, Cluster};
 use raftyard_node::cores::CoreId;
 use raftyard_node::requests::Handover;
 use raftyard_node::settings::NodeTls;
+use raftyard_node::settings::table::{Parsed, host_port, invalid_value};
 use raftyard_node::{Bytes, NodeBuilder, NodeId};
 use std::ffi::{c_int, c_void};
 use std::mem::MaybeUninit;
@@ -276,13 +277,9 @@ pub extern "C" fn raftyard_node_replace_tls(
 }
 
 /// Parses an argument. The error of `parser` describes the values that are allowed.
-pub(crate) fn parse<T>(
-    name: &str,
-    text: Text,
-    parser: impl FnOnce(&str) -> std::result::Result<T, String>,
-) -> Result<T> {
+pub(crate) fn parse<T>(name: &str, text: Text, parser: impl FnOnce(&str) -> Parsed<T>) -> Result<T> {
     let text = text.read(name)?;
-    parser(text).map_err(|allowed| Error::argument(format!("{name} is {text:?}, but must be {allowed}")))
+    parser(text).map_err(|allowed| Error::argument(invalid_value(name, text, &allowed)))
 }
 
 /// # Safety

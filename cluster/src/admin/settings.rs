@@ -4,7 +4,7 @@ use super::reply::Reply;
 use super::report::Table;
 use crate::settings::{NAMES, SettingsChange, SharedSettings, Values};
 use raftyard_node::notation::Unit;
-use serde_json::{Map, Value};
+use raftyard_node::settings::table::{invalid_value, normalize};
 
 const SECOND: u64 = 1_000_000;
 const SIZE_UNITS: &[(&str, u64)] = &[("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
@@ -14,57 +14,31 @@ const TIME_UNITS: &[(&str, u64)] = &[("h", 3600 * SECOND), ("m", 60 * SECOND), (
 pub(super) fn parse(text: &str) -> Result<SettingsChange, String> {
     let words: Vec<&str> = text.split([' ', '=']).filter(|word| !word.is_empty()).collect();
     let is_name = |word: &str| word.starts_with(char::is_alphabetic) && word.contains(['_', '-']);
+    let mut parsed = SharedSettings::from(Values::default());
     let mut change = SettingsChange::default();
 
     for pair in words.chunk_by(|_, next| !is_name(next)) {
-        let name = pair[0].to_lowercase().replace('-', "_");
+        let name = normalize(pair[0]);
         let Some(index) = NAMES.iter().position(|known| *known == name) else {
             return Err(format!("{name:?} is not a shared setting; those are {}", NAMES.join(", ")));
         };
-        change[index] = Some(parse_value(&name, &pair[1..].join(" "))?);
+
+        let value = pair[1..].join(" ");
+        let set = SharedSettings::SETTINGS[index].set;
+        set(&mut parsed, &value).map_err(|allowed| invalid_value(&name, &value, &allowed))?;
+        change[index] = Some(Values::from(parsed)[index]);
     }
     Ok(change)
 }
 
-/// In JSON, sizes are in bytes and durations are in seconds.
 pub(super) fn show(settings: SharedSettings) -> Reply {
-    let pairs = || NAMES.into_iter().zip(Values::from(settings));
-    let field = |(name, value): (&str, u64)| match unit(name) {
-        Unit::Microseconds => (format!("{name}_seconds"), Value::from(value as f64 / SECOND as f64)),
-        _ => (name.to_owned(), Value::from(value)),
-    };
-
-    let rows = pairs().map(|(name, value)| [name.to_owned(), format_value(name, value)]);
-    let fields: Map<_, _> = pairs().map(field).collect();
-    Reply::ok(Table::new(["Setting", "Value"], rows)).with("settings", fields)
-}
-
-fn unit(name: &str) -> Unit {
-    match name {
-        "merge_after" | "down_after" | "session_timeout" | "verify_interval" => Unit::Microseconds,
-        "split_bytes" | "merge_bytes" | "session_bytes_max" | "verify_bytes_per_second" => Unit::Bytes,
-        _ => Unit::Count,
-    }
-}
-
-fn parse_value(name: &str, text: &str) -> Result<u64, String> {
-    let number = unit(name).parse(text);
-
-    let (valid, expected) = match unit(name) {
-        Unit::Microseconds => {
-            let has_unit = text.contains(char::is_alphabetic);
-            (number.filter(|number| has_unit || *number == 0), "a duration with a unit, such as 30s, 10m or 24h")
-        }
-        Unit::Bytes => (number, "a size, such as 4096 or 64MiB"),
-        _ if name == "sessions_max" => (number.filter(|number| *number < 1 << 32), "a whole number below 4294967296"),
-        _ => (number, "a whole number"),
-    };
-    valid.ok_or_else(|| format!("{name} must be {expected}, but is {text:?}"))
+    let rows = settings.entries().map(|(name, unit, value)| [name.to_owned(), format_value(unit, value)]);
+    Reply::ok(Table::new(["Setting", "Value"], rows)).with("settings", settings.to_json())
 }
 
 /// The text is exact, so that an operator can pass it to `set`.
-fn format_value(name: &str, value: u64) -> String {
-    let units = match unit(name) {
+fn format_value(unit: Unit, value: u64) -> String {
+    let units = match unit {
         Unit::Microseconds => TIME_UNITS,
         Unit::Bytes => SIZE_UNITS,
         _ => &[],

@@ -5,7 +5,6 @@ use crate::controller::ClusterEvent;
 use crate::job_status::JobStatus;
 use crate::quarantine::QuarantinedReplica;
 use crate::scheduler::{OperationState, OperationStatus};
-use crate::settings::SharedSettings;
 use raftyard_node::{Member, NodeId};
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
@@ -64,7 +63,7 @@ fn cluster(status: &ClusterStatus) -> Value {
         "replicas": status.replicas,
         "format": status.format,
         "application_version": status.application_version,
-        "settings": settings(&status.settings),
+        "settings": status.settings.to_json(),
         "catalog": catalog(&status.catalog),
         "problems": Value::from_iter(status.problems.iter().map(problem)),
         "nodes": Value::from_iter(status.nodes.iter().map(node)),
@@ -72,22 +71,6 @@ fn cluster(status: &ClusterStatus) -> Value {
         "operation_counts": BTreeMap::from(counts),
         "events": Value::from_iter(status.events.iter().map(event)),
         "partition_count": status.partitions.len(),
-    })
-}
-
-fn settings(settings: &SharedSettings) -> Value {
-    json!({
-        "split_bytes": settings.split_bytes,
-        "split_load": settings.split_load,
-        "merge_bytes": settings.merge_bytes,
-        "merge_after_seconds": settings.merge_after.as_secs_f64(),
-        "down_after_seconds": settings.down_after.as_secs_f64(),
-        "sessions_max": settings.sessions_max,
-        "session_bytes_max": settings.session_bytes_max,
-        "session_timeout_seconds": settings.session_timeout.as_secs_f64(),
-        "verify_interval_seconds": settings.verify_interval.as_secs_f64(),
-        "verify_bytes_per_second": settings.verify_bytes_per_second,
-        "fill_percent_max": settings.fill_percent_max,
     })
 }
 

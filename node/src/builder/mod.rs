@@ -15,8 +15,6 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-const APPLY_THREADS_DEFAULT: usize = 4;
-
 type AdjustOptions = Arc<dyn Fn(GroupId, &mut GroupOptions) + Send + Sync>;
 
 /// Configures and starts a [`Node`]. Get one from [`Node::builder`].
@@ -52,8 +50,6 @@ pub struct NodeBuilder {
     settings: NodeSettings,
     /// The peers that have host names. The settings have only placeholders for them.
     peer_names: BTreeMap<NodeId, HostPort>,
-    apply_threads: usize,
-    apply_threads_max: usize,
     group_options: Option<AdjustOptions>,
     /// Whether the program chose these limits. If it did not, they follow `segment_bytes`.
     has_batch_bytes_max: bool,
@@ -130,8 +126,9 @@ impl NodeBuilder {
     /// ```
     pub fn open_engines(self, engines: impl EngineFactory + 'static) -> Result<Node, OpenError> {
         self.validate()?;
-        let threads = ApplyThreads::with_stacks(self.apply_threads, self.settings.options.apply_stack_bytes, engines);
-        threads.grow_to(self.apply_threads_max);
+        let options = &self.settings.options;
+        let threads = ApplyThreads::with_stacks(options.apply_threads, options.apply_stack_bytes, engines);
+        threads.grow_to(options.apply_threads_max);
         self.open(threads)
     }
 
@@ -151,9 +148,10 @@ impl NodeBuilder {
         }
 
         self.validate()?;
-        let stack_bytes = self.settings.options.apply_stack_bytes;
+        let options = &self.settings.options;
         let layout = self.settings.layout();
-        let threads = ApplyThreads::with_store_per_core(self.apply_threads, layout, stack_bytes, store);
+        let threads =
+            ApplyThreads::with_store_per_core(options.apply_threads, layout, options.apply_stack_bytes, store);
         self.open(threads)
     }
 
@@ -215,8 +213,6 @@ impl NodeBuilder {
             has_entry_bytes_max: config.entry_bytes_max != defaults.entry_bytes_max,
             settings: NodeSettings { config, options },
             peer_names: BTreeMap::new(),
-            apply_threads: APPLY_THREADS_DEFAULT,
-            apply_threads_max: 0,
             group_options: None,
             simulation: None,
         }
@@ -268,8 +264,6 @@ impl fmt::Debug for NodeBuilder {
         f.debug_struct("NodeBuilder")
             .field("config", &self.settings.config)
             .field("options", &self.settings.options)
-            .field("apply_threads", &self.apply_threads)
-            .field("apply_threads_max", &self.apply_threads_max)
             .finish_non_exhaustive()
     }
 }

@@ -1,51 +1,78 @@
-//! One method of [`NodeBuilder`] for each setting.
+//! The table of a node's settings, which gives each setting a method of [`NodeBuilder`], a name and a parser.
 
 use super::NodeBuilder;
 #[cfg(feature = "tls")]
 use crate::settings::NodeTls;
+use crate::settings::table::{
+    Setting, boolean, choice, count, duration, io_driver, list, listen_address, optional, size,
+};
 use crate::settings::{Durability, GroupOptions, HostPort, IoDriver, NodeConfig, Resolver, WriteMode};
 use crate::status::Trace;
-use crate::{GroupId, NodeId};
+use crate::{GroupId, NodeId, settings_table};
 use raftyard_storage::wal::WalConfig;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Defines methods that each assign the field of the same name, and link to that field's documentation.
-macro_rules! setters {
-    ($part:ident: $kind:ident; $($(#[$attribute:meta])* $name:ident: $value:ty,)*) => {$(
-        $(#[$attribute])*
-        #[doc = ""]
-        #[doc = concat!(
-            "See [`", stringify!($kind), "::", stringify!($name), "`]",
-            "(crate::settings::", stringify!($kind), "::", stringify!($name), ") for details."
-        )]
-        pub fn $name(mut self, $name: $value) -> NodeBuilder {
-            self.settings.$part.$name = $name.into();
-            self
+/// Defines the methods of the builder, and [`NodeBuilder::SETTINGS`].
+///
+/// A row has the form `field in config_or_options: argument_type = parser,`. A setting without a parser cannot be set
+/// by name. The rows in `custom_methods` only name the parser, because their methods do more than assign a field.
+macro_rules! settings {
+    (
+        $($(#[$heading:meta])* impl NodeBuilder {
+            $($(#[$attribute:meta])* $name:ident in $part:ident: $value:ty $(= $parse:expr)?,)*
+        })*
+        custom_methods { $($method:ident = $parse_argument:expr,)* }
+    ) => {
+        $($(#[$heading])* impl NodeBuilder {$(
+            $(#[$attribute])*
+            #[doc = ""]
+            #[doc = concat!(
+                "See [`", struct_name!($part), "::", stringify!($name), "`]",
+                "(crate::settings::", struct_name!($part), "::", stringify!($name), ") for details."
+            )]
+            pub fn $name(mut self, $name: $value) -> NodeBuilder {
+                self.settings.$part.$name = $name.into();
+                self
+            }
+        )*})*
+
+        impl NodeBuilder {
+            /// The settings that can be set by name. This is not part of the supported API.
+            #[doc(hidden)]
+            pub const SETTINGS: &[Setting<NodeBuilder>] = &[
+                $($($(Setting {
+                    path: stringify!($name),
+                    set: |builder: &mut NodeBuilder, text: &str| {
+                        builder.settings.$part.$name = $parse(text)?;
+                        Ok(())
+                    },
+                },)?)*)*
+                $(Setting {
+                    path: stringify!($method),
+                    set: |builder: &mut NodeBuilder, text: &str| {
+                        *builder = builder.clone().$method($parse_argument(text)?);
+                        Ok(())
+                    },
+                },)*
+            ];
         }
-    )*};
+    };
 }
 
-/// # Cluster and network
+macro_rules! struct_name {
+    (config) => {
+        "NodeConfig"
+    };
+    (options) => {
+        "NodeOptions"
+    };
+}
+
+/// # Peers
 impl NodeBuilder {
-    setters! {
-        config: NodeConfig;
-
-        /// Sets the cluster's id. The node rejects peers and data directories of another cluster. Default: 1.
-        cluster: u64,
-
-        /// Sets the address at which core 0 listens for other nodes. Core `n` uses this port plus `n`. Default:
-        /// 127.0.0.1:0.
-        ///
-        /// [`listen_address`](crate::settings::listen_address) converts a host name or `:PORT` to such an address.
-        listen: SocketAddr,
-
-        /// Sets the timeout for establishing a connection to another node. Default: 1 s.
-        connect_timeout: Duration,
-    }
-
     /// Adds another node with its [`listen`](NodeBuilder::listen) address.
     pub fn peer(self, node: NodeId, address: SocketAddr) -> NodeBuilder {
         self.peers([(node, address)])
@@ -88,78 +115,201 @@ impl NodeBuilder {
         self.settings.options.resolver = Some(resolver);
         self
     }
+}
 
-    setters! {
-        options: NodeOptions;
+settings! {
+    /// # Cluster and network
+    impl NodeBuilder {
+        /// Sets the cluster's id. The node rejects peers and data directories of another cluster. Default: 1.
+        cluster in config: u64 = count,
+
+        /// Sets the address at which core 0 listens for other nodes. Core `n` uses this port plus `n`. Default:
+        /// 127.0.0.1:0.
+        ///
+        /// [`listen_address`](crate::settings::listen_address) converts a host name or `:PORT` to such an address.
+        listen in config: SocketAddr = listen_address,
+
+        /// Sets the timeout for establishing a connection to another node. Default: 1 s.
+        connect_timeout in config: Duration = duration,
 
         /// Sets the certificates for mutual TLS between nodes. Without them, traffic is neither encrypted nor
         /// authenticated. Default: None.
         #[cfg(feature = "tls")]
-        tls: impl Into<Option<NodeTls>>,
+        tls in options: impl Into<Option<NodeTls>>,
     }
-}
 
-/// # Threads
-impl NodeBuilder {
-    setters! {
-        config: NodeConfig;
-
+    /// # Threads
+    impl NodeBuilder {
         /// Sets the number of cores. A core is a thread with its own write-ahead log. Default: 1.
-        cores: u16,
+        cores in config: u16 = count,
 
         /// Sets whether each core is pinned to a separate CPU. Turn this on only if the node has a dedicated host or
         /// CPU set. Default: false.
-        pin: bool,
-    }
-
-    setters! {
-        options: NodeOptions;
+        pin in config: bool = boolean,
 
         /// Sets how long a core keeps polling after its last input, before it sleeps. Default: 0 ns.
-        busy_poll: Duration,
+        busy_poll in options: Duration = duration,
 
         /// Aligns this node's groups with peers that have this number of cores. Default: None.
-        placement_cores: impl Into<Option<u16>>,
+        placement_cores in options: impl Into<Option<u16>> = optional(count),
 
         /// Requires io_uring or epoll, instead of choosing automatically. Default: Auto.
-        io_driver: IoDriver,
+        io_driver in options: IoDriver = io_driver,
+
+        /// Sets the number of threads that run the engines or the store. Default: 4.
+        apply_threads in options: usize = count,
+
+        /// Lets the node add threads while engines block, up to this total. Default: 0.
+        apply_threads_max in options: usize = count,
     }
 
-    /// Sets the number of threads on which [`open_engines`](NodeBuilder::open_engines) runs the engines. All cores share
-    /// these threads. A store also runs on them, and gets this many per core if it accepts concurrent batches.
-    /// Default: 4.
-    ///
-    /// If every thread is occupied by a blocked engine, all other engines wait. With 0 threads, engines run directly on
-    /// their cores, which is faster for engines that never block.
-    pub fn apply_threads(mut self, threads: usize) -> NodeBuilder {
-        self.apply_threads = threads;
-        self
+    /// # Write-ahead log
+    impl NodeBuilder {
+        /// Sets whether commands are fsynced before they are acknowledged. Default: Sync.
+        durability in config: Durability = choice([("sync", Durability::Sync), ("none", Durability::None)]),
+
+        /// Selects the system calls that make a batch of log records durable. Default: Adaptive.
+        write_mode in config: WriteMode = choice([
+            ("adaptive", WriteMode::Adaptive),
+            ("dsync", WriteMode::Dsync),
+            ("linked_sync", WriteMode::LinkedSync),
+        ]),
+
+        /// Sets the maximum number of batches that one log writes concurrently. Default: 1.
+        wal_depth in config: usize = count,
     }
 
-    /// Lets [`open_engines`](NodeBuilder::open_engines) add threads while engines block, up to this total. A call
-    /// counts as blocked after about 10 ms. The setting has no effect on a store, or unless it is above a non-zero
-    /// [`apply_threads`](NodeBuilder::apply_threads). Default: 0.
-    pub fn apply_threads_max(mut self, threads: usize) -> NodeBuilder {
-        self.apply_threads_max = threads;
-        self
+    /// # Backpressure
+    impl NodeBuilder {
+        /// Sets the maximum total size of the log entries that one core keeps in memory. Default: 1 GiB.
+        log_bytes_max in config: usize = size,
+
+        /// Sets the maximum total size of one group's uncommitted entries. Default: 32 MiB.
+        uncommitted_bytes_max in config: usize = size,
+
+        /// Sets the maximum number of requests that wait for one core. Default: 16,384.
+        mailbox_max in config: usize = count,
+
+        /// Sets the maximum total size of the requests that wait for one core. Default: 64 MiB.
+        mailbox_bytes_max in config: usize = size,
+
+        /// Sets the maximum number of proposals in flight on one core. Default: 8,192.
+        proposals_max in config: usize = count,
+
+        /// Sets the maximum number of reads that wait for confirmation on one core. Default: 65,536.
+        reads_max in config: usize = count,
+
+        /// Sets the maximum number of outgoing bytes that a core queues for each remote core. Default: 64 MiB.
+        send_buffer_bytes_max in config: usize = size,
+    }
+
+    /// # Replication
+    impl NodeBuilder {
+        /// Sets the maximum total size of the entries in one append message. Default: 1 MiB.
+        append_bytes_max in options: usize = size,
+
+        /// Sets the maximum number of unacknowledged append messages per group and follower. Default: 256.
+        inflight_appends_max in options: usize = count,
+
+        /// Sets the maximum number of unacknowledged bytes per group and follower. Default: 8 MiB.
+        inflight_bytes_max in options: usize = size,
+    }
+
+    /// # Timeouts and leadership
+    impl NodeBuilder {
+        /// Sets the lower bound of the randomised election timeout. Default: 1 s.
+        election_timeout_min in config: Duration = duration,
+
+        /// Sets the upper bound of the randomised election timeout. Default: 2 s.
+        election_timeout_max in config: Duration = duration,
+
+        /// Sets the interval between heartbeats. Default: 100 ms.
+        heartbeat_interval in config: Duration = duration,
+
+        /// Sets how long a proposal or a read may wait. Default: 5 s.
+        proposal_timeout in config: Duration = duration,
+
+        /// Sets whether leader leases are enabled. Lease reads require them on all nodes. Default: false.
+        leases in config: bool = boolean,
+
+        /// Sets the maximum clock drift that lease reads tolerate, in parts per million. Default: 10,000.
+        clock_drift_max_ppm in config: u32 = count,
+
+        /// Sets the maximum rate of automatic leadership transfers per core. 0 disables them. Default: 100.
+        leader_handovers_per_second in config: u32 = count,
+    }
+
+    /// # Compaction and snapshots
+    impl NodeBuilder {
+        /// Sets the approximate size of the applied entries that a group retains for lagging followers.
+        /// Prefer [`retain_bytes_per_core`](Self::retain_bytes_per_core). Default: 16 MiB.
+        retain_bytes in config: u64 = size,
+
+        /// Sets the maximum number of applied entries that a group retains for lagging followers.
+        /// Prefer [`retain_bytes_per_core`](Self::retain_bytes_per_core). Default: 100,000.
+        retain_entries in config: u64 = count,
+
+        /// Sets the maximum number of concurrent snapshots per core. Default: 2.
+        snapshots_max in config: usize = count,
+
+        /// Sets how long a snapshot may make no progress before it is aborted. Default: 10 s.
+        snapshot_timeout in config: Duration = duration,
+
+        /// Sets the maximum number of concurrent snapshot transfers across all cores. Default: unlimited.
+        snapshot_transfers_max in options: usize = count,
+
+        /// Sets the approximate size of the applied entries that all groups of one core retain. This is the
+        /// recommended setting for log retention. `None` means no limit, or 256 MiB for a `Cluster`. Default: None.
+        retain_bytes_per_core in options: impl Into<Option<u64>> = optional(size),
+
+        /// Sets the maximum size of each core's in-memory log index. `None` means 512 MiB, or no limit if you have
+        /// raised `retain_bytes` or `retain_entries`, or set `retain_bytes_per_core`. `u64::MAX` disables the limit.
+        /// Prefer [`retain_bytes_per_core`](Self::retain_bytes_per_core). Default: None.
+        wal_index_bytes_max in options: impl Into<Option<u64>> = optional(size),
+    }
+
+    /// # State machines
+    impl NodeBuilder {
+        /// Sets the maximum total size of the entries that an engine receives in one call. Default: 1 MiB.
+        apply_bytes_max in options: usize = size,
+
+        /// Sets how long work may wait for a state machine before its replica counts as stalled. `None` means 3
+        /// seconds, or `election_timeout_max` if that is longer. Default: None.
+        engine_stall_timeout in options: impl Into<Option<Duration>> = optional(duration),
+
+        /// Sets the maximum time that startup waits for the engine of one group. Default: 10 min.
+        engine_open_timeout in options: Duration = duration,
+
+        /// Sets the maximum time that a shutdown waits for the node's engines. Default: 1 min.
+        engine_close_timeout in options: Duration = duration,
+
+        /// Sets the stack size of the threads that open and run the engines or the store. `None` normally means 2 MiB.
+        /// Default: None.
+        apply_stack_bytes in options: impl Into<Option<usize>> = optional(size),
+
+        /// Sets whether an opening replica applies its committed entries without waiting for a leader. Default: false.
+        replay_on_open in options: bool = boolean,
+
+        /// Sets whether existing groups stay closed until you restart them. Default: false.
+        start_closed in options: bool = boolean,
+
+        /// Sets whether your program listens in place of the node, and passes connections to it. Default: false.
+        external_listener in options: bool = boolean,
+
+        /// Sets a queue that receives timestamps for the stages of sampled proposals. Default: None.
+        trace in options: impl Into<Option<Trace>>,
+    }
+
+    custom_methods {
+        segment_bytes = size,
+        batch_bytes_max = size,
+        entry_bytes_max = size,
+        wal_dirs = list(|path| Ok(path.to_owned())),
     }
 }
 
-/// # Write-ahead log
+/// # Sizes and directories of the write-ahead log
 impl NodeBuilder {
-    setters! {
-        config: NodeConfig;
-
-        /// Sets whether commands are fsynced before they are acknowledged. Default: Sync.
-        durability: Durability,
-
-        /// Selects the system calls that make a batch of log records durable. Default: Adaptive.
-        write_mode: WriteMode,
-
-        /// Sets the maximum number of batches that one log writes concurrently. Default: 1.
-        wal_depth: usize,
-    }
-
     /// Sets the size of each segment file. It must be a multiple of 4096, from 256 KiB to 1 GiB. Default: 64 MiB.
     ///
     /// A segment must hold a full batch plus the largest command. Unless you set them yourself,
@@ -204,149 +354,17 @@ impl NodeBuilder {
     }
 }
 
-/// # Backpressure
+/// # Groups
 impl NodeBuilder {
-    setters! {
-        config: NodeConfig;
-
-        /// Sets the maximum total size of the log entries that one core keeps in memory. Default: 1 GiB.
-        log_bytes_max: usize,
-
-        /// Sets the maximum total size of one group's uncommitted entries. Default: 32 MiB.
-        uncommitted_bytes_max: usize,
-
-        /// Sets the maximum number of requests that wait for one core. Default: 16,384.
-        mailbox_max: usize,
-
-        /// Sets the maximum total size of the requests that wait for one core. Default: 64 MiB.
-        mailbox_bytes_max: usize,
-
-        /// Sets the maximum number of proposals in flight on one core. Default: 8,192.
-        proposals_max: usize,
-
-        /// Sets the maximum number of reads that wait for confirmation on one core. Default: 65,536.
-        reads_max: usize,
-
-        /// Sets the maximum number of outgoing bytes that a core queues for each remote core. Default: 64 MiB.
-        send_buffer_bytes_max: usize,
-    }
-}
-
-/// # Replication
-impl NodeBuilder {
-    setters! {
-        options: NodeOptions;
-
-        /// Sets the maximum total size of the entries in one append message. Default: 1 MiB.
-        append_bytes_max: usize,
-
-        /// Sets the maximum number of unacknowledged append messages per group and follower. Default: 256.
-        inflight_appends_max: usize,
-
-        /// Sets the maximum number of unacknowledged bytes per group and follower. Default: 8 MiB.
-        inflight_bytes_max: usize,
-    }
-}
-
-/// # Timeouts and leadership
-impl NodeBuilder {
-    setters! {
-        config: NodeConfig;
-
-        /// Sets the lower bound of the randomised election timeout. Default: 1 s.
-        election_timeout_min: Duration,
-
-        /// Sets the upper bound of the randomised election timeout. Default: 2 s.
-        election_timeout_max: Duration,
-
-        /// Sets the interval between heartbeats. Default: 100 ms.
-        heartbeat_interval: Duration,
-
-        /// Sets how long a proposal or a read may wait. Default: 5 s.
-        proposal_timeout: Duration,
-
-        /// Sets whether leader leases are enabled. Lease reads require them on all nodes. Default: false.
-        leases: bool,
-
-        /// Sets the maximum clock drift that lease reads tolerate, in parts per million. Default: 10,000.
-        clock_drift_max_ppm: u32,
-
-        /// Sets the maximum rate of automatic leadership transfers per core. 0 disables them. Default: 100.
-        leader_handovers_per_second: u32,
-    }
-}
-
-/// # Compaction and snapshots
-impl NodeBuilder {
-    setters! {
-        config: NodeConfig;
-
-        /// Sets the approximate size of the applied entries that a group retains for lagging followers.
-        /// Prefer [`retain_bytes_per_core`](Self::retain_bytes_per_core). Default: 16 MiB.
-        retain_bytes: u64,
-
-        /// Sets the maximum number of applied entries that a group retains for lagging followers.
-        /// Prefer [`retain_bytes_per_core`](Self::retain_bytes_per_core). Default: 100,000.
-        retain_entries: u64,
-
-        /// Sets the maximum number of concurrent snapshots per core. Default: 2.
-        snapshots_max: usize,
-
-        /// Sets how long a snapshot may make no progress before it is aborted. Default: 10 s.
-        snapshot_timeout: Duration,
-    }
-
-    setters! {
-        options: NodeOptions;
-
-        /// Sets the maximum number of concurrent snapshot transfers across all cores. Default: unlimited.
-        snapshot_transfers_max: usize,
-
-        /// Sets the approximate size of the applied entries that all groups of one core retain. This is the
-        /// recommended setting for log retention. `None` means no limit, or 256 MiB for a `Cluster`. Default: None.
-        retain_bytes_per_core: impl Into<Option<u64>>,
-
-        /// Sets the maximum size of each core's in-memory log index. `None` means 512 MiB, or no limit if you have
-        /// raised `retain_bytes` or `retain_entries`, or set `retain_bytes_per_core`. `u64::MAX` disables the limit.
-        /// Prefer [`retain_bytes_per_core`](Self::retain_bytes_per_core). Default: None.
-        wal_index_bytes_max: impl Into<Option<u64>>,
-    }
-}
-
-/// # State machines and groups
-impl NodeBuilder {
-    setters! {
-        options: NodeOptions;
-
-        /// Sets the maximum total size of the entries that an engine receives in one call. Default: 1 MiB.
-        apply_bytes_max: usize,
-
-        /// Sets how long work may wait for a state machine before its replica counts as stalled. `None` means 3
-        /// seconds, or `election_timeout_max` if that is longer. Default: None.
-        engine_stall_timeout: impl Into<Option<Duration>>,
-
-        /// Sets the maximum time that startup waits for the engine of one group. Default: 10 min.
-        engine_open_timeout: Duration,
-
-        /// Sets the maximum time that a shutdown waits for the node's engines. Default: 1 min.
-        engine_close_timeout: Duration,
-
-        /// Sets the stack size of the threads that open and run the engines or the store. `None` normally means 2 MiB.
-        /// Default: None.
-        apply_stack_bytes: impl Into<Option<usize>>,
-
-        /// Sets whether an opening replica applies its committed entries without waiting for a leader. Default: false.
-        replay_on_open: bool,
-
-        /// Sets whether existing groups stay closed until you restart them. Default: false.
-        start_closed: bool,
-
-        /// Sets whether your program listens in place of the node, and passes connections to it. Default: false.
-        external_listener: bool,
-
-        /// Sets a queue that receives timestamps for the stages of sampled proposals. Default: None.
-        trace: impl Into<Option<Trace>>,
-    }
+    /// The options of a group, by name. This is not part of the supported API.
+    #[doc(hidden)]
+    pub const GROUP_SETTINGS: &[Setting<GroupOptions>] = settings_table!(GroupOptions {
+        retain_bytes: optional(size),
+        retain_entries: optional(count),
+        compact_by_hand: boolean,
+        election_priority: count,
+        witness: boolean,
+    });
 
     /// Sets a function that adjusts the [`GroupOptions`] of each group on this node. It replaces any earlier function.
     ///

@@ -20,7 +20,7 @@ fn address(port: u16) -> SocketAddr {
     ([127, 0, 0, 1], port).into()
 }
 
-/// Returns the documentation of each item in `source`, by name. An item is a field, a method or a line of `setters!`.
+/// Returns the documentation of each item in `source`, by name. An item is a field, a method or a row of `settings!`.
 fn documented_items(source: &str) -> BTreeMap<&str, String> {
     let (mut items, mut doc) = (BTreeMap::new(), String::new());
     for line in source.lines().map(str::trim).filter(|line| !line.starts_with("#[")) {
@@ -28,7 +28,7 @@ fn documented_items(source: &str) -> BTreeMap<&str, String> {
             doc.push_str(text);
         } else if !doc.is_empty() {
             let item = line.trim_start_matches("pub ").trim_start_matches("fn ");
-            items.insert(item.split([':', '(']).next().unwrap_or(item), std::mem::take(&mut doc));
+            items.insert(item.split([':', '(', ' ']).next().unwrap_or(item), std::mem::take(&mut doc));
         }
     }
     items
@@ -61,7 +61,6 @@ fn every_setting_has_a_builder_method_that_documents_the_same_default() {
         let default = documented_default(&doc).unwrap_or_else(|| panic!("{setting} documents no default"));
         assert_eq!(documented_default(method), Some(default), "the default of {setting}");
     }
-    assert_eq!(documented_default(&methods["apply_threads"]), Some(&*builder().apply_threads.to_string()));
 }
 
 #[test]

@@ -7,6 +7,8 @@
 pub(crate) mod config;
 pub(crate) mod node_settings;
 pub(crate) mod options;
+#[doc(hidden)]
+pub mod table;
 
 pub use crate::addresses::{AddressBook, HostPort, listen_address};
 pub use crate::settings::config::{Durability, NodeConfig};

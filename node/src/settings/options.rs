@@ -91,6 +91,16 @@ pub struct NodeOptions {
     /// close. If they take longer, [`Node::shutdown`](crate::Node::shutdown) returns an error, and the shutdown
     /// continues in the background. Default: 1 min.
     pub engine_close_timeout: Duration,
+    /// Number of threads on which [`open_engines`](crate::NodeBuilder::open_engines) runs the engines. All cores share
+    /// these threads. A store also runs on them, and gets this many per core if it accepts concurrent batches.
+    ///
+    /// If every thread is occupied by a blocked engine, all other engines wait. With 0 threads, engines run directly on
+    /// their cores, which is faster for engines that never block. Default: 4.
+    pub apply_threads: usize,
+    /// While engines block, [`open_engines`](crate::NodeBuilder::open_engines) adds threads up to this total. A call
+    /// counts as blocked after about 10 ms. The setting has no effect on a store, or unless it is above a non-zero
+    /// [`apply_threads`](NodeOptions::apply_threads). Default: 0.
+    pub apply_threads_max: usize,
     /// Stack size of the threads that open and run the node's engines or its store, up to 1 GiB. A value below 256 KiB is
     /// raised to that size. `None` means the size of other Rust threads, which is normally 2 MiB. Default: None.
     pub apply_stack_bytes: Option<usize>,
@@ -154,6 +164,8 @@ impl Default for NodeOptions {
             engine_stall_timeout: None,
             engine_open_timeout: Duration::from_secs(600),
             engine_close_timeout: Duration::from_secs(60),
+            apply_threads: 4,
+            apply_threads_max: 0,
             apply_stack_bytes: None,
             replay_on_open: false,
             start_closed: false,
@@ -227,6 +239,8 @@ impl fmt::Debug for NodeOptions {
             .field("engine_stall_timeout", &self.engine_stall_timeout)
             .field("engine_open_timeout", &self.engine_open_timeout)
             .field("engine_close_timeout", &self.engine_close_timeout)
+            .field("apply_threads", &self.apply_threads)
+            .field("apply_threads_max", &self.apply_threads_max)
             .field("apply_stack_bytes", &self.apply_stack_bytes)
             .field("replay_on_open", &self.replay_on_open)
             .field("external_listener", &self.external_listener)

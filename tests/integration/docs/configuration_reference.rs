@@ -1,9 +1,11 @@
-//! Checks docs/configuration.md against the code: the list of settings, their types, their defaults and their ranges. Also checks
-//! the settings in docs/beacon.md. The server checks its own reference.
+//! Checks docs/configuration.md against the code: the names of the settings, their types, defaults, units and ranges.
+//! Also checks the settings in docs/beacon.md. The server checks its own reference.
 
-use raftyard::NodeId;
+use raftyard::settings::table::{Setting, assign};
 use raftyard::settings::{GroupOptions, NodeConfig, NodeOptions};
+use raftyard::{NodeBuilder, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
 use std::time::Duration;
 
 const PAGE: &str = include_str!("../../../docs/configuration.md");
@@ -67,18 +69,11 @@ fn quantity(text: &str) -> Option<u64> {
     Some(number.replace(',', "").parse::<u64>().ok()? * factor)
 }
 
-/// Returns the actual default of each listed field in its `Debug` form.
-macro_rules! defaults {
-    ($value:expr => $($field:ident)*) => {
-        BTreeMap::from([$((stringify!($field), format!("{:?}", $value.$field))),*])
-    };
-}
+/// `actual` is the `Debug` form of the default settings.
+fn check_defaults(section: &str, actual: &str) {
+    let actual = actual.replace(" }", ",");
 
-fn check_defaults(section: &str, actual: BTreeMap<&str, String>) {
     for (setting, row) in rows(section) {
-        if setting == "tls" && !cfg!(feature = "tls") {
-            continue;
-        }
         let expected = match (row.default, quantity(row.default)) {
             (_, Some(nanos)) if row.kind == "Duration" => format!("{:?}", Duration::from_nanos(nanos)),
             (_, Some(number)) => number.to_string(),
@@ -87,9 +82,34 @@ fn check_defaults(section: &str, actual: BTreeMap<&str, String>) {
             ("empty", _) if row.kind.starts_with("Vec") => "[]".to_owned(),
             ("empty", _) => "{}".to_owned(),
             ("unlimited", _) => usize::MAX.to_string(),
+            // The section of the nested type has these defaults.
+            ("its defaults", _) => continue,
             (text, None) => text.to_owned(),
         };
-        assert_eq!(actual.get(setting), Some(&expected), "the default of {section}::{setting}");
+        let field = format!(" {setting}: {expected},");
+        assert!(actual.contains(&field), "the default of {section}::{setting} is not {expected} in {actual}");
+    }
+}
+
+/// Checks that the table has exactly the settings of these sections, apart from `exceptions`. Also checks that each
+/// parser reads the default on the page as the actual default.
+fn check_table<T: Clone + Debug>(sections: &[&str], table: &[Setting<T>], defaults: &T, exceptions: &[&'static str]) {
+    let rows: BTreeMap<_, _> = sections.iter().copied().flat_map(rows).collect();
+    let mut names: Vec<_> = table.iter().map(Setting::name).chain(exceptions.iter().copied()).collect();
+    names.sort_unstable();
+    assert_eq!(names, Vec::from_iter(rows.keys().copied()));
+
+    for setting in table {
+        let text = match rows[setting.name()].default {
+            "empty" => String::new(),
+            "unlimited" => usize::MAX.to_string(),
+            "0 ns" => "0".to_owned(),
+            text => text.replace(',', ""),
+        };
+
+        let mut assigned = defaults.clone();
+        assert_eq!((setting.set)(&mut assigned, &text), Ok(()), "{}", setting.path);
+        assert_eq!(format!("{assigned:?}"), format!("{defaults:?}"), "{}", setting.path);
     }
 }
 
@@ -134,49 +154,38 @@ fn each_field_documents_the_same_default_as_the_page() {
 
 #[test]
 fn the_documented_defaults_are_the_actual_defaults() {
-    let config = defaults!(NodeConfig::default() =>
-        cluster node data_dir listen peers cores pin durability write_mode wal_depth segment_bytes batch_bytes_max
-        entry_bytes_max log_bytes_max uncommitted_bytes_max mailbox_max mailbox_bytes_max proposals_max reads_max
-        send_buffer_bytes_max election_timeout_min election_timeout_max heartbeat_interval proposal_timeout
-        connect_timeout leases clock_drift_max_ppm leader_handovers_per_second retain_bytes retain_entries
-        snapshots_max snapshot_timeout
-    );
-    check_defaults("NodeConfig", config);
+    check_defaults("NodeConfig", &format!("{:?}", NodeConfig::default()));
+    check_defaults("GroupOptions", &format!("{:?}", GroupOptions::default()));
 
-    let mut options = defaults!(NodeOptions::default() =>
-        append_bytes_max inflight_appends_max inflight_bytes_max apply_bytes_max snapshot_transfers_max trace
-        engine_stall_timeout engine_open_timeout engine_close_timeout busy_poll wal_dirs retain_bytes_per_core
-        wal_index_bytes_max apply_stack_bytes replay_on_open start_closed io_driver placement_cores external_listener
-    );
-    options.insert("resolver", format!("{:?}", NodeOptions::default().resolver.map(drop)));
+    // The `Debug` form omits these three fields.
+    let options = NodeOptions::default();
+    assert!(options.resolver.is_none() && options.trace.is_none());
     #[cfg(feature = "tls")]
-    options.insert("tls", format!("{:?}", NodeOptions::default().tls.map(drop)));
-    check_defaults("NodeOptions", options);
+    assert!(options.tls.is_none());
+    check_defaults("NodeOptions", &format!("{options:?} resolver: None, trace: None, tls: None,"));
+}
 
-    let group = defaults!(GroupOptions::default() =>
-        retain_bytes retain_entries compact_by_hand election_priority witness
-    );
-    check_defaults("GroupOptions", group);
+#[test]
+fn the_page_and_the_tables_of_a_node_have_the_same_names_and_units() {
+    let builder = NodeBuilder::from_settings(NodeConfig::default(), NodeOptions::default());
+    let exceptions = ["node", "data_dir", "peers", "resolver", "tls", "trace"];
+
+    check_table(&["NodeConfig", "NodeOptions"], NodeBuilder::SETTINGS, &builder, &exceptions);
+    check_table(&["GroupOptions"], NodeBuilder::GROUP_SETTINGS, &GroupOptions::default(), &[]);
 }
 
 #[cfg(feature = "cluster")]
 #[test]
-fn the_documented_defaults_of_a_cluster_are_the_actual_defaults() {
+fn the_page_has_the_names_units_and_defaults_of_a_cluster() {
     use raftyard::cluster::{ClusterConfig, PartitionConfig};
     let config = ClusterConfig::join([]);
-    let mut cluster = defaults!(config =>
-        join join_hosts initial_nodes identity adopt_data initial_splits replicas split_bytes split_load merge_bytes merge_after
-        down_after session_timeout session_bytes_max verify_interval verify_bytes_per_second policy_interval
-        application_version fill_percent_max slow_after
-    );
-    assert_eq!(config.partitions, PartitionConfig::default());
-    cluster.insert("partitions", "its defaults".to_owned());
-    check_defaults("ClusterConfig", cluster);
 
-    let partitions = defaults!(config.partitions =>
-        request_timeout read_mode sync_interval merge_timeout poll_interval sessions_max may_bootstrap
-    );
-    check_defaults("PartitionConfig", partitions);
+    assert_eq!(config.partitions, PartitionConfig::default());
+    check_defaults("ClusterConfig", &format!("{config:?}"));
+    check_defaults("PartitionConfig", &format!("{:?}", config.partitions));
+
+    let exceptions = ["join", "initial_splits", "partitions"];
+    check_table(&["ClusterConfig", "PartitionConfig"], ClusterConfig::SETTINGS, &config, &exceptions);
 }
 
 #[test]
@@ -227,50 +236,20 @@ fn permissive() -> NodeConfig {
     }
 }
 
-/// Returns whether the node accepts `value` for a numeric setting.
-fn accepts(setting: &str, value: u64) -> bool {
-    let (mut config, mut options) = (permissive(), NodeOptions::default());
-    macro_rules! assign {
-        ($target:ident: $($number:ident)* ; $($duration:ident)*) => {
-            match setting {
-                $(stringify!($number) => $target.$number = value.try_into().expect("it fits the field"),)*
-                $(stringify!($duration) => $target.$duration = Duration::from_nanos(value),)*
-                _ => {}
-            }
-        };
-    }
-    assign!(config:
-        cores wal_depth segment_bytes batch_bytes_max entry_bytes_max log_bytes_max uncommitted_bytes_max mailbox_max
-        mailbox_bytes_max proposals_max reads_max send_buffer_bytes_max clock_drift_max_ppm retain_bytes retain_entries
-        snapshots_max;
-        election_timeout_max heartbeat_interval proposal_timeout connect_timeout snapshot_timeout
-    );
-    assign!(options:
-        append_bytes_max inflight_appends_max inflight_bytes_max apply_bytes_max snapshot_transfers_max;
-        engine_open_timeout engine_close_timeout busy_poll
-    );
-    if setting == "retain_bytes_per_core" {
-        options.retain_bytes_per_core = Some(value);
-    }
-    if setting == "wal_index_bytes_max" {
-        options.wal_index_bytes_max = Some(value);
-    }
-    if setting == "placement_cores" {
-        options.placement_cores = Some(value as u16);
-    }
-    if setting == "apply_stack_bytes" {
-        options.apply_stack_bytes = Some(value as usize);
-    }
-    if setting == "engine_stall_timeout" {
-        options.engine_stall_timeout = Some(Duration::from_nanos(value));
-    }
-    config.validate().is_ok() && options.validate().is_ok()
+/// Returns whether the node accepts `value` for a numeric setting. Nanoseconds are rounded up to whole microseconds,
+/// which is the resolution of the parser.
+fn accepts(setting: &str, kind: &str, value: u64) -> bool {
+    let text = if kind.contains("Duration") { format!("{}us", value.div_ceil(1000)) } else { value.to_string() };
+    let mut builder = NodeBuilder::from_settings(permissive(), NodeOptions::default());
+
+    assert_eq!(assign(NodeBuilder::SETTINGS, &mut builder, setting, &text), Ok(true), "{setting} = {text}");
+    builder.validate().is_ok()
 }
 
 #[test]
 fn the_documented_ranges_are_the_accepted_ranges() {
     let mut checked = 0;
-    for (setting, Row { range, .. }) in rows("NodeConfig").into_iter().chain(rows("NodeOptions")) {
+    for (setting, Row { kind, range, .. }) in rows("NodeConfig").into_iter().chain(rows("NodeOptions")) {
         let (min, max) = match range.split_once(" to ") {
             Some((min, max)) => (Some(min), Some(max)),
             None => (range.strip_prefix("at least "), range.strip_prefix("at most ")),
@@ -278,8 +257,8 @@ fn the_documented_ranges_are_the_accepted_ranges() {
         let step = if setting == "segment_bytes" { 4096 } else { 1 };
         for (bound, outward) in [(min, -step), (max, step)] {
             let Some(bound) = bound.map(|text| quantity(text).expect("a bound is a quantity")) else { continue };
-            assert!(accepts(setting, bound), "{setting} = {bound} is rejected");
-            assert!(!accepts(setting, bound.strict_add_signed(outward)), "{setting} is accepted beyond {bound}");
+            assert!(accepts(setting, kind, bound), "{setting} = {bound} is rejected");
+            assert!(!accepts(setting, kind, bound.strict_add_signed(outward)), "{setting} is accepted beyond {bound}");
             checked += 1;
         }
     }
