@@ -8,15 +8,31 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::time::Duration;
 
-/// Defines everything that lists the settings. A row is a field of `ClusterConfig` with its parser.
+/// Defines everything that lists the settings. A row is a field of `ClusterConfig` with its parser. A shared
+/// setting also has its type, and becomes a field of `SharedSettings`.
 macro_rules! settings {
     (
-        shared { $($name:ident $(in $part:ident)?: $parse:ident,)* }
+        shared { $($name:ident $(in $part:ident)?: $kind:ty = $parse:ident,)* }
         unshared { $($unshared:tt)* }
     ) => {
         /// The names of the shared settings, in the order in which they are stored.
         pub(crate) const NAMES: &[&str] = &[$(stringify!($name)),*];
         const UNITS: &[Unit] = &[$(unit_of!($parse)),*];
+
+        /// The settings that the catalog stores for all nodes. Each field has the meaning of the field with the same
+        /// name in [`ClusterConfig`] or its [`partitions`](ClusterConfig::partitions), which supplies its first value.
+        ///
+        /// [`Cluster::change_settings`](crate::Cluster::change_settings) changes them while the cluster runs. A setting
+        /// also changes when all nodes have been restarted with the same new value.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+        #[serde(from = "Values", into = "Values")]
+        #[non_exhaustive]
+        pub struct SharedSettings {
+            $(
+                #[doc = concat!("The value of `", stringify!($name), "` that is in effect.")]
+                pub $name: $kind,
+            )*
+        }
 
         impl ClusterConfig {
             /// The settings that can be set by name. This is not part of the supported API.
@@ -66,17 +82,17 @@ macro_rules! unit_of {
 settings! {
     // The catalog and the messages between nodes have these values in this order.
     shared {
-        split_bytes: size,
-        split_load: count,
-        merge_bytes: size,
-        merge_after: duration,
-        down_after: duration,
-        sessions_max in partitions: count,
-        session_bytes_max: size,
-        session_timeout: duration,
-        verify_interval: duration,
-        verify_bytes_per_second: size,
-        fill_percent_max: count,
+        split_bytes: u64 = size,
+        split_load: u64 = count,
+        merge_bytes: u64 = size,
+        merge_after: Duration = duration,
+        down_after: Duration = duration,
+        sessions_max in partitions: u32 = count,
+        session_bytes_max: u64 = size,
+        session_timeout: Duration = duration,
+        verify_interval: Duration = duration,
+        verify_bytes_per_second: u64 = size,
+        fill_percent_max: u64 = count,
     }
     unshared {
         initial_nodes: NodeSpec::parse_list,
@@ -104,39 +120,6 @@ settings! {
 pub(crate) type Values = [u64; NAMES.len()];
 /// The new value of each setting that should change.
 pub(crate) type SettingsChange = [Option<u64>; NAMES.len()];
-
-/// The settings that the catalog stores for all nodes. Each field has the meaning of the field with the same name in
-/// [`ClusterConfig`], which supplies its first value.
-///
-/// [`Cluster::change_settings`](crate::Cluster::change_settings) changes them while the cluster runs. A setting also changes when all
-/// nodes have been restarted with the same new value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "Values", into = "Values")]
-#[non_exhaustive]
-pub struct SharedSettings {
-    /// The size at which a partition is split.
-    pub split_bytes: u64,
-    /// The requests per second at which a partition is split.
-    pub split_load: u64,
-    /// The combined size below which two neighbours are merged.
-    pub merge_bytes: u64,
-    /// How long after its last split a partition waits before it is merged automatically.
-    pub merge_after: Duration,
-    /// How long a node does not work before its replicas are replaced.
-    pub down_after: Duration,
-    /// Maximum number of clients whose last command a partition remembers.
-    pub sessions_max: u32,
-    /// Maximum size of a partition's sessions of each kind.
-    pub session_bytes_max: u64,
-    /// How long a partition remembers a response.
-    pub session_timeout: Duration,
-    /// How often the replicas of each partition are compared.
-    pub verify_interval: Duration,
-    /// The average rate at which each node compares the partitions that it leads.
-    pub verify_bytes_per_second: u64,
-    /// The share of its capacity up to which a node receives replicas.
-    pub fill_percent_max: u64,
-}
 
 impl ClusterConfig {
     pub(crate) fn validate(&self) -> Result<(), String> {

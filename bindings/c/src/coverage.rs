@@ -118,6 +118,12 @@ fn every_field_of_a_status_reaches_c() {
             assert!(is_covered, "{c_name} lacks {path}; add the field, or state a reason in FIELDS");
         }
     }
+
+    // A macro declares the fields of this struct.
+    for name in raftyard_cluster::SharedSettings::SETTINGS.iter().map(|setting| setting.name()) {
+        let is_bound = c_fields("raftyard_shared_settings").any(|field| field.trim_end_matches("_us") == name);
+        assert!(is_bound, "raftyard_shared_settings lacks {name}; add the field");
+    }
 }
 
 /// C++ uses the structs of C.

@@ -59,25 +59,3 @@ fn check_thread_count(text: &str) -> Parsed<usize> {
 fn tls_mode(text: &str) -> Parsed<Option<TlsMode>> {
     choice([("require", TlsMode::Require), ("prefer", TlsMode::Prefer), ("allow", TlsMode::Allow)])(text).map(Some)
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use raftyard_node::NodeId;
-
-    #[test]
-    fn every_documented_setting_has_an_option_or_its_own_function() {
-        let options = &mut Options::new(raftyard_node::Node::builder(NodeId(1), "unused"));
-        let rows = include_str!("../../../docs/configuration.md")
-            .lines()
-            .filter_map(|line| line.strip_prefix("| `")?.split_once("` | `"));
-        let is_unknown = |result: Result<()>| result.is_err_and(|error| error.message.contains("lists the names"));
-        let mut missing: Vec<_> = rows.map(|(name, _)| name).collect();
-        missing.retain(|name| {
-            is_unknown(set_option(options, name, ""))
-                && is_unknown(set_group_option(&mut GroupOptions::default(), name, ""))
-        });
-        missing.sort_unstable();
-        assert_eq!(missing, ["data_dir", "initial_splits", "node", "partitions", "resolver", "tls", "trace"]);
-    }
-}

@@ -9,7 +9,6 @@ use raftyard_raft::Settings;
 use raftyard_runtime::core::CoreConfig;
 use raftyard_storage::device::IoDriver;
 use raftyard_storage::manifest::Manifest;
-use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +20,7 @@ use std::time::Duration;
 ///
 /// The nodes of a cluster may use different values. Later versions may add fields, so start from
 /// [`NodeOptions::default`] and assign the fields that you need.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct NodeOptions {
     /// Looks up the addresses of other nodes, replacing the addresses in [`NodeConfig::peers`]. See
@@ -223,33 +222,6 @@ impl NodeOptions {
     /// a node that has no logs yet, it also fails if a directory is unsuitable for a write-ahead log.
     pub fn check_wal_dirs(&self, data_dir: &Path) -> Result<(), OpenError> {
         Ok(WalDirs::check(data_dir, &self.wal_dirs)?.check_for_new_node()?)
-    }
-}
-
-impl fmt::Debug for NodeOptions {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("NodeOptions")
-            .field("append_bytes_max", &self.append_bytes_max)
-            .field("inflight_appends_max", &self.inflight_appends_max)
-            .field("inflight_bytes_max", &self.inflight_bytes_max)
-            .field("apply_bytes_max", &self.apply_bytes_max)
-            .field("snapshot_transfers_max", &self.snapshot_transfers_max)
-            .field("retain_bytes_per_core", &self.retain_bytes_per_core)
-            .field("wal_index_bytes_max", &self.wal_index_bytes_max)
-            .field("engine_stall_timeout", &self.engine_stall_timeout)
-            .field("engine_open_timeout", &self.engine_open_timeout)
-            .field("engine_close_timeout", &self.engine_close_timeout)
-            .field("apply_threads", &self.apply_threads)
-            .field("apply_threads_max", &self.apply_threads_max)
-            .field("apply_stack_bytes", &self.apply_stack_bytes)
-            .field("replay_on_open", &self.replay_on_open)
-            .field("external_listener", &self.external_listener)
-            .field("start_closed", &self.start_closed)
-            .field("busy_poll", &self.busy_poll)
-            .field("placement_cores", &self.placement_cores)
-            .field("io_driver", &self.io_driver)
-            .field("wal_dirs", &self.wal_dirs)
-            .finish_non_exhaustive()
     }
 }
 

@@ -71,6 +71,12 @@ pub trait Resolver: Send + Sync {
     }
 }
 
+impl std::fmt::Debug for dyn Resolver {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Resolver").finish_non_exhaustive()
+    }
+}
+
 /// Maps each node to the address of its core 0. Core `n` listens on that port plus `n`.
 impl Resolver for BTreeMap<NodeId, SocketAddr> {
     fn address(&self, node: NodeId, core: CoreId) -> Option<SocketAddr> {

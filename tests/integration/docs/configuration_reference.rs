@@ -74,6 +74,9 @@ fn check_defaults(section: &str, actual: &str) {
     let actual = actual.replace(" }", ",");
 
     for (setting, row) in rows(section) {
+        if setting == "tls" && !cfg!(feature = "tls") {
+            continue;
+        }
         let expected = match (row.default, quantity(row.default)) {
             (_, Some(nanos)) if row.kind == "Duration" => format!("{:?}", Duration::from_nanos(nanos)),
             (_, Some(number)) => number.to_string(),
@@ -91,13 +94,17 @@ fn check_defaults(section: &str, actual: &str) {
     }
 }
 
-/// Checks that the table has exactly the settings of these sections, apart from `exceptions`. Also checks that each
-/// parser reads the default on the page as the actual default.
+/// Checks that the table has exactly the settings of these sections, apart from `exceptions`. Also checks the
+/// defaults on the page, and that each parser reads them correctly.
 fn check_table<T: Clone + Debug>(sections: &[&str], table: &[Setting<T>], defaults: &T, exceptions: &[&'static str]) {
     let rows: BTreeMap<_, _> = sections.iter().copied().flat_map(rows).collect();
     let mut names: Vec<_> = table.iter().map(Setting::name).chain(exceptions.iter().copied()).collect();
     names.sort_unstable();
     assert_eq!(names, Vec::from_iter(rows.keys().copied()));
+
+    for section in sections {
+        check_defaults(section, &format!("{defaults:?}"));
+    }
 
     for setting in table {
         let text = match rows[setting.name()].default {
@@ -153,20 +160,7 @@ fn each_field_documents_the_same_default_as_the_page() {
 }
 
 #[test]
-fn the_documented_defaults_are_the_actual_defaults() {
-    check_defaults("NodeConfig", &format!("{:?}", NodeConfig::default()));
-    check_defaults("GroupOptions", &format!("{:?}", GroupOptions::default()));
-
-    // The `Debug` form omits these three fields.
-    let options = NodeOptions::default();
-    assert!(options.resolver.is_none() && options.trace.is_none());
-    #[cfg(feature = "tls")]
-    assert!(options.tls.is_none());
-    check_defaults("NodeOptions", &format!("{options:?} resolver: None, trace: None, tls: None,"));
-}
-
-#[test]
-fn the_page_and_the_tables_of_a_node_have_the_same_names_and_units() {
+fn the_page_has_the_names_units_and_defaults_of_a_node() {
     let builder = NodeBuilder::from_settings(NodeConfig::default(), NodeOptions::default());
     let exceptions = ["node", "data_dir", "peers", "resolver", "tls", "trace"];
 
@@ -179,20 +173,18 @@ fn the_page_and_the_tables_of_a_node_have_the_same_names_and_units() {
 fn the_page_has_the_names_units_and_defaults_of_a_cluster() {
     use raftyard::cluster::{ClusterConfig, PartitionConfig};
     let config = ClusterConfig::join([]);
-
     assert_eq!(config.partitions, PartitionConfig::default());
-    check_defaults("ClusterConfig", &format!("{config:?}"));
-    check_defaults("PartitionConfig", &format!("{:?}", config.partitions));
 
     let exceptions = ["join", "initial_splits", "partitions"];
     check_table(&["ClusterConfig", "PartitionConfig"], ClusterConfig::SETTINGS, &config, &exceptions);
 }
 
+#[cfg(feature = "cluster")]
 #[test]
 fn the_page_marks_exactly_the_shared_settings() {
     let shared = PAGE.lines().filter(|line| line.contains("| Shared |")).filter_map(|line| line.split('`').nth(1));
-    let declared = fields("SharedSettings", include_str!("../../../cluster/src/settings.rs"));
-    assert_eq!(shared.collect::<BTreeSet<_>>(), declared.into_keys().collect());
+    let declared = raftyard::cluster::SharedSettings::SETTINGS.iter().map(Setting::name);
+    assert_eq!(shared.collect::<BTreeSet<_>>(), declared.collect());
 }
 
 #[cfg(feature = "beacon")]
