@@ -33,9 +33,8 @@ impl From<rustls::Error> for StreamError {
     fn from(error: rustls::Error) -> StreamError {
         match error {
             rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType) => StreamError::PlainText,
-            // The client and the server see these two errors when the server withholds its certificate.
+            // The server has withheld its certificate.
             rustls::Error::AlertReceived(AlertDescription::AccessDenied) => StreamError::OtherAuthority,
-            rustls::Error::General(why) if why.contains("no server certificate") => StreamError::OtherAuthority,
             // Omit the current time from the error, because it would defeat the deduplication of warnings.
             rustls::Error::InvalidCertificate(rustls::CertificateError::ExpiredContext { .. }) => {
                 StreamError::Tls(rustls::CertificateError::Expired.into())
@@ -75,7 +74,7 @@ impl TlsStream {
     /// Decrypts bytes from the socket, and appends the plain text that the core may see to `plain`.
     pub(super) fn decrypt(&mut self, mut bytes: &[u8], cluster: u64, plain: &mut Vec<u8>) -> Result<(), StreamError> {
         while !bytes.is_empty() && self.connection.read_tls(&mut bytes)? > 0 {
-            self.connection.process_new_packets()?;
+            self.connection.process_new_packets().map_err(|error| self.classify(error))?;
             let mut reader = self.connection.reader();
             while let Ok(chunk @ [_, ..]) = reader.fill_buf() {
                 let len = chunk.len();
@@ -94,6 +93,17 @@ impl TlsStream {
         }
         plain.extend(self.hello.take().unwrap_or_default());
         Ok(())
+    }
+
+    fn classify(&self, error: rustls::Error) -> StreamError {
+        // rustls has no variant for a server that withholds its certificate. That is a server's only general error before the key
+        // exchange.
+        let is_choosing_certificate = matches!(self.connection, Connection::Server(_)) && !self.has_exchanged_keys();
+
+        match error {
+            rustls::Error::General(_) if is_choosing_certificate => StreamError::OtherAuthority,
+            error => error.into(),
+        }
     }
 
     fn check_peer(&self, cluster: u64, node: NodeId) -> Result<(), StreamError> {
