@@ -11,8 +11,8 @@ use toml::{Table, Value};
 pub enum TomlFileError {
     #[error("{}: {error}", path.display())]
     Read { path: PathBuf, error: io::Error },
-    #[error("{}: {}", path.display(), one_line(error))]
-    Toml { path: PathBuf, error: toml::de::Error },
+    #[error("{}: at line {line}, column {column}: {message}", path.display())]
+    Toml { path: PathBuf, line: usize, column: usize, message: String },
     #[error("{}: {key} is inside the table [{table}]; move it above the first table", path.display())]
     NestedPassword { path: PathBuf, table: String, key: String },
     #[error("{}: {key} is set twice, in different spellings; remove one of them", path.display())]
@@ -37,18 +37,23 @@ pub fn parse(path: &Path, text: &str) -> Result<Table, TomlFileError> {
     if text.contains('\0') {
         return Err(TomlFileError::Encoding { path: path.to_owned() });
     }
-    let table = text.parse().map_err(|error| syntax_error(path, text, error))?;
+    let table = text.parse().map_err(|error| syntax_error(path, text, &error))?;
     match nested_password(&table) {
         Some((table, key)) => Err(TomlFileError::NestedPassword { path: path.to_owned(), table, key }),
         None => normalize_keys(path, table),
     }
 }
 
-fn syntax_error(path: &Path, text: &str, error: toml::de::Error) -> TomlFileError {
-    let index = error.span().and_then(|span| text.get(..span.start)).map_or(0, |before| before.matches('\n').count());
+fn syntax_error(path: &Path, text: &str, error: &toml::de::Error) -> TomlFileError {
+    let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
+    let index = before.matches('\n').count();
+    let column = before.chars().rev().take_while(|letter| *letter != '\n').count() + 1;
+    // The error's full text quotes the line, which may contain a password.
+    let message = error.message().replace('\n', ", ");
+
     match text.lines().nth(index).is_some_and(|line| line.contains(['“', '‘', '\u{a0}', '\u{200b}', '\u{feff}'])) {
         true => TomlFileError::Pasted { path: path.to_owned(), line: index + 1 },
-        false => TomlFileError::Toml { path: path.to_owned(), error },
+        false => TomlFileError::Toml { path: path.to_owned(), line: index + 1, column, message },
     }
 }
 
@@ -91,11 +96,4 @@ pub fn to_setting_text(value: &Value, is_list: bool) -> Option<String> {
         }
         _ => None,
     }
-}
-
-/// Formats the location and message of an error, without the source excerpt.
-fn one_line(error: &toml::de::Error) -> String {
-    let text = error.to_string();
-    let location = text.lines().next().unwrap_or_default();
-    format!("{}: {}", location.trim_start_matches("TOML parse error "), error.message().replace('\n', ", "))
 }
