@@ -105,7 +105,7 @@ struct SmallDisk : rocksdb::FileSystemWrapper {
             if (!disk.rejects(path)) return target()->Append(data, options, debug);
 
             EXPECT_TRUE(target()->Append({data.data(), data.size() / 2}, options, debug).ok());
-            return IOStatus::NoSpace(path);
+            return disk.failure(path);
         }
 
         SmallDisk &disk;
@@ -123,11 +123,19 @@ struct SmallDisk : rocksdb::FileSystemWrapper {
     }
     IOStatus RenameFile(const std::string &from, const std::string &to, const IOOptions &options,
                         IODebugContext *debug) override {
-        return rejects(to) ? IOStatus::NoSpace(to) : target()->RenameFile(from, to, options, debug);
+        return rejects(to) ? failure(to) : target()->RenameFile(from, to, options, debug);
     }
     IOStatus GetFreeSpace(const std::string &, const IOOptions &, uint64_t *free, IODebugContext *) override {
         *free = reports_full ? 0 : 1 << 30;
         return {};
+    }
+
+    // RocksDB's own filesystem has no code for an exceeded quota.
+    IOStatus failure(const std::string &path) const {
+        if (!has_quota) return IOStatus::NoSpace(path);
+
+        errno = EDQUOT;
+        return IOStatus::IOError(path);
     }
 
     bool rejects(const fs::path &path) {
@@ -140,6 +148,7 @@ struct SmallDisk : rocksdb::FileSystemWrapper {
     // A part of the names of the files that cannot grow.
     std::atomic<const char *> full_for{nullptr};
     std::atomic<bool> reports_full{false};
+    std::atomic<bool> has_quota{false};
     std::atomic<int> rejections{0};
 };
 
@@ -188,6 +197,20 @@ TEST_F(FullDisk, AStartedWriteWaitsForSpaceAndLaterBatchesAreRejected) {
 
     store.emplace(local.directory(1), tuning);
     EXPECT_EQ(store->content(), expected);
+}
+
+TEST_F(FullDisk, AWriteBeyondAQuotaWaitsForSpace) {
+    ScriptStore store(local.directory(1), tuning);
+    disk->has_quota = true;
+    disk->full_for = ".log";
+    auto writer = std::async(std::launch::async, [&] { store.put({{"a", "1"}}); });
+
+    eventually([&] { return disk->rejections >= 3; });
+    EXPECT_OUTCOME(store.put({{"rejected", "1"}}), "no space");
+
+    disk->full_for = nullptr;
+    writer.get();
+    EXPECT_EQ(store.content(), (Pairs{{"a", "1"}}));
 }
 
 TEST_F(FullDisk, CompactionsSnapshotsAndDiagnosticsFailWithoutStoppingTheStore) {

@@ -7,6 +7,7 @@
 #include "open_check.hpp"
 #include "properties.hpp"
 #include "purge.hpp"
+#include "quota.hpp"
 #include "read_watch.hpp"
 #include "reclaim.hpp"
 
@@ -79,7 +80,8 @@ public:
     Database(const std::string &directory, rocksdb::Options options) {
         reject_unsafe(options);
 
-        auto files = std::make_shared<InfoLogFiles>(options.env->GetFileSystem());
+        auto lowest = std::make_shared<QuotaAsNoSpace>(options.env->GetFileSystem());
+        auto files = std::make_shared<InfoLogFiles>(lowest);
         disk_ = std::make_shared<WaitForSpace>(files, directory);
         synced_ = std::make_shared<SyncedFiles>(disk_, directory + "/db", directory + "/synced");
         env_ = rocksdb::NewCompositeEnv(watch_reads(std::make_shared<KeepIngestedTables>(synced_)));

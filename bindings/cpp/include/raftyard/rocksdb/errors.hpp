@@ -1,7 +1,7 @@
 // Turns RocksDB's statuses into exceptions that tell the cluster what has gone wrong.
 //
-// A status has neither the number of an operating system's error nor the name of its file, except in its message. Only
-// `is_disk_full`, `names_file_in` and `table_number` read that message. Other code must use them or the status's codes.
+// Decide by the codes of a status, and never by its message. `table_number` is the only exception: RocksDB reports a
+// corrupt table's name nowhere else, and finding that table without the name would take a read of every candidate.
 #pragma once
 
 #include "../values.hpp"
@@ -22,16 +22,6 @@ namespace raftyard::rocks::detail {
 
 inline bool is_corrupt(const rocksdb::Status &status) { return status.IsCorruption() || status.IsPathNotFound(); }
 
-// RocksDB has no code for an exceeded quota.
-inline bool is_disk_full(const rocksdb::Status &status) {
-    if (status.IsNoSpace()) return true;
-    return status.IsIOError() && status.ToString().find(std::generic_category().message(EDQUOT)) != std::string::npos;
-}
-
-inline bool names_file_in(const rocksdb::Status &status, const std::string &directory) {
-    return status.ToString().find(directory + "/") != std::string::npos;
-}
-
 // Returns the digits in the name of the table that a failure concerns, if the failure names a table.
 inline std::optional<std::string> table_number(const rocksdb::Status &failure) {
     std::string message = failure.ToString();
@@ -47,7 +37,7 @@ inline void check_transfer(const rocksdb::Status &status) {
     if (status.ok()) return;
 
     std::string message = "RocksDB: " + status.ToString();
-    bool is_full = is_disk_full(status) || status.subcode() == rocksdb::Status::kSpaceLimit;
+    bool is_full = status.IsNoSpace() || status.subcode() == rocksdb::Status::kSpaceLimit;
     if (is_full) fail(StoreErrorKind::no_space, message);
 
     throw Error(RAFTYARD_STORAGE, message);

@@ -24,7 +24,7 @@ public:
 
     // RocksDB then deletes the compaction's output, and tries again after a second.
     void OnBackgroundError(rocksdb::BackgroundErrorReason reason, rocksdb::Status *error) override {
-        if (reason == rocksdb::BackgroundErrorReason::kCompaction && is_disk_full(*error)) *error = {};
+        if (reason == rocksdb::BackgroundErrorReason::kCompaction && error->IsNoSpace()) *error = {};
     }
 
     static inline thread_local bool is_flushing = false;
@@ -109,7 +109,7 @@ private:
 
     private:
         rocksdb::IOStatus complete(rocksdb::Slice data, rocksdb::IOStatus status) {
-            if (is_disk_full(status)) status = owner_.repeat([&] { return append_rest(data); });
+            if (status.IsNoSpace()) status = owner_.repeat([&] { return append_rest(data); });
             if (status.ok()) length_ += data.size();
             return status;
         }
@@ -145,17 +145,17 @@ private:
 
     rocksdb::IOStatus repeat(const std::function<rocksdb::IOStatus()> &attempt) {
         auto status = attempt();
-        if (!is_disk_full(status)) return status;
+        if (!status.IsNoSpace()) return status;
 
         ++waiting_;
         // The last interval lets the fsyncs finish that `check_syncable` has already admitted.
-        for (bool is_last = false; !is_last && is_disk_full(status);) {
+        for (bool is_last = false; !is_last && status.IsNoSpace();) {
             is_last = !is_enabled_;
             std::this_thread::sleep_for(RETRY_INTERVAL);
             status = attempt();
         }
 
-        if (is_disk_full(status)) has_failed_ = true;
+        if (status.IsNoSpace()) has_failed_ = true;
         --waiting_;
         return status;
     }

@@ -135,8 +135,19 @@ private:
         KeepIngestedTables::Scope scope;
         auto status = database_->IngestExternalFiles(ingestions);
 
-        if (names_file_in(status, database_->GetName())) database_.check_read(status);
+        // An ingestion reads both its own tables and those of the database. Only the latter can make a replica corrupt.
+        if (is_corrupt(status) && are_intact(ingestions)) database_.check_read(status);
         check_transfer(status);
+    }
+
+    bool are_intact(const std::vector<rocksdb::IngestExternalFileArg> &ingestions) const {
+        for (const auto &ingestion : ingestions) {
+            for (const auto &path : ingestion.external_files) {
+                rocksdb::SstFileReader table(database_->GetOptions(ingestion.column_family));
+                if (!table.Open(path).ok() || !table.VerifyChecksum(uncached()).ok()) return false;
+            }
+        }
+        return true;
     }
 
     void add_deletion(const std::string &start, const std::string &end) {
