@@ -32,6 +32,8 @@ type callEnvelope = struct {
 	Cluster  string
 	From, To uint64
 	Data     []byte
+	// ReadsEmptyReply is false for a caller of release 0.1.5, which does not recognize an empty reply as a rejection.
+	ReadsEmptyReply bool
 }
 
 // rpcPeers carries the calls between servers. It must not depend on any disk.
@@ -75,7 +77,12 @@ func (s *rpcPeers) attempt(ctx context.Context, server uint64, data []byte) ([]b
 	var reply []byte
 	done := make(chan error, 1)
 	go func() {
-		err := current.client.Call("server.Handle", callEnvelope{s.cluster(), s.config.NodeID, server, data}, &reply)
+		request := callEnvelope{s.cluster(), s.config.NodeID, server, data, true}
+		err := convertRejection(current.client.Call("server.Handle", request, &reply))
+		if err == nil && len(reply) == 0 && !isSurvey(data) {
+			err = errStranger
+		}
+
 		if err != nil && err != errStranger {
 			s.disconnect(server, current)
 		}
@@ -210,9 +217,16 @@ func (s *rpcPeers) serve(connection net.Conn) {
 }
 
 // errStranger leaves the connection open, because the resolver may learn the caller at any time.
-const errStranger = rpc.ServerError("the node's resolver does not know this node yet")
+var errStranger = errors.New("the node's resolver does not know this node yet")
 
-// Handle is exported for net/rpc.
+// isSurvey reports whether a call is accepted from any server. A leader surveys a new member before that member's
+// application knows the leader.
+func isSurvey(data []byte) bool {
+	return len(data) > 0 && data[0] == callSurvey
+}
+
+// Handle is exported for net/rpc. It rejects an unknown caller with an empty reply, which no other call except a survey
+// can have.
 func (s *rpcPeers) Handle(request callEnvelope, reply *[]byte) (err error) {
 	defer func() {
 		if value := recover(); value != nil {
@@ -224,10 +238,8 @@ func (s *rpcPeers) Handle(request callEnvelope, reply *[]byte) (err error) {
 		return fmt.Errorf("its address belongs to node %d of cluster %s; check the resolver", s.config.NodeID, s.cluster())
 	}
 
-	// A leader surveys a new member before that member's application knows the leader.
-	isSurvey := len(request.Data) > 0 && request.Data[0] == callSurvey
-	if !s.admit(request.From) && !isSurvey {
-		return errStranger
+	if !s.admit(request.From) && !isSurvey(request.Data) {
+		return rejectionFor(request)
 	}
 
 	*reply = s.handler(request.From, request.Data)
