@@ -11,5 +11,7 @@
 
 pub use raftyard_raft::Base;
 pub use raftyard_runtime::consistency::Checksum;
+#[doc(hidden)]
+pub use raftyard_runtime::engine::Closing;
 pub use raftyard_runtime::engine::{ApplyThreads, Engine, EngineFactory, EngineSink};
 pub use raftyard_runtime::group::{Command, SnapshotSink, SnapshotSource, StateMachineFactory, WithOptions};

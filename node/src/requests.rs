@@ -6,9 +6,8 @@
 use crate::delivery::pending::Pending;
 use crate::entries::{LogEntry, LogIndex, LogPosition};
 use crate::errors::{
-    CallError, CampaignError, ChangeError, ChangeIfError, CompactError, CreateGroupError, CreateOrJoinError,
-    EntriesError, ForceError, ForwardError, MoveError, ProposeError, ReadError, RemoveError, RestartError,
-    TransferError, Unavailable,
+    CallError, ChangeError, CompactError, ControlError, CreateGroupError, CreateOrJoinError, EntriesError,
+    ForwardError, ProposeError, ReadError, RestartError, Unavailable,
 };
 use crate::status::GroupStatus;
 use bytes::Bytes;
@@ -58,19 +57,19 @@ pub type ReadLease = Pending<Result<Lease, ReadError>>;
 pub type Read = Pending<Result<ReadAnswer, ReadError>>;
 
 /// The result of [`GroupHandle::transfer_leadership`](crate::GroupHandle::transfer_leadership).
-pub type Transfer = Pending<Result<(), TransferError>>;
+pub type Transfer = Pending<Result<(), ControlError>>;
 
 /// The result of [`GroupHandle::change_membership`](crate::GroupHandle::change_membership).
 pub type ChangeMembership = Pending<Result<Changed, ChangeError>>;
 
 /// The result of [`GroupHandle::change_membership_if`](crate::GroupHandle::change_membership_if).
-pub type ChangeMembershipIf = Pending<Result<Changed, ChangeIfError>>;
+pub type ChangeMembershipIf = Pending<Result<Changed, ChangeError>>;
 
 /// The result of [`GroupHandle::campaign`](crate::GroupHandle::campaign).
-pub type Campaign = Pending<Result<(), CampaignError>>;
+pub type Campaign = Pending<Result<(), ControlError>>;
 
 /// The result of [`GroupHandle::force_membership`](crate::GroupHandle::force_membership).
-pub type ForceMembership = Pending<Result<Changed, ForceError>>;
+pub type ForceMembership = Pending<Result<Changed, ChangeError>>;
 
 /// The result of [`GroupHandle::compact`](crate::GroupHandle::compact).
 pub type Compact = Pending<Result<(), CompactError>>;
@@ -85,13 +84,13 @@ pub type Status = Pending<Result<GroupStatus, Unavailable>>;
 pub type Locate = Pending<Result<GroupLocation, Unavailable>>;
 
 /// The result of [`Node::remove_group`](crate::Node::remove_group).
-pub type RemoveGroup = Pending<Result<(), RemoveError>>;
+pub type RemoveGroup = Pending<Result<(), ControlError>>;
 
 /// The result of [`Node::create_or_join_group`](crate::Node::create_or_join_group).
 pub type CreateOrJoinGroup = Pending<Result<(), CreateOrJoinError>>;
 
 /// The result of [`Node::move_group`](crate::Node::move_group).
-pub type MoveGroup = Pending<Result<(), MoveError>>;
+pub type MoveGroup = Pending<Result<(), ControlError>>;
 
 /// The result of [`Node::create_group`](crate::Node::create_group) and [`Node::join_group`](crate::Node::join_group).
 pub type CreateGroup = Pending<Result<(), CreateGroupError>>;

@@ -3,7 +3,7 @@
 //! Each variant of an error has one meaning, and the error enums are `#[non_exhaustive]`, so a new cause gets a new variant.
 //! Give that variant its [`Cause`] in `diagnosis.rs`.
 //!
-//! The errors of proposals, reads, membership changes and calls are the exception. They are exhaustive, so that a caller can
+//! The errors of proposals, reads and calls are the exception. They are exhaustive, so that a caller can
 //! classify each outcome. Their variants also have codes on the wire, which a node of the previous release must understand.
 
 use std::io;

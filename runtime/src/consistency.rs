@@ -1,6 +1,5 @@
 //! The consistency check, which compares the state machines of a group's replicas at one log index.
 
-use crate::request::Unavailable;
 use raftyard_raft::{LogIndex, NodeId, ReplicaId};
 use std::{fmt, io};
 
@@ -122,21 +121,6 @@ pub enum ChecksumOutcome {
     /// The timeout expired before the replica had applied the log up to the checked index and computed its checksum.
     #[error("it did not reply in time; the replica may be lagging, or its engine may be stalled")]
     TimedOut,
-}
-
-/// Why a consistency check was not started, or was abandoned.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum VerifyError {
-    /// This replica is not the leader.
-    #[error("not the leader; verify the group on the leader's node")]
-    NotLeader {
-        /// The node that leads, if known.
-        leader: Option<NodeId>,
-    },
-    /// The group cannot process requests.
-    #[error(transparent)]
-    Unavailable(#[from] Unavailable),
 }
 
 #[cfg(test)]

@@ -2,15 +2,13 @@
 
 use crate::call::{CallError, ForwardError, NoReply, NotHandled};
 use crate::cause::Cause;
-use crate::consistency::VerifyError;
 use crate::founding::CreateOrJoinError;
 use crate::request::{
-    CampaignError, ChangeError, ChangeIfError, CompactError, CreateGroupError, EntriesError, ForceError, MoveError,
-    NotChanged, NotProposed, ProposeError, ReadError, RemoveError, RestartError, SnapshotError, TransferError,
-    Unavailable, Unknown,
+    ChangeError, CompactError, ControlError, CreateGroupError, EntriesError, NotProposed, ProposeError, ReadError,
+    RestartError, Unavailable, Unknown,
 };
 use Remedy::{GiveUp, Redirect, Retry, RetryAfter};
-use raftyard_raft::{CampaignError as NoCampaign, ForceError as NotForced, NodeId};
+use raftyard_raft::NodeId;
 use std::time::Duration;
 
 /// What a caller can do about an error.
@@ -125,43 +123,33 @@ diagnoses! {
         Self::NoReply(reason) => missing_reply(reason),
         Self::Failed { error, .. } => error.diagnosis(),
     }
-    NotChanged {
+    ChangeError {
+        Self::Unknown(reason) => (unknown_outcome(reason), GiveUp),
         Self::NotProposed(reason) => reason.diagnosis(),
         Self::Pending { .. } => (Cause::InProgress, Retry),
         Self::NoCommitYet => (Cause::NotReady, Retry),
         Self::Configuration(_) => (Cause::InvalidRequest, GiveUp),
         Self::UnknownNode(_) => (Cause::UnknownNode, GiveUp),
+        Self::Outdated { .. } | Self::MajorityAvailable | Self::NoMembers => (Cause::Conflict, GiveUp),
+        Self::Campaign(error) => error.diagnosis(),
     }
-    ChangeError {
-        Self::NotChanged(reason) => reason.diagnosis(),
-        Self::Unknown(reason) => (unknown_outcome(reason), GiveUp),
-    }
-    ChangeIfError {
-        Self::Changed { .. } => (Cause::Conflict, GiveUp),
-        Self::Change(error) => error.diagnosis(),
-    }
-    TransferError {
+    ControlError {
+        Self::Unavailable(reason) => reason.diagnosis(),
         Self::NotLeader { leader } => (Cause::NotLeader, Redirect(leader)),
         Self::LeaderChanged { leader } => (Cause::LeaderChanged, Redirect(leader)),
-        Self::InProgress { .. } => (Cause::InProgress, Retry),
+        Self::TransferInProgress { .. } | Self::MoveInProgress => (Cause::InProgress, Retry),
         Self::TimedOut => (Cause::TimedOut, Retry),
-        Self::AlreadyLeads | Self::NotVoter(_) => (Cause::Conflict, GiveUp),
-        Self::Unavailable(reason) => reason.diagnosis(),
-    }
-    VerifyError {
-        Self::NotLeader { leader } => (Cause::NotLeader, Redirect(leader)),
-        Self::Unavailable(reason) => reason.diagnosis(),
-    }
-    CampaignError {
-        Self::Refused(reason) => no_campaign(reason),
-        Self::Unavailable(reason) => reason.diagnosis(),
-    }
-    ForceError {
-        Self::Refused(NotForced::Campaign(reason)) => no_campaign(reason),
-        Self::Refused(NotForced::Configuration(_)) => (Cause::InvalidRequest, GiveUp),
-        Self::Refused(_) => (Cause::Conflict, GiveUp),
-        Self::Unknown(reason) => (unknown_outcome(reason), GiveUp),
-        Self::Unavailable(reason) => reason.diagnosis(),
+        Self::Promised { .. } => (Cause::NotReady, Retry),
+        Self::Restless | Self::SnapshotInterrupted => (Cause::Interrupted, Retry),
+        Self::RemovalDelayed => (Cause::RemovalDelayed, Retry),
+        Self::TooManySnapshots => (Cause::Overloaded, Retry),
+        Self::AlreadyLeads | Self::TargetNotVoter(_) | Self::NotVoter | Self::LastTerm => (Cause::Conflict, GiveUp),
+        Self::StillMember { .. } | Self::HasState => (Cause::Conflict, GiveUp),
+        Self::Restricted => (Cause::DataLost, GiveUp),
+        Self::NoSuchCore { .. } => (Cause::InvalidRequest, GiveUp),
+        Self::NoSnapshot => (Cause::Unsupported, GiveUp),
+        Self::SnapshotRejected => (Cause::MachineFailed, GiveUp),
+        Self::TaskLost => (Cause::Interrupted, GiveUp),
     }
     CompactError {
         Self::NotApplied { .. } | Self::NotDurable { .. } => (Cause::NotReady, Retry),
@@ -169,14 +157,6 @@ diagnoses! {
         Self::Compacted { .. } => (Cause::Compacted, GiveUp),
         Self::MembersUnknown { .. } => (Cause::InvalidRequest, GiveUp),
         Self::NoSnapshot => (Cause::Unsupported, GiveUp),
-        Self::Unavailable(reason) => reason.diagnosis(),
-    }
-    SnapshotError {
-        Self::Busy => (Cause::Overloaded, Retry),
-        Self::Interrupted => (Cause::Interrupted, Retry),
-        Self::None => (Cause::Unsupported, GiveUp),
-        Self::HasState => (Cause::Conflict, GiveUp),
-        Self::Refused => (Cause::MachineFailed, GiveUp),
         Self::Unavailable(reason) => reason.diagnosis(),
     }
     EntriesError {
@@ -205,21 +185,10 @@ diagnoses! {
         Self::Create(error) => error.diagnosis(),
         Self::Unavailable(reason) => reason.diagnosis(),
     }
-    RemoveError {
-        Self::Member { .. } => (Cause::Conflict, GiveUp),
-        Self::Delayed => (Cause::RemovalDelayed, Retry),
-        Self::Unavailable(reason) => reason.diagnosis(),
-    }
     RestartError {
         Self::InProgress => (Cause::InProgress, Retry),
         Self::NotFailed => (Cause::Conflict, GiveUp),
         Self::NotOpened => (Cause::NotReopened, GiveUp),
-        Self::Unavailable(reason) => reason.diagnosis(),
-    }
-    MoveError {
-        Self::InProgress => (Cause::InProgress, Retry),
-        Self::Restless => (Cause::Interrupted, Retry),
-        Self::NoSuchCore { .. } => (Cause::InvalidRequest, GiveUp),
         Self::Unavailable(reason) => reason.diagnosis(),
     }
 }
@@ -248,14 +217,6 @@ fn missing_reply(reason: NoReply) -> (Cause, Remedy) {
     }
 }
 
-fn no_campaign(reason: NoCampaign) -> (Cause, Remedy) {
-    match reason {
-        NoCampaign::Promised { .. } => (Cause::NotReady, Retry),
-        NoCampaign::Limited => (Cause::DataLost, GiveUp),
-        _ => (Cause::Conflict, GiveUp),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -275,7 +236,7 @@ mod tests {
 
     #[test]
     fn cause_leader_and_delay_are_found_in_nested_errors() {
-        let nested = |reason: NotProposed| ChangeIfError::Change(ChangeError::NotChanged(reason.into()));
+        let nested = |reason| ForwardError::Failed { node: NodeId(3), error: ProposeError::NotProposed(reason) };
         let redirect = nested(NotProposed::NotLeader { leader: Some(NODE) });
         assert_eq!((redirect.is_retryable(), redirect.leader(), redirect.retry_after()), (true, Some(NODE), None));
 

@@ -2,7 +2,7 @@
 
 use crate::apply::ApplyStatus;
 use crate::call::{CompletedCall, OutgoingCall, ServedCall};
-use crate::consistency::{ConsistencyReport, VerifyError};
+use crate::consistency::ConsistencyReport;
 use crate::core::CoreMessage;
 use crate::core::jobs::Done;
 use crate::core::port::CoreId;
@@ -20,9 +20,8 @@ use std::pin::Pin;
 use std::time::Duration;
 
 pub use crate::outcome::{
-    Applied, CampaignError, ChangeError, ChangeIfError, Changed, CompactError, CreateGroupError, EntriesError,
-    ForceError, GroupLocation, Lease, Limit, MoveError, NotChanged, NotCreated, NotProposed, Overload, ProposeError,
-    ReadAnswer, ReadError, ReadMode, RemoveError, RestartError, SnapshotError, TransferError, Unavailable, Unknown,
+    Applied, ChangeError, Changed, CompactError, ControlError, CreateGroupError, EntriesError, GroupLocation, Lease,
+    Limit, NotProposed, Overload, ProposeError, ReadAnswer, ReadError, ReadMode, RestartError, Unavailable, Unknown,
 };
 
 /// The sending half of a one-shot reply channel. If it is dropped without a reply, the receiver learns that the core
@@ -30,7 +29,7 @@ pub use crate::outcome::{
 pub type Reply<T> = oneshot::Sender<T>;
 
 /// Sends the reply to a request to create many groups. An error means that no group was created.
-pub type BulkCreationReply = Reply<Result<Vec<NotCreated>, CreateGroupError>>;
+pub type BulkCreationReply = Reply<Result<Vec<(GroupId, CreateGroupError)>, CreateGroupError>>;
 
 /// Sends the reply to a status query over many groups.
 pub type StatusReply = Reply<Result<Vec<GroupStatus>, Unavailable>>;
@@ -69,7 +68,7 @@ pub struct Exported {
 
 impl Exported {
     /// Pass this as the `number` of [`Request::Export`] to start an export again after it was
-    /// [interrupted](SnapshotError::Interrupted). A move between cores interrupts an ordinary export, but waits for an
+    /// [interrupted](ControlError::SnapshotInterrupted). A move between cores interrupts an ordinary export, but waits for an
     /// export that was started with this number.
     pub const RESTART: u64 = u64::MAX;
 }
@@ -151,7 +150,7 @@ pub enum Request {
         /// Remove it even if it is still a member. To the other members this is the same as a lost disk.
         anyway: bool,
         /// Receives the reply when the removal is durable.
-        reply: Reply<Result<(), RemoveError>>,
+        reply: Reply<Result<(), ControlError>>,
     },
     /// Send a query to the state machine.
     Read {
@@ -241,7 +240,7 @@ pub enum Request {
         /// The node that is to lead.
         to: NodeId,
         /// Receives the reply.
-        reply: Reply<Result<(), TransferError>>,
+        reply: Reply<Result<(), ControlError>>,
     },
     /// Change the members.
     ChangeMembership {
@@ -265,7 +264,7 @@ pub enum Request {
         /// Data passed to the state machines with the change.
         context: Bytes,
         /// Receives the reply.
-        reply: Reply<Result<Changed, ChangeIfError>>,
+        reply: Reply<Result<Changed, ChangeError>>,
     },
     /// Compare the state machines of all replicas.
     Verify {
@@ -274,14 +273,14 @@ pub enum Request {
         /// How long to wait for the replicas.
         timeout: Duration,
         /// Receives the reply.
-        reply: Reply<Result<ConsistencyReport, VerifyError>>,
+        reply: Reply<Result<ConsistencyReport, ControlError>>,
     },
     /// Campaign for leadership, unless a leader has sent heartbeats recently.
     Campaign {
         /// The group.
         group: GroupId,
         /// Receives the reply.
-        reply: Reply<Result<(), CampaignError>>,
+        reply: Reply<Result<(), ControlError>>,
     },
     /// Make this node's replica the only voter of a group that has lost its majority permanently.
     ForceMembership {
@@ -290,7 +289,7 @@ pub enum Request {
         /// Replicas that become its learners.
         learners: Vec<Member>,
         /// Receives the reply.
-        reply: Reply<Result<Changed, ForceError>>,
+        reply: Reply<Result<Changed, ChangeError>>,
     },
     /// Compact a group's log: discard the entries up to `index`.
     Compact {
@@ -308,7 +307,7 @@ pub enum Request {
         /// The snapshot's number, as returned with its first chunk, or 0 to start a new snapshot.
         number: u64,
         /// Receives the next chunk.
-        reply: Reply<Result<Exported, SnapshotError>>,
+        reply: Reply<Result<Exported, ControlError>>,
     },
     /// Import the group's initial state into a replica that has just joined and knows no members.
     Import {
@@ -320,7 +319,7 @@ pub enum Request {
         step: ImportStep,
         /// Receives the reply when the next step may be sent. True means that the replica has durably stored the
         /// complete state.
-        reply: Reply<Result<bool, SnapshotError>>,
+        reply: Reply<Result<bool, ControlError>>,
     },
     /// Restart a group that failed on this node, from its data on disk.
     Restart {
@@ -336,7 +335,7 @@ pub enum Request {
         /// The core to move it to.
         to: CoreId,
         /// Receives the reply when the group runs there.
-        reply: Reply<Result<(), MoveError>>,
+        reply: Reply<Result<(), ControlError>>,
     },
     /// A message from another core of the node about a group that moves.
     Core(CoreMessage),
@@ -544,9 +543,9 @@ pub enum Answer {
     /// The reply to [`Request::CreateGroup`], [`Request::CheckMembers`] and [`Request::JoinGroup`].
     CreateGroup(Reply<Result<(), CreateGroupError>>, Result<(), CreateGroupError>),
     /// The reply to [`Request::CreateGroups`].
-    CreateGroups(BulkCreationReply, Result<Vec<NotCreated>, CreateGroupError>),
+    CreateGroups(BulkCreationReply, Result<Vec<(GroupId, CreateGroupError)>, CreateGroupError>),
     /// The reply to [`Request::RemoveGroup`].
-    RemoveGroup(Reply<Result<(), RemoveError>>, Result<(), RemoveError>),
+    RemoveGroup(Reply<Result<(), ControlError>>, Result<(), ControlError>),
     /// The reply to [`Request::Read`] and [`Request::ReadStale`].
     Read(Reply<Result<ReadAnswer, ReadError>>, Result<ReadAnswer, ReadError>),
     /// The reply to [`Request::Entries`] and [`Request::Follow`].
@@ -558,27 +557,23 @@ pub enum Answer {
     /// The reply to [`Request::Lease`].
     Lease(Reply<Result<Lease, ReadError>>, Result<Lease, ReadError>),
     /// The reply to [`Request::TransferLeadership`].
-    Transfer(Reply<Result<(), TransferError>>, Result<(), TransferError>),
-    /// The reply to [`Request::ChangeMembership`].
+    Transfer(Reply<Result<(), ControlError>>, Result<(), ControlError>),
+    /// The reply to [`Request::ChangeMembership`], [`Request::ChangeMembershipIf`] and [`Request::ForceMembership`].
     Change(Reply<Result<Changed, ChangeError>>, Result<Changed, ChangeError>),
-    /// The reply to [`Request::ChangeMembershipIf`].
-    ChangeIf(Reply<Result<Changed, ChangeIfError>>, Result<Changed, ChangeIfError>),
     /// The reply to [`Request::Verify`].
-    Verify(Reply<Result<ConsistencyReport, VerifyError>>, Result<ConsistencyReport, VerifyError>),
+    Verify(Reply<Result<ConsistencyReport, ControlError>>, Result<ConsistencyReport, ControlError>),
     /// The reply to [`Request::Campaign`].
-    Campaign(Reply<Result<(), CampaignError>>, Result<(), CampaignError>),
-    /// The reply to [`Request::ForceMembership`].
-    Force(Reply<Result<Changed, ForceError>>, Result<Changed, ForceError>),
+    Campaign(Reply<Result<(), ControlError>>, Result<(), ControlError>),
     /// The reply to [`Request::Compact`].
     Compact(Reply<Result<(), CompactError>>, Result<(), CompactError>),
     /// The reply to [`Request::Export`].
-    Export(Reply<Result<Exported, SnapshotError>>, Result<Exported, SnapshotError>),
+    Export(Reply<Result<Exported, ControlError>>, Result<Exported, ControlError>),
     /// The reply to [`Request::Import`].
-    Import(Reply<Result<bool, SnapshotError>>, Result<bool, SnapshotError>),
+    Import(Reply<Result<bool, ControlError>>, Result<bool, ControlError>),
     /// The reply to [`Request::Restart`].
     Restart(Reply<Result<(), RestartError>>, Result<(), RestartError>),
     /// The reply to [`Request::MoveGroup`].
-    MoveGroup(Reply<Result<(), MoveError>>, Result<(), MoveError>),
+    MoveGroup(Reply<Result<(), ControlError>>, Result<(), ControlError>),
     /// The reply to [`Request::Status`].
     Status(Reply<Result<GroupStatus, Unavailable>>, Result<Box<GroupStatus>, Unavailable>),
     /// The reply to [`Request::ApplyStatus`].
@@ -620,10 +615,8 @@ impl Answer {
             Answer::Lease(reply, result) => drop(reply.send(result)),
             Answer::Transfer(reply, result) => drop(reply.send(result)),
             Answer::Change(reply, result) => drop(reply.send(result)),
-            Answer::ChangeIf(reply, result) => drop(reply.send(result)),
             Answer::Verify(reply, result) => drop(reply.send(result)),
             Answer::Campaign(reply, result) => drop(reply.send(result)),
-            Answer::Force(reply, result) => drop(reply.send(result)),
             Answer::Compact(reply, result) => drop(reply.send(result)),
             Answer::Export(reply, result) => drop(reply.send(result)),
             Answer::Import(reply, result) => drop(reply.send(result)),

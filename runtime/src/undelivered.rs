@@ -2,9 +2,7 @@
 //! that cannot be delivered.
 
 use crate::call::{CompletedCall, NotHandled};
-use crate::request::{
-    Answer, ChangeError, CreateGroupError, ForceError, NotChanged, ProposeError, ReadError, Request, Unavailable,
-};
+use crate::request::{Answer, ControlError, CreateGroupError, ProposeError, ReadError, Request, Unavailable};
 use raftyard_raft::GroupId;
 
 impl Request {
@@ -90,7 +88,7 @@ impl Request {
             | Request::JoinGroup { reply, .. }
             | Request::JoinToImport { reply, .. } => Answer::CreateGroup(reply, Err(creation())),
             Request::CreateGroups { reply, .. } => Answer::CreateGroups(reply, Err(creation())),
-            Request::RemoveGroup { reply, .. } => Answer::RemoveGroup(reply, Err(why.into())),
+            Request::RemoveGroup { reply, .. } => Answer::RemoveGroup(reply, Err(ControlError::of_removal(why))),
             Request::Read { reply, .. } | Request::ReadStale { reply, .. } | Request::ReadBarrier { reply, .. } => {
                 Answer::Read(reply, Err(ReadError::Unavailable(why)))
             }
@@ -101,11 +99,11 @@ impl Request {
             Request::LastPosition { reply, .. } => Answer::LastPosition(reply, Err(why)),
             Request::Lease { reply, .. } => Answer::Lease(reply, Err(why.into())),
             Request::TransferLeadership { reply, .. } => Answer::Transfer(reply, Err(why.into())),
-            Request::ChangeMembership { reply, .. } => Answer::Change(reply, Err(not_changed(why))),
-            Request::ChangeMembershipIf { reply, .. } => Answer::ChangeIf(reply, Err(not_changed(why).into())),
+            Request::ChangeMembership { reply, .. }
+            | Request::ChangeMembershipIf { reply, .. }
+            | Request::ForceMembership { reply, .. } => Answer::Change(reply, Err(why.into())),
             Request::Verify { reply, .. } => Answer::Verify(reply, Err(why.into())),
             Request::Campaign { reply, .. } => Answer::Campaign(reply, Err(why.into())),
-            Request::ForceMembership { reply, .. } => Answer::Force(reply, Err(ForceError::Unavailable(why))),
             Request::Compact { reply, .. } => Answer::Compact(reply, Err(why.into())),
             Request::Export { reply, .. } => Answer::Export(reply, Err(why.into())),
             Request::Import { reply, .. } => Answer::Import(reply, Err(why.into())),
@@ -143,8 +141,4 @@ impl Request {
             | Request::Cancel { .. } => return None,
         })
     }
-}
-
-fn not_changed(why: Unavailable) -> ChangeError {
-    ChangeError::NotChanged(NotChanged::NotProposed(why.into()))
 }

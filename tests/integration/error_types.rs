@@ -1,7 +1,7 @@
 //! Checks that every error type of the library can be boxed, sent to another thread and propagated, as `anyhow` requires. Also checks
 //! the advice of errors that are hard to provoke.
 
-use raftyard::errors::{ForceError, NoCampaign, RestartError, TransferError};
+use raftyard::errors::{ChangeError, ControlError, RestartError};
 use raftyard::{Commands, GroupId, Node, NodeId, Responses, StateMachine};
 use std::error::Error;
 
@@ -18,43 +18,32 @@ macro_rules! errors {
 
 errors!(LIBRARY_ERRORS:
     raftyard::errors::BackupError,
-    raftyard::errors::BackupGroupsError,
-    raftyard::errors::CampaignError,
     raftyard::errors::ChangeError,
-    raftyard::errors::ChangeIfError,
     raftyard::errors::CompactError,
     raftyard::errors::ConfigError,
     raftyard::errors::ConfigurationError,
+    raftyard::errors::ControlError,
     raftyard::errors::CoreLost,
     raftyard::errors::CreateGroupError,
     raftyard::errors::CreateGroupsError,
     raftyard::errors::CreateOrJoinError,
     raftyard::errors::DecodeError,
     raftyard::errors::EntriesError,
-    raftyard::errors::ForceError,
     raftyard::errors::Limit,
-    raftyard::errors::MoveError,
-    raftyard::errors::NotChanged,
     raftyard::errors::NotProposed,
     raftyard::errors::OpenError,
     raftyard::errors::Overload,
     raftyard::errors::ProposeError,
     raftyard::errors::ReadError,
-    raftyard::errors::RemoveError,
     raftyard::errors::RestartError,
     raftyard::errors::RestoreError,
     raftyard::errors::SessionError,
     raftyard::errors::SessionProposeError,
-    raftyard::errors::SnapshotError,
-    raftyard::errors::TransferError,
     raftyard::errors::Unavailable,
     raftyard::errors::Unknown,
-    raftyard::errors::VerifyError,
     raftyard::errors::CallError,
     raftyard::errors::ForwardError<raftyard::errors::ProposeError>,
-    raftyard::errors::NoCampaign,
     raftyard::errors::NoReply,
-    raftyard::errors::NotForced,
     raftyard::errors::NotHandled,
 );
 
@@ -119,15 +108,15 @@ fn open_error_propagates_as_a_boxed_error() {
 #[test]
 fn temporary_conflicts_are_retryable() {
     assert!(RestartError::InProgress.is_retryable() && !RestartError::NotOpened.is_retryable());
-    let promised = NoCampaign::Promised { until: Default::default() };
-    for (reason, is_retryable) in [(promised, true), (NoCampaign::NotVoter, false)] {
-        assert_eq!(ForceError::Refused(reason.into()).is_retryable(), is_retryable, "{reason}");
+    let promised = ControlError::Promised { until: Default::default() };
+    for (reason, is_retryable) in [(promised, true), (ControlError::NotVoter, false)] {
+        assert_eq!(ChangeError::Campaign(reason).is_retryable(), is_retryable, "{reason}");
     }
 }
 
 #[test]
 fn transfer_without_a_known_winner_does_not_claim_that_another_node_leads() {
-    let text = |leader| TransferError::LeaderChanged { leader }.to_string();
+    let text = |leader| ControlError::LeaderChanged { leader }.to_string();
     assert_eq!(text(Some(NodeId(2))), "node 2 became the leader instead of the target");
     assert_eq!(text(None), "this node lost its leadership, and no new leader is known yet");
 }

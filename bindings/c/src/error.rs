@@ -74,6 +74,15 @@ impl Error {
     pub(crate) fn unknown_if(self, is_outcome_unknown: bool) -> Error {
         Error { is_outcome_unknown, ..self }
     }
+
+    /// Converts the error of a removal. Unlike the other administrative requests, a removal may take effect after its error.
+    pub(crate) fn of_removal(error: ControlError) -> Error {
+        let may_take_effect = matches!(
+            error,
+            ControlError::RemovalDelayed | ControlError::Unavailable(Unavailable::Stopped | Unavailable::WalFailed)
+        );
+        Error::from(error).unknown_if(may_take_effect)
+    }
 }
 
 /// Converts errors that diagnose themselves. The pattern matches those after which the request may still have taken
@@ -96,21 +105,16 @@ macro_rules! diagnosed {
 
 diagnosed! {
     CallError => CallError::NoReply(_),
-    CampaignError,
     ChangeError => ChangeError::Unknown(_),
-    ChangeIfError => ChangeIfError::Change(ChangeError::Unknown(_)),
     CompactError,
+    ControlError,
     EntriesError,
-    ForceError => ForceError::Unknown(_),
     ForwardError<ProposeError> => ForwardError::NoReply(_) | ForwardError::Failed { error: ProposeError::Unknown(_), .. },
     ForwardError<ReadError>,
     ProposeError => ProposeError::Unknown(_),
     ReadError,
-    RemoveError => RemoveError::Delayed | RemoveError::Unavailable(Unavailable::Stopped | Unavailable::WalFailed),
     RestartError,
-    TransferError,
     Unavailable,
-    VerifyError,
 }
 
 impl From<CreateGroupError> for Error {

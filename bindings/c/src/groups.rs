@@ -1,7 +1,7 @@
 //! Creates, closes and removes this node's replicas.
 
 use crate::codes::Code;
-use crate::error::{guard, required};
+use crate::error::{Error, guard, required};
 use crate::lock;
 use crate::membership::{Member, bounded, group_config};
 use crate::node::Node;
@@ -120,7 +120,8 @@ pub extern "C" fn raftyard_group_restart(node: Option<&Node>, group: u64, reply:
 pub extern "C" fn raftyard_group_remove(node: Option<&Node>, group: u64, even_if_member: bool, reply: Reply) -> Code {
     reply.deliver(node, |node| {
         let (node, group) = (node.groups()?, GroupId(group));
-        Ok(if even_if_member { node.remove_group_anyway(group) } else { node.remove_group(group) })
+        let removal = if even_if_member { node.remove_group_anyway(group) } else { node.remove_group(group) };
+        Ok(async move { removal.await.map_err(Error::of_removal) })
     })
 }
 

@@ -7,7 +7,7 @@ use crate::reply::Reply;
 use crate::values::{Arena, Slice, array, id_or_zero, node_or_none};
 use futures_util::TryFutureExt;
 use raftyard_node::entries::LogIndex;
-use raftyard_node::errors::{ChangeIfError, NotProposed, ProposeError};
+use raftyard_node::errors::{ChangeError, NotProposed, ProposeError};
 use raftyard_node::requests::{Changed, MemberChange};
 use raftyard_node::status::RoleName;
 use raftyard_node::{Bytes, Configuration, GroupConfig, GroupHandle, GroupId, NodeId, ReplicaId};
@@ -181,14 +181,14 @@ async fn change(
     }
     let index = status.configuration_index;
     if let Some(expected) = expected.filter(|expected| *expected != index) {
-        return Err(ChangeIfError::Changed { expected, index }.into());
+        return Err(ChangeError::Outdated { expected, index }.into());
     }
     let mut highest =
         changes.iter().map(|change| change.replica).fold(status.configuration.highest_replica().0, u64::max);
     let changes =
         changes.iter().map(|change| change.resolve(&status.configuration, &mut highest)).collect::<Result<_>>()?;
     group.change_membership_if(index, changes, context).await.map_err(|error| match error {
-        ChangeIfError::Changed { .. } => Error::from(error).retryable_if(expected.is_none()),
+        ChangeError::Outdated { .. } => Error::from(error).retryable_if(expected.is_none()),
         _ => error.into(),
     })
 }

@@ -8,23 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// The result of [`Node::export_groups`] and [`Node::import_groups`].
-pub type BackupGroups = Pending<Result<(), BackupGroupsError>>;
-
-/// The reason why some or all groups were not exported or imported.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum BackupGroupsError {
-    /// The operation failed before it reached the first group, for example because the directory is not accessible.
-    #[error(transparent)]
-    NotBegun(#[from] BackupError),
-    /// These groups failed. The operation succeeded for all other groups.
-    #[error("{} of the groups failed{}", .0.len(), describe_first(.0))]
-    Failed(Vec<(GroupId, BackupError)>),
-}
-
-fn describe_first(failed: &[(GroupId, BackupError)]) -> String {
-    failed.first().map(|(group, error)| format!("; the first is group {group}: {error}")).unwrap_or_default()
-}
+pub type BackupGroups = Pending<Result<(), BackupError>>;
 
 impl Node {
     /// [Exports](crate::GroupHandle::export) groups to a directory, which is created if it does not exist.
@@ -35,7 +19,7 @@ impl Node {
     /// export to the same directory, each writing the groups that it leads.
     ///
     /// # Errors
-    /// If the operation fails for one group, it continues with the other groups. [`BackupGroupsError::Failed`] lists
+    /// If the operation fails for one group, it continues with the other groups. [`BackupError::Groups`] lists
     /// the groups that failed.
     pub fn export_groups(&self, groups: Vec<GroupId>, directory: impl Into<PathBuf>) -> BackupGroups {
         let (cores, directory) = (Arc::clone(self.router()), directory.into());
@@ -53,7 +37,7 @@ impl Node {
     /// exported groups had.
     ///
     /// # Errors
-    /// If the operation fails for one group, it continues with the other groups. [`BackupGroupsError::Failed`] lists
+    /// If the operation fails for one group, it continues with the other groups. [`BackupError::Groups`] lists
     /// the groups that failed.
     pub fn import_groups(&self, configs: Vec<GroupConfig>, directory: impl Into<PathBuf>) -> BackupGroups {
         let (node, cores, directory) = (self.id(), Arc::clone(self.router()), directory.into());
@@ -85,7 +69,7 @@ fn group_file(directory: &Path, group: GroupId) -> PathBuf {
     directory.join(format!("group-{group}.state"))
 }
 
-fn outcome(results: impl Iterator<Item = (GroupId, Result<(), BackupError>)>) -> Result<(), BackupGroupsError> {
+fn outcome(results: impl Iterator<Item = (GroupId, Result<(), BackupError>)>) -> Result<(), BackupError> {
     let failed: Vec<_> = results.filter_map(|(group, result)| Some((group, result.err()?))).collect();
-    if failed.is_empty() { Ok(()) } else { Err(BackupGroupsError::Failed(failed)) }
+    if failed.is_empty() { Ok(()) } else { Err(BackupError::Groups(failed)) }
 }

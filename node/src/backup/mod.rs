@@ -6,7 +6,7 @@
 mod directory;
 mod file;
 
-pub use directory::{BackupGroups, BackupGroupsError, exported_groups};
+pub use directory::{BackupGroups, exported_groups};
 
 use crate::delivery::pending::Pending;
 use crate::delivery::send_request;
@@ -20,7 +20,7 @@ use raftyard_runtime::cause::{Cause, io_cause, io_error};
 use raftyard_runtime::cores::Cores;
 use raftyard_runtime::group::Joining;
 use raftyard_runtime::identity::GroupIdentity;
-use raftyard_runtime::request::{Exported, ImportStep, Reply, Request, SnapshotError, Unavailable};
+use raftyard_runtime::request::{ControlError, Exported, ImportStep, Reply, Request, Unavailable};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -43,6 +43,7 @@ pub type Import = Pending<Result<(), BackupError>>;
 
 /// The reason why an export or an import failed.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum BackupError {
     /// The file cannot be written or read, or does not have the expected checksum ([`Cause::WrongData`]).
     #[error("{}: {error}", path.display())]
@@ -63,11 +64,18 @@ pub enum BackupError {
     Create(#[from] CreateGroupError),
     /// The replica could not provide the snapshot, or could not install it.
     #[error(transparent)]
-    Snapshot(#[from] SnapshotError),
+    Snapshot(#[from] ControlError),
+    /// [`Node::export_groups`] or [`Node::import_groups`] failed for these groups, and succeeded for all other groups.
+    #[error("{} of the groups failed{}", .0.len(), describe_first(.0))]
+    Groups(Vec<(GroupId, BackupError)>),
+}
+
+fn describe_first(failed: &[(GroupId, BackupError)]) -> String {
+    failed.first().map(|(group, error)| format!("; the first is group {group}: {error}")).unwrap_or_default()
 }
 
 impl BackupError {
-    /// Returns the cause of the error.
+    /// Returns the cause of the error. If several groups have failed, this is the cause for the first group.
     #[must_use]
     pub fn root_cause(&self) -> Cause {
         match self {
@@ -75,16 +83,18 @@ impl BackupError {
             Self::Damaged { .. } => Cause::Storage,
             Self::Create(error) => error.root_cause(),
             Self::Snapshot(error) => error.root_cause(),
+            Self::Groups(failed) => failed.first().map_or(Cause::Other, |(_, error)| error.root_cause()),
         }
     }
 
-    /// Returns whether it is both safe and useful to repeat the export or import.
+    /// Returns whether it is both safe and useful to repeat the export or import of the groups that have failed.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::File { .. } | Self::Damaged { .. } => false,
             Self::Create(error) => error.is_retryable(),
             Self::Snapshot(error) => error.is_retryable(),
+            Self::Groups(failed) => failed.iter().all(|(_, error)| error.is_retryable()),
         }
     }
 }
@@ -104,12 +114,12 @@ impl GroupHandle {
     ///
     /// # Errors
     /// - [`BackupError::File`] if the file cannot be written.
-    /// - [`SnapshotError::None`] if the state machine returns no snapshot, or the replica is a witness.
-    /// - [`SnapshotError::Busy`] if the number of exports in progress on the group's core has reached
+    /// - [`ControlError::NoSnapshot`] if the state machine returns no snapshot, or the replica is a witness.
+    /// - [`ControlError::TooManySnapshots`] if the number of exports in progress on the group's core has reached
     ///   [`snapshots_max`](crate::settings::NodeConfig::snapshots_max).
-    /// - [`SnapshotError::Interrupted`] if the state machine makes no progress for
+    /// - [`ControlError::SnapshotInterrupted`] if the state machine makes no progress for
     ///   [`snapshot_timeout`](crate::settings::NodeConfig::snapshot_timeout).
-    /// - [`SnapshotError::Unavailable`] if the replica does not exist, has failed, or is shutting down.
+    /// - [`ControlError::Unavailable`] if the replica does not exist, has failed, or is shutting down.
     ///
     /// # Examples
     ///
@@ -143,7 +153,7 @@ impl Node {
     /// of every member, with the same configuration and the same file. The group elects a leader once a majority has
     /// imported the file. The preferred leader in `config` has no advantage in that first election.
     ///
-    /// If the import is interrupted, call this method again. If the repeated call returns [`SnapshotError::HasState`],
+    /// If the import is interrupted, call this method again. If the repeated call returns [`ControlError::HasState`],
     /// the group has already advanced past the imported state. If a member loses its disk after the import, do not
     /// import the file on that member again. The other members send that member the group's current state instead.
     ///
@@ -152,7 +162,7 @@ impl Node {
     /// group with this id. Such a replica never exchanges data with the other members. Raftyard stops that replica and
     /// reports the cause in the replica's status. [`import_group_checked`](Node::import_group_checked) avoids importing
     /// the wrong file, because it checks the file before it creates the replica. If this node already has a replica
-    /// with this group id but a different identity, the import fails with [`SnapshotError::HasState`].
+    /// with this group id but a different identity, the import fails with [`ControlError::HasState`].
     ///
     /// See [`GroupHandle::export`] for an example.
     pub fn import_group(&self, config: GroupConfig, path: impl Into<PathBuf>) -> Import {
@@ -211,13 +221,13 @@ fn run_on_thread<T: Send + 'static, E: From<BackupError> + Send + 'static>(
     let thread = std::thread::Builder::new().name("raftyard-backup".to_owned());
     // If no thread can be spawned, the reply is dropped and the caller gets `Interrupted`.
     let _ = thread.spawn(move || drop(reply.send(work())));
-    Pending::sent(receiver, || Err(BackupError::from(SnapshotError::Interrupted).into()))
+    Pending::sent(receiver, || Err(BackupError::from(ControlError::SnapshotInterrupted).into()))
 }
 
 fn export(group: GroupId, cores: &Cores, path: &Path) -> Result<LogPosition, BackupError> {
     match export_once(group, cores, path, 0) {
         // The group may have moved to another core, and a snapshot cannot follow it. Moves wait for the second attempt.
-        Err(BackupError::Snapshot(SnapshotError::Interrupted)) => {
+        Err(BackupError::Snapshot(ControlError::SnapshotInterrupted)) => {
             retry_while_busy(|| export_once(group, cores, path, Exported::RESTART))
         }
         result => result,
@@ -271,13 +281,13 @@ fn import(
         // A second attempt continues with the replica of the first.
         Err(CreateGroupError::Exists(_)) => false,
         Err(CreateGroupError::Machine { error: RestoreError::OtherHistory, .. }) => {
-            return Err(SnapshotError::HasState.into());
+            return Err(ControlError::HasState.into());
         }
         Err(error) => return Err(error.into()),
     };
     match retry_while_busy(|| send_state(group, cores, configuration.clone(), path, checksum)) {
         // The other members finished first, and their leader has already sent the state.
-        Err(BackupError::Snapshot(SnapshotError::HasState)) if is_new => Ok(()),
+        Err(BackupError::Snapshot(ControlError::HasState)) if is_new => Ok(()),
         result => result,
     }
 }
@@ -292,17 +302,17 @@ fn check_checksum(path: &Path, found: u32, expected: u32) -> Result<(), BackupEr
 
 /// Retries while the core has no free snapshot berth.
 fn retry_while_busy<T>(attempt: impl FnMut() -> Result<T, BackupError>) -> Result<T, BackupError> {
-    retry(attempt, |error| matches!(error, BackupError::Snapshot(SnapshotError::Busy)))
+    retry(attempt, |error| matches!(error, BackupError::Snapshot(ControlError::TooManySnapshots)))
 }
 
 /// Sends a request to a group's core. Retries if the mailbox is full, so that one rejection does not fail the whole copy.
 fn request<T>(
     cores: &Cores,
     group: GroupId,
-    build_request: impl Fn(Reply<Result<T, SnapshotError>>) -> Request,
-) -> Result<T, SnapshotError> {
+    build_request: impl Fn(Reply<Result<T, ControlError>>) -> Request,
+) -> Result<T, ControlError> {
     let attempt = || send_request(cores.mailbox_of(group), &build_request).wait();
-    retry(attempt, |error| matches!(error, SnapshotError::Unavailable(Unavailable::Overloaded(_))))
+    retry(attempt, |error| matches!(error, ControlError::Unavailable(Unavailable::Overloaded(_))))
 }
 
 fn retry<T, E>(mut attempt: impl FnMut() -> Result<T, E>, is_busy: impl Fn(&E) -> bool) -> Result<T, E> {

@@ -6,12 +6,10 @@ pub(crate) mod pending;
 use crate::delivery::pending::Pending;
 use asyncband::oneshot;
 use raftyard_runtime::call::{CallError, ForwardError, NoReply, NotHandled};
-use raftyard_runtime::consistency::VerifyError;
 use raftyard_runtime::mailbox::{Mailbox, SendError};
 use raftyard_runtime::request::{
-    CampaignError, ChangeError, ChangeIfError, CompactError, CreateGroupError, EntriesError, ForceError, Limit,
-    MoveError, NotChanged, NotProposed, Overload, ProposeError, ReadError, RemoveError, Reply, Request, RestartError,
-    SnapshotError, TransferError, Unavailable, Unknown,
+    ChangeError, CompactError, ControlError, CreateGroupError, EntriesError, Limit, NotProposed, Overload,
+    ProposeError, ReadError, Reply, Request, RestartError, Unavailable, Unknown,
 };
 use std::time::Duration;
 
@@ -94,7 +92,7 @@ impl DeliveryError for Unavailable {
 }
 
 impl DeliveryError for ChangeError {
-    const CLOSED: ChangeError = ChangeError::NotChanged(NotChanged::NotProposed(NotProposed::ShuttingDown));
+    const CLOSED: ChangeError = ChangeError::NotProposed(NotProposed::ShuttingDown);
     const LOST: ChangeError = ChangeError::Unknown(Unknown::Stopped);
 
     fn timed_out() -> ChangeError {
@@ -102,33 +100,7 @@ impl DeliveryError for ChangeError {
     }
 
     fn full(overload: Overload) -> ChangeError {
-        ChangeError::NotChanged(NotChanged::NotProposed(NotProposed::Overloaded(overload)))
-    }
-}
-
-impl DeliveryError for ChangeIfError {
-    const CLOSED: ChangeIfError = ChangeIfError::Change(ChangeError::CLOSED);
-    const LOST: ChangeIfError = ChangeIfError::Change(ChangeError::LOST);
-
-    fn timed_out() -> ChangeIfError {
-        ChangeIfError::Change(ChangeError::timed_out())
-    }
-
-    fn full(overload: Overload) -> ChangeIfError {
-        ChangeIfError::Change(ChangeError::full(overload))
-    }
-}
-
-impl DeliveryError for ForceError {
-    const CLOSED: ForceError = ForceError::Unavailable(Unavailable::CLOSED);
-    const LOST: ForceError = ForceError::Unknown(Unknown::Stopped);
-
-    fn timed_out() -> ForceError {
-        ForceError::Unknown(Unknown::TimedOut)
-    }
-
-    fn full(overload: Overload) -> ForceError {
-        ForceError::Unavailable(Unavailable::full(overload))
+        ChangeError::NotProposed(NotProposed::Overloaded(overload))
     }
 }
 
@@ -168,14 +140,4 @@ macro_rules! report_as_unavailable {
     )*};
 }
 
-report_as_unavailable!(
-    CampaignError,
-    CompactError,
-    EntriesError,
-    MoveError,
-    RemoveError,
-    RestartError,
-    SnapshotError,
-    TransferError,
-    VerifyError
-);
+report_as_unavailable!(CompactError, ControlError, EntriesError, RestartError);

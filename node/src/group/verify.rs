@@ -3,13 +3,13 @@
 use crate::GroupHandle;
 use crate::delivery::pending::Pending;
 use crate::delivery::send_request;
-use crate::errors::VerifyError;
+use crate::errors::ControlError;
 use crate::status::ConsistencyReport;
 use raftyard_runtime::request::Request;
 use std::time::Duration;
 
 /// The result of [`GroupHandle::verify`].
-pub type Verify = Pending<Result<ConsistencyReport, VerifyError>>;
+pub type Verify = Pending<Result<ConsistencyReport, ControlError>>;
 
 impl GroupHandle {
     /// Compares the state machines of all replicas at one log index, and reports the replicas that differ.

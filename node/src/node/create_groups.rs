@@ -5,7 +5,7 @@ use crate::delivery::send_request;
 use raftyard_raft::GroupId;
 use raftyard_runtime::group::GroupConfig;
 use raftyard_runtime::mailbox::Mailbox;
-use raftyard_runtime::request::{CreateGroupError, NotCreated, Request};
+use raftyard_runtime::request::{CreateGroupError, Request};
 use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -17,14 +17,14 @@ use std::task::{Context, Poll};
 pub struct CreateGroups {
     /// One request for each core that has not replied yet.
     parts: Vec<CoreRequest>,
-    refused: Vec<NotCreated>,
+    refused: Vec<(GroupId, CreateGroupError)>,
 }
 
 /// The groups that one core was asked to create.
 #[derive(Debug)]
 struct CoreRequest {
     groups: Vec<GroupId>,
-    reply: Pending<Result<Vec<NotCreated>, CreateGroupError>>,
+    reply: Pending<Result<Vec<(GroupId, CreateGroupError)>, CreateGroupError>>,
 }
 
 /// Some groups were not created. All other groups in the request were created.
@@ -32,11 +32,11 @@ struct CoreRequest {
 #[error("{} groups were not created{}", refused.len(), describe_first(refused))]
 pub struct CreateGroupsError {
     /// The groups that were not created, each with its error.
-    pub refused: Vec<NotCreated>,
+    pub refused: Vec<(GroupId, CreateGroupError)>,
 }
 
-fn describe_first(refused: &[NotCreated]) -> String {
-    refused.first().map(|first| format!("; the first is group {}: {}", first.group, first.error)).unwrap_or_default()
+fn describe_first(refused: &[(GroupId, CreateGroupError)]) -> String {
+    refused.first().map(|(group, error)| format!("; the first is group {group}: {error}")).unwrap_or_default()
 }
 
 impl CreateGroups {
@@ -79,10 +79,13 @@ impl Future for CreateGroups {
 }
 
 /// If a core did not process the request, it has created none of its groups.
-fn rejected_groups(groups: &[GroupId], reply: Result<Vec<NotCreated>, CreateGroupError>) -> Vec<NotCreated> {
-    reply.unwrap_or_else(|error| groups.iter().map(|&group| NotCreated { group, error }).collect())
+fn rejected_groups(
+    groups: &[GroupId],
+    reply: Result<Vec<(GroupId, CreateGroupError)>, CreateGroupError>,
+) -> Vec<(GroupId, CreateGroupError)> {
+    reply.unwrap_or_else(|error| groups.iter().map(|&group| (group, error)).collect())
 }
 
-fn outcome(refused: Vec<NotCreated>) -> Result<(), CreateGroupsError> {
+fn outcome(refused: Vec<(GroupId, CreateGroupError)>) -> Result<(), CreateGroupsError> {
     if refused.is_empty() { Ok(()) } else { Err(CreateGroupsError { refused }) }
 }

@@ -288,7 +288,7 @@ impl Node {
     /// timeouts after its last contact with the leader.
     ///
     /// # Errors
-    /// The call fails with the retryable error [`RemoveError::Delayed`](crate::errors::RemoveError::Delayed) in two cases:
+    /// The call fails with the retryable error [`ControlError::RemovalDelayed`](crate::errors::ControlError::RemovalDelayed) in two cases:
     ///
     /// - The node is replacing a lost replica of the group. Nothing has been removed.
     /// - The group's engine hangs (see [`NodeOptions::engine_stall_timeout`](crate::settings::NodeOptions::engine_stall_timeout)). The replica has stopped, so a repeated call reports
@@ -299,7 +299,7 @@ impl Node {
     ///
     /// ```
     /// # use raftyard::*;
-    /// # use raftyard::errors::RemoveError;
+    /// # use raftyard::errors::ControlError;
     /// # use raftyard_testkit::doc_examples as example;
     /// # let (cluster, node) = example::leader();
     /// # let (group, node_2) = (node.group(GroupId(1)), example::open(&cluster, NodeId(2)));
@@ -309,7 +309,7 @@ impl Node {
     /// assert!(node_2.statuses().wait()?.is_empty());
     ///
     /// // The replica on node 1 is a member.
-    /// assert!(matches!(node.remove_group(group.id()).wait(), Err(RemoveError::Member { .. })));
+    /// assert!(matches!(node.remove_group(group.id()).wait(), Err(ControlError::StillMember { .. })));
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn remove_group(&self, group: GroupId) -> RemoveGroup {
@@ -368,7 +368,7 @@ impl Node {
     ///
     /// If the replica has an engine, the pause begins only after the engine has finished its current calls. If those
     /// calls take longer than [`NodeOptions::engine_stall_timeout`](crate::settings::NodeOptions::engine_stall_timeout), the move fails with
-    /// [`MoveError::Restless`](crate::errors::MoveError::Restless).
+    /// [`ControlError::Restless`](crate::errors::ControlError::Restless).
     ///
     /// # Examples
     ///

@@ -3,17 +3,8 @@
 use crate::{Node, Pending};
 use asyncband::oneshot;
 use raftyard_runtime::core::port::CoreId;
-use raftyard_runtime::request::{Request, Task};
-use raftyard_storage::device::ALLOW_IO_URING;
+use raftyard_runtime::request::{ControlError, Request, Task};
 use std::future::Future;
-
-/// A task did not complete, because it panicked, its core stopped first, or the node does not use io_uring.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "the task did not complete: it panicked, its core stopped first, or the node does not use io_uring (set io_driver \
-     = io_uring; {ALLOW_IO_URING})"
-)]
-pub struct TaskLost;
 
 impl Node {
     /// Runs an async task on a core's thread, alongside the core's groups. This is intended for applications that are
@@ -28,7 +19,7 @@ impl Node {
     /// The core's groups make no progress while the task runs, so the task must never block, and must not compute for
     /// long without yielding.
     ///
-    /// glommio needs io_uring. On a node that has fallen back to epoll, every task fails with [`TaskLost`]. Set
+    /// glommio needs io_uring. On a node that has fallen back to epoll, every task fails with [`ControlError::TaskLost`]. Set
     /// [`io_driver`](crate::NodeBuilder::io_driver) to `IoUring` to get an error at startup instead.
     ///
     /// # Shutdown and panics in tasks
@@ -49,7 +40,7 @@ impl Node {
         &self,
         core: CoreId,
         task: impl FnOnce() -> F + Send + 'static,
-    ) -> Pending<Result<F::Output, TaskLost>>
+    ) -> Pending<Result<F::Output, ControlError>>
     where
         F: Future<Output: Send> + 'static,
     {
@@ -60,6 +51,6 @@ impl Node {
         };
         // If the core has stopped, this drops the reply.
         drop(self.router().mailbox(core).post(Request::Spawn(Task(Box::new(begin)))));
-        Pending::sent(receiver, || Err(TaskLost))
+        Pending::sent(receiver, || Err(ControlError::TaskLost))
     }
 }

@@ -1,7 +1,7 @@
 //! The consistency check compares all replicas at one index, and names those that differ.
 
 use crate::support::counter::members;
-use raftyard::errors::VerifyError;
+use raftyard::errors::ControlError;
 use raftyard::machine::{ApplyThreads, Checksum, Engine, StateMachineFactory};
 use raftyard::settings::GroupOptions;
 use raftyard::status::{ChecksumOutcome, ConsistencyReport};
@@ -125,5 +125,5 @@ fn an_unreachable_replica_is_not_verified_and_cannot_lead_a_check() {
     let report = verify(&nodes[..2], 1);
     assert!(report.unverified().map(|replica| replica.node).eq([NodeId(3)]), "{report:?}");
     let verified = || nodes[2].group(GROUP).verify(Duration::from_millis(10)).wait();
-    wait_until("the loss of leadership", || matches!(verified(), Err(VerifyError::NotLeader { .. })));
+    wait_until("the loss of leadership", || matches!(verified(), Err(ControlError::NotLeader { .. })));
 }

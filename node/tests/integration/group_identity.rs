@@ -2,7 +2,7 @@
 
 use crate::support::counter::{Counter, add, count_on, exported, members};
 use crate::support::durable_sum::{DurableSum, create_on, group_with, holds_soon, open_nodes, status, write_command};
-use raftyard::errors::{BackupError, SnapshotError};
+use raftyard::errors::{BackupError, ControlError};
 use raftyard::requests::MemberChange;
 use raftyard::testing::TestCluster;
 use raftyard::{Configuration, GroupConfig, GroupId, Member, Node, NodeId, ReadMode, ReplicaId};
@@ -70,7 +70,7 @@ fn a_second_file_with_the_same_position_is_rejected() {
     node.import_group(members([1, 2, 3]), &first).wait().expect("the group is new");
     node.import_group(members([1, 2, 3]), &first).wait().expect("the same import may be repeated");
     let other = node.import_group(members([1, 2, 3]), &second).wait();
-    assert!(matches!(other, Err(BackupError::Snapshot(SnapshotError::HasState))), "{other:?}");
+    assert!(matches!(other, Err(BackupError::Snapshot(ControlError::HasState))), "{other:?}");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use crate::support::echo::{echo_cluster, group_on, propose};
 use crate::support::single_group::{GROUP, counters, create_group};
 use raftyard::cores::CoreId;
-use raftyard::errors::{CreateGroupError, NotCreated, Unavailable};
+use raftyard::errors::{CreateGroupError, Unavailable};
 use raftyard::requests::{GroupLocation, MemberChange};
 use raftyard::{Configuration, GroupConfig, GroupId, Member, NodeId, ReplicaId};
 use raftyard_testkit::cluster::{group_config, member};
@@ -90,6 +90,6 @@ fn many_groups_are_created_at_once_and_serve() {
 
     let again = cluster.node(1).create_groups(vec![group_on(7, 3), group_on(GROUPS + 1, 3)]).wait();
     let rejected = again.expect_err("one of them exists").refused;
-    assert_eq!(rejected, [NotCreated { group: GroupId(7), error: CreateGroupError::Exists(GroupId(7)) }]);
+    assert_eq!(rejected, [(GroupId(7), CreateGroupError::Exists(GroupId(7)))]);
     assert!(cluster.node(1).group(GroupId(GROUPS + 1)).status().wait().is_ok());
 }

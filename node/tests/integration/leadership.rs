@@ -2,7 +2,7 @@
 
 use crate::support::echo::{echo_cluster, group_on};
 use crate::support::single_group::{GROUP, counters, create_group};
-use raftyard::errors::{TransferError, Unavailable};
+use raftyard::errors::{ControlError, Unavailable};
 use raftyard::{GroupId, NodeId};
 use std::time::Duration;
 
@@ -15,11 +15,11 @@ fn leadership_transfers_to_the_requested_node() {
         let to = leader % 3 + 1;
         assert_eq!(
             cluster.group(leader, GROUP).transfer_leadership(NodeId(leader)).wait(),
-            Err(TransferError::AlreadyLeads)
+            Err(ControlError::AlreadyLeads)
         );
         assert_eq!(
             cluster.group(leader, GROUP).transfer_leadership(NodeId(9)).wait(),
-            Err(TransferError::NotVoter(NodeId(9)))
+            Err(ControlError::TargetNotVoter(NodeId(9)))
         );
         cluster
             .group(leader, GROUP)
@@ -32,7 +32,7 @@ fn leadership_transfers_to_the_requested_node() {
             .transfer_leadership(NodeId(to))
             .wait()
             .expect_err("the node is no longer the leader");
-        assert_eq!(error, TransferError::NotLeader { leader: Some(NodeId(to)) });
+        assert_eq!(error, ControlError::NotLeader { leader: Some(NodeId(to)) });
     }
 }
 

@@ -3,7 +3,7 @@
 
 use crate::support::echo::echo_cluster;
 use raftyard::cores::{CoreId, default_core_of};
-use raftyard::errors::{MoveError, NotProposed, ProposeError};
+use raftyard::errors::{ControlError, NotProposed, ProposeError};
 use raftyard::requests::MemberChange;
 use raftyard::{GroupConfig, GroupHandle, GroupId, Member, Node, NodeId, ReplicaId};
 use raftyard_testkit::cluster::{Cluster, group_config};
@@ -136,7 +136,7 @@ fn a_group_of_one_node_moves_under_load() {
     let cluster = start_with_group(1);
     under_load(&cluster, 60);
     let none = cluster.node(1).move_group(GROUP, CoreId(2)).wait();
-    assert_eq!(none, Err(MoveError::NoSuchCore { core: CoreId(2), cores: 2 }));
+    assert_eq!(none, Err(ControlError::NoSuchCore { core: CoreId(2), cores: 2 }));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Application tasks that run on the core threads.
 
 use raftyard::cores::CoreId;
-use raftyard::errors::TaskLost;
+use raftyard::errors::ControlError;
 use raftyard::glommio::io::DmaFile;
 use raftyard::glommio::timer::sleep;
 use raftyard::settings::NodeConfig;
@@ -98,7 +98,7 @@ fn panicking_or_endless_task_affects_neither_groups_nor_shutdown() {
     });
     let endless = node.spawn_on(CoreId(0), std::future::pending::<()>);
     let panics = node.spawn_on(CoreId(0), || async { panic!("a mistake") });
-    assert_eq!(panics.wait(), Err::<(), _>(TaskLost));
+    assert_eq!(panics.wait(), Err::<(), _>(ControlError::TaskLost));
 
     for _ in 0..100 {
         node.group(group).propose("y").wait().expect("applied");
@@ -106,7 +106,7 @@ fn panicking_or_endless_task_affects_neither_groups_nor_shutdown() {
     let started = Instant::now();
     node.shutdown().expect("the shutdown is clean");
     assert!(started.elapsed() < DEADLINE);
-    assert_eq!((busy.wait(), endless.wait()), (Ok(()), Err(TaskLost)));
+    assert_eq!((busy.wait(), endless.wait()), (Ok(()), Err(ControlError::TaskLost)));
     assert!(received.recv().expect("the task completed") > 0);
 }
 
@@ -152,7 +152,7 @@ fn pending_tasks_are_dropped_on_shutdown_and_reported_as_lost() {
     ];
     node.spawn_on(CoreId(0), || async {}).wait().expect("the earlier tasks have started");
     node.shutdown().expect("the shutdown is clean");
-    assert_eq!(tasks.map(|task| task.wait_timeout(Duration::ZERO).ok()), [Some(Err(TaskLost)); 2]);
+    assert_eq!(tasks.map(|task| task.wait_timeout(Duration::ZERO).ok()), [Some(Err(ControlError::TaskLost)); 2]);
 }
 
 /// An idle core must not go back to sleep between receiving its first task and starting it. That would delay the task by up to

@@ -5,7 +5,7 @@ use crate::support::durable_sum::{
     DurableSum, create_on, group_with, open_nodes, status, write_and_compact, write_command,
 };
 use crate::support::text::{Text, read, write};
-use raftyard::errors::{ChangeError, ConfigurationError, NotChanged, NotProposed, ProposeError, ReadError};
+use raftyard::errors::{ChangeError, ConfigurationError, NotProposed, ProposeError, ReadError};
 use raftyard::machine::{ApplyThreads, StateMachineFactory};
 use raftyard::requests::MemberChange;
 use raftyard::settings::GroupOptions;
@@ -97,8 +97,8 @@ fn a_change_that_leaves_only_witnesses_is_rejected() {
     eventually("the removal of replica 2", || remove(2).wait().ok());
     // This write needs the witness's acknowledgement, so afterwards the leader knows that it is a witness.
     write(&nodes[..1], GROUP, "b");
-    let rejected = ChangeError::NotChanged(NotChanged::Configuration(ConfigurationError::Empty));
-    let is_leading = |error: &ChangeError| !matches!(error, ChangeError::NotChanged(NotChanged::NotProposed(_)));
+    let rejected = ChangeError::Configuration(ConfigurationError::Empty);
+    let is_leading = |error: &ChangeError| !matches!(error, ChangeError::NotProposed(_));
     assert_eq!(
         eventually("a response from the leader", || Some(remove(1).wait())
             .filter(|result| result.as_ref().err().is_none_or(is_leading))),

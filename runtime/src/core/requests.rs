@@ -10,8 +10,7 @@ use super::operations::limits::row_for_proposal;
 use super::operations::reads::{needs_snapshot, serve_confirmed, track_reads};
 use super::transport::Links;
 use crate::request::{
-    Answer, CampaignError, ChangeIfError, Changed, ForceError, Lease, Limit, NotChanged, NotProposed, ReadError,
-    ReadMode, Reply, TransferError, Unavailable,
+    Answer, ChangeError, ControlError, Lease, Limit, NotProposed, ReadError, ReadMode, Reply, Unavailable,
 };
 use bytes::Bytes;
 use raftyard_raft::{
@@ -156,7 +155,7 @@ impl Requests<'_> {
     ) {
         let row = match self.row_for_change(group, changes, &context) {
             Ok(row) => row,
-            Err(error) => return self.cx.answer(reply.refused(error)),
+            Err(error) => return self.cx.answer(Answer::Change(reply, Err(error))),
         };
         self.replicas.update(self.cx, self.links, row, |replica, cx| {
             match begin_change(replica.raft_mut(), changes, context) {
@@ -166,7 +165,7 @@ impl Requests<'_> {
                     true
                 }
                 Err(error) => {
-                    cx.answer(reply.refused(error));
+                    cx.answer(Answer::Change(reply, Err(error)));
                     false
                 }
             }
@@ -181,7 +180,7 @@ impl Requests<'_> {
         expected: LogIndex,
         changes: &[MemberChange],
         context: Bytes,
-        reply: Reply<Result<Changed, ChangeIfError>>,
+        reply: ChangeReply,
     ) {
         // The change is proposed in this very call, so nothing can happen to the replica after the check.
         let row = self.replicas.available(self.cx, group);
@@ -189,12 +188,12 @@ impl Requests<'_> {
             self.replicas.update(self.cx, self.links, row, |replica, _| check_expected(&replica.raft, expected))
         });
         match checked {
-            Ok(Err(error)) => self.cx.answer(Answer::ChangeIf(reply, Err(error))),
-            _ => self.handle_change(now, group, changes, context, ChangeReply::ChangedIf(reply)),
+            Ok(Err(error)) => self.cx.answer(Answer::Change(reply, Err(error))),
+            _ => self.handle_change(now, group, changes, context, reply),
         }
     }
 
-    fn row_for_change(&self, group: GroupId, changes: &[MemberChange], context: &Bytes) -> Result<Row, NotChanged> {
+    fn row_for_change(&self, group: GroupId, changes: &[MemberChange], context: &Bytes) -> Result<Row, ChangeError> {
         let row = row_for_proposal(
             self.cx,
             self.replicas,
@@ -211,7 +210,7 @@ impl Requests<'_> {
                 && !member.node.is_placeholder()
                 && !self.links.can_reach(self.cx, member.node)
             {
-                return Err(NotChanged::UnknownNode(member.node));
+                return Err(ChangeError::UnknownNode(member.node));
             }
         }
         self.replicas[row].check_data_voter_remains(changes)?;
@@ -228,28 +227,23 @@ impl Requests<'_> {
         self.cx.answer(Answer::CloseGroup(reply, result));
     }
 
-    pub(super) fn handle_campaign(&mut self, now: Instant, group: GroupId, reply: Reply<Result<(), CampaignError>>) {
-        let result = self.replicas.available(self.cx, group).map_err(CampaignError::from);
+    pub(super) fn handle_campaign(&mut self, now: Instant, group: GroupId, reply: Reply<Result<(), ControlError>>) {
+        let result = self.replicas.available(self.cx, group).map_err(ControlError::from);
         let result = result.and_then(|row| {
-            Ok(self.replicas.update(self.cx, self.links, row, |replica, _| replica.raft_mut().campaign(now))?)
+            let started = self.replicas.update(self.cx, self.links, row, |replica, _| replica.raft_mut().campaign(now));
+            started.map_err(ControlError::of_campaign)
         });
         self.cx.answer(Answer::Campaign(reply, result));
     }
 
-    pub(super) fn handle_force(
-        &mut self,
-        now: Instant,
-        group: GroupId,
-        learners: Vec<Member>,
-        reply: Reply<Result<Changed, ForceError>>,
-    ) {
+    pub(super) fn handle_force(&mut self, now: Instant, group: GroupId, learners: Vec<Member>, reply: ChangeReply) {
         let row = match self.replicas.available(self.cx, group) {
             Ok(row) => row,
-            Err(error) => return self.cx.answer(Answer::Force(reply, Err(error.into()))),
+            Err(error) => return self.cx.answer(Answer::Change(reply, Err(error.into()))),
         };
         self.replicas.update(self.cx, self.links, row, |replica, cx| {
             if let Err(error) = replica.raft_mut().force_membership(now, learners) {
-                cx.answer(Answer::Force(reply, Err(error.into())));
+                cx.answer(Answer::Change(reply, Err(ChangeError::of_force(error))));
                 return false;
             }
             let (replica_id, last) = (replica.raft.replica(), replica.raft.last());
@@ -260,7 +254,7 @@ impl Requests<'_> {
                  elect a second leader"
             );
             let (term, expires) = (replica.raft.term(), now.after(cx.config.proposal_timeout));
-            replica.control().await_force(term, expires, ChangeReply::Forced(reply), &mut cx.outputs);
+            replica.control().await_force(term, expires, reply, &mut cx.outputs);
             true
         });
     }
@@ -271,7 +265,7 @@ impl Requests<'_> {
         now: Instant,
         group: GroupId,
         to: NodeId,
-        reply: Reply<Result<(), TransferError>>,
+        reply: Reply<Result<(), ControlError>>,
     ) -> bool {
         let row = match self.replicas.available(self.cx, group) {
             Ok(row) => row,
@@ -321,34 +315,34 @@ fn read_refused(error: raftyard_raft::ReadError) -> ReadError {
 
 /// Compares the configuration only on a leader that may change the membership, because only that leader knows the current
 /// configuration. Any other replica passes this check, and the change itself then fails with the actual reason.
-fn check_expected(raft: &Raft, expected: LogIndex) -> Result<(), ChangeIfError> {
+fn check_expected(raft: &Raft, expected: LogIndex) -> Result<(), ChangeError> {
     let index = raft.configuration_index();
     let differs = raft.may_change_membership().is_ok() && index != expected;
-    if differs { Err(ChangeIfError::Changed { expected, index }) } else { Ok(()) }
+    if differs { Err(ChangeError::Outdated { expected, index }) } else { Ok(()) }
 }
 
-fn begin_change(raft: &mut Raft, changes: &[MemberChange], context: Bytes) -> Result<LogPosition, NotChanged> {
+fn begin_change(raft: &mut Raft, changes: &[MemberChange], context: Bytes) -> Result<LogPosition, ChangeError> {
     use raftyard_raft::ChangeError as Refused;
     raft.change_membership(changes, context).map_err(|error| match error {
         Refused::NotLeader { leader } => NotProposed::NotLeader { leader: leader.map(|leader| leader.node) }.into(),
         Refused::Transferring { .. } => NotProposed::Transferring.into(),
-        Refused::Pending { index } => NotChanged::Pending { index },
-        Refused::NoCommitYet => NotChanged::NoCommitYet,
-        Refused::Configuration(error) => NotChanged::Configuration(error),
+        Refused::Pending { index } => ChangeError::Pending { index },
+        Refused::NoCommitYet => ChangeError::NoCommitYet,
+        Refused::Configuration(error) => ChangeError::Configuration(error),
     })
 }
 
-fn begin_transfer(raft: &mut Raft, now: Instant, to: NodeId) -> Result<ReplicaId, TransferError> {
+fn begin_transfer(raft: &mut Raft, now: Instant, to: NodeId) -> Result<ReplicaId, ControlError> {
     use raftyard_raft::TransferError as Refused;
-    let member = raft.configuration().member_on(to).ok_or(TransferError::NotVoter(to))?;
+    let member = raft.configuration().member_on(to).ok_or(ControlError::TargetNotVoter(to))?;
     if raft.configuration().keeps_vote(member.replica) && needs_snapshot(raft, member.replica) {
-        return Err(TransferError::TimedOut);
+        return Err(ControlError::TimedOut);
     }
     raft.transfer_leadership(now, member.replica).map_err(|error| match error {
-        Refused::NotLeader { leader } => TransferError::NotLeader { leader: leader.map(|leader| leader.node) },
-        Refused::AlreadyLeads => TransferError::AlreadyLeads,
-        Refused::NotVoter(_) => TransferError::NotVoter(to),
-        Refused::InProgress { to } => TransferError::InProgress { to },
+        Refused::NotLeader { leader } => ControlError::NotLeader { leader: leader.map(|leader| leader.node) },
+        Refused::AlreadyLeads => ControlError::AlreadyLeads,
+        Refused::NotVoter(_) => ControlError::TargetNotVoter(to),
+        Refused::InProgress { to } => ControlError::TransferInProgress { to },
     })?;
     Ok(member.replica)
 }

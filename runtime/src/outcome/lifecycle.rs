@@ -1,4 +1,4 @@
-//! The results of requests that create, find, move, restart or remove this node's replica of a group.
+//! The results of requests that create, find or restart this node's replica of a group.
 
 use super::Unavailable;
 use crate::core::port::CoreId;
@@ -111,15 +111,6 @@ pub enum CreateGroupError {
     Stopped,
 }
 
-/// A group that a bulk request failed to create.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NotCreated {
-    /// The group.
-    pub group: GroupId,
-    /// The reason why the group was not created.
-    pub error: CreateGroupError,
-}
-
 /// The location of a group, as far as this node knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -146,33 +137,6 @@ pub enum GroupLocation {
     Unknown,
 }
 
-/// The reason why a group was not moved to another core. The group stays on its current core.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum MoveError {
-    /// The node has no such core.
-    #[error("no core {}: this node has cores 0 to {}", core.0, cores - 1)]
-    NoSuchCore {
-        /// The requested core.
-        core: CoreId,
-        /// The number of cores.
-        cores: u16,
-    },
-    /// The group is already being moved.
-    #[error("the group is already being moved")]
-    InProgress,
-    /// The group was too busy to move. Either its log was compacted or replaced too many times while the log was being
-    /// copied to the target core, or its engine did not finish its current work within `engine_stall_timeout`.
-    #[error(
-        "the group was not moved: its log was compacted or replaced too often while the log was being copied to the \
-         target core, or the group's engine is stalled; try again"
-    )]
-    Restless,
-    /// The group or the target core cannot process requests.
-    #[error(transparent)]
-    Unavailable(#[from] Unavailable),
-}
-
 /// The reason why a group was not restarted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -191,42 +155,4 @@ pub enum RestartError {
     /// The group cannot process requests on this node.
     #[error(transparent)]
     Unavailable(#[from] Unavailable),
-}
-
-/// The reason why a group was not removed from this node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum RemoveError {
-    /// As far as this node knows, its replica is still a member of the group. First remove the replica from the
-    /// membership with `GroupHandle::change_membership`. `Node::remove_group_anyway` skips this check. If you skip the
-    /// check, the other members behave as if this node's disk had lost the replica.
-    #[error(
-        "replica {replica} is a member of group {group}; first remove the replica from the group by calling \
-         change_membership, or use remove_group_anyway"
-    )]
-    Member {
-        /// The group.
-        group: GroupId,
-        /// The replica.
-        replica: ReplicaId,
-    },
-    /// The removal must wait for the engine or for the replacement of a lost replica, and can be repeated.
-    #[error(
-        "the removal is delayed, because the group's engine has not deleted its data yet, or because the node is \
-         replacing a lost replica of the group; try again"
-    )]
-    Delayed,
-    /// The group cannot process requests on this node.
-    #[error(transparent)]
-    Unavailable(Unavailable),
-}
-
-impl From<Unavailable> for RemoveError {
-    fn from(reason: Unavailable) -> RemoveError {
-        match reason {
-            // A failed replica can be removed, so it rejects a removal only while it is being replaced or moved.
-            Unavailable::GroupFailed => RemoveError::Delayed,
-            reason => RemoveError::Unavailable(reason),
-        }
-    }
 }

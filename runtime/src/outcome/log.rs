@@ -1,4 +1,4 @@
-//! The errors of requests for a group's log entries and snapshots.
+//! The errors of requests that read or compact a group's log.
 
 use super::Unavailable;
 use raftyard_raft::LogIndex;
@@ -71,31 +71,6 @@ pub enum CompactError {
     /// This replica is receiving a snapshot from the leader, and the snapshot will replace the whole log.
     #[error("this replica is receiving a snapshot from the leader, and the snapshot will replace the whole log")]
     Overtaken,
-    /// The group cannot process requests on this node.
-    #[error(transparent)]
-    Unavailable(#[from] Unavailable),
-}
-
-/// The reason why a snapshot could not be exported from a group or imported into a new group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum SnapshotError {
-    /// The state machine returned no snapshot. Either the state machine is not ready to produce a snapshot, or it does
-    /// not support snapshots.
-    #[error("the state machine returned no snapshot")]
-    None,
-    /// The core has reached its limit of concurrent snapshots (`snapshots_max`). Try again later.
-    #[error("the core has reached its limit of concurrent snapshots (snapshots_max); try again later")]
-    Busy,
-    /// The operation made no progress for too long, or a newer attempt replaced it.
-    #[error("the snapshot was interrupted; try again")]
-    Interrupted,
-    /// The file cannot be imported, because the group already has state or was created from a different file.
-    #[error("the group already has state; a file can only be imported into a new group")]
-    HasState,
-    /// The state machine did not accept the snapshot.
-    #[error("the state machine did not accept the snapshot; see this node's log messages")]
-    Refused,
     /// The group cannot process requests on this node.
     #[error(transparent)]
     Unavailable(#[from] Unavailable),

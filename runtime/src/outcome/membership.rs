@@ -1,7 +1,7 @@
-//! The results of requests that change a group's members or its leader.
+//! The results of requests that change a group's members.
 
-use super::{NotProposed, Unavailable, Unknown, leader_hint};
-use raftyard_raft::{ConfigurationError, LogIndex, NodeId, ReplicaId};
+use super::{ControlError, NotProposed, Unavailable, Unknown};
+use raftyard_raft::{ConfigurationError, ForceError, LogIndex, NodeId};
 
 /// A completed membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -11,25 +11,20 @@ pub struct Changed {
 }
 
 /// The reason why a membership change failed or has an unknown outcome.
+///
+/// After any variant except [`Unknown`](ChangeError::Unknown), the membership is unchanged, and the request will never take effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum ChangeError {
-    /// The membership is unchanged, and this request will never take effect.
-    #[error("not changed: {0}")]
-    NotChanged(NotChanged),
     /// The change may have completed, may complete later, or may never take effect. The group's status shows the
     /// current members.
     #[error("outcome unknown: {0}")]
     Unknown(Unknown),
-}
-
-/// The reason why a membership change will never take effect.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotChanged {
     /// The change was not proposed, or another leader's entry replaced it.
-    #[error(transparent)]
-    NotProposed(#[from] NotProposed),
+    #[error("not changed: {0}")]
+    NotProposed(NotProposed),
     /// The previous membership change has not completed yet.
-    #[error("a membership change is in progress at index {index}; wait until it completes")]
+    #[error("not changed: a membership change is in progress at index {index}; wait until it completes")]
     Pending {
         /// Index of the previous change's entry.
         index: LogIndex,
@@ -37,29 +32,24 @@ pub enum NotChanged {
     /// The leader is not ready for this change yet. It must first commit an entry in its term. It also needs a response
     /// from at least one non-witness voter of the new configuration.
     #[error(
-        "the leader has not committed an entry in its term yet, or is still waiting for a response from a \
+        "not changed: the leader has not committed an entry in its term yet, or is still waiting for a response from a \
          non-witness voter of the new configuration; try again soon"
     )]
     NoCommitYet,
     /// The change would result in an invalid configuration.
-    #[error(transparent)]
-    Configuration(#[from] ConfigurationError),
+    #[error("not changed: {0}")]
+    Configuration(ConfigurationError),
     /// A new member is on a node whose address this node does not know. Add that node to `NodeConfig::peers` and
     /// restart this node. To add nodes without a restart, open the node with a resolver (`NodeBuilder::resolver`).
     #[error(
-        "node {0} is not among this node's peers; add the missing node to the setting `peers` and restart this node, \
-         or make the resolver return the missing node's address"
+        "not changed: node {0} is not among this node's peers; add the missing node to the setting `peers` and restart \
+         this node, or make the resolver return the missing node's address"
     )]
     UnknownNode(NodeId),
-}
 
-/// The reason why a conditional membership change failed or has an unknown outcome.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum ChangeIfError {
-    /// The leader's configuration index differs from the expected index. The membership is unchanged.
+    /// The leader's configuration index differs from the index that a conditional change expects.
     #[error("not changed: the group's configuration index is {index}, not {expected}")]
-    Changed {
+    Outdated {
         /// The index that the caller expected.
         expected: LogIndex,
         /// The index of the leader's configuration, or zero for the initial configuration.
@@ -68,79 +58,38 @@ pub enum ChangeIfError {
         /// committed, or this replica is a former leader that has not heard of its successor yet.
         index: LogIndex,
     },
-    /// The change failed for a reason that is unrelated to the expected configuration index.
+
+    /// A forced change was requested on the leader, so a majority is still available.
+    #[error("this replica is the leader, so a majority is available; use an ordinary membership change")]
+    MajorityAvailable,
+    /// A forced change starts with an election, and the replica cannot campaign. For example, it is in contact with a leader, or it
+    /// has lost part of its log.
     #[error(transparent)]
-    Change(#[from] ChangeError),
+    Campaign(ControlError),
+    /// A forced change was requested on a replica that does not know any members of its group.
+    #[error("this replica does not know any members of its group")]
+    NoMembers,
 }
 
-/// The reason why a forced membership change failed or has an unknown outcome.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum ForceError {
-    /// The replica's current state does not allow a forced change.
-    #[error(transparent)]
-    Refused(#[from] raftyard_raft::ForceError),
-    /// The change may have completed, may complete later, or may never take effect. The group's status shows the
-    /// current members.
-    #[error("outcome unknown: {0}")]
-    Unknown(Unknown),
-    /// The group cannot process requests on this node.
-    #[error(transparent)]
-    Unavailable(#[from] Unavailable),
+impl ChangeError {
+    pub(crate) fn of_force(reason: ForceError) -> ChangeError {
+        match reason {
+            ForceError::Leads => ChangeError::MajorityAvailable,
+            ForceError::Campaign(reason) => ChangeError::Campaign(ControlError::of_campaign(reason)),
+            ForceError::NotMember => ChangeError::NoMembers,
+            ForceError::Configuration(error) => ChangeError::Configuration(error),
+        }
+    }
 }
 
-/// The reason why a leadership transfer failed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum TransferError {
-    /// This replica is not the leader.
-    #[error("not the leader{}", leader_hint(.leader))]
-    NotLeader {
-        /// The leader's node, if known.
-        leader: Option<NodeId>,
-    },
-    /// The target is already the leader.
-    #[error("this node is already the leader")]
-    AlreadyLeads,
-    /// The group has no voter on that node, or that voter is about to be demoted or removed.
-    #[error("node {0} is not a voter in this group")]
-    NotVoter(NodeId),
-    /// A transfer to another target is in progress. This error also occurs if about a thousand callers already wait for
-    /// a transfer to the same target.
-    #[error("a leadership transfer to replica {to} is already in progress")]
-    InProgress {
-        /// The target of that transfer.
-        to: ReplicaId,
-    },
-    /// The target did not take over in time, or is not ready to lead. A target is not ready while it waits for a
-    /// snapshot or while its state machine lags. This node is still the leader.
-    #[error(
-        "the target of the leadership transfer has not caught up or did not take over in time; this node is still the \
-         leader"
-    )]
-    TimedOut,
-    /// A node other than the target became the leader, or this node stepped down and no leader was elected in time.
-    #[error("{}", match leader {
-        Some(node) => format!("node {node} became the leader instead of the target"),
-        None => "this node lost its leadership, and no new leader is known yet".to_owned(),
-    })]
-    LeaderChanged {
-        /// The leader's node, if known.
-        leader: Option<NodeId>,
-    },
-    /// The group cannot process requests on this node.
-    #[error(transparent)]
-    Unavailable(#[from] Unavailable),
+impl From<NotProposed> for ChangeError {
+    fn from(reason: NotProposed) -> ChangeError {
+        ChangeError::NotProposed(reason)
+    }
 }
 
-/// The reason why a replica did not start an election.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum CampaignError {
-    /// The replica's current state does not allow an election.
-    #[error(transparent)]
-    Refused(#[from] raftyard_raft::CampaignError),
-    /// The group cannot process requests on this node.
-    #[error(transparent)]
-    Unavailable(#[from] Unavailable),
+impl From<Unavailable> for ChangeError {
+    fn from(reason: Unavailable) -> ChangeError {
+        ChangeError::NotProposed(reason.into())
+    }
 }

@@ -1,6 +1,7 @@
 //! The results of requests to a core, and the errors that explain why a request failed.
 
 mod availability;
+mod control;
 mod lifecycle;
 mod log;
 mod membership;
@@ -8,9 +9,10 @@ mod proposals;
 mod reads;
 
 pub use availability::{Limit, Overload, Unavailable};
-pub use lifecycle::{CreateGroupError, GroupLocation, MoveError, NotCreated, RemoveError, RestartError};
-pub use log::{CompactError, EntriesError, SnapshotError};
-pub use membership::{CampaignError, ChangeError, ChangeIfError, Changed, ForceError, NotChanged, TransferError};
+pub use control::ControlError;
+pub use lifecycle::{CreateGroupError, GroupLocation, RestartError};
+pub use log::{CompactError, EntriesError};
+pub use membership::{ChangeError, Changed};
 pub use proposals::{Applied, NotProposed, ProposeError, Unknown};
 pub use reads::{Lease, ReadAnswer, ReadError, ReadMode};
 

@@ -5,9 +5,7 @@ use asyncband::oneshot;
 use bytes::Bytes;
 use raftyard_raft::{ConfigurationError, GroupId, LogIndex, Member, MemberChange, NodeId, ReplicaId};
 use raftyard_runtime::core::port::Input;
-use raftyard_runtime::request::{
-    ChangeError, ChangeIfError, Changed, NotChanged, ProposeError, Request, Unavailable, Unknown,
-};
+use raftyard_runtime::request::{ChangeError, Changed, ProposeError, Request, Unavailable, Unknown};
 use std::time::Duration;
 
 const LEARNER: Member = Member { replica: ReplicaId(2), node: NodeId(2) };
@@ -30,7 +28,7 @@ fn a_membership_change_is_rejected_while_another_is_in_progress() {
     let first = change(&mut sim, MemberChange::AddLearner(LEARNER));
     let index = sim.status(1).expect("the group exists").configuration_index;
     let second = change(&mut sim, MemberChange::Remove(LEARNER.replica));
-    assert_eq!(second.try_recv(), Ok(Err(ChangeError::NotChanged(NotChanged::Pending { index }))));
+    assert_eq!(second.try_recv(), Ok(Err(ChangeError::Pending { index })));
     assert!(first.try_recv().is_err(), "the request is not durable yet");
     sim.hold_disk = false;
     sim.settle();
@@ -73,12 +71,12 @@ pub(crate) fn a_change_that_needs_two_replicas_on_one_node_is_rejected() {
         MemberChange::AddVoter(Member { replica: ReplicaId(3), node: NodeId(other) }),
     ];
     let rejected = change_members(&mut cluster, leader, group, changes);
-    let reason = NotChanged::Configuration(ConfigurationError::NodeTwice(NodeId(other)));
-    assert_eq!(rejected, Err(ChangeError::NotChanged(reason)));
+    let reason = ChangeError::Configuration(ConfigurationError::NodeTwice(NodeId(other)));
+    assert_eq!(rejected, Err(reason));
     assert!(write_commands(&mut cluster, group, 10) > 0, "the group keeps serving");
 }
 
-fn change_if(sim: &mut SingleCore, expected: LogIndex, change: MemberChange) -> Result<Changed, ChangeIfError> {
+fn change_if(sim: &mut SingleCore, expected: LogIndex, change: MemberChange) -> Result<Changed, ChangeError> {
     let (reply, response) = oneshot::channel();
     let (group, changes, context) = (GroupId(1), vec![change], Bytes::new());
     sim.input(Input::Mail(Request::ChangeMembershipIf { group, expected, changes, context, reply }));
@@ -96,15 +94,11 @@ fn a_conditional_change_succeeds_only_with_the_expected_configuration() {
     let remove = || MemberChange::Remove(ReplicaId(2));
     let before = sim.status(1).expect("the group exists").last_index;
     for expected in [LogIndex(0), index.next()] {
-        assert_eq!(change_if(&mut sim, expected, remove()), Err(ChangeIfError::Changed { expected, index }));
+        assert_eq!(change_if(&mut sim, expected, remove()), Err(ChangeError::Outdated { expected, index }));
     }
     assert_eq!(sim.status(1).expect("the group exists").last_index, before, "nothing was proposed");
     // An invalid change is reported as invalid only if the expected configuration matches.
     let invalid = change_if(&mut sim, index, MemberChange::Promote(ReplicaId(9)));
-    let wrong = |error: &NotChanged| matches!(error, NotChanged::Configuration(_));
-    assert!(
-        matches!(&invalid, Err(ChangeIfError::Change(ChangeError::NotChanged(error))) if wrong(error)),
-        "{invalid:?}"
-    );
+    assert!(matches!(invalid, Err(ChangeError::Configuration(_))), "{invalid:?}");
     assert!(change_if(&mut sim, index, remove()).expect("the configuration is unchanged").index > index);
 }

@@ -5,9 +5,9 @@ use asyncband::oneshot;
 use bytes::Bytes;
 use raftyard_raft::{GroupId, NodeId, Role};
 use raftyard_runtime::call::{CallError, ForwardError, NotHandled, Target};
-use raftyard_runtime::consistency::{ChecksumOutcome, ConsistencyReport, VerifyError};
+use raftyard_runtime::consistency::{ChecksumOutcome, ConsistencyReport};
 use raftyard_runtime::core::port::CoreId;
-use raftyard_runtime::request::Request;
+use raftyard_runtime::request::{ControlError, Request};
 use raftyard_runtime::wire::Purpose;
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ const LARGE: Bytes = Bytes::from_static(&[7; 64 << 10]);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(10);
 const STEP: Duration = Duration::from_millis(2);
 
-type PendingCheck = oneshot::Receiver<Result<ConsistencyReport, VerifyError>>;
+type PendingCheck = oneshot::Receiver<Result<ConsistencyReport, ControlError>>;
 
 /// Returns three nodes and their groups. `LEADER` leads all groups, and has bulk connections to its followers.
 fn cluster_with_bulk_connections<const GROUPS: usize>() -> (SimCluster, [GroupId; GROUPS]) {

@@ -5,8 +5,7 @@ use super::recovery::{self, has_state};
 use super::{Membership, status};
 use crate::reply::Reply;
 use bytes::Bytes;
-use raftyard_node::errors::NoCampaign;
-use raftyard_node::errors::{CampaignError, CreateGroupError};
+use raftyard_node::errors::{ControlError, CreateGroupError};
 use raftyard_node::status::GroupStatus;
 use raftyard_node::status::RoleName;
 use raftyard_node::{Configuration, GroupConfig, GroupHandle};
@@ -26,8 +25,8 @@ async fn is_restricted(group: &GroupHandle, status: &GroupStatus) -> Result<bool
         return Ok(false);
     }
     match group.campaign().await {
-        Err(CampaignError::Unavailable(error)) => Err(Failure::later(error)),
-        result => Ok(result == Err(CampaignError::Refused(NoCampaign::Limited))),
+        Err(ControlError::Unavailable(error)) => Err(Failure::later(error)),
+        result => Ok(result == Err(ControlError::Restricted)),
     }
 }
 

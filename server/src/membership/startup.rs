@@ -15,7 +15,7 @@ use crate::options::Options;
 use crate::slots::Slots;
 use crate::text::list;
 use raftyard_beacon::Directory;
-use raftyard_node::errors::{BackupError, CreateGroupError, OpenError, SnapshotError};
+use raftyard_node::errors::{BackupError, ControlError, CreateGroupError, OpenError};
 use raftyard_node::settings::{NodeConfig, NodeOptions};
 use raftyard_node::{Node, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -232,13 +232,13 @@ impl Membership {
                 .import_group(config, archive::staged(&self.data_dir.path).join(archive::file_name(group_index)))
                 .wait()
             {
-                Ok(()) | Err(BackupError::Snapshot(SnapshotError::HasState)) => {}
+                Ok(()) | Err(BackupError::Snapshot(ControlError::HasState)) => {}
                 Err(BackupError::Create(error)) => refused.push((group, error)),
                 Err(error) => return Err(ServeError::Import(error)),
             }
         }
         let failed = node.create_groups(configs).wait().err().into_iter().flat_map(|error| error.refused);
-        for (group, error) in failed.map(|failed| (failed.group, failed.error)).chain(refused) {
+        for (group, error) in failed.chain(refused) {
             match error {
                 CreateGroupError::Exists(_) | CreateGroupError::Removed { .. } => {}
                 // The node joins these groups later, when their leaders list it as a member.

@@ -18,7 +18,7 @@ use crate::reconcile::{Listing, Mismatch, Standing};
 use crate::router::{Network, NodeViews};
 use crate::steps::has_only_voters_on;
 use raftyard_node::entries::{LogIndex, LogPosition};
-use raftyard_node::errors::{CreateGroupError, RemoveError, Unavailable};
+use raftyard_node::errors::{ControlError, CreateGroupError, Unavailable};
 use raftyard_node::status::{GroupStatus, RoleName};
 use raftyard_node::{Configuration, GroupConfig, GroupId, Node, ReadMode, ReplicaId};
 use std::sync::Arc;
@@ -391,7 +391,7 @@ impl Replicas {
     async fn remove(&self, group: GroupId) -> Work {
         if !self.local.table().is_pinned(group) {
             match self.node.remove_group_anyway(group).await {
-                Ok(()) | Err(RemoveError::Unavailable(Unavailable::NoSuchGroup)) => self.forget(group).await,
+                Ok(()) | Err(ControlError::Unavailable(Unavailable::NoSuchGroup)) => self.forget(group).await,
                 Err(error) => tracing::debug!(%group, %error, "cannot remove a replica yet"),
             }
         }

@@ -2,7 +2,7 @@
 
 use crate::support::text::{Text, read, write};
 use raftyard::entries::LogIndex;
-use raftyard::errors::{BackupError, BackupGroupsError, Cause, CreateGroupError, RestoreError, SnapshotError};
+use raftyard::errors::{BackupError, Cause, ControlError, CreateGroupError, RestoreError};
 use raftyard::machine::{ApplyThreads, SnapshotSink, SnapshotSource};
 use raftyard::requests::MemberChange;
 use raftyard::testing::TestCluster;
@@ -72,7 +72,7 @@ fn check_import(open: fn(&TestCluster, u64) -> Node) {
     let later = dir.path().join("later");
     nodes[0].group(NEW).export(&later).wait().expect("written");
     let rejected = nodes[0].import_group(config, &later).wait().expect_err("the group has moved past the first import");
-    assert!(matches!(rejected, BackupError::Snapshot(SnapshotError::HasState)), "{rejected}");
+    assert!(matches!(rejected, BackupError::Snapshot(ControlError::HasState)), "{rejected}");
 }
 
 #[test]
@@ -232,7 +232,7 @@ fn bulk_export_and_import_work_when_one_node_imports_late() {
     // Group 98 does not exist, and group 99 has no state yet.
     node[0].join_group(GroupId(99), ReplicaId(2)).wait().expect("created");
     let exported = node[0].export_groups([&[GroupId(98), GroupId(99)], &groups[..]].concat(), &directory).wait();
-    let Err(BackupGroupsError::Failed(failed)) = exported else { panic!("{exported:?}") };
+    let Err(BackupError::Groups(failed)) = exported else { panic!("{exported:?}") };
     assert!(failed.iter().map(|(group, _)| group.0).eq([98, 99]), "{failed:?}");
     for other in ["group-31.state.1.part", "group-032.state", "group-33.txt"] {
         std::fs::write(directory.join(other), "").expect("written");

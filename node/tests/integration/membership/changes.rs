@@ -1,7 +1,7 @@
 //! Adding, promoting and removing members while the group serves.
 
 use crate::support::single_group::{GROUP, MembershipChanges, counters, create_group, recording_counters};
-use raftyard::errors::{ChangeError, ConfigurationError, NotChanged, NotProposed, ProposeError};
+use raftyard::errors::{ChangeError, ConfigurationError, NotProposed, ProposeError};
 use raftyard::requests::MemberChange;
 use raftyard::status::RoleName;
 use raftyard::{Member, NodeId, ReplicaId};
@@ -19,10 +19,10 @@ fn group_keeps_serving_during_membership_changes() {
     let change = |changes: Vec<MemberChange>| group.change_membership(changes, "why").wait();
     let used = change(vec![MemberChange::AddVoter(Member { replica: ReplicaId(2), node: NodeId(4) })]);
     let (replica, highest) = (ReplicaId(2), ReplicaId(3));
-    let error = NotChanged::Configuration(ConfigurationError::ReplicaIdUsed { replica, highest });
-    assert_eq!(used, Err(ChangeError::NotChanged(error)));
+    let error = ChangeError::Configuration(ConfigurationError::ReplicaIdUsed { replica, highest });
+    assert_eq!(used, Err(error));
     let unknown_node = change(vec![MemberChange::AddVoter(member(5))]);
-    assert_eq!(unknown_node, Err(ChangeError::NotChanged(NotChanged::UnknownNode(NodeId(5)))));
+    assert_eq!(unknown_node, Err(ChangeError::UnknownNode(NodeId(5))));
 
     change(vec![MemberChange::AddLearner(member(4))]).expect("a learner");
     let newcomer = cluster.group(4, GROUP);

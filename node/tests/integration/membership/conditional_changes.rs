@@ -3,7 +3,7 @@
 use crate::support::single_group::{GROUP, counters, create_group};
 use raftyard::ReplicaId;
 use raftyard::entries::LogIndex;
-use raftyard::errors::{ChangeError, ChangeIfError, NotChanged, NotProposed};
+use raftyard::errors::{ChangeError, NotProposed};
 use raftyard::requests::MemberChange;
 use raftyard_testkit::cluster::member;
 use raftyard_testkit::eventually;
@@ -23,11 +23,10 @@ fn only_one_of_two_changes_based_on_the_same_configuration_succeeds() {
     // Only the leader can evaluate the condition.
     let elsewhere = cluster.group(others[0], GROUP).change_membership_if(LogIndex(9), Vec::new(), "").wait();
     let elsewhere = elsewhere.expect_err("the node is not the leader");
-    let not_leader = |error| matches!(error, NotChanged::NotProposed(NotProposed::NotLeader { .. }));
-    assert!(matches!(elsewhere, ChangeIfError::Change(ChangeError::NotChanged(error)) if not_leader(error)));
+    assert!(matches!(elsewhere, ChangeError::NotProposed(NotProposed::NotLeader { .. })));
 
     let changed = remove(others[0]).expect("the first");
-    assert_eq!(remove(others[1]), Err(ChangeIfError::Changed { expected: seen, index: changed.index }));
+    assert_eq!(remove(others[1]), Err(ChangeError::Outdated { expected: seen, index: changed.index }));
     let left = eventually("committed members", || {
         let status = group.status().wait().ok()?;
         (status.commit_index >= changed.index).then_some(status.configuration)

@@ -2,7 +2,7 @@
 
 use crate::support::echo::{Echo, echo_cluster};
 use raftyard::cores::CoreId;
-use raftyard::errors::NotChanged;
+use raftyard::errors::ChangeError;
 use raftyard::requests::MemberChange;
 use raftyard::settings::Resolver;
 use raftyard::{GroupId, Node, NodeBuilder, NodeId, ReplicaId};
@@ -60,7 +60,7 @@ fn every_node_of_a_running_cluster_can_be_replaced() {
             .change_membership(changes(new - 3), "")
             .wait()
             .expect_err("its address is unknown");
-        assert!(rejected.to_string().contains(&NotChanged::UnknownNode(NodeId(new)).to_string()), "{rejected}");
+        assert!(rejected.to_string().contains(&ChangeError::UnknownNode(NodeId(new)).to_string()), "{rejected}");
 
         nodes.insert(new, open(new));
         nodes[&new].join_group(GROUP, ReplicaId(new)).wait().expect("a new replica");

@@ -4,7 +4,7 @@ use crate::support::counter::{Counter, add, count_on, members};
 use crate::support::durable_sum::{
     DurableSum, change_members, create_on, group_with, holds_soon, open_nodes, status, write_and_compact, write_command,
 };
-use raftyard::errors::{Cause, CreateGroupError, ReadError, TransferError};
+use raftyard::errors::{Cause, ControlError, CreateGroupError, ReadError};
 use raftyard::health::GroupProblem;
 use raftyard::machine::{ApplyThreads, Engine, SnapshotSource};
 use raftyard::requests::MemberChange;
@@ -159,7 +159,7 @@ fn reads_and_transfers_fail_without_waiting_while_a_replica_needs_a_snapshot() {
     let transfer = leader.group(GROUP).transfer_leadership(NodeId(3));
     status(leader);
     let result = transfer.wait_timeout(std::time::Duration::ZERO).ok();
-    assert!(matches!(result, Some(Err(TransferError::TimedOut | TransferError::NotLeader { .. }))), "{result:?}");
+    assert!(matches!(result, Some(Err(ControlError::TimedOut | ControlError::NotLeader { .. }))), "{result:?}");
 }
 
 fn is_removed(node: &Node) -> bool {

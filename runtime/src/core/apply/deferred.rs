@@ -10,7 +10,7 @@ use crate::core::ids::Row;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::transport::Links;
 use crate::core::transport::outbox::Outbox;
-use crate::request::{Answer, Limit, Reply, Request, TransferError, Unavailable};
+use crate::request::{Answer, ControlError, Limit, Reply, Request, Unavailable};
 use crate::wire::ApplyReport;
 use raftyard_raft::{GroupId, Instant, LogIndex, NodeId, ReplicaId, Role};
 
@@ -223,6 +223,6 @@ impl DeferredRequests {
 /// Fails a transfer that cannot wait any longer. A compaction is returned, and is decided by the last known position.
 fn fail_pending(cx: &mut Context, request: Request) -> Option<Request> {
     let Request::TransferLeadership { reply, .. } = request else { return Some(request) };
-    cx.answer(Answer::Transfer(reply, Err(TransferError::TimedOut)));
+    cx.answer(Answer::Transfer(reply, Err(ControlError::TimedOut)));
     None
 }

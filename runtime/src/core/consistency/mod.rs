@@ -6,7 +6,7 @@
 
 mod local;
 
-use crate::consistency::{ChecksumOutcome, ConsistencyReport, ReplicaChecksum, VerifyError};
+use crate::consistency::{ChecksumOutcome, ConsistencyReport, ReplicaChecksum};
 use crate::core::context::{Context, Phase};
 use crate::core::liveness::replicas::Replicas;
 use crate::core::machine::checksum::Progress;
@@ -14,7 +14,7 @@ use crate::core::operations::identity::identity_payload;
 use crate::core::transport::accepted::RemoteCore;
 use crate::core::transport::outbox::Outbox;
 use crate::identity::GroupIdentity;
-use crate::request::{Answer, Limit, Reply, Unavailable};
+use crate::request::{Answer, ControlError, Limit, Reply, Unavailable};
 use crate::wire::{ChecksumReply, ChecksumRequest, Frame, FrameError, FrameKind};
 use local::{CheckRequester, LocalChecks};
 use raftyard_raft::{GroupId, Instant, Member, NodeId, Role};
@@ -25,7 +25,7 @@ const CHECKS_MAX: usize = 256;
 /// Longer timeouts are reduced to this.
 const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 3600);
 
-type VerifyReply = Reply<Result<ConsistencyReport, VerifyError>>;
+type VerifyReply = Reply<Result<ConsistencyReport, ControlError>>;
 
 /// The consistency checks in progress on a core.
 #[derive(Default)]
@@ -69,10 +69,10 @@ impl Checks {
         view: &mut CheckView<'_>,
         group: GroupId,
         timeout: Duration,
-    ) -> Result<(u64, ConsistencyReport, Instant), VerifyError> {
+    ) -> Result<(u64, ConsistencyReport, Instant), ControlError> {
         let raft = &view.replicas[view.replicas.available(view.cx, group)?].raft;
         let Some(leader) = raft.leader().filter(|_| raft.role() == Role::Leader) else {
-            return Err(VerifyError::NotLeader { leader: raft.leader().map(|leader| leader.node) });
+            return Err(ControlError::NotLeader { leader: raft.leader().map(|leader| leader.node) });
         };
         if self.led.len() >= CHECKS_MAX {
             return Err(Unavailable::Overloaded(view.cx.overload(Limit::Surveys)).into());
@@ -144,7 +144,7 @@ impl Checks {
         let (now, has_stopped) = (view.cx.now, view.cx.phase != Phase::Running);
         let waits = |check: &Check| check.report.replicas.iter().any(|of| of.outcome == ChecksumOutcome::TimedOut);
         for check in self.led.extract_if(.., |check| has_stopped || check.expires <= now || !waits(check)) {
-            let result = view.cx.check_running().map(|()| check.report).map_err(VerifyError::from);
+            let result = view.cx.check_running().map(|()| check.report).map_err(ControlError::from);
             view.cx.answer(Answer::Verify(check.reply, result));
         }
     }

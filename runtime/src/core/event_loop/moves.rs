@@ -11,7 +11,7 @@ use crate::core::machine::{Contained, Machine, NoMachine, OpenedMachine};
 use crate::core::operations::engines::resume_engine;
 use crate::core::operations::reads::confirm_by_heartbeats;
 use crate::core::port::Output;
-use crate::outcome::MoveError;
+use crate::outcome::ControlError;
 use crate::request::{Answer, Unknown};
 use raftyard_raft::{Configuration, GroupId, ReplicaId};
 use raftyard_storage::wal::RecoveredGroup;
@@ -77,7 +77,7 @@ impl Core {
                     &mut self.host.replicas,
                     &self.host.links,
                     group,
-                    MoveError::Restless,
+                    ControlError::Restless,
                 );
             }
             return;
@@ -90,7 +90,7 @@ impl Core {
                     &mut self.host.replicas,
                     &self.host.links,
                     group,
-                    MoveError::Restless,
+                    ControlError::Restless,
                 );
             }
             return;

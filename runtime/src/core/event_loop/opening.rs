@@ -17,7 +17,7 @@ use crate::core::operations::identity::set_identity;
 use crate::event::Event;
 use crate::group::Joining;
 use crate::identity::GroupIdentity;
-use crate::outcome::RemoveError;
+use crate::outcome::ControlError;
 use crate::request::{Answer, CreateGroupError, Reply, Unknown};
 use raftyard_raft::{Base, GroupId, Instant, LogIndex, RestoreError};
 use raftyard_storage::wal::{BatchSeq, RecoveredGroup, WalError};
@@ -215,9 +215,13 @@ impl Core {
 
     /// Removes a group. Requests for it fail from now on. The removal is recorded when the batch has space, and the reply is sent
     /// when the record is durable.
-    pub(super) fn handle_remove(&mut self, group: GroupId, anyway: bool, reply: Reply<Result<(), RemoveError>>) {
-        let is_ready =
-            self.host.cx.check_running().and(self.lifecycle.check_not_replacing(group)).map_err(RemoveError::from);
+    pub(super) fn handle_remove(&mut self, group: GroupId, anyway: bool, reply: Reply<Result<(), ControlError>>) {
+        let is_ready = self
+            .host
+            .cx
+            .check_running()
+            .and(self.lifecycle.check_not_replacing(group))
+            .map_err(ControlError::of_removal);
         match is_ready.and_then(|()| check_removable(&self.host.cx, &self.host.replicas, group, anyway)) {
             Ok(row) => {
                 self.host.replicas.index.remove(&group);

@@ -3,7 +3,6 @@
 use super::Core;
 use crate::core::admission::proposals::ProposeReply;
 use crate::core::context::Phase;
-use crate::core::group::control::ChangeReply;
 use crate::core::log::durable::Requester;
 use crate::core::log::reader::WalReader;
 use crate::core::operations::engines::close_engines;
@@ -236,7 +235,7 @@ impl Core {
     fn handle_operator_request(&mut self, now: Instant, request: Request) {
         match request {
             Request::ChangeMembership { group, changes, context, reply } => {
-                self.host.requests().handle_change(now, group, &changes, context, ChangeReply::Changed(reply));
+                self.host.requests().handle_change(now, group, &changes, context, reply);
             }
             Request::ChangeMembershipIf { group, expected, changes, context, reply } => {
                 self.host.requests().handle_change_if(now, group, expected, &changes, context, reply);

@@ -8,7 +8,7 @@ use crate::core::machine::Machine;
 use crate::core::operations::engines::{close_engines, close_remaining_engines};
 use crate::core::port::{Notice, Output};
 use crate::event::Event;
-use crate::request::{Answer, CreateGroupError, RemoveError, Unavailable, Unknown};
+use crate::request::{Answer, ControlError, CreateGroupError, Unavailable, Unknown};
 use raftyard_raft::Instant;
 
 impl Core {
@@ -59,7 +59,7 @@ impl Core {
                     self.lifecycle.respond_to_creation(&mut self.host.cx, requester, group, Err(not_created));
                 }
                 Waiting::Removal(_, reply) => {
-                    let error = RemoveError::Unavailable(reason);
+                    let error = ControlError::Unavailable(reason);
                     self.host.cx.outputs.extend([Answer::RemoveGroup(reply, Err(error))]);
                 }
                 Waiting::Retirement(reply) => self.host.cx.outputs.extend([Answer::CloseGroup(reply, Err(reason))]),

@@ -1,21 +1,14 @@
 //! A group's pending operator requests: a membership change and a leadership transfer. There is at most one of each, because the
 //! protocol accepts only one at a time. Several callers may wait for the same transfer.
 
-use crate::request::{
-    Answer, ChangeError, ChangeIfError, Changed, ForceError, NotChanged, NotProposed, Reply, TransferError, Unknown,
-};
+use crate::request::{Answer, ChangeError, Changed, ControlError, NotProposed, Reply, Unknown};
 use raftyard_raft::{ConfigurationEntry, Entry, EntryKind, Instant, LogPosition, Raft, ReplicaId, Role, Term};
 
-/// Maximum number of callers that wait for one leadership transfer. Further callers get `TransferError::InProgress`.
+/// Maximum number of callers that wait for one leadership transfer. Further callers get `ControlError::TransferInProgress`.
 const CALLERS_MAX: usize = 1024;
 
 /// The reply channel of a membership change.
-#[derive(Debug)]
-pub(in crate::core) enum ChangeReply {
-    Changed(Reply<Result<Changed, ChangeError>>),
-    ChangedIf(Reply<Result<Changed, ChangeIfError>>),
-    Forced(Reply<Result<Changed, ForceError>>),
-}
+pub(in crate::core) type ChangeReply = Reply<Result<Changed, ChangeError>>;
 
 /// The progress of a membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +36,7 @@ struct Transfer {
     /// The deadline of the most recent caller.
     expires: Instant,
     /// The callers that requested this transfer.
-    replies: Vec<Reply<Result<(), TransferError>>>,
+    replies: Vec<Reply<Result<(), ControlError>>>,
 }
 
 /// The pending requests. Most groups have none.
@@ -90,7 +83,7 @@ impl Control {
     /// replica lost its leadership meanwhile and does not know the outcome.
     fn replace(&mut self, change: Change, answers: &mut impl Extend<Answer>) {
         if let Some(lost) = self.change.replace(change) {
-            answers.extend([lost.reply.unknown(Unknown::LeaderChanged)]);
+            answers.extend([lost.unknown(Unknown::LeaderChanged)]);
         }
     }
 
@@ -98,14 +91,14 @@ impl Control {
         &mut self,
         to: ReplicaId,
         expires: Instant,
-        reply: Reply<Result<(), TransferError>>,
+        reply: Reply<Result<(), ControlError>>,
         answers: &mut impl Extend<Answer>,
     ) {
         // The protocol accepts a second transfer only to the same member. If an earlier transfer to another member is still
         // pending, this replica regained leadership before it learned who had taken over.
         match &mut self.transfer {
             Some(transfer) if transfer.to == to && transfer.replies.len() >= CALLERS_MAX => {
-                answers.extend([Answer::Transfer(reply, Err(TransferError::InProgress { to }))]);
+                answers.extend([Answer::Transfer(reply, Err(ControlError::TransferInProgress { to }))]);
             }
             Some(transfer) if transfer.to == to => {
                 transfer.expires = transfer.expires.max(expires);
@@ -113,7 +106,7 @@ impl Control {
             }
             transfer => {
                 if let Some(before) = transfer.replace(Transfer { to, expires, replies: vec![reply] }) {
-                    answers.extend(before.answer(Err(TransferError::TimedOut)));
+                    answers.extend(before.answer(Err(ControlError::TimedOut)));
                 }
             }
         }
@@ -131,21 +124,21 @@ impl Control {
             ChangeStep::Begin(position) if entry.index < position.index => return,
             ChangeStep::Begin(position) if entry.position() != position || entry.kind != EntryKind::Configuration => {
                 // Another entry was committed at this index, so the change never will be.
-                let reply = self.change.take().expect("checked above").reply;
-                return answers.extend([reply.superseded()]);
+                let change = self.change.take().expect("checked above");
+                return answers.extend([change.answer(Err(NotProposed::Superseded.into()))]);
             }
             ChangeStep::Begin(_) => change.step = ChangeStep::End,
             ChangeStep::Forced(term) if entry.term < term || (entry.term == term && replica.is_none()) => return,
             ChangeStep::Forced(term) if entry.term > term || replica.is_some_and(|replica| !replica.forced) => {
                 // Another leader was elected before this replica could lead.
-                let reply = self.change.take().expect("checked above").reply;
-                return answers.extend([reply.superseded()]);
+                let change = self.change.take().expect("checked above");
+                return answers.extend([change.unknown(Unknown::LeaderChanged)]);
             }
             ChangeStep::Forced(_) | ChangeStep::End => {}
         }
         if replica.is_some_and(|replica| !replica.configuration.is_joint()) {
-            let reply = self.change.take().expect("checked above").reply;
-            answers.extend([reply.done(Changed { index: entry.index })]);
+            let change = self.change.take().expect("checked above");
+            answers.extend([change.answer(Ok(Changed { index: entry.index }))]);
         }
     }
 
@@ -153,7 +146,7 @@ impl Control {
     /// unknown.
     pub(super) fn forget_change(&mut self, answers: &mut impl Extend<Answer>) {
         if let Some(lost) = self.change.take() {
-            answers.extend([lost.reply.unknown(Unknown::LeaderChanged)]);
+            answers.extend([lost.unknown(Unknown::LeaderChanged)]);
         }
     }
 
@@ -162,9 +155,9 @@ impl Control {
         let Some(transfer) = &self.transfer else { return };
         let result = match (raft.role(), raft.transferee(), raft.leader()) {
             (Role::Leader, Some(_), _) => return,
-            (Role::Leader, None, _) => Err(TransferError::TimedOut),
+            (Role::Leader, None, _) => Err(ControlError::TimedOut),
             (_, _, Some(leader)) if leader.replica == transfer.to => Ok(()),
-            (_, _, Some(leader)) => Err(TransferError::LeaderChanged { leader: Some(leader.node) }),
+            (_, _, Some(leader)) => Err(ControlError::LeaderChanged { leader: Some(leader.node) }),
             // An election is in progress, and its winner determines the outcome.
             (_, _, None) => return,
         };
@@ -174,61 +167,37 @@ impl Control {
     /// Fails the requests that have expired.
     pub(in crate::core) fn expire(&mut self, now: Instant, answers: &mut impl Extend<Answer>) {
         if let Some(late) = self.change.take_if(|change| change.expires <= now) {
-            answers.extend([late.reply.unknown(Unknown::TimedOut)]);
+            answers.extend([late.unknown(Unknown::TimedOut)]);
         }
         if let Some(late) = self.transfer.take_if(|transfer| transfer.expires <= now) {
-            answers.extend(late.answer(Err(TransferError::LeaderChanged { leader: None })));
+            answers.extend(late.answer(Err(ControlError::LeaderChanged { leader: None })));
         }
     }
 
     /// Fails all requests, because this replica will not learn their outcome.
     pub(in crate::core) fn fail_pending(&mut self, why: Unknown, answers: &mut impl Extend<Answer>) {
         if let Some(lost) = self.change.take() {
-            answers.extend([lost.reply.unknown(why)]);
+            answers.extend([lost.unknown(why)]);
         }
         if let Some(lost) = self.transfer.take() {
-            answers.extend(lost.answer(Err(TransferError::Unavailable(why.into()))));
+            answers.extend(lost.answer(Err(ControlError::Unavailable(why.into()))));
         }
+    }
+}
+
+impl Change {
+    fn answer(self, result: Result<Changed, ChangeError>) -> Answer {
+        Answer::Change(self.reply, result)
+    }
+
+    fn unknown(self, why: Unknown) -> Answer {
+        self.answer(Err(ChangeError::Unknown(why)))
     }
 }
 
 impl Transfer {
-    fn answer(self, result: Result<(), TransferError>) -> impl Iterator<Item = Answer> {
+    fn answer(self, result: Result<(), ControlError>) -> impl Iterator<Item = Answer> {
         self.replies.into_iter().map(move |reply| Answer::Transfer(reply, result))
-    }
-}
-
-impl ChangeReply {
-    /// The response for a change that was never started.
-    pub(in crate::core) fn refused(self, why: NotChanged) -> Answer {
-        match self {
-            ChangeReply::Changed(reply) => Answer::Change(reply, Err(ChangeError::NotChanged(why))),
-            ChangeReply::ChangedIf(reply) => Answer::ChangeIf(reply, Err(ChangeError::NotChanged(why).into())),
-            ChangeReply::Forced(_) => unreachable!("a forced change is refused for other reasons"),
-        }
-    }
-
-    fn done(self, changed: Changed) -> Answer {
-        match self {
-            ChangeReply::Changed(reply) => Answer::Change(reply, Ok(changed)),
-            ChangeReply::ChangedIf(reply) => Answer::ChangeIf(reply, Ok(changed)),
-            ChangeReply::Forced(reply) => Answer::Force(reply, Ok(changed)),
-        }
-    }
-
-    fn unknown(self, why: Unknown) -> Answer {
-        match self {
-            ChangeReply::Changed(reply) => Answer::Change(reply, Err(ChangeError::Unknown(why))),
-            ChangeReply::ChangedIf(reply) => Answer::ChangeIf(reply, Err(ChangeError::Unknown(why).into())),
-            ChangeReply::Forced(reply) => Answer::Force(reply, Err(ForceError::Unknown(why))),
-        }
-    }
-
-    fn superseded(self) -> Answer {
-        match self {
-            ChangeReply::Forced(reply) => Answer::Force(reply, Err(ForceError::Unknown(Unknown::LeaderChanged))),
-            asked => asked.refused(NotProposed::Superseded.into()),
-        }
     }
 }
 
@@ -262,7 +231,7 @@ mod tests {
         let joint = before.changed(&[MemberChange::Remove(ReplicaId(2)), MemberChange::AddVoter(member(3))]);
         let joint = joint.expect("a replacement");
         let (mut control, mut answers, (reply, answer)) = (Control::default(), Vec::new(), oneshot::channel());
-        control.await_change(AT, Instant(100), ChangeReply::Changed(reply), &mut answers);
+        control.await_change(AT, Instant(100), reply, &mut answers);
         control.handle_applied(&entry(5, 2, EntryKind::Configuration), Some(&change(&joint, false)), &mut answers);
         deliver(&mut answers);
         assert!(is_awaited(&answer), "the configuration is still joint");
@@ -279,20 +248,20 @@ mod tests {
     #[test]
     fn overwritten_change_fails_as_superseded() {
         let (mut control, mut answers, (reply, answer)) = (Control::default(), Vec::new(), oneshot::channel());
-        control.await_change(AT, Instant(100), ChangeReply::Changed(reply), &mut answers);
+        control.await_change(AT, Instant(100), reply, &mut answers);
         control.handle_applied(&entry(4, 1, EntryKind::Command), None, &mut answers);
         assert!(answers.is_empty(), "the entry precedes the change");
         let other = Configuration::joining();
         control.handle_applied(&entry(5, 3, EntryKind::Configuration), Some(&change(&other, false)), &mut answers);
         deliver(&mut answers);
-        let superseded = NotChanged::NotProposed(NotProposed::Superseded);
-        assert_eq!(answer.try_recv(), Ok(Err(ChangeError::NotChanged(superseded))));
+        let superseded = ChangeError::NotProposed(NotProposed::Superseded);
+        assert_eq!(answer.try_recv(), Ok(Err(superseded)));
     }
 
     #[test]
     fn forced_change_completes_with_the_entry_of_its_own_term() {
         let (mut control, mut answers, (reply, answer)) = (Control::default(), Vec::new(), oneshot::channel());
-        control.await_force(Term(3), Instant(100), ChangeReply::Forced(reply), &mut answers);
+        control.await_force(Term(3), Instant(100), reply, &mut answers);
         let members = change(&Configuration::joining(), true);
         control.handle_applied(&entry(5, 2, EntryKind::Configuration), Some(&members), &mut answers);
         assert!(answers.is_empty(), "an earlier change was applied late");
@@ -307,11 +276,11 @@ mod tests {
     fn another_leaders_change_does_not_complete_a_forced_change() {
         for term in [3, 4] {
             let (mut control, mut answers, (reply, answer)) = (Control::default(), Vec::new(), oneshot::channel());
-            control.await_force(Term(3), Instant(100), ChangeReply::Forced(reply), &mut answers);
+            control.await_force(Term(3), Instant(100), reply, &mut answers);
             let members = change(&Configuration::joining(), term > 3);
             control.handle_applied(&entry(7, term, EntryKind::Configuration), Some(&members), &mut answers);
             deliver(&mut answers);
-            assert_eq!(answer.try_recv(), Ok(Err(ForceError::Unknown(Unknown::LeaderChanged))));
+            assert_eq!(answer.try_recv(), Ok(Err(ChangeError::Unknown(Unknown::LeaderChanged))));
         }
     }
 
@@ -343,7 +312,7 @@ mod tests {
 
     #[test]
     fn transfer_completes_when_a_new_leader_is_known() {
-        let outcomes = [(2, Ok(())), (3, Err(TransferError::LeaderChanged { leader: Some(NodeId(3)) }))];
+        let outcomes = [(2, Ok(())), (3, Err(ControlError::LeaderChanged { leader: Some(NodeId(3)) }))];
         for (leader, expected) in outcomes {
             let mut host = TestHost::new();
             let row = host.lead_group(1, &[1, 2, 3], &[]);
@@ -364,7 +333,7 @@ mod tests {
     fn requests_expire_in_deadline_order() {
         let (mut control, mut answers) = (Control::default(), Vec::new());
         let ((reply, changed), (other, transferred)) = (oneshot::channel(), oneshot::channel());
-        control.await_change(AT, Instant(20), ChangeReply::Changed(reply), &mut answers);
+        control.await_change(AT, Instant(20), reply, &mut answers);
         control.await_transfer(ReplicaId(2), Instant(10), other, &mut answers);
         assert_eq!(control.next_expiry(), Some(Instant(10)));
         control.expire(Instant(10), &mut answers);

@@ -2,12 +2,12 @@
 
 use super::replica::Replica;
 use super::state::MoveId;
-use crate::request::{MoveError, Reply, Request, Unavailable};
+use crate::request::{ControlError, Reply, Request, Unavailable};
 use raftyard_raft::{Entry, GroupId, HardState, LogPosition};
 use raftyard_storage::wal::RecoveredGroup;
 use std::fmt;
 
-pub(in crate::core) type MoveReply = Reply<Result<(), MoveError>>;
+pub(in crate::core) type MoveReply = Reply<Result<(), ControlError>>;
 
 /// A message between two cores of a node about a moving group. Each move has at most one message awaiting a response.
 pub struct CoreMessage {

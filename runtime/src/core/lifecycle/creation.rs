@@ -23,8 +23,8 @@ use crate::core::transport::Links;
 use crate::event::Event;
 use crate::group::{GroupConfig, Joining};
 use crate::identity::GroupIdentity;
-use crate::outcome::RemoveError;
-use crate::request::{Answer, BulkCreationReply, CreateGroupError, NotCreated, Reply, Unavailable};
+use crate::outcome::ControlError;
+use crate::request::{Answer, BulkCreationReply, CreateGroupError, Reply, Unavailable};
 use raftyard_raft::{
     Base, Configuration, ConfigurationEntry, DiskLoss, EntryKind, GroupId, HardState, Instant, LogIndex, LogPosition,
     Member, NodeId, Paged, Raft, ReplicaId, RestoreError, Restored, Term,
@@ -47,7 +47,7 @@ pub(in crate::core) struct BulkCall {
     configs: std::vec::IntoIter<GroupConfig>,
     /// The number of creations in progress.
     in_progress: usize,
-    refused: Vec<NotCreated>,
+    refused: Vec<(GroupId, CreateGroupError)>,
     reply: BulkCreationReply,
 }
 
@@ -191,7 +191,7 @@ impl Lifecycle {
                 let index = self.bulk.place_of(number).expect("a call ends after its last group");
                 let call = &mut self.bulk.calls[index];
                 call.in_progress -= 1;
-                call.refused.extend(result.err().map(|error| NotCreated { group, error }));
+                call.refused.extend(result.err().map(|error| (group, error)));
                 self.finish_bulk(cx, number);
             }
         }
@@ -210,7 +210,7 @@ impl Lifecycle {
     pub(in crate::core) fn fail_bulk_creation(&mut self, cx: &mut Context) {
         for call in std::mem::take(&mut self.bulk.calls) {
             let error = CreateGroupError::WalFailed;
-            let rest = call.configs.map(|config| NotCreated { group: config.group, error });
+            let rest = call.configs.map(|config| (config.group, error));
             let refused = call.refused.into_iter().chain(rest).collect();
             cx.answer(Answer::CreateGroups(call.reply, Ok(refused)));
         }
@@ -459,7 +459,7 @@ pub(in crate::core) fn check_removable(
     replicas: &ReplicaTable,
     group: GroupId,
     anyway: bool,
-) -> Result<Row, RemoveError> {
+) -> Result<Row, ControlError> {
     cx.check_running()?;
     let row = *replicas.index.get(&group).ok_or(Unavailable::NoSuchGroup)?;
     let raft = &replicas[row].raft;
@@ -471,7 +471,7 @@ pub(in crate::core) fn check_removable(
         member || pending_member(cx, replicas, row) == Some(replica) && !raft.committed_configuration().0.is_empty();
     // A replica that missed its removal learns of it when it campaigns.
     let member = member && !raft.is_removed();
-    if member && !anyway { Err(RemoveError::Member { group, replica }) } else { Ok(row) }
+    if member && !anyway { Err(ControlError::StillMember { group, replica }) } else { Ok(row) }
 }
 
 fn record_removal_of(replicas: &ReplicaTable, log: &mut Log, row: Row) -> BatchSeq {
@@ -534,7 +534,7 @@ mod tests {
     use crate::core::testing::{TestHost, is_awaited};
     use asyncband::oneshot;
 
-    type Waits = oneshot::Receiver<Result<Vec<NotCreated>, CreateGroupError>>;
+    type Waits = oneshot::Receiver<Result<Vec<(GroupId, CreateGroupError)>, CreateGroupError>>;
 
     fn create(lifecycle: &mut Lifecycle, host: &mut TestHost, groups: impl IntoIterator<Item = u64>) -> Waits {
         let members = vec![Member { replica: ReplicaId(1), node: NodeId(1) }];
@@ -567,7 +567,7 @@ mod tests {
         assert!(is_awaited(&answer), "nothing is durable yet");
         turn(&mut lifecycle, &mut host);
         let refused = answer.try_recv().expect("answered").expect("it was not refused as a whole");
-        let refused: Vec<_> = refused.into_iter().map(|not| (not.group.0, not.error)).collect();
+        let refused: Vec<_> = refused.into_iter().map(|(group, error)| (group.0, error)).collect();
         assert_eq!(refused, [(0, CreateGroupError::ZeroId), (5, CreateGroupError::Exists(GroupId(5)))]);
         assert!(lifecycle.bulk.is_empty());
     }
@@ -607,6 +607,6 @@ mod tests {
         lifecycle.fail_bulk_creation(&mut host.parts.cx);
         host.deliver();
         let refused = answer.try_recv().expect("answered").expect("errors are reported per group");
-        assert!(refused.len() == 2 && refused.iter().all(|not| not.error == CreateGroupError::WalFailed));
+        assert!(refused.len() == 2 && refused.iter().all(|(_, error)| *error == CreateGroupError::WalFailed));
     }
 }

@@ -29,7 +29,7 @@ use crate::core::log::durable::Waiting;
 use crate::core::operations::engines::resume_engine;
 use crate::core::port::Output;
 use crate::core::transport::Links;
-use crate::request::{Answer, Limit, MoveError, Request, Unavailable, Unknown};
+use crate::request::{Answer, ControlError, Limit, Request, Unavailable, Unknown};
 use raftyard_raft::{Entry, GroupId, Instant, LogIndex, LogPosition};
 use raftyard_storage::io::WalId;
 use raftyard_storage::wal::{FetchError, FetchId, FetchedData, Wal};
@@ -176,14 +176,20 @@ impl Lifecycle {
         }
     }
 
-    fn movable(&mut self, cx: &Context, replicas: &ReplicaTable, group: GroupId, to: CoreId) -> Result<Row, MoveError> {
+    fn movable(
+        &mut self,
+        cx: &Context,
+        replicas: &ReplicaTable,
+        group: GroupId,
+        to: CoreId,
+    ) -> Result<Row, ControlError> {
         let row = replicas.available(cx, group)?;
         let cores = cx.config.cores;
         if to.0 >= cores {
-            return Err(MoveError::NoSuchCore { core: to, cores });
+            return Err(ControlError::NoSuchCore { core: to, cores });
         }
         if self.moves.holds(group) {
-            return Err(MoveError::InProgress);
+            return Err(ControlError::MoveInProgress);
         }
         if self.moves.departures.len() >= MOVES_MAX {
             return Err(Unavailable::Overloaded(cx.overload(Limit::Moves)).into());
@@ -353,7 +359,7 @@ impl Lifecycle {
         if departure.attempts == 0 || !same {
             departure.attempts += 1;
             if departure.attempts > ATTEMPTS_MAX {
-                return self.abort_move(view.cx, view.replicas, view.links, group, MoveError::Restless);
+                return self.abort_move(view.cx, view.replicas, view.links, group, ControlError::Restless);
             }
             (departure.base, departure.snapshot) = (known.base, known.snapshot);
             (departure.copied, departure.snapshot_copied, departure.busy) = (known.base, 0, true);
@@ -420,7 +426,7 @@ impl Lifecycle {
                 departure.attempts += 1;
                 departure.busy = false;
                 if departure.attempts > ATTEMPTS_MAX {
-                    self.abort_move(view.cx, view.replicas, view.links, group, MoveError::Restless);
+                    self.abort_move(view.cx, view.replicas, view.links, group, ControlError::Restless);
                 }
             }
             Err(FetchError::Io(_)) => {
@@ -468,7 +474,7 @@ impl Lifecycle {
         replicas: &mut Replicas,
         links: &Links,
         group: GroupId,
-        why: MoveError,
+        why: ControlError,
     ) {
         let Some(mut departure) = self.moves.departures.remove(&group) else { return };
         let row = departure.row;

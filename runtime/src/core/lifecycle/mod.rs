@@ -21,7 +21,7 @@ use crate::core::liveness::replicas::Replicas;
 use crate::core::log::Log;
 use crate::core::log::durable::{Creation, Requester, Waiting};
 use crate::core::transport::Links;
-use crate::request::{RemoveError, Reply, Unavailable};
+use crate::request::{ControlError, Reply, Unavailable};
 use creation::BulkCreation;
 use departure::Moves;
 use failure::Failures;
@@ -48,7 +48,7 @@ pub(super) struct Lifecycle {
     /// The groups in `creating` whose new replica is a replacement, which the application has not asked for.
     replacing: FxHashSet<GroupId>,
     /// Removals that wait for space in a batch.
-    removals: VecDeque<(Row, Reply<Result<(), RemoveError>>)>,
+    removals: VecDeque<(Row, Reply<Result<(), ControlError>>)>,
     failures: Failures,
     failed: FailedReplicas,
     discards: PendingDiscards,
@@ -116,7 +116,7 @@ impl Lifecycle {
     }
 
     /// Queues a removal until a batch has space for it.
-    pub(super) fn enqueue_removal(&mut self, row: Row, reply: Reply<Result<(), RemoveError>>) {
+    pub(super) fn enqueue_removal(&mut self, row: Row, reply: Reply<Result<(), ControlError>>) {
         self.removals.push_back((row, reply));
     }
 

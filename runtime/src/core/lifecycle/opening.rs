@@ -15,14 +15,14 @@ use crate::core::machine::engine::EngineCell;
 use crate::core::machine::opening::open_machine_with;
 use crate::core::machine::{Contained, Machine, contain};
 use crate::event::Event;
-use crate::request::{Answer, CreateGroupError, RemoveError, Reply, Unavailable};
+use crate::request::{Answer, ControlError, CreateGroupError, Reply, Unavailable};
 use asyncband::oneshot;
 use raftyard_raft::{GroupId, ReplicaId};
 use raftyard_storage::wal::{RecoveredGroup, Wal};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-type RemoveReply = Reply<Result<(), RemoveError>>;
+type RemoveReply = Reply<Result<(), ControlError>>;
 
 /// Why an engine is being opened.
 pub(in crate::core) enum OpenReason {
@@ -158,7 +158,8 @@ impl Lifecycle {
                     "the removal of the group is delayed, because the engine has not deleted its data yet; the removal \
                      continues when the engine responds"
                 );
-                cx.outputs.extend(reply.take().map(|reply| Answer::RemoveGroup(reply, Err(RemoveError::Delayed))));
+                cx.outputs
+                    .extend(reply.take().map(|reply| Answer::RemoveGroup(reply, Err(ControlError::RemovalDelayed))));
                 self.openings.waits.end(id);
             }
             let Some((group, open_reason)) = self.openings.in_progress.get(&id) else { continue };

@@ -5,7 +5,7 @@ use crate::core::group::state::MoveId;
 use crate::core::ids::{LinkId, Row};
 use crate::core::machine::OpenedMachine;
 use crate::outcome::{CompactError, CreateGroupError};
-use crate::request::{RemoveError, Reply, Unavailable};
+use crate::request::{ControlError, Reply, Unavailable};
 use raftyard_raft::{Body, Configuration, GroupId, LogIndex, Member, Message, NodeId, Receipt, ReplicaId, Term};
 use raftyard_storage::wal::{BatchSeq, RecoveredGroup};
 use std::collections::VecDeque;
@@ -132,7 +132,7 @@ pub(in crate::core) enum Waiting {
     /// A replica is reopened with the data that remains on disk.
     Reopening(Row, Box<RecoveredGroup>),
     /// The removal of a group is confirmed.
-    Removal(Row, Reply<Result<(), RemoveError>>),
+    Removal(Row, Reply<Result<(), ControlError>>),
     /// The compaction of a log is confirmed.
     Compacted(CompactReply),
     /// The handshake with a peer continues, because its identity is recorded.

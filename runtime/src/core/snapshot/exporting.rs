@@ -14,10 +14,10 @@ use crate::core::machine::{Contained, contain};
 use crate::core::snapshot::views::SnapshotView;
 use crate::core::transport::Links;
 use crate::group::SnapshotSource;
-use crate::request::{Answer, Exported, Reply, SnapshotError, Unavailable};
+use crate::request::{Answer, ControlError, Exported, Reply, Unavailable};
 use raftyard_raft::{GroupId, Instant, LogIndex, LogPosition, ReadState, ReadTicket, Role};
 
-type ExportReply = Reply<Result<Exported, SnapshotError>>;
+type ExportReply = Reply<Result<Exported, ControlError>>;
 
 /// An export number stores the core id above this many bits, so that it cannot match an export on a core that the group moves to.
 const CORE_SHIFT: u32 = 47;
@@ -105,11 +105,11 @@ impl Snapshots {
         if number != 0 && number != Exported::RESTART {
             return match self.exports.iter_mut().find(|export| export.number == number && export.group == group) {
                 Some(export) => (export.reply, export.progress_at) = (Some(reply), now),
-                None => cx.answer(Answer::Export(reply, Err(SnapshotError::Interrupted))),
+                None => cx.answer(Answer::Export(reply, Err(ControlError::SnapshotInterrupted))),
             };
         }
         if self.exports.iter().filter(|export| !export.overdue).count() >= cx.config.snapshots_max {
-            return cx.answer(Answer::Export(reply, Err(SnapshotError::Busy)));
+            return cx.answer(Answer::Export(reply, Err(ControlError::TooManySnapshots)));
         }
         self.export_number += 1;
         let raft = &replicas[row].raft;
@@ -143,7 +143,7 @@ impl Snapshots {
                 None if export.progress_at.after(timeout) <= now => {
                     tracing::warn!(group = %export.group, "an export made no progress within snapshot_timeout");
                     self.stalls.insert(view.cx, view.replicas, export.row);
-                    view.cx.answer(Answer::Export(reply, Err(SnapshotError::Interrupted)));
+                    view.cx.answer(Answer::Export(reply, Err(ControlError::SnapshotInterrupted)));
                 }
                 None => self.exports.push(Export { reply: Some(reply), ..export }),
                 Some(result) => {
@@ -161,7 +161,7 @@ impl Snapshots {
         &mut self,
         view: &mut SnapshotView<'_>,
         export: &mut Export,
-    ) -> Result<Option<Exported>, SnapshotError> {
+    ) -> Result<Option<Exported>, ControlError> {
         let Export { row, group, number, .. } = *export;
         if view.replicas.index.get(&group) != Some(&row) || view.replicas[row].state().failure().is_some() {
             return Err(Unavailable::GroupFailed.into());
@@ -182,13 +182,13 @@ impl Snapshots {
     }
 
     /// Asks the state machine for the snapshot of an export, once the target index is applied.
-    fn open_export(&mut self, view: &mut SnapshotView<'_>, export: &mut Export) -> Result<(), SnapshotError> {
+    fn open_export(&mut self, view: &mut SnapshotView<'_>, export: &mut Export) -> Result<(), ControlError> {
         let Export { row, group, .. } = *export;
         if self.stalls.contains(view.replicas, row) {
             // The engine may be slow rather than hung, so an export that has already asked it waits without its berth.
             let wait_max = view.cx.config.snapshot_timeout * INSTALL_TIMEOUTS;
             if export.asked_at.is_none_or(|asked_at| asked_at.after(wait_max) <= view.cx.now) {
-                return Err(SnapshotError::Interrupted);
+                return Err(ControlError::SnapshotInterrupted);
             }
             (export.overdue, export.progress_at) = (true, view.cx.now);
             return Ok(());
@@ -207,7 +207,7 @@ impl Snapshots {
         export.asked_at.get_or_insert(view.cx.now);
         // A replica that has applied nothing has no state that a group could start with.
         let base = raft.base_at(raft.applied()).filter(|base| base.position != LogPosition::default());
-        match request_snapshot(view.cx, view.replicas, row, base.ok_or(SnapshotError::None)?) {
+        match request_snapshot(view.cx, view.replicas, row, base.ok_or(ControlError::NoSnapshot)?) {
             Ok(Snapshot::OnCore(base, source)) => export.source = Some((base.position, source)),
             // The engine took this snapshot earlier, for a caller that never claimed it.
             Ok(Snapshot::OfEngine(base, source)) if base.position.index < target => view.cx.jobs.discard(group, source),
@@ -217,7 +217,7 @@ impl Snapshots {
             }
             Ok(Snapshot::Later { begins: true }) => view.replicas.poll_again(view.cx, &view.links, row),
             Ok(Snapshot::Later { begins: false }) => {}
-            Ok(Snapshot::None) => return Err(SnapshotError::None),
+            Ok(Snapshot::None) => return Err(ControlError::NoSnapshot),
             Err(failed) => {
                 self.fail(view, row, failed);
                 return Err(Unavailable::GroupFailed.into());
@@ -226,7 +226,7 @@ impl Snapshots {
         Ok(())
     }
 
-    pub(super) fn end_exports(&mut self, cx: &mut Context, why: SnapshotError, of: impl Fn(Row) -> bool) {
+    pub(super) fn end_exports(&mut self, cx: &mut Context, why: ControlError, of: impl Fn(Row) -> bool) {
         for export in self.exports.extract_if(.., |export| of(export.row)) {
             if let Some(reply) = export.reply {
                 cx.answer(Answer::Export(reply, Err(why)));

@@ -12,7 +12,7 @@ use crate::core::context::{Context, Phase};
 use crate::core::group::ReplicaTable;
 use crate::core::ids::LinkId;
 use crate::core::snapshot::views::SnapshotView;
-use crate::request::{Answer, ImportStep, Reply, SnapshotError, Unavailable};
+use crate::request::{Answer, ControlError, ImportStep, Reply, Unavailable};
 use crate::wire::{SnapshotBegin, SnapshotChunk, SnapshotEnd, TransferId, TransferState};
 use raftyard_raft::{GroupId, Instant, LogPosition, ReplicaId, Sender};
 use raftyard_storage::wal::{BatchSeq, Wal};
@@ -23,7 +23,7 @@ const NO_LINK: LinkId = LinkId::accepted(u64::MAX >> 1);
 
 /// A step of an import whose caller waits for the reply.
 struct Import {
-    pub(super) reply: Reply<Result<bool, SnapshotError>>,
+    pub(super) reply: Reply<Result<bool, ControlError>>,
     /// The number of bytes that must be written before this step completes.
     wanted: u64,
     /// Whether the state is installed. The reply is sent once the installation is durable.
@@ -47,8 +47,8 @@ impl Imports {
             TransferState::Taken(bytes) if bytes < import.wanted => {}
             TransferState::Taken(_) => self.end(cx, group, Ok(false)),
             TransferState::Done => import.installed = true,
-            TransferState::Busy => self.end(cx, group, Err(SnapshotError::Busy)),
-            TransferState::Failed => self.end(cx, group, Err(SnapshotError::Refused)),
+            TransferState::Busy => self.end(cx, group, Err(ControlError::TooManySnapshots)),
+            TransferState::Failed => self.end(cx, group, Err(ControlError::SnapshotRejected)),
             // These reports are only sent to other nodes.
             TransferState::Queued
             | TransferState::Reserved
@@ -57,7 +57,7 @@ impl Imports {
         }
     }
 
-    fn end(&mut self, cx: &mut Context, group: GroupId, result: Result<bool, SnapshotError>) {
+    fn end(&mut self, cx: &mut Context, group: GroupId, result: Result<bool, ControlError>) {
         if let Some(import) = self.steps.remove(&group) {
             cx.answer(Answer::Import(import.reply, result));
         }
@@ -100,7 +100,7 @@ impl Imports {
         let late = imports.filter(|(group, import)| import.asked_at.after(wait_max) <= now && installs(group));
         for group in late.map(|(group, _)| *group).collect::<Vec<_>>() {
             tracing::warn!(%group, "the engine has not finished installing the imported state");
-            self.end(cx, group, Err(SnapshotError::Interrupted));
+            self.end(cx, group, Err(ControlError::SnapshotInterrupted));
         }
     }
 
@@ -121,7 +121,7 @@ impl Snapshots {
         group: GroupId,
         number: u64,
         step: ImportStep,
-        reply: Reply<Result<bool, SnapshotError>>,
+        reply: Reply<Result<bool, ControlError>>,
     ) {
         let (now, transfer) = (view.cx.now, TransferId(number));
         let sender = Sender { node: view.cx.config.node, keeps_promises: false };
@@ -136,7 +136,7 @@ impl Snapshots {
                 // Abort any earlier attempt.
                 self.end_receiving_of(view, row);
             } else if raft.base().position != base.position {
-                return view.cx.answer(Answer::Import(reply, Err(SnapshotError::HasState)));
+                return view.cx.answer(Answer::Import(reply, Err(ControlError::HasState)));
             }
         }
         let received = self.receiving.received(NO_LINK, transfer);
@@ -144,14 +144,14 @@ impl Snapshots {
             (ImportStep::Piece(piece), Some((bytes, _))) => bytes + piece.len() as u64,
             (ImportStep::Begin(_), _) | (ImportStep::End, Some(_)) => u64::MAX,
             // Leave `imports` alone: another caller may have restarted the import and be waiting for a reply.
-            (_, None) => return view.cx.answer(Answer::Import(reply, Err(SnapshotError::Interrupted))),
+            (_, None) => return view.cx.answer(Answer::Import(reply, Err(ControlError::SnapshotInterrupted))),
         };
         if let Some(before) = self
             .imports
             .steps
             .insert(group, Import { reply, wanted, installed: false, recorded_in: None, asked_at: now })
         {
-            view.cx.answer(Answer::Import(before.reply, Err(SnapshotError::Interrupted)));
+            view.cx.answer(Answer::Import(before.reply, Err(ControlError::SnapshotInterrupted)));
         }
         let (bytes, checksum) = received.unwrap_or_default();
         match step {

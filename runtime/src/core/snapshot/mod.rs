@@ -19,7 +19,7 @@ use crate::core::config::CoreConfig;
 use crate::core::context::Context;
 use crate::core::ids::Row;
 use crate::core::snapshot::views::SnapshotView;
-use crate::request::{Request, SnapshotError};
+use crate::request::{ControlError, Request};
 use expiry::Expiry;
 use exporting::Export;
 use importing::Imports;
@@ -101,7 +101,7 @@ impl Snapshots {
 
     /// Drops all snapshot state of a group that leaves this core.
     pub(super) fn forget(&mut self, view: &mut SnapshotView<'_>, row: Row) {
-        self.end_exports(view.cx, SnapshotError::Interrupted, |of| of == row);
+        self.end_exports(view.cx, ControlError::SnapshotInterrupted, |of| of == row);
         self.drop_snapshots(view, row);
         self.compactions.retain(|queued| *queued != row);
     }

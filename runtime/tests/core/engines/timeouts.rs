@@ -4,7 +4,7 @@ use crate::harness::{PANIC_ONCE, SingleCore, config, group_config};
 use raftyard_raft::GroupId;
 use raftyard_runtime::cause::Cause;
 use raftyard_runtime::event::Event;
-use raftyard_runtime::request::{CreateGroupError, RemoveError, RestartError};
+use raftyard_runtime::request::{ControlError, CreateGroupError, RestartError};
 use std::time::Duration;
 
 /// The time for which a core waits for an engine to open or to delete its data, and a few heartbeats.
@@ -18,7 +18,7 @@ fn a_creation_fails_if_its_engine_does_not_open_and_can_be_repeated() {
     let failed = sim.create_groups(vec![group_config(1, &[1])]);
     sim.advance(ENGINE_WAIT);
     assert_eq!(
-        failed.try_recv().expect("the request has completed").expect("the core is running")[0].error,
+        failed.try_recv().expect("the request has completed").expect("the core is running")[0].1,
         CreateGroupError::EngineTimedOut { group: GroupId(1) }
     );
     assert!(
@@ -51,7 +51,7 @@ fn a_removal_stops_waiting_for_a_hung_engine_and_completes_later() {
     sim.hold_jobs = true;
     let removed = sim.force_remove(1);
     sim.advance(ENGINE_WAIT);
-    assert_eq!(removed.try_recv(), Ok(Err(RemoveError::Delayed)));
+    assert_eq!(removed.try_recv(), Ok(Err(ControlError::RemovalDelayed)));
     sim.hold_jobs = false;
     sim.settle();
     sim.restart();

@@ -8,7 +8,7 @@ use raftyard_runtime::core::core_of;
 use raftyard_runtime::core::port::{CoreId, Input};
 use raftyard_runtime::group::GroupConfig;
 use raftyard_runtime::request::{
-    Applied, NotProposed, Overload, ProposeError, ReadAnswer, ReadError, ReadMode, Reply, Request, TransferError,
+    Applied, ControlError, NotProposed, Overload, ProposeError, ReadAnswer, ReadError, ReadMode, Reply, Request,
     Unknown,
 };
 use std::time::Duration;
@@ -64,7 +64,7 @@ impl SimCluster {
         self.request(self.core_hosting(node, group), |reply| Request::Read { group, mode, query: Bytes::new(), reply })
     }
 
-    pub(crate) fn transfer(&mut self, from: NodeId, group: GroupId, to: NodeId) -> Pending<(), TransferError> {
+    pub(crate) fn transfer(&mut self, from: NodeId, group: GroupId, to: NodeId) -> Pending<(), ControlError> {
         self.request(self.core_hosting(from, group), |reply| Request::TransferLeadership { group, to, reply })
     }
 

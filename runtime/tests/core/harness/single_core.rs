@@ -13,7 +13,7 @@ use raftyard_runtime::core::port::{CoreId, Input, LinkId, Notice};
 use raftyard_runtime::event::Event;
 use raftyard_runtime::group::{CoreStatus, GroupConfig, GroupOptions, GroupStatus, Joining, StateMachineFactory};
 use raftyard_runtime::request::{
-    CompactError, CreateGroupError, NotCreated, RemoveError, Reply, Request, RestartError, StatusFilter, Unavailable,
+    CompactError, ControlError, CreateGroupError, Reply, Request, RestartError, StatusFilter, Unavailable,
 };
 use raftyard_runtime::wire::{FrameKind, Purpose, Refusal};
 use raftyard_runtime::{Core, CoreConfig};
@@ -230,7 +230,10 @@ impl SingleCore {
         self.call(|reply| Request::CreateGroup { config, reply })
     }
 
-    pub(crate) fn create_groups(&mut self, configs: Vec<GroupConfig>) -> Pending<Vec<NotCreated>, CreateGroupError> {
+    pub(crate) fn create_groups(
+        &mut self,
+        configs: Vec<GroupConfig>,
+    ) -> Pending<Vec<(GroupId, CreateGroupError)>, CreateGroupError> {
         self.request(|reply| Request::CreateGroups { configs, reply })
     }
 
@@ -271,12 +274,12 @@ impl SingleCore {
         response.try_recv().ok()
     }
 
-    pub(crate) fn remove(&mut self, group: u64) -> Pending<(), RemoveError> {
+    pub(crate) fn remove(&mut self, group: u64) -> Pending<(), ControlError> {
         self.request(|reply| Request::RemoveGroup { group: GroupId(group), anyway: false, reply })
     }
 
     /// Removes a replica even if it is still a member.
-    pub(crate) fn force_remove(&mut self, group: u64) -> Pending<(), RemoveError> {
+    pub(crate) fn force_remove(&mut self, group: u64) -> Pending<(), ControlError> {
         self.request(|reply| Request::RemoveGroup { group: GroupId(group), anyway: true, reply })
     }
 

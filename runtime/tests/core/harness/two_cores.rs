@@ -12,7 +12,7 @@ use raftyard_raft::{GroupId, NodeId, Settings};
 use raftyard_runtime::core::core_of;
 use raftyard_runtime::core::port::{CoreId, Input, LinkId};
 use raftyard_runtime::group::GroupOptions;
-use raftyard_runtime::request::{MoveError, Reply, Request};
+use raftyard_runtime::request::{ControlError, Reply, Request};
 use raftyard_runtime::{Core, CoreConfig};
 use raftyard_storage::sim::SimDisk;
 use std::time::Duration;
@@ -164,7 +164,7 @@ impl TwoCores {
         self.request(core, |reply| Request::Propose { group: Self::GROUP, data, reply })
     }
 
-    pub(crate) fn move_group(&mut self, core: CoreId, to: CoreId) -> Pending<(), MoveError> {
+    pub(crate) fn move_group(&mut self, core: CoreId, to: CoreId) -> Pending<(), ControlError> {
         self.request(core, |reply| Request::MoveGroup { group: Self::GROUP, to, reply })
     }
 }

@@ -5,7 +5,7 @@ use crate::harness::{CoreAddr, SimCluster, Traffic, groups_on_core, set_timing};
 use asyncband::oneshot;
 use raftyard_raft::{GroupId, Instant, NodeId, Term};
 use raftyard_runtime::core::port::{CoreId, Input};
-use raftyard_runtime::request::{CampaignError, ReadMode, Request};
+use raftyard_runtime::request::{ControlError, ReadMode, Request};
 use raftyard_runtime::wire::FrameKind;
 use std::time::Duration;
 
@@ -190,7 +190,7 @@ pub(crate) fn a_promise_is_timed_from_the_arrival_of_the_heartbeat() {
     cluster.input(addr(FOLLOWER, 1), Input::Mail(Request::Campaign { group, reply }));
     cluster.advance(ms(1));
     let promised = match response.try_recv().expect("the request has completed") {
-        Err(CampaignError::Refused(raftyard_raft::CampaignError::Promised { until })) => until,
+        Err(ControlError::Promised { until }) => until,
         other => panic!("the follower made no promise: {other:?}"),
     };
     assert!(

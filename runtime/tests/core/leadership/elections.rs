@@ -5,7 +5,7 @@ use asyncband::oneshot;
 use raftyard_raft::{GroupId, NodeId, Raft, Role, Term};
 use raftyard_runtime::core::core_of;
 use raftyard_runtime::core::port::{CoreId, Input};
-use raftyard_runtime::request::{CampaignError, ProposeError, Request, Unknown};
+use raftyard_runtime::request::{ControlError, ProposeError, Request, Unknown};
 use std::time::Duration;
 
 /// The elections finish long before any timeout, because no replica campaigns before it can win.
@@ -66,12 +66,9 @@ fn a_requested_campaign_succeeds_only_when_the_leader_is_down() {
         cluster.advance(Duration::from_millis(2));
         response.try_recv().expect("the reply arrives in the same turn")
     };
-    assert_eq!(campaign(&mut cluster, leader), Err(raftyard_raft::CampaignError::Leads.into()));
+    assert_eq!(campaign(&mut cluster, leader), Err(ControlError::AlreadyLeads));
     let rejected = campaign(&mut cluster, next);
-    assert!(
-        matches!(rejected, Err(CampaignError::Refused(raftyard_raft::CampaignError::Promised { .. }))),
-        "{rejected:?}"
-    );
+    assert!(matches!(rejected, Err(ControlError::Promised { .. })), "{rejected:?}");
     cluster.advance(Duration::from_secs(1));
     assert_eq!(cluster.leader(group), before);
 

@@ -4,7 +4,7 @@ use crate::harness::{EIO, SingleCore, config, group_config, group_configs};
 use raftyard_raft::{Base, Configuration, GroupId, Instant, LogIndex, LogPosition, NodeId, Role, Term};
 use raftyard_runtime::CoreConfig;
 use raftyard_runtime::group::{Commands, Responses, StateMachine};
-use raftyard_runtime::request::{CreateGroupError, NotCreated, Request};
+use raftyard_runtime::request::{CreateGroupError, Request};
 use raftyard_storage::sim::FaultTarget;
 use std::sync::Arc;
 
@@ -45,9 +45,9 @@ fn a_bulk_creation_may_exceed_the_limit_of_concurrent_creations() {
     let rejected = response.try_recv().expect("one reply covers all groups").expect("the request was accepted");
     let (group, node) = (GroupId(4_000), NodeId(1));
     let expected = [
-        NotCreated { group: GroupId(5), error: CreateGroupError::Exists(GroupId(5)) },
-        NotCreated { group: GroupId(0), error: CreateGroupError::ZeroId },
-        NotCreated { group, error: CreateGroupError::NotMember { group, node } },
+        (GroupId(5), CreateGroupError::Exists(GroupId(5))),
+        (GroupId(0), CreateGroupError::ZeroId),
+        (group, CreateGroupError::NotMember { group, node }),
     ];
     assert_eq!(rejected, expected);
     assert_eq!(leading(&sim), 3_000);
@@ -73,7 +73,7 @@ fn a_bulk_creation_reports_a_failed_log_for_every_group() {
     sim.settle();
     let rejected = response.try_recv().expect("the request has completed").expect("the reply lists every group");
     assert_eq!(rejected.len(), 3_000);
-    assert!(rejected.iter().all(|rejected| rejected.error == CreateGroupError::WalFailed));
+    assert!(rejected.iter().all(|(_, error)| *error == CreateGroupError::WalFailed));
     let late = sim.create_groups(group_configs(1..=2, &[1]));
     sim.settle();
     assert_eq!(late.try_recv().expect("the request has completed"), Err(CreateGroupError::WalFailed));
@@ -88,7 +88,7 @@ fn a_shutdown_during_a_bulk_creation_completes_and_replies() {
         .try_recv()
         .expect("the request has completed")
         .expect("the reply lists the groups that were not created");
-    assert!(rejected.iter().all(|rejected| rejected.error == CreateGroupError::Stopped));
+    assert!(rejected.iter().all(|(_, error)| *error == CreateGroupError::Stopped));
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn concurrent_bulk_creations_each_get_their_own_result() {
     sim.settle();
     let [first, second] = [first, second].map(|response| {
         let rejected = response.try_recv().expect("the call has completed").expect("the call was accepted");
-        rejected.into_iter().map(|rejected| rejected.error).collect::<Vec<_>>()
+        rejected.into_iter().map(|(_, error)| error).collect::<Vec<_>>()
     });
     assert_eq!((first, second), (vec![], vec![CreateGroupError::Exists(GroupId(2))]));
 }

@@ -5,7 +5,7 @@ use crate::harness::{CoreAddr, SimCluster, three_replicas, with_lagging_follower
 use asyncband::oneshot;
 use raftyard_raft::{GroupId, LogIndex, NodeId};
 use raftyard_runtime::core::port::{CoreId, Input};
-use raftyard_runtime::request::{RemoveError, Request, RestartError};
+use raftyard_runtime::request::{ControlError, Request, RestartError};
 use std::time::Duration;
 
 /// Two of three nodes have the acknowledged writes. One of them loses its disk and the other stops. The third node,
@@ -122,5 +122,5 @@ fn a_re_replicated_replica_still_counts_as_a_member_and_cannot_be_removed() {
     cluster.input((repaired, CoreId(0)), Input::Mail(Request::RemoveGroup { group, anyway: false, reply }));
     cluster.advance(Duration::from_millis(50));
     let removed = removed.try_recv().expect("the request has completed");
-    assert!(matches!(removed, Err(RemoveError::Member { .. })), "{removed:?}");
+    assert!(matches!(removed, Err(ControlError::StillMember { .. })), "{removed:?}");
 }

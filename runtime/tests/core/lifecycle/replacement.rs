@@ -6,7 +6,7 @@ use bytes::Bytes;
 use raftyard_raft::{GroupId, MemberChange, ReplicaId};
 use raftyard_runtime::core::port::Input;
 use raftyard_runtime::group::RoleName;
-use raftyard_runtime::request::{RemoveError, Request, Unavailable};
+use raftyard_runtime::request::{ControlError, Request, Unavailable};
 use raftyard_runtime::wire::{FrameKind, Purpose, ReplacementRequest};
 use raftyard_storage::io::{Directory, WalId};
 use raftyard_storage::sim::SimDisk;
@@ -75,7 +75,7 @@ fn a_replacement_cannot_be_removed_before_it_becomes_a_member() {
     sim.advance(Duration::from_secs(1));
     let removed = sim.remove(1);
     sim.settle();
-    let rejected = RemoveError::Member { group: GroupId(1), replica: ReplicaId(5) };
+    let rejected = ControlError::StillMember { group: GroupId(1), replica: ReplicaId(5) };
     assert_eq!(removed.try_recv().expect("the request has completed"), Err(rejected));
 }
 

@@ -272,5 +272,5 @@ fn group_that_moved_to_another_core_cannot_be_created_again() {
     node.input(home, Input::Mail(Request::CreateGroups { configs: vec![config], reply }));
     node.settle();
     let rejected = created.try_recv().expect("the call has completed").expect("the call was accepted");
-    assert_eq!(rejected.iter().map(|rejected| rejected.error).collect::<Vec<_>>(), [CreateGroupError::Exists(GROUP)]);
+    assert_eq!(rejected.iter().map(|(_, error)| *error).collect::<Vec<_>>(), [CreateGroupError::Exists(GROUP)]);
 }

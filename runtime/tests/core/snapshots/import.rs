@@ -8,13 +8,13 @@ use raftyard_raft::{
     Term,
 };
 use raftyard_runtime::core::port::Input;
-use raftyard_runtime::request::{ImportStep, Request, SnapshotError};
+use raftyard_runtime::request::{ControlError, ImportStep, Request};
 use raftyard_runtime::wire::Purpose;
 use std::sync::Arc;
 
 const GROUP: u64 = 1;
 
-type PendingStep = oneshot::Receiver<Result<bool, SnapshotError>>;
+type PendingStep = oneshot::Receiver<Result<bool, ControlError>>;
 
 fn begin_step() -> ImportStep {
     begin_step_on(1)
@@ -60,8 +60,8 @@ fn an_import_uses_the_chunks_of_only_one_attempt() {
         Ok(Ok(false)),
         "the late chunk does not block the new attempt"
     );
-    assert_eq!(late.try_recv(), Ok(Err(SnapshotError::Interrupted)));
-    assert_eq!(import(&mut sim, 1, ImportStep::End).try_recv(), Ok(Err(SnapshotError::Interrupted)));
+    assert_eq!(late.try_recv(), Ok(Err(ControlError::SnapshotInterrupted)));
+    assert_eq!(import(&mut sim, 1, ImportStep::End).try_recv(), Ok(Err(ControlError::SnapshotInterrupted)));
     assert_eq!(import(&mut sim, 2, ImportStep::End).try_recv(), Ok(Ok(true)));
     assert_eq!(sim.applied(GROUP), ["second"]);
 }
@@ -120,7 +120,7 @@ fn a_rejected_import_does_not_abort_a_leaders_snapshot() {
     let link = sim.connect_peer(Purpose::Snapshots);
     sim.receive(link, &frames::snapshot_begin(ReplicaId(1)));
     sim.receive(link, &frames::snapshot_chunk(0, b"sent"));
-    assert_eq!(import(&mut sim, 1, begin_step()).try_recv(), Ok(Err(SnapshotError::HasState)));
+    assert_eq!(import(&mut sim, 1, begin_step()).try_recv(), Ok(Err(ControlError::HasState)));
     sim.receive(link, &frames::snapshot_end(4, crc32c::crc32c(b"sent")));
     assert_eq!(sim.applied(GROUP), ["sent"]);
 }
@@ -139,5 +139,5 @@ fn an_import_fails_if_its_state_was_not_installed() {
     let finished = import(&mut sim, 1, ImportStep::End);
     sim.settle();
     assert!(sim.applied(GROUP).is_empty());
-    assert_eq!(finished.try_recv(), Ok(Err(SnapshotError::Refused)));
+    assert_eq!(finished.try_recv(), Ok(Err(ControlError::SnapshotRejected)));
 }

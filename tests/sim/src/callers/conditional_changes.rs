@@ -9,7 +9,7 @@ use crate::world::World;
 use asyncband::oneshot;
 use bytes::Bytes;
 use raftyard_raft::{GroupId, LogIndex, MemberChange};
-use raftyard_runtime::request::{ChangeError, ChangeIfError, Changed, Request};
+use raftyard_runtime::request::{ChangeError, Changed, Request};
 use raftyard_testkit::Rng;
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use std::time::Duration;
 #[derive(Debug)]
 pub(crate) enum ChangeReceiver {
     Plain(oneshot::Receiver<Result<Changed, ChangeError>>),
-    Conditional(oneshot::Receiver<Result<Changed, ChangeIfError>>),
+    Conditional(oneshot::Receiver<Result<Changed, ChangeError>>),
 }
 
 impl ChangeReceiver {
@@ -36,17 +36,16 @@ impl ChangeReceiver {
         )
     }
 
-    pub(crate) fn try_recv(&self) -> Result<Result<Changed, ChangeIfError>, oneshot::TryRecvError> {
+    pub(crate) fn try_recv(&self) -> Result<Result<Changed, ChangeError>, oneshot::TryRecvError> {
         match self {
-            ChangeReceiver::Plain(receiver) => receiver.try_recv().map(|result| Ok(result?)),
-            ChangeReceiver::Conditional(receiver) => receiver.try_recv(),
+            ChangeReceiver::Plain(receiver) | ChangeReceiver::Conditional(receiver) => receiver.try_recv(),
         }
     }
 }
 
 /// Requests changes that expect a configuration which a committed one has replaced. None of them may succeed.
 #[derive(Default)]
-pub(super) struct OutdatedChanger(Option<(GroupId, oneshot::Receiver<Result<Changed, ChangeIfError>>)>);
+pub(super) struct OutdatedChanger(Option<(GroupId, oneshot::Receiver<Result<Changed, ChangeError>>)>);
 
 impl Caller for OutdatedChanger {
     fn act(&mut self, world: &mut World, rng: &mut Rng) -> Duration {
@@ -72,7 +71,7 @@ impl Caller for OutdatedChanger {
             Polled::Ready(Ok(Changed { index })) => {
                 return Err(format!("group {group}: a change that expected outdated members was made at {index}"));
             }
-            Polled::Ready(Err(ChangeIfError::Changed { .. })) => world.coverage.record("outdated change rejected"),
+            Polled::Ready(Err(ChangeError::Outdated { .. })) => world.coverage.record("outdated change rejected"),
             Polled::Ready(Err(_)) | Polled::Dropped => {}
         }
         self.0 = None;

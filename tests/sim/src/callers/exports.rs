@@ -6,7 +6,7 @@ use crate::machine::store::HEADER_BYTES;
 use crate::world::World;
 use asyncband::oneshot;
 use raftyard_raft::{GroupId, LogIndex, LogPosition, Role, Term};
-use raftyard_runtime::request::{Exported, Request, SnapshotError};
+use raftyard_runtime::request::{ControlError, Exported, Request};
 use raftyard_testkit::Rng;
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ struct Export {
     /// The position that the first chunk reported.
     position: Option<LogPosition>,
     bytes: Vec<u8>,
-    receiver: oneshot::Receiver<Result<Exported, SnapshotError>>,
+    receiver: oneshot::Receiver<Result<Exported, ControlError>>,
 }
 
 impl Caller for Exporter {
@@ -45,7 +45,7 @@ impl Caller for Exporter {
             Polled::Pending => return Ok(()),
             Polled::Ready(Ok(exported)) => exported,
             // A move to another core interrupts an export, and `GroupHandle::export` then starts it again.
-            Polled::Ready(Err(SnapshotError::Interrupted)) if world.in_storm => {
+            Polled::Ready(Err(ControlError::SnapshotInterrupted)) if world.in_storm => {
                 world.coverage.record("export restarted");
                 (export.position, export.bytes) = (None, Vec::new());
                 export.receiver = request(world, export.node, export.group, Exported::RESTART);
@@ -100,7 +100,7 @@ fn request(
     node: usize,
     group: GroupId,
     number: u64,
-) -> oneshot::Receiver<Result<Exported, SnapshotError>> {
+) -> oneshot::Receiver<Result<Exported, ControlError>> {
     let (reply, receiver) = oneshot::channel();
     world.request(node, Request::Export { group, number, reply });
     receiver

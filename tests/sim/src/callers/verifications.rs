@@ -6,13 +6,13 @@ use crate::checks::ledger::Fingerprint;
 use crate::world::World;
 use asyncband::oneshot;
 use raftyard_raft::GroupId;
-use raftyard_runtime::consistency::{ChecksumOutcome, ConsistencyReport, VerifyError};
-use raftyard_runtime::request::Request;
+use raftyard_runtime::consistency::{ChecksumOutcome, ConsistencyReport};
+use raftyard_runtime::request::{ControlError, Request};
 use raftyard_testkit::Rng;
 use std::time::Duration;
 
 #[derive(Default)]
-pub(super) struct Verifier(Option<(GroupId, oneshot::Receiver<Result<ConsistencyReport, VerifyError>>)>);
+pub(super) struct Verifier(Option<(GroupId, oneshot::Receiver<Result<ConsistencyReport, ControlError>>)>);
 
 impl Caller for Verifier {
     fn act(&mut self, world: &mut World, rng: &mut Rng) -> Duration {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use raftyard_raft::{Base, Configuration, GroupId, LogPosition};
 use raftyard_runtime::group::Joining;
 use raftyard_runtime::identity::GroupIdentity;
-use raftyard_runtime::request::{ImportStep, Request, SnapshotError};
+use raftyard_runtime::request::{ControlError, ImportStep, Request};
 use std::sync::Arc;
 
 /// The members import a backup in random order, and some of them crash in between. All must end up with its data.
@@ -43,8 +43,8 @@ fn round_trip(drill: &mut Drill) -> Result<(), String> {
 }
 
 /// A member that imports late may already have received the state from the leader of the others.
-pub(super) fn check_imported(result: Result<(), SnapshotError>) -> Result<(), String> {
-    ensure(matches!(result, Ok(()) | Err(SnapshotError::HasState)), || format!("an import failed: {result:?}"))
+pub(super) fn check_imported(result: Result<(), ControlError>) -> Result<(), String> {
+    ensure(matches!(result, Ok(()) | Err(ControlError::HasState)), || format!("an import failed: {result:?}"))
 }
 
 impl Backup {
@@ -74,7 +74,7 @@ impl Backup {
         node: usize,
         group: GroupId,
         members: &Configuration,
-    ) -> Result<Result<(), SnapshotError>, String> {
+    ) -> Result<Result<(), ControlError>, String> {
         let member = members.member_on(node_id(node)).expect("the node is a member");
         let joining = Joining { group, replica: member.replica };
         let identity = GroupIdentity::imported(members, self.position, crc32c::crc32c(&self.bytes));
@@ -87,7 +87,7 @@ impl Backup {
                 match drill.call(node, |reply| Request::Import { group, number, step, reply })? {
                     Some(Ok(true)) => return Ok(Some(Ok(()))),
                     Some(Ok(false)) => {}
-                    Some(Err(SnapshotError::Busy | SnapshotError::Interrupted)) | None => break,
+                    Some(Err(ControlError::TooManySnapshots | ControlError::SnapshotInterrupted)) | None => break,
                     Some(Err(error)) => return Ok(Some(Err(error))),
                 }
             }

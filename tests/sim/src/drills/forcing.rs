@@ -3,7 +3,7 @@
 use super::drill::{TIMEOUT, member};
 use super::{Drill, GROUP, NODES, SPARE, Scenario, ensure, others};
 use raftyard_raft::{MemberChange, Raft};
-use raftyard_runtime::request::{ForceError, Request};
+use raftyard_runtime::request::{ChangeError, Request};
 
 /// The survivor, which may lag, must keep everything that it had, even if it loses power right after the call.
 pub(super) const LOST_MAJORITY: Scenario =
@@ -57,7 +57,9 @@ fn lost_majority(drill: &mut Drill) -> Result<(), String> {
 fn check_leader_rejects(drill: &mut Drill) -> Result<(), String> {
     let leader = drill.leader(GROUP)?;
     match drill.call(leader, |reply| Request::ForceMembership { group: GROUP, learners: Vec::new(), reply })? {
-        Some(Err(ForceError::Refused(_))) => drill.world.coverage.record("forced membership rejected"),
+        Some(Err(ChangeError::MajorityAvailable | ChangeError::Campaign(_))) => {
+            drill.world.coverage.record("forced membership rejected");
+        }
         other => return Err(format!("force_membership in a healthy group returned {other:?}")),
     }
     Ok(())

@@ -4,7 +4,7 @@ use super::drill::{TIMEOUT, member};
 use super::{Drill, GROUP, NODES, Scenario, ensure, others};
 use raftyard_raft::{MemberChange, ReplicaId};
 use raftyard_runtime::health::GroupProblem;
-use raftyard_runtime::request::{RemoveError, Request, Unavailable};
+use raftyard_runtime::request::{ControlError, Request, Unavailable};
 use std::time::Duration;
 
 /// A node loses power while it removes a replica. Once the removal is repeated, no data may be left, and the node must be able
@@ -66,7 +66,7 @@ fn interrupted(drill: &mut Drill) -> Result<(), String> {
 
     drill.world.expect_removal(node, GROUP);
     match drill.retry("the removal is repeated", TIMEOUT, |drill| drill.call(node, remove))? {
-        Err(RemoveError::Unavailable(Unavailable::NoSuchGroup)) => {}
+        Err(ControlError::Unavailable(Unavailable::NoSuchGroup)) => {}
         Ok(()) if !confirmed => drill.world.coverage.record("removal interrupted"),
         other => return Err(format!("the first removal was confirmed: {confirmed}; the second returned {other:?}")),
     }

@@ -5,7 +5,7 @@ use crate::world::{Event, World};
 use asyncband::oneshot;
 use raftyard_raft::GroupId;
 use raftyard_runtime::core::port::CoreId;
-use raftyard_runtime::request::{MoveError, Request};
+use raftyard_runtime::request::{ControlError, Request};
 use std::time::Duration;
 
 /// A move in progress.
@@ -13,7 +13,7 @@ use std::time::Duration;
 struct Move {
     node: usize,
     group: GroupId,
-    receiver: oneshot::Receiver<Result<(), MoveError>>,
+    receiver: oneshot::Receiver<Result<(), ControlError>>,
 }
 
 /// All moves in progress.

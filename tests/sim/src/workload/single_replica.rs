@@ -6,7 +6,7 @@ use crate::world::{Event, World};
 use asyncband::oneshot;
 use raftyard_raft::{Configuration, GroupId, Instant, LogIndex, Member, NodeId, ReplicaId};
 use raftyard_runtime::group::GroupConfig;
-use raftyard_runtime::request::{Applied, CreateGroupError, ProposeError, RemoveError, Request};
+use raftyard_runtime::request::{Applied, ControlError, CreateGroupError, ProposeError, Request};
 use std::time::Duration;
 
 /// Number of single-replica groups per node.
@@ -18,7 +18,7 @@ const FIRST_OPERATION: u64 = 1 << 40;
 #[derive(Debug)]
 enum Expected {
     Create(oneshot::Receiver<Result<(), CreateGroupError>>),
-    Remove(oneshot::Receiver<Result<(), RemoveError>>),
+    Remove(oneshot::Receiver<Result<(), ControlError>>),
     /// An attempt to create a removed replica again with its old id, which must be rejected.
     Recreate(oneshot::Receiver<Result<(), CreateGroupError>>),
 }

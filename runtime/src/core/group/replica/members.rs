@@ -2,7 +2,7 @@
 
 use super::Replica;
 use crate::group::PeerStatus;
-use crate::request::NotChanged;
+use crate::request::ChangeError;
 use raftyard_raft::{
     Configuration, ConfigurationError, Instant, LogIndex, Member, MemberChange, NodeId, ReplicaId, Role,
 };
@@ -135,7 +135,7 @@ impl Replica {
     /// Rejects a change after which all voters would be witnesses. A member that has not replied to this leader yet may be a
     /// witness too, so the caller has to try again if the change leaves no other voter. The leader cannot know whether a
     /// member that the change adds is a witness.
-    pub(in crate::core) fn check_data_voter_remains(&self, changes: &[MemberChange]) -> Result<(), NotChanged> {
+    pub(in crate::core) fn check_data_voter_remains(&self, changes: &[MemberChange]) -> Result<(), ChangeError> {
         let changed =
             self.raft.may_change_membership().ok().and_then(|()| self.raft.configuration().changed(changes).ok());
         let Some(changed) = changed else { return Ok(()) };
@@ -145,9 +145,9 @@ impl Replica {
         };
         let is_silent = |member| self.raft.peers().any(|peer| peer.member == member && peer.matched == LogIndex(0));
         if changed.voters().all(is_witness) {
-            Err(ConfigurationError::Empty.into())
+            Err(ChangeError::Configuration(ConfigurationError::Empty))
         } else if changed.voters().all(|member| is_witness(member) || is_silent(member)) {
-            Err(NotChanged::NoCommitYet)
+            Err(ChangeError::NoCommitYet)
         } else {
             Ok(())
         }

@@ -12,7 +12,7 @@ use std::time::Duration;
 const GROUP: GroupId = GroupId(1);
 const OTHER: CoreId = CoreId(1);
 
-type Moved = oneshot::Receiver<Result<(), MoveError>>;
+type Moved = oneshot::Receiver<Result<(), ControlError>>;
 type Proposed = oneshot::Receiver<Result<crate::request::Applied, ProposeError>>;
 
 /// The first of two cores, which leads one group.
@@ -61,11 +61,11 @@ fn messages(host: &mut TestHost) -> Vec<MoveMessage> {
 #[test]
 fn move_is_rejected_for_an_unknown_core_or_during_another_move() {
     let (mut lifecycle, mut host) = host();
-    let nowhere = MoveError::NoSuchCore { core: CoreId(2), cores: 2 };
+    let nowhere = ControlError::NoSuchCore { core: CoreId(2), cores: 2 };
     assert_eq!(ask(&mut lifecycle, &mut host, 2).try_recv(), Ok(Err(nowhere)));
     assert_eq!(ask(&mut lifecycle, &mut host, 0).try_recv(), Ok(Ok(())), "it is there");
     let first = ask(&mut lifecycle, &mut host, 1);
-    assert_eq!(ask(&mut lifecycle, &mut host, 1).try_recv(), Ok(Err(MoveError::InProgress)));
+    assert_eq!(ask(&mut lifecycle, &mut host, 1).try_recv(), Ok(Err(ControlError::MoveInProgress)));
     assert!(is_awaited(&first));
 }
 

@@ -3,7 +3,7 @@
 use super::{ELECTION_MS, EngineCluster, GROUP, HANDOVER_MS, HEARTBEAT_MS, ONE, STALL_MS, THREE, TWO, run_under_load};
 use raftyard_raft::Term;
 use raftyard_runtime::group::GroupOptions;
-use raftyard_runtime::request::{ReadMode, TransferError};
+use raftyard_runtime::request::{ControlError, ReadMode};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -93,7 +93,7 @@ fn an_idle_engine_that_gets_no_thread_does_not_take_over() {
     cluster.hung.insert(TWO);
     let transfer = cluster.transfer(ONE, GROUP, TWO);
     cluster.run(ELECTION_MS + HEARTBEAT_MS);
-    assert_eq!(transfer.try_recv(), Ok(Err(TransferError::TimedOut)));
+    assert_eq!(transfer.try_recv(), Ok(Err(ControlError::TimedOut)));
     cluster.hung.clear();
     cluster.run(ELECTION_MS);
     assert_eq!(cluster.leader_and_term(), before, "the request has expired");
@@ -123,7 +123,7 @@ fn a_transfer_waits_for_a_lagging_target_without_blocking_writes() {
     let failed = cluster.transfer(ONE, GROUP, TWO);
     assert!(cluster.write(ONE));
     cluster.run(ELECTION_MS);
-    assert_eq!(failed.try_recv(), Ok(Err(TransferError::TimedOut)));
+    assert_eq!(failed.try_recv(), Ok(Err(ControlError::TimedOut)));
     let succeeded = cluster.transfer(ONE, GROUP, TWO);
     cluster.run(HEARTBEAT_MS);
     cluster.hung.clear();

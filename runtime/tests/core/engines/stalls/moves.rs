@@ -3,7 +3,7 @@
 use super::{ELECTION_MS, EngineCluster, GROUP, HANDOVER_MS, HEARTBEAT_MS, ONE, TWO};
 use raftyard_runtime::core::core_of;
 use raftyard_runtime::core::port::CoreId;
-use raftyard_runtime::request::{MoveError, Request};
+use raftyard_runtime::request::{ControlError, Request};
 
 #[test]
 fn a_replica_keeps_voting_while_its_move_waits_for_the_engine() {
@@ -13,7 +13,7 @@ fn a_replica_keeps_voting_while_its_move_waits_for_the_engine() {
     cluster.run(2 * HEARTBEAT_MS);
     let failed = cluster.send(TWO, |reply| Request::MoveGroup { group: GROUP, to, reply });
     assert!((0..HANDOVER_MS / 5).all(|_| cluster.write(ONE)));
-    assert_eq!(failed.try_recv(), Ok(Err(MoveError::Restless)));
+    assert_eq!(failed.try_recv(), Ok(Err(ControlError::Restless)));
     let moved = cluster.send(TWO, |reply| Request::MoveGroup { group: GROUP, to, reply });
     cluster.run(HEARTBEAT_MS);
     cluster.hung.clear();

@@ -5,7 +5,7 @@ use super::{KIB, MIB, SECOND, has_caught_up, one_berth, snapshots, written};
 use crate::snapshots::import::begin_step_on;
 use raftyard_raft::{GroupId, NodeId, ReplicaId};
 use raftyard_runtime::group::Joining;
-use raftyard_runtime::request::{Request, SnapshotError};
+use raftyard_runtime::request::{ControlError, Request};
 
 #[test]
 fn no_snapshot_is_taken_for_a_busy_receiver() {
@@ -93,7 +93,7 @@ fn an_import_is_not_starved_by_reservations() {
     for number in 1.. {
         let begun = cluster.request(3, |reply| Request::Import { group, number, step: begin_step_on(3), reply });
         match cluster.wait(&begun, SECOND) {
-            Err(SnapshotError::Busy) => cluster.advance(SECOND / 20),
+            Err(ControlError::TooManySnapshots) => cluster.advance(SECOND / 20),
             result => {
                 assert_eq!(result, Ok(false));
                 break;

@@ -5,10 +5,10 @@ use super::{KIB, SECOND, one_berth, three_voters};
 use asyncband::oneshot;
 use raftyard_raft::{Base, Configuration, GroupId, LogIndex, LogPosition, Member, NodeId, ReplicaId, Role, Term};
 use raftyard_runtime::group::Joining;
-use raftyard_runtime::request::{CompactError, Exported, ImportStep, Request, SnapshotError};
+use raftyard_runtime::request::{CompactError, ControlError, Exported, ImportStep, Request};
 use std::sync::Arc;
 
-type PendingExport = oneshot::Receiver<Result<Exported, SnapshotError>>;
+type PendingExport = oneshot::Receiver<Result<Exported, ControlError>>;
 
 fn export(cluster: &mut SnapshotCluster, node: u64, group: u64, number: u64) -> PendingExport {
     cluster.request(node, |reply| Request::Export { group: GroupId(group), number, reply })
@@ -38,7 +38,7 @@ fn an_export_from_a_hung_engine_fails_and_frees_its_berth() {
         let timeouts = if after.is_none() { 10 } else { 1 };
         for (number, limit) in [(0, TIMEOUT * timeouts + TIMEOUT / 10), (Exported::RESTART, TIMEOUT / 10)] {
             let hung = export(&mut cluster, 1, 1, number);
-            assert_eq!(cluster.wait(&hung, limit), Err(SnapshotError::Interrupted));
+            assert_eq!(cluster.wait(&hung, limit), Err(ControlError::SnapshotInterrupted));
         }
         let healthy = export(&mut cluster, 1, 2, 0);
         cluster.wait(&healthy, TIMEOUT / 10).expect("the berth is free");
@@ -66,7 +66,9 @@ fn a_save_from_a_hung_engine_fails_and_frees_its_berth() {
 
 #[test]
 fn an_import_into_a_hung_engine_fails() {
-    for (after, error) in [(Call::Restore, SnapshotError::Refused), (Call::Write, SnapshotError::Interrupted)] {
+    for (after, error) in
+        [(Call::Restore, ControlError::SnapshotRejected), (Call::Write, ControlError::SnapshotInterrupted)]
+    {
         let (mut cluster, group) = (one_berth(1), GroupId(1));
         let joined =
             cluster.request(1, |reply| Request::JoinGroup { joining: Joining { group, replica: ReplicaId(1) }, reply });

@@ -6,10 +6,7 @@ use crate::world::{Event, World};
 use asyncband::oneshot;
 use raftyard_raft::{GroupId, Instant, LogIndex, ReplicaId};
 use raftyard_runtime::group::LogEntry;
-use raftyard_runtime::request::{
-    CampaignError, CreateGroupError, EntriesError, ImportStep, RemoveError, Request, RestartError, SnapshotError,
-    TransferError,
-};
+use raftyard_runtime::request::{ControlError, CreateGroupError, EntriesError, ImportStep, Request, RestartError};
 use std::time::Duration;
 
 #[derive(Debug)]
@@ -17,18 +14,18 @@ pub(super) enum Expected {
     Create(oneshot::Receiver<Result<(), CreateGroupError>>),
     Import {
         group: GroupId,
-        receiver: oneshot::Receiver<Result<bool, SnapshotError>>,
+        receiver: oneshot::Receiver<Result<bool, ControlError>>,
     },
     Change {
         joint: bool,
         removes_leader: bool,
         receiver: ChangeReceiver,
     },
-    Transfer(oneshot::Receiver<Result<(), TransferError>>),
-    Campaign(oneshot::Receiver<Result<(), CampaignError>>),
+    Transfer(oneshot::Receiver<Result<(), ControlError>>),
+    Campaign(oneshot::Receiver<Result<(), ControlError>>),
     Remove {
         group: GroupId,
-        receiver: oneshot::Receiver<Result<(), RemoveError>>,
+        receiver: oneshot::Receiver<Result<(), ControlError>>,
     },
     Restart {
         group: GroupId,
