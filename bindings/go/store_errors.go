@@ -27,6 +27,8 @@ const (
 	ErrStoreBadQuery StoreErrorKind = C.RAFTYARD_STORE_BAD_QUERY
 	// The command fails on every replica, and [WriteBatch.Apply] has undone its writes. Only that request fails.
 	ErrStoreBadCommand StoreErrorKind = C.RAFTYARD_STORE_BAD_COMMAND
+	// The application is closing its storage, and has skipped the call. The replica stops, but no error is logged.
+	ErrStoreClosing StoreErrorKind = C.RAFTYARD_STORE_CLOSING
 )
 
 // Error describes the kind.
@@ -40,6 +42,8 @@ func (k StoreErrorKind) Error() string {
 		return "the query is invalid"
 	case ErrStoreBadCommand:
 		return "the command is invalid"
+	case ErrStoreClosing:
+		return "the store is closing"
 	}
 	return fmt.Sprintf("store error %d", uint32(k))
 }

@@ -25,6 +25,12 @@ use std::task::{Wake, Waker};
 /// other reads.
 const READERS_PER_THREAD: usize = 4;
 
+/// The payload of the [`io::Error`] with which an engine skips a call, because the application is closing that engine. It holds the
+/// error's text. The replica stops as after any other error, but the node does not log an error.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Closing(pub String);
+
 /// A state machine whose methods may block and may fail. Typically, it is a storage engine or one partition of a
 /// storage engine.
 ///

@@ -271,6 +271,10 @@
 // continues, and only that request fails.
 #define RAFTYARD_STORE_BAD_COMMAND 4
 
+// The application is closing its storage, and has skipped the call. The replica stops as after any other failure, but
+// the node logs that as information and not as an error.
+#define RAFTYARD_STORE_CLOSING 5
+
 // A flag of a partition store that has no consistent view for a query: the queries of a partition then wait for its
 // writes.
 #define RAFTYARD_SERIAL_READS 2

@@ -162,5 +162,5 @@ fn stop_outlier(
          add this node to the group again with join_group and a new replica id. If the other members have no \
          majority, remove the group on all nodes and create or import it again with new replica ids"
     );
-    fail_replica(cx, replicas, links, row, MachineFailed { reason, at: Some(LogIndex(0)) });
+    fail_replica(cx, replicas, links, row, MachineFailed::new(reason, Some(LogIndex(0))));
 }

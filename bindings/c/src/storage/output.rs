@@ -7,6 +7,7 @@ use crate::values::{Slice, Text, array};
 use raftyard_cluster::StoreErrorKind;
 use raftyard_cluster::conformance::Storage;
 use raftyard_node::Bytes;
+use raftyard_node::machine::Closing;
 use raftyard_node::store::{FileSink, FileSource};
 use std::io;
 
@@ -19,6 +20,9 @@ pub const RAFTYARD_STORE_BAD_QUERY: u32 = 3;
 /// The command fails on every replica, and the `apply` callback of a partition store has undone its writes. The batch
 /// continues, and only that request fails.
 pub const RAFTYARD_STORE_BAD_COMMAND: u32 = 4;
+/// The application is closing its storage, and has skipped the call. The replica stops as after any other failure, but
+/// the node logs that as information and not as an error.
+pub const RAFTYARD_STORE_CLOSING: u32 = 5;
 
 /// Receives the results of one callback, and is valid until that callback returns. Its functions copy their arguments.
 /// If one of them fails, the callback fails too, so you need not check their codes. Only one thread at a
@@ -40,6 +44,7 @@ pub struct Output {
 pub(super) struct RareResults {
     error: Option<String>,
     error_kind: Option<StoreErrorKind>,
+    is_closing: bool,
     pub(super) failed_groups: Vec<(u64, String)>,
     pub(super) records: Vec<(Bytes, Bytes)>,
     pub(super) file_source: Option<FileSource>,
@@ -115,6 +120,13 @@ pub extern "C" fn raftyard_output_fail(output: Option<&mut Output>, message: Tex
 pub extern "C" fn raftyard_output_fail_as(output: Option<&mut Output>, kind: u32, message: Text) -> Code {
     update(output, |output| {
         let message = message.read_lossy();
+        if kind == RAFTYARD_STORE_CLOSING {
+            // Only the first failure of a callback counts.
+            let rare = output.rare();
+            rare.is_closing |= rare.error.is_none();
+            return Err(Error::new(RAFTYARD_MACHINE_FAILED, message));
+        }
+
         let kind = match kind {
             RAFTYARD_STORE_CORRUPT => StoreErrorKind::Corrupt,
             RAFTYARD_STORE_NO_SPACE => StoreErrorKind::NoSpace,
@@ -177,7 +189,13 @@ impl Output {
     ) -> io::Result<Option<Output>> {
         match (call(&mut output), output.rare.as_mut().and_then(|rare| rare.error.take())) {
             (_, Some(message)) => {
-                Err(failure(output.rare().error_kind, format!("the callback {name} has failed: {message}")))
+                let message = format!("the callback {name} has failed: {message}");
+                let rare = output.rare();
+                Err(if rare.is_closing {
+                    io::Error::other(Closing(message))
+                } else {
+                    failure(rare.error_kind, message)
+                })
             }
             (Some(RAFTYARD_OK), None) => Ok(Some(output)),
             (Some(RAFTYARD_DECLINED), None)
@@ -240,6 +258,16 @@ mod tests {
         assert_eq!(fail_as(RAFTYARD_STORE_BAD_QUERY), Some(StoreErrorKind::BadQuery));
         assert_eq!(fail_as(RAFTYARD_STORE_BAD_COMMAND), Some(StoreErrorKind::BadCommand));
         assert_eq!(fail_as(0), None);
+    }
+
+    #[test]
+    fn a_callback_reports_that_its_storage_is_closing() {
+        let close =
+            |output: &mut Output| Some(raftyard_output_fail_as(Some(output), RAFTYARD_STORE_CLOSING, Text::default()));
+        let error = Output::collect("apply", Output::default(), close).err().unwrap();
+
+        assert_eq!(StoreErrorKind::of(&error), None);
+        assert!(error.downcast::<Closing>().is_ok());
     }
 
     #[test]

@@ -42,6 +42,7 @@ enum class StoreErrorKind : uint32_t {
     no_space = RAFTYARD_STORE_NO_SPACE,
     bad_query = RAFTYARD_STORE_BAD_QUERY,
     bad_command = RAFTYARD_STORE_BAD_COMMAND,
+    closing = RAFTYARD_STORE_CLOSING,
 };
 
 // Throw this from any method of a store, a batch, a source or a sink, to report what went wrong. Every other exception

@@ -175,7 +175,7 @@ func (d *disk) openEngine(id uint64) (raftyard.Engine, error) {
 // detachedEngine lets the library remove a group that has no state machine.
 type detachedEngine struct{ raftyard.EngineDefaults }
 
-func (detachedEngine) Apply([]*raftyard.Command) error { return ErrStopped }
+func (detachedEngine) Apply([]*raftyard.Command) error { return markClosing(ErrStopped) }
 
 // route uses events only as triggers, because an event may stem from an earlier replica with the same id.
 func (d *disk) route(events <-chan raftyard.Event) {

@@ -76,7 +76,7 @@ func (m *machine) Apply(commands []*raftyard.Command) error {
 			m.enterTerm(command.Term)
 		}
 		if err := m.deliver(command.Index, command.Data); err != nil {
-			return err
+			return markClosing(err)
 		}
 	}
 	return nil
@@ -99,7 +99,17 @@ func (m *machine) ApplyMembership(members *raftyard.Membership) error {
 		// This member is new, because a repeated addition is a command. RemoveRaftForce may have left older details.
 		m.replica.peers.describe(op.change.Peer)
 	}
-	return m.deliver(members.Index, members.Context)
+	return markClosing(m.deliver(members.Index, members.Context))
+}
+
+// markClosing prevents the library from logging an error for a call that a stopped replica has skipped. Such a call must
+// fail, because the library would otherwise count its entry as applied, and would confirm reads that miss it. If the
+// replica has stopped because of a fault, HandleFatalEvent or CreateRaft reports that fault.
+func markClosing(err error) error {
+	if errors.Is(err, ErrStopped) {
+		return fmt.Errorf("%w: %w", raftyard.ErrStoreClosing, err)
+	}
+	return err
 }
 
 func (m *machine) deliver(index uint64, data []byte) error {
@@ -224,7 +234,7 @@ func (m *machine) Restore() (raftyard.Sink, error) {
 	sink, err := m.replica.host.spool(m.replica.disk.home, func(stream io.Reader, at *raftyard.Install) error {
 		err := installSnapshot(m, newFrameReader(stream), end, at)
 		m.hasFailedTransfer.Store(err != nil)
-		return err
+		return markClosing(err)
 	})
 	if err != nil {
 		logger.Warn("raft %d: a snapshot cannot be received: %v", m.replica.config.ID, err)

@@ -79,10 +79,6 @@ func (logHandler) Handle(_ context.Context, line slog.Record) error {
 		return true
 	})
 
-	if isCausedByStop(line) {
-		line.Level = slog.LevelInfo
-	}
-
 	switch {
 	case line.Level >= slog.LevelError:
 		logger.Error("%s", text)

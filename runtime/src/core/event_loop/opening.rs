@@ -99,7 +99,7 @@ impl Core {
         now: Instant,
     ) -> Result<(), OpenError> {
         let row = self.restore_without_machine(group, promise, now)?;
-        self.fail_group(row, MachineFailed { reason, at: Some(LogIndex(0)) });
+        self.fail_group(row, MachineFailed::new(reason, Some(LogIndex(0))));
         Ok(())
     }
 

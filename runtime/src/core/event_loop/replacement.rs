@@ -97,7 +97,7 @@ impl Core {
                 // The old state machine is gone already. Restarting the group tries again.
                 match row {
                     Some(row) if self.host.replicas[row].runs() => {
-                        self.fail_group(row, MachineFailed { reason, at: None });
+                        self.fail_group(row, MachineFailed::new(reason, None));
                     }
                     Some(row) => {
                         self.host.replicas[row].stay_stopped(reason);

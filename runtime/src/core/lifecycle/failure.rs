@@ -194,7 +194,7 @@ mod tests {
             &mut host.parts.replicas,
             &mut host.parts.links.outbox(),
             0,
-            MachineFailed { reason: "it can't".to_owned(), at: Some(LogIndex(at)) },
+            MachineFailed::new("it can't".to_owned(), Some(LogIndex(at))),
         );
         status_of(&host.parts.cx, &host.parts.replicas, &host.parts.links, 0).failure.expect("it failed").times
     }

@@ -54,7 +54,7 @@ impl EngineCell {
         call: impl FnOnce(&mut Contained<dyn Engine>) -> Result<T, MachineFailed>,
     ) -> Result<T, MachineFailed> {
         let mut guard = self.open();
-        let engine = guard.as_mut().ok_or_else(|| MachineFailed { reason: "it is closed".to_owned(), at: None })?;
+        let engine = guard.as_mut().ok_or_else(|| MachineFailed::new("it is closed".to_owned(), None))?;
         let result = call(engine);
         if let Err(failed) = &result {
             drop(contain(|| {
@@ -156,7 +156,7 @@ impl EngineWork {
     fn call(&mut self, engine: &mut dyn Engine) -> Result<(), MachineFailed> {
         let EngineWork { group, store, entries, needs_responses, responses, durable, other, .. } = self;
         let first = entries.first().map(|entry| entry.index);
-        let responses = responses.as_mut().map_err(|error| MachineFailed { reason: error.to_string(), at: first })?;
+        let responses = responses.as_mut().map_err(|error| MachineFailed::new(error.to_string(), first))?;
         let taken = AtomicU64::new(first.unwrap_or_default().0);
         let called = contain(|| {
             if let Some(store) = store.as_ref().filter(|_| other.as_ref().is_some_and(|other| other.syncs)) {

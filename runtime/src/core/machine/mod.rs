@@ -13,7 +13,7 @@ pub(super) mod store;
 pub(super) mod witness;
 
 use crate::consistency::Checksum;
-use crate::engine::{Engine, EngineSink};
+use crate::engine::{Closing, Engine, EngineSink};
 use crate::group::{
     Commands, GroupOptions, Responses, SnapshotSink, SnapshotSource, StateMachine, StateMachineFactory,
 };
@@ -24,11 +24,25 @@ use std::ops::{Deref, DerefMut};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// A state machine panicked or returned an error, and can no longer be used.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct MachineFailed {
     pub(crate) reason: String,
     /// The last entry passed to it, if it failed while applying entries.
     pub(super) at: Option<LogIndex>,
+    /// Whether the error was [`Closing`].
+    pub(super) is_closing: bool,
+}
+
+impl MachineFailed {
+    pub(super) const fn new(reason: String, at: Option<LogIndex>) -> MachineFailed {
+        MachineFailed { reason, at, is_closing: false }
+    }
+
+    #[cold]
+    fn of_error(error: &io::Error) -> MachineFailed {
+        let is_closing = error.get_ref().is_some_and(|payload| payload.is::<Closing>());
+        MachineFailed { reason: error.to_string(), at: None, is_closing }
+    }
 }
 
 /// An object made by the application: a state machine, a snapshot of one, or the sink for a snapshot. Dropping it may
@@ -249,8 +263,8 @@ impl OpenedMachine {
 pub(crate) fn contain<T>(call: impl FnOnce() -> io::Result<T>) -> Result<T, MachineFailed> {
     match catch_unwind(AssertUnwindSafe(call)) {
         Ok(Ok(value)) => Ok(value),
-        Ok(Err(error)) => Err(MachineFailed { reason: error.to_string(), at: None }),
-        Err(panic) => Err(MachineFailed { reason: panic_text(panic.as_ref()), at: None }),
+        Ok(Err(error)) => Err(MachineFailed::of_error(&error)),
+        Err(panic) => Err(MachineFailed::new(panic_text(panic.as_ref()), None)),
     }
 }
 

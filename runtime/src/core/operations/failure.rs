@@ -27,7 +27,13 @@ pub(in crate::core) fn fail_replica(
     let before = replicas.failing.get(&group).filter(|entry| entry.index == index);
     let times = before.map_or(0, |entry| entry.times) + 1;
     replicas.failing.insert(group, FailingEntry { index, times, witnesses: 0 });
-    tracing::error!(%group, %index, times, reason = failed.reason, "the group failed on this node");
+
+    if failed.is_closing {
+        tracing::info!(%group, %index, reason = failed.reason, "the group stopped on this node, because its engine is closing");
+    } else {
+        tracing::error!(%group, %index, times, reason = failed.reason, "the group failed on this node");
+    }
+
     replicas[row].notify_fatal(&failed.reason, &cx.jobs);
     stop_and_resign(cx, replicas, links, row, failed.reason);
     true

@@ -215,7 +215,7 @@ struct Writing {
     written: u64,
     reply: Bytes,
     declined: Option<Declined>,
-    failed: Option<String>,
+    failed: Option<MachineFailed>,
 }
 
 impl EngineWriter {
@@ -228,7 +228,7 @@ impl EngineWriter {
             match sink {
                 Ok(Some(sink)) => writing.sink = Some(sink),
                 Ok(None) => writing.declined = Some(Declined::Rejected),
-                Err(failed) => writing.failed = Some(failed.reason),
+                Err(failed) => writing.failed = Some(failed),
             }
             Outcome::Woken
         });
@@ -251,7 +251,7 @@ impl EngineWriter {
         let writing = lock(&self.state);
         match &writing.failed {
             None => Ok(writing.written),
-            Some(reason) => Err(MachineFailed { reason: reason.clone(), at: None }),
+            Some(failed) => Err(failed.clone()),
         }
     }
 
@@ -264,9 +264,9 @@ impl EngineWriter {
                 Some(sink) => sink.into_inner().finish(&base),
                 None => Err(io::Error::other("the snapshot was aborted")),
             });
-            if let Err(MachineFailed { reason, .. }) = &finished {
+            if let Err(failed) = &finished {
                 // The sink may have replaced part of the old engine's data, so the jobs that are queued must not call that engine.
-                drop(cell.call(|_| Err::<(), _>(MachineFailed { reason: reason.clone(), at: None })));
+                drop(cell.call(|_| Err::<(), _>(failed.clone())));
             }
             let result = finished.and_then(|engine| {
                 *cell.open() = Some(Contained::new(engine));
@@ -298,7 +298,7 @@ impl Writing {
                     (writing.sink, writing.reply) = (Some(sink), reply);
                     writing.written += piece.len() as u64;
                 }
-                Err(failed) => writing.failed = Some(failed.reason),
+                Err(failed) => writing.failed = Some(failed),
             }
         }
     }

@@ -99,7 +99,7 @@ impl Replica {
             return Ok(answered);
         }
         let served = self.reads.serve(&self.raft, &mut *self.machine, budget, answers);
-        served.map_err(|panic| MachineFailed { reason: panic_text(panic.as_ref()), at: None })?;
+        served.map_err(|panic| MachineFailed::new(panic_text(panic.as_ref()), None))?;
         Ok(answered)
     }
 

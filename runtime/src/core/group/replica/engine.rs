@@ -462,7 +462,7 @@ impl Replica {
                 Ok(())
             }));
         };
-        let (cell, failed) = (engine.cell.clone(), MachineFailed { reason: reason.to_owned(), at: None });
+        let (cell, failed) = (engine.cell.clone(), MachineFailed::new(reason.to_owned(), None));
         // If one of the engine's own calls failed, it was already notified and closed.
         jobs.give(Lane::of(self.raft.group()), move || {
             drop(cell.call(|_| Err::<(), _>(failed)));
