@@ -17,10 +17,6 @@ const TESTS: &[(Bug, fn())] = &[
         Bug::AnsweredOnce,
         crate::snapshots::sending::snapshot_progress_is_reported_again_when_the_leader_becomes_reachable,
     ),
-    (
-        Bug::AnsweredOnce,
-        crate::snapshots::sending::snapshot_completion_is_reported_again_when_the_leader_becomes_reachable,
-    ),
     (Bug::LateSnapshotHeard, crate::snapshots::receiving::a_deposed_leader_does_not_abort_the_current_leaders_snapshot),
     (Bug::OfferedAtOnce, crate::snapshots::sending::a_leader_backs_off_when_a_peer_rejects_snapshots),
     (Bug::UncommittedStay, crate::admission::log_memory::groups_without_a_majority_do_not_exhaust_the_log_memory),

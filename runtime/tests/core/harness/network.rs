@@ -76,16 +76,25 @@ impl SimCluster {
     /// Closes all connections of a node, and prevents new connections while the node is in [`Network::isolated`].
     pub(crate) fn isolate(&mut self, node: NodeId) {
         self.network.isolated.insert(node);
-        self.reset_connections(|local, remote| local.0 == node || remote.0 == node);
+        self.reset_connections(|(local, _), (remote, _)| local.0 == node || remote.0 == node);
     }
 
     /// Resets all connections between the second cores of the nodes. These connections carry messages, not heartbeats.
     pub(crate) fn reset_second_core_connections(&mut self) {
-        self.reset_connections(|local, remote| local.1 == CoreId(1) && remote.1 == CoreId(1));
+        self.reset_connections(|(local, _), (remote, _)| local.1 == CoreId(1) && remote.1 == CoreId(1));
     }
 
-    fn reset_connections(&mut self, selects: impl Fn(CoreAddr, CoreAddr) -> bool) {
-        let selected = self.network.connections.extract_if(.., |local, remote| selects(local.0, remote.0));
+    /// Closes the connections that one node has dialled to another node, and sets [`Network::blocked_dial`].
+    pub(crate) fn block_direction(&mut self, from: NodeId, to: NodeId) {
+        self.network.blocked_dial = Some((from, to));
+
+        let is_dialled =
+            |(addr, link): Endpoint, (other, _): Endpoint| (addr.0, other.0) == (from, to) && !link.is_accepted();
+        self.reset_connections(|local, remote| is_dialled(local, remote) || is_dialled(remote, local));
+    }
+
+    fn reset_connections(&mut self, selects: impl Fn(Endpoint, Endpoint) -> bool) {
+        let selected = self.network.connections.extract_if(.., |local, remote| selects(*local, *remote));
         for ((addr, link), _) in selected.collect::<Vec<_>>() {
             self.input(addr, Input::LinkDown(link));
         }

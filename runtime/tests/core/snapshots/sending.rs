@@ -7,6 +7,7 @@ use crate::harness::{
 use raftyard_raft::NodeId;
 use raftyard_runtime::CoreConfig;
 use raftyard_runtime::core::core_of;
+use raftyard_runtime::wire::Purpose;
 use std::time::Duration;
 
 /// Two of three nodes are up and connected, and one of them needs a snapshot that takes ten election timeouts. If the
@@ -28,7 +29,23 @@ pub(crate) fn a_leader_does_not_step_down_while_its_majority_waits_for_a_snapsho
     assert_eq!(cluster.leader(group), leader, "the leader has not changed");
 }
 
-/// A restarted node receives from its leader before it can send replies.
+/// Starts a lagging node, which grants the leader's request to send a snapshot. For the next half second, the node
+/// receives from the leader but cannot reply.
+fn lose_reports_of_first_snapshot(cluster: &mut SimCluster, leader: NodeId, absent: NodeId) {
+    cluster.network.saturated = Some((leader, absent, Purpose::Snapshots));
+    cluster.start(absent);
+    cluster.advance(Duration::from_millis(300));
+    assert!(cluster.network.has_unsent(), "the leader has not asked to send a snapshot");
+
+    cluster.complete_one_send();
+    cluster.advance(Duration::from_millis(10));
+
+    cluster.block_direction(absent, leader);
+    cluster.end_saturation();
+    cluster.advance(Duration::from_millis(500));
+    cluster.network.blocked_dial = None;
+}
+
 #[test]
 pub(crate) fn snapshot_progress_is_reported_again_when_the_leader_becomes_reachable() {
     // The first cores of two nodes connect before the other cores do.
@@ -36,10 +53,7 @@ pub(crate) fn snapshot_progress_is_reported_again_when_the_leader_becomes_reacha
         let (mut cluster, group, [leader, absent, _]) = make_follower_lag(three_replicas_on(core), 0);
         // The snapshot is larger than the window of unacknowledged data.
         cluster.echo.settings().snapshot_bytes = 100_000;
-        cluster.network.blocked_dial = Some((absent, leader));
-        cluster.start(absent);
-        cluster.advance(Duration::from_millis(500));
-        cluster.network.blocked_dial = None;
+        lose_reports_of_first_snapshot(&mut cluster, leader, absent);
         cluster.advance(Duration::from_secs(2));
         assert_eq!(
             cluster.last_index(absent, group),
@@ -52,7 +66,7 @@ pub(crate) fn snapshot_progress_is_reported_again_when_the_leader_becomes_reacha
 /// A core sends the snapshots of two groups one at a time. The final report on the first snapshot is lost, and the
 /// second snapshot waits for that report.
 #[test]
-pub(crate) fn snapshot_completion_is_reported_again_when_the_leader_becomes_reachable() {
+fn a_lost_report_of_completion_does_not_delay_the_next_snapshot() {
     let configure = |config: &mut CoreConfig| (config.retain_entries, config.snapshots_max) = (100, 1);
     let mut cluster = SimCluster::with_config(3, configure);
     cluster.echo.settings().snapshot_bytes = SNAPSHOT_BYTES;
@@ -70,10 +84,7 @@ pub(crate) fn snapshot_completion_is_reported_again_when_the_leader_becomes_reac
     for group in groups {
         assert!(write_commands(&mut cluster, group, 400) > 390);
     }
-    cluster.network.blocked_dial = Some((absent, leader));
-    cluster.start(absent);
-    cluster.advance(Duration::from_millis(500));
-    cluster.network.blocked_dial = None;
+    lose_reports_of_first_snapshot(&mut cluster, leader, absent);
     cluster.advance(Duration::from_secs(2));
     for group in groups {
         assert_eq!(cluster.leader(group).map(|(node, _)| node), Some(leader));
