@@ -145,6 +145,16 @@ pub(crate) fn a_follower_that_coalesces_with_another_core_notifies_the_previous_
 /// has acknowledged heartbeats for other groups.
 #[test]
 pub(crate) fn a_node_that_restarts_with_fewer_cores_does_not_confirm_an_earlier_read() {
+    // The read relies on heartbeats only after its check has been slow for up to two intervals. The leader may then learn
+    // the new number of cores before or after the first core's heartbeats resume.
+    for crash_after in [400, 550] {
+        for noticed_after in [1, 150] {
+            restart_with_fewer_cores_during_a_read(ms(crash_after), ms(noticed_after));
+        }
+    }
+}
+
+fn restart_with_fewer_cores_during_a_read(crash_after: Duration, noticed_after: Duration) {
     let (mut cluster, group) = idle_cluster(&groups_on_core(1, 1));
     cluster.move_group(LEADER, group, CoreId(0));
     cluster.advance(ms(3_000));
@@ -154,10 +164,10 @@ pub(crate) fn a_node_that_restarts_with_fewer_cores_does_not_confirm_an_earlier_
     cluster.pause_core(addr(FOLLOWER, 1));
     cluster.advance(ms(50));
     let read = cluster.read(LEADER, group, ReadMode::Index);
-    cluster.advance(ms(250));
+    cluster.advance(crash_after);
     let lost = cluster.kill_silently(FOLLOWER);
     assert_eq!(cluster.start_with_cores(FOLLOWER, 1), []);
-    cluster.advance(ms(150));
+    cluster.advance(noticed_after);
     // The leader's node notices that its heartbeat connection is down, and learns the peer's new number of cores.
     let heartbeats =
         lost.into_iter().find(|(local, other)| other.0 == addr(LEADER, 0) && cluster.delays.carries_heartbeats(*local));
